@@ -2,6 +2,7 @@
 //! a real folder with a real RocksDB in it, of whose write-ahead log a power cut takes what no fsync
 //! had reached.
 
+use std::ffi::c_int;
 use std::fmt;
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -265,4 +266,23 @@ impl Disk {
             }
         }
     }
+}
+
+/// Stands in for libc's function in this test's binary alone: simulated disks reserve no room ahead of a file's end.
+/// RocksDB asks for tens of MiB so at each start of a member, and a file system in memory clears all of it, which
+/// was half of a simulation's time. What a file holds, and its length, are the same without.
+// SAFETY: the symbol has libc's signature and meaning; no other in this binary has its name.
+#[unsafe(no_mangle)]
+extern "C" fn fallocate(
+    file: c_int,
+    mode: c_int,
+    offset: libc::off_t,
+    length: libc::off_t,
+) -> c_int {
+    if mode == libc::FALLOC_FL_KEEP_SIZE {
+        return 0;
+    }
+    // SAFETY: the arguments are the caller's own, passed on unchanged, and none is a pointer.
+    let got = unsafe { libc::syscall(libc::SYS_fallocate, file, mode, offset, length) };
+    c_int::try_from(got).unwrap_or(-1)
 }
