@@ -19,6 +19,7 @@ mod service;
 mod snapshot;
 mod start;
 mod state;
+mod stuck;
 mod types;
 
 #[cfg(test)]

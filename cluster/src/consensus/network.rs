@@ -33,6 +33,7 @@ use super::away::Away;
 use super::owed::Owed;
 use super::service::{Forward, Forwarded};
 use super::snapshot::{Outgoing, SnapshotData};
+use super::stuck::until_stuck;
 use super::types::{LogId, MemberNode, Snapshot, TypeConfig, Vote};
 use crate::host::{Host, blocking};
 use crate::identity::node_host;
@@ -368,7 +369,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         Box::pin(async move {
             // After a failure openraft holds the next request back for a while. A connection that is
             // opened before it is there would be dialled without a pause as long as it is refused.
-            let mut input = input.fuse();
+            let mut input = until_stuck(input).fuse();
             let Some(first) = input.next().await else {
                 return Ok(futures::stream::empty().boxed());
             };

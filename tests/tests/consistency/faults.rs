@@ -124,6 +124,7 @@ impl Nemesis {
         let now = world.now;
         let any = self.rng.index(world.nodes.len());
         let leader = world.leader().unwrap_or(any);
+        tracing::warn!(?fault, any, leader);
         match fault {
             Fault::KillLeader => self.kill(world, leader),
             Fault::KillAny => self.kill(world, any),

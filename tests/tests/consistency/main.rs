@@ -5,7 +5,8 @@
 //! without knowing revisions.
 //!
 //! Each seed is a run of its own that can be repeated; those that once failed are [`KEPT`]. More of
-//! them, or one by its number (`HOLDFAST_SHOW=1` prints all that a failed one recorded):
+//! them, or one by its number (`HOLDFAST_SHOW=1` prints all that a failed one recorded, and what
+//! `RUST_LOG` asks for of the members' logs):
 //!
 //! ```text
 //! tests/run --seeds 10000
@@ -39,7 +40,9 @@ use simulation::{Run, Setup, run};
 ///
 /// 7: after all machines lost power the former leader went on in its term and confirmed reads at an
 /// index below what it had acknowledged.
-const KEPT: [u64; 1] = [7];
+///
+/// 389: a member that was away while the log was cut off never caught up (`cluster/src/consensus/stuck.rs`).
+const KEPT: [u64; 2] = [7, 389];
 
 fn number(variable: &str, otherwise: u64) -> u64 {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
@@ -63,7 +66,7 @@ fn run_all(seeds: &[u64], setup: &Setup, see: impl Fn(&Run) + Sync) -> BTreeMap<
                     let anomalies = check::anomalies(&run.record);
                     if !anomalies.is_empty() {
                         println!("seed {seed}: {anomalies:#?}");
-                        if std::env::var_os("HOLDFAST_SHOW").is_some() {
+                        if simulation::is_shown() {
                             println!("{:#?}", run.record);
                         }
                         bad.lock().expect("no panic").insert(*seed, anomalies);

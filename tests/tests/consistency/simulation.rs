@@ -2,7 +2,7 @@
 //! down what everyone saw.
 
 use std::collections::BTreeMap;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use cluster::{Cluster, Consistency, StoreError};
 use futures::StreamExt;
@@ -83,6 +83,7 @@ fn in_child(seed: u64, setup: &Setup) -> Outcome<Run> {
     let child = Command::new(std::env::current_exe().map_err(|error| text(&error))?)
         .args(["--exact", "child_simulates", "--ignored", "--nocapture"])
         .env(ORDER, &order)
+        .stderr(if is_shown() { Stdio::inherit() } else { Stdio::piped() })
         .output()
         .map_err(|error| text(&error))?;
     if !child.status.success() {
@@ -92,11 +93,23 @@ fn in_child(seed: u64, setup: &Setup) -> Outcome<Run> {
     serde_json::from_slice(&answer).map_err(|error| text(&error))
 }
 
+/// Whether a person wants to know more of a run than its verdict.
+pub(crate) fn is_shown() -> bool {
+    std::env::var_os("HOLDFAST_SHOW").is_some()
+}
+
 /// The child's part. On a fresh thread: all that a thread keeps begins with the seed.
 pub(crate) fn serve() {
     let order = std::env::var_os(ORDER).expect("started by a test that names its order");
     let encoded = std::fs::read(&order).expect("the order is there");
     let (seed, setup): (u64, Setup) = serde_json::from_slice(&encoded).expect("an order");
+    if is_shown() {
+        // What the members log, as `RUST_LOG` says, by their simulated clocks.
+        tracing_subscriber::fmt::fmt()
+            .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
+            .with_writer(std::io::stderr)
+            .init();
+    }
     let thread = std::thread::spawn(move || {
         entropy::seed_this_thread(seed);
         let mut run = Run::default();

@@ -139,8 +139,9 @@ impl World {
         self.now += 1;
         entropy::set_clock(self.now * TICK_MS);
         self.net.tick(self.now);
-        for node in &self.nodes {
+        for (index, node) in self.nodes.iter().enumerate() {
             let Some(running) = &node.running else { continue };
+            let _in = tracing::error_span!("member", index).entered();
             let passed_ms = (self.now - running.began_tick) * TICK_MS * node.rate / 100;
             let until = running.began + Duration::from_millis(passed_ms);
             entropy::set_ahead(node.ahead_s);
