@@ -159,7 +159,8 @@ pub enum TxnOutcome {
         /// The store's revision.
         revision: Revision,
         /// Present state of the keys whose compare failed; absent ones are left out, and so are those
-        /// behind the first 3 MiB.
+        /// behind the first 3 MiB. Where the leader had to be asked twice, present is at the second time: a compare
+        /// may hold again by then.
         conflicts: Vec<KeyValue>,
     },
 }

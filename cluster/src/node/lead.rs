@@ -64,7 +64,8 @@ impl Node {
                 | Forward::Transfer { .. }
                 | Forward::Checked { .. }
         );
-        if writes && self.db.disk_low() {
+        // Measured anew: who does that otherwise may be busy handing the lead over.
+        if writes && self.db.disk_low() && self.db.measure(self.config.min_free_bytes) {
             return Forwarded::DiskFull {
                 folder: self.db.folder().display().to_string(),
                 free_bytes: self.db.free_bytes().unwrap_or(0),

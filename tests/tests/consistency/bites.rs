@@ -18,6 +18,20 @@ fn caught(setup: &Setup, reason: &str) -> bool {
 }
 
 #[test]
+fn a_conflict_without_a_cause_is_found() {
+    let mut record = good(1).record;
+    let refused =
+        record.operations.iter_mut().find(|it| matches!(it.answer, Answer::Conflict { .. }));
+    let Call::Txn { compares, .. } = &mut refused.expect("a conflict").call else { unreachable!() };
+    *compares = vec![("k/nobody's".to_owned(), 0)];
+    let found = anomalies(&record);
+    assert!(
+        found.iter().any(|it| it.starts_with("refused, though its compares held")),
+        "{found:?}"
+    );
+}
+
+#[test]
 fn a_disk_that_lies_about_fsync_is_caught() {
     let setup =
         Setup { promise: Promise::Broken, faults: vec![Fault::CutPowerOfAll], ..Setup::all() };

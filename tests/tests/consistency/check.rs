@@ -6,7 +6,8 @@
 //!   there at the revision it was told; a refused one is not.
 //! - An answer's revision is at least that of every answer given before its call (a write's is
 //!   greater), and the change at that revision was called before the answer.
-//! - What a read or a conflict shows is the state at its revision.
+//! - What a read or a conflict shows is the state at its revision. A conflict's compares failed at some moment
+//!   between its call and that revision.
 //! - Stale reads are states as well, and never go back on one member.
 //! - A watch sees the log from its beginning, whatever happens to its member.
 
@@ -155,11 +156,8 @@ impl<'a> Replay<'a> {
             (Answer::Read { revision, found }, Call::Range { prefix }) => {
                 *found == selected(self.at(*revision), |name| name.starts_with(prefix))
             }
-            (Answer::Conflict { revision, conflicts }, Call::Txn { compares, .. }) => {
-                let state = self.at(*revision);
-                // A repetition is answered as the first attempt was, with what is there by now.
-                let shown = conflicts.iter().all(|(key, seen)| state.get(key) == Some(seen));
-                shown && (operation.attempts > 1 || !hold(state, compares))
+            (Answer::Conflict { revision, conflicts }, Call::Txn { .. }) => {
+                conflicts.iter().all(|(key, seen)| self.at(*revision).get(key) == Some(seen))
             }
             _ => true,
         };
@@ -197,6 +195,13 @@ impl<'a> Replay<'a> {
                 let (known, by) = floor[index];
                 let (old, new) = (self.op(index), self.op(by));
                 found.push(format!("older than {known}, known before: {old}, after {new}"));
+            }
+            // A repetition, the client's or its member's, is answered as the first attempt was, with what is there by now.
+            if let (Answer::Conflict { .. }, Call::Txn { compares, .. }) =
+                (&operation.answer, &operation.call)
+                && (floor[index].0..=revision).all(|between| hold(self.at(between), compares))
+            {
+                found.push(format!("refused, though its compares held: {}", self.op(index)));
             }
             let last = authors.range(..=revision).next_back();
             if last.is_some_and(|(_, author)| !asked[*author]) {

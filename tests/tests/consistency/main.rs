@@ -42,7 +42,11 @@ use simulation::{Run, Setup, run};
 /// index below what it had acknowledged.
 ///
 /// 389: a member that was away while the log was cut off never caught up (`cluster/src/consensus/stuck.rs`).
-const KEPT: [u64; 2] = [7, 389];
+///
+/// 839: a leader whose disk had room again went on to refuse writes as if it were full.
+///
+/// 2409: the check did not know that members repeat transactions, too.
+const KEPT: [u64; 4] = [7, 389, 839, 2409];
 
 fn number(variable: &str, otherwise: u64) -> u64 {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
