@@ -142,11 +142,6 @@ pub(crate) fn out_of_touch(metrics: &Metrics, limit: Duration) -> bool {
     !alone && quorum_silence(metrics).is_none_or(|silence| silence > limit)
 }
 
-/// Whether this node counts for the quorum.
-pub(crate) fn is_voter(metrics: &Metrics) -> bool {
-    metrics.membership_config.membership().voter_ids().any(|voter| voter == metrics.id)
-}
-
 /// Proposes a command and waits for it to be applied.
 pub(crate) async fn propose(
     raft: &Raft,

@@ -278,31 +278,6 @@ impl Node {
         ask(channel, asked, left, &self.removed).await
     }
 
-    /// Whether the leader, another node, cannot be reached. One that is only slow can.
-    pub(crate) async fn leader_unreachable(&self, limit: Duration) -> bool {
-        self.leader_answers(limit).await == Some(false)
-    }
-
-    /// Whether the leader, another node, does not answer within a limit, and nobody else has come to
-    /// lead meanwhile. With pre-vote a voter that finds no majority remembers its last leader for
-    /// ever, and one that lost its power refuses no connection: it is silent.
-    pub(crate) async fn leader_silent(&self, limit: Duration) -> bool {
-        let leader = self.leader();
-        match self.leader_answers(limit).await {
-            Some(answers) => !answers,
-            None => self.leader() == leader,
-        }
-    }
-
-    /// Asks the leader, another node, for a sign of life. `None`: nothing was heard so long.
-    async fn leader_answers(&self, limit: Duration) -> Option<bool> {
-        let leader = self.leader().filter(|id| *id != self.id().0);
-        let Some(leader) = leader else { return Some(true) };
-        let asked = self.ask_member(leader, &Forward::Hello, limit * 10);
-        let answer = tokio::time::timeout(limit, asked).await.ok()?;
-        Some(matches!(answer, Forwarded::Done))
-    }
-
     /// Whether a member that led gives a sign of life within a limit, before another one leads.
     pub(crate) async fn leader_alive(&self, leader: u64, limit: Duration) -> bool {
         let hello = self.ask_member(leader, &Forward::Hello, limit);

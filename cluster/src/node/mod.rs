@@ -15,6 +15,7 @@ mod read;
 mod removals;
 mod renewal;
 mod retention;
+mod roll_call;
 mod rounds;
 mod run;
 mod settings;
@@ -32,7 +33,7 @@ use proto::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::consensus::lead::{is_voter, leads, look, out_of_touch};
+use crate::consensus::lead::{leads, look, out_of_touch};
 use crate::consensus::{LogStore, Metrics, Peers, Raft, StateMachine, current_metrics};
 use crate::identity::{NodeIdentity, Trusted};
 use crate::service::Rate;
@@ -173,11 +174,6 @@ impl Node {
         if known.wait_for(other).await.is_err() {
             std::future::pending::<()>().await;
         }
-    }
-
-    /// Whether this node counts for the quorum.
-    pub(crate) fn is_voter(&self) -> bool {
-        look(&self.raft, is_voter)
     }
 
     /// Whether this node has no leader, or as one no quorum, for all it knows without asking.

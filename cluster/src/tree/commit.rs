@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::errno::Errno;
 
@@ -44,7 +44,7 @@ impl Tree {
         let commit = tokio::time::timeout(LIMIT, self.writer.commit(changes, &author));
         let answer = tokio::select! {
             answer = commit => answer.map_err(|_| unanswered())?,
-            () = self.quorum.lost_for(&self.source, Instant::now()) => return Err(Failure::GivenUp),
+            () = self.quorum.missed(&self.source) => return Err(Failure::GivenUp),
         };
         match answer {
             Ok(revision) => {

@@ -1,7 +1,7 @@
 //! Open files: opening, creating, reading, writing, saving.
 
 use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 
 use nix::errno::Errno;
 use proto::Revision;
@@ -260,14 +260,13 @@ impl Tree {
         if is_new && !names::is_document(path) {
             changes.push(FileChange::remove(names::marker(path)).if_revision(Revision(0)));
         }
-        let begun = Instant::now();
         let revision = match self.commit(changes, caller).await {
             Ok(revision) => revision,
             Err(Failure::Refused(FileRefused::Conflict { path: at, .. })) => {
                 return self.resolve(path, &at, plan).await;
             }
             Err(Failure::Refused(unknown @ FileRefused::Unknown(_))) => {
-                let seen = self.look(path, plan, begun, unknown).await;
+                let seen = self.look(path, plan, unknown).await;
                 seen.map_err(|failure| self.errno_at(path, failure))?
             }
             Err(failure) => return Err(self.errno_at(path, failure)),
@@ -305,18 +304,12 @@ impl Tree {
         Ok(Saved::Again)
     }
 
-    /// The outcome of a write that was begun then is unknown: what is there tells. Without a quorum
+    /// The outcome of a write is unknown: what is there tells. Without a quorum
     /// nothing does, as for a write that is given up.
-    async fn look(
-        &self,
-        path: &str,
-        plan: &Plan,
-        begun: Instant,
-        unknown: FileRefused,
-    ) -> Result<u64, Failure> {
+    async fn look(&self, path: &str, plan: &Plan, unknown: FileRefused) -> Result<u64, Failure> {
         let confirmed = tokio::select! {
             confirmed = self.source.confirmed(path) => confirmed,
-            () = self.quorum.lost_for(&self.source, begun) => return Err(Failure::GivenUp),
+            () = self.quorum.missed(&self.source) => return Err(Failure::GivenUp),
         };
         match confirmed {
             Ok(Some((content, revision)))

@@ -1,10 +1,8 @@
 //! What is known of the quorum, so that a write without one is refused at once.
 //!
-//! Lost: a voter has no leader or cannot reach it (at once where a connection is refused, after
-//! [`SILENT_LEADER`] where the leader lost its power and says nothing at all), or as the leader has
-//! not heard of a majority for [`SILENCE`]; a learner, which no leader owes anything, asks when a
-//! write is not answered. Who follows a leader that falls silent asks before anybody writes. A store
-//! that is only slow is none that was lost. Found again: by an answer of the quorum.
+//! Lost: a write is not done soon, and no majority of the voters answers a roll call; or there has been no leader for a
+//! while, or as the leader no word of a majority. Who follows a leader that falls silent asks before anybody writes. A
+//! slow write is no loss, as long as a majority answers the leader's heartbeats. Found again: by an answer of the quorum.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,15 +12,17 @@ use super::source::Source;
 
 /// So long without contact is a loss.
 const SILENCE: Duration = Duration::from_millis(700);
-/// A write without a quorum fails after this: an election takes no longer, as a rule.
+/// So long without a leader is a loss: an election takes no longer, as a rule.
 const PATIENCE: Duration = Duration::from_millis(900);
 /// Between two looks.
 const EVERY: Duration = Duration::from_millis(100);
-/// The same while there is a quorum. A write that finds none before the next look says so itself.
+/// So many of them a roll call lasts. With the one before it, a write without a quorum fails within a second.
+const ROLL_CALL: u32 = 7;
+/// Between two looks while there is a quorum. A write that finds none before the next look says so itself.
 const AT_REST: Duration = Duration::from_millis(500);
 /// How long the quorum may take to answer a question.
 const ANSWER: Duration = Duration::from_millis(1000);
-/// A leader that says nothing for so long, asked after [`PATIENCE`], is gone; where another one is elected it is by then.
+/// A leader that says nothing for so long, asked after [`SILENCE`], is gone; where another one is elected it is by then.
 const SILENT_LEADER: Duration = Duration::from_millis(1500);
 
 /// Whether there is one.
@@ -60,31 +60,27 @@ impl Quorum {
         }
     }
 
-    /// Resolves if a write that began then has to be given up for want of a quorum.
-    pub(super) async fn lost_for(&self, source: &Source, begin: Instant) {
-        let (mut cut_off, mut asked_again) = (None, false);
+    /// Resolves if a write that begins now has to be given up for want of a quorum.
+    pub(super) async fn missed(&self, source: &Source) {
         loop {
             tokio::time::sleep(EVERY).await;
+            tokio::select! {
+                biased;
+                () = source.node().majority_answers(), if !self.is_lost() => {}
+                // Who reaches the leader alone may have a quorum all the same.
+                Ok(()) = source.quorum(), if !self.is_lost() => {}
+                () = self.end_of_roll_call() => return self.lose(),
+            }
+        }
+    }
+
+    /// Counted in looks: time in which this node itself stood still is not the others' silence.
+    async fn end_of_roll_call(&self) {
+        for _ in 0..ROLL_CALL {
             if self.is_lost() {
                 return;
             }
-            let node = source.node();
-            let silent = if node.is_voter() {
-                if begin.elapsed() >= PATIENCE / 2 && cut_off.is_none() {
-                    cut_off = Some(node.leader_unreachable(PATIENCE / 3).await);
-                }
-                if begin.elapsed() >= PATIENCE && cut_off == Some(false) && !asked_again {
-                    asked_again = true;
-                    cut_off = Some(node.leader_silent(SILENT_LEADER).await);
-                }
-                let silent = cut_off == Some(true) || node.out_of_touch(SILENCE);
-                begin.elapsed() >= PATIENCE && silent
-            } else {
-                !answers(source, PATIENCE - EVERY).await
-            };
-            if silent {
-                return self.lose();
-            }
+            tokio::time::sleep(EVERY).await;
         }
     }
 

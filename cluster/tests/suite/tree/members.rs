@@ -173,15 +173,11 @@ fn without_quorum_reads_go_on_and_writes_fail_within_a_second() -> Outcome {
                 tree.lab.nodes[other].kill();
             }
         }
-        // At once after the loss, while nobody can know of it yet; and later. A follower knows
-        // when its patience with the leader ends: 1.2 s with this test's timings.
+        // At once after the loss, while nobody can know of it yet; and later.
         let begin = Instant::now();
         let written = (&opened).write_all(b"never").map_err(|error| errno(&error));
         let failed = written.and_then(|()| close(opened));
-        assert_eq!(
-            (failed, begin.elapsed() < Duration::from_millis(1500)),
-            (Err(Errno::EROFS), true)
-        );
+        assert_eq!((failed, begin.elapsed() < Duration::from_secs(1)), (Err(Errno::EROFS), true));
         println!("the first write failed after {:?}", begin.elapsed());
         let begin = Instant::now();
         assert_eq!(failure(open(&tree.at(survivor, "f"), true, 0)), Errno::EROFS);
@@ -240,7 +236,32 @@ fn a_lost_quorum_is_told_to_who_only_looks() -> Outcome {
     Ok(())
 }
 
-/// As after a power cut, where nobody refuses a connection.
+/// As after a power cut, where nobody refuses a connection. Of five, the leader is left with one that it still reaches.
+#[test]
+fn a_write_fails_within_a_second_when_the_majority_has_just_fallen_silent() -> Outcome {
+    if !can_mount("a_write_fails_within_a_second_when_the_majority_has_just_fallen_silent") {
+        return Ok(());
+    }
+    for (members, leader_stays) in [(3, false), (5, true)] {
+        let tree = Mounted::new(members)?;
+        let leader = tree.lab.leader()?;
+        let survivor = (leader + 1) % members;
+        let file = tree.at(survivor, "f");
+        write(&file, b"content")?;
+        let stays = |member: usize| member == survivor || leader_stays && member == leader;
+        let others = (0..members).filter(|member| !stays(*member));
+        let hangs =
+            others.map(|other| tree.lab.nodes[other].hang()).collect::<Outcome<Vec<_>>>()?;
+        let begin = Instant::now();
+        assert_eq!(write(&file, b"perhaps"), Err(Errno::EROFS));
+        println!("of {members}, the first write failed after {:?}", begin.elapsed());
+        assert!(begin.elapsed() < Duration::from_secs(1));
+        drop(hangs);
+        wait("it can be written again", || write(&file, b"new").is_ok());
+    }
+    Ok(())
+}
+
 #[test]
 fn a_quorum_that_falls_silent_is_missed_before_anybody_writes() -> Outcome {
     if !can_mount("a_quorum_that_falls_silent_is_missed_before_anybody_writes") {
