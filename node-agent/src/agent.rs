@@ -16,7 +16,7 @@ use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use cluster::{
@@ -24,7 +24,7 @@ use cluster::{
 };
 use futures::future::BoxFuture;
 use ha_manager::Timing;
-use proto::record::AbsenceKind;
+use proto::record::{AbsenceKind, NodeRecord};
 use proto::v1::{
     InitRequest, InitResponse, JoinRequest, JoinResponse, RestoreNames, RestoreRequest,
     RestoreResponse,
@@ -694,14 +694,29 @@ fn look_at_hardware(config: &Config) -> Hardware {
 
 /// Writes this node's record when it comes up, under a new name at once, and again whenever it is
 /// not as it should be.
+///
+/// A machine that has booted gets no lease before the leader has not heard it for a lease's time, and a VM that it was
+/// given meanwhile would have it fenced: so it stays absent until it has one. But no longer than that takes: one with other
+/// hardware gets its lease only when it is absent no more (`ha/holders.rs`).
 async fn keep_record(node: Arc<Node>) {
+    let timing = node.lease.timing();
+    let lease_due = Duration::from_millis(timing.lease_ms() + 2 * timing.heartbeat_interval_ms());
+    let (mut term, mut since) = (node.cluster().term(), Instant::now());
     let (mut name, mut watchdog) = (node.cluster().node_name(), node.watchdog.clone());
     loop {
         watchdog.mark_unchanged();
         node.tasks.rename(node.name());
-        let written =
-            node.store.update_node(node.id, |present| Some(node.record(present.as_ref())));
-        let wait = match written.await {
+        // Each leader counts anew.
+        if node.cluster().term() != term {
+            (term, since) = (node.cluster().term(), Instant::now());
+        }
+        let is_overdue = || node.cluster().term() == term && since.elapsed() >= lease_due;
+        let is_back = || node.lease.is_fresh() || is_overdue();
+        let record = |present: Option<NodeRecord>| Some(node.record(present.as_ref(), is_back()));
+        let wait = match node.store.update_node(node.id, record).await {
+            Ok(Some(record)) if record.absence.is_some() && !node.absence.is_leaving() => {
+                Duration::from_millis(200)
+            }
             Ok(_) => {
                 node.absence.arrived();
                 node.kick.notify_one();

@@ -47,7 +47,9 @@ pub(crate) async fn leave_while_drained(node: Arc<Node>) {
     while leadership.wait_for(|now| now.is_leader).await.is_ok() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         let own = node.store.record::<NodeRecord>(&key, Consistency::Stale).await;
-        if own.is_ok_and(|own| own.is_some_and(|own| goes(&own.value))) {
+        // Not one that is still absent after its reboot: the next leader would have it wait for its lease once more.
+        let is_drained = own.is_ok_and(|own| own.is_some_and(|own| own.value.maintenance));
+        if is_drained || node.absence.is_leaving() {
             leave_if_drained(&node, node.id).await;
         }
     }

@@ -161,9 +161,10 @@ impl Node {
         }
     }
 
-    /// This node's record as it should be, keeping what others may have set.
+    /// This node's record as it should be, keeping what others may have set; and, until it `is_back`, the absence that
+    /// its last life left clear.
     #[must_use]
-    pub fn record(&self, present: Option<&NodeRecord>) -> NodeRecord {
+    pub fn record(&self, present: Option<&NodeRecord>, is_back: bool) -> NodeRecord {
         NodeRecord {
             node_id: self.id,
             name: self.name(),
@@ -181,7 +182,7 @@ impl Node {
             witness: self.config.node.witness,
             absence: present
                 .and_then(|record| record.absence)
-                .filter(|_| self.absence.is_leaving()),
+                .filter(|absence| self.absence.is_leaving() || absence.clear && !is_back),
         }
     }
 

@@ -148,7 +148,7 @@ async fn a_removal_that_was_interrupted_gives_the_node_nothing_and_is_repeated()
     assert!(matches!(&ended, node_agent::agent::Ended::Removed(why) if why.contains("join anew")));
 
     // As if the first attempt had ended after Raft's part: the name still finds it.
-    let stale = serde_json::to_vec(&rigs[0].agent.node().unwrap().record(None));
+    let stale = serde_json::to_vec(&rigs[0].agent.node().unwrap().record(None, true));
     let stale =
         String::from_utf8(stale.unwrap()).unwrap().replace("\"node_id\":1,", "\"node_id\":2,");
     let half = cluster::Txn::new().put(keys::removal(id), leaving).put(keys::node(id), stale);
@@ -190,7 +190,10 @@ async fn a_node_that_goes_down_is_given_nothing_until_it_is_back() {
     assert!(give().await.is_err());
     // As its next agent does.
     leaver.absence.end();
-    store.update_node(leaver.id, |present| Some(leaver.record(present.as_ref()))).await.unwrap();
+    store
+        .update_node(leaver.id, |present| Some(leaver.record(present.as_ref(), true)))
+        .await
+        .unwrap();
     give().await.unwrap();
     for rig in rigs {
         rig.agent.end().await;

@@ -134,15 +134,10 @@ impl Machines {
         self.nodes[index(node)].kill();
     }
 
-    /// `node reboot` or `node shutdown`, until the machine has been off for a lease: a real one is not back sooner.
+    /// `node reboot` or `node shutdown`, until the machine is off.
     pub(crate) fn go_down(&mut self, how: &str, node: &str) {
         self.ctl(&format!("node {how} {node}")).good();
         wait("its machine is off", || self.nodes[index(node)].has_ended());
-        wait("its lease is over", || {
-            let HaStatus { nodes, lease_ms, .. } = self.ha();
-            let heard = nodes.iter().find(|it| it.name == node).and_then(|it| it.lease_age_ms);
-            heard.is_none_or(|age_ms| age_ms >= lease_ms.into())
-        });
     }
 
     pub(crate) fn power_on(&mut self, node: &str) {
