@@ -87,12 +87,11 @@ fn the_settings_of_the_document_hold_on_every_member_and_for_the_next_leader() -
     Ok(())
 }
 
-/// A million small files, as far as their number may be tested: the limit answers, with its own
-/// words, and long before that memory or time would be one.
+/// The limit that holds where nobody has set one answers, with its own words, and long before memory or time would be one.
 #[test]
-fn many_small_files_are_refused_at_the_limit_and_not_before() -> Outcome {
+fn a_million_small_files_are_refused_at_the_limit_and_not_before() -> Outcome {
     let lab = Lab::new(1)?;
-    let text = "[limits]\nfiles = 20000\nlargest_file = \"1KiB\"\n";
+    let text = "[limits]\nlargest_file = \"1KiB\"\n";
     lab.nodes[0].run(move |c| async move { settings(&c, text).await })??;
     until_files_are_limited(&lab, 0, 1024)?;
     lab.nodes[0].run(|c| async move {
@@ -105,11 +104,11 @@ fn many_small_files_are_refused_at_the_limit_and_not_before() -> Outcome {
                 Ok(_) => written += 500,
                 Err(error) => break error,
             }
-            assert!(written <= 20_000, "the setting does not hold");
+            assert!(written < 1_000_000, "a million were taken");
         };
         println!("{written} files in {:?}", began.elapsed());
-        assert!(written + 500 > 20_000, "refused at {written}");
-        let StoreError::NoSpace { used_keys, limit_keys: 20_000, .. } = refused else {
+        assert!(written + 500 > 100_000, "refused at {written}");
+        let StoreError::NoSpace { used_keys, limit_keys: 100_000, .. } = refused else {
             return Err(refused.into());
         };
         assert_eq!(used_keys, written);

@@ -260,3 +260,27 @@ fn a_witness_votes_and_leaves_the_lead_to_others() -> Outcome {
     let rest = 1 - leader;
     lab.wait("the other node writes on", |lab| put(lab, rest, "on"))
 }
+
+#[test]
+fn votes_go_to_zones_that_have_none_and_the_loss_of_a_zone_is_survived() -> Outcome {
+    let three_vote = |config: &mut cluster::ClusterConfig, zone: &str| {
+        (config.voters_max, config.zone) = (3, zone.to_owned());
+    };
+    let mut lab = Lab::with(3, |config| three_vote(config, "a"))?;
+    for zone in ["b", "c"] {
+        let mut node = crate::common::TestNode::new(lab.folder(), zone)?;
+        three_vote(&mut node.config, zone);
+        node.join(&lab.token(0)?)?;
+        lab.nodes.push(node);
+    }
+    for place in [3, 4] {
+        lab.wait("one of each zone votes", |lab| {
+            let voters = lab.members(place)?.into_iter().filter(|member| member.voter);
+            let mut zones: Vec<String> = voters.map(|member| member.zone).collect();
+            zones.sort();
+            Ok(zones == ["a", "b", "c"])
+        })?;
+    }
+    lab.nodes[..3].iter_mut().for_each(crate::common::TestNode::kill);
+    lab.wait("the other two write on", |lab| put(lab, 3, "on"))
+}
