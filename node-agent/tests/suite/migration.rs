@@ -9,7 +9,7 @@ mod refused;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use crate::common::{Node, is_in_order, lacks_kvm_or_root, launch, name};
@@ -23,7 +23,7 @@ use node_agent::supervisor::{DiskFile, ExitReason, Launch, Stop, Supervisor, VmS
 use proto::record::{PoolKind, PoolRecord};
 use proto::v1::{
     AbortMigrationRequest, FinishMigrationRequest, FinishMigrationResponse, MigrationDone,
-    PrepareMigrationRequest, PrepareMigrationResponse,
+    MigrationProgress, PrepareMigrationRequest, PrepareMigrationResponse,
 };
 use proto::{BootSpec, DiskCache, DiskFormat, DiskSpec, Generation, Name, NodeId};
 use tokio_util::sync::CancellationToken;
@@ -207,14 +207,28 @@ impl Pair {
         Self { source, target, peer, vm, disks: Vec::new(), shared }
     }
 
+    /// From now on the target has its pool in a folder of its own, and the VM's disk moves there, of which so much is said
+    /// to be in use.
+    fn take_disk_to(&mut self, folder: &Path, used_bytes: u64) {
+        let path = folder.to_str().unwrap().to_owned();
+        let record = PoolRecord { name: name("test"), kind: PoolKind::LocalDir, path };
+        self.peer.pools = Pools::new(vec![record]);
+        std::fs::copy(self.shared.path().join("ticker.bin"), folder.join("ticker.bin")).unwrap();
+        self.disks = vec![MovedDisk { index: 0, size_bytes: 1 << 20, used_bytes }];
+    }
+
+    /// As fast as it goes, with the disks that move.
+    fn options(&self) -> SourceOptions {
+        let local = LocalFiles { disks: self.disks.clone(), boot: Vec::new() };
+        SourceOptions { local, ..options() }
+    }
+
     async fn migrate<F: Future<Output = CommitOutcome> + Send>(
         &self,
         commit: impl FnOnce() -> F + Send,
         cancel: CancellationToken,
     ) -> Result<MigrationDone, MigrationError> {
-        let local = LocalFiles { disks: self.disks.clone(), boot: Vec::new() };
-        let options = SourceOptions { local, ..options() };
-        let supervisor = &self.source.supervisor;
+        let (options, supervisor) = (self.options(), &self.source.supervisor);
         let quiet = |_| ();
         let moved = run_source(supervisor, &self.vm, &self.peer, options, commit, quiet, cancel);
         moved.await.map(|moved| {
@@ -298,6 +312,42 @@ async fn a_vm_that_outruns_its_migration_goes_ahead_of_its_memory() {
     assert!(is_in_order(&whole), "{whole}");
     let status = pair.target.supervisor.status(&pair.vm).await.unwrap();
     assert_eq!((status.state, status.generation), (VmState::Running, Generation(2)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_vm_that_outruns_its_migration_is_slowed_down_and_then_stays_or_is_forced() {
+    if lacks_kvm_or_root() {
+        return;
+    }
+    let mut pair = Pair::with(|wanted| crate::common::keep_busy(wanted)).await;
+    let limited = |forced_ms| SourceOptions {
+        downtime_limit_ms: 1,
+        bandwidth_limit_mib_s: 1,
+        precopy_limit_ms: 4_000,
+        forced_downtime_limit_ms: Some(forced_ms),
+        ..options()
+    };
+    let (source, cancel) = (pair.source.supervisor.clone(), CancellationToken::new);
+    let never = || async { panic!("a migration that was given up asked for its commit") };
+    let mut slowest = 0;
+    let progress = |now: MigrationProgress| slowest = slowest.max(now.throttle_percent);
+    let moved = run_source(&source, &pair.vm, &pair.peer, limited(0), never, progress, cancel());
+    let stays = moved.await.unwrap_err().to_string();
+    assert!(stays.contains("it runs on here") && stays.contains("the pause would take"), "{stays}");
+    assert!((20..=99).contains(&slowest), "slowed down by {slowest} %");
+    pair.still_at_the_source().await;
+
+    let committed = Arc::clone(&pair.peer.committed);
+    let commit = || async move {
+        *committed.lock().unwrap() = Some(Generation(2));
+        CommitOutcome::Committed(Generation(2))
+    };
+    let forced = SourceOptions { compress: true, ..limited(10_000) };
+    let moved = run_source(&source, &pair.vm, &pair.peer, forced, commit, |_| (), cancel()).await;
+    assert!(moved.unwrap().is_confirmed);
+    let there = pair.target.printed(&pair.vm, 40).await;
+    let whole = format!("{}{there}", pair.source.console(&pair.vm));
+    assert!(is_in_order(&whole), "{whole}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

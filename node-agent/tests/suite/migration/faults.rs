@@ -17,8 +17,8 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use vmm_core::migrate::Phase;
 
+use super::Pair;
 use super::link::Link;
-use super::{Pair, options};
 use crate::common::{LIMIT, Node, is_in_order, keep_busy, lacks_kvm_or_root, launch, wait_for};
 
 /// What breaks.
@@ -43,39 +43,53 @@ enum Place {
     Nowhere,
 }
 
-/// Where it runs if that happens in precopy, while the guest stands still for the rest, and while the cluster's log is
-/// asked for the commit, which it writes.
-const TABLE: [(Fault, [Place; 3]); 6] = [
-    (Fault::SourceDies, [Place::Nowhere, Place::Nowhere, Place::Target]),
-    (Fault::TargetDies, [Place::Source, Place::Source, Place::Nowhere]),
-    (Fault::LinkIsCut, [Place::Source, Place::Source, Place::Target]),
-    (Fault::SourceAgentEnds, [Place::Source, Place::Source, Place::Target]),
-    (Fault::TargetAgentEnds, [Place::Target, Place::Target, Place::Target]),
-    (Fault::Cancelled, [Place::Source, Place::Source, Place::Target]),
+/// Where it runs if that happens while it is still the source's (its disks are copied, or its memory, or the guest stands
+/// still for the rest), and while the cluster's log is asked for the commit, which it writes.
+const TABLE: [(Fault, [Place; 2]); 6] = [
+    (Fault::SourceDies, [Place::Nowhere, Place::Target]),
+    (Fault::TargetDies, [Place::Source, Place::Nowhere]),
+    (Fault::LinkIsCut, [Place::Source, Place::Target]),
+    (Fault::SourceAgentEnds, [Place::Source, Place::Target]),
+    (Fault::TargetAgentEnds, [Place::Target, Place::Target]),
+    (Fault::Cancelled, [Place::Source, Place::Target]),
 ];
+
+/// Every byte of the VM's disk.
+const ON_DISK: u8 = 7;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_copy_runs_whatever_breaks_while_its_disk_is_copied() {
+    break_all(Phase::Disks).await;
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_copy_runs_whatever_breaks_in_precopy() {
-    break_all(Phase::Precopy, 0).await;
+    break_all(Phase::Precopy).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_copy_runs_whatever_breaks_while_the_guest_stands_still() {
-    break_all(Phase::StopAndCopy, 1).await;
+    break_all(Phase::StopAndCopy).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_copy_runs_whatever_breaks_at_the_commit() {
-    break_all(Phase::Commit, 2).await;
+    break_all(Phase::Commit).await;
 }
 
-async fn break_all(moment: Phase, column: usize) {
+async fn break_all(moment: Phase) {
     if lacks_kvm_or_root() {
         return;
     }
     for (fault, places) in TABLE {
-        let begin = Instant::now();
+        let (begin, place) = (Instant::now(), places[usize::from(moment == Phase::Commit)]);
         let mut pair = Pair::with(|wanted| keep_busy(wanted)).await;
+        let (own_disk, content) = (pair.shared.path().join("web.raw"), vec![ON_DISK; 1 << 20]);
+        std::fs::write(&own_disk, &content).unwrap();
+        let local_pool = tempfile::tempdir().unwrap();
+        if moment == Phase::Disks {
+            pair.take_disk_to(local_pool.path(), 1 << 20);
+        }
         pair.peer.link = Some(Link::new());
         let outcome = tokio::time::timeout(LIMIT, meet(&pair, moment, fault)).await;
         let outcome = outcome.unwrap_or_else(|_| panic!("{fault:?}, {moment:?}: it hangs"));
@@ -83,20 +97,29 @@ async fn break_all(moment: Phase, column: usize) {
         if fault == Fault::SourceAgentEnds {
             follow(&pair, moment == Phase::Commit).await;
         }
-        check_report(fault, places[column], outcome);
-        match places[column] {
+        check_report(fault, place, outcome);
+        match place {
             Place::Source => runs_on_and_moves(&mut pair).await,
             Place::Target => {}
             Place::Nowhere => start_anew(&mut pair).await,
         }
-        runs_at_the_target(&mut pair, places[column]).await;
+        runs_at_the_target(&mut pair, place).await;
+        assert!(
+            std::fs::read(own_disk).unwrap() == content,
+            "{fault:?}: the source's disk changed"
+        );
+        if place != Place::Nowhere {
+            let there = pair.peer.pools.existing("test/web.raw").unwrap();
+            assert!(std::fs::read(there).unwrap() == content, "{fault:?}: its disk came changed");
+        }
     }
 }
 
 /// Migrates, with a fault at this moment. `None`: the source's agent has ended, or has nothing more to do.
 async fn meet(pair: &Pair, moment: Phase, fault: Fault) -> Option<Result<Moved, MigrationError>> {
     // The guest writes to 512 KiB all the time, so it stands still for a quarter of a second: long enough to be met.
-    let options = SourceOptions { downtime_limit_ms: 2_000, bandwidth_limit_mib_s: 2, ..options() };
+    let options =
+        SourceOptions { downtime_limit_ms: 2_000, bandwidth_limit_mib_s: 2, ..pair.options() };
     let (reached, broken, cancel) = (Notify::new(), Notify::new(), CancellationToken::new());
     let link = pair.peer.link.as_ref().unwrap();
     let mut is_met = false;
@@ -220,7 +243,7 @@ async fn start_anew(pair: &mut Pair) {
     }
     let mut again = launch(pair.shared.path(), pair.vm.as_str());
     again.generation = Generation(2);
-    let path = pair.peer.pools.existing("test/web.raw").unwrap();
+    let path = pair.shared.path().join("web.raw");
     again.disks.push(DiskFile { path, readonly: false, image: "test/web.raw".into() });
     pair.target.supervisor.start(again).await.unwrap();
 }

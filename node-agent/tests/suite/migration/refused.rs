@@ -2,10 +2,8 @@
 
 use async_trait::async_trait;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use node_agent::migration::{CommitOutcome, MovedDisk, TargetPeer, run_source};
-use node_agent::storage::Pools;
+use node_agent::migration::{CommitOutcome, TargetPeer, run_source};
 use proto::Generation;
-use proto::record::{PoolKind, PoolRecord};
 use proto::v1::{
     AbortMigrationRequest, FinishMigrationRequest, FinishMigrationResponse,
     PrepareMigrationRequest, PrepareMigrationResponse,
@@ -15,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::{Pair, Target, options};
-use crate::common::{Node, config, lacks_kvm_or_root, name};
+use crate::common::{Node, config, lacks_kvm_or_root};
 
 type Change = fn(&mut PrepareMigrationRequest);
 
@@ -144,14 +142,10 @@ async fn a_disk_that_fills_up_while_the_vms_disk_comes_is_said_to() {
     let mut pair = Pair::new().await;
     let small = SmallDisk::new();
     let folder = small.0.path();
-    let path = folder.to_str().unwrap().to_owned();
-    let record = PoolRecord { name: name("test"), kind: PoolKind::LocalDir, path };
-    pair.peer.pools = Pools::new(vec![record]);
-    std::fs::copy(pair.shared.path().join("ticker.bin"), folder.join("ticker.bin")).unwrap();
     let content = vec![7; 1 << 20];
     std::fs::write(pair.shared.path().join("web.raw"), &content).unwrap();
     // There was room when it was asked for. Half a MiB of it is left.
-    pair.disks = vec![MovedDisk { index: 0, size_bytes: 1 << 20, used_bytes: 0 }];
+    pair.take_disk_to(folder, 0);
     let other = folder.join("other");
     std::fs::write(&other, vec![1; 7 << 19]).unwrap();
 
