@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::common::{LIMIT, Lab, Outcome};
@@ -63,6 +63,10 @@ fn a_repeated_transaction_is_answered_not_applied() -> Outcome {
     Ok(())
 }
 
+/// It outlasts the writers: a connection that a member opens for one of them is served here, and the member keeps it.
+static WRITING: LazyLock<tokio::runtime::Runtime> =
+    LazyLock::new(|| tokio::runtime::Runtime::new().expect("a runtime"));
+
 /// Writers that note what was acknowledged; a key is written once, by one transaction.
 struct Writers {
     stop: Arc<AtomicBool>,
@@ -79,18 +83,13 @@ impl Writers {
             let cluster = lab.nodes[*place].cluster()?;
             let (stop, acknowledged) = (stop.clone(), acknowledged.clone());
             threads.push(std::thread::spawn(move || {
-                let Ok(runtime) =
-                    tokio::runtime::Builder::new_current_thread().enable_all().build()
-                else {
-                    return;
-                };
                 for count in 0u64.. {
                     if stop.load(Ordering::SeqCst) {
                         return;
                     }
                     let key = format!("w/{number}/{count:08}");
                     let txn = Txn::new().if_absent(key.as_str()).put(key.as_str(), "v");
-                    match runtime.block_on(cluster.txn(txn)) {
+                    match WRITING.block_on(cluster.txn(txn)) {
                         Ok(TxnOutcome::Committed { revision }) => {
                             if let Ok(mut noted) = acknowledged.lock() {
                                 noted.insert(key, revision.0);
