@@ -39,8 +39,17 @@ const SCENARIOS: &[Scenario<OneNode>] = &[
 ];
 
 /// Played only where they are named (`HOLDFAST_SCENARIOS`).
-const ON_REQUEST: &[Scenario<OneNode>] =
-    &[("Debian's installer comes up from a CD-ROM", firmware::debians_installer)];
+const ON_REQUEST: &[Scenario<OneNode>] = &[
+    ("Debian's installer comes up from a CD-ROM", firmware::debians_installer),
+    // With those that are always played: all three kinds, of Debian 12 (Linux 6.1) and 13 (6.12).
+    ("more-kernels: real-time", |stage| another_kernel(stage, "ownrt", &["rt-amd64"])),
+    ("more-kernels: regular, of another release", |stage| {
+        another_kernel(stage, "otherregular", &["amd64", "other"])
+    }),
+    ("more-kernels: cloud, of another release", |stage| {
+        another_kernel(stage, "othercloud", &["cloud-amd64", "other"])
+    }),
+];
 
 /// An emulated node has one processor, and keeps one of this machine's busy: two of them take half the time. They know
 /// nothing of each other.
