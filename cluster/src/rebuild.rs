@@ -22,8 +22,8 @@
 //!
 //! - Its new log begins with a vote for the leader of T. It takes nothing from leaders of earlier
 //!   terms.
-//! - It elects nobody, and does not stand itself, until it has applied that entry (on its way there it
-//!   passes memberships in which it had a vote; the first node one in which it was alone). From then
+//! - It elects nobody, and does not stand itself, until that entry is applied and on its disk (on its way
+//!   there it passes memberships in which it had a vote; the first node one in which it was alone). From then
 //!   on its log refuses whoever does not have it. A leader of T or later has it: none of them was
 //!   elected without a node that did.
 //! - A candidate of a term after T may have its old vote. That one has neither the entry nor, perhaps,
@@ -262,7 +262,7 @@ pub(crate) fn begins(folder: &Path) -> bool {
     is_under_way(folder) && !folder.join(STATE).exists()
 }
 
-/// The copy has caught up. Durable: the others may count on this node's vote from now on.
+/// The copy has caught up, and its log is synced. Durable: the others may count on this node's vote from now on.
 pub(crate) fn end(folder: &Path) -> io::Result<()> {
     match fs::remove_file(folder.join(LOG).join(MARK)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

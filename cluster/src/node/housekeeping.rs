@@ -71,14 +71,16 @@ async fn wait_for_recovery(node: Arc<Node>) {
         return;
     }
     // It could be read when Raft was started.
-    let resume = rebuild::resume(&node.config.data_dir).ok().flatten();
-    if !lead::recovered(node.raft.clone(), resume.map_or(0, |resume| resume.index)).await {
+    let resume = rebuild::resume(&node.config.data_dir).ok().flatten().map(|resume| resume.index);
+    if !lead::recovered(node.raft.clone(), resume.unwrap_or(0)).await {
         return;
     }
     if let Err(error) = node.db.tail_is_back() {
         tracing::warn!(%error, "that this node has caught up after a power loss is not noted");
     }
-    match rebuild::end(&node.config.data_dir) {
+    // What the others have committed is applied here before this disk has it.
+    let is_kept = if resume.is_some() { node.db.durable().await } else { Ok(()) };
+    match is_kept.and_then(|()| rebuild::end(&node.config.data_dir)) {
         Ok(()) => lead::stand(&node.raft),
         Err(error) => tracing::error!(
             %error,
@@ -106,7 +108,8 @@ async fn wait_for_removal(node: Arc<Node>) {
 async fn each_second(node: Arc<Node>) {
     let mut ticks = tokio::time::interval(EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut turn = 0;
+    // Each begins at another member: when a leader dies, all others greet at once.
+    let mut turn = usize::try_from(node.id().0).unwrap_or(0);
     let mut voting = Voting::new(0);
     let mut checks = verify::Turns::new();
     let mut unnoted = ages::Unnoted::new();
@@ -131,7 +134,7 @@ async fn each_second(node: Arc<Node>) {
             checks.tend(&node, node.term());
         } else if node.silence() >= EVERY {
             // Nobody sends to who is no member any more, nor tells it.
-            turn += 1;
+            turn = turn.wrapping_add(1);
             node.say_hello(turn).await;
         }
         let membership = lead::look(&node.raft, |now| *now.membership_config.log_id());

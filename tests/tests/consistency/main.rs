@@ -21,6 +21,7 @@ mod fabric;
 mod faults;
 mod history;
 mod machine;
+mod rebuilt;
 mod returns;
 mod rng;
 mod search;
@@ -47,6 +48,12 @@ use simulation::{Run, Setup, run};
 ///
 /// 2409: the check did not know that members repeat transactions, too.
 const KEPT: [u64; 4] = [7, 389, 839, 2409];
+
+/// As [`KEPT`], with members that are rebuilt.
+///
+/// 1668: one lost its power, and with it most of its new log, after it had noted that it has caught up. It elected
+/// itself by the first membership, and others gave up committed entries for it ([`rebuilt`]).
+const KEPT_REBUILT: [u64; 1] = [1668];
 
 fn number(variable: &str, otherwise: u64) -> u64 {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
@@ -151,7 +158,8 @@ fn no_seed_shows_an_anomaly() {
 fn no_seed_with_members_that_are_rebuilt_shows_an_anomaly() {
     let first = number("HOLDFAST_FIRST_SEED", 1);
     let count = number("HOLDFAST_SEEDS", if cfg!(debug_assertions) { 20 } else { 200 });
-    let seeds: Vec<u64> = (first..first.saturating_add(count.div_ceil(5))).collect();
+    let more = first..first.saturating_add(count.div_ceil(5));
+    let seeds: Vec<u64> = KEPT_REBUILT.into_iter().chain(more).collect();
     let faults = vec![
         Fault::Rebuild,
         Fault::Rebuild,

@@ -216,6 +216,11 @@ impl World {
         if self.is_up(index) { Ok(()) } else { self.start(index, Birth::Rebuilt) }
     }
 
+    /// Whether a member has a new database that has not caught up, and so stays out of elections.
+    pub(crate) fn is_rebuilding(&self, index: usize) -> bool {
+        self.nodes[index].folder.join("log/rebuilding").exists()
+    }
+
     /// How many members have given up a database.
     pub(crate) fn rebuilt(&self) -> usize {
         self.nodes.iter().filter(|node| node.folder.join("before-rebuild").exists()).count()
