@@ -22,6 +22,9 @@ const PURGED: &[u8] = b"purged";
 
 /// How much one message to a follower carries at most (at least one entry), bytes.
 const MESSAGE_BYTES: usize = 4 << 20;
+/// The same for one that does not follow on the message before. A new leader finds the end of each member's log by
+/// bisection, and openraft fills every such probe with what the member most likely has: half of the log, for each.
+const PROBE_BYTES: usize = 4 << 10;
 
 /// Reads and writes Raft's log; cheap to clone.
 #[derive(Debug, Clone)]
@@ -29,11 +32,13 @@ pub(crate) struct LogStore {
     db: Arc<Db>,
     /// Changes with the database, after it.
     cache: Arc<Mutex<LogCache>>,
+    /// Of a reader, which serves one member: the index after its last message, and the bytes for one that begins there.
+    sequel: Option<(u64, usize)>,
 }
 
 impl LogStore {
     pub(crate) fn new(db: Arc<Db>) -> Self {
-        Self { db, cache: Arc::default() }
+        Self { db, cache: Arc::default(), sequel: None }
     }
 
     fn cache(&self) -> MutexGuard<'_, LogCache> {
@@ -66,6 +71,27 @@ impl LogStore {
             }
             Ok(entries)
         })
+    }
+
+    /// Refuses to end the log before `from` where an entry would go that is known to be committed. No leader asks
+    /// for that while all members keep what they promised (Raft's Leader Completeness, paper section 5.4); where
+    /// one did not, this copy may be the last with those writes.
+    fn keep_committed(&self, from: u64) -> io::Result<()> {
+        let committed = self.setting::<Option<LogId>>(COMMITTED)?.flatten();
+        let Some(committed) = committed.filter(|committed| committed.index >= from) else {
+            return Ok(());
+        };
+        let there = self.read(committed.index, committed.index.saturating_add(1), 0)?;
+        if there.first().is_none_or(|entry| entry.log_id != committed) {
+            return Ok(());
+        }
+        Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!(
+                "the leader lacks log entries {from} to {} although they are committed: members have lost what they had synced (a disk that lies, a data folder put back from a copy). This member keeps them and stops; `node-agent recover` here begins anew from this copy, `node-agent rebuild --force` gives it up for the others'",
+                committed.index
+            ),
+        ))
     }
 
     fn setting<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
@@ -133,7 +159,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let entries = self.read(start, end, MESSAGE_BYTES)?;
+        let sequel = self.sequel.filter(|(next, _)| *next == start);
+        let bytes = sequel.map_or(PROBE_BYTES, |(_, bytes)| bytes);
+        let entries = self.read(start, end, bytes)?;
+        let next = entries.last().map(|last| last.log_id.index.saturating_add(1));
+        self.sequel = next.map(|next| (next, (bytes * 4).min(MESSAGE_BYTES)));
         // Where the log was cut off beyond `start` meanwhile, the rest are not the next ones for the
         // follower; it is sent a snapshot.
         let are_next = entries.first().is_some_and(|first| first.log_id.index == start);
@@ -208,6 +238,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let from = last_log_id.map_or(0, |id| id.index.saturating_add(1));
+        self.keep_committed(from)?;
         self.db.write_log(|batch| batch.delete_range(Cf::Log, &from.to_be_bytes(), &[0xff; 9]))?;
         self.cache().truncate(from);
         Ok(())
@@ -234,12 +265,27 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
 #[cfg(test)]
 mod tests {
-    use openraft::testing::blank_ent;
+    use openraft::testing::{blank_ent, log_id};
     use openraft::vote::RaftLeaderId;
 
     use super::*;
     use crate::host::ThisHost;
     use crate::storage::FolderLock;
+
+    /// A log of blank entries of term 1.
+    fn filled(
+        folder: &std::path::Path,
+        mut indices: impl Iterator<Item = u64>,
+    ) -> Result<LogStore, Box<dyn std::error::Error>> {
+        let db = Arc::new(Db::create(folder, FolderLock::take(folder)?, Arc::new(ThisHost))?);
+        db.write_log(|batch| {
+            indices.try_for_each(|index| {
+                let row = encode(&blank_ent::<TypeConfig>(1, 0, index))?;
+                batch.put(Cf::Log, &index.to_be_bytes(), &row)
+            })
+        })?;
+        Ok(LogStore::new(db))
+    }
 
     /// Bytes of the files with an ending in a folder.
     fn size(folder: &std::path::Path, ending: &str) -> io::Result<u64> {
@@ -302,24 +348,54 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn what_is_committed_is_given_up_for_no_leader() -> Result<(), Box<dyn std::error::Error>>
+    {
+        let folder = tempfile::tempdir()?;
+        let mut log = filled(folder.path(), 1..10)?;
+        log.save_committed(Some(log_id::<TypeConfig>(1, 0, 6))).await?;
+        let refused = log.truncate_after(Some(log_id::<TypeConfig>(1, 0, 5))).await;
+        let text = refused.err().ok_or("it was given up")?.to_string();
+        assert!(text.contains("lacks log entries 6 to 6"), "{text}");
+        assert_eq!(log.try_get_log_entries(..).await?.len(), 9);
+        log.truncate_after(Some(log_id::<TypeConfig>(1, 0, 6))).await?;
+        assert_eq!(log.try_get_log_entries(..).await?.len(), 6);
+        // A snapshot says that another entry is committed in that place.
+        log.save_committed(Some(log_id::<TypeConfig>(2, 0, 6))).await?;
+        log.truncate_after(Some(log_id::<TypeConfig>(1, 0, 3))).await?;
+        log.db.close();
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn a_search_reads_little_and_catching_up_much() -> Result<(), Box<dyn std::error::Error>>
+    {
+        let folder = tempfile::tempdir()?;
+        let mut log = filled(folder.path(), 1..100_000)?;
+        let mut reader = log.get_log_reader().await;
+        let few = reader.limited_get_log_entries(50_000, 100_000).await?.len();
+        assert!((1..2_000).contains(&few), "{few}");
+        assert!(reader.limited_get_log_entries(75_000, 100_000).await?.len() <= few);
+        let (mut next, mut messages) = (1, 0);
+        while next < 100_000 {
+            next += u64::try_from(reader.limited_get_log_entries(next, 100_000).await?.len())?;
+            messages += 1;
+        }
+        assert!(messages <= 6, "{messages}");
+        log.db.close();
+        Ok(())
+    }
+
+    #[tokio::test]
     async fn entries_are_not_read_across_a_gap() -> Result<(), Box<dyn std::error::Error>> {
         let folder = tempfile::tempdir()?;
-        let lock = FolderLock::take(folder.path())?;
-        let db = Arc::new(Db::create(folder.path(), lock, Arc::new(ThisHost))?);
-        db.write_log(|batch| {
-            [5u64, 6, 9].iter().try_for_each(|index| {
-                let row = encode(&blank_ent::<TypeConfig>(1, 0, *index))?;
-                batch.put(Cf::Log, &index.to_be_bytes(), &row)
-            })
-        })?;
-        let mut log = LogStore::new(db.clone());
+        let mut log = filled(folder.path(), [5, 6, 9].into_iter())?;
         assert_eq!(log.limited_get_log_entries(5, 7).await?.len(), 2);
         assert_eq!(log.limited_get_log_entries(3, 7).await?.len(), 0, "3 and 4 were cut off");
         assert_eq!(log.try_get_log_entries(3..7).await?.len(), 2);
         let across = log.try_get_log_entries(5..10).await.map(drop);
         let text = across.err().ok_or("it was read")?.to_string();
         assert!(text.contains("a gap before entry 9"), "{text}");
-        db.close();
+        log.db.close();
         Ok(())
     }
 }

@@ -60,11 +60,15 @@ impl StandIn {
         }
         let Some(first) = append.first else { return Ok(append.prev) };
         // Each entry's term stands before its content, which is not read here. Where the first is of
-        // the leader's term, so are the others; where it is not, only the first is taken.
-        let taken = if first.term == append.term {
-            LogId { term: first.term, index: first.index + append.entries - 1 }
-        } else {
-            first
+        // the leader's term, so are the others. Where it is not, those that are here already are
+        // acknowledged, or else only the first is taken.
+        let end = first.index + append.entries - 1;
+        let taken = match *last {
+            _ if first.term == append.term => LogId { term: first.term, index: end },
+            Some(own) if own.term == first.term && own.index >= first.index => {
+                return Ok(Some(LogId { term: own.term, index: own.index.min(end) }));
+            }
+            _ => first,
         };
         *last = Some(taken);
         Ok(Some(taken))
