@@ -4,6 +4,8 @@
 //! Not only a broken member sends such entries: openraft may still read its log for a follower while it
 //! cuts that log off, and may say of a former leadership's entries how far a later one has committed.
 
+use std::cmp::Ordering;
+
 use openraft::raft::AppendEntriesRequest;
 
 use super::types::{LogId, TypeConfig};
@@ -26,6 +28,27 @@ pub(super) fn fault(request: &AppendEntriesRequest<TypeConfig>) -> Option<&'stat
         .then_some("name a later term than that of their leader")
 }
 
+/// Whether a request shows that its leader lacks the entry that was `applied` here last, in `term` or before.
+///
+/// No leader of that term or a later one does while all members keep what they promised (Leader Completeness, Raft
+/// paper 5.4). Where one did not, this copy may be the last with those writes; and openraft would acknowledge whatever
+/// is said to be in their place.
+pub(super) fn lacks_committed(
+    request: &AppendEntriesRequest<TypeConfig>,
+    term: u64,
+    applied: Option<LogId>,
+) -> bool {
+    let Some(applied) = applied.filter(|_| request.vote.leader_id.term >= term) else {
+        return false;
+    };
+    let entries = request.entries.iter().map(|entry| entry.log_id);
+    request.prev_log_id.into_iter().chain(entries).any(|id| match id.index.cmp(&applied.index) {
+        Ordering::Less => id > applied,
+        Ordering::Equal => id != applied,
+        Ordering::Greater => false,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use openraft::testing::{blank_ent, log_id};
@@ -34,18 +57,42 @@ mod tests {
     use super::*;
 
     /// Entries of a leader of term 3, each with its term and index.
+    fn request(
+        prev: Option<(u64, u64)>,
+        entries: &[(u64, u64)],
+        committed: Option<(u64, u64)>,
+    ) -> AppendEntriesRequest<TypeConfig> {
+        AppendEntriesRequest {
+            vote: Vote::new_committed(3, 1),
+            prev_log_id: prev.map(id),
+            entries: entries.iter().map(|at| blank_ent::<TypeConfig>(at.0, 0, at.1)).collect(),
+            leader_commit: committed.map(id),
+        }
+    }
+
+    fn id((term, index): (u64, u64)) -> LogId {
+        log_id::<TypeConfig>(term, 0, index)
+    }
+
     fn judged(
         prev: Option<(u64, u64)>,
         entries: &[(u64, u64)],
         committed: Option<(u64, u64)>,
     ) -> Option<&'static str> {
-        let id = |(term, index): (u64, u64)| log_id::<TypeConfig>(term, 0, index);
-        fault(&AppendEntriesRequest {
-            vote: Vote::new_committed(3, 1),
-            prev_log_id: prev.map(id),
-            entries: entries.iter().map(|at| blank_ent::<TypeConfig>(at.0, 0, at.1)).collect(),
-            leader_commit: committed.map(id),
-        })
+        fault(&request(prev, entries, committed))
+    }
+
+    #[test]
+    fn a_leader_with_other_entries_where_these_are_committed_is_seen() {
+        let lacks = |prev, entries: &[(u64, u64)], term| {
+            lacks_committed(&request(Some(prev), entries, None), term, Some(id((2, 9))))
+        };
+        assert!(!lacks((1, 7), &[(2, 8), (2, 9), (3, 10)], 3));
+        assert!(!lacks((3, 20), &[], 3));
+        assert!(lacks((1, 7), &[(3, 8)], 3));
+        assert!(lacks((1, 8), &[(1, 9)], 2));
+        assert!(lacks((3, 9), &[], 3));
+        assert!(!lacks((1, 7), &[(3, 8)], 4), "one that was deposed is told so by Raft");
     }
 
     #[test]

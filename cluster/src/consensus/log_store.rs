@@ -23,7 +23,7 @@ const PURGED: &[u8] = b"purged";
 /// How much one message to a follower carries at most (at least one entry), bytes.
 const MESSAGE_BYTES: usize = 4 << 20;
 /// The same for one that does not follow on the message before. A new leader finds the end of each member's log by
-/// bisection, and openraft fills every such probe with what the member most likely has: half of the log, for each.
+/// bisection, and openraft fills every such probe with entries that the member most likely has.
 const PROBE_BYTES: usize = 4 << 10;
 
 /// Reads and writes Raft's log; cheap to clone.
@@ -71,27 +71,6 @@ impl LogStore {
             }
             Ok(entries)
         })
-    }
-
-    /// Refuses to end the log before `from` where an entry would go that is known to be committed. No leader asks
-    /// for that while all members keep what they promised (Raft's Leader Completeness, paper section 5.4); where
-    /// one did not, this copy may be the last with those writes.
-    fn keep_committed(&self, from: u64) -> io::Result<()> {
-        let committed = self.setting::<Option<LogId>>(COMMITTED)?.flatten();
-        let Some(committed) = committed.filter(|committed| committed.index >= from) else {
-            return Ok(());
-        };
-        let there = self.read(committed.index, committed.index.saturating_add(1), 0)?;
-        if there.first().is_none_or(|entry| entry.log_id != committed) {
-            return Ok(());
-        }
-        Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!(
-                "the leader lacks log entries {from} to {} although they are committed: members have lost what they had synced (a disk that lies, a data folder put back from a copy). This member keeps them and stops; `node-agent recover` here begins anew from this copy, `node-agent rebuild --force` gives it up for the others'",
-                committed.index
-            ),
-        ))
     }
 
     fn setting<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
@@ -238,7 +217,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let from = last_log_id.map_or(0, |id| id.index.saturating_add(1));
-        self.keep_committed(from)?;
         self.db.write_log(|batch| batch.delete_range(Cf::Log, &from.to_be_bytes(), &[0xff; 9]))?;
         self.cache().truncate(from);
         Ok(())
@@ -265,7 +243,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
 #[cfg(test)]
 mod tests {
-    use openraft::testing::{blank_ent, log_id};
+    use openraft::testing::blank_ent;
     use openraft::vote::RaftLeaderId;
 
     use super::*;
@@ -344,25 +322,6 @@ mod tests {
             assert!(text.contains("run the same version"), "{text}");
         }
         db.close();
-        Ok(())
-    }
-
-    #[tokio::test]
-    async fn what_is_committed_is_given_up_for_no_leader() -> Result<(), Box<dyn std::error::Error>>
-    {
-        let folder = tempfile::tempdir()?;
-        let mut log = filled(folder.path(), 1..10)?;
-        log.save_committed(Some(log_id::<TypeConfig>(1, 0, 6))).await?;
-        let refused = log.truncate_after(Some(log_id::<TypeConfig>(1, 0, 5))).await;
-        let text = refused.err().ok_or("it was given up")?.to_string();
-        assert!(text.contains("lacks log entries 6 to 6"), "{text}");
-        assert_eq!(log.try_get_log_entries(..).await?.len(), 9);
-        log.truncate_after(Some(log_id::<TypeConfig>(1, 0, 6))).await?;
-        assert_eq!(log.try_get_log_entries(..).await?.len(), 6);
-        // A snapshot says that another entry is committed in that place.
-        log.save_committed(Some(log_id::<TypeConfig>(2, 0, 6))).await?;
-        log.truncate_after(Some(log_id::<TypeConfig>(1, 0, 3))).await?;
-        log.db.close();
         Ok(())
     }
 

@@ -16,12 +16,12 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::checksum::Checked;
-use super::fault::fault;
+use super::fault::{fault, lacks_committed};
 use super::lead;
 use super::network::{from_message, to_message};
 use super::owed::Owed;
 use super::snapshot::{SnapshotData, SnapshotFile};
-use super::types::{MemberNode, Resume, Snapshot, SnapshotMeta, TypeConfig, Vote};
+use super::types::{MemberNode, Metrics, Resume, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use crate::certificates;
 use crate::host::blocking;
 use crate::machine::{Judged, Reply};
@@ -147,6 +147,13 @@ impl RaftService {
                 status.message()
             ))
         })?;
+        let is_lacking =
+            |now: &Metrics| lacks_committed(&request, now.current_term, now.last_applied);
+        if lead::look(self.node.raft(), is_lacking) {
+            return Err(self.take_none(format!(
+                "node {from} leads without writes that are committed: members have lost what they had synced (a disk that lies, a data folder put back from a copy). This member keeps them, and takes nothing from that leader; with its agent stopped, `node-agent recover` begins anew from this copy, `node-agent rebuild --force` gives it up"
+            )));
+        }
         match fault(&request) {
             None => {
                 self.node.hear_leader(from, request.vote.leader_id.term);
@@ -290,6 +297,7 @@ impl RaftApi for RaftService {
         request: Request<RaftMessage>,
     ) -> Result<Response<RaftMessage>, Status> {
         self.admit(&request)?;
+        self.remembers()?;
         self.room()?;
         let transfer = from_message(request.get_ref())?;
         let answer = self.node.raft().handle_transfer_leader(transfer).await.map_err(failed)?;

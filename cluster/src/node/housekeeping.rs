@@ -71,7 +71,13 @@ async fn wait_for_recovery(node: Arc<Node>) {
         return;
     }
     // It could be read when Raft was started.
-    let resume = rebuild::resume(&node.config.data_dir).ok().flatten().map(|resume| resume.index);
+    let resume = loop {
+        match rebuild::resume(&node.config.data_dir) {
+            Ok(resume) => break resume.map(|resume| resume.index),
+            Err(error) => tracing::warn!(%error, "whether this node is being rebuilt is not known"),
+        }
+        tokio::time::sleep(EVERY).await;
+    };
     if !lead::recovered(node.raft.clone(), resume.unwrap_or(0)).await {
         return;
     }
