@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
 use cluster::Cluster;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use hyper_util::rt::TokioIo;
 use prost::Message;
 use proto::v1::enrolment_client::EnrolmentClient;
@@ -28,11 +28,18 @@ use tower::service_fn;
 use super::count::{Counts, Kind, Link, Wire};
 use super::net::Net;
 use super::standin::{Incoming, Responder, StandIn};
-use super::voters::{LEASE_EVERY, Voter, address};
+use super::voters::{ENTRIES_EACH, LEASE_EVERY, Voter, address, snapshot_every};
 use super::wire;
 
 /// A heartbeat is given up after so long (0.6 L).
 const PATIENCE: Duration = Duration::from_secs(6);
+
+/// So many are switched on together: each is sent a snapshot.
+const AT_ONCE: usize = 50;
+/// So many join together: each waits for seven rounds that confirm the leader, which they share.
+const JOINING: usize = 6;
+/// They get in each other's way, and try again as people would.
+const ATTEMPTS: usize = 50;
 
 /// All stand-ins.
 #[derive(Debug)]
@@ -70,15 +77,17 @@ impl Learners {
         let leader = voters.iter().find(|voter| voter.leads()).context("nobody leads")?;
         let key = rcgen::KeyPair::generate()?;
         let mut terms = Vec::new();
+        // Each entry that takes one in names all before it. They are switched on when the log is cut off behind all those.
+        let mut off = Vec::new();
         // Nobody keeps a lease before all have come: to take them in is work enough.
         let (begin, begun) = watch::channel(false);
-        for number in 0..count {
+        let csr_pem = rcgen::CertificateParams::default().serialize_request(&key)?.pem()?;
+        let enrolling = (0..count).map(|number| enrol(&leader.cluster, number, &csr_pem));
+        let answers = futures::stream::iter(enrolling).buffered(JOINING).try_collect::<Vec<_>>();
+        for (number, answer) in leader.runtime.block_on(answers)?.into_iter().enumerate() {
             let standin = StandIn::new();
-            let cluster = leader.cluster.clone();
-            let csr_pem = rcgen::CertificateParams::default().serialize_request(&key)?.pem()?;
-            let answer = leader.runtime.block_on(enrol(cluster, number, csr_pem))?;
             let tls = Tls::new(&answer, &key.serialize_pem())?;
-            serve(&runtime, net, number, &tls, standin.clone(), counts.clone(), arrive.clone());
+            off.push((number, tls.clone(), standin.clone()));
             let term = Arc::new(AtomicU64::new(0));
             terms.push(term.clone());
             let caller = Caller {
@@ -95,6 +104,17 @@ impl Learners {
             // same in each run.
             let phase = LEASE_EVERY.mul_f64(chance(number));
             runtime.spawn(caller.keep(begun.clone(), phase));
+        }
+        let writes = (0..snapshot_every(count) - ENTRIES_EACH * u64::try_from(count)?)
+            .map(|number| super::put(&leader.cluster, number));
+        leader.runtime.block_on(futures::stream::iter(writes).buffered(100).try_collect::<()>())?;
+        // Each member looks once a second whether it is time for that.
+        std::thread::sleep(super::SETTLE);
+        for group in off.chunks(AT_ONCE) {
+            for (number, tls, standin) in group {
+                serve(&runtime, net, *number, tls, standin.clone(), counts.clone(), arrive.clone());
+            }
+            super::until("stand-ins have a log", || group.iter().all(|(_, _, it)| it.has_log()))?;
         }
         begin.send_replace(true);
         Ok(Self { counts, terms, runtime })
@@ -119,7 +139,7 @@ fn chance(number: usize) -> f64 {
 }
 
 /// As a node joins, but for the connection: the leader's own service is called here.
-async fn enrol(cluster: Cluster, number: usize, csr_pem: String) -> anyhow::Result<EnrolResponse> {
+async fn enrol(cluster: &Cluster, number: usize, csr_pem: &str) -> anyhow::Result<EnrolResponse> {
     let token = cluster.create_token(0).await?.token;
     let (token_id, token_secret) = wire::token(&token).context("the token cannot be read")?;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
@@ -127,7 +147,7 @@ async fn enrol(cluster: Cluster, number: usize, csr_pem: String) -> anyhow::Resu
         token_id,
         token_secret,
         node_name: format!("s{number}"),
-        csr_pem,
+        csr_pem: csr_pem.to_owned(),
         api_address: format!("s{number}:1"),
         enrol_address: "s:1".to_owned(),
         now_unix_s: now.as_secs(),
@@ -136,7 +156,16 @@ async fn enrol(cluster: Cluster, number: usize, csr_pem: String) -> anyhow::Resu
         brings: None,
     };
     let mut client = EnrolmentClient::new(cluster.enrolment_service());
-    Ok(client.enrol(request).await?.into_inner())
+    let mut answer = client.enrol(request.clone()).await;
+    for _ in 1..ATTEMPTS {
+        if answer.is_err() {
+            answer = client.enrol(request.clone()).await;
+        }
+    }
+    if number % 100 == 99 {
+        eprintln!("{} learners have joined", number + 1);
+    }
+    Ok(answer?.into_inner())
 }
 
 /// Both sides of a stand-in's TLS.

@@ -74,7 +74,7 @@ impl Sim {
     pub(crate) fn form(voters: usize, learners: usize) -> anyhow::Result<Self> {
         let (folder, begin) = (tempfile::tempdir()?, Instant::now());
         let net = Net::default();
-        let voters = voters::start(voters, folder.path(), &net)?;
+        let voters = voters::start(voters, learners, folder.path(), &net)?;
         let count = learners;
         let learners = Learners::join(count, &voters, &net)?;
         let sim = Self { voters, learners, count, gone: Vec::new(), _folder: folder };
@@ -83,20 +83,9 @@ impl Sim {
             count + sim.voters.len(),
             begin.elapsed().as_secs_f64()
         );
-        sim.until("all leases are acknowledged", || sim.learners.acknowledged_since(1) == count)?;
+        until("all leases are acknowledged", || sim.learners.acknowledged_since(1) == count)?;
         std::thread::sleep(SETTLE);
         Ok(sim)
-    }
-
-    fn until(&self, what: &str, holds: impl Fn() -> bool) -> anyhow::Result<()> {
-        let until = Instant::now() + LIMIT;
-        while !holds() {
-            if Instant::now() > until {
-                bail!("did not happen within {} s: {what}", LIMIT.as_secs());
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        Ok(())
     }
 
     fn leader(&self) -> anyhow::Result<&Voter> {
@@ -119,7 +108,11 @@ impl Sim {
         std::thread::sleep(during);
         let counted = self.learners.counts.now().since(before);
         let seconds = begin.elapsed().as_secs_f64();
-        let cpu = leader.cpu()?.saturating_sub(cpu);
+        // Of those that are there now: one that has ended takes its time with it.
+        let since = |(id, now): (String, Duration)| {
+            now.saturating_sub(cpu.get(&id).copied().unwrap_or_default())
+        };
+        let cpu: Duration = leader.cpu()?.into_iter().map(since).sum();
         let writes = taken.load(Ordering::Relaxed) - written;
         if let Some(writing) = writing {
             writing.abort();
@@ -149,9 +142,9 @@ impl Sim {
             begin.elapsed()
         });
         let all = || self.learners.acknowledged_since(term + 1) == self.count;
-        self.until("all leases are acknowledged by the new leader", all)?;
+        until("all leases are acknowledged by the new leader", all)?;
         let leases = begin.elapsed();
-        self.until("a write is taken", || written.is_finished())?;
+        until("a write is taken", || written.is_finished())?;
         Ok(Failover { write: other.runtime.block_on(written)?, leases })
     }
 
@@ -161,6 +154,17 @@ impl Sim {
         learners.end();
         drop((left, gone));
     }
+}
+
+fn until(what: &str, holds: impl Fn() -> bool) -> anyhow::Result<()> {
+    let until = Instant::now() + LIMIT;
+    while !holds() {
+        if Instant::now() > until {
+            bail!("did not happen within {} s: {what}", LIMIT.as_secs());
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    Ok(())
 }
 
 async fn put(cluster: &Cluster, number: u64) -> anyhow::Result<()> {

@@ -35,6 +35,11 @@ impl StandIn {
         (term > 0).then_some(leader)
     }
 
+    /// Whether it was sent entries, or a snapshot.
+    pub(crate) fn has_log(&self) -> bool {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
     fn heard(&self, term: u64, leader: u64) {
         self.leader.send_if_modified(|known| {
             let newer = term > known.0;

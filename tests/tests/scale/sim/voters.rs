@@ -2,6 +2,7 @@
 //! threads are told apart by their name. Beside Raft they answer lease heartbeats by the same two
 //! calls of the cluster crate as the agent does (`node-agent/src/ha/leader.rs`).
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,6 +27,14 @@ use super::net::Net;
 /// Between two lease heartbeats of a node (0.1 L).
 pub(crate) const LEASE_EVERY: Duration = Duration::from_secs(1);
 
+/// Log entries of a node that joins: its token, its record, its certificate, the membership.
+pub(crate) const ENTRIES_EACH: u64 = 4;
+
+/// Log entries after which the log is cut off: not before all learners have joined.
+pub(crate) fn snapshot_every(learners: usize) -> u64 {
+    ENTRIES_EACH * u64::try_from(learners).unwrap_or(0) + 500
+}
+
 /// One voter.
 #[derive(Debug)]
 pub(crate) struct Voter {
@@ -40,13 +49,17 @@ pub(crate) fn address(number: usize) -> String {
     format!("v{number}:1")
 }
 
-fn config(number: usize, folder: PathBuf, most: usize, net: &Net) -> ClusterConfig {
+fn config(
+    number: usize,
+    folder: PathBuf,
+    [most, learners]: [usize; 2],
+    net: &Net,
+) -> ClusterConfig {
     let mut config = ClusterConfig::new(folder, address(number), format!("e{number}:1"));
     config.voters_max = most;
     // No stand-in takes the seat of a voter that is killed.
     config.voter_patience = Duration::from_secs(24 * 3600);
-    // While the cluster forms, who comes later gets what was before by snapshot.
-    config.snapshot_every = 500;
+    config.snapshot_every = snapshot_every(learners);
     config.snapshot_bytes = 0;
     config.snapshot_keep = 20;
     config.host = Arc::new(net.clone());
@@ -56,6 +69,7 @@ fn config(number: usize, folder: PathBuf, most: usize, net: &Net) -> ClusterConf
 /// As many voters as are asked for, and nobody else.
 pub(crate) fn start(
     count: usize,
+    learners: usize,
     folder: &std::path::Path,
     net: &Net,
 ) -> anyhow::Result<Vec<Voter>> {
@@ -69,7 +83,12 @@ pub(crate) fn start(
             None => None,
         };
         let folder = folder.join(format!("v{number}"));
-        voters.push(Voter::start(config(number, folder, count, net), number, token, net)?);
+        voters.push(Voter::start(
+            config(number, folder, [count, learners], net),
+            number,
+            token,
+            net,
+        )?);
     }
     let until = Instant::now() + Duration::from_secs(60);
     let voting = || voters[0].cluster.members().iter().filter(|member| member.voter).count();
@@ -125,24 +144,27 @@ impl Voter {
         self.cluster.leadership().borrow().is_leader
     }
 
-    /// What its threads have used so far; its database's own are not among them.
-    pub(crate) fn cpu(&self) -> anyhow::Result<Duration> {
-        let mut ticks = 0;
+    /// What each of its threads has used so far, by the thread's id; its database's own are not among them.
+    pub(crate) fn cpu(&self) -> anyhow::Result<HashMap<String, Duration>> {
+        let mut used = HashMap::new();
         for task in std::fs::read_dir("/proc/self/task")? {
             // A thread may end meanwhile.
             let Ok(text) = std::fs::read_to_string(task?.path().join("stat")) else { continue };
             let (start, rest) = text.rsplit_once(')').context("a thread without a name")?;
-            if start.split_once('(').is_none_or(|(_, name)| name != self.thread) {
+            let Some((id, _)) = start.split_once('(').filter(|(_, name)| *name == self.thread)
+            else {
                 continue;
-            }
+            };
+            let mut ticks = 0;
             // utime and stime, fields 14 and 15; the first here is the third.
             let fields: Vec<&str> = rest.split_whitespace().collect();
             for field in [14, 15] {
                 ticks += fields.get(field - 3).context("no times")?.parse::<u64>()?;
             }
+            // A tick is 10 ms, whatever the kernel's own is (USER_HZ, proc_pid_stat(5)).
+            used.insert(id.to_owned(), Duration::from_millis(10 * ticks));
         }
-        // A tick is 10 ms, whatever the kernel's own is (USER_HZ, proc_pid_stat(5)).
-        Ok(Duration::from_millis(10 * ticks))
+        Ok(used)
     }
 
     /// Ends it at once, as a crash would.
