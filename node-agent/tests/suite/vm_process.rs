@@ -253,15 +253,27 @@ async fn the_jail_is_closed() {
         let Ok(status) = fs::read_to_string(thread.unwrap().path().join("status")) else {
             continue;
         };
-        // One on which the guest works has one more, which takes the network from it; and so has the
-        // kernel's own that KVM starts with the first vCPU.
-        let of_guest = ["Name:\tvcpu", "Name:\tkvm-"].iter().any(|it| status.starts_with(it));
-        let filters = filters + u32::from(of_guest);
+        // Each but those that serve the agent has that of its kind, too; KVM's own has its vCPU's.
+        let serves =
+            ["Name:\tholdfast-vm", "Name:\tcontrol"].iter().any(|it| status.starts_with(it));
+        let filters = filters + u32::from(!serves);
         assert!(status.contains(&format!("Seccomp_filters:\t{filters}\n")), "{status}");
         assert!(status.contains("Seccomp:\t2") && status.contains("NoNewPrivs:\t1"), "{status}");
         for set in ["CapPrm", "CapEff", "CapBnd"] {
             assert!(status.contains(&format!("{set}:\t0000000000000000")), "{status}");
         }
+    }
+    // Of files it has open what is its own; all else is of KVM, or has no name.
+    let own = [node.folder.path().join("web.raw"), node.folder.path().join("ticker.bin")];
+    for descriptor in fs::read_dir(format!("/proc/{pid}/fd")).unwrap() {
+        let Ok(file) = fs::read_link(descriptor.unwrap().path()) else { continue };
+        let text = file.to_string_lossy();
+        let nameless = ["anon_inode:", "socket:", "pipe:", "/memfd:"];
+        let is_own = nameless.iter().any(|kind| text.starts_with(kind))
+            || own.contains(&file)
+            || file.parent().is_some_and(|folder| folder.ends_with("vms/web"))
+            || ["/dev/null", &format!("/proc/{pid}/pagemap")].contains(&text.as_ref());
+        assert!(is_own, "it has {text} open");
     }
     let root = fs::read_link(format!("/proc/{pid}/root")).unwrap();
     assert!(root.ends_with("vms/web/root"), "{}", root.display());

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use vmm_core::machine::Machine;
+use vmm_core::threads::{self, Kind};
 
 use super::rarp::rarp_frame;
 use super::tap::VNET_HEADER_BYTES;
@@ -35,8 +36,7 @@ impl Announcer {
             return;
         }
         let machine = Arc::clone(machine);
-        let thread = std::thread::Builder::new().name("announce".into());
-        let spawned = thread.spawn(move || {
+        let spawned = threads::spawn(Kind::Helper, "announce", move || {
             machine.pci().announce();
             for pause in PAUSES {
                 std::thread::sleep(pause);

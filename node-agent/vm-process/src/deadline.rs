@@ -13,6 +13,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use proto::v1::BindDeadlineRequest;
 use tonic::Status;
 use vmm_core::gate::{NO_DEADLINE, WriteGate, boottime_ns};
+use vmm_core::threads::{self, Kind};
 
 use super::control::{Control, internal};
 
@@ -118,8 +119,7 @@ pub(super) fn watch(
     while let Some(deadline_ns) = receive(&socket) {
         gate.raise(deadline_ns, 0);
     }
-    let thread = std::thread::Builder::new().name("deadline".into());
-    thread.spawn(move || {
+    threads::spawn(Kind::Helper, "deadline", move || {
         wait_for_expiry(&gate, &socket);
         expired();
     })?;

@@ -17,6 +17,8 @@ use tonic::Status;
 use super::control::{Control, Copying, Phase, State, internal};
 use super::exit::ExitRecord;
 
+use vmm_core::threads::{self, Kind};
+
 /// How often it is looked, and how long a look waits.
 pub(super) const LOOK: Duration = Duration::from_secs(5);
 /// For so long after its power button was pressed a guest is thought to shut down.
@@ -152,8 +154,8 @@ impl Control {
         // Few VMs have one; and HA may begin to look after a VM long after its start.
         if heart.port().is_some() && !heart.watches_port {
             let watching = Arc::clone(self);
-            let thread = std::thread::Builder::new().name("heartbeat".into());
-            thread.spawn(move || watching.watch_port()).map_err(|error| internal(&error))?;
+            threads::spawn(Kind::Outgoing, "heartbeat", move || watching.watch_port())
+                .map_err(|error| internal(&error))?;
             heart.watches_port = true;
         }
         Ok(())

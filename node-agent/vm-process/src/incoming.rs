@@ -11,6 +11,7 @@ use vmm_core::migrate::tls::{Fingerprint, Identity, TlsAcceptor};
 use vmm_core::migrate::{
     IncomingVm, MissingMemory, Outcome, Subject, TargetOptions, VmError, receive,
 };
+use vmm_core::threads::{self, Kind};
 
 use super::control::{Control, Phase, chain};
 use super::exit::ExitRecord;
@@ -56,8 +57,7 @@ pub(super) fn begin(
     // Written from now on, long before the VM runs and takes the locks of all its disks.
     options.disks.iter().try_for_each(|disk| disk.image.lock())?;
     let control = Arc::clone(control);
-    let thread = std::thread::Builder::new().name("migrate-in".into());
-    thread.spawn(move || run(&control, acceptor, &options))?;
+    threads::spawn(Kind::Incoming, "migrate-in", move || run(&control, acceptor, &options))?;
     Ok(())
 }
 
@@ -100,8 +100,7 @@ fn fetch(control: &Arc<Control>, missing: MissingMemory, mut acceptor: TlsAccept
     control.machine.pci().let_kernel(false);
     control.set_fetching(missing.status());
     let fetching = Arc::clone(control);
-    let thread = std::thread::Builder::new().name("migrate-rest".into());
-    let spawned = thread.spawn(move || {
+    let spawned = threads::spawn(Kind::Incoming, "migrate-rest", move || {
         let cut_off = |cut_off| fetching.machine.set_cut_off(cut_off);
         match missing.fetch(&mut acceptor, cut_off) {
             Ok(()) => {

@@ -60,6 +60,7 @@ use tokio_stream::wrappers::UnixListenerStream;
 use vmm_core::machine::{Machine, MachineEvent};
 use vmm_core::migrate::MovedDisk;
 use vmm_core::migrate::tls::Identity;
+use vmm_core::threads::{self, Kind};
 
 use control::{Control, Parts};
 use setup::Opened;
@@ -155,7 +156,7 @@ fn start(launch_file: &Path, startup: &StartupChannel) -> Result<Started, BoxErr
     let opened = setup::open(&process)?;
     jail::drop_privileges(&opened.root, process.uid)?;
     jail::seccomp::install()?;
-    vmm_core::threads::confine_with(jail::seccomp::leave_network);
+    threads::confine_with(jail::seccomp::confine);
     run(&process, opened)
 }
 
@@ -231,7 +232,9 @@ impl Started {
     fn serve(self, startup: StartupChannel) -> ExitCode {
         let Self { control, listener, events, receiving } = self;
         look_after(&control, "guest-agent", Control::watch_agent);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        // Of no kind, as this thread: what the agent asks for there begins threads of all kinds.
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.thread_name("control").enable_all().build();
         let runtime = runtime
             .unwrap_or_else(|error| end_alone(&control, &format!("nothing serves it: {error}")));
         let (address, fingerprint) = receiving.unzip();
@@ -258,8 +261,7 @@ impl Started {
 /// Starts a thread that the VM does not run without.
 fn look_after(control: &Arc<Control>, name: &str, work: impl FnOnce(&Control) + Send + 'static) {
     let own = Arc::clone(control);
-    let thread = std::thread::Builder::new().name(name.to_owned());
-    if let Err(error) = thread.spawn(move || work(&own)) {
+    if let Err(error) = threads::spawn(Kind::Helper, name, move || work(&own)) {
         end_alone(control, &format!("no thread `{name}`: {error}"));
     }
 }

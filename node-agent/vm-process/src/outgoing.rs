@@ -15,6 +15,7 @@ use vmm_core::migrate::{
     CancelToken, Commit, CommitWanted, Migrated, Progress, SourceError, SourceHooks, SourceOptions,
     Subject, migrate,
 };
+use vmm_core::threads::{self, Kind};
 
 use super::control::{Control, Copying, Phase, chain, internal};
 use super::exit::ExitRecord;
@@ -48,9 +49,10 @@ pub(super) fn begin(
         .map_err(|error| internal(&error))?;
     let options = enter(control, &request)?;
     let (events, receiver) = unbounded_channel();
-    let thread = std::thread::Builder::new().name("migrate-out".into());
     let (moving, id) = (Arc::clone(control), request.migration_id);
-    let spawned = thread.spawn(move || run(&moving, id, connector, &options, events));
+    let spawned = threads::spawn(Kind::Outgoing, "migrate-out", move || {
+        run(&moving, id, connector, &options, events)
+    });
     if let Err(error) = spawned {
         control.set_phase(Phase::Live);
         return Err(internal(&error));

@@ -8,6 +8,7 @@ use tonic::Status;
 use vmm_core::machine::Saving;
 use vmm_core::migrate::{DirtyPages, MigrationVm};
 use vmm_core::saved::SavedFiles;
+use vmm_core::threads::{self, Kind};
 
 use super::control::{Control, Copying, chain, internal, moved_on};
 use super::exit::ExitRecord;
@@ -80,8 +81,7 @@ impl Control {
             self.set_fetching(loading.status());
         }
         let control = Arc::clone(self);
-        let thread = std::thread::Builder::new().name("load".into());
-        thread.spawn(move || {
+        threads::spawn(Kind::Helper, "load", move || {
             control.guest_agent.set_time();
             if let Some(loading) = loading
                 && let Err(error) = control.machine.wait_loaded(loading)

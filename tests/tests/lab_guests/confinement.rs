@@ -43,7 +43,7 @@ fn check_process(lab: &Lab, pid: &str, guest: &Guest) -> anyhow::Result<u32> {
     // Every thread has the filters, not only the first.
     let threads = lab.sh(1, &format!("grep -h Seccomp: /proc/{pid}/task/*/status"))?;
     ensure!(threads.lines().all(|line| line.ends_with('2')), "{name}: {threads}");
-    check_vcpus(lab, pid, name, field("Seccomp_filters")?.parse()?)?;
+    check_kinds(lab, pid, name, field("Seccomp_filters")?.parse()?)?;
     check_limits(lab, pid, name)?;
     check_cgroup(lab, pid, guest)?;
 
@@ -54,18 +54,21 @@ fn check_process(lab: &Lab, pid: &str, guest: &Guest) -> anyhow::Result<u32> {
     Ok(uid)
 }
 
-/// Threads of vCPUs have a filter more than the first thread: it takes the network from them.
-fn check_vcpus(lab: &Lab, pid: &str, name: &str, filters: u32) -> anyhow::Result<()> {
+/// Each thread has the filter of its kind beyond the first thread's; a device has it beyond that of the vCPU that began it.
+fn check_kinds(lab: &Lab, pid: &str, name: &str, filters: u32) -> anyhow::Result<()> {
     let fields = "-e ^Name: -e ^Seccomp_filters:";
     let text = lab.sh(1, &format!("grep -h {fields} /proc/{pid}/task/*/status"))?;
     let values =
         text.lines().filter_map(|line| line.split_once(':')).map(|(_, value)| value.trim());
     let values: Vec<&str> = values.collect();
     let (threads, _) = values.as_chunks::<2>();
-    let vcpus: Vec<_> = threads.iter().filter(|[thread, _]| thread.starts_with("vcpu")).collect();
-    ensure!(!vcpus.is_empty(), "{name} has no vCPU: {text}");
-    let wanted = (filters + 1).to_string();
-    ensure!(vcpus.iter().all(|[_, has]| *has == wanted), "{name}'s vCPUs have the network: {text}");
+    for (kind, more) in [("vcpu", 1), ("deadline", 1), ("console", 2)] {
+        let of_kind: Vec<_> =
+            threads.iter().filter(|[thread, _]| thread.starts_with(kind)).collect();
+        let wanted = (filters + more).to_string();
+        let is_confined = !of_kind.is_empty() && of_kind.iter().all(|[_, has]| *has == wanted);
+        ensure!(is_confined, "{name}: threads `{kind}` are to have {wanted} filters: {text}");
+    }
     Ok(())
 }
 

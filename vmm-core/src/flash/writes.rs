@@ -19,6 +19,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::gate::WriteGate;
+use crate::threads::{self, Kind};
 use crate::virtio::Image;
 
 /// Bytes of a block: what is erased at once, and the most that the firmware writes at one go.
@@ -146,8 +147,9 @@ impl Writes {
         if self.thread.is_none() {
             let (theirs, image, gate) =
                 (Arc::clone(&self.waiting), Arc::clone(image), gate.clone());
-            let thread = std::thread::Builder::new().name("uefi-variables".to_owned());
-            self.thread = Some(thread.spawn(move || theirs.write_all(&image, &gate))?);
+            self.thread = Some(threads::spawn(Kind::Helper, "uefi-variables", move || {
+                theirs.write_all(&image, &gate)
+            })?);
         }
         Ok(())
     }

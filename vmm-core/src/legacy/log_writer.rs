@@ -14,6 +14,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::log_ring::{Core, LogFile};
+use crate::threads::{self, Kind};
 
 /// So long after the first byte that waits, it is written.
 const FLUSH_AFTER: Duration = Duration::from_millis(100);
@@ -61,8 +62,7 @@ pub(super) fn start(core: &Arc<Core>, log: LogFile) {
     core.lock().written = Some(Written::default());
     let file_bytes = log.file.metadata().map_or(0, |meta| meta.len());
     let mut writer = Writer { core: Arc::clone(core), log, file_bytes };
-    let thread = std::thread::Builder::new().name("serial-log".to_owned());
-    let spawned = thread.spawn(move || writer.run());
+    let spawned = threads::spawn(Kind::Helper, "serial-log", move || writer.run());
     if let Err(error) = spawned {
         tracing::warn!(%error, "no thread for the serial log: there is none");
         core.lock().written = None;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::MachineError;
 use super::error::kvm;
 use crate::kvm_ext;
+use crate::threads::{self, Kind};
 
 const CHIPS: [u32; 3] = [KVM_IRQCHIP_PIC_MASTER, KVM_IRQCHIP_PIC_SLAVE, KVM_IRQCHIP_IOAPIC];
 
@@ -39,7 +40,7 @@ pub(super) fn drop_missed_ticks(vm: Arc<VmFd>) {
             failed(error);
         }
     };
-    if let Err(error) = std::thread::Builder::new().name("ticks".to_owned()).spawn(work) {
+    if let Err(error) = threads::spawn(Kind::Helper, "ticks", work) {
         failed(error);
     }
 }

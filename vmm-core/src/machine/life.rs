@@ -56,7 +56,9 @@ impl Machine {
         if let Some(flash) = &self.legacy.flash {
             flash.start(&self.gate).map_err(os("start a thread"))?;
         }
-        self.begin_threads(&mut lock(&self.vcpus))
+        let mut vcpus = lock(&self.vcpus);
+        let present = vcpus.count.present();
+        self.begin_threads(&mut vcpus, present)
     }
 
     /// Lets the machine run: from its beginning, or from where it was paused. Devices come first,

@@ -159,7 +159,7 @@ impl Machine {
         }
         vcpus.create_more(&self.vm, present)?;
         self.note_power_on(&mut vcpus)?;
-        self.begin_threads(&mut vcpus)?;
+        self.begin_threads(&mut vcpus, present)?;
         self.while_out(*state, || {
             for index in usize::from(before)..usize::from(present) {
                 // It may have run before, and others may have tried to start it since.
@@ -251,10 +251,10 @@ impl Machine {
         Ok(())
     }
 
-    /// Starts the threads of those that have none yet. They wait until the machine runs.
-    pub(super) fn begin_threads(&self, vcpus: &mut Vcpus) -> Result<(), MachineError> {
+    /// Starts the threads of those among the first `count` that have none yet. They wait until the machine runs.
+    pub(super) fn begin_threads(&self, vcpus: &mut Vcpus, count: u8) -> Result<(), MachineError> {
         let Vcpus { all, threads, .. } = vcpus;
-        for (index, vcpu) in (0_u8..).zip(all.iter()).skip(threads.len()) {
+        for (index, vcpu) in (0..count).zip(all.iter()).skip(threads.len()) {
             let vcpu = Arc::clone(&vcpu.fd);
             let context = VcpuContext { index, vcpu, ..self.context.clone() };
             threads.push(vcpu::spawn(context).map_err(os("start a vCPU's thread"))?);

@@ -11,6 +11,7 @@ use super::{MachineEvent, ResetCause};
 use crate::gate::WriteGate;
 use crate::legacy::Notify;
 use crate::legacy::watchdog::Watchdog;
+use crate::threads::{self, Kind};
 use crate::vcpu::VcpuControl;
 
 /// How often the gate is looked at: bounds how long a vCPU computes on after the deadline. Its disk
@@ -35,7 +36,7 @@ impl DeadlineWatch {
     ) -> io::Result<Self> {
         let stopped = Arc::new((Mutex::new(false), Condvar::new()));
         let flag = Arc::clone(&stopped);
-        let thread = std::thread::Builder::new().name("deadline".to_owned()).spawn(move || {
+        let thread = threads::spawn(Kind::Helper, "deadline", move || {
             let mut looked = Instant::now();
             while !wait(&flag) {
                 let since = looked.elapsed().min(LOOKED_AWAY);

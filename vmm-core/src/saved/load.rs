@@ -10,7 +10,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use super::SavedMemory;
@@ -18,6 +18,7 @@ use super::memory::Buffer;
 use crate::memory::GuestMemory;
 use crate::memory::fault::Userfault;
 use crate::migrate::{Arriving, Fetching, PageRun};
+use crate::threads::{self, Kind};
 
 /// Pages that are read when one of them is wanted: what is beside it often follows.
 const NEIGHBOURS: u64 = 16;
@@ -65,8 +66,9 @@ impl Loading {
         let owner = Owner(Arc::clone(&shared));
         let begin = |name: &str, work: fn(&Shared) -> io::Result<()>| {
             let shared = Arc::clone(&shared);
-            let thread = thread::Builder::new().name(name.into());
-            thread.spawn(move || work(&shared).inspect_err(|_| shared.give_up()))
+            threads::spawn(Kind::Helper, name, move || {
+                work(&shared).inspect_err(|_| shared.give_up())
+            })
         };
         let threads = [begin("faults", Shared::serve_faults)?, begin("load", Shared::load_all)?];
         Ok(Self { owner, threads })

@@ -12,7 +12,7 @@ use crate::bus::Bus;
 use crate::gate::WriteGate;
 use crate::legacy::Notify;
 use crate::machine::{MachineEvent, ResetCause};
-use crate::threads;
+use crate::threads::{self, Kind};
 
 /// Where a vCPU's port and memory accesses go.
 #[derive(Debug, Clone)]
@@ -65,7 +65,7 @@ pub fn spawn(context: VcpuContext) -> io::Result<JoinHandle<()>> {
     let name = format!("vcpu{}", context.index);
     let control = context.control.clone();
     control.expect_thread();
-    let spawned = threads::spawn(&name, move || context.thread());
+    let spawned = threads::spawn(Kind::Vcpu, &name, move || context.thread());
     spawned.inspect_err(|_| control.forget_thread())
 }
 

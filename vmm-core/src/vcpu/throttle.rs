@@ -8,6 +8,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use super::VcpuControl;
+use crate::threads::{self, Kind};
 
 /// A run and a rest together take at least this long: each costs a vCPU its way out of the guest.
 const PERIOD: Duration = Duration::from_millis(40);
@@ -29,8 +30,7 @@ impl Throttle {
     /// If the thread that does it cannot be made.
     pub fn new(control: VcpuControl, percent: u8) -> io::Result<Self> {
         let (percents, changes) = channel();
-        let thread = std::thread::Builder::new().name("throttle".into());
-        thread.spawn(move || run(&control, percent, &changes))?;
+        threads::spawn(Kind::Helper, "throttle", move || run(&control, percent, &changes))?;
         Ok(Self { percents })
     }
 

@@ -13,7 +13,7 @@ use vmm_sys_util::epoll::{ControlOperation, Epoll, EpollEvent, EventSet};
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 
 use crate::gate::boottime_ns;
-use crate::threads;
+use crate::threads::{self, Kind};
 
 /// The token of the eventfd that ends a worker.
 const STOP: u64 = u64::MAX;
@@ -83,7 +83,7 @@ impl<E: Engine> Worker<E> {
         let mut watched = Watched::default();
         watched.update(&epoll, &engine.sources())?;
         let engine = Box::new(engine);
-        let thread = threads::spawn(name, move || run(&epoll, watched, engine))?;
+        let thread = threads::spawn(Kind::Device, name, move || run(&epoll, watched, engine))?;
         Ok(Self { stop, thread: Some(thread) })
     }
 

@@ -1,18 +1,27 @@
 //! The system calls a VM process may make once it is set up. All others kill it.
 //!
 //! Filters that refuse politely what libraries try and can do without (opening files, `clone3`, whose flags a filter
-//! cannot see), and the allowlist, for all threads. Those that a guest works on have one more, which takes the network from
-//! them. The stricter answer wins.
+//! cannot see), and the allowlist, for all threads. Those that do what the agent asks for, and start the others, have
+//! no more. Each other one has that of its kind, which takes from it what only other kinds need. The stricter answer wins.
+//!
+//! | kind | connections | of KVM |
+//! | --- | --- | --- |
+//! | vCPU | none, and no messages | runs its vCPU; interrupts, doorbells, memory slots |
+//! | device | none, and no messages | interrupts, doorbells, memory slots |
+//! | outgoing | makes them | runs no vCPU |
+//! | incoming | takes them | runs no vCPU |
+//! | helper | no new ones | runs no vCPU |
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use seccompiler::SeccompCmpArgLen::{Dword, Qword};
-use seccompiler::SeccompCmpOp::{Eq, MaskedEq};
+use seccompiler::SeccompCmpOp::{Eq, MaskedEq, Ne};
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCondition, SeccompFilter, SeccompRule, TargetArch,
     apply_filter, apply_filter_all_threads,
 };
+use vmm_core::threads::{KVM_RUN, Kind};
 
 /// The filter could not be made or installed.
 #[derive(Debug, thiserror::Error)]
@@ -133,23 +142,18 @@ const REFUSED: &[(i64, i32)] = &[
     (libc::SYS_sched_setaffinity, libc::EACCES),
 ];
 
-/// What only those threads need that talk to the agent and to other nodes.
-const NETWORK: &[i64] = &[
-    libc::SYS_socket,
-    libc::SYS_socketpair,
-    libc::SYS_connect,
-    libc::SYS_accept4,
-    libc::SYS_sendto,
-    libc::SYS_sendmsg,
-    libc::SYS_recvfrom,
-    libc::SYS_recvmsg,
-];
+/// The network, in the parts that kinds of threads need.
+const CONNECTING: &[i64] = &[libc::SYS_socket, libc::SYS_socketpair, libc::SYS_connect];
+const ACCEPTING: &[i64] = &[libc::SYS_accept4];
+const MESSAGES: &[i64] =
+    &[libc::SYS_sendto, libc::SYS_sendmsg, libc::SYS_recvfrom, libc::SYS_recvmsg];
 
-/// Ends the process where one of those is called.
-static WITHOUT_NETWORK: OnceLock<BpfProgram> = OnceLock::new();
+/// The filter of each of [`Kind::ALL`].
+static OF_KINDS: OnceLock<Vec<BpfProgram>> = OnceLock::new();
 
 /// Ioctl numbers by their type byte: KVM's; `T` (taps, FIONBIO); 0x12 (block devices); userfaultfd's; vhost's.
-const IOCTL_TYPES: [u64; 5] = [0xae, 0x54, 0x12, 0xaa, 0xaf];
+const IOCTL_TYPES: [u64; 5] = [KVM_TYPE, 0x54, 0x12, 0xaa, 0xaf];
+const KVM_TYPE: u64 = 0xae;
 
 /// Installs the filters of all threads. Needs no_new_privs.
 ///
@@ -157,25 +161,41 @@ const IOCTL_TYPES: [u64; 5] = [0xae, 0x54, 0x12, 0xaa, 0xaf];
 /// [`FilterError`]; the process must not run its guest then.
 pub fn install() -> Result<(), FilterError> {
     // Made once: threads of devices begin while a guest waits for them.
-    let _ = WITHOUT_NETWORK.set(without_network()?);
+    let _ = OF_KINDS.set(Kind::ALL.into_iter().map(of_kind).collect::<Result<_, _>>()?);
     for program in programs()? {
         apply_filter_all_threads(&program)?;
     }
     Ok(())
 }
 
-/// Takes the network from the calling thread, and from those that it starts: a guest works on it. After [`install`]; ends
-/// the process if it cannot.
-pub fn leave_network() {
-    let Some(program) = WITHOUT_NETWORK.get() else { return };
+/// Leaves the calling thread, and those that it starts, no more than its kind needs. After [`install`]; ends the process if
+/// it cannot.
+pub fn confine(kind: Kind) {
+    let Some(program) = OF_KINDS.get().and_then(|all| all.get(kind as usize)) else { return };
     if let Err(error) = apply_filter(program) {
-        tracing::error!(%error, "a thread of the guest keeps the network: the VM ends");
+        tracing::error!(%error, ?kind, "a thread cannot be confined: the VM ends");
         std::process::abort();
     }
 }
 
-fn without_network() -> Result<BpfProgram, FilterError> {
-    let rules: Rules = NETWORK.iter().map(|call| (*call, Vec::new())).collect();
+/// Ends the process at what the allowlist has for other kinds only.
+fn of_kind(kind: Kind) -> Result<BpfProgram, FilterError> {
+    let network: &[&[i64]] = match kind {
+        Kind::Vcpu | Kind::Device => &[CONNECTING, ACCEPTING, MESSAGES],
+        Kind::Outgoing => &[ACCEPTING],
+        Kind::Incoming => &[CONNECTING],
+        Kind::Helper => &[CONNECTING, ACCEPTING],
+    };
+    let mut rules: Rules = network.concat().into_iter().map(|call| (call, Vec::new())).collect();
+    let request = |is, number| SeccompCondition::new(1, Dword, is, number);
+    let forbidden = match kind.kvm_requests() {
+        Some(needed) => {
+            let others = needed.into_iter().map(|number| request(Ne, number));
+            others.chain([request(MaskedEq(0xff00), KVM_TYPE << 8)]).collect::<Result<_, _>>()?
+        }
+        None => vec![request(Eq, KVM_RUN)?],
+    };
+    rules.insert(libc::SYS_ioctl, vec![SeccompRule::new(forbidden)?]);
     let (others, these) = (SeccompAction::Allow, SeccompAction::KillProcess);
     let filter = SeccompFilter::new(rules, others, these, TargetArch::x86_64)?;
     Ok(BpfProgram::try_from(filter)?)
@@ -252,7 +272,7 @@ mod tests {
     #[test]
     fn the_filters_fit_the_kernel_and_leave_dangerous_calls_out() {
         assert!(programs().unwrap().iter().all(|program| program.len() < 4096));
-        assert!(without_network().unwrap().len() < 100);
+        assert!(Kind::ALL.iter().all(|kind| of_kind(*kind).unwrap().len() < 100));
         let rules = allowlist().unwrap();
         let dangerous = [
             libc::SYS_execve,

@@ -5,6 +5,8 @@ use std::io::{self, Read};
 use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 
+use vmm_core::threads::{self, KVM_RUN, Kind};
+
 use super::{drop_privileges, enter_namespaces, files, seccomp};
 use crate::skip;
 
@@ -29,7 +31,7 @@ enum End {
 /// Given the path of the secret and the id of the parent process.
 type Attempt = (&'static str, End, fn(&str, i64) -> io::Result<()>);
 
-const ATTEMPTS: [Attempt; 13] = [
+const ATTEMPTS: [Attempt; 12] = [
     ("opens another VM's disk", End::Refused, |secret, _| File::open(secret).map(drop)),
     ("makes a file", End::Refused, |_, _| File::create("/here").map(drop)),
     ("opens a file by its handle", End::Killed, |_, _| call(libc::SYS_open_by_handle_at, 0, 0)),
@@ -42,16 +44,28 @@ const ATTEMPTS: [Attempt; 13] = [
     ("asks the agent at its socket", End::Killed, |_, _| socket(libc::AF_UNIX)),
     ("changes the host's network", End::Killed, |_, _| socket(libc::AF_NETLINK)),
     ("listens to the host's network", End::Killed, |_, _| socket(libc::AF_PACKET)),
-    ("connects from a thread that runs the guest", End::Killed, |_, _| {
-        seccomp::leave_network();
-        socket(libc::AF_INET)
-    }),
     ("becomes root again", End::Killed, |_, _| call(libc::SYS_setuid, 0, 0)),
     ("mounts", End::Killed, |_, _| call(libc::SYS_mount, 0, 0)),
 ];
 
+/// What some kinds of threads do, and which. It is done to no descriptor, so it fails where it is let through.
+const DEEDS: [(&str, [i64; 2], &[Kind]); 6] = [
+    ("connects", [libc::SYS_connect, 0], &[Kind::Outgoing]),
+    ("takes a connection", [libc::SYS_accept4, 0], &[Kind::Incoming]),
+    ("sends a descriptor", [libc::SYS_sendmsg, 0], &OF_THE_HOST),
+    ("runs a vCPU", [libc::SYS_ioctl, KVM_RUN.cast_signed()], &[Kind::Vcpu]),
+    ("sets a vCPU's registers", [libc::SYS_ioctl, 0x4090_ae82], &OF_THE_HOST),
+    ("raises an interrupt", [libc::SYS_ioctl, 0x4008_ae61], &Kind::ALL),
+];
+/// No guest works on these.
+const OF_THE_HOST: [Kind; 3] = [Kind::Outgoing, Kind::Incoming, Kind::Helper];
+
+fn deed_of(kind: Kind, deed: &str) -> String {
+    format!("{kind:?} {deed}")
+}
+
 fn call(number: i64, first: i64, second: i64) -> io::Result<()> {
-    // SAFETY: none of these calls is let through; if one were, its arguments name no memory.
+    // SAFETY: the arguments name no memory, and no descriptor that is open.
     let answer = unsafe { libc::syscall(number, first, second, 0, 0, 0, 0) };
     if answer == -1 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
@@ -64,7 +78,6 @@ fn socket(family: i32) -> io::Result<()> {
 #[test]
 fn a_prisoner() {
     let (Ok(attempt), Ok(secret)) = (std::env::var(ATTEMPT), std::env::var(SECRET)) else { return };
-    let (_, _, attempt) = ATTEMPTS.iter().find(|(name, _, _)| *name == attempt).unwrap();
     // Before the jail is closed it works.
     File::open(&secret).unwrap();
     let root = std::path::Path::new(&secret).with_file_name("root");
@@ -72,7 +85,16 @@ fn a_prisoner() {
     enter_namespaces().unwrap();
     drop_privileges(&root, Some(40_000)).unwrap();
     seccomp::install().unwrap();
-    attempt(&secret, parent).unwrap_err();
+    threads::confine_with(seccomp::confine);
+    if let Some((_, _, attempt)) = ATTEMPTS.iter().find(|(name, _, _)| *name == attempt) {
+        attempt(&secret, parent).unwrap_err();
+        return;
+    }
+    let mut deeds = Kind::ALL.into_iter().flat_map(|kind| DEEDS.map(|deed| (kind, deed)));
+    let (kind, (_, [number, second], _)) =
+        deeds.find(|(kind, (deed, _, _))| deed_of(*kind, deed) == attempt).unwrap();
+    let done = threads::spawn(kind, "prisoner", move || call(number, -1, second));
+    assert_eq!(done.unwrap().join().unwrap().unwrap_err().raw_os_error(), Some(libc::EBADF));
 }
 
 /// Behind Landlock alone, in the process that [`landlock_alone_keeps_files_closed`] starts; in any other it does nothing.
@@ -113,9 +135,14 @@ fn nobody_breaks_out() {
     std::fs::create_dir(folder.path().join("root")).unwrap();
     let secret = folder.path().join("other.raw");
     std::fs::write(&secret, "another VM's").unwrap();
-    for (name, end, _) in ATTEMPTS {
+    let mut expected = ATTEMPTS.map(|(name, end, _)| (name.to_owned(), end)).to_vec();
+    for (deed, _, by) in DEEDS {
+        let end = |kind| if by.contains(&kind) { End::Refused } else { End::Killed };
+        expected.extend(Kind::ALL.map(|kind| (deed_of(kind, deed), end(kind))));
+    }
+    for (name, end) in expected {
         let mut prisoner = Command::new(std::env::current_exe().unwrap());
-        prisoner.args(["--exact", "jail::tests::a_prisoner"]).env(ATTEMPT, name);
+        prisoner.args(["--exact", "jail::tests::a_prisoner"]).env(ATTEMPT, &name);
         let output = prisoner.env(SECRET, &secret).output().unwrap();
         let found = match (output.status.success(), output.status.signal()) {
             (true, _) => End::Refused,
