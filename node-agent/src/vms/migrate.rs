@@ -433,6 +433,14 @@ async fn commit(
     txn: Txn,
     committed: &Placement,
 ) -> CommitOutcome {
+    // What is sent to a leader that has fallen silent may be written or not, and nobody knows before a majority is back.
+    // A read that fails leaves no such doubt.
+    let missed_ms = 2 * node.lease.timing().heartbeat_interval_ms();
+    if node.lease.age_ms().is_none_or(|age_ms| age_ms > missed_ms)
+        && let Err(error) = cluster.get(&keys::placement(vm), Consistency::Linearizable).await
+    {
+        return CommitOutcome::Refused(error.to_string());
+    }
     let (mut may_be_written, mut failure) = (false, LastFailure::default());
     loop {
         let why = match cluster.txn(txn.clone()).await {
