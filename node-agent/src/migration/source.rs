@@ -189,7 +189,9 @@ impl Source<'_> {
         F: Future<Output = CommitOutcome> + Send,
         P: FnMut(MigrationProgress) + Send,
     {
-        let mut client = self.supervisor.client(self.name)?;
+        let Ok(mut client) = self.supervisor.client(self.name) else {
+            return Err(self.lost(&Status::not_found("its process is gone")).await);
+        };
         let request = MigrateOutRequest {
             migration_id: self.options.migration_id.clone(),
             address: self.look_up(&prepared.address).await?,
@@ -204,8 +206,14 @@ impl Source<'_> {
             post_copy: self.options.post_copy,
             throttle_limit_percent: self.options.throttle_limit_percent.map(u32::from),
         };
-        let events = client.migrate_out(request).await;
-        let mut events = events.map_err(|status| self.refused("migrate", status))?.into_inner();
+        let mut events = match client.migrate_out(request).await {
+            Ok(events) => events.into_inner(),
+            // It has a cause where it is the connection's, and no answer of the process.
+            Err(status) if std::error::Error::source(&status).is_some() => {
+                return Err(self.lost(&status).await);
+            }
+            Err(status) => return Err(self.refused("migrate", status)),
+        };
         let mut cancelled = false;
         let wanted = loop {
             let event = tokio::select! {

@@ -171,6 +171,17 @@ fn options() -> SourceOptions {
     }
 }
 
+/// A busy guest moves ahead of its memory.
+fn outrun() -> SourceOptions {
+    SourceOptions {
+        downtime_limit_ms: 1,
+        bandwidth_limit_mib_s: 1,
+        post_copy: true,
+        throttle_limit_percent: Some(0),
+        ..options()
+    }
+}
+
 /// Two nodes that share a pool, and a VM with a disk that runs on the first.
 struct Pair {
     source: Node,
@@ -285,20 +296,13 @@ async fn a_vm_that_outruns_its_migration_goes_ahead_of_its_memory() {
         return crate::skip::this_test(&format!("userfaultfd cannot be opened: {error}"));
     }
     let mut pair = Pair::with(|wanted| crate::common::keep_busy(wanted)).await;
-    let options = SourceOptions {
-        downtime_limit_ms: 1,
-        bandwidth_limit_mib_s: 1,
-        post_copy: true,
-        throttle_limit_percent: Some(0),
-        ..options()
-    };
     let committed = Arc::clone(&pair.peer.committed);
     let commit = || async move {
         *committed.lock().unwrap() = Some(Generation(2));
         CommitOutcome::Committed(Generation(2))
     };
     let (supervisor, never) = (&pair.source.supervisor, CancellationToken::new());
-    let moved = run_source(supervisor, &pair.vm, &pair.peer, options, commit, |_| (), never).await;
+    let moved = run_source(supervisor, &pair.vm, &pair.peer, outrun(), commit, |_| (), never).await;
     let moved = moved.unwrap();
     assert!(moved.is_confirmed && moved.figures.missing_bytes > 0, "{:?}", moved.figures);
     let mut phases = Vec::new();

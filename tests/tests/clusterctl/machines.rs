@@ -147,8 +147,20 @@ impl Machines {
 
     /// Takes the carrier from its `eth1`.
     pub(crate) fn pull_cable(&self, node: &str) {
-        let pid = self.node(node).pid().to_string();
-        run(&["nsenter", "--net", "--target", &pid, "ip", "link", "set", "cable", "down"]);
+        self.ip(node, "link set cable down");
+    }
+
+    /// Runs `ip` in its network.
+    pub(crate) fn ip(&self, node: &str, line: &str) {
+        let line = format!("nsenter --net --target {} ip {line}", self.node(node).pid());
+        run(&line.split(' ').collect::<Vec<_>>());
+    }
+
+    /// The agent that a VM's process is a child of.
+    pub(crate) fn agent_of(process: Pid) -> Pid {
+        let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+        let parent = status.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap();
+        Pid::from_raw(parent.trim().parse().unwrap())
     }
 }
 

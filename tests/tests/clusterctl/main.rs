@@ -10,6 +10,7 @@ mod joining;
 mod leader;
 mod limits;
 mod machines;
+mod moves;
 mod past;
 mod policy;
 mod rig;

@@ -5,7 +5,6 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 
 use super::machines::{Machines, SWITCH};
 use super::rig::wait;
@@ -213,9 +212,7 @@ fn an_agent_that_stands_still_for_three_seconds_costs_no_vm() {
     let before = vms.map(|(vm, _)| machines.processes(vm));
     // Whichever leads is among them.
     for process in &before {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", process[0].1)).unwrap();
-        let parent = status.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap();
-        let agent = Pid::from_raw(parent.trim().parse().unwrap());
+        let agent = Machines::agent_of(process[0].1);
         kill(agent, Signal::SIGSTOP).unwrap();
         std::thread::sleep(STALL);
         kill(agent, Signal::SIGCONT).unwrap();

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use node_agent::migration::{
@@ -12,13 +13,18 @@ use node_agent::migration::{
 };
 use node_agent::supervisor::{DiskFile, Supervisor, VmState};
 use proto::Generation;
-use proto::v1::{FinishMigrationRequest, MigrationProgress};
+use proto::v1::{
+    AbortMigrationRequest, FinishMigrationRequest, FinishMigrationResponse, MigrationProgress,
+    PrepareMigrationRequest, PrepareMigrationResponse,
+};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use vmm_core::memory::fault::Userfault;
 use vmm_core::migrate::Phase;
 
-use super::Pair;
 use super::link::Link;
+use super::{Pair, Target, outrun};
 use crate::common::{LIMIT, Node, is_in_order, keep_busy, lacks_kvm_or_root, launch, wait_for};
 
 /// What breaks.
@@ -43,8 +49,18 @@ enum Place {
     Nowhere,
 }
 
-/// Where it runs if that happens while it is still the source's (its disks are copied, or its memory, or the guest stands
-/// still for the rest), and while the cluster's log is asked for the commit, which it writes.
+/// When it breaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Moment {
+    /// The target has a process for it, and the source's has not heard of that yet.
+    Prepared,
+    In(Phase),
+}
+
+const COMMIT: Moment = Moment::In(Phase::Commit);
+
+/// Where it runs if that happens while it is still the source's (the target is prepared, its disks are copied, or its memory,
+/// or the guest stands still for the rest), and while the cluster's log is asked for the commit, which it writes.
 const TABLE: [(Fault, [Place; 2]); 6] = [
     (Fault::SourceDies, [Place::Nowhere, Place::Target]),
     (Fault::TargetDies, [Place::Source, Place::Nowhere]),
@@ -58,36 +74,81 @@ const TABLE: [(Fault, [Place; 2]); 6] = [
 const ON_DISK: u8 = 7;
 
 #[tokio::test(flavor = "multi_thread")]
+async fn one_copy_runs_whatever_breaks_once_the_target_is_prepared() {
+    break_all(Moment::Prepared).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_copy_runs_whatever_breaks_while_its_disk_is_copied() {
-    break_all(Phase::Disks).await;
+    break_all(Moment::In(Phase::Disks)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_copy_runs_whatever_breaks_in_precopy() {
-    break_all(Phase::Precopy).await;
+    break_all(Moment::In(Phase::Precopy)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_copy_runs_whatever_breaks_while_the_guest_stands_still() {
-    break_all(Phase::StopAndCopy).await;
+    break_all(Moment::In(Phase::StopAndCopy)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_copy_runs_whatever_breaks_at_the_commit() {
-    break_all(Phase::Commit).await;
+    break_all(COMMIT).await;
 }
 
-async fn break_all(moment: Phase) {
+/// What costs the VM its life then, the loss of one of its processes, takes whole agents (`tests/tests/clusterctl/moves.rs`).
+#[tokio::test(flavor = "multi_thread")]
+async fn memory_that_follows_its_vm_arrives_whatever_breaks_between_the_processes() {
+    if lacks_kvm_or_root() {
+        return;
+    }
+    if let Err(error) = Userfault::open() {
+        return crate::skip::this_test(&format!("userfaultfd cannot be opened: {error}"));
+    }
+    for fault in [Fault::LinkIsCut, Fault::SourceAgentEnds, Fault::TargetAgentEnds] {
+        let mut pair = Pair::with(|wanted| keep_busy(wanted)).await;
+        pair.peer.link = Some(Link::new());
+        let (link, cancel) = (pair.peer.link.as_ref().unwrap(), CancellationToken::new());
+        let commit = || async {
+            // What is still missing stays so.
+            link.hold();
+            *pair.peer.committed.lock().unwrap() = Some(Generation(2));
+            CommitOutcome::Committed(Generation(2))
+        };
+        let (source, stop) = (&pair.source.supervisor, cancel.clone());
+        let moved = run_source(source, &pair.vm, &pair.peer, outrun(), commit, |_| (), stop).await;
+        let rest = moved.unwrap().rest.expect("all of its memory came before it ran");
+        let rest = (fault != Fault::SourceAgentEnds).then_some(rest);
+        strike(&pair, fault, &cancel);
+        if fault == Fault::LinkIsCut {
+            for node in [&pair.source, &pair.target] {
+                let log = node.supervisor.console_log(&pair.vm).with_file_name("process.log");
+                let noticed = || std::fs::read_to_string(&log).ok()?.find("connect again");
+                wait_for("both ends to notice", noticed).await;
+            }
+        }
+        link.mend();
+        if let Some(rest) = rest {
+            let done = tokio::time::timeout(LIMIT, rest.follow(|_| ())).await;
+            assert_eq!(done.unwrap().unwrap().missing_bytes, 0, "{fault:?}");
+        }
+        runs_at_the_target(&mut pair, Place::Target).await;
+    }
+}
+
+async fn break_all(moment: Moment) {
     if lacks_kvm_or_root() {
         return;
     }
     for (fault, places) in TABLE {
-        let (begin, place) = (Instant::now(), places[usize::from(moment == Phase::Commit)]);
+        let (begin, place) = (Instant::now(), places[usize::from(moment == COMMIT)]);
         let mut pair = Pair::with(|wanted| keep_busy(wanted)).await;
         let (own_disk, content) = (pair.shared.path().join("web.raw"), vec![ON_DISK; 1 << 20]);
         std::fs::write(&own_disk, &content).unwrap();
         let local_pool = tempfile::tempdir().unwrap();
-        if moment == Phase::Disks {
+        if moment == Moment::In(Phase::Disks) {
             pair.take_disk_to(local_pool.path(), 1 << 20);
         }
         pair.peer.link = Some(Link::new());
@@ -95,7 +156,11 @@ async fn break_all(moment: Phase) {
         let outcome = outcome.unwrap_or_else(|_| panic!("{fault:?}, {moment:?}: it hangs"));
         println!("{fault:?}, {moment:?}: {outcome:?} after {:?}", begin.elapsed());
         if fault == Fault::SourceAgentEnds {
-            follow(&pair, moment == Phase::Commit).await;
+            follow(&pair, moment == COMMIT).await;
+        }
+        if moment == Moment::Prepared && place == Place::Source {
+            // Nobody has called at the process, which would wait for a minute: its agent reads the placement sooner.
+            give_up_at_the_target(&pair).await;
         }
         check_report(fault, place, outcome);
         match place {
@@ -116,7 +181,7 @@ async fn break_all(moment: Phase) {
 }
 
 /// Migrates, with a fault at this moment. `None`: the source's agent has ended, or has nothing more to do.
-async fn meet(pair: &Pair, moment: Phase, fault: Fault) -> Option<Result<Moved, MigrationError>> {
+async fn meet(pair: &Pair, moment: Moment, fault: Fault) -> Option<Result<Moved, MigrationError>> {
     // The guest writes to 512 KiB all the time, so it stands still for a quarter of a second: long enough to be met.
     let options =
         SourceOptions { downtime_limit_ms: 2_000, bandwidth_limit_mib_s: 2, ..pair.options() };
@@ -124,7 +189,8 @@ async fn meet(pair: &Pair, moment: Phase, fault: Fault) -> Option<Result<Moved, 
     let link = pair.peer.link.as_ref().unwrap();
     let mut is_met = false;
     let progress = |now: MigrationProgress| {
-        if moment != Phase::Commit && now.phase == moment.as_str() && !is_met {
+        let is_now = matches!(moment, Moment::In(phase) if now.phase == phase.as_str());
+        if is_now && moment != COMMIT && !is_met {
             is_met = true;
             // It gets no further before that has happened.
             link.hold();
@@ -133,7 +199,7 @@ async fn meet(pair: &Pair, moment: Phase, fault: Fault) -> Option<Result<Moved, 
     };
     let committed = pair.peer.committed.clone();
     let commit = || async {
-        if moment == Phase::Commit {
+        if moment == COMMIT {
             reached.notify_one();
         }
         broken.notified().await;
@@ -141,7 +207,10 @@ async fn meet(pair: &Pair, moment: Phase, fault: Fault) -> Option<Result<Moved, 
         CommitOutcome::Committed(Generation(2))
     };
     let (source, stop) = (&pair.source.supervisor, cancel.clone());
-    let migration = run_source(source, &pair.vm, &pair.peer, options, commit, progress, stop);
+    let struck = Notify::new();
+    let waits = (moment == Moment::Prepared).then_some([&reached, &struck]);
+    let peer = Preparing { target: &pair.peer, waits };
+    let migration = run_source(source, &pair.vm, &peer, options, commit, progress, stop);
     let breaking = async {
         reached.notified().await;
         strike(pair, fault, &cancel);
@@ -149,8 +218,9 @@ async fn meet(pair: &Pair, moment: Phase, fault: Fault) -> Option<Result<Moved, 
         if fault == Fault::SourceAgentEnds {
             return;
         }
+        struck.notify_one();
         broken.notify_one();
-        if (fault, moment) != (Fault::TargetDies, Phase::Commit) {
+        if (fault, moment) != (Fault::TargetDies, COMMIT) {
             std::future::pending::<()>().await;
         }
         // The agent would ask it for 15 s more.
@@ -160,6 +230,46 @@ async fn meet(pair: &Pair, moment: Phase, fault: Fault) -> Option<Result<Moved, 
     tokio::select! {
         outcome = migration => Some(outcome),
         () = breaking => None,
+    }
+}
+
+/// The target's agent.
+struct Preparing<'a> {
+    target: &'a Target,
+    /// Once it is prepared it tells the first, and waits for the second before it answers.
+    waits: Option<[&'a Notify; 2]>,
+}
+
+#[async_trait]
+impl TargetPeer for Preparing<'_> {
+    async fn prepare(
+        &self,
+        request: PrepareMigrationRequest,
+    ) -> Result<PrepareMigrationResponse, Status> {
+        let prepared = self.target.prepare(request).await;
+        if let Some([reached, struck]) = self.waits {
+            reached.notify_one();
+            struck.notified().await;
+        }
+        prepared
+    }
+
+    async fn finish(
+        &self,
+        request: FinishMigrationRequest,
+    ) -> Result<FinishMigrationResponse, Status> {
+        self.target.finish(request).await
+    }
+
+    async fn abort(&self, request: AbortMigrationRequest) -> Result<(), Status> {
+        self.target.abort(request).await
+    }
+}
+
+async fn give_up_at_the_target(pair: &Pair) {
+    let waiting = pair.target.supervisor.get(&pair.vm).and_then(|vm| vm.migration_id);
+    if let Some(id) = waiting {
+        pair.peer.incoming().abort(&pair.vm, &id, "it stays where it is").await.unwrap();
     }
 }
 

@@ -10,7 +10,7 @@ enum Way {
     Open,
     /// What is sent waits.
     Held,
-    /// For good: also for connections that are made later.
+    /// Until it is mended: also for connections that are made later.
     Cut,
 }
 
@@ -29,6 +29,11 @@ impl Link {
 
     pub(super) fn cut(&self) {
         self.0.send_replace(Way::Cut);
+    }
+
+    /// Carries again, whatever it did.
+    pub(super) fn mend(&self) {
+        self.0.send_replace(Way::Open);
     }
 
     pub(super) fn is_cut(&self) -> bool {

@@ -64,7 +64,9 @@ impl Work {
 
 /// The image: reset vector, the way into protected mode, the program.
 pub(crate) fn firmware(work: Work) -> anyhow::Result<Vec<u8>> {
-    let program = program(work, cycles_per_ms() >> UNIT_SHIFT)?;
+    // Less than a batch in a millisecond: its milliseconds are longer.
+    let slower = work.rate_mib_s.map_or(1, |rate| (((BATCH * PAGE * 1000) >> 20) / rate).max(1));
+    let program = program(work, (cycles_per_ms() >> UNIT_SHIFT) * slower)?;
     let mut image = vec![0_u8; IMAGE_BYTES];
     let mut put = |offset: u16, bytes: &[u8]| {
         let begin = SEGMENT_OFFSET + usize::from(offset);
