@@ -610,6 +610,20 @@ fn a_vm_on_local_storage_waits_for_its_node() {
 }
 
 #[test]
+fn a_drain_moves_first_what_matters_most() {
+    let cluster = Cluster::new(
+        "node1 alive drained\nnode2 alive
+         vm a on node1 started ha home=node1
+         vm b on node1 started ha home=node1 priority=5
+         vm c on node1 started ha home=node1 priority=9",
+    );
+    assert_eq!(
+        cluster.actions(),
+        ["migrate c g3 r40 node1 -> node2", "migrate b g3 r40 node1 -> node2"]
+    );
+}
+
+#[test]
 fn a_drain_moves_so_many_at_once() {
     let mut cluster = Cluster::new(
         "node1 alive drained\nnode2 alive\nnode3 alive
