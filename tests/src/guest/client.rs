@@ -45,6 +45,8 @@ pub struct Status {
     pub disk_error: String,
     /// Its second disk or its CD-ROM, if it has one.
     pub second_disk: Option<SecondDisk>,
+    /// The hardware addresses of its network cards, sorted.
+    pub cards: Vec<String>,
 }
 
 /// The guest's second disk, as it found it when it last looked.

@@ -23,7 +23,10 @@ const SCENARIOS: &[Scenario<OneNode>] = &[
     ("eight small VMs, each confined to what is its own, one without a network", eight_small_vms),
     ("an installed Debian starts by UEFI, whose boot entries last", uefi::an_installed_debian),
     ("a guest with its distribution's agent", |stage| agent::check(&stage.lab)),
-    ("a running VM is given CPUs and a disk, keeps them, and loses them", more_cpus_and_a_disk),
+    (
+        "a running VM is given CPUs, a disk and a card, keeps them, and loses them",
+        more_cpus_and_a_disk,
+    ),
     ("a disk boots by its own boot loader", firmware::a_disk_with_a_boot_loader),
     ("guests with four and eight CPUs, PVH and a bzImage, two disks, the power button", many_cpus),
     ("a running VM is copied, and goes back to a snapshot", back_to_a_snapshot),
@@ -190,9 +193,10 @@ fn back_to_its_memory(lab: &Lab, guest: &Guest) -> anyhow::Result<()> {
     lab.ctl(1, &["vm", "snapshot", "delete", name, "busy"]).map(drop)
 }
 
-/// Its kernel hears of them by ACPI. It starts the CPUs and drives the disk, also a slower one; lets go of the last
-/// ones when asked; and finds what it has again at its next start.
+/// Its kernel hears of them by ACPI. It starts the CPUs and drives the disk, also a slower one, and the card; lets
+/// go of the last ones when asked; and finds what it has again at its next start.
 fn more_cpus_and_a_disk(stage: &mut OneNode) -> anyhow::Result<()> {
+    const MAC: &str = "02:00:00:00:77:02";
     let OneNode { lab } = stage;
     let guest = Guest { ha: false, ..Guest::new("plugged", 100) };
     let name = &guest.name;
@@ -223,6 +227,16 @@ fn more_cpus_and_a_disk(stage: &mut OneNode) -> anyhow::Result<()> {
     sees(2, wanted)?;
     set(&["--unset", "disks[1]"])?;
     sees(2, None)?;
+    let has_card = |wanted: bool| {
+        wait_until(BOOT, &format!("it has its second network card: {wanted}"), || {
+            let cards = lab.await_guest(1, &guest, BOOT)?.cards;
+            Ok(cards.len() == 1 + usize::from(wanted) && cards.contains(&MAC.to_owned()) == wanted)
+        })
+    };
+    set(&["nics[+].network=lan", &format!("nics[1].mac={MAC}")])?;
+    has_card(true)?;
+    set(&["--unset", "nics[1]"])?;
+    has_card(false)?;
     let now = lab.await_guest(1, &guest, BOOT)?;
     ensure!(now.boot_id == first.boot_id, "it was started anew");
 

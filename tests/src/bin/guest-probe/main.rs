@@ -67,8 +67,19 @@ impl Shared {
             last_record: self.last_record.load(Ordering::Relaxed),
             disk_error: self.disk_error.lock().unwrap_or_else(PoisonError::into_inner).clone(),
             second_disk: self.second_disk.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            cards: cards(),
         }
     }
+}
+
+/// See [`Status::cards`].
+fn cards() -> Vec<String> {
+    let interfaces = std::fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
+    let cards = interfaces.map(|entry| entry.path()).filter(|path| path.join("device").exists());
+    let addresses = cards.filter_map(|card| std::fs::read_to_string(card.join("address")).ok());
+    let mut addresses: Vec<String> = addresses.map(|text| text.trim().to_owned()).collect();
+    addresses.sort();
+    addresses
 }
 
 fn main() -> std::io::Result<()> {
