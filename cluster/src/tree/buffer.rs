@@ -21,6 +21,8 @@ pub(super) struct Buffer {
     sequence: u64,
     /// The change whose commit failed last: it is not tried again by itself.
     failed: Option<u64>,
+    /// See [`Plan::is_cut_short`].
+    is_cut_short: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +44,8 @@ pub(super) struct Plan {
     pub(super) appended_from: Option<usize>,
     /// The file must be new.
     pub(super) exclusive: bool,
+    /// Its writer had more to say than fits: this beginning is not to take the place of what is there.
+    pub(super) is_cut_short: bool,
     sequence: u64,
 }
 
@@ -55,6 +59,7 @@ impl Buffer {
             exclusive: false,
             sequence: 0,
             failed: None,
+            is_cut_short: false,
         }
     }
 
@@ -87,9 +92,12 @@ impl Buffer {
 
     /// A write; `append`: at the end, whatever the offset.
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8], append: bool) -> Result<(), Errno> {
-        let from = if append { self.data.len() } else { within(offset)? };
-        let to = from.checked_add(bytes.len()).filter(|to| *to <= FILE_MAX);
-        let to = to.ok_or(Errno::EFBIG)?;
+        let from =
+            if append { self.data.len() } else { usize::try_from(offset).unwrap_or(usize::MAX) };
+        let Some(to) = from.checked_add(bytes.len()).filter(|to| *to <= FILE_MAX) else {
+            self.is_cut_short = self.is_dirty();
+            return Err(Errno::EFBIG);
+        };
         self.edit = match self.edit {
             Edit::Clean if append => Edit::Appended(from),
             kept @ Edit::Appended(_) if append => kept,
@@ -106,6 +114,7 @@ impl Buffer {
     /// Cuts or extends it, by `ftruncate`.
     pub(super) fn truncate(&mut self, size: u64) -> Result<(), Errno> {
         self.data.resize(within(size)?, 0);
+        self.is_cut_short = false;
         self.edit = Edit::Rewritten;
         self.changed();
         Ok(())
@@ -114,6 +123,7 @@ impl Buffer {
     /// Empties it, by `O_TRUNC`.
     pub(super) fn empty(&mut self) {
         self.data.clear();
+        self.is_cut_short = false;
         self.edit = Edit::Rewritten;
         self.changed();
     }
@@ -148,6 +158,7 @@ impl Buffer {
             expected,
             appended_from,
             exclusive: self.exclusive,
+            is_cut_short: self.is_cut_short,
             sequence: self.sequence,
         })
     }
@@ -159,6 +170,7 @@ impl Buffer {
         if self.sequence == plan.sequence {
             self.data.clone_from(&plan.content);
             self.edit = Edit::Clean;
+            self.is_cut_short = false;
         } else if let Edit::Appended(_) = self.edit {
             let tail = self.data.split_off(planned_len.min(self.data.len()));
             self.data.clone_from(&plan.content);

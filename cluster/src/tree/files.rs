@@ -254,6 +254,10 @@ impl Tree {
         is_new: bool,
         caller: Caller,
     ) -> Result<Saved, Errno> {
+        if plan.is_cut_short {
+            let why = format!("more than {} MiB was written to {path}", names::FILE_MAX >> 20);
+            return Err(self.errno_at(path, Failure::Refused(FileRefused::TooLarge(why))));
+        }
         let expected = plan.expected.map(Revision);
         let content = Some(plan.content.clone());
         let mut changes = vec![FileChange { path: path.to_owned(), expected, content }];

@@ -242,10 +242,14 @@ fn limits_have_their_own_errors() -> Outcome {
     let path = tree.path("large");
     let mut file = create(&path, 0)?;
     file.write_all(&vec![7; 1 << 20])?;
-    assert_eq!(failure(file.write_all(b"x")), Errno::EFBIG);
     assert_eq!(failure(file.set_len((1 << 20) + 1)), Errno::EFBIG);
     close(file)?;
-    assert_eq!(fs::read(&path)?, vec![7; 1 << 20]);
+    // The beginning of what is too large takes the place of nothing.
+    let mut file = fs::File::create(&path)?;
+    assert_eq!(failure(file.write_all(&vec![8; 2 << 20])), Errno::EFBIG);
+    assert_eq!(close(file), Err(Errno::EFBIG));
+    wait("it is what it was", || fs::read(&path).is_ok_and(|now| now == vec![7; 1 << 20]));
+    assert!(fs::read_to_string(tree.path("large.error"))?.contains("more than 1 MiB"));
     let symlink = std::os::unix::fs::symlink("a", tree.path("link"));
     assert_eq!(failure(symlink), Errno::EPERM);
     assert_eq!(failure(fs::hard_link(&path, tree.path("hard"))), Errno::EPERM);
