@@ -21,8 +21,9 @@ pub fn run(config: &Config, from: Option<&str>, force: bool) -> anyhow::Result<(
 /// It can be tried again.
 pub async fn rebuild(config: &Config, from: Option<&str>, force: bool) -> anyhow::Result<()> {
     // The agent that runs has it, and the data folder too.
-    let _agent =
-        lock_run_folder(&config.run_dir).context("this node's agent must be stopped first")?;
+    let _agent = lock_run_folder(&config.run_dir).context(
+        "this node's agent must be stopped first (`systemctl stop holdfast-node-agent`)",
+    )?;
     eprintln!(
         "This node is to give up its vote and begin with an empty database, which the others fill. It stays\nthe node that it is; its VMs and their disks are not touched."
     );

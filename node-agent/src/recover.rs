@@ -24,8 +24,9 @@ pub fn run(config: Config, name: &str, confirm: Option<&str>) -> anyhow::Result<
 /// Nothing was changed, or the error says what was.
 pub async fn recover(config: Config, name: &str, confirm: Option<&str>) -> anyhow::Result<()> {
     // The agent that runs has it, and the data folder too.
-    let _agent =
-        lock_run_folder(&config.run_dir).context("this node's agent must be stopped first")?;
+    let _agent = lock_run_folder(&config.run_dir).context(
+        "this node's agent must be stopped first (`systemctl stop holdfast-node-agent`)",
+    )?;
     if let Some(kept) = finish_recovery(&config.data_dir)? {
         println!(
             "a recovery that was interrupted is finished; the old files are in {}; start the agent",
