@@ -102,8 +102,8 @@ impl Board {
     }
 
     /// What a driver does until its device runs (virtio 1.2, 4.1.4.3): queue `n` of each has its rings at
-    /// 0x1000 n of 64 KiB that are the device's.
-    pub fn drive(&self) {
+    /// 0x1000 n of 64 KiB that are the device's. `shrewd`: with indirect descriptors and event indices.
+    pub fn drive(&self, shrewd: bool) {
         for slot in 1..=DEVICES {
             let base = self.registers(slot);
             let set = |at: u64, value: u64, bytes: usize| {
@@ -120,7 +120,7 @@ impl Board {
                 NIC => 1 << 15 | 1 << 17 | 1 << 22,
                 _ => 0,
             };
-            set(0x0c, features, 4);
+            set(0x0c, features | if shrewd { 1 << 28 | 1 << 29 } else { 0 }, 4);
             set(0x08, 1, 4);
             set(0x0c, 1, 4);
             set(0x14, 11, 1);

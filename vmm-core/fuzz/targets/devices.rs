@@ -99,15 +99,15 @@ const PORT: u32 = 22;
 
 #[derive(Debug, Arbitrary)]
 struct Input {
-    /// Its devices run already.
-    driven: bool,
+    /// Its devices run already: see [`Board::drive`].
+    driven: Option<bool>,
     steps: Vec<Step>,
 }
 
 fuzz_target!(|input: Input| {
     let board = Board::new();
-    if input.driven {
-        board.drive();
+    if let Some(shrewd) = input.driven {
+        board.drive(shrewd);
     }
     let mut streams = Vec::new();
     for step in input.steps {

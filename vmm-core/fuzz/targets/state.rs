@@ -1,24 +1,16 @@
-//! A saved state in which anything was changed.
+//! The saved state of PCI devices, in which anything was changed.
 
 #![no_main]
 
 #[allow(dead_code)]
 mod board;
+mod change;
 
 use board::Board;
+use change::Change;
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
-use vmm_core::state::{Section, read_sections};
-
-#[derive(Debug, Arbitrary)]
-struct Change {
-    section: u8,
-    at: u16,
-    /// How many bytes it takes the place of.
-    less: u8,
-    bytes: Vec<u8>,
-    version: Option<u16>,
-}
+use vmm_core::state::read_sections;
 
 #[derive(Debug, Arbitrary)]
 enum Input {
@@ -34,12 +26,12 @@ fuzz_target!(|input: Input| {
         Input::Changed(changes) => changes,
     };
     let source = Board::new();
-    source.drive();
+    source.drive(true);
     source.root.pause().unwrap();
     let mut sections = source.root.save().unwrap();
     source.root.stop();
     for change in changes {
-        apply(&mut sections, change);
+        change.apply(&mut sections);
     }
     let target = Board::new();
     if target.root.restore(&sections).is_ok() && target.root.resume().is_ok() {
@@ -48,12 +40,3 @@ fuzz_target!(|input: Input| {
     }
     target.root.stop();
 });
-
-fn apply(sections: &mut [Section], change: Change) {
-    let number = usize::from(change.section) % sections.len();
-    let section = &mut sections[number];
-    let from = usize::from(change.at) % (section.bytes.len() + 1);
-    let to = (from + usize::from(change.less)).min(section.bytes.len());
-    section.bytes.splice(from..to, change.bytes);
-    section.version = change.version.unwrap_or(section.version);
-}
