@@ -60,6 +60,9 @@ impl Machine {
         let firmware_bytes = config.boot.firmware_bytes()?;
         let MadeMemory { all: memory, ram, dirty, more: more_memory } =
             MadeMemory::new(&vm, &config, firmware_bytes)?;
+        // After the memory: KVM frees what these replace when a grace period is over (call_srcu), and a memory slot that
+        // is set meanwhile waits for that, some milliseconds.
+        create_chips(&vm)?;
 
         let (sender, events) = mpsc::channel();
         let control = VcpuControl::new(vcpus);
@@ -200,10 +203,13 @@ fn create_vm(kvm: &Kvm) -> Result<Arc<VmFd>, MachineError> {
     if let Err(error) = vm.enable_cap(&no_pmu) {
         tracing::debug!(%error, "KVM cannot hide its performance counters");
     }
-    vm.create_irq_chip().map_err(self::kvm("create the interrupt controllers"))?;
-    let pit = kvm_pit_config { flags: KVM_PIT_SPEAKER_DUMMY, ..Default::default() };
-    vm.create_pit2(pit).map_err(self::kvm("create the timer"))?;
     Ok(Arc::new(vm))
+}
+
+fn create_chips(vm: &VmFd) -> Result<(), MachineError> {
+    vm.create_irq_chip().map_err(kvm("create the interrupt controllers"))?;
+    let pit = kvm_pit_config { flags: KVM_PIT_SPEAKER_DUMMY, ..Default::default() };
+    vm.create_pit2(pit).map_err(kvm("create the timer"))
 }
 
 /// The flash for the variables of firmware of so many bytes.
