@@ -30,6 +30,8 @@ use crate::migrate::{CancelToken, DirtyPages, StreamError, TargetError};
 
 /// The source hears of this side at least this often.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// So soon after the last page has come, the guest's faults are the kernel's own again.
+const FAULTS_TICK: Duration = Duration::from_millis(5);
 
 /// Connections that pages come by.
 pub(super) struct Link {
@@ -194,7 +196,7 @@ impl Shared {
     /// Answers whoever touches a page that is not there, until none is missing.
     fn serve_faults(&self) -> io::Result<()> {
         // Whoever asks the source hears of them by itself.
-        let served = self.arriving.serve_faults(TICK, |_| Ok(()));
+        let served = self.arriving.serve_faults(FAULTS_TICK, |_| Ok(()));
         if served.is_err() {
             let _ = self.link().cancel();
         }
@@ -249,10 +251,10 @@ impl Shared {
             let received = self.receive(stream.as_mut(), stop);
             if received.is_ok() {
                 receiving.fetch_sub(1, Ordering::AcqRel);
-                self.arriving.wake();
             } else {
                 let _ = stop.cancel();
             }
+            self.arriving.wake();
             received
         };
         thread::scope(|scope| {
@@ -314,7 +316,7 @@ impl Shared {
         let missing = &self.arriving.missing;
         while missing.count() > 0 {
             let all_was_sent = receiving.load(Ordering::Acquire) == 0;
-            let frames = self.next_wanted(receiving);
+            let frames = self.next_wanted(receiving, stop);
             if all_was_sent && frames.is_empty() && missing.count() > 0 {
                 return Err(StreamError::protocol("not all missing pages have come").into());
             }
@@ -332,8 +334,9 @@ impl Shared {
     }
 
     /// Waits until somebody wants pages, or nothing more is to come; for a second at most.
-    fn next_wanted(&self, receiving: &AtomicUsize) -> Vec<u64> {
-        let comes = || receiving.load(Ordering::Acquire) > 0 && !self.arriving.is_over();
+    fn next_wanted(&self, receiving: &AtomicUsize, stop: &CancelToken) -> Vec<u64> {
+        let is_over = || self.arriving.is_over() || stop.is_cancelled();
+        let comes = || receiving.load(Ordering::Acquire) > 0 && !is_over();
         let mut wanted = self.arriving.next_wanted(ASK_AGAIN, comes);
         wanted.truncate(REQUEST_PAGES_MAX);
         wanted
