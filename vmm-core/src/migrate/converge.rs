@@ -27,6 +27,8 @@ pub struct Round {
     pub elapsed: Duration,
     /// Bytes of guest memory that were dirty at its end: what the next round would cover.
     pub dirty_bytes: u64,
+    /// Those of them that it did not get to before the time for precopy was up.
+    pub unsent_bytes: u64,
     /// Those of them that are on disks, which nobody can fetch later.
     pub dirty_disk_bytes: u64,
     /// By how many percent the vCPUs were slowed down meanwhile.
@@ -42,7 +44,7 @@ pub struct Limits {
     pub forced_downtime: Duration,
     /// Most precopy rounds.
     pub rounds: u32,
-    /// How long they may take in all; looked at after each.
+    /// How long they may take in all: see [`time_left`].
     pub precopy: Option<Duration>,
     /// By how many percent the vCPUs may be slowed down where rounds no longer help; 0: not at all.
     pub throttle_percent: u8,
@@ -103,11 +105,16 @@ pub struct GaveUp {
     pub estimate: Estimate,
     /// The limit that the estimate is over.
     pub forced_downtime: Duration,
+    /// The time that rounds were given, if it is up.
+    pub timeout: Option<Duration>,
 }
 
 impl fmt::Display for GaveUp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mib = |bytes: u64| bytes >> 20;
+        if let Some(timeout) = self.timeout {
+            write!(f, "its limit of {timeout:?} has passed: ")?;
+        }
         write!(
             f,
             "after {} rounds the guest writes {} MiB/s, the connection carries {} MiB/s, and the pause would take {} ms (at most {} ms)",
@@ -142,7 +149,8 @@ pub fn decide(rounds: &[Round], limits: &Limits) -> Decision {
     let Some(last) = rounds.last() else { return Decision::AnotherRound(estimate) };
     let made = u32::try_from(rounds.len()).unwrap_or(u32::MAX);
     let took: Duration = rounds.iter().map(|round| round.elapsed).sum();
-    let exhausted = made >= limits.rounds || limits.precopy.is_some_and(|limit| took >= limit);
+    let timeout = limits.precopy.filter(|limit| took >= *limit);
+    let exhausted = made >= limits.rounds || timeout.is_some();
     if !exhausted && !estimate.is_measured && last.dirty_bytes > MEASURABLE_BYTES {
         return Decision::AnotherRound(estimate); // it measures the bandwidth
     }
@@ -181,7 +189,13 @@ pub fn decide(rounds: &[Round], limits: &Limits) -> Decision {
     if estimate.downtime <= limits.forced_downtime {
         return Decision::StopAndCopy(StopReason::Forced, estimate);
     }
-    Decision::GiveUp(GaveUp { rounds: made, estimate, forced_downtime })
+    Decision::GiveUp(GaveUp { rounds: made, estimate, forced_downtime, timeout })
+}
+
+/// How long the next round may take; what it has not sent by then counts as dirty. `None`: as long as it takes.
+#[must_use]
+pub fn time_left(rounds: &[Round], limits: &Limits) -> Option<Duration> {
+    Some(limits.precopy?.saturating_sub(rounds.iter().map(|round| round.elapsed).sum()))
 }
 
 /// What the rounds so far show. The bandwidth rests on the newest rounds that together sent
@@ -204,7 +218,8 @@ pub fn estimate(rounds: &[Round], limits: &Limits) -> Estimate {
         [] => Duration::ZERO,
         _ => downtime(dirty_bytes, bandwidth_bytes_s, limits),
     };
-    let dirty_bytes_s = last.map_or(0, |round| rate(round.dirty_bytes, round.elapsed));
+    let written = |round: &Round| round.dirty_bytes.saturating_sub(round.unsent_bytes);
+    let dirty_bytes_s = last.map_or(0, |round| rate(written(round), round.elapsed));
     Estimate { bandwidth_bytes_s, is_measured, dirty_bytes_s, downtime }
 }
 

@@ -23,6 +23,7 @@ fn round(covered: u64, elapsed_ms: u64, dirty: u64) -> Round {
         sent_bytes: covered,
         elapsed: Duration::from_millis(elapsed_ms),
         dirty_bytes: dirty,
+        unsent_bytes: 0,
         dirty_disk_bytes: 0,
         throttle_percent: 0,
     }
@@ -58,6 +59,7 @@ fn simulate(
             sent_bytes: covered,
             elapsed,
             dirty_bytes: dirty,
+            unsent_bytes: 0,
             dirty_disk_bytes: 0,
             throttle_percent,
         });
@@ -224,9 +226,26 @@ proptest! {
     ) {
         let round = |(covered_bytes, sent_bytes, micros, dirty_bytes)| Round {
             covered_bytes, sent_bytes, elapsed: Duration::from_micros(micros), dirty_bytes,
-            dirty_disk_bytes: covered_bytes, throttle_percent: u8::try_from(micros % 100).unwrap(),
+            unsent_bytes: sent_bytes, dirty_disk_bytes: covered_bytes, throttle_percent: u8::try_from(micros % 100).unwrap(),
         };
         let rounds: Vec<Round> = figures.into_iter().map(round).collect();
         let _ = decide(&rounds, &Limits { state_bytes, throttle_percent: 99, ..limits() });
     }
+}
+
+#[test]
+fn what_a_round_had_no_time_for_counts_for_the_pause_and_not_against_the_guest() {
+    let limits = Limits { precopy: Some(Duration::from_secs(10)), ..limits() };
+    assert_eq!(time_left(&[], &limits), limits.precopy);
+    assert_eq!(time_left(&[round(MIB, 4000, MIB)], &limits), Some(Duration::from_secs(6)));
+    let cut = Round {
+        sent_bytes: 1000 * MIB,
+        unsent_bytes: 3000 * MIB,
+        ..round(4000 * MIB, 10_000, 3020 * MIB)
+    };
+    assert_eq!(time_left(&[cut], &limits), Some(Duration::ZERO));
+    let Decision::GiveUp(why) = decide(&[cut], &limits) else { panic!("it goes on") };
+    let words = "its limit of 10s has passed: after 1 rounds the guest writes 2 MiB/s";
+    assert!(why.to_string().starts_with(words), "{why}");
+    assert_eq!(why.estimate.downtime.as_secs(), 30);
 }

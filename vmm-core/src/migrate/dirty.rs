@@ -167,6 +167,16 @@ impl DirtyPages {
         }
         None
     }
+
+    /// Takes out the pages of the [`span`](Self::span)s before this one.
+    pub(crate) fn remove_spans_before(&mut self, mut index: u64) {
+        for region in &mut self.regions {
+            let spans = region.pages.div_ceil(SPAN_PAGES).min(index);
+            let words = usize::try_from(spans * (SPAN_PAGES / 64)).unwrap_or(usize::MAX);
+            region.words.iter_mut().take(words).for_each(|word| *word = 0);
+            index -= spans;
+        }
+    }
 }
 
 /// The runs of one region from page `next` on, as far as `end`, which is not beyond its last page.
@@ -238,6 +248,17 @@ mod tests {
             let whole: Vec<u64> = dirty.runs().flat_map(|run| run.first..run.end()).collect();
             let spans = (0..).map_while(|index| dirty.span(index)).flatten();
             prop_assert_eq!(spans.flat_map(|run| run.first..run.end()).collect::<Vec<_>>(), whole);
+        }
+
+        #[test]
+        fn later_spans_are_left(pages in 1..3000_u64, words in proptest::collection::vec(any::<u64>(), 0..48), first in 0..14_u64) {
+            let mut dirty = DirtyPages::default();
+            dirty.add_region(1000, pages, words.clone());
+            dirty.add_region(9000, pages, words);
+            let later = (first..).map_while(|index| dirty.span(index)).flatten();
+            let later: Vec<u64> = later.flat_map(|run| run.first..run.end()).collect();
+            dirty.remove_spans_before(first);
+            prop_assert_eq!(dirty.runs().flat_map(|run| run.first..run.end()).collect::<Vec<_>>(), later);
         }
     }
 

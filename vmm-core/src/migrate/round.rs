@@ -4,6 +4,9 @@
 //! copies its pages to the connection's batch, encrypts and sends it. So all cores read, encrypt and
 //! send, a batch stays in its core's cache, and memory is bounded. The calling thread reports progress
 //! meanwhile. Whoever fails raises a flag that all the others see within a tick.
+//!
+//! A round whose time is up ends early, as any other for the target. The span at which it did so is the first that may
+//! not be there as a whole.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -50,6 +53,8 @@ pub(super) struct RoundJob<'a> {
     pub(super) untouched: Option<&'a DirtyPages>,
     /// Pages that nobody else has sent yet: the others are left out.
     pub(super) missing: Option<&'a MissingPages>,
+    /// From then on no page is read any more.
+    pub(super) until: Option<Instant>,
     pub(super) round: u32,
     pub(super) is_last: bool,
     pub(super) pace: &'a Mutex<Pace>,
@@ -65,6 +70,8 @@ pub(super) struct RoundCount {
     pub(super) sent_bytes: u64,
     /// What that would have been without compression.
     pub(super) plain_bytes: u64,
+    /// Its time was up: from this span on, only the pages that are `untouched` were sent for certain.
+    pub(super) cut_at: Option<u64>,
 }
 
 /// Shared by the threads of one round.
@@ -72,6 +79,8 @@ struct Shared<'a> {
     job: &'a RoundJob<'a>,
     /// The first span that nobody has taken.
     next_span: AtomicU64,
+    /// The first one in which a thread found the time to be up; `u64::MAX`: none has.
+    cut_at: AtomicU64,
     failed: AtomicBool,
     pages: AtomicU64,
     sent_bytes: AtomicU64,
@@ -79,6 +88,10 @@ struct Shared<'a> {
 }
 
 impl RoundJob<'_> {
+    fn is_untouched(&self, frame: u64) -> bool {
+        self.untouched.is_some_and(|untouched| untouched.contains(frame))
+    }
+
     /// Sends the round, calling `report` now and then.
     pub(super) fn send(
         &self,
@@ -88,6 +101,7 @@ impl RoundJob<'_> {
         let shared = &Shared {
             job: self,
             next_span: AtomicU64::new(0),
+            cut_at: AtomicU64::new(u64::MAX),
             failed: AtomicBool::new(false),
             pages: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
@@ -119,6 +133,7 @@ impl Shared<'_> {
             pages: self.pages.load(Ordering::Relaxed),
             sent_bytes: self.sent_bytes.load(Ordering::Relaxed),
             plain_bytes: self.plain_bytes.load(Ordering::Relaxed),
+            cut_at: Some(self.cut_at.load(Ordering::Relaxed)).filter(|span| *span != u64::MAX),
         }
     }
 
@@ -137,12 +152,28 @@ impl Shared<'_> {
         Ok(self.failed.load(Ordering::Acquire))
     }
 
+    /// The next span that nobody has taken: its number and its pages.
+    fn take_span(&self) -> Option<(u64, impl Iterator<Item = PageRun> + '_)> {
+        let span = self.next_span.fetch_add(1, Ordering::Relaxed);
+        Some((span, self.job.pages.span(span)?))
+    }
+
+    /// Whether the time is up, for a thread that is in this span.
+    fn is_late(&self, span: u64) -> bool {
+        let is_late = self.job.until.is_some_and(|until| Instant::now() >= until);
+        if is_late {
+            self.cut_at.fetch_min(span, Ordering::Relaxed);
+        }
+        is_late
+    }
+
     /// A connection's thread: sends spans until there are no more, then the round's end.
     fn send_pages(&self, lane: &mut Lane) -> Result<(), StreamError> {
         let mut carried = 0;
         let mut disk = disks::Reader::default();
         lane.batch.clear();
-        while let Some(runs) = self.job.pages.span(self.next_span.fetch_add(1, Ordering::Relaxed)) {
+        let mut is_late = false;
+        while let Some((span, runs)) = self.take_span() {
             for (frame, end) in
                 runs.flat_map(|run| (run.first..run.end()).map(move |f| (f, run.end())))
             {
@@ -151,8 +182,12 @@ impl Shared<'_> {
                     if self.is_over()? {
                         return Ok(());
                     }
+                    is_late = self.is_late(span);
                 }
-                self.add_page(&mut lane.batch, &mut disk, frame, end)?;
+                // Those cost nothing now, and would count as so much more to be sent.
+                if !is_late || self.job.is_untouched(frame) {
+                    self.add_page(&mut lane.batch, &mut disk, frame, end)?;
+                }
             }
         }
         if !lane.batch.is_empty() {
@@ -177,7 +212,7 @@ impl Shared<'_> {
         if self.job.missing.is_some_and(|missing| !missing.take(frame)) {
             return Ok(());
         }
-        if self.job.untouched.is_some_and(|untouched| untouched.contains(frame)) {
+        if self.job.is_untouched(frame) {
             batch.add_zero_run(PageRun { first: frame, count: 1 });
             return Ok(());
         }

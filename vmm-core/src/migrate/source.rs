@@ -50,7 +50,7 @@ pub struct SourceOptions {
     pub pause_limit: Duration,
     /// Most precopy rounds.
     pub max_rounds: u32,
-    /// How long they may take in all, before the forced limit counts; looked at after each.
+    /// How long they may take in all, before the forced limit counts: the one under way ends then.
     pub precopy_limit: Option<Duration>,
     /// By how many percent the vCPUs may be slowed down if rounds do not help otherwise; 0: not at all.
     pub throttle_limit_percent: u8,
@@ -315,7 +315,7 @@ impl<'a> Session<'a> {
                 Decision::GiveUp(reason) => return Err(SourceError::NotConverging { reason }),
             }
             let untouched = untouched.as_ref().filter(|_| self.rounds.is_empty());
-            pages = self.precopy_round(&pages, untouched, hooks)?;
+            pages = self.precopy_round(pages, untouched, hooks)?;
         };
         if self.options.cancel.is_cancelled() {
             return Err(SourceError::Cancelled);
@@ -390,24 +390,31 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Sends `pages` while the VM runs; the pages that are dirty after it.
+    /// Sends `pages` while the VM runs; the pages that are dirty after it, or that there was no time for.
     fn precopy_round(
         &mut self,
-        pages: &DirtyPages,
+        mut pages: DirtyPages,
         untouched: Option<&DirtyPages>,
         hooks: &mut dyn SourceHooks,
     ) -> Result<DirtyPages, SourceError> {
         let begin = Instant::now();
-        let count = self.acknowledged_round(pages, untouched, Phase::Precopy, hooks)?;
+        let count = self.acknowledged_round(&pages, untouched, Phase::Precopy, hooks)?;
         let elapsed = begin.elapsed();
         let mut dirty = self.take_dirty()?;
+        let (covered_bytes, written_bytes) = (pages.bytes(), dirty.bytes());
+        if let Some(span) = count.cut_at {
+            pages.remove_spans_before(span);
+            untouched.inspect(|untouched| pages.remove(untouched));
+            dirty.merge(pages);
+        }
         let dirty_bytes = dirty.bytes();
         let on_disks = dirty.split_off(disks::is_disk);
         let round = Round {
-            covered_bytes: pages.bytes(),
+            covered_bytes,
             sent_bytes: count.plain_bytes,
             elapsed,
             dirty_bytes,
+            unsent_bytes: dirty_bytes - written_bytes,
             dirty_disk_bytes: on_disks.bytes(),
             throttle_percent: self.throttle_percent,
         };
@@ -462,12 +469,15 @@ impl<'a> Session<'a> {
             ..progress(phase, round, before, total, count, begin, &estimate)
         };
         hooks.progress(&progress(RoundCount::default()));
+        let time_left = converge::time_left(&self.rounds, &self.options.limits());
+        let time_left = time_left.filter(|_| phase == Phase::Precopy);
         let job = RoundJob {
             memory: self.vm.memory(),
             disks: &self.options.disks,
             pages,
             untouched,
             missing: None,
+            until: time_left.and_then(|left| begin.checked_add(left)),
             round,
             is_last: phase == Phase::StopAndCopy,
             pace: &self.pace,

@@ -221,6 +221,42 @@ fn a_guest_that_outruns_the_connection_is_left_where_it_is() {
     assert!(hooks.wanted.is_none() && !hooks.saw(Phase::StopAndCopy));
 }
 
+/// Its memory would take two seconds, and as much again was never touched.
+#[test]
+fn a_limit_ends_the_round_that_is_under_way() {
+    for (forced_ms, connections) in [(0, 2), (60_000, 1), (60_000, 3)] {
+        let vm = Arc::new(FakeVm::new(memory(2 * PAGES)));
+        fill(vm.memory(), PAGES);
+        let guest = vm.run(2 * PAGES, 1, Duration::from_millis(2));
+        let from = SourceOptions {
+            bandwidth_limit_bytes_s: NonZeroU64::new(8 << 20),
+            precopy_limit: Some(Duration::from_millis(200)),
+            forced_downtime_limit: Duration::from_millis(forced_ms),
+            data_connections: Some(connections),
+            pagemap: Some(Arc::new(Pagemap::open().unwrap())),
+            ..source_options()
+        };
+        let mut hooks = Hooks::committing();
+        let incoming = FakeIncoming::new(memory(2 * PAGES));
+        let (migrated, ready) =
+            migrate_over(sides(), &vm, incoming, (&from, &target_options()), &mut hooks);
+        drop(guest);
+        let running = hooks.progress.iter().filter(|now| now.phase == Phase::Precopy);
+        let sent = running.map(|now| now.bytes).max().unwrap();
+        assert!(sent < PAGES * 4096 / 2, "{sent} bytes were sent while it ran");
+        if forced_ms == 0 {
+            let error = migrated.unwrap_err().to_string();
+            assert!(error.contains("its limit of 200ms has passed"), "{error}");
+            assert_runs(&vm, "its time is up");
+            continue;
+        }
+        migrated.unwrap();
+        assert!(contents(&ready.unwrap().vm.memory) == contents(vm.memory()), "memory differs");
+        let last = hooks.progress.iter().find(|now| now.phase == Phase::StopAndCopy).unwrap();
+        assert!(last.remaining_bytes < PAGES * 4096 * 3 / 2, "untouched memory was left: {last:?}");
+    }
+}
+
 #[test]
 fn memory_regions_are_known_to_the_fake() {
     let memory = memory(10);

@@ -98,6 +98,21 @@ fn move_ahead(
 }
 
 #[test]
+fn what_the_first_round_had_no_time_for_is_fetched() {
+    let Some(faults) = open() else { return };
+    let (from, to) = options(faults);
+    let from = SourceOptions { precopy_limit: Some(Duration::from_millis(1)), ..from };
+    let vm = Arc::new(FakeVm::new(memory(PAGES)));
+    let ends = pipes(Arc::default(), Arc::default());
+    let moved = move_ahead(&vm, (&from, &to), ends, |memory, _| {
+        assert!(contents(memory) == contents(vm.memory()), "memory differs");
+    });
+    moved.fetched.unwrap();
+    let stop = moved.progress.iter().find(|now| now.phase == Phase::StopAndCopy).unwrap();
+    assert!(stop.bytes < PAGES * PAGE_SIZE / 2, "the round went on: {stop:?}");
+}
+
+#[test]
 fn what_is_touched_comes_at_once_and_the_rest_by_itself() {
     let Some(faults) = open() else { return };
     let (from, to) = options(faults);

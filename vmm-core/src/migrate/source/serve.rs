@@ -261,6 +261,7 @@ impl<'a> PageServer<'a> {
             pages: &pages,
             untouched: None,
             missing: Some(missing),
+            until: None,
             round: self.round,
             is_last: true,
             pace: &self.pace,
