@@ -383,7 +383,12 @@ fn the_dirty_log_is_exact() {
         for (round, byte) in (1..).zip(b"123") {
             guest.machine.serial().type_input(&[*byte]);
             guest.wait_printed(start * 3 + round);
-            assert_eq!(frames(&dirty.take().unwrap()), written);
+            // Those that are forgotten are there again when they are written again.
+            let forgotten: Vec<u64> =
+                written.iter().copied().step_by(2).take(round % 2 * 5).collect();
+            dirty.forget(&forgotten).unwrap();
+            let left = written.iter().copied().filter(|frame| !forgotten.contains(frame));
+            assert_eq!(frames(&dirty.take().unwrap()), left.collect());
             assert_eq!(frames(&dirty.take().unwrap()), BTreeSet::new());
         }
         // The VMM's own write, across two pages, together with the guest's.

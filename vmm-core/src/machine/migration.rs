@@ -25,6 +25,10 @@ impl MigrationVm for Machine {
         Ok(self.dirty.take()?)
     }
 
+    fn forget_writes(&self, frames: &[u64]) -> Result<(), VmError> {
+        Ok(self.dirty.forget(frames)?)
+    }
+
     fn stop_dirty_tracking(&self) -> Result<(), VmError> {
         self.pci.forget_kernel_writes();
         Ok(self.dirty.stop()?)

@@ -3,7 +3,8 @@
 //! The guest's writes come from KVM's dirty log, the VMM's own (device writes to queues and
 //! buffers, loaded images) from vm-memory's bitmap. [`DirtyLog::take`] merges and clears both.
 //!
-//! Invariant: a page whose content changed after a `take` began is reported by the next `take`.
+//! Invariant: a page whose content changed after a `take` began is reported by the next `take`, unless it was
+//! [forgotten](DirtyLog::forget) after that change.
 //! Bits are cleared before anyone reads the page, so that a write in between is not lost.
 //!
 //! Slots of memory that comes and goes (see [`hotplug`](super::hotplug)) are given to the guest, and taken back, here, also
@@ -20,6 +21,7 @@
 //!   checkpoints, and for huge memory in which little is written (its commit fb04a1eddb1a).
 
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -97,6 +99,10 @@ impl std::fmt::Debug for DirtyLog {
 }
 
 impl Slot {
+    fn frames(&self) -> Range<u64> {
+        self.start / PAGE_SIZE..(self.start + self.bytes) / PAGE_SIZE
+    }
+
     fn is_given(&self) -> bool {
         self.is_given.load(Ordering::Acquire)
     }
@@ -247,6 +253,27 @@ impl DirtyLog {
         Ok(pages)
     }
 
+    /// Forgets that the guest has written to these pages, which are about to be read: rising frame numbers, of one
+    /// region. Does nothing where KVM can only clear a whole log.
+    ///
+    /// # Errors
+    /// [`DirtyError`].
+    pub fn forget(&self, frames: &[u64]) -> Result<(), DirtyError> {
+        let tracking = self.tracking.lock().unwrap_or_else(PoisonError::into_inner);
+        if !*tracking {
+            return Err(DirtyError::NotTracking);
+        }
+        let Some((&first, &last)) = frames.first().zip(frames.last()) else { return Ok(()) };
+        let slot =
+            self.given().find(|slot| [first, last].iter().all(|it| slot.frames().contains(it)));
+        let Some(slot) = slot.filter(|_| self.manual_protect) else { return Ok(()) };
+        let Some((begin, count, mut words)) = bitmap_of(&slot.frames(), frames) else {
+            return Ok(());
+        };
+        let cleared = kvm_ext::clear_dirty_log(&self.vm, slot.id, begin, count, &mut words);
+        cleared.map_err(|source| DirtyError::Kvm { what: "clear", slot: slot.id, source })
+    }
+
     fn take_slot(&self, slot: &Slot) -> Result<Vec<u64>, DirtyError> {
         let failed = |what| move |source| DirtyError::Kvm { what, slot: slot.id, source };
         let bytes = usize::try_from(slot.bytes).map_err(|_| DirtyError::NotTracking)?;
@@ -270,5 +297,44 @@ impl DirtyLog {
                 .map_err(failed("clear"))?;
         }
         Ok(bitmap)
+    }
+}
+
+/// Rising frames of a slot as KVM takes them, in whole words as far as the slot goes: the first page of the bitmap, how many
+/// it is of, and its words.
+fn bitmap_of(slot: &Range<u64>, frames: &[u64]) -> Option<(u64, u32, Vec<u64>)> {
+    let begin = frames.first()?.checked_sub(slot.start)? / 64 * 64;
+    let end = (frames.last()?.checked_sub(slot.start)? + 1).next_multiple_of(64);
+    let count = u32::try_from(end.min(slot.end - slot.start).checked_sub(begin)?).ok()?;
+    let mut words = vec![0; count.div_ceil(64) as usize];
+    for frame in frames {
+        let bit = frame.checked_sub(slot.start + begin)?;
+        *words.get_mut(usize::try_from(bit / 64).ok()?)? |= 1 << (bit % 64);
+    }
+    Some((begin, count, words))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_bitmap_has_its_frames_and_no_others(
+            start in 0..1_u64 << 30,
+            pages in proptest::collection::btree_set(0..1000_u64, 1..40),
+            behind in 1..100_u64,
+        ) {
+            let frames: Vec<u64> = pages.iter().map(|page| start + page).collect();
+            let slot = start..frames.last().unwrap() + behind;
+            let (begin, count, words) = bitmap_of(&slot, &frames).unwrap();
+            let end = start + begin + u64::from(count);
+            prop_assert!(begin % 64 == 0 && (end == slot.end || count % 64 == 0 && end < slot.end));
+            let mut found = DirtyPages::default();
+            found.add_region(start + begin, count.into(), words);
+            prop_assert_eq!(found.runs().flat_map(|run| run.first..run.end()).collect::<Vec<_>>(), frames);
+        }
     }
 }

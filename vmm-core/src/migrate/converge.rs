@@ -130,7 +130,7 @@ impl fmt::Display for GaveUp {
 /// Bytes that a bandwidth measurement should rest on.
 const MEASURED_BYTES: u64 = 8 << 20;
 /// Fewer bytes than this measure the latency alone; the bandwidth counts as unknown then.
-const MEASURABLE_BYTES: u64 = 1 << 20;
+pub(super) const MEASURABLE_BYTES: u64 = 1 << 20;
 /// What is assumed of an unknown bandwidth: half of what Gigabit Ethernet carries.
 const ASSUMED_BYTES_S: u64 = 64 << 20;
 /// A rest that sends faster than this is not worth another round.

@@ -18,15 +18,18 @@ use vm_memory::{GuestAddress, GuestMemoryBackend};
 
 use super::batch::Batch;
 use super::compress::Compression;
+use super::converge::MEASURABLE_BYTES;
 use super::missing::MissingPages;
 use super::pace::Pace;
 use super::stream::{Patience, Stream, TICK, flush, write_all};
 use super::wire::{self, Kind, RoundEnd};
-use super::{DirtyPages, MovedDisk, PAGE_SIZE, PageRun, StreamError, disks};
+use super::{DirtyPages, MigrationVm, MovedDisk, PAGE_SIZE, PageRun, StreamError, disks};
 use crate::memory::GuestMemory;
 
 /// How often progress is reported.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(200);
+/// For fewer pages of a span it is not worth a call of KVM, which may have all vCPUs leave the guest.
+const FORGOTTEN_PAGES_MIN: usize = 64;
 
 /// A data connection, and what it sends next.
 pub(super) struct Lane {
@@ -53,7 +56,9 @@ pub(super) struct RoundJob<'a> {
     pub(super) untouched: Option<&'a DirtyPages>,
     /// Pages that nobody else has sent yet: the others are left out.
     pub(super) missing: Option<&'a MissingPages>,
-    /// From then on no page is read any more.
+    /// The VM, if it runs and its writes are recorded.
+    pub(super) running: Option<&'a dyn MigrationVm>,
+    /// From then on no page of memory is read any more, once enough was sent to tell the bandwidth by.
     pub(super) until: Option<Instant>,
     pub(super) round: u32,
     pub(super) is_last: bool,
@@ -70,7 +75,7 @@ pub(super) struct RoundCount {
     pub(super) sent_bytes: u64,
     /// What that would have been without compression.
     pub(super) plain_bytes: u64,
-    /// Its time was up: from this span on, only the pages that are `untouched` were sent for certain.
+    /// Its time was up: from this span on, only disks and the pages that are `untouched` were sent for certain.
     pub(super) cut_at: Option<u64>,
 }
 
@@ -90,6 +95,20 @@ struct Shared<'a> {
 impl RoundJob<'_> {
     fn is_untouched(&self, frame: u64) -> bool {
         self.untouched.is_some_and(|untouched| untouched.contains(frame))
+    }
+
+    /// What the guest has written to a span's pages goes with them now: without this, a page that it changed before its
+    /// turn came would be sent again. Not so those that count as untouched, which are not read.
+    fn forget_writes(&self, span: u64) {
+        let Some((vm, runs)) = self.running.zip(self.pages.span(span)) else { return };
+        let frames = runs.flat_map(|run| run.first..run.end());
+        let read = frames.filter(|frame| !disks::is_disk(*frame) && !self.is_untouched(*frame));
+        let read: Vec<u64> = read.collect();
+        if read.len() >= FORGOTTEN_PAGES_MIN
+            && let Err(error) = vm.forget_writes(&read)
+        {
+            tracing::debug!(error, "pages may be sent once more");
+        }
     }
 
     /// Sends the round, calling `report` now and then.
@@ -160,7 +179,8 @@ impl Shared<'_> {
 
     /// Whether the time is up, for a thread that is in this span.
     fn is_late(&self, span: u64) -> bool {
-        let is_late = self.job.until.is_some_and(|until| Instant::now() >= until);
+        let is_late = self.job.until.is_some_and(|until| Instant::now() >= until)
+            && self.plain_bytes.load(Ordering::Relaxed) >= MEASURABLE_BYTES;
         if is_late {
             self.cut_at.fetch_min(span, Ordering::Relaxed);
         }
@@ -174,6 +194,9 @@ impl Shared<'_> {
         lane.batch.clear();
         let mut is_late = false;
         while let Some((span, runs)) = self.take_span() {
+            if !is_late {
+                self.job.forget_writes(span);
+            }
             for (frame, end) in
                 runs.flat_map(|run| (run.first..run.end()).map(move |f| (f, run.end())))
             {
@@ -184,8 +207,9 @@ impl Shared<'_> {
                     }
                     is_late = self.is_late(span);
                 }
-                // Those cost nothing now, and would count as so much more to be sent.
-                if !is_late || self.job.is_untouched(frame) {
+                // Untouched ones cost nothing now, and would count as so much more to be sent. Those of disks cannot be
+                // fetched later.
+                if !is_late || self.job.is_untouched(frame) || disks::is_disk(frame) {
                     self.add_page(&mut lane.batch, &mut disk, frame, end)?;
                 }
             }

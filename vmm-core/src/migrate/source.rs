@@ -197,6 +197,8 @@ struct Session<'a> {
     pace: Mutex<Pace>,
     /// Until when the VM may stand still, once it does.
     until: Option<Instant>,
+    /// The round that makes up for a long flush may take as long, whatever the limit.
+    flush_took: Duration,
     throttle_percent: u8,
     bytes: u64,
     pages: u64,
@@ -256,6 +258,7 @@ impl<'a> Session<'a> {
             begin,
             pace,
             until: None,
+            flush_took: Duration::ZERO,
             throttle_percent: 0,
             bytes: 0,
             pages: 0,
@@ -305,6 +308,7 @@ impl<'a> Session<'a> {
                     }
                     // What was written meanwhile would count as what the guest writes in a short round.
                     pages.merge(self.take_dirty()?);
+                    self.flush_took = flush.elapsed();
                 }
                 Decision::PostCopy(estimate) => {
                     let rounds = self.acknowledged;
@@ -404,6 +408,7 @@ impl<'a> Session<'a> {
         let (covered_bytes, written_bytes) = (pages.bytes(), dirty.bytes());
         if let Some(span) = count.cut_at {
             pages.remove_spans_before(span);
+            let _sent = pages.split_off(disks::is_disk);
             untouched.inspect(|untouched| pages.remove(untouched));
             dirty.merge(pages);
         }
@@ -477,7 +482,8 @@ impl<'a> Session<'a> {
             pages,
             untouched,
             missing: None,
-            until: time_left.and_then(|left| begin.checked_add(left)),
+            running: (phase == Phase::Precopy).then_some(self.vm),
+            until: time_left.and_then(|left| begin.checked_add(left.max(self.flush_took))),
             round,
             is_last: phase == Phase::StopAndCopy,
             pace: &self.pace,

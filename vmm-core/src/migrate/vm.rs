@@ -10,7 +10,7 @@ pub type VmError = Box<dyn Error + Send + Sync>;
 
 /// A VM that can be moved away while it runs.
 ///
-/// The methods are called by one thread at a time, in this order: `start_dirty_tracking`,
+/// But for `forget_writes`, the methods are called by one thread at a time, in this order: `start_dirty_tracking`,
 /// `take_dirty` as often as there are rounds, `throttle` and `flush_disks` between them, `pause`,
 /// `throttle(0)`, `save_state`, `take_dirty`; then either nothing more (committed), or
 /// `stop_dirty_tracking`, `throttle(0)` and, if it was paused, `resume`.
@@ -37,6 +37,15 @@ pub trait MigrationVm: Send + Sync {
     /// # Errors
     /// Whatever the machine met; the migration then fails and the VM runs on.
     fn take_dirty(&self) -> Result<DirtyPages, VmError>;
+
+    /// These pages are about to be read and sent: what the guest has written to them so far need not be in the next
+    /// [`take_dirty`](Self::take_dirty). Rising frame numbers, near each other. Called by several threads at once.
+    ///
+    /// # Errors
+    /// Whatever the machine met; it is logged, and they may be sent once more.
+    fn forget_writes(&self, _frames: &[u64]) -> Result<(), VmError> {
+        Ok(())
+    }
 
     /// Ends the recording; a second call does nothing.
     ///

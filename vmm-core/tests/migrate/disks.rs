@@ -10,7 +10,7 @@ use proto::DiskFormat;
 use vmm_core::migrate::{MigrationVm, MovedDisk, Phase, SourceOptions, TargetOptions};
 use vmm_core::virtio::{Image, Qcow2Header};
 
-use super::fake::{FakeIncoming, FakeVm, fill, memory};
+use super::fake::{FakeIncoming, FakeVm, contents, fill, memory};
 use super::{Hooks, assert_runs, migrate_over, source_options, target_options};
 
 /// The last page of the disk is cut.
@@ -32,28 +32,32 @@ fn bytes(file: &File) -> Vec<u8> {
 
 #[test]
 fn a_disk_arrives_as_it_was_when_its_guest_stopped() {
-    for connections in [1, 3] {
+    // Without any time, its first round of memory is cut short.
+    for (connections, precopy_limit) in [(1, None), (3, None), (2, Some(Duration::ZERO))] {
         let ((here, from), (there, to)) = (disk(), disk());
         from.image.write_at(BYTES - 512, &[9; 512]).unwrap();
-        let mut vm = FakeVm::new(memory(256));
+        let mut vm = FakeVm::new(memory(1024));
         vm.disk = Some(Arc::clone(&from.image));
         let vm = Arc::new(vm);
-        fill(vm.memory(), 256);
+        fill(vm.memory(), 1024);
         let guest = vm.run(256, 16, Duration::from_micros(300));
         let options = (
             &SourceOptions {
                 disks: vec![from],
+                precopy_limit,
+                forced_downtime_limit: Duration::from_secs(60),
                 data_connections: Some(connections),
                 ..source_options()
             },
             &TargetOptions { disks: vec![to], ..target_options() },
         );
         let mut hooks = Hooks::committing();
-        let incoming = FakeIncoming::new(memory(256));
+        let incoming = FakeIncoming::new(memory(1024));
         let sides = (Arc::default(), Arc::default());
         let (migrated, ready) = migrate_over(sides, &vm, incoming, options, &mut hooks);
         let (migrated, ready) = (migrated.unwrap(), ready.unwrap());
         drop(guest);
+        assert!(contents(&ready.vm.memory) == contents(vm.memory()), "memory differs");
         assert!(hooks.saw(Phase::Disks) && migrated.rounds == ready.rounds, "{migrated:?}");
         assert!(vm.seen().writes > 100, "the guest wrote {} times", vm.seen().writes);
         assert!(bytes(&here) == bytes(&there), "the disk differs");

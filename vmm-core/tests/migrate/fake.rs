@@ -5,7 +5,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryRegion};
+use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryRegion, MmapRegion};
 use vmm_core::memory::GuestMemory;
 use vmm_core::migrate::{DirtyPages, IncomingVm, MigrationVm, PAGE_SIZE, VmError};
 use vmm_core::state::{Section, find_section, read_sections, write_sections};
@@ -196,6 +196,15 @@ impl MigrationVm for FakeVm {
         let seen = self.step("take_dirty")?;
         assert!(seen.tracking, "take_dirty without tracking");
         Ok(DirtyPages::take_vmm_writes(&self.memory))
+    }
+
+    fn forget_writes(&self, frames: &[u64]) -> Result<(), VmError> {
+        assert!(self.lock().tracking, "forget_writes without tracking");
+        for frame in frames {
+            let (region, at) = self.memory.to_region_addr(GuestAddress(frame * PAGE_SIZE)).unwrap();
+            MmapRegion::bitmap(region).reset_bit(usize::try_from(at.0 / PAGE_SIZE).unwrap());
+        }
+        Ok(())
     }
 
     fn stop_dirty_tracking(&self) -> Result<(), VmError> {

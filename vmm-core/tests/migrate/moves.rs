@@ -227,7 +227,7 @@ fn a_limit_ends_the_round_that_is_under_way() {
     for (forced_ms, connections) in [(0, 2), (60_000, 1), (60_000, 3)] {
         let vm = Arc::new(FakeVm::new(memory(2 * PAGES)));
         fill(vm.memory(), PAGES);
-        let guest = vm.run(2 * PAGES, 1, Duration::from_millis(2));
+        let guest = vm.run(PAGES, 1, Duration::from_millis(2));
         let from = SourceOptions {
             bandwidth_limit_bytes_s: NonZeroU64::new(8 << 20),
             precopy_limit: Some(Duration::from_millis(200)),
@@ -255,6 +255,30 @@ fn a_limit_ends_the_round_that_is_under_way() {
         let last = hooks.progress.iter().find(|now| now.phase == Phase::StopAndCopy).unwrap();
         assert!(last.remaining_bytes < PAGES * 4096 * 3 / 2, "untouched memory was left: {last:?}");
     }
+}
+
+#[test]
+fn a_page_that_is_written_before_its_turn_is_sent_once_and_so_is_one_that_was_untouched() {
+    const LARGE: u64 = 4 * PAGES;
+    let vm = FakeVm::new(memory(LARGE));
+    fill(vm.memory(), PAGES);
+    // The first word of the first round comes before its first page is read.
+    let mut is_first = true;
+    let mut hooks = Hooks::committing();
+    hooks.on_progress = Box::new(|_| {
+        if std::mem::take(&mut is_first) {
+            for index in (0..PAGES).chain([LARGE - 1]) {
+                vm.memory().write_obj(index + 1, page_address(vm.memory(), index)).unwrap();
+            }
+        }
+    });
+    let pagemap = Some(Arc::new(Pagemap::open().unwrap()));
+    let options = (&SourceOptions { pagemap, ..source_options() }, &target_options());
+    let incoming = FakeIncoming::new(memory(LARGE));
+    let (migrated, ready) = migrate_over(sides(), &vm, incoming, options, &mut hooks);
+    let migrated = migrated.unwrap();
+    assert!(migrated.bytes < (PAGES + 64) * 4096, "{migrated:?}");
+    assert!(contents(&ready.unwrap().vm.memory) == contents(vm.memory()), "memory differs");
 }
 
 #[test]

@@ -75,7 +75,9 @@ fn move_ahead(
     running: impl FnOnce(&GuestMemory, &Fetching) + Send,
 ) -> Moved {
     fill(vm.memory(), PAGES);
-    let guest = vm.run(PAGES, 512, Duration::from_micros(200));
+    // Where time is short, most of what is missing is so for that reason alone.
+    let written = if from.precopy_limit.is_some() { 16 } else { PAGES };
+    let guest = vm.run(written, 512, Duration::from_micros(200));
     let mut hooks = Hooks::committing();
     let (migrated, fetched) = thread::scope(|scope| {
         let target = scope.spawn(move || {

@@ -139,6 +139,9 @@ impl MigrationVm for Moving<'_> {
     fn take_dirty(&self) -> Result<DirtyPages, VmError> {
         self.vm.take_dirty()
     }
+    fn forget_writes(&self, frames: &[u64]) -> Result<(), VmError> {
+        self.vm.forget_writes(frames)
+    }
     fn stop_dirty_tracking(&self) -> Result<(), VmError> {
         self.vm.stop_dirty_tracking()
     }

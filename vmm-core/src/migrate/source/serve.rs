@@ -261,6 +261,7 @@ impl<'a> PageServer<'a> {
             pages: &pages,
             untouched: None,
             missing: Some(missing),
+            running: None,
             until: None,
             round: self.round,
             is_last: true,
