@@ -233,6 +233,10 @@ fn unknown_below(
                 unknown_below(item, shape, found);
             }
         }
+        // serde would take its items for the table's keys, in their order.
+        (DeValue::Array(_), Shape::Table(_)) => {
+            found.push((value.span(), "a list stands where a table belongs".to_owned()));
+        }
         _ => {}
     }
 }
@@ -261,6 +265,12 @@ mod tests {
     }
 
     const VM: &str = "name = \"web\"\ncpus = 2\nmemory = \"512MiB\"\n[boot]\nkernel = \"a/k\"\n";
+
+    #[test]
+    fn a_list_is_no_table() {
+        let found = faults(DocumentKind::Vm, &format!("disks = [[\"a/b\"]]\n{VM}"));
+        assert!(found[0].contains("a list stands where a table belongs"), "{found:?}");
+    }
 
     #[test]
     fn a_fault_points_at_what_was_written() {
