@@ -4,6 +4,7 @@
 //! The test lays out what the guest does in its memory; the guest does it, one access after the other.
 
 use std::fs::File;
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,7 +12,9 @@ use std::time::Duration;
 use iced_x86::code_asm::*;
 use vm_memory::{Bytes, GuestAddress};
 use vmm_core::machine::{Machine, MachineEvent};
-use vmm_core::virtio::{BalloonControl, BlockConfig, ConsolePort, Image, VsockHost};
+use vmm_core::virtio::{
+    BalloonControl, BlockConfig, ConsolePort, Image, NetConfig, Tap, VsockHost,
+};
 
 use crate::flat::{Flat, MEMORY, config, image, kvm, shutdown, wait_until};
 
@@ -30,8 +33,8 @@ pub(crate) const LIST_END: u32 = LIST + 16 * ACCESSES;
 /// Where the next one is. It outlasts a reset.
 pub(crate) const NEXT: u32 = LIST - 16;
 
-/// The devices: a disk, entropy, a console, a CD-ROM, a balloon, memory and sockets, in slots 1 to 7.
-const DEVICES: u32 = 7;
+/// The devices: a disk, entropy, a console, a CD-ROM, a balloon, memory, sockets and a network card, in slots 1 to 8.
+const DEVICES: u32 = 8;
 const ENTROPY: u32 = 2;
 const CONSOLE: u32 = 3;
 const BALLOON: u32 = 5;
@@ -211,8 +214,8 @@ fn disk(bytes: u64, readonly: bool) -> Image {
     Image::from_file(file, Path::new("disk"), readonly).unwrap()
 }
 
-/// A guest with all devices, which has nothing to do yet.
-fn guest(kvm: &kvm_ioctls::Kvm) -> Flat {
+/// A guest with all devices, which has nothing to do yet. `wire`: what its network card is plugged into.
+fn guest(kvm: &kvm_ioctls::Kvm, wire: UnixDatagram) -> Flat {
     let mut config = config(&player());
     config.disks = vec![BlockConfig { image: disk(64 << 10, false), serial: String::new() }];
     config.cdroms = vec![disk(64 << 10, true)];
@@ -223,6 +226,8 @@ fn guest(kvm: &kvm_ioctls::Kvm) -> Flat {
     config.variables = Some(disk(0x1_0000, false));
     config.memory_max_bytes += 64 << 20;
     let (machine, events) = Machine::create(kvm, config).unwrap();
+    let (tap, mac) = (Tap::stand_in(vec![wire.into()]), [2, 0, 0, 0, 0, 1]);
+    machine.pci().add_net(NetConfig { tap, vhost: Vec::new(), mac, mtu: None }).unwrap();
     machine.set_memory(MEMORY + (32 << 20)).unwrap();
     machine.memory().write_obj(LIST_END, GuestAddress(NEXT.into())).unwrap();
     machine.lock_images().unwrap();
@@ -247,8 +252,12 @@ fn count_panics() -> &'static AtomicUsize {
 fn rubbish_in_registers_and_rings_ends_with_a_reset() {
     let Some(kvm) = kvm() else { return };
     let panics = count_panics();
-    let guest = guest(&kvm);
+    let (wire, far_end) = UnixDatagram::pair().unwrap();
+    [&wire, &far_end].iter().for_each(|end| end.set_nonblocking(true).unwrap());
+    let guest = guest(&kvm, wire);
     for seed in 1..=40 {
+        // Frames come for its rings; those that do not fit behind the others are lost.
+        let _ = far_end.send(&[0; 100]);
         println!("seed {seed}");
         let mut random = Random(u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15));
         let mut accesses = Vec::new();

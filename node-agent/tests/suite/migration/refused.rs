@@ -55,7 +55,7 @@ fn say(request: &mut PrepareMigrationRequest, change: impl FnOnce(&mut Value)) {
 }
 
 /// What a VM needs, and what the target says to that.
-const REFUSED: [(&str, Change); 9] = [
+const REFUSED: [(&str, Change); 10] = [
     ("different makers", |request| {
         let [ebx, edx, ecx] = [b"Some", b"body", b"Else"].map(|part| u32::from_le_bytes(*part));
         let maker = json!({
@@ -64,6 +64,16 @@ const REFUSED: [(&str, Change); 9] = [
         say(request, |said| {
             said["spec"]["cpu"] = json!("baseline");
             said["cpuid"] = json!([maker]);
+        });
+    }),
+    ("renew the cluster's baseline", |request| {
+        // This processor's maker, and all features that there could be.
+        let own = std::arch::x86_64::__cpuid(0);
+        let leaf = |function, [eax, ebx, ecx, edx]: [u32; 4]| json!({ "function": function, "index": 0, "flags": 0, "eax": eax, "ebx": ebx, "ecx": ecx, "edx": edx });
+        let leaves = [leaf(0, [1, own.ebx, own.ecx, own.edx]), leaf(1, [0, 0, u32::MAX, u32::MAX])];
+        say(request, |said| {
+            said["spec"]["cpu"] = json!("baseline");
+            said["cpuid"] = json!(leaves);
         });
     }),
     ("network `lan` does not exist", |request| {
