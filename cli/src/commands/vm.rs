@@ -105,10 +105,10 @@ pub(crate) enum Command {
     /// moved with a short pause. With --post-copy it moves at once instead, and fetches what is missing while it runs
     /// there: if the node that it leaves fails before it has everything, it has to be started anew. If only the
     /// connection breaks, it stands still where it needs what is missing, for an hour at most; an HA VM is started anew
-    /// after half a minute. Disks in a local pool are copied with it, to the node that you name; the images here are
-    /// deleted then.
+    /// after half a minute. Disks in a local pool are copied with it, to the node that you name, or to any with
+    /// --with-disks; the images here are deleted then.
     #[command(
-        after_help = "Examples:\n  clusterctl vm migrate web\n  clusterctl vm migrate web node2 --downtime 30ms --bandwidth 200MiB\n  clusterctl vm migrate web node2 --limit 5min --on-timeout force\n  clusterctl vm migrate web node2 --post-copy\n  clusterctl vm migrate web node2 --dry-run\n  clusterctl vm migrate web node2 -o json"
+        after_help = "Examples:\n  clusterctl vm migrate web\n  clusterctl vm migrate web node2 --downtime 30ms --bandwidth 200MiB\n  clusterctl vm migrate web node2 --limit 5min --on-timeout force\n  clusterctl vm migrate web node2 --post-copy\n  clusterctl vm migrate web --with-disks --disk-format qcow2\n  clusterctl vm migrate web node2 --dry-run\n  clusterctl vm migrate web node2 -o json"
     )]
     Migrate {
         /// The VM
@@ -137,6 +137,13 @@ pub(crate) enum Command {
         /// Do not slow its guest down: where copying does not get ahead of it, it moves, and fetches the rest
         #[arg(long, conflicts_with = "on_timeout")]
         post_copy: bool,
+        /// Copy its disks in local pools, whichever node is chosen [default: only to a node that is named]
+        #[arg(long)]
+        with_disks: bool,
+        /// The format of those disks on the other node; its document says so from then on, and the images keep their names
+        /// [default: the one that they have]
+        #[arg(long, value_name = "FORMAT", value_parser = ["raw", "qcow2"])]
+        disk_format: Option<String>,
         /// Only check whether it could, and say how much is to be moved
         #[arg(long)]
         dry_run: bool,
@@ -297,6 +304,8 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             limit,
             on_timeout,
             post_copy,
+            with_disks,
+            disk_format,
             dry_run,
         } => {
             let on_timeout = match on_timeout {
@@ -316,6 +325,8 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
                 post_copy,
                 reason: String::new(),
                 compress,
+                with_disks,
+                disk_format: disk_format.unwrap_or_default(),
             };
             if dry_run {
                 return check_migration(session, &mut client, request).await;

@@ -297,7 +297,7 @@ impl Disks {
     fn look_after(
         self,
         spec: &VmSpec,
-        LocalFiles { disks, boot }: &LocalFiles,
+        LocalFiles { disks, boot, .. }: &LocalFiles,
         transit: Transit,
         pools: &Pools,
     ) -> Result<Vec<String>, StorageError> {

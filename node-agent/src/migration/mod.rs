@@ -32,7 +32,7 @@ use proto::v1::{
     AbortMigrationRequest, FinishMigrationRequest, FinishMigrationResponse,
     PrepareMigrationRequest, PrepareMigrationResponse,
 };
-use proto::{Generation, Name, NodeId};
+use proto::{DiskFormat, Generation, Name, NodeId};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -114,6 +114,10 @@ pub struct SourceOptions {
 pub struct LocalFiles {
     /// Disks that move with the VM.
     pub disks: Vec<MovedDisk>,
+    /// The format that those of its document are to have over there; `None`: each its own. The target reads it in the VM's
+    /// description.
+    #[serde(skip)]
+    pub format: Option<DiskFormat>,
     /// Files that it boots from, as `pool/name` with their SHA-256. The target must have them too: a reset reads them
     /// again.
     pub boot: Vec<(String, String)>,

@@ -139,7 +139,12 @@ async fn manifest(
     local: &LocalFiles,
 ) -> Result<Vec<u8>, MigrationError> {
     let (local, heard) = (local.clone(), supervisor.heard(name));
-    let launch = supervisor.launch_of(name).await?;
+    let mut launch = supervisor.launch_of(name).await?;
+    for moved in &local.disks {
+        if let Some(disk) = launch.spec.disks.get_mut(usize::from(moved.index)) {
+            disk.format = local.format.unwrap_or(disk.format);
+        }
+    }
     let manifest = Manifest { vm_id, local, heard, ..Manifest::of(launch) };
     serde_json::to_vec(&manifest).map_err(|error| MigrationError::Request(error.to_string()))
 }

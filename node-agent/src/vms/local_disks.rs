@@ -5,13 +5,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use cluster::Consistency;
-use proto::{DiskFormat, Name};
+use proto::{DiskFormat, Name, VmSpec};
+use toml_edit::{DocumentMut, value};
 use tonic::Status;
 use vmm_core::virtio::Qcow2Header;
 
 use crate::migration::{LocalFiles, MovedDisk};
 use crate::node::Node;
 use crate::storage::{Pools, Transit};
+use crate::store::Versioned;
 use crate::supervisor::Launch;
 use crate::task::TaskContext;
 
@@ -33,20 +35,58 @@ struct LocalDisk {
 pub(super) struct LocalDisks {
     disks: Vec<LocalDisk>,
     boot: Vec<(String, String)>,
+    /// The format that they are to have on the other node, and its name; `None`: each its own.
+    format: Option<(DiskFormat, &'static str)>,
 }
 
+/// The formats of disks, as documents name them.
+const FORMATS: [(DiskFormat, &str); 2] = [(DiskFormat::Raw, "raw"), (DiskFormat::Qcow2, "qcow2")];
+
 impl LocalDisks {
-    /// Those of a VM that runs here.
+    /// Those of a VM that runs here. `format`: the one that they are to have on the other node; empty: each its own.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION`: the VM does not run here, or one of them cannot move.
-    pub(super) async fn of(node: &Node, vm: &Name) -> Result<Self, Status> {
+    /// `FAILED_PRECONDITION`: the VM does not run here, or one of them cannot move, or not so; `INVALID_ARGUMENT`.
+    pub(super) async fn of(node: &Node, vm: &Name, format: &str) -> Result<Self, Status> {
+        let known = FORMATS.into_iter().find(|(_, name)| *name == format);
+        if known.is_none() && !format.is_empty() {
+            return Err(Status::invalid_argument("a disk's format is `raw` or `qcow2`"));
+        }
         let refuse = |error: &dyn std::error::Error| Status::failed_precondition(error.to_string());
         let launch = node.supervisor.launch_of(vm).await.map_err(|error| refuse(&error))?;
         let process = node.supervisor.get(vm).ok_or_else(|| super::unknown_vm(vm))?;
         let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
         let found = tokio::task::spawn_blocking(move || Self::find(&launch, &pools, process.pid));
-        found.await.map_err(|error| Status::internal(error.to_string()))?
+        let found = found.await.map_err(|error| Status::internal(error.to_string()))??;
+        let found = Self { format: known, ..found };
+        found.document(node, vm).await?;
+        Ok(found)
+    }
+
+    /// The VM's document once they have moved, with the revision of the present one; `None`: it stays as it is.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION`: their format cannot be changed.
+    pub(super) async fn document(
+        &self,
+        node: &Node,
+        vm: &Name,
+    ) -> Result<Option<Versioned<String>>, Status> {
+        let Some(format) = self.format else { return Ok(None) };
+        let refuse = |why: String| Status::failed_precondition(format!("VM `{vm}` {why}"));
+        let present = node.store.document(vm, Consistency::Linearizable).await?;
+        let present = present.ok_or_else(|| super::unknown_vm(vm))?;
+        let images: Vec<&str> = self.disks.iter().map(|disk| disk.image.as_str()).collect();
+        let Some(value) = with_format(&present.value, &images, format).map_err(refuse)? else {
+            return Ok(None);
+        };
+        if !node.store.snapshots(vm).await?.is_empty() {
+            return Err(refuse(format!(
+                "has snapshots, of its disks in their present format: delete them first (`clusterctl vm snapshot list \
+                 {vm}`), or move it without --disk-format"
+            )));
+        }
+        Ok(Some(Versioned { value, ..present }))
     }
 
     fn find(launch: &Launch, pools: &Pools, pid: u32) -> Result<Self, Status> {
@@ -98,12 +138,12 @@ impl LocalDisks {
                 boot.extend(pools.digest(image)?.map(|digest| (image.clone(), digest)));
             }
         }
-        Ok(Self { disks: found, boot })
+        Ok(Self { disks: found, boot, format: None })
     }
 
     pub(super) fn files(&self) -> LocalFiles {
         let disks = self.disks.iter().map(|disk| disk.moved).collect();
-        LocalFiles { disks, boot: self.boot.clone() }
+        LocalFiles { disks, format: self.format.map(|(format, _)| format), boot: self.boot.clone() }
     }
 
     /// The VM is another node's now, with them. If it runs there for certain, what is here is worth nothing any more.
@@ -133,6 +173,31 @@ impl LocalDisks {
     }
 }
 
+/// A VM's document in which the disks with these images have this format; `None`: they have it. The error is what is the
+/// matter with the VM.
+fn with_format(
+    text: &str,
+    images: &[&str],
+    (format, name): (DiskFormat, &str),
+) -> Result<Option<String>, String> {
+    let broken =
+        |error: &dyn std::fmt::Display| format!("has a document that cannot be read: {error}");
+    let spec = VmSpec::parse(text).map_err(|error| broken(&error))?;
+    let mut document: DocumentMut = text.parse().map_err(|error| broken(&error))?;
+    let disks = spec.disks.iter().enumerate();
+    let moved: Vec<_> = disks.filter(|(_, disk)| images.contains(&disk.image.as_str())).collect();
+    if moved.is_empty() {
+        return Err("has no disk in a local pool, and only those that are copied get another format: move it without \
+                    --disk-format"
+            .to_owned());
+    }
+    for (index, _) in moved.iter().filter(|(_, disk)| disk.format != format) {
+        document["disks"][*index]["format"] = value(name);
+    }
+    let is_changed = moved.iter().any(|(_, disk)| disk.format != format);
+    Ok(is_changed.then(|| document.to_string()))
+}
+
 async fn mark(node: &Node, disk: LocalDisk, transit: Transit) -> anyhow::Result<()> {
     let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
     let marked = tokio::task::spawn_blocking(move || {
@@ -159,6 +224,24 @@ fn has_open(pid: u32, path: &Path) -> std::io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_disks_that_move_get_the_other_format() {
+        let [raw, qcow2] = FORMATS;
+        let head = "# the shop\nname = \"web\"\nmemory = \"64MiB\"\n";
+        for disks in [
+            "[[disks]]\nimage = \"shared/a\"\n[[disks]]\nimage = \"own/b\" # its data\n",
+            "disks = [{ image = \"shared/a\" }, { image = \"own/b\", format = \"raw\" }] # its data\n",
+        ] {
+            let text = format!("{head}{disks}");
+            let changed = with_format(&text, &["own/b"], qcow2).unwrap().unwrap();
+            assert!(changed.starts_with(head) && changed.contains("# its data"), "{changed}");
+            let spec = VmSpec::parse(&changed).unwrap();
+            assert!(spec.disks.iter().map(|disk| disk.format).eq([raw.0, qcow2.0]), "{changed}");
+            assert_eq!(with_format(&text, &["own/b"], raw), Ok(None));
+            assert!(with_format(&text, &[], raw).unwrap_err().contains("no disk in a local pool"));
+        }
+    }
 
     #[test]
     fn a_file_that_took_the_place_of_an_open_one_is_another() {

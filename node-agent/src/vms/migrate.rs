@@ -1,7 +1,7 @@
 //! `vm migrate`, on the owner: checks first, then phase migrating, then the two VM processes do
 //! the copying and this agent commits.
 //!
-//! A VM with disks in a local pool moves where a person says, with its disks. It never moves so by itself:
+//! A VM with disks in a local pool moves when a person says so, with its disks. It never moves so by itself:
 //! that can take hours. Nor does it run without all of its memory (post-copy), unless a person says so.
 
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::api::forward::{Caller, channel, unreachable};
 use crate::events::{plain, stamped};
 use crate::ha::{HA_USER, Snapshot, observe};
 use crate::migration::{
-    CommitOutcome, LocalFiles, MigrationError, Moved, Rest, SourceOptions, ask_target, run_source,
+    CommitOutcome, MigrationError, Moved, Rest, SourceOptions, ask_target, run_source,
 };
 use crate::node::Node;
 use crate::storage::Transit;
@@ -49,11 +49,11 @@ pub async fn migrate(
     request: MigrateVmRequest,
 ) -> Result<String, Status> {
     let target = find_target(node, caller, vm, &request).await?;
-    let disks = LocalDisks::of(node, vm).await?;
+    LocalDisks::of(node, vm, &request.disk_format).await?;
     let (node_, vm_, user) = (node.clone(), vm.clone(), caller.user.clone());
     node.tasks
         .spawn("vm.migrate", vm.as_str(), &caller.user, move |task| async move {
-            run(&node_, &task, &vm_, target, &user, &request, disks).await
+            run(&node_, &task, &vm_, target, &user, &request).await
         })
         .map_err(no_task)
 }
@@ -70,7 +70,7 @@ pub async fn check_migration(
     request: &MigrateVmRequest,
 ) -> Result<MigrationCheck, Status> {
     let target = find_target(node, caller, vm, request).await?;
-    let disks = LocalDisks::of(node, vm).await?.files();
+    let disks = LocalDisks::of(node, vm, &request.disk_format).await?.files();
     let mut peer = PeerClient::new(channel(node, target)?);
     let (post_copy, _) = post_copy(request);
     let checked = ask_target(&node.supervisor, vm, &mut peer, node.id, &disks, post_copy).await;
@@ -111,21 +111,22 @@ async fn find_target(
     let refuse = |target: &str, why: Denied| {
         Status::failed_precondition(format!("VM `{vm}` cannot move to {target}: {why}"))
     };
-    let target = if request.target.is_empty() {
-        if view.mobility == Mobility::Bound {
+    if view.mobility == Mobility::Bound {
+        if request.target.is_empty() && !request.with_disks {
             return Err(Status::failed_precondition(format!(
-                "VM `{vm}` has files in a local pool of {}: name the node that it is to move to, with its disks",
+                "VM `{vm}` has files in a local pool of {}, and its disks would be copied: name the node that it is to \
+                 move to, or say --with-disks",
                 node.name()
             )));
         }
+        // Its disks move with it; whatever else is missing there, the target says.
+        view.mobility = Mobility::Live;
+    }
+    let target = if request.target.is_empty() {
         place(&snapshot.state, &observations, &snapshot.policy, vm, &view, true)
             .map_err(|NoPlace(denied)| Status::failed_precondition(NoPlace(denied).to_string()))?
     } else {
         let target = node.find(&request.target).ok_or_else(|| unknown_node(&request.target))?;
-        if view.mobility == Mobility::Bound {
-            // Its disks move with it; whatever else is missing there, the target says.
-            view.mobility = Mobility::Live;
-        }
         check_target(&snapshot.state, &observations, &snapshot.policy, vm, &view, target)
             .map_err(|denied| refuse(&request.target, denied))?;
         target
@@ -190,9 +191,11 @@ async fn run(
     target: NodeId,
     user: &str,
     request: &MigrateVmRequest,
-    disks: LocalDisks,
 ) -> Result<Option<serde_json::Value>, TaskFailure> {
     let job = node.jobs.begin(vm).await;
+    // Once more: from now on none comes or goes.
+    let disks = LocalDisks::of(node, vm, &request.disk_format).await;
+    let disks = disks.map_err(|status| TaskFailure::Failed(status.message().to_owned()))?;
     let by = asked_by(user, &request.reason);
     let told = Told { from: node.name().to_string(), to: node.name_of(target), by };
     let Told { from, to, by } = &told;
@@ -220,7 +223,7 @@ async fn run(
     let commit_takes = begin.elapsed();
     task.log(format!("moving {vm} from {from} to {to}, asked by {by}"));
     let placement = (&migrating, commit_takes);
-    let done = copy(node, task, vm, (target, &told), placement, request, disks.files()).await;
+    let done = copy(node, task, vm, (target, &told), placement, (user, request), &disks).await;
     match done {
         Ok(Moved { figures, is_confirmed, rest }) => {
             if rest.is_none() {
@@ -335,8 +338,8 @@ async fn copy(
     vm: &Name,
     (target, told): (NodeId, &Told),
     (migrating, commit_takes): (&Versioned<Placement>, Duration),
-    request: &MigrateVmRequest,
-    local: LocalFiles,
+    (user, request): (&str, &MigrateVmRequest),
+    disks: &LocalDisks,
 ) -> Result<Moved, MigrationError> {
     let channel = channel(node, target)
         .map_err(|status| MigrationError::Target { name: vm.clone(), status })?;
@@ -357,7 +360,7 @@ async fn copy(
         },
         post_copy,
         throttle_limit_percent,
-        local,
+        local: disks.files(),
     };
     let mut committed = migrating.value.clone();
     let event = owner::committed(&mut committed, target, &told.from, &told.to, &told.by);
@@ -367,8 +370,21 @@ async fn copy(
         move || async move {
             task.log("all of it is over there; committing".to_owned());
             committed.note(stamped(&event));
+            let mut txn = giving_to(Txn::new(), target);
+            // Only now: what it does not say of the machine may have been changed meanwhile.
+            match disks.document(&node, &vm).await {
+                Ok(None) => {}
+                Ok(Some(Versioned { value, revision })) => {
+                    let key = keys::vm_document(&vm);
+                    txn = txn
+                        .if_revision(key.clone(), revision)
+                        .put(key, value.into_bytes())
+                        .by(user);
+                }
+                Err(status) => return CommitOutcome::Refused(status.message().to_owned()),
+            }
             let key = keys::placement(&vm);
-            let txn = giving_to(Txn::new(), target)
+            let txn = txn
                 .if_revision(key.clone(), revision)
                 .put(key, json(&committed))
                 .named(format!("migrate-{id}"), 1);
@@ -490,7 +506,8 @@ fn settled(present: Option<&Placement>, committed: &Placement, me: NodeId) -> Co
     }
     if present.owner == me && present.generation.next() == committed.generation {
         return CommitOutcome::Refused(
-            "the placement was changed meanwhile, or the target was fenced".to_owned(),
+            "its placement or its document was changed meanwhile, or the target was fenced"
+                .to_owned(),
         );
     }
     CommitOutcome::Gone(format!(

@@ -230,7 +230,7 @@ impl Pair {
 
     /// As fast as it goes, with the disks that move.
     fn options(&self) -> SourceOptions {
-        let local = LocalFiles { disks: self.disks.clone(), boot: Vec::new() };
+        let local = LocalFiles { disks: self.disks.clone(), ..LocalFiles::default() };
         SourceOptions { local, ..options() }
     }
 

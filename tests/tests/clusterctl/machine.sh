@@ -1,6 +1,7 @@
 # The first process of a machine (machines.rs), in namespaces of its own: plugs it into the switch, gives it what a
 # machine has for itself, and becomes its agent. Descriptor 3 is the switch's network namespace.
 #   machine.sh NUMBER FOLDER AGENT ARGUMENT...
+# With SMALL_DISK, the agent's data are in a file system of that size, which ends with the machine.
 set -eu
 number=$1 folder=$2
 shift 2
@@ -19,6 +20,10 @@ for link in lo eth0 eth1 cable; do ip link set "$link" up; done
 mount -t sysfs sysfs /sys
 mount -t tmpfs tmpfs /run
 rm -rf "$folder/run"
+if [ -n "${SMALL_DISK:-}" ]; then
+    mkdir -p "$folder/data"
+    mount -t tmpfs -o "size=$SMALL_DISK,mode=700" tmpfs "$folder/data"
+fi
 echo "$boot" >"$folder/boot_id"
 mount --bind "$folder/boot_id" /proc/sys/kernel/random/boot_id
 # Its board, by which it is the same machine after a reboot, and its sensors are the test's to say.

@@ -5,7 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use nix::fcntl::posix_fallocate;
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::statvfs::fstatvfs;
 use nix::unistd::Pid;
 use proto::v1::{HaStatus, Vm};
 use serde::de::DeserializeOwned;
@@ -25,6 +27,15 @@ pub(crate) struct Machines {
 impl Machines {
     /// `None` where it cannot be, which is said. The calling thread has a network of its own from then on.
     pub(crate) fn up() -> Option<Self> {
+        Self::with_disks("")
+    }
+
+    /// The same with disks that can be [filled](Self::fill_disk), and do not outlast their power.
+    pub(crate) fn with_small_disks() -> Option<Self> {
+        Self::with_disks("512m")
+    }
+
+    fn with_disks(size: &'static str) -> Option<Self> {
         if !nix::unistd::geteuid().is_root() || !Path::new("/dev/kvm").exists() {
             tests::skip::this_test("needs root and /dev/kvm");
             return None;
@@ -34,7 +45,7 @@ impl Machines {
         run(&["ip", "link", "add", "switch", "address", "02:00:00:00:00:fe", "type", "bridge"]);
         run(&["ip", "address", "add", &format!("{SWITCH}/24"), "dev", "switch"]);
         run(&["ip", "link", "set", "switch", "up"]);
-        let this = Self { nodes: [1, 2, 3].map(machine) };
+        let this = Self { nodes: [1, 2, 3].map(|number| machine(number, size)) };
         let [first, others @ ..] = &this.nodes;
         first.form("idle.bin", "firmware", &tests::guest::idle_firmware());
         others.iter().for_each(|other| first.admit(other));
@@ -145,6 +156,22 @@ impl Machines {
         self.wait_state(node, "online");
     }
 
+    /// A path as that machine has it.
+    pub(crate) fn path_on(&self, node: &str, path: &Path) -> PathBuf {
+        format!("/proc/{}/root{}", self.node(node).pid(), path.display()).into()
+    }
+
+    /// Leaves 4 MiB of its small disk, until the file that is given is removed.
+    pub(crate) fn fill_disk(&self, node: &str) -> PathBuf {
+        let path = self.path_on(node, &self.node(node).path("data/filler"));
+        let file = fs::File::create(&path).unwrap();
+        let room = fstatvfs(&file).unwrap();
+        let bytes = room.blocks_available() * room.fragment_size() - (4 << 20);
+        assert!(bytes < 512 << 20, "it is no small disk");
+        posix_fallocate(&file, 0, bytes.try_into().unwrap()).unwrap();
+        path
+    }
+
     /// Takes the carrier from its `eth1`.
     pub(crate) fn pull_cable(&self, node: &str) {
         self.ip(node, "link set cable down");
@@ -168,11 +195,11 @@ fn index(node: &str) -> usize {
     ["n1", "n2", "n3"].iter().position(|name| *name == node).unwrap()
 }
 
-fn machine(number: u8) -> Node {
+fn machine(number: u8, small_disk: &'static str) -> Node {
     let within = move |folder: PathBuf| {
         let mut command = Command::new("sh");
         command.args(["-c", NAMESPACES, "sh", include_str!("machine.sh"), "machine.sh"]);
-        command.arg(number.to_string()).arg(folder);
+        command.arg(number.to_string()).arg(folder).env("SMALL_DISK", small_disk);
         command
     };
     Node::within(&format!("n{number}"), &format!("192.0.2.{number}"), "", Some(Box::new(within)))

@@ -5,6 +5,9 @@
 #[path = "../../benches/bench/migration/guest.rs"]
 mod guest;
 
+use std::fs;
+use std::path::Path;
+
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::v1::ListTasksResponse;
@@ -19,12 +22,16 @@ const QUIET: Work = Work { filled_mib: 6, ..Work::NONE };
 const BUSY: Work = Work { rewritten_mib: 6, rate_mib_s: Some(2), ..QUIET };
 
 /// Phases, as `clusterctl` shows them.
+const DISKS: &str = "disks";
 const PRECOPY: &str = "precopy";
 const POST_COPY: &str = "post-copy";
 
 /// `n3` leads, and `web` runs on `n1`. `more`: tables of its document.
 fn with_web(work: Work, more: &str) -> Option<Machines> {
-    let machines = Machines::up()?;
+    Some(start_web(Machines::up()?, work, more))
+}
+
+fn start_web(machines: Machines, work: Work, more: &str) -> Machines {
     let firmware = guest::firmware(work).unwrap();
     machines.node("n1").write("filled.bin", &firmware);
     machines.ctl("image import filled.bin --pool shared --kind firmware").good();
@@ -37,7 +44,7 @@ fn with_web(work: Work, more: &str) -> Option<Machines> {
     machines.ctl("vm start web").good();
     wait_filled(&machines, "n1");
     lead(&machines, "n3");
-    Some(machines)
+    machines
 }
 
 const HA: &str = "[ha]\nenabled = true\n";
@@ -46,9 +53,7 @@ const HA: &str = "[ha]\nenabled = true\n";
 fn wait_filled(machines: &Machines, node: &str) {
     machines.wait_runs("web", |at| at == node);
     let console = machines.node(node).path("run/vms/web/console.log");
-    wait("the guest has filled its memory", || {
-        std::fs::read(&console).is_ok_and(|it| !it.is_empty())
-    });
+    wait("the guest has filled its memory", || fs::read(&console).is_ok_and(|it| !it.is_empty()));
 }
 
 fn lead(machines: &Machines, node: &str) {
@@ -58,7 +63,7 @@ fn lead(machines: &Machines, node: &str) {
     });
 }
 
-/// Moves `web`, and does something at a moment of that; what `clusterctl` said in the end.
+/// Moves `web` to a node, which options may follow, and does something at a moment of that; what `clusterctl` said in the end.
 fn move_and(
     machines: &mut Machines,
     to: &str,
@@ -117,6 +122,67 @@ fn a_move_that_no_majority_can_commit_leaves_the_vm_where_it_is() {
     assert_eq!(machines.processes("web"), before);
     machines.wait_state("n2", "online");
     machines.ctl("vm migrate web n2").good();
+}
+
+#[test]
+fn a_move_that_no_disk_has_room_to_commit_leaves_the_vm_where_it_is() {
+    let Some(machines) = Machines::with_small_disks() else { return };
+    let mut machines = start_web(machines, QUIET, HA);
+    let before = machines.processes("web");
+    let mut fillers = Vec::new();
+    let said = move_and(&mut machines, "n2", PRECOPY, |machines| {
+        fillers.extend(["n1", "n2", "n3"].map(|node| machines.fill_disk(node)));
+    });
+    assert_ne!(said.exit, Some(0), "{said:?}");
+    assert!(said.stderr.contains("runs on here") && said.stderr.contains("full"), "{said:?}");
+    wait("it has its one process", || machines.processes("web") == before);
+    fillers.into_iter().for_each(|filler| fs::remove_file(filler).unwrap());
+    machines.wait_runs("web", |node| node == "n1");
+    assert_eq!(machines.processes("web"), before);
+
+    // The others do without one.
+    lead(&machines, "n3");
+    let said = move_and(&mut machines, "n2", PRECOPY, |machines| drop(machines.fill_disk("n3")));
+    assert_eq!(said.exit, Some(0), "{said:?}");
+    machines.wait_runs("web", |node| node == "n2");
+}
+
+#[test]
+fn a_disk_moves_into_another_format_while_the_leader_dies_and_back() {
+    let Some(machines) = Machines::up() else { return };
+    let content: Vec<u8> = (0..1_u32 << 20).flat_map(u32::to_le_bytes).collect();
+    machines.node("n1").write("web.img", &content);
+    machines.ctl("storage create own --kind local-dir --path /run/own --create").good();
+    machines.ctl("image import web.img --pool own --kind disk").good();
+    let mut machines = start_web(machines, Work::NONE, "[[disks]]\nimage = \"own/web.img\"\n");
+    let image = |machines: &Machines, node: &str| {
+        fs::read(machines.path_on(node, Path::new("/run/own/web.img"))).ok()
+    };
+    machines.ctl("vm migrate web").refused(4, &["local pool of n1", "--with-disks"]);
+    machines.ctl("vm snapshot create web old").good();
+    machines.ctl("vm migrate web n2 --disk-format qcow2").refused(4, &["has snapshots"]);
+    machines.ctl("vm snapshot delete web old").good();
+
+    let said = move_and(&mut machines, "n2 --disk-format qcow2", DISKS, |machines| {
+        let document = machines.ctl("config get vms/web").good();
+        machines.node("n1").write("vm.toml", format!("# the shop\n{document}").as_bytes());
+        machines.ctl("config apply -f vm.toml").good();
+        machines.cut_power("n3");
+    });
+    assert_eq!(said.exit, Some(0), "{said:?}");
+    machines.wait_runs("web", |node| node == "n2");
+    assert!(image(&machines, "n2").unwrap().starts_with(b"QFI\xfb"), "it is no qcow2 image");
+    wait("the image that was left is deleted", || image(&machines, "n1").is_none());
+    // By what its document says now.
+    machines.ctl("vm stop web").good();
+    machines.ctl("vm start web").good();
+
+    machines.power_on("n3");
+    machines.ctl("vm migrate web --with-disks --disk-format raw").good();
+    let node = machines.wait_runs("web", |node| node != "n2");
+    assert!(image(&machines, &node) == Some(content), "the disk has changed");
+    let document = machines.ctl("config get vms/web").good();
+    assert!(document.contains("# the shop") && document.contains("format = \"raw\""), "{document}");
 }
 
 fn lose_process_in_post_copy(node: &str) {

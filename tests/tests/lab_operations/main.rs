@@ -409,9 +409,10 @@ fn a_disk_of_one_node(stage: &mut Operations) -> anyhow::Result<()> {
         lab.ctl_json(1, &["vm", "migrate", "files", "node2", "--dry-run"])?;
     ensure!(check.disk_bytes > 0, "{check:?}");
 
-    for (from, to) in [(1, 2), (2, 1)] {
-        let figures = lab.migrate(3, &files.name, to)?;
-        println!("to node{to}: {figures:?}");
+    for (from, to, format) in [(1, 2, "qcow2"), (2, 1, "raw")] {
+        let node = format!("node{to}");
+        let figures = lab.ctl(3, &["vm", "migrate", "files", &node, "--disk-format", format])?;
+        println!("to {node}, as {format}: {figures}");
         wait_until(SHORT, "the image that was left is deleted", || {
             Ok(lab.sh(from, &format!("ls {FOLDER}"))?.trim().is_empty())
         })?;
