@@ -210,6 +210,18 @@ pub fn installers_cdrom(image: &Path, cmdline: &str) -> anyhow::Result<()> {
     run_script("deploy/guest/installer", &[image.as_os_str(), cmdline.as_ref()])
 }
 
+/// A disk with a whole Debian that cloud-init sets up: the raw image that `HOLDFAST_CLOUD_IMAGE` names, or one that is made of
+/// packages as those are.
+///
+/// # Errors
+/// If that cannot be read, or the script fails.
+pub fn cloud_image(image: &Path) -> anyhow::Result<()> {
+    match std::env::var_os("HOLDFAST_CLOUD_IMAGE") {
+        Some(own) => std::fs::copy(own, image).map(drop).context("HOLDFAST_CLOUD_IMAGE"),
+        None => run_script("deploy/guest/cloud", &[image.as_os_str()]),
+    }
+}
+
 fn bootable(script: &str, image: &Path, cmdline: &str) -> anyhow::Result<()> {
     let BootFiles { kernel, initrd } = guest_image()?;
     let arguments = [image.as_os_str(), kernel.as_os_str(), initrd.as_os_str(), cmdline.as_ref()];

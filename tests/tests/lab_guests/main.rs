@@ -1,6 +1,7 @@
 //! Guests of several shapes on one node, and what holds their processes in.
 
 mod agent;
+mod cloud;
 mod confinement;
 mod firmware;
 mod memory;
@@ -41,9 +42,14 @@ const SCENARIOS: &[Scenario<OneNode>] = &[
     ("a saved guest goes on where it stopped", vmm::a_saved_guest),
 ];
 
+/// Its node has more memory than others.
+const LARGE: &str = "a large guest: 8 GiB and eight CPUs";
+
 /// Played only where they are named (`HOLDFAST_SCENARIOS`).
 const ON_REQUEST: &[Scenario<OneNode>] = &[
     ("Debian's installer comes up from a CD-ROM", firmware::debians_installer),
+    ("a whole Debian is set up by cloud-init", cloud::a_debian_with_cloud_init),
+    (LARGE, a_large_guest),
     // With those that are always played: all three kinds, of Debian 12 (Linux 6.1) and 13 (6.12).
     ("more-kernels: real-time", |stage| another_kernel(stage, "ownrt", &["rt-amd64"])),
     ("more-kernels: regular, of another release", |stage| {
@@ -59,8 +65,13 @@ const ON_REQUEST: &[Scenario<OneNode>] = &[
 #[test]
 fn guests_of_several_shapes_run_on_one_node() -> anyhow::Result<()> {
     let scenarios = [SCENARIOS, &requested(ON_REQUEST)[..]].concat();
+    let has_large = scenarios.iter().any(|(name, _)| *name == LARGE);
     play_abreast(2, &scenarios, |number, program| {
-        let lab = Lab::cluster(&Options::patient(1).numbered(number))?;
+        let mut options = Options::patient(1).numbered(number);
+        if has_large {
+            options.memory_mib = 10 << 10;
+        }
+        let lab = Lab::cluster(&options)?;
         let mut stage = OneNode { lab };
         program.play(&mut stage)?;
         stage.lab.down()
@@ -115,6 +126,22 @@ fn many_cpus(stage: &mut OneNode) -> anyhow::Result<()> {
         lab.ctl(1, &["vm", "delete", &guest.name])?;
     }
     Ok(())
+}
+
+/// Most of its memory lies above 4 GiB, and Linux gives that out first.
+fn a_large_guest(stage: &mut OneNode) -> anyhow::Result<()> {
+    let OneNode { lab } = stage;
+    let large = Guest::new("large", 100);
+    let guest = Guest { cpus: 8, memory_mib: 8 << 10, checked_mib: 64, ha: false, ..large };
+    // It would write to all of its memory first.
+    lab.create_vm(1, &guest.name, &guest.document().replace("init_on_free=1 ", ""), None)?;
+    lab.await_guest(1, &guest, 2 * BOOT)?;
+    let status = lab.check_memory(1, &guest)?;
+    println!("{status:?}");
+    ensure!(status.cpus == 8 && status.memory_mib > 7800, "it sees less: {status:?}");
+    ensure!(status.memory_errors == 0, "{status:?}");
+    lab.stop_and_check(1, &guest)?;
+    lab.ctl(1, &["vm", "delete", &guest.name]).map(drop)
 }
 
 /// All other guests have the cloud kernel, whose drivers are few.
