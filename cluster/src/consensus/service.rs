@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
+use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use proto::NodeId;
 use proto::v1::raft_server::Raft as RaftApi;
@@ -24,11 +25,11 @@ use super::snapshot::{SnapshotData, SnapshotFile};
 use super::types::{MemberNode, Metrics, Resume, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use crate::certificates;
 use crate::host::blocking;
+use crate::machine::Command;
 use crate::machine::{Judged, Reply};
 use crate::membership::check_described;
 use crate::node::Node;
 use crate::rebuild;
-use crate::storage::Db;
 use crate::tls::require_node;
 
 /// What a member asks the leader for.
@@ -60,6 +61,8 @@ pub(crate) enum Forward {
     Txns(Vec<Judged>),
     /// The asking node, which is down but for that, comes back with an empty log.
     BeginAnew { id: u64 },
+    /// Nothing, but refused as a write is: has the member that is asked room on its disk, leader or not?
+    Room,
 }
 
 /// What the leader answers.
@@ -210,10 +213,20 @@ fn failed(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("Raft stopped on this node: {error}"))
 }
 
-/// A full disk takes no entries, but answers heartbeats while it can: the leader's reads, and with
-/// them all node leases, must not end because disks run full.
-fn has_room(db: &Db, request: &AppendEntriesRequest<TypeConfig>) -> bool {
-    !db.disk_exhausted() && (request.entries.is_empty() || !db.disk_low())
+/// A full disk takes no entries, but answers heartbeats while it can: the leader's reads, and with them all node leases, must
+/// not end because disks run full. Nor when another member leads then. So it takes what that one needs before it renews a
+/// lease: its probes for where the logs agree, its blank entry (section 8 of the Raft paper), and its epoch.
+fn has_room(node: &Node, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+    let Some(first) = request.entries.first().filter(|_| node.db().disk_low()) else {
+        return !node.db().disk_exhausted();
+    };
+    let is_probe = Some(first.log_id.index) <= lead::look(node.raft(), |now| now.last_log_index);
+    let begins_a_term = request.entries.iter().any(|entry| match &entry.payload {
+        EntryPayload::Blank => true,
+        EntryPayload::Normal(Command::Txn(txn)) => txn.opens_epoch(),
+        _ => false,
+    });
+    (is_probe || begins_a_term) && !node.db().disk_exhausted()
 }
 
 type Messages = Pin<Box<dyn Stream<Item = Result<RaftMessage, Status>> + Send>>;
@@ -227,7 +240,7 @@ impl RaftApi for RaftService {
         request: Request<Streaming<RaftMessage>>,
     ) -> Result<Response<Messages>, Status> {
         let from = self.admit(&request)?;
-        let (db, service) = (self.node.db().clone(), self.clone());
+        let service = self.clone();
         let input = request.into_inner();
         // Of each request that Raft has not answered yet, whether the leader waits for that.
         let owed: Arc<Mutex<VecDeque<bool>>> = Arc::default();
@@ -235,11 +248,11 @@ impl RaftApi for RaftService {
         // Ends at the first thing that is wrong; the leader then begins anew.
         let begin = (input, Owed::default());
         let requests = futures::stream::unfold(begin, move |(mut input, mut is_owed)| {
-            let (db, service, coming) = (db.clone(), service.clone(), coming.clone());
+            let (service, coming) = (service.clone(), coming.clone());
             async move {
                 let message = input.message().await.ok()??;
                 let request = service.entries(from, &message).ok()?;
-                if !has_room(&db, &request) {
+                if !has_room(&service.node, &request) {
                     return None;
                 }
                 let owed = is_owed.next(!request.entries.is_empty());
@@ -263,7 +276,7 @@ impl RaftApi for RaftService {
     ) -> Result<Response<RaftMessage>, Status> {
         let from = self.admit(&request)?;
         let request = self.entries(from, request.get_ref())?;
-        if !has_room(self.node.db(), &request) {
+        if !has_room(&self.node, &request) {
             return Err(no_room());
         }
         let answer = self.node.raft().append_entries(request).await.map_err(failed)?;

@@ -51,6 +51,13 @@ pub(crate) struct Judged {
     pub(crate) rests_on: Vec<(String, u64)>,
 }
 
+impl TxnCommand {
+    /// Whether it only says which leader may act for HA. No lease is renewed in a term before that is committed.
+    pub(crate) fn opens_epoch(&self) -> bool {
+        matches!(&self.writes[..], [KeyWrite { key, value: Some(_) }] if key == proto::keys::HA_LEADER)
+    }
+}
+
 impl Judged {
     /// As it is logged.
     pub(crate) fn command(self) -> Command {

@@ -131,7 +131,10 @@ async fn each_second(node: Arc<Node>) {
         snapshots::keep(&node).await;
         if node.leads() {
             if low {
-                node.hand_over().await;
+                // Else nobody could commit anything either, and leases would only be at risk while nobody leads.
+                if node.others_have_room().await {
+                    node.hand_over().await;
+                }
                 continue;
             }
             voting.tend(&node).await;

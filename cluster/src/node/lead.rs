@@ -64,8 +64,14 @@ impl Node {
                 | Forward::Transfer { .. }
                 | Forward::Checked { .. }
         );
+        let may_be_full = match &asked {
+            Forward::Room => true,
+            // Leases hang on it: it is what the last of the room is kept for.
+            Forward::Txn(judged) if judged.txn.opens_epoch() => self.db.disk_exhausted(),
+            _ => writes && self.db.disk_low(),
+        };
         // Measured anew: who does that otherwise may be busy handing the lead over.
-        if writes && self.db.disk_low() && self.db.measure(self.config.min_free_bytes) {
+        if may_be_full && self.db.measure(self.config.min_free_bytes) {
             return Forwarded::DiskFull {
                 folder: self.db.folder().display().to_string(),
                 free_bytes: self.db.free_bytes().unwrap_or(0),
@@ -75,7 +81,7 @@ impl Node {
             return Forwarded::Refused(why);
         }
         match asked {
-            Forward::Hello => Forwarded::Done,
+            Forward::Hello | Forward::Room => Forwarded::Done,
             Forward::Txn(txn) => {
                 let answers = self.proposals.propose(vec![txn.command()], limit).await;
                 answers.into_iter().next().unwrap_or(Forwarded::Unavailable(String::new()))

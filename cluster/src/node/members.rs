@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use proto::NodeId;
 
 use super::Node;
@@ -11,6 +12,8 @@ use crate::{Member, rebuild};
 
 /// How long another voter may take to be elected.
 const HAND_OVER: Duration = Duration::from_secs(2);
+/// How long one may take to say whether it has room.
+const ANSWER: Duration = Duration::from_secs(1);
 
 /// All of them, by id.
 pub(super) fn of(metrics: &Metrics) -> Vec<Member> {
@@ -86,6 +89,14 @@ impl Node {
             failed => tracing::debug!(?failed, "where the others are is not noted yet"),
         }
         false
+    }
+
+    /// Whether the other voters that answer, and have room on their disks, are a quorum.
+    pub(super) async fn others_have_room(&self) -> bool {
+        let voters: Vec<u64> = self.metrics().membership_config.membership().voter_ids().collect();
+        let others = voters.iter().filter(|id| **id != self.id().0);
+        let answers = join_all(others.map(|id| self.ask_member(*id, &Forward::Room, ANSWER))).await;
+        2 * answers.iter().filter(|answer| matches!(answer, Forwarded::Done)).count() > voters.len()
     }
 
     /// Where this node leads: another voter leads instead, if one answers.

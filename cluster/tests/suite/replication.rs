@@ -561,6 +561,38 @@ fn full_disks_of_a_majority_stop_writes_and_no_leases() -> Outcome {
     Ok(())
 }
 
+/// As they do, that hold the same log.
+#[test]
+fn where_all_disks_are_full_one_is_elected_stays_and_reads() -> Outcome {
+    let mut lab = Lab::new(3)?;
+    lab.leader()?;
+    // So long that the next leader has to look for the others' ends in it.
+    for _ in 0..200 {
+        let put = Txn::new().put("x", vec![b'x'; 1000]);
+        lab.nodes[0].run(|c| async move { c.txn(put).await })??;
+    }
+    for node in &mut lab.nodes {
+        node.stop();
+    }
+    for node in &mut lab.nodes {
+        node.config.min_free_bytes = u64::MAX;
+        node.start()?;
+    }
+    let reads = |lab: &Lab| {
+        lab.nodes[0].run(|c| async move { c.get("x", Consistency::Linearizable).await.is_ok() })
+    };
+    lab.wait("there is a leader that reads", reads)?;
+    let (leader, begin) = (lab.leader()?, Instant::now());
+    let epoch = Txn::new().put(proto::keys::HA_LEADER, "{}");
+    assert!(lab.nodes[leader].run(|c| async move { c.txn(epoch).await })??.committed());
+    while begin.elapsed() < Duration::from_secs(4) {
+        let confirmed = lab.nodes[leader].run(|c| async move { c.await_confirmation().await })?;
+        confirmed.map_err(|error| format!("after {:?}: {error}", begin.elapsed()))?;
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    Ok(())
+}
+
 #[test]
 fn a_nearly_full_disk_refuses_writes_and_heals() -> Outcome {
     let mut lab = Lab::new(1)?;

@@ -5,9 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use nix::fcntl::posix_fallocate;
 use nix::sched::{CloneFlags, unshare};
-use nix::sys::statvfs::fstatvfs;
+use nix::sys::statvfs::statvfs;
 use nix::unistd::Pid;
 use proto::v1::{HaStatus, Vm};
 use serde::de::DeserializeOwned;
@@ -30,7 +29,7 @@ impl Machines {
         Self::with_disks("")
     }
 
-    /// The same with disks that can be [filled](Self::fill_disk), and do not outlast their power.
+    /// The same with disks that can be [made full](Self::leave_room), and do not outlast their power.
     pub(crate) fn with_small_disks() -> Option<Self> {
         Self::with_disks("512m")
     }
@@ -161,15 +160,16 @@ impl Machines {
         format!("/proc/{}/root{}", self.node(node).pid(), path.display()).into()
     }
 
-    /// Leaves 4 MiB of its small disk, until the file that is given is removed.
-    pub(crate) fn fill_disk(&self, node: &str) -> PathBuf {
-        let path = self.path_on(node, &self.node(node).path("data/filler"));
-        let file = fs::File::create(&path).unwrap();
-        let room = fstatvfs(&file).unwrap();
-        let bytes = room.blocks_available() * room.fragment_size() - (4 << 20);
-        assert!(bytes < 512 << 20, "it is no small disk");
-        posix_fallocate(&file, 0, bytes.try_into().unwrap()).unwrap();
-        path
+    /// Has its small disk have so much room left, MiB.
+    pub(crate) fn leave_room(&self, node: &str, mib: u64) {
+        let (data, pid) = (self.node(node).path("data"), self.node(node).pid());
+        let disk = statvfs(&self.path_on(node, &data)).unwrap();
+        let bytes = (disk.blocks() - disk.blocks_free()) * disk.fragment_size() + (mib << 20);
+        let line = format!(
+            "nsenter --mount --target {pid} mount --options-source=disable -o remount,size={bytes} tmpfs {}",
+            data.display()
+        );
+        run(&line.split(' ').collect::<Vec<_>>());
     }
 
     /// Takes the carrier from its `eth1`.

@@ -7,10 +7,12 @@ mod guest;
 
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proto::v1::ListTasksResponse;
+use tests::lab::LEASE_MS;
 
 use super::machines::Machines;
 use super::rig::{Ran, ran, wait};
@@ -129,20 +131,34 @@ fn a_move_that_no_disk_has_room_to_commit_leaves_the_vm_where_it_is() {
     let Some(machines) = Machines::with_small_disks() else { return };
     let mut machines = start_web(machines, QUIET, HA);
     let before = machines.processes("web");
-    let mut fillers = Vec::new();
+    // Less than members keep free, more than they need to stay in touch.
+    let (nodes, little_mib) = (["n1", "n2", "n3"], 16);
     let said = move_and(&mut machines, "n2", PRECOPY, |machines| {
-        fillers.extend(["n1", "n2", "n3"].map(|node| machines.fill_disk(node)));
+        nodes.iter().for_each(|node| machines.leave_room(node, little_mib));
     });
     assert_ne!(said.exit, Some(0), "{said:?}");
     assert!(said.stderr.contains("runs on here") && said.stderr.contains("full"), "{said:?}");
     wait("it has its one process", || machines.processes("web") == before);
-    fillers.into_iter().for_each(|filler| fs::remove_file(filler).unwrap());
+    // Nor does it end with the leader's agent: the next one renews its lease.
+    let agent = machines.node("n3").pid();
+    let agent = fs::read_to_string(format!("/proc/{agent}/task/{agent}/children")).unwrap();
+    let agent = Pid::from_raw(agent.trim().parse().unwrap());
+    kill(agent, Signal::SIGSTOP).unwrap();
+    let stopped = Instant::now();
+    wait("a whole lease has passed", || {
+        assert_eq!(machines.processes("web"), before, "it has lost its lease");
+        stopped.elapsed() > Duration::from_millis(LEASE_MS)
+    });
+    kill(agent, Signal::SIGCONT).unwrap();
+    nodes.iter().for_each(|node| machines.leave_room(node, 400));
+    machines.wait_online();
     machines.wait_runs("web", |node| node == "n1");
     assert_eq!(machines.processes("web"), before);
 
     // The others do without one.
     lead(&machines, "n3");
-    let said = move_and(&mut machines, "n2", PRECOPY, |machines| drop(machines.fill_disk("n3")));
+    let said =
+        move_and(&mut machines, "n2", PRECOPY, |machines| machines.leave_room("n3", little_mib));
     assert_eq!(said.exit, Some(0), "{said:?}");
     machines.wait_runs("web", |node| node == "n2");
 }
