@@ -10,8 +10,9 @@ use std::time::Duration;
 use super::VcpuControl;
 use crate::threads::{self, Kind};
 
-/// A run and a rest together take at least this long: each costs a vCPU its way out of the guest.
-const PERIOD: Duration = Duration::from_millis(40);
+/// A run and a rest together take at least this long: each costs a vCPU its way out of the guest. No longer: to the
+/// guest a rest is the same as the pause at the end.
+const PERIOD: Duration = Duration::from_millis(10);
 /// A run takes at least this long: on a busy host a vCPU comes back late, and must get to run all the same.
 const RUN: Duration = Duration::from_millis(5);
 /// With which a rest takes half a second.
@@ -73,7 +74,7 @@ mod tests {
         };
         assert_eq!(
             [ms(0), ms(20), ms(75), ms(90), ms(99)],
-            [(40, 0), (32, 8), (10, 30), (5, 45), (5, 495)]
+            [(10, 0), (8, 2), (5, 15), (5, 45), (5, 495)]
         );
     }
 }
