@@ -38,12 +38,13 @@ impl Accel {
             // (and a migration not carry) a guest's XCR0. Without AES instructions: emulated, they
             // are several times slower than ChaCha20, which is taken where they are missing. Without SSSE3
             // (and what builds on it), because ChaCha20 in plain registers is emulated twice as fast as
-            // in vectors: a live migration is as quick as that.
+            // in vectors: a live migration is as quick as that. Nor SHA instructions then: OpenSSL takes SSSE3 for granted
+            // beside them.
             Self::Tcg => &[
                 "-accel",
                 "tcg,thread=multi,tb-size=256",
                 "-cpu",
-                "EPYC,+svm,+npt,-xsave,-aes,-pclmulqdq,-ssse3,-sse4.1,-sse4.2",
+                "EPYC,+svm,+npt,-xsave,-aes,-pclmulqdq,-ssse3,-sse4.1,-sse4.2,-sha-ni",
             ],
         }
     }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use tests::lab::assets::cloud_image;
+use tests::lab::wait_until;
 
-use super::OneNode;
+use super::{BOOT, OneNode};
 
 const ADDRESS: &str = "10.77.0.100";
 /// Seconds on hardware, minutes on an emulated node.
@@ -42,7 +43,9 @@ runcmd: ['echo "set up: $(hostname), $(cut -d " " -f 3 /home/*/.ssh/authorized_k
     })?;
     drop(console);
     ensure!(said.contains("set up: cloud, ann."), "it says: {said}");
-    lab.exec(1, &["ping", "-c", "1", "-W", "5", ADDRESS])?;
+    let log = || lab.ctl(1, &["vm", "log", "cloud"]).unwrap_or_default();
+    let answers = || Ok(lab.exec(1, &["ping", "-c", "1", "-W", "5", ADDRESS]).is_ok());
+    wait_until(BOOT, "it answers at its address", answers).with_context(log)?;
     lab.ctl(1, &["vm", "shutdown", "cloud", "--limit", "170s"])?;
     lab.ctl(1, &["vm", "delete", "cloud"])?;
     lab.ctl(1, &["image", "delete", "shared/cloud.img"]).map(drop)

@@ -9,10 +9,13 @@ use tests::guest::load::{CHUNK, DiskLoad, Load, TIME};
 
 /// One load after the other; prints what they came to.
 pub(crate) fn load(address: SocketAddr) -> anyhow::Result<()> {
+    // Not for the record: a guest that has just booted has more to do, and has not touched its memory yet.
+    to_guest(address)?;
+    from_guest(address)?;
     let load = Load {
+        disk: on_disk(address)?,
         to_guest_mib_s: to_guest(address)?,
         from_guest_mib_s: from_guest(address)?,
-        disk: on_disk(address)?,
     };
     println!("{}", serde_json::to_string(&load)?);
     Ok(())
