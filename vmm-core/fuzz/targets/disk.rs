@@ -25,14 +25,15 @@ struct Change {
 }
 
 fuzz_target!(|changes: Vec<Change>| {
-    let mut bytes = whole().clone();
+    let Whole { bytes, pages } = whole();
+    let file = in_memory();
+    file.set_len(*bytes).unwrap();
+    pages.iter().for_each(|(at, page)| file.write_all_at(page, *at).unwrap());
     for Change { table, at, bytes: new } in changes {
         // Most of a table is empty, and means the same.
         let from = TABLES[usize::from(table) % TABLES.len()] * CLUSTER + usize::from(at) % 256;
-        bytes[from..from + new.len().min(256)].copy_from_slice(&new[..new.len().min(256)]);
+        file.write_all_at(&new[..new.len().min(256)], from as u64).unwrap();
     }
-    let file = in_memory();
-    file.write_all_at(&bytes, 0).unwrap();
     let Ok(image) = open(&file) else { return };
     // What it takes it keeps, and its tables stay whole.
     let is_written = image.write_at(0, &[1; 512]).is_ok();
@@ -57,8 +58,14 @@ fn open(file: &File) -> Result<Image, vmm_core::virtio::ImageError> {
 }
 
 /// An image with something in its first and last cluster.
-fn whole() -> &'static Vec<u8> {
-    static WHOLE: OnceLock<Vec<u8>> = OnceLock::new();
+struct Whole {
+    bytes: u64,
+    /// Those that are not zero, with their places: to write all of it would take longer than all else.
+    pages: Vec<(u64, Vec<u8>)>,
+}
+
+fn whole() -> &'static Whole {
+    static WHOLE: OnceLock<Whole> = OnceLock::new();
     WHOLE.get_or_init(|| {
         let file = in_memory();
         Qcow2Header::create(&file, DISK).unwrap();
@@ -68,6 +75,8 @@ fn whole() -> &'static Vec<u8> {
         }
         let mut bytes = vec![0; usize::try_from(file.metadata().unwrap().len()).unwrap()];
         file.read_exact_at(&mut bytes, 0).unwrap();
-        bytes
+        let pages = (0..).step_by(4096).zip(bytes.chunks(4096).map(<[u8]>::to_vec));
+        let pages = pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0)).collect();
+        Whole { bytes: bytes.len() as u64, pages }
     })
 }

@@ -70,7 +70,12 @@ fuzz_target!(|input: Input| {
 
 fn file(bytes: &[u8]) -> File {
     let file = tempfile::tempfile_in("/dev/shm").unwrap();
-    file.write_all_at(bytes, 0).unwrap();
+    file.set_len(bytes.len() as u64).unwrap();
+    // Most of a file with memory is holes, and to fill them would take longer than all else.
+    let pages = (0..).step_by(4096).zip(bytes.chunks(4096));
+    for (at, page) in pages.filter(|(_, page)| **page != [0; 4096]) {
+        file.write_all_at(page, at).unwrap();
+    }
     file
 }
 
