@@ -144,6 +144,7 @@ fn check_whole(packed: &File, packed_bytes: u64) -> io::Result<u64> {
         return Err(damaged());
     }
     let cluster_bytes: u64 = 1 << cluster_bits;
+    check_extensions(packed, number(4, 4), cluster_bytes)?;
     // An entry stands for a cluster full of others, which stand for a cluster each. What lies beyond them all would be
     // looked for in small pieces: for hours, where the header claims much.
     if number(24, 8) > entries * (cluster_bytes / 8) * cluster_bytes {
@@ -167,6 +168,32 @@ fn check_whole(packed: &File, packed_bytes: u64) -> io::Result<u64> {
         return Err(damaged());
     }
     Ok(cluster_bytes)
+}
+
+/// Looks through the header's extensions for a table of feature names that ends within an entry: imago panics at it.
+///
+/// Facts: QEMU's docs/interop/qcow2.txt, "Header extensions" and "Feature name table".
+fn check_extensions(packed: &File, version: u64, cluster_bytes: u64) -> io::Result<()> {
+    const FEATURE_NAMES: u64 = 0x6803_f857;
+    const NAME_BYTES: u64 = 48;
+    let number = |at: u64| {
+        let mut bytes = [0; 4];
+        packed.read_exact_at(&mut bytes, at).map_err(|_| cut_off())?;
+        io::Result::Ok(u64::from(u32::from_be_bytes(bytes)))
+    };
+    // Where the header ends.
+    let mut at = if version > 2 { number(100)? } else { 72 };
+    if at % 8 != 0 || version > 2 && at < 104 {
+        return Err(damaged());
+    }
+    while at < cluster_bytes {
+        match (number(at)?, number(at + 4)?) {
+            (0, _) => return Ok(()),
+            (FEATURE_NAMES, bytes) if bytes % NAME_BYTES != 0 => break,
+            (_, bytes) => at += 8 + bytes.next_multiple_of(8),
+        }
+    }
+    Err(damaged())
 }
 
 fn damaged() -> io::Error {
@@ -303,6 +330,11 @@ mod tests {
         let mut encrypted = bytes.clone();
         encrypted[35] = 1;
         assert!(refused(&encrypted).contains("encrypted"));
+        // A table of feature names with one byte.
+        let end = usize::from(bytes[103]);
+        let mut names = bytes.clone();
+        names[end..end + 9].copy_from_slice(b"\x68\x03\xf8\x57\0\0\0\x01\0");
+        assert!(refused(&names).contains("header is damaged"));
         // One table that stands for each part of the disk.
         let first = usize::try_from(u64::from_be_bytes(bytes[40..48].try_into().unwrap())).unwrap();
         let mut repeated = bytes.clone();
