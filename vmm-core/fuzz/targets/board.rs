@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Write;
 use std::num::NonZeroU64;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use libfuzzer_sys::arbitrary::{self, Arbitrary};
+use proto::DiskFormat;
 use vm_memory::GuestAddress;
 use vmm_core::bus::Bus;
 use vmm_core::gate::{NO_DEADLINE, WriteGate};
@@ -16,24 +17,45 @@ use vmm_core::memory::GuestMemory;
 use vmm_core::memory::hotplug::HotplugRegion;
 use vmm_core::pci::{PciLayout, PciRoot};
 use vmm_core::virtio::{
-    Backing, BalloonControl, BlockConfig, ConsolePort, Image, MemControl, NetConfig, RateLimits,
-    Tap, VsockHost, no_events,
+    Backing, BalloonControl, BlockConfig, ConsolePort, Image, MemControl, NetConfig, Qcow2Header,
+    RateLimits, Tap, VsockHost, no_events,
 };
 use vmm_sys_util::eventfd::EventFd;
 
-pub const MEMORY_BYTES: usize = 1 << 20;
-pub const DEVICES: u64 = 8;
-const BALLOON: u64 = 3;
-const CONSOLE: u64 = 4;
-pub const MEM: u64 = 6;
-pub const VSOCK: u64 = 7;
-const NIC: u64 = 8;
-/// Queues of the device that has most: the console.
-pub const QUEUES: u64 = 6;
+use crate::file;
+
+pub const MEMORY_BYTES: u64 = 1 << 20;
+pub const RAW_BYTES: u64 = 64 << 10;
+/// It ends within its second cluster.
+const QCOW2_BYTES: u64 = (1 << 20) + RAW_BYTES;
 const DISK: &str = "disk";
 const MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
 /// Pairs of queues of the network card.
 const PAIRS: usize = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Arbitrary)]
+pub enum Device {
+    RawDisk,
+    ReadOnlyDisk,
+    Qcow2Disk,
+    Cdrom,
+    Rng,
+    Balloon,
+    Console,
+    Mem,
+    Vsock,
+    Nic,
+}
+
+/// What is on the bus. One device at a time: to start the threads of all would take longer than all else.
+#[derive(Debug, Clone, Copy, Arbitrary)]
+pub struct Parts {
+    pub device: Device,
+    /// That of UEFI firmware.
+    pc_chipset: bool,
+    /// A disk without a driver, in the slot behind the device.
+    neighbour: bool,
+}
 
 /// Doorbells by address; interrupts go nowhere.
 #[derive(Debug, Default)]
@@ -76,6 +98,18 @@ impl Bells {
     }
 }
 
+/// The host's end of the device.
+pub enum Behind {
+    Nothing,
+    File(File),
+    Balloon(Arc<BalloonControl>),
+    Console([Arc<ConsolePort>; 2]),
+    Mem(Arc<MemControl>),
+    Vsock(Arc<VsockHost>),
+    /// Behind each queue of the tap.
+    Wires(Vec<UnixDatagram>),
+}
+
 /// The bus, and what reaches it.
 pub struct Board {
     pub root: PciRoot,
@@ -83,108 +117,124 @@ pub struct Board {
     pub mmio: Bus,
     pub memory: GuestMemory,
     pub bells: Arc<Bells>,
+    pub gate: WriteGate,
+    pub behind: Behind,
+    /// Where the device's configuration space is.
+    pub configuration: u64,
     pub layout: PciLayout,
-    /// The host's ends of the balloon, of the memory device, of the console's ports, and of the socket device.
-    pub balloon: Arc<BalloonControl>,
-    pub mem: Arc<MemControl>,
-    pub consoles: [Arc<ConsolePort>; 2],
-    pub vsock: Arc<VsockHost>,
-    /// Behind each queue of the network card's tap.
-    pub wires: Vec<UnixDatagram>,
+    pub parts: Parts,
+    ram: GuestMemory,
 }
 
 impl Board {
-    /// Where a device's registers are: slots count from 1.
-    pub fn registers(&self, slot: u64) -> u64 {
+    pub fn new(parts: Parts) -> Self {
+        let ram = GuestMemory::from_ranges(&[(GuestAddress(0), MEMORY_BYTES as usize)]).unwrap();
+        Self::with(parts, ram)
+    }
+
+    /// One that this could move to: the same parts, and the same in its memory.
+    pub fn elsewhere(&self) -> Self {
+        Self::with(self.parts, self.ram.clone())
+    }
+
+    fn with(parts: Parts, ram: GuestMemory) -> Self {
+        let region = HotplugRegion::new(MEMORY_BYTES, MEMORY_BYTES + (200 << 20)).unwrap().unwrap();
+        let memory = match parts.device {
+            Device::Mem | Device::Balloon => region.add_to(&ram).unwrap(),
+            _ => ram.clone(),
+        };
+        let (bells, layout) = (Arc::new(Bells::default()), PciLayout::default());
+        let gate = WriteGate::new(NO_DEADLINE);
+        let root = PciRoot::new(layout, memory.clone(), bells.clone(), gate.clone(), no_events());
+        let (mut ports, mut mmio) = (Bus::default(), Bus::default());
+        root.attach(&mut ports, &mut mmio, Arc::new(|_| ())).unwrap();
+        if parts.pc_chipset {
+            root.use_pc_chipset();
+        }
+        let (slot, behind) = add(&root, parts.device, region, &memory);
+        if parts.neighbour {
+            let image = Image::from_file(raw(), Path::new("neighbour"), false).unwrap();
+            root.add_block(BlockConfig { image, serial: "disk1".into() }).unwrap();
+        }
+        root.lock_disks().unwrap();
+        let configuration = layout.ecam_start + (u64::from(slot) << 15);
+        Self { root, ports, mmio, memory, bells, gate, behind, configuration, layout, parts, ram }
+    }
+
+    /// Where the device's registers are.
+    pub fn registers(&self) -> u64 {
         let mut base = [0; 4];
-        self.mmio.read(self.layout.ecam_start + (slot << 15) + 0x10, &mut base);
+        self.mmio.read(self.configuration + 0x10, &mut base);
         u64::from(u32::from_le_bytes(base) & !0xf)
     }
 
-    /// What a driver does until its device runs (virtio 1.2, 4.1.4.3): queue `n` of each has its rings at
-    /// 0x1000 n of 64 KiB that are the device's. `shrewd`: with indirect descriptors and event indices.
-    pub fn drive(&self, shrewd: bool) {
-        for slot in 1..=DEVICES {
-            let base = self.registers(slot);
-            let set = |at: u64, value: u64, bytes: usize| {
-                self.mmio.write(base + at, &value.to_le_bytes()[..bytes]);
-            };
-            for status in [0, 1, 3] {
-                set(0x14, status, 1);
-            }
-            // A balloon with statistics and reports, a console with several ports, a network card with several queues
-            // and one for control, and frames in several buffers.
-            let features = match slot {
-                BALLOON => 1 << 1 | 1 << 5,
-                CONSOLE => 1 << 1,
-                NIC => 1 << 15 | 1 << 17 | 1 << 22,
-                _ => 0,
-            };
-            set(0x0c, features | if shrewd { 1 << 28 | 1 << 29 } else { 0 }, 4);
-            set(0x08, 1, 4);
-            set(0x0c, 1, 4);
-            set(0x14, 11, 1);
-            for queue in 0..QUEUES {
-                let rings = (slot << 16) + (queue << 12);
-                set(0x16, queue, 2);
-                set(0x18, 16, 2);
-                for (at, ring) in [(0x20, rings), (0x28, rings + 0x400), (0x30, rings + 0x800)] {
-                    set(at, ring, 4);
-                    set(at + 4, 0, 4);
-                }
-                set(0x1c, 1, 2);
-            }
-            set(0x14, 15, 1);
-        }
-    }
-
-    /// Has the disk and the network card do so much in a second; 0: as much as they can.
+    /// Has a disk or a network card do so much in a second; 0: as much as it can.
     pub fn limit(&self, iops: u64, bandwidth: u64) {
         let [iops, bandwidth] = [iops, bandwidth].map(NonZeroU64::new);
         for device in [Backing::Disk(DISK.into()), Backing::Nic(MAC)] {
-            assert!(self.root.limit(&device, RateLimits { iops, bandwidth }));
+            self.root.limit(&device, RateLimits { iops, bandwidth });
         }
-    }
-
-    /// A disk, an entropy source, a balloon, a console, a CD-ROM, memory, a socket device and a network card, in slots 1
-    /// to 8.
-    pub fn new() -> Self {
-        let ram = GuestMemory::from_ranges(&[(GuestAddress(0), MEMORY_BYTES)]).unwrap();
-        let ram_bytes = MEMORY_BYTES as u64;
-        let region = HotplugRegion::new(ram_bytes, ram_bytes + (200 << 20)).unwrap().unwrap();
-        let memory = region.add_to(&ram).unwrap();
-        let (bells, layout) = (Arc::new(Bells::default()), PciLayout::default());
-        let gate = WriteGate::new(NO_DEADLINE);
-        let root = PciRoot::new(layout, memory.clone(), bells.clone(), gate, no_events());
-        let (mut ports, mut mmio) = (Bus::default(), Bus::default());
-        root.attach(&mut ports, &mut mmio, Arc::new(|_| ())).unwrap();
-        let disk = in_memory(&[0; 64 << 10]);
-        let image = Image::from_file(disk, Path::new(DISK), false).unwrap();
-        root.add_block(BlockConfig { image, serial: "disk0".into() }).unwrap();
-        root.add_rng().unwrap();
-        let balloon = BalloonControl::new().unwrap();
-        root.add_balloon(balloon.clone()).unwrap();
-        let consoles = [(); 2].map(|()| ConsolePort::new().unwrap());
-        let [console, guest_agent] = consoles.clone();
-        root.add_console(Some(console), Some(guest_agent)).unwrap();
-        let disc = in_memory(&[0; 64 << 10]);
-        root.add_cdrom(Image::from_file(disc, Path::new("disc"), true).unwrap()).unwrap();
-        let mem = MemControl::new(region, memory.clone(), Box::new(|_, _| Ok(())));
-        root.add_mem(mem.clone()).unwrap();
-        let vsock = VsockHost::new().unwrap();
-        root.add_vsock(vsock.clone()).unwrap();
-        let pairs = (0..PAIRS).map(|_| UnixDatagram::pair().unwrap());
-        let (wires, taps): (Vec<_>, Vec<_>) = pairs.unzip();
-        wires.iter().chain(&taps).for_each(|wire| wire.set_nonblocking(true).unwrap());
-        let tap = Tap::stand_in(taps.into_iter().map(Into::into).collect());
-        root.add_net(NetConfig { tap, vhost: Vec::new(), mac: MAC, mtu: None }).unwrap();
-        Self { root, ports, mmio, memory, bells, layout, balloon, mem, consoles, vsock, wires }
     }
 }
 
-/// A file that holds `bytes`, in memory.
-pub fn in_memory(bytes: &[u8]) -> File {
-    let mut file = tempfile::tempfile_in("/dev/shm").unwrap();
-    file.write_all(bytes).unwrap();
+/// Gives its slot.
+fn add(
+    root: &PciRoot,
+    device: Device,
+    region: HotplugRegion,
+    memory: &GuestMemory,
+) -> (u8, Behind) {
+    let image = |file: &File, readonly| {
+        Image::from_file(file.try_clone().unwrap(), Path::new(DISK), readonly).unwrap()
+    };
+    let disk = |image| root.add_block(BlockConfig { image, serial: "disk0".into() });
+    let (slot, behind) = match device {
+        Device::RawDisk | Device::ReadOnlyDisk => {
+            let file = raw();
+            (disk(image(&file, device == Device::ReadOnlyDisk)), Behind::File(file))
+        }
+        Device::Qcow2Disk => {
+            let file = file::holding(&[]);
+            Qcow2Header::create(&file, QCOW2_BYTES).unwrap();
+            (disk(image(&file, false).with_format(DiskFormat::Qcow2).unwrap()), Behind::File(file))
+        }
+        Device::Cdrom => {
+            let file = raw();
+            (root.add_cdrom(image(&file, true)), Behind::File(file))
+        }
+        Device::Rng => (root.add_rng(), Behind::Nothing),
+        Device::Balloon => {
+            let balloon = BalloonControl::new().unwrap();
+            (root.add_balloon(balloon.clone()), Behind::Balloon(balloon))
+        }
+        Device::Console => {
+            let ports = [(); 2].map(|()| ConsolePort::new().unwrap());
+            let [console, guest_agent] = ports.clone();
+            (root.add_console(Some(console), Some(guest_agent)), Behind::Console(ports))
+        }
+        Device::Mem => {
+            let mem = MemControl::new(region, memory.clone(), Box::new(|_, _| Ok(())));
+            (root.add_mem(mem.clone()), Behind::Mem(mem))
+        }
+        Device::Vsock => {
+            let vsock = VsockHost::new().unwrap();
+            (root.add_vsock(vsock.clone()), Behind::Vsock(vsock))
+        }
+        Device::Nic => {
+            let pairs = (0..PAIRS).map(|_| UnixDatagram::pair().unwrap());
+            let (wires, taps): (Vec<_>, Vec<_>) = pairs.unzip();
+            wires.iter().chain(&taps).for_each(|wire| wire.set_nonblocking(true).unwrap());
+            let tap = Tap::stand_in(taps.into_iter().map(Into::into).collect());
+            let config = NetConfig { tap, vhost: Vec::new(), mac: MAC, mtu: None };
+            (root.add_net(config), Behind::Wires(wires))
+        }
+    };
+    (slot.unwrap(), behind)
+}
+
+/// A raw image with something in its first page, so that it shows when that is erased.
+fn raw() -> File {
+    let file = file::holding(&[7; 4096]);
+    file.set_len(RAW_BYTES).unwrap();
     file
 }

@@ -1,7 +1,13 @@
-//! A qcow2 image that a VM is to run on: damaged, or made to do damage.
+//! A qcow2 image that a VM is to run on: damaged, or made to do damage. If it is taken, it is a disk: what is written
+//! stays, and changes nothing else.
 
 #![no_main]
 
+mod file;
+#[allow(dead_code)]
+mod number;
+
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -9,48 +15,88 @@ use std::sync::OnceLock;
 
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
+use number::{Number, Patch};
 use proto::DiskFormat;
-use vmm_core::virtio::{Image, Qcow2Header};
+use vmm_core::virtio::{Image, ImageError, Qcow2Header};
 
 const DISK: u64 = 3 << 20;
-const CLUSTER: usize = 1 << 20;
-/// The header, and what the tables lie in.
-const TABLES: [usize; 3] = [0, 2, 3];
+const CLUSTER: u64 = 1 << 20;
+const PAGE: usize = 4096;
 
 #[derive(Debug, Arbitrary)]
-struct Change {
-    table: u8,
-    at: u16,
-    bytes: Vec<u8>,
+struct Input {
+    changes: Vec<Change>,
+    /// Of the file, if it is cut off or made longer.
+    length: Option<Number>,
+    /// Pages of the disk, and whether each is written.
+    pages: Vec<(Number, bool)>,
 }
 
-fuzz_target!(|changes: Vec<Change>| {
+/// To one of the first clusters: the header, refcounts, the first table, a second one, and data that may be taken for one.
+#[derive(Debug, Arbitrary)]
+enum Change {
+    Field(u8, Patch),
+    /// An entry that leads to so many times the smallest cluster there is.
+    Entry {
+        cluster: u8,
+        index: u8,
+        to: u8,
+        copied: bool,
+    },
+}
+
+fuzz_target!(|input: Input| {
     let Whole { bytes, pages } = whole();
-    let file = in_memory();
+    let file = file::holding(&[]);
     file.set_len(*bytes).unwrap();
     pages.iter().for_each(|(at, page)| file.write_all_at(page, *at).unwrap());
-    for Change { table, at, bytes: new } in changes {
-        // Most of a table is empty, and means the same.
-        let from = TABLES[usize::from(table) % TABLES.len()] * CLUSTER + usize::from(at) % 256;
-        file.write_all_at(&new[..new.len().min(256)], from as u64).unwrap();
-    }
+    input.changes.into_iter().for_each(|change| change.apply(&file));
+    input.length.inspect(|length| file.set_len(length.get() % (1 << 32)).unwrap());
     let Ok(image) = open(&file) else { return };
-    // What it takes it keeps, and its tables stay whole.
-    let is_written = image.write_at(0, &[1; 512]).is_ok();
-    for offset in [CLUSTER as u64 - 512, DISK - 512] {
-        let _ = image.write_at(offset, &[2; 1024]);
+
+    // The last page need not be whole.
+    let whole_pages = image.sectors() / 8;
+    let pages = input.pages.into_iter().take(8);
+    let pages =
+        pages.filter_map(|(page, writes)| Some((page.get().checked_rem(whole_pages)?, writes)));
+    let pages: BTreeMap<u64, bool> = pages.collect();
+    let mut expected: Vec<_> = pages.keys().map(|page| read(&image, *page)).collect();
+    for (number, ((page, writes), expected)) in (1..).zip(pages.iter().zip(&mut expected)) {
+        if *writes {
+            expected.fill(number);
+            image.write_at(page * PAGE as u64, expected).unwrap();
+        }
     }
     let image = open(&file).unwrap();
-    let mut page = [0; 4096];
-    image.read_pages(0, &mut page).unwrap();
-    assert!(!is_written || page[..512] == [1; 512]);
+    for (page, expected) in pages.keys().zip(expected) {
+        assert!(read(&image, *page) == expected, "page {page}");
+    }
 });
 
-fn in_memory() -> File {
-    tempfile::tempfile_in("/dev/shm").unwrap()
+impl Change {
+    fn apply(self, file: &File) {
+        let (Self::Field(cluster, _) | Self::Entry { cluster, .. }) = self;
+        // Most of a table is empty, and means the same.
+        let (at, mut table) = (u64::from(cluster % 5) * CLUSTER, [0; 256]);
+        file.read_exact_at(&mut table, at).unwrap();
+        match self {
+            Self::Field(_, patch) => patch.apply_big_endian(&mut table),
+            Self::Entry { index, to, copied, .. } => {
+                let entry = u64::from(copied) << 63 | u64::from(to) << 16;
+                table[usize::from(index % 32) * 8..][..8].copy_from_slice(&entry.to_be_bytes());
+            }
+        }
+        file.write_all_at(&table, at).unwrap();
+    }
 }
 
-fn open(file: &File) -> Result<Image, vmm_core::virtio::ImageError> {
+fn read(image: &Image, page: u64) -> Vec<u8> {
+    let mut bytes = vec![0; PAGE];
+    image.read_pages(page, &mut bytes).unwrap();
+    bytes
+}
+
+fn open(file: &File) -> Result<Image, ImageError> {
     let image = Image::from_file(file.try_clone().unwrap(), Path::new("disk"), false)?;
     let image = image.with_format(DiskFormat::Qcow2)?;
     image.lock()?;
@@ -60,22 +106,21 @@ fn open(file: &File) -> Result<Image, vmm_core::virtio::ImageError> {
 /// An image with something in its first and last cluster.
 struct Whole {
     bytes: u64,
-    /// Those that are not zero, with their places: to write all of it would take longer than all else.
+    /// Those that are not zero, with their places: to look through all of it would take longer than all else.
     pages: Vec<(u64, Vec<u8>)>,
 }
 
 fn whole() -> &'static Whole {
     static WHOLE: OnceLock<Whole> = OnceLock::new();
     WHOLE.get_or_init(|| {
-        let file = in_memory();
+        let file = file::holding(&[]);
         Qcow2Header::create(&file, DISK).unwrap();
         let image = open(&file).unwrap();
-        for offset in [0, DISK - 512] {
+        for offset in [512, DISK - 512] {
             image.write_at(offset, &[7; 512]).unwrap();
         }
-        let mut bytes = vec![0; usize::try_from(file.metadata().unwrap().len()).unwrap()];
-        file.read_exact_at(&mut bytes, 0).unwrap();
-        let pages = (0..).step_by(4096).zip(bytes.chunks(4096).map(<[u8]>::to_vec));
+        let bytes = file::content(&file);
+        let pages = (0..).step_by(PAGE).zip(bytes.chunks(PAGE).map(<[u8]>::to_vec));
         let pages = pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0)).collect();
         Whole { bytes: bytes.len() as u64, pages }
     })

@@ -2,51 +2,88 @@
 
 #![no_main]
 
-use std::io::Write;
+#[allow(dead_code)]
+#[path = "../../tests/flat/elf.rs"]
+mod elf;
+#[allow(dead_code)]
+mod file;
+#[allow(dead_code)]
+mod number;
 
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
-use vm_memory::GuestAddress;
-use vmm_core::boot::BootSource;
+use number::{Number, Patch};
+use vmm_core::boot::{BootRegisters, BootSource};
 use vmm_core::machine::VcpuCount;
-use vmm_core::memory::GuestMemory;
+use vmm_core::memory;
+
+const MEMORY_BYTES: u64 = 2 << 20;
 
 #[derive(Debug, Arbitrary)]
 struct Input {
-    firmware: bool,
-    /// Has a bzImage's or an ELF file's magic put where it belongs.
-    magic: Option<bool>,
-    image: Vec<u8>,
-    initrd: Option<Vec<u8>>,
-    cmdline: String,
+    kind: Kind,
+    /// Of an image that boots.
+    patches: Vec<Patch>,
+    /// Bytes of the files; of the image, if it is cut off or made longer.
+    length: Option<Number>,
+    initrd: Option<Number>,
+    /// Its text, and how often that is there.
+    cmdline: (String, u8),
+    /// Those that it has, and how many more it may get.
+    vcpus: (u8, u8),
+}
+
+#[derive(Debug, Clone, Copy, Arbitrary)]
+enum Kind {
+    BzImage,
+    Elf,
+    Firmware,
 }
 
 fuzz_target!(|input: Input| {
-    let mut image = input.image;
-    match input.magic {
-        Some(true) => {
-            image.resize(image.len().max(0x400), 0);
-            image[0x1fe..0x200].copy_from_slice(b"\x55\xaa");
-            image[0x202..0x206].copy_from_slice(b"HdrS");
-        }
-        Some(false) => {
-            image.resize(image.len().max(64), 0);
-            image[..5].copy_from_slice(b"\x7fELF\x02");
-        }
-        None => {}
-    }
-    let file = |bytes: &[u8]| {
-        let mut file = tempfile::tempfile_in("/dev/shm").unwrap();
-        file.write_all(bytes).unwrap();
+    // Where its headers are.
+    let (mut image, headers) = match input.kind {
+        Kind::BzImage => (bzimage(), 0x1f0..0x2f0),
+        Kind::Elf => (elf::kernel(&[0xf4; 64]), 0..0x300),
+        Kind::Firmware => (vec![0xf4; 4096], 0..1),
+    };
+    input.patches.into_iter().for_each(|patch| patch.apply(&mut image[headers.clone()]));
+    let sized = |bytes: &[u8], length: Option<Number>| {
+        let file = file::holding(bytes);
+        // Larger than memory, and than a firmware may be.
+        length.inspect(|length| file.set_len(length.get() % (17 << 20)).unwrap());
         file
     };
-    let source = if input.firmware {
-        BootSource::Firmware(file(&image))
-    } else {
-        let initrd = input.initrd.as_deref().map(file);
-        BootSource::Linux { kernel: file(&image), initrd, cmdline: input.cmdline }
+    let kernel = sized(&image, input.length);
+    let source = match input.kind {
+        Kind::Firmware => BootSource::Firmware(kernel),
+        Kind::BzImage | Kind::Elf => BootSource::Linux {
+            kernel,
+            initrd: input.initrd.map(|length| sized(&[], Some(length))),
+            cmdline: input.cmdline.0.repeat(input.cmdline.1.into()),
+        },
     };
-    let _ = source.firmware_bytes();
-    let memory = GuestMemory::from_ranges(&[(GuestAddress(0), 16 << 20)]).unwrap();
-    let _ = source.load(&memory, VcpuCount::new(1, 1));
+    let Ok(firmware_bytes) = source.firmware_bytes() else { return };
+    let memory = memory::create(MEMORY_BYTES, firmware_bytes).unwrap();
+    let (present, more) = (input.vcpus.0 % 4 + 1, input.vcpus.1 % 4);
+    match source.load(&memory, VcpuCount::new(present, present + more)) {
+        Ok(BootRegisters::Long { entry, .. }) => assert!(entry <= MEMORY_BYTES + 0x200),
+        Ok(BootRegisters::Protected { entry, .. }) => assert!(u64::from(entry) < MEMORY_BYTES),
+        Ok(BootRegisters::ResetVector) | Err(_) => {}
+    }
 });
+
+/// The fields of the kernel's Documentation/arch/x86/boot.rst that a loader looks at.
+fn bzimage() -> Vec<u8> {
+    let mut image = vec![0; 8192];
+    let mut put = |at, bytes: &[u8]| elf::put(&mut image, at, bytes);
+    put(0x1f1, &[1]); // setup_sects
+    put(0x1fe, b"\x55\xaa\xeb\x6aHdrS\x0f\x02"); // boot_flag, jump, header, version
+    put(0x211, &[1]); // loadflags
+    put(0x22c, &0x7fff_ffff_u32.to_le_bytes()); // initrd_addr_max
+    put(0x236, &[1]); // xloadflags
+    put(0x238, &2047_u32.to_le_bytes()); // cmdline_size
+    put(0x258, &(1_u64 << 20).to_le_bytes()); // pref_address
+    put(0x260, &(64_u32 << 10).to_le_bytes()); // init_size
+    image
+}

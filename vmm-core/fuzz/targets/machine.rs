@@ -4,13 +4,12 @@
 #![no_main]
 
 mod change;
+mod file;
 
-use std::fs::File;
-use std::io::Read;
-use std::os::unix::fs::FileExt;
 use std::sync::{Mutex, OnceLock};
 
 use change::{Change, Splice};
+use file::holding;
 use kvm_ioctls::Kvm;
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
@@ -56,7 +55,8 @@ fuzz_target!(|input: Input| {
             splices.into_iter().for_each(|splice| splice.apply(&mut first));
             first.extend(crc32fast::hash(&first).to_le_bytes());
             let end = end.map_or(memory.len(), |end| memory.len().min(end.into()));
-            let files = SavedFiles { state: file(&first), memory: vec![file(&memory[..end])] };
+            let files =
+                SavedFiles { state: holding(&first), memory: vec![holding(&memory[..end])] };
             machine.restore(files, None).is_ok()
         }
     };
@@ -68,20 +68,9 @@ fuzz_target!(|input: Input| {
     }
 });
 
-fn file(bytes: &[u8]) -> File {
-    let file = tempfile::tempfile_in("/dev/shm").unwrap();
-    file.set_len(bytes.len() as u64).unwrap();
-    // Most of a file with memory is holes, and to fill them would take longer than all else.
-    let pages = (0..).step_by(4096).zip(bytes.chunks(4096));
-    for (at, page) in pages.filter(|(_, page)| **page != [0; 4096]) {
-        file.write_all_at(page, at).unwrap();
-    }
-    file
-}
-
 /// Two vCPUs, and a firmware of `hlt`.
 fn config() -> MachineConfig {
-    MachineConfig::new(2, 16 << 20, BootSource::Firmware(file(&[0xf4; 64 << 10])))
+    MachineConfig::new(2, 16 << 20, BootSource::Firmware(holding(&[0xf4; 64 << 10])))
 }
 
 fn whole() -> &'static Whole {
@@ -91,14 +80,10 @@ fn whole() -> &'static Whole {
         machine.memory().write_slice(&[7; 8192], GuestAddress(4096)).unwrap();
         machine.resume().unwrap();
         machine.pause().unwrap();
-        let files = [file(&[]), file(&[])];
+        let files = [holding(&[]), holding(&[])];
         let [state, memory] = files.each_ref().map(|file| file.try_clone().unwrap());
         machine.save(SavedFiles { state, memory: vec![memory] }, None).unwrap();
-        let [mut first_file, memory] = files.map(|mut file| {
-            let mut bytes = Vec::new();
-            file.read_to_end(&mut bytes).unwrap();
-            bytes
-        });
+        let [mut first_file, memory] = files.each_ref().map(file::content);
         first_file.truncate(first_file.len() - 4);
         Whole { state: machine.save_state().unwrap(), first_file, memory }
     })

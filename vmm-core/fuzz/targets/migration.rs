@@ -6,9 +6,14 @@
 #[path = "../../tests/migrate/fake.rs"]
 mod fake;
 #[allow(dead_code)]
+mod file;
+#[allow(dead_code)]
+mod number;
+#[allow(dead_code)]
 #[path = "../../tests/migrate/pipe.rs"]
 mod pipe;
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,11 +21,12 @@ use std::time::Duration;
 use fake::{FakeIncoming, FakeVm, fill, memory};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
+use number::Patch;
 use pipe::{Replay, Side, pipes};
 use vmm_core::memory::fault::Userfault;
 use vmm_core::migrate::{
-    Commit, CommitWanted, MigrationVm, MovedDisk, Progress, Ready, SourceHooks, SourceOptions,
-    Subject, TargetOptions, migrate, receive,
+    Acceptor, CancelToken, Commit, CommitWanted, MigrationVm, MovedDisk, Progress, Ready,
+    SourceHooks, SourceOptions, Stream, StreamError, Subject, TargetOptions, migrate, receive,
 };
 use vmm_core::virtio::Image;
 
@@ -44,17 +50,22 @@ enum Change {
         less: u8,
         bytes: Vec<u8>,
     },
+    Field(Patch),
     Kind(u8),
     /// What it holds by then comes compressed.
     Compressed,
     Twice,
     Gone,
+    /// It comes by another connection, or at another time.
+    Moved(u8, u8),
 }
 
 #[derive(Debug, Arbitrary)]
 struct Input {
     /// Some of the memory comes after the state.
     post_copy: bool,
+    /// By new connections, after the first ones broke.
+    link_breaks: bool,
     /// Of which connection, and which of its frames.
     changes: Vec<(u8, u8, Change)>,
 }
@@ -72,6 +83,10 @@ fuzz_target!(|input: Input| {
     if faults.is_some() {
         leave_memory_out(&mut streams);
     }
+    let first_link = streams.len();
+    if faults.is_some() && input.link_breaks {
+        break_link(&mut streams);
+    }
     for (connection, number, change) in input.changes {
         let connection = usize::from(connection) % streams.len();
         let frames = &mut streams[connection];
@@ -86,6 +101,7 @@ fuzz_target!(|input: Input| {
                 let to = (from + usize::from(less)).min(frame.payload.len());
                 frame.payload.splice(from..to, bytes);
             }
+            Change::Field(patch) => patch.apply(&mut frame.payload),
             Change::Kind(kind) => frame.kind = kind,
             Change::Compressed => {
                 frame.payload = zstd::bulk::compress(&frame.payload, 1).unwrap();
@@ -96,20 +112,42 @@ fuzz_target!(|input: Input| {
                 frames.insert(number, again);
             }
             Change::Gone => drop(frames.remove(number)),
+            Change::Moved(connection, place) => {
+                let frame = frames.remove(number);
+                let connection = usize::from(connection) % streams.len();
+                let frames = &mut streams[connection];
+                frames.insert(usize::from(place) % (frames.len() + 1), frame);
+            }
         }
     }
-    let streams: Vec<_> = streams.iter().map(|frames| join(frames)).collect();
+    let mut streams: Vec<_> = streams.iter().map(|frames| join(frames)).collect();
+    let second_link = streams.split_off(first_link);
     let mut options = TargetOptions::new(subject());
     options.stall_limit = Duration::from_secs(5);
     options.disks = vec![disk()];
     options.faults = faults.map(Arc::new);
-    options.link_limit = Duration::ZERO;
+    options.link_limit = Duration::from_millis(if second_link.is_empty() { 0 } else { 5000 });
     let vm = FakeIncoming::new(memory(PAGES));
     let received = receive(vm, &mut Replay(streams.into_iter()), &options);
     if let Ok(Ready { missing: Some(missing), .. }) = received {
-        let _ = missing.fetch(&mut Replay(Vec::new().into_iter()), |_| ());
+        let mut last = LastLink(Replay(second_link.into_iter()));
+        let _ = catch_unwind(AssertUnwindSafe(|| missing.fetch(&mut last, |_| ())));
     }
 });
+
+/// A target that finds no connection rests before it looks again, a hundred times as long as an input takes: so it is
+/// left then, by unwinding. That is no panic; a real one ends the fuzzer before anything unwinds.
+struct LastLink(Replay);
+
+impl Acceptor for LastLink {
+    fn accept(
+        &mut self,
+        limit: Duration,
+        cancel: &CancelToken,
+    ) -> Result<Box<dyn Stream>, StreamError> {
+        self.0.accept(limit, cancel).or_else(|_| resume_unwind(Box::new(())))
+    }
+}
 
 /// Makes a post-copy of it. Before the state come the numbers of eight pages: four of each half of the memory, which begin
 /// at page 0 and 2^20. They follow as data and as zeros, and by one connection more the target asks for them.
@@ -134,6 +172,17 @@ fn leave_memory_out(streams: &mut Vec<Vec<Frame>>) {
     streams.push(vec![attach, frame(PAGES_FRAME, &[]), frame(FETCHED, &[])]);
 }
 
+/// The pages of a post-copy come by two more connections, which say that they are of the second link.
+fn break_link(streams: &mut Vec<Vec<Frame>>) {
+    for first in [1, 2] {
+        let frames = &mut streams[first];
+        let mut attach = frames[0].clone();
+        attach.payload.extend(1_u32.to_le_bytes());
+        let rest = frames.split_off(frames.len() - 2);
+        streams.push([vec![attach], rest].concat());
+    }
+}
+
 fn subject() -> Subject {
     Subject {
         migration_id: "fuzz".into(),
@@ -144,7 +193,7 @@ fn subject() -> Subject {
 }
 
 fn disk() -> MovedDisk {
-    let file = tempfile::tempfile_in("/dev/shm").unwrap();
+    let file = file::holding(&[]);
     file.set_len(64 << 10).unwrap();
     let image = Image::from_file(file, Path::new("disk"), false).unwrap();
     MovedDisk { index: 0, image: Arc::new(image) }

@@ -2,20 +2,23 @@
 
 #![no_main]
 
+mod file;
+#[allow(dead_code)]
+mod number;
 // It is the agent's alone: it is tried by its source.
 #[allow(dead_code)]
 #[path = "../../../node-agent/src/storage/qcow2.rs"]
 mod qcow2;
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::sync::OnceLock;
 
 use imago::qcow2::Qcow2;
 use imago::{DenyImplicitOpenGate, FormatAccess, FormatCreateBuilder, FormatDriverBuilder};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
+use number::{Number, Patch};
 use proto::DiskFormat;
+use vmm_core::virtio::Qcow2Header;
 
 /// What [`qcow2`] needs of its neighbour.
 mod snapshot {
@@ -29,62 +32,93 @@ mod snapshot {
 }
 
 const SIZE: u64 = 1 << 20;
+const CLUSTER: usize = 4096;
 
+/// Of an image that is whole.
 #[derive(Debug, Arbitrary)]
-enum Input {
-    /// Behind the magic.
-    Raw(Vec<u8>),
-    /// Of an image that is whole.
-    Changed(Vec<Change>),
+struct Input {
+    changes: Vec<(u8, Change)>,
+    /// Where it is cut off.
+    end: Option<u16>,
+    /// The disk is to be a qcow2 image as well.
+    packs: bool,
 }
 
+/// Within a cluster.
 #[derive(Debug, Arbitrary)]
-struct Change {
-    at: u16,
-    bytes: Vec<u8>,
+enum Change {
+    Field(Patch),
+    Bytes(Number, Vec<u8>),
+    /// Of a table: its highest and lowest bits, which are flags or say how it is compressed, and a cluster.
+    Entry {
+        index: u8,
+        high: u8,
+        to: u8,
+        low: u8,
+    },
+    /// The first extension of a header of the usual length: one that the format has, and what it holds.
+    Extension {
+        kind: u8,
+        length: Number,
+        bytes: Vec<u8>,
+    },
 }
+
+/// Backing file's format, feature names, bitmaps, encryption, data file (QEMU's docs/interop/qcow2.txt).
+const EXTENSIONS: [u32; 5] = [0xe279_2aca, 0x6803_f857, 0x2385_2875, 0x0537_be77, 0x4441_5441];
 
 fuzz_target!(|input: Input| {
-    let bytes = match input {
-        Input::Raw(bytes) => [b"QFI\xfb".as_slice(), &bytes].concat(),
-        Input::Changed(changes) => {
-            let mut image = whole().clone();
-            for Change { at, bytes } in changes {
-                let from = usize::from(at) % image.len();
-                let to = (from + bytes.len()).min(image.len());
-                image[from..to].copy_from_slice(&bytes[..to - from]);
-            }
-            image
-        }
-    };
-    let packed = in_memory();
-    packed.write_all_at(&bytes, 0).unwrap();
-    let disk = in_memory();
-    if let Ok(size) = qcow2::unpack(packed, &disk, DiskFormat::Raw) {
-        assert_eq!(disk.metadata().unwrap().len(), size);
+    let mut bytes = whole().clone();
+    let clusters = bytes.len() / CLUSTER;
+    for (cluster, change) in input.changes {
+        change.apply(&mut bytes[usize::from(cluster) % clusters * CLUSTER..][..CLUSTER]);
     }
+    bytes.truncate(input.end.map_or(usize::MAX, usize::from));
+    let disk = file::holding(&[]);
+    let format = if input.packs { DiskFormat::Qcow2 } else { DiskFormat::Raw };
+    let Ok(size) = qcow2::unpack(file::holding(&bytes), &disk, format) else { return };
+    let made = match format {
+        DiskFormat::Raw => disk.metadata().unwrap().len(),
+        DiskFormat::Qcow2 => Qcow2Header::read(&disk).unwrap().disk_bytes(),
+    };
+    assert_eq!(made, size);
 });
 
-fn in_memory() -> File {
-    tempfile::tempfile_in("/dev/shm").unwrap()
+impl Change {
+    fn apply(self, cluster: &mut [u8]) {
+        let (at, bytes) = match self {
+            Self::Field(patch) => return patch.apply_big_endian(cluster),
+            Self::Bytes(at, bytes) => (at.below(CLUSTER), bytes),
+            Self::Entry { index, high, to, low } => {
+                let entry = u64::from(high) << 56 | u64::from(to % 16) << 12 | u64::from(low);
+                (usize::from(index) * 8, entry.to_be_bytes().to_vec())
+            }
+            Self::Extension { kind, length, bytes } => {
+                let kind = EXTENSIONS[usize::from(kind) % EXTENSIONS.len()];
+                let head = [104, kind, length.get() as u32].map(u32::to_be_bytes);
+                (100, [head.concat(), bytes].concat())
+            }
+        };
+        cluster[at..].iter_mut().zip(bytes).for_each(|(old, new)| *old = new);
+    }
 }
 
 /// An image with something at its begin, in its middle and at its end.
 fn whole() -> &'static Vec<u8> {
     static WHOLE: OnceLock<Vec<u8>> = OnceLock::new();
     WHOLE.get_or_init(|| {
-        let file = in_memory();
+        let file = file::holding(&[]);
         let storage = || imago::file::File::try_from(file.try_clone().unwrap()).unwrap();
         let builder = Qcow2::<imago::file::File>::create_builder(storage());
-        builder.size(SIZE).cluster_size(4096).create().unwrap();
+        builder.size(SIZE).cluster_size(CLUSTER).create().unwrap();
         let image = Qcow2::<imago::file::File>::builder(storage()).write(true);
         let image = FormatAccess::new(image.open(DenyImplicitOpenGate::default()).unwrap());
         for offset in [0, SIZE / 2, SIZE - 512] {
             image.write(&[7; 512][..], offset).unwrap();
         }
         drop(image);
-        let mut bytes = vec![0; usize::try_from(file.metadata().unwrap().len()).unwrap()];
-        file.read_exact_at(&mut bytes, 0).unwrap();
+        let mut bytes = file::content(&file);
+        bytes.resize(bytes.len().next_multiple_of(CLUSTER), 0);
         bytes
     })
 }

@@ -1,4 +1,4 @@
-//! A guest that writes anything to the registers of what is no PCI device.
+//! A guest that writes anything to the registers of what is no PCI device, and a saved state that has anything in them.
 
 #![no_main]
 
@@ -11,9 +11,11 @@ mod commands;
 mod processors;
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
+use serde::de::DeserializeOwned;
 use vmm_core::bus::{self, Bus, BusDevice};
 use vmm_core::legacy::Notify;
 use vmm_core::legacy::fw_cfg::FwCfg;
@@ -54,10 +56,21 @@ enum Step {
     AskForProcessors(u8),
     TakeProcessorsOut,
     GiveProcessorsBack,
+    /// Milliseconds in which the vCPUs ran.
+    Pass(u32),
+    /// One of the devices, or the flash, takes up a state.
+    Restore(u8, Vec<u8>),
 }
 
 fn device<T: BusDevice + 'static>(device: T) -> Arc<Mutex<T>> {
     Arc::new(Mutex::new(device))
+}
+
+/// Hands on the state that `bytes` are, if they are one.
+fn restore<T: DeserializeOwned>(bytes: &[u8], take: impl FnOnce(T)) {
+    if let Ok(saved) = postcard::from_bytes(bytes) {
+        take(saved);
+    }
 }
 
 fuzz_target!(|steps: Vec<Step>| {
@@ -65,15 +78,17 @@ fuzz_target!(|steps: Vec<Step>| {
     let serial = SerialLine::new(EventFd::new(EFD_NONBLOCK).unwrap(), LogRing::new(4096));
     let power = device(Power::new(Arc::new(|_| ()), notify()));
     let processors = device(Processors::new(2));
-    let files = vec![("etc/one", vec![1, 2, 3])];
+    let (rtc, watchdog) = (device(Rtc::default()), device(Watchdog::default()));
+    let i8042 = device(I8042::new(notify()));
+    let fw_cfg = device(FwCfg::new([(5, vec![8, 0])], vec![("etc/one", vec![1, 2, 3])]));
     let devices: [Arc<Mutex<dyn BusDevice>>; DEVICES as usize] = [
         power.clone(),
         processors.clone(),
         device(serial.clone()),
-        device(Rtc::default()),
-        device(I8042::new(notify())),
-        device(Watchdog::default()),
-        device(FwCfg::new([(5, vec![8, 0])], files)),
+        rtc.clone(),
+        i8042.clone(),
+        watchdog.clone(),
+        fw_cfg.clone(),
     ];
     let mut ports = Bus::default();
     for (number, device) in (0..).zip(devices) {
@@ -112,6 +127,19 @@ fuzz_target!(|steps: Vec<Step>| {
             Step::GiveProcessorsBack => {
                 processors.lock().unwrap().give_back();
             }
+            Step::Pass(ms) => {
+                watchdog.lock().unwrap().pass(Duration::from_millis(ms.into()));
+            }
+            Step::Restore(device, bytes) => match device % (DEVICES + 1) {
+                0 => restore(&bytes, |saved| power.lock().unwrap().restore(saved)),
+                1 => restore(&bytes, |saved| *processors.lock().unwrap() = saved),
+                2 => restore(&bytes, |saved| drop(serial.restore(&saved))),
+                3 => restore(&bytes, |saved| *rtc.lock().unwrap() = saved),
+                4 => restore(&bytes, |saved| i8042.lock().unwrap().restore(saved)),
+                5 => restore(&bytes, |saved| *watchdog.lock().unwrap() = saved),
+                6 => restore(&bytes, |saved| fw_cfg.lock().unwrap().restore(saved)),
+                _ => restore(&bytes, |saved| flash = saved),
+            },
         }
     }
     // What it has come to can be taken up elsewhere.
