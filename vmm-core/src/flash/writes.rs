@@ -51,10 +51,20 @@ impl Write {
 struct Queue {
     /// The first is being written.
     writes: VecDeque<Write>,
+    /// How many were written before it.
+    done: u64,
     /// Why the first was not written when that was last tried.
     failure: Option<io::Error>,
     /// No more will come.
     is_over: bool,
+}
+
+impl Queue {
+    fn finish_first(&mut self) {
+        self.writes.pop_front();
+        self.done += 1;
+        self.failure = None;
+    }
 }
 
 /// The writes that wait for the storage.
@@ -69,7 +79,8 @@ impl Waiting {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until all that was handed over is on the storage.
+    /// Waits until all that was handed over by now is on the storage. Not for what comes meanwhile: a guest that runs on can
+    /// write faster than the storage takes it, for ever.
     ///
     /// # Errors
     /// Why the next of it cannot be written. That is tried again all the same.
@@ -78,7 +89,8 @@ impl Waiting {
         // What failed a moment ago may succeed now.
         queue.failure = None;
         self.changed.notify_all();
-        let waits = |queue: &mut Queue| !queue.writes.is_empty() && queue.failure.is_none();
+        let all = queue.done + queue.writes.len() as u64;
+        let waits = |queue: &mut Queue| queue.done < all && queue.failure.is_none();
         let queue = self.changed.wait_while(queue, waits);
         queue.unwrap_or_else(PoisonError::into_inner).failure.take().map_or(Ok(()), Err)
     }
@@ -109,8 +121,7 @@ impl Waiting {
             let written = written.and_then(|()| image.write_durably(write.offset, &write.bytes));
             queue = self.lock();
             let Err(error) = written else {
-                queue.writes.pop_front();
-                queue.failure = None;
+                queue.finish_first();
                 self.changed.notify_all();
                 continue;
             };
@@ -199,6 +210,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+    use crate::virtio::testing::wait;
 
     const BYTES: usize = 4 * BLOCK;
 
@@ -262,6 +274,23 @@ mod tests {
         drop(writes);
         expected[1] = 0xaa;
         assert!(content(&file) == expected);
+    }
+
+    #[test]
+    fn a_flush_does_not_wait_for_what_comes_after_it() {
+        // This thread is both the guest and the writer.
+        let waiting = Arc::new(Waiting::default());
+        waiting.push(Write::default());
+        waiting.lock().failure = Some(io::ErrorKind::StorageFull.into());
+        let theirs = Arc::clone(&waiting);
+        let flush = std::thread::spawn(move || theirs.flush());
+        wait("the flush to begin", || waiting.lock().failure.is_none());
+        waiting.push(Write::default());
+        assert!(!flush.is_finished());
+        waiting.lock().finish_first();
+        waiting.changed.notify_all();
+        wait("the flush to end", || flush.is_finished());
+        flush.join().unwrap().unwrap();
     }
 
     #[test]
