@@ -57,7 +57,8 @@ pub struct SourceOptions {
     /// Where that is not enough, the VM may go without the memory that it writes to: the target fetches that from here
     /// while the VM runs there. If this process ends before, the VM's memory is lost.
     pub post_copy: bool,
-    /// How long a target that cannot be reached any more is given to fetch the rest: longer than it waits itself.
+    /// How long a target that cannot be reached any more, or gains nothing by it, is given to fetch the rest: longer than it
+    /// waits itself.
     pub link_limit: Duration,
     /// Most bytes a second over all connections.
     pub bandwidth_limit_bytes_s: Option<NonZeroU64>,

@@ -4,8 +4,10 @@
 #[path = "../../../tests/src/skip.rs"]
 mod skip;
 
+use std::io::{self, Read, Write};
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -20,6 +22,7 @@ use vmm_core::migrate::{
 };
 
 use super::fake::{FakeIncoming, FakeVm, contents, fill, memory, page_address};
+use super::hostile::frame;
 use super::pipe::{PipeAcceptor, PipeConnector, Side, pipes};
 use super::{Hooks, assert_runs, migrate_over, source_options, target_options};
 
@@ -228,6 +231,63 @@ fn a_source_that_does_not_come_back_is_said_to_have_lost_the_memory() {
     let lost = moved.fetched.unwrap_err();
     assert!(matches!(lost, TargetError::MemoryLost { bytes } if bytes > 0), "{lost}");
     assert!(moved.migrated.unfetched_bytes > 0, "{:?}", moved.migrated);
+}
+
+/// When the real target is gone, one answers that always lacks everything. Then it hangs up, or asks for nothing for ever.
+struct Insatiable<'a> {
+    real: Leaving,
+    asks: bool,
+    connections: &'a AtomicU32,
+}
+
+impl Connector for Insatiable<'_> {
+    fn connect(&mut self, cancel: &CancelToken) -> Result<Box<dyn Stream>, StreamError> {
+        const MISSING: u8 = 13;
+        const REQUEST: u8 = 14;
+        self.real.connect(cancel).or_else(|_| {
+            self.connections.fetch_add(1, Ordering::Relaxed);
+            let lacks = frame(MISSING, &vec![0xff; usize::try_from(PAGES / 8).unwrap()]);
+            let asks = if self.asks { frame(REQUEST, &[]) } else { Vec::new() };
+            Ok(Box::new(Saying(lacks.into_iter().chain(asks.into_iter().cycle()))))
+        })
+    }
+}
+
+/// A peer that does not listen.
+struct Saying<T>(T);
+
+impl<T: Iterator<Item = u8>> Read for Saying<T> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        Ok(buffer.iter_mut().zip(&mut self.0).map(|(to, byte)| *to = byte).count())
+    }
+}
+
+impl<T> Write for Saying<T> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn a_target_that_never_has_enough_is_given_up() {
+    for asks in [false, true] {
+        let Some(faults) = open() else { return };
+        let (from, to) = options(faults);
+        let from = SourceOptions { link_limit: Duration::from_millis(500), ..from };
+        let to = TargetOptions { link_limit: Duration::ZERO, ..to };
+        let vm = Arc::new(FakeVm::new(memory(PAGES)));
+        let (source, connections) = (Arc::<Side>::default(), AtomicU32::new(0));
+        let (connector, acceptor) = pipes(Arc::clone(&source), Arc::default());
+        let connector = Insatiable { real: Leaving(connector, 4), asks, connections: &connections };
+        let moved = move_ahead(&vm, (&from, &to), (connector, acceptor), |_, _| source.cut());
+        assert!(moved.migrated.unfetched_bytes > 0, "{:?}", moved.migrated);
+        // Links of three: the first that it answers, one more within the limit, and the one that ends it.
+        assert!((6..=9).contains(&connections.into_inner()), "it rests between them");
+    }
 }
 
 /// A VM whose node loses the source right before its state is restored.

@@ -11,11 +11,12 @@
 //! ```
 //! Begins before the commit, since the target may need pages to restore the VM's state: until then a failure ends it,
 //! and the VM runs on here. After the commit the connections may break: the source opens them anew (each time that is
-//! another link), and the target says by the last one what it still lacks.
+//! another link), and the target says by the last one what it still lacks. One that cannot be reached, or whose lack
+//! does not become less, is given up in the end.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::{Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -86,6 +87,9 @@ impl Session<'_> {
         })?;
         let mut number = 0;
         let (mut sent_bytes, mut heard) = (0, Instant::now());
+        // The fewest pages that the target has said it lacks, and when.
+        let (mut fewest, mut gained) = (u64::MAX, Instant::now());
+        let given_up = Migrated { unfetched_bytes: left.missing_bytes, ..migrated };
         while let Err(error) = &served {
             let missing_bytes = missing.bytes();
             tracing::warn!(%error, missing_bytes, "the target is cut off; to connect again");
@@ -95,14 +99,21 @@ impl Session<'_> {
             number += 1;
             match server.connect(connector, number, lanes) {
                 Ok((link, lacks)) => {
+                    let gains = lacks.count() < fewest;
+                    if gains {
+                        (fewest, gained) = (lacks.count(), Instant::now());
+                    } else if gained.elapsed() > self.options.link_limit {
+                        return Ok(given_up);
+                    }
                     missing = lacks;
                     served = server.serve(link, &missing, &CancelToken::default(), |ended| {
                         self.watch(ended, &server, &missing, hooks)
                     });
+                    if served.is_err() && !gains {
+                        thread::sleep(CONNECT_AGAIN);
+                    }
                 }
-                Err(_) if heard.elapsed() > self.options.link_limit => {
-                    return Ok(Migrated { unfetched_bytes: left.missing_bytes, ..migrated });
-                }
+                Err(_) if heard.elapsed() > self.options.link_limit => return Ok(given_up),
                 Err(error) => {
                     hooks.progress(&self.fetching(&server, &missing));
                     thread::sleep(CONNECT_AGAIN);
@@ -230,15 +241,18 @@ impl<'a> PageServer<'a> {
     /// Sends all that is `missing` in the background, and before that what the target asks for.
     fn serve_link(&self, link: Link, missing: &MissingPages, stop: &CancelToken) -> Served {
         let Link { mut lanes, mut requests } = link;
+        let all_sent = OnceLock::new();
         thread::scope(|scope| {
             let background = scope.spawn(|| {
                 let pushed = self.push(&mut lanes, missing, stop);
                 if pushed.is_err() {
                     let _ = stop.cancel();
+                } else {
+                    all_sent.get_or_init(Instant::now);
                 }
                 pushed
             });
-            let answered = self.answer(requests.as_mut(), missing, stop);
+            let answered = self.answer(requests.as_mut(), missing, &all_sent, stop);
             // Either the target has everything, or the link is broken.
             let _ = stop.cancel();
             let pushed = match background.join() {
@@ -279,11 +293,12 @@ impl<'a> PageServer<'a> {
         Ok(())
     }
 
-    /// Answers requests until the target has everything.
+    /// Answers requests until the target has everything, which it has soon after all was sent.
     fn answer(
         &self,
         stream: &mut dyn Stream,
         missing: &MissingPages,
+        all_sent: &OnceLock<Instant>,
         stop: &CancelToken,
     ) -> Served {
         // At first it may still be throwing old pages away.
@@ -294,6 +309,11 @@ impl<'a> PageServer<'a> {
             let doing = "waiting for the target to ask for memory";
             if wire::receive(stream, &mut payload, &kinds, patience, doing)? == Kind::Fetched {
                 return wire::send(stream, Kind::Fetched, &[], patience);
+            }
+            let limit = self.options.stall_limit;
+            if all_sent.get().is_some_and(|at| at.elapsed() > limit) {
+                let doing = "waiting for the target to say that it has all memory";
+                return Err(StreamError::Stalled { doing, limit });
             }
             patience.limit = SILENCE;
             batch.clear();
