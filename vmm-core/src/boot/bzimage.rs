@@ -51,6 +51,9 @@ pub(super) fn load(
     if loaded.kernel_end > end {
         return Err(BootError::Damaged("it is longer than its header says".to_owned()));
     }
+    if loaded.kernel_end <= start + ENTRY_64 {
+        return Err(BootError::Damaged("it ends before its entry".to_owned()));
+    }
 
     linux::load_cmdline(memory, cmdline, usize::try_from(header.cmdline_size).unwrap_or(0))?;
     let mut header = header;
@@ -210,6 +213,8 @@ mod tests {
         assert!(matches!(old, BootError::Unsupported(_)));
         let sectors = refused(image(|header| header.setup_sects = 255));
         assert!(matches!(sectors, BootError::Damaged(_)));
+        let no_code = refused(image(|header| header.setup_sects = 14));
+        assert!(no_code.to_string().contains("before its entry"), "{no_code}");
         // 8192 bytes are two sectors and 448 units of 16 bytes.
         let cut_off = refused(image(|header| header.syssize = 449));
         assert!(matches!(cut_off, BootError::Damaged(_)));
