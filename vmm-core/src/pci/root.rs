@@ -414,12 +414,7 @@ impl PciRoot {
     /// # Errors
     /// [`PciError::Image`] names the first image that failed; all were tried.
     pub fn flush(&self) -> Result<(), PciError> {
-        let images = self.images();
-        let flush = |image: &Arc<Image>| {
-            let path = image.path().to_owned();
-            image.flush().map_err(|source| ImageError::Flush { path, source })
-        };
-        let results: Vec<_> = images.iter().map(flush).collect();
+        let results: Vec<_> = self.images().iter().map(|image| flush(image)).collect();
         results.into_iter().collect::<Result<(), _>>()?;
         Ok(())
     }
@@ -560,6 +555,10 @@ fn name(kind: &str, slot: u8) -> String {
 
 fn chip_instance((slot, function): (u8, u8)) -> u16 {
     u16::from(slot << 3 | function)
+}
+
+fn flush(image: &Image) -> Result<(), ImageError> {
+    image.flush().map_err(|source| ImageError::Flush { path: image.path().to_owned(), source })
 }
 
 fn check_quiet(functions: &Functions) -> Result<(), PciError> {

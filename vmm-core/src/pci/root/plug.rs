@@ -1,6 +1,6 @@
 //! Devices that come and go while the machine runs. What tells the guest of them is `legacy/slots.rs`.
 
-use super::{PciError, PciRoot};
+use super::{PciError, PciRoot, flush};
 use crate::virtio::{
     Backing, Block, BlockConfig, Cdrom, Image, Net, NetConfig, RateLimits, VirtioDevice,
 };
@@ -73,6 +73,8 @@ impl PciRoot {
         // Without the bus's lock: a request may be under way.
         if let Some(mut function) = function {
             function.pause();
+            // A guest may say that it has let go of a disk, and write on.
+            function.device_mut().image().iter().try_for_each(|image| flush(image))?;
             function.device_mut().unlock()?;
         }
         Ok(())
