@@ -1,6 +1,7 @@
 //! A PCI bus with virtio devices and without KVM.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs::File;
 use std::num::NonZeroU64;
 use std::os::unix::net::UnixDatagram;
@@ -79,7 +80,12 @@ impl Platform for Bells {
     }
     fn add_doorbell(&self, address: u64, event: &EventFd) -> Result<(), InterruptError> {
         let event = event.try_clone().map_err(InterruptError::EventFd)?;
-        assert!(self.0.lock().unwrap().insert(address, event).is_none(), "two doorbells");
+        // As KVM does when a guest has put one device on another: EEXIST.
+        let taken = InterruptError::Ioeventfd { address, source: kvm_ioctls::Error::new(17) };
+        match self.0.lock().unwrap().entry(address) {
+            Entry::Vacant(place) => place.insert(event),
+            Entry::Occupied(_) => return Err(taken),
+        };
         Ok(())
     }
     fn remove_doorbell(&self, address: u64, _: &EventFd) -> Result<(), InterruptError> {

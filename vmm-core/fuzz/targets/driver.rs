@@ -98,7 +98,7 @@ enum Host {
     /// Bytes come for the guest, by one of two ports or queues, or by all connections.
     Say(bool, Number),
     Hear(bool, u16),
-    /// The balloon for statistics, the memory device for so many blocks, the guest for a connection.
+    /// The balloon for statistics, the memory device for so many blocks, the guest for a connection, or for many.
     Ask(u8),
     /// The last connection has no more to say, or is gone.
     HangUp(bool),
@@ -269,7 +269,10 @@ impl Driver {
             (Host::Ask(blocks), Behind::Mem(mem)) => {
                 mem.want(u64::from(blocks) * BLOCK_BYTES).unwrap();
             }
-            (Host::Ask(_), Behind::Vsock(vsock)) => self.streams.extend(vsock.connect(VSOCK_PORT)),
+            (Host::Ask(many), Behind::Vsock(vsock)) => {
+                let count = many.saturating_sub(176).max(1);
+                self.streams.extend((0..count).flat_map(|_| vsock.connect(VSOCK_PORT)));
+            }
             (Host::HangUp(true), _) => drop(self.streams.pop()),
             (Host::HangUp(false), _) => {
                 self.streams.last().into_iter().for_each(VsockStream::finish)
@@ -299,6 +302,7 @@ impl Start {
         if self.msix {
             // Its capability is the first one; each queue has the vector of its number, unmasked.
             board.mmio.write(board.configuration + 0x42, &[0, 0x80]);
+            set(0x10, 0, 2);
             (0..QUEUES).for_each(|vector| set(0x4000 + vector * 16 + 12, 0, 4));
         }
         let left_out = self.queues_left_out.map(|queue| u64::from(!queue % 32));

@@ -67,7 +67,7 @@ fuzz_target!(|input: Input| {
     let memory = memory::create(MEMORY_BYTES, firmware_bytes).unwrap();
     let (present, more) = (input.vcpus.0 % 4 + 1, input.vcpus.1 % 4);
     match source.load(&memory, VcpuCount::new(present, present + more)) {
-        Ok(BootRegisters::Long { entry, .. }) => assert!(entry <= MEMORY_BYTES + 0x200),
+        Ok(BootRegisters::Long { entry, .. }) => assert!(entry < MEMORY_BYTES),
         Ok(BootRegisters::Protected { entry, .. }) => assert!(u64::from(entry) < MEMORY_BYTES),
         Ok(BootRegisters::ResetVector) | Err(_) => {}
     }

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use fake::{FakeIncoming, FakeVm, fill, memory};
+use fake::{FakeIncoming, FakeVm, contents, fill, memory};
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 use number::Patch;
@@ -30,7 +30,10 @@ use vmm_core::migrate::{
 };
 use vmm_core::virtio::Image;
 
-const PAGES: u64 = 16;
+/// So many that a run of zeros can be one of the long ones, which are discarded.
+const PAGES: u64 = 2048;
+/// The first ones, which hold something.
+const FILLED: u64 = 8;
 
 // Kinds of frames, and of records in `PAGES_FRAME`: see migrate/wire.rs and migrate/batch.rs.
 const PAGES_FRAME: u8 = 4;
@@ -87,6 +90,7 @@ fuzz_target!(|input: Input| {
     if faults.is_some() && input.link_breaks {
         break_link(&mut streams);
     }
+    let is_as_recorded = faults.is_none() && input.changes.is_empty();
     for (connection, number, change) in input.changes {
         let connection = usize::from(connection) % streams.len();
         let frames = &mut streams[connection];
@@ -129,7 +133,11 @@ fuzz_target!(|input: Input| {
     options.link_limit = Duration::from_millis(if second_link.is_empty() { 0 } else { 5000 });
     let vm = FakeIncoming::new(memory(PAGES));
     let received = receive(vm, &mut Replay(streams.into_iter()), &options);
-    if let Ok(Ready { missing: Some(missing), .. }) = received {
+    if is_as_recorded {
+        let sent = memory(PAGES);
+        fill(&sent, FILLED);
+        assert!(contents(&received.unwrap().vm.memory) == contents(&sent));
+    } else if let Ok(Ready { missing: Some(missing), .. }) = received {
         let mut last = LastLink(Replay(second_link.into_iter()));
         let _ = catch_unwind(AssertUnwindSafe(|| missing.fetch(&mut last, |_| ())));
     }
@@ -160,7 +168,8 @@ fn leave_memory_out(streams: &mut Vec<Vec<Frame>>) {
     let post_copy = hello.len() - 2;
     hello[post_copy] = 1;
     let state = streams[0].iter().position(|frame| frame.kind == STATE).unwrap();
-    let bitmap = [0x0f_u64.to_le_bytes(), 0xf0_u64.to_le_bytes()].concat();
+    let mut bitmap = [0; PAGES as usize / 8];
+    (bitmap[0], bitmap[PAGES as usize / 16]) = (0x0f, 0xf0);
     streams[0].insert(state, frame(MISSING, &bitmap));
 
     let pages = [record(0, DATA), vec![7; 4 * 4096], record((1 << 20) + 4, ZERO)].concat();
@@ -213,7 +222,7 @@ fn recording() -> &'static Vec<Vec<Frame>> {
     static RECORDING: OnceLock<Vec<Vec<Frame>>> = OnceLock::new();
     RECORDING.get_or_init(|| {
         let vm = FakeVm::new(memory(PAGES));
-        fill(vm.memory(), PAGES / 2);
+        fill(vm.memory(), FILLED);
         let source: Arc<Side> = Arc::default();
         let (mut connector, mut acceptor) = pipes(Arc::clone(&source), Arc::default());
         let mut from = SourceOptions::new(subject());

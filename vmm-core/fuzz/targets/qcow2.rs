@@ -10,6 +10,8 @@ mod number;
 #[path = "../../../node-agent/src/storage/qcow2.rs"]
 mod qcow2;
 
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::sync::OnceLock;
 
 use imago::qcow2::Qcow2;
@@ -18,7 +20,7 @@ use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
 use number::{Number, Patch};
 use proto::DiskFormat;
-use vmm_core::virtio::Qcow2Header;
+use vmm_core::virtio::Image;
 
 /// What [`qcow2`] needs of its neighbour.
 mod snapshot {
@@ -33,6 +35,8 @@ mod snapshot {
 
 const SIZE: u64 = 1 << 20;
 const CLUSTER: usize = 4096;
+/// Sectors that hold something.
+const FILLED: [u64; 3] = [0, SIZE / 2, SIZE - 512];
 
 /// Of an image that is whole.
 #[derive(Debug, Arbitrary)]
@@ -40,8 +44,6 @@ struct Input {
     changes: Vec<(u8, Change)>,
     /// Where it is cut off.
     end: Option<u16>,
-    /// The disk is to be a qcow2 image as well.
-    packs: bool,
 }
 
 /// Within a cluster.
@@ -70,18 +72,32 @@ const EXTENSIONS: [u32; 5] = [0xe279_2aca, 0x6803_f857, 0x2385_2875, 0x0537_be77
 fuzz_target!(|input: Input| {
     let mut bytes = whole().clone();
     let clusters = bytes.len() / CLUSTER;
+    let is_whole = input.changes.is_empty() && input.end.is_none();
     for (cluster, change) in input.changes {
         change.apply(&mut bytes[usize::from(cluster) % clusters * CLUSTER..][..CLUSTER]);
     }
     bytes.truncate(input.end.map_or(usize::MAX, usize::from));
-    let disk = file::holding(&[]);
-    let format = if input.packs { DiskFormat::Qcow2 } else { DiskFormat::Raw };
-    let Ok(size) = qcow2::unpack(file::holding(&bytes), &disk, format) else { return };
-    let made = match format {
-        DiskFormat::Raw => disk.metadata().unwrap().len(),
-        DiskFormat::Qcow2 => Qcow2Header::read(&disk).unwrap().disk_bytes(),
-    };
-    assert_eq!(made, size);
+    let [raw, packed] = [(); 2].map(|()| file::holding(&[]));
+    let size = qcow2::unpack(file::holding(&bytes), &raw, DiskFormat::Raw);
+    assert!(size.is_ok() || !is_whole);
+    let Ok(size) = size else { return };
+    assert_eq!(raw.metadata().unwrap().len(), size);
+
+    // As a qcow2 image it is the same disk.
+    if qcow2::unpack(file::holding(&bytes), &packed, DiskFormat::Qcow2).is_err() {
+        return;
+    }
+    let image = Image::from_file(packed, Path::new("disk"), false).unwrap();
+    let image = image.with_format(DiskFormat::Qcow2).unwrap();
+    image.lock().unwrap();
+    assert_eq!(image.sectors(), size / 512);
+    for offset in FILLED.into_iter().filter(|offset| offset + 512 <= size) {
+        let (mut sector, mut page) = ([0; 512], [0; 4096]);
+        raw.read_exact_at(&mut sector, offset).unwrap();
+        image.read_pages(offset / 4096, &mut page).unwrap();
+        assert!(page[offset as usize % 4096..][..512] == sector);
+        assert!(sector == [7; 512] || !is_whole);
+    }
 });
 
 impl Change {
@@ -113,7 +129,7 @@ fn whole() -> &'static Vec<u8> {
         builder.size(SIZE).cluster_size(CLUSTER).create().unwrap();
         let image = Qcow2::<imago::file::File>::builder(storage()).write(true);
         let image = FormatAccess::new(image.open(DenyImplicitOpenGate::default()).unwrap());
-        for offset in [0, SIZE / 2, SIZE - 512] {
+        for offset in FILLED {
             image.write(&[7; 512][..], offset).unwrap();
         }
         drop(image);

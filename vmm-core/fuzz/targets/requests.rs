@@ -25,7 +25,8 @@ pub struct Request {
 /// One for the device that the board has.
 pub fn next(board: &Board, u: &mut Unstructured) -> Result<Request> {
     let (queue, says, room) = match (board.parts.device, u.arbitrary::<u8>()? % 8) {
-        (_, 7) | (Device::Rng, _) => (u.arbitrary()?, words(u)?, length(u)?),
+        (_, 7) => (u.arbitrary()?, words(u)?, length(u)?),
+        (Device::Rng, _) => (0, Vec::new(), length(u)?),
         // 5.2.6: discard and write zeroes, with their segments; write; read; any other.
         (Device::RawDisk | Device::ReadOnlyDisk | Device::Qcow2Disk, kind) => {
             let sectors = small(u, 32)? as usize * 512;
@@ -35,7 +36,7 @@ pub fn next(board: &Board, u: &mut Unstructured) -> Result<Request> {
                 4 | 5 => (0, Vec::new(), sectors),
                 _ => (small(u, 16)?, Vec::new(), length(u)?),
             };
-            (u.arbitrary()?, [fields([(kind, 8), (any(u)?, 8)]), data].concat(), room + 1)
+            (small(u, 4)? as u8, [fields([(kind, 8), (any(u)?, 8)]), data].concat(), room + 1)
         }
         // 5.6.6.1
         (Device::Cdrom, _) => {
