@@ -66,15 +66,26 @@ impl PciRoot {
         Ok(slot)
     }
 
-    /// Takes a device out: what the guest wrote is durable then, its worker has ended, its image is free.
+    /// Takes a device out: what the guest wrote is durable then, its worker has ended, its image is free. A disk that
+    /// cannot be flushed stays.
     pub(crate) fn take_out(&self, slot: u8) -> Result<(), PciError> {
+        // Most of it while the bus still tells how its storage does.
         self.flush()?;
+        self.remove(slot)
+    }
+
+    pub(super) fn remove(&self, slot: u8) -> Result<(), PciError> {
         let function = self.lock().slots.remove(&slot);
         // Without the bus's lock: a request may be under way.
         if let Some(mut function) = function {
             function.pause();
             // A guest may say that it has let go of a disk, and write on.
-            function.device_mut().image().iter().try_for_each(|image| flush(image))?;
+            if let Some(Err(error)) = function.device_mut().image().map(|image| flush(&image)) {
+                let resumed = function.resume();
+                self.lock().slots.insert(slot, function);
+                resumed?;
+                return Err(error.into());
+            }
             function.device_mut().unlock()?;
         }
         Ok(())

@@ -457,6 +457,18 @@ fn devices_come_and_go_and_are_found_again_elsewhere() {
     assert_eq!(u64::from(other.ecam(3, 0x10)), WINDOW + 3 * 0x8000);
 }
 
+#[test]
+fn a_disk_whose_last_writes_cannot_be_flushed_stays() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let (mut disk, (pipe, _writer)) = (disk(&file), std::io::pipe().unwrap());
+    // fdatasync of a pipe fails.
+    disk.image.replace_file_for_test(std::os::fd::OwnedFd::from(pipe).into());
+    let board = Board::new(memory());
+    let slot = board.root.add_block(disk).unwrap();
+    assert!(matches!(board.root.remove(slot), Err(PciError::Image(ImageError::Flush { .. }))));
+    assert_eq!(board.root.backings(), [(slot, Backing::Disk(file.path().to_owned()))]);
+}
+
 /// SeaBIOS resets the machine so, and Linux where ACPI has no other way.
 #[test]
 fn the_reset_control_register_resets_the_machine() {
