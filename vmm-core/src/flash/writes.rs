@@ -91,8 +91,12 @@ impl Waiting {
         self.changed.notify_all();
         let all = queue.done + queue.writes.len() as u64;
         let waits = |queue: &mut Queue| queue.done < all && queue.failure.is_none();
-        let queue = self.changed.wait_while(queue, waits);
-        queue.unwrap_or_else(PoisonError::into_inner).failure.take().map_or(Ok(()), Err)
+        let waited = self.changed.wait_while(queue, waits);
+        let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
+        if queue.done >= all {
+            return Ok(());
+        }
+        queue.failure.take().map_or(Ok(()), Err)
     }
 
     /// Waits, not for long, until one more may wait.
