@@ -258,6 +258,8 @@ struct Saying<T>(T);
 
 impl<T: Iterator<Item = u8>> Read for Saying<T> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        // As long as a network takes: else the source would have a core of its own for answering.
+        thread::sleep(Duration::from_millis(1));
         Ok(buffer.iter_mut().zip(&mut self.0).map(|(to, byte)| *to = byte).count())
     }
 }
@@ -283,7 +285,9 @@ fn a_target_that_never_has_enough_is_given_up() {
         let (source, connections) = (Arc::<Side>::default(), AtomicU32::new(0));
         let (connector, acceptor) = pipes(Arc::clone(&source), Arc::default());
         let connector = Insatiable { real: Leaving(connector, 4), asks, connections: &connections };
+        let begin = Instant::now();
         let moved = move_ahead(&vm, (&from, &to), (connector, acceptor), |_, _| source.cut());
+        assert!(!asks || begin.elapsed() > from.stall_limit, "it was not listened to");
         assert!(moved.migrated.unfetched_bytes > 0, "{:?}", moved.migrated);
         // Links of three: the first that it answers, one more within the limit, and the one that ends it.
         assert!((6..=9).contains(&connections.into_inner()), "it rests between them");
