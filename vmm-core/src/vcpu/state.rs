@@ -1,7 +1,8 @@
 //! The complete state of a vCPU, and the order in which it is read and written.
 //!
-//! Order when reading: events first (reading others may change them), then mp_state (reading it
-//! makes KVM act on a pending INIT or SIPI), then the registers.
+//! Order when reading: mp_state first (reading it makes KVM act on a pending INIT or SIPI; an INIT
+//! that is still among the events would be acted on a second time, without its SIPI), then events
+//! (reading them may put a pending exception's address into CR2 or DR6), then the registers.
 //!
 //! Order when writing: CPUID, TSC frequency, SREGS, REGS, XCRS, XSAVE, LAPIC, MSRs with the TSC
 //! first and TSC_DEADLINE last (it is dropped if the LAPIC's timer is not yet in that mode; a 0
@@ -137,8 +138,8 @@ impl VcpuState {
         xsave_size: usize,
     ) -> Result<Self, VcpuStateError> {
         let failed = |what| move |source: kvm_ioctls::Error| part("save", what)(source);
-        let events = vcpu.get_vcpu_events().map_err(failed("events"))?;
         let mp_state = vcpu.get_mp_state().map_err(failed("run state"))?;
+        let events = vcpu.get_vcpu_events().map_err(failed("events"))?;
         let regs = vcpu.get_regs().map_err(failed("registers"))?;
         let sregs = vcpu.get_sregs().map_err(failed("system registers"))?;
         let debug_regs = vcpu.get_debug_regs().map_err(failed("debug registers"))?;

@@ -3,14 +3,19 @@
 
 use iced_x86::IcedError;
 use iced_x86::code_asm::*;
+use kvm_bindings::{KVM_CAP_XSAVE2, KVM_MP_STATE_RUNNABLE, kvm_msi};
+use vmm_core::cpuid::CpuidList;
 use vmm_core::machine::{
     Answer, Machine, MachineConfig, MachineError, MachineEvent, RunState, VCPUS_MAX, VcpuCount,
 };
+use vmm_core::vcpu::{MsrIndices, VcpuState};
 
 use crate::flat::{Flat, config, image, kvm, print, print_al, shutdown, wait_until};
 use crate::saved::{again, save};
 
 const LAPIC: u64 = 0xfee0_0000;
+/// The two interrupts that start a vCPU at 0xf0000.
+const INIT_SIPI: [u32; 2] = [0x4500, 0x4600 + 0xf0];
 /// A word for each vCPU: whether it has come, and what it counts.
 const COME: u64 = 0x2000;
 const COUNTS: u64 = 0x2100;
@@ -30,7 +35,7 @@ fn part(a: &mut CodeAssembler, others: CodeLabel) -> Result<(), IcedError> {
 fn start(a: &mut CodeAssembler, vcpu: u8) -> Result<(), IcedError> {
     let (mut wait, come) = (a.create_label(), COME + 4 * u64::from(vcpu));
     a.mov(dword_ptr(come), 0)?;
-    for command in [0x4500, 0x4600 + 0xf0] {
+    for command in INIT_SIPI {
         a.mov(dword_ptr(LAPIC + 0x310), u32::from(vcpu) << 24)?;
         a.mov(dword_ptr(LAPIC + 0x300), command)?;
     }
@@ -223,4 +228,32 @@ fn vcpus_come_and_go_while_the_guest_runs() {
     guest.machine.reset().unwrap();
     assert_eq!(guest.wait_printed(8), b"01220120");
     wait_count(&guest, 1);
+}
+
+/// No guest can see to it that a pause falls between its SIPI and the vCPU's next step: so these vCPUs never run.
+#[test]
+fn a_vcpu_that_is_saved_before_it_has_heard_init_and_sipi_starts_all_the_same() {
+    let Some(kvm) = kvm() else { return };
+    let second_vcpu = || {
+        let vm = kvm.create_vm().unwrap();
+        vm.create_irq_chip().unwrap();
+        let vcpu = vm.create_vcpu(1).unwrap();
+        (vm, vcpu)
+    };
+    let (vm, vcpu) = second_vcpu();
+    let cpuid = CpuidList::supported(&kvm).unwrap().for_vcpu(1, 2);
+    vcpu.set_cpuid2(&cpuid.to_kvm().unwrap()).unwrap();
+    // Until then KVM has it in no map, and no interrupt finds it.
+    vcpu.set_lapic(&vcpu.get_lapic().unwrap()).unwrap();
+    for data in INIT_SIPI {
+        let address_lo = u32::try_from(LAPIC).unwrap() | 1 << 12;
+        assert_eq!(vm.signal_msi(kvm_msi { address_lo, data, ..Default::default() }), Ok(1));
+    }
+    let xsave_size = vm.check_extension_raw(KVM_CAP_XSAVE2.into()).try_into().unwrap();
+    let saved = VcpuState::save(&vcpu, &cpuid, &MsrIndices::default(), xsave_size).unwrap();
+
+    let (_vm, other) = second_vcpu();
+    saved.restore(&other, xsave_size, false).unwrap();
+    assert_eq!(other.get_mp_state().unwrap().mp_state, KVM_MP_STATE_RUNNABLE);
+    assert_eq!(other.get_sregs().unwrap().cs.base, 0xf_0000);
 }
