@@ -29,6 +29,8 @@ const MSR_OLD_KVMCLOCK: [u32; 2] = [0x11, 0x12];
 /// KVM's own MSRs: clock, steal time, asynchronous page faults, ... They have their numbers in turn, and there are nine
 /// (Documentation/virt/kvm/x86/msr.rst).
 const MSR_KVM: std::ops::RangeInclusive<u32> = 0x4b56_4d00..=0x4b56_4d0f;
+/// Where KVM tells a guest that it need not signal the end of an interrupt. One that is not told signals it.
+const MSR_KVM_PV_EOI: u32 = 0x4b56_4d04;
 /// The memory types that firmware sets (MTRRs), which KVM's list leaves out.
 const MSR_MEMORY_TYPES: [std::ops::RangeInclusive<u32>; 5] =
     [0x200..=0x20f, 0x250..=0x250, 0x258..=0x259, 0x268..=0x26f, 0x2ff..=0x2ff];
@@ -280,14 +282,15 @@ pub fn join_tsc(vcpu: &VcpuFd, first: &VcpuFd) {
     set_tsc_frequency(vcpu, first.get_tsc_khz().ok());
 }
 
-/// An MSR that cannot be written is no loss if it has the value already, or had none.
+/// An MSR that cannot be written is no loss if it has the value already, or had none. Nor is [`MSR_KVM_PV_EOI`], which
+/// KVM refuses where it points at memory that came and is gone, or is to go: a guest could keep itself from moving so.
 fn skip_msr(vcpu: &VcpuFd, index: u32, value: u64) -> Result<(), VcpuStateError> {
     let entry = kvm_msr_entry { index, ..Default::default() };
     let current = Msrs::from_entries(&[entry]).ok().and_then(|mut msrs| {
         let count = vcpu.get_msrs(&mut msrs).ok()?;
         (count == 1).then(|| msrs.as_slice().first().map(|entry| entry.data)).flatten()
     });
-    if value == 0 || current == Some(value) {
+    if value == 0 || current == Some(value) || index == MSR_KVM_PV_EOI {
         tracing::debug!(index, value, "MSR not restored: it is not writable");
         return Ok(());
     }

@@ -1,13 +1,15 @@
 //! Memory that comes while a machine runs, as its guest and its devices meet it. The test lays out the requests; the guest
 //! sets the devices up and rings.
 
+use iced_x86::code_asm::*;
 use vm_memory::{Bytes, GuestAddress};
 use vmm_core::machine::{Machine, MachineConfig, MachineError, MachineEvent};
 use vmm_core::memory::hotplug::BLOCK_BYTES;
 
-use crate::flat::{Flat, MEMORY, config, kvm, wait_until};
+use crate::flat::{Flat, MEMORY, config, image, kvm, wait_until};
 use crate::rubbish::{LIST_END, NEXT, drive, play, player, ring, rings};
 use crate::saved::save;
+use crate::{COUNTER, counter};
 
 const ENTROPY: u32 = 1;
 const MEM: u32 = 2;
@@ -107,4 +109,36 @@ fn memory_may_come_while_writes_are_tracked() {
     assert_eq!(dirty.take().unwrap().count(), 0);
     // Nothing of it is plugged, so that nothing of it would move.
     assert_eq!(machine.pages().bytes(), MEMORY + (64 << 10));
+}
+
+#[test]
+fn a_guest_moves_that_has_pointed_kvm_at_memory_which_is_to_go() {
+    /// Where KVM is to write the time, asynchronous page faults, the stolen time and what spares an end of interrupt
+    /// (Documentation/virt/kvm/x86/msr.rst).
+    const PLACES: std::ops::RangeInclusive<u32> = 0x4b56_4d01..=0x4b56_4d04;
+    const ENABLED: u32 = 1;
+    let Some(kvm) = kvm() else { return };
+    let image = image(|a| {
+        a.mov(edx, u32::try_from(START >> 32).unwrap())?;
+        for (place, msr) in (0_u32..).step_by(64).zip(PLACES) {
+            a.mov(ecx, msr)?;
+            a.mov(eax, place | ENABLED)?;
+            a.wrmsr()?;
+        }
+        counter(a)
+    });
+    let config = || MachineConfig { memory_max_bytes: MEMORY + SLOT, ..config(&image) };
+    let (machine, events) = Machine::create(&kvm, config()).unwrap();
+    let guest = Flat { machine, events };
+    guest.machine.set_memory(MEMORY + BLOCK_BYTES).unwrap();
+    guest.machine.resume().unwrap();
+    wait_until("counting", || guest.word(COUNTER) > 0);
+    guest.machine.set_memory(MEMORY).unwrap();
+    guest.machine.pause().unwrap();
+
+    let (machine, events) = Machine::create_incoming(&kvm, config()).unwrap();
+    let other = Flat { machine, events };
+    other.machine.restore(save(&guest.machine), None).unwrap();
+    other.machine.resume().unwrap();
+    wait_until("counting on", || other.word(COUNTER) > guest.word(COUNTER));
 }
