@@ -2,7 +2,7 @@
 //!
 //! Order when reading: mp_state first (reading it makes KVM act on a pending INIT or SIPI; an INIT
 //! that is still among the events would be acted on a second time, without its SIPI), then events
-//! (reading them may put a pending exception's address into CR2 or DR6), then the registers.
+//! (reading them may write a pending exception's payload to CR2 or DR6), then the registers.
 //!
 //! Order when writing: CPUID, TSC frequency, SREGS, REGS, XCRS, XSAVE, LAPIC, MSRs with the TSC
 //! first and TSC_DEADLINE last (it is dropped if the LAPIC's timer is not yet in that mode; a 0
@@ -13,8 +13,8 @@
 use std::io;
 
 use kvm_bindings::{
-    Msrs, kvm_debugregs, kvm_lapic_state, kvm_mp_state, kvm_msr_entry, kvm_regs, kvm_sregs,
-    kvm_vcpu_events, kvm_xcrs,
+    KVM_MP_STATE_INIT_RECEIVED, Msrs, kvm_debugregs, kvm_lapic_state, kvm_mp_state, kvm_msr_entry,
+    kvm_regs, kvm_sregs, kvm_vcpu_events, kvm_xcrs,
 };
 use kvm_ioctls::{Kvm, VcpuFd};
 use serde::{Deserialize, Serialize};
@@ -29,11 +29,14 @@ const MSR_OLD_KVMCLOCK: [u32; 2] = [0x11, 0x12];
 /// KVM's own MSRs: clock, steal time, asynchronous page faults, ... They have their numbers in turn, and there are nine
 /// (Documentation/virt/kvm/x86/msr.rst).
 const MSR_KVM: std::ops::RangeInclusive<u32> = 0x4b56_4d00..=0x4b56_4d0f;
-/// Where KVM tells a guest that it need not signal the end of an interrupt. One that is not told signals it.
-const MSR_KVM_PV_EOI: u32 = 0x4b56_4d04;
+/// Where KVM tells a guest that a page is not there yet, and that it need not signal the end of an interrupt. One that is not
+/// told waits for the page, and signals it.
+const MSR_KVM_HINTS: [u32; 2] = [0x4b56_4d02, 0x4b56_4d04];
 /// The memory types that firmware sets (MTRRs), which KVM's list leaves out.
 const MSR_MEMORY_TYPES: [std::ops::RangeInclusive<u32>; 5] =
     [0x200..=0x20f, 0x250..=0x250, 0x258..=0x259, 0x268..=0x26f, 0x2ff..=0x2ff];
+/// Long mode is active.
+const EFER_LMA: u64 = 1 << 10;
 /// MSRs in one ioctl.
 const BATCH: usize = 128;
 /// Most MSRs that a saved state may have.
@@ -192,7 +195,7 @@ impl VcpuState {
             vcpu.set_cpuid2(&cpuid).map_err(failed("CPUID"))?;
             set_tsc_frequency(vcpu, self.tsc_khz);
         }
-        vcpu.set_sregs(&self.sregs).map_err(failed("system registers"))?;
+        vcpu.set_sregs(&self.valid_sregs()).map_err(failed("system registers"))?;
         vcpu.set_regs(&self.regs).map_err(failed("registers"))?;
         if let Some(xcrs) = &self.xcrs {
             vcpu.set_xcrs(xcrs).map_err(failed("extended control registers"))?;
@@ -201,8 +204,28 @@ impl VcpuState {
         vcpu.set_lapic(&self.lapic).map_err(failed("local APIC"))?;
         self.restore_msrs(vcpu)?;
         vcpu.set_debug_regs(&self.debug_regs).map_err(failed("debug registers"))?;
-        vcpu.set_vcpu_events(&self.events).map_err(failed("events"))?;
+        vcpu.set_vcpu_events(&self.valid_events()).map_err(failed("events"))?;
         vcpu.set_mp_state(self.mp_state).map_err(failed("run state"))
+    }
+
+    /// Outside long mode a guest can load a code segment with the bit L, which means nothing there. KVM reports it, but
+    /// does not take it.
+    fn valid_sregs(&self) -> kvm_sregs {
+        let mut sregs = self.sregs;
+        if sregs.efer & EFER_LMA == 0 {
+            sregs.cs.l = 0;
+        }
+        sregs
+    }
+
+    /// A guest can send an SMI to a vCPU that waits for its SIPI. KVM reports both, but does not take them together. The
+    /// SMI is dropped: these machines have no use for system management mode.
+    fn valid_events(&self) -> kvm_vcpu_events {
+        let mut events = self.events;
+        if self.mp_state.mp_state == KVM_MP_STATE_INIT_RECEIVED {
+            events.smi.pending = 0;
+        }
+        events
     }
 
     /// The state as that of a vCPU that joins others: whenever it is restored, its TSC goes on with theirs. KVM sees to
@@ -282,15 +305,15 @@ pub fn join_tsc(vcpu: &VcpuFd, first: &VcpuFd) {
     set_tsc_frequency(vcpu, first.get_tsc_khz().ok());
 }
 
-/// An MSR that cannot be written is no loss if it has the value already, or had none. Nor is [`MSR_KVM_PV_EOI`], which
-/// KVM refuses where it points at memory that came and is gone, or is to go: a guest could keep itself from moving so.
+/// An MSR that cannot be written is no loss if it has the value already, or had none. Nor are [`MSR_KVM_HINTS`], which
+/// KVM refuses where they point at memory that came and is gone, or is to go: a guest could keep itself from moving so.
 fn skip_msr(vcpu: &VcpuFd, index: u32, value: u64) -> Result<(), VcpuStateError> {
     let entry = kvm_msr_entry { index, ..Default::default() };
     let current = Msrs::from_entries(&[entry]).ok().and_then(|mut msrs| {
         let count = vcpu.get_msrs(&mut msrs).ok()?;
         (count == 1).then(|| msrs.as_slice().first().map(|entry| entry.data)).flatten()
     });
-    if value == 0 || current == Some(value) || index == MSR_KVM_PV_EOI {
+    if value == 0 || current == Some(value) || MSR_KVM_HINTS.contains(&index) {
         tracing::debug!(index, value, "MSR not restored: it is not writable");
         return Ok(());
     }

@@ -115,14 +115,15 @@ fn memory_may_come_while_writes_are_tracked() {
 fn a_guest_moves_that_has_pointed_kvm_at_memory_which_is_to_go() {
     /// Where KVM is to write the time, asynchronous page faults, the stolen time and what spares an end of interrupt
     /// (Documentation/virt/kvm/x86/msr.rst).
-    const PLACES: std::ops::RangeInclusive<u32> = 0x4b56_4d01..=0x4b56_4d04;
-    const ENABLED: u32 = 1;
+    /// With the bits that switch each on.
+    const PLACES: [(u32, u32); 4] =
+        [(0x4b56_4d01, 1), (0x4b56_4d02, 0b1001), (0x4b56_4d03, 1), (0x4b56_4d04, 1)];
     let Some(kvm) = kvm() else { return };
     let image = image(|a| {
         a.mov(edx, u32::try_from(START >> 32).unwrap())?;
-        for (place, msr) in (0_u32..).step_by(64).zip(PLACES) {
+        for (place, (msr, enabled)) in (0_u32..).step_by(64).zip(PLACES) {
             a.mov(ecx, msr)?;
-            a.mov(eax, place | ENABLED)?;
+            a.mov(eax, place | enabled)?;
             a.wrmsr()?;
         }
         counter(a)

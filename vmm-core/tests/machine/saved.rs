@@ -4,6 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
+use iced_x86::code_asm::*;
 use vmm_core::machine::{Machine, MachineConfig, MachineError, RunState};
 use vmm_core::memory::fault::Userfault;
 use vmm_core::migrate::Pagemap;
@@ -80,6 +81,34 @@ fn a_counting_guest_goes_on_where_it_was_in_a_new_machine() {
         }
         guest = other;
     }
+}
+
+#[test]
+fn a_guest_goes_on_whose_code_segment_is_marked_as_long_outside_long_mode() {
+    let Some(kvm) = kvm() else { return };
+    let image = image(|a| {
+        let (mut far, mut count) = (a.create_label(), a.create_label());
+        // The second descriptor of a new table: flat 32-bit code as before, and the bit L.
+        a.mov(dword_ptr(0x3008), 0xffff)?;
+        a.mov(dword_ptr(0x300c), 0x00ef_9b00)?;
+        a.mov(word_ptr(0x2ff0), 15)?;
+        a.mov(dword_ptr(0x2ff2), 0x3000)?;
+        a.lgdt(ptr(0x2ff0))?;
+        a.push(8)?;
+        a.call(far)?;
+        a.jmp(count)?;
+        a.set_label(&mut far)?;
+        a.retf()?;
+        a.set_label(&mut count)?;
+        counter(a)
+    });
+    let guest = Flat::started(&kvm, &image);
+    wait_until("counting", || guest.word(COUNTER) > 0);
+    guest.machine.pause().unwrap();
+    let other = Flat::incoming(&kvm, &image);
+    other.machine.restore(save(&guest.machine), None).unwrap();
+    other.machine.resume().unwrap();
+    wait_until("counting on", || other.word(COUNTER) > guest.word(COUNTER));
 }
 
 #[test]

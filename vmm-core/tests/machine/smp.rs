@@ -4,6 +4,7 @@
 use iced_x86::IcedError;
 use iced_x86::code_asm::*;
 use kvm_bindings::{KVM_CAP_XSAVE2, KVM_MP_STATE_RUNNABLE, kvm_msi};
+use kvm_ioctls::{Kvm, VcpuFd, VmFd};
 use vmm_core::cpuid::CpuidList;
 use vmm_core::machine::{
     Answer, Machine, MachineConfig, MachineError, MachineEvent, RunState, VCPUS_MAX, VcpuCount,
@@ -15,7 +16,8 @@ use crate::saved::{again, save};
 
 const LAPIC: u64 = 0xfee0_0000;
 /// The two interrupts that start a vCPU at 0xf0000.
-const INIT_SIPI: [u32; 2] = [0x4500, 0x4600 + 0xf0];
+const INIT: u32 = 0x4500;
+const SIPI: u32 = 0x4600 + 0xf0;
 /// A word for each vCPU: whether it has come, and what it counts.
 const COME: u64 = 0x2000;
 const COUNTS: u64 = 0x2100;
@@ -35,7 +37,7 @@ fn part(a: &mut CodeAssembler, others: CodeLabel) -> Result<(), IcedError> {
 fn start(a: &mut CodeAssembler, vcpu: u8) -> Result<(), IcedError> {
     let (mut wait, come) = (a.create_label(), COME + 4 * u64::from(vcpu));
     a.mov(dword_ptr(come), 0)?;
-    for command in INIT_SIPI {
+    for command in [INIT, SIPI] {
         a.mov(dword_ptr(LAPIC + 0x310), u32::from(vcpu) << 24)?;
         a.mov(dword_ptr(LAPIC + 0x300), command)?;
     }
@@ -230,30 +232,62 @@ fn vcpus_come_and_go_while_the_guest_runs() {
     wait_count(&guest, 1);
 }
 
-/// No guest can see to it that a pause falls between its SIPI and the vCPU's next step: so these vCPUs never run.
-#[test]
-fn a_vcpu_that_is_saved_before_it_has_heard_init_and_sipi_starts_all_the_same() {
-    let Some(kvm) = kvm() else { return };
-    let second_vcpu = || {
+/// A second vCPU that never runs, in a VM of its own: no guest can see to it that a pause comes before that one's next step.
+struct Second {
+    vm: VmFd,
+    vcpu: VcpuFd,
+    cpuid: CpuidList,
+}
+
+impl Second {
+    fn new(kvm: &Kvm) -> Self {
         let vm = kvm.create_vm().unwrap();
         vm.create_irq_chip().unwrap();
         let vcpu = vm.create_vcpu(1).unwrap();
-        (vm, vcpu)
-    };
-    let (vm, vcpu) = second_vcpu();
-    let cpuid = CpuidList::supported(&kvm).unwrap().for_vcpu(1, 2);
-    vcpu.set_cpuid2(&cpuid.to_kvm().unwrap()).unwrap();
-    // Until then KVM has it in no map, and no interrupt finds it.
-    vcpu.set_lapic(&vcpu.get_lapic().unwrap()).unwrap();
-    for data in INIT_SIPI {
-        let address_lo = u32::try_from(LAPIC).unwrap() | 1 << 12;
-        assert_eq!(vm.signal_msi(kvm_msi { address_lo, data, ..Default::default() }), Ok(1));
+        let cpuid = CpuidList::supported(kvm).unwrap().for_vcpu(1, 2);
+        vcpu.set_cpuid2(&cpuid.to_kvm().unwrap()).unwrap();
+        // Until then KVM has it in no map, and no interrupt finds it.
+        vcpu.set_lapic(&vcpu.get_lapic().unwrap()).unwrap();
+        Self { vm, vcpu, cpuid }
     }
-    let xsave_size = vm.check_extension_raw(KVM_CAP_XSAVE2.into()).try_into().unwrap();
-    let saved = VcpuState::save(&vcpu, &cpuid, &MsrIndices::default(), xsave_size).unwrap();
 
-    let (_vm, other) = second_vcpu();
-    saved.restore(&other, xsave_size, false).unwrap();
-    assert_eq!(other.get_mp_state().unwrap().mp_state, KVM_MP_STATE_RUNNABLE);
-    assert_eq!(other.get_sregs().unwrap().cs.base, 0xf_0000);
+    /// Whether it is delivered.
+    fn interrupt(&self, data: u32) -> bool {
+        let address_lo = u32::try_from(LAPIC).unwrap() | 1 << 12;
+        self.vm.signal_msi(kvm_msi { address_lo, data, ..Default::default() }) == Ok(1)
+    }
+
+    fn moved(&self, kvm: &Kvm) -> Self {
+        let xsave_size = self.vm.check_extension_raw(KVM_CAP_XSAVE2.into()).try_into().unwrap();
+        let saved = VcpuState::save(&self.vcpu, &self.cpuid, &MsrIndices::default(), xsave_size);
+        let other = Self::new(kvm);
+        saved.unwrap().restore(&other.vcpu, xsave_size, false).unwrap();
+        other
+    }
+
+    fn assert_started(&self) {
+        assert_eq!(self.vcpu.get_mp_state().unwrap().mp_state, KVM_MP_STATE_RUNNABLE);
+        assert_eq!(self.vcpu.get_sregs().unwrap().cs.base, 0xf_0000);
+    }
+}
+
+#[test]
+fn a_vcpu_that_is_saved_before_it_has_heard_init_and_sipi_starts_all_the_same() {
+    let Some(kvm) = kvm() else { return };
+    let second = Second::new(&kvm);
+    assert!(second.interrupt(INIT) && second.interrupt(SIPI));
+    second.moved(&kvm).assert_started();
+}
+
+#[test]
+fn a_vcpu_that_gets_an_smi_while_it_waits_for_its_sipi_moves() {
+    const SMI: u32 = 0x4200;
+    let Some(kvm) = kvm() else { return };
+    let second = Second::new(&kvm);
+    assert!(second.interrupt(INIT));
+    // A KVM that is built without SMM delivers none.
+    second.interrupt(SMI);
+    let other = second.moved(&kvm);
+    assert!(other.interrupt(SIPI));
+    other.assert_started();
 }
