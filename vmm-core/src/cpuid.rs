@@ -2,7 +2,7 @@
 //! topology of this VM.
 //!
 //! Owns which features a guest sees. Never shows a feature whose state this VMM does not save:
-//! nested virtualization and the performance counters are hidden.
+//! nested virtualization, the performance counters and control-flow enforcement (CET) are hidden.
 //!
 //! Facts: Intel SDM volume 2A "CPUID", AMD APM volume 3 appendix E, the kernel's
 //! Documentation/virt/kvm/x86/cpuid.rst.
@@ -127,6 +127,21 @@ impl CpuidEntry {
     fn meaning(&self) -> [Meaning; 4] {
         meaning(self.leaf, self.subleaf.unwrap_or(0))
     }
+
+    /// Takes out the features whose state is not saved.
+    fn hide_unsaved(&mut self) {
+        match (self.leaf, self.subleaf.unwrap_or(0)) {
+            (1, _) => self.ecx &= !LEAF1_ECX_VMX,
+            (7, 0) => {
+                self.ecx &= !LEAF7_ECX_SHADOW_STACK;
+                self.edx &= !LEAF7_EDX_BRANCH_TRACKING;
+            }
+            (0xd, 1) => self.ecx &= !XSS_CET,
+            (0xa | 0x8000_000a | 0x8000_0022, _) => self.set_registers([0; 4]),
+            (0x8000_0001, _) => self.ecx &= !(EXT1_ECX_SVM | EXT1_ECX_PERFCTR),
+            _ => {}
+        }
+    }
 }
 
 impl From<&kvm_cpuid_entry2> for CpuidEntry {
@@ -163,6 +178,10 @@ const LEAF1_ECX_X2APIC: u32 = 1 << 21;
 const LEAF1_ECX_TSC_DEADLINE: u32 = 1 << 24;
 const LEAF1_ECX_HYPERVISOR: u32 = 1 << 31;
 const LEAF1_EDX_HTT: u32 = 1 << 28;
+/// KVM offers CET from Linux 6.18 on. The pointer of the shadow stack is a register that no MSR and no XSAVE area has.
+const LEAF7_ECX_SHADOW_STACK: u32 = 1 << 7;
+const LEAF7_EDX_BRANCH_TRACKING: u32 = 1 << 20;
+const XSS_CET: u32 = 0b11 << 11;
 const EXT1_ECX_CMP_LEGACY: u32 = 1 << 1;
 const EXT1_ECX_SVM: u32 = 1 << 2;
 const EXT1_ECX_PERFCTR: u32 = 0b11_1001 << 23;
@@ -179,17 +198,12 @@ impl CpuidList {
             Self { entries: supported.as_slice().iter().map(CpuidEntry::from).collect() };
         let tsc_deadline = kvm.check_extension(Cap::TscDeadlineTimer);
         for entry in &mut list.entries {
-            match entry.leaf {
-                1 => {
-                    entry.ecx &= !LEAF1_ECX_VMX;
-                    entry.ecx |= LEAF1_ECX_HYPERVISOR | LEAF1_ECX_X2APIC;
-                    if tsc_deadline {
-                        entry.ecx |= LEAF1_ECX_TSC_DEADLINE;
-                    }
+            entry.hide_unsaved();
+            if entry.leaf == 1 {
+                entry.ecx |= LEAF1_ECX_HYPERVISOR | LEAF1_ECX_X2APIC;
+                if tsc_deadline {
+                    entry.ecx |= LEAF1_ECX_TSC_DEADLINE;
                 }
-                0xa | 0x8000_000a | 0x8000_0022 => entry.set_registers([0; 4]),
-                0x8000_0001 => entry.ecx &= !(EXT1_ECX_SVM | EXT1_ECX_PERFCTR),
-                _ => {}
             }
         }
         Ok(list)
@@ -379,6 +393,18 @@ mod tests {
         let mut intel = amd.clone();
         intel.entries[0].ebx = 0x756e_6547;
         assert!(matches!(amd.intersect(&intel), Err(CpuidError::Vendor { .. })));
+    }
+
+    #[test]
+    fn control_flow_enforcement_is_hidden_and_nothing_beside_it() {
+        let hidden = |leaf, subleaf| {
+            let mut all = entry(leaf, Some(subleaf), [u32::MAX; 4]);
+            all.hide_unsaved();
+            all.registers().map(|register| !register)
+        };
+        assert_eq!(hidden(7, 0), [0, 0, 0x80, 0x10_0000]);
+        assert_eq!(hidden(0xd, 1), [0, 0, 0x1800, 0]);
+        assert_eq!([hidden(7, 1), hidden(0xd, 0)], [[0; 4]; 2]);
     }
 
     #[test]
