@@ -163,8 +163,8 @@ fn ended(task: &TaskContext, name: &str, stay: &[Name], all: u64) -> Option<serd
     let names: Vec<&str> = stay.iter().map(Name::as_str).collect();
     task.log(format!(
         "nothing runs on {name} any more. Stopped VMs with files in a pool of its own stay: {}. \
-         Before `clusterctl cluster remove {name}`, export what is worth keeping (`clusterctl \
-         image`) and delete them (`clusterctl vm delete`)",
+         Only if the node is to leave for good: before `clusterctl cluster remove {name}`, export \
+         what is worth keeping (`clusterctl image`) and delete them (`clusterctl vm delete`)",
         names.join(", ")
     ));
     Some(serde_json::json!({ "stay": names }))
@@ -187,9 +187,8 @@ fn stuck(here: &Here, told: &BTreeMap<Name, String>) -> TaskFailure {
         })
         .collect();
     TaskFailure::Failed(format!(
-        "{} VMs cannot leave: {}. The node stays drained and gives them away when that changes; \
+        "not all VMs can leave: {}. The node stays drained and gives them away when that changes; \
          `clusterctl node resume` ends it",
-        why.len(),
         why.join(" | ")
     ))
 }

@@ -205,7 +205,7 @@ pub(crate) enum Command {
     },
     /// What a VM's serial console printed
     #[command(
-        after_help = "Examples:\n  clusterctl vm log web\n  clusterctl vm log -f web --tail 4096"
+        after_help = "Each node keeps what was printed there: this shows that of the node where the VM is now.\n\nExamples:\n  clusterctl vm log web\n  clusterctl vm log -f web --tail 4096"
     )]
     Log {
         /// The VM

@@ -107,7 +107,7 @@ pub enum SourceError {
     },
     /// The VM writes faster than the connection carries.
     #[error(
-        "the migration does not converge: {reason}; raise the downtime limit or the bandwidth, or lower the guest's load"
+        "the migration does not converge: {reason}; allow it more time, downtime or bandwidth, or lower the guest's load"
     )]
     NotConverging {
         /// The figures.
