@@ -63,12 +63,17 @@ pub struct Options {
     pub agent: bool,
     /// The node lease, milliseconds.
     pub lease_ms: u64,
+    /// Between two heartbeats of the Raft leader, and the longest that it waits for an answer to one, milliseconds. Raft's
+    /// other times are in proportion.
+    pub raft_heartbeat_ms: u64,
     /// Whether it outlives this process.
     pub lifetime: Lifetime,
 }
 
 /// The lease that nodes have by default.
 pub const LEASE_MS: u64 = 10_000;
+/// Raft's heartbeat interval that nodes have by default.
+pub const RAFT_HEARTBEAT_MS: u64 = 250;
 
 impl Options {
     /// As [`Self::temporary`], for suites that measure no failover. Those that kill agents want their
@@ -78,6 +83,14 @@ impl Options {
     #[must_use]
     pub fn patient(nodes: u32) -> Self {
         Self { lease_ms: 2 * LEASE_MS, ..Self::temporary(nodes) }
+    }
+
+    /// As [`Self::patient`], and Raft takes twice as long, too: for suites that keep more emulated nodes busy than this
+    /// machine has processors. On a slow one an answer then takes longer than the default's heartbeat waits for it, time and
+    /// again, and a leader that hears none renews no lease.
+    #[must_use]
+    pub fn crowded(nodes: u32) -> Self {
+        Self { raft_heartbeat_ms: 2 * RAFT_HEARTBEAT_MS, ..Self::patient(nodes) }
     }
 
     /// The same in another folder: for a process with several labs, which gives each a number.
@@ -100,6 +113,7 @@ impl Options {
             softdog: Vec::new(),
             agent: true,
             lease_ms: LEASE_MS,
+            raft_heartbeat_ms: RAFT_HEARTBEAT_MS,
             lifetime,
         }
     }

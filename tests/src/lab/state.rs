@@ -44,6 +44,8 @@ pub struct State {
     pub agent: bool,
     /// The node lease, milliseconds.
     pub lease_ms: u64,
+    /// Raft's heartbeat interval, milliseconds.
+    pub raft_heartbeat_ms: u64,
     /// The switch; `None` with [`Backend::Process`].
     pub switch: Option<ProcessId>,
     /// The nodes, by number from 1.

@@ -31,6 +31,7 @@ impl Lab {
                 cpus: options.cpus,
                 agent: options.agent,
                 lease_ms: options.lease_ms,
+                raft_heartbeat_ms: options.raft_heartbeat_ms,
                 switch: None,
                 nodes: Vec::new(),
             },
@@ -63,6 +64,7 @@ impl Lab {
                 cpus: 0,
                 agent: true,
                 lease_ms: super::LEASE_MS,
+                raft_heartbeat_ms: super::RAFT_HEARTBEAT_MS,
                 switch: None,
                 nodes: Vec::new(),
             },
@@ -160,7 +162,7 @@ impl Lab {
             std::fs::write(own.join("lab-token"), &self.state.token)?;
             std::fs::write(
                 own.join("node-agent.toml"),
-                agent_config(number, &address, self.state.lease_ms),
+                agent_config(number, &address, &self.state),
             )?;
         }
         std::fs::write(programs.join("hosts"), hosts)?;
@@ -204,10 +206,16 @@ fn free_ports(count: u32) -> anyhow::Result<Vec<SocketAddr>> {
 }
 
 /// The agent's configuration in a node.
-fn agent_config(number: u32, address: &str, lease_ms: u64) -> String {
+fn agent_config(number: u32, address: &str, state: &State) -> String {
+    let State { lease_ms, raft_heartbeat_ms, .. } = state;
+    // As the agent's defaults are to each other.
+    let [election_min_ms, election_max_ms, quorum_wait_ms] =
+        [2, 4, 14].map(|heartbeats| heartbeats * raft_heartbeat_ms);
     format!(
         "node_name = \"node{number}\"\nadvertise = \"{address}:7400\"\n\
          enrol_advertise = \"{address}:7401\"\nmigration_address = \"{address}\"\n\
-         [timing]\nlease_ms = {lease_ms}\n"
+         [timing]\nlease_ms = {lease_ms}\nraft_heartbeat_ms = {raft_heartbeat_ms}\n\
+         election_min_ms = {election_min_ms}\nelection_max_ms = {election_max_ms}\n\
+         quorum_wait_ms = {quorum_wait_ms}\n"
     )
 }

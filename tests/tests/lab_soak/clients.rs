@@ -29,6 +29,10 @@ const NAME: &str = "recorder";
 const CLIENTS: usize = 3;
 /// Between two operations of one, milliseconds: an emulated node has more to do.
 const PAUSE_MS: (u64, u64) = (100, 700);
+/// Nor does one go on sooner than after so many times of what a node took to answer, up to [`SPARED_MOST`]: else they
+/// take all that a slow node has, and its guest never gets through its boot.
+const SPARED: u32 = 3;
+const SPARED_MOST: Duration = Duration::from_secs(5);
 /// A node that does not answer for so long is off, or hangs.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 /// A transaction is asked for at most so often, until somebody knows what became of it.
@@ -147,9 +151,12 @@ impl Connections {
             timeout(ANSWER_LIMIT, perform(&mut self.open[node], call, name, sequence)).await;
         let answer = asked.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
         answer.unwrap_or_else(|status| {
-            // A node that was reset knows nothing of it, and does not say so.
-            self.open[node] = self.nodes.connect(node);
-            refusal(&status)
+            let answer = refusal(&status);
+            if matches!(answer, Answer::Unknown(_)) {
+                // A node that was reset knows nothing of it, and does not say so.
+                self.open[node] = self.nodes.connect(node);
+            }
+            answer
         })
     }
 }
@@ -168,6 +175,7 @@ async fn ask(
         if is_over.load(Ordering::Relaxed) {
             break;
         }
+        let begin = Instant::now();
         let mut operation = Operation {
             client,
             call: wishes.next(sequence, nodes.count()),
@@ -191,9 +199,14 @@ async fn ask(
         wishes.learn(&operation);
         operations.push(operation);
         let pause_ms = wishes.rng.between(PAUSE_MS.0, PAUSE_MS.1);
-        sleep(Duration::from_millis(pause_ms)).await;
+        sleep(Duration::from_millis(pause_ms).max(spared(begin))).await;
     }
     operations
+}
+
+/// How long to leave the nodes alone after something that has taken from `begin` until now.
+fn spared(begin: Instant) -> Duration {
+    (begin.elapsed() * SPARED).min(SPARED_MOST)
 }
 
 async fn perform(
@@ -282,10 +295,10 @@ fn shown(kvs: impl IntoIterator<Item = v1::KeyValue>) -> State {
 /// Sees each change of the clients' keys on one node, whatever happens to that.
 async fn watch(nodes: Nodes, node: usize, watched: Watched) {
     loop {
-        let seen = last_of(&watched);
+        let (seen, begin) = (last_of(&watched), Instant::now());
         // Why it ended does not matter: it goes on from there.
         drop(follow(&nodes, node, seen + 1, |change| push(&watched, change)).await);
-        sleep(AGAIN).await;
+        sleep(AGAIN.max(spared(begin))).await;
     }
 }
 

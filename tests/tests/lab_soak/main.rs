@@ -24,10 +24,11 @@ use anyhow::{Context, anyhow, ensure};
 use clients::Clients;
 use rng::Rng;
 use tests::lab::guest::Guest;
+use tests::lab::host::Accel;
 use tests::lab::written::Writers;
 use tests::lab::{Lab, Options, wait_until};
 
-const BOOT: Duration = Duration::from_secs(180);
+const BOOT: Duration = Duration::from_secs(300);
 /// The first fault, and each that comes after so many, is a power cut of all nodes.
 const TOGETHER: usize = 12;
 /// By how much the clocks of nodes are ahead of this machine's, seconds. Nodes may differ by five minutes.
@@ -83,7 +84,10 @@ fn random_faults_never_make_two_of_one() -> anyhow::Result<()> {
     let by_clock = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let seed = number("HOLDFAST_SOAK_SEED")?.unwrap_or(if asked.is_some() { by_clock } else { 1 });
     println!("{minutes} min, HOLDFAST_SOAK_SEED={seed}");
-    let lab = Lab::cluster(&Options::temporary(3))?;
+    let lab = Lab::cluster(&match Accel::detect() {
+        Accel::Kvm => Options::temporary(3),
+        Accel::Tcg => Options::crowded(3),
+    })?;
     let guests = vec![Guest::new("web", 100), Guest::new("db", 101)];
     for guest in &guests {
         lab.create_guest(1, guest, None)?;
@@ -129,7 +133,9 @@ fn random_faults_never_make_two_of_one() -> anyhow::Result<()> {
 
 impl Soak {
     fn fault(&mut self) -> Fault {
-        let seconds = self.rng.between(2, 30);
+        // From what nobody need notice to what a node is fenced for.
+        let lease_s = self.lab.state().lease_ms / 1000;
+        let seconds = self.rng.between(lease_s / 5, 3 * lease_s);
         match self.rng.between(0, 11) {
             0 => Fault::PowerCut(seconds),
             1 => Fault::Hang(seconds),

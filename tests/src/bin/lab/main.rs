@@ -163,6 +163,7 @@ fn run(arguments: Arguments) -> anyhow::Result<std::process::ExitCode> {
                 softdog: Vec::new(),
                 agent: !bare,
                 lease_ms: tests::lab::LEASE_MS,
+                raft_heartbeat_ms: tests::lab::RAFT_HEARTBEAT_MS,
                 lifetime: Lifetime::Detached,
             };
             end_at_signal(folder)?;
