@@ -302,7 +302,8 @@ fn eight_small_vms(stage: &mut OneNode) -> anyhow::Result<()> {
     }
     let mut boots = std::collections::BTreeSet::new();
     for index in 0..7 {
-        boots.insert(lab.await_guest(1, &small(index), BOOT)?.boot_id);
+        // They share the node's one processor, and so the first is hardly done before the last.
+        boots.insert(lab.await_guest(1, &small(index), 3 * BOOT)?.boot_id);
     }
     boots.insert(vsock::boot_id(lab, &small(7))?);
     ensure!(boots.len() == 8, "some answer for others: {boots:?}");

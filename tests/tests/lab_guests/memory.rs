@@ -37,22 +37,29 @@ pub(super) fn check(lab: &Lab) -> anyhow::Result<()> {
     ensure!((128..140).contains(&(grown - begun_with)), "from {begun_with} MiB to {grown}");
 
     let address = guest.address().replace(':', " ");
-    let hold = |mib: u64| lab.sh(1, &format!("echo hold {mib} | timeout 60 nc {address}"));
+    let hold = |mib: u64| -> anyhow::Result<String> {
+        let ask = format!("echo hold {mib} | nc {address}");
+        Ok(lab.run(1, &["sh", "-c", &ask], b"", BOOT)?.ok()?)
+    };
     let used_mib = || -> anyhow::Result<u64> {
         let used =
             lab.vm(1, name)?.memory_used_bytes.context("its node does not say what it uses")?;
         Ok(used >> 20)
     };
     println!("{} MiB are used", used_mib()?);
-    println!("it says: {:?}", hold(HELD_MIB));
+    println!("it says: {:?}", hold(HELD_MIB)?);
     let held = used_mib()?;
     ensure!(held >= LEAST_MIB, "its process has {held} MiB, with {HELD_MIB} in use by a program");
     let refused = set("224MiB").err().context("programs lost memory that they use")?;
     ensure!(format!("{refused:#}").contains("its programs leave"), "{refused:#}");
-    println!("it says: {:?}", hold(0));
+    println!("it says: {:?}", hold(0)?);
     wait_until(BOOT, "the node has back what the guest has freed", || Ok(used_mib()? < LEAST_MIB))?;
     println!("{held} MiB were used, and {} are", used_mib()?);
-    set("224MiB")?;
+    // A slow guest is still busy with what it has freed, and is asked again as the refusal says.
+    wait_until(BOOT, "it may have less", || match set("224MiB") {
+        Err(refused) if format!("{refused:#}").contains("try again") => Ok(false),
+        said => said.map(|_| true),
+    })?;
     has(false)?;
     wait_until(BOOT, "it may take no more than at first", || Ok(limit_mib()? == begun_with))?;
     let last = lab.await_guest(1, &guest, BOOT)?;
