@@ -1,8 +1,10 @@
 //! Disks that move with their VM.
 
 use std::fs::File;
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,13 +13,16 @@ use vmm_core::migrate::{MigrationVm, MovedDisk, Phase, SourceOptions, TargetOpti
 use vmm_core::virtio::{Image, Qcow2Header};
 
 use super::fake::{FakeIncoming, FakeVm, contents, fill, memory};
-use super::{Hooks, assert_runs, migrate_over, source_options, target_options};
+use super::{Hooks, assert_runs, migrate_over, skip, source_options, target_options};
 
 /// The last page of the disk is cut.
 const BYTES: u64 = (32 << 20) + 512;
 
 fn disk() -> (File, MovedDisk) {
-    let file = tempfile::tempfile().unwrap();
+    disk_of(tempfile::tempfile().unwrap())
+}
+
+fn disk_of(file: File) -> (File, MovedDisk) {
     // What is no whole sector is no part of the disk.
     file.set_len(BYTES + 1).unwrap();
     let image = Image::from_file(file.try_clone().unwrap(), Path::new("disk"), false).unwrap();
@@ -150,5 +155,61 @@ fn a_target_takes_no_disk_that_it_did_not_make() {
         assert_runs(&vm, "refused");
         assert!(bytes(&there).iter().all(|byte| *byte == 0));
         assert_eq!(there.metadata().unwrap().len(), BYTES + 1, "it looks complete");
+    }
+}
+
+/// Two files that are alone on a file system of 4 MiB, which goes with them. `None`, and the test is skipped, without the
+/// right to mount one.
+fn on_a_small_file_system() -> Option<[File; 2]> {
+    let folder = tempfile::tempdir().unwrap();
+    let tmpfs = ["-t", "tmpfs", "-o", "size=4m", "tmpfs"];
+    let mounted = Command::new("mount").args(tmpfs).arg(folder.path()).output().unwrap();
+    if !mounted.status.success() {
+        skip::this_test("no file system can be mounted: that takes root");
+        return None;
+    }
+    let files = [(); 2].map(|()| tempfile::tempfile_in(folder.path()));
+    assert!(Command::new("umount").arg("--lazy").arg(folder.path()).status().unwrap().success());
+    Some(files.map(Result::unwrap))
+}
+
+#[test]
+fn a_target_whose_storage_fills_up_in_any_phase_loses_nothing() {
+    for phase in [Phase::Disks, Phase::Precopy, Phase::StopAndCopy, Phase::Commit] {
+        let Some([file, mut other]) = on_a_small_file_system() else { return };
+        let ((here, from), (there, to)) = (disk(), disk_of(file));
+        let (image, vm) = (Arc::clone(&from.image), FakeVm::new(memory(64)));
+        image.write_at(0, &[1; 512]).unwrap();
+        let options = (
+            &SourceOptions { disks: vec![from], ..source_options() },
+            &TargetOptions { disks: vec![to], ..target_options() },
+        );
+        let mut hooks = Hooks::committing();
+        hooks.on_progress = Box::new(|now| {
+            // While it runs the guest writes where it has not before: each round needs more room.
+            if matches!(now.phase, Phase::Disks | Phase::Precopy) {
+                image.write_at(u64::from(now.round) << 16, &[2; 512]).unwrap();
+            }
+            if now.phase == phase {
+                let full = other.write_all(&vec![3; 5 << 20]).unwrap_err();
+                assert_eq!(full.kind(), ErrorKind::StorageFull);
+            }
+        });
+        let sides = (Arc::default(), Arc::default());
+        let incoming = FakeIncoming::new(memory(64));
+        let (migrated, ready) = migrate_over(sides, &vm, incoming, options, &mut hooks);
+        assert_eq!(hooks.progress.last().unwrap().phase, phase, "it got so far, and no further");
+        if phase == Phase::Commit {
+            // All of it is there by then.
+            migrated.unwrap();
+            ready.unwrap();
+            assert!(bytes(&here) == bytes(&there), "the disk differs");
+            continue;
+        }
+        let said = migrated.unwrap_err().to_string();
+        assert!(said.contains("No space left on device"), "{phase:?}: {said}");
+        ready.unwrap_err();
+        assert_runs(&vm, &said);
+        assert_eq!(there.metadata().unwrap().len(), BYTES + 1, "{phase:?}: it looks complete");
     }
 }

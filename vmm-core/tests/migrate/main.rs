@@ -8,6 +8,9 @@ mod hostile;
 mod moves;
 mod pipe;
 mod postcopy;
+#[allow(dead_code, unreachable_pub, reason = "it is the interface of another crate")]
+#[path = "../../../tests/src/skip.rs"]
+mod skip;
 mod tls;
 
 use std::sync::Arc;

@@ -1,9 +1,5 @@
 //! VMs that run before all of their memory has come, with real page faults.
 
-#[allow(dead_code, unreachable_pub, reason = "it is the interface of another crate")]
-#[path = "../../../tests/src/skip.rs"]
-mod skip;
-
 use std::io::{self, Read, Write};
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -44,7 +40,9 @@ fn options(faults: Userfault) -> (SourceOptions, TargetOptions) {
 
 fn open() -> Option<Userfault> {
     Userfault::open()
-        .inspect_err(|error| skip::this_test(&format!("userfaultfd cannot be opened: {error}")))
+        .inspect_err(|error| {
+            crate::skip::this_test(&format!("userfaultfd cannot be opened: {error}"))
+        })
         .ok()
 }
 
