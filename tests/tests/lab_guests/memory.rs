@@ -57,7 +57,7 @@ pub(super) fn check(lab: &Lab) -> anyhow::Result<()> {
     println!("{held} MiB were used, and {} are", used_mib()?);
     // A slow guest is still busy with what it has freed, and is asked again as the refusal says.
     wait_until(BOOT, "it may have less", || match set("224MiB") {
-        Err(refused) if format!("{refused:#}").contains("try again") => Ok(false),
+        Err(refused) if format!("{refused:#}").contains("has let go of") => Ok(false),
         said => said.map(|_| true),
     })?;
     has(false)?;

@@ -29,8 +29,9 @@ const NAME: &str = "recorder";
 const CLIENTS: usize = 3;
 /// Between two operations of one, milliseconds: an emulated node has more to do.
 const PAUSE_MS: (u64, u64) = (100, 700);
-/// Nor does one go on sooner than after so many times of what a node took to answer, up to [`SPARED_MOST`]: else they
-/// take all that a slow node has, and its guest never gets through its boot.
+/// Nor does one go on sooner than after so many times of what operations take, up to [`SPARED_MOST`]: else they take all
+/// that a slow node has, and its guest never gets through its boot. Of the last two the shorter one counts: after one that
+/// has waited for an election, the new leader is to be asked at once.
 const SPARED: u32 = 3;
 const SPARED_MOST: Duration = Duration::from_secs(5);
 /// A node that does not answer for so long is off, or hangs.
@@ -38,6 +39,8 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 /// A transaction is asked for at most so often, until somebody knows what became of it.
 const ATTEMPTS: u32 = 10;
 const AGAIN: Duration = Duration::from_millis(300);
+/// A watch that has ended is begun anew after so long: each time is a TLS handshake, and none misses anything.
+const WATCH_AGAIN: Duration = Duration::from_secs(1);
 /// A watch that says nothing for so long may be of a node that was reset.
 const SILENCE: Duration = Duration::from_secs(30);
 /// For whatever is asked when all nodes are well again.
@@ -170,7 +173,7 @@ async fn ask(
     is_over: Arc<AtomicBool>,
 ) -> Vec<Operation> {
     let (mut connections, name) = (Connections::new(&nodes), format!("client-{client}"));
-    let mut operations = Vec::new();
+    let (mut operations, mut last_took) = (Vec::new(), Duration::ZERO);
     for sequence in 1.. {
         if is_over.load(Ordering::Relaxed) {
             break;
@@ -199,14 +202,12 @@ async fn ask(
         wishes.learn(&operation);
         operations.push(operation);
         let pause_ms = wishes.rng.between(PAUSE_MS.0, PAUSE_MS.1);
-        sleep(Duration::from_millis(pause_ms).max(spared(begin))).await;
+        let took = begin.elapsed();
+        let spared = (took.min(last_took) * SPARED).min(SPARED_MOST);
+        last_took = took;
+        sleep(Duration::from_millis(pause_ms).max(spared)).await;
     }
     operations
-}
-
-/// How long to leave the nodes alone after something that has taken from `begin` until now.
-fn spared(begin: Instant) -> Duration {
-    (begin.elapsed() * SPARED).min(SPARED_MOST)
 }
 
 async fn perform(
@@ -295,10 +296,10 @@ fn shown(kvs: impl IntoIterator<Item = v1::KeyValue>) -> State {
 /// Sees each change of the clients' keys on one node, whatever happens to that.
 async fn watch(nodes: Nodes, node: usize, watched: Watched) {
     loop {
-        let (seen, begin) = (last_of(&watched), Instant::now());
+        let seen = last_of(&watched);
         // Why it ended does not matter: it goes on from there.
         drop(follow(&nodes, node, seen + 1, |change| push(&watched, change)).await);
-        sleep(AGAIN.max(spared(begin))).await;
+        sleep(WATCH_AGAIN).await;
     }
 }
 

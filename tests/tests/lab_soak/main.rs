@@ -1,7 +1,8 @@
 //! Random faults on real nodes, one after the other, for as long as is asked for: two HA guests write
 //! numbered records all the while, and no two copies of one ever do at once. So do clients of the
 //! configuration on each node, and none of their acknowledged writes is lost. What others ask of it and hear, by
-//! its API, is linearizable. The nodes' clocks differ by minutes.
+//! its API, is linearizable. The nodes' clocks differ by minutes. Emulated nodes have twice the default's lease, and
+//! Raft's times.
 //!
 //! `HOLDFAST_SOAK_MINUTES`: for how long (3); `tests/run --soak MINUTES`. `HOLDFAST_SOAK_SEED`: which
 //! faults; the machines' own timing is not repeated with them.

@@ -163,8 +163,8 @@ fn a_target_takes_no_disk_that_it_did_not_make() {
 fn on_a_small_file_system() -> Option<[File; 2]> {
     let folder = tempfile::tempdir().unwrap();
     let tmpfs = ["-t", "tmpfs", "-o", "size=4m", "tmpfs"];
-    let mounted = Command::new("mount").args(tmpfs).arg(folder.path()).output().unwrap();
-    if !mounted.status.success() {
+    let mounted = Command::new("mount").args(tmpfs).arg(folder.path()).output();
+    if !mounted.is_ok_and(|mounted| mounted.status.success()) {
         skip::this_test("no file system can be mounted: that takes root");
         return None;
     }
