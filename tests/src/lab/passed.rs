@@ -1,5 +1,5 @@
 //! What has passed is not played once more when its test needs another try: an emulated machine that stalled for too long in
-//! the last scenario would cost minutes.
+//! the last scenario would cost minutes. What was begun and has not passed is, however late it is by then.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -7,25 +7,35 @@ use std::io::Write;
 /// The environment variable that names the file in which it is noted. Without it all is played again.
 const FILE_VARIABLE: &str = "HOLDFAST_PASSED";
 
-/// Notes that a scenario of the running test has passed.
-pub(super) fn note(scenario: &str) {
+/// What has become of a scenario.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Outcome {
+    Begun,
+    Passed,
+}
+
+/// Whether the running test has failed before. nextest counts its tries from 1 on.
+pub(super) fn is_another_try() -> bool {
+    std::env::var("NEXTEST_ATTEMPT").is_ok_and(|attempt| attempt != "1")
+}
+
+/// Notes that of a scenario of the running test.
+pub(super) fn note(scenario: &str, outcome: Outcome) {
     let Some(path) = std::env::var_os(FILE_VARIABLE) else { return };
     let file = std::fs::OpenOptions::new().append(true).create(true).open(path);
-    let written = file.and_then(|mut file| writeln!(file, "{}{scenario}", prefix()));
+    let written = file.and_then(|mut file| writeln!(file, "{}{scenario}", prefix(outcome)));
     if let Err(error) = written {
-        println!("another try would play `{scenario}` again: {error}");
+        println!("another try would not know of `{scenario}`: {error}");
     }
 }
 
-/// The scenarios of the running test that passed in its former tries.
-pub(super) fn before() -> BTreeSet<String> {
-    // By nextest, from 1 on.
-    let is_first = std::env::var("NEXTEST_ATTEMPT").is_ok_and(|attempt| attempt == "1");
-    let Some(path) = std::env::var_os(FILE_VARIABLE).filter(|_| !is_first) else {
+/// The scenarios of the running test that got so far in its former tries.
+pub(super) fn before(outcome: Outcome) -> BTreeSet<String> {
+    let Some(path) = std::env::var_os(FILE_VARIABLE).filter(|_| is_another_try()) else {
         return BTreeSet::new();
     };
     let noted = std::fs::read_to_string(path).unwrap_or_default();
-    of(&noted, &prefix())
+    of(&noted, &prefix(outcome))
 }
 
 fn of(noted: &str, prefix: &str) -> BTreeSet<String> {
@@ -33,8 +43,8 @@ fn of(noted: &str, prefix: &str) -> BTreeSet<String> {
 }
 
 /// A line begins with the test.
-fn prefix() -> String {
-    format!("{}: ", std::env::var("NEXTEST_TEST_NAME").unwrap_or_default())
+fn prefix(outcome: Outcome) -> String {
+    format!("{} {outcome:?}: ", std::env::var("NEXTEST_TEST_NAME").unwrap_or_default())
 }
 
 #[cfg(test)]

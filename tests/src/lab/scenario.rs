@@ -1,14 +1,14 @@
 //! Scenarios that share one running lab: booting nodes and forming a cluster costs more than what
 //! most of them look at. Each leaves the lab whole for the next one, which is checked.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context, anyhow};
 
-use super::passed;
+use super::passed::{self, Outcome};
 use crate::skip::skip;
 
 /// Names the scenarios to play (parts of their names, separated by commas), however late it is; absent: all.
@@ -121,9 +121,15 @@ impl<'a, S: Stage> Program<'a, S> {
     fn wanted(scenarios: &'a [Scenario<S>]) -> anyhow::Result<Self> {
         let choice = std::env::var(CHOICE_VARIABLE).unwrap_or_default();
         let wanted = Self::new(scenarios, &choice, until()?, since_1970());
-        let passed = passed::before();
-        wanted.waiting().retain(|(name, _)| !passed.contains(*name));
+        wanted.go_on_after(&passed::before(Outcome::Begun), &passed::before(Outcome::Passed));
         Ok(wanted)
+    }
+
+    /// What has failed comes first, whosever turn it is: where it is late, nothing else is played.
+    fn go_on_after(&self, begun: &BTreeSet<String>, passed: &BTreeSet<String>) {
+        let mut waiting = self.waiting();
+        waiting.retain(|(name, _)| !passed.contains(*name));
+        waiting.make_contiguous().sort_by_key(|(name, _)| !begun.contains(*name));
     }
 
     fn new(
@@ -149,13 +155,14 @@ impl<'a, S: Stage> Program<'a, S> {
     pub fn play(&self, stage: &mut S) -> anyhow::Result<()> {
         while let Some((name, run)) = self.next() {
             println!("=== scenario `{name}`");
+            passed::note(name, Outcome::Begun);
             let started = Instant::now();
             run(stage).with_context(|| format!("scenario `{name}`"))?;
             stage
                 .check_whole()
                 .with_context(|| format!("scenario `{name}` left the lab broken"))?;
             println!("=== scenario `{name}`: passed in {:.1} s", started.elapsed().as_secs_f64());
-            passed::note(name);
+            passed::note(name, Outcome::Passed);
             if self.until.is_some_and(|until| since_1970() >= until) {
                 break;
             }
@@ -254,6 +261,14 @@ mod tests {
             assert_eq!((stage.0, program.left()), (4, left.to_vec()), "day {day}");
         }
         Program::new(&[], "", Some(NOW), NOW).play(&mut Count(0)).unwrap();
+    }
+
+    #[test]
+    fn another_try_begins_with_what_has_failed_however_late_it_is() {
+        let scenarios: [Scenario<Count>; 3] = [("one", add), ("two", fail), ("three", add)];
+        let program = Program::new(&scenarios, "", Some(NOW), Duration::from_secs(2 * 86_400));
+        program.go_on_after(&["one".into(), "two".into()].into(), &["one".into()].into());
+        assert_eq!(program.left(), ["two", "three"]);
     }
 
     #[test]
