@@ -1,5 +1,6 @@
 //! Nodes, agents and links break while the cluster commits a migration: the source has paused the guest, the target has all
-//! of it. What breaks sooner is in `at_once`, and, with processes in place of nodes, at each moment in `node-agent`'s tests.
+//! of it. The leader is lost at earlier moments, too. What else breaks sooner is in `at_once`, and, with processes in place of
+//! nodes, at each moment in `node-agent`'s tests.
 
 use anyhow::{Context, ensure};
 use tests::guest::client::Status;
@@ -22,24 +23,60 @@ enum Fault {
     TargetAgentKilled,
 }
 
+/// When it breaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Moment {
+    /// The migration is in the configuration, and the target makes a process for it.
+    Prepare,
+    /// The guest stands still for the rest of its memory.
+    StopAndCopy,
+    Commit,
+}
+
+impl Moment {
+    /// What the source logs when it begins, and when the next one does.
+    fn between(self) -> (&'static str, Option<&'static str>) {
+        match self {
+            Self::Prepare => ("moving web from", Some("precopy, round")),
+            Self::StopAndCopy => ("stop-and-copy, round", Some("committing")),
+            Self::Commit => ("committing", None),
+        }
+    }
+
+    /// For `vm migrate`.
+    fn options(self) -> &'static [&'static str] {
+        match self {
+            Self::Prepare | Self::Commit => &HASTY,
+            // Half of what the guest holds is left for it, or more: seconds, however fast the machine is.
+            Self::StopAndCopy => &["--bandwidth", "8MiB", "--limit", "4s", "--on-timeout", "force"],
+        }
+    }
+}
+
 pub(super) const SCENARIOS: &[Scenario<Moves>] = &[
     ("the source's agent is killed at the commit", |stage| {
-        break_migration(stage, Fault::SourceAgentKilled)
+        break_migration(stage, Moment::Commit, Fault::SourceAgentKilled)
     }),
     ("the target's agent is killed at the commit", |stage| {
-        break_migration(stage, Fault::TargetAgentKilled)
+        break_migration(stage, Moment::Commit, Fault::TargetAgentKilled)
     }),
     ("source and target are cut apart at the commit", |stage| {
-        break_migration(stage, Fault::SourceAndTargetCutApart)
+        break_migration(stage, Moment::Commit, Fault::SourceAndTargetCutApart)
     }),
     ("the source loses power at the commit", |stage| {
-        break_migration(stage, Fault::SourceLosesPower)
+        break_migration(stage, Moment::Commit, Fault::SourceLosesPower)
     }),
     ("the target loses power at the commit", |stage| {
-        break_migration(stage, Fault::TargetLosesPower)
+        break_migration(stage, Moment::Commit, Fault::TargetLosesPower)
     }),
     ("the leader loses power at the commit", |stage| {
-        break_migration(stage, Fault::LeaderLosesPower)
+        break_migration(stage, Moment::Commit, Fault::LeaderLosesPower)
+    }),
+    ("the leader loses power while the target is prepared", |stage| {
+        break_migration(stage, Moment::Prepare, Fault::LeaderLosesPower)
+    }),
+    ("the leader loses power while the guest stands still", |stage| {
+        break_migration(stage, Moment::StopAndCopy, Fault::LeaderLosesPower)
     }),
 ];
 
@@ -68,16 +105,21 @@ impl Fault {
 }
 
 /// One migration, one fault; the lab is whole again afterwards.
-fn break_migration(stage: &mut Moves, fault: Fault) -> anyhow::Result<()> {
+fn break_migration(stage: &mut Moves, moment: Moment, fault: Fault) -> anyhow::Result<()> {
     let roles = stage.roles()?;
     let asked = fault.asked(roles);
-    println!("{fault:?}, {roles:?}");
+    println!("{fault:?}, {moment:?}, {roles:?}");
     let lab = &stage.lab;
     let before = lab.await_guest(asked, &stage.web, BOOT)?;
     let events_before = lab.vm(asked, "web")?.events;
-    let said = meet(lab, roles, fault)??;
+    let said = meet(lab, roles, moment, fault)??;
     println!("clusterctl said: {said:?}");
     ensure!(said.code == 0 || said.stderr.len() > 20, "no reason was given: {}", said.stderr);
+    if fault == Fault::LeaderLosesPower {
+        // Only an election that takes too long is a reason to give it up.
+        let is_excused = ["quorum", "leader"].iter().any(|word| said.stderr.contains(word));
+        ensure!(said.code == 0 || is_excused, "it has failed for another reason: {}", said.stderr);
+    }
 
     if let Some(node) = fault.dead_node(roles) {
         stage.lab.power_off(node)?; // for the books: it has none already
@@ -115,17 +157,26 @@ pub(super) fn check_told(lab: &Lab, asked: u32, vm: &str, before: &[String]) -> 
     Ok(())
 }
 
-/// Migrates, and breaks it at the commit; what `clusterctl` said in the end.
-fn meet(lab: &Lab, roles: Roles, fault: Fault) -> anyhow::Result<Result<Output, ExecError>> {
+/// Migrates, and breaks it at a moment; what `clusterctl` said in the end.
+fn meet(
+    lab: &Lab,
+    roles: Roles,
+    moment: Moment,
+    fault: Fault,
+) -> anyhow::Result<Result<Output, ExecError>> {
     let Roles { source, target, .. } = roles;
     let asked = fault.asked(roles);
     let agents = (lab.agent_pid(source)?, lab.agent_pid(target)?);
     let target_name = format!("node{target}");
-    let arguments = [&["vm", "migrate", "web", &target_name], &HASTY[..]].concat();
+    let arguments = [&["vm", "migrate", "web", &target_name], moment.options()].concat();
+    let (begins, ends) = moment.between();
     let since = lab.log_length(source)?;
     std::thread::scope(|scope| {
         let migration = scope.spawn(|| lab.ctl_output(asked, &arguments));
-        lab.wait_log(source, since, "committing")?;
+        lab.wait_log(source, since, begins)?;
+        if let Some(ends) = ends {
+            ensure!(!lab.has_logged(source, since, ends)?, "{moment:?} was over before the fault");
+        }
         match fault {
             Fault::SourceLosesPower | Fault::TargetLosesPower | Fault::LeaderLosesPower => {
                 lab.cut_power(fault.dead_node(roles).context("whose power?")?)?;

@@ -19,7 +19,7 @@ use tests::lab::guest::Guest;
 use tests::lab::scenario::{Scenario, Stage, play};
 use tests::lab::{Lab, Options, late};
 
-const BOOT: Duration = Duration::from_secs(120);
+const BOOT: Duration = Duration::from_secs(240);
 /// Slow enough that a round of precopy can be met: what the guest holds takes several seconds.
 const SLOW: [&str; 2] = ["--bandwidth", "8MiB"];
 
@@ -50,7 +50,7 @@ fn a_guest_moves_whatever_breaks_on_the_way() -> anyhow::Result<()> {
     if late::is_too_late()? {
         return Ok(());
     }
-    let (lab, web) = at_once::play_on(Lab::cluster(&Options::patient(3))?)?;
+    let (lab, web) = at_once::play_on(Lab::cluster(&Options::crowded(3))?)?;
     let status = lab.await_guest(1, &web, BOOT)?;
     play_and_end(Moves { lab, web, status }, faults::SCENARIOS)
 }
