@@ -167,9 +167,11 @@ impl Guest {
         thread::sleep(5 * INTERVAL);
         let untracked = self.speed(begin, before)?;
 
-        let (begin, before) = (Instant::now(), self.rewritten()?);
+        let asked = Instant::now();
         self.tracking.start()?;
-        let start_ms = ms(begin.elapsed());
+        let start_ms = ms(asked.elapsed());
+        // Only now: while tracking starts, the guest still writes at its full speed to what is not protected yet.
+        let (begin, before) = (Instant::now(), self.rewritten()?);
         let (mut elapsed, mut cpu, mut mib) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..COLLECTIONS {
             thread::sleep(INTERVAL);
