@@ -85,7 +85,8 @@ pub fn create(memory_bytes: u64, firmware_bytes: u64) -> Result<GuestMemory, Mem
 
 /// Asks for transparent huge pages, which many hosts give only on request: fewer faults while the memory is
 /// filled, and shorter walks for the guest. A kernel without them refuses, and nothing is lost. None is made before it is
-/// needed, at the target of a migration either: only the source knows what its guest has ever used.
+/// needed, at the target of a migration either: only the source knows what its guest has ever used, and the threads that
+/// receive it make it side by side, as fast as with one more ahead of them (`tests/bench prefault`).
 fn prefer_huge_pages(memory: &GuestMemory) {
     for region in memory.iter() {
         let length = usize::try_from(region.len()).unwrap_or(0);

@@ -4,7 +4,7 @@
 //! three members take while nothing happens. `scale`: what a leader does for many learners. `ha`: what the
 //! HA manager's plan takes as the cluster grows. `failover`: how soon VMs run elsewhere. `recovery`: how
 //! soon many do. `migration`: VMs that move live, beside QEMU's. `vmm`: our VMM beside QEMU in all else.
-//! `tracking` and `ktls`: what the kernel has besides for what a migration does.
+//! `tracking`, `ktls` and `prefault`: what the kernel has besides for what a migration does.
 
 mod backed;
 mod etcd;
@@ -17,6 +17,7 @@ mod ktls;
 mod load;
 mod member;
 mod migration;
+mod prefault;
 mod qemu;
 mod recovery;
 mod scale;
@@ -43,7 +44,7 @@ use ways::Ways;
 #[derive(Parser)]
 #[command(
     bin_name = "tests/bench",
-    after_help = "Examples:\n  tests/bench store --vs etcd\n  tests/bench store --vs etcd --quick -o json\n  tests/bench idle --vms 1000 --seconds 600\n  tests/bench ha\n  tests/bench migration --vs qemu\n  tests/bench vmm --vs qemu\n  tests/bench tracking\n  tests/bench ktls --kernel debian\n  tests/bench scale --voters 5 --learners 300"
+    after_help = "Examples:\n  tests/bench store --vs etcd\n  tests/bench store --vs etcd --quick -o json\n  tests/bench idle --vms 1000 --seconds 600\n  tests/bench ha\n  tests/bench migration --vs qemu\n  tests/bench vmm --vs qemu\n  tests/bench tracking\n  tests/bench ktls --kernel debian\n  tests/bench prefault\n  tests/bench scale --voters 5 --learners 300"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -135,6 +136,12 @@ enum What {
         #[arg(long, value_enum, default_value = "host")]
         kernel: ktls::Kernel,
     },
+    /// When a migration's target has its memory made: as it comes, as it is, beside a thread that runs ahead (prefault)
+    Prefault {
+        /// Of each case, both ways in turn
+        #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..))]
+        rounds: u32,
+    },
     /// What a leader does for many learners: messages, bytes, processor time, and its failover. The
     /// voters are real, in one process; the learners are stand-ins that count
     Scale {
@@ -206,6 +213,7 @@ fn main() -> anyhow::Result<()> {
         }
         What::Tracking { rounds } => show(&tracking::measure(rounds)?, output)?,
         What::Ktls { rounds, kernel } => show(&ktls::measure(kernel, rounds, &dir)?, output)?,
+        What::Prefault { rounds } => show(&prefault::measure(rounds)?, output)?,
         What::Ha => {
             let figures = ha::measure()?;
             match output {

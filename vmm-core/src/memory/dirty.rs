@@ -19,6 +19,7 @@
 //! - A vCPU whose ring is full stands still until that is emptied: with writes to 1 GiB in a second, four times in each.
 //! - What it spares is the look through the bitmap, which has 32 KiB for each GiB of memory. The kernel has it for
 //!   checkpoints, and for huge memory in which little is written (its commit fb04a1eddb1a).
+//! - With 1.5 GiB neither the guest nor collecting is faster with it (`tests/bench tracking`, on an emulated processor).
 
 use std::io;
 use std::ops::Range;
