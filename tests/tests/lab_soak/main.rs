@@ -29,7 +29,8 @@ use tests::lab::host::Accel;
 use tests::lab::written::Writers;
 use tests::lab::{Lab, Options, wait_until};
 
-const BOOT: Duration = Duration::from_secs(300);
+/// On a slow machine an emulated node boots its guest in up to four minutes, beside its clients.
+const BOOT: Duration = Duration::from_secs(480);
 /// The first fault, and each that comes after so many, is a power cut of all nodes.
 const TOGETHER: usize = 12;
 /// By how much the clocks of nodes are ahead of this machine's, seconds. Nodes may differ by five minutes.
