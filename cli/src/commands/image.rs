@@ -20,8 +20,11 @@ pub(crate) enum Command {
     ///
     /// A disk becomes a raw one, also where it comes as a qcow2 image. With `--kind qcow2` it becomes a qcow2 image, also
     /// where it comes raw.
+    ///
+    /// A qcow2 image with a backing file is refused, unless `--backing` names the disk that stands for that file; import a
+    /// chain from its base up. The new image has all of both, and needs the other one no more.
     #[command(
-        after_help = "Examples:\n  clusterctl image import debian.qcow2 --pool shared --name web.raw\n  clusterctl image import debian.qcow2 --pool shared --kind qcow2\n  clusterctl image import /boot/vmlinuz-6.1.0-amd64 --pool shared --name vmlinuz"
+        after_help = "Examples:\n  clusterctl image import debian.qcow2 --pool shared --name web.raw\n  clusterctl image import debian.qcow2 --pool shared --kind qcow2\n  clusterctl image import overlay.qcow2 --pool shared --backing shared/base.raw\n  clusterctl image import /boot/vmlinuz-6.1.0-amd64 --pool shared --name vmlinuz"
     )]
     Import {
         /// The file
@@ -35,6 +38,9 @@ pub(crate) enum Command {
         /// What it is; told from its content where absent
         #[arg(long)]
         kind: Option<Kind>,
+        /// The disk that stands for the backing file of a qcow2 image
+        #[arg(long, value_name = "POOL/NAME", value_parser = parse_image)]
+        backing: Option<(String, String)>,
     },
     /// A pool's images
     #[command(
@@ -90,14 +96,15 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
     let mut client = StorageClient::new(session.channel.clone());
     let format = session.global.output;
     match command {
-        Command::Import { file, pool, name, kind } => {
+        Command::Import { file, pool, name, kind, backing } => {
             let name = match name {
                 Some(name) => name,
                 None => own_name(&file, kind)?,
             };
             let kind = kind.map_or(String::new(), |kind| kind.word().to_owned());
             let header = v1::Image { pool, name, kind, ..v1::Image::default() };
-            let image = import(session, &file, header).await?;
+            let backing = backing.map(|(pool, name)| format!("{pool}/{name}")).unwrap_or_default();
+            let image = import(session, &file, header, backing).await?;
             output::print(format, &image, |image| {
                 let size = output::size(image.size_bytes);
                 let mut text = format!("{}/{} ({}, {size})", image.pool, image.name, image.kind);
@@ -143,7 +150,12 @@ fn own_name(file: &Path, kind: Option<Kind>) -> Result<String, Failure> {
 /// Bytes in one message: well below gRPC's limit, large enough to keep the link busy.
 const CHUNK: usize = 256 << 10;
 
-async fn import(session: &Session, file: &Path, header: v1::Image) -> Result<v1::Image, Failure> {
+async fn import(
+    session: &Session,
+    file: &Path,
+    header: v1::Image,
+    backing: String,
+) -> Result<v1::Image, Failure> {
     let failed = |error: std::io::Error| Failure::file("read", file, &error);
     let mut source = tokio::fs::File::open(file).await.map_err(failed)?;
     let metadata = source.metadata().await.map_err(failed)?;
@@ -163,7 +175,7 @@ async fn import(session: &Session, file: &Path, header: v1::Image) -> Result<v1:
     }
     let (messages, stream) = mpsc::channel(4);
     let send = async {
-        let first = v1::ImportImageRequest { header: Some(header), data: Vec::new() };
+        let first = v1::ImportImageRequest { header: Some(header), data: Vec::new(), backing };
         // A closed channel means that the server has answered already: its answer says why.
         if messages.send(first).await.is_err() {
             return Ok(());
@@ -173,7 +185,10 @@ async fn import(session: &Session, file: &Path, header: v1::Image) -> Result<v1:
             let count = source.read(&mut data).await?;
             data.truncate(count);
             if count == 0
-                || messages.send(v1::ImportImageRequest { header: None, data }).await.is_err()
+                || messages
+                    .send(v1::ImportImageRequest { data, ..Default::default() })
+                    .await
+                    .is_err()
             {
                 return Ok(());
             }

@@ -163,9 +163,10 @@ impl Storage for Api {
     ) -> Result<Response<Image>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let mut messages = request.into_inner();
-        let first = messages.message().await?.and_then(|message| message.header);
+        let ImportImageRequest { header, backing, .. } =
+            messages.message().await?.unwrap_or_default();
         let header =
-            first.ok_or_else(|| Status::invalid_argument("the first message has no header"))?;
+            header.ok_or_else(|| Status::invalid_argument("the first message has no header"))?;
         let kind = (!header.kind.is_empty()).then(|| header.kind.parse::<ImageKind>()).transpose();
         let kind = kind.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let reference = format!("{}/{}", header.pool, header.name);
@@ -173,8 +174,12 @@ impl Storage for Api {
         let (pool, _) = parse_image(&reference).map_err(invalid)?;
         let pools = Pools::new(pools(&node).await?);
         let (name, size) = (header.name.clone(), header.size_bytes);
-        let mut import: Import =
-            blocking(move || pools.open(&pool)?.import(&name, (size > 0).then_some(size))).await?;
+        let begun = blocking(move || {
+            let backing =
+                (!backing.is_empty()).then(|| pools.backing_disk(&backing)).transpose()?;
+            Ok(pools.open(&pool)?.import(&name, (size > 0).then_some(size))?.over(backing))
+        });
+        let mut import: Import = begun.await?;
         // Dropped on any error: nothing is left of a broken import.
         while let Some(message) = messages.next().await {
             let data = message?.data;

@@ -1,10 +1,11 @@
 //! Disks in their pools, of either format: made where they are missing, and looked at before a VM begins with them.
 
 use std::fs::File;
+use std::io;
 use std::path::PathBuf;
 
 use proto::{DiskFormat, DiskSpec, parse_image};
-use vmm_core::virtio::Qcow2Header;
+use vmm_core::virtio::{Image, Qcow2Header};
 
 use super::{ImageInfo, ImageKind, Import, Pool, Pools, StorageError, qcow2};
 
@@ -25,6 +26,28 @@ impl Pools {
             Some(size) => self.ensure_disk(&disk.image, size.0),
             None => self.existing_disk(&disk.image),
         }
+    }
+
+    /// A disk that is to stand for the backing file of an import. It is not locked: the import may be long on its way.
+    ///
+    /// # Errors
+    /// [`StorageError::MissingImage`]; [`StorageError::WrongKind`] if it is no disk; [`StorageError::DiskLength`] if it cannot
+    /// be whole; [`StorageError::Io`] of one that a VM writes to, or the system's.
+    pub fn backing_disk(&self, image: &str) -> Result<Image, StorageError> {
+        let (pool, name) = parse_image(image)?;
+        let pool = self.open(&pool)?;
+        pool.existing(name)?;
+        // As it was imported or made: what is on a raw disk is its guest's.
+        let kind = ImageInfo::read(pool.folder(), name).and_then(|info| info.kind.parse().ok());
+        let (path, format) = if kind == Some(ImageKind::Qcow2) {
+            (pool.qcow2_disk(name, None)?, DiskFormat::Qcow2)
+        } else {
+            pool.existing_as(name, ImageKind::Disk)?;
+            (self.existing_disk(image)?, DiskFormat::Raw)
+        };
+        let opened = Image::open(&path, true).and_then(|disk| disk.with_format(format));
+        let free = opened.and_then(|disk| disk.lock().and_then(|()| disk.unlock()).map(|()| disk));
+        free.map_err(|error| StorageError::io("reading", &path)(io::Error::other(error)))
     }
 }
 

@@ -10,6 +10,7 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use proto::DiskFormat;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
+use vmm_core::virtio::Image;
 
 use super::pool::{Pool, sync_folder};
 use super::transit::Mark;
@@ -111,6 +112,7 @@ pub struct Import {
     file: File,
     written_bytes: u64,
     digest: DigestContext,
+    backing: Option<Image>,
 }
 
 /// `ring`'s context has no `Debug`.
@@ -144,7 +146,15 @@ impl Import {
             file,
             written_bytes: 0,
             digest: DigestContext(Context::new(&SHA256)),
+            backing: None,
         })
+    }
+
+    /// The same of a qcow2 image that has a backing file, for which this disk stands: the two become one image.
+    #[must_use]
+    pub fn over(mut self, backing: Option<Image>) -> Self {
+        self.backing = backing;
+        self
     }
 
     /// Takes the next bytes.
@@ -183,6 +193,9 @@ impl Import {
             return Err(self.refuse(format!("its SHA-256 is {digest}, {sha256} was announced")));
         }
         let format = kind.map_or(Some(DiskFormat::Raw), ImageKind::format);
+        if self.backing.is_some() && (format.is_none() || self.content()? != Content::QCOW2) {
+            return Err(self.refuse(qcow2::NO_BACKING.to_owned()));
+        }
         if let Some(format) = format
             && (format == DiskFormat::Qcow2 || self.content()? == Content::QCOW2)
         {
@@ -207,11 +220,15 @@ impl Import {
             let checked = content.check(ImageKind::Disk, self.written_bytes);
             checked.map_err(|reason| self.refuse(reason))?;
         }
+        if let Some(backing) = &self.backing {
+            // No VM writes to it from here on.
+            backing.lock().map_err(|error| self.refuse(error.to_string()))?;
+        }
         let (temporary, file) = hidden_file(&self.folder)?;
         let from = std::mem::replace(&mut self.file, file);
         let from_path = std::mem::replace(&mut self.temporary, temporary);
         let converted = match is_packed {
-            true => qcow2::unpack(from, &self.file, to),
+            true => qcow2::unpack(from, self.backing.as_ref(), &self.file, to),
             false => qcow2::pack(&from, &self.file, to),
         };
         // What cannot be removed is a hidden file, never an image.

@@ -10,6 +10,7 @@ use std::path::Path;
 use imago::qcow2::Qcow2;
 use imago::{DenyImplicitOpenGate, FormatAccess, FormatDriverBuilder, Mapping};
 use proto::DiskFormat;
+use vmm_core::memory::PAGE_SIZE;
 use vmm_core::virtio::{Image, Qcow2Header};
 
 use super::snapshot::free_bytes;
@@ -19,6 +20,10 @@ const PIECE: usize = 1 << 20;
 /// Bytes of the header that are looked at here, and where it says which features the image has.
 const HEADER: usize = 80;
 const FEATURES: usize = 72;
+/// Where it has the offset of its backing file's name, and behind that the name's length.
+const BACKING_NAME: usize = 8;
+/// Why one was named in vain.
+pub(super) const NO_BACKING: &str = "it has no backing file: leave `--backing` out";
 /// A feature: refcounts may not hold.
 const DIRTY: u64 = 1;
 /// Entries of the first table: QEMU takes no more either.
@@ -67,13 +72,18 @@ pub(super) fn pack(raw: &File, disk: &File, format: DiskFormat) -> io::Result<u6
 }
 
 /// Writes the disk that `packed` holds to `disk`, an empty file, in a format; what was never written takes no space.
-/// Gives its size in bytes. No other file is opened, whatever the image names.
+/// Gives its size in bytes. No other file is opened, whatever the image names: `backing` stands for its backing file.
 ///
 /// # Errors
-/// If it is damaged, needs another file, or the file system refuses.
-pub(super) fn unpack(packed: File, disk: &File, format: DiskFormat) -> io::Result<u64> {
+/// If it is damaged, needs another file or has no use for `backing`, or the file system refuses.
+pub(super) fn unpack(
+    packed: File,
+    backing: Option<&Image>,
+    disk: &File,
+    format: DiskFormat,
+) -> io::Result<u64> {
     let packed_bytes = packed.metadata()?.len();
-    let cluster_bytes = check_whole(&packed, packed_bytes)?;
+    let cluster_bytes = check_whole(&packed, packed_bytes, backing.is_some())?;
     let room = free_bytes(disk)? / 10 * 9;
     let packed = imago::file::File::try_from(packed)?;
     let image = Qcow2::<imago::file::File>::builder(packed).open(DenyImplicitOpenGate::default())?;
@@ -84,6 +94,8 @@ pub(super) fn unpack(packed: File, disk: &File, format: DiskFormat) -> io::Resul
     }
     let disk = empty(disk, size, format)?;
     let mut piece = vec![0; PIECE];
+    // A block device knows none.
+    let holes = backing.and_then(|backing| backing.holes().ok()).unwrap_or_default();
     let (mut offset, mut written) = (0, 0);
     while offset < size {
         let (mapping, length) = image.get_mapping(offset, size - offset)?;
@@ -92,7 +104,19 @@ pub(super) fn unpack(packed: File, disk: &File, format: DiskFormat) -> io::Resul
             length => offset.saturating_add(length).min(size),
         };
         match mapping {
-            Mapping::Zero { .. } => {}
+            // What is made zero hides the backing file; what was never written shows it, as far as that goes.
+            Mapping::Zero { explicit, .. } => {
+                if let Some(backing) = backing.filter(|_| !explicit) {
+                    let end = end.min(backing.sectors() * 512);
+                    let pieces =
+                        (offset..end).step_by(PIECE).map(|from| from..end.min(from + PIECE as u64));
+                    for range in pieces.filter(|range| !lies_in(&holes, range)) {
+                        let read = |piece: &mut [u8], offset| backing.read_at(offset, piece);
+                        written += copy(read, &disk, range, &mut piece)?;
+                        check_room(written, room)?;
+                    }
+                }
+            }
             // The last cluster need not be whole, but it is there.
             Mapping::Raw { offset, .. }
                 if (offset.saturating_add(length - 1) & !(cluster_bytes - 1)) >= packed_bytes =>
@@ -102,12 +126,7 @@ pub(super) fn unpack(packed: File, disk: &File, format: DiskFormat) -> io::Resul
             _ => {
                 // Many parts of the disk may be one and the same in the image.
                 written += end - offset;
-                if written > room {
-                    let mib = room >> 20;
-                    return Err(invalid(format!(
-                        "it holds more than there is room for ({mib} MiB)"
-                    )));
-                }
+                check_room(written, room)?;
                 let read = |piece: &mut [u8], offset| image.read(&mut *piece, offset);
                 copy(read, &disk, offset..end, &mut piece)?;
             }
@@ -117,19 +136,39 @@ pub(super) fn unpack(packed: File, disk: &File, format: DiskFormat) -> io::Resul
     Ok(size)
 }
 
+/// Whether a range of bytes lies in [`Image::holes`].
+fn lies_in(holes: &[u64], range: &Range<u64>) -> bool {
+    let word = |page: u64| holes.get(usize::try_from(page / 64).ok()?);
+    let is_hole = |page: u64| word(page).is_some_and(|word| word >> (page % 64) & 1 == 1);
+    (range.start / PAGE_SIZE..range.end.div_ceil(PAGE_SIZE)).all(is_hole)
+}
+
+fn check_room(written: u64, room: u64) -> io::Result<()> {
+    if written > room {
+        return Err(invalid(format!("it holds more than there is room for ({} MiB)", room >> 20)));
+    }
+    Ok(())
+}
+
 /// Looks for what reads as zeros where the file was cut off: its tables. Gives the bytes of a cluster.
 ///
 /// Facts: QEMU's docs/interop/qcow2.txt, "Header" and "Cluster mapping".
-fn check_whole(packed: &File, packed_bytes: u64) -> io::Result<u64> {
+fn check_whole(packed: &File, packed_bytes: u64, has_backing: bool) -> io::Result<u64> {
     let mut header = [0; HEADER];
     packed.read_exact_at(&mut header, 0)?;
     let number = |at: usize, bytes: usize| {
         header[at..at + bytes].iter().fold(0_u64, |number, byte| number << 8 | u64::from(*byte))
     };
-    if number(8, 8) != 0 {
-        let reason = "a part of the disk is in another image, its backing file: make one of both with \
-                      `qemu-img convert -O qcow2`";
-        return Err(invalid(reason.to_owned()));
+    match (number(BACKING_NAME, 8) != 0, has_backing) {
+        (false, false) => {}
+        // imago hears of no name, not even to read it.
+        (true, true) => packed.write_all_at(&[0; 12], BACKING_NAME as u64)?,
+        (true, false) => {
+            let reason = "a part of the disk is in another image, its backing file: import that first, then name it with \
+                          `--backing POOL/NAME`";
+            return Err(invalid(reason.to_owned()));
+        }
+        (false, true) => return Err(invalid(NO_BACKING.to_owned())),
     }
     if number(32, 4) != 0 {
         return Err(invalid("it is encrypted".to_owned()));
@@ -204,23 +243,25 @@ fn cut_off() -> io::Error {
     invalid("it is cut off: get it anew".to_owned())
 }
 
+/// Gives the bytes that were written: pieces of zeros are not.
 fn copy(
     read: impl Fn(&mut [u8], u64) -> io::Result<()>,
     disk: &Image,
     range: Range<u64>,
     piece: &mut [u8],
-) -> io::Result<()> {
-    let mut offset = range.start;
+) -> io::Result<u64> {
+    let (mut offset, mut written) = (range.start, 0);
     while offset < range.end {
         let length = usize::try_from(range.end - offset).unwrap_or(PIECE).min(PIECE);
         let piece = &mut piece[..length];
         read(piece, offset)?;
         if piece.iter().any(|byte| *byte != 0) {
             disk.write_at(offset, piece)?;
+            written += length as u64;
         }
         offset += length as u64;
     }
-    Ok(())
+    Ok(written)
 }
 
 fn invalid(reason: String) -> io::Error {
@@ -262,7 +303,7 @@ mod tests {
     #[test]
     fn the_disk_is_whole_and_stays_sparse() {
         let disk = tempfile::tempfile().unwrap();
-        assert_eq!(unpack(filled(), &disk, DiskFormat::Raw).unwrap(), SIZE);
+        assert_eq!(unpack(filled(), None, &disk, DiskFormat::Raw).unwrap(), SIZE);
         let found = disk.metadata().unwrap();
         assert_eq!(found.len(), SIZE);
         assert!(found.blocks() * 512 < 8 << 20, "{} blocks", found.blocks());
@@ -276,11 +317,14 @@ mod tests {
     #[test]
     fn a_disk_is_the_same_in_each_format() {
         let [raw, packed, again] = [(); 3].map(|()| tempfile::tempfile().unwrap());
-        assert_eq!(unpack(filled(), &raw, DiskFormat::Raw).unwrap(), SIZE);
+        assert_eq!(unpack(filled(), None, &raw, DiskFormat::Raw).unwrap(), SIZE);
         assert_eq!(pack(&raw, &packed, DiskFormat::Qcow2).unwrap(), SIZE);
         assert_eq!(Qcow2Header::read(&packed).unwrap().disk_bytes(), SIZE);
         assert!(packed.metadata().unwrap().blocks() * 512 < 8 << 20);
-        assert_eq!(unpack(packed.try_clone().unwrap(), &again, DiskFormat::Qcow2).unwrap(), SIZE);
+        assert_eq!(
+            unpack(packed.try_clone().unwrap(), None, &again, DiskFormat::Qcow2).unwrap(),
+            SIZE
+        );
         let content = |file: &File, format| {
             let image = Image::from_file(file.try_clone().unwrap(), Path::new("disk"), false);
             let image = image.unwrap().with_format(format).unwrap();
@@ -300,10 +344,36 @@ mod tests {
     #[test]
     fn no_other_file_is_read() {
         let disk = tempfile::tempfile().unwrap();
-        let refused =
-            unpack(image(Some("/etc/passwd")), &disk, DiskFormat::Raw).unwrap_err().to_string();
+        let refused = unpack(image(Some("/etc/passwd")), None, &disk, DiskFormat::Raw)
+            .unwrap_err()
+            .to_string();
         assert!(refused.contains("its backing file"), "{refused}");
         assert_eq!(disk.metadata().unwrap().len(), 0);
+    }
+
+    #[test]
+    fn the_backing_disk_shows_where_nothing_was_written_or_made_zero() {
+        const CLUSTER: u64 = 64 << 10;
+        let base = tempfile::tempfile().unwrap();
+        // It ends within a cluster.
+        base.write_all_at(&vec![1; (4 << 16) + 512], 0).unwrap();
+        let base = Image::from_file(base, Path::new("base"), true).unwrap();
+        let overlay = image(Some("/etc/passwd"));
+        let storage = imago::file::File::try_from(overlay.try_clone().unwrap()).unwrap();
+        let writer = Qcow2::<imago::file::File>::builder(storage).write(true).backing(None);
+        let writer = FormatAccess::new(writer.open(DenyImplicitOpenGate::default()).unwrap());
+        writer.write(&vec![2; 1 << 16][..], CLUSTER).unwrap();
+        writer.write_zeroes(2 * CLUSTER, CLUSTER).unwrap();
+        drop(writer);
+        let disk = tempfile::tempfile().unwrap();
+        assert_eq!(unpack(overlay, Some(&base), &disk, DiskFormat::Raw).unwrap(), SIZE);
+        let found =
+            [0, CLUSTER, 2 * CLUSTER, 3 * CLUSTER, 4 * CLUSTER, 4 * CLUSTER + 512].map(|at| {
+                let mut byte = [0xff];
+                disk.read_exact_at(&mut byte, at).unwrap();
+                byte[0]
+            });
+        assert_eq!(found, [1, 2, 0, 1, 1, 0]);
     }
 
     #[test]
@@ -318,12 +388,14 @@ mod tests {
             let mut copy = bytes.clone();
             copy[at] = !copy[at];
             damaged.write_all_at(&copy, 0).unwrap();
-            let _ = unpack(damaged, &tempfile::tempfile().unwrap(), DiskFormat::Raw);
+            let _ = unpack(damaged, None, &tempfile::tempfile().unwrap(), DiskFormat::Raw);
         }
         let refused = |bytes: &[u8]| {
             let file = tempfile::tempfile().unwrap();
             file.write_all_at(bytes, 0).unwrap();
-            unpack(file, &tempfile::tempfile().unwrap(), DiskFormat::Raw).unwrap_err().to_string()
+            unpack(file, None, &tempfile::tempfile().unwrap(), DiskFormat::Raw)
+                .unwrap_err()
+                .to_string()
         };
         refused(&bytes[..60]);
         assert!(refused(&bytes[..bytes.len() - (64 << 10)]).contains("cut off"));

@@ -6,6 +6,7 @@ mod apply;
 mod bad_input;
 mod edit;
 mod ha;
+mod images;
 mod joining;
 mod leader;
 mod limits;

@@ -78,13 +78,13 @@ fuzz_target!(|input: Input| {
     }
     bytes.truncate(input.end.map_or(usize::MAX, usize::from));
     let [raw, packed] = [(); 2].map(|()| file::holding(&[]));
-    let size = qcow2::unpack(file::holding(&bytes), &raw, DiskFormat::Raw);
+    let size = qcow2::unpack(file::holding(&bytes), None, &raw, DiskFormat::Raw);
     assert!(size.is_ok() || !is_whole);
     let Ok(size) = size else { return };
     assert_eq!(raw.metadata().unwrap().len(), size);
 
     // As a qcow2 image it is the same disk.
-    if qcow2::unpack(file::holding(&bytes), &packed, DiskFormat::Qcow2).is_err() {
+    if qcow2::unpack(file::holding(&bytes), None, &packed, DiskFormat::Qcow2).is_err() {
         return;
     }
     let image = Image::from_file(packed, Path::new("disk"), false).unwrap();

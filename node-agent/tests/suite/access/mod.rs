@@ -73,7 +73,10 @@ async fn token(channel: &Channel) -> Result<(), Status> {
 
 fn image(name: &str) -> ImportImageRequest {
     let header = Image { pool: "shared".into(), name: name.into(), ..Image::default() };
-    ImportImageRequest { header: Some(Image { kind: "disk".into(), ..header }), data: Vec::new() }
+    ImportImageRequest {
+        header: Some(Image { kind: "disk".into(), ..header }),
+        ..Default::default()
+    }
 }
 
 /// What a role that sees may see, and nobody writes.
@@ -175,7 +178,7 @@ async fn operates(channel: &Channel, name: &str, made: &str) {
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     }
     assert!(!get(channel, "notes/no").await.unwrap());
-    let import = [image(made), ImportImageRequest { header: None, data: vec![7; 512] }];
+    let import = [image(made), ImportImageRequest { data: vec![7; 512], ..Default::default() }];
     let mut storage = StorageClient::new(channel.clone());
     storage.import_image(futures::stream::iter(import)).await.unwrap();
 }
@@ -299,7 +302,7 @@ async fn a_change_of_roles_acts_on_open_connections_and_streams() {
         let pieces = tokio_stream::wrappers::ReceiverStream::new(taken);
         async move { storage.import_image(pieces).await.map(drop) }
     });
-    let piece = || ImportImageRequest { header: None, data: vec![7; 512] };
+    let piece = || ImportImageRequest { data: vec![7; 512], ..Default::default() };
     pieces.send(piece()).await.unwrap();
 
     let begin = Instant::now();

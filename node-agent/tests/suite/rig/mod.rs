@@ -106,8 +106,8 @@ impl Rig {
         let header =
             Image { pool: pool.into(), name: name.into(), kind: kind.into(), ..Image::default() };
         let messages = futures::stream::iter([
-            ImportImageRequest { header: Some(header), data: Vec::new() },
-            ImportImageRequest { header: None, data },
+            ImportImageRequest { header: Some(header), ..Default::default() },
+            ImportImageRequest { data, ..Default::default() },
         ]);
         StorageClient::new(self.channel.clone()).import_image(messages).await.unwrap();
     }

@@ -114,7 +114,14 @@ impl Image {
     /// # Errors
     /// What pread says.
     pub fn read_pages(&self, first: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let offset = first.saturating_mul(PAGE_SIZE);
+        self.read_at(first.saturating_mul(PAGE_SIZE), buffer)
+    }
+
+    /// The same of bytes from any offset on.
+    ///
+    /// # Errors
+    /// What pread says.
+    pub fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         let left = size(self.bytes().saturating_sub(offset));
         let (disk, beyond) = buffer.split_at_mut(left.min(buffer.len()));
         beyond.fill(0);
@@ -160,7 +167,7 @@ impl Image {
     ///
     /// # Errors
     /// What lseek says: a block device knows no holes.
-    pub(crate) fn holes(&self) -> io::Result<Vec<u64>> {
+    pub fn holes(&self) -> io::Result<Vec<u64>> {
         let (bytes, pages) = (self.bytes(), self.pages());
         let mut words = vec![0; size(pages.div_ceil(64))];
         let mut add = |from: u64, end: u64| {

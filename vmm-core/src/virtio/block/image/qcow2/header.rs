@@ -102,8 +102,8 @@ impl Qcow2Header {
         }
         if eight(8) != 0 {
             return Err(refused(
-                "a part of the disk is in another image, its backing file: make one of both with `qemu-img convert \
-                 -O qcow2`",
+                "a part of the disk is in another image, its backing file: make one of both with `clusterctl image \
+                 import FILE --kind qcow2 --backing POOL/NAME`",
             ));
         }
         // Before version 3 there were no features.
