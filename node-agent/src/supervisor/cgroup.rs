@@ -57,7 +57,7 @@ fn try_make(
     ];
     for (file, value) in limits {
         if let Err(error) = fs::write(cgroup.join(file), value) {
-            tracing::debug!(%vm, file, %error, "limit not set");
+            tracing::warn!(%vm, file, %error, "it runs without this limit of its cgroup");
         }
     }
     Ok(cgroup)
