@@ -14,7 +14,7 @@ const HEADROOM_BYTES: u64 = 256 << 20;
 /// As may page tables: of each page there is an entry of 8 bytes in the process's, and one in the guest's.
 const TABLES_SHARE: u64 = 256;
 /// Threads: vCPUs, devices, connections, with room.
-const THREADS_MAX: u32 = 512;
+const THREADS_MAX: u32 = 768;
 
 /// Makes a VM's cgroup; `None` where the host has no writable cgroup v2, with the reason logged.
 #[must_use]

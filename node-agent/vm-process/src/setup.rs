@@ -149,7 +149,7 @@ fn machine_config(
     }
     for (index, disk) in launch.disks.iter().enumerate() {
         let image = Image::open(&disk.path, disk.readonly)?;
-        let mut image = image.with_format(launch.format(disk))?;
+        let mut image = image.with_format(launch.format(disk))?.with_uring();
         if launch.writes_through(disk) {
             image = image.always_through();
         }

@@ -121,6 +121,7 @@ fn check_disks(lab: &Lab, pid: &str, own: &Guest, other: &Guest) -> anyhow::Resu
     let open = lab.sh(1, &format!("for f in /proc/{pid}/fd/*; do readlink $f; done; true"))?;
     let disk = |guest: &Guest| format!("/{}.raw", guest.name);
     ensure!(open.lines().any(|file| file.ends_with(&disk(own))), "its disk is not open: {open}");
+    ensure!(open.contains("[io_uring]"), "its disk has no rings: {open}");
     let of_other = open.lines().find(|file| {
         file.ends_with(&disk(other)) || file.contains(&format!("/vms/{}/", other.name))
     });

@@ -233,6 +233,25 @@ impl Buffers {
         })
     }
 
+    /// Where the buffers are in this process, for a kernel that fills them later: valid as long as `memory` lives. Call
+    /// [`Self::mark_dirty`] when it has.
+    pub(super) fn iovecs(&self, memory: &GuestMemory) -> Result<Vec<libc::iovec>, BuffersError> {
+        let iovec = |slice: &Piece<'_>| {
+            // Guest memory is mapped for good, not for the guard.
+            let guard = slice.ptr_guard_mut();
+            libc::iovec { iov_base: guard.as_ptr().cast(), iov_len: guard.len() }
+        };
+        Ok(self.slices(memory, Permissions::Write)?.iter().map(iovec).collect())
+    }
+
+    /// Marks all of them as dirty.
+    pub(super) fn mark_dirty(&self, memory: &GuestMemory) {
+        // Of buffers that are no memory there were no iovecs.
+        if let Ok(slices) = self.slices(memory, Permissions::Write) {
+            mark_dirty(&slices, self.length);
+        }
+    }
+
     /// Writes the buffers to `offset` of a file; with `through` it is all on the storage then (as with
     /// O_DSYNC). `check` is asked before each system call.
     ///

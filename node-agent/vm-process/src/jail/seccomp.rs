@@ -111,6 +111,8 @@ const FREE: &[i64] = &[
     libc::SYS_dup,
     libc::SYS_fcntl,
     libc::SYS_pipe2,
+    // the rings of its disks, which can only read
+    libc::SYS_io_uring_enter,
     // open sockets
     libc::SYS_accept4,
     libc::SYS_connect,
@@ -282,6 +284,7 @@ mod tests {
             libc::SYS_mount,
             libc::SYS_kill,
             libc::SYS_io_uring_setup,
+            libc::SYS_io_uring_register,
             libc::SYS_bpf,
             libc::SYS_process_vm_writev,
             libc::SYS_setuid,

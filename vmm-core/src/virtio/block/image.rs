@@ -30,6 +30,7 @@ use self::qcow2::Qcow2;
 pub use self::qcow2::Qcow2Header;
 use self::read::Pace;
 use super::DiskHealth;
+use super::uring::Urings;
 
 /// Bytes of a sector of the virtio block device.
 pub(crate) const SECTOR: u64 = 512;
@@ -45,6 +46,9 @@ pub struct Image {
     qcow2: Option<Qcow2>,
     health: Arc<DiskHealth>,
     pace: Pace,
+    urings: Option<Arc<Urings>>,
+    /// They may be used now.
+    lets_uring: AtomicBool,
     losses: Losses,
     /// The file system was seen to know no FALLOC_FL_ZERO_RANGE.
     no_zero_range: AtomicBool,
@@ -103,6 +107,8 @@ impl Image {
             qcow2: None,
             health,
             pace: Pace::default(),
+            urings: None,
+            lets_uring: AtomicBool::new(true),
             losses: Losses::default(),
             no_zero_range: AtomicBool::new(false),
             untold: AtomicBool::new(false),
@@ -138,6 +144,25 @@ impl Image {
     pub fn with_reporter(self, reporter: File) -> Self {
         self.losses.hear_by(reporter);
         self
+    }
+
+    /// The same, where reads that wait for the storage go through io_uring, if this kernel allows it; else they have a
+    /// thread each, as without this. It opens the file once more and makes rings, which a process in its jail may not.
+    #[must_use]
+    pub fn with_uring(self) -> Self {
+        let path = self.path.display();
+        let urings = Urings::new(self.fd());
+        let urings = urings.inspect_err(|error| tracing::info!(%path, %error, "without io_uring"));
+        Self { urings: urings.ok().map(Arc::new), ..self }
+    }
+
+    /// Says whether reads that begin from now on may go through io_uring.
+    pub(super) fn let_uring(&self, allowed: bool) {
+        self.lets_uring.store(allowed, Ordering::Release);
+    }
+
+    pub(super) fn urings(&self) -> Option<&Arc<Urings>> {
+        self.urings.as_ref()
     }
 
     /// The same, where each write of the guest is to be on the storage before it is complete, for good.

@@ -1,14 +1,13 @@
 //! The block device (virtio 1.2 §5.2): an image behind several request queues.
 //!
-//! Each queue has threads of its own, as many as it has requests that wait for the storage ([`threads`]). Why not
-//! io_uring, which would need none of them:
+//! Each queue has threads of its own ([`threads`]), which do at once what the page cache answers. Reads that wait for the
+//! storage beside other requests go through io_uring ([`uring`]), where the image has rings; each other request that waits has a
+//! thread meanwhile.
+//! Nothing is written through a ring:
 //! - The kernel begins what it was given when it comes to it. Behind a write that hangs that may be after the node's lease
 //!   has ended, and nobody could ask the write gate then.
-//! - No filter of system calls sees what goes through a ring, so it would be a hole in the jail of a process that a guest
-//!   may have taken over. Google does without io_uring on its servers for what was found in it, and container runtimes
-//!   forbid it by default (<https://security.googleblog.com/2023/06/learnings-from-kctf-vrps-42-linux.html>).
-//! - Images are read and written through the page cache. What is there is a quick copy either way, and for flushes and
-//!   for writes that are to reach the storage the kernel, too, keeps threads that wait.
+//! - Images are written through the page cache. For flushes, and for writes that are to reach the storage, the kernel keeps
+//!   threads that wait, too.
 //!
 //! Invariants
 //! - Every write, discard and write-zeroes asks the write gate right before each of its system
@@ -21,6 +20,7 @@ mod health;
 mod image;
 mod request;
 mod threads;
+mod uring;
 
 pub use health::DiskHealth;
 pub(super) use image::SECTOR;
@@ -34,7 +34,9 @@ use serde::{Deserialize, Serialize};
 use self::request::{Access, Limits};
 use self::threads::ServedQueue;
 use super::limit::Throttle;
-use super::{Backing, DeviceError, DeviceQueue, RateLimits, Run, Signal, VirtioDevice};
+use super::{
+    Backing, DeviceError, DeviceQueue, KernelAccess, RateLimits, Run, Signal, VirtioDevice,
+};
 use crate::gate::WriteGate;
 
 const ID: u16 = 2;
@@ -45,8 +47,10 @@ const QUEUES: u16 = 4;
 /// Most threads of a queue, and so requests of it that wait for the storage. As many have to end before a machine stands
 /// still.
 const THREADS_MAX: u16 = 16;
+/// Most reads that the io_uring of a queue has beside those.
+const READS_MAX: u16 = 32;
 /// Most requests of a disk that are under way.
-const REQUESTS_MAX: usize = (QUEUES * THREADS_MAX) as usize;
+const REQUESTS_MAX: usize = (QUEUES * (THREADS_MAX + READS_MAX)) as usize;
 
 const F_SEG_MAX: u64 = 1 << 2;
 const F_RO: u64 = 1 << 5;
@@ -199,6 +203,10 @@ impl VirtioDevice for Block {
 
     fn limit(&self, limits: RateLimits) {
         self.throttle.set(limits);
+    }
+
+    fn set_kernel_access(&mut self, access: &KernelAccess) {
+        self.image.let_uring(access.allowed);
     }
 
     fn lock(&mut self) -> Result<(), ImageError> {

@@ -80,6 +80,11 @@ impl Task {
         Ok(Self { head, header, readable, writable, status_at })
     }
 
+    /// What the device may fill, less the status.
+    pub(crate) fn writable(&self) -> &Buffers {
+        &self.writable
+    }
+
     /// Bytes that it reads from the disk, or writes to it.
     pub(crate) fn bytes(&self) -> u64 {
         match self.header {
@@ -143,6 +148,23 @@ impl Access {
     pub(crate) fn do_in_time(&self, memory: &GuestMemory, task: &mut Task) -> Result<u32, String> {
         let done = self.execute(memory, task, true);
         self.answer(memory, task, done)
+    }
+
+    /// Where a request begins in the image's file, if it is a read that io_uring can do.
+    pub(crate) fn place_for_uring(&self, task: &Task) -> Option<u64> {
+        let (_, sector) = task.header.filter(|(kind, _)| *kind == T_IN)?;
+        let offset = self.range(sector, task.writable.len()).ok()?;
+        self.image.place_for_uring(offset, task.bytes())
+    }
+
+    /// Ends a read that another has done; gives what [`Self::do_in_time`] does.
+    pub(crate) fn answer_read(
+        &self,
+        memory: &GuestMemory,
+        task: &Task,
+        read: io::Result<()>,
+    ) -> Result<u32, String> {
+        self.answer(memory, task, read.map(|()| task.writable.len()).map_err(Failure::from))
     }
 
     /// Writes the status.

@@ -1,3 +1,5 @@
+mod uring;
+
 use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, MetadataExt};
 

@@ -2,12 +2,13 @@
 //!
 //! ```text
 //!  doorbell ─► the next request is taken ─► it is done at once ──────────────────► used ring ─► the next one …
+//!                                     ├───► a read is given to io_uring ───────────┤
 //!                                     └───► the queue is left to others ─► it is done ─┘
 //! ```
-//! Each request is done by the thread that took it. What the page cache answers costs no switch between threads, and
-//! many are told to the driver by one interrupt. Who has to wait for the storage sees to it first that another thread
-//! listens to the doorbell, and starts one if there is none. So there are as many threads as requests that wait, and
-//! one more; those that nobody needs any more end.
+//! Each request is done by the thread that took it, but for reads that [`super::uring`] waits for. What the page cache answers
+//! costs no switch between threads, and many are told to the driver by one interrupt. Who has to wait for the storage sees to
+//! it first that another thread listens to the doorbell, and starts one if there is none. So there are as many threads as
+//! requests that wait, and one more; those that nobody needs any more end.
 //!
 //! Invariants
 //! - What was taken from the queue is done, or put back, before [`ServedQueue::stop`] returns.
@@ -21,8 +22,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
 use std::time::Instant;
 
-use super::THREADS_MAX;
 use super::request::{Access, Task};
+use super::uring::{Done, Reader};
+use super::{READS_MAX, THREADS_MAX};
 use crate::gate::boottime_ns;
 use crate::memory::GuestMemory;
 use crate::virtio::DeviceQueue;
@@ -100,6 +102,7 @@ impl Drop for ServedQueue {
 /// What a queue's threads have in common.
 #[derive(Debug)]
 struct Shared {
+    index: u16,
     name: String,
     /// The queue's, open as long as that is here.
     doorbell: RawFd,
@@ -112,6 +115,8 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Pool {
     workers: Vec<Worker<Server>>,
+    /// From the first read on that is for it.
+    reader: Option<Reader>,
     /// No more are started.
     ending: bool,
 }
@@ -121,8 +126,10 @@ struct Ring {
     queue: DeviceQueue,
     /// What was taken last, if the disk's limits hold it back.
     held: Option<Held>,
-    /// Requests that threads are at.
+    /// Requests that are under way.
     taken: u16,
+    /// Those of them that the reader has.
+    reading: u16,
     threads: u16,
     /// Those of them that wait for the storage.
     waiting: u16,
@@ -182,11 +189,19 @@ impl Ring {
 impl Shared {
     fn new(queue: DeviceQueue, access: Arc<Access>) -> Self {
         Self {
+            index: queue.index(),
             name: format!("blk-{}", queue.index()),
             doorbell: queue.doorbell().as_raw_fd(),
             memory: queue.memory().clone(),
             access,
-            ring: Mutex::new(Ring { queue, held: None, taken: 0, threads: 1, waiting: 0 }),
+            ring: Mutex::new(Ring {
+                queue,
+                held: None,
+                taken: 0,
+                reading: 0,
+                threads: 1,
+                waiting: 0,
+            }),
             pool: Mutex::default(),
         }
     }
@@ -210,6 +225,9 @@ impl Shared {
         // Not under the lock: one of them may be about to start another.
         let workers = std::mem::take(&mut self.pool().workers);
         workers.into_iter().for_each(|worker| drop(worker.stop()));
+        // Nobody gives it any more now.
+        let reader = self.pool().reader.take();
+        drop(reader);
     }
 
     /// Starts a thread, unless all are to end.
@@ -261,6 +279,12 @@ impl Shared {
     fn complete(self: &Arc<Self>, mut task: Task) -> Result<MutexGuard<'_, Ring>, QueueBroken> {
         let at_once = self.access.do_at_once(&self.memory, &mut task);
         let waited = at_once.is_none();
+        if waited {
+            match self.give_to_reader(task) {
+                Ok(()) => return Ok(self.ring()),
+                Err(kept) => task = kept,
+            }
+        }
         let done = at_once.unwrap_or_else(|| {
             self.leave_to_others();
             self.access.do_in_time(&self.memory, &mut task)
@@ -274,6 +298,42 @@ impl Shared {
             ring.queue.notify()?;
         }
         Ok(ring)
+    }
+
+    /// Has io_uring wait for a read; gives a task back that is none for it, or one too many. And one that is alone:
+    /// its own thread is done with it sooner.
+    fn give_to_reader(self: &Arc<Self>, task: Task) -> Result<(), Task> {
+        let Some(at) = self.access.place_for_uring(&task) else { return Err(task) };
+        if self.ring().taken == 1 {
+            return Err(task);
+        }
+        let mut pool = self.pool();
+        if pool.reader.is_none() {
+            let (shared, access, memory) = (self.clone(), self.access.clone(), self.memory.clone());
+            match Reader::start(self.index, access, memory, move |done| shared.have_read(done)) {
+                Ok(reader) => pool.reader = Some(reader),
+                Err(error) => tracing::debug!(%error, "a disk reads without io_uring"),
+            }
+        }
+        let mut ring = self.ring();
+        let Some(reader) = pool.reader.as_ref().filter(|_| ring.reading < READS_MAX) else {
+            return Err(task);
+        };
+        reader.give((task, at))?;
+        ring.reading += 1;
+        Ok(())
+    }
+
+    /// Gives reads back to the driver. A queue that is broken has said so.
+    fn have_read(&self, done: Vec<Done>) {
+        let mut ring = self.ring();
+        for (head, answer) in done {
+            ring.taken -= 1;
+            ring.reading -= 1;
+            let written = answer.map_err(|reason| ring.queue.fail(&reason));
+            let _ = written.and_then(|written| ring.queue.complete(head, written));
+        }
+        let _ = ring.queue.notify();
     }
 
     /// Sees to it that another thread listens to the doorbell, as the caller is going to wait.

@@ -49,7 +49,7 @@ impl Store for Writer<'_> {
 
 impl Image {
     /// The part that begins at `offset`; `length` bytes at most.
-    fn part(&self, offset: u64, length: u64) -> io::Result<Part> {
+    pub(super) fn part(&self, offset: u64, length: u64) -> io::Result<Part> {
         match &self.qcow2 {
             None => Ok(Part { at: Some(offset), length }),
             Some(tables) => tables.find(offset, length),

@@ -13,6 +13,8 @@ use crate::virtio::Buffers;
 const QUICK: Duration = Duration::from_micros(200);
 /// After so many quick reads in a row the next one is thought to be quick as well.
 const IN_A_ROW: u32 = 32;
+/// To copy more would hold up the other reads of a ring. Drivers stay below.
+const URING_BYTES_MAX: u64 = 4 << 20;
 
 /// How reads are told from each other that wait for the storage, and that do not.
 #[derive(Debug, Default)]
@@ -57,6 +59,16 @@ impl Image {
             read.unwrap_or_else(|| Err(ErrorKind::WouldBlock.into()))
         });
         (!must_wait).then_some(read)
+    }
+
+    /// Where a read begins in the file, if it is one for io_uring: it lies there in one piece, and the file system can read
+    /// without waiting. For any other the kernel would take a thread, and its pace would not be seen here.
+    pub(crate) fn place_for_uring(&self, offset: u64, length: u64) -> Option<u64> {
+        let has_rings = self.urings.is_some() && self.lets_uring.load(Ordering::Acquire);
+        if !has_rings || self.pace.is_untold() || length > URING_BYTES_MAX {
+            return None;
+        }
+        self.part(offset, length).ok().filter(|part| part.length == length)?.at
     }
 
     fn read_from_file(
