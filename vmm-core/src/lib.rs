@@ -17,6 +17,7 @@ pub mod memory;
 pub mod migrate;
 pub mod pci;
 pub mod saved;
+pub mod sockets;
 pub mod state;
 pub mod threads;
 pub mod vcpu;

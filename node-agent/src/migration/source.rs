@@ -1,5 +1,6 @@
 //! The source's agent: drives its VM process, asks for the commit, tells the target.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use proto::v1::migrate_out_event::Event;
@@ -194,12 +195,14 @@ impl Source<'_> {
         F: Future<Output = CommitOutcome> + Send,
         P: FnMut(MigrationProgress) + Send,
     {
+        let address = self.look_up(&prepared.address).await?;
         let Ok(mut client) = self.supervisor.client(self.name) else {
             return Err(self.lost(&Status::not_found("its process is gone")).await);
         };
+        self.supervisor.give_sockets(self.name, address)?;
         let request = MigrateOutRequest {
             migration_id: self.options.migration_id.clone(),
-            address: self.look_up(&prepared.address).await?,
+            address: address.to_string(),
             target_fingerprint: prepared.target_fingerprint,
             downtime_limit_ms: self.options.downtime_limit_ms,
             bandwidth_limit_mib_s: self.options.bandwidth_limit_mib_s,
@@ -282,11 +285,10 @@ impl Source<'_> {
     }
 
     /// The VM's process knows no names, only addresses.
-    async fn look_up(&self, address: &str) -> Result<String, MigrationError> {
+    async fn look_up(&self, address: &str) -> Result<SocketAddr, MigrationError> {
         let found = tokio::net::lookup_host(address).await;
         let found = found.map_err(|error| self.failed(format!("target {address}: {error}")))?;
-        let first = { found }.next().map(|address| address.to_string());
-        first.ok_or_else(|| self.failed(format!("target {address} has no address")))
+        { found }.next().ok_or_else(|| self.failed(format!("target {address} has no address")))
     }
 
     /// From here on nothing fails any more: the VM belongs to the target.

@@ -31,6 +31,9 @@ impl Supervisor {
         if live.last().heartbeat.as_ref() == Some(heartbeat) {
             return Ok(());
         }
+        if let Ok(LifeSign::Port(port)) = heartbeat.sign.parse() {
+            live.give_probe(port)?;
+        }
         let mut client = live.client.clone();
         let request = client.set_heartbeat(heartbeat.clone());
         live.ask("setting its heartbeat", LIMIT, request).await?;

@@ -31,6 +31,7 @@ mod left;
 mod memory;
 mod process;
 mod program;
+mod sockets;
 mod start;
 #[cfg(test)]
 mod start_tests;

@@ -125,8 +125,14 @@ impl Files {
     }
 
     pub(super) fn forget_process(&self) -> Result<(), VmError> {
-        let stale =
-            [self.state(), self.control_socket(), self.deadline_socket(), self.device_socket()];
+        let stale = [
+            self.state(),
+            self.control_socket(),
+            self.deadline_socket(),
+            self.device_socket(),
+            self.migration_socket(),
+            self.probe_socket(),
+        ];
         stale.iter().try_for_each(|path| remove_if_there(path))
     }
 

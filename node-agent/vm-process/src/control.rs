@@ -18,7 +18,6 @@ mod state;
 use std::error::Error;
 use std::fs::File;
 use std::io;
-use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
@@ -38,6 +37,7 @@ use super::deadline::Binding;
 use super::disks::Disks;
 use super::exit::ExitRecord;
 use super::guest_agent::GuestAgent;
+use super::handover::Arrivals;
 use super::heartbeat::Heart;
 
 pub(super) use state::{Copying, Phase, State};
@@ -69,7 +69,7 @@ pub(super) struct Control {
     fetching: Mutex<Option<Fetching>>,
     pub(super) announcer: Announcer,
     /// Where files for new devices come in.
-    pub(super) arrivals: UnixDatagram,
+    pub(super) arrivals: Arrivals,
     pub(super) guest_agent: GuestAgent,
     pub(super) heart: Mutex<Heart>,
     /// How often the guest has begun anew here.
@@ -98,7 +98,7 @@ pub(super) struct Parts {
     pub(super) faults: Option<Arc<Userfault>>,
     pub(super) announcer: Announcer,
     pub(super) exit_file: File,
-    pub(super) arrivals: UnixDatagram,
+    pub(super) arrivals: Arrivals,
     pub(super) guest_agent: Arc<ConsolePort>,
     /// It is to be received.
     pub(super) incoming: bool,

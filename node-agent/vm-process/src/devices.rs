@@ -23,7 +23,7 @@ impl Control {
     /// agent gave up to plug in, does not come any more.
     pub(super) fn devices(&self) -> Result<DeviceList, Status> {
         let _state = self.state();
-        drop(handover::receive(&self.arrivals));
+        drop(handover::receive(&self.arrivals.files));
         let devices = self.machine.pci().backings();
         let devices = devices.iter().map(|(_, device)| serde_json::to_string(device));
         let devices = devices.collect::<Result<_, serde_json::Error>>();
@@ -35,7 +35,7 @@ impl Control {
     pub(super) fn plug(&self, request: &PlugRequest) -> Result<(), Status> {
         let state = self.state();
         state.must_take_devices()?;
-        let mut files = handover::receive(&self.arrivals).into_iter();
+        let mut files = handover::receive(&self.arrivals.files).into_iter();
         let file =
             files.next().ok_or_else(|| Status::failed_precondition("its file has not come"))?;
         let device = new_device(request, file, files, state.writes_through);

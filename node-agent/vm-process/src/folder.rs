@@ -46,6 +46,18 @@ impl Folder {
         self.0.join("devices.sock")
     }
 
+    /// Where the sockets for a migration come in.
+    #[must_use]
+    pub fn migration_socket(&self) -> PathBuf {
+        self.0.join("moving.sock")
+    }
+
+    /// Where the socket comes in by which the guest's port is looked at.
+    #[must_use]
+    pub fn probe_socket(&self) -> PathBuf {
+        self.0.join("probe.sock")
+    }
+
     /// Why it ended.
     #[must_use]
     pub fn exit_record(&self) -> PathBuf {

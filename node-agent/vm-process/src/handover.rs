@@ -1,22 +1,34 @@
-//! Open files on their way from the agent to a VM's process, which can open none: a datagram for each device, and for a
-//! copy of its memory (SCM_RIGHTS, unix(7)).
+//! Open files on their way from the agent to a VM's process, which can open none: a datagram for each device, for a
+//! copy of its memory, and for the sockets of a migration or a heartbeat (SCM_RIGHTS, unix(7)).
 
-use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use vmm_core::migrate::tls::CONNECTIONS_MAX;
 
-/// Most files of a device: a network card has two for each pair of its queues.
-const FILES_MAX: usize = 2 * proto::NIC_QUEUES_MAX as usize;
+/// Most files at a time: those of a migration. A network card has two for each pair of its queues.
+const FILES_MAX: usize = CONNECTIONS_MAX;
+const _: () = assert!(FILES_MAX >= 2 * proto::NIC_QUEUES_MAX as usize);
 
-/// Sends the files of a device to the process behind a socket.
+/// Where they come in. What may come at the same time has sockets of its own, as only what came last counts.
+#[derive(Debug)]
+pub(super) struct Arrivals {
+    /// Files of devices, and for a copy of the VM's memory.
+    pub(super) files: UnixDatagram,
+    /// Sockets for a migration from here.
+    pub(super) migration: UnixDatagram,
+    /// The socket by which the guest's port is looked at.
+    pub(super) probe: UnixDatagram,
+}
+
+/// Sends files that belong together to the process behind a socket.
 ///
 /// # Errors
 /// The system's: nobody is there, or takes it.
-pub fn send(socket: &Path, files: &[File]) -> io::Result<()> {
+pub fn send(socket: &Path, files: &[impl AsRawFd]) -> io::Result<()> {
     let sender = UnixDatagram::unbound()?;
     sender.connect(socket)?;
     let files: Vec<RawFd> = files.iter().map(AsRawFd::as_raw_fd).collect();
@@ -49,6 +61,7 @@ pub(super) fn receive(socket: &UnixDatagram) -> Vec<OwnedFd> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
     use std::io::{Read, Seek, Write};
 
     use super::*;

@@ -5,7 +5,7 @@
 //! not answer while it cannot, or need not (it stands still, moves, waits for its memory, or for the limit of its network
 //! card, shuts down), is not held against it.
 
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,7 +16,9 @@ use tonic::Status;
 
 use super::control::{Control, Copying, Phase, State, internal};
 use super::exit::ExitRecord;
+use super::handover;
 
+use vmm_core::sockets::Sockets;
 use vmm_core::threads::{self, Kind};
 
 /// How often it is looked, and how long a look waits.
@@ -70,6 +72,8 @@ pub(super) struct Heart {
     port: Silence,
     /// A thread looks at the port.
     watches_port: bool,
+    /// By which it does: from the agent, for as long as a port is wanted.
+    probe: Option<Sockets>,
 }
 
 impl Heart {
@@ -137,6 +141,7 @@ impl Control {
 
     /// Has the process look for another sign of life, or for none.
     pub(super) fn set_heartbeat(self: &Arc<Self>, heartbeat: &Heartbeat) -> Result<(), Status> {
+        let sockets = handover::receive(&self.arrivals.probe);
         let wanted = match heartbeat.sign.as_str() {
             "" => None,
             sign => {
@@ -147,6 +152,18 @@ impl Control {
         };
         let sign = |wanted: Option<(LifeSign, Duration)>| wanted.map(|(sign, _)| sign);
         let mut heart = self.heart();
+        match sign(wanted) {
+            Some(LifeSign::Port(_)) if !sockets.is_empty() => {
+                heart.probe = Some(Sockets::new(sockets))
+            }
+            Some(LifeSign::Port(_)) if sign(heart.wanted) == sign(wanted) => {}
+            Some(LifeSign::Port(_)) => {
+                return Err(Status::failed_precondition(
+                    "the socket for the heartbeat has not come",
+                ));
+            }
+            Some(LifeSign::GuestAgent) | None => heart.probe = None,
+        }
         if sign(heart.wanted) != sign(wanted) {
             heart.port = Silence::default();
         }
@@ -194,7 +211,8 @@ impl Control {
     fn look_at(&self, port: &SocketAddr) -> Option<bool> {
         let limits_reached = || self.machine.pci().limits_reached();
         let before = limits_reached();
-        let accepts = TcpStream::connect_timeout(port, LOOK).is_ok();
+        let probe = self.heart().probe.clone()?;
+        let accepts = probe.connect(*port, LOOK).is_ok();
         (accepts || limits_reached() == before).then_some(accepts)
     }
 

@@ -19,7 +19,7 @@ use vmm_core::threads::{self, Kind};
 
 use super::control::{Control, Copying, Phase, chain, internal};
 use super::exit::ExitRecord;
-use super::{moved_disks, settle};
+use super::{handover, moved_disks, settle};
 
 /// How long the target may take to be reached.
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
@@ -35,6 +35,8 @@ pub(super) fn begin(
     control: &Arc<Control>,
     request: MigrateOutRequest,
 ) -> Result<UnboundedReceiver<Result<MigrateOutEvent, Status>>, Status> {
+    // First: where it does not begin, none is kept.
+    let sockets = handover::receive(&control.arrivals.migration);
     let target: SocketAddr = request.address.parse().map_err(|_| {
         Status::invalid_argument(format!("`{}` is not an address and port", request.address))
     })?;
@@ -42,11 +44,15 @@ pub(super) fn begin(
         .target_fingerprint
         .parse()
         .map_err(|error| Status::invalid_argument(format!("{error}")))?;
+    if sockets.is_empty() {
+        return Err(Status::failed_precondition("the sockets for the migration have not come"));
+    }
     let identity = control.identity.lock().unwrap_or_else(PoisonError::into_inner).take();
     let identity = identity
         .ok_or_else(|| Status::failed_precondition("ask for the migration's identity first"))?;
     let connector = TlsConnector::new(target, &identity, peer, CONNECT_LIMIT)
-        .map_err(|error| internal(&error))?;
+        .map_err(|error| internal(&error))?
+        .with_sockets(sockets);
     let options = enter(control, &request)?;
     let (events, receiver) = unbounded_channel();
     let (moving, id) = (Arc::clone(control), request.migration_id);

@@ -48,7 +48,7 @@ impl Control {
         }
         // Others are those of a device that was to come at the same time, such as a disk, which must not be written over.
         let is_new = |file: &File| file.metadata().is_ok_and(|it| it.is_file() && it.len() == 0);
-        let files = handover::receive(&self.arrivals).into_iter().map(File::from);
+        let files = handover::receive(&self.arrivals.files).into_iter().map(File::from);
         let mut files = files.filter(is_new);
         let first = files.next();
         let first =

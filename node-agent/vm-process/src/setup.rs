@@ -28,6 +28,7 @@ use vmm_core::virtio::{
 use super::announce::Announcer;
 use super::cloud_init;
 use super::folder::Folder;
+use super::handover::Arrivals;
 use super::launch::{Launch, ProcessLaunch};
 use super::{BoxError, tap, vhost};
 
@@ -48,7 +49,7 @@ pub(super) struct Opened {
     pub(super) saved: Option<SavedFiles>,
     pub(super) control: UnixListener,
     pub(super) deadlines: UnixDatagram,
-    pub(super) arrivals: UnixDatagram,
+    pub(super) arrivals: Arrivals,
     pub(super) exit_file: File,
     pub(super) migration: Option<TcpListener>,
     /// An empty folder: the process's root from now on.
@@ -62,9 +63,13 @@ pub(super) fn open(process: &ProcessLaunch) -> Result<Opened, BoxError> {
     let exit_file = create(&files.exit_record())?;
     let control =
         UnixListener::bind(files.control_socket()).map_err(at(&files.control_socket()))?;
-    let deadlines =
-        UnixDatagram::bind(files.deadline_socket()).map_err(at(&files.deadline_socket()))?;
-    let arrivals = UnixDatagram::bind(files.device_socket()).map_err(at(&files.device_socket()))?;
+    let bind = |path: PathBuf| UnixDatagram::bind(&path).map_err(at(&path));
+    let deadlines = bind(files.deadline_socket())?;
+    let arrivals = Arrivals {
+        files: bind(files.device_socket())?,
+        migration: bind(files.migration_socket())?,
+        probe: bind(files.probe_socket())?,
+    };
     let migration = match &launch.incoming {
         Some(incoming) => Some(TcpListener::bind(incoming.listen).map_err(|error| {
             format!("cannot listen for the migration at {}: {error}", incoming.listen)

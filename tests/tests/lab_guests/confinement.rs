@@ -49,8 +49,10 @@ fn check_process(lab: &Lab, pid: &str, guest: &Guest) -> anyhow::Result<u32> {
 
     let root = lab.sh(1, &format!("ls -A /proc/{pid}/root/"))?;
     ensure!(root.trim().is_empty(), "{name} sees files: {root}");
-    let namespace = |of: &str| lab.exec(1, &["readlink", &format!("/proc/{of}/ns/mnt")]);
-    ensure!(namespace(pid)? != namespace("1")?, "{name} shares the node's mounts");
+    for kind in ["mnt", "net", "ipc", "uts"] {
+        let namespace = |of: &str| lab.exec(1, &["readlink", &format!("/proc/{of}/ns/{kind}")]);
+        ensure!(namespace(pid)? != namespace("1")?, "{name} shares the node's namespace `{kind}`");
+    }
     Ok(uid)
 }
 

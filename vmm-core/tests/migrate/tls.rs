@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use vmm_core::migrate::tls::{Fingerprint, Identity, TlsAcceptor, TlsConnector};
+use socket2::{Domain, Socket, Type};
+use vmm_core::migrate::tls::{CONNECTIONS_MAX, Fingerprint, Identity, TlsAcceptor, TlsConnector};
 use vmm_core::migrate::{
     Migrated, MigrationVm, Ready, SourceError, SourceOptions, TargetError, TargetOptions, migrate,
     receive,
@@ -44,7 +45,10 @@ fn run(ends: Ends, vm: &FakeVm, source_expects: Fingerprint, target_expects: Fin
     // No test here is about speed, and a busy machine is no reason to fail.
     let stall_limit = Duration::from_secs(60);
     let limit = Duration::from_secs(30);
-    let mut connector = TlsConnector::new(address, &source, source_expects, limit).unwrap();
+    // As the process of a VM has it.
+    let socket = |_| Socket::new(Domain::IPV4, Type::STREAM, None).unwrap().into();
+    let connector = TlsConnector::new(address, &source, source_expects, limit).unwrap();
+    let mut connector = connector.with_sockets((0..CONNECTIONS_MAX).map(socket).collect());
     let mut acceptor = TlsAcceptor::new(listener, &target, target_expects).unwrap();
     let from =
         SourceOptions { stall_limit, forced_downtime_limit: stall_limit, ..source_options() };

@@ -1,8 +1,10 @@
 //! What a VM process gives up once it has opened all it needs.
 //!
 //! A guest that breaks out of the VMM finds: a user of its own, no capabilities, an empty root
-//! folder, no new privileges, limits, a cgroup, and a seccomp filter that kills the process on any
+//! folder, an empty network, no new privileges, limits, a cgroup, and a seccomp filter that kills the process on any
 //! system call that a VM does not need. Should one of these have a hole, Landlock still keeps files closed.
+//! It has no namespace of process ids: its user has no other process to signal or trace, and as the first process of one it
+//! would not be ended by SIGTERM. Nor one of users, in which it would have capabilities again.
 //! Owns the order of these steps; knows nothing of VMs.
 
 mod files;
@@ -85,7 +87,7 @@ fn leave_trees() -> io::Result<()> {
     Ok(())
 }
 
-/// Second half, when everything is open: limits, empty root, own user, no capabilities, no new
+/// Second half, when everything is open: limits, empty network and root, own user, no capabilities, no new
 /// privileges, no files. Call [`seccomp::install`] next.
 ///
 /// The process has one thread still. Another one could go on opening files before Linux 7.0, and would keep its
@@ -96,6 +98,11 @@ fn leave_trees() -> io::Result<()> {
 pub fn drop_privileges(root: &Path, uid: Option<u32>) -> Result<(), JailError> {
     limit()?;
     if geteuid().is_root() {
+        // Taps and sockets that it has, or is given, stay in the node's network.
+        if let Err(errno) = unshare(CloneFlags::CLONE_NEWNET) {
+            // A container may forbid it; the filter lets no socket be made.
+            tracing::warn!(%errno, "without a network namespace of its own");
+        }
         chroot(root).map_err(step("chroot"))?;
         chdir("/").map_err(step("chdir"))?;
         if let Some(uid) = uid {

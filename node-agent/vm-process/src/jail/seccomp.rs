@@ -8,7 +8,7 @@
 //! | --- | --- | --- |
 //! | vCPU | none, and no messages | runs its vCPU; interrupts, doorbells, memory slots |
 //! | device | none, and no messages | interrupts, doorbells, memory slots |
-//! | outgoing | makes them | runs no vCPU |
+//! | outgoing | makes them, of sockets that the process is given | runs no vCPU |
 //! | incoming | takes them | runs no vCPU |
 //! | helper | no new ones | runs no vCPU |
 
@@ -145,7 +145,7 @@ const REFUSED: &[(i64, i32)] = &[
 ];
 
 /// The network, in the parts that kinds of threads need.
-const CONNECTING: &[i64] = &[libc::SYS_socket, libc::SYS_socketpair, libc::SYS_connect];
+const CONNECTING: &[i64] = &[libc::SYS_socketpair, libc::SYS_connect];
 const ACCEPTING: &[i64] = &[libc::SYS_accept4];
 const MESSAGES: &[i64] =
     &[libc::SYS_sendto, libc::SYS_sendmsg, libc::SYS_recvfrom, libc::SYS_recvmsg];
@@ -236,10 +236,6 @@ fn allowlist() -> Result<Rules, FilterError> {
     // Threads, never processes.
     let thread = u64::from(libc::CLONE_THREAD.unsigned_abs());
     rule(libc::SYS_clone, vec![SeccompCondition::new(0, Qword, MaskedEq(thread), thread)?])?;
-    for family in [libc::AF_INET, libc::AF_INET6] {
-        let family = u64::from(family.unsigned_abs());
-        rule(libc::SYS_socket, vec![SeccompCondition::new(0, Dword, Eq, family)?])?;
-    }
     // tokio's signal handling talks to itself.
     let unix = u64::from(libc::AF_UNIX.unsigned_abs());
     rule(libc::SYS_socketpair, vec![SeccompCondition::new(0, Dword, Eq, unix)?])?;
@@ -285,6 +281,7 @@ mod tests {
             libc::SYS_kill,
             libc::SYS_io_uring_setup,
             libc::SYS_io_uring_register,
+            libc::SYS_socket,
             libc::SYS_bpf,
             libc::SYS_process_vm_writev,
             libc::SYS_setuid,

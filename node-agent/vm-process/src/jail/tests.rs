@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 
@@ -19,6 +20,9 @@ const SECRET: &str = "HOLDFAST_TEST_SECRET";
 const BEHIND_LANDLOCK: &str = "HOLDFAST_TEST_LANDLOCK";
 const NO_LANDLOCK: &str = "the kernel has no Landlock, or has it switched off";
 
+/// A folder, in the process that has no filter of system calls between itself and the network.
+const UNFILTERED: &str = "HOLDFAST_TEST_UNFILTERED";
+
 /// What becomes of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
@@ -31,7 +35,7 @@ enum End {
 /// Given the path of the secret and the id of the parent process.
 type Attempt = (&'static str, End, fn(&str, i64) -> io::Result<()>);
 
-const ATTEMPTS: [Attempt; 12] = [
+const ATTEMPTS: [Attempt; 16] = [
     ("opens another VM's disk", End::Refused, |secret, _| File::open(secret).map(drop)),
     ("makes a file", End::Refused, |_, _| File::create("/here").map(drop)),
     ("opens a file by its handle", End::Killed, |_, _| call(libc::SYS_open_by_handle_at, 0, 0)),
@@ -42,6 +46,10 @@ const ATTEMPTS: [Attempt; 12] = [
     }),
     ("signals its parent", End::Killed, |_, parent| call(libc::SYS_kill, parent, 0)),
     ("asks the agent at its socket", End::Killed, |_, _| socket(libc::AF_UNIX)),
+    ("calls the node's network", End::Killed, |_, _| socket(libc::AF_INET)),
+    ("calls it by IPv6", End::Killed, |_, _| socket(libc::AF_INET6)),
+    ("makes an io_uring", End::Killed, |_, _| call(libc::SYS_io_uring_setup, 1, 0)),
+    ("changes an io_uring", End::Killed, |_, _| call(libc::SYS_io_uring_register, -1, 0)),
     ("changes the host's network", End::Killed, |_, _| socket(libc::AF_NETLINK)),
     ("listens to the host's network", End::Killed, |_, _| socket(libc::AF_PACKET)),
     ("becomes root again", End::Killed, |_, _| call(libc::SYS_setuid, 0, 0)),
@@ -123,6 +131,36 @@ fn landlock_alone_keeps_files_closed() {
     if String::from_utf8_lossy(&output.stdout).contains(NO_LANDLOCK) {
         skip::skip("landlock_alone_keeps_files_closed", NO_LANDLOCK);
     }
+}
+
+/// In the process that [`without_the_filter_there_is_no_network_either`] starts; in any other it does nothing.
+#[test]
+fn a_prisoner_without_a_filter() {
+    let Ok(root) = std::env::var(UNFILTERED) else { return };
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    TcpStream::connect(address).unwrap();
+    enter_namespaces().unwrap();
+    drop_privileges(root.as_ref(), Some(40_000)).unwrap();
+    let refused = TcpStream::connect(address).unwrap_err();
+    assert_eq!(refused.kind(), io::ErrorKind::NetworkUnreachable);
+    // What it had before is as it was.
+    listener.accept().unwrap();
+}
+
+#[test]
+fn without_the_filter_there_is_no_network_either() {
+    // This thread's alone.
+    if let Err(errno) = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWUTS) {
+        skip::this_test(&format!("no namespace can be made: {errno}"));
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let mut prisoner = Command::new(std::env::current_exe().unwrap());
+    prisoner.args(["--exact", "jail::tests::a_prisoner_without_a_filter"]);
+    let output = prisoner.env(UNFILTERED, root.path()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,13 @@ use super::handshake::{Handshake, Step};
 use super::identity::SERVER_NAME;
 use super::{Fingerprint, Identity};
 use crate::migrate::stream::{Connector, Stream, TICK};
+use crate::migrate::wire::DATA_CONNECTIONS_MAX;
 use crate::migrate::{CancelToken, StreamError};
+use crate::sockets::Sockets;
+
+/// Most connections that a migration has at a time: those for pages, the control connection, and that by which a target asks
+/// for pages.
+pub const CONNECTIONS_MAX: usize = DATA_CONNECTIONS_MAX as usize + 2;
 
 /// Opens the source's connections to one target.
 #[derive(Debug)]
@@ -20,6 +27,8 @@ pub struct TlsConnector {
     target: SocketAddr,
     config: Arc<ClientConfig>,
     limit: Duration,
+    /// `None`: it makes its own.
+    sockets: Option<Sockets>,
 }
 
 impl TlsConnector {
@@ -34,15 +43,29 @@ impl TlsConnector {
         peer: Fingerprint,
         limit: Duration,
     ) -> Result<Self, StreamError> {
-        Ok(Self { target, config: Arc::new(identity.client_config(peer)?), limit })
+        Ok(Self { target, config: Arc::new(identity.client_config(peer)?), limit, sockets: None })
+    }
+
+    /// The same for a process that may make no socket: it connects these, TCP sockets of the target's address family, each as
+    /// often as it has to. A migration needs [`CONNECTIONS_MAX`] at most.
+    #[must_use]
+    pub fn with_sockets(self, sockets: Vec<OwnedFd>) -> Self {
+        Self { sockets: Some(Sockets::new(sockets)), ..self }
     }
 }
 
 impl Connector for TlsConnector {
     fn connect(&mut self, cancel: &CancelToken) -> Result<Box<dyn Stream>, StreamError> {
         let doing = "connecting to the target";
-        let socket = TcpStream::connect_timeout(&self.target, self.limit)
-            .map_err(|source| StreamError::Io { doing, source })?;
+        let connected = match &self.sockets {
+            Some(sockets) => {
+                sockets.connect(self.target, self.limit).map(|(socket, loan)| (socket, Some(loan)))
+            }
+            None => {
+                TcpStream::connect_timeout(&self.target, self.limit).map(|socket| (socket, None))
+            }
+        };
+        let (socket, loan) = connected.map_err(|source| StreamError::Io { doing, source })?;
         ticking(&socket).map_err(|source| StreamError::Io { doing, source })?;
         let tls = |reason: String| StreamError::Tls { reason };
         let name = ServerName::try_from(SERVER_NAME).map_err(|error| tls(error.to_string()))?;
@@ -59,7 +82,7 @@ impl Connector for TlsConnector {
                 return Err(StreamError::Stalled { doing, limit });
             }
         }
-        Ok(Box::new(handshake.finish()?))
+        Ok(Box::new(handshake.finish()?.holding(loan)))
     }
 }
 

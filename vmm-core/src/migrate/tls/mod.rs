@@ -18,5 +18,5 @@ mod stream;
 mod verify;
 
 pub use accept::TlsAcceptor;
-pub use connect::TlsConnector;
+pub use connect::{CONNECTIONS_MAX, TlsConnector};
 pub use identity::{Fingerprint, Identity, InvalidFingerprint};

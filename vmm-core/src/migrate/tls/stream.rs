@@ -9,6 +9,7 @@ use rustls::kernel::KernelConnection;
 use rustls::{AlertDescription, ConnectionTrafficSecrets, ContentType, ExtractedSecrets};
 
 use super::record::{self, DATA_MAX, HEADER_BYTES, RECORD_MAX, RecordKey, invalid};
+use crate::sockets::Loan;
 
 /// Records that wait for the socket: a batch of pages fits.
 const OUTGOING_BYTES: usize = 20 * RECORD_MAX;
@@ -47,6 +48,7 @@ impl<Data: Send> Keys for KernelConnection<Data> {
 
 pub(super) struct TlsStream {
     socket: TcpStream,
+    _loan: Option<Loan>,
     keys: Box<dyn Keys>,
     sending: RecordKey,
     /// The peer asked for a new key of ours.
@@ -81,6 +83,7 @@ impl TlsStream {
         room[data.len()..].copy_from_slice(received);
         Ok(Self {
             socket,
+            _loan: None,
             keys,
             sending: RecordKey::new(&secrets.tx)?,
             renew: false,
@@ -92,6 +95,11 @@ impl TlsStream {
             received: data.len()..end,
             data: 0..data.len(),
         })
+    }
+
+    /// The same, whose socket goes back when it ends.
+    pub(super) fn holding(self, loan: Option<Loan>) -> Self {
+        Self { _loan: loan, ..self }
     }
 
     /// The connection below.
