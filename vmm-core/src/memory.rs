@@ -9,15 +9,15 @@ pub mod fault;
 pub mod hotplug;
 mod kernel_writes;
 pub mod layout;
+mod mapping;
 mod unused;
 
 pub use kernel_writes::KernelWrites;
+pub use mapping::Written;
 pub(crate) use unused::{discard, release};
 
-use vm_memory::{GuestAddress, GuestMemoryBackend, GuestMemoryRegion};
-
 /// Guest memory with a dirty bitmap (one bit a page) of the VMM's own writes.
-pub type GuestMemory = vm_memory::GuestMemoryMmap<vm_memory::bitmap::AtomicBitmap>;
+pub type GuestMemory = vm_memory::GuestMemoryMmap<Written>;
 
 /// Bytes in a page: the unit of dirty tracking and of migration.
 pub const PAGE_SIZE: u64 = 4096;
@@ -66,36 +66,15 @@ pub enum MemoryError {
 /// # Errors
 /// [`MemoryError`] if a size is impossible or the host refuses.
 pub fn create(memory_bytes: u64, firmware_bytes: u64) -> Result<GuestMemory, MemoryError> {
-    let mut ranges = Vec::new();
-    for (start, length) in layout::ram_ranges(memory_bytes)? {
-        ranges.push((GuestAddress(start), to_usize(length, memory_bytes)?));
+    let mut ranges = layout::ram_ranges(memory_bytes)?;
+    ranges.extend(layout::firmware_range(firmware_bytes)?);
+    ranges.sort_unstable();
+    let bytes = memory_bytes.saturating_add(firmware_bytes);
+    let failed = |source| MemoryError::Map { bytes, source };
+    let mut regions = Vec::new();
+    for (start, length) in ranges {
+        let length = usize::try_from(length).map_err(|_| MemoryError::Size(memory_bytes))?;
+        regions.push(mapping::region(start, length).map_err(failed)?);
     }
-    if let Some((start, length)) = layout::firmware_range(firmware_bytes)? {
-        let length = usize::try_from(length).map_err(|_| MemoryError::Firmware(firmware_bytes))?;
-        ranges.push((GuestAddress(start), length));
-    }
-    ranges.sort_unstable_by_key(|(start, _)| start.0);
-    let memory = GuestMemory::from_ranges(&ranges).map_err(|source| MemoryError::Map {
-        bytes: memory_bytes.saturating_add(firmware_bytes),
-        source,
-    })?;
-    prefer_huge_pages(&memory);
-    Ok(memory)
-}
-
-/// Asks for transparent huge pages, which many hosts give only on request: fewer faults while the memory is
-/// filled, and shorter walks for the guest. A kernel without them refuses, and nothing is lost. None is made before it is
-/// needed, at the target of a migration either: only the source knows what its guest has ever used, and the threads that
-/// receive it make it side by side, as fast as with one more ahead of them (`tests/bench prefault`).
-fn prefer_huge_pages(memory: &GuestMemory) {
-    for region in memory.iter() {
-        let length = usize::try_from(region.len()).unwrap_or(0);
-        // SAFETY: the range is this region's own mapping, which lives for as long as `memory`; the advice
-        // changes the size of its pages and nothing that is in them.
-        unsafe { libc::madvise(region.as_ptr().cast(), length, libc::MADV_HUGEPAGE) };
-    }
-}
-
-fn to_usize(length: u64, memory_bytes: u64) -> Result<usize, MemoryError> {
-    usize::try_from(length).map_err(|_| MemoryError::Size(memory_bytes))
+    GuestMemory::from_regions(regions).map_err(|error| failed(error.into()))
 }

@@ -50,6 +50,8 @@ pub(super) fn check(lab: &Lab) -> anyhow::Result<()> {
     println!("it says: {:?}", hold(HELD_MIB)?);
     let held = used_mib()?;
     ensure!(held >= LEAST_MIB, "its process has {held} MiB, with {HELD_MIB} in use by a program");
+    let huge = huge_mib(lab)?;
+    ensure!(huge >= HELD_MIB / 2, "KVM gives it {huge} MiB in huge pages, of {held} that it uses");
     let refused = set("224MiB").err().context("programs lost memory that they use")?;
     ensure!(format!("{refused:#}").contains("its programs leave"), "{refused:#}");
     println!("it says: {:?}", hold(0)?);
@@ -67,6 +69,15 @@ pub(super) fn check(lab: &Lab) -> anyhow::Result<()> {
     ensure!(last.memory_errors == 0, "its memory was damaged: {last:?}");
     lab.ctl(1, &["vm", "stop", name])?;
     lab.ctl(1, &["vm", "delete", name]).map(drop)
+}
+
+/// What KVM maps in pages of 2 MiB on node 1, by its own count. That the node has such pages behind a guest is not enough:
+/// they must be aligned as well, which Debian 12's kernel leaves to the VMM.
+fn huge_mib(lab: &Lab) -> anyhow::Result<u64> {
+    let debug = "/sys/kernel/debug";
+    let mount = format!("[ -d {debug}/kvm ] || mount -t debugfs debug {debug}");
+    let text = lab.sh(1, &format!("{mount}; cat {debug}/kvm/pages_2m"))?;
+    Ok(2 * text.trim().parse::<u64>().with_context(|| format!("KVM counts {text:?}"))?)
 }
 
 /// What the only VM of node 1 may take of its memory.

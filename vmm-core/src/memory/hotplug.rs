@@ -13,12 +13,10 @@
 
 use std::sync::Arc;
 
-use vm_memory::bitmap::AtomicBitmap;
 use vm_memory::mmap::FromRangesError;
-use vm_memory::{GuestAddress, GuestRegionMmap};
 
 use super::layout::{HIGH_RAM_START, ram_ranges};
-use super::{GuestMemory, MemoryError, prefer_huge_pages};
+use super::{GuestMemory, MemoryError, mapping};
 
 /// Bytes of a block, which the guest plugs and unplugs as a whole. Some versions of Linux take no less.
 pub const BLOCK_BYTES: u64 = 4 << 20;
@@ -113,12 +111,9 @@ impl HotplugRegion {
             usize::try_from(self.slot_bytes).map_err(|_| MemoryError::Size(self.slot_bytes))?;
         let mut memory = ram.clone();
         for start in self.slots() {
-            let slot =
-                GuestRegionMmap::<AtomicBitmap>::from_range(GuestAddress(start), length, None);
-            let slot = Arc::new(slot.map_err(failed)?);
+            let slot = Arc::new(mapping::region(start, length).map_err(failed)?);
             memory = memory.insert_region(slot).map_err(|error| failed(error.into()))?;
         }
-        prefer_huge_pages(&memory);
         Ok(memory)
     }
 }
@@ -130,7 +125,7 @@ pub(crate) fn whole_blocks(bytes: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use vm_memory::{Bytes, GuestMemoryBackend, GuestMemoryRegion};
+    use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryRegion};
 
     use super::*;
     use crate::memory;
