@@ -42,6 +42,26 @@ fn give(path: &Path, peer: SocketAddr, count: usize) -> Result<(), VmError> {
         {
             Ok(())
         }
+        // It has not taken those of requests that never reached it, and makes room only when one does.
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
         sent => sent.map_err(VmError::io("sending sockets to", path)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixDatagram;
+
+    use super::*;
+
+    #[test]
+    fn a_process_that_has_not_taken_its_sockets_is_asked_all_the_same() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("probe.sock");
+        let _stalled = UnixDatagram::bind(&path).unwrap();
+        let none: [std::fs::File; 0] = [];
+        let full = std::iter::repeat_with(|| handover::send(&path, &none)).find_map(Result::err);
+        assert_eq!(full.unwrap().kind(), ErrorKind::WouldBlock);
+        give(&path, "127.0.0.1:80".parse().unwrap(), 1).unwrap();
     }
 }
