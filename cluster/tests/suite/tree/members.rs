@@ -194,8 +194,12 @@ fn without_quorum_reads_go_on_and_writes_fail_within_a_second() -> Outcome {
         assert!(names(&tree.at(survivor, ""))?.contains(&"f".to_owned()));
         let members = fs::read_to_string(tree.at(survivor, ".members"))?;
         assert!(members.contains("\"quorum\": false"), "{members}");
-        let content = fs::read(tree.at(survivor, "f"))?;
-        assert!(content == b"content" || content == b"never", "{content:?}");
+        // The kernel tells of the last `close` after it has returned. Until then readers see what was written, as on a disk.
+        wait("what could not be saved is given up", || {
+            let content = fs::read(tree.at(survivor, "f")).unwrap();
+            assert!(content == b"content" || content == b"nevernt", "{content:?}");
+            content == b"content"
+        });
         for other in 0..3 {
             if other != survivor {
                 tree.lab.nodes[other].start()?;
