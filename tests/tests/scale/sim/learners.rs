@@ -114,8 +114,15 @@ impl Learners {
             for (number, tls, standin) in group {
                 serve(&runtime, net, *number, tls, standin.clone(), counts.clone(), arrive.clone());
             }
-            super::until("stand-ins have a log", || group.iter().all(|(_, _, it)| it.has_log()))?;
+            let have_a_log = || group.iter().all(|(_, _, it)| it.last_index().is_some());
+            super::until("stand-ins have a log", have_a_log)?;
         }
+        // Raft holds entries back for a member that was off, a second at a time, until some have reached it; a snapshot does
+        // not count. A real member ends that by greeting. Else the first writes would be counted late, in a later window.
+        let before = off.iter().filter_map(|(_, _, it)| it.last_index()).max();
+        leader.runtime.block_on(super::put(&leader.cluster, 0))?;
+        let follow = || off.iter().all(|(_, _, it)| it.last_index() > before);
+        super::until("stand-ins are sent what is written", follow)?;
         begin.send_replace(true);
         Ok(Self { counts, terms, runtime })
     }

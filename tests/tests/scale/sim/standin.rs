@@ -35,9 +35,9 @@ impl StandIn {
         (term > 0).then_some(leader)
     }
 
-    /// Whether it was sent entries, or a snapshot.
-    pub(crate) fn has_log(&self) -> bool {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    /// Where its log ends; `None` until it was sent entries, or a snapshot.
+    pub(crate) fn last_index(&self) -> Option<u64> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner).map(|last| last.index)
     }
 
     fn heard(&self, term: u64, leader: u64) {
