@@ -71,7 +71,8 @@ fn tell(lab: &mut Lab, say: &mut dyn FnMut(&str)) -> anyhow::Result<Figures> {
     say("three voters, all online; importing the guest");
     lab.prepare_guests()?;
 
-    let web = Guest { memory_mib: 256, checked_mib: 64, ..Guest::new("web", 100) };
+    // Slow emulated nodes move 2 MiB in a second, and the guest fills these while it moves.
+    let web = Guest { memory_mib: 256, checked_mib: 16, ..Guest::new("web", 100) };
     say("creating the HA VM `web`: Debian's cloud kernel, 256 MiB, on shared storage");
     let created = Instant::now();
     lab.create_guest(1, &web, None)?;
