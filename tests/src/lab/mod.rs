@@ -28,6 +28,7 @@ mod passed;
 pub mod process;
 pub mod qemu;
 pub mod scenario;
+mod spinning;
 pub mod state;
 pub mod switch;
 pub mod talk;

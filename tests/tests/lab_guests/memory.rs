@@ -67,6 +67,11 @@ pub(super) fn check(lab: &Lab) -> anyhow::Result<()> {
     let last = lab.await_guest(1, &guest, BOOT)?;
     ensure!(last.boot_id == first.boot_id, "it was started anew");
     ensure!(last.memory_errors == 0, "its memory was damaged: {last:?}");
+    // Each of its devices' queues is looked at then, also those that the guest never uses.
+    for verb in ["pause", "resume"] {
+        lab.ctl(1, &["vm", verb, name])?;
+    }
+    lab.check_no_thread_spins(1)?;
     lab.ctl(1, &["vm", "stop", name])?;
     lab.ctl(1, &["vm", "delete", name]).map(drop)
 }

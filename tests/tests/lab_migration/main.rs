@@ -175,6 +175,7 @@ fn four_moves(stage: &mut Moves) -> anyhow::Result<()> {
     };
     vsock::break_off(lab, 3, web, || go(away))?;
     go(home)?;
+    lab.check_no_thread_spins(home)?;
     memory::comes(lab, 3, web)?;
     go(away)?;
     go(home)?;

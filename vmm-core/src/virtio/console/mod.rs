@@ -194,14 +194,18 @@ fn queue(queues: &mut [Option<DeviceQueue>], index: usize) -> Option<&mut Device
 
 impl ConsoleEngine {
     fn give_input(&mut self, port: usize, receive: usize) {
+        let queue = queue(&mut self.queues, receive);
+        // Also for a port that is not there: Linux sets up the queues of all, and a doorbell rings until it is answered.
+        if let Some(queue) = &queue {
+            queue.acknowledge();
+        }
         let Some(port) = &self.ports[port] else { return };
         // Empty is what it shall be.
         let _ = port.input_ready().read();
-        if let Some(queue) = queue(&mut self.queues, receive) {
-            queue.acknowledge();
-            if give_input(port, queue) == Err(QueueBroken) {
-                tracing::debug!("a console's receive queue rests until the device's reset");
-            }
+        if let Some(queue) = queue
+            && give_input(port, queue) == Err(QueueBroken)
+        {
+            tracing::debug!("a console's receive queue rests until the device's reset");
         }
     }
 

@@ -138,6 +138,19 @@ fn a_driver_without_several_ports_may_write_to_a_console_that_is_not_there() {
     assert_eq!(device.stop().len(), 2);
 }
 
+/// Else the worker is woken again at once, for ever.
+#[test]
+fn every_doorbell_is_answered_whichever_ports_are_there() {
+    let port = || Some(ConsolePort::new().unwrap());
+    for (console, agent) in [(None, port()), (port(), None), (port(), port())] {
+        let bench = Bench::new(6);
+        let mut device = Console::new(console, agent);
+        bench.start(&mut device, F_MULTIPORT);
+        (0..6).for_each(|queue| bench.wait_idle(queue));
+        device.stop();
+    }
+}
+
 #[test]
 fn a_guest_that_moves_keeps_its_ports_and_hears_what_it_was_to_be_told() {
     let mut driver = Driver::new();
