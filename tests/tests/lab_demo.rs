@@ -46,7 +46,7 @@ fn the_demo_tells_its_story_and_leaves_nothing_behind() -> anyhow::Result<()> {
     let Figures { boot_ms, migration, failover } = serde_json::from_str(&figures)?;
     let Migration { total_ms, downtime_ms, bytes, rounds } = migration;
     ensure!(boot_ms > 0 && downtime_ms > 0 && downtime_ms <= total_ms, "{figures}");
-    // More than the 16 MiB that the guest keeps busy; a round of precopy and the last one.
+    // Plausible: Linux alone has more (the demo asks the guest whether its memory is whole); precopy and the last round.
     ensure!(bytes > 16 << 20 && rounds >= 2, "{figures}");
     // No sooner than the lease allows, counted from a heartbeat that may have come 0.1 L before.
     let Failover { dead_ms, started_ms, serving_ms } = failover;
