@@ -25,7 +25,7 @@ const DIRECTIONS: [(&str, &[&str]); 10] = [
 const STAND_IN: &str = "cluster/histogram";
 
 /// What may stand at the top, beside files that begin with a dot.
-const TOP_LEVEL: [&str; 15] = [
+const TOP_LEVEL: [&str; 16] = [
     "Cargo.toml",
     "Cargo.lock",
     "LICENSE",
@@ -35,6 +35,7 @@ const TOP_LEVEL: [&str; 15] = [
     "cluster",
     "deny.toml",
     "deploy",
+    "docs",
     "ha-manager",
     "node-agent",
     "proto",
