@@ -1,8 +1,11 @@
 //! The records that the system keeps in the replicated configuration, as JSON. Additive only: a
 //! new field has a default, an unknown one is kept out of the way.
 
+mod start;
+
 use serde::{Deserialize, Serialize};
 
+pub use self::start::{EndProof, FencedWriter, WaitCause, Waiting};
 pub use crate::documents::PoolKind;
 use crate::{Generation, Name, NodeId, Revision, VmId};
 
@@ -61,6 +64,12 @@ pub struct Placement {
     /// Who asked for it to be left alone, as long as it is ([`Requested::Ignored`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignored: Option<Ignored>,
+    /// Its start waits; see [`Placement::waits_for`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<Waiting>,
+    /// Its generations that were fenced while they may have held disk locks, the latest last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fenced_writers: Vec<FencedWriter>,
     /// Why it is in this phase, where that needs saying.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
@@ -91,9 +100,18 @@ impl Placement {
             unready: false,
             disks_failed: None,
             ignored: None,
+            waiting: None,
+            fenced_writers: Vec::new(),
             message: None,
             events: Vec::new(),
         }
+    }
+
+    /// What its present start waits for, if it does.
+    #[must_use]
+    pub fn waits_for(&self) -> Option<WaitCause> {
+        let waiting = self.waiting.filter(|waiting| waiting.generation == self.generation)?;
+        (self.phase == Phase::Starting).then_some(waiting.cause)
     }
 
     /// In [`lock`](Self::lock), before the name of the snapshot that the disks are being replaced by.
@@ -264,6 +282,14 @@ pub struct NodeRecord {
     /// Its machine goes down as planned, or has; the node takes it back when it is up again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub absence: Option<Absence>,
+}
+
+impl NodeRecord {
+    /// Whether the node has said that it has no usable KVM.
+    #[must_use]
+    pub fn lacks_kvm(&self) -> bool {
+        self.kvm == "none"
+    }
 }
 
 /// A planned absence.

@@ -33,7 +33,10 @@ mod worker;
 pub(crate) mod testing;
 
 pub use balloon::{BalloonControl, GuestStats};
-pub use block::{BlockConfig, DiskHealth, Image, ImageError, Qcow2Header};
+pub use block::{
+    BlockConfig, DiskHealth, FencedLock, Image, ImageError, LockHolder, Qcow2Header, Writer,
+    open_image,
+};
 pub use buffers::{Buffers, BuffersError, MAX_DESCRIPTORS, split_chain};
 pub use console::ConsolePort;
 pub use device::{

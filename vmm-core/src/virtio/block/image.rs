@@ -7,13 +7,15 @@
 mod copy;
 mod erase;
 mod error;
+mod lock;
 mod losses;
+mod open;
 mod parts;
 mod qcow2;
 mod read;
 mod write;
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::FileTypeExt;
@@ -25,7 +27,10 @@ use proto::DiskFormat;
 
 use self::copy::Written;
 pub use self::error::ImageError;
+use self::lock::Locking;
+pub use self::lock::{FencedLock, LockHolder, Writer};
 use self::losses::Losses;
+pub use self::open::open_image;
 use self::qcow2::Qcow2;
 pub use self::qcow2::Qcow2Header;
 use self::read::Pace;
@@ -41,6 +46,7 @@ pub struct Image {
     file: File,
     path: PathBuf,
     readonly: bool,
+    locking: Locking,
     sectors: u64,
     /// Where the parts of the disk lie in the file; `None`: as on the disk.
     qcow2: Option<Qcow2>,
@@ -73,12 +79,12 @@ impl Image {
     /// # Errors
     /// [`ImageError`].
     pub fn open(path: &Path, readonly: bool) -> Result<Self, ImageError> {
-        let open = |write| {
-            let opened = OpenOptions::new().read(true).write(write).open(path);
+        let open = |readonly| {
+            let opened = open_image(path, readonly);
             opened.map_err(|source| ImageError::Open { path: path.to_owned(), source })
         };
-        let image = Self::from_file(open(!readonly)?, path, readonly)?;
-        Ok(if readonly { image } else { image.with_reporter(open(false)?) })
+        let image = Self::from_file(open(readonly)?, path, readonly)?;
+        Ok(if readonly { image } else { image.with_reporter(open(true)?) })
     }
 
     /// A raw image that somebody else opened, with the access that `readonly` says. `path` is for
@@ -103,6 +109,7 @@ impl Image {
             file,
             path,
             readonly,
+            locking: if readonly { Locking::Reader } else { Locking::Exclusive },
             sectors,
             qcow2: None,
             health,
@@ -132,6 +139,12 @@ impl Image {
             self.qcow2 = Some(Qcow2::new(header));
         }
         Ok(self)
+    }
+
+    /// The same, locked in the name of this writer. A read-only image keeps its shared lock.
+    #[must_use]
+    pub fn with_writer(self, writer: &Writer) -> Self {
+        if self.readonly { self } else { Self { locking: Locking::of(self.fd(), writer), ..self } }
     }
 
     fn unfit(&self, source: io::Error) -> ImageError {
@@ -203,13 +216,8 @@ impl Image {
     /// # Errors
     /// [`ImageError::InUse`] or [`ImageError::Lock`]; [`ImageError::Qcow2`] if it is damaged.
     pub fn lock(&self) -> Result<(), ImageError> {
-        let kind = if self.readonly { libc::F_RDLCK } else { libc::F_WRLCK };
-        match self.set_lock(kind) {
-            Ok(()) => {}
-            Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EACCES)) => {
-                return Err(ImageError::InUse { path: self.path.clone() });
-            }
-            Err(source) => return Err(ImageError::Lock { path: self.path.clone(), source }),
+        if !self.locking.take(self.fd()).map_err(|source| self.lock_error(source))? {
+            return Err(ImageError::InUse { path: self.path.clone() });
         }
         // SAFETY: plain advice on an open file; nothing depends on its success.
         unsafe { libc::posix_fadvise(self.fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
@@ -227,20 +235,19 @@ impl Image {
     /// # Errors
     /// [`ImageError::Lock`].
     pub fn unlock(&self) -> Result<(), ImageError> {
-        self.set_lock(libc::F_UNLCK)
-            .map_err(|source| ImageError::Lock { path: self.path.clone(), source })
+        lock::release(self.fd()).map_err(|source| self.lock_error(source))
     }
 
-    fn set_lock(&self, kind: libc::c_int) -> io::Result<()> {
-        let whole = libc::flock {
-            l_type: libc::c_short::try_from(kind).map_err(io::Error::other)?,
-            l_whence: libc::c_short::try_from(libc::SEEK_SET).map_err(io::Error::other)?,
-            l_start: 0,
-            l_len: 0,
-            l_pid: 0,
-        };
-        // SAFETY: the kernel reads one `flock` that lives across the call.
-        check(unsafe { libc::fcntl(self.fd(), libc::F_OFD_SETLK, &raw const whole) })
+    /// Who holds a lock that [`lock`](Self::lock) would not get past, even once its writer's fenced locks may be passed.
+    ///
+    /// # Errors
+    /// [`ImageError::Lock`].
+    pub fn lock_holder(&self) -> Result<Option<LockHolder>, ImageError> {
+        self.locking.obstacle(self.fd()).map_err(|source| self.lock_error(source))
+    }
+
+    fn lock_error(&self, source: io::Error) -> ImageError {
+        ImageError::Lock { path: self.path.clone(), source }
     }
 
     /// Has each write of the guest be on the storage before it is complete, from now on, or not any more.

@@ -24,7 +24,7 @@ mod uring;
 
 pub use health::DiskHealth;
 pub(super) use image::SECTOR;
-pub use image::{Image, ImageError, Qcow2Header};
+pub use image::{FencedLock, Image, ImageError, LockHolder, Qcow2Header, Writer, open_image};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

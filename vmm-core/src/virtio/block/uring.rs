@@ -58,7 +58,8 @@ impl Urings {
     pub(super) fn new(image: RawFd) -> io::Result<Self> {
         let rings = (0..QUEUES).map(|_| restricted().map(Mutex::new));
         let rings = rings.collect::<io::Result<_>>()?;
-        Ok(Self { file: File::open(format!("/proc/self/fd/{image}"))?, rings })
+        let file = super::open_image(format!("/proc/self/fd/{image}").as_ref(), true)?;
+        Ok(Self { file, rings })
     }
 }
 
