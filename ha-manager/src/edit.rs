@@ -1,8 +1,9 @@
 //! What an action's transaction writes: pure, so that whoever carries it out decides nothing.
 
-use proto::record::{Phase, Placement, Requested};
+use proto::record::{EndProof, Phase, Placement, Requested};
 use proto::{Name, NodeId, Revision};
 
+use crate::locks;
 use crate::plan::Action;
 use crate::state::{ClusterState, VmRef, VmView};
 
@@ -36,11 +37,13 @@ pub fn edits(state: &ClusterState, action: &Action) -> Vec<Edit> {
         edit.into_iter().collect()
     };
     match action {
-        Action::Fence { vms, reason, .. } => vms
+        Action::Fence { node, vms, reason, .. } => vms
             .iter()
             .flat_map(|fenced| {
                 let note = format!("{reason}: fenced; generation {}", fenced.vm.generation.next());
-                one(&fenced.vm, &note, None, &|placement, _| fence(placement, fenced.phase))
+                let view = state.nodes.get(node);
+                let proof = view.map_or(EndProof::Unproven, |view| locks::proof(view, false));
+                one(&fenced.vm, &note, None, &|placement, _| fence(placement, fenced.phase, proof))
             })
             .collect(),
         Action::Start { vm, to, reason } => {
@@ -81,9 +84,29 @@ pub fn edits(state: &ClusterState, action: &Action) -> Vec<Edit> {
     }
 }
 
+/// The same as [`edits`], for an [`Action::Fence`] of a node that a fence agent or a person has confirmed to be off.
+/// Its disk locks may be passed at once, also by VMs that were taken from it earlier.
+#[must_use]
+pub fn edits_confirmed_off(state: &ClusterState, action: &Action) -> Vec<Edit> {
+    let mut all = edits(state, action);
+    let Action::Fence { node, vms, reason, .. } = action else { return all };
+    for (name, vm) in &state.vms {
+        if locks::needs_confirmation(&vm.placement, *node)
+            && !vms.iter().any(|fenced| fenced.vm.name == *name)
+        {
+            let note = format!("{reason}: its disk locks there no longer count");
+            let (at, placement) = (vm.mod_revision, vm.placement.clone());
+            all.push(Edit { vm: name.clone(), at, placement, gives_to: None, note });
+        }
+    }
+    all.iter_mut().for_each(|edit| locks::confirm_off(&mut edit.placement, *node));
+    all
+}
+
 type Change<'a> = &'a dyn Fn(&mut Placement, &VmView);
 
-fn fence(placement: &mut Placement, phase: Phase) {
+fn fence(placement: &mut Placement, phase: Phase, proof: EndProof) {
+    locks::note_fenced(placement, proof);
     placement.generation = placement.generation.next();
     placement.phase = phase;
     // What held it has died with the node; disks that are half restored stay so.

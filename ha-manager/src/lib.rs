@@ -5,6 +5,7 @@
 //! - [`placement`]: which node can take a VM, and why the others cannot.
 //! - [`admission`]: whether a VM that a person starts may, and where; and whether one that runs can have more memory.
 //! - [`by_hand`]: what a person's `node fence` releases.
+//! - [`locks`]: when a recovered VM may pass the disk locks of a fenced node.
 //! - [`rules`]: which VMs belong together, apart, or on which nodes, and whether that can hold.
 //! - [`plan`]: what to do now, as values that an executor carries out; [`edit`]: what that writes.
 //! - [`requested`]: what people ask for a VM, and what it means that HA leaves one alone.
@@ -25,6 +26,7 @@ pub mod detector;
 pub mod edit;
 pub mod lease;
 mod load;
+pub mod locks;
 pub mod owner;
 pub mod placement;
 pub mod plan;
@@ -38,9 +40,11 @@ pub mod state;
 pub use admission::{Admitted, GrowthDenied, StartDenied, admit, admit_memory, admit_running};
 pub use by_hand::{ByHand, FenceDenied, plan_by_hand};
 pub use detector::{Detector, NodeState, Verdict};
-pub use edit::{Edit, edits};
+pub use edit::{Edit, edits, edits_confirmed_off};
 pub use lease::{Ack, InvalidLease, LeaseState, NodeLease, Timing, UnfitWatchdog};
-pub use placement::{Denied, NoPlace, check_start, check_target, place};
+pub use placement::{
+    Denied, NoPlace, check_start, check_stopped, check_target, place, place_stopped,
+};
 pub use plan::{Action, Cause, Explainer, FencedVm, Place, Plan, VmReport, plan};
 pub use policy::{Admission, Balance, Policy, Shutdown};
 pub use rules::{Conflict, Rule, Rules};

@@ -190,7 +190,9 @@ impl Load {
                 && matches!(sites.state(owner), NodeState::Online | NodeState::Maintenance)
         };
         match vm.placement.phase {
-            Phase::Starting if works() => self.begin_start(owner),
+            Phase::Starting if works() && vm.placement.waits_for().is_none() => {
+                self.begin_start(owner)
+            }
             Phase::Migrating { target } | Phase::Relocating { target } if works() => {
                 self.begin_move(owner, target);
             }

@@ -17,7 +17,7 @@
 //! RunIncoming, ResolveCommit, Kill. A source that still has memory of a VM that runs elsewhere by now is kept for as
 //! long as that VM may need it.
 
-use proto::record::{Disarm, Phase, Placement, Requested};
+use proto::record::{Disarm, Phase, Placement, Requested, WaitCause, Waiting};
 use proto::{Generation, NodeId, VmId};
 
 /// A VM that has not answered for so long since it was first asked whether it serves, milliseconds, is
@@ -261,6 +261,7 @@ pub enum Ended {
 pub fn started(placement: &mut Placement, here: &str, unready: bool) -> String {
     placement.phase = Phase::Started;
     placement.unready = unready;
+    placement.waiting = None;
     placement.message = None;
     format!("started on {here}, generation {}", placement.generation)
 }
@@ -283,6 +284,24 @@ pub fn start_failed(
     placement.message = Some(why);
     failed(placement, disarmed);
     event
+}
+
+/// The placement of a VM whose start on `here` has to wait, and the event; `None` if the placement says so already.
+/// The VM stays `starting`, and no failure is counted.
+#[must_use]
+pub fn start_waits(
+    placement: &Placement,
+    here: &str,
+    cause: WaitCause,
+    why: &str,
+) -> Option<(Placement, String)> {
+    let message = Some(format!("waiting: {why}"));
+    if placement.waits_for() == Some(cause) && placement.message == message {
+        return None;
+    }
+    let waiting = Some(Waiting { generation: placement.generation, cause });
+    let event = format!("start on {here} waits: {why}");
+    Some((Placement { waiting, message, ..placement.clone() }, event))
 }
 
 fn failed(placement: &mut Placement, disarmed: Option<Disarm>) {

@@ -13,6 +13,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use proto::record::Phase;
 use proto::{Name, NodeId};
 use serde::Serialize;
 
@@ -78,6 +79,9 @@ pub enum Denied {
     /// A VM it must not be with is there.
     #[error("a strict anti-affinity rule keeps the VM apart from one that is there")]
     AntiAffinity,
+    /// It has no usable `/dev/kvm`.
+    #[error("the node has no usable KVM; `clusterctl node check` says why")]
+    NoKvm,
 }
 
 /// No node can take the VM; each with its reason.
@@ -110,17 +114,20 @@ pub(crate) struct Wanted<'a> {
     pub(crate) stay: Option<NodeId>,
     /// It runs, and cannot stay: it takes the room of those that only wait for their start.
     pub(crate) flees: bool,
+    /// It is to run there, and not only to belong to the node while it is stopped.
+    pub(crate) runs: bool,
 }
 
 impl<'a> Wanted<'a> {
     /// A VM that runs nowhere.
     pub(crate) fn start(name: &'a Name, vm: &'a VmView) -> Self {
-        Self { name, vm, leaving: None, stay: None, flees: false }
+        Self { name, vm, leaving: None, stay: None, flees: false, runs: true }
     }
 
     /// A VM that is to leave its owner.
     pub(crate) fn moving(name: &'a Name, vm: &'a VmView) -> Self {
-        Self { leaving: Some(vm.placement.owner), ..Self::start(name, vm) }
+        let runs = !matches!(vm.placement.phase, Phase::Stopped | Phase::Error);
+        Self { leaving: Some(vm.placement.owner), runs, ..Self::start(name, vm) }
     }
 
     /// A VM whose owner cannot keep it.
@@ -196,7 +203,7 @@ impl<'a> Placer<'a> {
         if wanted.vm.bound_to().is_some_and(|bound_to| bound_to != node) {
             return Err(Denied::NotShared);
         }
-        self.check_node(wanted.vm, view, node)?;
+        self.check_node(wanted.vm, view, node, wanted.runs)?;
         // What runs nowhere is better off there than nowhere.
         if wanted.leaving.is_some() && self.observations.cut_off(node, wanted.vm).is_some() {
             return Err(Denied::UplinkDown);
@@ -207,7 +214,13 @@ impl<'a> Placer<'a> {
         }
     }
 
-    fn check_node(&self, vm: &VmView, view: &NodeView, node: NodeId) -> Result<(), Denied> {
+    pub(crate) fn check_node(
+        &self,
+        vm: &VmView,
+        view: &NodeView,
+        node: NodeId,
+        runs: bool,
+    ) -> Result<(), Denied> {
         match self.node_state(node) {
             NodeState::Online => {}
             NodeState::Maintenance if view.record.absence.is_some() => return Err(Denied::Absent),
@@ -218,6 +231,9 @@ impl<'a> Placer<'a> {
         }
         if view.record.witness {
             return Err(Denied::Witness);
+        }
+        if runs && view.record.lacks_kvm() {
+            return Err(Denied::NoKvm);
         }
         if self.observations.pool_lost(node, vm).is_some() {
             return Err(Denied::StorageLost);
@@ -337,7 +353,7 @@ impl<'a> Placer<'a> {
         let node = vm.bound_to().filter(|_| vm.is_to_start())?;
         let view = self.state.nodes.get(&node)?;
         let fits = self.takes(name, vm).memory_bytes() <= self.free_bytes(view, node);
-        (fits && self.check_node(vm, view, node).is_ok()).then_some(node)
+        (fits && self.check_node(vm, view, node, true).is_ok()).then_some(node)
     }
 
     /// Where a bundle that is on several nodes comes together: if possible, where all of it can be; on
@@ -391,7 +407,7 @@ impl<'a> Placer<'a> {
                 None if vm.is_to_start() => Some(vm.bound_to().is_none_or(|at| at == node)),
                 None => continue,
             };
-            let is_well_there = self.check_node(vm, view, node).is_ok()
+            let is_well_there = self.check_node(vm, view, node, true).is_ok()
                 && self.check_node_affinity(name, view).is_ok()
                 && self.observations.cut_off(node, vm).is_none()
                 && !vm.disks_failed_on(node);
@@ -565,4 +581,36 @@ pub fn place(
 ) -> Result<NodeId, NoPlace> {
     let wanted = if leaving { Wanted::moving(name, vm) } else { Wanted::start(name, vm) };
     Placer::new(state, observations, policy).choose(wanted).map(|choice| choice.node)
+}
+
+/// Whether `node` can own a VM that stays stopped. Unlike [`check_start`], this needs no KVM.
+///
+/// # Errors
+/// The reason why not.
+pub fn check_stopped(
+    state: &ClusterState,
+    observations: &Observations,
+    policy: &Policy,
+    name: &Name,
+    vm: &VmView,
+    node: NodeId,
+) -> Result<(), Denied> {
+    let wanted = Wanted { runs: false, ..Wanted::start(name, vm) };
+    Placer::new(state, observations, policy).check(wanted, node)
+}
+
+/// Chooses an owner for a VM that stays stopped: a node that could run it, or else one without KVM.
+///
+/// # Errors
+/// Every node with its reason.
+pub fn place_stopped(
+    state: &ClusterState,
+    observations: &Observations,
+    policy: &Policy,
+    name: &Name,
+    vm: &VmView,
+) -> Result<NodeId, NoPlace> {
+    let (placer, wanted) = (Placer::new(state, observations, policy), Wanted::start(name, vm));
+    let choice = placer.choose(wanted).or_else(|_| placer.choose(Wanted { runs: false, ..wanted }));
+    choice.map(|choice| choice.node)
 }

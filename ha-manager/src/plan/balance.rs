@@ -62,7 +62,7 @@ impl<'a> Planner<'a> {
         let online = |node: &NodeId| self.node_state(*node) == NodeState::Online;
         let nodes = self.state().nodes.iter();
         nodes
-            .filter(|(node, view)| online(node) && !view.record.witness)
+            .filter(|(node, view)| online(node) && !view.record.witness && !view.record.lacks_kvm())
             .map(|(node, _)| (*node, self.load_of(*node, self.placer.load.get(*node))))
             .collect()
     }

@@ -21,6 +21,7 @@ impl Explainer<'_> {
         self.nodes(&lost, &mut degraded);
         degraded.extend(self.failing_disks(&lost));
         degraded.extend(self.unkillable());
+        degraded.extend(self.waiting());
         for (index, rule) in self.placer.state.rules.list().iter().enumerate() {
             let label = self.placer.state.rules.label(index);
             let said = [self.gone(rule), self.broken(rule)];
@@ -30,6 +31,13 @@ impl Explainer<'_> {
         degraded.extend(self.pausable());
         degraded.extend(self.bound());
         degraded
+    }
+
+    /// VMs whose starts wait.
+    fn waiting(&self) -> impl Iterator<Item = String> {
+        let vms = self.placer.state.vms.iter();
+        vms.filter(|(_, vm)| vm.placement.waits_for().is_some())
+            .filter_map(|(name, vm)| Some(format!("{name} is {}", vm.placement.message.as_ref()?)))
     }
 
     /// VMs that nothing but the end of their machine releases.
@@ -93,6 +101,11 @@ impl Explainer<'_> {
             }
             if view.record.witness {
                 continue;
+            }
+            if view.record.lacks_kvm() {
+                degraded.push(format!(
+                    "{name} has no usable KVM and runs no VMs: see `clusterctl node check {name}`"
+                ));
             }
             for pool in observations.pools_lost.get(node).into_iter().flat_map(|lost| lost.keys()) {
                 degraded.push(format!(

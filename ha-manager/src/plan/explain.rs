@@ -155,7 +155,10 @@ fn why(placer: &Placer<'_>, vm: &VmView) -> String {
         }
         Phase::Stopped => format!("stopped, as asked{files}"),
         Phase::Error => format!("in error: {}", placement.message.as_deref().unwrap_or("?")),
-        Phase::Starting if !lost => format!("{owner} is starting it"),
+        Phase::Starting if !lost => match (placement.waits_for(), &placement.message) {
+            (Some(_), Some(waits)) => format!("on {owner}, {waits}"),
+            _ => format!("{owner} is starting it"),
+        },
         Phase::Started if !lost => format!("runs on {owner}"),
         Phase::Stopping if !lost => format!("{owner} is stopping it"),
         Phase::Migrating { target } if !lost => {

@@ -8,6 +8,7 @@ use proto::record::{Phase, Placement, Requested};
 use super::{Action, FencedVm, Planner, because, vm_ref};
 use crate::detector::{NodeState, Verdict};
 use crate::load::Unsettled;
+use crate::locks;
 use crate::state::{NodeView, PowerFencing, VmView};
 
 impl<'a> Planner<'a> {
@@ -49,7 +50,7 @@ impl<'a> Planner<'a> {
             Some(Verdict::Dead { age_ms } | Verdict::Unknown { age_ms }) => age_ms,
             Some(Verdict::Alive { .. } | Verdict::NotLeading) | None => 0,
         };
-        let reason = match state {
+        let mut reason = match state {
             NodeState::Fenced => format!("{name} has not come back clean"),
             NodeState::Unknown => {
                 // While nothing follows from its silence, nothing is waited for.
@@ -82,7 +83,10 @@ impl<'a> Planner<'a> {
             }
         }
         if state == NodeState::Fenced && vms.is_empty() {
-            return;
+            if !self.is_confirmed_late(node) {
+                return;
+            }
+            reason = format!("{name} was switched off, and that is confirmed");
         }
         let fenced = view.fenced.unwrap_or_default();
         let mut failures = view.failures.clone();
@@ -96,6 +100,12 @@ impl<'a> Planner<'a> {
 }
 
 impl Planner<'_> {
+    /// The node's power fencing answered after its silence had fenced it, and VMs wait for that answer.
+    fn is_confirmed_late(&self, node: NodeId) -> bool {
+        self.placer.observations.power.get(&node) == Some(&PowerFencing::Confirmed)
+            && self.unsettled.iter().any(|it| locks::needs_confirmation(&it.vm.placement, node))
+    }
+
     /// Forgets failures after a while, by a clock that may be wrong: one that says they are yet to come
     /// forgets them, too.
     fn forgive(&mut self) {

@@ -37,6 +37,7 @@ mod fencing;
 mod heat;
 mod lost;
 mod moves;
+mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

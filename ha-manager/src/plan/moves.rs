@@ -56,8 +56,8 @@ impl<'a> Planner<'a> {
             match vm.placement.phase {
                 Phase::Started => moves.extend(self.wanted_move(name, vm, ruled)),
                 Phase::Stopped | Phase::Error => at_rest.push((name, vm)),
-                Phase::Starting
-                | Phase::Stopping
+                Phase::Starting => self.plan_waiting(name, vm),
+                Phase::Stopping
                 | Phase::Migrating { .. }
                 | Phase::Relocating { .. }
                 | Phase::Recovering

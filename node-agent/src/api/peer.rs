@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cluster::Consistency;
-use proto::record::Phase;
+use proto::record::{Phase, Placement};
 use proto::v1::peer_server::Peer;
 use proto::v1::{
     AbortMigrationRequest, AbortMigrationResponse, CheckMigrationResponse, FinishMigrationRequest,
@@ -16,8 +16,10 @@ use proto::{NodeId, VmSpec};
 use tonic::{Request, Response, Status};
 
 use super::{Api, parse_name};
+use crate::clock::boottime_ns;
 use crate::migration::{Incoming, MigrationError, vm_of};
 use crate::node::Node;
+use crate::reconcile::fenced_locks;
 use crate::storage::Pools;
 use crate::vms::{Change, refit};
 
@@ -73,12 +75,15 @@ impl Peer for Api {
         let message = request.into_inner();
         let vm = parse_name(&message.vm)?;
         let job = Arc::new(node.jobs.begin(&vm).await);
-        expected(&node, &vm, from, &message).await?;
+        let placement = expected(&node, &vm, from, &message).await?;
+        let fenced = fenced_locks(&placement, node.lease.timing(), boottime_ns());
         let pools = Pools::new(node.store.pools(Consistency::Linearizable).await?);
         let networks = node.store.networks(Consistency::Linearizable).await?;
         let deadline_ns = node.lease.deadline_ns();
-        let prepared =
-            incoming(&node).prepare(&message, &pools, &networks, deadline_ns, job.clone()).await;
+        let prepared = incoming(&node)
+            .passing(fenced)
+            .prepare(&message, &pools, &networks, deadline_ns, job.clone())
+            .await;
         // Disks may have been made for it, whatever becomes of it.
         node.transit.notify_one();
         let prepared = prepared?;
@@ -194,7 +199,7 @@ async fn expected(
     vm: &proto::Name,
     from: NodeId,
     request: &PrepareMigrationRequest,
-) -> Result<(), Status> {
+) -> Result<Placement, Status> {
     let placement = node.store.placement(vm).await?;
     let placement = placement.ok_or_else(|| super::super::vms::unknown_vm(vm))?.value;
     let moving = placement.phase == Phase::Migrating { target: node.id };
@@ -204,7 +209,7 @@ async fn expected(
     takes_vms(node)?;
     let same = placement.generation.0 == request.generation && placement.vm_id == vm_of(request)?;
     if placement.owner == from && same && moving {
-        return Ok(());
+        return Ok(placement);
     }
     Err(Status::failed_precondition(format!(
         "VM `{vm}` is not being moved from {} to {}: it is {} at {}, generation {}",

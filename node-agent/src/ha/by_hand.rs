@@ -79,7 +79,7 @@ async fn carry_out(
     let Some(claim) = node.leader.begin_fencing(*dead, epoch, by_word) else { return Ok(None) };
     // Whatever machine comes as this node next, it is not the one that is off.
     let txn = txn_of(epoch).delete(keys::lease_holder(*dead));
-    let outcome = fence(node, snapshot, claim, epoch, txn, *dead, *fenced, vms, reason);
+    let outcome = fence(node, snapshot, claim, epoch, txn, *dead, *fenced, vms, reason, true);
     let outcome = outcome.await;
     outcome.map(Some).map_err(|_| Status::unavailable("the agent is ending"))
 }

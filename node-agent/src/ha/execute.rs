@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::{Txn, TxnOutcome};
-use ha_manager::{Action, Edit, FencedVm, VmRef, edits};
+use ha_manager::{Action, Edit, FencedVm, VmRef, edits, edits_confirmed_off};
 use proto::record::{FailuresRecord, FencedRecord, Phase, Placement};
 use proto::v1::tasks_client::TasksClient;
 use proto::v1::vms_client::VmsClient;
@@ -70,7 +70,9 @@ pub(super) async fn execute(node: &Arc<Node>, snapshot: &Snapshot, action: Actio
                         FailuresRecord { at_unix_ms: failures, quarantine, forgiven: None };
                     txn = txn.put(keys::failures(dead), json(&record));
                 }
-                let fenced = fence(node, snapshot, claim, epoch, txn, dead, fenced, &vms, &reason);
+                let off = node.leader.is_confirmed_off(dead);
+                let fenced =
+                    fence(node, snapshot, claim, epoch, txn, dead, fenced, &vms, &reason, off);
                 // Nobody waits: what becomes of it is seen by the next plan.
                 tokio::spawn(on_again(node.clone(), dead, fenced));
             }
@@ -155,6 +157,7 @@ pub(super) fn fence(
     fenced: Revision,
     vms: &[FencedVm],
     reason: &str,
+    confirmed_off: bool,
 ) -> oneshot::Receiver<Fenced> {
     let record =
         FencedRecord { term: epoch.term, by: node.id, reason: reason.to_owned(), vms: became(vms) };
@@ -162,6 +165,7 @@ pub(super) fn fence(
     let txn = txn.if_revision(key.clone(), fenced).put(key, json(&record));
     let (vms, failures, reason_) = (vms.to_vec(), Vec::new(), reason.to_owned());
     let action = Action::Fence { node: dead, fenced, vms, failures, reason: reason_ };
+    let edits = if confirmed_off { edits_confirmed_off } else { edits };
     let txn = with_edits(txn, edits(&snapshot.state, &action));
     // Named, so that asking again tells the outcome instead of doing it twice.
     let txn = txn.named(format!("fence-{}-{}", node.id, uuid::Uuid::new_v4()), 1);

@@ -449,6 +449,11 @@ impl Leader {
         }
     }
 
+    /// Whether a fence agent has confirmed that the node is off, and it has not been heard since.
+    pub(super) fn is_confirmed_off(&self, node: NodeId) -> bool {
+        self.lock().power.get(&node).is_some_and(|(power, _)| *power == PowerFencing::Confirmed)
+    }
+
     /// The node was confirmed to be off; from now on it may be on again.
     pub(super) fn take_confirmed_off(&self, node: NodeId) -> bool {
         let mut inner = self.lock();

@@ -99,9 +99,13 @@ impl Beat {
     }
 
     fn allowed(&self) -> Allowed {
-        let alive = self.ha_processes();
+        // The processes first: one that ends is counted as in flight before it leaves them.
+        let processes = self.ha_processes();
+        let in_flight = self.node.supervisor.ended_in_flight();
+        let alive = processes + in_flight;
         let of_former = !self.had_lease() && self.former.may_pet(boottime_ns());
-        Allowed { pet: self.node.lease.may_pet(alive) || of_former, stop: alive == 0 }
+        let stop = processes == 0 && (in_flight == 0 || self.node.lease.is_fresh());
+        Allowed { pet: self.node.lease.may_pet(alive) || of_former, stop }
     }
 
     fn had_lease(&self) -> bool {

@@ -8,6 +8,7 @@ use proto::v1::{FinishMigrationResponse, PrepareMigrationRequest, PrepareMigrati
 use proto::{CPUS_MAX, Generation, LifeSign, NIC_QUEUES_MAX, Name, VmId, VmSpec};
 use vmm_core::machine::VARIABLES_IMAGE;
 use vmm_core::memory::fault::Userfault;
+use vmm_core::virtio::FencedLock;
 
 use super::{LocalFiles, Manifest, MigrationError, MovedDisk, PROTOCOL};
 use crate::hardware;
@@ -26,13 +27,20 @@ pub struct Incoming {
     listen: IpAddr,
     /// The host that sources reach them at.
     advertise: String,
+    fenced_locks: Vec<FencedLock>,
 }
 
 impl Incoming {
     /// Receives on `listen`; sources connect to `advertise` (a host name or address).
     #[must_use]
     pub fn new(supervisor: Supervisor, listen: IpAddr, advertise: String) -> Self {
-        Self { supervisor, listen, advertise }
+        Self { supervisor, listen, advertise, fenced_locks: Vec::new() }
+    }
+
+    /// The same, for a VM whose disks may still have these locks of fenced generations.
+    #[must_use]
+    pub(crate) fn passing(self, fenced_locks: Vec<FencedLock>) -> Self {
+        Self { fenced_locks, ..self }
     }
 
     /// Starts a receiving VM process. An HA VM needs this node's lease deadline. The disks that come with
@@ -58,6 +66,7 @@ impl Incoming {
             self.resolve(request, pools, networks, Disks::Make, guard).await?;
         let name = launch.name.clone();
         launch.deadline_ns = deadline_ns.filter(|_| launch.ha);
+        launch.fenced_locks.clone_from(&self.fenced_locks);
         launch.incoming = Some(IncomingLaunch {
             migration_id: request.migration_id.clone(),
             source_fingerprint: request.source_fingerprint.clone(),

@@ -122,6 +122,7 @@ mod tests {
             deadline_ns: None,
             incoming: None,
             saved: Vec::new(),
+            fenced_locks: Vec::new(),
             spec: spec_then,
         };
         let then = Manifest::of(launch);

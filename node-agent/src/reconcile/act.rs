@@ -1,10 +1,12 @@
 //! Carries out one [`Step`] for one VM, whose job the caller holds.
 
+use ha_manager::locks::{delay_has_passed, pass_after_ms};
 use ha_manager::owner::{self, Ended, Step};
 use proto::Name;
-use proto::record::{Phase, Placement};
+use proto::record::{EndProof, Phase, Placement, WaitCause};
 
-use super::{Memory, launch, resume};
+use super::{Memory, launch, locks, resume, wait};
+use crate::clock::boottime_ns;
 use crate::events::stamped;
 use crate::node::Node;
 use crate::ready;
@@ -24,6 +26,8 @@ pub(super) enum ActError {
     Changed,
     #[error("its process ended meanwhile")]
     Ended,
+    #[error("its start waits")]
+    Waits,
     #[error("{}", .0.message())]
     LetGo(#[from] tonic::Status),
 }
@@ -53,13 +57,13 @@ pub(super) async fn act(
     let seen = process.as_ref().map(RunningVm::seen);
     let step = owner::decide(node.id, value, seen.as_ref(), starting, node.lease.may_start());
     let (placement, process) = (placement.as_ref(), process.as_ref());
-    let acting = Acting { node, vm, deadline_ns, placement, process };
+    let acting = Acting { node, memory, vm, deadline_ns, placement, process };
     match step {
         Step::Leave if forget_failures => acting.put(owner::forget_failures).await,
         Step::Leave => Ok(()),
         Step::Start => acting.start().await,
         Step::MarkStarted => acting.mark_started().await,
-        Step::MarkLost => acting.mark_lost(memory).await,
+        Step::MarkLost => acting.mark_lost().await,
         Step::Stop => acting.stop().await,
         Step::MarkStopped => acting.mark_stopped().await,
         Step::Kill => acting.kill().await,
@@ -72,6 +76,7 @@ pub(super) async fn act(
 
 struct Acting<'a> {
     node: &'a Node,
+    memory: &'a Memory,
     vm: &'a Name,
     /// The lease's, from before the placement was read.
     deadline_ns: Option<u64>,
@@ -110,14 +115,17 @@ impl Acting<'_> {
         if matches!(permit, Some(None)) {
             return Ok(()); // the machine goes down, or has not said yet that it is back
         }
-        tracing::info!(vm = %self.vm, generation = %present.value.generation, "starting");
+        if present.value.waits_for().is_none() {
+            tracing::info!(vm = %self.vm, generation = %present.value.generation, "starting");
+        }
         let Some(resume) = &present.value.resume else {
-            return self.run(launch::make_launch(self.node, self.vm, &present.value).await).await;
+            let made = launch::make_launch(self.node, self.vm, &present.value).await;
+            return self.run(made, true).await;
         };
         let now = self.take_resume(present, &resume.snapshot).await?;
         let made = resume::make_launch(self.node, self.vm, &now.value, resume).await;
-        let Self { node, vm, deadline_ns, process, .. } = *self;
-        Acting { node, vm, deadline_ns, placement: Some(&now), process }.run(made).await
+        // After a wait it would boot, and nobody would be told that the snapshot's memory was not used.
+        Acting { placement: Some(&now), ..*self }.run(made, false).await
     }
 
     /// Puts that the VM does not go on from a snapshot's memory again, before it does: its disks are others from then on,
@@ -137,25 +145,71 @@ impl Acting<'_> {
         now.filter(|now| now.value == placement).ok_or(ActError::Changed)
     }
 
-    async fn run(&self, made: Result<Launch, launch::LaunchError>) -> Result<(), ActError> {
+    async fn run(
+        &self,
+        made: Result<Launch, launch::LaunchError>,
+        may_wait: bool,
+    ) -> Result<(), ActError> {
         let Some(present) = self.placement else { return Ok(()) };
-        let failure = match made {
-            Ok(launch) => match self.node.supervisor.start(self.bound(launch).await?).await {
-                Ok(_) => {
-                    tracing::info!(vm = %self.vm, generation = %present.value.generation, "started");
-                    return self.mark_started().await;
+        let (failure, cause) = match self.with_locks(made, &present.value).await {
+            Ok(launch) => {
+                let has_tries = wait::has_tries_left(&present.value, &launch.spec.ha);
+                match self.node.supervisor.start(self.bound(launch).await?).await {
+                    Ok(_) => {
+                        tracing::info!(vm = %self.vm, generation = %present.value.generation, "started");
+                        return self.mark_started().await;
+                    }
+                    Err(error) if !says_failed(&error) => return Ok(()),
+                    Err(error) => {
+                        let disarmed = self.node.store.disarmed().await?;
+                        let relocates = has_tries && owner::looked_after(&present.value, disarmed);
+                        (error.to_string(), wait::of_start(&error, relocates))
+                    }
                 }
-                Err(error) if !says_failed(&error) => return Ok(()),
-                Err(error) => error.to_string(),
-            },
+            }
             Err(launch::LaunchError::Record(error)) => return Err(error.into()),
-            Err(error) => error.to_string(),
+            Err(error) => (error.to_string(), wait::of_launch(&error)),
         };
+        if let Some(cause) = cause.filter(|_| may_wait) {
+            return self.mark_waiting(&present.value, cause, &failure).await;
+        }
         tracing::warn!(vm = %self.vm, "start failed: {failure}");
         let here = self.node.name();
         let disarmed = self.node.store.disarmed().await?;
         self.put_event(|placement| owner::start_failed(placement, here.as_str(), failure, disarmed))
             .await
+    }
+
+    /// Adds the locks that the process may pass, and checks that no other is in its way.
+    async fn with_locks(
+        &self,
+        made: Result<Launch, launch::LaunchError>,
+        placement: &Placement,
+    ) -> Result<Launch, launch::LaunchError> {
+        let read_ns = self.memory.fenced.of(self.vm, placement);
+        let fenced_locks = locks::fenced_locks(placement, self.node.lease.timing(), read_ns);
+        let launch = Launch { fenced_locks, ..made? };
+        locks::check_disks(self.node, &launch, placement).await?;
+        Ok(launch)
+    }
+
+    /// Always an error, so that the next try comes after a pause.
+    async fn mark_waiting(
+        &self,
+        present: &Placement,
+        cause: WaitCause,
+        why: &str,
+    ) -> Result<(), ActError> {
+        let here = self.node.name();
+        if let Some((waiting, event)) = owner::start_waits(present, here.as_str(), cause, why) {
+            tracing::warn!(vm = %self.vm, "its start waits: {why}");
+            self.put_event(|placement| {
+                *placement = waiting;
+                event
+            })
+            .await?;
+        }
+        Err(ActError::Waits)
     }
 
     /// Its files may have been long in answering, and the lease's deadline of before has passed: gives it
@@ -174,20 +228,28 @@ impl Acting<'_> {
     async fn mark_started(&self) -> Result<(), ActError> {
         let here = self.node.name();
         let waits = ready::sign(self.node, self.vm).await?.is_some();
-        self.put_event(|placement| owner::started(placement, here.as_str(), waits)).await
+        let delay_ms = pass_after_ms(self.node.lease.timing(), EndProof::Watchdog);
+        self.put_event(|placement| {
+            let read_ns = self.memory.fenced.of(self.vm, placement);
+            if delay_ms.is_some_and(|ms| read_ns + ms * 1_000_000 <= boottime_ns()) {
+                delay_has_passed(placement);
+            }
+            owner::started(placement, here.as_str(), waits)
+        })
+        .await
     }
 
     /// It should run here and does not.
-    async fn mark_lost(&self, memory: &Memory) -> Result<(), ActError> {
+    async fn mark_lost(&self) -> Result<(), ActError> {
         let Some(present) = self.placement else { return Ok(()) };
         let generation = present.value.generation;
-        let reason = memory.exit(self.vm, generation);
+        let reason = self.memory.exit(self.vm, generation);
         let here = self.node.name();
         let disarmed = self.node.store.disarmed().await?;
         self.put_event(|placement| owner::lost(placement, ended(reason), here.as_str(), disarmed))
             .await?;
         // Not before: a guest that switched itself off would be started again.
-        memory.forget_exit(self.vm, generation);
+        self.memory.forget_exit(self.vm, generation);
         Ok(())
     }
 

@@ -10,8 +10,10 @@
 
 mod act;
 mod launch;
+mod locks;
 mod resume;
 mod turns;
+mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,6 +27,7 @@ use turns::Turns;
 
 pub(crate) use launch::STORAGE_LIMIT;
 pub use launch::{LaunchError, make_launch, may_run};
+pub(crate) use locks::fenced_locks;
 
 use crate::node::Node;
 use crate::store::BoardView;
@@ -45,6 +48,7 @@ pub(crate) struct Memory {
     /// Since when processes were seen bound for nothing, for [`BOUND_FOR_NOTHING`].
     bound: Mutex<BTreeMap<Name, Instant>>,
     starts: Turns,
+    fenced: locks::FirstRead,
 }
 
 impl Memory {
@@ -175,8 +179,13 @@ fn look(
     memory.keep_those(|name| processes.contains_key(name));
     let names: BTreeSet<&Name> =
         awake.names(node.id, &view).iter().chain(processes.keys()).collect();
+    memory.fenced.retain(|name| names.contains(name));
     for name in names {
         let placement = view.placements.get(name).map(|placement| &placement.value);
+        if let Some(placement) = placement {
+            // The delay before a fenced lock is passed runs while the start waits for its turn.
+            memory.fenced.of(name, placement);
+        }
         let process = processes.get(name);
         let starting = process.is_none() && node.supervisor.is_busy(name);
         let seen = process.map(RunningVm::seen);

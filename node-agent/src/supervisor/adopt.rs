@@ -5,7 +5,9 @@ use std::sync::Arc;
 use proto::Name;
 
 use super::process::ProcessHandle;
-use super::{Entry, Files, Live, RunningVm, StateFile, Supervisor, VmError, VmState, client};
+use super::{
+    Entry, ExitReason, Files, Live, RunningVm, StateFile, Supervisor, VmError, VmState, client,
+};
 use crate::clock;
 
 impl Supervisor {
@@ -25,8 +27,12 @@ impl Supervisor {
     }
 
     fn adopt(&self, name: &Name, files: Files) -> Result<(), VmError> {
-        let Some(state) = files.read_state_if_any()? else { return Ok(()) };
+        let Some(state) = files.read_state_if_any()? else {
+            self.shared.in_flight.after_restart(&files);
+            return Ok(());
+        };
         let Some(process) = reopen(&files, &state)? else {
+            self.shared.in_flight.after_restart(&files);
             tracing::info!(vm = %name, pid = state.pid, "its process ended while no agent ran");
             self.clean_up(&files, &state);
             return Ok(());
@@ -40,6 +46,11 @@ impl Supervisor {
         tracing::info!(vm = %name, pid = live.process.pid(), "adopted");
         self.admit(Arc::new(live));
         Ok(())
+    }
+
+    /// How many HA VM processes have ended whose last requests may still reach their storage.
+    pub(crate) fn ended_in_flight(&self) -> usize {
+        self.shared.in_flight.count()
     }
 
     /// Takes a process into the books and watches it.
@@ -65,9 +76,16 @@ impl Supervisor {
         });
     }
 
-    fn retire(&self, live: &Arc<Live>, reason: super::ExitReason) {
+    fn retire(&self, live: &Arc<Live>, reason: ExitReason) {
         let name = &live.state.name;
         tracing::info!(vm = %name, %reason, "its process ended");
+        let drained = matches!(
+            reason,
+            ExitReason::GuestShutdown | ExitReason::Stopped | ExitReason::Migrated
+        );
+        if live.is_ha() && !drained {
+            self.shared.in_flight.after_end(&live.files);
+        }
         self.shared.deadlines.remove(name);
         self.clean_up(&live.files, &live.state);
         let generation = live.last().generation;
@@ -152,8 +170,8 @@ mod tests {
     use proto::v1::VmProcessStatus;
 
     use super::*;
+    use crate::supervisor::SupervisorConfig;
     use crate::supervisor::test_strangers::Stranger;
-    use crate::supervisor::{ExitReason, SupervisorConfig};
 
     #[tokio::test]
     async fn a_process_of_another_boot_is_not_touched() {

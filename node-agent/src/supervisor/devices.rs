@@ -14,7 +14,7 @@ use proto::v1::{
 use proto::{ByteSize, DiskFormat, Name, VmSpec};
 use tonic::{Code, Status};
 use vm_process::{Tap, handover, open_vhost};
-use vmm_core::virtio::Backing;
+use vmm_core::virtio::{Backing, open_image};
 
 use super::{Launch, Live, Supervisor, VmError, cgroup};
 use crate::network::ensure_bridge;
@@ -187,11 +187,9 @@ impl Live {
 
     /// Opens an image as the process itself does at its start.
     async fn open(&self, path: &Path, readonly: bool) -> Result<File, VmError> {
-        let mut how = File::options();
-        how.read(true).write(!readonly);
         let file = path.to_owned();
         // Storage that hangs holds up this alone, and not for ever.
-        let opening = tokio::task::spawn_blocking(move || how.open(file));
+        let opening = tokio::task::spawn_blocking(move || open_image(&file, readonly));
         let opened = match tokio::time::timeout(LIMIT, opening).await {
             Ok(Ok(opened)) => opened,
             Ok(Err(error)) => Err(io::Error::other(error)),

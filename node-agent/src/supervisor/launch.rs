@@ -174,6 +174,7 @@ pub fn resolve(
         deadline_ns: None,
         incoming: None,
         saved: Vec::new(),
+        fenced_locks: Vec::new(),
     })
 }
 

@@ -8,13 +8,15 @@ use std::path::Path;
 use nix::sys::signal::Signal;
 use proto::Name;
 
+use super::in_flight::InFlight;
 use super::process::ProcessHandle;
 use super::{Files, adopt};
 
 /// What was found in the run folder. Processes leave it when they have ended; none comes to it.
 #[derive(Debug)]
 pub(crate) struct LeftRunning {
-    processes: Vec<(Name, ProcessHandle)>,
+    processes: Vec<(Name, ProcessHandle, Files)>,
+    in_flight: InFlight,
     /// How many may run although nothing certain is known of them.
     unknown: usize,
 }
@@ -22,7 +24,7 @@ pub(crate) struct LeftRunning {
 impl LeftRunning {
     /// Looks once: an agent that is not a member yet starts none.
     pub(crate) fn find(run_dir: &Path) -> Self {
-        let mut left = Self { processes: Vec::new(), unknown: 0 };
+        let mut left = Self { processes: Vec::new(), in_flight: InFlight::default(), unknown: 0 };
         match Files::all_if_any(run_dir) {
             Ok(found) => found.iter().for_each(|(name, files)| left.look_at(name, files)),
             Err(error) => left.note_unknown(&error),
@@ -36,8 +38,8 @@ impl LeftRunning {
             Some(_) | None => Ok(None),
         });
         match process {
-            Ok(Some(process)) => self.processes.push((name.clone(), process)),
-            Ok(None) => {}
+            Ok(Some(process)) => self.processes.push((name.clone(), process, files.clone())),
+            Ok(None) => self.in_flight.after_restart(files),
             Err(error) => self.note_unknown(&error),
         }
     }
@@ -49,17 +51,19 @@ impl LeftRunning {
 
     /// How many may still run.
     pub(crate) fn alive(&mut self) -> usize {
-        self.processes.retain(|(_, process)| !process.has_ended());
-        self.processes.len() + self.unknown
+        for (.., files) in self.processes.extract_if(.., |(_, process, _)| process.has_ended()) {
+            self.in_flight.after_end(&files);
+        }
+        self.processes.len() + self.unknown + self.in_flight.count()
     }
 
     /// Kills them all and says which were told. They are gone when [`Self::alive`] says so.
     pub(crate) fn kill(&self) -> Vec<Name> {
-        let told = self.processes.iter().filter(|(name, process)| {
+        let told = self.processes.iter().filter(|(name, process, _)| {
             let told = process.signal(Signal::SIGKILL);
             told.inspect_err(|errno| tracing::error!(vm = %name, %errno, "cannot be killed"))
                 .is_ok()
         });
-        told.map(|(name, _)| name.clone()).collect()
+        told.map(|(name, ..)| name.clone()).collect()
     }
 }

@@ -26,6 +26,7 @@ mod ha;
 mod ha_tests;
 mod health;
 mod heartbeat;
+mod in_flight;
 mod launch;
 mod left;
 mod memory;
@@ -361,6 +362,7 @@ struct Shared {
     vms: Mutex<BTreeMap<Name, Entry>>,
     exits: mpsc::UnboundedSender<VmExited>,
     deadlines: deadline::Renewer,
+    in_flight: in_flight::InFlight,
     /// The latest deadline of the node's lease, `CLOCK_BOOTTIME` in nanoseconds.
     renewed_ns: AtomicU64,
 }
@@ -425,6 +427,7 @@ impl Supervisor {
             vms: Mutex::default(),
             exits,
             deadlines: deadline::Renewer::new(),
+            in_flight: in_flight::InFlight::default(),
             renewed_ns: AtomicU64::new(0),
         };
         Ok((Self { shared: Arc::new(shared) }, receiver))

@@ -71,6 +71,14 @@ pub enum StartError {
         /// Its words.
         reason: String,
     },
+    /// Another process holds the lock of one of its disks.
+    #[error("VM `{name}` did not start: {reason}")]
+    DiskInUse {
+        /// The VM.
+        name: Name,
+        /// Its process's words.
+        reason: String,
+    },
     /// The process ended or hung before it was ready.
     #[error("VM `{name}`: its process {how} before it was ready: {tail}")]
     Lost {
@@ -234,6 +242,9 @@ impl Supervisor {
             }
             Ok(Ok(Startup::Failed { reason })) => {
                 return Err(StartError::Refused { name: name.clone(), reason });
+            }
+            Ok(Ok(Startup::DiskInUse { reason })) => {
+                return Err(StartError::DiskInUse { name: name.clone(), reason });
             }
             Ok(Ok(Startup::Ready { listen, fingerprint })) => (listen, fingerprint),
         };

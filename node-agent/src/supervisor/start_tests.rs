@@ -54,6 +54,7 @@ fn launch(name: &Name, ha: bool) -> Launch {
         deadline_ns: ha.then(|| crate::clock::boottime_ns() + 60_000_000_000),
         incoming: None,
         saved: Vec::new(),
+        fenced_locks: Vec::new(),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cluster::FileChange;
-use ha_manager::{Mobility, Observations, VmView, check_start, place};
+use ha_manager::{Mobility, Observations, VmView, check_stopped, place_stopped};
 use proto::record::{Phase, Placement, PoolRecord};
 use proto::v1::storage_client::StorageClient;
 use proto::v1::{CreateVmRequest, CreateVmResponse, ListImagesRequest};
@@ -90,8 +90,14 @@ pub(crate) fn choose(
 ) -> Result<NodeId, Status> {
     if wanted.is_empty() {
         let nowhere = nowhere(spec);
-        return place(&snapshot.state, observations, &snapshot.policy, &spec.name, &nowhere, false)
-            .map_err(|none| Status::failed_precondition(none.to_string()));
+        return place_stopped(
+            &snapshot.state,
+            observations,
+            &snapshot.policy,
+            &spec.name,
+            &nowhere,
+        )
+        .map_err(|none| Status::failed_precondition(none.to_string()));
     }
     let id = node.find(wanted).ok_or_else(|| unknown_node(wanted))?;
     fits(snapshot, observations, spec, id).map_err(|denied| {
@@ -108,7 +114,7 @@ fn fits(
     node: NodeId,
 ) -> Result<(), ha_manager::Denied> {
     let (state, policy) = (&snapshot.state, &snapshot.policy);
-    check_start(state, observations, policy, &spec.name, &nowhere(spec), node)
+    check_stopped(state, observations, policy, &spec.name, &nowhere(spec), node)
 }
 
 /// A VM that is to be made.

@@ -478,6 +478,7 @@ mod tests {
                 deadline_ns: None,
                 incoming: None,
                 saved: Vec::new(),
+                fenced_locks: Vec::new(),
             }
         };
         // Its first card has gone; the second one is the first now, and has kept its address.

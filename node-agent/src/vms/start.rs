@@ -2,11 +2,12 @@
 //! in the placement, and waits for what the owner makes of it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster::Txn;
 use ha_manager::requested::ask;
 use ha_manager::{Admitted, Policy, StartDenied, admit, owner};
-use proto::record::{Phase, Placement, Requested};
+use proto::record::{Phase, Placement, Requested, WaitCause};
 use proto::{Name, NodeId, Revision, keys};
 use tonic::Status;
 
@@ -16,7 +17,7 @@ use crate::api::forward::Caller;
 use crate::events::stamped;
 use crate::ha::{hear_out, observe};
 use crate::node::Node;
-use crate::store::{Versioned, giving_to};
+use crate::store::{BoardView, Versioned, giving_to};
 use crate::task::{TaskContext, TaskFailure};
 use crate::telemetry::LastFailure;
 
@@ -123,6 +124,25 @@ fn tried_again(placement: &Placement) -> Option<&str> {
     placement.message.as_deref().filter(|_| placement.phase == Phase::Recovering)
 }
 
+/// Returns the VM's message once its start has waited for so long that nobody should watch it.
+async fn waits_for_long(node: &Node, vm: &Name, asked: Revision) -> String {
+    const PATIENCE: Duration = Duration::from_secs(10);
+    /// Long enough for HA to find that the node has lost a pool, and to choose another.
+    const PATIENCE_WITH_HA: Duration = Duration::from_secs(45);
+    let waiting = |view: &BoardView| {
+        let placement = &view.placements.get(vm).filter(|_| view.revision >= asked)?.value;
+        let may_move = placement.waits_for()? != WaitCause::Lock && placement.ha;
+        Some((placement.message.clone()?, if may_move { PATIENCE_WITH_HA } else { PATIENCE }))
+    };
+    while let Some((_, patience)) = node.board.wait_for(waiting).await {
+        tokio::time::sleep(patience).await;
+        if let Some((message, _)) = waiting(&node.board.view()) {
+            return message;
+        }
+    }
+    std::future::pending().await
+}
+
 /// Waits for the owner's word on the start that was committed at revision `asked`.
 async fn wait(
     node: &Node,
@@ -170,6 +190,9 @@ async fn wait(
             task.log(format!("{vm} runs on {name}"));
             Ok(Some(serde_json::json!({ "node": name })))
         }
+        waits = waits_for_long(node, vm, asked) => Err(TaskFailure::Failed(format!(
+            "VM `{vm}` is {waits}. It starts by itself when that is over; `clusterctl vm stop {vm}` cancels the start"
+        ))),
         () = task.cancel().cancelled() => Err(TaskFailure::Failed(format!(
             "no longer waiting; {to} goes on starting `{vm}`: use `clusterctl vm stop {vm}`"
         ))),

@@ -30,7 +30,7 @@ use vmm_core::machine::{Machine, MachineError, MachineEvent, ResetCause};
 use vmm_core::memory::fault::Userfault;
 use vmm_core::migrate::tls::Identity;
 use vmm_core::migrate::{Fetching, MigrationVm, Pagemap};
-use vmm_core::virtio::ConsolePort;
+use vmm_core::virtio::{ConsolePort, Writer};
 
 use super::announce::Announcer;
 use super::deadline::Binding;
@@ -43,10 +43,13 @@ use super::heartbeat::Heart;
 pub(super) use state::{Copying, Phase, State};
 
 /// How long the disks' locks are waited for: the source of a migration lets go of them when it hears
-/// of the commit, and a process that was killed may take a moment to be gone.
+/// of the commit, a process that was killed may take a moment to be gone, and a fenced generation's lock is passed
+/// after a delay. The agent retries a start that needs longer.
 const LOCK_LIMIT: Duration = Duration::from_secs(5);
-/// How often they are tried: all of it is downtime.
+/// The shortest and the longest pause between two tries. The first ones are a migration's downtime; on NFS each try is
+/// several calls to the server.
 const LOCK_AGAIN: Duration = Duration::from_millis(1);
+const LOCK_AGAIN_MAX: Duration = Duration::from_millis(100);
 /// How long a status waits for a change that is under way.
 const STATUS_LIMIT: Duration = Duration::from_secs(1);
 const STATUS_AGAIN: Duration = Duration::from_millis(5);
@@ -58,6 +61,8 @@ const LOG_LIMIT: Duration = Duration::from_millis(200);
 pub(super) struct Control {
     pub(super) name: Name,
     pub(super) vm_id: VmId,
+    /// In whose name its disks are locked.
+    pub(super) writer: Writer,
     pub(super) machine: Arc<Machine>,
     pub(super) gate: WriteGate,
     pub(super) binding: Binding,
@@ -90,6 +95,8 @@ pub(super) struct Control {
 pub(super) struct Parts {
     pub(super) name: Name,
     pub(super) vm_id: VmId,
+    /// In whose name its disks are locked.
+    pub(super) writer: Writer,
     pub(super) generation: Generation,
     pub(super) ha: bool,
     pub(super) machine: Arc<Machine>,
@@ -114,6 +121,7 @@ impl Control {
         Self {
             name: parts.name,
             vm_id: parts.vm_id,
+            writer: parts.writer,
             machine: parts.machine,
             gate: parts.gate,
             binding: Binding::new(parts.ha),
@@ -250,9 +258,12 @@ impl Control {
     fn lock_images(&self) -> Result<(), MachineError> {
         let begin = Instant::now();
         loop {
+            let until_pass = self.writer.passes_all_at_ns().checked_sub(boottime_ns());
+            let until_pass = until_pass.map_or(LOCK_AGAIN_MAX, Duration::from_nanos);
             match self.machine.lock_images() {
                 Err(error) if error.is_in_use() && begin.elapsed() < LOCK_LIMIT => {
-                    std::thread::sleep(LOCK_AGAIN);
+                    let pause = (begin.elapsed() / 16).min(LOCK_AGAIN_MAX).min(until_pass);
+                    std::thread::sleep(pause.max(LOCK_AGAIN));
                 }
                 outcome => return outcome,
             }

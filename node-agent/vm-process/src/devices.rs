@@ -9,7 +9,9 @@ use proto::DiskFormat;
 use proto::v1::{DeviceList, LimitRequest, NetworkCard, PlugRequest, UnplugRequest};
 use tonic::Status;
 use vmm_core::pci::NewDevice;
-use vmm_core::virtio::{Backing, BlockConfig, Image, NetConfig, NicStatus, RateLimits, Tap};
+use vmm_core::virtio::{
+    Backing, BlockConfig, Image, NetConfig, NicStatus, RateLimits, Tap, Writer,
+};
 
 use super::control::{Control, internal};
 use super::handover;
@@ -38,7 +40,7 @@ impl Control {
         let mut files = handover::receive(&self.arrivals.files).into_iter();
         let file =
             files.next().ok_or_else(|| Status::failed_precondition("its file has not come"))?;
-        let device = new_device(request, file, files, state.writes_through);
+        let device = new_device(request, file, files, state.writes_through, &self.writer);
         let device = device.map_err(|error| internal(error.as_ref()))?;
         self.machine.plug(device).map_err(|error| internal(&error))
     }
@@ -112,11 +114,12 @@ fn new_device(
     file: OwnedFd,
     mut more: impl Iterator<Item = OwnedFd>,
     writes_through: bool,
+    writer: &Writer,
 ) -> Result<NewDevice, Box<dyn Error + Send + Sync>> {
     Ok(match parse(&request.device)? {
         Backing::Disk(path) => {
             let format = if request.qcow2 { DiskFormat::Qcow2 } else { DiskFormat::Raw };
-            let image = Image::from_file(file.into(), &path, request.readonly)?;
+            let image = Image::from_file(file.into(), &path, request.readonly)?.with_writer(writer);
             let mut image = image.with_format(format)?;
             if let Some(again) = more.next() {
                 image = image.with_reporter(again.into());

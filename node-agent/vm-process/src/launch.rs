@@ -10,7 +10,7 @@ use proto::{
 use serde::{Deserialize, Serialize};
 use vmm_core::cpuid::{CpuidEntry, CpuidList};
 use vmm_core::machine::VARIABLES_IMAGE;
-use vmm_core::virtio::{Backing, RateLimits};
+use vmm_core::virtio::{Backing, FencedLock, RateLimits, Writer};
 
 use super::folder::Folder;
 
@@ -41,6 +41,11 @@ pub enum Startup {
     /// It cannot, and the process ends.
     Failed {
         /// Why, for people.
+        reason: String,
+    },
+    /// Another process holds the lock of one of its disks, and the process ends.
+    DiskInUse {
+        /// Which, for people.
         reason: String,
     },
 }
@@ -85,6 +90,9 @@ pub struct Launch {
     /// memory. Empty: none.
     #[serde(default)]
     pub saved: Vec<PathBuf>,
+    /// The disk locks of fenced generations that it may pass.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fenced_locks: Vec<FencedLock>,
 }
 
 /// Boot files as paths of this node.
@@ -170,6 +178,14 @@ pub struct IncomingLaunch {
 }
 
 impl Launch {
+    /// In whose name it locks its disks. A receiving process runs at the generation that the commit will give it.
+    #[must_use]
+    pub fn writer(&self) -> Writer {
+        let generation =
+            if self.incoming.is_some() { self.generation.next() } else { self.generation };
+        Writer { vm_id: self.vm_id, generation, fenced: self.fenced_locks.clone() }
+    }
+
     /// Whether its guest has run before, and does not begin anew.
     #[must_use]
     pub fn goes_on(&self) -> bool {
@@ -290,6 +306,7 @@ mod tests {
             deadline_ns: None,
             incoming: None,
             saved: Vec::new(),
+            fenced_locks: Vec::new(),
             spec,
         };
         let has = ["/pool/p/c", "/pool/p/a", "cloud-init"].map(|path| Backing::Disk(path.into()));

@@ -57,7 +57,7 @@ use std::sync::mpsc::Receiver;
 use nix::sys::prctl::set_name;
 use proto::v1::vm_process_server::VmProcessServer;
 use tokio_stream::wrappers::UnixListenerStream;
-use vmm_core::machine::{Machine, MachineEvent};
+use vmm_core::machine::{Machine, MachineError, MachineEvent};
 use vmm_core::migrate::MovedDisk;
 use vmm_core::migrate::tls::Identity;
 use vmm_core::threads::{self, Kind};
@@ -118,7 +118,10 @@ fn run_vm(launch_file: &Path) -> ExitCode {
         Err(error) => {
             let reason = control::chain(error.as_ref());
             tracing::error!(reason, "not started");
-            startup.failed(reason);
+            match error.downcast_ref().is_some_and(MachineError::is_in_use) {
+                true => startup.disk_in_use(reason),
+                false => startup.failed(reason),
+            }
             ExitCode::FAILURE
         }
     }
@@ -171,6 +174,7 @@ fn run(process: &ProcessLaunch, opened: Opened) -> Result<Started, BoxError> {
     let control = Arc::new(Control::new(Parts {
         name: launch.name.clone(),
         vm_id: launch.vm_id,
+        writer: launch.writer(),
         generation: launch.generation,
         ha: launch.ha,
         machine,

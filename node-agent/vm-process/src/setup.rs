@@ -149,11 +149,12 @@ fn machine_config(
     config.device_events = log_device_events();
     let file = append(&files.console_log())?;
     config.serial_log = Some(LogFile { file, limit_bytes: CONSOLE_LOG_BYTES });
+    let writer = launch.writer();
     if let Some(variables) = &launch.variables {
-        config.variables = Some(Image::open(&variables.path, false)?);
+        config.variables = Some(Image::open(&variables.path, false)?.with_writer(&writer));
     }
     for (index, disk) in launch.disks.iter().enumerate() {
-        let image = Image::open(&disk.path, disk.readonly)?;
+        let image = Image::open(&disk.path, disk.readonly)?.with_writer(&writer);
         let mut image = image.with_format(launch.format(disk))?.with_uring();
         if launch.writes_through(disk) {
             image = image.always_through();

@@ -55,6 +55,10 @@ impl StartupChannel {
         self.say(&Startup::Failed { reason });
     }
 
+    pub(super) fn disk_in_use(self, reason: String) {
+        self.say(&Startup::DiskInUse { reason });
+    }
+
     /// An agent that is gone hears nothing; the next one finds the process by its state file.
     fn say(mut self, word: &Startup) {
         if let Ok(mut line) = serde_json::to_string(word) {

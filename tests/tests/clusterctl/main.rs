@@ -15,4 +15,5 @@ mod moves;
 mod past;
 mod policy;
 mod rig;
+mod waits;
 mod watch;

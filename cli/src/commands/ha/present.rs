@@ -138,6 +138,7 @@ impl Cluster {
         let scenario = Scenario {
             name: format!("the cluster as of revision {revision}"),
             seed: 1,
+            lock_lease: None,
             policy: PolicySpec::of(status.lease_ms.into(), &self.settings.ha),
             rules: self.rules(&nodes, &mut left_out),
             nodes,
@@ -164,6 +165,8 @@ impl Cluster {
             power_fencing: said.is_some_and(|said| !said.fencing.is_empty()),
             witness: record.witness,
             ha_without_watchdog: record.ha_without_watchdog,
+            in_vm: record.in_vm,
+            kvm: !record.lacks_kvm(),
         }
     }
 

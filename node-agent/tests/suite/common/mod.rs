@@ -149,6 +149,7 @@ pub(crate) fn launch(folder: &Path, vm: &str) -> Launch {
         deadline_ns: None,
         incoming: None,
         saved: Vec::new(),
+        fenced_locks: Vec::new(),
     }
 }
 

@@ -42,6 +42,7 @@ fn process(folder: &Path) -> ProcessLaunch {
         deadline_ns: None,
         incoming: None,
         saved: Vec::new(),
+        fenced_locks: Vec::new(),
         spec,
     };
     ProcessLaunch { launch, folder: Folder::new(folder.to_owned()), uid: None, cgroup: None }
