@@ -14,6 +14,8 @@ pub enum Command {
     Network(Name, Switch),
     /// The whole node stops; clocks go on.
     Hang(Name, u64),
+    /// The same, and its watchdog stops too.
+    Pause(Name, u64),
     /// Rate of its clock, in thousandths.
     Skew(Name, u64),
     /// Its wall clock jumps, by milliseconds.
@@ -131,6 +133,7 @@ const USAGE: &[&str] = &[
     "power NODE on|off",
     "network NODE on|off",
     "hang NODE TIME",
+    "pause NODE TIME",
     "skew NODE RATE",
     "step NODE [-]TIME",
     "shutdown NODE",
@@ -203,6 +206,7 @@ impl Parser<'_> {
             "power" => Command::Power(self.node(0)?, self.switch(1)?),
             "network" => Command::Network(self.node(0)?, self.switch(1)?),
             "hang" => Command::Hang(self.node(0)?, self.time(1)?),
+            "pause" => Command::Pause(self.node(0)?, self.time(1)?),
             "skew" => Command::Skew(self.node(0)?, self.rate(1)?),
             "step" => Command::StepClock(self.node(0)?, self.signed_time(1)?),
             "shutdown" => Command::Shutdown(self.node(0)?),

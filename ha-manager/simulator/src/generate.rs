@@ -16,11 +16,30 @@ use crate::scenario::{
 pub fn scenario(seed: u64) -> Scenario {
     let mut generator = Generator { random: Random::new(seed ^ 0x5eed), nodes: Vec::new() };
     let mut scenario = generator.cluster(seed);
+    locks(seed, &mut scenario);
     // Rules that contradict each other are refused; then without them.
     if scenario.clone().check("").is_err() {
         scenario.rules.clear();
     }
     scenario
+}
+
+/// In some scenarios the storage keeps locks, and some nodes are virtual: they are paused where others hang.
+fn locks(seed: u64, scenario: &mut Scenario) {
+    let mut random = Random::new(seed ^ 0x10c5);
+    if !random.chance(300) {
+        return;
+    }
+    scenario.lock_lease = "90s".parse().ok();
+    for (name, node) in &mut scenario.nodes {
+        node.in_vm = random.chance(300);
+        let commands = scenario.steps.iter_mut().flat_map(|step| &mut step.commands);
+        for command in commands.filter(|_| node.in_vm) {
+            if let Some(time) = command.strip_prefix(&format!("hang {name} ")) {
+                *command = format!("pause {name} {time}");
+            }
+        }
+    }
 }
 
 /// A watchdog that fails has its step to itself.
@@ -84,6 +103,7 @@ impl Generator {
         let mut scenario = Scenario {
             name: format!("seed {seed}"),
             seed,
+            lock_lease: None,
             policy: self.policy(),
             nodes,
             resources,

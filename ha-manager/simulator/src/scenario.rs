@@ -22,6 +22,9 @@ pub struct Scenario {
     /// Jitter of heartbeats, message delay, work times; the same seed is the same run.
     #[serde(default)]
     pub seed: u64,
+    /// The storage locks disks, and keeps a dead node's locks for so long. Absent: it has no locks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lock_lease: Option<TimeSpan>,
     /// What the operator chose.
     #[serde(default)]
     pub policy: PolicySpec,
@@ -61,6 +64,10 @@ pub struct NodeSpec {
     pub witness: bool,
     /// HA VMs may run there without a watchdog: its silence is enough to start them elsewhere.
     pub ha_without_watchdog: bool,
+    /// It is a virtual machine itself, and may be paused.
+    pub in_vm: bool,
+    /// It can run VMs.
+    pub kvm: bool,
 }
 
 impl Default for NodeSpec {
@@ -74,6 +81,8 @@ impl Default for NodeSpec {
             power_fencing: false,
             witness: false,
             ha_without_watchdog: false,
+            in_vm: false,
+            kvm: true,
         }
     }
 }

@@ -36,8 +36,10 @@
 //! Not covered: a second fault, partition, leader change or migration; several VMs; power fencing,
 //! fencing by hand, disarming, HA that is switched off, planned absences, relocation, stopping; an agent
 //! restart but for what it does to a migration; the disk of a VM that is mirrored; a clock that stands still.
+//! locks.rs is a second, small model: of the disk locks that guard a paused node and a delayed reset.
 mod cluster;
 mod leader;
+mod locks;
 mod model;
 mod node;
 mod owner;

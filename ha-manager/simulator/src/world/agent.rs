@@ -2,10 +2,11 @@
 
 use ha_manager::owner::{self, Ended, ProcessState, STEADY_AFTER_MS, Step};
 use ha_manager::{Ack, Edit};
-use proto::record::{Phase, Placement};
+use proto::record::{Phase, Placement, WaitCause};
 use proto::{Generation, Name, VmId};
 
 use super::hang::Signs;
+use super::locks::Locked;
 use super::store::{Proposal, Then, What};
 use super::{Event, Health, Index, Mistake, World, index};
 
@@ -54,6 +55,8 @@ impl Process {
 pub(super) enum Job {
     /// Made ready; then it has started, or failed to.
     Start { placement: Box<Placement>, at: proto::Revision },
+    /// Waits until a fenced generation's lock may be passed.
+    AwaitLock,
     /// Then its process is gone.
     Stop,
     /// Waits for a transaction.
@@ -236,6 +239,10 @@ impl World {
         if process.stuck {
             return process.signs.outlive_kill(now_ms);
         }
+        if !machine.network {
+            self.leave_lock(node, name);
+        }
+        let machine = &mut self.machines[node];
         machine.processes.remove(name);
         if let Some(how) = how {
             machine.exits.insert(name.clone(), how);
@@ -350,6 +357,17 @@ impl World {
     }
 
     fn begin_start(&mut self, node: Index, name: &Name, vm: &super::store::Vm) {
+        if !self.machines[node].storage {
+            return self.wait(node, name, vm, WaitCause::Storage, "its storage does not answer");
+        }
+        match self.locked(node, name, &vm.placement) {
+            Locked::No => {}
+            Locked::For(wait_ms) => {
+                self.begin_job(node, name, Job::AwaitLock, Some(wait_ms));
+                return;
+            }
+            Locked::Yes => return self.wait(node, name, vm, WaitCause::Lock, "its disk is locked"),
+        }
         let placement = vm.placement.clone();
         let (vm_id, generation) = (placement.vm_id, placement.generation);
         let job = Job::Start { placement: Box::new(placement), at: vm.revision };
@@ -357,6 +375,24 @@ impl World {
         self.begin_job(node, name, job, Some(after_ms));
         self.begin_process(node, name, vm_id, generation);
         self.note_boot(name);
+    }
+
+    fn wait(
+        &mut self,
+        node: Index,
+        name: &Name,
+        vm: &super::store::Vm,
+        cause: WaitCause,
+        why: &str,
+    ) {
+        let here = self.machines[node].name.clone();
+        if let Some((placement, note)) =
+            owner::start_waits(&vm.placement, here.as_str(), cause, why)
+        {
+            self.tell(format!("{}: {note}", self.id_of(name)));
+            let edit = Edit { vm: name.clone(), at: vm.revision, placement, gives_to: None, note };
+            self.put_edit(node, name, edit, Then::Nothing);
+        }
     }
 
     pub(super) fn begin_job(
@@ -387,7 +423,8 @@ impl World {
         match job {
             Job::Start { placement, at } => self.end_start(node, &name, &placement, at),
             Job::Stop => self.end_stop(node, &name),
-            Job::Put => {}
+            Job::AwaitLock if self.reads(node) => self.reconcile_vm(node, &name),
+            Job::AwaitLock | Job::Put => {}
             Job::Migrate(migration) => self.copied(node, &name, migration),
         }
     }

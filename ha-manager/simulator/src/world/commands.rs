@@ -19,6 +19,10 @@ impl World {
                 w.tell(format!("{node}: hangs for {} ms", ms));
                 w.hang(n, ms);
             }),
+            Command::Pause(node, ms) => self.at(&node, |w, n| {
+                w.tell(format!("{node}: is paused for {ms} ms"));
+                w.pause(n, ms);
+            }),
             Command::Skew(node, rate) => self.at(&node, |w, n| w.set_rate(n, rate)),
             Command::StepClock(node, by_ms) => self.at(&node, |w, n| {
                 let offset_ms = &mut w.machines[n].unix_offset_ms;

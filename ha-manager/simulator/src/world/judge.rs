@@ -291,10 +291,17 @@ impl World {
             && self.is_down(name)
             && !failing
             && !first
+            && !self.waits_for_a_lock(name, placement)
             && !matches!(placement.phase, Phase::Error | Phase::Frozen)
             && !self.is_stuck_with_its_owner(placement.owner)
             && !self.more_important_are_down(name)
             && (0..self.machines.len()).any(|node| self.could_run(name, node))
+    }
+
+    /// It says that it waits for a lock, and there is one.
+    fn waits_for_a_lock(&self, name: &Name, placement: &proto::record::Placement) -> bool {
+        placement.waits_for() == Some(proto::record::WaitCause::Lock)
+            && !self.lock_holders(index(placement.owner), name).is_empty()
     }
 
     /// Nobody can know whether a silent node without protection runs it.
@@ -358,6 +365,7 @@ impl World {
             && machine.uplink
             && !record.maintenance
             && !record.witness
+            && !record.lacks_kvm()
             && record.absence.is_none()
             && !self.store.fenced.contains_key(&machine.id);
         let mut rules = self.store.rules.list().iter().filter(|rule| rule.strict);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ha_manager::{
     Action, Attempts, ClusterState, Explainer, Heat, NodeState, Now, Observations, Outages, Plan,
-    PowerFencing, Verdict, VmReport, VmView, plan,
+    PowerFencing, Verdict, VmReport, VmView, edits, edits_confirmed_off, plan,
 };
 use proto::record::Phase;
 use proto::{Name, NodeId, Revision};
@@ -379,11 +379,12 @@ impl World {
     ) {
         let clock_ms = self.machines[node].clock(self.now_ms);
         let verdict = |world: &Self, id| world.machines[node].detector.verdict(id, clock_ms);
+        let mut off = false;
         match action {
             Action::Fence { node: dead, fenced, .. } => {
                 let is_dead = matches!(verdict(self, *dead), Verdict::Dead { .. });
                 let Some(leads) = &mut self.machines[node].leads else { return };
-                let off = leads.power.get(dead) == Some(&PowerFencing::Confirmed);
+                off = leads.power.get(dead) == Some(&PowerFencing::Confirmed);
                 let known = *fenced != Revision(0);
                 if !(is_dead || off || known) || leads.fencing.contains(dead) {
                     return;
@@ -430,7 +431,7 @@ impl World {
             }
             _ => {}
         }
-        let edits = self.edits_of(action, state);
+        let edits = if off { edits_confirmed_off(state, action) } else { edits(state, action) };
         let what = What::Ha { epoch, term, action: action.clone(), edits };
         self.propose(Proposal { by: Some(node), what }, true);
     }

@@ -51,6 +51,8 @@ pub(super) struct Machine {
     pub(super) processes: BTreeMap<Name, Process>,
     pub(super) exits: BTreeMap<Name, ha_manager::owner::Ended>,
     pub(super) jobs: BTreeMap<Name, (JobId, Job)>,
+    /// When its agent first read that this generation of a VM is fenced, on its clock.
+    pub(super) fenced_read_ms: BTreeMap<(Name, proto::Generation), u64>,
     pub(super) term: u64,
     pub(super) detector: Detector,
     pub(super) leads: Option<Leadership>,
@@ -143,6 +145,7 @@ impl World {
             processes: BTreeMap::new(),
             exits: BTreeMap::new(),
             jobs: BTreeMap::new(),
+            fenced_read_ms: BTreeMap::new(),
             term: 0,
             detector: Detector::new(id, self.timing),
             leads: None,
@@ -158,8 +161,8 @@ impl World {
             cpuid: Vec::new(),
             watchdog: if spec.watchdog { "model".to_owned() } else { String::new() },
             ha_without_watchdog: spec.ha_without_watchdog,
-            in_vm: false,
-            kvm: String::new(),
+            in_vm: spec.in_vm,
+            kvm: if spec.kvm { "model" } else { "none" }.to_owned(),
             version: String::new(),
             zone: String::new(),
             witness: spec.witness,
@@ -230,10 +233,11 @@ impl World {
     /// All that runs there is gone, at once.
     fn lose_power(&mut self, node: Index) {
         self.note_power_loss(node);
+        let names: Vec<Name> = self.machines[node].processes.keys().cloned().collect();
+        names.iter().for_each(|name| self.leave_lock(node, name));
         let now_ms = self.now_ms;
         let timing = self.timing;
         let machine = &mut self.machines[node];
-        let names: Vec<Name> = machine.processes.keys().cloned().collect();
         machine.life += 1;
         machine.agent = false;
         machine.agent_is_lost = false;
@@ -244,6 +248,7 @@ impl World {
         machine.processes.clear();
         machine.exits.clear();
         machine.jobs.clear();
+        machine.fenced_read_ms.clear();
         machine.leads = None;
         machine.cleaning = false;
         machine.former_ms = None;
@@ -324,10 +329,15 @@ impl World {
         machine.agent = false;
         machine.leads = None;
         machine.jobs.clear();
+        machine.fenced_read_ms.clear();
         machine.cleaning = false;
         machine.lease = NodeLease::new(timing);
         machine.detector = Detector::new(machine.id, timing);
         machine.processes.values_mut().for_each(|process| process.signs.forget_agent());
+        // Linux pets the watchdog when its holder dies. Only locks cover that, so it is modelled where there are some.
+        if self.lock_lease_ms.is_some() && machine.hangs_until_ms <= now_ms {
+            self.pet_watchdog(node);
+        }
         // The processes' own deadlines go on without an agent.
         self.watch_deadlines(node);
         self.changed();
@@ -338,6 +348,16 @@ impl World {
         let machine = &mut self.machines[node];
         if machine.power {
             machine.hangs_until_ms = machine.hangs_until_ms.max(self.now_ms + for_ms);
+        }
+    }
+
+    /// It hangs, and its watchdog's time does not pass.
+    pub(super) fn pause(&mut self, node: Index, for_ms: u64) {
+        self.hang(node, for_ms);
+        if let Some(fires_ms) = self.machines[node].fires_ms.as_mut() {
+            *fires_ms += for_ms;
+            let after_ms = fires_ms.saturating_sub(self.now_ms);
+            self.push(after_ms, Event::WatchdogFires(node));
         }
     }
 

@@ -21,6 +21,7 @@ mod fencing;
 mod hang;
 mod judge;
 mod leader;
+mod locks;
 mod machine;
 mod migrate;
 mod network;
@@ -63,6 +64,10 @@ pub enum Mistake {
     HalfIsMajority,
     /// VMs without HA of a silent node are started elsewhere, too.
     TakesWithoutHa,
+    /// A fenced node's disk locks are passed without waiting for its watchdog's worst case.
+    PassesLockAtFencing,
+    /// The disk locks of a node that may be paused, or has no watchdog, are passed too.
+    PassesUnprovenLock,
 }
 
 /// A number for a machine: its place in [`World::machines`].
@@ -209,6 +214,9 @@ pub(crate) struct World {
     network: network::Network,
     raft: leader::Raft,
     store: Store,
+    /// How long the storage keeps a dead node's locks; `None`: it has no locks.
+    lock_lease_ms: Option<u64>,
+    stale_locks: Vec<locks::StaleLock>,
     bodies: BTreeMap<Name, Body>,
     ids: BTreeMap<String, Name>,
     usage: BTreeMap<Name, ha_manager::Usage>,
@@ -245,6 +253,8 @@ impl World {
             network: network::Network::default(),
             raft: leader::Raft::default(),
             store: Store::new(&scenario.rules),
+            lock_lease_ms: scenario.spec.lock_lease.map(proto::TimeSpan::as_ms),
+            stale_locks: Vec::new(),
             bodies: BTreeMap::new(),
             ids: scenario.names.clone(),
             usage: BTreeMap::new(),
@@ -469,7 +479,10 @@ impl World {
             && self.switching_off.is_empty()
             && now_ms >= self.paused_until_ms
             && self.machines.iter().all(|machine| machine.at_rest(now_ms));
-        settled && self.leader_at_rest() && !self.lease_is_running_out()
+        settled
+            && self.leader_at_rest()
+            && !self.lease_is_running_out()
+            && !self.lock_is_running_out()
     }
 
     fn finish(mut self) -> Outcome {

@@ -5,9 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ha_manager::requested::look_after;
-use ha_manager::{
-    Action, Disarm, Edit, FencedVm, Mobility, NodeView, Rules, VmView, Wishes, edits,
-};
+use ha_manager::{Action, Disarm, Edit, FencedVm, Mobility, NodeView, Rules, VmView, Wishes};
 use proto::record::{Absence, NodeRecord, Phase, Placement, Requested};
 use proto::{Name, NodeId, Revision, VmId};
 
@@ -502,10 +500,6 @@ impl World {
             Action::Forgive { reason, .. } => self.tell(reason.clone()),
             _ => {}
         }
-    }
-
-    pub(super) fn edits_of(&self, action: &Action, state: &ha_manager::ClusterState) -> Vec<Edit> {
-        edits(state, action)
     }
 }
 
