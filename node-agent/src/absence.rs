@@ -12,17 +12,19 @@
 //! without being clear is fenced like any other that falls silent.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::Consistency;
+use ha_manager::owner::Step;
 use proto::Name;
 use proto::record::{Absence, AbsenceKind, NodeRecord, Phase, Placement, Requested};
 
 use crate::node::Node;
+use crate::shutdown::guests::{self, Guests};
 use crate::store::{RecordError, Versioned};
 use crate::supervisor::{RunningVm, VmState};
+use crate::systemd::{self, StopReason};
 use crate::task::{TaskContext, TaskFailure};
 use crate::telemetry::{self, LastFailure};
 
@@ -134,6 +136,14 @@ struct State {
     starting: usize,
     /// It has taken back the absence of its last life.
     arrived: bool,
+    /// The guests that are being shut down with the machine.
+    suspended: Suspended,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Suspended {
+    ha: bool,
+    without_ha: bool,
 }
 
 impl Departure {
@@ -162,7 +172,23 @@ impl Departure {
     /// It does not go after all, or is back.
     pub fn end(&self) {
         let mut state = self.state();
-        (state.leaving, state.closed) = (None, false);
+        (state.leaving, state.closed, state.suspended) = (None, false, Suspended::default());
+    }
+
+    /// These guests are shut down with the machine from now on.
+    pub(crate) fn suspend(&self, guests: Guests) {
+        match guests {
+            Guests::Ha => self.state().suspended.ha = true,
+            Guests::WithoutHa => self.state().suspended.without_ha = true,
+        }
+    }
+
+    /// Whether the reconciler must skip this step for a VM. A guest that is shut down with the machine
+    /// is not started, and its power-off is not recorded: that would keep it off after the next boot.
+    pub(crate) fn suspends(&self, step: Step, ha: bool) -> bool {
+        let suspended = self.state().suspended;
+        matches!(step, Step::Start | Step::MarkLost)
+            && if ha { suspended.ha } else { suspended.without_ha }
     }
 
     /// Its record says that it is here.
@@ -204,23 +230,10 @@ impl Drop for Permit<'_> {
 
 /// What systemd is doing with this machine; `None`: it stays up, or is not systemd's.
 pub async fn machine_goes_down() -> Option<AbsenceKind> {
-    if !Path::new("/run/systemd/system").exists() {
-        return None;
+    match systemd::stop_reason().await {
+        StopReason::Machine(kind) => Some(kind),
+        StopReason::Stop | StopReason::Restart => None,
     }
-    let mut command = tokio::process::Command::new("systemctl");
-    command.args(["list-jobs", "--no-legend", "--plain"]).kill_on_drop(true);
-    let output = tokio::time::timeout(Duration::from_secs(5), command.output()).await.ok()?.ok()?;
-    kind_of_jobs(&String::from_utf8_lossy(&output.stdout))
-}
-
-/// By systemd's job that ends in the machine's going down (systemd.special(7)).
-fn kind_of_jobs(jobs: &str) -> Option<AbsenceKind> {
-    let units: Vec<&str> = jobs.lines().filter_map(|line| line.split_whitespace().nth(1)).collect();
-    let any = |names: &[&str]| units.iter().any(|unit| names.contains(unit));
-    if any(&["reboot.target", "kexec.target", "soft-reboot.target"]) {
-        return Some(AbsenceKind::Reboot);
-    }
-    any(&["poweroff.target", "halt.target", "shutdown.target"]).then_some(AbsenceKind::Shutdown)
 }
 
 /// `node reboot`, `node shutdown`: the VMs leave, then the machine goes down.
@@ -258,12 +271,13 @@ pub async fn run(
         () = task.cancel().cancelled() => Some(TaskFailure::Cancelled),
     };
     if let Some(failed) = failed {
-        stay(node).await;
+        stay(node, &[]).await;
         return Err(failed);
     }
+    let shut_down = guests::shut_down(node, Guests::WithoutHa, |line| task.log(line)).await;
     task.log("no HA VM is here any more: the machine goes down".to_owned());
     if let Err(error) = go_down(kind).await {
-        stay(node).await;
+        stay(node, &shut_down).await;
         return Err(TaskFailure::Failed(format!("the machine does not go down: {error}")));
     }
     Ok(None)
@@ -273,8 +287,8 @@ fn names<'a>(names: impl Iterator<Item = &'a Name>) -> String {
     names.map(Name::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// The machine does not go down after all.
-async fn stay(node: &Node) {
+/// The machine does not go down after all. The guests that were `shut_down` for it start again.
+async fn stay(node: &Node, shut_down: &[Name]) {
     let here =
         |record: Option<NodeRecord>| record.map(|record| NodeRecord { absence: None, ..record });
     let mut failure = LastFailure::default();
@@ -285,6 +299,7 @@ async fn stay(node: &Node) {
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
+    guests::restart(node, shut_down).await;
     node.absence.end();
 }
 
@@ -293,7 +308,7 @@ async fn go_down(kind: AbsenceKind) -> Result<(), String> {
         AbsenceKind::Reboot => "reboot",
         AbsenceKind::Shutdown => "poweroff",
     };
-    let mut command = if Path::new("/run/systemd/system").exists() {
+    let mut command = if systemd::is_running() {
         let mut command = tokio::process::Command::new("systemctl");
         command.arg(word);
         command
@@ -307,16 +322,6 @@ async fn go_down(kind: AbsenceKind) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_restart_of_the_agent_is_no_departure_of_the_machine() {
-        assert_eq!(kind_of_jobs(""), None);
-        assert_eq!(kind_of_jobs("412 holdfast-node-agent.service restart running\n"), None);
-        let reboot = "  77 reboot.target start waiting\n  78 shutdown.target start waiting\n";
-        assert_eq!(kind_of_jobs(reboot), Some(AbsenceKind::Reboot));
-        let off = "12 shutdown.target start waiting\n13 poweroff.target start waiting\n";
-        assert_eq!(kind_of_jobs(off), Some(AbsenceKind::Shutdown));
-    }
 
     #[test]
     fn nothing_starts_before_it_has_arrived_or_after_it_is_clear() {

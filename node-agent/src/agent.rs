@@ -11,7 +11,6 @@
 //! Invariants: VM processes are adopted before anything is started; a graceful end leaves them
 //! running; a member that can take no part any more ends its HA VMs before the agent ends.
 
-use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::sync::Arc;
@@ -24,18 +23,18 @@ use cluster::{
 };
 use futures::future::BoxFuture;
 use ha_manager::Timing;
-use proto::record::{AbsenceKind, NodeRecord};
+use proto::record::NodeRecord;
 use proto::v1::{
     InitRequest, InitResponse, JoinRequest, JoinResponse, RestoreNames, RestoreRequest,
     RestoreResponse,
 };
 use proto::{Name, keys};
 use tokio::net::TcpListener;
-use tokio::sync::{Mutex, Notify, mpsc};
+use tokio::sync::{Mutex, Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
-use crate::absence::{self, Departure, Left, machine_goes_down};
+use crate::absence::Departure;
 use crate::access::{Access, Guard};
 use crate::api::{self, Api, Former};
 use crate::config::Config;
@@ -51,8 +50,8 @@ use crate::supervisor::{NodeFirmware, Supervisor, SupervisorConfig};
 use crate::task::TaskStore;
 use crate::vms::Shutdowns;
 use crate::{
-    arming, ha, hardware, health, heartbeat, leading, memory, ready, reconcile, telemetry, transit,
-    tree, witness,
+    address, arming, ha, hardware, health, heartbeat, kvm, leading, memory, ready, reconcile,
+    shutdown, systemd, telemetry, transit, tree, witness,
 };
 
 /// The exit status of [`Ended::Removed`]. The systemd unit does not start the agent again after it.
@@ -106,7 +105,8 @@ struct Listeners {
     enrol: TcpListener,
 }
 
-/// Runs the agent, on a runtime of its own, until SIGTERM or SIGINT, which leave the VMs running.
+/// Runs the agent, on a runtime of its own, until SIGTERM or SIGINT, which leave the VMs running
+/// unless the machine goes down.
 ///
 /// # Errors
 /// What keeps it from starting, or going on.
@@ -115,9 +115,18 @@ pub fn run(config: Config) -> anyhow::Result<()> {
         match on_a_runtime(run_until_told(config.clone())) {
             // Its data folder is another cluster's now.
             Err(error) if matches!(error.downcast_ref::<Ended>(), Some(Ended::Moved)) => {}
-            ended => return ended,
+            Ok(Next::Restart) => {}
+            Ok(Next::Exit) => return Ok(()),
+            Err(error) => return Err(error),
         }
     }
+}
+
+/// What the process does after an agent has ended without an error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Next {
+    Exit,
+    Restart,
 }
 
 pub(crate) fn on_a_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
@@ -150,29 +159,28 @@ fn workers() -> usize {
     (cores / 2).clamp(WORKERS_MIN, WORKERS_MAX)
 }
 
-async fn run_until_told(config: Config) -> anyhow::Result<()> {
+async fn run_until_told(mut config: Config) -> anyhow::Result<Next> {
+    let provisional = address::pin(&mut config);
     let stop = CancellationToken::new();
     let (agent, mut failures) = Agent::start(config, stop.clone()).await?;
     telemetry::notify_ready();
-    let failure = tokio::select! {
+    let ended = tokio::select! {
         signal = terminated() => {
-            match machine_goes_down().await {
-                Some(kind) => agent.leave(kind).await,
-                None => tracing::info!("{signal}: ending; the VMs run on"),
+            systemd::extend_stop_timeout();
+            if let Some(node) = agent.node() {
+                shutdown::prepare(&node, signal).await;
             }
-            None
+            Ok(Next::Exit)
         }
-        failure = failures.recv() => failure,
+        () = address::outdated(provisional) => Ok(Next::Restart),
+        failure = failures.recv() => failure.map_or(Ok(Next::Exit), Err),
     };
     // To systemd an agent that starts again at once does not stop.
-    if !matches!(failure, Some(Ended::Moved)) {
+    if !matches!(ended, Ok(Next::Restart) | Err(Ended::Moved)) {
         telemetry::notify_stopping();
     }
     agent.end().await;
-    match failure {
-        None => Ok(()),
-        Some(ended) => Err(ended.into()),
-    }
+    Ok(ended?)
 }
 
 async fn terminated() -> &'static str {
@@ -207,6 +215,9 @@ impl Agent {
         let timing = Timing::new(config.timing.lease_ms)?;
         // First of all: the way to a lease of its own may be longer than the watchdog's patience.
         let keeper = Arc::new(Keeper::start(&config, timing)?);
+        if !config.node.witness {
+            kvm::load_module().await;
+        }
         let opened = cluster::open(cluster_config(&config)).await.map_err(not_opened)?;
         let socket = api::bind_local(&config.socket_path()).await?;
         let (failure, failures) = mpsc::unbounded_channel();
@@ -225,7 +236,7 @@ impl Agent {
             run_folder,
         });
         if let Some(cluster) = member {
-            let listeners = agent.bind().await?;
+            let listeners = agent.bind_listeners(address::bind_early).await?;
             agent.become_member(cluster, listeners).await?;
         } else {
             agent.keeper.release();
@@ -233,7 +244,7 @@ impl Agent {
                 "this node belongs to no cluster yet; run `clusterctl cluster init` or `join`"
             );
         }
-        let api = Api::new(agent.slot.clone());
+        let api = Api::new(agent.slot.clone()).with_config(agent.config.clone());
         let guard = Guard::new(Access::default(), &agent.config.socket_path());
         let former = Arc::new(agent.clone());
         let watches = agent.config.limits.client_watches;
@@ -266,8 +277,15 @@ impl Agent {
     }
 
     async fn bind(&self) -> anyhow::Result<Listeners> {
+        self.bind_listeners(TcpListener::bind).await
+    }
+
+    async fn bind_listeners<F: Future<Output = std::io::Result<TcpListener>>>(
+        &self,
+        listen: impl Fn(std::net::SocketAddr) -> F + Copy,
+    ) -> anyhow::Result<Listeners> {
         let bind = |what, address| async move {
-            TcpListener::bind(address).await.map_err(|error| {
+            listen(address).await.map_err(|error| {
                 anyhow::anyhow!("cannot listen on {address} ({what}): {error}; choose another in the configuration")
             })
         };
@@ -300,6 +318,8 @@ impl Agent {
             self.keeper.guard().await;
         }
         let tasks = TaskStore::open(id, name.clone(), config.data_dir.join("tasks"))?;
+        address::remember(&config);
+        let hardware = look_at_hardware(&config);
         let node = Arc::new(Node {
             id,
             first_name: name,
@@ -321,7 +341,8 @@ impl Agent {
             health: Health::default(),
             kick: Notify::new(),
             transit: Notify::new(),
-            hardware: look_at_hardware(&config),
+            probed: watch::Sender::new(hardware.clone()),
+            hardware,
             watchdog: self.keeper.watchdog(),
             config,
         });
@@ -354,6 +375,8 @@ impl Agent {
             self.background(arming::follow(node.clone()));
             self.background(health::follow(node.clone()));
             self.background(heartbeat::follow(node.clone()));
+            self.background(kvm::follow(node.clone(), look_at_hardware));
+            self.background(systemd::retry_failed_mounts(node.clone()));
             self.background(memory::follow(node.clone()));
             self.background(ready::follow(node.clone()));
             self.background(transit::follow(node.clone()));
@@ -392,37 +415,6 @@ impl Agent {
             StoreError::Removed => Ended::Removed(error.to_string()),
             error => Ended::Failed(error.to_string()),
         }));
-    }
-
-    /// The machine goes down: the HA VMs leave before.
-    async fn leave(&self, kind: AbsenceKind) {
-        let Some(node) = self.node() else { return };
-        let limit = match node.store.settings(Consistency::Stale).await {
-            Ok(settings) => Duration::from_millis(settings.ha.shutdown_limit.as_ms()),
-            Err(_) => Duration::ZERO,
-        };
-        tracing::info!(
-            "this machine goes down: its HA VMs leave, for at most {} s",
-            limit.as_secs()
-        );
-        // `node reboot` may have begun it.
-        let _ = node.absence.begin(kind);
-        let report = |here: &BTreeSet<Name>| tracing::info!(left = here.len(), "HA VMs here");
-        match absence::leave(&node, kind, limit, report).await {
-            Ok(Left::Clear) => tracing::info!("no HA VM is here any more"),
-            Ok(Left::Still(left)) => {
-                tracing::warn!(
-                    "{} HA VM(s) are still here: they are recovered elsewhere",
-                    left.len()
-                );
-            }
-            Ok(Left::Disarmed(here)) => {
-                tracing::warn!("HA is disarmed: {} HA VM(s) end with this machine", here.len());
-            }
-            Err(error) => {
-                tracing::warn!("the cluster is not told that this machine goes down: {error}")
-            }
-        }
     }
 
     /// Ends the agent and leaves the VMs running.
@@ -703,8 +695,10 @@ async fn keep_record(node: Arc<Node>) {
     let lease_due = Duration::from_millis(timing.lease_ms() + 2 * timing.heartbeat_interval_ms());
     let (mut term, mut since) = (node.cluster().term(), Instant::now());
     let (mut name, mut watchdog) = (node.cluster().node_name(), node.watchdog.clone());
+    let mut hardware = node.probed.subscribe();
     loop {
         watchdog.mark_unchanged();
+        hardware.mark_unchanged();
         node.tasks.rename(node.name());
         // Each leader counts anew.
         if node.cluster().term() != term {
@@ -732,6 +726,7 @@ async fn keep_record(node: Arc<Node>) {
             renamed = name.changed() => if renamed.is_err() { return },
             // Nothing changes it any more once the agent is ending, which ends this too.
             Ok(()) = watchdog.changed() => {}
+            Ok(()) = hardware.changed() => {}
         }
     }
 }

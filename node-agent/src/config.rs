@@ -171,6 +171,8 @@ pub struct Timing {
     /// A VM process that gives no sign of life for this long hangs: that of an HA VM is ended and
     /// started again.
     pub hang_limit_ms: u64,
+    /// How long guests have to power off when the machine reboots or powers off.
+    pub guest_shutdown_ms: u64,
 }
 
 impl Default for Timing {
@@ -182,6 +184,7 @@ impl Default for Timing {
             election_max_ms: 1_000,
             quorum_wait_ms: 3_500,
             hang_limit_ms: ha_manager::owner::HANG_LIMIT_MS,
+            guest_shutdown_ms: 120_000,
         }
     }
 }
@@ -198,6 +201,12 @@ impl Timing {
             return Err(format!(
                 "timing.hang_limit_ms = {}: give 1000 to 3600000",
                 self.hang_limit_ms
+            ));
+        }
+        if self.guest_shutdown_ms > 3_600_000 {
+            return Err(format!(
+                "timing.guest_shutdown_ms = {}: give 0 to 3600000",
+                self.guest_shutdown_ms
             ));
         }
         let raft = (self.raft_heartbeat_ms, self.election_min_ms, self.election_max_ms);

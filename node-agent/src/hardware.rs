@@ -36,7 +36,7 @@ pub fn cpus() -> u32 {
 }
 
 /// Whether a flag of `/proc/cpuinfo` is there.
-fn cpu_has(flag: &str) -> bool {
+pub(crate) fn cpu_has(flag: &str) -> bool {
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let flags = info.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
     flags.split_ascii_whitespace().any(|word| word == flag)
@@ -51,7 +51,7 @@ pub fn in_vm() -> bool {
 /// Which hardware virtualization KVM has here: svm, vmx, pvm (KVM without either), none.
 #[must_use]
 pub fn kvm() -> String {
-    if !std::path::Path::new("/dev/kvm").exists() {
+    if crate::kvm::probe().is_err() {
         return "none".to_owned();
     }
     match (cpu_has("svm"), cpu_has("vmx")) {

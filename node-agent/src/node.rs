@@ -70,8 +70,10 @@ pub struct Node {
     pub kick: Notify,
     /// Wakes who looks after disks that move with their VMs.
     pub transit: Notify,
-    /// What this node says of itself.
+    /// The hardware when the agent started; see [`Node::current_hardware`].
     pub hardware: Hardware,
+    /// The hardware as probed last: KVM can appear or disappear.
+    pub(crate) probed: watch::Sender<Hardware>,
     /// Identity of the watchdog that guards it; empty: none, or none yet: the lease of an earlier
     /// agent may keep this one from starting it.
     pub watchdog: watch::Receiver<String>,
@@ -102,6 +104,12 @@ impl Node {
         self.store.cluster()
     }
 
+    /// The hardware as probed last.
+    #[must_use]
+    pub fn current_hardware(&self) -> Hardware {
+        self.probed.borrow().clone()
+    }
+
     /// Whether something resets this machine if it hangs with an HA VM, or its configuration says
     /// that nothing need.
     #[must_use]
@@ -127,7 +135,7 @@ impl Node {
             memory_bytes: self.hardware.memory_bytes,
             memory_free_bytes: crate::hardware::memory_available_bytes(),
             watchdog: self.watchdog.borrow().clone(),
-            kvm: self.hardware.kvm.clone(),
+            kvm: self.probed.borrow().kvm.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             running: running
                 .into_iter()
@@ -165,6 +173,7 @@ impl Node {
     /// its last life left clear.
     #[must_use]
     pub fn record(&self, present: Option<&NodeRecord>, is_back: bool) -> NodeRecord {
+        let hardware = self.current_hardware();
         NodeRecord {
             node_id: self.id,
             name: self.name(),
@@ -172,11 +181,11 @@ impl Node {
             cpus: self.hardware.cpus,
             memory_bytes: self.hardware.memory_bytes,
             maintenance: present.is_some_and(|record| record.maintenance),
-            cpuid: self.hardware.cpuid.clone(),
+            cpuid: hardware.cpuid,
             watchdog: self.watchdog.borrow().clone(),
             ha_without_watchdog: self.config.allow_ha_without_watchdog,
             in_vm: self.hardware.in_vm,
-            kvm: self.hardware.kvm.clone(),
+            kvm: hardware.kvm,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             zone: self.config.node.zone.clone(),
             witness: self.config.node.witness,

@@ -1,5 +1,6 @@
 //! `clusterctl node`: the machines that VMs run on.
 
+mod check;
 mod secret;
 
 use clap::Subcommand;
@@ -23,6 +24,17 @@ pub(crate) enum Command {
         /// The node
         node: String,
     },
+    /// Test what would fail on a node, and show how to fix it
+    ///
+    /// Checks KVM, CPU compatibility, the watchdog, clocks, ports, firmware and pools, and estimates the
+    /// failover time. Also works on a node that is in no cluster yet. Exits with 1 if a check fails.
+    #[command(
+        after_help = "Examples:\n  clusterctl node check\n  clusterctl node check node2 -o json"
+    )]
+    Check {
+        /// The node [default: the node that clusterctl is connected to]
+        node: Option<String>,
+    },
     /// Move a node's VMs away live, and keep it empty until `resume`
     #[command(after_help = "Examples:\n  clusterctl node drain node1")]
     Drain {
@@ -31,7 +43,8 @@ pub(crate) enum Command {
     },
     /// Have a node's HA VMs leave, as `ha.shutdown` of the cluster says, then switch it off
     ///
-    /// The same happens by itself when systemd shuts the machine down. Where VMs are still there when
+    /// Guests without HA are shut down, and start again when the node is back.
+    /// The same happens by itself when systemd shuts the machine down. Where HA VMs are still there when
     /// the time is over, the machine stays up.
     #[command(after_help = "Examples:\n  clusterctl node shutdown node3")]
     Shutdown(Going),
@@ -105,6 +118,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
                 node_table(node, &events)
             })
         }
+        Command::Check { node } => check::run(session, client, node).await,
         Command::Drain { node } => {
             let what = format!("drain node {node}");
             let task = session.call(&what, client.drain(v1::DrainNodeRequest { node })).await?;

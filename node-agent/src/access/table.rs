@@ -71,6 +71,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
         &[
             ("List", VIEWER, ""),
             ("Show", VIEWER, ""),
+            ("Check", ADMIN, ""),
             ("Drain", ADMIN, ""),
             ("Resume", ADMIN, ""),
             ("Shutdown", ADMIN, ""),
@@ -172,6 +173,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("AbortMigration", NODE, ""),
             ("Refit", NODE, ""),
             ("HasInterface", NODE, ""),
+            ("Probe", NODE, ""),
         ],
     ),
     (

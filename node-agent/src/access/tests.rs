@@ -90,6 +90,7 @@ fn each_role_may_do_what_it_may_and_no_more() {
     let administers = "Ha.Arm Ha.Disarm Membership.CreateToken Membership.RemoveNode \
                        Membership.RenewCertificates Membership.RevokeCertificates \
                        Membership.RotateCa Membership.TransferLeader Membership.Verify \
+                       Nodes.Check \
                        Nodes.DeleteSecret Nodes.Drain Nodes.Fence Nodes.Rename Nodes.Reset Nodes.Resume \
                        Nodes.SetSecret Nodes.Shutdown Nodes.TestFencing \
                        Storage.CreateNetwork Storage.CreatePool \
@@ -117,7 +118,7 @@ fn nodes_and_root_are_limited_by_no_document_and_secrets_are_for_root() {
             ["Membership.Backup", "Membership.Init", "Membership.Join", "Membership.Restore"];
         assert_eq!(only_root, secret);
         let only_node: BTreeSet<_> = node.difference(&root).collect();
-        assert_eq!(only_node.len(), 15, "{only_node:?}");
+        assert_eq!(only_node.len(), 16, "{only_node:?}");
         assert!(
             only_node.iter().all(|call| call.starts_with("Peer.") || call.starts_with("Raft."))
         );

@@ -37,13 +37,19 @@ use crate::node::{Node, Slot};
 #[derive(Debug, Clone)]
 pub struct Api {
     slot: Slot,
+    /// For `node check` before the node belongs to a cluster.
+    config: Option<Arc<crate::config::Config>>,
 }
 
 impl Api {
     /// Over a slot that is filled by `cluster init` or `join`.
     #[must_use]
     pub fn new(slot: Slot) -> Self {
-        Self { slot }
+        Self { slot, config: None }
+    }
+
+    pub(crate) fn with_config(self, config: Arc<crate::config::Config>) -> Self {
+        Self { config: Some(config), ..self }
     }
 
     /// The node.

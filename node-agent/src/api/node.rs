@@ -8,10 +8,10 @@ use proto::record::{AbsenceKind, FailuresRecord, NodeRecord, Phase, Placement};
 use proto::v1::nodes_client::NodesClient;
 use proto::v1::nodes_server::Nodes;
 use proto::v1::{
-    DrainNodeRequest, FenceNodeRequest, FenceNodeResponse, ListNodesRequest, ListNodesResponse,
-    RenameNodeRequest, ResetNodeRequest, ResetNodeResponse, ResumeNodeRequest, SecretRef,
-    SetSecretRequest, ShowNodeRequest, ShutdownNodeRequest, TaskRef, TestFencingRequest,
-    TestFencingResponse,
+    CheckNodeRequest, CheckNodeResponse, DrainNodeRequest, FenceNodeRequest, FenceNodeResponse,
+    ListNodesRequest, ListNodesResponse, RenameNodeRequest, ResetNodeRequest, ResetNodeResponse,
+    ResumeNodeRequest, SecretRef, SetSecretRequest, ShowNodeRequest, ShutdownNodeRequest, TaskRef,
+    TestFencingRequest, TestFencingResponse,
 };
 use proto::{Name, NodeId, keys};
 use tonic::transport::Channel;
@@ -57,6 +57,39 @@ impl Nodes for Api {
             .into_iter()
             .find(|node| node.name == wanted || node.node_id.to_string() == wanted);
         found.map(Response::new).ok_or_else(|| unknown(&wanted))
+    }
+
+    async fn check(
+        &self,
+        request: Request<CheckNodeRequest>,
+    ) -> Result<Response<CheckNodeResponse>, Status> {
+        let caller = Caller::of(&request)?;
+        let wanted = request.into_inner().node;
+        let node = match (self.node(), &self.config) {
+            (Ok(node), _) => node,
+            (Err(no_cluster), Some(config)) => {
+                let name = config.default_node_name().map(|name| name.to_string());
+                let name = name.unwrap_or_default();
+                if !wanted.is_empty() && wanted != name {
+                    return Err(no_cluster);
+                }
+                let checks = crate::check::run(config, None).await?;
+                return Ok(Response::new(CheckNodeResponse { node: name, checks }));
+            }
+            (Err(no_cluster), None) => return Err(no_cluster),
+        };
+        let id = match wanted.as_str() {
+            "" => node.id,
+            wanted => node.find(wanted).ok_or_else(|| unknown(wanted))?,
+        };
+        if id != node.id {
+            let there = super::forward::channel(&node, id)?;
+            let request = caller.request(CheckNodeRequest { node: id.to_string() })?;
+            let answer = NodesClient::new(there).check(request).await;
+            return answer.map_err(|status| super::forward::unreachable(&node, id, &status));
+        }
+        let checks = crate::check::run(&node.config, Some(&node)).await?;
+        Ok(Response::new(CheckNodeResponse { node: node.name().to_string(), checks }))
     }
 
     async fn drain(&self, request: Request<DrainNodeRequest>) -> Result<Response<TaskRef>, Status> {

@@ -170,6 +170,15 @@ impl Peer for Api {
         Ok(Response::new(RefitResponse {}))
     }
 
+    async fn probe(
+        &self,
+        request: Request<proto::v1::ProbeRequest>,
+    ) -> Result<Response<proto::v1::ProbeResponse>, Status> {
+        let node = self.node()?;
+        let from = node.cluster().require_member(&request)?;
+        crate::check::answer_probe(&node, from, request.into_inner()).await.map(Response::new)
+    }
+
     async fn has_interface(
         &self,
         request: Request<HasInterfaceRequest>,

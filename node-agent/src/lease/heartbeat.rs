@@ -95,7 +95,9 @@ impl Beat {
                 () = tokio::time::sleep(wait) => {}
             }
         }
-        guard.end(self.allowed());
+        // While HA is disarmed no other node takes these VMs, so a reset would protect nothing.
+        let allowed = self.allowed();
+        guard.end(Allowed { stop: allowed.stop || self.node.lease.is_lifted(), ..allowed });
     }
 
     fn allowed(&self) -> Allowed {

@@ -182,6 +182,9 @@ fn look(
         let seen = process.map(RunningVm::seen);
         let may_start = node.lease.may_start();
         let step = owner::decide(node.id, placement, seen.as_ref(), starting, may_start);
+        if node.absence.suspends(step, placement.is_some_and(|placement| placement.ha)) {
+            continue;
+        }
         let steady = memory.is_steady(name, process.is_some());
         let forget = steady
             && placement.is_some_and(|placement| {

@@ -93,6 +93,9 @@ impl VmProcess for Listener {
     async fn power_button(&self, _: Request<VmProcessEmpty>) -> Answer<VmProcessEmpty> {
         not_here()
     }
+    async fn guest_shutdown(&self, _: Request<VmProcessEmpty>) -> Answer<VmProcessEmpty> {
+        not_here()
+    }
     async fn stop(&self, _: Request<VmProcessEmpty>) -> Answer<VmProcessEmpty> {
         not_here()
     }

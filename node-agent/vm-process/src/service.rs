@@ -76,6 +76,10 @@ impl VmProcess for Service {
         self.act(|control| control.press_power_button()).await
     }
 
+    async fn guest_shutdown(&self, _: Request<VmProcessEmpty>) -> Answer {
+        self.act(|control| control.shut_down_guest()).await
+    }
+
     async fn stop(&self, _: Request<VmProcessEmpty>) -> Answer {
         let quiet = self.act(|control| control.quiesce()).await?;
         let control = Arc::clone(&self.0);

@@ -147,6 +147,10 @@ impl Machines {
     /// `node reboot` or `node shutdown`, until the machine is off.
     pub(crate) fn go_down(&mut self, how: &str, node: &str) {
         self.ctl(&format!("node {how} {node}")).good();
+        self.wait_off(node);
+    }
+
+    pub(crate) fn wait_off(&mut self, node: &str) {
         wait("its machine is off", || self.nodes[index(node)].has_ended());
     }
 

@@ -4,6 +4,8 @@
 
 mod apply;
 mod bad_input;
+mod boot;
+mod check;
 mod edit;
 mod ha;
 mod images;

@@ -194,6 +194,16 @@ impl GuestAgent {
 }
 
 impl Control {
+    /// Asks the guest agent to power the guest off.
+    pub(super) fn shut_down_guest(&self) -> Result<(), Status> {
+        self.state().must_be_live("shut down")?;
+        if !self.guest_agent.port.wait_open(Duration::ZERO) {
+            return Err(Status::unavailable("the guest runs no guest agent"));
+        }
+        let asked = self.guest_agent.talk().shut_down(LOOK);
+        asked.map_err(|error| Status::failed_precondition(format!("the guest agent: {error}")))
+    }
+
     /// Has the guest write out its file systems and hold them still, if its agent can; whether it does. Nothing else is
     /// begun with the VM until [`Self::thaw`], or the copying's end.
     pub(super) fn freeze(&self) -> Result<bool, Status> {

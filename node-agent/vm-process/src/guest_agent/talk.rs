@@ -157,6 +157,14 @@ impl<L: Line> Talk<L> {
         thawed.map(drop)
     }
 
+    /// Asks the guest to power off. The protocol has no response for success.
+    pub(super) fn shut_down(&mut self, limit: Duration) -> Result<(), Unanswered> {
+        match self.ask::<IgnoredAny>("guest-shutdown", limit) {
+            Ok(_) | Err(Unanswered::Silent) => Ok(()),
+            Err(refused) => Err(refused),
+        }
+    }
+
     /// Has the guest set its clock to what it is here.
     pub(super) fn set_time(&mut self, limit: Duration) -> Result<(), Unanswered> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -437,6 +445,21 @@ mod tests {
         asked(&talk);
         assert!(talk.lives(LIMIT) && talk.is_in_step());
         assert_eq!(asked(&talk), "sync-delimited fsfreeze-status fsfreeze-thaw ping");
+    }
+
+    #[test]
+    fn a_shutdown_request_fails_only_if_it_is_refused() {
+        let mut talk = Agent::talk(|command| match command {
+            "guest-shutdown" => "",
+            _ => well(command),
+        });
+        assert_eq!(talk.shut_down(LIMIT), Ok(()));
+        assert_eq!(asked(&talk), "sync-delimited fsfreeze-status shutdown");
+        talk.line.answer = |command| match command {
+            "guest-shutdown" => "{\"error\": {\"desc\": \"disabled\"}}\n",
+            _ => well(command),
+        };
+        assert_eq!(talk.shut_down(LIMIT), Err(Unanswered::Refused("disabled".into())));
     }
 
     #[test]

@@ -248,6 +248,12 @@ impl Peer for Leases {
     async fn refit(&self, _: Request<RefitRequest>) -> Result<Response<RefitResponse>, Status> {
         not_here()
     }
+    async fn probe(
+        &self,
+        _: Request<proto::v1::ProbeRequest>,
+    ) -> Result<Response<proto::v1::ProbeResponse>, Status> {
+        not_here()
+    }
     async fn has_interface(
         &self,
         _: Request<HasInterfaceRequest>,

@@ -1,0 +1,116 @@
+//! `node check`: what would fail on this node, and how to fix it.
+//!
+//! A check is a function that returns [`Finding`]s, and a line in [`run`]. Whatever waits for storage
+//! or for another node has a time limit.
+
+mod cpu;
+mod failover;
+mod host;
+mod mounts;
+mod peers;
+mod pools;
+
+use std::sync::Arc;
+
+use cluster::Consistency;
+use proto::record::NodeRecord;
+use proto::v1::NodeCheck;
+use tonic::Status;
+
+pub(crate) use peers::answer_probe;
+
+use crate::config::Config;
+use crate::node::Node;
+
+/// How a check went.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Level {
+    /// It does not apply to this node.
+    Skipped,
+    Ok,
+    /// Works, with a limitation.
+    Warning,
+    /// VMs, migration or failover will not work, or data is at risk.
+    Failed,
+}
+
+/// One result of a check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Finding {
+    level: Level,
+    found: String,
+    remedy: String,
+}
+
+impl Finding {
+    fn skipped(why: impl Into<String>) -> Self {
+        Self { level: Level::Skipped, found: why.into(), remedy: String::new() }
+    }
+
+    fn ok(found: impl Into<String>) -> Self {
+        Self { level: Level::Ok, found: found.into(), remedy: String::new() }
+    }
+
+    fn warning(found: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { level: Level::Warning, found: found.into(), remedy: remedy.into() }
+    }
+
+    fn failed(found: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { level: Level::Failed, found: found.into(), remedy: remedy.into() }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Report(Vec<NodeCheck>);
+
+impl Report {
+    fn add(&mut self, name: &str, findings: impl IntoIterator<Item = Finding>) {
+        self.0.extend(findings.into_iter().map(|Finding { level, found, remedy }| {
+            let status = match level {
+                Level::Skipped => "skipped",
+                Level::Ok => "ok",
+                Level::Warning => "warning",
+                Level::Failed => "failed",
+            };
+            NodeCheck { name: name.to_owned(), status: status.to_owned(), found, remedy }
+        }));
+    }
+}
+
+/// Runs all checks. `node` is `None` before the node belongs to a cluster. Needs no quorum.
+pub(crate) async fn run(
+    config: &Arc<Config>,
+    node: Option<&Arc<Node>>,
+) -> Result<Vec<NodeCheck>, Status> {
+    let (mut others, mut pools, mut power_fencing) = (Vec::<NodeRecord>::new(), Vec::new(), false);
+    if let Some(node) = node {
+        let records = node.store.nodes(Consistency::Stale).await?.into_values();
+        others.extend(records.map(|record| record.value).filter(|it| it.node_id != node.id));
+        let document = node.store.node_document(&node.name(), Consistency::Stale).await?;
+        power_fencing = !document.fencing.is_empty();
+        if !config.node.witness {
+            pools = node.store.pools(Consistency::Stale).await?;
+        }
+    }
+    let (network, pools) =
+        tokio::join!(peers::check(config, node, &others), pools::check(pools, !others.is_empty()));
+
+    let mut report = Report::default();
+    report.add("clock", network.clock);
+    report.add("ports", network.ports);
+    if config.node.witness {
+        report.add("kvm", [Finding::skipped("a witness runs no VMs")]);
+        return Ok(report.0);
+    }
+    let protection = host::Protection::of(config, node.map(Arc::as_ref), power_fencing);
+    report.add("kvm", host::kvm(config, node.map(Arc::as_ref)));
+    report.add("cpu", cpu::check(&crate::hardware::cpuid(), &others));
+    report.add("firmware", host::firmware(config));
+    report.add("watchdog", host::watchdog(&protection));
+    for pool in &pools {
+        report.add(&format!("pool {}", pool.name), pool.findings.clone());
+    }
+    let cluster = node.map(|node| failover::Cluster::of(node, &others));
+    report.add("failover", failover::check(&config.timing, &protection, cluster, &pools));
+    Ok(report.0)
+}

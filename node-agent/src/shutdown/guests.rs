@@ -1,0 +1,156 @@
+//! Shuts guests down with the machine: ACPI power button, then the guest agent, then a forced stop.
+//!
+//! Needs no quorum, because it changes no placement. After the next boot the reconciler finds VMs that
+//! should run and have no process, and starts them as it does after a power cut.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt as _;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use ha_manager::owner::{self, Ended};
+use proto::Name;
+use proto::record::{Phase, Placement};
+use proto::v1::VmProcessEmpty;
+
+use crate::events::stamped;
+use crate::node::Node;
+use crate::supervisor::{ExitReason, RunningVm, Stop, VmError, VmState};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the power button has before the guest agent is asked, and between two such requests.
+const GUEST_AGENT_AFTER: Duration = Duration::from_secs(10);
+/// After the guests' time limit: for flushing disks, and for SIGKILL to take effect.
+const STOP_LIMIT: Duration = Duration::from_secs(30);
+
+/// Which guests to shut down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Guests {
+    Ha,
+    WithoutHa,
+}
+
+impl Guests {
+    fn includes(self, ha: bool) -> bool {
+        ha == (self == Self::Ha)
+    }
+}
+
+/// Shuts all such guests down in parallel, including those whose start or arrival is under way, and
+/// returns their names. Takes at most `timing.guest_shutdown_ms` plus [`STOP_LIMIT`].
+pub(crate) async fn shut_down(node: &Node, guests: Guests, log: impl Fn(String)) -> Vec<Name> {
+    node.absence.suspend(guests);
+    let limit = Duration::from_millis(node.config.timing.guest_shutdown_ms);
+    let until = Instant::now() + limit;
+    let (mut begun, mut pending) = (BTreeSet::new(), FuturesUnordered::new());
+    loop {
+        // Before the processes are listed: a start that ends in between is seen in one of the two.
+        let starting = is_starting(node, guests);
+        let mut running = node.supervisor.running();
+        running.retain(|vm| guests.includes(vm.ha));
+        for vm in &running {
+            if (runs_guest(vm) || Instant::now() >= until) && begun.insert(vm.name.clone()) {
+                log(format!("shutting down {}, for at most {} s", vm.name, limit.as_secs()));
+                pending.push(shut_down_one(node, vm.clone(), until));
+            }
+        }
+        if running.is_empty() && pending.is_empty() && !starting {
+            break;
+        }
+        if Instant::now() >= until + STOP_LIMIT {
+            for vm in running {
+                log(format!("the process of {} does not end: check its storage", vm.name));
+            }
+            break;
+        }
+        tokio::select! {
+            Some(outcome) = pending.next() => log(outcome),
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
+    }
+    begun.into_iter().collect()
+}
+
+/// False for either end of a migration while the guest runs at the other end, or at neither.
+fn runs_guest(vm: &RunningVm) -> bool {
+    vm.migration_id.is_none()
+        && !matches!(vm.state, VmState::AwaitingCommit | VmState::Migrated | VmState::Serving)
+}
+
+/// Whether the reconciler has begun a start that has no process yet.
+fn is_starting(node: &Node, guests: Guests) -> bool {
+    node.board.view().placements.iter().any(|(name, placement)| {
+        let placement = &placement.value;
+        placement.owner == node.id
+            && placement.phase == Phase::Starting
+            && guests.includes(placement.ha)
+            && node.jobs.try_begin(name).is_none()
+    })
+}
+
+/// Returns a line for the log.
+async fn shut_down_one(node: &Node, vm: RunningVm, until: Instant) -> String {
+    let name = &vm.name;
+    let (reason, stopped) = tokio::join!(node.supervisor.wait_gone(name), stop(node, &vm, until));
+    let outcome = match (reason, stopped) {
+        (_, Err(error)) => return error.to_string(),
+        (Some(ExitReason::GuestShutdown), _) => "was shut down",
+        (Some(ExitReason::Stopped), _) => "did not power off in time and was stopped",
+        (Some(reason), _) => return format!("{name} has ended: {reason}"),
+        (None, _) => return format!("{name} has ended"),
+    };
+    let event = format!("{outcome}, because {} goes down", node.name());
+    update(node, name, |placement| placement.note(stamped(&event))).await;
+    format!("{name} {outcome}")
+}
+
+async fn stop(node: &Node, vm: &RunningVm, until: Instant) -> Result<(), VmError> {
+    if vm.state == VmState::Paused
+        && let Err(error) = node.supervisor.resume(&vm.name).await
+    {
+        tracing::warn!("{error}");
+    }
+    let timeout = until.saturating_duration_since(Instant::now());
+    tokio::select! {
+        stopped = node.supervisor.stop(&vm.name, Stop::PowerButton { timeout, force: true }) => stopped,
+        never = ask_guest_agent(node, &vm.name) => match never {},
+    }
+}
+
+/// For guests that ignore the power button.
+async fn ask_guest_agent(node: &Node, vm: &Name) -> Infallible {
+    loop {
+        tokio::time::sleep(GUEST_AGENT_AFTER).await;
+        if let Ok(mut process) = node.supervisor.client(vm)
+            && let Err(status) = process.guest_shutdown(VmProcessEmpty {}).await
+        {
+            tracing::debug!(%vm, "no shutdown by the guest agent: {}", status.message());
+        }
+    }
+}
+
+/// Has guests start again that were shut down for a reboot that then failed.
+pub(crate) async fn restart(node: &Node, vms: &[Name]) {
+    let restart = |placement: &mut Placement| {
+        let ended = Ended::FromOutside("shut down".to_owned());
+        let event = owner::lost(placement, ended, node.name().as_str(), None);
+        placement.note(stamped(&event));
+    };
+    join_all(vms.iter().map(|vm| update(node, vm, restart))).await;
+}
+
+/// Changes the placement of a VM that should run here, if there is a quorum.
+async fn update(node: &Node, vm: &Name, change: impl Fn(&mut Placement)) {
+    let updated = node.store.update_placement(vm, |placement| {
+        if placement.owner != node.id || placement.phase != Phase::Started {
+            return Err("it is no longer started on this node".to_owned());
+        }
+        change(placement);
+        Ok(())
+    });
+    if let Err(error) = updated.await {
+        tracing::debug!(%vm, "its shutdown is not recorded: {error}");
+    }
+}
