@@ -87,7 +87,7 @@ pub struct NodeRole {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", try_from = "String")]
 pub enum Watchdog {
-    /// The first of `/dev/watchdog0`, `/dev/watchdog`, that is there.
+    /// The first hardware watchdog that resets in time, else softdog.
     Auto,
     /// None: a hung machine is not reset.
     None,

@@ -165,6 +165,9 @@ impl Node {
     /// its last life left clear.
     #[must_use]
     pub fn record(&self, present: Option<&NodeRecord>, is_back: bool) -> NodeRecord {
+        let watchdog = self.watchdog.borrow().clone();
+        // A watchdog that could take longer is never accepted, so the value holds across a change of device.
+        let reset_ms = self.lease.timing().watchdog_timeout_s() * 1000;
         NodeRecord {
             node_id: self.id,
             name: self.name(),
@@ -173,7 +176,8 @@ impl Node {
             memory_bytes: self.hardware.memory_bytes,
             maintenance: present.is_some_and(|record| record.maintenance),
             cpuid: self.hardware.cpuid.clone(),
-            watchdog: self.watchdog.borrow().clone(),
+            watchdog_reset_ms: if watchdog.is_empty() { 0 } else { reset_ms },
+            watchdog,
             ha_without_watchdog: self.config.allow_ha_without_watchdog,
             in_vm: self.hardware.in_vm,
             kvm: self.hardware.kvm.clone(),

@@ -6,18 +6,23 @@
 //! Invariant: dropping an armed watchdog leaves it running, so an agent that dies while HA VMs are
 //! here gets the node reset; only [`Watchdog::disarm`] stops it.
 
+mod devices;
+mod limits;
+
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use ha_manager::{Timing, UnfitWatchdog};
 use nix::errno::Errno;
 
-/// Where Linux puts watchdogs; the numbered one is the same device without the old rules.
-const DEVICES: [&str; 2] = ["/dev/watchdog0", "/dev/watchdog"];
+pub(crate) use self::devices::{Candidate, candidates, load_softdog};
+pub(crate) use self::limits::SOFTDOG;
+
+/// The `action` of a [`WatchdogError::Io`] for a device that could not be opened.
+pub(crate) const OPENING: &str = "opening it";
 const WDIOF_SETTIMEOUT: u32 = 0x0080;
 const WDIOF_MAGICCLOSE: u32 = 0x0100;
 const WDIOF_CARDRESET: libc::c_int = 0x0020;
@@ -38,12 +43,13 @@ nix::ioctl_read!(set_options, b'W', 4, libc::c_int);
 nix::ioctl_read!(keep_alive, b'W', 5, libc::c_int);
 nix::ioctl_readwrite!(set_timeout, b'W', 6, libc::c_int);
 nix::ioctl_read!(get_timeout, b'W', 7, libc::c_int);
+nix::ioctl_readwrite!(set_pretimeout, b'W', 8, libc::c_int);
 
 /// Why no watchdog guards this node.
 #[derive(Debug, thiserror::Error)]
 pub enum WatchdogError {
     /// None there, and none could be made.
-    #[error("there is no watchdog: no /dev/watchdog0 or /dev/watchdog, and `modprobe softdog` {0}")]
+    #[error("there is no usable watchdog device, and `modprobe softdog` {0}")]
     None(String),
     /// Another process has it, as a rule.
     #[error("watchdog {} cannot be used: {action}: {source}", path.display())]
@@ -97,15 +103,29 @@ impl Driver for File {
     }
 }
 
-/// Has a watchdog reset the machine in time for the lease; gives the time that it takes.
+/// A driver that [`limits`] rules out.
+fn refused(path: &Path, identity: &str) -> impl FnOnce(String) -> WatchdogError {
+    move |why| WatchdogError::Io {
+        path: path.to_owned(),
+        action: "checking its driver",
+        source: std::io::Error::other(format!("{identity}: {why}")),
+    }
+}
+
+/// Sets a timeout that fits the lease. Returns the worst-case time from a pet to the reset.
 fn agree(
     driver: &impl Driver,
     path: &Path,
     info: &Info,
     timing: Timing,
 ) -> Result<Duration, WatchdogError> {
-    let wanted = libc::c_int::try_from(timing.watchdog_timeout_s()).unwrap_or(libc::c_int::MAX);
-    let granted = if info.options & WDIOF_SETTIMEOUT == 0 {
+    let identity = info.identity();
+    limits::check_shortest_timeout(&identity, timing).map_err(refused(path, &identity))?;
+    let expiries = limits::expiries(&identity);
+    let wanted = timing.watchdog_timeout_s() / expiries;
+    let wanted = libc::c_int::try_from(wanted).unwrap_or(libc::c_int::MAX);
+    // ipmi_watchdog takes a timeout although its options do not say so.
+    let granted = if info.options & WDIOF_SETTIMEOUT == 0 && identity != limits::IPMI {
         driver.timeout()
     } else {
         match driver.set_timeout(wanted) {
@@ -118,7 +138,7 @@ fn agree(
         let source = errno.into();
         WatchdogError::Io { path: path.to_owned(), action: "agreeing on its timeout", source }
     })?;
-    let granted_s = u64::try_from(granted).unwrap_or(u64::MAX);
+    let granted_s = u64::try_from(granted).unwrap_or(u64::MAX).saturating_mul(expiries);
     let unfit = |unfit| {
         let (path, identity) = (path.to_owned(), info.identity());
         WatchdogError::Unfit { path, identity, unfit }
@@ -136,56 +156,84 @@ pub struct Watchdog {
     timeout: Duration,
 }
 
+/// Why a device is unusable, and the device if it was opened and so is running.
+pub(crate) type Refusal = (Option<Box<Watchdog>>, WatchdogError);
+
 impl Watchdog {
-    /// Opens `device`, or the first that is there, loading softdog where there is none. It will reset
-    /// the machine when the last [`Watchdog::pet`] is as long ago as the lease allows
-    /// ([`Timing::watchdog_timeout_s`]).
+    /// Opens `device`, or else the first usable device, loading softdog if there is none. It resets
+    /// the machine at most [`Timing::watchdog_timeout_s`] after the last [`Watchdog::pet`].
     ///
     /// # Errors
     /// [`WatchdogError`]; a watchdog that was opened all the same has been disarmed again.
     pub fn open(device: Option<&Path>, timing: Timing) -> Result<Self, WatchdogError> {
-        let path = match device {
-            Some(path) => path.to_owned(),
-            None => find_or_load()?,
+        let disarm = |(running, error): Refusal| {
+            if let Some(watchdog) = running {
+                watchdog.disarm();
+            }
+            error
         };
-        let io = |action| {
-            let path = path.clone();
-            move |source| WatchdogError::Io { path, action, source }
+        if let Some(path) = device {
+            return Self::start(path, timing).map_err(disarm);
+        }
+        let first_usable = || {
+            let mut failure = WatchdogError::None("made none".to_owned());
+            for candidate in candidates(None) {
+                match Self::try_candidate(&candidate, timing) {
+                    Ok(watchdog) => return Ok(watchdog),
+                    Err(refusal) => failure = disarm(refusal),
+                }
+            }
+            Err(failure)
         };
-        let file = OpenOptions::new().write(true).open(&path).map_err(io("opening it"))?;
+        first_usable().or_else(|_| load_softdog().and_then(|()| first_usable()))
+    }
+
+    /// Opens a device, unless it is stopped and known to be unfit: with `nowayout` it could not be
+    /// stopped again.
+    pub(crate) fn try_candidate(candidate: &Candidate, timing: Timing) -> Result<Self, Refusal> {
+        let Candidate { path, identity, may_be_armed } = candidate;
+        match limits::check_shortest_timeout(identity, timing) {
+            Err(why) if !may_be_armed => Err((None, refused(path, identity)(why))),
+            _ => Self::start(path, timing),
+        }
+    }
+
+    fn start(path: &Path, timing: Timing) -> Result<Self, Refusal> {
+        let io = |action, source| (None, WatchdogError::Io { path: path.into(), action, source });
+        let file = OpenOptions::new().write(true).open(path).map_err(|error| io(OPENING, error))?;
         let mut info = Info { options: 0, firmware_version: 0, identity: [0; 32] };
         // SAFETY: the descriptor is open and `info` has the layout of struct watchdog_info.
         unsafe { get_support(file.as_raw_fd(), &raw mut info) }
-            .map_err(|errno| io("asking what it is")(errno.into()))?;
-        let agreed = agree(&file, &path, &info, timing);
-        let timeout = agreed.as_ref().copied().unwrap_or_default();
-        let watchdog = Self { file, path: path.clone(), info, timeout };
-        match agreed {
-            Ok(_) => Ok(watchdog),
-            Err(error) => {
-                watchdog.disarm();
-                Err(error)
-            }
+            .map_err(|errno| io("asking what it is", errno.into()))?;
+        let mut watchdog = Self { file, path: path.to_owned(), info, timeout: Duration::ZERO };
+        match watchdog.configure(timing) {
+            Ok(()) => Ok(watchdog),
+            Err(error) => Err((Some(Box::new(watchdog)), error)),
         }
+    }
+
+    fn configure(&mut self, timing: Timing) -> Result<(), WatchdogError> {
+        let mut off = 0;
+        // A pretimeout would act before the lease allows. Most drivers have none and refuse this.
+        // SAFETY: the descriptor is open; the ioctl reads and writes one int.
+        let _ = unsafe { set_pretimeout(self.file.as_raw_fd(), &raw mut off) };
+        self.timeout = agree(&self.file, &self.path, &self.info, timing)?;
+        // ipmi_watchdog starts at the first keepalive, not when it is opened.
+        self.pet().map_err(|source| WatchdogError::Io {
+            path: self.path.clone(),
+            action: "starting it",
+            source,
+        })?;
+        // Last, because it reads files: a delay must not postpone the keepalive above.
+        let identity = self.identity();
+        limits::check_action(&identity, self.info.options).map_err(refused(&self.path, &identity))
     }
 
     /// Whether there is one that may be running: another process armed it and left it so, as a
     /// rule. Loads nothing and arms nothing. Where the kernel does not tell, one that is there may.
     #[must_use]
     pub fn may_be_armed(device: Option<&Path>) -> bool {
-        let path = match device {
-            Some(path) if path.exists() => path.to_owned(),
-            Some(_) => return false,
-            None => match find() {
-                Some(path) => path,
-                None => return false,
-            },
-        };
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        // The device without a number is the first one (watchdog-api.rst).
-        let name = if name == "watchdog" { "watchdog0" } else { name };
-        let state = std::fs::read_to_string(format!("/sys/class/watchdog/{name}/state"));
-        state.map_or(true, |state| state.trim() != "inactive")
+        candidates(device).iter().any(|candidate| candidate.may_be_armed)
     }
 
     /// What the device calls itself, e.g. `i6300ESB timer`.
@@ -203,7 +251,7 @@ impl Watchdog {
             && status & WDIOF_CARDRESET != 0
     }
 
-    /// After how long without a pet it resets the machine.
+    /// The worst-case time from a pet to the reset.
     #[must_use]
     pub fn timeout(&self) -> Duration {
         self.timeout
@@ -240,22 +288,6 @@ impl Watchdog {
             );
         }
     }
-}
-
-fn find() -> Option<PathBuf> {
-    DEVICES.iter().map(PathBuf::from).find(|path| path.exists())
-}
-
-fn find_or_load() -> Result<PathBuf, WatchdogError> {
-    if let Some(path) = find() {
-        return Ok(path);
-    }
-    let outcome = match Command::new("modprobe").arg("softdog").output() {
-        Ok(output) if output.status.success() => "made none".to_owned(),
-        Ok(output) => format!("failed: {}", String::from_utf8_lossy(&output.stderr).trim()),
-        Err(error) => format!("could not be run: {error}"),
-    };
-    find().ok_or(WatchdogError::None(outcome))
 }
 
 #[cfg(test)]
@@ -325,5 +357,30 @@ mod tests {
                 assert!(refused.contains(said), "{said}: {refused}");
             }
         }
+    }
+
+    /// The timeout that the driver ends up with, and the worst-case time to the reset.
+    fn agreed_with(name: &str, options: u32, lease_ms: u64) -> Result<(libc::c_int, u64), String> {
+        let fake = Fake { bounds: 3..=600, step: 1, timeout: Cell::new(10) };
+        let mut identity = [0; 32];
+        identity[..name.len()].copy_from_slice(name.as_bytes());
+        let info = Info { options, firmware_version: 0, identity };
+        let reset = agree(&fake, Path::new("/dev/fake"), &info, Timing::new(lease_ms).unwrap());
+        reset.map(|reset| (fake.timeout.get(), reset.as_secs())).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_tco_timer_counts_twice() {
+        for name in ["iTCO_wdt", "wdat_wdt"] {
+            let refused = agreed_with(name, WDIOF_SETTIMEOUT, 10_000).unwrap_err();
+            assert!(refused.contains(name) && refused.contains("lease_ms` to 15000"), "{refused}");
+            assert_eq!(agreed_with(name, WDIOF_SETTIMEOUT, 15_000), Ok((3, 6)));
+            assert_eq!(agreed_with(name, WDIOF_SETTIMEOUT, 23_000), Ok((4, 8)));
+        }
+    }
+
+    #[test]
+    fn ipmi_is_given_a_timeout_although_it_does_not_offer_that() {
+        assert_eq!(agreed_with("IPMI", 0, 10_000), Ok((4, 4)));
     }
 }

@@ -242,6 +242,10 @@ pub struct NodeRecord {
     /// Identity of the watchdog that guards it; empty: none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub watchdog: String,
+    /// Upper bound of the time from the watchdog's last pet to the reset, milliseconds. 0: it has no
+    /// watchdog, or its agent is too old to check the worst case.
+    #[serde(default, skip_serializing_if = "is_zero_ms")]
+    pub watchdog_reset_ms: u64,
     /// Its operator lets HA VMs run here without a watchdog: that it is silent is enough to start
     /// them elsewhere.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -264,6 +268,10 @@ pub struct NodeRecord {
     /// Its machine goes down as planned, or has; the node takes it back when it is up again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub absence: Option<Absence>,
+}
+
+fn is_zero_ms(ms: &u64) -> bool {
+    *ms == 0
 }
 
 /// A planned absence.

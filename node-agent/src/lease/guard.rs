@@ -1,18 +1,22 @@
-//! The watchdog in this agent's hands: taken over, petted, given back.
+//! The watchdog in this agent's hands: found, taken over, petted, replaced, given back.
 //!
-//! Owns the open device. Decides nothing about leases: the caller says each time what is allowed.
+//! Owns the open devices. Decides nothing about leases: the caller says each time what is allowed.
 //!
-//! Invariant: to open a watchdog is to pet it, so it is not opened when it may not be petted.
+//! Invariants: to open a watchdog is to pet it, so it is not opened when it may not be petted. While
+//! an HA VM may run, a running watchdog is stopped only after a fit one has been started.
 
-use std::io;
-use std::path::Path;
+mod source;
+
 use std::time::{Duration, Instant};
 
-use ha_manager::Timing;
 use tokio::sync::watch;
 
-use crate::config::Watchdog as Choice;
-use crate::watchdog::Watchdog;
+pub(super) use self::source::{Configured, Source};
+use self::source::{Device, Opened};
+use crate::watchdog::{Candidate, SOFTDOG};
+
+/// How often to look for new devices while there is no hardware watchdog.
+const SCAN_EVERY: Duration = Duration::from_secs(1);
 
 /// What the watchdog is to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,92 +39,14 @@ pub(super) struct Allowed {
     pub(super) stop: bool,
 }
 
-/// An open, running watchdog.
-pub(super) trait Device {
-    /// Starts its time anew.
-    fn pet(&self) -> io::Result<()>;
-    /// Stops it; `false`: it cannot be stopped while it is open.
-    fn stop(&self) -> bool;
-    /// Stops it for good.
-    fn disarm(self);
-    fn identity(&self) -> String;
-}
-
-/// Where a watchdog comes from.
-pub(super) trait Source {
-    type Device: Device;
-    /// Whether one may be running that this agent has not opened. Starts none.
-    fn may_be_armed(&self) -> bool;
-    /// Opens and so starts it; `None` where there is none to be had, or is to be none.
-    fn open(&self) -> Option<Self::Device>;
-}
-
-impl Device for Watchdog {
-    fn pet(&self) -> io::Result<()> {
-        Self::pet(self)
-    }
-    fn stop(&self) -> bool {
-        Self::stop(self)
-    }
-    fn disarm(self) {
-        Self::disarm(self);
-    }
-    fn identity(&self) -> String {
-        Self::identity(self)
-    }
-}
-
-/// The watchdog that the configuration names.
-#[derive(Debug, Clone)]
-pub(super) struct Configured {
-    pub(super) choice: Choice,
-    pub(super) timing: Timing,
-}
-
-impl Configured {
-    fn device(&self) -> Option<&Path> {
-        match &self.choice {
-            Choice::Device(path) => Some(path),
-            Choice::None | Choice::Auto => None,
-        }
-    }
-}
-
-impl Source for Configured {
-    type Device = Watchdog;
-
-    fn may_be_armed(&self) -> bool {
-        self.choice != Choice::None && Watchdog::may_be_armed(self.device())
-    }
-
-    fn open(&self) -> Option<Watchdog> {
-        if self.choice == Choice::None {
-            return None;
-        }
-        match Watchdog::open(self.device(), self.timing) {
-            Ok(watchdog) => {
-                tracing::info!(
-                    "the watchdog `{}` resets this node {} s after the last sign of life",
-                    watchdog.identity(),
-                    watchdog.timeout().as_secs()
-                );
-                if watchdog.has_reset_this_machine() {
-                    tracing::warn!(
-                        "this machine's last start was a reset by its watchdog: for that long \
-                         no sign of life had come"
-                    );
-                }
-                Some(watchdog)
-            }
-            Err(error) => {
-                tracing::warn!(
-                    "{error}. No watchdog guards this node: HA VMs run here only if it has power fencing, or \
-                     `allow_ha_without_watchdog` takes the risk"
-                );
-                None
-            }
-        }
-    }
+/// An open, running device.
+#[derive(Debug)]
+struct Open<D> {
+    device: D,
+    candidate: Candidate,
+    is_fit: bool,
+    /// Stopping it has failed (`nowayout`).
+    unstoppable: bool,
 }
 
 /// The watchdog, or its absence, for the agent's whole life.
@@ -128,14 +54,25 @@ impl Source for Configured {
 pub(super) struct Guard<S: Source> {
     source: S,
     duty: Duty,
-    held: Option<S::Device>,
-    /// Opening it was tried, or is of no use, for the present duty.
-    tried: bool,
-    /// It was tried to stop it, in vain.
-    unstoppable: bool,
+    /// The device that guards the node.
+    held: Option<Open<S::Device>>,
+    /// Unfit or replaced devices. They are petted until they can be stopped.
+    spare: Vec<Open<S::Device>>,
+    /// Devices that were tried in vain. `true`: it could not be opened, which may change.
+    refused: Vec<(Candidate, bool)>,
+    /// The devices that an earlier agent left running have been opened.
+    has_taken_over: bool,
+    is_loading: bool,
+    /// That there is no watchdog has been logged.
+    has_warned: bool,
+    next_scan: Instant,
     pet_every: Duration,
     next_pet: Instant,
     identity: watch::Sender<String>,
+}
+
+fn is_same(one: &Candidate, other: &Candidate) -> bool {
+    one.path == other.path && one.identity == other.identity
 }
 
 impl<S: Source> Guard<S> {
@@ -145,8 +82,12 @@ impl<S: Source> Guard<S> {
             source,
             duty: Duty::Keep,
             held: None,
-            tried: false,
-            unstoppable: false,
+            spare: Vec::new(),
+            refused: Vec::new(),
+            has_taken_over: false,
+            is_loading: false,
+            has_warned: false,
+            next_scan: now,
             pet_every,
             next_pet: now,
             identity: watch::Sender::new(String::new()),
@@ -161,69 +102,179 @@ impl<S: Source> Guard<S> {
     /// Takes another duty; it is acted on by the next [`Self::look`].
     pub(super) fn set_duty(&mut self, duty: Duty) {
         self.duty = duty;
-        self.tried = false;
         self.publish();
+    }
+
+    /// Whether softdog is being loaded, so that a later [`Self::look`] may find a watchdog.
+    pub(super) fn is_loading(&self) -> bool {
+        self.is_loading
     }
 
     /// Does what is due and allowed.
     pub(super) fn look(&mut self, allowed: Allowed, now: Instant) {
-        if self.held.is_none() && !self.tried && allowed.pet {
-            self.tried = true;
-            if self.duty == Duty::Guard || self.source.may_be_armed() {
-                self.held = self.source.open();
-                self.next_pet = now + self.pet_every;
-                self.publish();
-            }
-        }
-        if self.duty == Duty::Release && allowed.stop && !self.unstoppable {
-            self.release();
-        }
-        let Some(device) = &self.held else { return };
+        self.is_loading = false;
         if allowed.pet && now >= self.next_pet {
-            self.next_pet = now + self.pet_every;
-            if let Err(error) = device.pet() {
-                tracing::error!("cannot pet the watchdog: {error}");
-            }
+            self.pet(now);
+        }
+        if allowed.pet && self.is_scan_due(now) {
+            self.scan(now);
+        }
+        if self.duty == Duty::Release && allowed.stop {
+            self.spare.extend(self.held.take());
+        }
+        self.publish();
+        if self.held.is_some() || allowed.stop {
+            self.stop_spare();
         }
     }
 
     /// When the watchdog is to be petted next, if there is one.
     pub(super) fn next_pet(&self) -> Option<Instant> {
-        self.held.as_ref().map(|_| self.next_pet)
+        self.open_devices().next().map(|_| self.next_pet)
     }
 
-    fn release(&mut self) {
-        let Some(device) = self.held.take() else { return };
-        self.tried = true; // what is stopped is not to be taken over once more
-        if device.stop() {
-            tracing::info!("the watchdog that an earlier agent left running is stopped");
-            device.disarm();
-        } else {
-            tracing::info!(
-                "the watchdog that an earlier agent left running is petted on: it cannot be stopped"
+    fn open_devices(&self) -> impl Iterator<Item = &Open<S::Device>> {
+        self.held.iter().chain(&self.spare)
+    }
+
+    fn pet(&mut self, now: Instant) {
+        self.next_pet = now + self.pet_every;
+        if let Some(held) = &self.held
+            && let Err(error) = held.device.pet()
+        {
+            let path = held.candidate.path.display();
+            tracing::error!("cannot pet watchdog {path}: {error}; looking for another watchdog");
+            self.spare.extend(self.held.take().map(|open| Open { is_fit: false, ..open }));
+            self.next_scan = now;
+        }
+        // One that is gone needs no more pets. After any other error it may still be running.
+        let is_gone = |error: std::io::Error| error.raw_os_error() == Some(libc::ENODEV);
+        self.spare.retain(|open| !open.device.pet().is_err_and(is_gone));
+    }
+
+    fn is_scan_due(&self, now: Instant) -> bool {
+        let wants_better = self.duty == Duty::Guard && !self.holds_hardware();
+        self.source.is_enabled() && (!self.has_taken_over || wants_better && now >= self.next_scan)
+    }
+
+    fn holds_hardware(&self) -> bool {
+        self.held.as_ref().is_some_and(|held| held.device.identity() != SOFTDOG)
+    }
+
+    /// Opens the devices that were left running, and those that may be better than the one held.
+    fn scan(&mut self, now: Instant) {
+        let takes_over = !std::mem::replace(&mut self.has_taken_over, true);
+        let candidates = self.source.candidates();
+        self.refused.retain(|(refused, _)| candidates.iter().any(|found| is_same(found, refused)));
+        if self.open_devices().next().is_none() {
+            self.next_pet = now + self.pet_every;
+        }
+        if self.held.is_none() {
+            let fit = self.spare.iter().position(|open| open.is_fit);
+            self.held = fit.map(|index| self.spare.remove(index));
+        }
+        for candidate in candidates {
+            if takes_over && candidate.may_be_armed || self.is_worth_trying(&candidate) {
+                self.open(candidate);
+            }
+        }
+        if self.duty != Duty::Guard {
+            return;
+        }
+        self.is_loading = self.held.is_none() && self.source.load_softdog();
+        if self.is_loading {
+            return;
+        }
+        self.next_scan = now + SCAN_EVERY;
+        if self.held.is_none() && !self.has_warned {
+            tracing::warn!(
+                "no watchdog guards this node: until one appears, HA VMs run here only with power \
+                 fencing or `allow_ha_without_watchdog`"
             );
-            self.unstoppable = true;
-            self.held = Some(device);
+        }
+        self.has_warned = self.held.is_none();
+    }
+
+    fn is_worth_trying(&self, candidate: &Candidate) -> bool {
+        let has_none = self.held.is_none();
+        // A busy device is not polled needlessly: systemd closes its own for a moment when it re-executes.
+        let is_refused = |(refused, may_change): &(Candidate, bool)| {
+            is_same(refused, candidate) && !(*may_change && has_none)
+        };
+        self.duty == Duty::Guard
+            && (has_none || !self.holds_hardware() && !candidate.is_softdog())
+            && !self.open_devices().any(|open| open.candidate.path == candidate.path)
+            && !self.refused.iter().any(is_refused)
+    }
+
+    fn open(&mut self, candidate: Candidate) {
+        let open = |device, is_fit| Open {
+            device,
+            candidate: candidate.clone(),
+            is_fit,
+            unstoppable: false,
+        };
+        let (why, may_change) = match self.source.open(&candidate) {
+            Opened::Fit(device) => {
+                let is_better =
+                    self.held.is_none() || !self.holds_hardware() && device.identity() != SOFTDOG;
+                let opened = open(device, true);
+                self.spare.extend(if is_better { self.held.replace(opened) } else { Some(opened) });
+                return;
+            }
+            Opened::Unfit(running, why) => {
+                self.spare.extend(running.map(|device| open(device, false)));
+                (why, false)
+            }
+            Opened::Unavailable(why) => (why, true),
+        };
+        let entry = (candidate, may_change);
+        let is_known =
+            |known: &(Candidate, bool)| is_same(&known.0, &entry.0) && known.1 == entry.1;
+        if !self.refused.iter().any(is_known) {
+            tracing::warn!("{why}");
+            self.refused.push(entry);
+        }
+    }
+
+    fn stop_spare(&mut self) {
+        for mut open in std::mem::take(&mut self.spare) {
+            let path = open.candidate.path.display();
+            if open.unstoppable {
+                self.spare.push(open);
+            } else if open.device.stop() {
+                tracing::info!("stopped watchdog {path}, which is not in use");
+                open.device.disarm();
+            } else {
+                tracing::info!("watchdog {path} is not in use but cannot be stopped; petting it");
+                open.unstoppable = true;
+                self.spare.push(open);
+            }
         }
     }
 
     fn publish(&self) {
         let held = self.held.as_ref().filter(|_| self.duty == Duty::Guard);
-        self.identity.send_replace(held.map(Device::identity).unwrap_or_default());
+        let identity = held.map(|held| held.device.identity()).unwrap_or_default();
+        if *self.identity.borrow() != identity {
+            self.identity.send_replace(identity);
+        }
     }
 
     /// The agent ends: stopped where that is allowed, else left running.
     pub(super) fn end(self, allowed: Allowed) {
-        if let Some(device) = self.held
-            && allowed.stop
-        {
-            device.disarm();
+        if allowed.stop {
+            self.held.into_iter().chain(self.spare).for_each(|open| open.device.disarm());
         }
     }
 }
 
 #[cfg(test)]
+mod selection_tests;
+
+#[cfg(test)]
 pub(super) mod tests {
+    use std::io;
     use std::sync::{Arc, Mutex};
 
     use super::*;
@@ -264,12 +315,19 @@ pub(super) mod tests {
 
     impl Source for Fake {
         type Device = Self;
-        fn may_be_armed(&self) -> bool {
-            self.armed
+        fn is_enabled(&self) -> bool {
+            true
         }
-        fn open(&self) -> Option<Self> {
+        fn candidates(&self) -> Vec<Candidate> {
+            let identity = Device::identity(self);
+            vec![Candidate { path: "/dev/fake".into(), identity, may_be_armed: self.armed }]
+        }
+        fn open(&self, _: &Candidate) -> Opened<Self> {
             self.note("open");
-            Some(self.clone())
+            Opened::Fit(self.clone())
+        }
+        fn load_softdog(&mut self) -> bool {
+            false
         }
     }
 
@@ -338,6 +396,9 @@ pub(super) mod tests {
         guard.set_duty(Duty::Release);
         (0..3).for_each(|second| guard.look(ALL, now + second * SECOND));
         assert_eq!(fake.done(), ["open", "stop", "pet", "pet"]);
+        guard.set_duty(Duty::Guard);
+        guard.look(ALL, now + 3 * SECOND);
+        assert_eq!(*guard.identity().borrow(), "fake", "it guards the node once that is a member");
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl Keeper {
     /// # Errors
     /// If the thread, or the note for the next agent, cannot be made.
     pub fn start(config: &Config, timing: Timing) -> io::Result<Self> {
-        let source = Configured { choice: config.watchdog.clone(), timing };
+        let source = Configured::new(config.watchdog.clone(), timing);
         // A witness runs nothing that is lost with its lease, and may be a very small machine.
         if !config.node.witness {
             super::urgent::keep_in_memory();
@@ -224,8 +224,8 @@ impl<S: Source> Before<S> {
     ) -> Option<(Arc<Node>, Handle)> {
         let mut look = tokio::time::interval(LOOK_EVERY);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut looked = None;
         loop {
-            let mut looked = None;
             tokio::select! {
                 () = stop.cancelled() => return None,
                 _ = look.tick() => {}
@@ -242,7 +242,7 @@ impl<S: Source> Before<S> {
                 },
             }
             self.look();
-            if let Some(looked) = looked {
+            if let Some(looked) = looked.take_if(|_| !self.guard.is_loading()) {
                 // Whoever asked may be gone.
                 let _ = looked.send(());
             }

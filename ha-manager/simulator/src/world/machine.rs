@@ -157,6 +157,7 @@ impl World {
             maintenance: false,
             cpuid: Vec::new(),
             watchdog: if spec.watchdog { "model".to_owned() } else { String::new() },
+            watchdog_reset_ms: 0,
             ha_without_watchdog: spec.ha_without_watchdog,
             in_vm: false,
             kvm: String::new(),
