@@ -50,7 +50,7 @@ mod voters;
 
 pub use cluster::Cluster;
 pub use config::{CertificateLives, ClusterConfig, Limits, RaftTimings, Retention};
-pub use consensus::{RaftService, never_connected, says_removed};
+pub use consensus::{RaftService, is_repeated_peer_warning, never_connected, says_removed};
 pub use error::{
     Compacted, InitError, JoinError, MembershipError, NotLeader, OpenError, ReadAtError,
     StoreError, WatchError,

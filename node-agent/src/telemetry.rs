@@ -2,9 +2,13 @@
 //!
 //! Never fails an agent: a node without systemd (an initramfs, a container) runs the same.
 
-use std::fmt::Display;
+use std::fmt::{Debug, Display};
 
-use tracing_subscriber::EnvFilter;
+use tracing::field::Field;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::layer::{Context, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::config::Log;
 
@@ -14,10 +18,30 @@ pub fn install(log: &Log) {
         .or_else(|_| EnvFilter::try_new(&log.filter))
         .unwrap_or_else(|_| EnvFilter::new("info"));
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    let installed =
-        if log.json { builder.json().try_init() } else { builder.with_ansi(false).try_init() };
+    let installed = if log.json {
+        builder.json().finish().with(QuietRaft).try_init()
+    } else {
+        builder.with_ansi(false).finish().with(QuietRaft).try_init()
+    };
     // A second call (tests) keeps the first subscriber.
     drop(installed);
+}
+
+/// Drops openraft's warning for each failed request to a member: the cluster logs the outage once.
+struct QuietRaft;
+
+impl<S: Subscriber> Layer<S> for QuietRaft {
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        let metadata = event.metadata();
+        let mut is_repeated = false;
+        if *metadata.level() == Level::WARN && metadata.target().starts_with("openraft") {
+            event.record(&mut |field: &Field, value: &dyn Debug| {
+                is_repeated |= field.name() == "message"
+                    && cluster::is_repeated_peer_warning(&format!("{value:?}"));
+            });
+        }
+        !is_repeated
+    }
 }
 
 /// Why something failed last that is tried until it works. It may fail several times a second for one reason: that is
@@ -81,6 +105,21 @@ fn notify(states: &[sd_notify::NotifyState<'_>]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_repeated_warnings_of_openraft_are_dropped() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let lines =
+            tracing_subscriber::fmt().with_writer(std::sync::Arc::new(file.reopen().unwrap()));
+        tracing::subscriber::with_default(lines.finish().with(QuietRaft), || {
+            tracing::warn!(target: "openraft::core", "timeout while requesting vote: dropped");
+            tracing::warn!(target: "openraft::core", "conflict 3 < last matching 7: kept");
+            tracing::error!(target: "openraft::core", "timeout while requesting vote: kept");
+            tracing::warn!("timeout while requesting an image: kept");
+        });
+        let log = std::fs::read_to_string(file.path()).unwrap();
+        assert_eq!((log.matches("kept").count(), log.contains("dropped")), (3, false), "{log}");
+    }
 
     #[test]
     fn a_reason_is_new_once_until_it_works_again() {

@@ -31,6 +31,7 @@ use tonic::transport::Channel;
 use super::answered::{Answered, Sent};
 use super::away::Away;
 use super::owed::Owed;
+use super::reachability::{Failure, REPORTED, Reachability, Report};
 use super::service::{Forward, Forwarded};
 use super::snapshot::{Outgoing, SnapshotData};
 use super::stuck::until_stuck;
@@ -54,6 +55,7 @@ pub(crate) struct Peers {
     addresses: Arc<Mutex<HashMap<u64, String>>>,
     shared: Mutex<HashMap<u64, Channel>>,
     away: Away,
+    reachability: Mutex<Reachability>,
     answered: Answered,
 }
 
@@ -72,6 +74,7 @@ impl Peers {
             addresses: Arc::default(),
             shared: Mutex::default(),
             away: Away::default(),
+            reachability: Mutex::default(),
             answered: Answered::nothing(),
         }
     }
@@ -268,11 +271,50 @@ impl Peer {
     fn failed(&self, status: &Status) -> RPCError<TypeConfig> {
         note_removal(&self.removed, status);
         self.peers.away.note(self.id, Instant::now());
-        unreachable(format!("{}: {}", status.code(), status.message()))
+        let why = in_full(status);
+        self.log_failure(Failure::of(status), &why);
+        unreachable(format!("{REPORTED}: {why}"))
+    }
+
+    fn reachability(&self) -> MutexGuard<'_, Reachability> {
+        self.peers.reachability.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn label(&self) -> String {
+        let addresses = self.peers.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        format!("node {} at {}", self.id, addresses.get(&self.id).map_or("", String::as_str))
+    }
+
+    fn log_failure(&self, failure: Failure, why: &str) {
+        let report = self.reachability().failed(self.id, failure, Instant::now());
+        match report {
+            Some(Report::Unreachable) => tracing::warn!("{} is unreachable: {why}", self.label()),
+            Some(Report::Error) => tracing::warn!("Raft requests to {} fail: {why}", self.label()),
+            None => tracing::debug!(node = self.id, "a Raft request failed: {why}"),
+        }
+    }
+
+    fn log_answer(&self) {
+        let away = self.reachability().answered(self.id, Instant::now());
+        if let Some(away) = away {
+            tracing::info!("{} is reachable again after {} s", self.label(), away.as_secs());
+        }
     }
 
     fn silent(&self) -> RPCError<TypeConfig> {
         self.failed(&Status::deadline_exceeded("no answer in time"))
+    }
+}
+
+/// A request in flight. openraft drops heartbeats and votes that take too long, which is the only
+/// sign of a member that has lost power.
+struct Pending<'a>(Option<&'a Peer>);
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        if let Some(peer) = self.0 {
+            peer.log_failure(Failure::Abandoned, "no answer in time");
+        }
     }
 }
 
@@ -312,10 +354,12 @@ impl Link {
     {
         let peer = &self.peer;
         let message = to_message(request).map_err(|status| peer.failed(&status))?;
-        let answer = tokio::time::timeout(limit, call(self.client()?, message))
-            .await
-            .map_err(|_| peer.silent())?
-            .map_err(|status| peer.failed(&status))?;
+        let request = tokio::time::timeout(limit, call(self.client()?, message));
+        let mut pending = Pending(Some(peer));
+        let answer = request.await;
+        pending.0.take();
+        let answer = answer.map_err(|_| peer.silent())?.map_err(|status| peer.failed(&status))?;
+        peer.log_answer();
         from_message(answer.get_ref()).map_err(|status| peer.failed(&status))
     }
 }
@@ -404,6 +448,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
                 .map_err(|status| peer.failed(&status))?
                 .into_inner();
             peer.peers.away.forget(peer.id);
+            peer.log_answer();
             let limit = self.append_limit;
             let state = (answers, unanswered, false);
             let stream = futures::stream::unfold(state, move |(mut answers, unanswered, over)| {
@@ -423,6 +468,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
                         && let Some(sent) = unanswered.lock().pop_front()
                     {
                         peer.peers.answered.note(peer.id, sent);
+                        peer.log_answer();
                     }
                     let over = item.is_err();
                     Some((item, (answers, unanswered, over)))

@@ -8,7 +8,7 @@ use super::rig::{Node, Ran, WEB, can_run, wait};
 const SOON: Duration = Duration::from_secs(8);
 
 /// Three that vote; the first one leads.
-fn three() -> [Node; 3] {
+pub(crate) fn three() -> [Node; 3] {
     let first = Node::first("");
     let (second, third) = (first.join("n2"), first.join("n3"));
     let file = first.write("web.toml", WEB.as_bytes());

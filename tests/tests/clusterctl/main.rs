@@ -10,6 +10,7 @@ mod images;
 mod joining;
 mod leader;
 mod limits;
+mod logs;
 mod machines;
 mod moves;
 mod past;
