@@ -4,10 +4,10 @@ use std::path::Path;
 
 use rtnetlink::{Handle, LinkBridge, LinkUnspec, new_connection};
 
-use super::{NetworkError, check_name};
+use super::{NetworkError, bridge_problems, check_name};
 
 /// Makes sure that a bridge is there and up, and that `uplink` (if not empty) belongs to it.
-/// Doing it again changes nothing.
+/// Doing it again changes nothing. Logs the bridge's problems.
 ///
 /// # Errors
 /// [`NetworkError`].
@@ -18,6 +18,11 @@ pub async fn ensure_bridge(bridge: &str, uplink: &str) -> Result<(), NetworkErro
     let driver = tokio::spawn(connection);
     let done = ensure(&handle, bridge, uplink).await;
     driver.abort();
+    // In the background: a failover must not wait for the firewall's lock.
+    let name = bridge.to_owned();
+    tokio::task::spawn_blocking(move || {
+        bridge_problems(&name).iter().for_each(|problem| tracing::warn!("{problem}"));
+    });
     done
 }
 
@@ -37,6 +42,9 @@ async fn ensure(handle: &Handle, bridge: &str, uplink: &str) -> Result<(), Netwo
     if !interface(bridge).exists() {
         let message = LinkBridge::new(bridge).build();
         let made = handle.link().add(message).execute().await;
+        if made.is_ok() {
+            disable_ipv6(bridge);
+        }
         // Another start may have made it in between: what counts is that it is there.
         if !interface(bridge).exists() {
             made.map_err(NetworkError::netlink("making bridge", bridge))?;
@@ -49,6 +57,21 @@ async fn ensure(handle: &Handle, bridge: &str, uplink: &str) -> Result<(), Netwo
     let raised = handle.link().set(up).execute().await;
     raised.map_err(NetworkError::netlink("bringing up", bridge))?;
     if uplink.is_empty() { Ok(()) } else { enslave(handle, bridge, uplink).await }
+}
+
+/// The node has no address on a bridge that it makes. With IPv6 on, guests would reach it by its
+/// link-local address, and it would take their router advertisements.
+fn disable_ipv6(bridge: &str) {
+    for (setting, value) in [("accept_ra", "0"), ("disable_ipv6", "1")] {
+        let path = format!("/proc/sys/net/ipv6/conf/{bridge}/{setting}");
+        match std::fs::write(&path, value) {
+            // The file is missing on a kernel without IPv6.
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                tracing::warn!("guests may reach this node by IPv6: cannot write {path}: {error}");
+            }
+            _ => {}
+        }
+    }
 }
 
 /// Whether the uplink belongs to the bridge. If not, it could.
@@ -84,7 +107,7 @@ pub fn has_interface(name: &str) -> bool {
     check_name(name).is_ok() && interface(name).exists()
 }
 
-fn interface(name: &str) -> std::path::PathBuf {
+pub(super) fn interface(name: &str) -> std::path::PathBuf {
     Path::new("/sys/class/net").join(name)
 }
 

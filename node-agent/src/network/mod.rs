@@ -3,8 +3,10 @@
 //! Owns the bridges it makes (on demand, by name). Never touches addresses, routes or firewalls.
 
 mod bridge;
+mod problems;
 
 pub use bridge::{check_bridge, ensure_bridge, has_interface};
+pub use problems::{BridgeProblem, bridge_problems};
 
 /// Why a network could not be set up.
 #[derive(Debug, thiserror::Error)]

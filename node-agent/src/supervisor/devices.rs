@@ -65,9 +65,10 @@ impl Supervisor {
             let bridge = ensure_bridge(&nic.bridge, &nic.uplink).await;
             bridge.map_err(|error| refused(error.to_string()))?;
             let tap = Tap::open(&nic.bridge, nic.queues);
-            let mut files = tap.map_err(|error| refused(error.to_string()))?.files;
+            let tap = tap.map_err(|error| refused(error.to_string()))?;
+            let (mtu, mut files) = (tap.guest_mtu().map_or(0, u32::from), tap.files);
             files.extend(open_vhost(files.len()));
-            let request = PlugRequest { queues: nic.queues.into(), ..PlugRequest::default() };
+            let request = PlugRequest { queues: nic.queues.into(), mtu, ..PlugRequest::default() };
             live.plug(files, &Backing::Nic(nic.mac), request).await?;
         }
         for (number, disk) in (0..).zip(&launch.disks).skip(has.disks.len()) {

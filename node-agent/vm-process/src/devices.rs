@@ -96,7 +96,7 @@ impl Control {
         let [iops, bandwidth] = [request.iops, request.bandwidth].map(NonZeroU64::new);
         match self.machine.pci().limit(&device, RateLimits { iops, bandwidth }) {
             true => Ok(()),
-            false => Err(Status::not_found(format!("it has no such device: {device:?}"))),
+            false => Err(Status::not_found(format!("the VM has no {device}"))),
         }
     }
 }
@@ -133,7 +133,8 @@ fn new_device(
             let others = usize::try_from(request.queues.saturating_sub(1))?;
             let files = std::iter::once(file).chain(more.by_ref().take(others)).collect();
             let (tap, vhost) = (Tap::from_files(files)?, more.map(Into::into).collect());
-            NewDevice::Nic(NetConfig { tap, vhost, mac, mtu: None })
+            let mtu = u16::try_from(request.mtu).ok().filter(|mtu| *mtu != 0);
+            NewDevice::Nic(NetConfig { tap, vhost, mac, mtu })
         }
     })
 }

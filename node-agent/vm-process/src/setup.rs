@@ -172,14 +172,15 @@ fn machine_config(
     }
     let mut taps = Vec::new();
     for nic in &launch.nics {
-        let files = tap::Tap::open(&nic.bridge, nic.queues)?.files;
+        let opened = tap::Tap::open(&nic.bridge, nic.queues)?;
+        let (mtu, files) = (opened.guest_mtu(), opened.files);
         // Only a VM that may have been elsewhere is announced: a second descriptor keeps the tap.
         if let Some(first) = files.first().filter(|_| launch.goes_on()) {
             taps.push((first.try_clone()?, nic.mac));
         }
         let vhost = vhost::open_vhost(files.len());
         let tap = Tap::from_files(files.into_iter().map(Into::into).collect())?;
-        config.nics.push(NetConfig { tap, vhost, mac: nic.mac, mtu: None });
+        config.nics.push(NetConfig { tap, vhost, mac: nic.mac, mtu });
     }
     Ok((config, Announcer::new(taps)))
 }

@@ -40,6 +40,8 @@ impl TapError {
     }
 }
 
+const ETHERNET_MTU: u16 = 1500;
+
 /// `linux/sockios.h`: plug an interface into a bridge.
 const SIOCBRADDIF: libc::c_ulong = 0x89a2;
 
@@ -50,6 +52,8 @@ nix::ioctl_readwrite_bad!(get_flags, libc::SIOCGIFFLAGS, libc::ifreq);
 nix::ioctl_write_ptr_bad!(set_flags, libc::SIOCSIFFLAGS, libc::ifreq);
 nix::ioctl_readwrite_bad!(get_mtu, libc::SIOCGIFMTU, libc::ifreq);
 nix::ioctl_write_ptr_bad!(set_mtu, libc::SIOCSIFMTU, libc::ifreq);
+nix::ioctl_readwrite_bad!(get_address, libc::SIOCGIFHWADDR, libc::ifreq);
+nix::ioctl_write_ptr_bad!(set_address, libc::SIOCSIFHWADDR, libc::ifreq);
 
 impl Tap {
     /// Opens a new tap with so many queues and plugs it into `bridge`, with the bridge's MTU. Needs CAP_NET_ADMIN.
@@ -75,14 +79,32 @@ impl Tap {
         Ok(tap)
     }
 
+    /// The MTU to announce to the guest: the bridge's, if that is below Ethernet's 1500, because the
+    /// bridge drops larger frames silently. A larger one is not announced: other hosts on the
+    /// network may not take it.
+    #[must_use]
+    pub fn guest_mtu(&self) -> Option<u16> {
+        let mtu = mtu_of(&control_socket().ok()?, &self.name).ok()?;
+        u16::try_from(mtu).ok().filter(|mtu| *mtu < ETHERNET_MTU)
+    }
+
+    /// A bridge without a configured address takes the lowest of its ports
+    /// (br_stp_recalculate_bridge_id). With `fe` as its first byte, a tap loses to any NIC.
+    fn raise_address(&self, control: &OwnedFd) -> io::Result<()> {
+        let mut own = self.request()?;
+        // SAFETY: a valid ifreq that names an interface; the kernel fills the address.
+        unsafe { get_address(control.as_raw_fd(), &raw mut own) }?;
+        // SAFETY: SIOCGIFHWADDR has just written this member of the union.
+        unsafe { own.ifr_ifru.ifru_hwaddr.sa_data[0] = 0xfe_u8.cast_signed() };
+        // SAFETY: a valid ifreq with a name and an address, as SIOCSIFHWADDR takes it.
+        unsafe { set_address(control.as_raw_fd(), &raw const own) }?;
+        Ok(())
+    }
+
     fn plug_in(&self, bridge: &str) -> io::Result<()> {
-        let control =
-            socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
-        let mut request = request(bridge)?;
-        // SAFETY: `request` is a valid ifreq that names an interface; the kernel fills the MTU.
-        unsafe { get_mtu(control.as_raw_fd(), &raw mut request) }?;
-        // SAFETY: SIOCGIFMTU has just written this member of the union.
-        let mtu = unsafe { request.ifr_ifru.ifru_mtu };
+        let control = control_socket()?;
+        self.raise_address(&control)?;
+        let mtu = mtu_of(&control, bridge)?;
         let mut own = self.request()?;
         own.ifr_ifru.ifru_mtu = mtu;
         // SAFETY: a valid ifreq with a name and an MTU, as SIOCSIFMTU takes it.
@@ -111,6 +133,18 @@ impl Tap {
     fn request(&self) -> io::Result<libc::ifreq> {
         request(&self.name)
     }
+}
+
+fn control_socket() -> io::Result<OwnedFd> {
+    Ok(socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?)
+}
+
+fn mtu_of(control: &OwnedFd, interface: &str) -> io::Result<libc::c_int> {
+    let mut request = request(interface)?;
+    // SAFETY: `request` is a valid ifreq that names an interface; the kernel fills the MTU.
+    unsafe { get_mtu(control.as_raw_fd(), &raw mut request) }?;
+    // SAFETY: SIOCGIFMTU has just written this member of the union.
+    Ok(unsafe { request.ifr_ifru.ifru_mtu })
 }
 
 /// Turns an open /dev/net/tun into a queue of the tap `name`, which is made with the first; gives the name that the kernel

@@ -82,6 +82,16 @@ pub enum Backing {
     Nic([u8; 6]),
 }
 
+impl std::fmt::Display for Backing {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Disk(path) => write!(f, "disk {}", path.display()),
+            Self::Cdrom(path) => write!(f, "CD-ROM {}", path.display()),
+            Self::Nic(mac) => write!(f, "NIC {}", crate::virtio::net::mac_text(*mac)),
+        }
+    }
+}
+
 /// What the kernel's own devices (vhost) may do with guest memory.
 #[derive(Debug, Clone)]
 pub struct KernelAccess {

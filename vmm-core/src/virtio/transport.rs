@@ -504,6 +504,15 @@ impl VirtioPci {
         if !device.is_empty() {
             self.device.restore(device_version, device)?;
         }
+        // Checked last: the features that a device offers can be part of its state.
+        // What a driver has only written counts for nothing before it was agreed to.
+        let agreed = state.running || state.status & STATUS_FEATURES_OK != 0;
+        let missing = state.common.driver_features & !self.offered();
+        if agreed && missing != 0 {
+            let reason = format!("the guest uses features {missing:#x} that are not here");
+            self.reset();
+            return Err(DeviceError::State { device: self.signal.name().to_owned(), reason });
+        }
         Ok(())
     }
 
@@ -513,12 +522,6 @@ impl VirtioPci {
         if state.device_id != self.device.id() {
             let (saved, here) = (state.device_id, self.device.id());
             return Err(refuse(format!("it is of virtio device {saved}, here is {here}")));
-        }
-        // What a driver has only written counts for nothing before it was agreed to.
-        let agreed = state.running || state.status & STATUS_FEATURES_OK != 0;
-        let missing = state.common.driver_features & !self.offered();
-        if agreed && missing != 0 {
-            return Err(refuse(format!("the guest uses features {missing:#x} that are not here")));
         }
         let queues = &state.common.queues;
         if queues.len() != self.max_sizes.len() || state.queue_vectors.len() != queues.len() {

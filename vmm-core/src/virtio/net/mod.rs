@@ -136,6 +136,11 @@ impl Net {
     }
 }
 
+/// A MAC address as people write it.
+pub(super) fn mac_text(mac: [u8; 6]) -> String {
+    mac.map(|octet| format!("{octet:02x}")).join(":")
+}
+
 /// Which offloads of the tap the guest's features allow.
 fn offloads(features: u64) -> libc::c_uint {
     if features & F_GUEST_CSUM == 0 {
@@ -259,21 +264,30 @@ impl VirtioDevice for Net {
         let (mac, status) = (self.mac, self.status.load(Ordering::Acquire));
         let state = NetState { mac, status, pairs: lock(&self.pairs).used() };
         // Plain numbers always encode.
-        postcard::to_stdvec(&state).unwrap_or_default()
+        let mut bytes = postcard::to_stdvec(&state).unwrap_or_default();
+        // The announced MTU follows, if there is one: older versions neither write nor read it.
+        bytes.extend(self.mtu.into_iter().flat_map(u16::to_le_bytes));
+        bytes
     }
 
     fn restore(&mut self, _version: u16, state: &[u8]) -> Result<(), DeviceError> {
         let refuse = |reason| DeviceError::State { device: "network interface".to_owned(), reason };
-        let (state, _) = postcard::take_from_bytes::<NetState>(state)
+        let (state, rest) = postcard::take_from_bytes::<NetState>(state)
             .map_err(|error| refuse(error.to_string()))?;
         if state.mac != self.mac {
-            let reason = format!("its address is {:02x?}, here it is {:02x?}", state.mac, self.mac);
+            let reason = format!(
+                "its address is {}, here it is {}",
+                mac_text(state.mac),
+                mac_text(self.mac)
+            );
             return Err(refuse(reason));
         }
         if !lock(&self.pairs).set_used(state.pairs) {
             let (used, here) = (state.pairs, self.count);
             return Err(refuse(format!("it uses {used} pairs of queues, here are {here}")));
         }
+        // The guest keeps what it was told at its start, whatever the MTU of this host's bridge.
+        self.mtu = rest.first_chunk().copied().map(u16::from_le_bytes);
         self.status.store(state.status & (S_LINK_UP | S_ANNOUNCE), Ordering::Release);
         Ok(())
     }

@@ -220,6 +220,19 @@ fn the_guest_is_asked_to_announce_and_acknowledges() {
 }
 
 #[test]
+fn the_announced_mtu_moves_with_the_guest() {
+    let mac = [2, 0, 0, 0, 0, 1];
+    let with = |mtu| Net::new(NetConfig { tap: tap(1).0, vhost: Vec::new(), mac, mtu });
+    // The state as versions without an MTU write it.
+    assert_eq!(with(None).save(), [2, 0, 0, 0, 0, 1, 1, 1]);
+    for (source, target) in [(None, Some(1400)), (Some(1400), None), (Some(1400), Some(1300))] {
+        let (source, mut target) = (with(source), with(target));
+        target.restore(1, &source.save()).unwrap();
+        assert_eq!((target.features(), target.config()), (source.features(), source.config()));
+    }
+}
+
+#[test]
 fn a_guest_that_cannot_announce_is_not_asked() {
     let mut rig = Rig::new(F_MRG_RXBUF);
     let signal = rig.bench.signal.clone();
