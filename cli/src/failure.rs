@@ -102,7 +102,7 @@ impl Failure {
             _ => "the node ended the TLS handshake",
         };
         Self::new(Exit::Refused, format!("cannot {what}"))
-            .why(format!("{why} (TLS alert {alert:?})"))
+            .why(format!("{why} (TLS alert {})", u8::from(alert)))
             .remedy("make a new context on one of the cluster's nodes, as root: `clusterctl context create-admin NAME`")
     }
 }
@@ -195,7 +195,7 @@ fn explain(status: &Status) -> String {
         cause = error.source();
     }
     match text.as_str() {
-        "" => format!("the node answered {:?}", status.code()),
+        "" => format!("the node gave no reason: {}", status.code().description()),
         // The protocol's own words name no cause.
         words if status.source().is_some() && words.contains("http2 error") => {
             format!("the node stopped answering, or the way to it broke ({words})")

@@ -38,7 +38,7 @@ fn not_leader(answer: Forwarded) -> NotLeader {
     match answer {
         Forwarded::NotLeader { leader } => NotLeader::Elsewhere { leader: leader.map(NodeId) },
         Forwarded::Unavailable(why) | Forwarded::Unknown(why) => NotLeader::Unconfirmed(why),
-        other => NotLeader::Unconfirmed(format!("{other:?}")),
+        other => NotLeader::Unconfirmed(other.to_string()),
     }
 }
 

@@ -243,7 +243,7 @@ pub(crate) async fn enrol(
     match node.ask_leader(add, deadline).await? {
         Forwarded::Done => {}
         Forwarded::Refused(_) => return Err(removed_since(id)),
-        other => return Err(Status::unavailable(format!("the node was not added: {other:?}"))),
+        other => return Err(Status::unavailable(format!("the node was not added: {other}"))),
     }
     take_back_if_removed(node, id).await?;
     let (record, trusted) = (node.identity(), signer.record.trusted(signer.revision));
@@ -409,7 +409,7 @@ pub(crate) async fn transfer_leader(
             }
             Err(StoreError::UnknownOutcome { .. }) => return Err(MembershipError::Timeout(limit)),
             Ok(other) => {
-                return Err(StoreError::UnknownOutcome { why: format!("{other:?}") }.into());
+                return Err(StoreError::UnknownOutcome { why: other.to_string() }.into());
             }
             Err(error) => return Err(error.into()),
         };

@@ -194,7 +194,7 @@ fn in_words(answer: Forwarded) -> String {
         }
         Forwarded::DiskFull { folder, .. } => format!("its disk is full ({folder})"),
         Forwarded::Unavailable(why) | Forwarded::Unknown(why) | Forwarded::Refused(why) => why,
-        other => format!("{other:?}"),
+        other => other.to_string(),
     }
 }
 

@@ -158,7 +158,7 @@ async fn leave_raft(node: &Node, id: NodeId) -> Result<(), MembershipError> {
         Ok(Forwarded::Refused(why)) => {
             Err(MembershipError::Invalid(format!("node {id} stays a member: {why}")))
         }
-        Ok(other) => Err(StoreError::UnknownOutcome { why: format!("{other:?}") }.into()),
+        Ok(other) => Err(StoreError::UnknownOutcome { why: other.to_string() }.into()),
     }
 }
 

@@ -93,7 +93,7 @@ async fn label(node: &Node, id: NodeId, name: &Name) -> Result<(), MembershipErr
             Err(StoreError::DiskFull { path: folder.into(), free_bytes }.into())
         }
         Err(StoreError::UnknownOutcome { .. }) => Err(MembershipError::Timeout(limit)),
-        Ok(other) => Err(StoreError::UnknownOutcome { why: format!("{other:?}") }.into()),
+        Ok(other) => Err(StoreError::UnknownOutcome { why: other.to_string() }.into()),
         Err(error) => Err(error.into()),
     }
 }

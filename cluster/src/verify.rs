@@ -35,7 +35,7 @@ pub(crate) async fn verify(node: &Arc<Node>) -> Result<VerificationRecord, Store
     let (index, revision) = match asked.map_err(nothing_to_learn)? {
         Forwarded::Reply(Reply::CheckAt { index, revision }) => (index, revision),
         other => {
-            let why = format!("the leader gave an answer that does not fit ({other:?})");
+            let why = format!("the leader gave an answer that does not fit ({other})");
             return Err(StoreError::UnknownOutcome { why });
         }
     };
@@ -95,7 +95,7 @@ async fn checksum_of(node: &Node, member: &Member, index: u64) -> Result<Checksu
             }
             Forwarded::Checked(Checked::Absent { .. } | Checked::Running) => None,
             Forwarded::Unavailable(why) | Forwarded::Unknown(why) => Some(why),
-            other => Some(format!("it gave an answer that does not fit ({other:?})")),
+            other => Some(format!("it gave an answer that does not fit ({other})")),
         };
         match silent {
             None => heard = Instant::now(),

@@ -45,6 +45,16 @@ enum Fate {
     Wait,
 }
 
+impl std::fmt::Display for Fate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Keep => "keep",
+            Self::Delete => "delete",
+            Self::Wait => "wait",
+        })
+    }
+}
+
 /// `placement`: of the VM that the mark names, if there is one.
 fn fate(me: NodeId, transit: Transit, placement: Option<&Placement>) -> Fate {
     match placement.filter(|placement| placement.vm_id == transit.vm_id) {
@@ -98,10 +108,10 @@ async fn look(node: &Node) -> anyhow::Result<bool> {
         drop(job);
         let vm = vm.as_ref().map(tracing::field::display);
         match done {
-            Ok(()) => tracing::info!(%image, vm, ?fate, "a disk that moved, or was to"),
+            Ok(()) => tracing::info!(%image, vm, %fate, "a disk that moved, or was to"),
             Err(error) => {
                 is_done = false;
-                tracing::warn!(%image, vm, ?fate, %error, "a disk that moved, or was to");
+                tracing::warn!(%image, vm, %fate, %error, "a disk that moved, or was to");
             }
         }
     }

@@ -19,6 +19,7 @@ pub mod pci;
 pub mod saved;
 pub mod sockets;
 pub mod state;
+mod text;
 pub mod threads;
 pub mod vcpu;
 pub mod virtio;

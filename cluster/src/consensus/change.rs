@@ -244,7 +244,10 @@ pub(crate) async fn finish_joint(raft: &Raft, limit: Duration) {
         metrics.membership_config.log_id() == metrics.committed_membership_config.log_id();
     let joint = metrics.membership_config.membership().get_joint_config();
     if committed && let [_, .., last] = joint.as_slice() {
-        tracing::info!(voters = ?last, "ending the change of voters that an earlier leader began");
+        tracing::info!(
+            voters = ids(last),
+            "ending the change of voters that an earlier leader began"
+        );
         let answer = set_voters(raft, &metrics, last.clone(), limit).await;
         tracing::debug!(?answer, "the change of voters");
     }
@@ -342,6 +345,11 @@ pub(crate) async fn transfer(
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Forwarded::Unknown("no other node was elected in time".to_owned())
+}
+
+/// Node ids for a log line.
+pub(crate) fn ids(nodes: &std::collections::BTreeSet<u64>) -> String {
+    nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn heir(metrics: &Metrics, to: Option<u64>, within: Duration) -> Result<u64, String> {

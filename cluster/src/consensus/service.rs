@@ -102,6 +102,30 @@ pub(crate) enum Forwarded {
     Anew(Resume),
 }
 
+impl std::fmt::Display for Forwarded {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Done => f.write_str("done"),
+            Self::Reply(reply) => write!(f, "{reply}"),
+            Self::ReadIndex(index) => write!(f, "read index {index}"),
+            Self::NotLeader { leader: Some(id) } => write!(f, "node {id} is the leader now"),
+            Self::NotLeader { leader: None } => f.write_str("no leader is known"),
+            Self::Unavailable(why) | Self::Unknown(why) | Self::Refused(why) => f.write_str(why),
+            Self::DiskFull { folder, .. } => write!(f, "the leader's disk is full ({folder})"),
+            Self::QuorumAtRisk { left, voters } => {
+                write!(f, "only {left} of {voters} voters would be reachable")
+            }
+            Self::UnknownNode => f.write_str("the node is not a member"),
+            Self::LastNode => f.write_str("the node is the last member"),
+            Self::Progress(_) => f.write_str("a replication progress report"),
+            Self::Leader(id) => write!(f, "node {id} is the leader"),
+            Self::Checked(_) => f.write_str("a checksum report"),
+            Self::Each(answers) => write!(f, "a batch of {} answers", answers.len()),
+            Self::Anew(_) => f.write_str("permission to rebuild"),
+        }
+    }
+}
+
 /// Serves Raft's messages.
 #[derive(Debug, Clone)]
 pub struct RaftService {

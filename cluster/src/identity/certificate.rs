@@ -39,6 +39,16 @@ pub(crate) enum Standing {
     NotYet,
 }
 
+impl std::fmt::Display for Standing {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Good => "valid",
+            Self::Expired => "expired",
+            Self::NotYet => "not yet valid",
+        })
+    }
+}
+
 impl Certificate {
     /// Reads a certificate of a node or client. Its signature is not looked at.
     pub(crate) fn from_der(der: &[u8]) -> Option<Self> {

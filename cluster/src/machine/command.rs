@@ -157,9 +157,14 @@ impl std::fmt::Display for Command {
                 txn.writes.len()
             ),
             Self::Compact { lane, before, keep } => {
-                write!(f, "compact {lane:?} before {before}, keep {keep}")
+                let lane = match lane {
+                    Lane::Files => "files",
+                    Lane::Status => "status",
+                    Lane::Private => "private",
+                };
+                write!(f, "compact {lane} before {before}, keep {keep}")
             }
-            Self::Limit(limits) => write!(f, "limit {limits:?}"),
+            Self::Limit(_) => f.write_str("set limits"),
             Self::Check => f.write_str("check"),
         }
     }
@@ -172,7 +177,7 @@ impl std::fmt::Display for Reply {
             Self::Committed { revision } => write!(f, "committed at {revision}"),
             Self::Conflict { conflicts, .. } => write!(f, "conflict on {} keys", conflicts.len()),
             Self::Forgotten => f.write_str("forgotten"),
-            Self::Full(full) => write!(f, "full: {:?}", full.share),
+            Self::Full(_) => f.write_str("the configuration store is full"),
             Self::Oversized(found) => write!(f, "oversized: {}", found.key),
             Self::Overtaken => f.write_str("overtaken"),
             Self::CheckAt { index, revision } => write!(f, "check at {index}, revision {revision}"),

@@ -71,7 +71,7 @@ async fn round(node: Arc<Node>, mut waiting: Vec<Waiting>) {
     let Some(deadline) = waiting.iter().map(|read| read.deadline).max() else { return };
     let index = match node.ask_leader(Forward::ReadIndex, deadline).await {
         Ok(Forwarded::ReadIndex(index)) => Ok(index),
-        Ok(other) => Err(StoreError::NoQuorum { why: format!("{other:?}") }),
+        Ok(other) => Err(StoreError::NoQuorum { why: other.to_string() }),
         // A read has no outcome to be unknown.
         Err(StoreError::UnknownOutcome { why }) => Err(StoreError::NoQuorum { why }),
         Err(error) => Err(error),

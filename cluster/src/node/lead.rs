@@ -219,7 +219,7 @@ impl Node {
                     if perhaps_done =>
                 {
                     return Err(StoreError::UnknownOutcome {
-                        why: format!("{why}; asked again, it was refused ({refusal:?})"),
+                        why: format!("{why}; asked again, it was refused ({refusal})"),
                     });
                 }
                 answer => return Ok(answer),

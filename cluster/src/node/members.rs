@@ -65,7 +65,8 @@ impl Node {
         tracing::info!(address = %node.api_address, zone = %node.zone, "telling the cluster what this node is now");
         let answer = self.ask_leader(Forward::Describe { id: me, node }, self.deadline()).await;
         if !matches!(answer, Ok(Forwarded::Done)) {
-            tracing::warn!(?answer, "the cluster does not know yet");
+            let why = answer.map_or_else(|error| error.to_string(), |other| other.to_string());
+            tracing::warn!("cannot publish this node's address and zone yet: {why}");
         }
         false
     }
@@ -106,6 +107,6 @@ impl Node {
         }
         let (me, silence) = (self.id().0, self.silence_limit());
         let answer = change::transfer(&self.raft, me, None, HAND_OVER, silence).await;
-        tracing::info!(?answer, "handing leadership over");
+        tracing::info!(%answer, "handing leadership over");
     }
 }

@@ -159,13 +159,13 @@ pub(super) fn replace_if_useless(
     };
     match alone::replacement(&owner, &held, db, now_unix_s) {
         Ok(next) => {
-            tracing::warn!(?standing, serial = %next.certificate.serial, "this node's certificate was of no use at this time; it goes on with another one");
+            tracing::warn!(%standing, serial = %next.certificate.serial, "this node's certificate was of no use at this time; it goes on with another one");
             let stored = next.pair.store(&config.data_dir, next.previous.as_ref());
             stored.map_err(|error| error.to_string())?;
             (identity.pair, identity.previous) = (next.pair, next.previous);
         }
         Err(why) => {
-            tracing::error!(?standing, %why, "this node's certificate is of no use at this time; the other members will not talk to it: set the clock (`timedatectl set-ntp true`), or else remove the node from the cluster, empty its data folder and join again");
+            tracing::error!(%standing, %why, "this node's certificate is of no use at this time; the other members will not talk to it: set the clock (`timedatectl set-ntp true`), or else remove the node from the cluster, empty its data folder and join again");
         }
     }
     Ok(())
@@ -344,7 +344,7 @@ impl Node {
         if standing != Standing::Good {
             self.renewal.set_next(None);
             return Err(format!(
-                "the leader's certificate is of no use by this node's clock ({standing:?}): set the clock of the one that is wrong (`timedatectl set-ntp true`)"
+                "the leader's certificate is of no use by this node's clock ({standing}): set the clock of the one that is wrong (`timedatectl set-ntp true`)"
             ));
         }
         // Whatever becomes of it, the records are looked at afterwards.

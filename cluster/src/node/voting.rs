@@ -65,10 +65,10 @@ impl Voting {
         let seats: Vec<Seat> =
             seen.iter().map(|seen| self.seat(seen, silent_after, patience, now)).collect();
         if let Some(voters) = next_voters(metrics.id, &seats, node.config().voters_max) {
-            tracing::info!(?voters, "changing who votes");
+            tracing::info!(voters = change::ids(&voters), "changing who votes");
             let answer = change::set_voters(node.raft(), &metrics, voters, limit).await;
             if !matches!(answer, Forwarded::Done) {
-                tracing::warn!(?answer, "the voters were not changed");
+                tracing::warn!(%answer, "the voters were not changed");
             }
         } else if node.config().witness {
             leave_to_others(node, &metrics, &seen).await;
@@ -117,7 +117,7 @@ async fn leave_to_others(node: &Node, metrics: &Metrics, seen: &[Seen]) {
     if let Some(heir) = seen.iter().find(fit) {
         let (heir, patience) = (Some(heir.id), node.config().request_timeout);
         let answer = change::transfer(node.raft(), metrics.id, heir, patience, limit).await;
-        tracing::info!(?answer, "a witness leaves the lead to another voter");
+        tracing::info!(%answer, "a witness leaves the lead to another voter");
     }
 }
 

@@ -172,7 +172,7 @@ async fn handshake(
     }
     if let Some(refusal) = refusal {
         // Each of its requests is answered with the reason, and nothing else.
-        tracing::warn!(%remote, peer = %info.peer, serial = %info.serial, ?refusal, "refused");
+        tracing::warn!(%remote, peer = %info.peer, serial = %info.serial, %refusal, "refused");
         open.keep_to_tell();
         let open = Arc::downgrade(&open);
         tokio::spawn(async move {

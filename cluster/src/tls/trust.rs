@@ -41,6 +41,18 @@ pub(crate) enum Refusal {
     Leaving,
 }
 
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Removed => "the node was removed",
+            Self::Revoked => "revoked",
+            Self::Untrusted => "its CA was replaced",
+            Self::Unrecorded => "unknown to the cluster",
+            Self::Leaving => "the node is being removed",
+        })
+    }
+}
+
 impl Refusal {
     /// For the holder. A node knows by the first that it is no member any more.
     pub(crate) fn words(self) -> &'static str {
@@ -200,7 +212,7 @@ impl Trust {
         for open in all.iter().filter_map(Weak::upgrade) {
             if let Some(refusal) = self.unvouched(&open) {
                 let Certificate { holder, serial, .. } = &open.certificate;
-                tracing::warn!(%holder, serial, ?refusal, "its CA was replaced: its connection is cut");
+                tracing::warn!(%holder, serial, %refusal, "its CA was replaced: its connection is cut");
                 open.cut();
             }
         }
@@ -222,8 +234,10 @@ impl Trust {
             let Certificate { holder, serial, .. } = &open.certificate;
             // Its signature was checked when it was opened, and is when the CAs change.
             let refused = self.judge(holder, serial).or_else(|| self.unrecorded(&open));
-            if refused.is_some() && !open.told.load(Ordering::SeqCst) {
-                tracing::warn!(%holder, serial, ?refused, "its connection is cut");
+            if let Some(refusal) = refused
+                && !open.told.load(Ordering::SeqCst)
+            {
+                tracing::warn!(%holder, serial, %refusal, "its connection is cut");
                 open.cut();
             }
         }

@@ -119,7 +119,7 @@ impl Nodes for Api {
         let limit_ms = request.limit_ms.unwrap_or(settings.shutdown_limit.as_ms());
         let limit = Duration::from_millis(limit_ms.min(86_400_000));
         let word = if request.reboot { "node.reboot" } else { "node.shutdown" };
-        tracing::info!(user = %caller.user, ?kind, "this machine goes down");
+        tracing::info!(user = %caller.user, reboot = request.reboot, "this machine goes down");
         let (node_, name) = (node.clone(), node.name().to_string());
         let task_id = node
             .tasks

@@ -306,8 +306,8 @@ impl Source<'_> {
             // apart now, the target takes long, and the lease ends.
             let status = self.supervisor.status(self.name);
             let (is_confirmed, vm) = tokio::join!(self.finish_target(generation), status);
-            let state = vm.map(|vm| vm.state);
-            tracing::info!(vm = %self.name, ?state, "the target fetches the rest of its memory");
+            let error = vm.err().map(tracing::field::display);
+            tracing::info!(vm = %self.name, error, "the target fetches the rest of its memory");
             return Moved { figures: wanted, is_confirmed, rest: Some(Rest(events)) };
         }
         let is_confirmed = self.finish_target(generation).await;

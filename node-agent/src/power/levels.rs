@@ -210,7 +210,11 @@ impl Levels {
         for (number, level) in (1..).zip(&self.0) {
             let Err(agents) = level.off(programs).await else {
                 let took = begin.elapsed();
-                tracing::info!(level = number, ?took, "power fencing: the machine is off");
+                tracing::info!(
+                    level = number,
+                    took_ms = took.as_millis(),
+                    "power fencing: the machine is off"
+                );
                 let agents = level.agents.iter().map(Agent::label).collect();
                 return Outcome::Confirmed { level: number, took, agents, before: failed };
             };

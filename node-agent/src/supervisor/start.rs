@@ -13,11 +13,12 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use nix::sys::signal::Signal;
+use nix::sys::wait::WaitStatus;
 use proto::{ByteSize, Name, vm_needs_bytes};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
-use vm_process::{Folder, GO, ProcessLaunch, Startup};
+use vm_process::{ExitRecord, Folder, GO, ProcessLaunch, Startup};
 
 use super::process::ProcessHandle;
 use super::program::NoProgram;
@@ -78,7 +79,7 @@ pub enum StartError {
         name: Name,
         /// What happened.
         how: String,
-        /// The end of its log.
+        /// Its reason, if it gave one, and where its log is.
         tail: String,
     },
     /// The run folder, or the process could not be made.
@@ -221,15 +222,17 @@ impl Supervisor {
         let lost = |how: &str| StartError::Lost {
             name: name.clone(),
             how: how.to_owned(),
-            tail: log_tail(&files.process_log()),
+            tail: explain(files),
         };
         let (listen, fingerprint) = match answer {
             Err(_) => return Err(lost("was not ready in time and was killed")),
             Ok(Err(error)) => {
                 let ended = attempt.process.as_ref().map(ProcessHandle::reap_soon);
                 return Err(lost(&match ended.flatten() {
-                    Some(status) => format!("ended ({status:?})"),
-                    None => format!("broke off ({error})"),
+                    Some(WaitStatus::Exited(_, 0)) => "ended".to_owned(),
+                    Some(WaitStatus::Exited(_, code)) => format!("exited with status {code}"),
+                    Some(WaitStatus::Signaled(_, signal, _)) => format!("was killed by {signal}"),
+                    _ => format!("broke off ({error})"),
                 }));
             }
             Ok(Ok(Startup::Failed { reason })) => {
@@ -431,15 +434,14 @@ fn open_log(path: &PathBuf) -> Result<File, VmError> {
     opened.map_err(VmError::io("opening", path))
 }
 
-/// The last lines of a log, for a message.
-fn log_tail(path: &PathBuf) -> String {
-    let text = std::fs::read(path).unwrap_or_default();
-    let text = String::from_utf8_lossy(&text);
-    let lines: Vec<&str> = text.lines().rev().take(5).collect();
-    if lines.is_empty() {
-        return format!("its log {} is empty", path.display());
-    }
-    lines.into_iter().rev().collect::<Vec<_>>().join(" | ")
+/// Why a process ended before it was ready, as far as it said, and where to find more.
+fn explain(files: &Files) -> String {
+    let reason = match ExitRecord::read(&files.exit_record()) {
+        Some(ExitRecord::Lease) => "its lease deadline passed while it was starting".to_owned(),
+        Some(record) => record.to_string(),
+        None => "it gave no reason".to_owned(),
+    };
+    format!("{reason}; see {} on the node", files.process_log().display())
 }
 
 /// `/proc/meminfo`.

@@ -145,3 +145,27 @@ async fn too_late_in_the_lease_no_ha_vm_is_started() {
     assert!(!matches!(tried, Ok(_) | Err(StartError::NoLease(_))), "{tried:?}");
     assert_eq!(supervisor.ha_count(), 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_process_that_ends_early_is_explained_without_its_log_lines() {
+    let folder = tempfile::tempdir().unwrap();
+    let supervisor = supervisor(folder.path(), LIMIT);
+    let web: Name = "web".parse().unwrap();
+    let files = supervisor.files(&web);
+    let record = format!(r#"echo '{{"reason":"lease"}}' >{}"#, files.exit_record().display());
+    for (script, said) in [
+        (
+            record.as_str(),
+            "ended before it was ready: its lease deadline passed while it was starting",
+        ),
+        ("exit 3", "exited with status 3 before it was ready: it gave no reason"),
+        ("kill -KILL $$", "was killed by SIGKILL before it was ready: it gave no reason"),
+    ] {
+        let script = format!("#!/bin/sh\nread -r go\necho 'INFO a log line' >&2\n{script}\n");
+        fs::write(folder.path().join("says-nothing"), script).unwrap();
+        let error = supervisor.start(launch(&web, false)).await.unwrap_err();
+        let log = files.process_log();
+        let expected = format!("VM `web`: its process {said}; see {} on the node", log.display());
+        assert_eq!(error.to_string(), expected);
+    }
+}

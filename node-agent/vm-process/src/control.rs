@@ -405,7 +405,7 @@ impl Control {
 
     /// What the guest did by itself.
     pub(super) fn handle_event(&self, event: MachineEvent) {
-        tracing::info!(?event, "the machine stands still");
+        tracing::info!("the machine stopped: {event}");
         match event {
             MachineEvent::DeadlinePassed => self.end(&ExitRecord::Lease),
             // Overtaken by what was done about an earlier one: the guest runs on already, or is
@@ -455,7 +455,7 @@ impl Control {
                 std::thread::park();
             }
         }
-        tracing::info!(?record, "ending");
+        tracing::info!("exiting: {record}");
         self.machine.serial().output().flush(LOG_LIMIT);
         record.write(&self.exit_file);
         // SAFETY: ends the process at once without running anything else in it, which is wanted:

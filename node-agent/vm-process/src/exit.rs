@@ -27,6 +27,20 @@ pub enum ExitRecord {
     Error(String),
 }
 
+impl std::fmt::Display for ExitRecord {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::GuestShutdown => f.write_str("the guest powered off"),
+            Self::Stop => f.write_str("it was asked to stop"),
+            Self::Lease => f.write_str("its lease deadline passed"),
+            Self::Migrated => f.write_str("the VM moved to another node"),
+            Self::IncomingAborted(why) => write!(f, "the incoming migration was aborted: {why}"),
+            Self::GuestHung(how) => write!(f, "the guest hung: {how}"),
+            Self::Error(why) => f.write_str(why),
+        }
+    }
+}
+
 impl ExitRecord {
     /// Writes it. A process that cannot even do this ends all the same.
     pub(super) fn write(&self, mut file: &File) {

@@ -123,7 +123,15 @@ fn run(
     let mut hooks = Hooks { control, id, cancel: options.cancel.clone(), events: events.clone() };
     match migrate(&control.moving(), &mut connector, options, &mut hooks) {
         Ok(migrated) => {
-            tracing::info!(?migrated, "moved away");
+            let (bytes, rounds) = (migrated.bytes, migrated.rounds);
+            let downtime_ms = migrated.downtime.map(|downtime| downtime.as_millis());
+            tracing::info!(
+                bytes,
+                rounds,
+                total_ms = migrated.total.as_millis(),
+                downtime_ms,
+                "moved away"
+            );
             send(&events, Event::Done(done(&migrated)));
             hooks.wait_until_heard();
             control.end(&ExitRecord::Migrated);

@@ -15,6 +15,18 @@ pub enum ResetCause {
     Watchdog,
 }
 
+impl std::fmt::Display for ResetCause {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::AcpiReset => "the ACPI reset register",
+            Self::KeyboardController => "the keyboard controller",
+            Self::ResetControl => "the reset control register",
+            Self::TripleFault => "a triple fault",
+            Self::Watchdog => "the guest's watchdog",
+        })
+    }
+}
+
 /// An event of a machine. After each, the vCPUs do not run on until the machine is reset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MachineEvent {
@@ -30,4 +42,15 @@ pub enum MachineEvent {
     /// The deadline of the [`WriteGate`](crate::gate::WriteGate) has passed: the VM may be running
     /// elsewhere, and this process must end.
     DeadlinePassed,
+}
+
+impl std::fmt::Display for MachineEvent {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Shutdown => f.write_str("the guest powered off"),
+            Self::Reset(cause) => write!(f, "reset by {cause}"),
+            Self::Crashed { reason } => write!(f, "crashed: {reason}"),
+            Self::DeadlinePassed => f.write_str("its deadline passed"),
+        }
+    }
 }

@@ -83,6 +83,16 @@ pub enum StopReason {
     Forced,
 }
 
+impl std::fmt::Display for StopReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Small => "little is left",
+            Self::WithinLimit => "the downtime limit is met",
+            Self::Forced => "more rounds do not help",
+        })
+    }
+}
+
 /// What the rounds so far say about the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Estimate {
@@ -94,6 +104,18 @@ pub struct Estimate {
     pub dirty_bytes_s: u64,
     /// The downtime if the VM were paused now.
     pub downtime: Duration,
+}
+
+impl fmt::Display for Estimate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} ms of downtime at {} MiB/s while the guest writes {} MiB/s",
+            self.downtime.as_millis(),
+            self.bandwidth_bytes_s >> 20,
+            self.dirty_bytes_s >> 20
+        )
+    }
 }
 
 /// Why a migration was given up, in figures.

@@ -291,14 +291,14 @@ impl<'a> Session<'a> {
             match converge::decide(&self.rounds, &limits) {
                 Decision::AnotherRound(_) => {}
                 Decision::Throttle(percent, estimate) => {
-                    tracing::info!(percent, ?estimate, "the guest is slowed down");
+                    tracing::info!(percent, %estimate, "the guest is slowed down");
                     vm.throttle(percent).map_err(vm_error("slow down"))?;
                     self.throttle_percent = percent;
                 }
                 Decision::StopAndCopy(reason, estimate) => {
                     tracing::info!(
-                        ?reason,
-                        ?estimate,
+                        %reason,
+                        %estimate,
                         rounds = self.acknowledged,
                         "stopping to copy the rest"
                     );
@@ -313,7 +313,7 @@ impl<'a> Session<'a> {
                 }
                 Decision::PostCopy(estimate) => {
                     let rounds = self.acknowledged;
-                    tracing::info!(?estimate, rounds, "stopping; the target fetches what is left");
+                    tracing::info!(%estimate, rounds, "stopping; the target fetches what is left");
                     vm.flush_disks().map_err(vm_error("flush its disks"))?;
                     break (estimate.downtime, true);
                 }
@@ -625,7 +625,7 @@ fn vm_error(doing: &'static str) -> impl FnOnce(VmError) -> SourceError {
 fn check_tally(payload: &[u8], expected: Tally) -> Result<(), SourceError> {
     let found = Tally::decode(payload)?;
     if found != expected {
-        let reason = format!("the target has {found:?} where {expected:?} was sent");
+        let reason = format!("the target has {found} where {expected} was sent");
         return Err(StreamError::protocol(reason).into());
     }
     Ok(())

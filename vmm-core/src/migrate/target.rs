@@ -25,6 +25,7 @@ use super::{
 };
 use crate::memory::fault::Userfault;
 use crate::memory::{self, GuestMemory};
+use crate::text::listed;
 
 use fetch::Link;
 pub use fetch::MissingMemory;
@@ -315,9 +316,9 @@ impl Session<'_> {
         }
         let ours = layout(memory);
         if hello.layout != ours {
-            let theirs = &hello.layout;
+            let (theirs, ours) = (listed(&hello.layout), listed(&ours));
             return mismatch(format!(
-                "its memory is laid out as {theirs:x?}, here as {ours:x?} (the last range below 4 GiB is its firmware, \
+                "its memory is laid out as {theirs}, here as {ours} (the last range below 4 GiB is its firmware, \
                  which has to be the same on all nodes)"
             ));
         }
@@ -325,8 +326,8 @@ impl Session<'_> {
             |disk: &MovedDisk| DiskLayout { index: disk.index, sectors: disk.image.sectors() };
         let ours: Vec<_> = self.options.disks.iter().map(disk).collect();
         if hello.disks != ours {
-            let theirs = &hello.disks;
-            return mismatch(format!("the disks {theirs:?} come with it, expected are {ours:?}"));
+            let (theirs, ours) = (listed(&hello.disks), listed(&ours));
+            return mismatch(format!("the disks ({theirs}) come with it, expected are ({ours})"));
         }
         if hello.post_copy && self.options.faults.is_none() {
             return mismatch("the source wants post-copy, which was not announced here".to_owned());
@@ -395,7 +396,8 @@ impl Session<'_> {
         let mut pages = 0_u64;
         for end in &ends {
             if end.round != self.rounds || end.is_last != is_last {
-                let reason = format!("{end:?} in round {}", self.rounds);
+                let reason =
+                    format!("an inconsistent end of round {} in round {}", end.round, self.rounds);
                 return Err(StreamError::protocol(reason).into());
             }
             pages = pages.saturating_add(end.pages);

@@ -65,6 +65,12 @@ pub(crate) enum Kind {
     Compressed = 16,
 }
 
+impl std::fmt::Display for Kind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "type {}", *self as u8)
+    }
+}
+
 impl Kind {
     fn parse(code: u8) -> Option<Self> {
         use Kind::*;
@@ -90,9 +96,8 @@ pub(crate) fn seal(kind: Kind, frame: &mut [u8]) -> Result<(), StreamError> {
     let length =
         frame.len().checked_sub(HEADER_BYTES).filter(|length| *length <= kind.payload_max());
     let length = length.and_then(|length| u32::try_from(length).ok());
-    let length = length.ok_or_else(|| {
-        StreamError::protocol(format!("a {kind:?} frame of {} bytes", frame.len()))
-    })?;
+    let length = length
+        .ok_or_else(|| StreamError::protocol(format!("a {kind} frame of {} bytes", frame.len())))?;
     let crc = checksum(kind, length, &frame[HEADER_BYTES..]);
     frame[..4].copy_from_slice(&[kind as u8, 0, 0, 0]);
     frame[4..8].copy_from_slice(&length.to_le_bytes());
@@ -140,13 +145,13 @@ pub(crate) fn receive(
     let kind =
         kind.ok_or_else(|| StreamError::protocol(format!("unknown frame {code} while {doing}")))?;
     if kind != Kind::Failed && !expected.contains(&kind) {
-        return Err(StreamError::protocol(format!("a {kind:?} frame while {doing}")));
+        return Err(StreamError::protocol(format!("a {kind} frame while {doing}")));
     }
     let mut fields = Fields(&header[4..]);
     let (length, crc) = (fields.u32()?, fields.u32()?);
     let size = usize::try_from(length).unwrap_or(usize::MAX);
     if size > kind.payload_max() {
-        return Err(StreamError::protocol(format!("a {kind:?} frame of {length} bytes")));
+        return Err(StreamError::protocol(format!("a {kind} frame of {length} bytes")));
     }
     // What an earlier frame left is overwritten, not cleared first.
     payload.truncate(size);
@@ -160,7 +165,7 @@ pub(crate) fn receive(
         payload.resize(size.min(done + READ_STEP), 0);
     }
     if checksum(kind, length, payload) != crc {
-        return Err(StreamError::protocol(format!("a damaged {kind:?} frame while {doing}")));
+        return Err(StreamError::protocol(format!("a damaged {kind} frame while {doing}")));
     }
     if kind == Kind::Failed {
         let reason = String::from_utf8_lossy(&payload[..payload.len().min(TEXT_BYTES_MAX)]);
@@ -236,6 +241,12 @@ pub(crate) struct RegionLayout {
     pub(crate) bytes: u64,
 }
 
+impl std::fmt::Display for RegionLayout {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} KiB at {:#x}", self.bytes >> 10, self.start)
+    }
+}
+
 /// One disk that moves with the VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DiskLayout {
@@ -243,6 +254,12 @@ pub(crate) struct DiskLayout {
     pub(crate) index: u16,
     /// Its size, in sectors of 512 bytes.
     pub(crate) sectors: u64,
+}
+
+impl std::fmt::Display for DiskLayout {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "disk {} with {} sectors", self.index, self.sectors)
+    }
 }
 
 /// The source's first message.
@@ -416,6 +433,16 @@ pub(crate) struct Tally {
     pub(crate) state_crc: u32,
     /// Pages received so far, over all rounds.
     pub(crate) pages: u64,
+}
+
+impl std::fmt::Display for Tally {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "{} pages in round {} (state checksum {:#x})",
+            self.pages, self.round, self.state_crc
+        )
+    }
 }
 
 impl Tally {

@@ -94,8 +94,10 @@ pub enum PciError {
     State(#[from] StateError),
     /// The devices are not those of the state.
     #[error(
-        "the saved state has the virtio devices {saved:?}, this machine {here:?} (by their ids): start it with the \
-         same devices"
+        "the saved state has the virtio devices ({}), this machine ({}) (by their ids): start it with the \
+         same devices",
+        crate::text::listed(saved),
+        crate::text::listed(here)
     )]
     OtherDevices {
         /// Ids in the state.

@@ -174,9 +174,9 @@ impl VcpuContext {
                 );
                 return self.crashed(vcpu, &|_| text.clone());
             }
-            other => {
-                let text =
-                    format!("KVM left the guest for a reason this VMM does not know: {other:?}");
+            _ => {
+                let reason = vcpu.get_kvm_run().exit_reason;
+                let text = format!("KVM left the guest with unhandled exit reason {reason}");
                 return self.crashed(vcpu, &|_| text.clone());
             }
         }
@@ -226,8 +226,12 @@ fn internal_error(vcpu: &mut VcpuFd) -> String {
     };
     let count = usize::try_from(internal.ndata).unwrap_or(0).min(internal.data.len());
     format!(
-        "KVM internal error {} ({meaning}), data {:x?}",
+        "KVM internal error {} ({meaning}), data {}",
         internal.suberror,
-        &internal.data[..count]
+        internal.data[..count]
+            .iter()
+            .map(|word| format!("{word:#x}"))
+            .collect::<Vec<_>>()
+            .join(" ")
     )
 }

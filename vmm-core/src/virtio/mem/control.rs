@@ -276,7 +276,7 @@ impl MemControl {
             None => memory::release(&self.memory, run),
         };
         if let Err(error) = released {
-            tracing::warn!(%error, ?run, "memory that the guest gives back is not taken");
+            tracing::warn!(%error, "memory that the guest gives back is not taken");
             return MemResponse::Busy;
         }
         self.lock().blocks.set(blocks, false);

@@ -130,8 +130,11 @@ impl Vhost {
             let next = detached.and_then(|()| device.get_vring_base(index));
             match next.map(u16::try_from) {
                 Ok(Ok(next)) => queue.take_back(next),
-                answer => {
-                    queue.fail(&format!("the kernel does not give it back: {answer:?}"));
+                Ok(Err(_)) => {
+                    queue.fail("vhost-net returned an invalid queue index");
+                }
+                Err(error) => {
+                    queue.fail(&format!("vhost-net did not return the queue: {error}"));
                 }
             }
         }
