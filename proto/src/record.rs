@@ -260,6 +260,10 @@ pub struct NodeRecord {
     /// Identity of the watchdog that guards it; empty: none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub watchdog: String,
+    /// Upper bound of the time from the watchdog's last pet to the reset, milliseconds. 0: it has no
+    /// watchdog, or its agent is too old to check the worst case.
+    #[serde(default, skip_serializing_if = "is_zero_ms")]
+    pub watchdog_reset_ms: u64,
     /// Its operator lets HA VMs run here without a watchdog: that it is silent is enough to start
     /// them elsewhere.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -290,6 +294,10 @@ impl NodeRecord {
     pub fn lacks_kvm(&self) -> bool {
         self.kvm == "none"
     }
+}
+
+fn is_zero_ms(ms: &u64) -> bool {
+    *ms == 0
 }
 
 /// A planned absence.
