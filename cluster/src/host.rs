@@ -113,6 +113,7 @@ impl Listen for TcpListener {
     async fn accept(&mut self) -> io::Result<(Connection, SocketAddr)> {
         let (tcp, remote) = TcpListener::accept(self).await?;
         tcp.set_nodelay(true)?;
-        Ok((Box::new(tcp), remote))
+        // A socket on `[::]` reports IPv4 peers as `::ffff:a.b.c.d`.
+        Ok((Box::new(tcp), SocketAddr::new(remote.ip().to_canonical(), remote.port())))
     }
 }

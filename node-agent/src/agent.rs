@@ -272,8 +272,8 @@ impl Agent {
             })
         };
         Ok(Listeners {
-            api: bind("listen", self.config.listen).await?,
-            enrol: bind("enrol_listen", self.config.enrol_listen).await?,
+            api: bind("listen", self.config.api_bind_address()).await?,
+            enrol: bind("enrol_listen", self.config.enrol_bind_address()).await?,
         })
     }
 

@@ -10,6 +10,10 @@ use std::time::Duration;
 use proto::Name;
 use serde::Deserialize;
 
+use crate::address::{
+    advertised, bind_address, host_port, split_host_port, unbracketed, wildcard_for,
+};
+
 /// What a leader needs after its election until it answers heartbeats: it writes that it is the one that acts.
 const EPOCH_MS: u64 = 500;
 
@@ -455,7 +459,9 @@ impl Config {
             if let Some(value) = value
                 && split_host_port(value).is_none()
             {
-                return refuse(format!("{key} = \"{value}\" is refused: write host:port"));
+                return refuse(format!(
+                    "{key} = \"{value}\" is refused: write host:port, or [address]:port for IPv6"
+                ));
             }
         }
         if let Some(path) = self.tree.path().filter(|path| !path.is_absolute()) {
@@ -532,50 +538,46 @@ impl Config {
             return address.clone();
         }
         match self.advertise.as_deref().and_then(split_host_port) {
-            Some((host, _)) => format!("{host}:{}", self.enrol_listen.port()),
+            Some((host, _)) => host_port(host, self.enrol_listen.port()),
+            // A node that serves its API on one IPv6 address may have no other address.
+            None if self.listen.is_ipv6() && self.enrol_listen.ip().is_unspecified() => {
+                advertised(SocketAddr::new(self.listen.ip(), self.enrol_listen.port()))
+            }
             None => advertised(self.enrol_listen),
         }
+    }
+
+    /// The address that the gRPC service binds: `listen`, with `0.0.0.0` widened to IPv6 if peers may use that.
+    #[must_use]
+    pub fn api_bind_address(&self) -> SocketAddr {
+        bind_address(self.listen, &self.advertised_api())
+    }
+
+    /// The same for `enrol_listen`.
+    #[must_use]
+    pub fn enrol_bind_address(&self) -> SocketAddr {
+        bind_address(self.enrol_listen, &self.advertised_enrol())
     }
 
     /// The address that receiving VM processes bind: `migration_address` where it is one of this
     /// host's own in numbers, else all.
     #[must_use]
     pub fn migration_listen(&self) -> IpAddr {
-        let own = self.advertised_migration().parse().ok();
+        let host = self.advertised_migration();
+        let own = host.parse().ok();
         own.filter(|address| std::net::UdpSocket::bind((*address, 0)).is_ok())
-            .unwrap_or(IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED))
+            .unwrap_or_else(|| wildcard_for(&host))
     }
 
     /// The address, without a port, that receiving VM processes listen on and are reached at.
     #[must_use]
     pub fn advertised_migration(&self) -> String {
         if let Some(address) = &self.migration_address {
-            return address.clone();
+            return unbracketed(address).to_owned();
         }
         let api = self.advertised_api();
-        split_host_port(&api).map_or_else(|| api.clone(), |(host, _)| host.to_owned())
+        split_host_port(&api).map_or_else(|| api.clone(), |(host, _)| unbracketed(host).to_owned())
     }
-}
-
-/// Splits `host:port` and `[v6]:port`; `None` if it is neither.
-fn split_host_port(text: &str) -> Option<(&str, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    let bare = host.strip_prefix('[').map_or(Some(host), |host| host.strip_suffix(']'))?;
-    (!bare.is_empty()).then_some((host, port.parse().ok()?))
-}
-
-/// The address a wildcard listener is most likely reached at: the source address of the default
-/// route (a connected UDP socket sends nothing), else loopback.
-fn advertised(listen: SocketAddr) -> String {
-    if !listen.ip().is_unspecified() {
-        return listen.to_string();
-    }
-    let local = std::net::UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
-        socket.connect("192.0.2.1:9")?;
-        socket.local_addr()
-    });
-    let ip = local.map_or(std::net::Ipv4Addr::LOCALHOST.into(), |address| address.ip());
-    SocketAddr::new(ip, listen.port()).to_string()
 }
 
 #[cfg(test)]
@@ -672,6 +674,19 @@ mod tests {
         };
         assert!(Timing::default().leases_can_wait() && can_wait(6_600));
         assert!(!can_wait(6_598) && !can_wait(5_000));
+    }
+
+    #[test]
+    fn an_advertised_ipv6_address_makes_every_listener_ipv6() {
+        let config = Config { advertise: Some("[::1]:7400".into()), ..Config::default() };
+        assert_eq!(config.advertised_enrol(), "[::1]:7401");
+        assert_eq!(config.api_bind_address().to_string(), "[::]:7400");
+        assert_eq!(config.enrol_bind_address().to_string(), "[::]:7401");
+        assert_eq!(config.advertised_migration(), "::1");
+        assert!(config.migration_listen().is_ipv6());
+        // Not an address of this host: it is translated on the way.
+        let config = Config { migration_address: Some("[2001:db8::7]".into()), ..config };
+        assert_eq!(config.migration_listen().to_string(), "::");
     }
 
     #[test]

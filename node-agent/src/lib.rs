@@ -24,6 +24,7 @@
 
 pub mod absence;
 pub mod access;
+mod address;
 pub mod agent;
 pub mod api;
 pub mod arming;
