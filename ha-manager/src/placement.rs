@@ -20,7 +20,7 @@ use crate::detector::NodeState;
 use crate::load::{Load, Share, Takes, Unsettled};
 use crate::policy::Policy;
 use crate::sites::Sites;
-use crate::state::{ClusterState, NodeView, Observations, VmView};
+use crate::state::{ClusterState, Mobility, NodeView, Observations, VmView};
 
 /// Why a node cannot take a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, thiserror::Error)]
@@ -78,6 +78,9 @@ pub enum Denied {
     /// A VM it must not be with is there.
     #[error("a strict anti-affinity rule keeps the VM apart from one that is there")]
     AntiAffinity,
+    /// A running guest cannot change between Intel and AMD.
+    #[error("the node's CPU is from another vendor: stop the VM to move it there")]
+    OtherVendor,
 }
 
 /// No node can take the VM; each with its reason.
@@ -197,6 +200,10 @@ impl<'a> Placer<'a> {
             return Err(Denied::NotShared);
         }
         self.check_node(wanted.vm, view, node)?;
+        // An HA VM that cannot stay is restarted there instead.
+        if self.changes_vendor(wanted, view) && !(wanted.flees && wanted.vm.managed()) {
+            return Err(Denied::OtherVendor);
+        }
         // What runs nowhere is better off there than nowhere.
         if wanted.leaving.is_some() && self.observations.cut_off(node, wanted.vm).is_some() {
             return Err(Denied::UplinkDown);
@@ -205,6 +212,14 @@ impl<'a> Placer<'a> {
             Some(mates) => self.check_rules(wanted, takes, (node, view), mates),
             None => self.check_memory(wanted, takes.memory_bytes(), (node, view)),
         }
+    }
+
+    /// Whether this would be a live migration to a CPU of another vendor.
+    pub(crate) fn changes_vendor(&self, wanted: Wanted<'_>, target: &NodeView) -> bool {
+        let source = wanted.leaving.and_then(|node| self.state.nodes.get(&node));
+        wanted.vm.mobility == Mobility::Live
+            && source.is_some_and(|source| source.record.cpu_vendor_differs(&target.record))
+            && wanted.vm.places().at.is_some()
     }
 
     fn check_node(&self, vm: &VmView, view: &NodeView, node: NodeId) -> Result<(), Denied> {
@@ -411,7 +426,7 @@ impl<'a> Placer<'a> {
     /// The best node for the VM.
     pub(crate) fn choose(&self, wanted: Wanted<'_>) -> Result<Choice, NoPlace> {
         let mut not_elsewhere = BTreeMap::new();
-        let mut best: Option<(Rank, &Name, NodeId)> = None;
+        let mut best: Option<((bool, Rank), &Name, NodeId)> = None;
         let mates = self.mates(wanted);
         // The same for all nodes.
         let (takes, ruled) = (self.takes(wanted.name, wanted.vm), mates.is_some());
@@ -419,7 +434,8 @@ impl<'a> Placer<'a> {
             match self.check_with(wanted, takes, (*node, view), mates.as_ref()) {
                 Ok(()) => {
                     let rank = self.rank_with(wanted, takes, (*node, view), ruled);
-                    let ranked = (rank, &view.record.name, *node);
+                    let ranked =
+                        ((self.changes_vendor(wanted, view), rank), &view.record.name, *node);
                     if best.as_ref().is_none_or(|best| ranked < *best) {
                         best = Some(ranked);
                     }

@@ -1,7 +1,7 @@
 //! What this machine has: CPUs, memory, KVM. Read once at the start, from `/proc` and KVM itself.
 
-use proto::record::CpuidRecord;
-use vmm_core::cpuid::{CpuidEntry, CpuidError, CpuidList};
+use proto::record::{CpuidRecord, NodeRecord};
+use vmm_core::cpuid::{Cpu, CpuidEntry, CpuidError, CpuidList, host_arch_capabilities};
 
 use crate::supervisor::CpuidLeaf;
 
@@ -82,6 +82,27 @@ pub fn cpuid() -> Vec<CpuidRecord> {
             Vec::new()
         }
     }
+}
+
+/// The IA32_ARCH_CAPABILITIES MSR that KVM offers guests here; `None` without KVM.
+#[must_use]
+pub fn arch_capabilities() -> Option<u64> {
+    kvm_ioctls::Kvm::new().ok().map(|kvm| host_arch_capabilities(&kvm))
+}
+
+/// The CPUID and IA32_ARCH_CAPABILITIES of a VM that boots here with `cpu = "baseline"`: what this host shares with
+/// the `nodes` of its vendor. Empty without KVM. It asks KVM, because this node's own record may be out of date.
+///
+/// # Errors
+/// If KVM does not say what it supports.
+pub fn baseline(nodes: &[NodeRecord]) -> Result<(Vec<CpuidLeaf>, Option<u64>), CpuidError> {
+    let Ok(kvm) = kvm_ioctls::Kvm::new() else { return Ok((Vec::new(), None)) };
+    let cpu = |node: &NodeRecord| Cpu {
+        cpuid: list(&node.cpuid),
+        arch_capabilities: node.arch_capabilities,
+    };
+    let shared = Cpu::of_host(&kvm)?.baseline(&nodes.iter().map(cpu).collect::<Vec<_>>())?;
+    Ok((shared.cpuid.entries.iter().map(leaf).collect(), shared.arch_capabilities))
 }
 
 fn record(entry: &CpuidEntry) -> CpuidRecord {

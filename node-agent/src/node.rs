@@ -173,6 +173,8 @@ impl Node {
             memory_bytes: self.hardware.memory_bytes,
             maintenance: present.is_some_and(|record| record.maintenance),
             cpuid: self.hardware.cpuid.clone(),
+            arch_capabilities: crate::hardware::arch_capabilities()
+                .filter(|_| !self.config.node.witness),
             watchdog: self.watchdog.borrow().clone(),
             ha_without_watchdog: self.config.allow_ha_without_watchdog,
             in_vm: self.hardware.in_vm,

@@ -239,6 +239,9 @@ pub struct NodeRecord {
     /// What its KVM offers guests, for the CPU model that all nodes share; empty: no KVM.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cpuid: Vec<CpuidRecord>,
+    /// The IA32_ARCH_CAPABILITIES MSR that its KVM offers guests; absent: not reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arch_capabilities: Option<u64>,
     /// Identity of the watchdog that guards it; empty: none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub watchdog: String,
@@ -264,6 +267,18 @@ pub struct NodeRecord {
     /// Its machine goes down as planned, or has; the node takes it back when it is up again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub absence: Option<Absence>,
+}
+
+impl NodeRecord {
+    /// Whether the two nodes are known to have CPUs of different vendors.
+    #[must_use]
+    pub fn cpu_vendor_differs(&self, other: &Self) -> bool {
+        let vendor = |node: &Self| {
+            let leaf = node.cpuid.iter().find(|entry| entry.leaf == 0);
+            leaf.map(|entry| [entry.ebx, entry.edx, entry.ecx])
+        };
+        vendor(self).zip(vendor(other)).is_some_and(|(ours, theirs)| ours != theirs)
+    }
 }
 
 /// A planned absence.

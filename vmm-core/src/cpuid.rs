@@ -7,11 +7,21 @@
 //! Facts: Intel SDM volume 2A "CPUID", AMD APM volume 3 appendix E, the kernel's
 //! Documentation/virt/kvm/x86/cpuid.rst.
 
+mod addresses;
+mod masks;
+mod model;
+#[cfg(test)]
+mod model_tests;
+#[cfg(test)]
+mod tables;
+
 use kvm_bindings::{
     CpuId, KVM_CPUID_FLAG_SIGNIFCANT_INDEX, KVM_MAX_CPUID_ENTRIES, kvm_cpuid_entry2,
 };
 use kvm_ioctls::{Cap, Kvm};
 use serde::{Deserialize, Serialize};
+
+pub use model::{Cpu, host_arch_capabilities};
 
 /// One answer of the CPUID instruction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +92,41 @@ pub enum CpuidError {
     /// Too many entries.
     #[error("the CPU model has {0} CPUID entries, KVM takes at most {KVM_MAX_CPUID_ENTRIES}")]
     TooMany(usize),
+    /// The guest was told of physical addresses that this host does not have.
+    #[error(
+        "the guest sees {wanted} physical address bits and this host's CPU has {have}: choose another \
+         node, or stop and start the VM to give it the cluster's current baseline"
+    )]
+    AddressWidth {
+        /// The guest's width in bits.
+        wanted: u8,
+        /// The host's width in bits.
+        have: u8,
+    },
+    /// The guest has turned off mitigations that it would need on this host.
+    #[error(
+        "this host's CPU lacks protections that the guest relies on ({register} bits {bits:#x}): update \
+         its microcode and kernel, or stop and start the VM to give it the cluster's current baseline"
+    )]
+    Vulnerable {
+        /// Where the guest reads them.
+        register: &'static str,
+        /// The missing bits.
+        bits: u64,
+    },
+    /// The VM's memory ends beyond the physical address space.
+    #[error(
+        "{memory_mib} MiB of memory need {needed} physical address bits and the CPU model has {have}: \
+         lower memory or memory_max, or run the VM with cpu = \"host\" on a node with wider addresses"
+    )]
+    Memory {
+        /// The VM's memory.
+        memory_mib: u64,
+        /// The width that it needs, in bits.
+        needed: u32,
+        /// The CPU's width in bits.
+        have: u8,
+    },
 }
 
 /// What one bit of a CPUID register means when two processors are compared.
@@ -224,8 +269,8 @@ impl CpuidList {
     }
 
     /// The features that both lists have. Names and numbers are those of `self`; the highest leaf
-    /// of each range is the lower of both. Call it over all nodes in a fixed order, so that all
-    /// come to the same baseline.
+    /// of each range and the address widths are the lower of both. Call it over all nodes in a
+    /// fixed order, so that all come to the same baseline.
     ///
     /// # Errors
     /// [`CpuidError::Vendor`] if the makers differ.
@@ -245,9 +290,15 @@ impl CpuidList {
                     *value &= their;
                 }
             }
-            // Highest leaf of the basic, hypervisor, extended and Centaur ranges.
-            if ours.leaf & 0x3fff_ffff == 0 {
+            // Highest leaf of the basic, hypervisor, extended and Centaur ranges; highest subleaf of 7.
+            if ours.leaf & 0x3fff_ffff == 0 || (ours.leaf, ours.subleaf) == (7, Some(0)) {
                 registers[0] = registers[0].min(theirs.eax);
+            }
+            // Not among the features, because `covers` must accept guests that booted without this.
+            match ours.leaf {
+                addresses::LEAF => registers[0] = addresses::narrower(ours.eax, theirs.eax),
+                model::AMD_IMMUNITY_LEAF => registers[2] &= theirs.ecx,
+                _ => {}
             }
             both.set_registers(registers);
             entries.push(both);

@@ -1,5 +1,7 @@
 //! The machine with real guests on this host's /dev/kvm: flat firmware that any KVM can run.
 
+#[path = "machine/cpu.rs"]
+mod cpu;
 #[path = "machine/flash.rs"]
 mod flash;
 #[path = "flat/mod.rs"]

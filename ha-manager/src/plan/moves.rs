@@ -434,7 +434,12 @@ impl<'a> Planner<'a> {
         self.placer.load.take(to, self.placer.takes(name, vm));
         self.placer.load.place(name, |places| places.to = Some(to));
         let to_name = self.name_of(to);
-        let live = vm.mobility == Mobility::Live && !self.migrations_are_hopeless(name, vm);
+        let target = self.state().nodes.get(&to);
+        let other_vendor =
+            target.is_some_and(|view| self.placer.changes_vendor(Wanted::moving(name, vm), view));
+        let live = vm.mobility == Mobility::Live
+            && !other_vendor
+            && !self.migrations_are_hopeless(name, vm);
         let vm = vm_ref(name, vm);
         let (report, action);
         if live {

@@ -9,8 +9,8 @@ use proto::{CPUS_MAX, Generation, LifeSign, NIC_QUEUES_MAX, Name, VmId, VmSpec};
 use vmm_core::machine::VARIABLES_IMAGE;
 use vmm_core::memory::fault::Userfault;
 
-use super::{LocalFiles, Manifest, MigrationError, MovedDisk, PROTOCOL};
-use crate::hardware;
+use super::{LocalFiles, Manifest, MigrationError, MovedDisk, PROTOCOL, cpu};
+use crate::address::host_port;
 use crate::network::check_bridge;
 use crate::reconcile::STORAGE_LIMIT;
 use crate::storage::{Arrival, Pools, StorageError, Transit};
@@ -56,6 +56,7 @@ impl Incoming {
         }
         let Resolved { mut launch, protocol, disks, heard } =
             self.resolve(request, pools, networks, Disks::Make, guard).await?;
+        cpu::check(&launch, &request.vcpu_sample).await?;
         let name = launch.name.clone();
         launch.deadline_ns = deadline_ns.filter(|_| launch.ha);
         launch.incoming = Some(IncomingLaunch {
@@ -88,15 +89,17 @@ impl Incoming {
     ) -> Result<Vec<String>, MigrationError> {
         let Resolved { launch, protocol, .. } =
             self.resolve(request, pools, networks, Disks::Check, ()).await?;
-        if let Some(shown) = launch.cpu_baseline() {
-            hardware::has_all_of(&shown)?;
-        }
+        cpu::check(&launch, &request.vcpu_sample).await?;
         for Nic { bridge, uplink, .. } in &launch.nics {
             let found = check_bridge(bridge, uplink);
             found.map_err(|source| StartError::Network { name: launch.name.clone(), source })?;
         }
         self.supervisor.check_room(&launch)?;
-        Ok(found(&launch, protocol))
+        let mut checks = found(&launch, protocol);
+        if !request.vcpu_sample.is_empty() {
+            checks.push("KVM accepts the vCPU state: MSRs, XSAVE area and TSC rate".to_owned());
+        }
+        Ok(checks)
     }
 
     /// The VM with this node's files and bridges.
@@ -335,25 +338,5 @@ fn image_of(spec: &VmSpec, index: u16) -> Option<String> {
     match index {
         VARIABLES_IMAGE => spec.uefi_variables(),
         index => spec.disks.get(usize::from(index)).map(|disk| disk.image.clone()),
-    }
-}
-
-/// Joins a host and a port; an IPv6 address gets its brackets.
-fn host_port(host: &str, port: u16) -> String {
-    match host.parse::<IpAddr>() {
-        Ok(address) => SocketAddr::new(address, port).to_string(),
-        Err(_) => format!("{host}:{port}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::host_port;
-
-    #[test]
-    fn addresses_are_joined_for_both_families() {
-        assert_eq!(host_port("10.0.0.1", 7), "10.0.0.1:7");
-        assert_eq!(host_port("fd00::1", 7), "[fd00::1]:7");
-        assert_eq!(host_port("node1", 7), "node1:7");
     }
 }

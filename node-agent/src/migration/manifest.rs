@@ -21,6 +21,8 @@ pub(crate) struct Manifest {
     #[serde(default)]
     pub(super) ha: Option<bool>,
     pub(super) cpuid: Vec<CpuidLeaf>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) arch_capabilities: Option<u64>,
     /// The NICs' MAC addresses, in order.
     pub(super) macs: Vec<[u8; 6]>,
     /// Their pairs of queues, in order; absent: as the document says.
@@ -45,6 +47,7 @@ impl Manifest {
             vm_id: launch.vm_id,
             ha: Some(launch.ha),
             cpuid: launch.cpuid,
+            arch_capabilities: launch.arch_capabilities,
             macs,
             queues,
             local: LocalFiles::default(),
@@ -67,6 +70,7 @@ impl Manifest {
         }
         launch.ha = self.ha.unwrap_or(launch.ha);
         launch.cpuid.clone_from(&self.cpuid);
+        launch.arch_capabilities = self.arch_capabilities;
         (launch.cpus_max, launch.memory_start) = (self.cpus_room(), self.memory_start);
     }
 
@@ -119,6 +123,7 @@ mod tests {
             cdroms: Vec::new(),
             nics: Vec::new(),
             cpuid: Vec::new(),
+            arch_capabilities: None,
             deadline_ns: None,
             incoming: None,
             saved: Vec::new(),

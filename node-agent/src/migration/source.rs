@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::{
-    CommitOutcome, LocalFiles, Manifest, MigrationError, PROTOCOL, SourceOptions, TargetPeer,
+    CommitOutcome, LocalFiles, Manifest, MigrationError, PROTOCOL, SourceOptions, TargetPeer, cpu,
 };
 use crate::supervisor::{Stop, Supervisor, VmError, VmState};
 
@@ -125,6 +125,7 @@ pub async fn ask_target(
         protocol_min: *PROTOCOL.start(),
         protocol_max: *PROTOCOL.end(),
         post_copy,
+        vcpu_sample: cpu::sample(supervisor, name).await?,
         ..PrepareMigrationRequest::default()
     };
     let checked = target.check_migration(request).await;
@@ -164,7 +165,13 @@ impl Source<'_> {
         let mut client = self.supervisor.client(self.name)?;
         let identity = client.migration_identity(VmProcessEmpty {}).await;
         let identity = identity.map_err(|status| self.refused("migration identity", status))?;
+        // Without a sample, the target finds out at the end whether its KVM accepts the vCPUs.
+        let vcpu_sample = cpu::sample(self.supervisor, self.name).await.unwrap_or_else(|error| {
+            tracing::warn!(vm = %self.name, %error, "migrating without a trial restore");
+            Vec::new()
+        });
         let request = PrepareMigrationRequest {
+            vcpu_sample,
             vm: self.name.to_string(),
             generation: self.generation.0,
             source_node: self.options.source_node.0,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster::Consistency;
-use proto::record::{CpuidRecord, Placement};
+use proto::record::Placement;
 use proto::{CpuModel, Name, VmSpec};
 
 use crate::node::Node;
@@ -82,9 +82,9 @@ pub async fn make_launch(
     let spec = spec_of(vm, &document.value)?;
     let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
     let networks = node.store.networks(Consistency::Stale).await?;
-    let cpuid = match spec.cpu {
+    let (cpuid, arch_capabilities) = match spec.cpu {
         CpuModel::Baseline => baseline(node).await?,
-        CpuModel::Host => Vec::new(),
+        CpuModel::Host => (Vec::new(), None),
     };
     let (vm_id, generation) = (placement.vm_id, placement.generation);
     let firmware = node.supervisor.firmware().clone();
@@ -95,6 +95,7 @@ pub async fn make_launch(
     let mut launch = in_time(STORAGE_LIMIT, resolved).await??;
     launch.ha = placement.ha;
     launch.cpuid = cpuid;
+    launch.arch_capabilities = arch_capabilities;
     Ok(launch)
 }
 
@@ -135,15 +136,11 @@ pub async fn may_run(node: &Node, placement: &Placement) -> Result<(), LaunchErr
     Ok(())
 }
 
-/// The CPU features that all nodes share; empty where no node reports any.
-async fn baseline(node: &Node) -> Result<Vec<CpuidLeaf>, LaunchError> {
+/// The CPUID and IA32_ARCH_CAPABILITIES that all nodes of this node's CPU vendor share.
+async fn baseline(node: &Node) -> Result<(Vec<CpuidLeaf>, Option<u64>), LaunchError> {
     let nodes = node.store.nodes(Consistency::Stale).await?;
-    let reports: Vec<Vec<CpuidRecord>> = nodes
-        .into_values()
-        .map(|record| record.value.cpuid)
-        .filter(|cpuid| !cpuid.is_empty())
-        .collect();
-    crate::hardware::intersect(&reports).map_err(LaunchError::Baseline)
+    let records: Vec<_> = nodes.into_values().map(|record| record.value).collect();
+    crate::hardware::baseline(&records).map_err(|error| LaunchError::Baseline(error.to_string()))
 }
 
 #[cfg(test)]

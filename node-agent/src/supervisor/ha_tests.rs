@@ -81,6 +81,9 @@ impl VmProcess for Listener {
     async fn set_heartbeat(&self, _: Request<Heartbeat>) -> Answer<VmProcessEmpty> {
         not_here()
     }
+    async fn sample_vcpu(&self, _: Request<VmProcessEmpty>) -> Answer<proto::v1::VcpuSample> {
+        not_here()
+    }
     async fn pause(&self, _: Request<VmProcessEmpty>) -> Answer<VmProcessEmpty> {
         not_here()
     }

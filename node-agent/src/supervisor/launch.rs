@@ -171,6 +171,7 @@ pub fn resolve(
         cdroms,
         nics,
         cpuid: Vec::new(),
+        arch_capabilities: None,
         deadline_ns: None,
         incoming: None,
         saved: Vec::new(),

@@ -51,6 +51,7 @@ fn launch(name: &Name, ha: bool) -> Launch {
         cdroms: Vec::new(),
         nics: Vec::new(),
         cpuid: Vec::new(),
+        arch_capabilities: None,
         deadline_ns: ha.then(|| crate::clock::boottime_ns() + 60_000_000_000),
         incoming: None,
         saved: Vec::new(),

@@ -475,6 +475,7 @@ mod tests {
                 cdroms: Vec::new(),
                 nics: macs.iter().map(nic).collect(),
                 cpuid: Vec::new(),
+                arch_capabilities: None,
                 deadline_ns: None,
                 incoming: None,
                 saved: Vec::new(),

@@ -8,7 +8,7 @@ use proto::{
     ByteSize, CpuModel, DiskCache, DiskFormat, DiskSpec, Generation, LifeSign, Name, VmId, VmSpec,
 };
 use serde::{Deserialize, Serialize};
-use vmm_core::cpuid::{CpuidEntry, CpuidList};
+use vmm_core::cpuid::{Cpu, CpuidEntry, CpuidError, CpuidList, CpuidPolicy};
 use vmm_core::machine::VARIABLES_IMAGE;
 use vmm_core::virtio::{Backing, RateLimits};
 
@@ -77,6 +77,9 @@ pub struct Launch {
     pub nics: Vec<Nic>,
     /// The CPUID that the guest sees; empty: all that this host supports.
     pub cpuid: Vec<CpuidLeaf>,
+    /// The IA32_ARCH_CAPABILITIES MSR of that baseline; absent: that of the host it booted on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arch_capabilities: Option<u64>,
     /// HA VMs: no vCPU and no disk write after this moment (`CLOCK_BOOTTIME`) unless renewed.
     pub deadline_ns: Option<u64>,
     /// Set where the VM is to be received by live migration instead of booted.
@@ -183,6 +186,30 @@ impl Launch {
         (!is_host).then(|| CpuidList { entries: self.cpuid.iter().map(entry).collect() })
     }
 
+    /// The CPU model that its machine is made with.
+    #[must_use]
+    pub fn cpuid_policy(&self) -> CpuidPolicy {
+        self.cpu_baseline().map_or(CpuidPolicy::Host, CpuidPolicy::Baseline)
+    }
+
+    /// Checks that `host` has the VM's CPU model and can address its memory: all that it may grow to if it boots, its
+    /// current memory if it `resumes` after a migration or from a snapshot.
+    ///
+    /// # Errors
+    /// [`CpuidError`] with what the host lacks.
+    pub fn check_cpu(&self, host: &Cpu, resumes: bool) -> Result<(), CpuidError> {
+        let arch_capabilities = self.arch_capabilities;
+        let guest = self.cpu_baseline().map(|cpuid| Cpu { cpuid, arch_capabilities });
+        if let Some(guest) = &guest {
+            host.can_run(guest)?;
+        }
+        if resumes {
+            return host.cpuid.check_memory(self.memory_start.0, self.spec.memory.0);
+        }
+        let model = guest.as_ref().unwrap_or(host);
+        model.cpuid.check_memory(self.memory_start.0, self.spec.most_memory().0)
+    }
+
     /// The images that its process knows by numbers: its disks' from 0 on, and that of its UEFI variables.
     pub fn images(&self) -> impl Iterator<Item = (u16, &DiskFile)> {
         let variables = self.variables.iter().map(|file| (VARIABLES_IMAGE, file));
@@ -287,6 +314,7 @@ mod tests {
             cdroms: vec![PathBuf::from("/x"); 2],
             nics: Vec::new(),
             cpuid: Vec::new(),
+            arch_capabilities: None,
             deadline_ns: None,
             incoming: None,
             saved: Vec::new(),

@@ -12,8 +12,8 @@ use proto::v1::{
     BindDeadlineRequest, ConsoleInput, ConsoleOutput, DeviceList, Heartbeat, LimitRequest,
     MigrateOutEvent, MigrateOutRequest, MigrationIdentityResponse, PlugRequest, PortInput,
     RecordWritesRequest, ResolveCommitRequest, RunIncomingRequest, SetCpusRequest,
-    SetMemoryRequest, SetMemoryResponse, UnplugRequest, VmProcessEmpty, VmProcessStatus,
-    VmProcessStatusRequest, WrittenPages,
+    SetMemoryRequest, SetMemoryResponse, UnplugRequest, VcpuSample, VmProcessEmpty,
+    VmProcessStatus, VmProcessStatusRequest, WrittenPages,
 };
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
@@ -191,6 +191,18 @@ impl VmProcess for Service {
     async fn set_heartbeat(&self, request: Request<Heartbeat>) -> Answer {
         let heartbeat = request.into_inner();
         self.act(move |control| control.set_heartbeat(&heartbeat)).await
+    }
+
+    async fn sample_vcpu(
+        &self,
+        _: Request<VmProcessEmpty>,
+    ) -> Result<Response<VcpuSample>, Status> {
+        let state = self.blocking(|control| {
+            // A vCPU that waits for a missing page does not leave the guest.
+            control.must_have_its_memory()?;
+            control.machine.sample_vcpu().map_err(|error| internal(&error))
+        });
+        Ok(Response::new(VcpuSample { state: state.await? }))
     }
 
     async fn migration_identity(

@@ -13,7 +13,7 @@ use std::sync::mpsc::Receiver;
 
 use kvm_ioctls::Kvm;
 use vmm_core::boot::BootSource;
-use vmm_core::cpuid::CpuidPolicy;
+use vmm_core::cpuid::Cpu;
 use vmm_core::gate::{NO_DEADLINE, WriteGate};
 use vmm_core::legacy::log_ring::LogFile;
 use vmm_core::machine::{Machine, MachineConfig, MachineEvent};
@@ -87,10 +87,14 @@ pub(super) fn open(process: &ProcessLaunch) -> Result<Opened, BoxError> {
             "cannot open /dev/kvm: {error}; load kvm_amd or kvm_intel, and check its permissions"
         )
     })?;
+    launch.check_cpu(&Cpu::of_host(&kvm)?, launch.goes_on())?;
     let (machine, events) = match launch.goes_on() {
         true => Machine::create_incoming(&kvm, config)?,
         false => Machine::create(&kvm, config)?,
     };
+    if let Some(value) = launch.arch_capabilities {
+        machine.set_arch_capabilities(value)?;
+    }
     for (device, limits) in launch.limits() {
         machine.pci().limit(&device, limits);
     }
@@ -145,7 +149,7 @@ fn machine_config(
     config.balloon = Some(BalloonControl::new()?);
     config.vsock = Some(VsockHost::new()?);
     config.gate = gate;
-    config.cpuid = launch.cpu_baseline().map_or(CpuidPolicy::Host, CpuidPolicy::Baseline);
+    config.cpuid = launch.cpuid_policy();
     config.device_events = log_device_events();
     let file = append(&files.console_log())?;
     config.serial_log = Some(LogFile { file, limit_bytes: CONSOLE_LOG_BYTES });

@@ -14,7 +14,7 @@ use super::chips::ChipState;
 use super::error::kvm;
 use super::legacy::LegacyDevices;
 use super::memory::MadeMemory;
-use super::vcpus::Vcpus;
+use super::vcpus::{Origin, Vcpus};
 use super::{Machine, MachineConfig, MachineError, MachineEvent, RunState, VCPUS_MAX, VcpuCount};
 use crate::boot::{BootSource, set_boot_registers};
 use crate::bus::Bus;
@@ -37,7 +37,7 @@ impl Machine {
         kvm: &Kvm,
         config: MachineConfig,
     ) -> Result<(Self, Receiver<MachineEvent>), MachineError> {
-        let (machine, events) = Self::create_incoming(kvm, config)?;
+        let (machine, events) = Self::build(kvm, config, Origin::Boot)?;
         machine.load_boot_source()?;
         Ok((machine, events))
     }
@@ -50,6 +50,14 @@ impl Machine {
     pub fn create_incoming(
         kvm: &Kvm,
         config: MachineConfig,
+    ) -> Result<(Self, Receiver<MachineEvent>), MachineError> {
+        Self::build(kvm, config, Origin::Restore)
+    }
+
+    fn build(
+        kvm: &Kvm,
+        config: MachineConfig,
+        origin: Origin,
     ) -> Result<(Self, Receiver<MachineEvent>), MachineError> {
         let vcpus = VcpuCount::new(config.vcpus, config.vcpus_max);
         let is_wrong = |count: &u8| !(1..=VCPUS_MAX).contains(count);
@@ -128,9 +136,8 @@ impl Machine {
             pci.add_last_block(disk)?;
         }
 
-        let vcpus = Vcpus::create(kvm, &vm, vcpus, &config.cpuid)?;
-        let xsave_size = usize::try_from(vm.check_extension_raw(u64::from(KVM_CAP_XSAVE2)));
-        let xsave_size = xsave_size.unwrap_or(0);
+        let vcpus = Vcpus::create(kvm, &vm, vcpus, &config.cpuid, origin)?;
+        let xsave_size = xsave_size(&vm);
         let msrs = vcpus.probe_msrs(kvm)?;
         let buses = Buses { port: Arc::new(ports), memory: Arc::new(mmio) };
         let context = VcpuContext {
@@ -187,7 +194,11 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-fn create_vm(kvm: &Kvm) -> Result<Arc<VmFd>, MachineError> {
+pub(super) fn xsave_size(vm: &VmFd) -> usize {
+    usize::try_from(vm.check_extension_raw(u64::from(KVM_CAP_XSAVE2))).unwrap_or(0)
+}
+
+pub(super) fn create_vm(kvm: &Kvm) -> Result<Arc<VmFd>, MachineError> {
     let vm = kvm.create_vm().map_err(self::kvm("create a VM"))?;
     // Only some processors need these two; where they are refused they are not needed.
     let reserved = [

@@ -15,8 +15,8 @@ use crate::vcpu::VcpuState;
 
 const SECTION_SHAPE: u16 = 0x0001;
 const SECTION_CHIPS: u16 = 0x0010;
-const SECTION_VCPU: u16 = 0x0020;
-const VERSION: u16 = 1;
+pub(super) const SECTION_VCPU: u16 = 0x0020;
+pub(super) const VERSION: u16 = 1;
 /// Since 2 with the vCPUs that there can be.
 const SHAPE_VERSION: u16 = 2;
 
@@ -253,11 +253,7 @@ impl Machine {
     fn restore_vcpus(&self, saved: &[VcpuState]) -> Result<(), MachineError> {
         let mut vcpus = lock(&self.vcpus);
         for (index, (vcpu, saved)) in vcpus.present_mut().iter_mut().zip(saved).enumerate() {
-            vcpu.host_cpuid.covers(saved.cpuid())?;
-            saved
-                .restore(&lock(&vcpu.fd), self.xsave_size, false)
-                .map_err(|source| MachineError::Vcpu { index, source })?;
-            vcpu.cpuid = saved.cpuid().clone();
+            vcpu.restore(index, saved, self.xsave_size)?;
         }
         let (Some(first), Some(first_saved)) = (vcpus.present().first(), saved.first()) else {
             return Ok(());

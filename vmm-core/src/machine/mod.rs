@@ -27,6 +27,7 @@ mod memory;
 mod migration;
 mod plug;
 mod saved;
+mod trial;
 mod vcpus;
 mod watch;
 
@@ -52,6 +53,7 @@ pub use error::MachineError;
 pub use event::{MachineEvent, ResetCause};
 pub use images::VARIABLES_IMAGE;
 pub use saved::Saving;
+pub use trial::{sample_new_vcpu, try_vcpu_sample};
 
 pub use crate::legacy::processors::Answer;
 

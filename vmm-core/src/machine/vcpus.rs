@@ -21,11 +21,20 @@ use super::error::{kvm, os};
 use super::{Answer, Machine, MachineError, RunState, VcpuCount};
 use crate::cpuid::{CpuidList, CpuidPolicy};
 use crate::legacy::slots::PROCESSORS_CHANGED;
-use crate::vcpu::{self, MsrIndices, VcpuContext, VcpuState};
+use crate::vcpu::{self, MsrIndices, VcpuContext, VcpuState, msr};
 
 /// How long all vCPUs may stand still because one of them does not leave the guest: it may wait for a device, which waits
 /// for its storage.
 const OUT_LIMIT: Duration = Duration::from_secs(5);
+
+/// Where the state of new vCPUs comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// The guest boots, and gets the masks for new boots.
+    Boot,
+    /// A saved state follows, with the CPUID that its guest booted with.
+    Restore,
+}
 
 /// One vCPU of KVM's.
 #[derive(Debug)]
@@ -46,7 +55,34 @@ impl Vcpu {
     ) -> Result<Self, MachineError> {
         let fd = vm.create_vcpu(u64::from(index)).map_err(kvm("create a vCPU"))?;
         fd.set_cpuid2(&cpuid.to_kvm()?).map_err(kvm("set a vCPU's CPUID"))?;
+        msr::initialize(&fd)
+            .map_err(|source| MachineError::Vcpu { index: index.into(), source })?;
         Ok(Self { fd: Arc::new(Mutex::new(fd)), host_cpuid, cpuid })
+    }
+
+    pub(super) fn save(
+        &self,
+        index: usize,
+        msrs: &MsrIndices,
+        xsave_size: usize,
+    ) -> Result<VcpuState, MachineError> {
+        VcpuState::save(&lock(&self.fd), &self.cpuid, msrs, xsave_size)
+            .map_err(|source| MachineError::Vcpu { index, source })
+    }
+
+    /// Restores a saved state, with its CPUID, into a vCPU that has not run.
+    pub(super) fn restore(
+        &mut self,
+        index: usize,
+        saved: &VcpuState,
+        xsave_size: usize,
+    ) -> Result<(), MachineError> {
+        self.host_cpuid.covers(saved.cpuid())?;
+        saved
+            .restore(&lock(&self.fd), xsave_size, false)
+            .map_err(|source| MachineError::Vcpu { index, source })?;
+        self.cpuid = saved.cpuid().clone();
+        Ok(())
     }
 }
 
@@ -67,6 +103,7 @@ impl Vcpus {
         vm: &VmFd,
         count: VcpuCount,
         policy: &CpuidPolicy,
+        origin: Origin,
     ) -> Result<Self, MachineError> {
         let host = CpuidList::supported(kvm)?;
         let model = match policy {
@@ -76,9 +113,13 @@ impl Vcpus {
                 baseline
             }
         };
+        let model = match origin {
+            Origin::Boot => model.for_boot(),
+            Origin::Restore => model.clone(),
+        };
         let create = |index| {
             let of = |list: &CpuidList| list.for_vcpu(index, count.possible());
-            Vcpu::create(vm, index, of(&host), of(model))
+            Vcpu::create(vm, index, of(&host), of(&model))
         };
         let all = (0..count.present()).map(create).collect::<Result<_, _>>()?;
         Ok(Self { all, power_on: Vec::new(), threads: Vec::new(), count })
@@ -143,6 +184,23 @@ impl Machine {
         lock(&self.vcpus).count
     }
 
+    /// Sets the IA32_ARCH_CAPABILITIES that the guest reads, in place of this host's. Call it before the machine first
+    /// runs. The value survives resets, is part of the saved state, and is copied to hot-plugged vCPUs.
+    ///
+    /// # Errors
+    /// [`MachineError::WrongState`] if the machine has run, or what KVM refuses.
+    pub fn set_arch_capabilities(&self, value: u64) -> Result<(), MachineError> {
+        let state = lock(&self.state);
+        if *state != RunState::Created {
+            return Err(MachineError::WrongState { is: *state, wanted: "not started yet" });
+        }
+        for (index, vcpu) in lock(&self.vcpus).present().iter().enumerate() {
+            msr::write(&lock(&vcpu.fd), msr::ARCH_CAPABILITIES, value)
+                .map_err(|source| MachineError::Vcpu { index, source })?;
+        }
+        Ok(())
+    }
+
     /// Gives it more vCPUs, so many in all, and tells the guest. One that does not listen finds them when it boots.
     ///
     /// # Errors
@@ -164,6 +222,8 @@ impl Machine {
             for index in usize::from(before)..usize::from(present) {
                 // It may have run before, and others may have tried to start it since.
                 vcpu::join_tsc(&lock(&vcpus.all[index].fd), &lock(&vcpus.all[0].fd));
+                msr::copy_arch_capabilities(&lock(&vcpus.all[index].fd), &lock(&vcpus.all[0].fd))
+                    .map_err(|source| MachineError::Vcpu { index, source })?;
                 vcpus.reset_one(index, self.xsave_size)?;
             }
             self.set_present(&mut vcpus, present)?;
@@ -215,11 +275,11 @@ impl Machine {
     }
 
     /// Does something while no vCPU is in the guest: they stand still for a moment, devices do not.
-    fn while_out(
+    pub(super) fn while_out<T>(
         &self,
         state: RunState,
-        act: impl FnOnce() -> Result<(), MachineError>,
-    ) -> Result<(), MachineError> {
+        act: impl FnOnce() -> Result<T, MachineError>,
+    ) -> Result<T, MachineError> {
         if state != RunState::Running {
             return act();
         }
@@ -263,8 +323,7 @@ impl Machine {
     }
 
     fn save_vcpu(&self, index: usize, vcpu: &Vcpu) -> Result<VcpuState, MachineError> {
-        VcpuState::save(&lock(&vcpu.fd), &vcpu.cpuid, &self.msrs, self.xsave_size)
-            .map_err(|source| MachineError::Vcpu { index, source })
+        vcpu.save(index, &self.msrs, self.xsave_size)
     }
 
     /// The states of those that it has.

@@ -4,6 +4,7 @@
 //! port and memory accesses go to the buses it is given.
 
 mod control;
+pub(crate) mod msr;
 mod pulse;
 mod run;
 mod state;

@@ -19,6 +19,7 @@ use kvm_bindings::{
 use kvm_ioctls::{Kvm, VcpuFd};
 use serde::{Deserialize, Serialize};
 
+use super::msr;
 use crate::cpuid::{CpuidError, CpuidList};
 use crate::kvm_ext;
 
@@ -37,6 +38,8 @@ const MSR_MEMORY_TYPES: [std::ops::RangeInclusive<u32>; 5] =
     [0x200..=0x20f, 0x250..=0x250, 0x258..=0x259, 0x268..=0x26f, 0x2ff..=0x2ff];
 /// Long mode is active.
 const EFER_LMA: u64 = 1 << 10;
+/// TSC rates that differ by no more count as equal: NTP corrects a clock by this much.
+const TSC_TOLERANCE_PPM: u64 = 500;
 /// MSRs in one ioctl.
 const BATCH: usize = 128;
 /// Most MSRs that a saved state may have.
@@ -73,6 +76,17 @@ pub enum VcpuStateError {
     /// Nonsense.
     #[error("the saved state of a vCPU has {0} MSRs, more than there can be")]
     TooManyMsrs(usize),
+    /// The guest's clock would run at the wrong speed.
+    #[error(
+        "the guest keeps time by a {guest_khz} kHz TSC, and this host cannot scale its {host_khz} kHz \
+         TSC to that: choose another node, or stop and start the VM with cpu = \"baseline\""
+    )]
+    TscRate {
+        /// The rate that the guest has calibrated.
+        guest_khz: u32,
+        /// This host's rate.
+        host_khz: u32,
+    },
 }
 
 fn part<E: Into<io::Error>>(
@@ -193,7 +207,7 @@ impl VcpuState {
         if !reset {
             let cpuid = self.cpuid.to_kvm()?;
             vcpu.set_cpuid2(&cpuid).map_err(failed("CPUID"))?;
-            set_tsc_frequency(vcpu, self.tsc_khz);
+            restore_tsc_frequency(vcpu, self.tsc_khz, &self.cpuid)?;
         }
         vcpu.set_sregs(&self.valid_sregs()).map_err(failed("system registers"))?;
         vcpu.set_regs(&self.regs).map_err(failed("registers"))?;
@@ -202,7 +216,7 @@ impl VcpuState {
         }
         kvm_ext::set_xsave(vcpu, xsave_size, &self.xsave).map_err(part("restore", "XSAVE area"))?;
         vcpu.set_lapic(&self.lapic).map_err(failed("local APIC"))?;
-        self.restore_msrs(vcpu)?;
+        self.restore_msrs(vcpu, reset)?;
         vcpu.set_debug_regs(&self.debug_regs).map_err(failed("debug registers"))?;
         vcpu.set_vcpu_events(&self.valid_events()).map_err(failed("events"))?;
         vcpu.set_mp_state(self.mp_state).map_err(failed("run state"))
@@ -237,11 +251,16 @@ impl VcpuState {
         self
     }
 
-    fn restore_msrs(&self, vcpu: &VcpuFd) -> Result<(), VcpuStateError> {
+    fn restore_msrs(&self, vcpu: &VcpuFd, reset: bool) -> Result<(), VcpuStateError> {
         if self.msrs.len() > MSRS_MAX {
             return Err(VcpuStateError::TooManyMsrs(self.msrs.len()));
         }
         let mut ordered = self.msrs.clone();
+        // There is no PMU for the first to describe. The second belongs to the CPU model, which a
+        // reset keeps.
+        ordered.retain(|(index, _)| {
+            *index != msr::PERF_CAPABILITIES && !(reset && *index == msr::ARCH_CAPABILITIES)
+        });
         ordered.sort_by_key(|(index, _)| msr_order(*index));
         let mut rest = ordered.as_slice();
         while !rest.is_empty() {
@@ -288,31 +307,47 @@ impl VcpuState {
     }
 }
 
-/// A host that cannot scale to the wanted frequency is no reason to lose the VM: its clock is KVM's,
-/// which knows each host's frequency.
-fn set_tsc_frequency(vcpu: &VcpuFd, wanted: Option<u32>) {
-    let (Some(wanted), Ok(current)) = (wanted, vcpu.get_tsc_khz()) else { return };
-    if wanted != current
-        && let Err(error) = vcpu.set_tsc_khz(wanted)
-    {
-        tracing::warn!(wanted, current, %error, "the TSC runs at another frequency than before");
+/// A guest without an invariant TSC keeps time by kvm-clock, which follows each host's rate. A guest
+/// with one needs the rate that it has calibrated.
+fn restore_tsc_frequency(
+    vcpu: &VcpuFd,
+    wanted: Option<u32>,
+    cpuid: &CpuidList,
+) -> Result<(), VcpuStateError> {
+    match set_tsc_frequency(vcpu, wanted) {
+        Err(error) if cpuid.has_invariant_tsc() => Err(error),
+        _ => Ok(()),
     }
+}
+
+/// Without TSC scaling, KVM refuses a rate below the host's (`set_tsc_khz`).
+fn set_tsc_frequency(vcpu: &VcpuFd, wanted: Option<u32>) -> Result<(), VcpuStateError> {
+    let (Some(guest_khz), Ok(host_khz)) = (wanted, vcpu.get_tsc_khz()) else { return Ok(()) };
+    if guest_khz == host_khz
+        || vcpu.set_tsc_khz(guest_khz).is_ok()
+        || is_same_rate(guest_khz, host_khz)
+    {
+        return Ok(());
+    }
+    tracing::warn!(guest_khz, host_khz, "this host cannot run the TSC at the guest's rate");
+    Err(VcpuStateError::TscRate { guest_khz, host_khz })
+}
+
+fn is_same_rate(guest_khz: u32, host_khz: u32) -> bool {
+    u64::from(guest_khz.abs_diff(host_khz)) * 1_000_000 <= u64::from(guest_khz) * TSC_TOLERANCE_PPM
 }
 
 /// Has the TSC of a vCPU that joins others run as fast as the first one's. To be called before its state is restored:
 /// only then do they go on together.
 pub fn join_tsc(vcpu: &VcpuFd, first: &VcpuFd) {
-    set_tsc_frequency(vcpu, first.get_tsc_khz().ok());
+    // If this fails, it has failed for the first vCPU too, and both run at the host's rate.
+    let _ = set_tsc_frequency(vcpu, first.get_tsc_khz().ok());
 }
 
 /// An MSR that cannot be written is no loss if it has the value already, or had none. Nor are [`MSR_KVM_HINTS`], which
 /// KVM refuses where they point at memory that came and is gone, or is to go: a guest could keep itself from moving so.
 fn skip_msr(vcpu: &VcpuFd, index: u32, value: u64) -> Result<(), VcpuStateError> {
-    let entry = kvm_msr_entry { index, ..Default::default() };
-    let current = Msrs::from_entries(&[entry]).ok().and_then(|mut msrs| {
-        let count = vcpu.get_msrs(&mut msrs).ok()?;
-        (count == 1).then(|| msrs.as_slice().first().map(|entry| entry.data)).flatten()
-    });
+    let current = msr::read(vcpu, index);
     if value == 0 || current == Some(value) || MSR_KVM_HINTS.contains(&index) {
         tracing::debug!(index, value, "MSR not restored: it is not writable");
         return Ok(());
@@ -343,6 +378,10 @@ fn get_msrs(vcpu: &VcpuFd, indices: &MsrIndices) -> Result<Vec<(u32, u64)>, Vcpu
     }
     Ok(values)
 }
+
+#[cfg(test)]
+#[path = "restore_tests.rs"]
+mod restore_tests;
 
 #[cfg(test)]
 mod tests {

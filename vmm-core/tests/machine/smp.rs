@@ -19,7 +19,7 @@ const LAPIC: u64 = 0xfee0_0000;
 const INIT: u32 = 0x4500;
 const SIPI: u32 = 0x4600 + 0xf0;
 /// A word for each vCPU: whether it has come, and what it counts.
-const COME: u64 = 0x2000;
+pub(crate) const COME: u64 = 0x2000;
 const COUNTS: u64 = 0x2100;
 /// How many count together.
 const VCPUS: u8 = 8;
@@ -27,14 +27,14 @@ const VCPUS: u8 = 8;
 /// Has the first vCPU go on here, and the others there. The image is seen below 1 MiB as well, from 0xf0000 on: at
 /// vector 0xf0 the others find the same way into protected mode that the first takes, and come here too. EBX is which
 /// it is.
-fn part(a: &mut CodeAssembler, others: CodeLabel) -> Result<(), IcedError> {
+pub(crate) fn part(a: &mut CodeAssembler, others: CodeLabel) -> Result<(), IcedError> {
     a.mov(ebx, dword_ptr(LAPIC + 0x20))?;
     a.shr(ebx, 24)?;
     a.jne(others)
 }
 
 /// Starts a vCPU, and waits until it has come.
-fn start(a: &mut CodeAssembler, vcpu: u8) -> Result<(), IcedError> {
+pub(crate) fn start(a: &mut CodeAssembler, vcpu: u8) -> Result<(), IcedError> {
     let (mut wait, come) = (a.create_label(), COME + 4 * u64::from(vcpu));
     a.mov(dword_ptr(come), 0)?;
     for command in [INIT, SIPI] {

@@ -156,6 +156,7 @@ impl World {
             memory_bytes: spec.memory_mib << 20,
             maintenance: false,
             cpuid: Vec::new(),
+            arch_capabilities: None,
             watchdog: if spec.watchdog { "model".to_owned() } else { String::new() },
             ha_without_watchdog: spec.ha_without_watchdog,
             in_vm: false,

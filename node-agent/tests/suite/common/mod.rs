@@ -146,6 +146,7 @@ pub(crate) fn launch(folder: &Path, vm: &str) -> Launch {
         cdroms: Vec::new(),
         nics: Vec::new(),
         cpuid: Vec::new(),
+        arch_capabilities: None,
         deadline_ns: None,
         incoming: None,
         saved: Vec::new(),

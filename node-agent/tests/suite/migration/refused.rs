@@ -54,8 +54,34 @@ fn say(request: &mut PrepareMigrationRequest, change: impl FnOnce(&mut Value)) {
     request.launch = serde_json::to_vec(&said).unwrap();
 }
 
+fn leaf(function: u32, [eax, ebx, ecx, edx]: [u32; 4]) -> Value {
+    json!({ "function": function, "index": 0, "flags": 0, "eax": eax, "ebx": ebx, "ecx": ecx, "edx": edx })
+}
+
+fn say_baseline(request: &mut PrepareMigrationRequest, leaves: &[Value], arch_capabilities: u64) {
+    say(request, |said| {
+        said["spec"]["cpu"] = json!("baseline");
+        said["cpuid"] = json!(leaves);
+        said["arch_capabilities"] = json!(arch_capabilities);
+    });
+}
+
 /// What a VM needs, and what the target says to that.
-const REFUSED: [(&str, Change); 10] = [
+const REFUSED: [(&str, Change); 13] = [
+    ("physical address bits", |request| {
+        let own = std::arch::x86_64::__cpuid(0);
+        let leaves =
+            [leaf(0, [1, own.ebx, own.ecx, own.edx]), leaf(0x8000_0008, [0x303f, 0, 0, 0])];
+        say_baseline(request, &leaves, 0);
+    }),
+    ("lacks protections", |request| {
+        let own = std::arch::x86_64::__cpuid(0);
+        say_baseline(request, &[leaf(0, [1, own.ebx, own.ecx, own.edx])], 1 << 61);
+    }),
+    ("saved state cannot be used", |request| {
+        assert!(request.vcpu_sample.len() > 4096, "the source sends the state of a vCPU");
+        request.vcpu_sample.truncate(100);
+    }),
     ("different makers", |request| {
         let [ebx, edx, ecx] = [b"Some", b"body", b"Else"].map(|part| u32::from_le_bytes(*part));
         let maker = json!({
@@ -69,7 +95,6 @@ const REFUSED: [(&str, Change); 10] = [
     ("renew the cluster's baseline", |request| {
         // This processor's maker, and all features that there could be.
         let own = std::arch::x86_64::__cpuid(0);
-        let leaf = |function, [eax, ebx, ecx, edx]: [u32; 4]| json!({ "function": function, "index": 0, "flags": 0, "eax": eax, "ebx": ebx, "ecx": ecx, "edx": edx });
         let leaves = [leaf(0, [1, own.ebx, own.ecx, own.edx]), leaf(1, [0, 0, u32::MAX, u32::MAX])];
         say(request, |said| {
             said["spec"]["cpu"] = json!("baseline");

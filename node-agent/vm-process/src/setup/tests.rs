@@ -39,6 +39,7 @@ fn process(folder: &Path) -> ProcessLaunch {
         cdroms: Vec::new(),
         nics: Vec::new(),
         cpuid: Vec::new(),
+        arch_capabilities: None,
         deadline_ns: None,
         incoming: None,
         saved: Vec::new(),

@@ -1,0 +1,45 @@
+//! Placement in a cluster whose nodes have CPUs of different vendors.
+
+mod common;
+
+use common::{Cluster, id, name};
+use ha_manager::{Denied, check_target, place};
+use proto::record::CpuidRecord;
+
+/// node1 and node3 have Intel CPUs, node2 has an AMD CPU.
+fn mixed(text: &str) -> Cluster {
+    let mut cluster = Cluster::new(text);
+    let (intel, amd) = ([b"Genu", b"ineI", b"ntel"], [b"Auth", b"enti", b"cAMD"]);
+    for (node, vendor) in [("node1", intel), ("node2", amd), ("node3", intel)] {
+        let [ebx, edx, ecx] = vendor.map(|part| u32::from_le_bytes(*part));
+        let leaf = CpuidRecord { leaf: 0, subleaf: None, eax: 0x10, ebx, ecx, edx };
+        cluster.state.nodes.get_mut(&id(node)).unwrap().record.cpuid = vec![leaf];
+    }
+    cluster
+}
+
+#[test]
+fn only_a_live_migration_is_limited_to_the_same_vendor() {
+    let cluster = mixed(
+        "node1 alive\nnode2 alive\nnode3 alive\nvm runs on node1 started\nvm off on node1 stopped",
+    );
+    let Cluster { state, observations, policy, .. } = &cluster;
+    let to_amd = |vm| {
+        check_target(state, observations, policy, &name(vm), &state.vms[&name(vm)], id("node2"))
+    };
+    assert_eq!(to_amd("runs"), Err(Denied::OtherVendor));
+    assert_eq!(to_amd("off"), Ok(()));
+    let runs = name("runs");
+    assert_eq!(place(state, observations, policy, &runs, &state.vms[&runs], true), Ok(id("node3")));
+}
+
+#[test]
+fn a_drain_migrates_within_the_vendor_and_else_restarts_only_ha_vms() {
+    let vms = "vm a on node1 started ha\nvm b on node1 started";
+    let cluster = mixed(&format!("node1 alive drained\nnode2 alive\nnode3 alive\n{vms}"));
+    let live = ["migrate a g3 r40 node1 -> node3", "migrate b g3 r40 node1 -> node3"];
+    assert_eq!(cluster.actions(), live);
+
+    let cluster = mixed(&format!("node1 alive drained\nnode2 alive\nnode3 alive drained\n{vms}"));
+    assert_eq!(cluster.actions(), ["relocate a g3 r40 node1 -> node2"]);
+}

@@ -1,0 +1,46 @@
+//! The physical address width (CPUID leaf 0x80000008), and whether a VM's memory fits into it.
+
+use super::{CpuidError, CpuidList};
+use crate::memory::hotplug::HotplugRegion;
+use crate::memory::layout::ram_ranges;
+
+pub(super) const LEAF: u32 = 0x8000_0008;
+/// What KVM assumes without that leaf (`cpuid_query_maxphyaddr`).
+const DEFAULT_BITS: u8 = 36;
+
+/// The smaller of each width in EAX of two CPUs: physical, linear, and guest-physical. The last is
+/// 0 where it equals the first; KVM reports it from Linux 6.10 on.
+pub(super) fn narrower(ours: u32, theirs: u32) -> u32 {
+    let (ours, theirs) = (ours.to_le_bytes(), theirs.to_le_bytes());
+    let physical = ours[0].min(theirs[0]);
+    let guest = [ours[2], theirs[2]].into_iter().filter(|bits| *bits != 0).min();
+    let guest = guest.map_or(0, |bits| bits.min(physical));
+    u32::from_le_bytes([physical, ours[1].min(theirs[1]), guest, 0])
+}
+
+impl CpuidList {
+    /// The width of a physical address in bits.
+    #[must_use]
+    pub fn physical_address_bits(&self) -> u8 {
+        self.find(LEAF, None).map_or(DEFAULT_BITS, |entry| entry.eax.to_le_bytes()[0])
+    }
+
+    /// Checks that this CPU can address the memory of a VM that booted with `ram_bytes` and grows
+    /// to `total_bytes`.
+    ///
+    /// # Errors
+    /// [`CpuidError::Memory`]. Sizes that no VM can have are refused when its memory is mapped.
+    pub fn check_memory(&self, ram_bytes: u64, total_bytes: u64) -> Result<(), CpuidError> {
+        let ram = ram_ranges(ram_bytes).unwrap_or_default();
+        let end = match HotplugRegion::new(ram_bytes, total_bytes) {
+            Ok(Some(region)) => region.start() + region.room_bytes(),
+            _ => ram.last().map_or(0, |(start, bytes)| start + bytes),
+        };
+        let needed = u64::BITS - end.saturating_sub(1).leading_zeros();
+        let have = self.physical_address_bits();
+        if needed > u32::from(have) {
+            return Err(CpuidError::Memory { memory_mib: total_bytes >> 20, needed, have });
+        }
+        Ok(())
+    }
+}
