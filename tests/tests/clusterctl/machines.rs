@@ -15,7 +15,7 @@ use super::rig::{Node, Ran, wait};
 
 /// Where the machines reach the test.
 pub(crate) const SWITCH: &str = "192.0.2.254";
-const NAMESPACES: &str = "exec unshare --net --mount --pid --kill-child --mount-proc \
+pub(crate) const NAMESPACES: &str = "exec unshare --net --mount --pid --kill-child --mount-proc \
     sh -c \"$@\" 3</proc/self/ns/net";
 
 /// A cluster of `n1`, `n2` and `n3`. `n1` is the one that is asked, and stays up.
@@ -205,6 +205,6 @@ fn machine(number: u8, small_disk: &'static str) -> Node {
     Node::within(&format!("n{number}"), &format!("192.0.2.{number}"), "", Some(Box::new(within)))
 }
 
-fn run(line: &[&str]) {
+pub(crate) fn run(line: &[&str]) {
     assert!(Command::new(line[0]).args(&line[1..]).status().unwrap().success(), "{line:?}");
 }

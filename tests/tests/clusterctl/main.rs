@@ -7,6 +7,7 @@ mod bad_input;
 mod edit;
 mod ha;
 mod images;
+mod ipv6;
 mod joining;
 mod leader;
 mod limits;
