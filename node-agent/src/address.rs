@@ -1,110 +1,110 @@
-//! The node's own address when the agent starts before the network is up.
-//!
-//! Without `advertise`, a wildcard listener is advertised at the source address of the default route,
-//! and at loopback if there is none. A member must never tell its cluster that fallback in place of
-//! a real address, so the address is kept in the data directory.
+//! `host:port` addresses in IPv4 and IPv6, and the wildcard address that serves them.
 
-use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
+pub(crate) mod early;
 
-use nix::sys::socket::{setsockopt, sockopt};
-use tokio::net::{TcpListener, TcpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use crate::config::Config;
-
-/// In the data directory: the IP address that the node advertised last.
-const FILE: &str = "address";
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const BACKLOG: u32 = 1024;
-
-/// An address that was chosen while there was no default route.
-#[derive(Debug)]
-pub(crate) struct Provisional {
-    /// The configuration before [`pin`].
-    configured: Config,
-    advertised: String,
-}
-
-/// The advertised IP address, unless it is a host name or loopback.
-fn routable(config: &Config) -> Option<IpAddr> {
-    let address: SocketAddr = config.advertised_api().parse().ok()?;
-    Some(address.ip()).filter(|ip| !ip.is_loopback())
-}
-
-/// Fixes the advertised addresses for the life of this agent, so that they do not follow the routing
-/// table.
-pub(crate) fn pin(config: &mut Config) -> Option<Provisional> {
-    if config.advertise.is_some() || !config.listen.ip().is_unspecified() {
-        return None;
-    }
-    let configured = config.clone();
-    let detected = routable(config);
-    let remembered =
-        || std::fs::read_to_string(config.data_dir.join(FILE)).ok()?.trim().parse().ok();
-    let advertised = match detected.or_else(remembered) {
-        Some(ip) => SocketAddr::new(ip, config.listen.port()).to_string(),
-        None => config.advertised_api(),
+/// Splits `host:port` and `[v6]:port`; `None` if it is neither. The host keeps its brackets.
+pub(crate) fn split_host_port(text: &str) -> Option<(&str, u16)> {
+    let (host, port) = text.rsplit_once(':')?;
+    let bare = match host.strip_prefix('[') {
+        Some(rest) => rest.strip_suffix(']')?,
+        // `fd00::1` is an address without a port, not port 1 of `fd00:`.
+        None if host.contains(':') && host.parse::<Ipv6Addr>().is_err() => return None,
+        None => host,
     };
-    if !config.enrol_listen.ip().is_unspecified() {
-        config.enrol_advertise = Some(config.advertised_enrol());
-    }
-    config.advertise = Some(advertised.clone());
-    if detected.is_some() {
-        return None;
-    }
-    tracing::warn!(
-        "there is no default route: advertising {advertised} for now. On a network without one, \
-         set `advertise` in the agent's configuration"
-    );
-    Some(Provisional { configured, advertised })
+    (!bare.is_empty()).then_some((host, port.parse().ok()?))
 }
 
-/// Stores a member's address for its next start.
-pub(crate) fn remember(config: &Config) {
-    let Some(ip) = routable(config) else { return };
-    let (path, text) = (config.data_dir.join(FILE), format!("{ip}\n"));
-    if std::fs::read_to_string(&path).is_ok_and(|stored| stored == text) {
-        return;
-    }
-    let written = std::fs::write(&path, text).and_then(|()| std::fs::File::open(&path)?.sync_all());
-    if let Err(error) = written {
-        tracing::warn!("cannot write {}: {error}", path.display());
+/// A host without the brackets of an IPv6 address.
+pub(crate) fn unbracketed(host: &str) -> &str {
+    host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)
+}
+
+/// Joins a host and a port; an IPv6 address gets brackets.
+pub(crate) fn host_port(host: &str, port: u16) -> String {
+    match unbracketed(host) {
+        host if host.contains(':') => format!("[{host}]:{port}"),
+        host => format!("{host}:{port}"),
     }
 }
 
-/// Returns when the first default route gives the node another address than the provisional one. The
-/// agent has to restart then.
-pub(crate) async fn outdated(provisional: Option<Provisional>) {
-    if let Some(Provisional { configured, advertised }) = provisional {
-        let detected = loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            if let Some(ip) = routable(&configured) {
-                break SocketAddr::new(ip, configured.listen.port()).to_string();
-            }
-        };
-        if detected != advertised {
-            return tracing::info!("the network is up: restarting to advertise {detected}");
+/// The wildcard address on which connections to `host` arrive. A name may resolve to either family,
+/// and differently on each peer, so it gets both where one socket can serve both.
+pub(crate) fn wildcard_for(host: &str) -> IpAddr {
+    let is_name = host.parse::<Ipv4Addr>().is_err();
+    if host.contains(':') || is_name && is_dual_stack() {
+        Ipv6Addr::UNSPECIFIED.into()
+    } else {
+        Ipv4Addr::UNSPECIFIED.into()
+    }
+}
+
+/// Whether this kernel has IPv6, and a socket on `[::]` also accepts IPv4.
+fn is_dual_stack() -> bool {
+    std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|value| value.trim() == "0")
+}
+
+/// The address to bind for `listen`: `0.0.0.0`, the default, stands for all addresses of the family
+/// that is `advertised`.
+pub(crate) fn bind_address(listen: SocketAddr, advertised: &str) -> SocketAddr {
+    match split_host_port(advertised) {
+        Some((host, _)) if listen.ip() == Ipv4Addr::UNSPECIFIED => {
+            SocketAddr::new(wildcard_for(host), listen.port())
         }
+        _ => listen,
     }
-    std::future::pending().await
 }
 
-/// Listens on an address even if no interface has it yet.
-pub(crate) async fn bind_early(address: SocketAddr) -> io::Result<TcpListener> {
-    match TcpListener::bind(address).await {
-        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {}
-        bound => return bound,
+/// The address that a listener is most likely reached at. For a wildcard that is the source address
+/// of the IPv4 default route, else of the IPv6 default route, else loopback.
+pub(crate) fn advertised(listen: SocketAddr) -> String {
+    if !listen.ip().is_unspecified() {
+        return listen.to_string();
     }
-    tracing::warn!(
-        "no interface has the address {}: port {} opens when one does. If the node's address has \
-         changed, correct `listen` and `enrol_listen` in the agent's configuration",
-        address.ip(),
-        address.port()
-    );
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    socket.set_reuseaddr(true)?;
-    setsockopt(&socket, sockopt::IpFreebind, &true)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
+    let ip = source_address("0.0.0.0:0", "192.0.2.1:9")
+        .or_else(|| source_address("[::]:0", "[2001:db8::1]:9"))
+        .unwrap_or(Ipv4Addr::LOCALHOST.into());
+    SocketAddr::new(ip, listen.port()).to_string()
+}
+
+/// Looks up a route: connecting a UDP socket sends nothing.
+fn source_address(wildcard: &str, destination: &str) -> Option<IpAddr> {
+    let socket = UdpSocket::bind(wildcard).ok()?;
+    socket.connect(destination).ok()?;
+    let ip = socket.local_addr().ok()?.ip();
+    // A link-local address is useless without its interface, which differs from node to node.
+    (!matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())).then_some(ip)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_joined_for_both_families() {
+        assert_eq!(host_port("10.0.0.1", 7), "10.0.0.1:7");
+        assert_eq!(host_port("fd00::1", 7), "[fd00::1]:7");
+        assert_eq!(host_port("[fd00::1]", 7), "[fd00::1]:7");
+        assert_eq!(host_port("node1", 7), "node1:7");
+    }
+
+    #[test]
+    fn an_ipv6_address_needs_a_port() {
+        for bad in ["fd00::1", "::1", "[fd00::1]", "[fd00::1:7400"] {
+            assert_eq!(split_host_port(bad), None, "{bad}");
+        }
+        assert_eq!(split_host_port("fd00::1:7400"), Some(("fd00::1", 7400)));
+    }
+
+    #[test]
+    fn the_default_wildcard_follows_the_advertised_family() {
+        let bound = |listen: &str, advertised| {
+            bind_address(listen.parse().unwrap(), advertised).to_string()
+        };
+        assert_eq!(bound("0.0.0.0:7400", "[fd00::1]:443"), "[::]:7400");
+        assert_eq!(bound("0.0.0.0:7400", "10.0.0.1:7400"), "0.0.0.0:7400");
+        assert_eq!(bound("10.0.0.1:7400", "[fd00::1]:7400"), "10.0.0.1:7400");
+        assert_eq!(bound("[::]:7400", "10.0.0.1:7400"), "[::]:7400");
+    }
 }

@@ -187,6 +187,8 @@ impl Node {
             cpuid: hardware.cpuid,
             watchdog_reset_ms: if watchdog.is_empty() { 0 } else { reset_ms },
             watchdog,
+            arch_capabilities: crate::hardware::arch_capabilities()
+                .filter(|_| !self.config.node.witness),
             ha_without_watchdog: self.config.allow_ha_without_watchdog,
             in_vm: self.hardware.in_vm,
             kvm: hardware.kvm,

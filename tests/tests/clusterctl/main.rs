@@ -9,6 +9,7 @@ mod check;
 mod edit;
 mod ha;
 mod images;
+mod ipv6;
 mod joining;
 mod leader;
 mod limits;

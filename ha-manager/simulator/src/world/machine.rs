@@ -159,6 +159,7 @@ impl World {
             memory_bytes: spec.memory_mib << 20,
             maintenance: false,
             cpuid: Vec::new(),
+            arch_capabilities: None,
             watchdog: if spec.watchdog { "model".to_owned() } else { String::new() },
             watchdog_reset_ms: 0,
             ha_without_watchdog: spec.ha_without_watchdog,
