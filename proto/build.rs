@@ -19,7 +19,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     methods += "]\n";
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("methods.rs"), methods)?;
-    tonic_prost_build::configure()
+    // JSON of a pool without these fields stays valid, and is written without them.
+    let pool_fields = ["server", "export", "nfs_version", "unavailable"];
+    let builder = pool_fields.iter().fold(tonic_prost_build::configure(), |builder, field| {
+        let optional = r#"#[serde(default, skip_serializing_if = "String::is_empty")]"#;
+        builder.field_attribute(format!(".holdfast.v1.Pool.{field}"), optional)
+    });
+    builder
         .type_attribute(".", "#[derive(serde::Serialize, serde::Deserialize)]")
         .compile_fds(descriptors)?;
     Ok(())

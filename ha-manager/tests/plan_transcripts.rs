@@ -132,6 +132,8 @@ fn a_vm_leaves_where_its_network_or_its_storage_is_cut_off_if_it_is_well_elsewhe
     assert!(cluster.actions().is_empty());
     cluster.observations.uplinks_down.clear();
     cluster.observations.pools_lost.insert(id("node1"), [(name("shared"), 0)].into());
+    assert!(cluster.actions().is_empty(), "a lost pool is given longer than an uplink");
+    cluster.now.boottime_ms = 30_000;
     assert_eq!(
         cluster.actions(),
         ["migrate a g3 r40 node1 -> node2", "migrate b g3 r40 node1 -> node3"]

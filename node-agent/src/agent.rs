@@ -352,6 +352,8 @@ impl Agent {
         } else {
             // What runs VMs needs.
             self.background(arming::follow(node.clone()));
+            self.background(crate::nfs::keep_mounted(node.clone()));
+            self.background(crate::nfs::delegations::recall(node.clone()));
             self.background(health::follow(node.clone()));
             self.background(heartbeat::follow(node.clone()));
             self.background(memory::follow(node.clone()));

@@ -44,6 +44,7 @@ pub mod lease;
 pub mod memory;
 pub mod migration;
 pub mod network;
+mod nfs;
 pub mod node;
 pub mod outlook;
 pub mod power;

@@ -28,7 +28,7 @@ pub use documents::{
 };
 pub use ids::{Generation, InvalidName, Name, NodeId, Revision, VmId};
 pub use life_sign::{InvalidLifeSign, LifeSign};
-pub use mounts::{TREE_TYPE, tree_mounts};
+pub use mounts::{NfsMount, TREE_TYPE, nfs_mounts, tree_mounts};
 pub use size::{ByteSize, InvalidSize, VM_OVERHEAD_BYTES, vm_needs_bytes};
 pub use time_span::{InvalidTimeSpan, TimeSpan};
 

@@ -9,6 +9,28 @@ pub fn tree_mounts(mountinfo: &str) -> Vec<String> {
     mountinfo.lines().filter_map(mount_of_tree).collect()
 }
 
+/// An NFS mount.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NfsMount {
+    /// The mount point.
+    pub point: String,
+    /// The file system's options, separated by commas.
+    pub options: String,
+}
+
+/// The NFS mounts in the text of a `mountinfo` file, in the order in which they were made.
+#[must_use]
+pub fn nfs_mounts(mountinfo: &str) -> Vec<NfsMount> {
+    let nfs_mount = |line: &str| {
+        let (mount, file_system) = line.split_once(" - ")?;
+        let mut fields = file_system.split(' ');
+        fields.next().filter(|kind| ["nfs", "nfs4"].contains(kind))?;
+        let (point, options) = (unescape(mount.split(' ').nth(4)?), fields.nth(1)?.to_owned());
+        Some(NfsMount { point, options })
+    };
+    mountinfo.lines().filter_map(nfs_mount).collect()
+}
+
 fn mount_of_tree(line: &str) -> Option<String> {
     let (mount, file_system) = line.split_once(" - ")?;
     let is_tree = file_system.split(' ').next() == Some(TREE_TYPE);
@@ -26,6 +48,15 @@ fn unescape(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nfs_mounts_are_found_with_their_options() {
+        let text = "30 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
+                    31 30 0:9 / /proc/fs/nfsd rw - nfsd nfsd rw\n\
+                    32 30 0:7 / /mnt/a\\040b rw shared:5 - nfs4 [fd00::1]:/a rw,vers=4.2,hard\n";
+        let mount = NfsMount { point: "/mnt/a b".into(), options: "rw,vers=4.2,hard".into() };
+        assert_eq!(nfs_mounts(text), [mount]);
+    }
 
     #[test]
     fn only_trees_are_found_whatever_their_path() {

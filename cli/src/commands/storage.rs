@@ -1,6 +1,7 @@
 //! `clusterctl storage`: pools that images live in.
 
 use clap::{Subcommand, ValueEnum};
+use proto::documents::{NfsShare, NfsVersion};
 use proto::v1;
 use proto::v1::storage_client::StorageClient;
 
@@ -13,9 +14,9 @@ pub(crate) enum Command {
     /// All pools
     #[command(visible_alias = "ls", after_help = "Examples:\n  clusterctl storage list")]
     List,
-    /// Make a pool of a folder
+    /// Create a pool from a directory or an NFS export
     #[command(
-        after_help = "Examples:\n  clusterctl storage create shared --kind shared-dir --path /mnt/nas/holdfast\n  clusterctl storage create local --kind local-dir --path /srv/holdfast --create"
+        after_help = "Examples:\n  clusterctl storage create nas --kind nfs --server nas.example.com --export /srv/vms\n  clusterctl storage create shared --kind shared-dir --path /mnt/nas/holdfast\n  clusterctl storage create local --kind local-dir --path /srv/holdfast --create"
     )]
     Create {
         /// Its name
@@ -23,9 +24,18 @@ pub(crate) enum Command {
         /// Whether all nodes see the same files there
         #[arg(long)]
         kind: Kind,
-        /// The folder, the same path on every node
-        #[arg(long)]
-        path: String,
+        /// The directory, the same path on every node (for nfs the mount point, by default /mnt/holdfast/NAME)
+        #[arg(long, required_if_eq_any([("kind", "local-dir"), ("kind", "shared-dir")]))]
+        path: Option<String>,
+        /// Host name or IP address of the NFS server
+        #[arg(long, value_name = "HOST", required_if_eq("kind", "nfs"))]
+        server: Option<String>,
+        /// The directory that the NFS server exports
+        #[arg(long, value_name = "PATH", required_if_eq("kind", "nfs"))]
+        export: Option<String>,
+        /// NFS protocol version (default: 4.2, the only one on which discard frees space)
+        #[arg(long, value_name = "VERSION", value_parser = ["4.2", "4.1", "3"])]
+        nfs_version: Option<String>,
         /// Make the folder if it is missing on the node that is asked
         #[arg(long)]
         create: bool,
@@ -45,6 +55,8 @@ pub(crate) enum Kind {
     LocalDir,
     /// One folder that all nodes mount
     SharedDir,
+    /// An NFS export, which every node mounts by itself
+    Nfs,
 }
 
 pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failure> {
@@ -56,7 +68,9 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let pools = session.call("list storage pools", pools).await?;
             output::print(format, &pools, |pools| table(&pools.pools))
         }
-        Command::Create { name, kind, path, create } => {
+        Command::Create { name, kind, path, server, export, nfs_version, create } => {
+            let [path, server, export, nfs_version] =
+                [path, server, export, nfs_version].map(Option::unwrap_or_default);
             let what = format!("create storage pool {name}");
             if matches!(kind, Kind::LocalDir) {
                 eprintln!("note: each node makes {path} when it first uses the pool");
@@ -64,8 +78,17 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let kind = match kind {
                 Kind::LocalDir => "local-dir",
                 Kind::SharedDir => "shared-dir",
+                Kind::Nfs => "nfs",
             };
-            let pool = v1::Pool { name, kind: kind.to_owned(), path, ..v1::Pool::default() };
+            let pool = v1::Pool {
+                name,
+                kind: kind.to_owned(),
+                path,
+                server,
+                export,
+                nfs_version,
+                ..v1::Pool::default()
+            };
             let request = v1::CreatePoolRequest { pool: Some(pool), create_folder: create };
             let pool = session.call(&what, client.create_pool(request)).await?;
             output::print(format, &pool, |pool| table(std::slice::from_ref(pool)))
@@ -83,7 +106,19 @@ fn table(pools: &[v1::Pool]) -> String {
     let size = |bytes: Option<u64>| bytes.map_or_else(|| "-".to_owned(), output::size);
     let rows = pools.iter().map(|pool| {
         let (capacity, free) = (size(pool.capacity_bytes), size(pool.free_bytes));
-        [pool.name.clone(), pool.kind.clone(), pool.path.clone(), capacity, free]
+        [pool.name.clone(), pool.kind.clone(), pool.path.clone(), capacity, free, source(pool)]
     });
-    output::columns(["POOL", "KIND", "PATH", "CAPACITY", "FREE"], rows)
+    let table = output::columns(["POOL", "KIND", "PATH", "CAPACITY", "FREE", "SOURCE"], rows);
+    let unavailable = pools.iter().filter(|pool| !pool.unavailable.is_empty());
+    unavailable.fold(table, |text, pool| {
+        format!("{}\n{} is unavailable: {}", text.trim_end(), pool.name, pool.unavailable)
+    })
+}
+
+fn source(pool: &v1::Pool) -> String {
+    if pool.server.is_empty() {
+        return "-".to_owned();
+    }
+    let (server, export) = (pool.server.clone(), pool.export.clone());
+    NfsShare { server, export, version: NfsVersion::default() }.to_string()
 }

@@ -158,14 +158,19 @@ impl<'a> Planner<'a> {
     fn young_outage(&self, vm: &VmView, owner: NodeId) -> Option<String> {
         let observations = self.placer.observations;
         let pool = observations.pool_lost(owner, vm);
-        let pool = pool.map(|(pool, at)| (format!("storage pool {pool} does not answer"), at));
-        let network = observations.cut_off(owner, vm).filter(|_| vm.managed());
-        let network = network.map(|(name, at)| (format!("the uplink of {name} is down"), at));
-        let young = |since_ms: u64| {
-            self.now.boottime_ms.saturating_sub(since_ms) < self.policy.outage_hold_ms
+        // Longer for a pool: after a short server outage only the client with the longest retry
+        // backoff reports it. Without a node that has the pool there is nothing to wait for.
+        let pool_hold_ms = match self.lost.pool_of(vm) {
+            Some(_) => self.policy.outage_hold_ms,
+            None => self.policy.outage_hold_ms.max(self.policy.disk_hold_ms),
         };
-        let mut lost = pool.into_iter().chain(network);
-        lost.find(|(_, since_ms)| young(*since_ms)).map(|(what, _)| what)
+        let young = |since_ms, hold_ms| self.now.boottime_ms.saturating_sub(since_ms) < hold_ms;
+        if let Some((pool, _)) = pool.filter(|(_, since_ms)| young(*since_ms, pool_hold_ms)) {
+            return Some(format!("storage pool {pool} does not answer"));
+        }
+        let network = observations.cut_off(owner, vm).filter(|_| vm.managed());
+        let network = network.filter(|(_, since_ms)| young(*since_ms, self.policy.outage_hold_ms));
+        network.map(|(name, _)| format!("the uplink of {name} is down"))
     }
 
     fn reason_to_leave(&self, vm: &VmView, owner: NodeId, view: &NodeView) -> Option<String> {

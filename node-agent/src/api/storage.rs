@@ -1,8 +1,12 @@
 //! `Storage`: pools and networks in the configuration, images in the pools of the node that is
 //! asked (for a shared pool, of all).
 
+use std::time::Duration;
+
 use cluster::Consistency;
 use futures::StreamExt as _;
+use proto::document::parse;
+use proto::documents::{NfsShare, PoolSpec, StorageDocument};
 use proto::record::{NetworkRecord, PoolKind, PoolRecord};
 use proto::v1::storage_server::Storage;
 use proto::v1::{
@@ -18,7 +22,7 @@ use super::forward::Caller;
 use super::{Api, parse_name, uplink};
 use crate::documents::{Entry, Wanted};
 use crate::node::Node;
-use crate::storage::{ImageInfo, ImageKind, Import, Pool, Pools, StorageError};
+use crate::storage::{self, ImageInfo, ImageKind, Import, Pools, StorageError};
 
 impl From<StorageError> for Status {
     fn from(error: StorageError) -> Self {
@@ -31,6 +35,7 @@ impl From<StorageError> for Status {
             StorageError::Exists(_) => Self::already_exists(text),
             StorageError::Import { .. } => Self::invalid_argument(text),
             StorageError::NotMounted { .. }
+            | StorageError::Unavailable { .. }
             | StorageError::OtherPool { .. }
             | StorageError::DiskLength { .. }
             | StorageError::OtherVariables { .. }
@@ -61,11 +66,53 @@ async fn pools(node: &Node) -> Result<Vec<PoolRecord>, Status> {
     }
 }
 
-fn kind_word(kind: PoolKind) -> &'static str {
-    match kind {
-        PoolKind::LocalDir => "local-dir",
-        PoolKind::SharedDir => "shared-dir",
+/// A pool as this node sees it. A witness mounts nothing.
+async fn describe(node: &Node, record: PoolRecord, share: Option<NfsShare>) -> proto::v1::Pool {
+    let mut pool = proto::v1::Pool {
+        name: record.name.to_string(),
+        kind: record.kind.word().to_owned(),
+        path: record.path.clone(),
+        ..proto::v1::Pool::default()
+    };
+    if let Some(NfsShare { server, export, version }) = share {
+        (pool.server, pool.export, pool.nfs_version) = (server, export, version.word().to_owned());
+        if node.config.node.witness {
+            pool.unavailable = "a witness mounts no pools: ask another node".to_owned();
+            return pool;
+        }
     }
+    match storage::usage(&record).await {
+        Ok(usage) => {
+            pool.capacity_bytes = Some(usage.capacity_bytes);
+            pool.free_bytes = Some(usage.free_bytes);
+        }
+        Err(StorageError::Unavailable { reason, .. }) => pool.unavailable = reason,
+        Err(error) => pool.unavailable = error.to_string(),
+    }
+    pool
+}
+
+/// All pools, as this node sees them.
+async fn describe_all(node: &Node) -> Result<Vec<proto::v1::Pool>, Status> {
+    let text = match node.store.text(keys::STORAGE_DOCUMENT, Consistency::Linearizable).await {
+        Ok(text) => text,
+        Err(_) => node.store.text(keys::STORAGE_DOCUMENT, Consistency::Stale).await?,
+    };
+    let document = parse::<StorageDocument>(&text.map(|text| text.value).unwrap_or_default())
+        .map_err(|error| Status::internal(format!("{}: {error}", keys::STORAGE_DOCUMENT)))?;
+    let shares = document.pools.values().map(PoolSpec::nfs_share);
+    let pools = document.records().into_iter().zip(shares);
+    Ok(futures::future::join_all(pools.map(|(record, share)| describe(node, record, share))).await)
+}
+
+/// Waits a moment for this node's mount of a new pool, so that the next command can use it.
+async fn await_mount(record: &PoolRecord) {
+    let mounted = async {
+        while storage::usage(record).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    drop(tokio::time::timeout(Duration::from_secs(5), mounted).await);
 }
 
 fn image(pool: &str, info: ImageInfo) -> Image {
@@ -85,23 +132,7 @@ impl Storage for Api {
         request: Request<ListPoolsRequest>,
     ) -> Result<Response<ListPoolsResponse>, Status> {
         Caller::of(&request)?;
-        let records = pools(&*self.node()?).await?;
-        let pools = blocking(move || {
-            Ok(records
-                .into_iter()
-                .map(|record| {
-                    let usage = Pool::open(&record).and_then(|pool| pool.usage()).ok();
-                    proto::v1::Pool {
-                        name: record.name.to_string(),
-                        kind: kind_word(record.kind).to_owned(),
-                        path: record.path,
-                        capacity_bytes: usage.as_ref().map(|usage| usage.capacity_bytes),
-                        free_bytes: usage.as_ref().map(|usage| usage.free_bytes),
-                    }
-                })
-                .collect())
-        });
-        Ok(Response::new(ListPoolsResponse { pools: pools.await? }))
+        Ok(Response::new(ListPoolsResponse { pools: describe_all(&*self.node()?).await? }))
     }
 
     async fn create_pool(
@@ -110,22 +141,35 @@ impl Storage for Api {
     ) -> Result<Response<proto::v1::Pool>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let CreatePoolRequest { pool: wanted, create_folder } = request.into_inner();
-        let wanted = wanted.ok_or_else(|| Status::invalid_argument("no pool is given"))?;
+        let mut wanted = wanted.ok_or_else(|| Status::invalid_argument("no pool is given"))?;
         let kind = match wanted.kind.as_str() {
             "local-dir" => PoolKind::LocalDir,
             "shared-dir" => PoolKind::SharedDir,
+            "nfs" => PoolKind::Nfs,
             other => {
                 return Err(Status::invalid_argument(format!(
-                    "`{other}` is not a kind of pool: use local-dir or shared-dir"
+                    "`{other}` is not a kind of pool: use local-dir, shared-dir or nfs"
                 )));
             }
         };
-        let record =
-            PoolRecord { name: parse_name(&wanted.name)?, kind, path: wanted.path.clone() };
+        let name = parse_name(&wanted.name)?;
+        if kind == PoolKind::Nfs && wanted.path.is_empty() {
+            wanted.path = format!("{}/{name}", storage::nfs::MOUNT_ROOT);
+        }
+        let record = PoolRecord { name, kind, path: wanted.path.clone() };
         let wanted_folder = Wanted { make_folders: create_folder, ..Wanted::default() };
-        let fields = [("kind", kind_word(record.kind)), ("path", record.path.as_str())];
+        let fields = [
+            ("kind", kind.word()),
+            ("path", record.path.as_str()),
+            ("server", wanted.server.as_str()),
+            ("export", wanted.export.as_str()),
+            ("nfs_version", wanted.nfs_version.as_str()),
+        ];
         pool_entry(&record.name).add(&node, &caller, &fields, &wanted_folder).await?;
         tracing::info!(pool = %record.name, path = %record.path, user = %caller.user, "pool created");
+        if kind == PoolKind::Nfs && !node.config.node.witness {
+            await_mount(&record).await;
+        }
         Ok(Response::new(wanted))
     }
 
@@ -137,7 +181,10 @@ impl Storage for Api {
         let records = pools(&*self.node()?).await?;
         let wanted = request.into_inner().pool;
         let names: Vec<proto::Name> = if wanted.is_empty() {
-            records.iter().map(|record| record.name.clone()).collect()
+            // One pool whose server hangs does not hide the others.
+            let answers = futures::future::join_all(records.iter().map(storage::usage)).await;
+            let answering = records.iter().zip(answers).filter(|(_, answer)| answer.is_ok());
+            answering.map(|(record, _)| record.name.clone()).collect()
         } else {
             vec![parse_name(&wanted)?]
         };

@@ -20,7 +20,7 @@ use crate::api::leader;
 use crate::events::stamped;
 use crate::ha::{Snapshot, hear_out, observe};
 use crate::node::Node;
-use crate::storage::Pool;
+use crate::storage::{Pool, nfs};
 use crate::store::{RecordError, Versioned, store_status};
 use crate::vms::{Change, check_images, choose, more_room, refit_at};
 
@@ -341,6 +341,14 @@ async fn look(
                 record.name, record.path
             );
             refused(&path, &Status::invalid_argument(reason));
+            continue;
+        }
+        if let Some(share) = present.after_share(changes, &record.name) {
+            if let Err(reason) = crate::nfs::check_mount_point(record.path.as_ref(), &node.config) {
+                refused(&path, &Status::invalid_argument(reason));
+            } else if !dry_run && let Err(error) = nfs::create_pool(record, share).await {
+                refused(&path, &error.into());
+            }
             continue;
         }
         let made = tokio::task::spawn_blocking(move || {

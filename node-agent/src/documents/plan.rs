@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 
 use cluster::{FileChange, Txn};
 use proto::document::{Fault, locate, parse};
+use proto::documents::NfsShare;
 use proto::documents::{
     AnyDocument, DocumentPath, NetworksDocument, NodeDocument, PathKind, PathRefused, RolesByName,
     RulesDocument, StorageDocument, classify, roles,
@@ -158,6 +159,10 @@ impl Present {
     /// The pools as they will be.
     pub(super) fn after_pools(&self, changes: &[FileChange]) -> Vec<PoolRecord> {
         self.after(changes).storage().records()
+    }
+    /// The share that a pool will be mounted from, if it is of kind `nfs`.
+    pub(super) fn after_share(&self, changes: &[FileChange], pool: &Name) -> Option<NfsShare> {
+        self.after(changes).storage().pools.get(pool)?.nfs_share()
     }
     pub(super) fn networks(&self) -> NetworksDocument {
         let text = self.text(keys::NETWORKS_DOCUMENT).unwrap_or_default();

@@ -175,7 +175,8 @@ impl Leader {
             }
             if let Some(report) = report {
                 let now_ms = boottime_ms();
-                note_outages(&mut inner.pools_lost, from, &report.pools_lost, now_ms);
+                let lost = report.pools_lost.iter().filter_map(|pool| pool.parse().ok());
+                ha_manager::note_lost_pools(&mut inner.pools_lost, from, lost, now_ms);
                 note_outages(&mut inner.uplinks_down, from, &report.uplinks_down, now_ms);
                 note_heat(&mut inner.hot, from, report.hot.as_ref(), now_ms);
                 inner.reports.insert(from, report);

@@ -9,7 +9,7 @@ use ha_manager::{ClusterState, Mobility, NodeView, Policy, Rules, VmView, Wishes
 use proto::document::parse;
 use proto::documents::RulesDocument;
 use proto::record::{
-    DisarmedRecord, FailuresRecord, NodeRecord, Placement, PoolKind, PoolRecord, UnarmedRecord,
+    DisarmedRecord, FailuresRecord, NodeRecord, Placement, PoolRecord, UnarmedRecord,
 };
 use proto::{CpuModel, Name, NodeId, Revision, VmSpec, keys, parse_image};
 
@@ -38,7 +38,7 @@ pub struct Snapshot {
 pub fn movable(spec: &VmSpec, pools: &[PoolRecord]) -> bool {
     images(spec).all(|image| {
         let Ok((pool, _)) = parse_image(&image) else { return false };
-        pools.iter().any(|record| record.name == pool && record.kind == PoolKind::SharedDir)
+        pools.iter().any(|record| record.name == pool && record.kind.is_shared())
     })
 }
 

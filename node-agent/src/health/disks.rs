@@ -57,7 +57,11 @@ struct Seen {
 
 /// Remembers what was counted last.
 #[derive(Debug, Default)]
-pub(super) struct Watch(BTreeMap<(Name, String), Seen>);
+pub(super) struct Watch {
+    disks: BTreeMap<(Name, String), Seen>,
+    /// When each pool was last seen lost.
+    last_lost: BTreeMap<Name, Instant>,
+}
 
 impl Watch {
     /// Gives the VMs whose disks fail, each with its worst disk. `lost`: pools that do not answer here.
@@ -68,7 +72,9 @@ impl Watch {
         lost: &BTreeSet<Name>,
         now: Instant,
     ) -> BTreeMap<Name, DiskFault> {
-        let before = std::mem::take(&mut self.0);
+        let before = std::mem::take(&mut self.disks);
+        self.last_lost.retain(|name, _| pools.iter().any(|pool| pool.name == *name));
+        self.last_lost.extend(lost.iter().map(|pool| (pool.clone(), now)));
         let mut faults: BTreeMap<Name, DiskFault> = BTreeMap::new();
         for vm in vms {
             for disk in &vm.failing {
@@ -76,15 +82,16 @@ impl Watch {
                 let key = (vm.name.clone(), disk.path.clone());
                 let known = before.get(&key).filter(|seen| seen.pid == vm.pid);
                 let mut seen = seen(vm.pid, disk, known, now);
+                let stalls = stall(disk, self.last_lost.get(&pool.name).copied(), now);
                 if lost.contains(&pool.name) {
                     (seen.errors, seen.no_room) = (None, None);
-                } else if let Some(fault) = fault(&seen, disk, &pool.name, image) {
+                } else if let Some(fault) = fault(&seen, disk, stalls, &pool.name, image) {
                     let worst = faults.entry(vm.name.clone()).or_insert_with(|| fault.clone());
                     if rank(&fault) > rank(worst) {
                         *worst = fault;
                     }
                 }
-                self.0.insert(key, seen);
+                self.disks.insert(key, seen);
             }
         }
         faults
@@ -109,8 +116,20 @@ fn seen(pid: u32, disk: &FailingDisk, before: Option<&Seen>, now: Instant) -> Se
     }
 }
 
-fn fault(seen: &Seen, disk: &FailingDisk, pool: &Name, image: String) -> Option<DiskFault> {
-    let stalls = Duration::from_millis(disk.oldest_ms);
+/// How long the oldest request has waited while its pool answered. After an NFS server's grace period a request
+/// is retried up to 15 s later than the pool's probe, and the outage is not the disk's fault.
+fn stall(disk: &FailingDisk, last_lost: Option<Instant>, now: Instant) -> Duration {
+    let oldest = Duration::from_millis(disk.oldest_ms);
+    last_lost.map_or(oldest, |lost| oldest.min(now.saturating_duration_since(lost)))
+}
+
+fn fault(
+    seen: &Seen,
+    disk: &FailingDisk,
+    stalls: Duration,
+    pool: &Name,
+    image: String,
+) -> Option<DiskFault> {
     let (full, lasts, error) = if stalls >= STALL {
         let error = format!("a request has had no answer for {} s", stalls.as_secs());
         (false, stalls, error)
@@ -198,6 +217,16 @@ mod tests {
         assert!(full);
         let (full, _, _) = looks.at(20, web(7, 1, 2, 0)).unwrap();
         assert!(!full, "errors are worse");
+    }
+
+    #[test]
+    fn a_request_that_outlasts_an_nfs_server_restart_counts_from_the_pools_return() {
+        let mut looks = Looks::new();
+        looks.lost.insert("shared".parse().unwrap());
+        assert_eq!(looks.at(120, web(7, 0, 0, 120_000)), None);
+        looks.lost.clear();
+        assert_eq!(looks.at(145, web(7, 0, 0, 145_000)), None);
+        assert_eq!(looks.at(150, web(7, 0, 0, 150_000)).unwrap().1, 30);
     }
 
     #[test]

@@ -17,7 +17,6 @@ use std::time::{Duration, Instant};
 
 use cluster::Consistency;
 use proto::Name;
-use proto::record::PoolKind;
 use proto::v1::{DiskFault, HotSensor};
 
 pub use usage::Used;
@@ -72,7 +71,7 @@ pub async fn follow(node: Arc<Node>) {
         let (records, networks) = (node.store.pools(at).await, node.store.networks(at).await);
         let (Ok(records), Ok(networks)) = (records, networks) else { continue };
         let document = node.store.node_document(&node.name(), at).await.unwrap_or_default();
-        let shared = records.iter().filter(|record| record.kind == PoolKind::SharedDir).cloned();
+        let shared = records.iter().filter(|record| record.kind.is_shared()).cloned();
         let now = Instant::now();
         let pools_lost = pools.look(shared.collect(), now);
         let seen = Seen {

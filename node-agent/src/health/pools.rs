@@ -10,8 +10,8 @@ use proto::record::PoolRecord;
 
 use crate::storage::Pool;
 
-/// A pool that has not answered for so long is lost: longer than a server needs to start again its
-/// service, or a path to fail over.
+/// A pool that has not answered for so long is reported as lost. A server restart takes longer: the leader
+/// recognizes one because all nodes report it, and moves nothing.
 const LOST_AFTER: Duration = Duration::from_secs(20);
 
 /// One pool's questions.

@@ -1,13 +1,12 @@
 //! Disks in their pools, of either format: made where they are missing, and looked at before a VM begins with them.
 
-use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
 use proto::{DiskFormat, DiskSpec, parse_image};
 use vmm_core::virtio::{Image, Qcow2Header};
 
-use super::{ImageInfo, ImageKind, Import, Pool, Pools, StorageError, qcow2};
+use super::{ImageInfo, ImageKind, Import, Pool, Pools, StorageError, nfs, open_file, qcow2};
 
 impl Pools {
     /// The image of a disk that a VM is to boot with, made (sparse, zeroed, durable) if it is not there and has a size.
@@ -16,6 +15,14 @@ impl Pools {
     /// [`StorageError::MissingImage`]; [`StorageError::DiskLength`] if it is there and cannot be whole;
     /// [`StorageError::WrongKind`] if it has another format; those of [`Pools::open`], or the system's.
     pub fn boot_disk(&self, disk: &DiskSpec) -> Result<PathBuf, StorageError> {
+        let path = self.checked_disk(disk)?;
+        if !disk.readonly {
+            nfs::allow_discard(&path);
+        }
+        Ok(path)
+    }
+
+    fn checked_disk(&self, disk: &DiskSpec) -> Result<PathBuf, StorageError> {
         let (pool, name) = parse_image(&disk.image)?;
         let pool = self.open(&pool)?;
         if disk.format == DiskFormat::Qcow2 {
@@ -95,7 +102,7 @@ impl Pool {
             }
             (known, _) => known?,
         };
-        let file = File::open(&path).map_err(StorageError::io("opening", &path))?;
+        let file = open_file(&path).map_err(StorageError::io("opening", &path))?;
         let header = Qcow2Header::read(&file).map_err(|error| StorageError::WrongKind {
             image: self.reference(image),
             used_as: ImageKind::Qcow2,
@@ -115,6 +122,7 @@ impl Pool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
     use std::os::unix::fs::FileExt;
 
     use proto::VmSpec;

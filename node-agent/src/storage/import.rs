@@ -1,7 +1,7 @@
 //! An image on its way in: written to a hidden file, hashed, synced, then linked to its name.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -10,11 +10,11 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use proto::DiskFormat;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
-use vmm_core::virtio::Image;
+use vmm_core::virtio::{Image, open_undelegated};
 
 use super::pool::{Pool, sync_folder};
 use super::transit::Mark;
-use super::{Content, ImageKind, StorageError, qcow2};
+use super::{Content, ImageKind, StorageError, open_file, qcow2, read_file, sparse};
 
 /// What is known of an image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ impl ImageInfo {
     /// What the folder knows about a file; none where it vanished.
     pub(super) fn read(folder: &Path, name: &str) -> Option<Self> {
         let found = fs::metadata(folder.join(name)).ok()?;
-        let recorded = fs::read(Self::record_path(folder, name)).ok();
+        let recorded = read_file(&Self::record_path(folder, name)).ok();
         let recorded: Option<Self> = recorded.and_then(|text| serde_json::from_slice(&text).ok());
         let mut info = recorded.unwrap_or_else(|| Self {
             name: String::new(),
@@ -69,7 +69,7 @@ impl ImageInfo {
     pub(super) fn look(folder: &Path, name: &str) -> Option<Self> {
         let mut info = Self::read(folder, name)?;
         if info.kind.is_empty() {
-            let content = File::open(folder.join(name)).and_then(|file| Content::of(&file));
+            let content = open_file(&folder.join(name)).and_then(|file| Content::of(&file));
             let kind = content.ok().and_then(Content::kind);
             info.kind = kind.map(|kind| kind.word().to_owned()).unwrap_or_default();
         }
@@ -111,6 +111,8 @@ pub struct Import {
     target: PathBuf,
     file: File,
     written_bytes: u64,
+    /// The last bytes were zeros that were skipped: the file is shorter than `written_bytes`.
+    ends_in_hole: bool,
     digest: DigestContext,
     backing: Option<Image>,
 }
@@ -145,6 +147,7 @@ impl Import {
             target,
             file,
             written_bytes: 0,
+            ends_in_hole: false,
             digest: DigestContext(Context::new(&SHA256)),
             backing: None,
         })
@@ -166,7 +169,9 @@ impl Import {
         if let Some(expected) = self.expected_bytes.filter(|expected| after > *expected) {
             return Err(self.refuse(format!("more than the announced {expected} bytes came")));
         }
-        self.file.write_all(data).map_err(StorageError::io("writing", &self.temporary))?;
+        sparse::write_to_blank(&self.file, data, self.written_bytes)
+            .map_err(StorageError::io("writing", &self.temporary))?;
+        self.ends_in_hole = data.last().map_or(self.ends_in_hole, |last| *last == 0);
         self.digest.0.update(data);
         self.written_bytes = after;
         Ok(())
@@ -192,6 +197,7 @@ impl Import {
         if !sha256.is_empty() && !sha256.eq_ignore_ascii_case(&digest) {
             return Err(self.refuse(format!("its SHA-256 is {digest}, {sha256} was announced")));
         }
+        self.extend()?;
         let format = kind.map_or(Some(DiskFormat::Raw), ImageKind::format);
         if self.backing.is_some() && (format.is_none() || self.content()? != Content::QCOW2) {
             return Err(self.refuse(qcow2::NO_BACKING.to_owned()));
@@ -205,6 +211,15 @@ impl Import {
         }
         let kind = self.kind(kind)?;
         self.publish(kind, digest)
+    }
+
+    /// Gives the file its full length after the last [`write`](Self::write).
+    fn extend(&mut self) -> Result<(), StorageError> {
+        if std::mem::take(&mut self.ends_in_hole) {
+            let extended = self.file.set_len(self.written_bytes);
+            extended.map_err(StorageError::io("sizing", &self.temporary))?;
+        }
+        Ok(())
     }
 
     fn content(&self) -> Result<Content, StorageError> {
@@ -284,6 +299,7 @@ impl Import {
     /// Syncs, then links the file to its name, which must be free: an image that another node has made
     /// meanwhile is never replaced. File systems without hard links get a rename that is as careful.
     fn link(&mut self) -> Result<fs::Metadata, StorageError> {
+        self.extend()?;
         self.file.sync_all().map_err(StorageError::io("syncing", &self.temporary))?;
         let named = fs::hard_link(&self.temporary, &self.target);
         let named = named.or_else(|error| match error.kind() {
@@ -314,7 +330,7 @@ impl Drop for Import {
 fn hidden_file(folder: &Path) -> Result<(PathBuf, File), StorageError> {
     let path = folder.join(format!(".import-{}", uuid::Uuid::new_v4()));
     let mut options = OpenOptions::new();
-    let file = options.read(true).write(true).create_new(true).mode(0o640).open(&path);
+    let file = open_undelegated(options.read(true).write(true).create_new(true).mode(0o640), &path);
     let file = file.map_err(StorageError::io("creating", &path))?;
     Ok((path, file))
 }

@@ -10,11 +10,14 @@ mod disk;
 mod import;
 mod kind;
 mod memory;
+pub(crate) mod nfs;
 mod pool;
 mod qcow2;
 mod snapshot;
+mod sparse;
 mod transit;
 mod unfinished;
+mod usage;
 mod variables;
 
 pub use import::{ImageInfo, Import};
@@ -23,10 +26,27 @@ pub use memory::MemoryCopy;
 pub use pool::{Pool, PoolUsage, Pools};
 pub use snapshot::{Copied, DiskCopy, DiskRestore};
 pub use transit::{Arrival, Transit};
+pub(crate) use usage::usage;
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
 
 use proto::Name;
+use vmm_core::virtio::open_undelegated;
+
+/// Opens a file of a pool for reading. Unlike [`File::open`] it takes no NFS delegation, which would block
+/// other nodes if this one died.
+fn open_file(path: &Path) -> std::io::Result<File> {
+    open_undelegated(File::options().read(true), path)
+}
+
+/// As [`std::fs::read`], by [`open_file`].
+fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    open_file(path)?.read_to_end(&mut content)?;
+    Ok(content)
+}
 
 /// Why something in a pool failed.
 #[derive(Debug, thiserror::Error)]
@@ -50,6 +70,14 @@ pub enum StorageError {
         pool: Name,
         /// Its folder.
         path: PathBuf,
+    },
+    /// The pool's storage cannot be reached or mounted at present.
+    #[error("pool `{pool}` is unavailable on this node: {reason}")]
+    Unavailable {
+        /// The pool.
+        pool: Name,
+        /// The cause, and what to do about it.
+        reason: String,
     },
     /// The folder belongs to another pool.
     #[error("{} already belongs to pool `{other}`: choose another folder", path.display())]
@@ -183,6 +211,13 @@ pub enum StorageError {
 }
 
 impl StorageError {
+    /// Whether the whole pool is out of reach, so that trying again later may succeed. Nothing is known of
+    /// its files then.
+    #[must_use]
+    pub fn is_unavailable(&self) -> bool {
+        matches!(self, Self::NotMounted { .. } | Self::Unavailable { .. })
+    }
+
     fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { action, path, source }

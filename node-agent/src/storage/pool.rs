@@ -10,7 +10,7 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use proto::record::{PoolKind, PoolRecord};
 use proto::{DiskFormat, Name, parse_image};
 
-use super::{Content, ImageInfo, ImageKind, Import, StorageError};
+use super::{Content, ImageInfo, ImageKind, Import, StorageError, nfs, open_file, read_file};
 
 /// Proves that a folder is the pool's: holds the pool's name.
 const MARKER: &str = ".holdfast-pool";
@@ -83,7 +83,7 @@ impl Pools {
     pub fn is_shared(&self, image: &str) -> Result<bool, StorageError> {
         let (pool, _) = parse_image(image)?;
         let record = self.0.iter().find(|record| record.name == pool);
-        Ok(record.ok_or(StorageError::UnknownPool(pool))?.kind == PoolKind::SharedDir)
+        Ok(record.ok_or(StorageError::UnknownPool(pool))?.kind.is_shared())
     }
 }
 
@@ -120,6 +120,9 @@ impl Pool {
     /// [`StorageError::BadPath`], [`StorageError::OtherPool`], or the system's.
     pub fn initialise(record: &PoolRecord) -> Result<Self, StorageError> {
         let path = checked_path(&record.path)?;
+        if record.kind == PoolKind::Nfs {
+            nfs::require_mounted(record)?;
+        }
         fs::create_dir_all(&path).map_err(StorageError::io("creating", &path))?;
         match read_marker(&path)? {
             Some(other) if other != record.name.as_str() => {
@@ -135,14 +138,19 @@ impl Pool {
     /// the marker, or it is a mount point without its mount.
     ///
     /// # Errors
-    /// [`StorageError::NotMounted`], [`StorageError::OtherPool`], [`StorageError::BadPath`], or
-    /// the system's.
+    /// [`StorageError::NotMounted`], [`StorageError::Unavailable`], [`StorageError::OtherPool`],
+    /// [`StorageError::BadPath`], or the system's.
     pub fn open(record: &PoolRecord) -> Result<Self, StorageError> {
         if record.kind == PoolKind::LocalDir {
             return Self::initialise(record);
         }
         let path = checked_path(&record.path)?;
-        match read_marker(&path)? {
+        let marker = if record.kind == PoolKind::Nfs {
+            Some(nfs_marker(record)?)
+        } else {
+            read_marker(&path)?
+        };
+        match marker {
             Some(name) if name == record.name.as_str() => {
                 Ok(Self { name: record.name.clone(), path })
             }
@@ -159,7 +167,7 @@ impl Pool {
     pub fn probe(record: &PoolRecord) -> Result<(), StorageError> {
         let path = checked_path(&record.path)?;
         let marker = path.join(MARKER);
-        if let Ok(file) = File::open(&marker) {
+        if let Ok(file) = open_file(&marker) {
             // Where it cannot be dropped from the cache, that file system asks its server anyway.
             let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
         }
@@ -207,7 +215,7 @@ impl Pool {
             Ok(kind) if kind == used_as => Ok(()),
             Ok(kind) => Err(kind.differs_from(used_as)),
             Err(_) => {
-                let file = File::open(&path).map_err(StorageError::io("opening", &path))?;
+                let file = open_file(&path).map_err(StorageError::io("opening", &path))?;
                 let found = file.metadata().map_err(StorageError::io("reading", &path))?;
                 if !found.is_file() {
                     // A block device: whatever it holds is its guest's.
@@ -342,11 +350,25 @@ fn checked_path(path: &str) -> Result<PathBuf, StorageError> {
 
 fn read_marker(folder: &Path) -> Result<Option<String>, StorageError> {
     let marker = folder.join(MARKER);
-    match fs::read_to_string(&marker) {
-        Ok(text) => Ok(Some(text.trim().to_owned())),
+    match read_file(&marker) {
+        Ok(text) => Ok(Some(String::from_utf8_lossy(&text).trim().to_owned())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(StorageError::io("reading", marker)(error)),
     }
+}
+
+/// The marker of an `nfs` pool, which is unavailable without one.
+fn nfs_marker(record: &PoolRecord) -> Result<String, StorageError> {
+    nfs::require_mounted(record)?;
+    let reason = match read_marker(Path::new(&record.path)) {
+        Ok(Some(name)) => return Ok(name),
+        Ok(None) => format!(
+            "the export at {} has no file {MARKER}: check that the server has mounted the file system that it exports",
+            record.path
+        ),
+        Err(error) => format!("{error}: check the export on the server"),
+    };
+    Err(StorageError::Unavailable { pool: record.name.clone(), reason })
 }
 
 fn write_marker(folder: &Path, name: &Name) -> Result<(), StorageError> {

@@ -2,23 +2,24 @@
 //! tag of their snapshot, which no other has.
 //!
 //! Where the file system can share blocks between files (XFS, btrfs), a copy takes no time and no space;
-//! else what is in use is copied, and holes stay holes. When to copy is the caller's to know.
+//! else what is in use is copied, and holes and blocks of zeros take no space. When to copy is the caller's to know.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::fstatvfs;
 use nix::unistd::{Whence, lseek64};
 use proto::parse_image;
-use vmm_core::virtio::Image;
+use vmm_core::virtio::{Image, open_undelegated};
 
 use super::pool::Pool;
 use super::unfinished::{Unfinished, hidden, snapshot_path};
-use super::{ImageKind, Import, Pools, StorageError};
+use super::{ImageKind, Import, Pools, StorageError, open_file, sparse};
 
 /// Bytes copied at once.
 const PIECE: u64 = 1 << 20;
@@ -40,6 +41,8 @@ pub struct DiskCopy {
     copy: File,
     /// Bytes of the disk's file when this was begun; one with tables of its own grows.
     pub size_bytes: u64,
+    /// Nothing has been written to the copy yet.
+    blank: AtomicBool,
     becomes: Becomes,
 }
 
@@ -75,7 +78,8 @@ impl Pools {
         let import = self.open(&to)?.import(new, None)?;
         let copy = import.file().map_err(StorageError::io("opening", new))?;
         copy.set_len(size_bytes).map_err(StorageError::io("sizing", new))?;
-        Ok(DiskCopy { disk, copy, size_bytes, becomes: Becomes::Image(Box::new(import), kind) })
+        let becomes = Becomes::Image(Box::new(import), kind);
+        Ok(DiskCopy { disk, copy, size_bytes, blank: true.into(), becomes })
     }
 
     /// Gets ready to put a copy back on its disk, which no VM can run with from here on. Changes nothing yet.
@@ -86,9 +90,9 @@ impl Pools {
         let (pool, name) = parse_image(image)?;
         let pool = self.open(&pool)?;
         let (from, path) = (snapshot_path(&pool, name, tag), pool.existing(name)?);
-        let copy = File::open(&from).map_err(|error| missing(error, &pool, name, &from))?;
+        let copy = open_file(&from).map_err(|error| missing(error, &pool, name, &from))?;
         let size_bytes = copy.metadata().map_err(StorageError::io("reading", &from))?.len();
-        let disk = OpenOptions::new().read(true).write(true).open(&path);
+        let disk = open_undelegated(OpenOptions::new().read(true).write(true), &path);
         let disk = disk.map_err(StorageError::io("opening", &path))?;
         lock(&disk, &path)?;
         // Found out now, and not in the middle.
@@ -119,7 +123,7 @@ impl Pools {
 /// A disk that is to be copied, and its bytes.
 fn open_disk(pool: &Pool, image: &str) -> Result<(File, u64), StorageError> {
     let path = pool.existing(image)?;
-    let disk = File::open(&path).map_err(StorageError::io("opening", &path))?;
+    let disk = open_file(&path).map_err(StorageError::io("opening", &path))?;
     let found = disk.metadata().map_err(StorageError::io("reading", &path))?;
     if !found.is_file() {
         return Err(StorageError::NotAFile { image: pool.reference(image), path });
@@ -161,7 +165,7 @@ impl DiskRestore {
         let restored = self.disk.set_len(self.size_bytes).and_then(|()| {
             match share(&self.copy, &self.disk)? {
                 true => copied(self.size_bytes),
-                false => copy_in_use(&self.copy, &self.disk, self.size_bytes, copied),
+                false => copy_in_use(&self.copy, &self.disk, self.size_bytes, false, copied),
             }
         });
         restored
@@ -175,7 +179,13 @@ impl DiskCopy {
         let (disk, size_bytes) = open_disk(pool, image)?;
         let (unfinished, copy) = Unfinished::create(pool, image, tag, 0)?;
         copy.set_len(size_bytes).map_err(StorageError::io("sizing", image))?;
-        Ok(Self { disk, copy, size_bytes, becomes: Becomes::Snapshot(unfinished) })
+        Ok(Self {
+            disk,
+            copy,
+            size_bytes,
+            blank: true.into(),
+            becomes: Becomes::Snapshot(unfinished),
+        })
     }
 
     /// Bytes that the disk takes up.
@@ -189,7 +199,9 @@ impl DiskCopy {
     /// # Errors
     /// The system's.
     pub fn share(&self) -> io::Result<bool> {
-        share(&self.disk, &self.copy)
+        let shared = share(&self.disk, &self.copy);
+        self.blank.fetch_and(matches!(shared, Ok(false)), Ordering::AcqRel);
+        shared
     }
 
     /// Copies all that is in use. What is written meanwhile may be missing.
@@ -204,7 +216,8 @@ impl DiskCopy {
                 format!("a copy takes {} MiB, and {} MiB are free", needed >> 20, free >> 20),
             ));
         }
-        copy_in_use(&self.disk, &self.copy, self.keep_up()?, copied)
+        let blank = self.blank.swap(false, Ordering::AcqRel);
+        copy_in_use(&self.disk, &self.copy, self.keep_up()?, blank, copied)
     }
 
     /// Makes the copy as long as the disk's file is by now; gives its bytes.
@@ -222,7 +235,8 @@ impl DiskCopy {
     /// As [`DiskCopy::copy_all`].
     pub fn copy(&self, offset: u64, length: u64, copied: Copied<'_>) -> io::Result<()> {
         let end = offset.saturating_add(length).min(self.keep_up()?);
-        copy_range(&self.disk, &self.copy, offset, end, copied)
+        self.blank.store(false, Ordering::Release);
+        copy_range(&self.disk, &self.copy, offset, end, false, copied)
     }
 
     /// Makes what was copied so far durable.
@@ -273,16 +287,24 @@ fn share(from: &File, to: &File) -> io::Result<bool> {
     }
 }
 
-/// Makes the first `size` bytes of `to` those of `from`, with holes where that has holes.
-fn copy_in_use(from: &File, to: &File, size: u64, copied: Copied<'_>) -> io::Result<()> {
+/// Makes the first `size` bytes of `to` those of `from`, with holes where that has holes. `blank`: `to` is all zeros.
+fn copy_in_use(
+    from: &File,
+    to: &File,
+    size: u64,
+    blank: bool,
+    copied: Copied<'_>,
+) -> io::Result<()> {
     let mut at = 0;
     while at < size {
         let data = seek(from, at, Whence::SeekData)?.map_or(size, |data| data.min(size));
-        clear(to, at, data)?;
+        if !blank {
+            clear(to, at, data)?;
+        }
         let hole = seek(from, data, Whence::SeekHole)?.map_or(size, |hole| hole.min(size));
         // What was data when it was looked for may be a hole by now: on by a piece, whatever it is.
         let end = if hole > data { hole } else { data.saturating_add(PIECE).min(size) };
-        copy_range(from, to, data, end, copied)?;
+        copy_range(from, to, data, end, blank, copied)?;
         at = end;
     }
     Ok(())
@@ -319,7 +341,7 @@ fn clear(file: &File, from: u64, end: u64) -> io::Result<()> {
             let mut at = from;
             while at < end {
                 let piece = usize::try_from(end - at).unwrap_or(usize::MAX).min(zeros.len());
-                file.write_all_at(&zeros[..piece], at)?;
+                sparse::overwrite(file, &zeros[..piece], at)?;
                 at += piece as u64;
             }
             Ok(())
@@ -328,14 +350,27 @@ fn clear(file: &File, from: u64, end: u64) -> io::Result<()> {
     }
 }
 
-fn copy_range(from: &File, to: &File, offset: u64, end: u64, copied: Copied<'_>) -> io::Result<()> {
+fn copy_range(
+    from: &File,
+    to: &File,
+    offset: u64,
+    end: u64,
+    blank: bool,
+    copied: Copied<'_>,
+) -> io::Result<()> {
     let mut piece = vec![0; usize::try_from(end.saturating_sub(offset).min(PIECE)).unwrap_or(0)];
     let mut at = offset;
     while at < end {
         let length = usize::try_from(end - at).unwrap_or(usize::MAX).min(piece.len());
         let piece = &mut piece[..length];
         from.read_exact_at(piece, at)?;
-        to.write_all_at(piece, at)?;
+        if blank {
+            sparse::write_to_blank(to, piece, at)?;
+        } else if sparse::is_zero(piece) {
+            clear(to, at, at + length as u64)?;
+        } else {
+            sparse::overwrite(to, piece, at)?;
+        }
         at += length as u64;
         copied(length as u64)?;
     }

@@ -5,6 +5,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use vmm_core::virtio::open_undelegated;
+
 use super::StorageError;
 use super::pool::{Pool, sync_folder};
 
@@ -62,9 +64,12 @@ impl Unfinished {
 fn create(path: &Path, flags: i32) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).mode(0o600);
+    if flags == 0 {
+        return open_undelegated(options.create_new(true), path);
+    }
     match options.clone().create_new(true).custom_flags(flags).open(path) {
         // Refused after it was made.
-        Err(error) if flags != 0 && error.kind() == ErrorKind::InvalidInput => {
+        Err(error) if error.kind() == ErrorKind::InvalidInput => {
             options.create(true).truncate(true).open(path)
         }
         opened => opened,

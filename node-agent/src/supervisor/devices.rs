@@ -191,7 +191,8 @@ impl Live {
         how.read(true).write(!readonly);
         let file = path.to_owned();
         // Storage that hangs holds up this alone, and not for ever.
-        let opening = tokio::task::spawn_blocking(move || how.open(file));
+        let opening =
+            tokio::task::spawn_blocking(move || vmm_core::virtio::open_undelegated(&how, &file));
         let opened = match tokio::time::timeout(LIMIT, opening).await {
             Ok(Ok(opened)) => opened,
             Ok(Err(error)) => Err(io::Error::other(error)),

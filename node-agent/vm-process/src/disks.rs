@@ -24,6 +24,11 @@ impl Disks {
         }
         disks.iter().filter_map(|disk| failing(disk, lacks_memory)).collect()
     }
+
+    /// Whether the guest is waiting for storage that does not answer. Never waits for a disk.
+    pub(super) fn any_stalled(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().any(|disk| disk.is_stalled())
+    }
 }
 
 fn failing(disk: &DiskHealth, lacks_memory: bool) -> Option<FailingDisk> {

@@ -2,7 +2,7 @@
 //! hangs, as one that does not pet its watchdog: HA decides what becomes of the VM.
 //!
 //! Looks are counted, not the clock: this process, or the whole node, may not have run for an hour. What a guest does
-//! not answer while it cannot, or need not (it stands still, moves, waits for its memory, or for the limit of its network
+//! not answer while it cannot, or need not (it stands still, moves, waits for its memory or disks, or for the limit of its network
 //! card, shuts down), is not held against it.
 
 use std::net::SocketAddr;
@@ -274,6 +274,7 @@ impl Control {
             && !shuts_down
             && !self.machine.is_halted()
             && self.missing_bytes() == 0
+            && !self.disks.any_stalled()
     }
 
     fn judge(&self, sign: LifeSign, silence: &mut Silence) {

@@ -3,6 +3,7 @@
 mod access;
 mod cluster;
 mod networks;
+mod nfs;
 mod node;
 mod path;
 mod rules;
@@ -15,6 +16,7 @@ pub use cluster::{
     MigrationSettings, ShutdownPolicy,
 };
 pub use networks::{NetworkSpec, NetworksDocument};
+pub use nfs::{NfsShare, NfsVersion};
 pub use node::{FencingAgent, FencingLevel, NodeDocument};
 pub use path::{DocumentPath, PATH_MAX, PathKind, PathRefused, SEGMENT_MAX, classify};
 pub use rules::{RuleKind, RuleSpec, RulesDocument, WEIGHT_MAX};

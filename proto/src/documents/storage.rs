@@ -5,6 +5,7 @@ use std::path::{Component, Path};
 
 use serde::{Deserialize, Serialize};
 
+use super::nfs::{NfsShare, NfsVersion, is_export, is_server};
 use crate::Name;
 use crate::document::{Document, Faults};
 use crate::record::PoolRecord;
@@ -24,10 +25,49 @@ table! {
     pub struct PoolSpec {
         /// `local-dir`: a folder of each node's own. `shared-dir`: one folder that all nodes mount
         /// (NFS, a cluster file system); only VMs whose files are all in such pools can be highly available, or
-        /// are moved by the cluster. Others move, with their disks, where a person says.
+        /// are moved by the cluster. Others move, with their disks, where a person says. `nfs`: shared like
+        /// `shared-dir`, and every node mounts `export` of `server` at `path` by itself.
         kind: PoolKind, required;
         /// The folder, at the same path on every node.
         path: String, required, where "an absolute path without `..`" => |path| is_folder(path);
+        /// The NFS server. Required for kind `nfs`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        server: Option<String>, otherwise "none",
+            where "a host name or an IP address, without a port" => |server| server.as_deref().is_none_or(is_server);
+        /// The directory that the NFS server exports. Required for kind `nfs`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        export: Option<String>, otherwise "none",
+            where "an absolute path without `..`" => |export| export.as_deref().is_none_or(is_export);
+        /// The NFS protocol version. Only 4.2 frees space when a guest discards blocks.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        nfs_version: Option<NfsVersion>, otherwise "4.2";
+    }
+}
+
+impl PoolSpec {
+    /// What nodes mount, if this is a pool of kind `nfs`.
+    #[must_use]
+    pub fn nfs_share(&self) -> Option<NfsShare> {
+        let (server, export) = (self.server.clone()?, self.export.clone()?);
+        let version = self.nfs_version.unwrap_or_default();
+        (self.kind == PoolKind::Nfs).then_some(NfsShare { server, export, version })
+    }
+
+    fn check_nfs_keys(&self, faults: &mut Faults) {
+        let keys = [
+            ("server", self.server.is_some(), true),
+            ("export", self.export.is_some(), true),
+            ("nfs_version", self.nfs_version.is_some(), false),
+        ];
+        let is_nfs = self.kind == PoolKind::Nfs;
+        for (key, present, required) in keys {
+            if is_nfs && required && !present {
+                faults.within("kind", |faults| faults.add(format!("an NFS pool needs `{key}`")));
+            } else if !is_nfs && present {
+                let reason = format!("`{key}` is only for pools of kind `nfs`");
+                faults.within(key, |faults| faults.add(reason));
+            }
+        }
     }
 }
 
@@ -39,21 +79,33 @@ pub enum PoolKind {
     LocalDir,
     /// One folder that all nodes mount (NFS, 9p, a cluster file system).
     SharedDir,
+    /// An NFS export that the agents mount.
+    Nfs,
 }
 
 impl PoolKind {
+    /// Whether all nodes see the same files.
+    #[must_use]
+    pub fn is_shared(self) -> bool {
+        match self {
+            Self::LocalDir => false,
+            Self::SharedDir | Self::Nfs => true,
+        }
+    }
+
     /// The word in the document.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::LocalDir => "local-dir",
             Self::SharedDir => "shared-dir",
+            Self::Nfs => "nfs",
         }
     }
 }
 
 impl Described for PoolKind {
-    const SHAPE: Shape = Shape::Words(&["local-dir", "shared-dir"]);
+    const SHAPE: Shape = Shape::Words(&["local-dir", "shared-dir", "nfs"]);
 }
 
 impl StorageDocument {
@@ -67,11 +119,33 @@ impl StorageDocument {
         };
         self.pools.iter().map(record).collect()
     }
+
+    /// A mount would hide a pool below it, and without the mount that pool would fill the mount point.
+    fn check_nfs(&self, name: &Name, pool: &PoolSpec, faults: &mut Faults) {
+        pool.check_nfs_keys(faults);
+        if pool.kind != PoolKind::Nfs {
+            return;
+        }
+        let path = Path::new(&pool.path);
+        let nested = self.pools.iter().find(|(_, other)| {
+            let other = Path::new(&other.path);
+            other.starts_with(path) != path.starts_with(other)
+        });
+        if let Some((other, _)) = nested {
+            let reason = format!(
+                "the directories of NFS pool `{name}` and pool `{other}` are nested: choose separate ones"
+            );
+            faults.within("path", |faults| faults.add(reason));
+        }
+    }
 }
 
 impl Document for StorageDocument {
     fn check_whole(&self, faults: &mut Faults) {
         for (name, pool) in &self.pools {
+            faults.within("pools", |faults| {
+                faults.within(name, |faults| self.check_nfs(name, pool, faults));
+            });
             let before = self.pools.iter().take_while(|(other, _)| *other < name);
             let same =
                 |path: &str| Path::new(path).components().eq(Path::new(&pool.path).components());

@@ -28,7 +28,10 @@ fn example(kind: DocumentKind) -> &'static str {
              [[fencing.agents]]\nprogram = \"fence_ipmilan\"\noptions = { ip = \"10.0.0.9\" }\n\
              secrets = { password = \"bmc\" }\n"
         }
-        DocumentKind::Storage => "[pools.a]\nkind = \"shared-dir\"\npath = \"/mnt/a\"\n",
+        DocumentKind::Storage => {
+            "[pools.a]\nkind = \"nfs\"\npath = \"/mnt/a\"\nserver = \"nas\"\nexport = \"/a\"\n\
+             nfs_version = \"3\"\n"
+        }
         DocumentKind::Networks => "[networks.lan]\nbridge = \"br0\"\nuplink = \"eno1\"\n",
         DocumentKind::Cluster => {
             "[history]\nversions = 7\nage = \"7d\"\n\
@@ -118,6 +121,8 @@ fn the_declared_presence_is_what_serde_does() {
                 }
                 // The example has an initrd and a command line for it.
                 Default::Otherwise(_) if field.name == "kernel" => {}
+                // The example is an NFS pool, which needs them.
+                Default::Otherwise(_) if ["server", "export"].contains(&field.name) => {}
                 Default::Otherwise(words) => {
                     assert!(!words.is_empty() && parsed.is_ok(), "{path:?} {}", field.name);
                 }
@@ -135,6 +140,9 @@ fn every_word_is_read_and_no_other() {
             for word in words.iter().chain([&"no-such-word"]) {
                 let mut document = full.clone();
                 holder(&mut document, path).insert(field.name.to_owned(), Value::from(*word));
+                if kind == DocumentKind::Storage && field.name == "kind" && *word != "nfs" {
+                    holder(&mut document, path).retain(|key, _| ["kind", "path"].contains(&key));
+                }
                 let parsed = parse(kind, &document);
                 assert_eq!(parsed.is_ok(), words.contains(word), "{path:?} {word}: {parsed:?}");
             }
@@ -152,7 +160,7 @@ fn everything_is_explained() {
     assert_eq!(explain("vm.disks.0.image"), Some(image.clone()));
     assert_eq!(explain("vms.disks[0].image"), Some(image));
     let kind = explain("storage.pools.kind").unwrap();
-    assert_eq!(kind.type_words, "\"local-dir\" or \"shared-dir\"");
+    assert_eq!(kind.type_words, "\"local-dir\" or \"shared-dir\" or \"nfs\"");
     assert_eq!(explain("storage.pools.fast.kind"), Some(kind));
     assert_eq!(explain("vm.cpus").unwrap().default, "1");
     assert_eq!(explain("vm.disks").unwrap().children.len(), 7);

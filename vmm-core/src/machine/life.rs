@@ -45,6 +45,7 @@ impl Machine {
                 Arc::clone(&self.context.notify),
                 Arc::clone(&self.context.deadline_reported),
                 Arc::clone(&self.legacy.watchdog),
+                self.pci.clone(),
             );
             *watch = Some(started.map_err(os("start a thread"))?);
             drop_missed_ticks(Arc::clone(&self.vm));

@@ -11,6 +11,7 @@ use super::{MachineEvent, ResetCause};
 use crate::gate::WriteGate;
 use crate::legacy::Notify;
 use crate::legacy::watchdog::Watchdog;
+use crate::pci::PciRoot;
 use crate::threads::{self, Kind};
 use crate::vcpu::VcpuControl;
 
@@ -33,16 +34,21 @@ impl DeadlineWatch {
         notify: Notify,
         reported: Arc<AtomicBool>,
         watchdog: Arc<Mutex<Watchdog>>,
+        bus: PciRoot,
     ) -> io::Result<Self> {
         let stopped = Arc::new((Mutex::new(false), Condvar::new()));
         let flag = Arc::clone(&stopped);
         let thread = threads::spawn(Kind::Helper, "deadline", move || {
             let mut looked = Instant::now();
+            let mut disks = Vec::new();
             while !wait(&flag) {
                 let since = looked.elapsed().min(LOOKED_AWAY);
                 looked = Instant::now();
+                // A guest that waits for the host's storage may be unable to pet its watchdog.
+                disks = bus.disk_health().unwrap_or(disks);
+                let counts = control.is_running() && !disks.iter().any(|disk| disk.is_stalled());
                 let mut watchdog = watchdog.lock().unwrap_or_else(PoisonError::into_inner);
-                let expired = control.is_running() && watchdog.pass(control.ran(since));
+                let expired = counts && watchdog.pass(control.ran(since));
                 drop(watchdog);
                 if expired {
                     notify(MachineEvent::Reset(ResetCause::Watchdog));

@@ -33,7 +33,9 @@ mod worker;
 pub(crate) mod testing;
 
 pub use balloon::{BalloonControl, GuestStats};
-pub use block::{BlockConfig, DiskHealth, Image, ImageError, Qcow2Header};
+pub use block::{
+    BlockConfig, DiskHealth, Image, ImageError, Qcow2Header, is_on_nfs, open_undelegated,
+};
 pub use buffers::{Buffers, BuffersError, MAX_DESCRIPTORS, split_chain};
 pub use console::ConsolePort;
 pub use device::{

@@ -11,7 +11,7 @@ use ha_simulator::scenario::{
 };
 use proto::document::{Document, parse};
 use proto::documents::{ClusterDocument, NodeDocument, RulesDocument, StorageDocument};
-use proto::record::{NodeRecord, Phase, Placement, PoolKind, Requested};
+use proto::record::{NodeRecord, Phase, Placement, Requested};
 use proto::v1::ha_client::HaClient;
 use proto::{ByteSize, CpuModel, Name, NodeId, VmSpec, keys, parse_image, v1};
 
@@ -215,7 +215,7 @@ impl Cluster {
         let mut images = boot.into_iter().flatten().chain(disks).chain(&spec.cdroms);
         images.all(|image| {
             let pool = parse_image(image).ok().and_then(|(pool, _)| self.storage.pools.get(&pool));
-            pool.is_some_and(|pool| pool.kind == PoolKind::SharedDir)
+            pool.is_some_and(|pool| pool.kind.is_shared())
         })
     }
 

@@ -162,12 +162,8 @@ impl World {
             return;
         }
         leads.power.remove(&from_id);
-        if health.storage {
-            leads.pools_lost.remove(&from_id);
-        } else {
-            let lost = vm_pools().into_iter().map(|pool| (pool, clock_ms));
-            leads.pools_lost.entry(from_id).or_insert_with(|| lost.collect());
-        }
+        let lost = if health.storage { Vec::new() } else { vm_pools() };
+        ha_manager::note_lost_pools(&mut leads.pools_lost, from_id, lost, clock_ms);
         if health.uplink {
             leads.uplinks_down.remove(&from_id);
         } else {

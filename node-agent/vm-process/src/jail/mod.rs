@@ -17,7 +17,13 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::resource::{Resource, setrlimit};
-use nix::unistd::{Gid, Uid, chdir, chroot, geteuid, setgroups, setresgid, setresuid};
+use nix::unistd::{Gid, Uid, chdir, chroot, geteuid, setfsgid, setgroups, setresgid, setresuid};
+
+/// The group of writable disk images on NFS, and the file system group of VM processes on nodes that mount NFS.
+///
+/// An NFS 4.2 server checks each discard against the caller's credentials, although the file was opened by root.
+/// The VM's own user would not do: it differs between the source and the target of a migration.
+pub const NFS_DISK_GROUP: u32 = 899_999;
 
 /// Why a process could not be jailed. It must not run its guest then.
 #[derive(Debug, thiserror::Error)]
@@ -103,12 +109,17 @@ pub fn drop_privileges(root: &Path, uid: Option<u32>) -> Result<(), JailError> {
             // A container may forbid it; the filter lets no socket be made.
             tracing::warn!(%errno, "without a network namespace of its own");
         }
+        let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo").unwrap_or_default();
         chroot(root).map_err(step("chroot"))?;
         chdir("/").map_err(step("chdir"))?;
         if let Some(uid) = uid {
             setgroups(&[]).map_err(step("setgroups"))?;
             let gid = Gid::from_raw(uid);
             setresgid(gid, gid, gid).map_err(step("setresgid"))?;
+            if !proto::nfs_mounts(&mounts).is_empty() {
+                // Not a supplementary group: servers with `manage-gids`, Debian's default, ignore those.
+                setfsgid(Gid::from_raw(NFS_DISK_GROUP));
+            }
             let uid = Uid::from_raw(uid);
             setresuid(uid, uid, uid).map_err(step("setresuid"))?;
         }

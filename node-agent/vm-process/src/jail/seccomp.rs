@@ -107,6 +107,7 @@ const FREE: &[i64] = &[
     libc::SYS_sync_file_range,
     libc::SYS_fadvise64,
     libc::SYS_fstat,
+    libc::SYS_fstatfs,
     libc::SYS_close,
     libc::SYS_dup,
     libc::SYS_fcntl,

@@ -17,6 +17,9 @@ use crate::gate::boottime_ns;
 /// In place of an error's number: the system gave none.
 const CUT_OFF: i32 = 0;
 
+/// A request that has been under way for this long is stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
+
 /// What an image's storage has done since it was opened.
 #[derive(Debug)]
 pub struct DiskHealth {
@@ -86,6 +89,12 @@ impl DiskHealth {
         self.oldest_at(boottime_ns())
     }
 
+    /// Whether the guest is waiting for storage that does not answer, such as a restarting NFS server.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.oldest() >= STALLED_AFTER
+    }
+
     fn oldest_at(&self, now_ns: u64) -> Duration {
         let begun = self.begun_ns.iter().map(|begun_ns| begun_ns.load(Ordering::Relaxed));
         let first = begun.filter(|begun_ns| *begun_ns != 0).min();
@@ -135,6 +144,9 @@ mod tests {
         assert!(all.last().is_some_and(|one| one.0.is_none()), "there is no place for one more");
         drop(all);
         assert_eq!(health.oldest(), Duration::ZERO);
+        assert!(!health.is_stalled());
+        let _old = health.begin_at(boottime_ns() - 2_000_000_000);
+        assert!(health.is_stalled());
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! written.
 
 mod copy;
+mod dirty;
 mod erase;
 mod error;
 mod losses;
@@ -24,6 +25,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use proto::DiskFormat;
 
 use self::copy::Written;
+use self::dirty::Dirty;
 pub use self::error::ImageError;
 use self::losses::Losses;
 use self::qcow2::Qcow2;
@@ -50,6 +52,7 @@ pub struct Image {
     /// They may be used now.
     lets_uring: AtomicBool,
     losses: Losses,
+    dirty: Dirty,
     /// The file system was seen to know no FALLOC_FL_ZERO_RANGE.
     no_zero_range: AtomicBool,
     /// A flush that the guest did not ask for failed, and the guest has not heard of it.
@@ -110,6 +113,7 @@ impl Image {
             urings: None,
             lets_uring: AtomicBool::new(true),
             losses: Losses::default(),
+            dirty: Dirty::default(),
             no_zero_range: AtomicBool::new(false),
             untold: AtomicBool::new(false),
             through: AtomicBool::new(false),
@@ -285,7 +289,11 @@ impl Image {
     fn sync(&self) -> io::Result<()> {
         #[cfg(test)]
         drop(self.stall.lock());
-        if self.readonly { Ok(()) } else { self.heed(|| self.file.sync_data()) }
+        if self.readonly {
+            Ok(())
+        } else {
+            self.dirty.flush(|| self.heed(|| self.file.sync_data()))
+        }
     }
 
     /// Does what returns when data is on the storage; an error if some was lost meanwhile, by whomever it was written.

@@ -18,6 +18,7 @@
 
 mod health;
 mod image;
+mod nfs;
 mod request;
 mod threads;
 mod uring;
@@ -25,6 +26,7 @@ mod uring;
 pub use health::DiskHealth;
 pub(super) use image::SECTOR;
 pub use image::{Image, ImageError, Qcow2Header};
+pub use nfs::{is_on_nfs, open_undelegated};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

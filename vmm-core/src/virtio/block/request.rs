@@ -243,10 +243,14 @@ impl Access {
         let offset = self.range(sector, data.len())?;
         let (writing, through) = self.image.begin_write();
         let waits = through
+            || self.image.is_cache_full()
             || !self.writeback.load(Ordering::Acquire)
             || !self.image.has_places(offset, data.len() as u64);
         if waits && !may_wait {
             return Err(Failure::MustWait);
+        }
+        if may_wait {
+            self.image.make_cache_room()?;
         }
         let gate = || self.gate.check().map_err(io::Error::other);
         let result = self.image.write(memory, data, offset, through, &gate);
@@ -309,11 +313,11 @@ impl Access {
         let result = segments.iter().try_for_each(|(offset, length, unmap)| {
             let punched = unmap.then(|| self.image.punch(*offset, *length, check));
             match punched {
-                Some(Err(error))
-                    if error.kind() == io::ErrorKind::Unsupported && kind == T_WRITE_ZEROES =>
-                {
-                    self.image.zero(*offset, *length, through, check)
-                }
+                Some(Err(error)) if error.kind() == io::ErrorKind::Unsupported => match kind {
+                    T_WRITE_ZEROES => self.image.zero(*offset, *length, through, check),
+                    // A discard is only a hint, and guests log a refusal as a disk error.
+                    _ => Ok(()),
+                },
                 Some(result) => result,
                 None => self.image.zero(*offset, *length, through, check),
             }

@@ -290,6 +290,26 @@ fn what_the_host_cannot_do_is_told_to_the_guest_and_counted() {
 }
 
 #[test]
+fn discard_succeeds_on_storage_that_cannot_punch_holes_like_nfs_3() {
+    use std::os::fd::{AsRawFd, FromRawFd};
+    // SAFETY: the name is a C string; the new descriptor belongs to nobody else.
+    let sealed = unsafe {
+        let descriptor = libc::memfd_create(c"disk".as_ptr(), libc::MFD_ALLOW_SEALING);
+        assert!(descriptor >= 0);
+        std::fs::File::from_raw_fd(descriptor)
+    };
+    sealed.set_len(SECTORS * 512).unwrap();
+    // SAFETY: the call takes only numbers.
+    let added = unsafe { libc::fcntl(sealed.as_raw_fd(), libc::F_ADD_SEALS, libc::F_SEAL_WRITE) };
+    assert_eq!(added, 0);
+    let mut rig = Rig::behind(sealed);
+    assert_eq!(rig.segments(11, &[(0, 256, 0)]), OK, "fallocate is not permitted");
+    assert_eq!(rig.segments(13, &[(0, 256, 1)]), IOERR, "zeros must really be written");
+    let mut rig = Rig::behind(std::fs::File::options().write(true).open("/dev/zero").unwrap());
+    assert_eq!(rig.segments(11, &[(0, 256, 0)]), OK, "fallocate is not supported");
+}
+
+#[test]
 fn discard_gives_space_back_and_zeroes_are_zeros() {
     let mut rig = Rig::new(false);
     let blocks = |rig: &Rig| rig.file.as_file().metadata().unwrap().blocks();

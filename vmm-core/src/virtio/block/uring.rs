@@ -58,7 +58,9 @@ impl Urings {
     pub(super) fn new(image: RawFd) -> io::Result<Self> {
         let rings = (0..QUEUES).map(|_| restricted().map(Mutex::new));
         let rings = rings.collect::<io::Result<_>>()?;
-        Ok(Self { file: File::open(format!("/proc/self/fd/{image}"))?, rings })
+        let path = format!("/proc/self/fd/{image}");
+        let file = super::open_undelegated(File::options().read(true), path.as_ref())?;
+        Ok(Self { file, rings })
     }
 }
 

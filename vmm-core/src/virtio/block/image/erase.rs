@@ -85,6 +85,7 @@ impl Image {
         let end = offset.saturating_add(length);
         let mut at = offset;
         while at < end {
+            self.make_cache_room()?;
             gate()?;
             let part = usize::try_from(end - at).unwrap_or(usize::MAX).min(ZEROS.len());
             match self.file.write_at(&ZEROS[..part], at) {
@@ -93,6 +94,7 @@ impl Image {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
+            self.dirty.add(part as u64);
             if through {
                 self.sync()?;
             }
@@ -114,7 +116,11 @@ impl Image {
             let result = check(unsafe { libc::fallocate64(self.fd(), flags, offset, length) });
             match result {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if error.raw_os_error() == Some(libc::ENODEV) => {
+                // NFS 4.2 checks the caller's permissions for this, not those of the open file.
+                Err(error)
+                    if error.raw_os_error() == Some(libc::ENODEV)
+                        || error.kind() == io::ErrorKind::PermissionDenied =>
+                {
                     return Err(io::ErrorKind::Unsupported.into());
                 }
                 result => return result,

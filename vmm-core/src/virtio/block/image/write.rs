@@ -35,6 +35,9 @@ impl Image {
             })
         };
         let written = if through { self.heed(write) } else { write() };
+        if !through {
+            self.dirty.add(length);
+        }
         self.touched(offset, length);
         written
     }

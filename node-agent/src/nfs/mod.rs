@@ -1,0 +1,79 @@
+//! Control loops for NFS on nodes that run VMs: mounting pools, and recalling delegations.
+
+pub(crate) mod delegations;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster::Consistency;
+use futures::StreamExt as _;
+use proto::document::parse;
+use proto::documents::StorageDocument;
+use proto::{Revision, keys};
+
+use crate::config::Config;
+use crate::node::Node;
+use crate::storage::nfs::{Mounts, Wanted};
+
+const POLL_EVERY: Duration = Duration::from_secs(1);
+
+/// Keeps the cluster's `nfs` pools mounted, for the agent's life. Needs no quorum.
+pub(crate) async fn keep_mounted(node: Arc<Node>) {
+    let mounts = Mounts::adopt(&node.config.run_dir);
+    loop {
+        let read = node.cluster().get(keys::STORAGE_DOCUMENT, Consistency::Stale).await;
+        let Ok((file, revision)) = read else {
+            tokio::time::sleep(POLL_EVERY).await;
+            continue;
+        };
+        let text = file.map(|file| String::from_utf8_lossy(&file.value).into_owned());
+        // A document that cannot be read unmounts nothing.
+        let document = parse::<StorageDocument>(&text.unwrap_or_default()).ok();
+        let wanted = document.map(|document| wanted(&document, &node.config));
+        let keep = async {
+            loop {
+                if let Some(wanted) = &wanted {
+                    mounts.reconcile(wanted, Instant::now());
+                }
+                tokio::time::sleep(POLL_EVERY).await;
+            }
+        };
+        tokio::select! {
+            () = keep => {}
+            () = changed(&node, revision) => {}
+        }
+    }
+}
+
+/// Returns when the storage document may differ from what it was at `revision`.
+async fn changed(node: &Node, revision: Revision) {
+    if let Ok(mut watch) = node.cluster().watch(keys::STORAGE_DOCUMENT, Revision(revision.0 + 1))
+        && let Some(Ok(_)) = watch.next().await
+    {
+        return;
+    }
+    tokio::time::sleep(POLL_EVERY).await;
+}
+
+fn wanted(document: &StorageDocument, config: &Config) -> Wanted {
+    let shares = document.pools.values().filter_map(|pool| {
+        let (share, path) = (pool.nfs_share()?, PathBuf::from(&pool.path));
+        let checked = check_mount_point(&path, config);
+        checked.inspect_err(|reason| tracing::warn!("{share} is not mounted: {reason}")).ok()?;
+        Some((path, share))
+    });
+    shares.collect()
+}
+
+/// Refuses a mount point in the agent's own directories: deleting those would delete the share's files.
+pub(crate) fn check_mount_point(path: &Path, config: &Config) -> Result<(), String> {
+    match [&config.data_dir, &config.run_dir].into_iter().find(|own| path.starts_with(own)) {
+        None => Ok(()),
+        Some(own) => Err(format!(
+            "the mount point {} is inside {}, which is deleted when a node is reset: choose another path",
+            path.display(),
+            own.display()
+        )),
+    }
+}

@@ -1,0 +1,97 @@
+//! Limits how much unflushed guest data an image on NFS keeps in the page cache.
+//!
+//! Dirty pages count against the VM's cgroup memory limit. NFS has no cgroup writeback, so the
+//! kernel throttles the writer only at the whole host's dirty limit, long after the VM would have
+//! been killed for lack of memory. Local file systems need no help.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use super::Image;
+use crate::virtio::block::nfs::is_nfs_file;
+
+/// For each image. The 16 disks that a VM can have stay within its cgroup's 256 MiB headroom.
+const LIMIT_BYTES: u64 = 12 << 20;
+/// What a write counts at least: it dirties whole folios, which can be larger than a page.
+const WRITE_MIN_BYTES: u64 = 16 << 10;
+
+/// Running totals of bytes written to the page cache and flushed from it.
+#[derive(Debug, Default)]
+pub(super) struct Dirty {
+    written: AtomicU64,
+    flushed: AtomicU64,
+    /// Whether the limit applies; determined when it is first reached.
+    limited: OnceLock<bool>,
+    /// Held by the writer that flushes on behalf of all.
+    flushing: Mutex<()>,
+}
+
+impl Dirty {
+    pub(super) fn add(&self, bytes: u64) {
+        self.written.fetch_add(bytes.max(WRITE_MIN_BYTES), Ordering::AcqRel);
+    }
+
+    /// Runs a flush of the whole file. After a failed one the kernel has dropped the pages, too.
+    pub(super) fn flush(&self, flush: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let before = self.written.load(Ordering::Acquire);
+        let result = flush();
+        self.flushed.fetch_max(before, Ordering::AcqRel);
+        result
+    }
+}
+
+impl Image {
+    /// Whether the next cached write may have to wait for a flush.
+    pub(crate) fn is_cache_full(&self) -> bool {
+        let Dirty { written, flushed, limited, .. } = &self.dirty;
+        let bytes = written.load(Ordering::Acquire).saturating_sub(flushed.load(Ordering::Acquire));
+        bytes >= LIMIT_BYTES && limited.get() != Some(&false)
+    }
+
+    /// Flushes the image if it has reached its limit. The guest learns of a failure at its next flush.
+    pub(crate) fn make_cache_room(&self) -> io::Result<()> {
+        // If the file system cannot be identified, flushing is the safe choice.
+        let is_limited = || is_nfs_file(&self.file).unwrap_or(true);
+        if !self.is_cache_full() || !*self.dirty.limited.get_or_init(is_limited) {
+            return Ok(());
+        }
+        let _flushing = self.dirty.flushing.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.is_cache_full() { self.flush() } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+    use std::path::Path;
+
+    use super::*;
+
+    /// An image that takes all writes and fails every flush, which makes flushes visible.
+    fn image(limited: Option<bool>) -> Image {
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(512).unwrap();
+        let mut image = Image::from_file(file, Path::new("disk"), false).unwrap();
+        image.file = File::options().write(true).open("/dev/zero").unwrap();
+        image.dirty.limited = limited.map(OnceLock::from).unwrap_or_default();
+        image
+    }
+
+    #[test]
+    fn cached_writes_to_nfs_are_flushed_at_the_limit() {
+        let image = image(Some(true));
+        image.zero(0, LIMIT_BYTES, false, || Ok(())).unwrap();
+        assert!(image.is_cache_full());
+        image.zero(0, 512, false, || Ok(())).unwrap_err();
+        assert!(!image.is_cache_full());
+        assert!(image.untold.load(Ordering::Acquire), "the guest's next flush must fail");
+    }
+
+    #[test]
+    fn cached_writes_elsewhere_than_nfs_are_not_limited() {
+        let image = image(None);
+        image.zero(0, 2 * LIMIT_BYTES, false, || Ok(())).unwrap();
+        assert!(!image.is_cache_full());
+    }
+}
