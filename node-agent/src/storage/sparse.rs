@@ -55,7 +55,6 @@ mod tests {
 
     use proto::record::{PoolKind, PoolRecord};
 
-    use super::*;
     use crate::storage::{ImageKind, Pools};
 
     const SIZE: usize = 8 << 20;

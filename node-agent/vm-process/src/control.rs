@@ -82,7 +82,7 @@ pub(super) struct Control {
     changed: Condvar,
     /// The last status, for when a change under way takes long.
     told: Mutex<VmProcessStatus>,
-    disks: Disks,
+    pub(super) disks: Disks,
 }
 
 /// What the machine's guest and this process's VM are made of.

@@ -85,7 +85,6 @@ pub(super) fn is_export(export: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::document::parse;
     use crate::documents::StorageDocument;
 

@@ -101,7 +101,7 @@ fn explain(output: &str, share: &NfsShare) -> String {
         "the server refuses this node: export the directory to every node (/etc/exports on the server)"
     } else if says(&["No such file or directory"]) {
         "the server does not export this path to this node: compare with `exportfs -v` on the server"
-    } else if says(&["Failed to resolve", "DNS resolution failed"]) {
+    } else if says(&["Failed to resolve", "DNS resolution failed", "temporarily unavailable"]) {
         "the server's name cannot be resolved: check the name and this node's DNS settings"
     } else if says(&["statd"]) {
         "NFS 3 needs rpc.statd for locks, and it does not start: see `systemctl status rpc-statd`"
