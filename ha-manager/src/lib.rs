@@ -27,6 +27,7 @@ pub mod edit;
 pub mod lease;
 mod load;
 pub mod locks;
+mod outages;
 pub mod owner;
 pub mod placement;
 pub mod plan;
@@ -42,6 +43,7 @@ pub use by_hand::{ByHand, FenceDenied, plan_by_hand};
 pub use detector::{Detector, NodeState, Verdict};
 pub use edit::{Edit, edits, edits_confirmed_off};
 pub use lease::{Ack, InvalidLease, LeaseState, NodeLease, Timing, UnfitWatchdog};
+pub use outages::note_lost_pools;
 pub use placement::{
     Denied, NoPlace, check_start, check_stopped, check_target, place, place_stopped,
 };

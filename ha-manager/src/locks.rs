@@ -29,7 +29,9 @@ pub const FENCED_WRITERS_MAX: usize = 16;
 /// What fencing this node proves about its HA VMs.
 #[must_use]
 pub fn proof(node: &NodeView, confirmed_off: bool) -> EndProof {
-    let is_reset = !node.record.watchdog.is_empty() && !node.record.in_vm && !node.unarmed;
+    // Earlier releases did not check a watchdog's worst case, and publish no time.
+    let has_watchdog = !node.record.watchdog.is_empty() && node.record.watchdog_reset_ms > 0;
+    let is_reset = has_watchdog && !node.record.in_vm && !node.unarmed;
     match (confirmed_off, is_reset) {
         (true, _) => EndProof::Ended,
         (false, true) => EndProof::Watchdog,

@@ -160,7 +160,7 @@ fn workers() -> usize {
 }
 
 async fn run_until_told(mut config: Config) -> anyhow::Result<Next> {
-    let provisional = address::pin(&mut config);
+    let provisional = address::early::pin(&mut config);
     let stop = CancellationToken::new();
     let (agent, mut failures) = Agent::start(config, stop.clone()).await?;
     telemetry::notify_ready();
@@ -172,7 +172,7 @@ async fn run_until_told(mut config: Config) -> anyhow::Result<Next> {
             }
             Ok(Next::Exit)
         }
-        () = address::outdated(provisional) => Ok(Next::Restart),
+        () = address::early::outdated(provisional) => Ok(Next::Restart),
         failure = failures.recv() => failure.map_or(Ok(Next::Exit), Err),
     };
     // To systemd an agent that starts again at once does not stop.
@@ -236,7 +236,7 @@ impl Agent {
             run_folder,
         });
         if let Some(cluster) = member {
-            let listeners = agent.bind_listeners(address::bind_early).await?;
+            let listeners = agent.bind_listeners(address::early::bind_early).await?;
             agent.become_member(cluster, listeners).await?;
         } else {
             agent.keeper.release();
@@ -318,7 +318,7 @@ impl Agent {
             self.keeper.guard().await;
         }
         let tasks = TaskStore::open(id, name.clone(), config.data_dir.join("tasks"))?;
-        address::remember(&config);
+        address::early::remember(&config);
         let hardware = look_at_hardware(&config);
         let node = Arc::new(Node {
             id,
@@ -373,6 +373,8 @@ impl Agent {
         } else {
             // What runs VMs needs.
             self.background(arming::follow(node.clone()));
+            self.background(crate::nfs::keep_mounted(node.clone()));
+            self.background(crate::nfs::delegations::recall(node.clone()));
             self.background(health::follow(node.clone()));
             self.background(heartbeat::follow(node.clone()));
             self.background(kvm::follow(node.clone(), look_at_hardware));

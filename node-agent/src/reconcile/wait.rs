@@ -26,12 +26,11 @@ pub(super) fn of_launch(error: &LaunchError) -> Option<WaitCause> {
 
 fn is_away(error: &StorageError) -> bool {
     match error {
-        StorageError::NotMounted { .. } => true,
         StorageError::Io { source, .. } => matches!(
             source.raw_os_error(),
             Some(libc::ESTALE | libc::ETIMEDOUT | libc::EHOSTDOWN | libc::ENOTCONN | libc::ENODEV)
         ),
-        _ => false,
+        other => other.is_unavailable(),
     }
 }
 

@@ -89,6 +89,7 @@ impl Passing {
         record.in_vm = state.in_vm && self.mistake != Some(Mistake::TrustsVirtualNode);
         if state.watchdog || self.mistake == Some(Mistake::TrustsSilence) {
             record.watchdog = "model".to_owned();
+            record.watchdog_reset_ms = self.timeout_ms();
         }
         let power_fencing = self.power_fencing;
         let view =

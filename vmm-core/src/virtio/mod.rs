@@ -35,7 +35,7 @@ pub(crate) mod testing;
 pub use balloon::{BalloonControl, GuestStats};
 pub use block::{
     BlockConfig, DiskHealth, FencedLock, Image, ImageError, LockHolder, Qcow2Header, Writer,
-    open_image,
+    is_on_nfs, open_undelegated,
 };
 pub use buffers::{Buffers, BuffersError, MAX_DESCRIPTORS, split_chain};
 pub use console::ConsolePort;

@@ -5,11 +5,11 @@
 //! written.
 
 mod copy;
+mod dirty;
 mod erase;
 mod error;
 mod lock;
 mod losses;
-mod open;
 mod parts;
 mod qcow2;
 mod read;
@@ -26,11 +26,11 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use proto::DiskFormat;
 
 use self::copy::Written;
+use self::dirty::Dirty;
 pub use self::error::ImageError;
 use self::lock::Locking;
 pub use self::lock::{FencedLock, LockHolder, Writer};
 use self::losses::Losses;
-pub use self::open::open_image;
 use self::qcow2::Qcow2;
 pub use self::qcow2::Qcow2Header;
 use self::read::Pace;
@@ -56,6 +56,7 @@ pub struct Image {
     /// They may be used now.
     lets_uring: AtomicBool,
     losses: Losses,
+    dirty: Dirty,
     /// The file system was seen to know no FALLOC_FL_ZERO_RANGE.
     no_zero_range: AtomicBool,
     /// A flush that the guest did not ask for failed, and the guest has not heard of it.
@@ -79,8 +80,8 @@ impl Image {
     /// # Errors
     /// [`ImageError`].
     pub fn open(path: &Path, readonly: bool) -> Result<Self, ImageError> {
-        let open = |readonly| {
-            let opened = open_image(path, readonly);
+        let open = |readonly: bool| {
+            let opened = super::open_undelegated(File::options().read(true).write(!readonly), path);
             opened.map_err(|source| ImageError::Open { path: path.to_owned(), source })
         };
         let image = Self::from_file(open(readonly)?, path, readonly)?;
@@ -117,6 +118,7 @@ impl Image {
             urings: None,
             lets_uring: AtomicBool::new(true),
             losses: Losses::default(),
+            dirty: Dirty::default(),
             no_zero_range: AtomicBool::new(false),
             untold: AtomicBool::new(false),
             through: AtomicBool::new(false),
@@ -292,7 +294,11 @@ impl Image {
     fn sync(&self) -> io::Result<()> {
         #[cfg(test)]
         drop(self.stall.lock());
-        if self.readonly { Ok(()) } else { self.heed(|| self.file.sync_data()) }
+        if self.readonly {
+            Ok(())
+        } else {
+            self.dirty.flush(|| self.heed(|| self.file.sync_data()))
+        }
     }
 
     /// Does what returns when data is on the storage; an error if some was lost meanwhile, by whomever it was written.

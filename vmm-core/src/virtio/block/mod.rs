@@ -18,13 +18,15 @@
 
 mod health;
 mod image;
+mod nfs;
 mod request;
 mod threads;
 mod uring;
 
 pub use health::DiskHealth;
 pub(super) use image::SECTOR;
-pub use image::{FencedLock, Image, ImageError, LockHolder, Qcow2Header, Writer, open_image};
+pub use image::{FencedLock, Image, ImageError, LockHolder, Qcow2Header, Writer};
+pub use nfs::{is_on_nfs, open_undelegated};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
