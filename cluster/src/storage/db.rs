@@ -127,6 +127,7 @@ impl Db {
         let state =
             State::new(opened(state_options(new), STATE, state_families())?).map_err(fail)?;
         let log = Arc::new(opened(log_options(new), LOG, log_families())?);
+        super::exit::skip_static_destructors();
         let logged = check(&log, &state.rocks).map_err(fail)?;
         let lost_tail = begin(&log, folder, host.boot_id(), new)?;
         let synced = log.clone();

@@ -44,6 +44,7 @@ impl Frozen {
         };
         let state = opened(state_options(false), STATE, state_families())?;
         let log = opened(log_options(false), LOG, log_families())?;
+        super::exit::skip_static_destructors();
         check(&log, &state).map_err(fail)?;
         let lost_tail = look(&log, folder, boot)?;
         Ok(Self { log, state, lost_tail })

@@ -16,6 +16,7 @@
 mod batch;
 mod checkpoint;
 mod db;
+mod exit;
 mod families;
 mod flush;
 mod folder;
