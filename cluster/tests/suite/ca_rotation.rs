@@ -202,8 +202,15 @@ fn the_ca_is_replaced_while_clients_write_and_leaders_die() -> Outcome {
         lab.nodes[0].run(|c| async move { c.finish_ca_rotation("root", false).await })??;
     assert_eq!(again.phase, "stable");
 
+    // With five members all of them vote, so the one that joined meanwhile can win the election.
+    // `Lab::leader` only asks the lab's nodes.
+    lab.nodes.push(meanwhile);
+    writers.running.resize_with(lab.nodes.len(), || None);
+    lab.wait("all five vote", |lab| {
+        Ok(lab.members(0)?.iter().filter(|member| member.voter).count() == 5)
+    })?;
     leader_dies(&mut lab, &mut writers)?;
-    for on in 0..3 {
+    for on in 0..lab.nodes.len() {
         writers.end(on)?;
     }
     assert!(writers.written > 100, "{} written", writers.written);
