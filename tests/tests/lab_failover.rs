@@ -11,7 +11,7 @@ use tests::lab::cluster::Roles;
 use tests::lab::guest::Guest;
 use tests::lab::handover::{Start, StartWatch};
 use tests::lab::scenario::{Stage, play};
-use tests::lab::{Lab, Options, late, wait_until};
+use tests::lab::{Lab, Options, wait_until};
 
 const BOOT: Duration = Duration::from_secs(120);
 /// A node with a hardware watchdog (i6300esb), and the one that has only the kernel's.
@@ -20,9 +20,6 @@ const SOFTDOG: u32 = 3;
 
 #[test]
 fn ha_vms_come_back_elsewhere_and_never_twice() -> anyhow::Result<()> {
-    if late::is_too_late()? {
-        return Ok(());
-    }
     let lab = Lab::cluster(&Options { softdog: vec![SOFTDOG], ..Options::patient(3) })?;
     let web = Guest::new("web", 100);
     lab.create_guest(1, &web, None)?;

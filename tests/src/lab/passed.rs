@@ -1,5 +1,5 @@
 //! What has passed is not played once more when its test needs another try: an emulated machine that stalled for too long in
-//! the last scenario would cost minutes. What was begun and has not passed is, however late it is by then.
+//! the last scenario would cost minutes. What was begun and has not passed is played first.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -15,7 +15,7 @@ pub(super) enum Outcome {
 }
 
 /// Whether the running test has failed before. nextest counts its tries from 1 on.
-pub(super) fn is_another_try() -> bool {
+fn is_another_try() -> bool {
     std::env::var("NEXTEST_ATTEMPT").is_ok_and(|attempt| attempt != "1")
 }
 

@@ -4,19 +4,18 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::Instant;
 
 use anyhow::{Context, anyhow};
 
 use super::passed::{self, Outcome};
-use crate::skip::skip;
 
-/// Names the scenarios to play (parts of their names, separated by commas), however late it is; absent: all.
+/// Selects scenarios by parts of their names, separated by commas. Unset: all but those played on
+/// request. `all`: those too.
 pub const CHOICE_VARIABLE: &str = "HOLDFAST_SCENARIOS";
 
-/// After this moment a lab plays one scenario alone, seconds since 1970; absent: never. Which one changes
-/// from day to day, and the rest is said to be skipped. Emulated nodes on a slow machine would take a whole
-/// run beyond what it may last.
+/// This variable is ignored.
+#[deprecated(note = "scenarios are never skipped for lack of time")]
 pub const UNTIL_VARIABLE: &str = "HOLDFAST_SCENARIOS_UNTIL";
 
 /// What scenarios are played on: a lab, and what they hand on to each other.
@@ -37,18 +36,15 @@ pub type Scenario<S> = (&'static str, fn(&mut S) -> anyhow::Result<()>);
 /// # Errors
 /// The scenario's own, under its name; or what it left broken.
 pub fn play<S: Stage>(stage: &mut S, scenarios: &[Scenario<S>]) -> anyhow::Result<()> {
-    let program = Program::wanted(scenarios)?;
-    program.play(stage)?;
-    program.say_what_is_left();
-    Ok(())
+    Program::wanted(scenarios).play(stage)
 }
 
-/// Plays all of them, whatever was chosen and however late it is: what comes after rests on them.
+/// Plays all of them, whatever was chosen: what comes after rests on them.
 ///
 /// # Errors
 /// As [`play`].
 pub fn play_all<S: Stage>(stage: &mut S, scenarios: &[Scenario<S>]) -> anyhow::Result<()> {
-    Program::new(scenarios, "", None, Duration::ZERO).play(stage)
+    Program::new(scenarios, "").play(stage)
 }
 
 /// Plays the scenarios on several stages at the same time: whichever is free takes the next one. So the longest come
@@ -61,10 +57,7 @@ pub fn play_abreast<S: Stage + 'static>(
     scenarios: &[Scenario<S>],
     perform: impl Fn(usize, &Program<'_, S>) -> anyhow::Result<()> + Sync,
 ) -> anyhow::Result<()> {
-    let program = Program::wanted(scenarios)?;
-    share(&program, stages, perform)?;
-    program.say_what_is_left();
-    Ok(())
+    share(&Program::wanted(scenarios), stages, perform)
 }
 
 fn share<S: Stage + 'static>(
@@ -105,50 +98,37 @@ pub fn requested<S>(scenarios: &[Scenario<S>]) -> Vec<Scenario<S>> {
 }
 
 fn is_chosen(choice: &str, name: &str) -> bool {
-    choice.split(',').any(|part| name.contains(part))
+    choice == "all" || choice.split(',').any(|part| name.contains(part))
 }
 
 /// Scenarios that wait to be played.
 #[derive(Debug)]
 pub struct Program<'a, S> {
     waiting: Mutex<VecDeque<&'a Scenario<S>>>,
-    /// After this moment, since 1970, no stage begins another one.
-    until: Option<Duration>,
 }
 
 impl<'a, S: Stage> Program<'a, S> {
     /// What the environment says.
-    fn wanted(scenarios: &'a [Scenario<S>]) -> anyhow::Result<Self> {
+    fn wanted(scenarios: &'a [Scenario<S>]) -> Self {
         let choice = std::env::var(CHOICE_VARIABLE).unwrap_or_default();
-        let wanted = Self::new(scenarios, &choice, until()?, since_1970());
+        let wanted = Self::new(scenarios, &choice);
         wanted.go_on_after(&passed::before(Outcome::Begun), &passed::before(Outcome::Passed));
-        Ok(wanted)
+        wanted
     }
 
-    /// What has failed comes first, whosever turn it is: where it is late, nothing else is played.
+    /// A retry starts with the scenario that failed and leaves out those that passed.
     fn go_on_after(&self, begun: &BTreeSet<String>, passed: &BTreeSet<String>) {
         let mut waiting = self.waiting();
         waiting.retain(|(name, _)| !passed.contains(*name));
         waiting.make_contiguous().sort_by_key(|(name, _)| !begun.contains(*name));
     }
 
-    fn new(
-        scenarios: &'a [Scenario<S>],
-        choice: &str,
-        until: Option<Duration>,
-        now: Duration,
-    ) -> Self {
-        let until = until.filter(|_| choice.is_empty());
-        let mut waiting: VecDeque<_> =
-            scenarios.iter().filter(|(name, _)| is_chosen(choice, name)).collect();
-        if until.is_some_and(|until| now >= until) && !waiting.is_empty() {
-            let days = usize::try_from(now.as_secs() / 86_400).unwrap_or(0);
-            waiting.rotate_left(days % waiting.len());
-        }
-        Self { waiting: Mutex::new(waiting), until }
+    fn new(scenarios: &'a [Scenario<S>], choice: &str) -> Self {
+        let waiting = scenarios.iter().filter(|(name, _)| is_chosen(choice, name)).collect();
+        Self { waiting: Mutex::new(waiting) }
     }
 
-    /// Plays one after the other on a stage, until none is left, or it is late.
+    /// Plays one after the other on a stage, until none is left.
     ///
     /// # Errors
     /// As [`play`].
@@ -163,9 +143,6 @@ impl<'a, S: Stage> Program<'a, S> {
                 .with_context(|| format!("scenario `{name}` left the lab broken"))?;
             println!("=== scenario `{name}`: passed in {:.1} s", started.elapsed().as_secs_f64());
             passed::note(name, Outcome::Passed);
-            if self.until.is_some_and(|until| since_1970() >= until) {
-                break;
-            }
         }
         Ok(())
     }
@@ -181,25 +158,6 @@ impl<'a, S: Stage> Program<'a, S> {
     fn left(&self) -> Vec<&'static str> {
         self.waiting().iter().map(|(name, _)| *name).collect()
     }
-
-    fn say_what_is_left(&self) {
-        let left = self.left();
-        if !left.is_empty() {
-            let test = thread::current().name().unwrap_or("a lab").to_owned();
-            skip(&test, &format!("only in part, for lack of time; not: {}", left.join("; ")));
-        }
-    }
-}
-
-/// What [`UNTIL_VARIABLE`] says.
-pub(super) fn until() -> anyhow::Result<Option<Duration>> {
-    let until = std::env::var(UNTIL_VARIABLE).ok().map(|until| until.parse()).transpose();
-    let until = until.with_context(|| format!("{UNTIL_VARIABLE} is no number of seconds"))?;
-    Ok(until.map(Duration::from_secs))
-}
-
-pub(super) fn since_1970() -> Duration {
-    UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -224,8 +182,6 @@ mod tests {
         anyhow::bail!("no")
     }
 
-    const NOW: Duration = Duration::ZERO;
-
     #[test]
     fn the_first_failure_ends_it_and_is_named() {
         let mut stage = Count(0);
@@ -242,31 +198,30 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_names_choose_however_late_it_is() {
+    fn parts_of_names_choose() {
         let scenarios: [Scenario<Count>; 3] = [("one", add), ("two", fail), ("three", add)];
         let mut stage = Count(0);
-        Program::new(&scenarios, "one,thr", Some(NOW), NOW).play(&mut stage).unwrap();
+        Program::new(&scenarios, "one,thr").play(&mut stage).unwrap();
         assert_eq!(stage.0, 8);
     }
 
     #[test]
-    fn where_it_is_late_each_has_its_turn() {
-        let scenarios: [Scenario<Count>; 3] = [("one", add), ("two", add), ("three", add)];
-        for (day, left) in [(0, ["two", "three"]), (4, ["three", "one"]), (20_000, ["one", "two"])]
-        {
-            let now = Duration::from_secs(day * 86_400);
-            let program = Program::new(&scenarios, "", Some(NOW), now);
+    fn without_a_choice_every_scenario_is_played_in_order() {
+        let scenarios: [Scenario<Count>; 2] = [("one", add), ("two", add)];
+        for choice in ["", "all"] {
+            let program = Program::new(&scenarios, choice);
+            assert_eq!(program.left(), ["one", "two"]);
             let mut stage = Count(0);
             program.play(&mut stage).unwrap();
-            assert_eq!((stage.0, program.left()), (4, left.to_vec()), "day {day}");
+            assert_eq!((stage.0, program.left().len()), (8, 0));
         }
-        Program::new(&[], "", Some(NOW), NOW).play(&mut Count(0)).unwrap();
+        Program::new(&[], "").play(&mut Count(0)).unwrap();
     }
 
     #[test]
-    fn another_try_begins_with_what_has_failed_however_late_it_is() {
+    fn another_try_begins_with_what_has_failed() {
         let scenarios: [Scenario<Count>; 3] = [("one", add), ("two", fail), ("three", add)];
-        let program = Program::new(&scenarios, "", Some(NOW), Duration::from_secs(2 * 86_400));
+        let program = Program::new(&scenarios, "");
         program.go_on_after(&["one".into(), "two".into()].into(), &["one".into()].into());
         assert_eq!(program.left(), ["two", "three"]);
     }
@@ -275,7 +230,7 @@ mod tests {
     fn stages_share_the_scenarios_and_end_after_a_failure() {
         let scenarios: [Scenario<Count>; 4] = [("a", add), ("b", add), ("c", add), ("d", add)];
         let played = Mutex::new(0);
-        share(&Program::new(&scenarios, "", None, NOW), 3, |_, program| {
+        share(&Program::new(&scenarios, ""), 3, |_, program| {
             let mut stage = Count(0);
             while let Some((_, run)) = program.next() {
                 run(&mut stage)?;
@@ -286,7 +241,7 @@ mod tests {
         .unwrap();
         assert_eq!(*played.lock().unwrap(), 16);
 
-        let error = share(&Program::new(&scenarios, "", None, NOW), 2, |number, program| {
+        let error = share(&Program::new(&scenarios, ""), 2, |number, program| {
             anyhow::ensure!(number > 0, "the first stage fell");
             while !program.left().is_empty() {
                 thread::yield_now();

@@ -15,7 +15,7 @@ use anyhow::{Context, ensure};
 use tests::guest::client::SecondDisk;
 use tests::lab::guest::Guest;
 use tests::lab::scenario::{Scenario, Stage, play_abreast, requested};
-use tests::lab::{Lab, Options, late, wait_until};
+use tests::lab::{Lab, Options, wait_until};
 
 const BOOT: Duration = Duration::from_secs(240);
 
@@ -64,9 +64,6 @@ const ON_REQUEST: &[Scenario<OneNode>] = &[
 /// nothing of each other.
 #[test]
 fn guests_of_several_shapes_run_on_one_node() -> anyhow::Result<()> {
-    if late::is_too_late()? {
-        return Ok(());
-    }
     let scenarios = [SCENARIOS, &requested(ON_REQUEST)[..]].concat();
     let has_large = scenarios.iter().any(|(name, _)| *name == LARGE);
     play_abreast(2, &scenarios, |number, program| {

@@ -17,7 +17,7 @@ use anyhow::{Context, ensure};
 use tests::guest::client::Status;
 use tests::lab::guest::Guest;
 use tests::lab::scenario::{Scenario, Stage, play};
-use tests::lab::{Lab, Options, late};
+use tests::lab::{Lab, Options};
 
 const BOOT: Duration = Duration::from_secs(240);
 /// Slow enough that a round of precopy can be met: what the guest holds takes several seconds.
@@ -25,9 +25,6 @@ const SLOW: [&str; 2] = ["--bandwidth", "8MiB"];
 
 #[test]
 fn a_guest_moves_there_and_back_and_strangers_get_nothing() -> anyhow::Result<()> {
-    if late::is_too_late()? {
-        return Ok(());
-    }
     let lab = Lab::cluster(&Options::patient(3))?;
     // Much to send, for the moves that count; the others look at what goes wrong, with less. Its disk has tables that each
     // node has to see as the one before has left them.
@@ -47,9 +44,6 @@ fn a_guest_moves_there_and_back_and_strangers_get_nothing() -> anyhow::Result<()
 
 #[test]
 fn a_guest_moves_whatever_breaks_on_the_way() -> anyhow::Result<()> {
-    if late::is_too_late()? {
-        return Ok(());
-    }
     let (lab, web) = at_once::play_on(Lab::cluster(&Options::crowded(3))?)?;
     let status = lab.await_guest(1, &web, BOOT)?;
     play_and_end(Moves { lab, web, status }, faults::SCENARIOS)

@@ -17,16 +17,13 @@ use tests::lab::cluster::Roles;
 use tests::lab::guest::Guest;
 use tests::lab::knock::Caller;
 use tests::lab::scenario::{Scenario, Stage, play, play_all};
-use tests::lab::{Lab, Options, late, wait_until};
+use tests::lab::{Lab, Options, wait_until};
 
 const BOOT: Duration = Duration::from_secs(120);
 const SHORT: Duration = Duration::from_secs(20);
 
 #[test]
 fn an_operator_makes_mistakes_and_nothing_breaks() -> anyhow::Result<()> {
-    if late::is_too_late()? {
-        return Ok(());
-    }
     let lab = Lab::up(&Options::patient(3), &mut |text| println!("{text}"))?;
     for number in lab.numbers() {
         lab.wait_agent(number)?;
