@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which crate may depend on which other of the workspace. The three cores never meet.
-const DIRECTIONS: [(&str, &[&str]); 10] = [
+const DIRECTIONS: [(&str, &[&str]); 11] = [
     ("proto", &[]),
     ("cluster/histogram", &[]),
     ("cluster", &["proto"]),
@@ -19,6 +19,7 @@ const DIRECTIONS: [(&str, &[&str]); 10] = [
     ("node-agent", &["cluster", "ha-manager", "node-agent/vm-process", "proto", "vmm-core"]),
     ("cli", &["ha-manager/simulator", "proto"]),
     ("tests", &["cluster", "ha-manager", "node-agent", "proto", "vmm-core", "cli"]),
+    ("tests/features", &["ha-manager/simulator", "node-agent", "tests"]),
 ];
 
 /// In place of a crate of another project, under its name and version: `[patch.crates-io]`.
