@@ -1,10 +1,16 @@
 //! Tests that cannot run here say so: one line per test in the file that `tests/run` names, which
 //! prints and counts them. Nothing is ever skipped silently.
+//!
+//! A test whose reason names `/dev/kvm` is not skipped under `tests/run`: it is queued for
+//! `tests/in-node`, which runs it in an emulated node.
 
 use std::io::Write;
+use std::path::Path;
 
 /// The environment variable that names the file.
 pub const FILE_VARIABLE: &str = "HOLDFAST_SKIPPED";
+/// The environment variable that names the queue of tests that need KVM.
+const KVM_QUEUE_VARIABLE: &str = "HOLDFAST_NEEDS_KVM";
 
 /// Records that the calling test (libtest names its thread after it) did not run, and why.
 ///
@@ -21,8 +27,23 @@ pub fn this_test(reason: &str) {
 pub fn skip(test: &str, reason: &str) {
     let line = format!("SKIPPED: {test}: {reason}\n");
     print!("{line}");
-    let Some(path) = std::env::var_os(FILE_VARIABLE) else { return };
-    let file = std::fs::OpenOptions::new().append(true).create(true).open(&path);
+    let queue = std::env::var_os(KVM_QUEUE_VARIABLE).filter(|_| reason.contains("/dev/kvm"));
+    if let Some((queue, entry)) = queue.zip(queue_entry()) {
+        append(queue.as_ref(), &entry);
+    } else if let Some(path) = std::env::var_os(FILE_VARIABLE) {
+        append(path.as_ref(), &line);
+    }
+}
+
+/// The running test's name, program and working directory, separated by tabs.
+fn queue_entry() -> Option<String> {
+    let name = std::env::var("NEXTEST_TEST_NAME").ok()?;
+    let (program, directory) = (std::env::current_exe().ok()?, std::env::current_dir().ok()?);
+    Some(format!("{name}\t{}\t{}\n", program.display(), directory.display()))
+}
+
+fn append(path: &Path, line: &str) {
+    let file = std::fs::OpenOptions::new().append(true).create(true).open(path);
     let written = file.and_then(|mut file| file.write_all(line.as_bytes()));
     assert!(written.is_ok(), "cannot record the skip in {}: {written:?}", path.display());
 }
