@@ -61,7 +61,7 @@ fn build_guest(name: &str, kernel: &[&str]) -> anyhow::Result<BootFiles> {
     Ok(BootFiles { kernel: folder.join("vmlinuz"), initrd: folder.join("guest.cpio") })
 }
 
-fn run_script(script: &str, arguments: &[&std::ffi::OsStr]) -> anyhow::Result<()> {
+pub(super) fn run_script(script: &str, arguments: &[&std::ffi::OsStr]) -> anyhow::Result<()> {
     let path = repository().join(script);
     let status = Command::new(&path).args(arguments).stdin(Stdio::null()).status();
     let status = status.with_context(|| format!("cannot run {}", path.display()))?;

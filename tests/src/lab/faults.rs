@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::cluster::SETTLE;
 use super::state::Backend;
-use super::{Lab, assets, qemu, switch, wait_until};
+use super::{Lab, assets, debian, qemu, switch, wait_until};
 
 impl Lab {
     /// Cuts a node's power.
@@ -42,7 +42,11 @@ impl Lab {
         if self.is_on(number)? {
             bail!("node{number} is powered on already");
         }
-        self.launch(number, &assets::node_image()?)
+        let boot = match self.state.debian {
+            Some(_) => debian::boot_files(&self.folder, number),
+            None => assets::node_image()?,
+        };
+        self.launch(number, &boot)
     }
 
     /// Whether a node has power.
@@ -77,6 +81,15 @@ impl Lab {
     pub fn pause(&self, number: u32) -> anyhow::Result<()> {
         self.needs_machines("clock")?;
         qemu::monitor(&self.folder, number, "stop", &json!({}))
+    }
+
+    /// Resumes a node after [`Self::pause`].
+    ///
+    /// # Errors
+    /// If its QEMU refuses.
+    pub fn resume(&self, number: u32) -> anyhow::Result<()> {
+        self.needs_machines("clock")?;
+        qemu::monitor(&self.folder, number, "cont", &json!({}))
     }
 
     /// A node's disk takes no writes any more: who writes waits. It can be read, and is whole.
@@ -165,6 +178,7 @@ impl Lab {
     /// If there is none, or it does not end.
     pub fn stop_agent(&self, number: u32) -> anyhow::Result<String> {
         self.needs_machines("service manager")?;
+        ensure!(self.state.debian.is_none(), "on a Debian node, stop the agent with systemctl");
         let pid = self.agent_pid(number)?;
         // Who would start it again (`deploy/node/main`) is held still.
         let service = self.sh(number, &format!("grep ^PPid: /proc/{pid}/status | tr -dc 0-9"))?;
@@ -246,7 +260,7 @@ impl Lab {
     /// # Errors
     /// If the switch does not answer.
     pub fn isolate(&self, number: u32) -> anyhow::Result<()> {
-        self.network(|rules| rules.isolate(number, self.numbers()))
+        self.network(|rules| rules.isolate(number, self.machines()))
     }
 
     /// Takes all cuts, delays and limits back.

@@ -15,6 +15,7 @@ pub mod bmc;
 pub mod cluster;
 mod commands;
 pub mod console;
+pub mod debian;
 pub mod exec;
 mod faults;
 pub mod guest;
@@ -154,7 +155,7 @@ impl Lab {
     fn keep_logs(&self) -> anyhow::Result<PathBuf> {
         let name = self.folder.file_name().context("the lab has no folder")?;
         let kept = state::cache().join("lab-logs").join(name);
-        for number in self.numbers() {
+        for number in self.machines() {
             let to = kept.join(number.to_string());
             std::fs::create_dir_all(&to)?;
             for log in ["agent.log", "console.log", "qemu.log", "resets.log"] {

@@ -17,7 +17,7 @@ use super::state::{NodeState, State};
 /// Size of a node's data disk, bytes; the file is sparse.
 const DATA_SIZE: u64 = 4 << 30;
 /// The largest packet on the lab's network, bytes; the nodes take it over from their NIC.
-const MTU: u32 = 9000;
+pub(super) const MTU: u32 = 9000;
 
 /// The program that nodes run in: what `deploy/qemu` has found, or else the installed one.
 #[must_use]
@@ -56,6 +56,48 @@ pub fn address(number: u32) -> String {
     format!("10.77.0.{number}")
 }
 
+/// The MAC address of a machine's NIC on the lab's network.
+pub(super) fn lan_mac(number: u32) -> String {
+    format!("52:54:00:77:01:{number:02x}")
+}
+
+/// A Debian machine does not see the hypervisor, unless it is listed as virtual.
+fn cpu_arguments(state: &State, number: u32) -> Vec<String> {
+    let mut arguments: Vec<String> =
+        Accel::detect().arguments().iter().map(|word| (*word).to_owned()).collect();
+    if state.debian.as_ref().is_some_and(|debian| !debian.virtual_nodes.contains(&number))
+        && let Some(model) = arguments.iter_mut().skip_while(|word| *word != "-cpu").nth(1)
+    {
+        model.push_str(",-hypervisor");
+    }
+    arguments
+}
+
+/// The kernel command line, the log port and the disk, which differ between light and Debian machines.
+fn system_arguments(state: &State, number: u32) -> [String; 6] {
+    let (options, log, disk) = if state.debian.is_some() {
+        // The timer check fails on a busy host, and a kernel skips it only if it sees a hypervisor.
+        let options = "net.ifnames=0 no_timer_check tsc=reliable cryptomgr.notests".to_owned();
+        (options, "virtconsole", "file=root.qcow2,format=qcow2")
+    } else {
+        let (address, agent) = (address(number), u8::from(state.agent));
+        let options = format!("hf.node={number} hf.address={address}/24 hf.agent={agent}");
+        (options, "virtserialport", "file=data.raw,format=raw")
+    };
+    [
+        "-append".to_owned(),
+        format!(
+            "console=ttyS0 quiet panic=-1 mitigations=off nokaslr random.trust_cpu=on {options}"
+        ),
+        "-device".to_owned(),
+        format!("{log},chardev=agent,name=agent-log"),
+        "-drive".to_owned(),
+        // The host's page cache survives a kill of QEMU, as a disk survives a power cut; what the
+        // node had not yet written is lost, as there.
+        format!("{disk},if=none,id=data,cache=unsafe"),
+    ]
+}
+
 /// Powers a node on.
 ///
 /// # Errors
@@ -82,19 +124,12 @@ pub fn power_on(
         // What the process is called, too, whatever has started the program.
         .args(["-name", &format!("node{number},process=qemu-node{number}")])
         .args(["-nodefaults", "-display", "none"])
-        .args(Accel::detect().arguments())
+        .args(cpu_arguments(state, number))
         .args(["-smp", &state.cpus.to_string(), "-m", &state.memory_mib.to_string()])
         .arg("-kernel")
         .arg(&boot.kernel)
         .arg("-initrd")
         .arg(&boot.initrd)
-        .arg("-append")
-        .arg(format!(
-            "console=ttyS0 quiet panic=-1 mitigations=off nokaslr random.trust_cpu=on \
-             hf.node={number} hf.address={}/24 hf.agent={}",
-            address(number),
-            u8::from(state.agent)
-        ))
         .args([
             "-chardev",
             "file,id=console,path=console.log,append=on",
@@ -112,10 +147,7 @@ pub fn power_on(
             "-chardev",
             "file,id=agent,path=agent.log,append=on",
         ])
-        .args(["-device", "virtserialport,chardev=agent,name=agent-log"])
-        // The host's page cache survives a kill of QEMU, as a disk survives a power cut; what the
-        // node had not yet written is lost, as there.
-        .args(["-drive", "file=data.raw,format=raw,if=none,id=data,cache=unsafe"])
+        .args(system_arguments(state, number))
         .args(["-device", "virtio-blk-pci,drive=data"])
         .args(["-fsdev", "local,id=shared,path=../shared,security_model=none,multidevs=remap"])
         .args(["-device", "virtio-9p-pci,fsdev=shared,mount_tag=shared"])
@@ -128,7 +160,7 @@ pub fn power_on(
         // Jumbo frames: an emulated node's time goes with frames more than with bytes.
         .args([
             "-device",
-            &format!("virtio-net-pci,netdev=lan,mac=52:54:00:77:01:{number:02x},host_mtu={MTU}"),
+            &format!("virtio-net-pci,netdev=lan,mac={},host_mtu={MTU}", lan_mac(number)),
         ])
         .args([
             "-netdev",

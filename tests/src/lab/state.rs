@@ -15,6 +15,7 @@ use anyhow::{Context, ensure};
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
+use super::debian::Debian;
 use super::process::ProcessId;
 
 /// What the nodes are.
@@ -50,6 +51,12 @@ pub struct State {
     pub switch: Option<ProcessId>,
     /// The nodes, by number from 1.
     pub nodes: Vec<NodeState>,
+    /// Present if the machines are whole Debian systems.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub debian: Option<Debian>,
+    /// The NFS server of a Debian lab.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server: Option<NodeState>,
 }
 
 /// A node of a lab.
@@ -105,12 +112,12 @@ impl State {
         Ok(())
     }
 
-    /// The node with this number.
+    /// The node, or the NFS server, with this number.
     ///
     /// # Errors
     /// If there is none.
     pub fn node(&self, number: u32) -> anyhow::Result<&NodeState> {
-        let node = self.nodes.iter().find(|node| node.number == number);
+        let node = self.nodes.iter().chain(&self.server).find(|node| node.number == number);
         node.with_context(|| format!("no node {number}: this lab has 1 to {}", self.nodes.len()))
     }
 
@@ -122,7 +129,7 @@ impl State {
 
     /// Every process of the lab, nodes first.
     pub fn processes(&self) -> impl Iterator<Item = ProcessId> {
-        self.nodes.iter().filter_map(|node| node.process).chain(self.switch)
+        self.nodes.iter().chain(&self.server).filter_map(|node| node.process).chain(self.switch)
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 
+use super::debian::{self, Debian, SERVER};
 use super::process::{self, Lifetime};
 use super::state::{self, Backend, NodeState, State};
 use super::{Lab, Options, assets, host, loopback, qemu, switch, wait_until};
@@ -18,6 +19,26 @@ impl Lab {
     /// # Errors
     /// If one runs in that folder already, or something is missing; what was started is ended.
     pub fn up(options: &Options, say: &mut dyn FnMut(&str)) -> anyhow::Result<Self> {
+        Self::up_machines(options, None, say)
+    }
+
+    /// Starts Debian nodes and an NFS server, and waits until all have booted.
+    ///
+    /// # Errors
+    /// As [`Self::up`]. Building the images needs root.
+    pub fn up_debian(
+        options: &Options,
+        debian: &Debian,
+        say: &mut dyn FnMut(&str),
+    ) -> anyhow::Result<Self> {
+        Self::up_machines(options, Some(debian.clone()), say)
+    }
+
+    fn up_machines(
+        options: &Options,
+        debian: Option<Debian>,
+        say: &mut dyn FnMut(&str),
+    ) -> anyhow::Result<Self> {
         ensure!((1..=9).contains(&options.nodes), "a lab has 1 to 9 nodes");
         state::sweep(&state::cache().join("labs"));
         let lock = state::claim(&options.folder)?;
@@ -34,6 +55,8 @@ impl Lab {
                 raft_heartbeat_ms: options.raft_heartbeat_ms,
                 switch: None,
                 nodes: Vec::new(),
+                debian,
+                server: None,
             },
             lifetime: options.lifetime,
             _lock: Some(lock),
@@ -67,6 +90,8 @@ impl Lab {
                 raft_heartbeat_ms: super::RAFT_HEARTBEAT_MS,
                 switch: None,
                 nodes: Vec::new(),
+                debian: None,
+                server: None,
             },
             lifetime: Lifetime::WithUs, // until all is up
             _lock: Some(lock),
@@ -94,7 +119,6 @@ impl Lab {
         let nodes = options.nodes;
         let started = Instant::now();
         say(&format!("{}", host::Accel::detect()));
-        let boot = assets::node_image()?;
         for folder in ["shared", "switch", "programs"] {
             std::fs::create_dir_all(self.folder.join(folder))?;
         }
@@ -104,22 +128,31 @@ impl Lab {
             "{} is too long for a socket's name: give a shorter --dir",
             self.folder.display()
         );
-        let agent: &[&str] =
-            if self.state.agent { &["node-agent", "holdfast-vm", "clusterctl"] } else { &[] };
         // For another clone, which has not built one.
         std::os::unix::fs::symlink(assets::program("lab")?, self.folder.join("lab"))?;
-        let programs = self.folder.join("programs");
-        assets::collect_programs(&programs, &[&["lab-node"], agent].concat())?;
-        assets::collect_firmware(&programs)?;
-        self.start_switch(nodes)?;
-        let mut ports = free_ports(2 * nodes)?.into_iter();
-        for number in 1..=nodes {
+        let server = self.state.debian.is_some().then_some(SERVER);
+        self.start_switch(server.unwrap_or(nodes))?;
+        let mut ports = free_ports(2 * (nodes + 1))?.into_iter();
+        for number in (1..=nodes).chain(server) {
             let (Some(exec), Some(api)) = (ports.next(), ports.next()) else {
                 bail!("no free ports on the loopback address");
             };
             let softdog = options.softdog.contains(&number);
-            self.state.nodes.push(NodeState { number, softdog, process: None, exec, api });
+            let machine = NodeState { number, softdog, process: None, exec, api };
+            match number {
+                SERVER => self.state.server = Some(machine),
+                _ => self.state.nodes.push(machine),
+            }
         }
+        if let Some(debian) = self.state.debian.clone() {
+            return self.start_debian(&debian, say);
+        }
+        let boot = assets::node_image()?;
+        let agent: &[&str] =
+            if self.state.agent { &["node-agent", "holdfast-vm", "clusterctl"] } else { &[] };
+        let programs = self.folder.join("programs");
+        assets::collect_programs(&programs, &[&["lab-node"], agent].concat())?;
+        assets::collect_firmware(&programs)?;
         self.write_node_files()?;
         for number in 1..=nodes {
             qemu::prepare(&self.folder, number)?;
@@ -130,6 +163,20 @@ impl Lab {
             self.wait_up(number, Duration::from_secs(120))?;
             let ms = started.elapsed().as_millis();
             say(&format!("node{number} is up ({ms} ms)"));
+        }
+        Ok(())
+    }
+
+    fn start_debian(&mut self, debian: &Debian, say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
+        self.create_debian_machines(debian)?;
+        for number in self.machines() {
+            self.launch(number, &debian::boot_files(&self.folder, number))?;
+        }
+        let Debian { nodes, server, .. } = debian;
+        say(&format!("Debian {nodes} nodes and a Debian {server} NFS server are powered on"));
+        for number in self.machines() {
+            self.wait_booted(number)?;
+            say(&format!("{} has booted", debian::host_name(number)));
         }
         Ok(())
     }
@@ -180,7 +227,8 @@ impl Lab {
         number: u32,
         id: Option<process::ProcessId>,
     ) -> anyhow::Result<()> {
-        for node in self.state.nodes.iter_mut().filter(|node| node.number == number) {
+        let machines = self.state.nodes.iter_mut().chain(&mut self.state.server);
+        for node in machines.filter(|node| node.number == number) {
             node.process = id;
         }
         self.save()
@@ -192,7 +240,7 @@ impl Lab {
 }
 
 /// A secret for this lab.
-fn token() -> anyhow::Result<String> {
+pub(super) fn token() -> anyhow::Result<String> {
     use std::io::Read;
     let mut bytes = [0; 16];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
@@ -206,7 +254,7 @@ fn free_ports(count: u32) -> anyhow::Result<Vec<SocketAddr>> {
 }
 
 /// The agent's configuration in a node.
-fn agent_config(number: u32, address: &str, state: &State) -> String {
+pub(super) fn agent_config(number: u32, address: &str, state: &State) -> String {
     let State { lease_ms, raft_heartbeat_ms, .. } = state;
     // As the agent's defaults are to each other.
     let [election_min_ms, election_max_ms, quorum_wait_ms] =

@@ -24,6 +24,9 @@ fn watch_device(mut events: File) {
         let field = |at: usize| u16::from_ne_bytes([event[at], event[at + 1]]);
         if field(16) == EV_KEY && field(18) == KEY_POWER && event[20] == 1 {
             println!("guest-probe: power button");
+            if let Err(error) = crate::records::mark_shutdown() {
+                eprintln!("guest-probe: cannot mark the shutdown on the disk: {error}");
+            }
             // SAFETY: sync and reboot take no memory of ours.
             unsafe {
                 libc::sync();

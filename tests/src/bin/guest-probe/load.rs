@@ -39,6 +39,27 @@ pub(crate) fn on_disk() -> io::Result<DiskLoad> {
     })
 }
 
+/// Overwrites the start of the disk with non-zero bytes, and flushes only at the end.
+pub(crate) fn fill(mib: u64) -> io::Result<()> {
+    const MIB: usize = 1 << 20;
+    let mut disk = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(DISK)?;
+    let memory = vec![0xa5_u8; MIB + ALIGNMENT];
+    let begin = memory.as_ptr().align_offset(ALIGNMENT);
+    for _ in 0..mib {
+        disk.write_all(&memory[begin..begin + MIB])?;
+    }
+    disk.sync_all()
+}
+
+/// Discards the whole disk.
+pub(crate) fn discard() -> io::Result<()> {
+    let output = std::process::Command::new("blkdiscard").arg(DISK).output()?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+}
+
 fn per_second(disk: &File, disk_bytes: u64, access: Access) -> io::Result<f64> {
     let next = AtomicU64::new(0);
     let begin = Instant::now();

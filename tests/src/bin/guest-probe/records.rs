@@ -2,7 +2,7 @@
 //! before the next. After a boot it goes on where the last one stopped.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tests::guest::records::{Record, SIZE};
 
-use crate::{Shared, boot_id, clock_ns};
+use crate::{Shared, boot_id, clock_ns, setting};
 
 const DISK: &str = "/dev/vda";
 
@@ -44,6 +44,20 @@ pub(crate) fn keep_writing(shared: &Shared, every_ms: u64) -> io::Result<()> {
         shared.last_record.store(number, Ordering::Relaxed);
         thread::sleep(Duration::from_millis(every_ms));
     }
+}
+
+/// With `probe.shutdown-ms=N`, a shutdown takes that long and ends by writing the boot id to the
+/// disk's last sector. A test can then tell that the guest had its disk until the end.
+pub(crate) fn mark_shutdown() -> io::Result<()> {
+    let shutdown_ms = setting("probe.shutdown-ms", 0);
+    if shutdown_ms == 0 {
+        return Ok(());
+    }
+    thread::sleep(Duration::from_millis(shutdown_ms));
+    let mut disk = OpenOptions::new().write(true).open(DISK)?;
+    disk.seek(SeekFrom::End(-i64::try_from(SIZE).map_err(io::Error::other)?))?;
+    disk.write_all(boot_id().as_bytes())?;
+    disk.sync_all()
 }
 
 /// The last of the unbroken row of records at the disk's beginning.

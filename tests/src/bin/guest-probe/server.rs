@@ -3,6 +3,7 @@
 //! that there are), `check` (the same, after a look at all of the memory that it keeps checking), `hang` (pets its watchdog
 //! no more, and stops its guest agent). Under load: `disk` (JSON of [`tests::guest::load::DiskLoad`]), `take` (all that
 //! follows; then how many bytes that was), `give` (sends until nobody listens), `back` (sends back all that follows).
+//! `fill MIB` writes that much to the first disk and `discard` discards the whole disk; both answer `done`.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -31,6 +32,10 @@ pub(crate) fn serve(shared: &Arc<Shared>) -> io::Result<()> {
         });
     }
     Ok(())
+}
+
+fn outcome_of(result: io::Result<()>) -> String {
+    result.map_or_else(|error| format!("error: the disk: {error}\n"), |()| "done\n".to_owned())
 }
 
 /// Answers what comes, to the end of it.
@@ -70,6 +75,11 @@ pub(crate) fn converse(shared: &Shared, from: impl Read, mut to: impl Write) -> 
                 Ok(load) => format!("{}\n", serde_json::to_string(&load)?),
                 Err(error) => format!("error: the disk: {error}\n"),
             },
+            fill if fill.starts_with("fill ") => {
+                let mib = fill["fill ".len()..].parse().map_err(io::Error::other)?;
+                outcome_of(load::fill(mib))
+            }
+            "discard" => outcome_of(load::discard()),
             "take" => format!("{}\n", load::take(&mut reader)?),
             "give" => return load::give(&mut to),
             "back" => return load::send_back(&mut reader, &mut to),

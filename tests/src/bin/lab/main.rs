@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use tests::lab::debian::{self, Debian, Release, SERVER};
 use tests::lab::process::{self, Lifetime};
 use tests::lab::state::{Backend, State, default_folder};
 use tests::lab::{Lab, Options, switch};
@@ -56,6 +57,15 @@ enum Command {
         /// Without the agents: bare nodes
         #[arg(long)]
         bare: bool,
+        /// Whole Debian nodes of this release, installed from the package, and an NFS server
+        #[arg(long, value_enum, conflicts_with = "backend")]
+        debian: Option<Release>,
+        /// The NFS server's release, if it differs from the nodes'
+        #[arg(long, value_enum, requires = "debian")]
+        nfs_server: Option<Release>,
+        /// A Debian node that sees its hypervisor; may be repeated
+        #[arg(long = "virtual", value_parser = number, requires = "debian")]
+        virtual_nodes: Vec<u32>,
     },
     /// Ends the lab and removes all it made
     Down,
@@ -125,6 +135,9 @@ enum Command {
 
 /// A node as people write it: `3`, or by its name, `node3`.
 fn number(text: &str) -> Result<u32, String> {
+    if text == debian::host_name(SERVER) {
+        return Ok(SERVER);
+    }
     let number = text.strip_prefix("node").unwrap_or(text);
     number
         .parse()
@@ -154,7 +167,7 @@ fn run(arguments: Arguments) -> anyhow::Result<std::process::ExitCode> {
     let attach = || Lab::attach(&folder);
     match arguments.command {
         Command::Demo { json, memory } => demo::demo(json, memory, chosen)?,
-        Command::Up { nodes, backend, cpus, memory, bare } => {
+        Command::Up { nodes, backend, cpus, memory, bare, debian, nfs_server, virtual_nodes } => {
             let options = Options {
                 folder: folder.clone(),
                 nodes,
@@ -166,11 +179,18 @@ fn run(arguments: Arguments) -> anyhow::Result<std::process::ExitCode> {
                 raft_heartbeat_ms: tests::lab::RAFT_HEARTBEAT_MS,
                 lifetime: Lifetime::Detached,
             };
+            if let Some(node) = virtual_nodes.iter().find(|node| !(1..=nodes).contains(node)) {
+                anyhow::bail!("--virtual {node}: this lab has nodes 1 to {nodes}");
+            }
             end_at_signal(folder)?;
             let mut say = progress(Instant::now());
-            match backend {
-                Backend::Qemu => Lab::up(&options, &mut say)?,
-                Backend::Process => Lab::up_processes(&options, &mut say)?,
+            match (debian, backend) {
+                (Some(nodes), _) => {
+                    let server = nfs_server.unwrap_or(nodes);
+                    Lab::up_debian(&options, &Debian { nodes, server, virtual_nodes }, &mut say)?
+                }
+                (None, Backend::Qemu) => Lab::up(&options, &mut say)?,
+                (None, Backend::Process) => Lab::up_processes(&options, &mut say)?,
             };
             println!(
                 "The lab is up, in no cluster yet: `deploy/lab --help` shows how to form one. \
@@ -248,10 +268,10 @@ fn status(lab: &Lab, json: bool) -> anyhow::Result<()> {
     let machines = lab.state().backend == Backend::Qemu;
     let cuts = if machines { lab.network_rules()?.cut } else { Default::default() };
     let mut nodes = Vec::new();
-    for node in &lab.state().nodes {
+    for node in lab.state().nodes.iter().chain(&lab.state().server) {
         let on = lab.is_on(node.number)?;
         nodes.push(serde_json::json!({
-            "node": format!("node{}", node.number),
+            "node": debian::host_name(node.number),
             "power": if on { "on" } else { "off" },
             "address": if machines { tests::lab::qemu::address(node.number) } else { "127.0.0.1".into() },
             "api": node.api,
@@ -267,7 +287,7 @@ fn status(lab: &Lab, json: bool) -> anyhow::Result<()> {
         println!("{:8} {:6} {:12} {}", text("node"), text("power"), text("address"), text("api"));
     }
     for (a, b) in cuts {
-        println!("cut: node{a} - node{b}");
+        println!("cut: {} - {}", debian::host_name(a), debian::host_name(b));
     }
     Ok(())
 }

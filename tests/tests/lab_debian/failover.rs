@@ -1,0 +1,157 @@
+//! The owner of an HA VM loses power, loses its network, or is paused.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use tests::lab::handover::Start;
+use tests::lab::wait_until;
+
+use crate::site::{LIMIT, Pool, Site, Vm, ha, next};
+
+/// The promised median time from a power cut until the VM runs on another node.
+const MEDIAN_LIMIT: Duration = Duration::from_secs(15);
+/// A failover that takes this long has waited for the NFS server's lease of 90 s.
+const SINGLE_LIMIT: Duration = Duration::from_secs(40);
+
+/// A failure of a VM's owner, after which the VM has started on another node.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    owner: u32,
+    /// The number of a record that the guest had synced before the failure.
+    synced: u64,
+    /// From the failure until another node ran the VM's process.
+    took: Duration,
+}
+
+fn log_lengths(site: &Site) -> anyhow::Result<Vec<(u32, u64)>> {
+    site.lab.numbers().into_iter().map(|node| Ok((node, site.lab.log_length(node)?))).collect()
+}
+
+fn fail_owner(
+    site: &mut Site,
+    vm: &Vm,
+    fault: impl FnOnce(&mut Site, u32) -> anyhow::Result<()>,
+) -> anyhow::Result<Failure> {
+    let owner = site.lab.owner(1, vm.name())?;
+    let synced = site.wait_writes(vm, 5)?;
+    let logs = log_lengths(site)?;
+    let failed = Instant::now();
+    fault(site, owner)?;
+    let started =
+        site.lab.wait_starts(owner, &[vm.name().to_owned()], &logs).with_context(|| {
+            let shown = site.lab.ctl(next(owner), &["vm", "show", vm.name()]);
+            shown.unwrap_or_else(|error| format!("{error:#}"))
+        })?;
+    let took = started.first().context("no start was seen")?.duration_since(failed);
+    println!("node{owner} failed; {} ran elsewhere after {:.1} s", vm.name(), took.as_secs_f64());
+    Ok(Failure { owner, synced, took })
+}
+
+/// Cuts the owner's power and waits until another node runs the VM.
+pub(crate) fn cut_owner(site: &mut Site, vm: &Vm) -> anyhow::Result<Failure> {
+    let cut = fail_owner(site, vm, |site, owner| site.lab.power_off(owner))?;
+    ensure!(cut.took < SINGLE_LIMIT, "the failover took {:.1} s", cut.took.as_secs_f64());
+    Ok(cut)
+}
+
+/// Checks that the guest boots again and continues after the records that it had synced.
+pub(crate) fn check_recovery(site: &Site, vm: &mut Vm, failure: &Failure) -> anyhow::Result<()> {
+    let old_boot = vm.boot()?;
+    site.wait_new_boot(vm)?;
+    let records = site.records(next(failure.owner), vm)?;
+    let synced = records.iter().find(|record| record.number == failure.synced);
+    ensure!(
+        synced.is_some_and(|record| record.boot_id == old_boot),
+        "record {} was synced before the failure and is lost",
+        failure.synced
+    );
+    let new_boot = vm.boot()?;
+    ensure!(records.last().is_some_and(|last| last.boot_id == new_boot), "no new record arrived");
+    Ok(())
+}
+
+/// Cuts the owner's power `count` times. Every second time, the owner is also the leader.
+pub(crate) fn power_cuts(site: &mut Site, pool: Pool, count: usize) -> anyhow::Result<()> {
+    let mut vm = site.start(pool, ha("web"), 1)?;
+    let mut times = Vec::new();
+    for round in 0..count {
+        site.lab.roles(vm.name(), round % 2 == 1)?;
+        let cut = cut_owner(site, &vm)?;
+        site.lab.power_on(cut.owner)?;
+        check_recovery(site, &mut vm, &cut)?;
+        site.wait_ready()?;
+        times.push(cut.took);
+    }
+    times.sort_unstable();
+    let median = times[count / 2];
+    println!("pool {}: median failover {median:.1?} of {times:.1?}", pool.name());
+    ensure!(count == 1 || median <= MEDIAN_LIMIT, "the median failover took {median:.1?}");
+    site.finish(&vm)
+}
+
+/// Checks that the previous boot wrote nothing beyond the `before` records that it had on the server.
+fn check_no_late_write(site: &Site, vm: &Vm, before: usize) -> anyhow::Result<()> {
+    site.wait_ready()?;
+    site.lab.wait_single_copy(1, &vm.guest)?;
+    site.wait_writes(vm, 20)?;
+    let start = Start { node: site.lab.owner(1, vm.name())?, records: before };
+    let (last, first) = start.check(&site.records(1, vm)?, vm.boot()?)?;
+    println!("the old boot ends at record {}; the new one starts at {}", last.number, first.number);
+    Ok(())
+}
+
+/// The owner is cut off from the nodes and the server while it writes. Its hard mount retransmits
+/// the pending write for as long as its kernel runs.
+pub(crate) fn partition(site: &mut Site, pool: Pool) -> anyhow::Result<()> {
+    let mut vm = site.start(pool, ha("web"), 1)?;
+    site.lab.roles(vm.name(), false)?;
+    let old_boot = vm.boot()?;
+    let failure = fail_owner(site, &vm, |site, owner| site.lab.isolate(owner))?;
+    let records = site.read_records(&vm)?;
+    let before = records.iter().filter(|record| record.boot_id == old_boot).count();
+    // At once: a late write is most likely to survive in the old kernel now.
+    site.lab.heal()?;
+    check_recovery(site, &mut vm, &failure)?;
+    check_no_late_write(site, &vm, before)?;
+    site.finish(&vm)
+}
+
+/// A node that is a VM can be paused together with its watchdog, so its lock must not be passed.
+/// The HA VM waits until the server expires the lock.
+pub(crate) fn paused_owner(site: &mut Site) -> anyhow::Result<()> {
+    const OWNER: u32 = 3;
+    power_cycle(site, OWNER, true)?;
+    let mut vm = site.start(Pool::Nfs, ha("web"), OWNER)?;
+    let watcher = site.lab.roles(vm.name(), false)?.watcher;
+    let synced = site.wait_writes(&vm, 5)?;
+    site.lab.pause(OWNER)?;
+    let paused = Instant::now();
+    let mut reason = None;
+    wait_until(LIMIT, "the VM runs on another node", || {
+        let shown = site.lab.vm(watcher, vm.name())?;
+        ensure!(shown.phase != "error", "the wait ended in `error`: {}", shown.message);
+        if matches!(&*shown.phase, "starting" | "unplaceable") && shown.message.contains("lock") {
+            reason = Some(shown.message);
+        }
+        Ok(shown.phase == "started" && shown.node != format!("node{OWNER}"))
+    })?;
+    let took = paused.elapsed();
+    let reason = reason.context("the VM was never shown as waiting for the lock")?;
+    println!("{} waited {took:.1?}: {reason}", vm.name());
+    ensure!(took > SINGLE_LIMIT, "the lock of a paused node was passed after {took:.1?}");
+    let old_boot = vm.boot()?;
+    check_recovery(site, &mut vm, &Failure { owner: OWNER, synced, took })?;
+    let records = site.records(watcher, &vm)?;
+    site.lab.resume(OWNER)?;
+    let before = records.iter().filter(|record| record.boot_id == old_boot).count();
+    check_no_late_write(site, &vm, before)?;
+    site.finish(&vm)?;
+    power_cycle(site, OWNER, false)
+}
+
+fn power_cycle(site: &mut Site, node: u32, is_virtual: bool) -> anyhow::Result<()> {
+    site.lab.power_off(node)?;
+    site.lab.set_virtual(node, is_virtual)?;
+    site.lab.power_on(node)?;
+    site.wait_ready()
+}

@@ -1,0 +1,73 @@
+//! Holdfast as it is installed: Debian nodes with systemd and the holdfast package, the default
+//! lease, and a kernel NFS server at its defaults. Each test boots one site and plays its scenarios
+//! there. `HOLDFAST_SCENARIOS` selects scenarios by parts of their names.
+
+mod failover;
+mod operations;
+mod outages;
+mod site;
+mod storage;
+
+use site::{Pool, Site};
+use tests::lab::debian::Release;
+use tests::lab::scenario::{CHOICE_VARIABLE, Scenario, play, requested};
+
+#[test]
+fn smoke() -> anyhow::Result<()> {
+    let mut site = Site::boot(Release::oldest_usable())?;
+    let mut vm = site.start(Pool::Nfs, site::ha("web"), 1)?;
+    operations::migrate(&site, &vm, 2)?;
+    let cut = failover::cut_owner(&mut site, &vm)?;
+    failover::check_recovery(&site, &mut vm, &cut)?;
+    site.lab.down()
+}
+
+#[test]
+fn full_debian_12() -> anyhow::Result<()> {
+    run(
+        Release::Bookworm,
+        &[
+            ("node-check", operations::node_check),
+            ("migration-nfs", |site| operations::migration(site, Pool::Nfs)),
+            ("partition", |site| failover::partition(site, Pool::Nfs)),
+            ("site-power-cut", outages::site_power_cut),
+            ("storage-nfs4", |site| storage::thin_disk(site, Pool::Nfs)),
+            ("storage-nfs3", |site| storage::thin_disk(site, Pool::Nfs3)),
+            ("failover-nfs3", |site| failover::power_cuts(site, Pool::Nfs3, 1)),
+            ("migration-shared-dir", |site| operations::migration(site, Pool::SharedDir)),
+            ("failover-median-shared-dir", |site| failover::power_cuts(site, Pool::SharedDir, 5)),
+            ("server-restart", outages::server_restart),
+            ("leader-reboot", outages::leader_reboot),
+            ("package", operations::package),
+            ("paused-owner", failover::paused_owner),
+        ],
+    )
+}
+
+#[test]
+fn full_debian_13() -> anyhow::Result<()> {
+    run(
+        Release::Trixie,
+        &[
+            ("node-check", operations::node_check),
+            ("failover-median-nfs", |site| failover::power_cuts(site, Pool::Nfs, 5)),
+            ("migration-shared-dir", |site| operations::migration(site, Pool::SharedDir)),
+            ("failover-shared-dir", |site| failover::power_cuts(site, Pool::SharedDir, 1)),
+        ],
+    )
+}
+
+fn run(release: Release, scenarios: &[Scenario<Site>]) -> anyhow::Result<()> {
+    if release < Release::oldest_usable() {
+        tests::skip::this_test(&format!("programs built here do not run on Debian {release}"));
+        return Ok(());
+    }
+    let has_choice = std::env::var(CHOICE_VARIABLE).is_ok_and(|choice| !choice.is_empty());
+    if has_choice && requested(scenarios).is_empty() {
+        tests::skip::this_test(&format!("{CHOICE_VARIABLE} selects none of its scenarios"));
+        return Ok(());
+    }
+    let mut site = Site::boot(release)?;
+    play(&mut site, scenarios)?;
+    site.lab.down()
+}

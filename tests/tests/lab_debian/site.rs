@@ -1,0 +1,262 @@
+//! Three Debian nodes in a cluster, their NFS server, and the pools and VMs that scenarios use.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use tests::guest::client::Status;
+use tests::guest::records::Record;
+use tests::lab::debian::{Debian, EXPORT, Release, SERVER};
+use tests::lab::exec::Output;
+use tests::lab::guest::Guest;
+use tests::lab::scenario::Stage;
+use tests::lab::{Lab, Options, assets, qemu, wait_until};
+
+/// The limit for each step. It is longer than the NFS server's lease and grace period of 90 s.
+pub(crate) const LIMIT: Duration = Duration::from_secs(240);
+
+/// How the nodes reach a directory of the NFS server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pool {
+    /// `--kind shared-dir` on a mount from `/etc/fstab` with default options.
+    SharedDir,
+    /// `--kind nfs`.
+    Nfs,
+    /// `--kind nfs --nfs-version 3`.
+    Nfs3,
+}
+
+impl Pool {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::SharedDir => "dir",
+            Self::Nfs => "nfs4",
+            Self::Nfs3 => "nfs3",
+        }
+    }
+
+    /// The pool's directory on the server.
+    pub(crate) fn export(self) -> String {
+        format!("{EXPORT}/{}", self.name())
+    }
+}
+
+/// A VM to start.
+#[derive(Debug)]
+pub(crate) struct Spec {
+    name: &'static str,
+    ha: bool,
+    pub(crate) disk_mib: u64,
+    /// Settings for the guest's probe.
+    pub(crate) cmdline: &'static str,
+}
+
+/// An HA VM that writes numbered records.
+pub(crate) fn ha(name: &'static str) -> Spec {
+    Spec { name, ha: true, disk_mib: 16, cmdline: "" }
+}
+
+/// The same without HA.
+pub(crate) fn plain(name: &'static str) -> Spec {
+    Spec { ha: false, ..ha(name) }
+}
+
+/// A started VM.
+#[derive(Debug)]
+pub(crate) struct Vm {
+    pub(crate) guest: Guest,
+    pub(crate) pool: Pool,
+    /// The guest's current boot.
+    pub(crate) boot_id: String,
+}
+
+impl Vm {
+    pub(crate) fn name(&self) -> &str {
+        &self.guest.name
+    }
+
+    /// The disk image on the server.
+    pub(crate) fn image(&self) -> String {
+        format!("{}/{}.raw", self.pool.export(), self.name())
+    }
+
+    /// The boot id as records hold it.
+    pub(crate) fn boot(&self) -> anyhow::Result<[u8; 16]> {
+        Ok(u128::from_str_radix(&self.boot_id.replace('-', ""), 16)?.to_be_bytes())
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Site {
+    pub(crate) lab: Lab,
+    /// The pools created so far.
+    pools: Vec<Pool>,
+    /// The last octet of the newest guest's address.
+    last_host: u8,
+}
+
+impl Stage for Site {
+    fn check_whole(&mut self) -> anyhow::Result<()> {
+        self.wait_ready()?;
+        let left = self.lab.vm_processes()?;
+        ensure!(left.is_empty(), "VM processes are left on nodes {left:?}");
+        Ok(())
+    }
+}
+
+impl Site {
+    pub(crate) fn boot(release: Release) -> anyhow::Result<Self> {
+        let started = Instant::now();
+        let mut say = |text: &str| println!("[{:6.1} s] {text}", started.elapsed().as_secs_f64());
+        let image = assets::guest_image()?;
+        let lab = Lab::up_debian(&Options::temporary(3), &Debian::new(release), &mut say)?;
+        std::fs::copy(image.kernel, lab.shared().join("vmlinuz"))?;
+        std::fs::copy(image.initrd, lab.shared().join("guest.cpio"))?;
+        std::fs::create_dir(lab.shared().join("pool"))?;
+        lab.form_cluster(&mut say)?;
+        lab.ctl(1, &["network", "create", "lan", "--bridge", "hfbr0"])?;
+        say("the cluster is ready");
+        Ok(Self { lab, pools: Vec::new(), last_host: 100 })
+    }
+
+    /// Waits until all machines have booted, all nodes are online, and all pools are mounted.
+    pub(crate) fn wait_ready(&self) -> anyhow::Result<()> {
+        self.lab.machines().into_iter().try_for_each(|number| self.lab.wait_booted(number))?;
+        self.lab.wait_healthy(1)?;
+        self.pools.iter().try_for_each(|pool| self.wait_mounted(*pool))
+    }
+
+    fn wait_mounted(&self, pool: Pool) -> anyhow::Result<()> {
+        let version = if pool == Pool::Nfs3 { "3" } else { "4.2" };
+        let mounted = format!("grep -q ':{} .*vers={version},' /proc/mounts", pool.export());
+        for node in self.lab.numbers() {
+            let what = format!("node{node} has mounted pool {} with NFS {version}", pool.name());
+            wait_until(LIMIT, &what, || Ok(self.lab.sh(node, &mounted).is_ok()))?;
+        }
+        Ok(())
+    }
+
+    /// Creates the pool, with the guest's kernel and initramfs, unless it exists.
+    pub(crate) fn provide(&mut self, pool: Pool) -> anyhow::Result<()> {
+        if self.pools.contains(&pool) {
+            return Ok(());
+        }
+        let (server, export) = (qemu::address(SERVER), pool.export());
+        let fill =
+            format!("mkdir {export} && cp /shared/vmlinuz /shared/guest.cpio {export} && sync");
+        self.lab.sh(SERVER, &fill)?;
+        let mut create = vec!["storage", "create", pool.name()];
+        if pool == Pool::SharedDir {
+            let mount = format!(
+                "mkdir /mnt/vms && echo '{server}:{export} /mnt/vms nfs defaults 0 0' >>/etc/fstab \
+                 && sync && systemctl daemon-reload && mount /mnt/vms"
+            );
+            for node in self.lab.numbers() {
+                self.lab.sh(node, &mount)?;
+            }
+            create.extend(["--kind", "shared-dir", "--path", "/mnt/vms"]);
+        } else {
+            create.extend(["--kind", "nfs", "--server", &server, "--export", &export]);
+        }
+        if pool == Pool::Nfs3 {
+            create.extend(["--nfs-version", "3"]);
+        }
+        self.lab.ctl(1, &create)?;
+        self.pools.push(pool);
+        self.wait_mounted(pool)
+    }
+
+    /// Starts a VM on a node and waits until its guest answers.
+    pub(crate) fn start(&mut self, pool: Pool, spec: Spec, node: u32) -> anyhow::Result<Vm> {
+        self.provide(pool)?;
+        self.last_host += 1;
+        let name = format!("{}-{}", spec.name, self.last_host);
+        // No memory check: emulated nodes need their CPU time to keep the default lease.
+        let guest = Guest { ha: spec.ha, checked_mib: 0, ..Guest::new(&name, self.last_host) };
+        let document = guest
+            .document()
+            .replace("\"shared/", &format!("\"{}/", pool.name()))
+            .replace("size = \"16MiB\"", &format!("size = \"{}MiB\"", spec.disk_mib))
+            .replace("cmdline = \"", &format!("cmdline = \"{} ", spec.cmdline));
+        self.lab.create_vm(node, &name, &document, Some(node))?;
+        let boot_id = self.lab.await_guest(SERVER, &guest, LIMIT)?.boot_id;
+        Ok(Vm { guest, pool, boot_id })
+    }
+
+    /// Stops a VM, checks its records, and deletes it.
+    pub(crate) fn finish(&self, vm: &Vm) -> anyhow::Result<()> {
+        let written = self.status(vm)?.last_record;
+        self.lab.ctl(1, &["vm", "stop", vm.name()])?;
+        let on_disk = self.read_records(vm)?.last().map_or(0, |record| record.number);
+        ensure!(
+            on_disk >= written,
+            "{} synced {written} records; its disk has {on_disk}",
+            vm.name()
+        );
+        self.lab.ctl(1, &["vm", "delete", vm.name()]).map(drop)
+    }
+
+    /// The guest's status. Fails if the guest has rebooted or has had a disk error.
+    pub(crate) fn status(&self, vm: &Vm) -> anyhow::Result<Status> {
+        let status = self.lab.await_guest(SERVER, &vm.guest, LIMIT)?;
+        ensure!(status.boot_id == vm.boot_id, "{} was restarted", vm.name());
+        ensure!(status.disk_error.is_empty(), "{}: {}", vm.name(), status.disk_error);
+        Ok(status)
+    }
+
+    /// Waits until the guest has synced `count` more records, and returns the last one's number.
+    pub(crate) fn wait_writes(&self, vm: &Vm, count: u64) -> anyhow::Result<u64> {
+        let mut last = self.status(vm)?.last_record;
+        let wanted = last + count;
+        wait_until(LIMIT, &format!("{} writes {count} records", vm.name()), || {
+            // Asking costs the emulated guest more than a record does.
+            std::thread::sleep(Duration::from_millis(500));
+            last = self.status(vm)?.last_record;
+            Ok(last >= wanted)
+        })?;
+        Ok(last)
+    }
+
+    /// Waits until the guest has booted again and writes records.
+    pub(crate) fn wait_new_boot(&self, vm: &mut Vm) -> anyhow::Result<()> {
+        let boot_id = self.lab.await_guest(SERVER, &vm.guest, LIMIT)?.boot_id;
+        ensure!(boot_id != vm.boot_id, "the previous boot of {} still answers", vm.name());
+        vm.boot_id = boot_id;
+        self.wait_writes(vm, 1).map(drop)
+    }
+
+    /// Reads and checks the records on the server's disk. The guest must not be writing.
+    pub(crate) fn read_records(&self, vm: &Vm) -> anyhow::Result<Vec<Record>> {
+        self.lab.exec(SERVER, &["cp", "--sparse=always", &vm.image(), "/shared/pool/"])?;
+        self.lab.records(&vm.guest)
+    }
+
+    /// Pauses a running VM to read and check its records.
+    pub(crate) fn records(&self, asked: u32, vm: &Vm) -> anyhow::Result<Vec<Record>> {
+        self.lab.ctl(asked, &["vm", "pause", vm.name()])?;
+        let records = self.read_records(vm)?;
+        self.lab.ctl(asked, &["vm", "resume", vm.name()])?;
+        Ok(records)
+    }
+
+    /// Runs a shell command that may take longer than [`Lab::sh`] allows.
+    pub(crate) fn sh(&self, number: u32, line: &str) -> anyhow::Result<String> {
+        let output = self.lab.run(number, &["sh", "-c", line], b"", LIMIT).and_then(Output::ok);
+        output.with_context(|| format!("machine {number}: {line}"))
+    }
+
+    /// Identifies the current boot of a machine.
+    pub(crate) fn machine_boot(&self, number: u32) -> anyhow::Result<String> {
+        self.lab.exec(number, &["cat", "/proc/sys/kernel/random/boot_id"])
+    }
+
+    /// A VM's node and generation. They change when the VM moves or is recovered.
+    pub(crate) fn placement(&self, vm: &Vm) -> anyhow::Result<(String, u64)> {
+        let shown = self.lab.vm(1, vm.name())?;
+        Ok((shown.node, shown.generation))
+    }
+}
+
+/// The node after this one.
+pub(crate) fn next(node: u32) -> u32 {
+    node % 3 + 1
+}
