@@ -167,14 +167,15 @@ impl Lab {
         self.state.server.iter().map(|server| server.number).chain(self.numbers()).collect()
     }
 
-    /// Waits until systemd has finished booting a Debian machine, even if some units failed.
+    /// Waits until systemd and udev have finished booting a Debian machine, even if some units failed.
     ///
     /// # Errors
     /// If that takes longer than [`BOOT`].
     pub fn wait_booted(&self, number: u32) -> anyhow::Result<()> {
         self.wait_up(number, BOOT)?;
         wait_until(BOOT, &format!("{} has booted", host_name(number)), || {
-            let state = self.run(number, &["systemctl", "is-system-running", "--wait"], b"", BOOT);
+            let ask = "udevadm settle; systemctl is-system-running --wait";
+            let state = self.run(number, &["sh", "-c", ask], b"", BOOT);
             Ok(state.is_ok_and(|state| matches!(state.stdout.trim(), "running" | "degraded")))
         })
     }

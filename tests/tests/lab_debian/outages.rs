@@ -34,9 +34,11 @@ pub(crate) fn server_restart(site: &mut Site) -> anyhow::Result<()> {
     vms.iter().try_for_each(|vm| site.finish(vm))
 }
 
-/// All machines lose power. The server returns only after the nodes have a quorum again.
+/// All machines lose power. The server returns only after the nodes have a quorum again,
+/// and so after their mounts from `/etc/fstab` have timed out.
 pub(crate) fn site_power_cut(site: &mut Site) -> anyhow::Result<()> {
-    let mut vms = [site.start(Pool::Nfs, ha("web"), 1)?, site.start(Pool::Nfs, plain("db"), 2)?];
+    let mut vms =
+        [site.start(Pool::SharedDir, ha("web"), 1)?, site.start(Pool::Nfs, plain("db"), 2)?];
     let synced = [site.wait_writes(&vms[0], 5)?, site.wait_writes(&vms[1], 5)?];
     for number in site.lab.machines() {
         site.lab.power_off(number)?;
@@ -61,10 +63,6 @@ pub(crate) fn site_power_cut(site: &mut Site) -> anyhow::Result<()> {
         let records = site.records(1, vm)?;
         let kept = records.iter().any(|one| one.number == synced && one.boot_id == old_boot);
         ensure!(kept, "record {synced} of {} was synced and is lost", vm.name());
-    }
-    // systemd does not retry an fstab mount that timed out. Other scenarios need it.
-    for node in site.lab.numbers() {
-        site.sh(node, "mount -a -t nfs")?;
     }
     vms.iter().try_for_each(|vm| site.finish(vm))
 }

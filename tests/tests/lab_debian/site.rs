@@ -43,8 +43,8 @@ impl Pool {
 /// A VM to start.
 #[derive(Debug)]
 pub(crate) struct Spec {
-    name: &'static str,
-    ha: bool,
+    pub(crate) name: &'static str,
+    pub(crate) ha: bool,
     pub(crate) disk_mib: u64,
     /// Settings for the guest's probe.
     pub(crate) cmdline: &'static str,
