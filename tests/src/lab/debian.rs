@@ -155,8 +155,7 @@ impl Lab {
             != (LEASE_MS, RAFT_HEARTBEAT_MS)
         {
             // With default timing, a node keeps the configuration file of the package.
-            let config = up::agent_config(number, &qemu::address(number), &self.state);
-            write("etc/holdfast/node-agent.toml", &config)?;
+            write("etc/holdfast/node-agent.toml", &up::timing_config(&self.state))?;
         }
         Ok(())
     }

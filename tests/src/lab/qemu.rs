@@ -77,9 +77,10 @@ fn cpu_arguments(state: &State, number: u32) -> Vec<String> {
 fn system_arguments(state: &State, number: u32) -> [String; 6] {
     let (options, log, disk) = if state.debian.is_some() {
         // The timer check fails on a busy host, and a kernel skips it only if it sees a hypervisor.
-        // Self-tests and the setup of tracing take seconds on an emulated CPU.
+        // Self-tests, tracing and unused security modules cost an emulated CPU much time.
         let options =
             "net.ifnames=0 no_timer_check tsc=reliable cryptomgr.notests systemd.show_status=0 \
+             lsm=landlock,yama audit=0 init_on_alloc=0 \
              initcall_blacklist=ftrace_check_for_weak_functions,tracer_init_tracefs,trace_eval_init"
                 .to_owned();
         (options, "virtconsole", "file=root.qcow2,format=qcow2")

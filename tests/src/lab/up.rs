@@ -254,15 +254,22 @@ fn free_ports(count: u32) -> anyhow::Result<Vec<SocketAddr>> {
 }
 
 /// The agent's configuration in a node.
-pub(super) fn agent_config(number: u32, address: &str, state: &State) -> String {
+fn agent_config(number: u32, address: &str, state: &State) -> String {
+    format!(
+        "node_name = \"node{number}\"\nadvertise = \"{address}:7400\"\n\
+         enrol_advertise = \"{address}:7401\"\nmigration_address = \"{address}\"\n{}",
+        timing_config(state)
+    )
+}
+
+/// The `[timing]` table of the agent's configuration.
+pub(super) fn timing_config(state: &State) -> String {
     let State { lease_ms, raft_heartbeat_ms, .. } = state;
     // As the agent's defaults are to each other.
     let [election_min_ms, election_max_ms, quorum_wait_ms] =
         [2, 4, 14].map(|heartbeats| heartbeats * raft_heartbeat_ms);
     format!(
-        "node_name = \"node{number}\"\nadvertise = \"{address}:7400\"\n\
-         enrol_advertise = \"{address}:7401\"\nmigration_address = \"{address}\"\n\
-         [timing]\nlease_ms = {lease_ms}\nraft_heartbeat_ms = {raft_heartbeat_ms}\n\
+        "[timing]\nlease_ms = {lease_ms}\nraft_heartbeat_ms = {raft_heartbeat_ms}\n\
          election_min_ms = {election_min_ms}\nelection_max_ms = {election_max_ms}\n\
          quorum_wait_ms = {quorum_wait_ms}\n"
     )

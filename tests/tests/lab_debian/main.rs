@@ -1,5 +1,5 @@
-//! Holdfast as it is installed: Debian nodes with systemd and the holdfast package, the default
-//! lease, and a kernel NFS server at its defaults. Each test boots one site and plays its scenarios
+//! Holdfast as it is installed: Debian nodes with systemd and the holdfast package, and a
+//! kernel NFS server at its defaults. Each test boots one site and plays its scenarios
 //! there. `HOLDFAST_SCENARIOS` selects scenarios by parts of their names.
 
 mod failover;
@@ -9,12 +9,13 @@ mod site;
 mod storage;
 
 use site::{Pool, Site};
+use tests::lab::LEASE_MS;
 use tests::lab::debian::Release;
 use tests::lab::scenario::{CHOICE_VARIABLE, Scenario, play, requested};
 
 #[test]
 fn smoke() -> anyhow::Result<()> {
-    let mut site = Site::boot(Release::oldest_usable())?;
+    let mut site = Site::boot(Release::oldest_usable(), LEASE_MS)?;
     let mut vm = site.start(Pool::Nfs, site::ha("web"), 1)?;
     operations::migrate(&site, &vm, 2)?;
     let cut = failover::cut_owner(&mut site, &vm)?;
@@ -26,19 +27,17 @@ fn smoke() -> anyhow::Result<()> {
 fn full_debian_12() -> anyhow::Result<()> {
     run(
         Release::Bookworm,
+        LEASE_MS,
         &[
             ("node-check", operations::node_check),
             ("migration-nfs", |site| operations::migration(site, Pool::Nfs)),
             ("partition", |site| failover::partition(site, Pool::Nfs)),
-            ("storage-nfs4", |site| storage::thin_disk(site, Pool::Nfs)),
-            ("storage-nfs3", |site| storage::thin_disk(site, Pool::Nfs3)),
             ("failover-nfs3", |site| failover::power_cuts(site, Pool::Nfs3, 1)),
             ("migration-shared-dir", |site| operations::migration(site, Pool::SharedDir)),
             ("failover-median-shared-dir", |site| failover::power_cuts(site, Pool::SharedDir, 5)),
             ("server-restart", outages::server_restart),
             ("site-power-cut", outages::site_power_cut),
             ("leader-reboot", outages::leader_reboot),
-            ("package", operations::package),
             ("paused-owner", failover::paused_owner),
         ],
     )
@@ -48,6 +47,7 @@ fn full_debian_12() -> anyhow::Result<()> {
 fn full_debian_13() -> anyhow::Result<()> {
     run(
         Release::Trixie,
+        LEASE_MS,
         &[
             ("node-check", operations::node_check),
             ("failover-median-nfs", |site| failover::power_cuts(site, Pool::Nfs, 5)),
@@ -57,7 +57,21 @@ fn full_debian_13() -> anyhow::Result<()> {
     )
 }
 
-fn run(release: Release, scenarios: &[Scenario<Site>]) -> anyhow::Result<()> {
+/// On an emulated node, restarting the agent takes longer than the default lease allows.
+#[test]
+fn full_long_lease() -> anyhow::Result<()> {
+    run(
+        Release::oldest_usable(),
+        4 * LEASE_MS,
+        &[
+            ("package", operations::package),
+            ("storage-nfs4", |site| storage::thin_disk(site, Pool::Nfs)),
+            ("storage-nfs3", |site| storage::thin_disk(site, Pool::Nfs3)),
+        ],
+    )
+}
+
+fn run(release: Release, lease_ms: u64, scenarios: &[Scenario<Site>]) -> anyhow::Result<()> {
     if release < Release::oldest_usable() {
         tests::skip::this_test(&format!("programs built here do not run on Debian {release}"));
         return Ok(());
@@ -67,7 +81,7 @@ fn run(release: Release, scenarios: &[Scenario<Site>]) -> anyhow::Result<()> {
         tests::skip::this_test(&format!("{CHOICE_VARIABLE} selects none of its scenarios"));
         return Ok(());
     }
-    let mut site = Site::boot(release)?;
+    let mut site = Site::boot(release, lease_ms)?;
     play(&mut site, scenarios)?;
     site.lab.down()
 }

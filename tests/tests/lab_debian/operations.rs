@@ -1,5 +1,7 @@
 //! An operator checks nodes, migrates a VM, and reinstalls and removes the package.
 
+use std::time::{Duration, Instant};
+
 use anyhow::ensure;
 use tests::lab::wait_until;
 
@@ -49,10 +51,15 @@ pub(crate) fn package(site: &mut Site) -> anyhow::Result<()> {
 
     site.sh(NODE, &format!("{APT} install --reinstall ./holdfast_*.deb"))?;
     ensure!(site.lab.agent_pid(NODE)? != agent, "the reinstallation did not restart the agent");
+    let reinstalled = Instant::now();
     let refusal = site.sh(NODE, &format!("! ({APT} remove holdfast) 2>&1"))?;
     ensure!(refusal.contains("VMs are running on this node"), "{refusal}");
-    // Longer than the lease, so the new agent must have renewed it.
-    site.wait_writes(&vms[0], 100)?;
+    // The HA VM has outlived the old agent's lease only once that much time has passed.
+    let lease = Duration::from_millis(site.lab.state().lease_ms);
+    wait_until(LIMIT, "the old agent's lease has expired", || {
+        site.wait_writes(&vms[0], 10)?;
+        Ok(reinstalled.elapsed() > lease)
+    })?;
     ensure!(site.lab.vm_pids(NODE)? == processes, "the VM processes changed");
     vms.iter().try_for_each(|vm| site.finish(vm))?;
 

@@ -104,11 +104,13 @@ impl Stage for Site {
 }
 
 impl Site {
-    pub(crate) fn boot(release: Release) -> anyhow::Result<Self> {
+    pub(crate) fn boot(release: Release, lease_ms: u64) -> anyhow::Result<Self> {
         let started = Instant::now();
         let mut say = |text: &str| println!("[{:6.1} s] {text}", started.elapsed().as_secs_f64());
         let image = assets::guest_image()?;
-        let lab = Lab::up_debian(&Options::temporary(3), &Debian::new(release), &mut say)?;
+        // An emulated node that starts a VM misses Raft's default deadline of 250 ms for seconds.
+        let options = Options { lease_ms, ..Options::crowded(3) };
+        let lab = Lab::up_debian(&options, &Debian::new(release), &mut say)?;
         std::fs::copy(image.kernel, lab.shared().join("vmlinuz"))?;
         std::fs::copy(image.initrd, lab.shared().join("guest.cpio"))?;
         std::fs::create_dir(lab.shared().join("pool"))?;
@@ -127,7 +129,13 @@ impl Site {
 
     fn wait_mounted(&self, pool: Pool) -> anyhow::Result<()> {
         let version = if pool == Pool::Nfs3 { "3" } else { "4.2" };
-        let mounted = format!("grep -q ':{} .*vers={version},' /proc/mounts", pool.export());
+        // Reading the guest's boot files fills the page cache. Otherwise each first start would wait
+        // seconds for 20 MB to cross the emulated network.
+        let mounted = format!(
+            "line=$(grep ':{} .*vers={version},' /proc/mounts) && set -- $line \
+             && cat $2/vmlinuz $2/guest.cpio >/dev/null",
+            pool.export()
+        );
         for node in self.lab.numbers() {
             let what = format!("node{node} has mounted pool {} with NFS {version}", pool.name());
             wait_until(LIMIT, &what, || Ok(self.lab.sh(node, &mounted).is_ok()))?;
