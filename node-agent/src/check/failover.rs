@@ -1,6 +1,7 @@
 //! Estimates how long after this node's death its HA VMs start on another node.
 
-use proto::record::NodeRecord;
+use ha_manager::locks::pass_after_ms;
+use proto::record::{EndProof, NodeRecord};
 
 use super::host::Protection;
 use super::{Finding, pools};
@@ -50,13 +51,18 @@ pub(super) fn check(
         let found = "none: no other node can run VMs";
         return vec![Finding::warning(found, "add a node with KVM, or fix KVM on the other nodes")];
     }
-    let lease_s = timing.lease_ms.div_ceil(1000);
-    let leader_s = (timing.lease_ms + 2 * timing.election_max_ms).div_ceil(1000);
+    let is_reset = protection.watchdog.is_some() && !protection.in_vm;
+    let passes_locks =
+        is_reset && !protection.power_fencing && pools.iter().any(|it| it.nfs_version.is_some());
+    let lease = ha_manager::Timing::new(timing.lease_ms).ok().filter(|_| passes_locks);
+    let delay_ms = lease.and_then(|lease| pass_after_ms(lease, EndProof::Watchdog));
+    let after_ms = timing.lease_ms + delay_ms.unwrap_or(0);
+    let lease_s = after_ms.div_ceil(1000);
+    let leader_s = (after_ms + 2 * timing.election_max_ms).div_ceil(1000);
     let mut found = format!("about {lease_s} s, or {leader_s} s if this node is the leader");
     if protection.power_fencing {
         found += ", provided that power fencing works (`clusterctl node fence NODE --test`)";
     }
-    let is_reset = protection.watchdog.is_some() && !protection.in_vm;
     if protection.power_fencing || is_reset {
         return vec![Finding::ok(found)];
     }
@@ -112,8 +118,8 @@ mod tests {
         let nested = Protection { in_vm: true, ..metal.clone() };
         let fenced = Protection { power_fencing: true, ..nested.clone() };
         let waived = Protection { waived: true, ..Protection::default() };
-        for quick in [&metal, &fenced] {
-            assert_eq!(estimate(quick, HEALTHY, "3"), (Level::Ok, "about 10 s".into()));
+        for (quick, time) in [(&metal, "about 15 s"), (&fenced, "about 10 s")] {
+            assert_eq!(estimate(quick, HEALTHY, "3"), (Level::Ok, time.into()));
         }
         for slow in [&nested, &waived] {
             let wait = "about 90 s for VMs in pool nas".into();

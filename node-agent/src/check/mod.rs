@@ -77,6 +77,12 @@ impl Report {
     }
 }
 
+async fn bridge(name: String) -> Vec<Finding> {
+    let problems = tokio::task::spawn_blocking(move || crate::network::bridge_problems(&name));
+    let problems = problems.await.unwrap_or_default().into_iter();
+    problems.map(|problem| Finding::warning(problem.cause, problem.remedy)).collect()
+}
+
 /// Runs all checks. `node` is `None` before the node belongs to a cluster. Needs no quorum.
 pub(crate) async fn run(
     config: &Arc<Config>,
@@ -107,6 +113,11 @@ pub(crate) async fn run(
     report.add("cpu", cpu::check(&crate::hardware::cpuid(), &others));
     report.add("firmware", host::firmware(config));
     report.add("watchdog", host::watchdog(&protection));
+    if let Some(node) = node {
+        for network in node.store.networks(Consistency::Stale).await? {
+            report.add(&format!("network {}", network.name), bridge(network.bridge).await);
+        }
+    }
     for pool in &pools {
         report.add(&format!("pool {}", pool.name), pool.findings.clone());
     }

@@ -236,6 +236,10 @@ impl Supervisor {
             Err(_) => return Err(lost("was not ready in time and was killed")),
             Ok(Err(error)) => {
                 let ended = attempt.process.as_ref().map(ProcessHandle::reap_soon);
+                // Not the VM's fault: it is started again once the node has a lease.
+                if ExitRecord::read(&files.exit_record()) == Some(ExitRecord::Lease) {
+                    return Err(StartError::NoLease(name.clone()));
+                }
                 return Err(lost(&match ended.flatten() {
                     Some(WaitStatus::Exited(_, 0)) => "ended".to_owned(),
                     Some(WaitStatus::Exited(_, code)) => format!("exited with status {code}"),
@@ -448,7 +452,6 @@ fn open_log(path: &PathBuf) -> Result<File, VmError> {
 /// Why a process ended before it was ready, as far as it said, and where to find more.
 fn explain(files: &Files) -> String {
     let reason = match ExitRecord::read(&files.exit_record()) {
-        Some(ExitRecord::Lease) => "its lease deadline passed while it was starting".to_owned(),
         Some(record) => record.to_string(),
         None => "it gave no reason".to_owned(),
     };

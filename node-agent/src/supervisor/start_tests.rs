@@ -156,10 +156,6 @@ async fn a_process_that_ends_early_is_explained_without_its_log_lines() {
     let files = supervisor.files(&web);
     let record = format!(r#"echo '{{"reason":"lease"}}' >{}"#, files.exit_record().display());
     for (script, said) in [
-        (
-            record.as_str(),
-            "ended before it was ready: its lease deadline passed while it was starting",
-        ),
         ("exit 3", "exited with status 3 before it was ready: it gave no reason"),
         ("kill -KILL $$", "was killed by SIGKILL before it was ready: it gave no reason"),
     ] {
@@ -170,4 +166,8 @@ async fn a_process_that_ends_early_is_explained_without_its_log_lines() {
         let expected = format!("VM `web`: its process {said}; see {} on the node", log.display());
         assert_eq!(error.to_string(), expected);
     }
+    fs::write(folder.path().join("says-nothing"), format!("#!/bin/sh\nread -r go\n{record}\n"))
+        .unwrap();
+    let error = supervisor.start(launch(&web, false)).await.unwrap_err();
+    assert!(matches!(error, StartError::NoLease(_)), "no failed start: {error}");
 }

@@ -161,7 +161,7 @@ impl World {
             cpuid: Vec::new(),
             arch_capabilities: None,
             watchdog: if spec.watchdog { "model".to_owned() } else { String::new() },
-            watchdog_reset_ms: 0,
+            watchdog_reset_ms: self.timing.watchdog_timeout_s() * 1000,
             ha_without_watchdog: spec.ha_without_watchdog,
             in_vm: spec.in_vm,
             kvm: if spec.kvm { "model" } else { "none" }.to_owned(),
