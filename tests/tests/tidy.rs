@@ -490,22 +490,22 @@ fn the_rules_find_what_they_look_for() {
 
 #[test]
 fn what_the_unit_points_to_is_installed() {
-    let readme = read(&root().join("README.md"));
+    let packaging = read(&root().join("deploy/deb"));
     let unit = read(&root().join("deploy/systemd/holdfast-node-agent.service"));
     let value = |key: &str| {
         let line = unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
         line.unwrap_or_else(|| panic!("the unit has no {key}")).to_owned()
     };
-    let documentation = value("Documentation");
-    let page = documentation.strip_prefix("file:").expect("a local page");
-    for path in [page, "/etc/systemd/system/", "/etc/holdfast/node-agent.toml"] {
-        assert!(readme.contains(path), "the README's installation does not put {path} there");
+    for page in value("Documentation").split(' ') {
+        let page = page.strip_prefix("man:").and_then(|page| page.strip_suffix(')'));
+        let (program, section) = page.and_then(|page| page.split_once('(')).expect("a man page");
+        let made = format!("manpages.py\" \"$programs/{program}\" {section} ");
+        assert!(packaging.contains(&made), "deploy/deb makes no {program}({section})");
     }
-    let program = value("ExecStart");
-    let folder = Path::new(&program).parent().and_then(Path::to_str).expect("an absolute path");
-    assert!(readme.contains(&format!("clusterctl {folder}/")), "{program} is not installed");
-    // Where the agent looks for it.
-    assert!(
-        readme.contains("target/dist/node-agent target/dist/holdfast-vm target/dist/clusterctl")
-    );
+    let start = value("ExecStart");
+    // The agent looks for holdfast-vm beside itself.
+    for program in [start.strip_prefix("/usr/bin/").expect("it is in /usr/bin"), "holdfast-vm"] {
+        let added = format!("add_program \"$1\" {program}\n");
+        assert!(packaging.contains(&added), "deploy/deb does not install {program}");
+    }
 }
