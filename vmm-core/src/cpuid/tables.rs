@@ -26,8 +26,14 @@ const INTEL_AVX512_PKRU: [Row; 4] = [
 const INVARIANT_TSC: Row = (0x8000_0007, None, [0, 0, 0, 0x100]);
 
 fn cpu(arch_capabilities: u64, rows: &[&[Row]]) -> Cpu {
-    let entry =
-        |(leaf, subleaf, [eax, ebx, ecx, edx])| CpuidEntry { leaf, subleaf, eax, ebx, ecx, edx };
+    let entry = |(leaf, subleaf, [eax, ebx, ecx, edx]): Row| CpuidEntry {
+        leaf,
+        subleaf,
+        eax,
+        ebx,
+        ecx,
+        edx,
+    };
     let rows = rows.concat().into_iter().chain([AVX, INVARIANT_TSC]);
     let cpuid = CpuidList { entries: rows.map(entry).collect() };
     Cpu { cpuid, arch_capabilities: Some(arch_capabilities) }
