@@ -2,11 +2,11 @@
 //!
 //! A dry run and a migration do the same: the source samples a vCPU, and the target restores it on trial.
 
-use proto::Name;
 use proto::v1::VmProcessEmpty;
+use proto::{CpuModel, Name};
 use tonic::Code;
 use vmm_core::cpuid::Cpu;
-use vmm_core::machine::{MachineError, sample_new_vcpu, try_vcpu_sample};
+use vmm_core::machine::{MachineError, sample_new_vcpu, try_tsc_rate, try_vcpu_sample};
 
 use super::MigrationError;
 use crate::supervisor::{Launch, Supervisor, VmError};
@@ -39,6 +39,10 @@ pub(super) async fn check(launch: &Launch, sample: &[u8]) -> Result<(), Migratio
         launch.check_cpu(&Cpu::of_host(kvm)?, true)?;
         if sample.is_empty() {
             return Ok(());
+        }
+        // A baseline VM has an invariant TSC only if an earlier release booted it, and could move anywhere then.
+        if launch.spec.cpu == CpuModel::Host {
+            try_tsc_rate(kvm, &sample).map_err(refused)?;
         }
         try_vcpu_sample(kvm, vcpus_max(&launch), &sample).map_err(refused)
     })

@@ -208,8 +208,8 @@ impl Launch {
         self.cpu_baseline().map_or(CpuidPolicy::Host, CpuidPolicy::Baseline)
     }
 
-    /// Checks that `host` has the VM's CPU model and can address its memory: all that it may grow to if it boots, its
-    /// current memory if it `resumes` after a migration or from a snapshot.
+    /// Checks that `host` has the VM's CPU model and can address its current memory. A VM that boots, and not `resumes`,
+    /// must also fit into the model's address width.
     ///
     /// # Errors
     /// [`CpuidError`] with what the host lacks.
@@ -223,7 +223,11 @@ impl Launch {
             return host.cpuid.check_memory(self.memory_start.0, self.spec.memory.0);
         }
         let model = guest.as_ref().unwrap_or(host);
-        model.cpuid.check_memory(self.memory_start.0, self.spec.most_memory().0)
+        if let Err(error) = model.cpuid.check_memory(self.memory_start.0, self.spec.most_memory().0)
+        {
+            tracing::warn!("the VM cannot grow to its `memory_max`: {error}");
+        }
+        model.cpuid.check_memory(self.memory_start.0, self.spec.memory.0)
     }
 
     /// The images that its process knows by numbers: its disks' from 0 on, and that of its UEFI variables.

@@ -53,7 +53,7 @@ pub use error::MachineError;
 pub use event::{MachineEvent, ResetCause};
 pub use images::VARIABLES_IMAGE;
 pub use saved::Saving;
-pub use trial::{sample_new_vcpu, try_vcpu_sample};
+pub use trial::{sample_new_vcpu, try_tsc_rate, try_vcpu_sample};
 
 pub use crate::legacy::processors::Answer;
 

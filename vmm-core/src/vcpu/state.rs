@@ -207,7 +207,8 @@ impl VcpuState {
         if !reset {
             let cpuid = self.cpuid.to_kvm()?;
             vcpu.set_cpuid2(&cpuid).map_err(failed("CPUID"))?;
-            restore_tsc_frequency(vcpu, self.tsc_khz, &self.cpuid)?;
+            // Logged, and no reason to lose the VM: earlier releases showed every guest an invariant TSC.
+            let _ = set_tsc_frequency(vcpu, self.tsc_khz);
         }
         vcpu.set_sregs(&self.valid_sregs()).map_err(failed("system registers"))?;
         vcpu.set_regs(&self.regs).map_err(failed("registers"))?;
@@ -304,6 +305,11 @@ impl VcpuState {
             return Ok(());
         };
         kvm_ext::set_tsc_offset(vcpu, now.wrapping_add(own.wrapping_sub(base))).map_err(failed)
+    }
+
+    /// Whether a new vCPU can run at the TSC rate that this one's guest relies on.
+    pub(crate) fn try_tsc_rate(&self, vcpu: &VcpuFd) -> Result<(), VcpuStateError> {
+        restore_tsc_frequency(vcpu, self.tsc_khz, &self.cpuid)
     }
 }
 
