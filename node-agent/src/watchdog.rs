@@ -19,7 +19,7 @@ use ha_manager::{Timing, UnfitWatchdog};
 use nix::errno::Errno;
 
 pub(crate) use self::devices::{Candidate, candidates, load_softdog};
-pub(crate) use self::limits::SOFTDOG;
+pub(crate) use self::limits::{SOFTDOG, check_shortest_timeout};
 
 /// The `action` of a [`WatchdogError::Io`] for a device that could not be opened.
 pub(crate) const OPENING: &str = "opening it";

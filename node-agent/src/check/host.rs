@@ -3,10 +3,10 @@
 use super::Finding;
 use crate::config::{Config, Watchdog};
 use crate::node::Node;
+use crate::watchdog::{SOFTDOG, check_shortest_timeout};
 use crate::{hardware, kvm};
 
 /// The identity that the softdog driver reports.
-const SOFTDOG: &str = "Software Watchdog";
 const POWER_FENCING: &str = "configure power fencing (`clusterctl config explain node.fencing`)";
 
 pub(super) fn kvm(config: &Config, node: Option<&Node>) -> Vec<Finding> {
@@ -66,7 +66,7 @@ impl Protection {
     pub(super) fn of(config: &Config, node: Option<&Node>, power_fencing: bool) -> Self {
         let watchdog = match node {
             Some(node) => Some(node.watchdog.borrow().clone()).filter(|name| !name.is_empty()),
-            None => expected_watchdog(&config.watchdog),
+            None => expected_watchdog(config),
         };
         let waived = config.allow_ha_without_watchdog;
         Self { watchdog, in_vm: hardware::in_vm(), power_fencing, waived }
@@ -78,19 +78,23 @@ impl Protection {
 }
 
 /// The watchdog that the node will use once it is a member. Read from sysfs: to open one is to arm it.
-fn expected_watchdog(choice: &Watchdog) -> Option<String> {
+fn expected_watchdog(config: &Config) -> Option<String> {
+    let timing = ha_manager::Timing::new(config.timing.lease_ms).ok()?;
+    let fits = |identity: &String| check_shortest_timeout(identity, timing).is_ok();
     let identity = |device: &str| {
         let device = if device == "watchdog" { "watchdog0" } else { device };
         let text = std::fs::read_to_string(format!("/sys/class/watchdog/{device}/identity"));
         text.ok().map(|text| text.trim().to_owned())
     };
-    match choice {
+    match &config.watchdog {
         Watchdog::None => None,
         Watchdog::Device(path) => {
             let path = path.canonicalize().ok()?;
-            identity(path.file_name()?.to_str()?).or_else(|| Some(path.display().to_string()))
+            identity(path.file_name()?.to_str()?)
+                .or_else(|| Some(path.display().to_string()))
+                .filter(fits)
         }
-        Watchdog::Auto => identity("watchdog0").or_else(|| {
+        Watchdog::Auto => identity("watchdog0").filter(fits).or_else(|| {
             let mut modprobe = std::process::Command::new("modprobe");
             let found = modprobe.args(["--dry-run", "softdog"]).output().ok()?;
             found.status.success().then(|| SOFTDOG.to_owned())

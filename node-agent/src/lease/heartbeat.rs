@@ -106,8 +106,7 @@ impl Beat {
         let in_flight = self.node.supervisor.ended_in_flight();
         let alive = processes + in_flight;
         let of_former = !self.had_lease() && self.former.may_pet(boottime_ns());
-        let stop = processes == 0 && (in_flight == 0 || self.node.lease.is_fresh());
-        Allowed { pet: self.node.lease.may_pet(alive) || of_former, stop }
+        Allowed { pet: self.node.lease.may_pet(alive) || of_former, stop: alive == 0 }
     }
 
     fn had_lease(&self) -> bool {

@@ -25,18 +25,24 @@ impl InFlight {
         let written = launch.disks.iter().filter(|disk| !disk.readonly);
         let directories: Vec<PathBuf> =
             written.filter_map(|disk| Some(disk.path.parent()?.to_owned())).collect();
+        // Tells the next agent, should this one end first.
+        let marker = marker(files);
+        if let Err(error) = std::fs::write(&marker, "") {
+            tracing::warn!("cannot write {}: {error}", marker.display());
+        }
         self.until(move || {
             for directory in directories {
                 // Never answered from a cache. An error is an answer too.
                 let _ = nix::sys::statfs::statfs(&directory);
             }
+            let _ = std::fs::remove_file(marker);
         });
     }
 
-    /// The same for a VM that an earlier agent knew, if it was highly available.
+    /// The same for a VM that an earlier agent knew, if its process ended unseen or that agent was still waiting.
     pub(super) fn after_restart(&self, files: &Files) {
         let was_ha = files.read_state_if_any().is_ok_and(|state| state.is_some_and(|it| it.ha));
-        if was_ha || files.read_launch().is_ok_and(|launch| launch.ha) {
+        if was_ha || marker(files).exists() {
             self.after_end(files);
         }
     }
@@ -52,6 +58,10 @@ impl InFlight {
             std::mem::forget(Arc::clone(&self.0));
         }
     }
+}
+
+fn marker(files: &Files) -> PathBuf {
+    files.path().join("in-flight")
 }
 
 #[cfg(test)]

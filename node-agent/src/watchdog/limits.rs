@@ -14,6 +14,7 @@ pub(super) const IPMI: &str = "IPMI";
 
 /// The TCO timer takes at least four ticks of 0.6 s.
 const TCO_MIN_S: u64 = 3;
+const WDIOF_MAGICCLOSE: u32 = 0x0100;
 const WDIOF_ALARMONLY: u32 = 0x0400;
 const MODPROBE_DIRECTORIES: [&str; 5] = [
     "/etc/modprobe.d",
@@ -31,7 +32,7 @@ pub(super) fn expiries(identity: &str) -> u64 {
 }
 
 /// Whether the driver's shortest timeout fits the lease. Needs no open device.
-pub(super) fn check_shortest_timeout(identity: &str, timing: Timing) -> Result<(), String> {
+pub(crate) fn check_shortest_timeout(identity: &str, timing: Timing) -> Result<(), String> {
     if expiries(identity) == 1 || 2 * TCO_MIN_S <= timing.watchdog_timeout_s() {
         return Ok(());
     }
@@ -53,6 +54,9 @@ pub(super) fn check_action(identity: &str, options: u32) -> Result<(), String> {
         }
         IPMI => check_ipmi_action(&read("/sys/module/ipmi_watchdog/parameters/action")),
         SOFTDOG => check_softdog(&kernel_log(), || read("/proc/cmdline") + &modprobe_config()),
+        _ if options & WDIOF_MAGICCLOSE == 0 => {
+            Err("its driver stops it whenever the agent dies (no magic close)".to_owned())
+        }
         _ => Ok(()),
     }
 }
@@ -157,5 +161,7 @@ mod tests {
         assert!(check_ipmi_action("none\n").unwrap_err().contains("action=reset"));
         assert!(check_ipmi_action("").is_err());
         assert!(check_action("iamt_wdt", WDIOF_ALARMONLY).unwrap_err().contains("alarm"));
+        assert!(check_action("other", 0).unwrap_err().contains("magic close"));
+        assert_eq!(check_action("other", WDIOF_MAGICCLOSE), Ok(()));
     }
 }
