@@ -138,6 +138,8 @@ struct State {
     arrived: bool,
     /// The guests that are being shut down with the machine.
     suspended: Suspended,
+    /// The agent is ending: the departure cannot be called off.
+    is_final: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -172,7 +174,14 @@ impl Departure {
     /// It does not go after all, or is back.
     pub fn end(&self) {
         let mut state = self.state();
-        (state.leaving, state.closed, state.suspended) = (None, false, Suspended::default());
+        if !state.is_final {
+            (state.leaving, state.closed, state.suspended) = (None, false, Suspended::default());
+        }
+    }
+
+    /// The agent is ending. A `node reboot` that fails from now on must not undo that.
+    pub(crate) fn make_final(&self) {
+        self.state().is_final = true;
     }
 
     /// These guests are shut down with the machine from now on.
@@ -289,6 +298,9 @@ fn names<'a>(names: impl Iterator<Item = &'a Name>) -> String {
 
 /// The machine does not go down after all. The guests that were `shut_down` for it start again.
 async fn stay(node: &Node, shut_down: &[Name]) {
+    if node.absence.state().is_final {
+        return;
+    }
     let here =
         |record: Option<NodeRecord>| record.map(|record| NodeRecord { absence: None, ..record });
     let mut failure = LastFailure::default();

@@ -62,10 +62,18 @@ pub(crate) fn advertised(listen: SocketAddr) -> String {
     if !listen.ip().is_unspecified() {
         return listen.to_string();
     }
-    let ip = source_address("0.0.0.0:0", "192.0.2.1:9")
-        .or_else(|| source_address("[::]:0", "[2001:db8::1]:9"))
+    let ip = default_source(false)
+        .or_else(|| default_source(true))
         .unwrap_or(Ipv4Addr::LOCALHOST.into());
     SocketAddr::new(ip, listen.port()).to_string()
+}
+
+/// The source address of the default route of one family.
+fn default_source(ipv6: bool) -> Option<IpAddr> {
+    match ipv6 {
+        false => source_address("0.0.0.0:0", "192.0.2.1:9"),
+        true => source_address("[::]:0", "[2001:db8::1]:9"),
+    }
 }
 
 /// Looks up a route: connecting a UDP socket sends nothing.

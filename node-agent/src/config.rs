@@ -548,8 +548,11 @@ impl Config {
         }
         match self.advertise.as_deref().and_then(split_host_port) {
             Some((host, _)) => host_port(host, self.enrol_listen.port()),
-            // A node that serves its API on one IPv6 address may have no other address.
-            None if self.listen.is_ipv6() && self.enrol_listen.ip().is_unspecified() => {
+            // A node that serves its API on one address may have no other, or no route yet.
+            None if !self.listen.ip().is_unspecified()
+                && !self.listen.ip().is_loopback()
+                && self.enrol_listen.ip().is_unspecified() =>
+            {
                 advertised(SocketAddr::new(self.listen.ip(), self.enrol_listen.port()))
             }
             None => advertised(self.enrol_listen),

@@ -1,7 +1,7 @@
 //! One thing at a time for each VM: who works on a VM's process or placement here holds its job.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use proto::Name;
 use tokio::sync::Notify;
@@ -15,6 +15,8 @@ pub struct Jobs {
 #[derive(Debug, Default)]
 struct Shared {
     held: Mutex<BTreeSet<Name>>,
+    /// A token for each VM, held by those who wait for its job.
+    awaited: Mutex<BTreeMap<Name, Weak<()>>>,
     freed: Notify,
 }
 
@@ -26,21 +28,38 @@ pub struct Job {
 }
 
 impl Jobs {
-    /// The VM's job, if nobody has it.
+    /// The VM's job, if nobody has it or waits for it: a loop that retries must not starve a person's command.
     #[must_use]
     pub fn try_begin(&self, vm: &Name) -> Option<Job> {
+        let awaited = self.shared.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        if awaited.get(vm).is_some_and(|token| token.strong_count() > 0) {
+            return None;
+        }
+        self.take(vm)
+    }
+
+    fn announce_wait(&self, vm: &Name) -> Arc<()> {
+        let mut awaited = self.shared.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        awaited.retain(|_, token| token.strong_count() > 0);
+        let token = awaited.get(vm).and_then(Weak::upgrade).unwrap_or_default();
+        awaited.insert(vm.clone(), Arc::downgrade(&token));
+        token
+    }
+
+    fn take(&self, vm: &Name) -> Option<Job> {
         let mut held = self.shared.held.lock().unwrap_or_else(PoisonError::into_inner);
         held.insert(vm.clone()).then(|| Job { shared: self.shared.clone(), vm: vm.clone() })
     }
 
     /// Waits for the VM's job.
     pub async fn begin(&self, vm: &Name) -> Job {
+        let _waiting = self.announce_wait(vm);
         loop {
             let freed = self.shared.freed.notified();
             tokio::pin!(freed);
             // Registered before the look, so that a release in between is not missed.
             freed.as_mut().enable();
-            if let Some(job) = self.try_begin(vm) {
+            if let Some(job) = self.take(vm) {
                 return job;
             }
             freed.await;
@@ -78,6 +97,7 @@ mod tests {
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
         drop(first);
+        assert!(jobs.try_begin(&vm).is_none(), "the waiter goes first");
         waiting.await.unwrap();
         assert!(jobs.try_begin(&vm).is_some());
     }

@@ -32,6 +32,18 @@ fn routable(config: &Config) -> Option<IpAddr> {
     Some(address.ip()).filter(|ip| !ip.is_loopback())
 }
 
+fn remembered(config: &Config) -> Option<IpAddr> {
+    std::fs::read_to_string(config.data_dir.join(FILE)).ok()?.trim().parse().ok()
+}
+
+/// The default route's address, in the family that the node used before. At boot, one family can be up before the other.
+fn detect(config: &Config) -> Option<IpAddr> {
+    match remembered(config) {
+        Some(before) => super::default_source(before.is_ipv6()),
+        None => routable(config),
+    }
+}
+
 /// Fixes the advertised addresses for the life of this agent, so that they do not follow the routing
 /// table.
 pub(crate) fn pin(config: &mut Config) -> Option<Provisional> {
@@ -39,10 +51,8 @@ pub(crate) fn pin(config: &mut Config) -> Option<Provisional> {
         return None;
     }
     let configured = config.clone();
-    let detected = routable(config);
-    let remembered =
-        || std::fs::read_to_string(config.data_dir.join(FILE)).ok()?.trim().parse().ok();
-    let advertised = match detected.or_else(remembered) {
+    let detected = detect(config);
+    let advertised = match detected.or_else(|| remembered(config)) {
         Some(ip) => SocketAddr::new(ip, config.listen.port()).to_string(),
         None => config.advertised_api(),
     };
@@ -79,7 +89,7 @@ pub(crate) async fn outdated(provisional: Option<Provisional>) {
     if let Some(Provisional { configured, advertised }) = provisional {
         let detected = loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if let Some(ip) = routable(&configured) {
+            if let Some(ip) = detect(&configured) {
                 break SocketAddr::new(ip, configured.listen.port()).to_string();
             }
         };

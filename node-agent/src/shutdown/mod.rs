@@ -33,6 +33,7 @@ const ANNOUNCE_LIMIT: Duration = Duration::from_secs(15);
 
 /// Returns when the agent may end.
 pub(crate) async fn prepare(node: &Arc<Node>, signal: &str) {
+    node.absence.make_final();
     let (reason, ()) = tokio::join!(systemd::stop_reason(), transfer_leadership(node));
     match reason {
         StopReason::Machine(kind) => {
