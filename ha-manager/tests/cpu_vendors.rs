@@ -35,7 +35,7 @@ fn only_a_live_migration_is_limited_to_the_same_vendor() {
 
 #[test]
 fn a_drain_migrates_within_the_vendor_and_else_restarts_only_ha_vms() {
-    let vms = "vm a on node1 started ha\nvm b on node1 started";
+    let vms = "vm a on node1 started ha home=node1\nvm b on node1 started";
     let cluster = mixed(&format!("node1 alive drained\nnode2 alive\nnode3 alive\n{vms}"));
     let live = ["migrate a g3 r40 node1 -> node3", "migrate b g3 r40 node1 -> node3"];
     assert_eq!(cluster.actions(), live);

@@ -100,7 +100,12 @@ fn taps_are_plugged_in_and_vanish_with_their_owner() {
         assert_eq!(receive(&second, [0x80, 0x35]), frame);
         let name = first.name.clone();
         drop(first);
-        assert!(!Path::new("/sys/class/net").join(name).exists());
+        // A child process, such as the bridge check's, holds the descriptors until it executes its program.
+        let begin = Instant::now();
+        while Path::new("/sys/class/net").join(&name).exists() {
+            assert!(begin.elapsed() < LIMIT, "the tap stays");
+            std::thread::yield_now();
+        }
     });
 }
 

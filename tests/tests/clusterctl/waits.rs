@@ -98,7 +98,7 @@ fn a_vm_without_ha_returns_after_a_power_cut_when_its_pool_and_kvm_do() {
 
     let on_n3 = |line: &str| {
         let mut command = Command::new("nsenter");
-        command.args(["--mount", "--target", &machines.node("n3").pid().to_string()]);
+        command.args(["--mount", "--pid", "--target", &machines.node("n3").pid().to_string()]);
         assert!(command.args(line.split(' ')).status().unwrap().success(), "{line}");
     };
     on_n3("mount --bind /dev/null /dev/kvm");

@@ -38,9 +38,10 @@ fn the_perf_capabilities_of_another_host_are_dropped() {
 #[test]
 fn a_trial_restore_refuses_an_msr_value_and_an_xsave_component() {
     let Some(kvm) = kvm() else { return };
-    const PAT: u32 = 0x277;
-    let refused = refusal(restore(&kvm, |state| state.msrs.push((PAT, u64::MAX))));
-    assert!(matches!(refused, VcpuStateError::Msr { index: PAT, .. }), "{refused}");
+    // Every KVM refuses an address that is not canonical.
+    const KERNEL_GS_BASE: u32 = 0xc000_0102;
+    let refused = refusal(restore(&kvm, |state| state.msrs.push((KERNEL_GS_BASE, 1 << 63))));
+    assert!(matches!(refused, VcpuStateError::Msr { index: KERNEL_GS_BASE, .. }), "{refused}");
     // Bit 18 of XSTATE_BV: AMX tile data.
     let refused = refusal(restore(&kvm, |state| state.xsave[514] |= 4));
     assert!(matches!(refused, VcpuStateError::Part { what: "XSAVE area", .. }), "{refused}");
