@@ -14,6 +14,7 @@ use vmm_core::virtio::{FencedLock, Image, ImageError, LockHolder};
 use super::launch::{LaunchError, STORAGE_LIMIT, in_time};
 use crate::clock::boottime_ns;
 use crate::node::Node;
+use crate::store::BoardView;
 use crate::supervisor::Launch;
 
 type Fencing = (VmId, Generation);
@@ -36,8 +37,14 @@ impl FirstRead {
         entry.1
     }
 
-    pub(super) fn retain(&self, keep: impl Fn(&Name) -> bool) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| keep(name));
+    /// Notes the fencings of all VMs, so that the delay already runs while the leader chooses the next owner.
+    pub(super) fn follow(&self, view: &BoardView) {
+        let fenced = view.placements.iter().filter(|(_, it)| !it.value.fenced_writers.is_empty());
+        for (name, placement) in fenced {
+            self.of(name, &placement.value);
+        }
+        let mut read = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        read.retain(|name, _| view.placements.contains_key(name));
     }
 }
 

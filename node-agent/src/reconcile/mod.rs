@@ -169,6 +169,9 @@ fn look(
         // Nothing has been read yet.
         return;
     }
+    if awake.revision != view.revision {
+        memory.fenced.follow(&view);
+    }
     let processes: BTreeMap<Name, _> =
         node.supervisor.running().into_iter().map(|vm| (vm.name.clone(), vm)).collect();
     // After the processes: why one ended is told as it leaves them. A VM that is missing without a
@@ -179,13 +182,8 @@ fn look(
     memory.keep_those(|name| processes.contains_key(name));
     let names: BTreeSet<&Name> =
         awake.names(node.id, &view).iter().chain(processes.keys()).collect();
-    memory.fenced.retain(|name| names.contains(name));
     for name in names {
         let placement = view.placements.get(name).map(|placement| &placement.value);
-        if let Some(placement) = placement {
-            // The delay before a fenced lock is passed runs while the start waits for its turn.
-            memory.fenced.of(name, placement);
-        }
         let process = processes.get(name);
         let starting = process.is_none() && node.supervisor.is_busy(name);
         let seen = process.map(RunningVm::seen);
