@@ -244,7 +244,9 @@ impl Control {
 
     /// Locks the disks and lets the VM run from its beginning.
     pub(super) fn boot(&self) -> Result<(), Box<dyn Error + Send + Sync>> {
-        self.run(&mut self.state())
+        self.run(&mut self.state())?;
+        tracing::info!("the guest runs");
+        Ok(())
     }
 
     fn run(&self, state: &mut State) -> Result<(), Box<dyn Error + Send + Sync>> {

@@ -1,5 +1,6 @@
 //! The owner of an HA VM loses power, loses its network, or is paused.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -19,12 +20,36 @@ pub(crate) struct Failure {
     owner: u32,
     /// The number of a record that the guest had synced before the failure.
     synced: u64,
-    /// From the failure until another node ran the VM's process.
+    /// From the failure until the guest's vCPUs ran on another node.
     took: Duration,
 }
 
 fn log_lengths(site: &Site) -> anyhow::Result<Vec<(u32, u64)>> {
     site.lab.numbers().into_iter().map(|node| Ok((node, site.lab.log_length(node)?))).collect()
+}
+
+/// A node's clock showed `unix_s` at `at` or a little earlier, so converted times are late rather than early.
+struct Clock {
+    unix_s: f64,
+    at: Instant,
+}
+
+impl Clock {
+    /// The reading whose answer was delayed least.
+    fn read(site: &Site, node: u32) -> anyhow::Result<Self> {
+        let begin = Instant::now();
+        let once = |_| {
+            let unix_s = site.lab.exec(node, &["date", "+%s.%N"])?.trim().parse()?;
+            Ok(Self { unix_s, at: Instant::now() })
+        };
+        let readings = (0..5).map(once).collect::<anyhow::Result<Vec<_>>>()?;
+        let lag = |clock: &Self| (clock.at - begin).as_secs_f64() - clock.unix_s;
+        readings.into_iter().min_by(|a, b| lag(a).total_cmp(&lag(b))).context("no reading")
+    }
+
+    fn instant(&self, unix_s: f64) -> anyhow::Result<Instant> {
+        Ok(self.at + Duration::try_from_secs_f64(unix_s - self.unix_s)?)
+    }
 }
 
 fn fail_owner(
@@ -35,15 +60,30 @@ fn fail_owner(
     let owner = site.lab.owner(1, vm.name())?;
     let synced = site.wait_writes(vm, 5)?;
     let logs = log_lengths(site)?;
+    let others = site.lab.numbers().into_iter().filter(|node| *node != owner);
+    let clocks: BTreeMap<_, _> =
+        others.map(|node| Ok((node, Clock::read(site, node)?))).collect::<anyhow::Result<_>>()?;
     let failed = Instant::now();
     fault(site, owner)?;
-    let started =
-        site.lab.wait_starts(owner, &[vm.name().to_owned()], &logs).with_context(|| {
-            let shown = site.lab.ctl(next(owner), &["vm", "show", vm.name()]);
-            shown.unwrap_or_else(|error| format!("{error:#}"))
-        })?;
-    let took = started.first().context("no start was seen")?.duration_since(failed);
-    println!("node{owner} failed; {} ran elsewhere after {:.1} s", vm.name(), took.as_secs_f64());
+    let shown = |error: anyhow::Error| {
+        let shown = site.lab.ctl(next(owner), &["vm", "show", vm.name()]);
+        error.context(shown.unwrap_or_else(|error| format!("{error:#}")))
+    };
+    site.lab.wait_starts(owner, &[vm.name().to_owned()], &logs).map_err(shown)?;
+    let seen = failed.elapsed().as_secs_f64();
+    // The agent's line comes through the journal, which competes with the booting guest for the node's one CPU.
+    let node = site.lab.owner(next(owner), vm.name())?;
+    let log = format!("/run/holdfast/vms/{}/process.log", vm.name());
+    let stamp = format!("$(grep 'the guest runs' {log} | tail -n 1 | cut -d ' ' -f 1)");
+    let ran =
+        site.sh(node, &format!("stamp={stamp} && test \"$stamp\" && date -d $stamp +%s.%N"))?;
+    let clock = clocks.get(&node).context("the VM did not leave its node")?;
+    let took = clock.instant(ran.trim().parse()?)?.duration_since(failed);
+    println!(
+        "node{owner} failed; {} ran on node{node} after {:.1} s, and the journal showed it after {seen:.1} s",
+        vm.name(),
+        took.as_secs_f64()
+    );
     Ok(Failure { owner, synced, took })
 }
 
