@@ -221,7 +221,10 @@ fn a_forward_drop_policy_cuts_guests_off_and_is_reported() {
         let header =
             [0x45, 0, 0, 21, 0, 0, 0, 0, 64, 253, 0xb7, 0xeb, 192, 0, 2, 1, 255, 255, 255, 255];
         let send_marked = |mark: u8| send(&first, [8, 0], &[&header[..], &[mark]].concat());
-        let next_mark = || receive(&second, [8, 0])[14 + header.len()];
+        // The bridge sends IPv4 packets too: its IGMP reports.
+        let mut frames = std::iter::repeat_with(|| receive(&second, [8, 0]));
+        let mut next_mark =
+            || frames.find(|frame| frame[14..].starts_with(&header)).unwrap()[14 + header.len()];
         send_marked(1);
         assert_eq!(next_mark(), 1);
         run("iptables -P FORWARD DROP");

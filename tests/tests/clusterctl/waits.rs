@@ -97,8 +97,11 @@ fn a_vm_without_ha_returns_after_a_power_cut_when_its_pool_and_kvm_do() {
     wait_until_it_waits(&machines, "web", "pool `shared`");
 
     let on_n3 = |line: &str| {
+        // That process is the machine's parent, outside its PID namespace; `umount` needs /proc/self.
+        let namespaces = format!("/proc/{}/ns", machines.node("n3").pid());
         let mut command = Command::new("nsenter");
-        command.args(["--mount", "--pid", "--target", &machines.node("n3").pid().to_string()]);
+        command.arg(format!("--mount={namespaces}/mnt"));
+        command.arg(format!("--pid={namespaces}/pid_for_children"));
         assert!(command.args(line.split(' ')).status().unwrap().success(), "{line}");
     };
     on_n3("mount --bind /dev/null /dev/kvm");
