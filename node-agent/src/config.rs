@@ -319,55 +319,55 @@ impl Default for Config {
 /// Command-line flags; each overrides its key of the file.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Flags {
-    /// Configuration file [default: /etc/holdfast/node-agent.toml, if it is there]
+    /// Configuration file [default: /etc/holdfast/node-agent.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// The node's name in the cluster
+    /// Node name in the cluster (default: the first label of the host name)
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
-    /// Address and port of the gRPC service
+    /// Listen address of the gRPC service (default: 0.0.0.0:7400)
     #[arg(long, value_name = "ADDR:PORT")]
     pub listen: Option<SocketAddr>,
-    /// Address and port that joining nodes enrol at
+    /// Listen address of the enrolment service for joining nodes (default: 0.0.0.0:7401)
     #[arg(long, value_name = "ADDR:PORT")]
     pub enrol_listen: Option<SocketAddr>,
-    /// host:port that the others reach the gRPC service at
+    /// gRPC address advertised to other nodes (default: this host's address on the default route)
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<String>,
-    /// host:port that joining nodes reach the enrolment service at
+    /// Enrolment address advertised to joining nodes (default: the advertised host)
     #[arg(long, value_name = "HOST:PORT")]
     pub enrol_advertise: Option<String>,
-    /// Address for incoming migrations
+    /// Address for incoming live migrations (default: the advertised host)
     #[arg(long, value_name = "ADDR")]
     pub migration_address: Option<String>,
-    /// Data folder
+    /// Directory for the cluster database and the node's key (default: /var/lib/holdfast)
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Run folder
+    /// Directory for sockets and state files of VM processes (default: /run/holdfast)
     #[arg(long, value_name = "DIR")]
     pub run_dir: Option<PathBuf>,
-    /// Local Unix socket
+    /// Local Unix socket for clusterctl, root only (default: agent.sock in the run directory)
     #[arg(long, value_name = "PATH")]
     pub socket: Option<PathBuf>,
-    /// auto, none or a device
+    /// Watchdog that resets a hung node: auto, none or a device path (default: auto)
     #[arg(long, value_name = "WATCHDOG")]
     pub watchdog: Option<String>,
-    /// Run HA VMs although no watchdog guards this node
+    /// WARNING: only the lease then stops a hung node's VMs. Allow HA VMs without a watchdog
     #[arg(long)]
     pub allow_ha_without_watchdog: bool,
-    /// First user id for VM processes
+    /// First user ID for VM processes (default: 900000)
     #[arg(long, value_name = "UID")]
     pub uid_base: Option<u32>,
-    /// What fails together with this node: voters are spread over zones
+    /// Failure domain of this node, such as a rack; voters are spread across zones (default: none)
     #[arg(long, value_name = "ZONE")]
     pub zone: Option<String>,
-    /// Only vote: no KVM, no VMs
+    /// Run as a witness: the node votes, but runs no VMs and needs no KVM
     #[arg(long)]
     pub witness: bool,
-    /// The node lease in milliseconds
+    /// Node lease in milliseconds; must be the same on all nodes (default: 10000)
     #[arg(long, value_name = "MS")]
     pub lease_ms: Option<u64>,
-    /// One JSON object a line on standard error
+    /// Log to standard error as JSON, one object per line
     #[arg(long)]
     pub log_json: bool,
 }

@@ -45,29 +45,29 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Replace this node's damaged database by the others' copy; its agent must be stopped
+    /// Replace this node's damaged database with a copy from the cluster (stop the agent first)
     #[command(
-        after_help = "The node stays who it is, with its VMs and their disks. It takes a majority of the other voters. Run\nagain after an interruption, it begins anew.\n\nExamples:\n  systemctl stop holdfast-node-agent\n  node-agent rebuild\n  systemctl start holdfast-node-agent"
+        after_help = "The node keeps its identity, its VMs and their disks. A majority of the other voters must be\nreachable. If the command is interrupted, run it again: it starts over.\n\nExamples:\n  systemctl stop holdfast-node-agent\n  node-agent rebuild\n  systemctl start holdfast-node-agent"
     )]
     Rebuild {
-        /// A member to ask first, best the leader; the others that this node knew come after it
+        /// Member to contact first, preferably the leader; the other known members are tried next
         #[arg(long, value_name = "HOST:PORT")]
         from: Option<String>,
-        /// Also where the database can be read: it differs from the others'
+        /// Rebuild even if the database is readable, for example if it differs from the other nodes'
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         flags: Box<Flags>,
     },
-    /// Make this node, the survivor of a lost majority, a cluster again; its agent must be stopped
+    /// Force a new single-node cluster after permanent quorum loss (stop the agent first)
     #[command(
-        after_help = "It says what is lost and asks, before it changes anything. It is refused while another\nmember of the cluster answers. Run again after an interruption, it finishes what it began.\n\nExamples:\n  systemctl stop holdfast-node-agent\n  node-agent recover\n  node-agent recover --confirm prod/node3\n  systemctl start holdfast-node-agent"
+        after_help = "WARNING: changes that this node has not received and the configuration history are lost. All other\nmembers must be powered off and stay off: a VM that runs on two nodes corrupts its disks.\n\nThe command shows what will be lost and asks for confirmation before it changes anything. It refuses\nto run while another member responds. If it is interrupted, run it again to finish the recovery.\n\nExamples:\n  systemctl stop holdfast-node-agent\n  node-agent recover\n  node-agent recover --confirm prod/node3\n  systemctl start holdfast-node-agent"
     )]
     Recover {
-        /// The new cluster's name; the old one's where absent
+        /// Name of the new cluster (default: the old cluster's name)
         #[arg(long, default_value = "", hide_default_value = true)]
         name: String,
-        /// The machines of all other members are off and stay off: do not ask
+        /// WARNING: skips the prompt. Confirms that all other members are powered off and will stay off
         #[arg(long, value_name = "CLUSTER/NODE")]
         confirm: Option<String>,
         #[command(flatten)]

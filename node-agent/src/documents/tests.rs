@@ -536,7 +536,7 @@ fn vms_are_started_after_others_and_not_in_a_ring() {
     let cases = [
         (after("web", "\"cache\""), "there is no VM `cache`"),
         (after("web", "\"web\""), "they wait for each other: web after web"),
-        (after("web", "\"db\", \"db\""), "`after` is refused: at most 64 VMs, each once"),
+        (after("web", "\"db\", \"db\""), "`after` is refused: at most 64 VMs, without duplicates"),
     ];
     for (change, expected) in cases {
         let refused = refusal(&present, change);

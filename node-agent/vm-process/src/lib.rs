@@ -80,9 +80,9 @@ type BoxError = Box<dyn Error + Send + Sync>;
 
 const NAME: &str = "holdfast-vm";
 const ABOUT: &str =
-    "The process of a VM, which the node agent starts. To start a VM: clusterctl vm start VM
+    "Runs one VM. Only the node agent starts this program. To start a VM: clusterctl vm start VM
 
-Usage: holdfast-vm FILE        what the agent has written down of the VM
+Usage: holdfast-vm FILE        FILE is the launch specification written by the agent
        holdfast-vm --version";
 
 /// All of the program. To be called before any thread is made.

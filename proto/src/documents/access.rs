@@ -10,16 +10,16 @@ use crate::document::{Document, parse};
 use crate::schema::{Described, Shape, table};
 
 table! {
-    /// What the holder of a client certificate may do; the file's name is the certificate's. While
-    /// there is no such document at all, every client certificate is an administrator's; with the
-    /// first one, certificates without a document may do nothing. There is always one
-    /// administrator: the first document is one's, and the last one's is removed only when it is the
-    /// only document. Root on a node, over the agent's local socket, may do everything. A change
-    /// counts on each node as soon as the node has it, on open connections too.
+    /// Permissions of a client certificate. The file name is the name in the certificate. If no
+    /// access document exists, every client certificate has the `admin` role. Once one exists,
+    /// certificates without a document have no access. There is always an administrator: the first
+    /// document must grant `admin`, and the last `admin` document can be removed only if it is the
+    /// only access document. Root on a node has full access through the agent's local socket. A
+    /// change applies on each node as soon as the node receives it, including to open connections.
     pub struct AccessDocument {
-        /// `viewer` sees everything but changes nothing. `operator` also makes, changes, runs,
-        /// migrates and removes VMs and images, connects to guests and their consoles, and writes files
-        /// that are not documents. `admin` may do everything.
+        /// `viewer`: read-only access to everything. `operator`: can also create, change, run,
+        /// migrate and delete VMs and images, connect to guests and their consoles, and write files
+        /// that are not documents. `admin`: full access.
         role: Role, required;
     }
 }

@@ -7,135 +7,146 @@ use crate::schema::{Described, Shape, table};
 use crate::{ByteSize, TimeSpan};
 
 table! {
-    /// Settings of the whole cluster. They take effect at once.
+    /// Cluster-wide settings. Changes take effect immediately.
     #[derive(Default)]
     pub struct ClusterDocument {
-        /// How much of the documents' history is kept.
+        /// Retention of the configuration history. A version is deleted when it is older than `age`
+        /// and is not among the newest `versions` of its file.
         #[serde(default)]
-        history: HistorySettings, otherwise "the defaults below";
-        /// How much the configuration may take.
+        history: HistorySettings, otherwise "the default of each key";
+        /// Size limits of the cluster configuration. Every node rejects a write that would exceed a
+        /// limit. Existing data is kept, and writes that reduce usage are always accepted. Per-node
+        /// limits (watches, client request rate) are set in node-agent.toml.
         #[serde(default)]
-        limits: LimitSettings, otherwise "the defaults below";
-        /// Live migrations whose request says nothing else.
+        limits: LimitSettings, otherwise "the default of each key";
+        /// Defaults for live migration. They apply to `node drain`, to HA, and to `vm migrate`
+        /// unless its options override them.
         #[serde(default)]
-        migration: MigrationSettings, otherwise "the defaults below";
-        /// High availability.
+        migration: MigrationSettings, otherwise "the default of each key";
+        /// Cluster-wide high availability (HA) settings.
         #[serde(default)]
-        ha: HaSettings, otherwise "the defaults below";
+        ha: HaSettings, otherwise "the default of each key";
     }
 
-    /// High availability.
+    /// Cluster-wide high availability (HA) settings.
     pub struct HaSettings {
-        /// How the load of nodes is counted: by their VMs; by the larger share of CPUs and memory that
-        /// their VMs are configured with (`static`), or that they use (`dynamic`; a VM that has just
-        /// started counts by its configuration).
+        /// How node load is measured. `count`: the number of VMs. `static`: the share of the node's
+        /// CPUs or memory that its VMs are configured with, whichever is larger. `dynamic`: like
+        /// `static`, but by actual usage; a VM that has just started counts with its configured
+        /// size.
         #[serde(default)]
         balance: BalanceBy, default "\"count\"";
-        /// A VM that is started goes to the least loaded node instead of where it was.
+        /// Start a VM on the least loaded node instead of its previous node.
         #[serde(default)]
         rebalance_on_start: bool, default "false";
-        /// HA VMs move, while they run, from the most to the least loaded node when the load has been
-        /// uneven for a while. VMs that must be together do only if all of them may move at once.
+        /// Live-migrate HA VMs from the most loaded to the least loaded node when the load stays
+        /// imbalanced (see `rebalance_threshold` and `rebalance_hold`). VMs that must stay together
+        /// are migrated only if all of them can migrate at once.
         #[serde(default)]
         auto_rebalance: bool, default "false";
-        /// Uneven: the highest and the lowest load differ by so much of a node, in percent; counted by
-        /// VMs, by two VMs or more.
+        /// Difference between the highest and the lowest node load that counts as an imbalance, in
+        /// percent of a node's capacity. If `balance` is `count`, the threshold is always 2 VMs.
         #[serde(default = "default_threshold")]
         rebalance_threshold: u64, default "20", where "1 to 100" => |percent| (1..=100).contains(percent);
-        /// For so long, without a break, before a VM is moved for it.
+        /// How long an imbalance must last without interruption before a VM is migrated.
         #[serde(default = "default_hold")]
         rebalance_hold: TimeSpan, default "\"1min\"",
             where "10s to 1d" => |hold| (10_000..=DAY_MS).contains(&hold.as_ms());
-        /// A move that evens the load out by less, in percent of a node, is not made.
+        /// Minimum load improvement that a rebalancing migration must achieve, in percent of a
+        /// node's capacity. If `balance` is `count`, the minimum is always 1 VM.
         #[serde(default = "default_gain")]
         rebalance_gain: u64, default "10", where "0 to 100" => |percent| *percent <= 100;
-        /// What happens to the HA VMs of a node that is shut down or rebooted as planned. `migrate`:
-        /// they move while they run, and return. `failover`: they are stopped, and started elsewhere.
-        /// `freeze`: they are stopped, and started there again when the node is back. `conditional`:
-        /// `freeze` for a reboot, `failover` for a shutdown.
+        /// What happens to a node's HA VMs on a planned shutdown or reboot. `migrate`: live-migrate
+        /// them, and move them back when the node returns. `failover`: stop them and start them on
+        /// other nodes. `freeze`: stop them and start them on the same node when it returns.
+        /// `conditional`: `freeze` on reboot, `failover` on shutdown.
         #[serde(default)]
         shutdown: ShutdownPolicy, default "\"migrate\"";
-        /// A frozen VM whose node has been away for so long is started elsewhere.
+        /// How long a node can be down before its frozen VMs (see `shutdown`) are started on other
+        /// nodes.
         #[serde(default = "default_frozen_limit")]
         frozen_limit: TimeSpan, default "\"10min\"",
             where "30s to 1d" => |limit| (30_000..=DAY_MS).contains(&limit.as_ms());
-        /// How long a machine that goes down as planned waits for its HA VMs to leave.
+        /// How long a planned shutdown or reboot waits for the node's HA VMs to be evacuated.
         #[serde(default = "default_shutdown_limit")]
         shutdown_limit: TimeSpan, default "\"10min\"",
             where "0s to 1d" => |limit| limit.as_ms() <= DAY_MS;
-        /// Nodes that may be lost at once without an HA VM being left without a place.
+        /// Number of simultaneous node failures to reserve capacity for, so that every HA VM can
+        /// still be restarted.
         #[serde(default = "default_reserve")]
         reserve: u32, default "1", where "0 to 3" => |count| *count <= 3;
-        /// What `vm start` of an HA VM does where that would not hold any more: `warn` in its log and
-        /// in `ha status`, or `refuse`.
+        /// What `vm start` does if starting an HA VM would violate `reserve`. `warn`: start the VM,
+        /// with a warning in the task log and in `ha status`. `refuse`: do not start the VM.
         #[serde(default)]
         admission: Admission, default "\"warn\"";
-        /// Live migrations under way at once in the whole cluster.
+        /// Maximum number of concurrent live migrations in the cluster.
         #[serde(default = "default_migrations")]
         migrations: u32, default "8", where "1 to 1000" => |count| (1..=1000).contains(count);
-        /// Of these, those that one node takes part in, as source or target.
+        /// Maximum number of concurrent live migrations per node, incoming and outgoing combined.
         #[serde(default = "default_node_migrations")]
         node_migrations: u32, default "2", where "1 to 100" => |count| (1..=100).contains(count);
-        /// Starts under way at once in the whole cluster.
+        /// Maximum number of concurrent VM starts in the cluster.
         #[serde(default = "default_starts")]
         starts: u32, default "64", where "1 to 10000" => |count| (1..=10_000).contains(count);
-        /// Of these, those on one node.
+        /// Maximum number of concurrent VM starts per node.
         #[serde(default = "default_node_starts")]
         node_starts: u32, default "8", where "1 to 1000" => |count| (1..=1000).contains(count);
     }
 
-    /// How much of the documents' history is kept. A version is given up when it is older than
-    /// `age` and not among the newest `versions` of its file.
+    /// Retention of the configuration history. A version is deleted when it is older than `age` and
+    /// is not among the newest `versions` of its file.
     pub struct HistorySettings {
-        /// Versions of each file that stay, however old they are.
+        /// Number of most recent versions of each file to keep, regardless of age.
         #[serde(default = "default_versions")]
         versions: u64, default "100", where "1 to 100000" => |count| (1..=100_000).contains(count);
-        /// How long every version stays.
+        /// Minimum time to keep every version.
         #[serde(default = "default_age")]
         age: TimeSpan, default "\"90d\"",
             where "1min to 3650d" => |age| (60_000..=3650 * DAY_MS).contains(&age.as_ms());
     }
 
-    /// How much the configuration may take: what would go beyond is refused, on every node alike.
-    /// What is there already stays, and what makes it smaller is always taken. Each node's own
-    /// limits (watches, requests of a client) are in its agent's configuration.
+    /// Size limits of the cluster configuration. Every node rejects a write that would exceed a
+    /// limit. Existing data is kept, and writes that reduce usage are always accepted. Per-node
+    /// limits (watches, client request rate) are set in node-agent.toml.
     pub struct LimitSettings {
-        /// The largest file.
+        /// Maximum size of a single file.
         #[serde(default = "default_largest_file")]
         largest_file: ByteSize, default "\"1MiB\"",
             where "1KiB to 1MiB" => |size| (1 << 10..=1 << 20).contains(&size.0);
-        /// How many files there may be, empty folders included.
+        /// Maximum number of files, including empty directories.
         #[serde(default = "default_files")]
         files: u64, default "100000", where "100 to 1000000" => |count| (100..=1_000_000).contains(count);
-        /// All files with their paths, as they are now; their history has limits of its own.
+        /// Maximum total size of the current versions of all files, including their paths. The
+        /// history has its own limits.
         #[serde(default = "default_files_size")]
         files_size: ByteSize, default "\"1GiB\"",
             where "1MiB to 16GiB" => |size| (1 << 20..=16 << 30).contains(&size.0);
-        /// How many records the system may hold (VMs, disks, nodes, join tokens). Only what people
-        /// make more of is refused for it; nothing keeps a node from being fenced.
+        /// Maximum number of system records (VMs, disks, nodes, join tokens). Only user requests
+        /// that add records are rejected; the limit never prevents fencing a node.
         #[serde(default = "default_records")]
         records: u64, default "200000",
             where "1000 to 2000000" => |count| (1_000..=2_000_000).contains(count);
-        /// All of the system's records.
+        /// Maximum total size of all system records.
         #[serde(default = "default_records_size")]
         records_size: ByteSize, default "\"256MiB\"",
             where "1MiB to 4GiB" => |size| (1 << 20..=4 << 30).contains(&size.0);
     }
 
-    /// Live migrations whose request says nothing else: those of `node drain`, of HA, and of
-    /// `vm migrate` without such options.
+    /// Defaults for live migration. They apply to `node drain`, to HA, and to `vm migrate` unless
+    /// its options override them.
     pub struct MigrationSettings {
-        /// How long a VM may stand still at the end of its migration.
+        /// Maximum downtime: how long the VM can be paused at the end of a migration.
         #[serde(default = "default_downtime")]
         downtime: TimeSpan, default "\"50ms\"",
             where "1ms to 60s" => |downtime| (1..=60_000).contains(&downtime.as_ms());
-        /// What each migration may send in a second.
+        /// Bandwidth limit per migration, in bytes per second, for example "100MiB".
         #[serde(default, skip_serializing_if = "Option::is_none")]
         bandwidth: Option<ByteSize>, otherwise "no limit",
             where "a multiple of 1MiB, at most 1TiB" => |limit| limit.is_none_or(|limit| {
                 limit.0.is_multiple_of(1 << 20) && (1 << 20..=1 << 40).contains(&limit.0)
             });
-        /// Memory and disks are compressed on their way, for slow links: where a link is quicker than that, nothing is.
+        /// Compress memory and disk data in transit. Useful on slow links. Compression is skipped
+        /// when the link is faster than the compressor.
         #[serde(default)]
         compress: bool, default "false";
     }

@@ -8,21 +8,25 @@ use crate::record::NetworkRecord;
 use crate::schema::table;
 
 table! {
-    /// The networks that NICs of VMs are plugged into.
+    /// Networks that VM NICs attach to.
     #[derive(Default)]
     pub struct NetworksDocument {
-        /// Each network, as in `[networks.lan]`.
+        /// One table per network, for example `[networks.lan]`. A network is a bridge with the same
+        /// name on every node. Changes take effect when a VM starts.
         #[serde(default)]
         networks: BTreeMap<Name, NetworkSpec>, otherwise "none",
             where "at most 1000 networks" => |networks| networks.len() <= 1000;
     }
 
-    /// A network: a bridge of the same name on every node. A change takes effect when a VM starts.
+    /// A network: a bridge with the same name on every node. Changes take effect when a VM starts.
     pub struct NetworkSpec {
-        /// The bridge on every node; made where it is missing.
+        /// Name of the Linux bridge on every node. The bridge is created if it does not exist.
         bridge: String, required,
             where "an interface name: 1 to 15 letters, digits, -, _ and ." => |name| is_interface(name);
-        /// The node's own interface that joins the bridge, for networks that reach beyond it.
+        /// WARNING: the IP addresses of this interface stop working, which can cut the node off
+        /// from the network. Do not use the management interface. The uplink is the host interface
+        /// that is added to the bridge on every node, to connect VMs to the network outside the
+        /// node.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         uplink: String, default "\"\"",
             where "an interface name: 1 to 15 letters, digits, -, _ and ." => |name| {

@@ -7,61 +7,68 @@ use crate::schema::table;
 use crate::{ByteSize, Name, TimeSpan};
 
 table! {
-    /// What people say about a node; the file's name is the node's. What the node says of itself,
-    /// and its maintenance, is in `clusterctl node show`.
+    /// Node settings. The file name is the node name. For the status that the node reports and its
+    /// maintenance state, run `clusterctl node show`.
     pub struct NodeDocument {
-        /// Words to tell nodes apart, as in `zone = "east"`; shown by `node show`.
+        /// Key/value labels that identify the node, for example `zone = "east"`. Shown by
+        /// `node show`.
         #[serde(default)]
         labels: BTreeMap<Name, String>, otherwise "none",
-            where "at most 64 labels of 256 bytes each" => |labels| {
+            where "at most 64 labels, with values of at most 256 bytes" => |labels| {
                 labels.len() <= 64 && labels.values().all(|value| value.len() <= 256)
             };
-        /// Anything worth knowing; shown by `node show`.
+        /// Free-form notes. Shown by `node show`.
         #[serde(default)]
         notes: String, default "\"\"", where "at most 4096 bytes" => |notes| notes.len() <= 4096;
-        /// Memory that VMs do not get; the rest is what placement counts with. VMs that run are
-        /// not touched by a change.
+        /// Memory reserved for the host, for example "2GiB". The rest is available for VM
+        /// placement. A change does not affect running VMs.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reserved_memory: Option<ByteSize>,
-            otherwise "`reserve_memory_mib` of the node's own configuration",
+            otherwise "`reserve_memory_mib` in node-agent.toml",
             where "at most 16TiB" => |size| size.is_none_or(|size| size.0 <= 1 << 44);
-        /// Degrees Celsius at which the machine is too hot, by any of its sensors. It is so anyway when
-        /// a sensor comes close to its own critical limit. VMs leave a machine that is too hot, and it is
-        /// given only those that no other node can take.
+        /// Temperature in degrees Celsius at which the node counts as overheated, on any sensor.
+        /// Regardless of this setting, a node is overheated when a sensor is within 5 degrees of
+        /// its own critical limit. VMs are moved off an overheated node, and it receives only VMs
+        /// that no other node can run.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         temperature_limit: Option<u32>, otherwise "none",
             where "30 to 120" => |limit| limit.is_none_or(|limit| (30..=120).contains(&limit));
-        /// Power fencing: what can switch the machine off from outside, and confirm that it is off.
-        /// The levels are tried in this order until one does. Try them with
-        /// `clusterctl node fence NODE --test`.
+        /// Power fencing: devices that can power off the node remotely and confirm that it is off.
+        /// Each entry is a fencing level. Levels are tried in order until one succeeds. Test them
+        /// with `clusterctl node fence NODE --test`.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         fencing: Vec<FencingLevel>, default "[]", where "at most 8 levels" => |levels| levels.len() <= 8;
-        /// A machine that was switched off so, and is fenced, is switched on again.
+        /// Power the node on again after power fencing has powered it off and it is fenced.
         #[serde(default = "yes")]
         power_on: bool, default "true";
     }
 
-    /// A level: agents that only together take a machine's power (two power supplies, say).
+    /// A fencing level: fence agents that must all succeed to power off the node, for example one
+    /// per power supply.
     pub struct FencingLevel {
-        /// All of them must confirm.
+        /// Fence agents of this level, for example one per power supply. All of them must confirm
+        /// that the power is off.
         agents: Vec<FencingAgent>, required,
             where "1 to 8 agents" => |agents| (1..=8).contains(&agents.len());
-        /// What the level may take before the next one is tried.
+        /// How long to wait for this level before trying the next one.
         #[serde(default = "default_level_timeout")]
         timeout: TimeSpan, default "\"40s\"",
             where "1s to 10min" => |timeout| (1_000..=600_000).contains(&timeout.as_ms());
     }
 
-    /// A program of the package fence-agents.
+    /// A fence agent: a program from the fence-agents package.
     pub struct FencingAgent {
-        /// Its name, as in `fence_ipmilan`; without a path.
+        /// Name of a program from the fence-agents package, without a path, for example
+        /// `fence_ipmilan`.
         program: String, required, where "1 to 64 bytes" => |program| (1..=64).contains(&program.len());
-        /// Its options, as in `ip = "10.0.0.13"`; see its manual page.
+        /// Options for the fence agent, for example `ip = "10.0.0.13"`. See the agent's manual
+        /// page.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         options: BTreeMap<String, String>, otherwise "none",
             where "at most 64 options" => |options| options.len() <= 64;
-        /// Options whose values are secrets of the cluster, by their names there, as in
-        /// `password = "bmc-node3"` (`clusterctl node secret set bmc-node3`).
+        /// Options whose values are read from cluster secrets. Each value is the name of a secret,
+        /// for example `password = "bmc-node3"`. Create the secret with
+        /// `clusterctl node secret set bmc-node3`.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         secrets: BTreeMap<String, Name>, otherwise "none",
             where "at most 16 secrets" => |secrets| secrets.len() <= 16;

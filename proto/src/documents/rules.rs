@@ -12,33 +12,36 @@ use crate::schema::{Described, Shape, table};
 pub const WEIGHT_MAX: u32 = 1000;
 
 table! {
-    /// Where VMs belong. Rules that contradict each other are refused. VMs that run where a strict
-    /// rule does not allow it are moved; what a preference says counts when a place is chosen. A name
-    /// whose VM or node has gone has no effect.
+    /// VM placement rules. Conflicting rules are rejected. Running VMs that violate a strict rule
+    /// are moved. Other rules are preferences, applied when a node is chosen for a VM. Names of VMs
+    /// or nodes that no longer exist are ignored.
     #[derive(Default)]
     pub struct RulesDocument {
-        /// Each rule, as in `[rules.databases]`.
+        /// One table per rule, for example `[rules.databases]`.
         #[serde(default)]
         rules: BTreeMap<Name, RuleSpec>, otherwise "none",
             where "at most 1000 rules" => |rules| rules.len() <= 1000;
     }
 
-    /// One rule.
+    /// A placement rule.
     pub struct RuleSpec {
-        /// `node-affinity`: the VMs belong on these nodes. `affinity`: they belong together.
-        /// `anti-affinity`: no two of them belong on the same node.
+        /// Rule type. `node-affinity`: run the VMs on the nodes in `nodes`. `affinity`: run the VMs
+        /// on the same node. `anti-affinity`: run each VM on a different node.
         kind: RuleKind, required;
-        /// The VMs: one or more for `node-affinity`, else two or more.
+        /// VMs that the rule applies to: at least one for `node-affinity`, at least two for the
+        /// other types.
         vms: Vec<Name>, required,
             where "1 to 10000 VMs" => |vms| (1..=10_000).contains(&vms.len());
-        /// For `node-affinity`: the nodes with their weights; a higher one is preferred.
+        /// For `node-affinity`: node names and their weights. Nodes with a higher weight are
+        /// preferred.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         nodes: BTreeMap<Name, u32>, otherwise "none",
             where "weights of 0 to 1000" => |nodes| nodes.values().all(|weight| *weight <= WEIGHT_MAX);
-        /// It must hold: a VM does not run rather than against the rule.
+        /// Make the rule a requirement instead of a preference. A VM does not run if running it
+        /// would violate a strict rule.
         #[serde(default)]
         strict: bool, default "false";
-        /// Anything worth knowing.
+        /// Free-form notes.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         notes: String, default "\"\"", where "at most 4096 bytes" => |notes| notes.len() <= 4096;
     }

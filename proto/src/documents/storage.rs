@@ -12,33 +12,34 @@ use crate::record::PoolRecord;
 use crate::schema::{Described, Shape, table};
 
 table! {
-    /// The storage pools, which hold kernels, firmware and disks.
+    /// Storage pools. A pool is a directory that holds disk images, kernels and firmware.
     #[derive(Default)]
     pub struct StorageDocument {
-        /// Each pool, as in `[pools.fast]`.
+        /// One table per pool, for example `[pools.fast]`.
         #[serde(default)]
         pools: BTreeMap<Name, PoolSpec>, otherwise "none",
             where "at most 1000 pools" => |pools| pools.len() <= 1000;
     }
 
-    /// A storage pool: a folder.
+    /// A storage pool: a directory.
     pub struct PoolSpec {
-        /// `local-dir`: a folder of each node's own. `shared-dir`: one folder that all nodes mount
-        /// (NFS, a cluster file system); only VMs whose files are all in such pools can be highly available, or
-        /// are moved by the cluster. Others move, with their disks, where a person says. `nfs`: shared like
-        /// `shared-dir`, and every node mounts `export` of `server` at `path` by itself.
+        /// Pool type. `local-dir`: a separate directory on each node. `shared-dir`: one directory
+        /// that you mount on all nodes (NFS or a cluster file system). `nfs`: shared like
+        /// `shared-dir`, but every node mounts `export` from `server` at `path` automatically. HA
+        /// and automatic migration require all of a VM's files to be in shared pools. Other VMs can
+        /// only be migrated manually, together with their disks.
         kind: PoolKind, required;
-        /// The folder, at the same path on every node.
+        /// Directory of the pool. The path is the same on every node.
         path: String, required, where "an absolute path without `..`" => |path| is_folder(path);
-        /// The NFS server. Required for kind `nfs`.
+        /// NFS server. Required for kind `nfs`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         server: Option<String>, otherwise "none",
             where "a host name or an IP address, without a port" => |server| server.as_deref().is_none_or(is_server);
-        /// The directory that the NFS server exports. Required for kind `nfs`.
+        /// Directory that the NFS server exports. Required for kind `nfs`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         export: Option<String>, otherwise "none",
             where "an absolute path without `..`" => |export| export.as_deref().is_none_or(is_export);
-        /// The NFS protocol version. Only 4.2 frees space when a guest discards blocks.
+        /// NFS protocol version. Only 4.2 frees space when a guest discards blocks.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         nfs_version: Option<NfsVersion>, otherwise "4.2";
     }

@@ -9,207 +9,224 @@ use crate::schema::{Described, Shape, table};
 use crate::{ByteSize, LifeSign, Name, TimeSpan};
 
 table! {
-    /// A virtual machine; the file's name is the VM's. While it runs, `disks`, `cdroms` and `nics` can be removed, new
-    /// ones added behind the others, and the limits of those that stay changed (`iops`, `bandwidth`); `cpus` can be changed
-    /// up to `cpus_max`, `memory` between what it was started with and `memory_max`, and `ha`. That takes effect at once.
-    /// All else is changed when it is stopped.
+    /// A virtual machine. The file name is the VM name. These changes apply immediately to a
+    /// running VM: removing entries from `disks`, `cdroms` and `nics`, or appending new ones;
+    /// device limits (`iops`, `bandwidth`); `cpus`, up to `cpus_max`; `memory`, between its value
+    /// at start and `memory_max`; and `ha`. Stop the VM to change anything else.
     pub struct VmSpec {
-        /// The VM's name, unique in the cluster; the file is called the same.
+        /// VM name. Must be unique in the cluster and match the file name.
         name: Name, required;
-        /// vCPUs. While the VM runs there can be more of them, up to `cpus_max`, or fewer, if its guest lets go of them.
+        /// Number of vCPUs. On a running VM, you can raise it up to `cpus_max` (hot-plug), or lower
+        /// it if the guest releases the vCPUs (hot-unplug).
         #[serde(default = "one")]
         cpus: u32, default "1", where "1 to 64" => |cpus| (1..=CPUS_MAX).contains(cpus);
-        /// How many vCPUs the VM can have until it is started anew. Each that is not there takes some 200 KiB of a Linux
-        /// guest's memory.
+        /// Maximum number of vCPUs for hot-plug, fixed when the VM starts. Each vCPU that is not
+        /// plugged in uses about 200 KiB of a Linux guest's memory.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        cpus_max: Option<u32>, otherwise "8, or `cpus` if it is started with more",
-            where "1 to 64, and no fewer than `cpus`" => |cpus| {
+        cpus_max: Option<u32>, otherwise "8, or `cpus` at start if that is higher",
+            where "1 to 64, and at least `cpus`" => |cpus| {
                 cpus.is_none_or(|cpus| (1..=CPUS_MAX).contains(&cpus))
             };
-        /// Guest memory: the VM takes no more of its node, but for some MiB of its process. While it runs there can be more,
-        /// up to `memory_max`, or less again, if its guest lets go of it; but not less than it was started with.
+        /// Guest memory, for example "4GiB". The VM uses at most this much node memory, plus a
+        /// small overhead for its process. On a running VM, you can raise it up to `memory_max`
+        /// (hot-plug), or lower it again if the guest releases the memory, but not below its value
+        /// at start.
         memory: ByteSize, required, where "at least 64MiB, in whole MiB, at most 16TiB" => is_memory;
-        /// What `memory` can be raised to while the VM runs, at most 16 times as much. That takes a guest with a driver for
-        /// virtio-mem, which Linux has since 5.8; another has the memory when it is started anew. Some, Debian 12 among
-        /// them, use new memory only with qemu-guest-agent in them, or with `memhp_default_state=online_movable` on their
-        /// kernel's command line. With the latter any Linux guest lets go of it again most readily.
+        /// Maximum `memory` for hot-plug, at most 16 times `memory`. Hot-plug requires a virtio-mem
+        /// driver in the guest (Linux 5.8 or later); other guests get the added memory when the VM
+        /// is restarted. Some guests, including Debian 12, use added memory only if they run
+        /// qemu-guest-agent or have `memhp_default_state=online_movable` on the kernel command
+        /// line. That parameter also makes hot-unplug most reliable on any Linux guest.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         memory_max: Option<ByteSize>, otherwise "`memory`", where "at least `memory`, in whole MiB, at most 16TiB" => |most| {
             most.as_ref().is_none_or(is_memory)
         };
-        /// Which CPU the guest sees. `baseline`: the features that all nodes share, so that the VM
-        /// can move anywhere. `host`: all that the node has.
+        /// CPU model presented to the guest. `baseline`: the features common to all nodes, so the
+        /// VM can migrate to any node. `host`: all features of the node's CPU, which can prevent
+        /// migration.
         #[serde(default, skip_serializing_if = "is_default")]
         cpu: CpuModel, default "\"baseline\"";
-        /// Images of CD-ROMs, such as an installer's, each in a drive of its own. A VM whose disks are empty
-        /// starts from the first.
+        /// CD-ROM images, such as an installer ISO. Each image gets its own drive. If the VM's
+        /// disks are empty, it boots from the first CD-ROM.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         cdroms: Vec<String>, default "[]",
             where "at most 4 images: pool/name, with a-z, A-Z, 0-9, ., _ and - in the name" => |cdroms| {
                 cdroms.len() <= 4 && cdroms.iter().all(|image| parse_image(image).is_ok())
             };
-        /// What it boots, where that is not its first disk.
+        /// Boot settings: direct kernel boot, a custom firmware image, or UEFI. Without `kernel` or
+        /// `firmware`, the node's firmware (SeaBIOS or OVMF) boots the first disk.
         #[serde(default)]
-        boot: BootSpec, otherwise "the first disk, as a PC does";
-        /// Disks in the guest's order.
+        boot: BootSpec, otherwise "BIOS boot from the first disk";
+        /// Disks, in the order that the guest sees them.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         disks: Vec<DiskSpec>, default "[]", where "at most 16 disks" => |disks| disks.len() <= 16;
-        /// Network cards in the guest's order.
+        /// Network interfaces (NICs), in the order that the guest sees them.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        nics: Vec<NicSpec>, default "[]", where "at most 8 network cards" => |nics| nics.len() <= 8;
-        /// What cloud-init finds in the guest.
+        nics: Vec<NicSpec>, default "[]", where "at most 8 NICs" => |nics| nics.len() <= 8;
+        /// cloud-init data for the guest's first boot. The guest receives it, together with the VM
+        /// name, on a small extra disk after the other disks.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        cloud_init: Option<CloudInitSpec>, otherwise "nothing";
-        /// High availability.
+        cloud_init: Option<CloudInitSpec>, otherwise "none";
+        /// High availability (HA) settings.
         #[serde(default)]
-        ha: HaSpec, otherwise "none";
+        ha: HaSpec, otherwise "disabled";
     }
 
-    /// What a VM boots: a Linux kernel, or a flat PC firmware image of its own. With neither, the firmware
-    /// that its node has (SeaBIOS or OVMF) starts the boot loader of its first disk. Files are `pool/image`.
+    /// Boot settings: a Linux kernel or a custom flat PC firmware image. With neither, the node's
+    /// firmware (SeaBIOS or OVMF) starts the boot loader on the first disk. Files are named
+    /// `pool/image`.
     #[derive(Default)]
     pub struct BootSpec {
-        /// A bzImage or an ELF kernel with a PVH note.
+        /// Kernel image for direct kernel boot: a bzImage, or an ELF kernel with a PVH note.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         kernel: Option<String>, otherwise "none",
             where "pool/name, with a-z, A-Z, 0-9, ., _ and - in the name" => |image| is_image(image);
-        /// Initial RAM file system for `kernel`.
+        /// Initial RAM file system (initramfs). Requires `kernel`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         initrd: Option<String>, otherwise "none",
             where "pool/name, with a-z, A-Z, 0-9, ., _ and - in the name" => |image| is_image(image);
-        /// Kernel command line for `kernel`.
+        /// Kernel command line. Requires `kernel`.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         cmdline: String, default "\"\"", where "at most 2047 bytes, no NUL" => |line| {
             line.len() <= CMDLINE_MAX && !line.contains('\0')
         };
-        /// A flat firmware image, mapped to end at 4 GiB.
+        /// Custom flat PC firmware image, mapped so that it ends at 4 GiB. Cannot be combined with
+        /// `kernel`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        firmware: Option<String>, otherwise "the node's, unless there is a `kernel`",
+        firmware: Option<String>, otherwise "the node's firmware, unless `kernel` is set",
             where "pool/name, with a-z, A-Z, 0-9, ., _ and - in the name" => |image| is_image(image);
-        /// The first disk is started by UEFI firmware instead of by a BIOS: as its boot entries say, else from its EFI
-        /// system partition (EFI/BOOT/BOOTX64.EFI). Entries and settings are kept in the image NAME.efivars beside
-        /// that disk.
+        /// Boot with UEFI firmware instead of a BIOS. The firmware follows its boot entries, and
+        /// falls back to EFI/BOOT/BOOTX64.EFI on the first disk's EFI system partition. Boot
+        /// entries and settings are stored in the image NAME.efivars, in the same pool as the first
+        /// disk. Cannot be combined with `kernel` or `firmware`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         uefi: bool, default "false";
     }
 
-    /// A disk: an image file in a pool.
+    /// A disk, backed by an image file in a storage pool.
     pub struct DiskSpec {
-        /// Its file. Made, sparse, if it is missing and `size` is given.
+        /// Disk image. If it does not exist and `size` is set, it is created as a sparse file.
         image: String, required,
             where "pool/name, with a-z, A-Z, 0-9, ., _ and - in the name" => |image| {
                 parse_image(image).is_ok()
             };
-        /// Size of a disk that is to be made.
+        /// Size of the image to create if it does not exist, for example "20GiB".
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        size: Option<ByteSize>, otherwise "the image's; it must be there",
-            where "a multiple of 512 bytes, more than 0" => |size| {
+        size: Option<ByteSize>, otherwise "the size of the image, which must exist",
+            where "a multiple of 512 bytes, greater than 0" => |size| {
                 size.is_none_or(|size| size.0 > 0 && size.0.is_multiple_of(512))
             };
-        /// How the disk lies in its file. `raw`: as it is. `qcow2`: only what was ever written, in parts of 1 MiB, so that
-        /// the file is short wherever it is copied to; such a disk has at most 4 TiB.
+        /// Image format. `raw`: a byte-for-byte image of the disk. `qcow2`: stores only the 1 MiB
+        /// clusters that have been written, so the file stays small wherever it is copied. A qcow2
+        /// disk is limited to 4 TiB.
         #[serde(default, skip_serializing_if = "is_default")]
         format: DiskFormat, default "\"raw\"";
-        /// The guest cannot write; several VMs may then share the image.
+        /// Attach the disk read-only. Several VMs can share a read-only image.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         readonly: bool, default "false";
-        /// When a write of the guest is done. `writeback`: once its node has it in memory; it is on the storage when the
-        /// guest asks for that, as its file systems and databases do. `writethrough`: once it is on the storage, each
-        /// one, for guests that do not ask. Disks of highly available VMs are written through in any case.
+        /// Write cache mode. `writeback`: a write completes once it is in the node's memory, and is
+        /// durable only after the guest flushes it, as file systems and databases do.
+        /// `writethrough`: a write completes only once it is on storage; use this for guests that
+        /// do not flush. Disks of HA VMs always use `writethrough`.
         #[serde(default, skip_serializing_if = "is_default")]
         cache: DiskCache, default "\"writeback\"";
-        /// Requests of the guest that are done in a second, reads and writes together. What is more waits, but for a
-        /// tenth of it that may come at once.
+        /// I/O limit in requests per second, reads and writes combined. Requests over the limit are
+        /// delayed. Bursts of up to a tenth of the limit are allowed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        iops: Option<u32>, otherwise "as many as the storage does",
+        iops: Option<u32>, otherwise "no limit",
             where "at least 10" => |iops| iops.is_none_or(|iops| iops >= 10);
-        /// Bytes that the guest reads and writes in a second, together.
+        /// Throughput limit in bytes per second, reads and writes combined, for example "100MiB".
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        bandwidth: Option<ByteSize>, otherwise "as much as the storage does",
+        bandwidth: Option<ByteSize>, otherwise "no limit",
             where "at least 1MiB" => |bandwidth| bandwidth.is_none_or(|it| it.0 >= 1 << 20);
     }
 
-    /// A network card.
+    /// A network interface (NIC).
     pub struct NicSpec {
-        /// The network it is plugged into.
+        /// Network to attach the NIC to.
         network: Name, required;
-        /// Its address, as in 52:54:00:12:34:56.
+        /// MAC address of the NIC.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        mac: Option<String>, otherwise "made from the VM's id",
-            where "a unicast MAC address: six octets, as in 52:54:00:12:34:56" => |mac| {
+        mac: Option<String>, otherwise "derived from the VM ID",
+            where "a unicast MAC address: six octets, for example 52:54:00:12:34:56" => |mac| {
                 mac.as_deref().is_none_or(|mac| parse_mac(mac).is_some())
             };
-        /// Pairs of queues, one to receive and one to send: so many of the guest's vCPUs move frames at the same time. A
-        /// VM that is given vCPUs while it runs keeps those that it was started with.
+        /// Number of receive/transmit queue pairs, which is how many vCPUs can process packets in
+        /// parallel. Hot-plugging vCPUs does not change the number of queues.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        queues: Option<u32>, otherwise "as many as the VM has vCPUs when it is started, at most 8",
+        queues: Option<u32>, otherwise "the number of vCPUs at start, at most 8",
             where "1 to 8" => |queues| queues.is_none_or(|it| (1..=NIC_QUEUES_MAX).contains(&it));
-        /// Bytes that the guest may send in a second, and as many that it may receive.
+        /// Throughput limit in bytes per second, applied separately to sending and receiving.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        bandwidth: Option<ByteSize>, otherwise "as much as the network carries",
+        bandwidth: Option<ByteSize>, otherwise "no limit",
             where "at least 128KiB" => |bandwidth| bandwidth.is_none_or(|it| it.0 >= 128 << 10);
     }
 
-    /// What cloud-init finds at a guest's first boot, beside the VM's name: on a small disk behind the others.
+    /// cloud-init data for the guest's first boot. The guest receives it, together with the VM
+    /// name, on a small extra disk after the other disks.
     #[derive(Default)]
     pub struct CloudInitSpec {
-        /// Who may log in as the image's own user.
+        /// SSH public keys that can log in as the image's default user.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         ssh_keys: Vec<String>, default "[]",
-            where "public keys, a line each, as in an authorized_keys file" => |keys| {
+            where "at most 64 public keys in authorized_keys format, each a single line of at most 16 KiB" => |keys| {
                 let line = |key: &String| key.len() <= 16 << 10 && !key.contains('\n');
                 keys.len() <= 64 && keys.iter().all(line)
             };
-        /// cloud-init's user data: a #cloud-config document, or a script.
+        /// cloud-init user data: a `#cloud-config` document or a script.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         user_data: Option<String>, otherwise "none", where "at most 64 KiB" => |data| {
             data.as_ref().is_none_or(|data| data.len() <= 64 << 10)
         };
-        /// cloud-init's network configuration.
+        /// cloud-init network configuration.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         network: Option<String>, otherwise "DHCP", where "at most 64 KiB" => |data| {
             data.as_ref().is_none_or(|data| data.len() <= 64 << 10)
         };
     }
 
-    /// High availability of one VM.
+    /// High availability (HA) settings of a VM.
     pub struct HaSpec {
-        /// Start it elsewhere when its node dies. All its files must then be in shared pools.
+        /// Restart the VM on another node if its node fails. All of the VM's files must be in
+        /// shared pools.
         #[serde(default)]
         enabled: bool, default "false";
-        /// Higher first, when memory or time is short.
+        /// VMs with a higher priority are placed and started first when memory or time is short.
         #[serde(default, skip_serializing_if = "is_zero")]
         priority: i32, default "0",
             where "-1000 to 1000" => |priority| (-1000..=1000).contains(priority);
-        /// VMs that are started before it, as long as they can be. Each must run before this one is
-        /// started; one that cannot run does not hold this one up.
+        /// VMs that must be running before this VM starts. A listed VM that cannot run does not
+        /// block this VM.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        after: Vec<Name>, default "[]", where "at most 64 VMs, each once" => |after| {
+        after: Vec<Name>, default "[]", where "at most 64 VMs, without duplicates" => |after| {
             let once = |(index, name): (usize, &Name)| !after[..index].contains(name);
             after.len() <= 64 && after.iter().enumerate().all(once)
         };
-        /// What shows that it serves: its guest agent answers, or it accepts a TCP connection where its node reaches
-        /// it, as in `10.0.0.5:5432` or `[fd00::5]:5432`. VMs that are started after it wait for that, five minutes at
-        /// most. Absent: they wait until it runs.
+        /// Readiness probe: the guest agent responds (`guest-agent`), or the VM accepts a TCP
+        /// connection from its node, for example at `10.0.0.5:5432` or `[fd00::5]:5432`. VMs that
+        /// list this VM in `after` wait up to 5 minutes for the probe to succeed. Without a probe,
+        /// they wait only until this VM is running.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ready: Option<LifeSign>, otherwise "none";
-        /// What shows that its guest lives, as in `ready`. A guest that has answered, and then does not for
-        /// `heartbeat_limit`, hangs: the VM is started again, as one that has crashed.
+        /// Liveness probe, in the same format as `ready`. If the guest has responded once and then
+        /// does not respond for `heartbeat_limit`, it is considered hung and the VM is restarted as
+        /// after a crash.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         heartbeat: Option<LifeSign>, otherwise "none";
-        /// For how long `heartbeat` may be missing. Longer than the guest takes to shut down of its own accord: its
-        /// agent ends early then.
+        /// How long `heartbeat` can fail before the VM is restarted. Set it longer than a shutdown
+        /// from inside the guest takes, because the guest agent stops early in the shutdown.
         #[serde(default = "minute")]
         heartbeat_limit: TimeSpan, default "\"60s\"", where "10s to 1h" => |limit| {
             (HEARTBEAT_MIN..=HEARTBEAT_MAX).contains(limit)
         };
-        /// Failed starts that are tried again on the same node, later each time.
+        /// Number of times a failed start is retried on the same node, with increasing delays.
         #[serde(default = "one")]
         max_restarts: u32, default "1", where "0 to 10" => |count| *count <= 10;
-        /// Nodes it is given to after that, before it is given up (phase `error`).
+        /// Number of other nodes to try after `max_restarts` is exhausted. If these also fail, the
+        /// VM enters the `error` phase.
         #[serde(default = "one")]
         max_relocations: u32, default "1", where "0 to 10" => |count| *count <= 10;
-        /// It returns to the node that its rule prefers, once that can take it.
+        /// Move the VM back to the node that its rule prefers as soon as that node can run it.
         #[serde(default = "yes")]
         failback: bool, default "true";
     }

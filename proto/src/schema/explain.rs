@@ -66,7 +66,7 @@ fn all() -> Explanation {
         type_words: "files".to_owned(),
         default: String::new(),
         constraint: String::new(),
-        documentation: "The documents that people write, by type.".to_owned(),
+        documentation: "Configuration documents, by type.".to_owned(),
         children,
     }
 }
