@@ -29,125 +29,138 @@ Then empty the data folder (/var/lib/holdfast), start the agent, and try again";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make this node the first of a new cluster
+    /// Create a cluster with this node as its first member
     #[command(
         after_help = "Examples:\n  clusterctl cluster init\n  clusterctl cluster init --name prod"
     )]
     Init {
-        /// What people call the cluster, in its status and backups; it stays. Clusters are told apart by
-        /// their ids and certificates
+        /// Cluster name, shown in status output and backups. Cannot be changed later. Clusters are
+        /// identified by ID and certificates, not by name
         #[arg(long, default_value = "holdfast")]
         name: String,
-        /// This node's name; as configured where absent
+        /// Name of this node [default: the configured name]
         #[arg(long, default_value = "", hide_default_value = true)]
         node_name: String,
     },
-    /// Let this node join a cluster
+    /// Join this node to a cluster
     #[command(after_help = join::AFTER_HELP)]
     Join {
-        /// What `clusterctl cluster token create` printed on a member; `-`: from the standard input
+        /// Join token from `clusterctl cluster token create` on a member, or `-` for standard input
         token: String,
-        /// This node's name; where absent as configured, with --with-vms as before
+        /// Name of this node [default: the configured name; with --with-vms, the current name]
         #[arg(long, default_value = "", hide_default_value = true)]
         node_name: String,
-        /// Leave the cluster that this node is alone in, and bring its VMs, pools and networks along
+        /// Leave this node's single-node cluster and import its VMs, pools and networks into the
+        /// cluster being joined
         #[arg(long)]
         with_vms: bool,
     },
-    /// Go on with the VMs of a node that has joined by `--with-vms`
+    /// Resume the import started by `cluster join --with-vms`
     #[command(
-        after_help = "Makes what is not there yet of the pools, networks and VMs that the folder has. Documents in it may be\nchanged before.\n\nExamples:\n  clusterctl cluster bring before-join-5c0f1d2e"
+        after_help = "Creates the pools, networks and VMs in the directory that do not exist in the cluster yet. You can\nedit the documents in the directory first.\n\nExamples:\n  clusterctl cluster bring before-join-5c0f1d2e"
     )]
     Bring {
-        /// The folder that `cluster join --with-vms` has named
+        /// Directory reported by `cluster join --with-vms`
         folder: PathBuf,
     },
-    /// Tokens for nodes that are to join
+    /// Manage join tokens
     #[command(subcommand)]
     Token(Token),
-    /// Members, leader, quorum
+    /// Show the cluster's members, leader and quorum
     #[command(
-        after_help = "LAG: log entries that a member does not have yet. HEALTH `rebuilding`: its database was replaced\n(`node-agent rebuild`), and it votes again once it has caught up.\nExit code 4 where the node belongs to no cluster yet.\n\nExamples:\n  clusterctl cluster status\n  clusterctl cluster status -o json"
+        after_help = "LAG is the number of log entries that a member is behind. HEALTH `rebuilding` means that the member's\ndatabase was replaced (`node-agent rebuild`); the member votes again once it has caught up.\nExits with 4 if the node is not in a cluster yet.\n\nExamples:\n  clusterctl cluster status\n  clusterctl cluster status -o json"
     )]
     Status,
-    /// Who you are to the cluster, by your certificate, and what you may do
+    /// Show your certificate identity and permissions
     #[command(visible_alias = "who-am-i", after_help = whoami::AFTER_HELP)]
     Whoami {
-        /// Each call of the API with what it needs
+        /// List each API call and the permission it requires
         #[arg(long)]
         calls: bool,
     },
-    /// Compare the members' copies of the configuration, each at the same place of the log
+    /// Verify that all members have identical copies of the configuration
+    ///
+    /// The copies are compared at the same Raft log index.
     #[command(
-        after_help = "The leader does the same each hour; `clusterctl cluster status` shows how the last one ended.\nExit code 1 where copies differ, or a member could not be compared.\n\nExamples:\n  clusterctl cluster verify"
+        after_help = "The leader runs this check every hour; `clusterctl cluster status` shows the last result.\nExits with 1 if the copies differ or a member could not be checked.\n\nExamples:\n  clusterctl cluster verify"
     )]
     Verify,
-    /// Write the configuration into a file
+    /// Back up the cluster configuration to a file
     #[command(after_help = backup::AFTER_HELP)]
     Backup {
-        /// The file; it is made with mode 0600
+        /// Backup file to write (created with mode 0600)
         file: PathBuf,
-        /// What the asked node has, also without a quorum
+        /// Back up the connected node's local copy, even without quorum (may be stale)
         #[arg(long)]
         stale: bool,
-        /// Replace the file
+        /// Overwrite the file if it exists
         #[arg(long)]
         force: bool,
     },
-    /// Make this node the first of a new cluster with the data of a backup
+    /// Create a new cluster on this node from a backup
+    ///
+    /// WARNING: power off all VMs of the old cluster first, or their disks can be corrupted.
     #[command(after_help = restore::AFTER_HELP)]
     Restore {
-        /// What `clusterctl cluster backup` wrote
+        /// Backup file written by `clusterctl cluster backup`
         file: PathBuf,
-        /// The new cluster's name; the old one's where absent
+        /// Name of the new cluster [default: the old cluster's name]
         #[arg(long, default_value = "", hide_default_value = true)]
         name: String,
-        /// This node's name; as configured where absent
+        /// Name of this node [default: the configured name]
         #[arg(long, default_value = "", hide_default_value = true)]
         node_name: String,
-        /// All VMs of the old cluster are off: do not ask
+        /// Confirm that all VMs of the old cluster are off, and skip the prompt
         #[arg(long)]
         yes: bool,
     },
-    /// Make the survivor of a majority that is lost for good a cluster again; its agent is stopped
+    /// Force a new single-node cluster after permanent quorum loss
+    ///
+    /// WARNING: power off all other members first, or a VM can run twice and corrupt its disks.
+    ///
+    /// Stop the agent on this node before you run this command.
     #[command(after_help = stopped::RECOVER_HELP)]
     Recover(stopped::Recover),
-    /// Replace a node's damaged database by the others' copy; its agent is stopped
+    /// Rebuild this node's damaged database from the other members
+    ///
+    /// Stop the agent on this node before you run this command.
     #[command(after_help = stopped::REBUILD_HELP)]
     Rebuild(stopped::Rebuild),
-    /// Have another node lead: the one that is named, else the one that is furthest
+    /// Transfer Raft leadership to another node
     #[command(
         after_help = "Examples:\n  clusterctl cluster transfer-leader\n  clusterctl cluster transfer-leader node2"
     )]
     TransferLeader {
-        /// The node; any voter where absent
+        /// Node to become leader [default: the most up-to-date voter]
         #[arg(default_value = "", hide_default_value = true)]
         node: String,
     },
-    /// The CA that signs certificates, and another one in its place
+    /// Inspect and rotate the cluster's certificate authority (CA)
     #[command(subcommand)]
     Ca(ca::Command),
-    /// Certificates of nodes and clients: who has which, until when
+    /// Manage node and client certificates
     #[command(subcommand)]
     Cert(certificates::Command),
-    /// Remove a node that owns no VMs; drain it first
+    /// Remove a node from the cluster
+    ///
+    /// The node must own no VMs. Drain it first.
     #[command(
         after_help = "Examples:\n  clusterctl node drain node3 && clusterctl cluster remove node3"
     )]
     Remove {
-        /// The node
+        /// Name of the node
         node: String,
     },
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Token {
-    /// Make a token that lets one node join, once
+    /// Create a single-use token for joining one node
     #[command(
         after_help = "Examples:\n  clusterctl cluster token create\n  clusterctl cluster token create --ttl 10m"
     )]
     Create {
-        /// How long it is valid
+        /// Lifetime of the token, such as 10m
         #[arg(long, default_value = "1h", value_parser = humantime::parse_duration)]
         ttl: Duration,
     },

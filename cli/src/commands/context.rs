@@ -17,75 +17,77 @@ use crate::output::{self, yes};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a context from files that are there
+    /// Add a context from existing certificate and key files
     #[command(
         after_help = "Examples:\n  clusterctl context add lab --address 192.0.2.1:7400 --address 192.0.2.2:7400 --ca ca.pem --certificate me.pem --key me.key --use"
     )]
     Add {
-        /// Its name
+        /// Name of the context
         name: String,
-        /// host:port of a node's API; more than once: tried in order
+        /// API address of a node, as HOST:PORT. Repeat for several nodes, which are tried in order
         #[arg(long = "address", required = true)]
         addresses: Vec<String>,
-        /// The cluster's CA certificate, PEM
+        /// Cluster CA certificate (PEM)
         #[arg(long)]
         ca: PathBuf,
-        /// Your certificate, PEM
+        /// Client certificate (PEM)
         #[arg(long)]
         certificate: PathBuf,
-        /// Your key, PEM
+        /// Client private key (PEM)
         #[arg(long)]
         key: PathBuf,
-        /// Replace a context of this name
+        /// Replace an existing context of the same name
         #[arg(long)]
         force: bool,
-        /// Use it from now on
+        /// Make this the current context
         #[arg(long = "use")]
         use_it: bool,
     },
-    /// Make a key, have the cluster sign a certificate for it, and make a context of both. On a
-    /// node, as root
+    /// Create a context with a new key and client certificate
+    ///
+    /// Generates the key and has the cluster sign the certificate. Run this command as root on a
+    /// node.
     #[command(
         after_help = "Examples:\n  clusterctl context create-admin lab\n  clusterctl context create-admin lab --client-name ann --use"
     )]
     CreateAdmin {
-        /// The context's name
+        /// Name of the context
         name: String,
-        /// The client's name in the certificate; $USER where absent
+        /// Client name in the certificate [default: $USER]
         #[arg(long)]
         client_name: Option<String>,
-        /// Addresses to keep instead of those that the cluster names
+        /// API address to store, as HOST:PORT; can be repeated [default: the addresses reported by
+        /// the cluster]
         #[arg(long = "address")]
         addresses: Vec<String>,
-        /// Replace a context of this name
+        /// Replace an existing context of the same name
         #[arg(long)]
         force: bool,
-        /// Use it from now on
+        /// Make this the current context
         #[arg(long = "use")]
         use_it: bool,
     },
-    /// Get a new key and certificate for a context, and the CA that the cluster has now; without a
-    /// name, for the one in use
+    /// Renew a context's key and certificate, and update its CA certificate
     #[command(
-        after_help = "Before its certificate ends, or after `clusterctl cluster ca rotate`. The old certificate stays\ngood until it ends, its CA is dropped, or it is revoked (`clusterctl cluster cert revoke SERIAL`).\n\nExamples:\n  clusterctl context renew\n  clusterctl context renew lab"
+        after_help = "Run this command before the certificate expires, or after `clusterctl cluster ca rotate`. The old\ncertificate stays valid until it expires, its CA is retired, or it is revoked\n(`clusterctl cluster cert revoke SERIAL`).\n\nExamples:\n  clusterctl context renew\n  clusterctl context renew lab"
     )]
     Renew {
-        /// Its name
+        /// Name of the context [default: the current context]
         name: Option<String>,
     },
-    /// All contexts
+    /// List contexts
     #[command(visible_alias = "ls", after_help = "Examples:\n  clusterctl context list")]
     List,
-    /// Use a context from now on; without a name, the local agent
+    /// Set the current context
     #[command(after_help = "Examples:\n  clusterctl context use lab\n  clusterctl context use")]
     Use {
-        /// Its name
+        /// Name of the context. Omit it to use the local agent
         name: Option<String>,
     },
-    /// One context; without a name, the one in use
+    /// Show a context
     #[command(after_help = "Examples:\n  clusterctl context show lab")]
     Show {
-        /// Its name
+        /// Name of the context [default: the current context]
         name: Option<String>,
     },
 }

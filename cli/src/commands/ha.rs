@@ -22,78 +22,86 @@ use crate::output::{self, or_dash};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Nodes with their protection, VMs with the reason why each is where it is
+    /// Show each node's HA protection and each VM's placement reason
     #[command(after_help = "Examples:\n  clusterctl ha status")]
     Status,
-    /// Why a VM is where it is, and what each other node would be as its place, with the numbers
+    /// Explain a VM's placement and how every other node scores for it
     #[command(after_help = "Examples:\n  clusterctl ha explain web")]
     Explain {
-        /// The VM
+        /// Name of the VM
         vm: String,
     },
-    /// What happened to VMs and nodes, and why: starts, moves, failures, fencing, power, maintenance
+    /// List HA events and their causes
     ///
-    /// Of the last 10,000 changes of the configuration; `ha explain VM` shows a VM's last twenty events,
-    /// however old.
+    /// Events cover VMs and nodes: starts, migrations, failures, fencing, power and maintenance.
+    /// They are taken from the last 10,000 configuration changes. `ha explain VM` shows a VM's last
+    /// 20 events regardless of age.
     #[command(
         after_help = "Examples:\n  clusterctl ha events\n  clusterctl ha events web -n 10\n  \
         clusterctl ha events node3 -o json"
     )]
     Events(events::Events),
-    /// Have HA do nothing by itself, for planned work on the network or the storage's network
+    /// Suspend HA for planned work on the cluster or storage network
     ///
-    /// Nothing is fenced, started or moved by itself, and no node ends its HA VMs because it hears no
-    /// leader, until `ha arm`. Waits until each node that is up has said that its lease is lifted: do not
-    /// begin the work before. What people ask for is done all the same (`vm start`, `vm migrate` …).
-    /// While HA is disarmed a node that dies takes its VMs with it.
+    /// WARNING: while HA is disarmed, the VMs of a failed node do not fail over. Do not begin the
+    /// work until this command returns: it waits until every online node confirms that its lease is
+    /// suspended.
+    ///
+    /// Until you run `ha arm`, HA does not fence nodes or start or migrate VMs, and a node that
+    /// loses contact with the leader does not stop its HA VMs. Manual operations such as `vm start`
+    /// and `vm migrate` still work.
     #[command(after_help = "Examples:\n  clusterctl ha disarm\n  \
         clusterctl ha disarm ignore\n  clusterctl ha status\n  clusterctl ha arm")]
     Disarm {
-        /// What becomes of an HA VM that ends meanwhile: it stays as it is until HA is armed (freeze), or
-        /// its node treats it like a VM without HA (ignore)
+        /// How to handle an HA VM that stops while HA is disarmed: leave it until HA is armed
+        /// (freeze), or let its node treat it as a non-HA VM (ignore)
         #[arg(value_parser = ["freeze", "ignore"], default_value = "freeze")]
         mode: String,
     },
-    /// Have HA act again after `ha disarm`
+    /// Resume HA after `ha disarm`
     ///
-    /// Waits until each node that is up has said that its lease binds its VMs again. Until a node has,
-    /// its silence proves nothing: nothing is started elsewhere for it.
+    /// Waits until every online node confirms that its lease is enforced again. A node's VMs do not
+    /// fail over until that node has confirmed.
     #[command(after_help = "Examples:\n  clusterctl ha arm")]
     Arm,
-    /// Have HA leave one VM alone: it neither starts, moves nor stops it, whatever happens
+    /// Suspend HA management of one VM
     ///
-    /// People start, stop and move it meanwhile, and it stays as they leave it. If its process ends, or its node
-    /// dies, it stays off. It never runs twice for that: where its node is cut off from the cluster, it ends there
-    /// as any HA VM does.
+    /// HA does not start, migrate or stop the VM; you can still do so manually. If the VM process
+    /// exits or its node fails, the VM stays off. The node's lease still applies, so the VM never
+    /// runs twice: a node that is isolated from the cluster stops it like any other HA VM.
     #[command(after_help = "Examples:\n  clusterctl ha ignore web\n  clusterctl ha status\n  \
         clusterctl ha manage web")]
     Ignore {
-        /// The VM
+        /// Name of the VM
         vm: String,
     },
-    /// Have HA look after a VM again after `ha ignore`, as it is now: one that runs is kept running
+    /// Resume HA management of a VM after `ha ignore`
+    ///
+    /// HA adopts the VM's current state: a running VM is kept running.
     #[command(after_help = "Examples:\n  clusterctl ha manage web")]
     Manage {
-        /// The VM
+        /// Name of the VM
         vm: String,
     },
-    /// Let a node fail for real, and see its HA VMs come back: a failover test with a report
+    /// Test failover by hard-resetting a node
     ///
-    /// Its machine is reset, as by its reset button. Refused before, unless the cluster is well: all nodes
-    /// online, HA armed, the quorum and a place for each of its HA VMs left without it. Ask another node
-    /// than the one that is to fail.
+    /// WARNING: this really resets the machine. Its VMs crash, and unsaved guest data is lost.
+    ///
+    /// Reports how the node's HA VMs recover. The test is refused unless all nodes are online, HA
+    /// is armed, and the remaining nodes have quorum and capacity for each of those VMs. Connect to
+    /// a node other than the one under test.
     #[command(after_help = "Examples:\n  clusterctl ha simulate --live --fail node3\n  \
         clusterctl ha rehearse node3\n  clusterctl ha rehearse node3 --yes -o json")]
     Rehearse(rehearse::Rehearse),
-    /// On which nodes VMs belong, which together, which apart
+    /// Manage HA placement rules (affinity and anti-affinity)
     #[command(subcommand)]
     Rules(rules::Command),
-    /// Play a scenario: what happens if a node dies, hangs, is cut off? No cluster is asked but with
-    /// --live
+    /// Simulate HA scenarios such as a node failure, hang or network partition
     ///
-    /// The decisions are the real ones; nodes, network, store, watchdogs and VM processes are a model
-    /// in simulated time. Prints what happens, and checks at each instant that no VM runs twice. Exit
-    /// status 1: a promise was broken, or what the scenario expects did not come out.
+    /// Runs the real HA decision logic against a model of the nodes, network, store, watchdogs and
+    /// VM processes, in simulated time. Prints the events and checks at every instant that no VM
+    /// runs twice. Contacts a cluster only with --live. Exits with 1 if a safety invariant is
+    /// violated or the scenario's expectations are not met.
     #[command(after_help = "Examples:\n  clusterctl ha simulate --explain > node-dies.toml\n  \
         clusterctl ha simulate node-dies.toml\n  \
         clusterctl ha simulate node-dies.toml -o json | jq .moves\n  \

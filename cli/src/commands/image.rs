@@ -16,49 +16,53 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Copy a file into a pool; it appears there whole or not at all
+    /// Import a file into a storage pool
     ///
-    /// A disk becomes a raw one, also where it comes as a qcow2 image. With `--kind qcow2` it becomes a qcow2 image, also
-    /// where it comes raw.
+    /// The import is atomic. Disk images, raw or qcow2, are stored as raw by default and as qcow2
+    /// with `--kind qcow2`.
     ///
-    /// A qcow2 image with a backing file is refused, unless `--backing` names the disk that stands for that file; import a
-    /// chain from its base up. The new image has all of both, and needs the other one no more.
+    /// A qcow2 image with a backing file is rejected unless `--backing` names the imported copy of
+    /// that file. Import a chain starting from its base. The result is flattened and does not
+    /// depend on the backing image.
     #[command(
         after_help = "Examples:\n  clusterctl image import debian.qcow2 --pool shared --name web.raw\n  clusterctl image import debian.qcow2 --pool shared --kind qcow2\n  clusterctl image import overlay.qcow2 --pool shared --backing shared/base.raw\n  clusterctl image import /boot/vmlinuz-6.1.0-amd64 --pool shared --name vmlinuz"
     )]
     Import {
-        /// The file
+        /// File to import
         file: PathBuf,
-        /// The pool
+        /// Destination pool
         #[arg(long)]
         pool: String,
-        /// Its name in the pool; the file's own where absent, with .raw for .qcow2 if it becomes that
+        /// Name of the image in the pool [default: the file name, with .qcow2 changed to .raw if
+        /// converted to raw]
         #[arg(long)]
         name: Option<String>,
-        /// What it is; told from its content where absent
+        /// Type of the image [default: detected from the content]
         #[arg(long)]
         kind: Option<Kind>,
-        /// The disk that stands for the backing file of a qcow2 image
+        /// Imported disk image to use as the backing file of a qcow2 image
         #[arg(long, value_name = "POOL/NAME", value_parser = parse_image)]
         backing: Option<(String, String)>,
     },
-    /// A pool's images
+    /// List images
     #[command(
         visible_alias = "ls",
         after_help = "Examples:\n  clusterctl image list --pool shared"
     )]
     List {
-        /// Of this pool only
+        /// List only the images in this pool [default: all pools]
         #[arg(long, default_value = "", hide_default_value = true)]
         pool: String,
     },
-    /// Delete an image that no VM uses
+    /// Delete an unused image
+    ///
+    /// WARNING: the image file and its data are deleted permanently.
     #[command(
         visible_alias = "rm",
         after_help = "Examples:\n  clusterctl image delete shared/old-vmlinuz"
     )]
     Delete {
-        /// pool/name
+        /// Image to delete, as POOL/NAME
         #[arg(value_parser = parse_image)]
         image: (String, String),
     },
@@ -70,9 +74,9 @@ pub(crate) enum Kind {
     Kernel,
     Initrd,
     Firmware,
-    /// A raw disk
+    /// Raw disk image
     Disk,
-    /// A disk in a qcow2 image
+    /// qcow2 disk image
     Qcow2,
 }
 

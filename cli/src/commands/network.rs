@@ -10,31 +10,37 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// All networks
+    /// List networks
     #[command(visible_alias = "ls", after_help = "Examples:\n  clusterctl network list")]
     List,
-    /// Make a network: a bridge of one name on every node, made there when the first VM needs it
+    /// Create a bridged network
+    ///
+    /// WARNING: the IP addresses of the --uplink interface stop working, which can make a node
+    /// unreachable. Do not use the management interface as the uplink.
+    ///
+    /// The bridge has the same name on every node. Each node creates it when a VM first needs it.
     #[command(
         after_help = "Examples:\n  clusterctl network create lan --bridge hfbr0 --uplink eth1"
     )]
     Create {
-        /// Its name
+        /// Name of the network
         name: String,
-        /// The bridge interface; made where missing
+        /// Name of the bridge interface (created if missing)
         #[arg(long)]
         bridge: String,
-        /// A network card of that name on every node, to put into the bridge. An address that it has
-        /// answers no more: not one that you reach a node by
+        /// Physical interface to add to the bridge on every node. WARNING: its IP addresses stop
+        /// working. Do not use the management interface
         #[arg(long, default_value = "", hide_default_value = true)]
         uplink: String,
-        /// Also where some nodes have no such uplink: no VM of this network starts there
+        /// Create the network even if some nodes lack the uplink. VMs on this network cannot start
+        /// on those nodes
         #[arg(long)]
         force: bool,
     },
-    /// Forget a network that no VM uses; bridges that are there stay
+    /// Delete an unused network, keeping existing bridges
     #[command(visible_alias = "rm", after_help = "Examples:\n  clusterctl network delete lan")]
     Delete {
-        /// The network
+        /// Name of the network
         name: String,
     },
 }

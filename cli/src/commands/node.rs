@@ -15,85 +15,95 @@ use crate::output::{self, or_dash, yes};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// All nodes
+    /// List nodes
     #[command(visible_alias = "ls", after_help = "Examples:\n  clusterctl node list")]
     List,
-    /// One node, and what happened to it last
+    /// Show a node's details and recent events
     #[command(after_help = "Examples:\n  clusterctl node show node1 -o json")]
     Show {
-        /// The node
+        /// Name of the node
         node: String,
     },
-    /// Test what would fail on a node, and show how to fix it
+    /// Check a node for problems and show how to fix them
     ///
-    /// Checks KVM, CPU compatibility, the watchdog, clocks, ports, firmware and pools, and estimates the
-    /// failover time. Also works on a node that is in no cluster yet. Exits with 1 if a check fails.
+    /// Checks KVM, CPU compatibility, the watchdog, clocks, ports, firmware and pools, and
+    /// estimates the failover time. Also works on a node that is not in a cluster yet. Exits with 1
+    /// if a check fails.
     #[command(
         after_help = "Examples:\n  clusterctl node check\n  clusterctl node check node2 -o json"
     )]
     Check {
-        /// The node [default: the node that clusterctl is connected to]
+        /// Name of the node [default: the connected node]
         node: Option<String>,
     },
-    /// Move a node's VMs away live, and keep it empty until `resume`
+    /// Drain a node for maintenance
+    ///
+    /// Live-migrates the node's VMs to other nodes. No VMs are placed on the node until you run
+    /// `clusterctl node resume`.
     #[command(after_help = "Examples:\n  clusterctl node drain node1")]
     Drain {
-        /// The node
+        /// Name of the node
         node: String,
     },
-    /// Have a node's HA VMs leave, as `ha.shutdown` of the cluster says, then switch it off
+    /// Evacuate a node's HA VMs, then power it off
     ///
-    /// Guests without HA are shut down, and start again when the node is back.
-    /// The same happens by itself when systemd shuts the machine down. Where HA VMs are still there when
-    /// the time is over, the machine stays up.
+    /// HA VMs are handled according to the cluster's `ha.shutdown` policy. Non-HA VMs are shut down
+    /// and start again when the node returns. The same happens automatically when systemd shuts
+    /// down the machine. If HA VMs remain when --limit expires, the node stays up.
     #[command(after_help = "Examples:\n  clusterctl node shutdown node3")]
     Shutdown(Going),
-    /// The same, and start it again
+    /// Evacuate a node's HA VMs, then reboot it
+    ///
+    /// VMs are handled as for `clusterctl node shutdown`.
     #[command(after_help = "Examples:\n  clusterctl node reboot node3 --limit 5min")]
     Reboot(Going),
-    /// Release the VMs of a node that is lost for good
+    /// Manually fence a permanently failed node and release its VMs
     ///
-    /// Highly available VMs of a dead node start elsewhere by themselves. All others stay bound to it,
-    /// because only a person can know that its machine is off and runs them no more. Refused while
-    /// the cluster hears the node.
+    /// WARNING: make sure that the machine is powered off. If it is only unreachable, a released VM
+    /// can run twice and corrupt its disks.
+    ///
+    /// HA VMs fail over from a dead node automatically. Other VMs stay assigned to the node until
+    /// an operator confirms that it is off. The command is refused while the cluster is still in
+    /// contact with the node.
     #[command(
         after_help = "Examples:\n  clusterctl node fence node3 --yes-it-is-off\n  clusterctl node fence node3 --test"
     )]
     Fence {
-        /// The node
+        /// Name of the node
         node: String,
-        /// The machine is off (not just cut off), and will not run these VMs again
+        /// Confirm that the machine is powered off and will not run these VMs again. WARNING: if it
+        /// is only unreachable, VM disks can be corrupted
         #[arg(long)]
         yes_it_is_off: bool,
-        /// Have each node that could lead ask each agent of the node's power fencing for the machine's power;
-        /// nothing is changed
+        /// Test power fencing: query the power status through each fence agent, from each node that
+        /// can become leader. Changes nothing
         #[arg(long, conflicts_with = "yes_it_is_off")]
         test: bool,
     },
-    /// Secrets for power fencing; the cluster keeps them encrypted and gives none back
+    /// Manage power fencing secrets (stored encrypted, cannot be read back)
     #[command(subcommand)]
     Secret(secret::Command),
-    /// Give a node another name; nothing is restarted
+    /// Rename a node without restarting anything
     #[command(after_help = "Examples:\n  clusterctl node rename node1 rack1-a")]
     Rename {
-        /// The node
+        /// Name of the node
         node: String,
-        /// Its new name
+        /// New name of the node
         name: String,
     },
-    /// End `drain`: the node takes VMs again
+    /// Return a drained node to service
     #[command(alias = "undrain", after_help = "Examples:\n  clusterctl node resume node1")]
     Resume {
-        /// The node
+        /// Name of the node
         node: String,
     },
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Going {
-    /// The node
+    /// Name of the node
     node: String,
-    /// How long its HA VMs may take to leave [default: ha.shutdown_limit of the cluster]
+    /// Time limit for evacuating HA VMs [default: the cluster's `ha.shutdown_limit`]
     #[arg(long, value_name = "TIME")]
     limit: Option<proto::TimeSpan>,
 }

@@ -11,39 +11,40 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// All pools
+    /// List storage pools
     #[command(visible_alias = "ls", after_help = "Examples:\n  clusterctl storage list")]
     List,
-    /// Create a pool from a directory or an NFS export
+    /// Create a storage pool from a directory or an NFS export
     #[command(
         after_help = "Examples:\n  clusterctl storage create nas --kind nfs --server nas.example.com --export /srv/vms\n  clusterctl storage create shared --kind shared-dir --path /mnt/nas/holdfast\n  clusterctl storage create local --kind local-dir --path /srv/holdfast --create"
     )]
     Create {
-        /// Its name
+        /// Name of the pool
         name: String,
-        /// Whether all nodes see the same files there
+        /// Type of the pool
         #[arg(long)]
         kind: Kind,
-        /// The directory, the same path on every node (for nfs the mount point, by default /mnt/holdfast/NAME)
+        /// Directory of the pool, the same path on every node. For nfs, the mount point [default
+        /// for nfs: /mnt/holdfast/NAME]
         #[arg(long, required_if_eq_any([("kind", "local-dir"), ("kind", "shared-dir")]))]
         path: Option<String>,
         /// Host name or IP address of the NFS server
         #[arg(long, value_name = "HOST", required_if_eq("kind", "nfs"))]
         server: Option<String>,
-        /// The directory that the NFS server exports
+        /// Directory exported by the NFS server
         #[arg(long, value_name = "PATH", required_if_eq("kind", "nfs"))]
         export: Option<String>,
-        /// NFS protocol version (default: 4.2, the only one on which discard frees space)
+        /// NFS protocol version. Discard frees space only with 4.2 [default: 4.2]
         #[arg(long, value_name = "VERSION", value_parser = ["4.2", "4.1", "3"])]
         nfs_version: Option<String>,
-        /// Make the folder if it is missing on the node that is asked
+        /// Create the directory if it is missing on the connected node
         #[arg(long)]
         create: bool,
     },
-    /// Forget a pool that no VM uses; its images stay where they are
+    /// Delete an unused storage pool, keeping its image files
     #[command(visible_alias = "rm", after_help = "Examples:\n  clusterctl storage delete old")]
     Delete {
-        /// The pool
+        /// Name of the pool
         name: String,
     },
 }
@@ -51,11 +52,11 @@ pub(crate) enum Command {
 /// Kinds of pools.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum Kind {
-    /// A folder of each node's own
+    /// A separate local directory on each node
     LocalDir,
-    /// One folder that all nodes mount
+    /// A shared directory that is already mounted on all nodes
     SharedDir,
-    /// An NFS export, which every node mounts by itself
+    /// An NFS export that each node mounts automatically
     Nfs,
 }
 

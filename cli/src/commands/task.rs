@@ -13,35 +13,37 @@ use crate::wait::{OnInterrupt, cancel, ended_line};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// What runs and what ran, newest first
+    /// List running and finished tasks, newest first
     #[command(visible_alias = "ls", after_help = "Examples:\n  clusterctl task list --limit 10")]
     List {
-        /// At most so many
+        /// Maximum number of tasks to list
         #[arg(long, default_value_t = 50)]
         limit: u32,
     },
-    /// One task
+    /// Show a task
     #[command(after_help = "Examples:\n  clusterctl task show 1-42 -o json")]
     Show {
-        /// The task's id
+        /// Task ID
         id: String,
     },
-    /// What a task has logged so far; for one that runs, until its end
+    /// Print a task's log, following it until the task ends
     #[command(after_help = "Examples:\n  clusterctl task log 1-42")]
     Log {
-        /// The task's id
+        /// Task ID
         id: String,
     },
-    /// Wait until a task ends; fails if it failed
+    /// Wait for a task to end
+    ///
+    /// Exits with an error if the task failed.
     #[command(after_help = "Examples:\n  clusterctl task wait 1-42 --timeout 5m")]
     Wait {
-        /// The task's id
+        /// Task ID
         id: String,
     },
-    /// Ask a task to stop
+    /// Request cancellation of a task
     #[command(after_help = "Examples:\n  clusterctl task cancel 1-42")]
     Cancel {
-        /// The task's id
+        /// Task ID
         id: String,
     },
 }

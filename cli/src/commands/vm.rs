@@ -22,229 +22,251 @@ use crate::wait::OnInterrupt;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a VM from a document
+    /// Create a VM from a TOML document
     #[command(
-        after_help = "Examples:\n  clusterctl vm create web.toml --start\n  clusterctl vm create -f web.toml --dry-run\n  clusterctl vm create - --node node2 < web.toml\n\nA document:\n  name = \"web\"\n  cpus = 2\n  memory = \"512MiB\"\n  [[disks]]\n  image = \"shared/web.raw\"\n  [[nics]]\n  network = \"lan\"\n  [ha]\n  enabled = true\n`clusterctl config explain vm` has all that it can say."
+        after_help = "Examples:\n  clusterctl vm create web.toml --start\n  clusterctl vm create -f web.toml --dry-run\n  clusterctl vm create - --node node2 < web.toml\n\nExample document:\n  name = \"web\"\n  cpus = 2\n  memory = \"512MiB\"\n  [[disks]]\n  image = \"shared/web.raw\"\n  [[nics]]\n  network = \"lan\"\n  [ha]\n  enabled = true\nRun `clusterctl config explain vm` to list all keys."
     )]
     Create {
-        /// The document, TOML; `-`: the standard input
+        /// VM document (TOML), or `-` for standard input
         #[arg(value_name = "FILE", required_unless_present = "file", conflicts_with = "file")]
         document: Option<PathBuf>,
-        /// The same
+        /// VM document, as an alternative to the FILE argument
         #[arg(short, long)]
         file: Option<PathBuf>,
-        /// Start it too
+        /// Start the VM after creating it
         #[arg(long)]
         start: bool,
-        /// On this node; the least loaded where absent
+        /// Node to create the VM on [default: the least loaded node]
         #[arg(long, default_value = "", hide_default_value = true)]
         node: String,
-        /// Check everything, change nothing
+        /// Validate the request without changing anything
         #[arg(long, conflicts_with = "start")]
         dry_run: bool,
     },
-    /// All VMs
+    /// List VMs
     #[command(
         visible_alias = "ls",
         after_help = "Examples:\n  clusterctl vm list\n  clusterctl vm list -o json"
     )]
     List,
-    /// One VM: where it is, why, and its document
+    /// Show a VM's state, node, placement reason and document
     #[command(after_help = "Examples:\n  clusterctl vm show web")]
     Show {
-        /// The VM
+        /// Name of the VM
         vm: String,
     },
     /// Start a VM
     #[command(after_help = "Examples:\n  clusterctl vm start web")]
     Start {
-        /// The VM
+        /// Name of the VM
         vm: String,
     },
-    /// Shut a VM down: press its power button, and wait until it is off
+    /// Shut down a VM gracefully
+    ///
+    /// Presses the VM's power button and waits until the guest has powered off.
     #[command(
         after_help = "Examples:\n  clusterctl vm shutdown web\n  clusterctl vm shutdown web --limit 2min --force"
     )]
     Shutdown {
-        /// The VM
+        /// Name of the VM
         vm: String,
-        /// How long the guest may take
+        /// Time to wait for the guest to power off
         #[arg(long, value_name = "TIME", default_value = "60s")]
         limit: proto::TimeSpan,
-        /// Stop it at once when that time has passed
+        /// Force the VM off when --limit expires. WARNING: unsaved guest data is lost
         #[arg(long)]
         force: bool,
     },
-    /// Switch a VM off at once, as by pulling the plug
+    /// Force a VM off immediately
+    ///
+    /// WARNING: this is equivalent to a power cut, and unsaved guest data is lost. Use `clusterctl
+    /// vm shutdown` for a graceful shutdown.
     #[command(after_help = "Examples:\n  clusterctl vm stop web")]
     Stop {
-        /// The VM
+        /// Name of the VM
         vm: String,
     },
-    /// Reset a VM, as by its reset button
+    /// Hard-reset a VM
+    ///
+    /// WARNING: this is equivalent to pressing the reset button, and unsaved guest data is lost.
     #[command(after_help = "Examples:\n  clusterctl vm reset web")]
     Reset {
-        /// The VM
+        /// Name of the VM
         vm: String,
     },
-    /// Have a VM stand still; it keeps its memory
+    /// Pause a VM
+    ///
+    /// The vCPUs stop. The VM keeps its memory.
     #[command(after_help = "Examples:\n  clusterctl vm pause web")]
     Pause {
-        /// The VM
+        /// Name of the VM
         vm: String,
     },
-    /// Let a paused VM go on
+    /// Resume a paused VM
     #[command(after_help = "Examples:\n  clusterctl vm resume web")]
     Resume {
-        /// The VM
+        /// Name of the VM
         vm: String,
     },
-    /// Move a VM to another node while it runs
+    /// Live-migrate a VM to another node
     ///
-    /// A guest that writes to its memory faster than the connection carries is slowed down until it can be
-    /// moved with a short pause. With --post-copy it moves at once instead, and fetches what is missing while it runs
-    /// there: if the node that it leaves fails before it has everything, it has to be started anew. If only the
-    /// connection breaks, it stands still where it needs what is missing, for an hour at most; an HA VM is started anew
-    /// after half a minute. Disks in a local pool are copied with it, to the node that you name, or to any with
-    /// --with-disks; the images here are deleted then.
+    /// WARNING: post-copy migration (--post-copy, --on-timeout post-copy) can lose the guest's
+    /// memory. If the source node fails before all memory is transferred, the VM must be restarted.
+    /// If only the connection fails, the guest stalls on missing pages for up to 1 hour; an HA VM
+    /// is restarted after 30 s.
+    ///
+    /// By default, memory is copied while the VM runs (pre-copy). A guest that writes to memory
+    /// faster than the network can transfer it is throttled until the downtime is short enough.
+    /// With --post-copy, such a VM switches to the target immediately and fetches the remaining
+    /// memory from there.
+    ///
+    /// Disks in local pools are copied if you name a target or pass --with-disks. The source images
+    /// are deleted afterwards.
     #[command(
         after_help = "Examples:\n  clusterctl vm migrate web\n  clusterctl vm migrate web node2 --downtime 30ms --bandwidth 200MiB\n  clusterctl vm migrate web node2 --limit 5min --on-timeout force\n  clusterctl vm migrate web node2 --post-copy\n  clusterctl vm migrate web --with-disks --disk-format qcow2\n  clusterctl vm migrate web node2 --dry-run\n  clusterctl vm migrate web node2 -o json"
     )]
     Migrate {
-        /// The VM
+        /// Name of the VM
         vm: String,
-        /// Where to; the least loaded node where absent
+        /// Target node [default: the least loaded node]
         #[arg(default_value = "", hide_default_value = true)]
         target: String,
-        /// Longest pause to aim for, as in 30ms [default: `migration.downtime` of the cluster]
+        /// Maximum downtime to aim for, such as 30ms [default: the cluster's `migration.downtime`]
         #[arg(long, value_name = "TIME")]
         downtime: Option<proto::TimeSpan>,
-        /// The most to send in a second, in whole MiB, as in 200MiB [default: `migration.bandwidth` of the cluster]
+        /// Bandwidth limit per second in whole MiB, such as 200MiB [default: the cluster's
+        /// `migration.bandwidth`]
         #[arg(long, value_name = "SIZE")]
         bandwidth: Option<proto::ByteSize>,
-        /// Compress what is sent, where the connection between the nodes is slower than that [default: `migration.compress`
-        /// of the cluster]
+        /// Compress the transfer when the network is slower than compression [default: the
+        /// cluster's `migration.compress`]
         #[arg(long)]
         compress: bool,
-        /// How long to copy its memory while it runs, as in 30s or 5min; then --on-timeout counts [default: as long as
-        /// that helps]
+        /// Time limit for pre-copy, such as 30s or 5min, after which --on-timeout applies [default:
+        /// none, copy while it makes progress]
         #[arg(long, value_name = "TIME")]
         limit: Option<proto::TimeSpan>,
-        /// What to do if its pause would still be too long [default: move it if it stands still for 3 s at
-        /// most]
+        /// Action when pre-copy does not converge [default: complete if the expected downtime is at
+        /// most 3 s, else cancel]
         #[arg(long, value_enum)]
         on_timeout: Option<OnTimeout>,
-        /// Do not slow its guest down: where copying does not get ahead of it, it moves, and fetches the rest
+        /// Switch to post-copy instead of throttling the guest when pre-copy does not converge.
+        /// WARNING: the guest's memory is lost if the source node fails during post-copy
         #[arg(long, conflicts_with = "on_timeout")]
         post_copy: bool,
-        /// Copy its disks in local pools, whichever node is chosen [default: only to a node that is named]
+        /// Copy disks in local pools even if the cluster chooses the target [default: only when
+        /// TARGET is given]
         #[arg(long)]
         with_disks: bool,
-        /// The format of those disks on the other node; its document says so from then on, and the images keep their names
-        /// [default: the one that they have]
+        /// Convert the copied disks to this format. The VM document is updated; image names do not
+        /// change [default: keep the format]
         #[arg(long, value_name = "FORMAT", value_parser = ["raw", "qcow2"])]
         disk_format: Option<String>,
-        /// Only check whether it could, and say how much is to be moved
+        /// Check whether the VM can migrate and show how much data would be transferred
         #[arg(long)]
         dry_run: bool,
     },
-    /// Make another VM with copies of a VM's disks, which may run meanwhile
+    /// Clone a running or stopped VM
     ///
-    /// Disks that it only reads are shared. The copy has other network addresses (MAC), and cloud-init takes it for
-    /// a new machine.
+    /// Writable disks are copied; read-only disks are shared. The clone gets new MAC addresses, and
+    /// cloud-init treats it as a new instance.
     #[command(
         after_help = "Examples:\n  clusterctl vm clone template web --start\n  clusterctl vm clone web web-test"
     )]
     Clone {
-        /// The VM
+        /// Name of the source VM
         vm: String,
-        /// The other one's name
+        /// Name of the new VM
         name: String,
-        /// Start the other one
+        /// Start the clone
         #[arg(long)]
         start: bool,
     },
-    /// Copies of a VM's disks to go back to
+    /// Manage VM snapshots
     #[command(subcommand)]
     Snapshot(snapshot::Command),
-    /// A VM's serial console; Ctrl-] leaves
+    /// Attach to a VM's serial console (press Ctrl-] to detach)
     #[command(after_help = "Examples:\n  clusterctl vm console web")]
     Console {
-        /// The VM
+        /// Name of the VM
         vm: String,
     },
-    /// Connect standard input and output to a port of a VM's guest, without any network
+    /// Connect standard input and output to a vsock port in the guest
     ///
-    /// It works from any machine and over any node, whatever addresses the guest has. The port is one of vsock, which
-    /// Linux has a driver for; TCP's are others. A connection breaks when the VM moves to another node: connect again.
+    /// Works from any client and through any node, and needs no guest networking. The guest needs a
+    /// vsock driver, which Linux includes. vsock ports are separate from TCP ports. The connection
+    /// closes when the VM migrates; reconnect afterwards.
     #[command(
-        after_help = "Examples:\n  echo status | clusterctl vm connect web 7777\n  ssh -o ProxyCommand='clusterctl vm connect %h 22' ann@web\n\nIn the guest, this gives one of its TCP ports to that of vsock:\n  socat VSOCK-LISTEN:7777,fork,reuseaddr TCP:localhost:7777"
+        after_help = "Examples:\n  echo status | clusterctl vm connect web 7777\n  ssh -o ProxyCommand='clusterctl vm connect %h 22' ann@web\n\nTo forward a vsock port to a TCP port, run in the guest:\n  socat VSOCK-LISTEN:7777,fork,reuseaddr TCP:localhost:7777"
     )]
     Connect {
-        /// The VM
+        /// Name of the VM
         vm: String,
-        /// The vsock port
+        /// vsock port number
         port: u32,
     },
-    /// Log in to a VM's guest by ssh, without any network
+    /// Log in to a guest with SSH over vsock
     ///
-    /// Runs the system's ssh over `clusterctl vm connect VM 22`. A guest with systemd 256 or newer, such as Debian 13,
-    /// answers there when it has booted with an ssh server installed; others need one more program, see below.
+    /// Runs the system's ssh through `clusterctl vm connect VM 22`, so no guest networking is
+    /// needed. Guests with systemd 256 or later, such as Debian 13, listen on that port if an SSH
+    /// server was installed at boot. Other guests need a forwarder; see below.
     #[command(
-        after_help = "Examples:\n  clusterctl vm ssh web\n  clusterctl vm ssh web -l ann -- uptime -p\n\nIn a guest with an older systemd, or without:\n  socat VSOCK-LISTEN:22,fork,reuseaddr TCP:localhost:22\n\nFor scp, rsync and ssh's own options, in ~/.ssh/config:\n  Host web\n    ProxyCommand clusterctl vm connect %h 22"
+        after_help = "Examples:\n  clusterctl vm ssh web\n  clusterctl vm ssh web -l ann -- uptime -p\n\nIn a guest without systemd 256 or later, run:\n  socat VSOCK-LISTEN:22,fork,reuseaddr TCP:localhost:22\n\nTo use scp, rsync or other ssh options, add to ~/.ssh/config:\n  Host web\n    ProxyCommand clusterctl vm connect %h 22"
     )]
     Ssh {
-        /// The VM, or USER@VM
+        /// Name of the VM, or USER@VM
         vm: String,
-        /// As whom
+        /// User to log in as
         #[arg(short = 'l', long)]
         user: Option<String>,
-        /// What to run there in place of a shell
+        /// Command to run instead of a login shell
         #[arg(last = true)]
         command: Vec<String>,
     },
-    /// What a VM's serial console printed
+    /// Print a VM's serial console log
     #[command(
-        after_help = "Each node keeps what was printed there: this shows that of the node where the VM is now.\n\nExamples:\n  clusterctl vm log web\n  clusterctl vm log -f web --tail 4096"
+        after_help = "Each node keeps its own console log. This command prints the log from the VM's current node.\n\nExamples:\n  clusterctl vm log web\n  clusterctl vm log -f web --tail 4096"
     )]
     Log {
-        /// The VM
+        /// Name of the VM
         vm: String,
-        /// Go on as more is printed
+        /// Keep printing new output
         #[arg(short, long)]
         follow: bool,
-        /// Only the last so many bytes; 0: all that is kept
+        /// Print only the last BYTES bytes [default: 0, the whole retained log]
         #[arg(long, value_name = "BYTES", default_value_t = 0, hide_default_value = true)]
         tail: u32,
     },
-    /// Change a VM's document in $VISUAL or $EDITOR
+    /// Edit a VM's document in $VISUAL or $EDITOR
     #[command(after_help = "Examples:\n  clusterctl vm edit web")]
     Edit {
-        /// The VM
+        /// Name of the VM
         vm: String,
     },
-    /// Set keys of a VM's document, keeping its comments and order
+    /// Set keys in a VM's document
     ///
-    /// While it runs, `cpus`, `memory` (between what it was started with and `memory_max`), `ha`, and the limits of disks
-    /// and network cards can be changed, and disks, CD-ROMs and network cards come and go, at once. All else is changed
-    /// when it is stopped.
+    /// Comments and key order are preserved.
+    ///
+    /// On a running VM, these changes take effect immediately: `cpus`, `memory` (from the size at
+    /// boot up to `memory_max`), `ha`, disk and NIC rate limits, and hot-plug or hot-unplug of
+    /// disks, CD-ROMs and NICs. Stop the VM to change anything else.
     #[command(
         after_help = "Examples:\n  clusterctl vm set web memory=2GiB cpus=4\n  clusterctl vm set web 'disks[0].iops=2000' 'nics[0].bandwidth=50MiB' --dry-run\n  clusterctl vm set web 'disks[+].image=shared/data.raw' 'disks[1].size=10GiB'\n  clusterctl vm set web --unset 'nics[1]'"
     )]
     Set {
-        /// The VM
+        /// Name of the VM
         vm: String,
         #[command(flatten)]
         keys: config::Assignments,
     },
-    /// Delete a stopped VM; its disk images stay
+    /// Delete a stopped VM, keeping its disk images
     #[command(
         visible_alias = "rm",
         alias = "destroy",
         after_help = "Examples:\n  clusterctl vm delete web"
     )]
     Delete {
-        /// The VM
+        /// Name of the VM
         vm: String,
     },
 }
@@ -260,11 +282,11 @@ struct MigrationResult {
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub(crate) enum OnTimeout {
-    /// It runs on where it is
+    /// Cancel the migration; the VM keeps running on the source node
     Cancel,
-    /// It moves, however long it stands still
+    /// Complete the migration, however long the downtime
     Force,
-    /// It moves, and fetches the rest of its memory while it runs there; so too if it had to be slowed down much
+    /// Switch to post-copy; also applies if the guest would need heavy throttling
     PostCopy,
 }
 

@@ -19,19 +19,20 @@ use crate::output;
 use crate::wait::interrupt;
 
 pub(super) const AFTER_HELP: &str = "\
-It holds all documents, which VMs there are, and the secrets under priv/, at one revision, taken
-while the cluster works. It does not hold the history, disk images, the cluster's CA, nodes, join
-tokens: a cluster that is restored from it makes a CA of its own.
+WARNING: a backup does not include disk images, and secrets cannot be restored from it. Secrets
+are encrypted with a key that is not in the file. Keep them elsewhere too: a restore lists their
+names, and you must set each one again (`clusterctl node secret set`).
 
-Secrets are encrypted, and their key is not in the file: a restore only names them, and each must be
-given again (`clusterctl node secret set`). So keep them elsewhere, too.
+The backup is taken online, at a single revision. It contains all documents, the list of VMs and
+the encrypted secrets under priv/. It does not contain the history, the cluster CA, nodes or join
+tokens. A restored cluster creates its own CA.
 
-Root takes the file, on a node (over its local socket), and it is made for its owner alone (mode
-0600); keep it as such. Its checksums show damage, not forgery.
+Run this command as root on a node, over the local socket. The file is readable only by its owner
+(mode 0600); keep it that way. Its checksums detect corruption, not tampering.
 
 Examples:
   clusterctl cluster backup /backup/prod-$(date +%F).hfb
-  clusterctl cluster backup --stale prod.hfb     # without a quorum: what this node has";
+  clusterctl cluster backup --stale prod.hfb     # this node's local copy, without quorum";
 
 /// Nothing came for so long: the connection is of no use.
 const SILENCE: Duration = Duration::from_secs(60);

@@ -15,20 +15,24 @@ use crate::terminal::confirmed;
 use crate::wait::interrupt;
 
 const ROTATE_HELP: &str = "\
-Do this where the CA's key may be known to somebody: a node was removed whose machine others have, a
-disk got lost. Nothing is interrupted:
+WARNING: --finish locks out every client that has not run `clusterctl context renew`.
 
-  trusting   a new CA is made, and every node learns to trust it beside the old one
-  renewing   the new CA signs; every node gets a certificate of it
-  renewed    every client has time to get one: `clusterctl context renew`
-  stable     `--finish`: the old CA is trusted no more; what it signed is refused, connections are cut
+Rotate the CA if its key may be compromised, for example after a disk was lost or a removed node
+passed into other hands. The cluster stays online through all four phases:
 
-A node that is down holds the first two up until it is back or was removed. It goes on without this
-command, and the same command shows it again. Join tokens from before are good until `--finish`.
+  trusting   a new CA is created, and every node trusts both CAs
+  renewing   the new CA signs, and every node gets a new certificate
+  renewed    clients get new certificates with `clusterctl context renew`
+  stable     after `--finish`: certificates from the old CA are rejected, their connections closed
 
-Renew contexts soon: who still trusts the old CA alone takes whoever has its key for a node. The key
-of the cluster's secrets stays the same (`sealing.key` in each member's data folder): whoever has it,
-too, must not get at a present member's database, or a copy of one.
+A node that is down blocks the first two phases until it returns or is removed. The rotation
+continues if this command exits; run it again to follow the progress. Existing join tokens stay
+valid until `--finish`.
+
+Renew contexts promptly: anyone with the old CA key can impersonate a node to a client that trusts
+only the old CA. The key that encrypts the cluster's secrets (`sealing.key` in each member's data
+directory) is not rotated. If that key is also compromised, protect the database of every current
+member, and all copies of it.
 
 Examples:
   clusterctl cluster ca rotate
@@ -41,21 +45,22 @@ const LOOK: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Which CA signs, and how far its rotation is
+    /// Show the signing CA and the progress of a rotation
     #[command(
         after_help = "Examples:\n  clusterctl cluster ca status\n  clusterctl cluster ca status -o json"
     )]
     Status,
-    /// Replace the cluster's CA while the cluster works
+    /// Replace the cluster CA without downtime
     #[command(after_help = ROTATE_HELP)]
     Rotate {
-        /// End it: what the old CA signed is refused from now on
+        /// Finish the rotation. WARNING: all certificates signed by the old CA are rejected from
+        /// then on
         #[arg(long)]
         finish: bool,
-        /// With --finish: also where no administrator's certificate would be let in any more
+        /// With --finish, proceed even if no administrator certificate would remain valid
         #[arg(long, requires = "finish")]
         force: bool,
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(long)]
         yes: bool,
     },

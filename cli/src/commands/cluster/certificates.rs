@@ -10,28 +10,31 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// All certificates: the CA's, the nodes', the clients'
+    /// List the CA, node and client certificates
     #[command(
         visible_alias = "ls",
         after_help = "Examples:\n  clusterctl cluster cert list\n  clusterctl cluster cert list -o json"
     )]
     List,
-    /// Have a node get a new certificate and key now; every node where none is named. They do so by
-    /// themselves after two thirds of a certificate's life
+    /// Renew node certificates and keys now
+    ///
+    /// Nodes renew automatically after two thirds of a certificate's lifetime.
     #[command(
         after_help = "Examples:\n  clusterctl cluster cert renew\n  clusterctl cluster cert renew node3"
     )]
     Renew {
-        /// The node; all of them where absent
+        /// Node whose certificate to renew [default: all nodes]
         #[arg(default_value = "", hide_default_value = true)]
         node: String,
     },
-    /// Have a client's certificates count no more, at once and everywhere; its connections are cut
+    /// Revoke a client's certificates
+    ///
+    /// Revocation takes effect immediately on all nodes and closes the client's connections.
     #[command(
         after_help = "Examples:\n  clusterctl cluster cert revoke ann\n  clusterctl cluster cert revoke 4f3a9c01d2"
     )]
     Revoke {
-        /// The client's name, or a certificate's serial number (8 characters of it are enough)
+        /// Client name, or certificate serial number (8 characters are enough)
         #[arg(value_name = "CLIENT|SERIAL")]
         what: String,
     },

@@ -30,12 +30,14 @@ use crate::files::Files;
 use crate::output;
 
 pub(super) const AFTER_HELP: &str = "\
-A node that has VMs is alone in a cluster of its own. With --with-vms it leaves that one, and its
-VMs come along: stopped, with their ids and network addresses, their disks where they are. So do its
-pools and networks. What does not go with what the other cluster has is said before anything is
-given up. Settings, roles, HA rules, secrets and the history stay behind: documents are copied into
-a folder here (before-join-ID), the old cluster's database into one of that name in the node's data
-folder. Contexts for the old cluster are of no use any more.
+WARNING: --with-vms does not import settings, roles, HA rules, secrets or the history, and
+contexts for the old cluster stop working.
+
+A standalone node with VMs is a single-node cluster. With --with-vms, the node leaves that cluster
+and imports its VMs, pools and networks into the cluster it joins. The VMs arrive stopped and keep
+their IDs and MAC addresses; their disks stay in place. Conflicts are reported before the node
+leaves its old cluster. The old documents are saved to before-join-ID in the current directory,
+and the old database to a directory of the same name in the node's data directory.
 
 Examples:
   clusterctl cluster join TOKEN

@@ -19,14 +19,15 @@ use crate::terminal::confirmed;
 use crate::wait::interrupt;
 
 pub(super) const AFTER_HELP: &str = "\
-Run it as root on a node that is in no cluster. It makes a new cluster, with an id and a CA of its
-own: the nodes of the old one cannot speak to it, and contexts are made anew. Documents are as they
-were; nodes join again, with new tokens; the history begins anew. Secrets are lost, since no backup
-has the key that decrypts them: each is named, to be given again with `clusterctl node secret set`.
+WARNING: ALL VMS OF THE OLD CLUSTER MUST BE OFF, on every machine, before you start any of them in
+the new cluster. The new cluster cannot detect VMs that still run there, and two VMs writing to
+one disk destroy its data. All VMs are therefore restored as stopped; start each one manually.
 
-ALL VMS OF THE OLD CLUSTER MUST BE OFF, on every machine, before one of them is started in the new
-one: the new cluster cannot see what still runs there, and two VMs on one disk destroy it. So all
-VMs come back stopped, and a person starts each.
+Run this command as root on a node that is not in a cluster. The new cluster has its own ID and
+CA, so the old nodes cannot connect to it. Join them again with new tokens, and create new
+contexts. Documents are restored unchanged; the history is not restored. Secrets are lost because
+a backup does not contain their encryption key. The command lists them; set each one again with
+`clusterctl node secret set`.
 
 Examples:
   clusterctl cluster restore prod.hfb

@@ -7,8 +7,11 @@ use std::process::Command;
 use crate::failure::{Exit, Failure};
 
 pub(super) const RECOVER_HELP: &str = "\
-Runs `node-agent recover`, as root on that node. It says what is lost and asks, before it changes anything. It is
-refused while another member of the cluster answers.
+WARNING: all other members must be powered off. The command refuses to run while another member
+responds, but it cannot detect a member that is only unreachable and still runs VMs.
+
+Runs `node-agent recover`. Run it as root on the surviving node, with the agent stopped. It
+reports what will be lost and asks for confirmation before it changes anything.
 
 Examples:
   systemctl stop holdfast-node-agent
@@ -17,7 +20,8 @@ Examples:
   systemctl start holdfast-node-agent";
 
 pub(super) const REBUILD_HELP: &str = "\
-Runs `node-agent rebuild`, as root on that node, which stays who it is, with its VMs and their disks.
+Runs `node-agent rebuild`. Run it as root on the affected node, with the agent stopped. The node
+keeps its identity, its VMs and their disks.
 
 Examples:
   systemctl stop holdfast-node-agent
@@ -26,26 +30,27 @@ Examples:
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Recover {
-    /// The new cluster's name; the old one's where absent
+    /// Name of the new cluster [default: the old cluster's name]
     #[arg(long)]
     name: Option<String>,
-    /// The machines of all other members are off and stay off: do not ask
+    /// Confirm that all other members are powered off and will stay off, and skip the prompt
     #[arg(long, value_name = "CLUSTER/NODE")]
     confirm: Option<String>,
-    /// The agent's configuration, if it is elsewhere than usual
+    /// Agent configuration file [default: /etc/holdfast/node-agent.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<String>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Rebuild {
-    /// A member to ask first, best the leader
+    /// Member to contact first, preferably the leader
     #[arg(long, value_name = "HOST:PORT")]
     from: Option<String>,
-    /// Also where the database can be read: it differs from the others'
+    /// Rebuild even if the database is readable, for example when it differs from the other
+    /// members' copies
     #[arg(long)]
     force: bool,
-    /// The agent's configuration, if it is elsewhere than usual
+    /// Agent configuration file [default: /etc/holdfast/node-agent.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<String>,
 }

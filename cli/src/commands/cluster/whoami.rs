@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::output::{self, or_dash, yes};
 
 pub(super) const AFTER_HELP: &str = "\
-Roles are documents, access/NAME.toml; see `clusterctl config explain access`.
+Roles are assigned in access/NAME.toml. See `clusterctl config explain access`.
 
 Examples:
   clusterctl cluster whoami

@@ -29,195 +29,219 @@ pub(crate) use set::set;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// The files under a prefix
+    /// List configuration files
     #[command(
         visible_alias = "list",
         after_help = "Examples:\n  clusterctl config ls\n  clusterctl config ls vms/\n  clusterctl config ls --all"
     )]
     Ls {
-        /// What the paths begin with
+        /// Path prefix [default: all files]
         #[arg(default_value = "", hide_default_value = true)]
         prefix: String,
-        /// The system's records too (status/)
+        /// Include system records (status/)
         #[arg(short, long)]
         all: bool,
-        /// What the asked node has; answers without a quorum
+        /// Read the connected node's local copy, even without quorum (may be stale)
         #[arg(long)]
         stale: bool,
     },
-    /// Print a file
+    /// Print a configuration file
     #[command(
         alias = "cat",
         after_help = "Examples:\n  clusterctl config get vms/web\n  clusterctl config get storage.toml\n  clusterctl config get status/vms/web -o json"
     )]
     Get {
-        /// The file; the .toml of a document may be left out
+        /// Path of the file (the .toml suffix of a document is optional)
         path: String,
-        /// What the asked node has; answers without a quorum
+        /// Read the connected node's local copy, even without quorum (may be stale)
         #[arg(long)]
         stale: bool,
     },
-    /// Write a file, whatever is there
+    /// Create or overwrite a configuration file
     #[command(
         after_help = "Examples:\n  clusterctl config put notes/readme -f README\n  clusterctl config put vms/web -f web.toml --dry-run\n  clusterctl config put vms/web --expect 42 < web.toml"
     )]
     Put {
-        /// The file; the .toml of a document may be left out
+        /// Path of the file (the .toml suffix of a document is optional)
         path: String,
-        /// What to write; the standard input where absent or `-`
+        /// Local file to read the content from [default: `-`, standard input]
         #[arg(short, long, default_value = "-", hide_default_value = true)]
         file: PathBuf,
-        /// Only if its last change is this revision; 0: only if it is absent
+        /// Write only if the file was last changed at this revision; 0 means only if it does not
+        /// exist
         #[arg(long, value_name = "REVISION")]
         expect: Option<u64>,
-        /// Check everything, change nothing
+        /// Validate the request without changing anything
         #[arg(long)]
         dry_run: bool,
     },
-    /// Remove a file; with a VM's document goes the VM, but not its disk images
+    /// Remove a configuration file
+    ///
+    /// WARNING: removing a VM's document deletes the VM. Its disk images are kept.
     #[command(after_help = "Examples:\n  clusterctl config rm notes/readme")]
     Rm {
-        /// The file; the .toml of a document may be left out
+        /// Path of the file (the .toml suffix of a document is optional)
         path: String,
-        /// Check everything, change nothing
+        /// Validate the request without changing anything
         #[arg(long)]
         dry_run: bool,
     },
-    /// Every change under a prefix as it happens, until Ctrl-C; survives lost connections
+    /// Watch configuration changes
+    ///
+    /// Prints every change under the prefix until you press Ctrl-C. Reconnects if the connection is
+    /// lost.
     #[command(
         after_help = "Examples:\n  clusterctl config watch vms/\n  clusterctl config watch status/vms/ --from-revision 100 -o json"
     )]
     Watch {
-        /// What the paths begin with
+        /// Path prefix [default: all files]
         #[arg(default_value = "", hide_default_value = true)]
         prefix: String,
-        /// The system's records too (status/)
+        /// Include system records (status/)
         #[arg(short, long)]
         all: bool,
-        /// Begin with the changes of this revision; 0: from now on
+        /// Start with the changes of this revision [default: 0, only new changes]
         #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
         from_revision: u64,
     },
-    /// Change a file in $VISUAL or $EDITOR
+    /// Edit a configuration file in $VISUAL or $EDITOR
     #[command(
         after_help = "Examples:\n  clusterctl config edit vms/web\n  EDITOR='code --wait' clusterctl config edit networks"
     )]
     Edit {
-        /// The file; the .toml of a document may be left out. It is made if it is absent
+        /// Path of the file, created if missing (the .toml suffix of a document is optional)
         path: String,
     },
-    /// Set keys of a document, keeping its comments and order. One that is absent is made, except a VM's
+    /// Set keys in a document
+    ///
+    /// Comments and key order are preserved. A missing document is created, unless it is a VM
+    /// document.
     #[command(
         after_help = "Examples:\n  clusterctl config set vms/web memory=2GiB cpus=4\n  clusterctl config set access/ann role=operator\n  clusterctl config set vms/web 'disks[0].readonly=true' --dry-run\n  clusterctl config set vms/web 'nics[+].network=lan' --unset boot.cmdline"
     )]
     Set {
-        /// The document; its .toml may be left out
+        /// Path of the document (the .toml suffix is optional)
         path: String,
         #[command(flatten)]
         keys: Assignments,
     },
-    /// What differs: files here from the cluster's, or a file from what it was
+    /// Compare the configuration with local files or between revisions
     #[command(
         after_help = "Examples:\n  clusterctl config diff -f web.toml\n  clusterctl config diff -f conf/ --exit-code\n  clusterctl config diff -f conf/ --prune\n  clusterctl config diff vms/web -f web.toml\n  clusterctl config diff vms/web@12..40\n  clusterctl config diff vms/web@12"
     )]
     Diff {
-        /// The file the cluster has, with the revisions to compare: PATH, PATH@A..B, PATH@A
+        /// Configuration file and revisions to compare: PATH, PATH@A..B or PATH@A
         #[arg(required_unless_present = "file")]
         path: Option<Span>,
-        /// A file or a folder to compare with it; `-`: the standard input
+        /// Local file or directory to compare with, or `-` for standard input
         #[arg(short, long)]
         file: Option<PathBuf>,
-        /// Also the cluster's files that the folder lacks, which `apply --prune` removes
+        /// Also show the files missing from the directory, which `apply --prune` would remove
         #[arg(long, requires = "file")]
         prune: bool,
-        /// Exit with 1 if something differs
+        /// Exit with 1 if there are differences
         #[arg(long)]
         exit_code: bool,
     },
-    /// Make the cluster's files those of a folder or a file, in one commit where they fit in one
+    /// Apply a local file or directory to the configuration
+    ///
+    /// WARNING: --prune removes every configuration file that is missing from the directory.
+    /// Removing a VM's document deletes the VM; its disk images are kept.
+    ///
+    /// The changes are applied in a single commit if they fit in one.
     #[command(
         after_help = "Examples:\n  clusterctl config apply -f conf/\n  clusterctl config apply -f conf/ --prune --dry-run\n  clusterctl config apply -f web.toml\n  clusterctl config apply vms/web -f - < web.toml"
     )]
     Apply {
-        /// Where a single file belongs; told from its name or content where absent
+        /// Destination path for a single file [default: inferred from its name or content]
         path: Option<String>,
-        /// A file, a folder as `config export` makes it, or `-` for the standard input
+        /// Local file, directory in the layout of `config export`, or `-` for standard input
         #[arg(short, long)]
         file: PathBuf,
-        /// Remove the cluster's files that the folder lacks
+        /// Remove configuration files that are missing from the directory. WARNING: this deletes
+        /// VMs whose documents are missing
         #[arg(long)]
         prune: bool,
-        /// Show what differs, check everything, change nothing
+        /// Show the diff and validate it without changing anything
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask before files are removed
+        /// Remove files without asking for confirmation
         #[arg(short, long)]
         yes: bool,
     },
-    /// Write all files into a folder; `config apply -f` of it changes nothing
+    /// Export all configuration files to a directory
+    ///
+    /// Applying the unmodified export with `config apply -f` changes nothing.
     #[command(
         after_help = "Examples:\n  clusterctl config export conf/\n  clusterctl config export conf/ --force"
     )]
     Export {
-        /// The folder; made if it is missing
+        /// Destination directory (created if missing)
         folder: PathBuf,
-        /// Even if the folder is not empty
+        /// Export even if the directory is not empty. WARNING: files with the same names are
+        /// overwritten
         #[arg(long)]
         force: bool,
     },
-    /// What a document, or a key of one, means
+    /// Describe a document type or one of its keys
     #[command(
         after_help = "Examples:\n  clusterctl config explain\n  clusterctl config explain vm\n  clusterctl config explain vm.disks.image\n  clusterctl config explain vm --recursive"
     )]
     Explain {
-        /// A document's kind and a key in it; all documents where absent
+        /// Document type and optional key, such as vm.disks.image [default: list all document
+        /// types]
         #[arg(default_value = "", hide_default_value = true)]
         key: String,
-        /// All keys below it too
+        /// Also describe all nested keys
         #[arg(short, long)]
         recursive: bool,
     },
-    /// Who changed what and when, newest first
+    /// Show who changed the configuration and when, newest first
     #[command(
         after_help = "Examples:\n  clusterctl config history\n  clusterctl config history vms/web --patch\n  clusterctl config history vms/ --limit 5 -o json"
     )]
     History {
-        /// A file, or a folder with its slash; all files where absent
+        /// Path of a file, or of a directory with a trailing slash [default: all files]
         #[arg(default_value = "", hide_default_value = true)]
         path: String,
-        /// At most so many
+        /// Maximum number of changes to show
         #[arg(short = 'n', long, default_value_t = 20)]
         limit: u32,
-        /// Only changes before this revision; 0: up to now
+        /// Show only changes before this revision [default: 0, up to the latest]
         #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
         before: u64,
-        /// With what each change did
+        /// Show the diff of each change
         #[arg(short, long)]
         patch: bool,
-        /// The system's records too (status/)
+        /// Include system records (status/)
         #[arg(short, long)]
         all: bool,
     },
-    /// Print a file as it was right after a revision
+    /// Print a configuration file as of a revision
     #[command(after_help = "Examples:\n  clusterctl config show vms/web@12")]
     Show {
-        /// PATH@REVISION
+        /// File and revision, as PATH@REVISION
         path: At,
     },
-    /// Make a file, or a folder with its slash, what it was, as a new revision
+    /// Roll back a file or directory to an earlier revision
+    ///
+    /// WARNING: files created after that revision are removed. Removing a VM's document deletes the
+    /// VM; its disk images are kept.
+    ///
+    /// The rollback is recorded as a new revision.
     #[command(
         after_help = "Examples:\n  clusterctl config rollback vms/web --to 12\n  clusterctl config rollback vms/ --to 12 --dry-run"
     )]
     Rollback {
-        /// The file, or the folder with its slash
+        /// Path of a file, or of a directory with a trailing slash
         path: String,
-        /// As right after this revision
+        /// Restore the state as of this revision
         #[arg(long, value_name = "REVISION")]
         to: u64,
-        /// Show what differs, check everything, change nothing
+        /// Show the diff and validate it without changing anything
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask before files are removed
+        /// Remove files without asking for confirmation
         #[arg(short, long)]
         yes: bool,
     },
@@ -226,14 +250,14 @@ pub(crate) enum Command {
 /// What `set` does to a document.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Assignments {
-    /// KEY=VALUE; KEY as in boot.kernel or disks[0].size, `[+]` adds one; VALUE in TOML, or plain
-    /// text
+    /// Keys to set. KEY is a path such as `boot.kernel` or `disks[0].size`; `[+]` appends an array
+    /// element. VALUE is TOML or plain text
     #[arg(value_name = "KEY=VALUE", required_unless_present = "unset")]
     pub(crate) assignments: Vec<String>,
-    /// Remove a key
+    /// Remove a key; can be repeated
     #[arg(long, value_name = "KEY")]
     pub(crate) unset: Vec<String>,
-    /// Show what differs, check everything, change nothing
+    /// Show the diff and validate it without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

@@ -28,9 +28,9 @@ const OF_RECORD: u32 = 50;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Events {
-    /// Only of this VM or node
+    /// Show only the events of this VM or node
     name: Option<String>,
-    /// So many, the latest
+    /// Number of most recent events to show
     #[arg(short = 'n', long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
 }

@@ -13,28 +13,30 @@ use crate::connect::Session;
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-/// What to suppose.
+/// Events to simulate.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct Suppose {
-    /// These nodes lose power, all at once
+    /// Simulate simultaneous power loss on these nodes
     #[arg(long, value_delimiter = ',', value_name = "NODES", requires = "live")]
     fail: Vec<String>,
-    /// These nodes hang: nothing runs there, until the watchdog resets them or ten minutes are over
+    /// Simulate a hang of these nodes, until the watchdog resets them or 10 minutes pass
     #[arg(long, value_delimiter = ',', value_name = "NODES", requires = "live")]
     hang: Vec<String>,
-    /// These nodes are cut off from the network
+    /// Simulate network isolation of these nodes
     #[arg(long, value_delimiter = ',', value_name = "NODES", requires = "live")]
     isolate: Vec<String>,
-    /// These nodes are drained
+    /// Simulate draining these nodes
     #[arg(long, value_delimiter = ',', value_name = "NODES", requires = "live")]
     drain: Vec<String>,
-    /// These nodes leave maintenance
+    /// Simulate these nodes leaving maintenance
     #[arg(long, value_delimiter = ',', value_name = "NODES", requires = "live")]
     resume: Vec<String>,
-    /// These nodes join before all else; the size of one: NAME=CPUS:MEMORY_MIB, else as the largest
+    /// Add these nodes before all other events, each as NAME or NAME=CPUS:MEMORY_MIB [default size:
+    /// that of the largest node]
     #[arg(long, value_delimiter = ',', value_name = "NODES", requires = "live")]
     add_node: Vec<String>,
-    /// What each live migration copies in a second [default: `migration.bandwidth` of the cluster, else 512MiB]
+    /// Simulated live migration throughput per second [default: the cluster's
+    /// `migration.bandwidth`, else 512MiB]
     #[arg(long, value_name = "SIZE", requires = "live")]
     migration_speed: Option<ByteSize>,
 }

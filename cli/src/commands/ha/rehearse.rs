@@ -27,12 +27,12 @@ const LIMIT: Duration = Duration::from_secs(900);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Rehearse {
-    /// The node that is to fail
+    /// Node to reset
     node: String,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
-    /// VMs without HA may go down with it
+    /// Proceed even if non-HA VMs run on the node. WARNING: they crash and do not fail over
     #[arg(long)]
     with_others: bool,
 }

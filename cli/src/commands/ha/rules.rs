@@ -18,48 +18,49 @@ const TRIES: u32 = 5;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// All rules
+    /// List placement rules
     #[command(visible_alias = "ls", after_help = "Examples:\n  clusterctl ha rules list")]
     List,
-    /// Make a rule, or write it anew
+    /// Create or replace a placement rule
     #[command(
         after_help = "Examples:\n  clusterctl ha rules set databases --kind anti-affinity --vms db1,db2 --strict\n  \
         clusterctl ha rules set licence --kind node-affinity --vms erp --nodes node1=2,node2"
     )]
     Set {
-        /// Its name
+        /// Name of the rule
         name: String,
-        /// What it asks for
+        /// Type of the rule
         #[arg(long)]
         kind: KindWord,
-        /// The VMs
+        /// VMs that the rule applies to, comma-separated
         #[arg(long, value_delimiter = ',', required = true)]
         vms: Vec<String>,
-        /// For node-affinity: the nodes, each with its weight (1 where it is not given)
+        /// Nodes of a node-affinity rule, comma-separated, each with an optional weight [default
+        /// weight: 1]
         #[arg(long, value_delimiter = ',', value_name = "NODE[=WEIGHT]")]
         nodes: Vec<String>,
-        /// A VM does not run rather than against the rule
+        /// Leave a VM stopped rather than violate the rule
         #[arg(long)]
         strict: bool,
     },
-    /// Remove a rule
+    /// Delete a placement rule
     #[command(
         visible_alias = "rm",
         after_help = "Examples:\n  clusterctl ha rules delete databases"
     )]
     Delete {
-        /// Its name
+        /// Name of the rule
         name: String,
     },
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum KindWord {
-    /// The VMs belong on these nodes
+    /// Run the VMs on the given nodes
     NodeAffinity,
-    /// They belong together
+    /// Run the VMs on the same node
     Affinity,
-    /// No two of them belong on the same node
+    /// Run each VM on a different node
     AntiAffinity,
 }
 

@@ -13,18 +13,19 @@ use crate::output;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Simulate {
-    /// The scenario: TOML, or JSON if its name ends in `.json`; `-`: TOML from the standard input
+    /// Scenario file: TOML, or JSON if the name ends in `.json`. Use `-` to read TOML from standard
+    /// input
     #[arg(required_unless_present_any = ["live", "explain"])]
     pub(crate) file: Option<PathBuf>,
-    /// The cluster as it is now, instead of a file; nothing is changed
+    /// Simulate from the cluster's current state instead of a file. Changes nothing
     #[arg(long, conflicts_with = "file")]
     pub(crate) live: bool,
-    /// Print a scenario with every key and every command, explained, to begin with
+    /// Print a commented scenario template with every key and command
     #[arg(long, conflicts_with_all = ["file", "live"])]
     pub(crate) explain: bool,
     #[command(flatten)]
     pub(crate) suppose: Suppose,
-    /// Another seed than the file's: another jitter of heartbeats, messages and work
+    /// Random seed for the jitter of heartbeats, messages and work [default: the scenario's seed]
     #[arg(long)]
     pub(crate) seed: Option<u64>,
 }

@@ -14,21 +14,23 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Keep a secret, or another one in its place: asked for, or read from the standard input
+    /// Create or replace a secret
+    ///
+    /// Prompts for the value, or reads it from standard input.
     #[command(
         after_help = "Examples:\n  clusterctl node secret set bmc-node3\n  clusterctl node secret set bmc-node3 <password.txt"
     )]
     Set {
-        /// Its name
+        /// Name of the secret
         name: String,
     },
-    /// Forget a secret
+    /// Delete a secret
     #[command(
         visible_alias = "rm",
         after_help = "Examples:\n  clusterctl node secret delete bmc-node3"
     )]
     Delete {
-        /// Its name
+        /// Name of the secret
         name: String,
     },
 }

@@ -11,43 +11,47 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Copy its disks as they are now; it may run
+    /// Create a snapshot of a running or stopped VM
     ///
-    /// A guest with a guest agent (the package qemu-guest-agent) first writes out its file systems. Any other one that
-    /// goes back to a snapshot taken while it ran finds what a power cut would have left. Where the pool's file system
-    /// shares blocks between files (XFS, btrfs) this takes no time and no space.
+    /// If the guest runs the guest agent (package qemu-guest-agent), it flushes its file systems
+    /// first. Otherwise a disk snapshot of a running VM is crash-consistent, as after a power cut.
+    /// If the pool's file system supports reflinks (XFS, btrfs), the disk snapshot is instant and
+    /// initially takes no extra space.
     #[command(
-        after_help = "Examples:\n  clusterctl vm snapshot create web before-upgrade\n  clusterctl vm snapshot create web busy --memory    # to go on right there, with all that runs"
+        after_help = "Examples:\n  clusterctl vm snapshot create web before-upgrade\n  clusterctl vm snapshot create web busy --memory    # also save the running state"
     )]
     Create {
-        /// The VM
+        /// Name of the VM
         vm: String,
-        /// The snapshot's name, with a-z, 0-9 and -
+        /// Name of the snapshot (a-z, 0-9 and -)
         snapshot: String,
-        /// With its memory: it goes on where it was, as if nothing had been. Takes as much room as the guest uses
+        /// Also save memory, so that a restored VM resumes where it was. Takes as much space as the
+        /// guest's used memory
         #[arg(long)]
         memory: bool,
     },
-    /// A VM's snapshots, oldest first
+    /// List a VM's snapshots, oldest first
     #[command(visible_alias = "ls", after_help = "Examples:\n  clusterctl vm snapshot list web")]
     List {
-        /// The VM
+        /// Name of the VM
         vm: String,
     },
-    /// Put the disks of a stopped VM back to a snapshot; what was written since is lost
+    /// Restore a stopped VM to a snapshot, discarding later disk writes
     ///
-    /// One that was taken with the VM's memory has it go on where it was when it is started next. Connections of its guest
-    /// to others are broken by then, as after a long sleep.
+    /// WARNING: all data written to the disks since the snapshot is lost.
+    ///
+    /// If the snapshot includes memory, the VM resumes from the saved state at its next start. The
+    /// guest's network connections will have dropped, as after a long suspend.
     #[command(
         visible_alias = "rollback",
         after_help = "Examples:\n  clusterctl vm shutdown web\n  clusterctl vm snapshot restore web before-upgrade\n  clusterctl vm start web"
     )]
     Restore {
-        /// The VM
+        /// Name of the VM
         vm: String,
-        /// The snapshot
+        /// Name of the snapshot
         snapshot: String,
-        /// Without the memory of that time: the VM boots
+        /// Restore only the disks, not the saved memory; the VM boots normally
         #[arg(long)]
         disks_only: bool,
     },
@@ -57,9 +61,9 @@ pub(crate) enum Command {
         after_help = "Examples:\n  clusterctl vm snapshot delete web before-upgrade"
     )]
     Delete {
-        /// The VM
+        /// Name of the VM
         vm: String,
-        /// The snapshot
+        /// Name of the snapshot
         snapshot: String,
     },
 }
