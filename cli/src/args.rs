@@ -1,4 +1,4 @@
-//! What can be said on the command line, above the nouns.
+//! The top level of the command line: global options and command groups.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,19 +9,23 @@ use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use crate::commands::{cluster, config, context, ha, image, network, node, storage, task, vm};
 
 const AFTER_HELP: &str = "\
-Which node is asked, the first of these that is given:
-  --socket PATH, --context NAME, $HOLDFAST_SOCKET, $HOLDFAST_CONTEXT, the context in use
-  (`clusterctl context use`), else the local agent at /run/holdfast/agent.sock (as root).
+Connection:
+  clusterctl uses the first of these that is set:
+  1. --socket PATH or --context NAME
+  2. $HOLDFAST_SOCKET
+  3. $HOLDFAST_CONTEXT
+  4. the current context (see `clusterctl context use`)
+  5. the local agent at /run/holdfast/agent.sock (requires root)
 
 Exit codes:
-  0    done
-  1    failed
-  2    wrong usage, or an invalid document
+  0    success
+  1    the operation failed
+  2    invalid usage or invalid document
   3    not found
-  4    refused: not allowed in the present state, or not permitted
-  5    unreachable, or the cluster has no quorum
-  6    time limit passed
-  130  interrupted; a task goes on without its watcher
+  4    refused: not allowed in the current state, or permission denied
+  5    the agent is unreachable, or the cluster has no quorum
+  6    timed out
+  130  interrupted; a task that has started keeps running
 
 Examples:
   clusterctl cluster status
@@ -29,7 +33,7 @@ Examples:
   clusterctl vm migrate web node2
   clusterctl -o json vm show web";
 
-/// Talk to a Holdfast cluster: virtual machines, nodes, storage, networks.
+/// Manage a Holdfast cluster: virtual machines, nodes, storage and networks.
 #[derive(Debug, Parser)]
 #[command(name = "clusterctl", version, after_help = AFTER_HELP, propagate_version = true)]
 pub(crate) struct Cli {
@@ -71,73 +75,73 @@ fn commands_beside(words: &[String], unknown: &str) -> Vec<String> {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Options of every command")]
 pub(crate) struct Global {
-    /// How to print
+    /// Output format
     #[arg(short, long, value_enum, default_value_t, global = true)]
     pub(crate) output: Format,
-    /// Talk to the agent at this Unix socket
+    /// Connect to the agent at this Unix socket
     #[arg(long, value_name = "PATH", global = true, conflicts_with = "context")]
     pub(crate) socket: Option<PathBuf>,
-    /// Talk to the cluster of this context (see `clusterctl context`)
+    /// Connect to the cluster of this context (see `clusterctl context`)
     #[arg(long, value_name = "NAME", global = true)]
     pub(crate) context: Option<String>,
-    /// Print the task's id instead of waiting for it
+    /// Print the task ID and return without waiting for the task
     #[arg(long, global = true)]
     pub(crate) no_wait: bool,
-    /// Give up waiting after this long, as in 30s or 5m; the task goes on
+    /// Stop waiting after this time, such as 30s or 5m. The task keeps running
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, global = true)]
     pub(crate) timeout: Option<Duration>,
 }
 
-/// Forms of output. JSON and YAML have the API's own shape and field names.
+/// Output formats. JSON and YAML have the API's own shape and field names.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Aligned columns, human sizes
+    /// Aligned columns with human-readable sizes
     #[default]
     Table,
-    /// JSON
+    /// JSON with the API's field names
     Json,
-    /// YAML
+    /// YAML with the API's field names
     Yaml,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Noun {
-    /// Form the cluster, let nodes join, see how it is
+    /// Create, join, inspect, back up and recover a cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
-    /// The machines that VMs run on
+    /// Manage nodes, the hosts that run VMs
     #[command(subcommand)]
     Node(node::Command),
-    /// Virtual machines
+    /// Manage virtual machines
     #[command(subcommand)]
     Vm(vm::Command),
-    /// Kernels, initramfs, firmware and disks in storage pools
+    /// Manage disk, kernel, initramfs and firmware images in storage pools
     #[command(subcommand)]
     Image(image::Command),
-    /// Storage pools
+    /// Manage storage pools
     #[command(subcommand)]
     Storage(storage::Command),
-    /// Networks that VMs plug into
+    /// Manage VM networks
     #[command(subcommand)]
     Network(network::Command),
-    /// The replicated configuration as files: read, edit, apply, history
+    /// Read and change the cluster configuration, and show its history
     #[command(subcommand)]
     Config(config::Command),
-    /// High availability
+    /// Inspect, configure and simulate high availability (HA)
     #[command(subcommand)]
     Ha(ha::Command),
-    /// Changes that take time: what runs, what ran, their logs
+    /// List, follow and cancel long-running tasks
     #[command(subcommand)]
     Task(task::Command),
-    /// Which cluster to talk to, and as whom
+    /// Manage contexts: saved cluster addresses and client credentials
     #[command(subcommand)]
     Context(context::Command),
-    /// Print a shell's completion script
+    /// Print a shell completion script
     #[command(
         after_help = "Examples:\n  clusterctl completion bash > /etc/bash_completion.d/clusterctl"
     )]
     Completion {
-        /// Which shell
+        /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
     /// Print the version of clusterctl
@@ -175,66 +179,6 @@ mod tests {
                 assert!(help.contains(&example), "`{name}` has no example: {help}");
             }
         }
-    }
-
-    /// The command lines of clusterctl that stand, indented, on lines of their own.
-    fn command_lines(text: &str) -> Vec<Vec<String>> {
-        // What a shell puts in is one word.
-        let filled = |part: &str| match (part.find("$("), part.rfind(')')) {
-            (Some(from), Some(to)) if from < to => format!("{}x{}", &part[..from], &part[to + 1..]),
-            _ => part.to_owned(),
-        };
-        let lines = text.lines().filter_map(|line| line.strip_prefix("  "));
-        let lines = lines.filter_map(|line| line.split(" #").next());
-        let parts = lines.flat_map(|line| line.split(['|', ';', '&', '<', '>']));
-        let calls = parts.filter_map(|part| {
-            let part = part
-                .trim()
-                .trim_start_matches("ssh node1 ")
-                .trim_start_matches("deploy/lab ssh 1 ");
-            part.starts_with("clusterctl ").then(|| filled(part))
-        });
-        let words =
-            |call: String| call.split(' ').map(|word| word.trim_matches('\'').to_owned()).collect();
-        calls.map(words).collect()
-    }
-
-    #[test]
-    fn every_example_parses_here_and_in_the_documentation() {
-        let mut tried = 0;
-        let mut parse = |from: &str, text: &str| {
-            for words in command_lines(text) {
-                let parsed = Cli::try_parse_from(&words);
-                assert!(parsed.is_ok(), "{from}: {}: {}", words.join(" "), parsed.unwrap_err());
-                tried += 1;
-            }
-        };
-        parse("README.md", include_str!("../../README.md"));
-        parse("deploy/lab --help", include_str!("../../tests/src/bin/lab/help.txt"));
-        let mut left = vec![Cli::command()];
-        while let Some(command) = left.pop() {
-            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-            parse(command.get_name(), &help);
-            left.extend(command.get_subcommands().cloned());
-        }
-        assert!(tried > 100, "only {tried} examples were found");
-    }
-
-    #[test]
-    fn the_documentations_vm_is_a_valid_one() {
-        let readme = include_str!("../../README.md");
-        let document = readme.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next());
-        proto::VmSpec::parse(document.expect("the README has a VM document")).unwrap();
-    }
-
-    #[test]
-    fn the_documentations_scenario_plays_as_it_says() {
-        let blocks = include_str!("../../README.md").split("```toml\n").skip(1);
-        let mut blocks = blocks.filter_map(|rest| rest.split("```").next());
-        let scenario = blocks.find(|block| block.contains("[[steps]]"));
-        let scenario = scenario.expect("the README has a scenario");
-        let outcome = ha_simulator::run(&ha_simulator::Scenario::from_toml(scenario).unwrap());
-        assert!(outcome.ok, "{:?}", outcome.violations);
     }
 
     #[test]

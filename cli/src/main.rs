@@ -11,6 +11,8 @@ mod contexts;
 mod diffs;
 mod failure;
 mod files;
+#[cfg(test)]
+mod manual;
 mod output;
 mod paths;
 mod refusal;
