@@ -94,7 +94,7 @@ plain! {
     String = "text",
     crate::Name = "name",
     crate::ByteSize = "size",
-    crate::TimeSpan = "duration",
+    crate::TimeSpan = "time",
     crate::LifeSign = "\"guest-agent\" or \"ADDRESS:PORT\"",
 }
 
