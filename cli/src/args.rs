@@ -10,7 +10,7 @@ use crate::commands::{cluster, config, context, ha, image, network, node, storag
 
 const AFTER_HELP: &str = "\
 Connection:
-  clusterctl uses the first of these that is set:
+  The first of these that is set is used:
   1. --socket PATH or --context NAME
   2. $HOLDFAST_SOCKET
   3. $HOLDFAST_CONTEXT

@@ -19,9 +19,9 @@ use crate::output;
 use crate::wait::interrupt;
 
 pub(super) const AFTER_HELP: &str = "\
-WARNING: a backup does not include disk images, and secrets cannot be restored from it. Secrets
-are encrypted with a key that is not in the file. Keep them elsewhere too: a restore lists their
-names, and you must set each one again (`clusterctl node secret set`).
+WARNING: a backup does not include disk images or VM snapshots, and secrets cannot be restored from
+it. Secrets are encrypted with a key that is not in the file. Keep them elsewhere too: a restore
+lists their names, and you must set each one again (`clusterctl node secret set`).
 
 The backup is taken online, at a single revision. It contains all documents, the list of VMs and
 the encrypted secrets under priv/. It does not contain the history, the cluster CA, nodes or join

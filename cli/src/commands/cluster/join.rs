@@ -37,7 +37,8 @@ A standalone node with VMs is a single-node cluster. With --with-vms, the node l
 and imports its VMs, pools and networks into the cluster it joins. The VMs arrive stopped and keep
 their IDs and MAC addresses; their disks stay in place. Conflicts are reported before the node
 leaves its old cluster. The old documents are saved to before-join-ID in the current directory,
-and the old database to a directory of the same name in the node's data directory.
+and the old database to a directory of the same name in the node's data directory. Stop the VMs
+and delete their snapshots first.
 
 Examples:
   clusterctl cluster join TOKEN

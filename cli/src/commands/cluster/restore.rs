@@ -25,9 +25,9 @@ one disk destroy its data. All VMs are therefore restored as stopped; start each
 
 Run this command as root on a node that is not in a cluster. The new cluster has its own ID and
 CA, so the old nodes cannot connect to it. Join them again with new tokens, and create new
-contexts. Documents are restored unchanged; the history is not restored. Secrets are lost because
-a backup does not contain their encryption key. The command lists them; set each one again with
-`clusterctl node secret set`.
+contexts. Documents are restored unchanged; the history and the list of VM snapshots are not
+restored. Secrets are lost because a backup does not contain their encryption key. The command
+lists them; set each one again with `clusterctl node secret set`.
 
 Examples:
   clusterctl cluster restore prod.hfb

@@ -11,7 +11,8 @@ WARNING: all other members must be powered off. The command refuses to run while
 responds, but it cannot detect a member that is only unreachable and still runs VMs.
 
 Runs `node-agent recover`. Run it as root on the surviving node, with the agent stopped. It
-reports what will be lost and asks for confirmation before it changes anything.
+reports what will be lost and asks for confirmation before it changes anything. The new cluster
+forgets all VM snapshots; their files stay in the pools.
 
 Examples:
   systemctl stop holdfast-node-agent
