@@ -111,6 +111,10 @@ fn a_vm_without_ha_returns_after_a_power_cut_when_its_pool_and_kvm_do() {
         machines.ha().degraded.iter().any(|it| it.contains("n3 has no usable KVM"))
     });
     machines.create("stopped", "n3", "64MiB", "");
+    // The pool was away on every node, and each notices its return at its next probe.
+    wait("the other nodes could run it", || {
+        machines.ctl("ha explain stopped").good().matches("could take it").count() == 2
+    });
     machines.ctl("vm start stopped").good();
     machines.wait_runs("stopped", |node| node != "n3");
     machines.ctl("vm migrate stopped n3 --dry-run").refused(4, &["no usable KVM"]);
