@@ -11,8 +11,11 @@ use crate::site::{LIMIT, Pool, Site, Vm, ha, next};
 
 /// The promised median time from a power cut until the VM runs on another node.
 const MEDIAN_LIMIT: Duration = Duration::from_secs(15);
+
 /// A failover that takes this long has waited for the NFS server's lease of 90 s.
-const SINGLE_LIMIT: Duration = Duration::from_secs(40);
+fn single_limit(site: &Site) -> Duration {
+    site.lease * 3 / 2 + Duration::from_secs(25)
+}
 
 /// A failure of a VM's owner, after which the VM has started on another node.
 #[derive(Debug)]
@@ -90,7 +93,7 @@ fn fail_owner(
 /// Cuts the owner's power and waits until another node runs the VM.
 pub(crate) fn cut_owner(site: &mut Site, vm: &Vm) -> anyhow::Result<Failure> {
     let cut = fail_owner(site, vm, |site, owner| site.lab.power_off(owner))?;
-    ensure!(cut.took < SINGLE_LIMIT, "the failover took {:.1} s", cut.took.as_secs_f64());
+    ensure!(cut.took < single_limit(site), "the failover took {:.1} s", cut.took.as_secs_f64());
     Ok(cut)
 }
 
@@ -115,7 +118,10 @@ pub(crate) fn power_cuts(site: &mut Site, pool: Pool, count: usize) -> anyhow::R
     let mut vm = site.start(pool, ha("web"), 1)?;
     let mut times = Vec::new();
     for round in 0..count {
+        // Beside a running guest, an emulated node can take longer to become leader than its lease allows.
+        site.lab.ctl(1, &["vm", "pause", vm.name()])?;
         site.lab.roles(vm.name(), round % 2 == 1)?;
+        site.lab.ctl(1, &["vm", "resume", vm.name()])?;
         let cut = cut_owner(site, &vm)?;
         site.lab.power_on(cut.owner)?;
         check_recovery(site, &mut vm, &cut)?;
@@ -178,7 +184,7 @@ pub(crate) fn paused_owner(site: &mut Site) -> anyhow::Result<()> {
     let took = paused.elapsed();
     let reason = reason.context("the VM was never shown as waiting for the lock")?;
     println!("{} waited {took:.1?}: {reason}", vm.name());
-    ensure!(took > SINGLE_LIMIT, "the lock of a paused node was passed after {took:.1?}");
+    ensure!(took > single_limit(site), "the lock of a paused node was passed after {took:.1?}");
     let old_boot = vm.boot()?;
     check_recovery(site, &mut vm, &Failure { owner: OWNER, synced, took })?;
     let records = site.records(watcher, &vm)?;

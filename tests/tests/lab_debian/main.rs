@@ -13,9 +13,11 @@ use tests::lab::LEASE_MS;
 use tests::lab::debian::Release;
 use tests::lab::scenario::{CHOICE_VARIABLE, Scenario, play, requested};
 
+/// On two slow cores, emulated nodes stall for longer than the default lease allows, and their
+/// watchdogs reset them.
 #[test]
 fn smoke() -> anyhow::Result<()> {
-    let mut site = Site::boot(Release::oldest_usable(), LEASE_MS)?;
+    let mut site = Site::boot(Release::oldest_usable(), 3 * LEASE_MS)?;
     let mut vm = site.start(Pool::Nfs, site::ha("web"), 1)?;
     operations::migrate(&site, &vm, 2)?;
     let cut = failover::cut_owner(&mut site, &vm)?;

@@ -88,6 +88,8 @@ impl Vm {
 #[derive(Debug)]
 pub(crate) struct Site {
     pub(crate) lab: Lab,
+    /// The node lease.
+    pub(crate) lease: Duration,
     /// The pools created so far.
     pools: Vec<Pool>,
     /// The last octet of the newest guest's address.
@@ -117,7 +119,7 @@ impl Site {
         lab.form_cluster(&mut say)?;
         lab.ctl(1, &["network", "create", "lan", "--bridge", "hfbr0"])?;
         say("the cluster is ready");
-        Ok(Self { lab, pools: Vec::new(), last_host: 100 })
+        Ok(Self { lab, lease: Duration::from_millis(lease_ms), pools: Vec::new(), last_host: 100 })
     }
 
     /// Waits until all machines have booted, all nodes are online, and all pools are mounted.
