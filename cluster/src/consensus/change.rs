@@ -11,6 +11,7 @@ use openraft::raft::Precondition;
 use tokio::time::Instant;
 
 use super::lead::{current_metrics, last_index, leads};
+use super::network::Peers;
 use super::service::Forwarded;
 use super::types::{MemberNode, Metrics, Raft, Resume, TypeConfig, Vote};
 
@@ -106,13 +107,19 @@ fn votes(metrics: &Metrics, id: u64) -> bool {
 
 /// Takes a node out, unless too few reachable voters would be left. A leader that is itself to go
 /// hands leadership over first: ask again.
-pub(crate) async fn remove(raft: &Raft, id: u64, limit: Duration, within: Duration) -> Forwarded {
+pub(crate) async fn remove(
+    raft: &Raft,
+    peers: &Peers,
+    id: u64,
+    limit: Duration,
+    within: Duration,
+) -> Forwarded {
     let metrics = match without(raft, id, within).await {
         Ok(metrics) => metrics,
         Err(refusal) => return refusal,
     };
     if id == metrics.id {
-        return match transfer(raft, metrics.id, None, limit, within).await {
+        return match transfer(raft, peers, metrics.id, None, limit, within).await {
             Forwarded::Leader(_) => Forwarded::NotLeader { leader: None },
             other => other,
         };
@@ -309,6 +316,7 @@ pub(crate) async fn update_node(
 /// this node alone, which is about to go perhaps.
 pub(crate) async fn transfer(
     raft: &Raft,
+    peers: &Peers,
     from: u64,
     to: Option<u64>,
     limit: Duration,
@@ -334,6 +342,8 @@ pub(crate) async fn transfer(
         Ok(heir) => heir,
         Err(why) => return Forwarded::Refused(why),
     };
+    // From the trigger on nobody renews leases, and openraft tells the heir only once: connect first.
+    let _ = tokio::time::timeout(limit / 2, peers.connect(heir)).await;
     let asked = tokio::time::timeout_at(until, raft.trigger().transfer_leader(heir)).await;
     if let Ok(Err(error)) = asked {
         return Forwarded::Unavailable(error.to_string());

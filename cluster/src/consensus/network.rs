@@ -112,6 +112,18 @@ impl Peers {
     /// The connection that all callers share.
     pub(crate) fn shared(&self, node: u64, address: &str) -> Option<Channel> {
         self.note(node, address);
+        self.kept(node)
+    }
+
+    /// Opens the shared connection to a member, if it can be reached.
+    pub(super) async fn connect(&self, node: u64) {
+        if let (Some(channel), Ok(hello)) = (self.kept(node), to_message(&Forward::Hello)) {
+            let _ = raft_client(channel).forward(hello).await;
+        }
+    }
+
+    /// [`Self::shared`], at the address noted last.
+    fn kept(&self, node: u64) -> Option<Channel> {
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(channel) = shared.get(&node) {
             return Some(channel.clone());
@@ -362,6 +374,36 @@ impl Link {
         peer.log_answer();
         from_message(answer.get_ref()).map_err(|status| peer.failed(&status))
     }
+
+    /// Sends a message of an election, which may arrive twice without harm.
+    ///
+    /// openraft makes a new `Link` for each one, and a TCP and TLS handshake on a busy or distant member can
+    /// take all of `limit`, round after round. So the shared connection goes first. It may be dead or
+    /// congested: after a third of `limit` a new connection is tried beside it.
+    async fn electoral<Q: Serialize, A: DeserializeOwned, F>(
+        &self,
+        request: &Q,
+        limit: Duration,
+        call: impl Fn(RaftClient<Channel>, RaftMessage) -> F,
+    ) -> Rpc<A>
+    where
+        F: Future<Output = Result<tonic::Response<RaftMessage>, Status>>,
+    {
+        let kept = self.peer.peers.kept(self.peer.id).map(raft_client);
+        self.unary(request, limit, |fresh, message| async move {
+            let Some(kept) = kept else { return call(fresh, message).await };
+            let mut first = std::pin::pin!(call(kept, message.clone()));
+            match tokio::time::timeout(limit / 3, &mut first).await {
+                Ok(Ok(answer)) => Ok(answer),
+                Ok(Err(_)) => call(fresh, message).await,
+                Err(_) => {
+                    let second = std::pin::pin!(call(fresh, message));
+                    futures::future::select_ok([first, second]).await.map(|(answer, _)| answer)
+                }
+            }
+        })
+        .await
+    }
 }
 
 /// Whether a member's answer says that this node was removed from the cluster.
@@ -483,7 +525,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.unary(&rpc, option.soft_ttl(), |mut client, m| async move { client.vote(m).await })
+        self.electoral(&rpc, option.soft_ttl(), |mut client, m| async move { client.vote(m).await })
             .await
     }
 
@@ -492,8 +534,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.unary(&rpc, option.soft_ttl(), |mut client, m| async move { client.pre_vote(m).await })
-            .await
+        self.electoral(
+            &rpc,
+            option.soft_ttl(),
+            |mut client, m| async move { client.pre_vote(m).await },
+        )
+        .await
     }
 
     async fn transfer_leader(
@@ -501,7 +547,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
-        self.unary(&rpc, option.soft_ttl(), |mut client, m| async move {
+        self.electoral(&rpc, option.soft_ttl(), |mut client, m| async move {
             client.transfer_leader(m).await
         })
         .await

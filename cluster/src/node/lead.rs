@@ -102,10 +102,12 @@ impl Node {
             Forward::AddLearner { id, node } => {
                 change::add_learner(&self.raft, id, node, limit).await
             }
-            Forward::Remove { id } => change::remove(&self.raft, id, limit, silence).await,
+            Forward::Remove { id } => {
+                change::remove(&self.raft, &self.peers, id, limit, silence).await
+            }
             Forward::BeginAnew { id } => change::begin_anew(&self.raft, id, limit, silence).await,
             Forward::Transfer { from, to } => {
-                change::transfer(&self.raft, from, to, limit, silence).await
+                change::transfer(&self.raft, &self.peers, from, to, limit, silence).await
             }
             Forward::Describe { id, node } => {
                 let described = |present: &mut MemberNode| {

@@ -106,7 +106,7 @@ impl Node {
             return;
         }
         let (me, silence) = (self.id().0, self.silence_limit());
-        let answer = change::transfer(&self.raft, me, None, HAND_OVER, silence).await;
+        let answer = change::transfer(&self.raft, &self.peers, me, None, HAND_OVER, silence).await;
         tracing::info!(%answer, "handing leadership over");
     }
 }

@@ -116,7 +116,8 @@ async fn leave_to_others(node: &Node, metrics: &Metrics, seen: &[Seen]) {
     };
     if let Some(heir) = seen.iter().find(fit) {
         let (heir, patience) = (Some(heir.id), node.config().request_timeout);
-        let answer = change::transfer(node.raft(), metrics.id, heir, patience, limit).await;
+        let answer =
+            change::transfer(node.raft(), node.peers(), metrics.id, heir, patience, limit).await;
         tracing::info!(%answer, "a witness leaves the lead to another voter");
     }
 }

@@ -229,6 +229,8 @@ fn a_request_to_a_leader_that_hangs_goes_to_the_next_one() -> Outcome {
 #[derive(Debug, Default)]
 struct Watched {
     dialled: AtomicUsize,
+    /// Each new connection takes longer than a vote may.
+    dials_slowly: AtomicBool,
     hangs: Arc<AtomicBool>,
 }
 
@@ -236,6 +238,9 @@ struct Watched {
 impl Host for Watched {
     async fn dial(&self, address: &str) -> std::io::Result<Connection> {
         self.dialled.fetch_add(1, Ordering::Relaxed);
+        if self.dials_slowly.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(600)).await;
+        }
         ThisHost.dial(address).await
     }
     fn group_commit(&self, folder: &Path, sync: SyncNow) -> std::io::Result<Box<dyn GroupCommit>> {
@@ -288,6 +293,20 @@ fn a_member_that_is_down_is_not_dialled_without_a_pause() -> Outcome {
     // Heartbeats and entries have a connection each; thousands were seen.
     assert!((1..100).contains(&dialled), "{dialled} times in a second");
     Ok(())
+}
+
+#[test]
+fn a_leader_is_elected_where_a_handshake_takes_longer_than_a_vote_may() -> Outcome {
+    let (mut lab, hosts) = watched()?;
+    let leader = lab.leader()?;
+    for host in &hosts {
+        host.dials_slowly.store(true, Ordering::Relaxed);
+    }
+    lab.nodes[leader].kill();
+    let survivor = &lab.nodes[(leader + 1) % 3];
+    lab.wait("a write is committed", |_| {
+        Ok(survivor.run(|c| async move { c.txn(Txn::new().put("x", "1")).await })?.is_ok())
+    })
 }
 
 /// Raft stands still there, with its vote on the way to the disk. A node's lease is not to end for that.
