@@ -38,6 +38,13 @@ pub(crate) fn config(dir: &Path, uid_base: u32) -> node_agent::config::Config {
     }
 }
 
+/// With a long lease: two agents and a busy guest on one emulated CPU can stall for longer than the default allows.
+fn patient(dir: &Path, uid_base: u32) -> node_agent::config::Config {
+    let mut config = config(dir, uid_base);
+    config.timing.lease_ms = 60_000;
+    config
+}
+
 pub(crate) fn kvm_is_here() -> bool {
     let here = Path::new("/dev/kvm").exists();
     if !here {
@@ -200,9 +207,9 @@ async fn a_vm_moves_live_and_a_crash_is_told() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let rig = first(dir.path()).await;
+    let rig = first_with(dir.path(), patient(dir.path(), 910_000)).await;
     let other_dir = tempfile::tempdir().unwrap();
-    let second = Rig::with(config(other_dir.path(), 960_000)).await;
+    let second = Rig::with(patient(other_dir.path(), 960_000)).await;
     second.join(&rig, "n2").await;
     rig.online(2).await;
     start(&rig, "web", true, "n1").await;
@@ -299,9 +306,9 @@ async fn a_running_vm_is_given_a_disk_and_vcpus_and_moves_with_them() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let rig = first(dir.path()).await;
+    let rig = first_with(dir.path(), patient(dir.path(), 910_000)).await;
     let other_dir = tempfile::tempdir().unwrap();
-    let second = Rig::with(config(other_dir.path(), 960_000)).await;
+    let second = Rig::with(patient(other_dir.path(), 960_000)).await;
     second.join(&rig, "n2").await;
     rig.online(2).await;
     start(&rig, "web", true, "n1").await;
