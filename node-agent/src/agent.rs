@@ -30,7 +30,7 @@ use proto::v1::{
 };
 use proto::{Name, keys};
 use tokio::net::TcpListener;
-use tokio::sync::{Mutex, Notify, mpsc, watch};
+use tokio::sync::{Mutex, Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
@@ -338,10 +338,9 @@ impl Agent {
             shutdowns: Shutdowns::default(),
             absence: Departure::default(),
             ends: AtomicBool::new(false),
-            health: Health::default(),
+            health: Health::new(hardware.clone()),
             kick: Notify::new(),
             transit: Notify::new(),
-            probed: watch::Sender::new(hardware.clone()),
             hardware,
             watchdog: self.keeper.watchdog(),
             config,
@@ -697,7 +696,7 @@ async fn keep_record(node: Arc<Node>) {
     let lease_due = Duration::from_millis(timing.lease_ms() + 2 * timing.heartbeat_interval_ms());
     let (mut term, mut since) = (node.cluster().term(), Instant::now());
     let (mut name, mut watchdog) = (node.cluster().node_name(), node.watchdog.clone());
-    let mut hardware = node.probed.subscribe();
+    let mut hardware = node.health.hardware.subscribe();
     loop {
         watchdog.mark_unchanged();
         hardware.mark_unchanged();

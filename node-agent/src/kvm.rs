@@ -70,7 +70,7 @@ pub(crate) async fn load_module() {
 /// The hardware is probed again only when KVM comes or goes: KVM's CPUID list contains the APIC id of
 /// the CPU that asks, so two probes of the same machine differ.
 pub(crate) async fn follow(node: Arc<Node>, describe: fn(&Config) -> Hardware) {
-    let mut usable = node.probed.borrow().kvm != "none";
+    let mut usable = node.health.hardware.borrow().kvm != "none";
     if !usable {
         tracing::warn!(
             "KVM is not usable: no VM runs here until it is; see `clusterctl node check`"
@@ -93,6 +93,6 @@ pub(crate) async fn follow(node: Arc<Node>, describe: fn(&Config) -> Hardware) {
         } else {
             tracing::warn!("KVM is no longer usable; see `clusterctl node check`");
         }
-        node.probed.send_replace(hardware);
+        node.health.hardware.send_replace(hardware);
     }
 }

@@ -72,8 +72,6 @@ pub struct Node {
     pub transit: Notify,
     /// The hardware when the agent started; see [`Node::current_hardware`].
     pub hardware: Hardware,
-    /// The hardware as probed last: KVM can appear or disappear.
-    pub(crate) probed: watch::Sender<Hardware>,
     /// Identity of the watchdog that guards it; empty: none, or none yet: the lease of an earlier
     /// agent may keep this one from starting it.
     pub watchdog: watch::Receiver<String>,
@@ -107,7 +105,7 @@ impl Node {
     /// The hardware as probed last.
     #[must_use]
     pub fn current_hardware(&self) -> Hardware {
-        self.probed.borrow().clone()
+        self.health.hardware.borrow().clone()
     }
 
     /// Whether something resets this machine if it hangs with an HA VM, or its configuration says
@@ -135,7 +133,7 @@ impl Node {
             memory_bytes: self.hardware.memory_bytes,
             memory_free_bytes: crate::hardware::memory_available_bytes(),
             watchdog: self.watchdog.borrow().clone(),
-            kvm: self.probed.borrow().kvm.clone(),
+            kvm: self.health.hardware.borrow().kvm.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             running: running
                 .into_iter()

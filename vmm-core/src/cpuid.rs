@@ -21,7 +21,7 @@ use kvm_bindings::{
 use kvm_ioctls::{Cap, Kvm};
 use serde::{Deserialize, Serialize};
 
-pub use model::{Cpu, host_arch_capabilities};
+pub use model::{Cpu, CpuMismatch, host_arch_capabilities};
 
 /// One answer of the CPUID instruction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,41 +92,6 @@ pub enum CpuidError {
     /// Too many entries.
     #[error("the CPU model has {0} CPUID entries, KVM takes at most {KVM_MAX_CPUID_ENTRIES}")]
     TooMany(usize),
-    /// The guest was told of physical addresses that this host does not have.
-    #[error(
-        "the guest sees {wanted} physical address bits and this host's CPU has {have}: choose another \
-         node, or stop and start the VM to give it the cluster's current baseline"
-    )]
-    AddressWidth {
-        /// The guest's width in bits.
-        wanted: u8,
-        /// The host's width in bits.
-        have: u8,
-    },
-    /// The guest has turned off mitigations that it would need on this host.
-    #[error(
-        "this host's CPU lacks protections that the guest relies on ({register} bits {bits:#x}): update \
-         its microcode and kernel, or stop and start the VM to give it the cluster's current baseline"
-    )]
-    Vulnerable {
-        /// Where the guest reads them.
-        register: &'static str,
-        /// The missing bits.
-        bits: u64,
-    },
-    /// The VM's memory ends beyond the physical address space.
-    #[error(
-        "{memory_mib} MiB of memory need {needed} physical address bits and the CPU model has {have}: \
-         lower memory or memory_max, or run the VM with cpu = \"host\" on a node with wider addresses"
-    )]
-    Memory {
-        /// The VM's memory.
-        memory_mib: u64,
-        /// The width that it needs, in bits.
-        needed: u32,
-        /// The CPU's width in bits.
-        have: u8,
-    },
 }
 
 /// What one bit of a CPUID register means when two processors are compared.

@@ -37,7 +37,6 @@ impl From<MigrationError> for Status {
             | MigrationError::Refused { .. }
             | MigrationError::Lost { .. }
             | MigrationError::Processor(_)
-            | MigrationError::Kvm(_)
             | MigrationError::StorageHangs(_)
             | MigrationError::NoPostCopy(_)
             | MigrationError::Resolve(_)

@@ -35,7 +35,6 @@ impl From<StorageError> for Status {
             StorageError::Exists(_) => Self::already_exists(text),
             StorageError::Import { .. } => Self::invalid_argument(text),
             StorageError::NotMounted { .. }
-            | StorageError::Unavailable { .. }
             | StorageError::OtherPool { .. }
             | StorageError::DiskLength { .. }
             | StorageError::OtherVariables { .. }
@@ -45,6 +44,7 @@ impl From<StorageError> for Status {
             | StorageError::OtherContent(_)
             | StorageError::NoFolder { .. }
             | StorageError::NotAFile { .. } => Self::failed_precondition(text),
+            StorageError::Io { .. } if error.is_unavailable() => Self::failed_precondition(text),
             StorageError::Io { .. } => Self::internal(text),
         }
     }
@@ -86,8 +86,10 @@ async fn describe(node: &Node, record: PoolRecord, share: Option<NfsShare>) -> p
             pool.capacity_bytes = Some(usage.capacity_bytes);
             pool.free_bytes = Some(usage.free_bytes);
         }
-        Err(StorageError::Unavailable { reason, .. }) => pool.unavailable = reason,
-        Err(error) => pool.unavailable = error.to_string(),
+        Err(error) => {
+            pool.unavailable =
+                error.unavailable_because().map_or_else(|| error.to_string(), str::to_owned);
+        }
     }
     pool
 }

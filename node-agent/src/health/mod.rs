@@ -42,17 +42,25 @@ pub struct Seen {
 
 /// Handle on what was seen last.
 #[derive(Debug, Default)]
-pub struct Health(Mutex<Arc<Seen>>);
+pub struct Health {
+    seen: Mutex<Arc<Seen>>,
+    /// The hardware as probed last: KVM can appear or disappear.
+    pub(crate) hardware: tokio::sync::watch::Sender<crate::node::Hardware>,
+}
 
 impl Health {
+    pub(crate) fn new(hardware: crate::node::Hardware) -> Self {
+        Self { seen: Mutex::default(), hardware: tokio::sync::watch::Sender::new(hardware) }
+    }
+
     /// What was found last.
     #[must_use]
     pub fn look(&self) -> Arc<Seen> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn put(&self, seen: Seen) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(seen);
+        *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(seen);
     }
 }
 

@@ -5,7 +5,7 @@
 use proto::v1::VmProcessEmpty;
 use proto::{CpuModel, Name};
 use tonic::Code;
-use vmm_core::cpuid::Cpu;
+use vmm_core::cpuid::{Cpu, CpuMismatch};
 use vmm_core::machine::{MachineError, sample_new_vcpu, try_tsc_rate, try_vcpu_sample};
 
 use super::MigrationError;
@@ -36,7 +36,10 @@ pub(super) async fn sample(
 pub(super) async fn check(launch: &Launch, sample: &[u8]) -> Result<(), MigrationError> {
     let (launch, sample) = (launch.clone(), sample.to_vec());
     with_kvm(move |kvm| {
-        launch.check_cpu(&Cpu::of_host(kvm)?, true)?;
+        launch.check_cpu(&Cpu::of_host(kvm)?, true).map_err(|mismatch| match mismatch {
+            CpuMismatch::Features(error) => MigrationError::Processor(error),
+            other => MigrationError::Request(other.to_string()),
+        })?;
         if sample.is_empty() {
             return Ok(());
         }
@@ -54,7 +57,7 @@ fn vcpus_max(launch: &Launch) -> u8 {
 }
 
 fn refused(error: MachineError) -> MigrationError {
-    MigrationError::Kvm(format!("{:#}", anyhow::Error::new(error)))
+    MigrationError::Request(format!("{:#}", anyhow::Error::new(error)))
 }
 
 /// Creating and closing a VM blocks for milliseconds.
@@ -63,9 +66,11 @@ async fn with_kvm<T: Send + 'static>(
 ) -> Result<T, MigrationError> {
     let done = tokio::task::spawn_blocking(|| {
         let kvm = kvm_ioctls::Kvm::new().map_err(|error| {
-            MigrationError::Kvm(format!("cannot open /dev/kvm: {error}; load kvm_amd or kvm_intel"))
+            MigrationError::Request(format!(
+                "cannot open /dev/kvm: {error}; load kvm_amd or kvm_intel"
+            ))
         })?;
         work(&kvm)
     });
-    done.await.map_err(|error| MigrationError::Kvm(format!("internal error: {error}")))?
+    done.await.map_err(|error| MigrationError::Request(format!("internal error: {error}")))?
 }

@@ -207,9 +207,6 @@ pub enum MigrationError {
     /// Target side: its processor is another.
     #[error(transparent)]
     Processor(#[from] CpuidError),
-    /// KVM is missing, or refuses the state of a vCPU.
-    #[error("{0}")]
-    Kvm(String),
     /// Target side: its storage hangs.
     #[error("the storage of its files has not answered there for {} s: see that it is reached and mounted", .0.as_secs())]
     StorageHangs(Duration),

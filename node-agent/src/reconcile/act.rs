@@ -167,7 +167,9 @@ impl Acting<'_> {
                     }
                 }
             }
-            Err(launch::LaunchError::Record(error)) => return Err(error.into()),
+            Err(wait::NotLaunched::Launch(launch::LaunchError::Record(error))) => {
+                return Err(error.into());
+            }
             Err(error) => (error.to_string(), wait::of_launch(&error)),
         };
         if let Some(cause) = cause.filter(|_| may_wait) {
@@ -180,12 +182,16 @@ impl Acting<'_> {
             .await
     }
 
-    /// Adds the locks that the process may pass, and checks that no other is in its way.
+    /// Adds the locks that the process may pass, and checks that no other is in its way and that KVM is there.
     async fn with_locks(
         &self,
         made: Result<Launch, launch::LaunchError>,
         placement: &Placement,
-    ) -> Result<Launch, launch::LaunchError> {
+    ) -> Result<Launch, wait::NotLaunched> {
+        // Before `made`: without KVM there is no CPU model either.
+        if !self.node.config.node.witness && crate::hardware::kvm() == "none" {
+            return Err(wait::NotLaunched::NoKvm(self.node.name()));
+        }
         let read_ns = self.memory.fenced.of(self.vm, placement);
         let fenced_locks = locks::fenced_locks(placement, self.node.lease.timing(), read_ns);
         let launch = Launch { fenced_locks, ..made? };

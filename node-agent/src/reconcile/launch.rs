@@ -7,7 +7,7 @@ use proto::record::Placement;
 use proto::{CpuModel, Name, VmSpec, parse_image};
 
 use crate::node::Node;
-use crate::storage::Pools;
+use crate::storage::{Pools, StorageError};
 use crate::store::RecordError;
 use crate::supervisor::{CpuidLeaf, Launch, Purpose, ResolveError, resolve};
 
@@ -56,35 +56,6 @@ pub enum LaunchError {
     /// Another node may have better luck.
     #[error("the storage of its files has not answered here for {} s: see that it is reached and mounted", .0.as_secs())]
     Hangs(Duration),
-    /// The node cannot run VMs at present.
-    #[error(
-        "node {0} has no usable KVM: enable virtualization in its firmware and load kvm_intel or kvm_amd (see \
-         `clusterctl node check`)"
-    )]
-    NoKvm(Name),
-    /// One of its pools is known not to answer.
-    #[error(
-        "storage pool `{0}` is not mounted here or does not answer: see `clusterctl storage list`"
-    )]
-    PoolLost(Name),
-    /// Another process holds the lock of one of its disks.
-    #[error("disk `{image}` is locked by {holder}")]
-    Locked {
-        /// `pool/name`.
-        image: String,
-        /// Who, and what ends the wait.
-        holder: String,
-    },
-    /// The storage does not serve locks at present.
-    #[error(
-        "the lock of disk `{image}` cannot be checked: {source}. On NFS 3, check that rpc-statd runs on both sides"
-    )]
-    NoLocks {
-        /// `pool/name`.
-        image: String,
-        /// The system's reason.
-        source: std::io::Error,
-    },
     /// A bug or a panic in a blocking thread.
     #[error("internal error: {0}")]
     Internal(String),
@@ -114,7 +85,8 @@ pub async fn make_launch(
     let mut used =
         crate::vms::image_uses(&spec).filter_map(|it| Some(parse_image(&it.image).ok()?.0));
     if let Some(pool) = used.find(|pool| health.pools_lost.contains(pool)) {
-        return Err(LaunchError::PoolLost(pool));
+        let reason = "it is not mounted or does not answer; see `clusterctl storage list`";
+        return Err(ResolveError::from(StorageError::unavailable(pool, reason.to_owned())).into());
     }
     drop(used);
     let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
@@ -163,13 +135,10 @@ pub(super) async fn in_time<T: Send + 'static>(
 /// Whether this node runs such a VM at all, wherever it was decided.
 ///
 /// # Errors
-/// [`LaunchError::Witness`], [`LaunchError::NoKvm`], [`LaunchError::NoWatchdog`]; the configuration cannot be read.
+/// [`LaunchError::Witness`], [`LaunchError::NoWatchdog`]; the configuration cannot be read.
 pub async fn may_run(node: &Node, placement: &Placement) -> Result<(), LaunchError> {
     if node.config.node.witness {
         return Err(LaunchError::Witness(node.name()));
-    }
-    if crate::hardware::kvm() == "none" {
-        return Err(LaunchError::NoKvm(node.name()));
     }
     if placement.ha && !node.may_run_ha() {
         // What it runs starts elsewhere only once it is switched off: as good as a reset.

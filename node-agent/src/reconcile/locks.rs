@@ -12,6 +12,7 @@ use proto::{Generation, Name, VmId};
 use vmm_core::virtio::{FencedLock, Image, ImageError, LockHolder};
 
 use super::launch::{LaunchError, STORAGE_LIMIT, in_time};
+use super::wait::NotLaunched;
 use crate::clock::boottime_ns;
 use crate::node::Node;
 use crate::store::BoardView;
@@ -61,12 +62,12 @@ pub(crate) fn fenced_locks(placement: &Placement, timing: Timing, read_ns: u64) 
 /// opens (an NFS server in its grace period, a dead client's delegation) is found here too, before a process exists.
 ///
 /// # Errors
-/// [`LaunchError::Locked`], [`LaunchError::NoLocks`], [`LaunchError::Hangs`].
+/// [`NotLaunched::Locked`], [`NotLaunched::NoLocks`], [`LaunchError::Hangs`].
 pub(super) async fn check_disks(
     node: &Node,
     launch: &Launch,
     placement: &Placement,
-) -> Result<(), LaunchError> {
+) -> Result<(), NotLaunched> {
     let disks: Vec<_> = launch.disks.iter().chain(&launch.variables).cloned().collect();
     let writer = launch.writer();
     let found = in_time(STORAGE_LIMIT, move || {
@@ -79,12 +80,12 @@ pub(super) async fn check_disks(
     match found.await? {
         None => Ok(()),
         Some((image, Ok(holder))) => {
-            Err(LaunchError::Locked { image, holder: describe(node, placement, holder) })
+            Err(NotLaunched::Locked { image, holder: describe(node, placement, holder) })
         }
         Some((image, Err(ImageError::Lock { source, .. }))) => {
-            Err(LaunchError::NoLocks { image, source })
+            Err(NotLaunched::NoLocks { image, source })
         }
-        Some((_, Err(error))) => Err(LaunchError::Internal(error.to_string())),
+        Some((_, Err(error))) => Err(LaunchError::Internal(error.to_string()).into()),
     }
 }
 

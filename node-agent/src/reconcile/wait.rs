@@ -1,43 +1,61 @@
 //! Tells a start that has failed from one that only has to wait. A wait is retried for as long as it takes, and never
 //! counts towards `error`.
 
-use proto::HaSpec;
 use proto::record::{Placement, WaitCause};
+use proto::{HaSpec, Name};
 
 use super::launch::LaunchError;
 use crate::network::NetworkError;
 use crate::storage::StorageError;
 use crate::supervisor::{ResolveError, StartError};
 
-/// What a start waits for that found no launch description.
-pub(super) fn of_launch(error: &LaunchError) -> Option<WaitCause> {
+/// Why a VM's process was not even started.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotLaunched {
+    #[error(transparent)]
+    Launch(#[from] LaunchError),
+    #[error(
+        "node {0} has no usable KVM: enable virtualization in its firmware and load kvm_intel or kvm_amd (see \
+         `clusterctl node check`)"
+    )]
+    NoKvm(Name),
+    /// `holder` says who holds the lock, and what ends the wait.
+    #[error("disk `{image}` is locked by {holder}")]
+    Locked { image: String, holder: String },
+    #[error(
+        "the lock of disk `{image}` cannot be checked: {source}. On NFS 3, check that rpc-statd runs on both sides"
+    )]
+    NoLocks { image: String, source: std::io::Error },
+}
+
+/// What such a start waits for.
+pub(super) fn of_launch(error: &NotLaunched) -> Option<WaitCause> {
     match error {
-        LaunchError::NoKvm(_) => Some(WaitCause::Kvm),
-        LaunchError::Locked { .. } => Some(WaitCause::Lock),
-        LaunchError::Hangs(_) | LaunchError::PoolLost(_) | LaunchError::NoLocks { .. } => {
+        NotLaunched::NoKvm(_) => Some(WaitCause::Kvm),
+        NotLaunched::Locked { .. } => Some(WaitCause::Lock),
+        NotLaunched::NoLocks { .. } | NotLaunched::Launch(LaunchError::Hangs(_)) => {
             Some(WaitCause::Storage)
         }
-        LaunchError::Resolve(ResolveError::Storage(error)) if is_away(error) => {
-            Some(WaitCause::Storage)
+        NotLaunched::Launch(LaunchError::Resolve(ResolveError::Storage(error))) => {
+            is_away(error).then_some(WaitCause::Storage)
         }
-        _ => None,
+        NotLaunched::Launch(_) => None,
     }
 }
 
 fn is_away(error: &StorageError) -> bool {
-    match error {
-        StorageError::Io { source, .. } => matches!(
-            source.raw_os_error(),
-            Some(libc::ESTALE | libc::ETIMEDOUT | libc::EHOSTDOWN | libc::ENOTCONN | libc::ENODEV)
-        ),
-        other => other.is_unavailable(),
-    }
+    let away = [libc::ESTALE, libc::ETIMEDOUT, libc::EHOSTDOWN, libc::ENOTCONN, libc::ENODEV];
+    let errno = match error {
+        StorageError::Io { source, .. } => source.raw_os_error(),
+        _ => None,
+    };
+    error.is_unavailable() || errno.is_some_and(|errno| away.contains(&errno))
 }
 
 /// What a start waits for whose process did not come up. `relocates`: HA would try it again, here or elsewhere.
 pub(super) fn of_start(error: &StartError, relocates: bool) -> Option<WaitCause> {
     match error {
-        StartError::DiskInUse { .. } => Some(WaitCause::Lock),
+        _ if error.is_disk_in_use() => Some(WaitCause::Lock),
         // The leader does not know which interfaces a node has, so other nodes are tried first.
         StartError::Network { source: NetworkError::NoUplink(_), .. } if !relocates => {
             Some(WaitCause::Network)

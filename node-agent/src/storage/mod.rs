@@ -71,14 +71,6 @@ pub enum StorageError {
         /// Its folder.
         path: PathBuf,
     },
-    /// The pool's storage cannot be reached or mounted at present.
-    #[error("pool `{pool}` is unavailable on this node: {reason}")]
-    Unavailable {
-        /// The pool.
-        pool: Name,
-        /// The cause, and what to do about it.
-        reason: String,
-    },
     /// The folder belongs to another pool.
     #[error("{} already belongs to pool `{other}`: choose another folder", path.display())]
     OtherPool {
@@ -199,7 +191,7 @@ pub enum StorageError {
         reason: String,
     },
     /// The system refused.
-    #[error("{action} {} failed: {source}", path.display())]
+    #[error(fmt = describe_io)]
     Io {
         /// What was being done.
         action: &'static str,
@@ -215,11 +207,49 @@ impl StorageError {
     /// its files then.
     #[must_use]
     pub fn is_unavailable(&self) -> bool {
-        matches!(self, Self::NotMounted { .. } | Self::Unavailable { .. })
+        matches!(self, Self::NotMounted { .. }) || self.unavailable_because().is_some()
+    }
+
+    /// A pool that cannot be mounted or does not answer. It is an [`Self::Io`], because this released enum
+    /// cannot gain a variant.
+    pub(crate) fn unavailable(pool: Name, reason: String) -> Self {
+        let source = std::io::Error::other(Unavailable { pool, reason });
+        Self::Io { action: "reaching", path: PathBuf::new(), source }
+    }
+
+    /// The reason that was given to [`Self::unavailable`].
+    pub(crate) fn unavailable_because(&self) -> Option<&str> {
+        let Self::Io { source, .. } = self else { return None };
+        Unavailable::inside(source).map(|it| it.reason.as_str())
     }
 
     fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { action, path, source }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("pool `{pool}` is unavailable on this node: {reason}")]
+struct Unavailable {
+    pool: Name,
+    reason: String,
+}
+
+impl Unavailable {
+    fn inside(error: &std::io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
+fn describe_io(
+    action: &str,
+    path: &std::path::Path,
+    source: &std::io::Error,
+    out: &mut std::fmt::Formatter<'_>,
+) -> std::fmt::Result {
+    match Unavailable::inside(source) {
+        Some(unavailable) => write!(out, "{unavailable}"),
+        None => write!(out, "{action} {} failed: {source}", path.display()),
     }
 }

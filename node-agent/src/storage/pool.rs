@@ -138,7 +138,7 @@ impl Pool {
     /// the marker, or it is a mount point without its mount.
     ///
     /// # Errors
-    /// [`StorageError::NotMounted`], [`StorageError::Unavailable`], [`StorageError::OtherPool`],
+    /// [`StorageError::NotMounted`], [`StorageError::Io`], [`StorageError::OtherPool`],
     /// [`StorageError::BadPath`], or the system's.
     pub fn open(record: &PoolRecord) -> Result<Self, StorageError> {
         if record.kind == PoolKind::LocalDir {
@@ -368,7 +368,7 @@ fn nfs_marker(record: &PoolRecord) -> Result<String, StorageError> {
         ),
         Err(error) => format!("{error}: check the export on the server"),
     };
-    Err(StorageError::Unavailable { pool: record.name.clone(), reason })
+    Err(StorageError::unavailable(record.name.clone(), reason))
 }
 
 fn write_marker(folder: &Path, name: &Name) -> Result<(), StorageError> {

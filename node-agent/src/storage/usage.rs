@@ -20,7 +20,7 @@ pub(crate) async fn usage(record: &PoolRecord) -> Result<PoolUsage, StorageError
     let measured = within(LIMIT, &record.path, move || Pool::open(&owned)?.usage()).await;
     measured.unwrap_or_else(|| {
         let reason = format!("{} does not answer: check its server and the network", record.path);
-        Err(StorageError::Unavailable { pool: record.name.clone(), reason })
+        Err(StorageError::unavailable(record.name.clone(), reason))
     })
 }
 

@@ -72,14 +72,6 @@ pub enum StartError {
         /// Its words.
         reason: String,
     },
-    /// Another process holds the lock of one of its disks.
-    #[error("VM `{name}` did not start: {reason}")]
-    DiskInUse {
-        /// The VM.
-        name: Name,
-        /// Its process's words.
-        reason: String,
-    },
     /// The process ended or hung before it was ready.
     #[error("VM `{name}`: its process {how} before it was ready: {tail}")]
     Lost {
@@ -93,6 +85,16 @@ pub enum StartError {
     /// The run folder, or the process could not be made.
     #[error(transparent)]
     Io(#[from] VmError),
+}
+
+/// Begins the reason of [`StartError::Refused`] for a locked disk; the released enum cannot gain a variant.
+const DISK_IN_USE: &str = "a disk is in use: ";
+
+impl StartError {
+    /// Whether another process holds the lock of one of the VM's disks.
+    pub(crate) fn is_disk_in_use(&self) -> bool {
+        matches!(self, Self::Refused { reason, .. } if reason.starts_with(DISK_IN_USE))
+    }
 }
 
 fn mib(bytes: u64) -> ByteSize {
@@ -251,7 +253,8 @@ impl Supervisor {
                 return Err(StartError::Refused { name: name.clone(), reason });
             }
             Ok(Ok(Startup::DiskInUse { reason })) => {
-                return Err(StartError::DiskInUse { name: name.clone(), reason });
+                let reason = format!("{DISK_IN_USE}{reason}");
+                return Err(StartError::Refused { name: name.clone(), reason });
             }
             Ok(Ok(Startup::Ready { listen, fingerprint })) => (listen, fingerprint),
         };

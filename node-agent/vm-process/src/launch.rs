@@ -8,7 +8,7 @@ use proto::{
     ByteSize, CpuModel, DiskCache, DiskFormat, DiskSpec, Generation, LifeSign, Name, VmId, VmSpec,
 };
 use serde::{Deserialize, Serialize};
-use vmm_core::cpuid::{Cpu, CpuidEntry, CpuidError, CpuidList, CpuidPolicy};
+use vmm_core::cpuid::{Cpu, CpuMismatch, CpuidEntry, CpuidList, CpuidPolicy};
 use vmm_core::machine::VARIABLES_IMAGE;
 use vmm_core::virtio::{Backing, FencedLock, RateLimits, Writer};
 
@@ -212,8 +212,8 @@ impl Launch {
     /// must also fit into the model's address width.
     ///
     /// # Errors
-    /// [`CpuidError`] with what the host lacks.
-    pub fn check_cpu(&self, host: &Cpu, resumes: bool) -> Result<(), CpuidError> {
+    /// [`CpuMismatch`] with what the host lacks.
+    pub fn check_cpu(&self, host: &Cpu, resumes: bool) -> Result<(), CpuMismatch> {
         let arch_capabilities = self.arch_capabilities;
         let guest = self.cpu_baseline().map(|cpuid| Cpu { cpuid, arch_capabilities });
         if let Some(guest) = &guest {

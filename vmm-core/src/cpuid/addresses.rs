@@ -1,6 +1,6 @@
 //! The physical address width (CPUID leaf 0x80000008), and whether a VM's memory fits into it.
 
-use super::{CpuidError, CpuidList};
+use super::{CpuMismatch, CpuidList};
 use crate::memory::hotplug::HotplugRegion;
 use crate::memory::layout::ram_ranges;
 
@@ -29,8 +29,8 @@ impl CpuidList {
     /// to `total_bytes`.
     ///
     /// # Errors
-    /// [`CpuidError::Memory`]. Sizes that no VM can have are refused when its memory is mapped.
-    pub fn check_memory(&self, ram_bytes: u64, total_bytes: u64) -> Result<(), CpuidError> {
+    /// [`CpuMismatch::Memory`]. Sizes that no VM can have are refused when its memory is mapped.
+    pub fn check_memory(&self, ram_bytes: u64, total_bytes: u64) -> Result<(), CpuMismatch> {
         let ram = ram_ranges(ram_bytes).unwrap_or_default();
         let end = match HotplugRegion::new(ram_bytes, total_bytes) {
             Ok(Some(region)) => region.start() + region.room_bytes(),
@@ -39,7 +39,7 @@ impl CpuidList {
         let needed = u64::BITS - end.saturating_sub(1).leading_zeros();
         let have = self.physical_address_bits();
         if needed > u32::from(have) {
-            return Err(CpuidError::Memory { memory_mib: total_bytes >> 20, needed, have });
+            return Err(CpuMismatch::Memory { memory_mib: total_bytes >> 20, needed, have });
         }
         Ok(())
     }

@@ -85,14 +85,14 @@ impl Cpu {
     /// It may already run on a host that lacks them, so only its features are checked.
     ///
     /// # Errors
-    /// [`CpuidError`] with the first thing that this host lacks.
-    pub fn can_run(&self, guest: &Self) -> Result<(), CpuidError> {
+    /// [`CpuMismatch`] with the first thing that this host lacks.
+    pub fn can_run(&self, guest: &Self) -> Result<(), CpuMismatch> {
         self.cpuid.covers(&guest.cpuid)?;
         let Some(promised) = guest.arch_capabilities else { return Ok(()) };
         let (wanted, have) =
             (guest.cpuid.physical_address_bits(), self.cpuid.physical_address_bits());
         if wanted > have {
-            return Err(CpuidError::AddressWidth { wanted, have });
+            return Err(CpuMismatch::AddressWidth { wanted, have });
         }
         let own = self.arch_capabilities.unwrap_or(0);
         let amd = |cpu: &Self| cpu.cpuid.find(AMD_IMMUNITY_LEAF, None).map_or(0, |entry| entry.ecx);
@@ -101,8 +101,52 @@ impl Cpu {
             ("CPUID leaf 0x80000021 ECX", u64::from(amd(guest) & !amd(self))),
         ];
         match missing.into_iter().find(|(_, bits)| *bits != 0) {
-            Some((register, bits)) => Err(CpuidError::Vulnerable { register, bits }),
+            Some((register, bits)) => Err(CpuMismatch::Vulnerable { register, bits }),
             None => Ok(()),
         }
     }
+}
+
+/// Why a host's CPU cannot run a guest.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CpuMismatch {
+    /// Its vendor or its features.
+    #[error(transparent)]
+    Features(#[from] CpuidError),
+    /// The guest was told of physical addresses that this host does not have.
+    #[error(
+        "the guest sees {wanted} physical address bits and this host's CPU has {have}: choose another \
+         node, or stop and start the VM to give it the cluster's current baseline"
+    )]
+    AddressWidth {
+        /// The guest's width in bits.
+        wanted: u8,
+        /// The host's width in bits.
+        have: u8,
+    },
+    /// The guest has turned off mitigations that it would need on this host.
+    #[error(
+        "this host's CPU lacks protections that the guest relies on ({register} bits {bits:#x}): update \
+         its microcode and kernel, or stop and start the VM to give it the cluster's current baseline"
+    )]
+    Vulnerable {
+        /// Where the guest reads them.
+        register: &'static str,
+        /// The missing bits.
+        bits: u64,
+    },
+    /// The VM's memory ends beyond the physical address space.
+    #[error(
+        "{memory_mib} MiB of memory need {needed} physical address bits and the CPU model has {have}: \
+         lower memory or memory_max, or run the VM with cpu = \"host\" on a node with wider addresses"
+    )]
+    Memory {
+        /// The VM's memory.
+        memory_mib: u64,
+        /// The width that it needs, in bits.
+        needed: u32,
+        /// The CPU's width in bits.
+        have: u8,
+    },
 }

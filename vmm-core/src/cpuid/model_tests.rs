@@ -1,7 +1,7 @@
 //! Masks, baselines and host checks against the tables of real CPUs.
 
 use super::tables::{all, coffee_lake, ice_lake, sapphire_rapids, skylake, zen2, zen4};
-use super::{Cpu, CpuidError, CpuidList};
+use super::{Cpu, CpuMismatch, CpuidError, CpuidList};
 
 const GIB: u64 = 1 << 30;
 const RSBA: u64 = 1 << 2;
@@ -31,7 +31,10 @@ fn a_baseline_runs_on_every_host_of_its_vendor_in_any_cluster() {
                     host.can_run(&guest).unwrap();
                     assert_eq!(host.baseline(&cluster).unwrap(), guest);
                 } else {
-                    assert!(matches!(host.can_run(&guest), Err(CpuidError::Vendor { .. })));
+                    assert!(matches!(
+                        host.can_run(&guest),
+                        Err(CpuMismatch::Features(CpuidError::Vendor { .. }))
+                    ));
                 }
             }
         }
@@ -87,9 +90,9 @@ fn a_guest_that_booted_without_the_masks_still_runs() {
         let refused = other.can_run(&guest).unwrap_err();
         match leaf {
             0x8000_0008 => {
-                assert!(matches!(refused, CpuidError::AddressWidth { wanted: 46, have: 39 }));
+                assert!(matches!(refused, CpuMismatch::AddressWidth { wanted: 46, have: 39 }));
             }
-            _ => assert!(matches!(refused, CpuidError::Vulnerable { bits: 6, .. })),
+            _ => assert!(matches!(refused, CpuMismatch::Vulnerable { bits: 6, .. })),
         }
     }
 }
@@ -113,7 +116,7 @@ fn memory_must_fit_the_address_width() {
     desktop.check_memory(GIB, 509 * GIB).unwrap();
     for (ram, total) in [(512 * GIB, 512 * GIB), (GIB, 510 * GIB)] {
         let refused = desktop.check_memory(ram, total).unwrap_err();
-        assert!(matches!(refused, CpuidError::Memory { needed: 40, have: 39, .. }), "{refused}");
+        assert!(matches!(refused, CpuMismatch::Memory { needed: 40, have: 39, .. }), "{refused}");
         skylake().cpuid.check_memory(ram, total).unwrap();
     }
 }
@@ -137,7 +140,7 @@ fn a_host_with_a_vulnerability_that_the_guest_does_not_expect_is_refused() {
         ..ice_lake()
     };
     let refused = with(|bits| bits & !MDS_NO).can_run(&guest).unwrap_err();
-    assert!(matches!(refused, CpuidError::Vulnerable { bits: MDS_NO, .. }), "{refused}");
+    assert!(matches!(refused, CpuMismatch::Vulnerable { bits: MDS_NO, .. }), "{refused}");
     // A microcode update that reports RRSBA must not stop a rolling upgrade.
     with(|bits| bits | RRSBA).can_run(&guest).unwrap();
 }

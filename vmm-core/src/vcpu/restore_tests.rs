@@ -61,7 +61,10 @@ fn a_tsc_rate_that_cannot_be_set_is_refused_only_if_the_guest_relies_on_it() {
     };
     set(1, 0).unwrap();
     let refused = set(2, 1 << 8).unwrap_err();
-    assert!(matches!(refused, VcpuStateError::TscRate { host_khz: it, .. } if it == host_khz));
+    let VcpuStateError::Part { what: "TSC rate", source, .. } = refused else {
+        panic!("{refused}")
+    };
+    assert!(source.to_string().contains(&format!("cannot scale its {host_khz} kHz")), "{source}");
 }
 
 #[test]

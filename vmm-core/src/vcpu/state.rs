@@ -76,17 +76,6 @@ pub enum VcpuStateError {
     /// Nonsense.
     #[error("the saved state of a vCPU has {0} MSRs, more than there can be")]
     TooManyMsrs(usize),
-    /// The guest's clock would run at the wrong speed.
-    #[error(
-        "the guest keeps time by a {guest_khz} kHz TSC, and this host cannot scale its {host_khz} kHz \
-         TSC to that: choose another node, or stop and start the VM with cpu = \"baseline\""
-    )]
-    TscRate {
-        /// The rate that the guest has calibrated.
-        guest_khz: u32,
-        /// This host's rate.
-        host_khz: u32,
-    },
 }
 
 fn part<E: Into<io::Error>>(
@@ -336,7 +325,11 @@ fn set_tsc_frequency(vcpu: &VcpuFd, wanted: Option<u32>) -> Result<(), VcpuState
         return Ok(());
     }
     tracing::warn!(guest_khz, host_khz, "this host cannot run the TSC at the guest's rate");
-    Err(VcpuStateError::TscRate { guest_khz, host_khz })
+    let source = io::Error::other(format!(
+        "the guest keeps time by a {guest_khz} kHz TSC, and this host cannot scale its {host_khz} kHz \
+         TSC to that: choose another node, or stop and start the VM with cpu = \"baseline\""
+    ));
+    Err(VcpuStateError::Part { action: "restore", what: "TSC rate", source })
 }
 
 fn is_same_rate(guest_khz: u32, host_khz: u32) -> bool {

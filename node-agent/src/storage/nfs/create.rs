@@ -22,7 +22,7 @@ const LIMIT: Duration = command::LIMIT.saturating_add(Duration::from_secs(8));
 /// so a refused pool or a killed agent leaves none behind.
 ///
 /// # Errors
-/// [`StorageError::Unavailable`] with the cause, or [`StorageError::OtherPool`].
+/// [`StorageError::Io`] with the cause, or [`StorageError::OtherPool`].
 pub(crate) async fn create_pool(record: PoolRecord, share: NfsShare) -> Result<(), StorageError> {
     let pool = record.name.clone();
     let (sender, result) = tokio::sync::oneshot::channel();
@@ -37,12 +37,12 @@ pub(crate) async fn create_pool(record: PoolRecord, share: NfsShare) -> Result<(
             Ok(Err(_)) | Err(_) => late,
         },
     };
-    Err(StorageError::Unavailable { pool, reason })
+    Err(StorageError::unavailable(pool, reason))
 }
 
 fn prepare(record: &PoolRecord, share: &NfsShare) -> Result<(), StorageError> {
     let path = Path::new(&record.path);
-    let unavailable = |reason| StorageError::Unavailable { pool: record.name.clone(), reason };
+    let unavailable = |reason| StorageError::unavailable(record.name.clone(), reason);
     enter_private_namespace(path).map_err(|error| {
         unavailable(format!("cannot mount {share}: {error}: the agent must run as root"))
     })?;

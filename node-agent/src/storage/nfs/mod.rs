@@ -42,7 +42,7 @@ pub(super) fn require_mounted(record: &PoolRecord) -> Result<(), StorageError> {
             format!("{} is not mounted yet: the agent is trying to mount it", path.display())
         })),
     };
-    checked.map_err(|reason| StorageError::Unavailable { pool: record.name.clone(), reason })
+    checked.map_err(|reason| StorageError::unavailable(record.name.clone(), reason))
 }
 
 /// The options of the NFS mount at `path`, if there is one. Its source is not compared: the kernel shows
