@@ -1,39 +1,39 @@
-//! The wire: gRPC services and the plain types that every crate shares.
+//! The gRPC API, data model and file formats that every crate shares.
 //!
-//! [`v1`] is generated from `proto/holdfast/v1/*.proto`. The rest are the types whose rules are
-//! checked when they are made: ids, revisions, generations, VM documents, the records that the
-//! system keeps in the replicated configuration, the keys they live under, and the format of
-//! backups.
+//! | Source | Public path | Contents |
+//! | --- | --- | --- |
+//! | `rpc/` | [`v1`], [`methods`] | code generated from `proto/holdfast/v1/*.proto` |
+//! | `values/` | crate root | IDs, names, revisions, sizes, time spans, probes, image references |
+//! | `documents/` | [`documents`] | the TOML documents that users write, and their parser |
+//! | `schema/` | [`schema`] | the macro that declares a document's fields, checks and help |
+//! | `record/` | [`record`] | the JSON records that the system writes, by topic |
+//! | `keys.rs` | [`keys`] | the store keys of documents and records |
+//! | `formats/` | [`backup`] | the file format of configuration backups |
+//! | `mounts.rs` | crate root | a parser for the kernel's mount table |
 //!
 //! Architecture invariant: no I/O, no clock, no async of its own.
 
-pub mod backup;
-pub mod document;
 pub mod documents;
-mod ids;
+mod formats;
 pub mod keys;
-mod life_sign;
-pub mod methods;
 mod mounts;
 pub mod record;
+mod rpc;
 pub mod schema;
-mod size;
-mod time_span;
+mod values;
 
-pub use document::DocumentError;
+#[doc(hidden)]
+pub use documents::parse as document;
+pub use documents::parse::DocumentError;
 pub use documents::{
     BootSpec, CMDLINE_MAX, CPUS_MAX, CloudInitSpec, CpuModel, DiskCache, DiskFormat, DiskSpec,
-    HaSpec, InvalidImage, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, ValidatedVmSpec, VmSpec,
-    parse_image, parse_mac,
+    HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, ValidatedVmSpec, VmSpec, parse_mac,
 };
-pub use ids::{Generation, InvalidName, Name, NodeId, Revision, VmId};
-pub use life_sign::{InvalidLifeSign, LifeSign};
+pub use formats::config_backup as backup;
 pub use mounts::{NfsMount, TREE_TYPE, nfs_mounts, tree_mounts};
-pub use size::{ByteSize, InvalidSize, VM_OVERHEAD_BYTES, vm_needs_bytes};
-pub use time_span::{InvalidTimeSpan, TimeSpan};
-
-/// Generated messages, clients and servers of the package `holdfast.v1`.
-#[allow(clippy::all, clippy::pedantic)]
-pub mod v1 {
-    tonic::include_proto!("holdfast.v1");
-}
+pub use rpc::{methods, v1};
+pub use values::{
+    ByteSize, Generation, InvalidImage, InvalidLifeSign, InvalidName, InvalidSize, InvalidTimeSpan,
+    LifeSign, Name, NodeId, Revision, TimeSpan, VM_OVERHEAD_BYTES, VmId, parse_image,
+    vm_needs_bytes,
+};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::DocumentPath;
+use super::parse::{Document, parse};
 use crate::Name;
-use crate::document::{Document, parse};
 use crate::schema::{Described, Shape, table};
 
 table! {

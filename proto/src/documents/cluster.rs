@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::document::Document;
+use super::parse::Document;
 use crate::schema::{Described, Shape, table};
 use crate::{ByteSize, TimeSpan};
 

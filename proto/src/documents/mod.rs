@@ -5,6 +5,7 @@ mod cluster;
 mod networks;
 mod nfs;
 mod node;
+pub mod parse;
 mod path;
 mod rules;
 mod storage;
@@ -23,11 +24,12 @@ pub use rules::{RuleKind, RuleSpec, RulesDocument, WEIGHT_MAX};
 pub use storage::{PoolKind, PoolSpec, StorageDocument};
 pub use vm::{
     BootSpec, CMDLINE_MAX, CPUS_MAX, CloudInitSpec, CpuModel, DiskCache, DiskFormat, DiskSpec,
-    HaSpec, InvalidImage, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, ValidatedVmSpec, VmSpec,
-    parse_image, parse_mac,
+    HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, ValidatedVmSpec, VmSpec, parse_mac,
 };
 
-use crate::document::{DocumentError, parse};
+pub use crate::values::{InvalidImage, parse_image};
+
+use self::parse::DocumentError;
 use crate::schema::{Described as _, Shape};
 
 /// A type of document.
@@ -138,12 +140,12 @@ impl AnyDocument {
     pub fn parse(kind: DocumentKind, text: &str) -> Result<Self, DocumentError> {
         Ok(match kind {
             DocumentKind::Vm => Self::Vm(Box::new(VmSpec::parse(text)?)),
-            DocumentKind::Node => Self::Node(parse(text)?),
-            DocumentKind::Storage => Self::Storage(parse(text)?),
-            DocumentKind::Networks => Self::Networks(parse(text)?),
-            DocumentKind::Cluster => Self::Cluster(parse(text)?),
-            DocumentKind::Rules => Self::Rules(parse(text)?),
-            DocumentKind::Access => Self::Access(parse(text)?),
+            DocumentKind::Node => Self::Node(parse::parse(text)?),
+            DocumentKind::Storage => Self::Storage(parse::parse(text)?),
+            DocumentKind::Networks => Self::Networks(parse::parse(text)?),
+            DocumentKind::Cluster => Self::Cluster(parse::parse(text)?),
+            DocumentKind::Rules => Self::Rules(parse::parse(text)?),
+            DocumentKind::Access => Self::Access(parse::parse(text)?),
         })
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::parse::{Document, Faults};
 use crate::Name;
-use crate::document::{Document, Faults};
 use crate::record::NetworkRecord;
 use crate::schema::table;
 

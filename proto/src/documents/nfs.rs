@@ -85,8 +85,8 @@ pub(super) fn is_export(export: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::document::parse;
     use crate::documents::StorageDocument;
+    use crate::documents::parse::parse;
 
     fn pool(keys: &str) -> Result<StorageDocument, String> {
         parse(&format!("[pools.a]\npath = \"/mnt/a\"\n{keys}")).map_err(|error| error.to_string())

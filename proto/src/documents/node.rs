@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::document::Document;
+use super::parse::Document;
 use crate::schema::table;
 use crate::{ByteSize, Name, TimeSpan};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::parse::Document;
 use crate::Name;
-use crate::document::Document;
 use crate::schema::{Described, Shape, table};
 
 /// The largest weight of a node.

@@ -6,8 +6,8 @@ use std::path::{Component, Path};
 use serde::{Deserialize, Serialize};
 
 use super::nfs::{NfsShare, NfsVersion, is_export, is_server};
+use super::parse::{Document, Faults};
 use crate::Name;
-use crate::document::{Document, Faults};
 use crate::record::PoolRecord;
 use crate::schema::{Described, Shape, table};
 

@@ -4,9 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::document::{Document, DocumentError, Faults, check, parse};
+use super::parse::{Document, DocumentError, Faults, check, parse};
 use crate::schema::{Described, Shape, table};
-use crate::{ByteSize, LifeSign, Name, TimeSpan};
+use crate::{ByteSize, LifeSign, Name, TimeSpan, parse_image};
 
 table! {
     /// A virtual machine. The file name is the VM name. These changes apply immediately to a
@@ -419,14 +419,6 @@ pub const NIC_QUEUES_MAX: u32 = 8;
 /// Longest kernel command line, bytes without the closing NUL.
 pub const CMDLINE_MAX: usize = 2047;
 
-/// Not `pool/name`.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "`{}` does not name an image: write pool/name, with a-z, A-Z, 0-9, ., _ and - in the name",
-    .0.chars().take(200).collect::<String>().escape_debug()
-)]
-pub struct InvalidImage(pub String);
-
 /// A VM document that makes sense by itself: cannot be made any other way than by checking.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ValidatedVmSpec(VmSpec);
@@ -490,21 +482,6 @@ impl VmSpec {
         check(&self)?;
         Ok(ValidatedVmSpec(self))
     }
-}
-
-/// Splits and checks `pool/name`.
-///
-/// # Errors
-/// [`InvalidImage`] if it is anything else; so no path can escape a pool.
-pub fn parse_image(reference: &str) -> Result<(Name, &str), InvalidImage> {
-    let invalid = || InvalidImage(reference.chars().take(200).collect());
-    let (pool, image) = reference.split_once('/').ok_or_else(invalid)?;
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    if image.is_empty() || image.len() > 128 || image.starts_with('.') || !image.chars().all(plain)
-    {
-        return Err(invalid());
-    }
-    Ok((pool.parse().map_err(|_| invalid())?, image))
 }
 
 fn is_image(reference: &Option<String>) -> bool {

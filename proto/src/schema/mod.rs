@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 pub use explain::{Explanation, explain};
 
-use crate::document::Faults;
+use crate::documents::parse::Faults;
 
 /// How a value is written.
 #[derive(Debug)]
@@ -168,7 +168,7 @@ macro_rules! table {
                         }),+],
                     });
 
-                fn check(&self, faults: &mut $crate::document::Faults) {
+                fn check(&self, faults: &mut $crate::documents::parse::Faults) {
                     $(faults.within(stringify!($field), |faults| {
                         $(
                             let rule: fn(&$type) -> bool = $rule;

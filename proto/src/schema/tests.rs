@@ -3,7 +3,7 @@
 use toml::{Table as Toml, Value};
 
 use super::*;
-use crate::document::DocumentError;
+use crate::documents::parse::DocumentError;
 use crate::documents::{AnyDocument, DocumentKind};
 
 /// A document of each type in which every key is given.

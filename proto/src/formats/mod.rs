@@ -1,0 +1,3 @@
+//! File formats that more than one crate reads or writes.
+
+pub mod config_backup;

@@ -1,0 +1,28 @@
+//! The records that the system keeps in the replicated configuration, as JSON. Additive only: a
+//! new field has a default, an unknown one is kept out of the way.
+
+mod access;
+mod ha;
+mod network;
+mod node;
+mod placement;
+mod snapshot;
+mod start;
+mod storage;
+mod store;
+
+pub use self::access::{AdministrationRecord, CertificateHolder, CertificateRecord, Revocation};
+pub use self::ha::{
+    Disarm, DisarmedRecord, FailuresRecord, FencedRecord, HaLeaderRecord, LeaseHolder, PowerRecord,
+    UnarmedRecord,
+};
+pub use self::network::NetworkRecord;
+pub use self::node::{Absence, AbsenceKind, CpuidRecord, NodeRecord, RemovalRecord, RemovalState};
+pub use self::placement::{DisksFailed, Ignored, Phase, Placement, Requested, Resume};
+pub use self::snapshot::{SnapshotDisk, SnapshotMemory, SnapshotRecord};
+pub use self::start::{EndProof, FencedWriter, WaitCause, Waiting};
+pub use self::storage::{DiskClaim, PoolRecord};
+pub use self::store::{
+    AgeMark, AgeRecord, MemberVerification, VerificationOutcome, VerificationRecord,
+};
+pub use crate::documents::PoolKind;

@@ -1,0 +1,13 @@
+//! Small value types that are validated when they are parsed. The crate root re-exports them.
+
+mod ids;
+mod image_ref;
+mod probe;
+mod size;
+mod time_span;
+
+pub use ids::{Generation, InvalidName, Name, NodeId, Revision, VmId};
+pub use image_ref::{InvalidImage, parse_image};
+pub use probe::{InvalidLifeSign, LifeSign};
+pub use size::{ByteSize, InvalidSize, VM_OVERHEAD_BYTES, vm_needs_bytes};
+pub use time_span::{InvalidTimeSpan, TimeSpan};
