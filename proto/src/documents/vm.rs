@@ -12,7 +12,8 @@ table! {
     /// A virtual machine. The file name is the VM name. These changes apply immediately to a
     /// running VM: removing entries from `disks`, `cdroms` and `nics`, or appending new ones;
     /// device limits (`iops`, `bandwidth`); `cpus`, up to `cpus_max`; `memory`, between its value
-    /// at start and `memory_max`; and `ha`. Stop the VM to change anything else.
+    /// at start and `memory_max`; and `ha`, except `ha.after` and `ha.ready`, which apply from the
+    /// next start. Stop the VM to change anything else.
     pub struct VmSpec {
         /// VM name. Must be unique in the cluster and match the file name.
         name: Name, required;
@@ -41,9 +42,9 @@ table! {
         memory_max: Option<ByteSize>, otherwise "`memory`", where "at least `memory`, in whole MiB, at most 16TiB" => |most| {
             most.as_ref().is_none_or(is_memory)
         };
-        /// CPU model presented to the guest. `baseline`: the features common to all nodes, so the
-        /// VM can migrate to any node. `host`: all features of the node's CPU, which can prevent
-        /// migration.
+        /// CPU model presented to the guest. `baseline`: the features common to all nodes of the
+        /// same CPU vendor, so the VM can migrate between them. `host`: all features of the node's
+        /// CPU; the VM cannot be live-migrated.
         #[serde(default, skip_serializing_if = "is_default")]
         cpu: CpuModel, default "\"baseline\"";
         /// CD-ROM images, such as an installer ISO. Each image gets its own drive. If the VM's
