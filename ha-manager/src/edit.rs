@@ -6,6 +6,7 @@ use proto::{Name, NodeId, Revision};
 use crate::locks;
 use crate::plan::Action;
 use crate::state::{ClusterState, VmRef, VmView};
+use crate::transition::{MovedBy, begin_relocation};
 
 /// One placement to put, if it is still at the revision that was decided on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +51,7 @@ pub fn edits(state: &ClusterState, action: &Action) -> Vec<Edit> {
             one(vm, reason, Some(*to), &|placement, view| start(placement, view, *to))
         }
         Action::Relocate { vm, to, reason, .. } => one(vm, reason, Some(*to), &|placement, _| {
-            placement.phase = Phase::Relocating { target: *to };
+            begin_relocation(placement, *to, MovedBy::Ha);
         }),
         Action::Reassign { vm, to, reason } => one(vm, reason, Some(*to), &|placement, _| {
             placement.owner = *to;

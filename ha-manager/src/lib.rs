@@ -10,6 +10,7 @@
 //! - [`plan`]: what to do now, as values that an executor carries out; [`edit`]: what that writes.
 //! - [`requested`]: what people ask for a VM, and what it means that HA leaves one alone.
 //! - [`owner`]: what a node does about the VMs that the placements say are its own.
+//! - [`transition`]: how a start, stop, migration or snapshot restore changes a placement.
 //!
 //! For safety the three parties never compare absolute clocks: each `now_ms` is milliseconds of the caller's
 //! own monotonic clock that also counts suspended time (`CLOCK_BOOTTIME`), and only clock *rates*
@@ -37,6 +38,7 @@ pub mod reserve;
 pub mod rules;
 mod sites;
 pub mod state;
+pub mod transition;
 
 pub use admission::{Admitted, GrowthDenied, StartDenied, admit, admit_memory, admit_running};
 pub use by_hand::{ByHand, FenceDenied, plan_by_hand};

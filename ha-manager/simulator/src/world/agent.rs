@@ -1,7 +1,7 @@
 //! The agent of a node: its lease, and the VMs that the placements say are its own.
 
 use ha_manager::owner::{self, Ended, ProcessState, STEADY_AFTER_MS, Step};
-use ha_manager::{Ack, Edit};
+use ha_manager::{Ack, Edit, transition};
 use proto::record::{Phase, Placement, WaitCause};
 use proto::{Generation, Name, VmId};
 
@@ -333,7 +333,7 @@ impl World {
             Step::ResolveCommit { committed: false } => self.run_on(node, name),
             Step::RunIncoming => self.run_incoming(node, name, &vm),
             Step::SettleMigration => self.put(node, name, &vm, |placement| {
-                placement.phase = Phase::Started;
+                transition::abort_migration(placement);
                 "the migration was interrupted; the VM runs on here".to_owned()
             }),
             Step::HandOver => self.hand_over(node, name, &vm),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ha_manager::requested::look_after;
+use ha_manager::transition::{self, MovedBy};
 use ha_manager::{Action, Disarm, Edit, FencedVm, Mobility, NodeView, Rules, VmView, Wishes};
 use proto::record::{Absence, NodeRecord, Phase, Placement, Requested};
 use proto::{Name, NodeId, Revision, VmId};
@@ -380,8 +381,7 @@ impl World {
             }),
             Wish::Relocate(name, to) => self.change_vm(name, |placement| {
                 if placement.phase == Phase::Started {
-                    placement.phase = Phase::Relocating { target: *to };
-                    placement.home = None;
+                    transition::begin_relocation(placement, *to, MovedBy::User);
                 }
             }),
             Wish::Lock(name, on) => self.change_vm(name, |placement| {
