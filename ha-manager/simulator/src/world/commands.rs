@@ -1,6 +1,7 @@
 //! What a scenario's steps do to the world.
 
 use ha_manager::owner::Ended;
+use ha_manager::transition::MovedBy;
 use ha_manager::{Mobility, Usage, check_target};
 use proto::Name;
 use proto::record::{AbsenceKind, Phase};
@@ -199,7 +200,7 @@ impl World {
         }
         let from = index(view.placement.owner);
         if live && self.bodies.get(&name).is_some_and(|body| body.live) {
-            if !self.begin_migration(from, &name, to) {
+            if !self.begin_migration(from, &name, to, MovedBy::User) {
                 self.refuse(id, "its owner cannot move it now".to_owned());
             }
         } else {

@@ -1,6 +1,7 @@
 //! Live migration: phase migrating, the copy, the commit; and what its two ends do when something
 //! comes in between.
 
+use ha_manager::transition::{self, MovedBy};
 use ha_manager::{Edit, owner};
 use proto::Name;
 use proto::record::Phase;
@@ -39,13 +40,19 @@ impl World {
         kind: Kind,
     ) {
         self.asked.insert(name.clone(), (Asked { leader, term }, kind));
-        if !(self.connected(leader, from) && self.begin_migration(from, name, to)) {
+        if !(self.connected(leader, from) && self.begin_migration(from, name, to, MovedBy::Ha)) {
             self.migration_failed(name);
         }
     }
 
     /// The owner begins; false: it cannot.
-    pub(super) fn begin_migration(&mut self, from: Index, name: &Name, to: Index) -> bool {
+    pub(super) fn begin_migration(
+        &mut self,
+        from: Index,
+        name: &Name,
+        to: Index,
+        by: MovedBy,
+    ) -> bool {
         let Some(vm) = self.store.vms.get(name).cloned() else { return false };
         let machine = &self.machines[from];
         let runs = machine.processes.get(name).is_some_and(|process| {
@@ -62,7 +69,7 @@ impl World {
             return false;
         }
         let mut placement = vm.placement.clone();
-        placement.phase = Phase::Migrating { target: node_id(to) };
+        transition::begin_migration(&mut placement, node_id(to), by);
         let edit = Edit {
             vm: name.clone(),
             at: vm.revision,

@@ -349,34 +349,25 @@ impl World {
             Wish::Node(node, change) => self.change_node(*node, change),
             Wish::Request(name, Request::Started) if !self.admits(name) => {}
             Wish::Request(name, Request::Ignored) => self.ignore(name),
-            Wish::Request(name, request) => self.change_vm(name, |placement| {
+            Wish::Request(name, Request::Stopped) => self.change_vm(name, |placement| {
                 look_after(placement);
-                placement.requested = requested(*request);
+                transition::begin_stop(placement);
+            }),
+            Wish::Request(name, Request::Started) => self.change_vm(name, |placement| {
+                look_after(placement);
+                placement.requested = Requested::Started;
                 ha_manager::owner::forget_failures(placement);
                 placement.disks_failed = None;
-                placement.phase = match (request, placement.phase) {
+                placement.phase = match placement.phase {
                     // Without HA its owner is told at once.
-                    (
-                        Request::Started,
-                        Phase::Stopped | Phase::Error | Phase::Unplaceable | Phase::Recovering,
-                    ) if !placement.ha => {
+                    Phase::Stopped | Phase::Error | Phase::Unplaceable | Phase::Recovering
+                        if !placement.ha =>
+                    {
                         placement.generation = placement.generation.next();
                         Phase::Starting
                     }
-                    (Request::Started, Phase::Stopped | Phase::Error | Phase::Unplaceable) => {
-                        Phase::Stopped
-                    }
-                    (Request::Started, Phase::Stopping) => Phase::Stopping,
-                    (
-                        Request::Stopped,
-                        Phase::Starting
-                        | Phase::Started
-                        | Phase::Stopping
-                        | Phase::Migrating { .. }
-                        | Phase::Relocating { .. },
-                    ) => Phase::Stopping,
-                    (Request::Stopped, _) => Phase::Stopped,
-                    (_, phase) => phase,
+                    Phase::Error | Phase::Unplaceable => Phase::Stopped,
+                    phase => phase,
                 };
             }),
             Wish::Relocate(name, to) => self.change_vm(name, |placement| {
