@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use ha_simulator::{Checked, FORMAT, Mistake, Scenario, ScenarioError, run, run_with};
 
-/// What can happen to a VM, by the diagrams of `ha_manager`'s modules `plan` and `owner`: some scenario has it happen.
+/// What can happen to a VM, by the diagrams of `ha_manager`'s modules `plan`, `owner` and `transition`:
+/// some scenario has it happen.
 const TRANSITIONS: [(&str, &str); 20] = [
     ("stopped", "starting"),
     ("starting", "started"),
@@ -28,7 +29,7 @@ const TRANSITIONS: [(&str, &str); 20] = [
     ("recovering", "unplaceable"),
     ("unplaceable", "starting"),
     ("recovering", "error"),
-    ("error", "stopped"),
+    ("error", "starting"),
 ];
 
 /// Those of VMs, and those of nodes. (One that is gone is not there to be in a state.)

@@ -1,12 +1,13 @@
 //! What people ask for and may not get: by the functions that `vm start` and `ha ignore` ask.
 
-use ha_manager::requested::leave_alone;
+use ha_manager::requested::{leave_alone, look_after};
+use ha_manager::transition::{self, NotStartable};
 use ha_manager::{Admitted, Verdict, admit};
 use proto::Name;
-use proto::record::{Ignored, Phase};
+use proto::record::{Ignored, Phase, Placement};
 
 use super::store::Wish;
-use super::{World, index};
+use super::{Index, World, index};
 use crate::outcome::Kind;
 use crate::scenario::Request;
 
@@ -44,37 +45,50 @@ impl World {
         }
     }
 
-    /// Whether a VM may be started because a person asks for it. What runs already is not asked about.
-    pub(super) fn admits(&mut self, name: &Name) -> bool {
+    /// Does what `ha manage` and then `vm start` do. A refusal changes nothing.
+    pub(super) fn request_start(&mut self, name: &Name) {
         let state = self.cluster_state();
-        let Some(vm) = state.vms.get(name) else { return true };
-        let startable = matches!(
-            vm.placement.phase,
-            Phase::Stopped | Phase::Error | Phase::Unplaceable | Phase::Recovering
-        );
-        if !startable {
-            return true;
+        let Some(vm) = state.vms.get(name) else { return };
+        let id = self.id_of(name);
+        match transition::check_startable(vm.placement.phase) {
+            Ok(()) => {}
+            Err(NotStartable::Running | NotStartable::Starting) => {
+                return self.change_vm(name, look_after);
+            }
+            Err(denied @ (NotStartable::Stopping | NotStartable::Frozen)) => {
+                return self.refuse(&id, denied.to_string());
+            }
         }
         let leader = self.raft.leader.unwrap_or_default();
         let observations = self.observations(leader);
-        let id = self.id_of(name);
         match admit(&state, &observations, &self.policy, name, vm) {
             Ok(Admitted { to, warning }) => {
                 if let Some(warning) = warning {
                     self.tell(format!("{id}: is started; warning: {warning}"));
                 }
-                let owner = vm.placement.owner;
-                // HA looks for a place itself, later.
-                if !vm.placement.ha && to != owner {
-                    self.change_vm(name, |placement| placement.owner = to);
-                    self.moved(name, index(owner), index(to), Kind::Relocate);
-                }
-                true
+                self.change_vm(name, |placement| {
+                    look_after(placement);
+                    transition::start(placement, to);
+                });
+                self.note_start(name, &vm.placement, index(to));
             }
-            Err(denied) => {
-                self.refuse(&id, denied.to_string());
-                false
-            }
+            Err(denied) => self.refuse(&id, denied.to_string()),
+        }
+    }
+
+    /// Records a requested start, and a move if the VM last ran on another node.
+    fn note_start(&mut self, name: &Name, before: &Placement, to: Index) {
+        let (id, node) = (self.id_of(name), self.machines[to].name.clone());
+        self.tell(format!("{id}: starting on {node} on request"));
+        let owner = index(before.owner);
+        let last_ran_on = self.bodies.get(name).and_then(|body| body.was_on).unwrap_or(owner);
+        let (from, kind) = match (before.ha, before.phase) {
+            (false, _) => (owner, Kind::Relocate),
+            (true, Phase::Recovering) => (last_ran_on, Kind::Recover),
+            (true, _) => (last_ran_on, Kind::Rebalance),
+        };
+        if from != to {
+            self.moved(name, from, to, kind);
         }
     }
 }

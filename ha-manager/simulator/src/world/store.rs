@@ -347,28 +347,11 @@ impl World {
     fn grant(&mut self, wish: &Wish) {
         match wish {
             Wish::Node(node, change) => self.change_node(*node, change),
-            Wish::Request(name, Request::Started) if !self.admits(name) => {}
+            Wish::Request(name, Request::Started) => self.request_start(name),
             Wish::Request(name, Request::Ignored) => self.ignore(name),
             Wish::Request(name, Request::Stopped) => self.change_vm(name, |placement| {
                 look_after(placement);
                 transition::begin_stop(placement);
-            }),
-            Wish::Request(name, Request::Started) => self.change_vm(name, |placement| {
-                look_after(placement);
-                placement.requested = Requested::Started;
-                ha_manager::owner::forget_failures(placement);
-                placement.disks_failed = None;
-                placement.phase = match placement.phase {
-                    // Without HA its owner is told at once.
-                    Phase::Stopped | Phase::Error | Phase::Unplaceable | Phase::Recovering
-                        if !placement.ha =>
-                    {
-                        placement.generation = placement.generation.next();
-                        Phase::Starting
-                    }
-                    Phase::Error | Phase::Unplaceable => Phase::Stopped,
-                    phase => phase,
-                };
             }),
             Wish::Relocate(name, to) => self.change_vm(name, |placement| {
                 if placement.phase == Phase::Started {
@@ -379,10 +362,11 @@ impl World {
                 placement.lock = on.then(|| "an operation".to_owned());
             }),
             Wish::Add(name, owner, request) => {
-                let spec = ResourceSpec::plain(self.machines[index(*owner)].name.clone(), *request);
+                let node = self.machines[index(*owner)].name.clone();
+                let spec = ResourceSpec::plain(node, Request::Stopped);
                 self.store.add_vm(name, *owner, &spec, false);
-                if *request == Request::Started && !self.admits(name) {
-                    self.change_vm(name, |placement| placement.requested = Requested::Stopped);
+                if *request == Request::Started {
+                    self.request_start(name);
                 }
             }
             Wish::Delete(name) => {
