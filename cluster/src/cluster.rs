@@ -13,17 +13,20 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::consensus::{Forwarded, RaftService};
+use crate::consensus::Forwarded;
+use crate::error::{MembershipError, NotLeader, OpenError, ReadAtError, StoreError, WatchError};
 use crate::host::Listen;
 use crate::machine::ANSWER_BYTES;
-use crate::node::Node;
-use crate::secrets::{self, SecretError};
-use crate::service::EnrolmentService;
+use crate::membership;
+use crate::membership::{removal, rename};
+use crate::node::{Node, backup, verify};
+use crate::pki::secrets::{self, SecretError};
+use crate::pki::{authority, certificates};
+use crate::service::{EnrolmentService, RaftService};
 use crate::tls::{self, Admit, TlsConnection};
-use crate::{
-    Confirmed, Consistency, History, KeyValue, Leadership, Member, MembershipError, NotLeader,
-    OpenError, RangeResult, ReadAtError, StoreError, Txn, TxnOutcome, WatchBatch, WatchError,
-    authority, backup, certificates, membership, removal, rename, verify,
+use crate::types::{
+    Confirmed, Consistency, History, KeyValue, Leadership, Member, RangeResult, Txn, TxnOutcome,
+    WatchBatch,
 };
 
 /// The largest gRPC message taken from clients and nodes, bytes.

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use crate::host::{Host, ThisHost};
 
+/// Most voters a cluster has.
+pub(crate) const VOTERS_MAX: usize = 7;
+
 /// Settings of one member. Addresses are the advertised ones, as other nodes dial them.
 #[derive(Debug, Clone)]
 pub struct ClusterConfig {
@@ -61,7 +64,7 @@ impl ClusterConfig {
             zone: String::new(),
             witness: false,
             voter_patience: Duration::from_secs(30),
-            voters_max: crate::voters::VOTERS_MAX,
+            voters_max: VOTERS_MAX,
             timings: RaftTimings::default(),
             request_timeout: Duration::from_secs(5),
             min_free_bytes: 32 << 20,

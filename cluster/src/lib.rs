@@ -12,56 +12,63 @@
 //! gRPC services `Raft`, `Enrolment`. Never: VMs, HA decisions, listening
 //! sockets (the agent binds them and mounts the services).
 //!
+//! The modules are layers. Outside tests, each imports only from those listed after it.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | [`tree`] | the cluster file system (FUSE) |
+//! | `recovery` | offline repair: rebuilding a replica, recovery from quorum loss |
+//! | `open` | opening a data directory; creating, joining and restoring a cluster |
+//! | `cluster` | [`Cluster`], the public handle |
+//! | `service` | the gRPC services `Raft` and `Enrolment` |
+//! | `membership` | join tokens; adding, renaming and removing nodes; cluster status |
+//! | `pki` | the CA, certificates and their renewal, secrets |
+//! | `node` | a running member: reads, writes, watches, voters, backups, housekeeping |
+//! | `consensus` | Raft: log, state machine adapter, network, wire messages |
+//! | [`tls`] | listeners and connectors |
+//! | `identity` | keys, certificates and tokens as values and files |
+//! | `storage` | the data directory and its RocksDB databases |
+//! | `machine` | the pure state machine |
+//! | `config` | the settings of a member |
+//! | [`host`] | the machine's network, disk and clock |
+//! | `json`, `error`, `types` | record encoding, errors and their gRPC codes, plain types |
+//!
 //! Invariants: `openraft` is named only in [`consensus`]; `machine` reads no clock, draws no random
 //! number and does no I/O of its own; what was acknowledged is on the disks of a quorum.
 
-mod another;
-mod authority;
-mod backup;
-mod brought;
-mod certificates;
 mod cluster;
 mod config;
 mod consensus;
-mod enrol;
 mod error;
-mod exchange;
-mod files;
 pub mod host;
 mod identity;
+mod json;
 mod machine;
 mod membership;
 mod node;
 mod open;
-mod rebuild;
-mod recover;
-mod removal;
-mod rename;
-mod restore;
-mod secrets;
+mod pki;
+mod recovery;
 mod service;
-mod status;
 mod storage;
 pub mod tls;
 pub mod tree;
 mod types;
-mod verify;
-mod voters;
 
 pub use cluster::Cluster;
 pub use config::{CertificateLives, ClusterConfig, Limits, RaftTimings, Retention};
-pub use consensus::{RaftService, is_repeated_peer_warning, never_connected, says_removed};
+pub use consensus::{is_repeated_peer_warning, never_connected, says_removed};
 pub use error::{
     Compacted, InitError, JoinError, MembershipError, NotLeader, OpenError, ReadAtError,
     StoreError, WatchError,
 };
-pub use files::{FileChange, FileRefused, FileWriter};
+pub use open::restore::{RestoreError, Restored};
 pub use open::{Opened, Uninitialized, open};
-pub use rebuild::{RebuildError, rebuild};
-pub use recover::{Heard, RecoverError, Recovered, Survey, Survivor, finish_recovery};
-pub use restore::{RestoreError, Restored};
-pub use secrets::{SECRET_MAX, SecretError};
-pub use service::EnrolmentService;
+pub use pki::secrets::{SECRET_MAX, SecretError};
+pub use recovery::rebuild::{RebuildError, rebuild};
+pub use recovery::recover::{Heard, RecoverError, Recovered, Survey, Survivor, finish_recovery};
+pub use service::{EnrolmentService, RaftService};
+pub use tree::writer::{FileChange, FileRefused, FileWriter};
 pub use types::{
     Change, Confirmed, Consistency, History, KeyValue, Leadership, Member, RangeResult, Txn,
     TxnOutcome, WatchBatch, WatchEvent, Write,

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use super::lead::{current_metrics, last_index, leads};
 use super::network::Peers;
-use super::service::Forwarded;
 use super::types::{MemberNode, Metrics, Raft, Resume, TypeConfig, Vote};
+use super::wire::Forwarded;
 
 /// A learner this close behind is ready to vote, log entries.
 const READY_LAG: u64 = 200;
@@ -135,7 +135,7 @@ pub(crate) async fn remove(
 }
 
 /// Has a member that is down come back with an empty log: as a learner, by the same rule as
-/// [`remove`], and one at a time. Why it may: `crate::rebuild`.
+/// [`remove`], and one at a time. Why it may: `crate::recovery::rebuild`.
 pub(crate) async fn begin_anew(
     raft: &Raft,
     id: u64,

@@ -318,7 +318,7 @@ mod tests {
         Ok(())
     }
 
-    fn database(folder: &Path, host: Arc<dyn Host>) -> Result<Arc<Db>, crate::OpenError> {
+    fn database(folder: &Path, host: Arc<dyn Host>) -> Result<Arc<Db>, crate::error::OpenError> {
         Ok(Arc::new(Db::create(folder, FolderLock::take(folder)?, host)?))
     }
 

@@ -11,7 +11,7 @@ use openraft::raft::AppendEntriesRequest;
 use super::types::{LogId, TypeConfig};
 
 /// Why the entries of a request must not be taken; `None`: they may be.
-pub(super) fn fault(request: &AppendEntriesRequest<TypeConfig>) -> Option<&'static str> {
+pub(crate) fn fault(request: &AppendEntriesRequest<TypeConfig>) -> Option<&'static str> {
     let mut last = request.prev_log_id;
     for entry in &request.entries {
         if last.map_or(Some(0), |last| last.index.checked_add(1)) != Some(entry.log_id.index) {
@@ -33,7 +33,7 @@ pub(super) fn fault(request: &AppendEntriesRequest<TypeConfig>) -> Option<&'stat
 /// No leader of that term or a later one does while all members keep what they promised (Leader Completeness, Raft
 /// paper 5.4). Where one did not, this copy may be the last with those writes; and openraft would acknowledge whatever
 /// is said to be in their place.
-pub(super) fn lacks_committed(
+pub(crate) fn lacks_committed(
     request: &AppendEntriesRequest<TypeConfig>,
     term: u64,
     applied: Option<LogId>,

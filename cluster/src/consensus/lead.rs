@@ -11,10 +11,10 @@ use openraft::raft::WriteResult;
 use openraft::{LinearizerOption, ReadPolicy};
 use tokio::time::Instant;
 
-use super::answered::is_quorum;
+use super::follower_acks::is_quorum;
 use super::network::Peers;
-use super::service::Forwarded;
 use super::types::{LogId, MemberNode, Metrics, Raft, TypeConfig};
+use super::wire::Forwarded;
 use crate::machine::Command;
 use crate::types::Confirmed;
 
@@ -87,7 +87,7 @@ pub(crate) fn stand(raft: &Raft) {
 }
 
 /// Has a member sent now what it lacks, where openraft would wait before it tries again.
-pub(super) async fn send_now(raft: &Raft, member: u64) {
+pub(crate) async fn send_now(raft: &Raft, member: u64) {
     // Of a Raft that ended the caller hears as well.
     let _ = raft.trigger().reset_backoff([member]).await;
 }
@@ -236,7 +236,7 @@ pub(crate) async fn await_confirmation(
     by_answers(raft, peers, LinearizerOption::new(Some(Duration::ZERO), false), limit).await
 }
 
-/// What openraft confirms, once this node's own count of answers says so too: see [`super::answered`].
+/// What openraft confirms, once this node's own count of answers says so too: see [`super::follower_acks`].
 async fn by_answers(
     raft: &Raft,
     peers: &Peers,

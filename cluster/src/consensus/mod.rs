@@ -3,45 +3,45 @@
 //! [`log_store`](LogStore) and [`state`](StateMachine) keep Raft's data in the database,
 //! [`network`](Network) sends its messages, [`start`] puts them together.
 
-mod answered;
-mod away;
+mod ack_policy;
 pub(crate) mod change;
 mod checksum;
 mod fault;
-mod held;
+mod follower_acks;
 pub(crate) mod lead;
 mod log_cache;
 mod log_store;
 mod network;
-mod owed;
+mod offline;
 mod reachability;
+pub(crate) mod rebuild;
 mod recent;
-mod service;
 mod snapshot;
 mod start;
 mod state;
 mod stuck;
 mod types;
+mod unreachable_peers;
+mod wire;
 
 #[cfg(test)]
 mod suite_tests;
 
+pub(crate) use ack_policy::Owed;
 pub(crate) use change::Seen;
 pub(crate) use checksum::{Checked, Checksum, says_damage};
-pub(crate) use held::{Held, held, settled};
+pub(crate) use fault::{fault, lacks_committed};
 pub(crate) use lead::current_metrics;
 pub(crate) use log_store::LogStore;
-pub(crate) use network::{Network, Peers, REMOVED, ask, hello, renew};
+pub(crate) use network::{Network, Peers, ask, from_message, hello, renew, to_message};
 pub use network::{never_connected, says_removed};
+pub(crate) use offline::{Held, held, settled};
 pub use reachability::is_repeated_peer_warning;
 pub(crate) use recent::Look;
-pub use service::RaftService;
-pub(crate) use service::{Forward, Forwarded};
-pub(crate) use snapshot::clean_up;
 #[cfg(test)]
-pub(crate) use snapshot::{Outgoing, SnapshotFile};
+pub(crate) use snapshot::Outgoing;
+pub(crate) use snapshot::{SnapshotData, SnapshotFile, clean_up};
 pub(crate) use start::start;
 pub(crate) use state::{Applied, StateMachine, position};
-#[cfg(test)]
-pub(crate) use types::Vote;
-pub(crate) use types::{MemberNode, Metrics, Raft, Resume};
+pub(crate) use types::{MemberNode, Metrics, Raft, Resume, Snapshot, SnapshotMeta, Vote};
+pub(crate) use wire::{AppendRequest, Forward, Forwarded, begins_a_term};

@@ -28,17 +28,18 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::answered::{Answered, Sent};
-use super::away::Away;
-use super::owed::Owed;
+use super::ack_policy::Owed;
+use super::follower_acks::{Answered, Sent};
 use super::reachability::{Failure, REPORTED, Reachability, Report};
-use super::service::{Forward, Forwarded};
 use super::snapshot::{Outgoing, SnapshotData};
 use super::stuck::until_stuck;
 use super::types::{LogId, MemberNode, Snapshot, TypeConfig, Vote};
+use super::unreachable_peers::Away;
+use super::wire::{Forward, Forwarded};
 use crate::host::{Host, blocking};
 use crate::identity::node_host;
 use crate::storage::Db;
+use crate::tls::REMOVED;
 use crate::tls::{Trust, channel};
 
 /// The largest message that is taken from a member, bytes.
@@ -80,7 +81,7 @@ impl Peers {
     }
 
     /// A member was heard of: whether it was away, and is to be sent at once what it lacks.
-    pub(super) fn returns(&self, node: u64) -> bool {
+    pub(crate) fn returns(&self, node: u64) -> bool {
         self.away.returns(node, Instant::now())
     }
 
@@ -330,22 +331,19 @@ impl Drop for Pending<'_> {
     }
 }
 
-/// The status message by which a member tells a node that it was removed.
-pub(crate) const REMOVED: &str = "this node was removed from the cluster";
-
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
 fn unreachable(detail: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(detail))
 }
 
-pub(super) fn to_message<T: Serialize>(value: &T) -> Result<RaftMessage, Status> {
+pub(crate) fn to_message<T: Serialize>(value: &T) -> Result<RaftMessage, Status> {
     let payload =
         postcard::to_stdvec(value).map_err(|error| Status::internal(error.to_string()))?;
     Ok(RaftMessage { payload })
 }
 
-pub(super) fn from_message<T: DeserializeOwned>(message: &RaftMessage) -> Result<T, Status> {
+pub(crate) fn from_message<T: DeserializeOwned>(message: &RaftMessage) -> Result<T, Status> {
     postcard::from_bytes(&message.payload)
         .map_err(|error| Status::invalid_argument(format!("not a Raft message: {error}")))
 }

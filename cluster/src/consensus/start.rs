@@ -8,7 +8,9 @@ use openraft::storage::RaftLogStorage as _;
 
 use super::types::Vote;
 use super::{LogStore, Network, Raft, StateMachine};
-use crate::{ClusterConfig, OpenError, rebuild};
+use crate::config::ClusterConfig;
+use crate::consensus::rebuild;
+use crate::error::OpenError;
 
 /// Starts Raft on what the log and the state machine hold.
 pub(crate) async fn start(
@@ -25,7 +27,7 @@ pub(crate) async fn start(
         election_timeout_min: config.timings.election_min_ms,
         election_timeout_max: config.timings.election_max_ms,
         enable_pre_vote: Some(true),
-        // One that is rebuilt stands for election once it has caught up: see `crate::rebuild`.
+        // One that is rebuilt stands for election once it has caught up: see `crate::recovery::rebuild`.
         enable_elect: resume.is_none(),
         // How far the log is committed is not synced. A leader that went on in its old term after a
         // power loss would confirm reads at an index below what it had acknowledged.

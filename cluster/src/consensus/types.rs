@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::state::StateMachine;
+use crate::consensus::rebuild;
 use crate::machine::{Command, Reply};
-use crate::rebuild;
 
 /// What Raft's membership holds of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub(crate) struct MemberNode {
 
 impl MemberNode {
     /// What a member says of itself.
-    pub(crate) fn of(name: &str, config: &crate::ClusterConfig) -> Self {
+    pub(crate) fn of(name: &str, config: &crate::config::ClusterConfig) -> Self {
         Self {
             name: name.to_owned(),
             api_address: config.api_address.clone(),

@@ -38,7 +38,7 @@ pub(crate) struct Life {
 impl Life {
     /// From now on, by this machine's clock.
     pub(crate) fn from_now(lasts: Duration) -> Self {
-        Self { from_unix_s: crate::membership::unix_now_s(), lasts_s: lasts.as_secs().max(1) }
+        Self { from_unix_s: crate::host::unix_now_s(), lasts_s: lasts.as_secs().max(1) }
     }
 }
 
@@ -288,8 +288,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::Certificate;
-    use crate::tls::PeerIdentity;
+    use crate::identity::{Certificate, PeerIdentity};
 
     #[test]
     fn certificates_name_their_holder() -> Result<(), Box<dyn std::error::Error>> {

@@ -9,7 +9,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::ca::{BACKDATE_S, hex};
 use super::names::subject_of;
-use crate::tls::PeerIdentity;
+use crate::identity::PeerIdentity;
 
 /// One certificate, without its key.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use proto::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{Certificate, Trusted};
-use crate::OpenError;
+use crate::error::OpenError;
 
 const RECORD: &str = "identity.json";
 const PAIR: &str = "node.pem";

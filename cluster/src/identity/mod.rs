@@ -10,6 +10,7 @@ mod ca;
 mod certificate;
 mod files;
 mod names;
+mod peer;
 mod seal;
 pub(crate) mod token;
 mod trusted;
@@ -22,5 +23,6 @@ pub(crate) use ca::{
 pub(crate) use certificate::{Certificate, Standing, dates};
 pub(crate) use files::{CA_FILE, Identity, NodeIdentity, Pair, store_trusted, write_private};
 pub(crate) use names::{any_node, node_host, subject_of};
+pub use peer::PeerIdentity;
 pub(crate) use seal::{SEALING_KEY, SealError, SealedCa, SealedSecret, SealingKey};
 pub(crate) use trusted::Trusted;

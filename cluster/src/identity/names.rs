@@ -4,7 +4,7 @@ use proto::NodeId;
 use rustls_pki_types::ServerName;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use crate::tls::PeerIdentity;
+use crate::identity::PeerIdentity;
 
 const SCHEME: &str = "holdfast://";
 

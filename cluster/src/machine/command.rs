@@ -5,7 +5,7 @@ use proto::Revision;
 use serde::{Deserialize, Serialize};
 
 use super::{DataLimits, Full, Lane, Oversized};
-use crate::{Txn, Write};
+use crate::types::{Txn, Write};
 
 /// Longest key, bytes.
 pub(crate) const KEY_MAX: usize = 1024;

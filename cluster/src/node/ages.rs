@@ -15,11 +15,13 @@ use proto::record::{AgeMark, AgeRecord};
 use proto::{Revision, keys};
 use tokio::time::Instant;
 
+use super::Node;
 use super::settings::Settings;
-use super::{Node, unix_now_ms};
+use crate::config::ClusterConfig;
 use crate::consensus::{Forwarded, lead};
+use crate::host::unix_now_ms;
 use crate::machine::{Command, Judged, Read, Record, Table, decode, revision};
-use crate::{ClusterConfig, Txn};
+use crate::types::Txn;
 
 /// Revisions that are noted within an age, about: history stays by one part of so many too long.
 const MARKS: u32 = 16;

@@ -9,8 +9,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::Node;
-use crate::StoreError;
 use crate::consensus::{Forward, Forwarded};
+use crate::error::StoreError;
 
 /// A round that takes longer is not waited for by the next one: it may hang on a leader that died.
 const OVERTAKE: Duration = Duration::from_millis(50);

@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// The list as this node's copy of the state has it. No clock is asked: by one that is ahead a
 /// certificate that was revoked would be over, and good again once the clock is right.
-pub(super) fn denied(db: &Db) -> std::io::Result<Denied> {
+pub(crate) fn denied(db: &Db) -> std::io::Result<Denied> {
     db.view(|view| {
         let mut denied = Denied::default();
         each(view, keys::REMOVALS, |id, row| {
@@ -79,7 +79,7 @@ pub(super) async fn follow(node: Arc<Node>) {
 }
 
 impl Node {
-    pub(super) fn refresh_denied(&self) {
+    pub(crate) fn refresh_denied(&self) {
         match denied(&self.db) {
             Ok(denied) => self.trust.deny(denied),
             Err(error) => {

@@ -8,9 +8,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::voting::Voting;
-use super::{Node, ages, authorities, denied, renewal, retention, snapshots};
-use crate::consensus::lead;
-use crate::{Leadership, StoreError, rebuild, verify};
+use super::{Node, ages, denied, retention, snapshots, verify};
+use crate::consensus::{lead, rebuild};
+use crate::error::StoreError;
+use crate::types::Leadership;
 
 const EVERY: Duration = Duration::from_secs(1);
 
@@ -22,8 +23,6 @@ pub(super) fn spawn(node: &Arc<Node>) -> Vec<tokio::task::JoinHandle<()>> {
         tokio::spawn(wait_for_removal(node.clone())),
         tokio::spawn(each_second(node.clone())),
         tokio::spawn(denied::follow(node.clone())),
-        tokio::spawn(authorities::follow(node.clone())),
-        tokio::spawn(renewal::keep(node.clone())),
     ]
 }
 

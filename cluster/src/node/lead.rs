@@ -6,8 +6,8 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Node;
-use crate::StoreError;
 use crate::consensus::{Checked, Forward, Forwarded, MemberNode, ask, change, lead, says_damage};
+use crate::error::StoreError;
 use crate::machine::{Command, Judged, Reply, Unfit, validate};
 use crate::types::Confirmed;
 
@@ -267,7 +267,7 @@ impl Node {
     /// Has another member, as the leader, do it.
     async fn ask_other(&self, id: u64, asked: &Forward, left: Duration) -> Forwarded {
         match asked {
-            Forward::Txn(txn) => self.pass_on.ask(id, txn.clone(), left).await,
+            Forward::Txn(txn) => self.forwarder.ask(id, txn.clone(), left).await,
             asked => self.ask_member(id, asked, left).await,
         }
     }

@@ -6,9 +6,9 @@ use futures::future::join_all;
 use proto::NodeId;
 
 use super::Node;
-use crate::consensus::{Forward, Forwarded, MemberNode, Metrics, change};
+use crate::consensus::{Forward, Forwarded, MemberNode, Metrics, change, rebuild};
 use crate::host::blocking;
-use crate::{Member, rebuild};
+use crate::types::Member;
 
 /// How long another voter may take to be elected.
 const HAND_OVER: Duration = Duration::from_secs(2);

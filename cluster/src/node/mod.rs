@@ -1,25 +1,28 @@
 //! A running member: Raft with everything around it. The public handle is [`crate::Cluster`].
 
 mod ages;
-mod authorities;
+pub(crate) mod backup;
 mod confirm;
 mod denied;
+mod forward;
 mod heard;
+mod historical_reads;
 mod housekeeping;
 mod lead;
 mod members;
-mod pass_on;
-mod past;
+mod own_certificate;
 mod propose;
+mod quorum_probe;
+mod rate;
 mod read;
+mod read_index;
 mod removals;
-mod renewal;
 mod retention;
-mod roll_call;
-mod rounds;
 mod run;
 mod settings;
 mod snapshots;
+pub(crate) mod verify;
+mod voters;
 mod voting;
 mod watches;
 mod write;
@@ -33,18 +36,21 @@ use proto::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::config::ClusterConfig;
 use crate::consensus::lead::{leads, look, out_of_touch};
 use crate::consensus::{LogStore, Metrics, Peers, Raft, StateMachine, current_metrics};
+use crate::error::StoreError;
 use crate::identity::{NodeIdentity, Trusted};
-use crate::service::Rate;
 use crate::storage::Db;
 use crate::tls::{Credentials, Trust};
-use crate::{ClusterConfig, Leadership, Member, StoreError};
+use crate::types::{Leadership, Member};
 
+pub(crate) use denied::denied;
+pub(crate) use own_certificate::Held;
 pub(crate) use run::start;
-pub(crate) use write::unix_now_ms;
 
-use renewal::Renewal;
+use own_certificate::Renewal;
+use rate::Rate;
 
 /// The parts of a running member.
 pub(crate) struct Node {
@@ -85,13 +91,13 @@ pub(crate) struct Node {
     /// Where linearizable reads are confirmed.
     confirm: confirm::Confirm,
     /// Where those wait that need this node's leadership confirmed.
-    rounds: rounds::Rounds,
+    rounds: read_index::Rounds,
     /// Where those do that can wait for a heartbeat.
-    heartbeats: rounds::Rounds,
+    heartbeats: read_index::Rounds,
     /// Where commands wait that this node proposes.
     proposals: propose::Proposals,
     /// Where transactions wait that another node leads.
-    pass_on: pass_on::PassOn,
+    forwarder: forward::Forwarder,
     /// One at a time asks for checksums.
     check_turn: tokio::sync::Mutex<()>,
     removals: removals::Removals,
@@ -115,6 +121,18 @@ impl Node {
     }
     pub(crate) fn trusted(&self) -> Arc<Trusted> {
         self.trusted.load_full()
+    }
+    pub(crate) fn set_trusted(&self, trusted: Trusted) {
+        self.trusted.store(Arc::new(trusted));
+    }
+    pub(crate) fn renewal(&self) -> &Renewal {
+        &self.renewal
+    }
+    pub(crate) fn machine(&self) -> &StateMachine {
+        &self.machine
+    }
+    pub(crate) fn removed(&self) -> &watch::Sender<bool> {
+        &self.removed
     }
     pub(crate) fn trust(&self) -> &Arc<Trust> {
         &self.trust
@@ -207,7 +225,7 @@ impl Node {
         look(&self.raft, members::of)
     }
 
-    fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + self.config.request_timeout
     }
 

@@ -5,9 +5,10 @@ use tokio::time::Instant;
 
 use super::Node;
 use crate::consensus::{Applied, position};
+use crate::error::StoreError;
 use crate::machine::{Read, Record, Table, decode, prefix_end, revision};
 use crate::storage::View;
-use crate::{Consistency, KeyValue, RangeResult, StoreError};
+use crate::types::{Consistency, KeyValue, RangeResult};
 
 pub(super) fn failed(error: std::io::Error) -> StoreError {
     StoreError::Failed { why: error.to_string() }

@@ -5,7 +5,7 @@ use std::io;
 
 use super::settings::Settings;
 use super::{Node, ages};
-use crate::ClusterConfig;
+use crate::config::ClusterConfig;
 use crate::consensus::{Forwarded, lead};
 use crate::machine::{Command, Lane, Read, Span, floor, journal, kept, limits, revision, unswept};
 
@@ -91,8 +91,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::Txn;
     use crate::machine::{Rows, TxnCommand};
+    use crate::types::Txn;
 
     const HOUR: Duration = Duration::from_secs(3600);
     const AGE_DAYS: u64 = 90;

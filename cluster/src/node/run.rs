@@ -7,29 +7,31 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::heard::Heard;
-use super::renewal::{self, Renewal};
-use super::{Node, authorities, confirm, denied, housekeeping, pass_on, propose, removals, rounds};
-use crate::consensus::{self, LogStore, Network, Peers, Raft, StateMachine, lead};
+use super::own_certificate::Renewal;
+use super::rate::Rate;
+use super::{Node, backup, confirm, denied, forward, housekeeping, propose, read_index, removals};
+use crate::config::ClusterConfig;
+use crate::consensus::{self, LogStore, Network, Peers, Raft, StateMachine, lead, rebuild};
+use crate::error::OpenError;
 use crate::host::blocking;
 use crate::identity::{CA_FILE, Identity};
-use crate::service::Rate;
 use crate::storage::Db;
 use crate::tls::{Credentials, Trust, member_client};
-use crate::{ClusterConfig, Leadership, OpenError, rebuild};
+use crate::types::Leadership;
 
-/// Starts Raft and the member's own tasks.
+/// Starts Raft and the member's own tasks. `spawn_more` starts the tasks of higher layers, which end
+/// with the member.
 pub(crate) async fn start(
     config: ClusterConfig,
     identity: Identity,
     db: Arc<Db>,
+    spawn_more: fn(&Arc<Node>) -> Vec<JoinHandle<()>>,
 ) -> Result<Arc<Node>, OpenError> {
     let unusable = |detail: String| OpenError::Unusable { path: config.data_dir.clone(), detail };
-    let mut identity = identity;
-    identity.trusted = authorities::at_start(&identity, &db, &config.data_dir);
-    renewal::replace_if_useless(&config, &mut identity, &db).map_err(&unusable)?;
     let credentials = Credentials::new(&identity.pair, &identity.trusted)
         .map_err(|error| unusable(error.to_string()))?;
     let renewal = Renewal::of(&identity)
@@ -61,9 +63,9 @@ pub(crate) async fn start(
     getrandom::fill(&mut nonce).map_err(|error| unusable(error.to_string()))?;
     let proposals = propose::Proposals::new(raft.clone(), config.timings.silence_limit());
     let (confirm, reads) = confirm::queue();
-    let (rounds, unconfirmed) = rounds::queue();
-    let (heartbeats, patient) = rounds::queue();
-    let (pass_on, txns) = pass_on::queue();
+    let (rounds, unconfirmed) = read_index::queue();
+    let (heartbeats, patient) = read_index::queue();
+    let (forwarder, txns) = forward::queue();
     let node = Arc::new(Node {
         client: format!("node-{id}-{:016x}", u64::from_ne_bytes(nonce)),
         raft,
@@ -85,12 +87,12 @@ pub(crate) async fn start(
         stopping: AtomicBool::new(false),
         watch_slots: Arc::new(Semaphore::new(config.limits.client_watches)),
         rate: Mutex::new(Rate::new(config.limits.client_requests_per_s)),
-        backup_slots: Arc::new(Semaphore::new(crate::backup::AT_ONCE)),
+        backup_slots: Arc::new(Semaphore::new(backup::AT_ONCE)),
         confirm,
         rounds,
         heartbeats,
         proposals,
-        pass_on,
+        forwarder,
         check_turn: tokio::sync::Mutex::new(()),
         removals: removals::Removals::default(),
         heard: Mutex::new(Heard::nothing()),
@@ -105,6 +107,7 @@ pub(crate) async fn start(
     });
     node.follow_members(&node.metrics());
     let mut tasks = housekeeping::spawn(&node);
+    tasks.extend(spawn_more(&node));
     tasks.push(tokio::spawn(confirm::serve(node.clone(), reads)));
     tasks.push(tokio::spawn(confirm_leadership(
         node.raft.clone(),
@@ -112,7 +115,7 @@ pub(crate) async fn start(
         unconfirmed,
     )));
     tasks.push(tokio::spawn(await_heartbeats(node.raft.clone(), node.peers.clone(), patient)));
-    tasks.push(tokio::spawn(pass_on::serve(node.clone(), txns)));
+    tasks.push(tokio::spawn(forward::serve(node.clone(), txns)));
     *node.tasks.lock().unwrap_or_else(PoisonError::into_inner) = tasks;
     Ok(node)
 }
@@ -120,26 +123,26 @@ pub(crate) async fn start(
 async fn confirm_leadership(
     raft: Raft,
     peers: Arc<Peers>,
-    waiting: UnboundedReceiver<rounds::Waiting>,
+    waiting: UnboundedReceiver<read_index::Waiting>,
 ) {
-    let pause = || rounds::pause(lead::look(&raft, lead::member_count));
+    let pause = || read_index::pause(lead::look(&raft, lead::member_count));
     let round = |limit| {
         let (raft, peers) = (raft.clone(), peers.clone());
         async move { lead::confirm(&raft, &peers, limit).await }
     };
-    rounds::serve(waiting, rounds::OVERTAKE, pause, round).await;
+    read_index::serve(waiting, read_index::OVERTAKE, pause, round).await;
 }
 
 async fn await_heartbeats(
     raft: Raft,
     peers: Arc<Peers>,
-    waiting: UnboundedReceiver<rounds::Waiting>,
+    waiting: UnboundedReceiver<read_index::Waiting>,
 ) {
     let round = |limit| {
         let (raft, peers) = (raft.clone(), peers.clone());
         async move { lead::await_confirmation(&raft, &peers, limit).await }
     };
-    rounds::serve(waiting, rounds::OVERTAKE, || Duration::ZERO, round).await;
+    read_index::serve(waiting, read_index::OVERTAKE, || Duration::ZERO, round).await;
 }
 
 impl Node {
@@ -160,7 +163,7 @@ impl Node {
         }
         // Watches and waiting callers look again, and find the end.
         self.failure.send_if_modified(|failure| {
-            failure.get_or_insert(crate::StoreError::Shutdown);
+            failure.get_or_insert(crate::error::StoreError::Shutdown);
             true
         });
     }

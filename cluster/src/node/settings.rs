@@ -9,8 +9,8 @@ use proto::document::parse;
 use proto::documents::ClusterDocument;
 use proto::keys;
 
+use crate::config::{ClusterConfig, Limits, Retention};
 use crate::machine::{DataLimits, Read, Record, Table, Usage, decode, limits};
-use crate::{ClusterConfig, Limits, Retention};
 
 /// What is kept, and how much there may be.
 #[derive(Debug, PartialEq, Eq)]

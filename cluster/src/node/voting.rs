@@ -1,5 +1,5 @@
 //! The leader's share in who votes: watches how the members are, and carries out what
-//! [`crate::voters`] decides, a step at a time.
+//! [`crate::node::voters`] decides, a step at a time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::Node;
 use crate::consensus::{Forwarded, Metrics, Seen, change};
-use crate::voters::{Health, Seat, next_voters};
+use crate::node::voters::{Health, Seat, next_voters};
 
 /// A learner is ready once it has kept up for so long.
 const SETTLE: Duration = Duration::from_millis(900);

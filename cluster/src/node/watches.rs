@@ -13,10 +13,11 @@ use tokio::time::Instant;
 use super::Node;
 use super::read::failed;
 use crate::consensus::Look;
+use crate::error::{Compacted, StoreError, WatchError};
 use crate::machine::{
     Span, Written, floor_of_prefix, folders_of_prefix, journal, revision, written_at,
 };
-use crate::{Compacted, KeyValue, StoreError, WatchBatch, WatchError, WatchEvent};
+use crate::types::{KeyValue, WatchBatch, WatchEvent};
 
 /// Changes that a watch looks at at once in the history, and bytes that it takes, about.
 const WATCH_ROWS: usize = 256;

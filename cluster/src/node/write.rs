@@ -2,20 +2,15 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use proto::Revision;
 
 use super::Node;
 use crate::consensus::{Forward, Forwarded};
+use crate::error::StoreError;
+use crate::host::unix_now_ms;
 use crate::machine::{Full, Judged, Oversized, Reply, Share, Unfit, validate};
-use crate::{KeyValue, StoreError, Txn, TxnOutcome};
-
-/// Milliseconds since 1970 by this machine's clock.
-pub(crate) fn unix_now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
+use crate::types::{KeyValue, Txn, TxnOutcome};
 
 fn no_space(full: Full) -> StoreError {
     StoreError::NoSpace {

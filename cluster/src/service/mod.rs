@@ -1,7 +1,7 @@
-//! The gRPC services for clients and joining nodes, and what guards them.
+//! The gRPC services for other members (`Raft`) and for joining nodes (`Enrolment`).
 
 mod enrolment;
-mod rate;
+mod raft;
 
 pub use enrolment::EnrolmentService;
-pub(crate) use rate::Rate;
+pub use raft::RaftService;

@@ -25,7 +25,7 @@ use super::families::{
 use super::state::State;
 use super::unsynced::Unsynced;
 use super::view::{LogView, View};
-use crate::OpenError;
+use crate::error::OpenError;
 use crate::host::{GroupCommit, Host};
 
 /// The folders of the two databases in a data folder.

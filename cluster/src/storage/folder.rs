@@ -1,11 +1,11 @@
-//! The data folder itself: one agent at a time, and how much room is left.
+//! The data folder itself: one agent at a time.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{Read, Seek, Write};
+use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
-use crate::OpenError;
+use crate::error::OpenError;
 
 /// Holds the folder for as long as it lives (an advisory lock: it ends with the process).
 #[derive(Debug)]
@@ -44,13 +44,7 @@ impl FolderLock {
     }
 }
 
-/// Free bytes for us on the folder's file system; None where the system does not say.
-pub(crate) fn free_bytes(folder: &Path) -> Option<u64> {
-    let stat = nix::sys::statvfs::statvfs(folder).ok()?;
-    Some(stat.blocks_available().saturating_mul(stat.fragment_size()))
-}
-
-/// Changes with each boot of the machine; empty where the system does not say.
-pub(crate) fn boot_id() -> String {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
+/// Makes the names in a folder durable.
+pub(crate) fn sync_dir(folder: &Path) -> io::Result<()> {
+    File::open(folder)?.sync_all()
 }

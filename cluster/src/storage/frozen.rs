@@ -9,7 +9,7 @@ use rocksdb::DB;
 use super::db::{LOG, STATE, io_error, look, open_error};
 use super::families::{check, log_families, log_options, state_families, state_options};
 use super::view::{LogView, View};
-use crate::OpenError;
+use crate::error::OpenError;
 
 /// A member's databases that are only read. The folder must be locked meanwhile.
 pub(crate) struct Frozen {

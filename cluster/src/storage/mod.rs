@@ -1,4 +1,4 @@
-//! The data folder: its lock, the RocksDB databases in it, and the thread that makes writes durable.
+//! The data folder: its lock and the RocksDB databases in it.
 //!
 //! ```text
 //! DATA/lock            held while an agent runs; holds its process id
@@ -18,7 +18,6 @@ mod checkpoint;
 mod db;
 mod exit;
 mod families;
-mod flush;
 mod folder;
 mod frozen;
 mod state;
@@ -28,7 +27,6 @@ mod view;
 pub(crate) use checkpoint::Checkpoint;
 pub(crate) use db::{Db, LOG, STATE};
 pub(crate) use families::Cf;
-pub(crate) use flush::Flusher;
-pub(crate) use folder::{FolderLock, boot_id, free_bytes};
+pub(crate) use folder::{FolderLock, sync_dir};
 pub(crate) use frozen::Frozen;
 pub(crate) use view::{LogView, View};

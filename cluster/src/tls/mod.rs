@@ -11,11 +11,13 @@ pub(crate) use config::{Credentials, enrol_client, enrol_server, member_client, 
 pub(crate) use connect::{channel, connect};
 pub use listen::TlsConnection;
 pub(crate) use listen::{Admit, incoming};
-pub use peer::{PeerIdentity, client_serial, peer, peer_of, require_any, require_node};
+pub use peer::{client_serial, peer, peer_of, require_any, require_node};
 pub(crate) use roots::Roots;
 #[cfg(test)]
 pub(crate) use trust::Open;
-pub(crate) use trust::{Denied, Guarded, Recorded, Refusal, Trust};
+pub(crate) use trust::{Denied, Guarded, REMOVED, Recorded, Refusal, Trust};
+
+pub use crate::identity::PeerIdentity;
 
 /// What a service learns about the connection a request came in on (a request extension, as
 /// `Option<ConnectInfo>`; see [`peer`]).

@@ -1,30 +1,9 @@
 //! Who is at the other end of a connection.
 
-use std::fmt;
-
 use proto::NodeId;
 use tonic::{Extensions, Request, Status};
 
-/// The authenticated other end.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum PeerIdentity {
-    /// A node of this cluster.
-    Node(NodeId),
-    /// A client with a certificate of this cluster.
-    Client(String),
-    /// Root on this machine, over the local Unix socket.
-    LocalRoot,
-}
-
-impl fmt::Display for PeerIdentity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Node(id) => write!(f, "node {id}"),
-            Self::Client(name) => write!(f, "client `{name}`"),
-            Self::LocalRoot => f.write_str("root on this machine"),
-        }
-    }
-}
+use crate::identity::PeerIdentity;
 
 /// Who sent the request: from the TLS connection, or root over a Unix socket. None: nobody known.
 #[must_use]

@@ -23,8 +23,10 @@ use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{PeerIdentity, Roots};
-use crate::consensus::REMOVED;
 use crate::identity::Certificate;
+
+/// The status message by which a member tells a node that it was removed.
+pub(crate) const REMOVED: &str = "this node was removed from the cluster";
 
 /// Why a certificate that TLS takes is refused all the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

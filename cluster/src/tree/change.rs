@@ -10,7 +10,7 @@ use super::inode::{Body, ROOT};
 use super::names;
 use super::namespace::Namespace;
 use super::state::{Caller, Tree, bounded};
-use crate::{FileChange, FileRefused};
+use crate::tree::writer::{FileChange, FileRefused};
 
 impl Tree {
     /// Makes a folder; the answer is its inode.

@@ -12,9 +12,11 @@ use tokio::sync::{Semaphore, watch};
 use super::files::Opening;
 use super::follow;
 use super::state::{Caller, Tree};
-use crate::{
-    Cluster, ClusterConfig, Consistency, FileChange, FileRefused, FileWriter, Opened, Txn,
-};
+use crate::cluster::Cluster;
+use crate::config::ClusterConfig;
+use crate::open::Opened;
+use crate::tree::writer::{FileChange, FileRefused, FileWriter};
+use crate::types::{Consistency, Txn};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -70,7 +72,7 @@ impl Rig {
         let folder = tempfile::tempdir()?;
         let nowhere = || "127.0.0.1:1".to_owned();
         let config = ClusterConfig::new(folder.path().join("n1"), nowhere(), nowhere());
-        let Opened::Fresh(fresh) = crate::open(config).await? else {
+        let Opened::Fresh(fresh) = crate::open::open(config).await? else {
             return Err("the folder is not fresh".into());
         };
         let cluster = fresh.init("test", "n1").await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 
 use super::state::{Caller, Tree};
-use crate::{FileChange, FileRefused};
+use crate::tree::writer::{FileChange, FileRefused};
 
 /// How long a commit may take while there is a quorum. The kernel lets nobody list a folder while
 /// something in it is being made, moved or removed: this bounds that, too.

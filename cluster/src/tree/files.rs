@@ -11,7 +11,8 @@ use super::commit::Failure;
 use super::inode::Body;
 use super::names;
 use super::state::{Caller, Handle, Tree, bounded};
-use crate::{FileChange, FileRefused, StoreError};
+use crate::error::StoreError;
+use crate::tree::writer::{FileChange, FileRefused};
 
 /// Attempts to append where others do, too.
 const TRIES: usize = 100;

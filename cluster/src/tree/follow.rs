@@ -11,7 +11,8 @@ use super::names;
 use super::namespace::Change;
 use super::source::{Listing, Origin};
 use super::state::{LOG_MAX, LogLine, Tree};
-use crate::{KeyValue, WatchBatch, WatchError, WatchEvent};
+use crate::error::WatchError;
+use crate::types::{KeyValue, WatchBatch, WatchEvent};
 
 /// Before another attempt.
 const PAUSE: Duration = Duration::from_millis(500);

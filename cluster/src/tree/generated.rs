@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use super::inode::Generated;
 use super::state::{LogLine, State, Tree};
-use crate::{Cluster, Member};
+use crate::cluster::Cluster;
+use crate::types::Member;
 
 #[derive(Serialize)]
 struct Members<'a> {

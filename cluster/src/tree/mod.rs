@@ -36,6 +36,7 @@ mod rename;
 mod shell;
 mod source;
 mod state;
+pub(crate) mod writer;
 
 #[cfg(test)]
 mod closing_tests;

@@ -21,7 +21,8 @@ use tokio::task::JoinHandle;
 use super::follow;
 use super::shell::Shell;
 use super::state::Tree;
-use crate::{Cluster, FileWriter};
+use crate::cluster::Cluster;
+use crate::tree::writer::FileWriter;
 
 /// What the mount is called in `/proc/mounts`.
 const SOURCE: &str = "holdfast";

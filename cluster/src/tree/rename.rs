@@ -12,7 +12,7 @@ use super::inode::Body;
 use super::names::{self, PATH_MAX};
 use super::namespace::{Move, Namespace};
 use super::state::{Caller, Stayed, Tree, bounded};
-use crate::{FileChange, FileRefused};
+use crate::tree::writer::{FileChange, FileRefused};
 
 /// Most files that one rename of a folder moves.
 const FILES_MAX: usize = 2000;

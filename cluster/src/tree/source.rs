@@ -9,10 +9,11 @@ use nix::errno::Errno;
 use proto::{Revision, keys};
 
 use super::names;
+use crate::error::{StoreError, WatchError};
 use crate::machine::{Read, Record, Table, decode, decode_head, prefix_end, version_key};
 use crate::node::Node;
 use crate::storage::View;
-use crate::{Consistency, History, StoreError, WatchBatch, WatchError};
+use crate::types::{Consistency, History, WatchBatch};
 
 /// How long the disk may take to answer a read.
 const READ_LIMIT: Duration = Duration::from_secs(3);

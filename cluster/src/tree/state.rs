@@ -12,8 +12,9 @@ use super::namespace::{Namespace, Stale};
 use super::notices::Notices;
 use super::quorum::Quorum;
 use super::source::{Origin, Source};
+use crate::cluster::Cluster;
 use crate::node::Node;
-use crate::{Cluster, FileWriter};
+use crate::tree::writer::FileWriter;
 
 /// Locks that keep commits of one file in order; files share them.
 const LOCKS: usize = 64;
