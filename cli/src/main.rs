@@ -16,6 +16,8 @@ mod manual;
 mod output;
 mod paths;
 mod refusal;
+#[cfg(test)]
+mod released;
 mod terminal;
 mod wait;
 

@@ -5,5 +5,6 @@ mod commands;
 mod config;
 mod mock;
 mod port;
+mod released;
 mod terminal;
 mod tls;

@@ -20,6 +20,7 @@ mod memory;
 mod migration;
 mod network;
 mod port;
+mod released;
 mod tree;
 mod twins;
 mod uefi;
