@@ -10,7 +10,7 @@ use std::time::Duration;
 use proto::Name;
 use serde::Deserialize;
 
-use crate::address::{
+use crate::host::address::{
     advertised, bind_address, host_port, split_host_port, unbracketed, wildcard_for,
 };
 

@@ -2,18 +2,15 @@
 //! wires the replicated configuration (`cluster`), the HA decisions (`ha-manager`) and the virtual
 //! machine monitor (`vmm-core`) together.
 //!
-//! ```text
-//!            clusterctl (mTLS or the local socket)          other agents (mTLS)
-//!                          │                                       │
-//!            access, api/ │ any node takes any request            │ api/peer
-//!                          ▼                                       ▼
-//!    task/ ◄──────── node::Node ────────► cluster::Cluster (documents, placements, Raft)
-//!                     │      ▲                     │ watch status/vms/
-//!   lease/ ── renews ─┤      └── reconcile/ ◄──────┘ starts and stops what this node owns
-//!   ha/    ── leader ─┘               │
-//!                                     ▼
-//!                             supervisor ── one process per VM (vm-process/, jailed)
-//! ```
+//! A module imports only from its own layer or a lower one. `tests/tests/tidy.rs` enforces that.
+//!
+//! | Layer | Modules |
+//! | --- | --- |
+//! | Entry points | [`agent`], [`api`] |
+//! | Operations | [`vms`], [`documents`], `maintenance`, `check` |
+//! | Control loops | [`reconcile`], [`ha`], [`lease`], [`health`], and [`node`], their shared state |
+//! | Services | [`migration`], [`supervisor`], `peers`, [`access`], [`task`], [`store`] |
+//! | Drivers | [`storage`], [`network`], [`power`], `host`, [`config`] |
 //!
 //! Architecture invariants:
 //! - This is the only crate that knows `cluster`, `ha-manager` and `vmm-core`. A VM's process knows `vmm-core` alone.
@@ -22,49 +19,34 @@
 //! - A placement changes only by a transaction that compares its revision.
 //! - What is decided is decided in `ha-manager`; this crate executes.
 
-pub mod absence;
 pub mod access;
-mod address;
 pub mod agent;
 pub mod api;
-pub mod arming;
 mod check;
-pub mod clock;
 pub mod config;
-mod crash;
 pub mod documents;
-pub mod drain;
-pub mod events;
 pub mod ha;
-pub mod hardware;
 pub mod health;
-pub mod heartbeat;
-pub mod jobs;
-mod joining;
-mod kvm;
-pub mod leading;
+mod host;
 pub mod lease;
-pub mod memory;
+mod maintenance;
 pub mod migration;
 pub mod network;
-mod nfs;
 pub mod node;
-pub mod outlook;
+mod peers;
 pub mod power;
-pub mod ready;
-pub mod rebuild;
 pub mod reconcile;
-pub mod recover;
-mod restore;
-mod shutdown;
 pub mod storage;
 pub mod store;
 pub mod supervisor;
-mod systemd;
 pub mod task;
-pub mod telemetry;
-pub mod transit;
-pub mod tree;
 pub mod vms;
-pub mod watchdog;
-pub mod witness;
+
+// Released paths. Code in this crate uses the paths on the left.
+pub use agent::{mount as tree, rebuild, recover, witness};
+pub use ha::{arming, tolerance as outlook};
+pub use host::{clock, hardware, telemetry, watchdog};
+pub use maintenance::{absence, drain, leader_transfer as leading};
+pub use reconcile::{liveness as heartbeat, memory, migrated_disks as transit, readiness as ready};
+pub use store::events;
+pub use task::vm_lock as jobs;

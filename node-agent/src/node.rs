@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use cluster::Cluster;
@@ -12,18 +13,18 @@ use proto::v1::NodeReport;
 use proto::{Name, NodeId};
 use tokio::sync::{Notify, watch};
 
-use crate::absence::Departure;
-use crate::access::Access;
-use crate::api::Named;
+use crate::access::{Access, Named};
 use crate::config::Config;
 use crate::ha::Leader;
 use crate::health::Health;
-use crate::jobs::Jobs;
+pub use crate::host::hardware::Hardware;
 use crate::lease::{Lease, LeaseMemory};
+use crate::peers::Peers;
+use crate::reconcile::departure::Departure;
 use crate::store::{Board, Store};
 use crate::supervisor::Supervisor;
-use crate::task::TaskStore;
-use crate::vms::Shutdowns;
+use crate::task::vm_lock::Jobs;
+use crate::task::{Shutdowns, TaskStore};
 
 /// What the services and loops of a member share.
 #[derive(Debug)]
@@ -77,21 +78,6 @@ pub struct Node {
     pub watchdog: watch::Receiver<String>,
 }
 
-/// What was found at the start of the agent.
-#[derive(Debug, Clone, Default)]
-pub struct Hardware {
-    /// Logical CPUs.
-    pub cpus: u32,
-    /// Memory for VMs, bytes.
-    pub memory_bytes: u64,
-    /// It is a virtual machine itself.
-    pub in_vm: bool,
-    /// svm | vmx | pvm | none.
-    pub kvm: String,
-    /// What KVM can offer guests, for the cluster's baseline.
-    pub cpuid: Vec<proto::record::CpuidRecord>,
-}
-
 /// Empty until the node belongs to a cluster. Clones share it.
 pub type Slot = Arc<ArcSwapOption<Node>>;
 
@@ -100,6 +86,12 @@ impl Node {
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
         self.store.cluster()
+    }
+
+    /// The other members.
+    pub(crate) fn peers(&self) -> Peers {
+        let quorum_wait = Duration::from_millis(self.config.timing.quorum_wait_ms);
+        Peers::new(self.cluster().clone(), self.id, quorum_wait)
     }
 
     /// The hardware as probed last.
@@ -131,7 +123,7 @@ impl Node {
         NodeReport {
             cpus: self.hardware.cpus,
             memory_bytes: self.hardware.memory_bytes,
-            memory_free_bytes: crate::hardware::memory_available_bytes(),
+            memory_free_bytes: crate::host::hardware::memory_available_bytes(),
             watchdog: self.watchdog.borrow().clone(),
             kvm: self.health.hardware.borrow().kvm.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -185,7 +177,7 @@ impl Node {
             cpuid: hardware.cpuid,
             watchdog_reset_ms: if watchdog.is_empty() { 0 } else { reset_ms },
             watchdog,
-            arch_capabilities: crate::hardware::arch_capabilities()
+            arch_capabilities: crate::host::hardware::arch_capabilities()
                 .filter(|_| !self.config.node.witness),
             ha_without_watchdog: self.config.allow_ha_without_watchdog,
             in_vm: self.hardware.in_vm,
@@ -202,11 +194,7 @@ impl Node {
     /// The name of a member, or its id where it has none any more.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> String {
-        let members = self.cluster().members();
-        members
-            .into_iter()
-            .find(|member| member.node_id == node)
-            .map_or_else(|| format!("node id {node}"), |member| member.name)
+        self.peers().name_of(node)
     }
 
     /// The id of a member by name or id.

@@ -1,22 +1,15 @@
-//! Who asks, and where a request goes: any node takes any request and passes it to the node that
-//! can answer it.
+//! Who made a request.
 //!
 //! A forwarded request says for whom it is made and how often it was passed on. Both are believed
 //! from nodes only.
 
-use std::sync::Arc;
-
 use cluster::tls::{PeerIdentity, require_any};
-use futures::StreamExt as _;
+use proto::Revision;
 use proto::documents::Role;
-use proto::{NodeId, Revision};
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::Channel;
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Status};
 
-use super::Answers;
-use crate::access::Granted;
-use crate::node::Node;
+use super::Granted;
 
 const USER: &str = "holdfast-user";
 const HOPS: &str = "holdfast-hops";
@@ -118,60 +111,4 @@ impl Caller {
         }
         Ok(request)
     }
-}
-
-/// A channel to another node.
-///
-/// # Errors
-/// `UNAVAILABLE` if it is not a member any more.
-pub fn channel(node: &Node, to: NodeId) -> Result<Channel, Status> {
-    node.cluster().peer_channel(to).map_err(|error| Status::unavailable(error.to_string()))
-}
-
-/// A connection of its own to another node, for a stream that goes at somebody else's pace: what nobody reads takes the
-/// room that HTTP/2 has for all streams of a connection, and the cluster's own requests would wait behind it.
-///
-/// # Errors
-/// As [`channel`].
-pub(super) fn own_channel(node: &Node, to: NodeId) -> Result<Channel, Status> {
-    node.cluster().own_peer_channel(to).map_err(|error| Status::unavailable(error.to_string()))
-}
-
-/// What is said when the cluster cannot decide.
-#[must_use]
-pub fn no_quorum(node: &Node) -> Status {
-    let voters = node.cluster().members().iter().filter(|member| member.voter).count();
-    Status::unavailable(format!(
-        "no quorum: no leader among the {voters} voters answers node {}; the cluster accepts no \
-         changes until a majority of them is up and connected (see `clusterctl cluster status`)",
-        node.name()
-    ))
-}
-
-/// Whether a forwarded call failed on the way: what the other node says has no source here.
-pub(super) fn broke_on_the_way(status: &Status) -> bool {
-    let wordless = status.code() == tonic::Code::Unavailable && status.message().is_empty();
-    wordless || std::error::Error::source(status).is_some()
-}
-
-/// What a forwarded call's transport error means to the caller.
-#[must_use]
-pub fn unreachable(node: &Node, to: NodeId, status: &Status) -> Status {
-    if broke_on_the_way(status) {
-        return Status::unavailable(format!(
-            "node {} does not answer; look at `clusterctl node list`",
-            node.name_of(to)
-        ));
-    }
-    status.clone()
-}
-
-/// Another node's answers, one by one, to their end or to where the way to it breaks.
-pub(super) fn relayed<T: Send + 'static>(
-    node: &Arc<Node>,
-    from: NodeId,
-    answers: Streaming<T>,
-) -> Answers<T> {
-    let node = node.clone();
-    answers.map(move |answer| answer.map_err(|status| unreachable(&node, from, &status))).boxed()
 }

@@ -16,7 +16,9 @@
 //! to, before anything is passed on; what comes with a node's certificate was judged there. A
 //! service that the guard does not stand before answers nobody ([`Granted`]).
 
+mod caller;
 mod guard;
+mod idempotency;
 mod refused;
 mod roles;
 mod stream;
@@ -30,12 +32,12 @@ use proto::documents::Role;
 use proto::{Revision, keys};
 use tonic::Status;
 
+pub use caller::{Caller, set_user};
 pub use guard::Guard;
+pub use idempotency::Named;
 pub use refused::Refused;
 pub use roles::{Access, Has, Known, Roles};
 pub use table::{Needs, Rule, rules, to_cancel, to_issue, to_write};
-
-use crate::api::forward::Caller;
 
 /// The guard's word for a request that it let through, as a request extension. Nobody else makes one.
 #[derive(Debug, Clone, Copy)]

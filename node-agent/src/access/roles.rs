@@ -18,8 +18,8 @@ use proto::documents::{Role, RolesByName, roles};
 use proto::{Name, Revision, keys};
 use tokio::sync::{Mutex, watch};
 
+use crate::host::telemetry::LastFailure;
 use crate::store::Store;
-use crate::telemetry::LastFailure;
 
 /// Before the documents are read again, where that failed.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -11,7 +11,7 @@ use tonic::Code;
 
 use super::table::{TABLE, rule};
 use super::{Has, Needs, Refused, Roles, judge, may_cancel, may_issue, may_write, rules, to_write};
-use crate::api::forward::Caller;
+use crate::access::Caller;
 
 /// Services of the .proto files that the guard does not stand before, and why.
 const ELSEWHERE: [&str; 2] = [

@@ -16,10 +16,10 @@ use proto::v1::{Brought, JoinResponse};
 use tokio::sync::mpsc::UnboundedSender;
 use tonic::Status;
 
-use crate::agent::Ended;
+use super::Ended;
 use crate::api::{join_status, parse_name};
-use crate::jobs::Job;
 use crate::node::Node;
+use crate::task::vm_lock::Job;
 
 /// The answer is on its way for so long before the agent ends.
 const ANSWER_TIME: Duration = Duration::from_millis(200);

@@ -1,6 +1,6 @@
 //! The daemon: opens the data folder, serves the local socket at once, and becomes a member when
 //! the folder says so, or when `cluster init` or `join` makes it one. No restart is needed; only a
-//! member that joins another cluster ends, and [`run`] starts it again (`joining`).
+//! member that joins another cluster ends, and [`run`] starts it again (`join`).
 //!
 //! ```text
 //!   keeper of the watchdog ─► open ─┬─ Fresh ──── init / join ──┐
@@ -10,6 +10,13 @@
 //!
 //! Invariants: VM processes are adopted before anything is started; a graceful end leaves them
 //! running; a member that can take no part any more ends its HA VMs before the agent ends.
+
+mod join;
+pub mod mount;
+pub mod rebuild;
+pub mod recover;
+mod restore;
+pub mod witness;
 
 use std::fs::{File, TryLockError};
 use std::path::Path;
@@ -34,25 +41,25 @@ use tokio::sync::{Mutex, Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
-use crate::absence::Departure;
+use self::join::join_another;
 use crate::access::{Access, Guard};
 use crate::api::{self, Api, Former};
 use crate::config::Config;
 use crate::documents::Documents;
-use crate::ha::Leader;
+use crate::ha::{Leader, arming};
 use crate::health::Health;
-use crate::jobs::Jobs;
-use crate::joining::join_another;
+use crate::host::hardware::{self, Hardware};
+use crate::host::{address, kvm, systemd, telemetry};
 use crate::lease::{Keeper, Lease, take_leave, this_machine};
-use crate::node::{Hardware, Node, Slot};
+use crate::maintenance::{leader_transfer, termination};
+use crate::node::{Node, Slot};
+use crate::reconcile::departure::Departure;
+use crate::reconcile::{liveness, memory, migrated_disks, nfs, readiness};
 use crate::store::{Board, Store};
 use crate::supervisor::{NodeFirmware, Supervisor, SupervisorConfig};
-use crate::task::TaskStore;
-use crate::vms::Shutdowns;
-use crate::{
-    address, arming, ha, hardware, health, heartbeat, kvm, leading, memory, ready, reconcile,
-    shutdown, systemd, telemetry, transit, tree, witness,
-};
+use crate::task::vm_lock::Jobs;
+use crate::task::{Shutdowns, TaskStore};
+use crate::{ha, health, reconcile};
 
 /// The exit status of [`Ended::Removed`]. The systemd unit does not start the agent again after it.
 pub const EXIT_REMOVED: u8 = 3;
@@ -168,7 +175,7 @@ async fn run_until_told(mut config: Config) -> anyhow::Result<Next> {
         signal = terminated() => {
             systemd::extend_stop_timeout();
             if let Some(node) = agent.node() {
-                shutdown::prepare(&node, signal).await;
+                termination::prepare(&node, signal).await;
             }
             Ok(Next::Exit)
         }
@@ -372,19 +379,23 @@ impl Agent {
         } else {
             // What runs VMs needs.
             self.background(arming::follow(node.clone()));
-            self.background(crate::nfs::keep_mounted(node.clone()));
-            self.background(crate::nfs::delegations::recall(node.clone()));
+            self.background(nfs::keep_mounted(node.clone()));
+            self.background(nfs::delegations::recall(node.clone()));
             self.background(health::follow(node.clone()));
-            self.background(heartbeat::follow(node.clone()));
-            self.background(kvm::follow(node.clone(), look_at_hardware));
-            self.background(systemd::retry_failed_mounts(node.clone()));
+            self.background(liveness::follow(node.clone()));
+            self.background(kvm::follow(
+                node.config.clone(),
+                node.health.hardware.clone(),
+                look_at_hardware,
+            ));
+            self.background(nfs::retry_failed_mounts(node.clone()));
             self.background(memory::follow(node.clone()));
-            self.background(ready::follow(node.clone()));
-            self.background(transit::follow(node.clone()));
+            self.background(readiness::follow(node.clone()));
+            self.background(migrated_disks::follow(node.clone()));
         }
-        self.background(leading::leave_while_drained(node.clone()));
+        self.background(leader_transfer::leave_while_drained(node.clone()));
         let writer = Arc::new(Documents::new(node.clone()));
-        let tree = tree::run(node.config.tree.clone(), cluster.clone(), writer);
+        let tree = mount::run(node.config.tree.clone(), cluster.clone(), writer);
         let tree = self.background(tree);
         *self.tree.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(tree);
         self.background(self.clone().watch_member(node.clone(), cluster));
@@ -474,7 +485,7 @@ impl Former for Arc<Agent> {
                 "this node is a witness and runs no VMs, so it cannot be the first node of a restored cluster: restore on another one, or take `witness` out of this agent's configuration and start it again",
             ));
         }
-        let (names, file) = crate::restore::receive(&self.config.data_dir, chunks).await?;
+        let (names, file) = restore::receive(&self.config.data_dir, chunks).await?;
         let agent = self.clone();
         formed(tokio::spawn(async move { agent.form_restore(&agent, names, file).await })).await
     }
@@ -736,7 +747,7 @@ async fn keep_record(node: Arc<Node>) {
 mod tests {
     #[test]
     fn systemd_starts_no_removed_node_again() {
-        let unit = include_str!("../../deploy/systemd/holdfast-node-agent.service");
+        let unit = include_str!("../../../deploy/systemd/holdfast-node-agent.service");
         let line = format!("RestartPreventExitStatus={}", super::EXIT_REMOVED);
         assert!(unit.lines().any(|l| l == line), "{line} is missing");
     }

@@ -8,7 +8,7 @@ use cluster::tree::{Mount, MountError, TreeConfig};
 use cluster::{Cluster, FileWriter};
 
 use crate::config::Tree;
-use crate::telemetry::LastFailure;
+use crate::host::telemetry::LastFailure;
 
 /// Before the next attempt.
 const PAUSE: Duration = Duration::from_secs(30);

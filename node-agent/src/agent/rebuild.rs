@@ -3,7 +3,7 @@
 
 use anyhow::Context as _;
 
-use crate::agent::{cluster_config, lock_run_folder, on_a_runtime};
+use super::{cluster_config, lock_run_folder, on_a_runtime};
 use crate::config::Config;
 
 /// As [`rebuild`], on a runtime of its own.

@@ -7,7 +7,7 @@ use std::io::{IsTerminal as _, Write as _};
 use anyhow::Context as _;
 use cluster::{Recovered, Survey, Survivor, finish_recovery};
 
-use crate::agent::{cluster_config, lock_run_folder, on_a_runtime};
+use super::{cluster_config, lock_run_folder, on_a_runtime};
 use crate::config::Config;
 
 /// As [`recover`], on a runtime of its own.

@@ -16,8 +16,8 @@ use proto::{Revision, keys};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::forward::Caller;
-use super::{Answers, Api, leader};
+use super::{Answers, Api};
+use crate::access::Caller;
 use crate::access::{again, may_write, resting};
 use crate::documents::{self, Done, Refusal, Wanted};
 use crate::node::Node;
@@ -230,7 +230,7 @@ impl Config for Api {
             async move { ConfigClient::new(channel).commit(request?).await }
         };
         if documents::need_leader(&changes)
-            && let Some(answer) = leader::have_done(&node, there).await?
+            && let Some(answer) = node.peers().run_on_leader(there).await?
         {
             return Ok(answer);
         }

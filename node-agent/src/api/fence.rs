@@ -8,8 +8,8 @@ use proto::v1::{
 };
 use tonic::{Response, Status};
 
-use super::forward::Caller;
 use super::leader;
+use crate::access::Caller;
 use crate::ha::agents::{Askers, ask_here};
 use crate::ha::checks::check;
 use crate::ha::fence_by_hand;
@@ -25,7 +25,7 @@ pub(super) async fn fence(
         let request = caller.request(request.clone());
         async move { NodesClient::new(channel).fence(request?).await }
     };
-    if let Some(answer) = leader::have_done(node, there).await? {
+    if let Some(answer) = node.peers().run_on_leader(there).await? {
         return Ok(answer);
     }
     let target = node.find(&request.node).ok_or_else(|| super::node::unknown(&request.node))?;
@@ -44,7 +44,7 @@ pub(super) async fn test(
         async move { NodesClient::new(channel).test_fencing(request?).await }
     };
     if !request.here
-        && let Some(answer) = leader::ask(node, there).await?
+        && let Some(answer) = node.peers().ask_leader(there).await?
     {
         return Ok(answer);
     }

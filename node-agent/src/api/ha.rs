@@ -12,12 +12,13 @@ use proto::v1::{
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-use super::forward::Caller;
-use super::{Api, leader};
+use super::Api;
+use crate::access::Caller;
 use crate::ha::troubles::hot_sensor;
-use crate::ha::{Snapshot, observe};
+use crate::ha::{Snapshot, arming, ask_warm_leader, observe, tolerance};
 use crate::node::Node;
-use crate::{arming, outlook, vms};
+use crate::peers::status_of;
+use crate::vms;
 
 #[tonic::async_trait]
 impl Ha for Api {
@@ -27,7 +28,7 @@ impl Ha for Api {
     ) -> Result<Response<HaStatus>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let lease_ms = u32::try_from(node.config.timing.lease_ms).unwrap_or(u32::MAX);
-        match leader::ask_of_nodes(&node, |channel| status_of(channel, &caller)).await {
+        match ask_warm_leader(&node, |channel| status_of(channel, &caller)).await {
             Ok(None) => Ok(Response::new(status(&node, lease_ms).await?)),
             Ok(Some(answer)) => Ok(answer),
             Err(none) if none.code() == Code::Unavailable => Ok(Response::new(HaStatus {
@@ -46,7 +47,7 @@ impl Ha for Api {
     ) -> Result<Response<Explanation>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let vm = super::parse_name(&request.get_ref().vm)?;
-        match leader::ask_of_nodes(&node, |channel| explanation_of(channel, &caller, &vm)).await? {
+        match ask_warm_leader(&node, |channel| explanation_of(channel, &caller, &vm)).await? {
             Some(answer) => Ok(answer),
             None => Ok(Response::new(explain(&node, &vm).await?)),
         }
@@ -170,14 +171,6 @@ fn resource(node: &Node, name: &Name, vm: &VmView, reason: String) -> HaResource
     }
 }
 
-/// Another node's answer, as the leader.
-pub(crate) async fn status_of(
-    channel: Channel,
-    caller: &Caller,
-) -> Result<Response<HaStatus>, Status> {
-    HaClient::new(channel).status(caller.request(HaStatusRequest {})?).await
-}
-
 /// How a node is kept from running HA VMs that it should not run any more.
 fn protection(view: &NodeView, check: Option<&FencingCheck>) -> String {
     let mut layers = vec![if view.unarmed { "lease (lifted)" } else { "lease" }.to_owned()];
@@ -204,7 +197,7 @@ fn strings(outages: Option<&Outages>) -> Vec<String> {
 
 async fn status(node: &Node, lease_ms: u32) -> Result<HaStatus, Status> {
     let snapshot = observe(node).await?;
-    let members = outlook::voices(&node.cluster().status().await);
+    let members = tolerance::voices(&node.cluster().status().await);
     let observations = node.leader.observations(&snapshot);
     let plan = node.leader.last_plan();
     let explainer = Explainer::new(&snapshot.state, &observations, &snapshot.policy, &plan);
@@ -231,7 +224,7 @@ async fn status(node: &Node, lease_ms: u32) -> Result<HaStatus, Status> {
         let why = explainer.report(name).map(|report| report.why).unwrap_or_default();
         resource(node, name, vm, why)
     });
-    let degraded = outlook::no_reserve(&members).into_iter().chain(explainer.degraded());
+    let degraded = tolerance::no_reserve(&members).into_iter().chain(explainer.degraded());
     Ok(HaStatus {
         quorum: true,
         leader: node.name().to_string(),

@@ -24,13 +24,13 @@ use proto::{Name, NodeId};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::forward::{Caller, channel};
 use super::node::unknown;
 use super::{Answers, Api};
+use crate::access::Caller;
 use crate::access::may_issue;
 use crate::ha::observe;
+use crate::ha::tolerance::{outlook, voices};
 use crate::node::Node;
-use crate::outlook::{outlook, voices};
 use crate::store::store_status;
 
 /// Makes this node a member: implemented by the agent, which owns the data folder.
@@ -135,7 +135,7 @@ fn another(node: &Node) -> Result<Option<Channel>, Status> {
     let chosen = others().find(|member| Some(member.node_id) == leader);
     let chosen = chosen.or_else(|| others().find(|member| member.voter));
     let Some(chosen) = chosen.or_else(|| others().next()) else { return Ok(None) };
-    channel(node, chosen.node_id).map(Some)
+    node.peers().channel(chosen.node_id).map(Some)
 }
 
 /// Has one node get a new certificate. That it gets none is part of the answer.
@@ -154,7 +154,7 @@ async fn renew_one(node: &Node, caller: &Caller, id: NodeId) -> RenewedCertifica
     }
     let asked = async {
         let request = caller.request(RenewCertificatesRequest { node: id.to_string() })?;
-        let mut client = MembershipClient::new(channel(node, id)?);
+        let mut client = MembershipClient::new(node.peers().channel(id)?);
         let renewed = tokio::time::timeout(RENEWAL_LIMIT, client.renew_certificates(request));
         let late = |_| Status::deadline_exceeded("it did not answer in time");
         Ok::<_, Status>(renewed.await.map_err(late)??.into_inner().renewed)

@@ -6,14 +6,12 @@
 
 mod config;
 mod fence;
-pub mod forward;
 mod ha;
-pub mod leader;
 mod membership;
-mod named;
 mod node;
 mod peer;
 mod port;
+mod released;
 mod server;
 mod storage;
 mod task;
@@ -25,12 +23,13 @@ use std::sync::Arc;
 
 use tonic::Status;
 
-pub(crate) use ha::status_of;
 pub use membership::Former;
 pub(crate) use membership::{init_status, join_status, restore_status};
-pub use named::Named;
+#[doc(hidden)]
+pub use released::{forward, leader};
 pub use server::{SocketError, bind_local, serve_enrolment, serve_local, serve_members};
 
+pub use crate::access::Named;
 use crate::node::{Node, Slot};
 
 /// Shared by all services: the node, once it belongs to a cluster.

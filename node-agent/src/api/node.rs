@@ -17,8 +17,8 @@ use proto::{Name, NodeId, keys};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::forward::Caller;
-use super::{Api, leader};
+use super::Api;
+use crate::access::Caller;
 use crate::documents::renamed;
 use crate::ha::troubles;
 use crate::node::Node;
@@ -37,7 +37,8 @@ impl Nodes for Api {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         // The leader knows the leases; without one, this node tells what it has applied.
         if !caller.is_forwarded()
-            && let Ok(Some(answer)) = leader::ask(&node, |channel| list_of(channel, &caller)).await
+            && let Ok(Some(answer)) =
+                node.peers().ask_leader(|channel| list_of(channel, &caller)).await
         {
             return Ok(answer);
         }
@@ -83,10 +84,10 @@ impl Nodes for Api {
             wanted => node.find(wanted).ok_or_else(|| unknown(wanted))?,
         };
         if id != node.id {
-            let there = super::forward::channel(&node, id)?;
+            let there = node.peers().channel(id)?;
             let request = caller.request(CheckNodeRequest { node: id.to_string() })?;
             let answer = NodesClient::new(there).check(request).await;
-            return answer.map_err(|status| super::forward::unreachable(&node, id, &status));
+            return answer.map_err(|status| node.peers().unreachable(id, &status));
         }
         let checks = crate::check::run(&node.config, Some(&node)).await?;
         Ok(Response::new(CheckNodeResponse { node: node.name().to_string(), checks }))
@@ -98,13 +99,13 @@ impl Nodes for Api {
         let id = node.find(&wanted).ok_or_else(|| unknown(&wanted))?;
         set_maintenance(&node, id, &wanted, true).await?;
         tracing::info!(node = %wanted, user = %caller.user, "draining");
-        crate::leading::leave_if_drained(&node, id).await;
+        crate::maintenance::leader_transfer::leave_if_drained(&node, id).await;
         let node_ = node.clone();
         let caller_ = caller.clone();
         let task_id = node
             .tasks
             .spawn("node.drain", &wanted, &caller.user, move |task| async move {
-                crate::drain::run(&node_, &caller_, &task, id).await
+                crate::maintenance::drain::run(&node_, &caller_, &task, id).await
             })
             .map_err(crate::vms::no_task)?;
         Ok(Response::new(TaskRef { task_id }))
@@ -135,11 +136,11 @@ impl Nodes for Api {
         let wanted = request.node.clone();
         let id = node.find(&wanted).ok_or_else(|| unknown(&wanted))?;
         if id != node.id {
-            let there = super::forward::channel(&node, id)?;
+            let there = node.peers().channel(id)?;
             let request =
                 caller.request(ShutdownNodeRequest { node: id.to_string(), ..request })?;
             let answer = NodesClient::new(there).shutdown(request).await;
-            return answer.map_err(|status| super::forward::unreachable(&node, id, &status));
+            return answer.map_err(|status| node.peers().unreachable(id, &status));
         }
         let kind = if request.reboot { AbsenceKind::Reboot } else { AbsenceKind::Shutdown };
         let settings = node.store.settings(Consistency::Linearizable).await?.ha;
@@ -157,7 +158,7 @@ impl Nodes for Api {
         let task_id = node
             .tasks
             .spawn(word, &name, &caller.user, move |task| async move {
-                crate::absence::run(&node_, &task, kind, limit).await
+                crate::maintenance::absence::run(&node_, &task, kind, limit).await
             })
             .map_err(|error| {
                 node.absence.end();
@@ -174,12 +175,13 @@ impl Nodes for Api {
         let wanted = request.into_inner().node;
         let id = node.find(&wanted).ok_or_else(|| unknown(&wanted))?;
         if id != node.id {
-            let there = super::forward::channel(&node, id)?;
+            let there = node.peers().channel(id)?;
             let request = caller.request(ResetNodeRequest { node: id.to_string() })?;
             let answer = NodesClient::new(there).reset(request).await;
-            return answer.map_err(|status| super::forward::unreachable(&node, id, &status));
+            return answer.map_err(|status| node.peers().unreachable(id, &status));
         }
-        crate::crash::soon(&node, &caller.user).map_err(Status::failed_precondition)?;
+        crate::maintenance::crash::soon(&node, &caller.user)
+            .map_err(Status::failed_precondition)?;
         Ok(Response::new(ResetNodeResponse {}))
     }
 

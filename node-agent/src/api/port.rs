@@ -9,10 +9,11 @@ use proto::v1::vms_client::VmsClient;
 use proto::v1::{PortInput, PortOutput};
 use tonic::{Status, Streaming};
 
-use super::forward::{Caller, broke_on_the_way, relayed, unreachable};
 use super::vm::owner_of_stream;
 use super::{Answers, parse_name};
+use crate::access::Caller;
 use crate::node::Node;
+use crate::peers::is_transport_error;
 
 /// Connects, and passes on what either side says.
 ///
@@ -31,8 +32,8 @@ pub(super) async fn connect(
     let messages = stream::iter([first]).chain(rest);
     if let Some((to, channel)) = owner_of_stream(node, &vm).await? {
         let answer = VmsClient::new(channel).connect_port(caller.request(messages)?).await;
-        let answer = answer.map_err(|status| unreachable(node, to, &status))?;
-        return Ok(relayed(node, to, answer.into_inner()));
+        let answer = answer.map_err(|status| node.peers().unreachable(to, &status))?;
+        return Ok(node.peers().relayed(to, answer.into_inner()));
     }
     let process = node.supervisor.own_client(&vm);
     let mut process = process.map_err(|_| {
@@ -43,7 +44,7 @@ pub(super) async fn connect(
     let answer = process
         .connect_port(messages)
         .await
-        .map_err(|status| if broke_on_the_way(&status) { broke_off(&vm) } else { status })?;
+        .map_err(|status| if is_transport_error(&status) { broke_off(&vm) } else { status })?;
     Ok(answer.into_inner().map(move |said| said.map_err(|_| broke_off(&vm))).boxed())
 }
 

@@ -18,8 +18,8 @@ use proto::v1::{
 use proto::{Name, keys, parse_image};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::forward::Caller;
 use super::{Api, parse_name, uplink};
+use crate::access::Caller;
 use crate::documents::{Entry, Wanted};
 use crate::node::Node;
 use crate::storage::{self, ImageInfo, ImageKind, Import, Pools, StorageError};
@@ -250,7 +250,9 @@ impl Storage for Api {
         let invalid = |error: proto::InvalidImage| Status::invalid_argument(error.to_string());
         let (pool, _) = parse_image(&reference).map_err(invalid)?;
         for (vm, spec) in crate::vms::specs(&node).await? {
-            if let Some(used) = crate::vms::image_uses(&spec).find(|used| used.image == reference) {
+            if let Some(used) =
+                crate::storage::image_uses(&spec).find(|used| used.image == reference)
+            {
                 return Err(Status::failed_precondition(format!(
                     "image `{reference}` is a {used} of VM `{vm}`: delete the VM first"
                 )));

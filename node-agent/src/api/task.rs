@@ -10,8 +10,8 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::forward::{Caller, channel, relayed, unreachable};
 use super::{Answers, Api};
+use crate::access::Caller;
 use crate::access::may_cancel;
 use crate::node::Node;
 use crate::task::parse_id;
@@ -34,7 +34,7 @@ fn home(node: &Node, id: &str) -> Result<Option<(NodeId, Channel)>, Status> {
     if of == node.id {
         return Ok(None);
     }
-    let channel = channel(node, of).map_err(|_| unknown(id))?;
+    let channel = node.peers().channel(of).map_err(|_| unknown(id))?;
     Ok(Some((of, channel)))
 }
 
@@ -50,7 +50,7 @@ async fn kind_of(
         return task.map(|task| task.kind).ok_or_else(|| unknown(&wanted.task_id));
     };
     let answer = TasksClient::new(channel.clone()).get(caller.request(wanted.clone())?).await;
-    Ok(answer.map_err(|status| unreachable(node, *of, &status))?.into_inner().kind)
+    Ok(answer.map_err(|status| node.peers().unreachable(*of, &status))?.into_inner().kind)
 }
 
 #[tonic::async_trait]
@@ -70,7 +70,7 @@ impl Tasks for Api {
             let lists = others.map(|member| {
                 let (node, caller) = (node.clone(), caller.clone());
                 async move {
-                    let channel = channel(&node, member.node_id)?;
+                    let channel = node.peers().channel(member.node_id)?;
                     let message = ListTasksRequest { limit: u32::try_from(limit).unwrap_or(0) };
                     let mut client = TasksClient::new(channel);
                     let list = client.list(caller.request(message)?);
@@ -93,7 +93,7 @@ impl Tasks for Api {
         let message = request.into_inner();
         if let Some((of, channel)) = home(&node, &message.task_id)? {
             let answer = TasksClient::new(channel).get(caller.request(message)?).await;
-            return answer.map_err(|status| unreachable(&node, of, &status));
+            return answer.map_err(|status| node.peers().unreachable(of, &status));
         }
         let task = node.tasks.get(&message.task_id);
         task.map(Response::new).ok_or_else(|| unknown(&message.task_id))
@@ -109,8 +109,9 @@ impl Tasks for Api {
         let message = request.into_inner();
         if let Some((of, channel)) = home(&node, &message.task_id)? {
             let answer = TasksClient::new(channel).follow(caller.request(message)?).await;
-            let updates = answer.map_err(|status| unreachable(&node, of, &status))?.into_inner();
-            return Ok(Response::new(relayed(&node, of, updates)));
+            let updates =
+                answer.map_err(|status| node.peers().unreachable(of, &status))?.into_inner();
+            return Ok(Response::new(node.peers().relayed(of, updates)));
         }
         let updates = node.tasks.follow(&message.task_id);
         let updates = updates.ok_or_else(|| unknown(&message.task_id))?;
@@ -126,7 +127,7 @@ impl Tasks for Api {
         }
         if let Some((of, channel)) = home {
             let answer = TasksClient::new(channel).cancel(caller.request(message)?).await;
-            return answer.map_err(|status| unreachable(&node, of, &status));
+            return answer.map_err(|status| node.peers().unreachable(of, &status));
         }
         tracing::info!(task = %message.task_id, user = %caller.user, "asked to cancel");
         let task = node.tasks.cancel(&message.task_id);

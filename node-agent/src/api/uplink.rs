@@ -8,7 +8,6 @@ use proto::v1::HasInterfaceRequest;
 use proto::v1::peer_client::PeerClient;
 use tonic::Status;
 
-use super::forward::channel;
 use crate::network::has_interface;
 use crate::node::Node;
 
@@ -44,7 +43,7 @@ async fn has(node: &Node, member: NodeId, interface: &str) -> Option<bool> {
     if member == node.id {
         return Some(has_interface(interface));
     }
-    let mut peer = PeerClient::new(channel(node, member).ok()?);
+    let mut peer = PeerClient::new(node.peers().channel(member).ok()?);
     let asked = peer.has_interface(HasInterfaceRequest { name: interface.to_owned() });
     let answer = tokio::time::timeout(ANSWER_LIMIT, asked).await.ok()?.ok()?;
     Some(answer.into_inner().is_there)

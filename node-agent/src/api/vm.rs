@@ -19,9 +19,10 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::forward::{Caller, channel, own_channel, relayed, unreachable};
-use super::{Answers, Api, leader, parse_name, port};
+use super::{Answers, Api, parse_name, port};
+use crate::access::Caller;
 use crate::node::Node;
+use crate::store::unknown_vm;
 use crate::vms;
 
 /// How long a VM's owner, or for all VMs the leader, has to say what only it knows. Then this node answers by itself.
@@ -34,7 +35,7 @@ const LOG_EVERY: Duration = Duration::from_millis(200);
 async fn other_owner(node: &Node, vm: &Name) -> Result<Option<NodeId>, Status> {
     let placement = match node.board.get(vm) {
         Some(placement) => placement,
-        None => node.store.placement(vm).await?.ok_or_else(|| vms::unknown_vm(vm))?,
+        None => node.store.placement(vm).await?.ok_or_else(|| unknown_vm(vm))?,
     };
     Ok(Some(placement.value.owner).filter(|owner| *owner != node.id))
 }
@@ -42,7 +43,7 @@ async fn other_owner(node: &Node, vm: &Name) -> Result<Option<NodeId>, Status> {
 /// The same with the way there.
 async fn owner(node: &Node, vm: &Name) -> Result<Option<(NodeId, Channel)>, Status> {
     let other = other_owner(node, vm).await?;
-    other.map(|owner| Ok((owner, channel(node, owner)?))).transpose()
+    other.map(|owner| Ok((owner, node.peers().channel(owner)?))).transpose()
 }
 
 /// The same for a stream that goes on as long, and as slowly, as a client wants.
@@ -51,7 +52,7 @@ pub(super) async fn owner_of_stream(
     vm: &Name,
 ) -> Result<Option<(NodeId, Channel)>, Status> {
     let other = other_owner(node, vm).await?;
-    other.map(|owner| Ok((owner, own_channel(node, owner)?))).transpose()
+    other.map(|owner| Ok((owner, node.peers().own_channel(owner)?))).transpose()
 }
 
 fn task(id: String) -> Response<TaskRef> {
@@ -68,7 +69,7 @@ macro_rules! at_owner {
             None => vms::$method(&node, &caller, &vm).await.map(task),
             Some((to, channel)) => {
                 let answer = VmsClient::new(channel).$method(caller.request(message)?).await;
-                answer.map_err(|status| unreachable(&node, to, &status))
+                answer.map_err(|status| node.peers().unreachable(to, &status))
             }
         }
     }};
@@ -87,7 +88,7 @@ macro_rules! snapshot_at_owner {
             }
             Some((to, channel)) => {
                 let answer = VmsClient::new(channel).$method(caller.request(message)?).await;
-                answer.map_err(|status| unreachable(&node, to, &status))
+                answer.map_err(|status| node.peers().unreachable(to, &status))
             }
         }
     }};
@@ -105,7 +106,7 @@ impl Vms for Api {
             let request = caller.request(message.clone());
             async move { VmsClient::new(channel).create(request?).await }
         };
-        match leader::have_done(&node, there).await? {
+        match node.peers().run_on_leader(there).await? {
             None => vms::create(&node, &caller, message).await.map(Response::new),
             Some(answer) => Ok(answer),
         }
@@ -119,7 +120,7 @@ impl Vms for Api {
         // The leader hears what VMs use of their nodes.
         if !caller.is_forwarded()
             && let Some(leader) = node.cluster().leader().filter(|leader| *leader != node.id)
-            && let Ok(channel) = channel(&node, leader)
+            && let Ok(channel) = node.peers().channel(leader)
         {
             let mut client = VmsClient::new(channel);
             let asked = client.list(caller.request(ListVmsRequest {})?);
@@ -154,7 +155,7 @@ impl Vms for Api {
             let request = caller.request(message.clone());
             async move { VmsClient::new(channel).start(request?).await }
         };
-        match leader::have_done(&node, there).await? {
+        match node.peers().run_on_leader(there).await? {
             None => vms::start(&node, &caller, &vm).await.map(task),
             Some(answer) => Ok(answer),
         }
@@ -169,7 +170,7 @@ impl Vms for Api {
         let vm = parse_name(&message.vm)?;
         if let Some((to, channel)) = owner(&node, &vm).await? {
             let answer = VmsClient::new(channel).shutdown(caller.request(message)?).await;
-            return answer.map_err(|status| unreachable(&node, to, &status));
+            return answer.map_err(|status| node.peers().unreachable(to, &status));
         }
         let (timeout_s, force) = (message.timeout_s, message.force);
         vms::shutdown(&node, &caller, &vm, timeout_s, force).await.map(task)
@@ -215,7 +216,7 @@ impl Vms for Api {
             None => vms::migrate(&node, &caller, &vm, message).await.map(task),
             Some((to, channel)) => {
                 let answer = VmsClient::new(channel).migrate(caller.request(message)?).await;
-                answer.map_err(|status| unreachable(&node, to, &status))
+                answer.map_err(|status| node.peers().unreachable(to, &status))
             }
         }
     }
@@ -232,7 +233,7 @@ impl Vms for Api {
             Some((to, channel)) => {
                 let answer =
                     VmsClient::new(channel).check_migration(caller.request(message)?).await;
-                answer.map_err(|status| unreachable(&node, to, &status))
+                answer.map_err(|status| node.peers().unreachable(to, &status))
             }
         }
     }
@@ -251,7 +252,7 @@ impl Vms for Api {
             None => vms::copy(&node, &caller, &vm, &name).await.map(task),
             Some((to, channel)) => {
                 let answer = VmsClient::new(channel).copy(caller.request(message)?).await;
-                answer.map_err(|status| unreachable(&node, to, &status))
+                answer.map_err(|status| node.peers().unreachable(to, &status))
             }
         }
     }
@@ -289,9 +290,9 @@ impl Vms for Api {
         let (vm, snapshot) = (parse_name(&message.vm)?, parse_name(&message.snapshot)?);
         match vms::snapshot_holder(&node, &vm, &snapshot).await? {
             Some(holder) if holder != node.id => {
-                let client = &mut VmsClient::new(channel(&node, holder)?);
+                let client = &mut VmsClient::new(node.peers().channel(holder)?);
                 let answer = client.delete_snapshot(caller.request(message)?).await;
-                answer.map_err(|status| unreachable(&node, holder, &status))
+                answer.map_err(|status| node.peers().unreachable(holder, &status))
             }
             _ => vms::delete_snapshot(&node, &caller, &vm, &snapshot).await.map(task),
         }
@@ -314,8 +315,8 @@ impl Vms for Api {
         if let Some((to, channel)) = owner_of_stream(&node, &vm).await? {
             let messages = futures::stream::iter([first]).chain(rest);
             let answer = VmsClient::new(channel).console(caller.request(messages)?).await;
-            let answer = answer.map_err(|status| unreachable(&node, to, &status))?;
-            return Ok(Response::new(relayed(&node, to, answer.into_inner())));
+            let answer = answer.map_err(|status| node.peers().unreachable(to, &status))?;
+            return Ok(Response::new(node.peers().relayed(to, answer.into_inner())));
         }
         let bytes = futures::stream::iter([first]).chain(rest).map(|message| message.data);
         let bytes = bytes.filter(|data| futures::future::ready(!data.is_empty()));
@@ -345,8 +346,8 @@ impl Vms for Api {
         let vm = parse_name(&message.vm)?;
         if let Some((to, channel)) = owner_of_stream(&node, &vm).await? {
             let answer = VmsClient::new(channel).log(caller.request(message)?).await;
-            let answer = answer.map_err(|status| unreachable(&node, to, &status))?;
-            return Ok(Response::new(relayed(&node, to, answer.into_inner())));
+            let answer = answer.map_err(|status| node.peers().unreachable(to, &status))?;
+            return Ok(Response::new(node.peers().relayed(to, answer.into_inner())));
         }
         Ok(Response::new(follow_log(&node, &vm, message).await?))
     }

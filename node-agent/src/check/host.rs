@@ -2,9 +2,9 @@
 
 use super::Finding;
 use crate::config::{Config, Watchdog};
+use crate::host::watchdog::{SOFTDOG, check_shortest_timeout};
+use crate::host::{hardware, kvm};
 use crate::node::Node;
-use crate::watchdog::{SOFTDOG, check_shortest_timeout};
-use crate::{hardware, kvm};
 
 /// The identity that the softdog driver reports.
 const POWER_FENCING: &str = "configure power fencing (`clusterctl config explain node.fencing`)";

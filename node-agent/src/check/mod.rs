@@ -110,7 +110,7 @@ pub(crate) async fn run(
     }
     let protection = host::Protection::of(config, node.map(Arc::as_ref), power_fencing);
     report.add("kvm", host::kvm(config, node.map(Arc::as_ref)));
-    report.add("cpu", cpu::check(&crate::hardware::cpuid(), &others));
+    report.add("cpu", cpu::check(&crate::host::hardware::cpuid(), &others));
     report.add("firmware", host::firmware(config));
     report.add("watchdog", host::watchdog(&protection));
     if let Some(node) = node {

@@ -156,7 +156,7 @@ async fn probe(
     peer: &Member,
     migration_address: &str,
 ) -> Result<(ProbeResponse, Offset), Status> {
-    let mut client = PeerClient::new(crate::api::forward::channel(node, peer.node_id)?);
+    let mut client = PeerClient::new(node.peers().channel(peer.node_id)?);
     let request = ProbeRequest { migration_address: migration_address.to_owned() };
     let sent_us = unix_us();
     let response = tokio::time::timeout(PROBE_LIMIT, client.probe(request)).await;

@@ -15,12 +15,11 @@ use tonic::{Code, Response, Status};
 use super::plan::{Largest, NewVm, Plan, Present, Refit, plan};
 use super::refusal::{status_refused, store_refused};
 use super::{Refusal, memory, paths};
-use crate::api::forward::Caller;
-use crate::api::leader;
-use crate::events::stamped;
+use crate::access::Caller;
 use crate::ha::{Snapshot, hear_out, observe};
 use crate::node::Node;
 use crate::storage::{Pool, nfs};
+use crate::store::events::stamped;
 use crate::store::{RecordError, Versioned, store_status};
 use crate::vms::{Change, check_images, choose, more_room, refit_at};
 
@@ -344,7 +343,9 @@ async fn look(
             continue;
         }
         if let Some(share) = present.after_share(changes, &record.name) {
-            if let Err(reason) = crate::nfs::check_mount_point(record.path.as_ref(), &node.config) {
+            if let Err(reason) =
+                crate::reconcile::nfs::check_mount_point(record.path.as_ref(), &node.config)
+            {
                 refused(&path, &Status::invalid_argument(reason));
             } else if !dry_run && let Err(error) = nfs::create_pool(record, share).await {
                 refused(&path, &error.into());
@@ -402,7 +403,7 @@ async fn at_leader(
         let request = caller.request(v1::CommitRequest { changes, dry_run: false });
         async move { ConfigClient::new(channel).commit(request?).await }
     };
-    let answer = leader::have_done(node, there).await;
+    let answer = node.peers().run_on_leader(there).await;
     Ok(answer.map_err(|status| status_refused(&status))?.map(Response::into_inner))
 }
 

@@ -9,7 +9,7 @@ use toml_edit::{DocumentMut, Item, Table, value};
 use tonic::Status;
 
 use super::{Refusal, Wanted, commit};
-use crate::api::forward::Caller;
+use crate::access::Caller;
 use crate::node::Node;
 
 /// How often an entry is tried again when others write the same document.

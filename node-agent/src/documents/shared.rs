@@ -7,7 +7,7 @@ use tonic::Code;
 
 use super::Refusal;
 use super::plan::{Plan, Present};
-use crate::vms::image_uses;
+use crate::storage::image_uses;
 
 fn refuse(path: &str, reason: String) -> Result<(), Refusal> {
     Err(Refusal::new(path, Code::FailedPrecondition, reason))

@@ -14,9 +14,9 @@ use tonic::Code;
 
 use super::plan::{Choose, Largest, Plan, Present, Refit, extend};
 use super::{Refusal, rules};
-use crate::storage::StorageError;
+use crate::storage::{ImageUse, StorageError, check_sharing, image_uses};
 use crate::store::{Versioned, giving_to, json};
-use crate::vms::{Exchange, ImageUse, being_restored, check_sharing, image_uses, stop_first};
+use crate::vms::{Exchange, being_restored, stop_first};
 
 /// Of the memory that comes while it runs, a Linux guest keeps a sixty-fourth in what it was started with, to manage it.
 const MEMORY_MAX_TIMES: u64 = 16;

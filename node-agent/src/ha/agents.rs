@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, watch};
 use tonic::{Code, Status};
 
 use super::power;
-use crate::api::forward::{Caller, channel, unreachable};
+use crate::access::Caller;
 use crate::node::Node;
 use crate::power::{AgentError, Power, Programs};
 
@@ -101,9 +101,9 @@ pub(super) async fn ask_each(
             tested.answers.extend(ask_here(node, target).await?.answers);
         } else if is_alive(id) {
             let asked = TestFencingRequest { node: target.to_string(), here: true };
-            let mut client = NodesClient::new(channel(node, id)?);
+            let mut client = NodesClient::new(node.peers().channel(id)?);
             let answer = client.test_fencing(caller.request(asked)?).await;
-            match answer.map_err(|status| unreachable(node, id, &status)) {
+            match answer.map_err(|status| node.peers().unreachable(id, &status)) {
                 Ok(answer) => tested.answers.extend(answer.into_inner().answers),
                 Err(status) if status.code() == Code::Unavailable => {
                     tested.silent.push(node.name_of(id));

@@ -27,7 +27,7 @@ use proto::record::{Disarm, DisarmedRecord, UnarmedRecord};
 use proto::{Revision, keys};
 use tonic::Status;
 
-use crate::clock::{boottime_ns, unix_ms};
+use crate::host::clock::{boottime_ns, unix_ms};
 use crate::node::Node;
 use crate::store::{RecordError, json, store_status};
 

@@ -23,7 +23,7 @@ use super::execute::HA_USER;
 use super::leader::{Epoch, confirm};
 use super::planning::falls_silent;
 use super::power::deposed;
-use crate::api::forward::Caller;
+use crate::access::Caller;
 use crate::lease::boottime_ms;
 use crate::node::Node;
 use crate::store::RecordError;

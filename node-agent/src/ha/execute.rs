@@ -18,8 +18,8 @@ use super::fencing::{Fenced, FencingClaim, carry_out};
 use super::journal::Journal;
 use super::leader::Epoch;
 use super::observe::Snapshot;
-use crate::events::{plain, stamped};
 use crate::node::Node;
+use crate::store::events::{plain, stamped};
 use crate::store::{giving_to, json};
 
 /// Who asks for the moves of a drain.
@@ -221,7 +221,7 @@ async fn migrate(
         .peer_channel(from)
         .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
     let mut request = tonic::Request::new(request);
-    crate::api::forward::set_user(&mut request, HA_USER);
+    crate::access::set_user(&mut request, HA_USER);
     let task_id = VmsClient::new(channel.clone()).migrate(request).await?.into_inner().task_id;
     let mut tasks = TasksClient::new(channel);
     loop {

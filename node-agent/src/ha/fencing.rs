@@ -15,7 +15,7 @@ use proto::NodeId;
 use tokio::sync::oneshot;
 
 use super::leader::{Epoch, Leader};
-use crate::telemetry::LastFailure;
+use crate::host::telemetry::LastFailure;
 
 /// How soon an unknown outcome is asked for again.
 const ASK_AGAIN: Duration = Duration::from_millis(200);

@@ -10,8 +10,8 @@ use proto::record::PowerRecord;
 use proto::{NodeId, keys};
 use tokio::sync::mpsc;
 
-use crate::events::plain;
 use crate::node::Node;
+use crate::store::events::plain;
 use crate::store::json;
 
 /// What is kept of one event.

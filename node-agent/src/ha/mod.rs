@@ -14,24 +14,27 @@
 //! starts or stops a VM process (the owner's reconciler does).
 
 pub(crate) mod agents;
-mod by_hand;
+pub mod arming;
 pub(crate) mod checks;
 mod execute;
 mod fencing;
-mod hear_out;
 mod holders;
 mod journal;
 mod leader;
+mod manual_fence;
 mod observe;
 mod planning;
 pub(crate) mod power;
 mod remote;
+pub mod tolerance;
 pub(crate) mod troubles;
+mod warmup;
 
-pub use by_hand::fence_by_hand;
 pub(crate) use execute::HA_USER;
-pub use hear_out::hear_out;
 pub use leader::{Leader, NodeLook};
+pub use manual_fence::fence_by_hand;
 pub use observe::{Snapshot, movable, observe};
 pub use planning::run;
 pub use remote::observations;
+pub(crate) use warmup::ask_warm_leader;
+pub use warmup::hear_out;

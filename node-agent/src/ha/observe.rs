@@ -44,7 +44,7 @@ pub fn movable(spec: &VmSpec, pools: &[PoolRecord]) -> bool {
 
 /// All its images, as `pool/name`.
 fn images(spec: &VmSpec) -> impl Iterator<Item = Cow<'_, str>> {
-    crate::vms::image_uses(spec).map(|used| used.image)
+    crate::storage::image_uses(spec).map(|used| used.image)
 }
 
 /// How a VM can leave its node.

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use super::execute::execute;
 use super::leader::{Epoch, confirm, confirm_in_time};
 use super::observe::Seen;
-use crate::clock::unix_ms;
+use crate::host::clock::unix_ms;
 use crate::lease::boottime_ms;
 use crate::node::Node;
 use crate::store::{RecordError, json};

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use ha_manager::{Observations, Verdict};
 use tonic::Status;
 
-use super::Snapshot;
 use super::leader::note_outages;
 use super::troubles::note_heat;
-use crate::api::forward::Caller;
-use crate::api::{leader, status_of};
+use super::{Snapshot, ask_warm_leader};
+use crate::access::Caller;
 use crate::node::Node;
+use crate::peers::status_of;
 
 /// What the leader observes of the nodes.
 ///
@@ -21,8 +21,7 @@ pub async fn observations(
     caller: &Caller,
     snapshot: &Snapshot,
 ) -> Result<Observations, Status> {
-    let Some(status) = leader::ask_of_nodes(node, |channel| status_of(channel, caller)).await?
-    else {
+    let Some(status) = ask_warm_leader(node, |channel| status_of(channel, caller)).await? else {
         return Ok(node.leader.observations(snapshot));
     };
     let status = status.into_inner();

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use proto::NodeId;
-use tonic::Status;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
 
 use super::observe;
 use crate::node::Node;
@@ -40,4 +41,21 @@ pub async fn hear_out(node: &Node) -> Result<(), Status> {
         }
     }
     Ok(())
+}
+
+/// Asks the leader a question that depends on its view of the nodes. `None`: this node leads, and has
+/// [waited for the nodes' heartbeats](hear_out). If it loses leadership meanwhile, the next leader is asked.
+pub(crate) async fn ask_warm_leader<T, F>(
+    node: &Node,
+    call: impl Fn(Channel) -> F,
+) -> Result<Option<Response<T>>, Status>
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
+    loop {
+        let answer = node.peers().ask_leader(&call).await?;
+        if answer.is_some() || hear_out(node).await.is_ok() {
+            return Ok(answer);
+        }
+    }
 }

@@ -1,9 +1,23 @@
 //! What this machine has: CPUs, memory, KVM. Read once at the start, from `/proc` and KVM itself.
 
 use proto::record::{CpuidRecord, NodeRecord};
+use vm_process::CpuidLeaf;
 use vmm_core::cpuid::{Cpu, CpuidEntry, CpuidError, CpuidList, host_arch_capabilities};
 
-use crate::supervisor::CpuidLeaf;
+/// What was found at the start of the agent.
+#[derive(Debug, Clone, Default)]
+pub struct Hardware {
+    /// Logical CPUs.
+    pub cpus: u32,
+    /// Memory for VMs, bytes.
+    pub memory_bytes: u64,
+    /// It is a virtual machine itself.
+    pub in_vm: bool,
+    /// svm | vmx | pvm | none.
+    pub kvm: String,
+    /// What KVM can offer guests, for the cluster's baseline.
+    pub cpuid: Vec<CpuidRecord>,
+}
 
 /// A value of `/proc/meminfo` in bytes; 0 if it is not there.
 fn meminfo_bytes(key: &str) -> u64 {
@@ -51,7 +65,7 @@ pub fn in_vm() -> bool {
 /// Which hardware virtualization KVM has here: svm, vmx, pvm (KVM without either), none.
 #[must_use]
 pub fn kvm() -> String {
-    if crate::kvm::probe().is_err() {
+    if crate::host::kvm::probe().is_err() {
         return "none".to_owned();
     }
     match (cpu_has("svm"), cpu_has("vmx")) {

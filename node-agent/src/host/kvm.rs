@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvm_ioctls::Kvm;
+use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::hardware::cpu_has;
-use crate::node::{Hardware, Node};
+use crate::host::hardware::{Hardware, cpu_has};
 
 /// The only version of the KVM API (Documentation/virt/kvm/api.rst).
 const API_VERSION: i32 = 12;
@@ -69,8 +69,12 @@ pub(crate) async fn load_module() {
 ///
 /// The hardware is probed again only when KVM comes or goes: KVM's CPUID list contains the APIC id of
 /// the CPU that asks, so two probes of the same machine differ.
-pub(crate) async fn follow(node: Arc<Node>, describe: fn(&Config) -> Hardware) {
-    let mut usable = node.health.hardware.borrow().kvm != "none";
+pub(crate) async fn follow(
+    config: Arc<Config>,
+    probed: watch::Sender<Hardware>,
+    describe: fn(&Config) -> Hardware,
+) {
+    let mut usable = probed.borrow().kvm != "none";
     if !usable {
         tracing::warn!(
             "KVM is not usable: no VM runs here until it is; see `clusterctl node check`"
@@ -78,7 +82,7 @@ pub(crate) async fn follow(node: Arc<Node>, describe: fn(&Config) -> Hardware) {
     }
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let config = node.config.clone();
+        let config = config.clone();
         let changed = tokio::task::spawn_blocking(move || {
             let changed = if usable { open().is_err() } else { probe().is_ok() };
             changed.then(|| describe(&config))
@@ -93,6 +97,6 @@ pub(crate) async fn follow(node: Arc<Node>, describe: fn(&Config) -> Hardware) {
         } else {
             tracing::warn!("KVM is no longer usable; see `clusterctl node check`");
         }
-        node.health.hardware.send_replace(hardware);
+        probed.send_replace(hardware);
     }
 }

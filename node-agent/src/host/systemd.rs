@@ -3,14 +3,11 @@
 //! `systemctl` run by root uses systemd's private socket, so it works after D-Bus has stopped.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::Consistency;
 use proto::record::AbsenceKind;
 
-use crate::node::Node;
-use crate::telemetry;
+use crate::host::telemetry;
 
 const UNIT: &str = "holdfast-node-agent.service";
 /// Generous: during a shutdown, systemd is busy stopping all other units.
@@ -18,7 +15,6 @@ const SYSTEMCTL_LIMIT: Duration = Duration::from_secs(30);
 const LIST_JOBS_ATTEMPTS: usize = 3;
 const EXTEND_INTERVAL: Duration = Duration::from_secs(5);
 const EXTEND_BY: Duration = Duration::from_secs(90);
-const MOUNT_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why the agent was told to end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,27 +88,17 @@ pub(crate) fn extend_stop_timeout() {
     });
 }
 
-/// Starts the failed mount units of unreachable pools again, for the agent's life: systemd tries an
-/// fstab entry once, and the server may boot later than the node. A share that an operator has
-/// unmounted is inactive, not failed, and stays so.
-pub(crate) async fn retry_failed_mounts(node: Arc<Node>) {
-    while is_running() {
-        tokio::time::sleep(MOUNT_RETRY_INTERVAL).await;
-        let health = node.health.look();
-        if health.pools_lost.is_empty() {
-            continue;
-        }
-        let Ok(mut pools) = node.store.pools(Consistency::Stale).await else { continue };
-        pools.retain(|pool| health.pools_lost.contains(&pool.name));
-        let Ok(failed) = systemctl(&["list-units", "--type=mount", "--state=failed"]).await else {
-            continue;
-        };
-        for unit in failed.lines().filter_map(|line| line.split_whitespace().next()) {
-            if pools.iter().any(|pool| is_mounted_by(&pool.path, unit))
-                && let Err(error) = systemctl(&["start", "--no-block", "--", unit]).await
-            {
-                tracing::debug!("cannot start {unit}: {error}");
-            }
+/// Starts the failed mount units of these directories again. A share that an operator has unmounted
+/// is inactive, not failed, and stays so.
+pub(crate) async fn start_failed_mounts(paths: &[String]) {
+    let Ok(failed) = systemctl(&["list-units", "--type=mount", "--state=failed"]).await else {
+        return;
+    };
+    for unit in failed.lines().filter_map(|line| line.split_whitespace().next()) {
+        if paths.iter().any(|path| is_mounted_by(path, unit))
+            && let Err(error) = systemctl(&["start", "--no-block", "--", unit]).await
+        {
+            tracing::debug!("cannot start {unit}: {error}");
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 pub(super) use self::source::{Configured, Source};
 use self::source::{Device, Opened};
-use crate::watchdog::{Candidate, SOFTDOG};
+use crate::host::watchdog::{Candidate, SOFTDOG};
 
 /// How often to look for new devices while there is no hardware watchdog.
 const SCAN_EVERY: Duration = Duration::from_secs(1);

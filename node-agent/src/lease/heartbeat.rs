@@ -18,10 +18,10 @@ use super::awake::keep_awake;
 use super::guard::{Allowed, Guard, Source};
 use super::link::LeaderLink;
 use super::memory::{FormerLease, LeaseMemory};
-use crate::clock::boottime_ns;
+use crate::host::clock::boottime_ns;
+use crate::host::telemetry::LastFailure;
 use crate::node::Node;
 use crate::supervisor::RunningVm;
-use crate::telemetry::LastFailure;
 
 /// How often the lease is looked at while there are HA VMs. The self-stop is late by at most this much.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(100);

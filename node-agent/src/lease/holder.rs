@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use proto::record::LeaseHolder;
 use ring::digest::{SHA256, digest};
 
-use crate::clock::boot_id;
+use crate::host::clock::boot_id;
 
 /// Names the run folder for as long as it lasts.
 const NAME: &str = "run-id";

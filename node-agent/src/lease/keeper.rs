@@ -56,8 +56,8 @@ use tokio_util::sync::CancellationToken;
 use super::guard::{Allowed, Configured, Duty, Guard, Source};
 use super::heartbeat::{Beat, LOOK_EVERY};
 use super::memory::{FormerLease, LeaseMemory};
-use crate::clock::boottime_ns;
 use crate::config::Config;
+use crate::host::clock::boottime_ns;
 use crate::node::Node;
 use crate::supervisor::LeftRunning;
 

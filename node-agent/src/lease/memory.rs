@@ -17,7 +17,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ha_manager::Timing;
 
-use crate::clock::{boot_id, boottime_ns};
+use crate::host::clock::{boot_id, boottime_ns};
 
 /// The note in the run folder, rewritten in place at each renewal. The run folder is in memory, so
 /// no disk is worn.

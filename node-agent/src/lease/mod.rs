@@ -13,7 +13,7 @@
 //! Owns: the watchdog, and the heartbeat loop, on a real-time thread and a runtime of its own so that load on the
 //! agent and on the machine does not starve it. Time is `CLOCK_BOOTTIME`. Never: decides who is dead (the leader's detector does).
 //!
-//! While HA is disarmed the lease binds nothing: see [`crate::arming`].
+//! While HA is disarmed the lease binds nothing: see [`crate::ha::arming`].
 //!
 //! Invariant: a deadline given to a VM process comes from [`ha_manager::NodeLease`] alone.
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ha_manager::{Ack, LeaseState, NodeLease, Timing};
 use tokio::sync::watch;
 
-use crate::clock::boottime_ns;
+use crate::host::clock::boottime_ns;
 
 /// Handle on this node's lease. Clones share it.
 #[derive(Debug, Clone)]

@@ -16,17 +16,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::Consistency;
-use ha_manager::owner::Step;
 use proto::Name;
 use proto::record::{Absence, AbsenceKind, NodeRecord, Phase, Placement, Requested};
 
+use super::{guests, leader_transfer};
+use crate::host::systemd::{self, StopReason};
+use crate::host::telemetry::{self, LastFailure};
 use crate::node::Node;
-use crate::shutdown::guests::{self, Guests};
+use crate::reconcile::departure::Guests;
+pub use crate::reconcile::departure::{Departure, Permit};
 use crate::store::{RecordError, Versioned};
 use crate::supervisor::{RunningVm, VmState};
-use crate::systemd::{self, StopReason};
 use crate::task::{TaskContext, TaskFailure};
-use crate::telemetry::{self, LastFailure};
 
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 /// What systemd is asked to wait longer, each time that there is still something to wait for.
@@ -59,7 +60,7 @@ pub async fn leave(
     let mut told = None;
     loop {
         node.absence.reopen();
-        crate::leading::leave_if_drained(node, node.id).await;
+        leader_transfer::leave_if_drained(node, node.id).await;
         let here = here(node, &node.board.view().placements);
         // Nothing moves them, or stops them: what becomes of them is what HA was disarmed for.
         if !here.is_empty() && node.store.disarmed().await?.is_some() {
@@ -124,119 +125,6 @@ fn here(node: &Node, placements: &BTreeMap<Name, Versioned<Placement>>) -> BTree
     here
 }
 
-/// What the agent knows of its own departure.
-#[derive(Debug, Default)]
-pub struct Departure(std::sync::Mutex<State>);
-
-#[derive(Debug, Clone, Copy, Default)]
-struct State {
-    leaving: Option<AbsenceKind>,
-    closed: bool,
-    /// HA VMs that are being started.
-    starting: usize,
-    /// It has taken back the absence of its last life.
-    arrived: bool,
-    /// The guests that are being shut down with the machine.
-    suspended: Suspended,
-    /// The agent is ending: the departure cannot be called off.
-    is_final: bool,
-}
-
-#[derive(Debug, Clone, Copy, Default)]
-struct Suspended {
-    ha: bool,
-    without_ha: bool,
-}
-
-impl Departure {
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
-    /// The machine is to go down; `false`: it goes already.
-    pub fn begin(&self, kind: AbsenceKind) -> bool {
-        let mut state = self.state();
-        let begins = state.leaving.is_none();
-        if begins {
-            state.leaving = Some(kind);
-        }
-        begins
-    }
-
-    fn close(&self) {
-        self.state().closed = true;
-    }
-
-    fn reopen(&self) {
-        self.state().closed = false;
-    }
-
-    /// It does not go after all, or is back.
-    pub fn end(&self) {
-        let mut state = self.state();
-        if !state.is_final {
-            (state.leaving, state.closed, state.suspended) = (None, false, Suspended::default());
-        }
-    }
-
-    /// The agent is ending. A `node reboot` that fails from now on must not undo that.
-    pub(crate) fn make_final(&self) {
-        self.state().is_final = true;
-    }
-
-    /// These guests are shut down with the machine from now on.
-    pub(crate) fn suspend(&self, guests: Guests) {
-        match guests {
-            Guests::Ha => self.state().suspended.ha = true,
-            Guests::WithoutHa => self.state().suspended.without_ha = true,
-        }
-    }
-
-    /// Whether the reconciler must skip this step for a VM. A guest that is shut down with the machine
-    /// is not started, and its power-off is not recorded: that would keep it off after the next boot.
-    pub(crate) fn suspends(&self, step: Step, ha: bool) -> bool {
-        let suspended = self.state().suspended;
-        matches!(step, Step::Start | Step::MarkLost)
-            && if ha { suspended.ha } else { suspended.without_ha }
-    }
-
-    /// Its record says that it is here.
-    pub fn arrived(&self) {
-        self.state().arrived = true;
-    }
-
-    /// The machine is going down.
-    #[must_use]
-    pub fn is_leaving(&self) -> bool {
-        self.state().leaving.is_some()
-    }
-
-    /// To be held while an HA VM is started; `None`: none may be.
-    #[must_use]
-    pub fn permit(&self) -> Option<Permit<'_>> {
-        let mut state = self.state();
-        let may = state.arrived && !state.closed;
-        may.then(|| {
-            state.starting += 1;
-            Permit(self)
-        })
-    }
-
-    fn is_starting(&self) -> bool {
-        self.state().starting > 0
-    }
-}
-
-/// An HA VM is being started.
-#[derive(Debug)]
-pub struct Permit<'a>(&'a Departure);
-
-impl Drop for Permit<'_> {
-    fn drop(&mut self) {
-        self.0.state().starting -= 1;
-    }
-}
-
 /// What systemd is doing with this machine; `None`: it stays up, or is not systemd's.
 pub async fn machine_goes_down() -> Option<AbsenceKind> {
     match systemd::stop_reason().await {
@@ -298,7 +186,7 @@ fn names<'a>(names: impl Iterator<Item = &'a Name>) -> String {
 
 /// The machine does not go down after all. The guests that were `shut_down` for it start again.
 async fn stay(node: &Node, shut_down: &[Name]) {
-    if node.absence.state().is_final {
+    if node.absence.is_final() {
         return;
     }
     let here =
@@ -329,28 +217,4 @@ async fn go_down(kind: AbsenceKind) -> Result<(), String> {
     };
     let status = command.status().await.map_err(|error| format!("`{word}`: {error}"))?;
     if status.success() { Ok(()) } else { Err(format!("`{word}`: {status}")) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nothing_starts_before_it_has_arrived_or_after_it_is_clear() {
-        let departure = Departure::default();
-        let lets_start = || departure.permit().is_some();
-        assert!(!lets_start() && !departure.is_leaving());
-        departure.arrived();
-        assert!(lets_start() && !departure.is_starting());
-        assert!(departure.begin(AbsenceKind::Reboot));
-        assert!(!departure.begin(AbsenceKind::Shutdown), "it goes already");
-        assert!(lets_start() && departure.is_leaving(), "what moves in moves out again");
-        let under_way = departure.permit();
-        departure.close();
-        assert!(!lets_start() && departure.is_starting());
-        drop(under_way);
-        assert!(!departure.is_starting());
-        departure.end();
-        assert!(lets_start() && !departure.is_leaving());
-    }
 }

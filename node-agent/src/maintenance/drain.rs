@@ -10,10 +10,10 @@ use proto::record::Phase;
 use proto::{Name, NodeId};
 use tonic::Status;
 
-use crate::api::forward::Caller;
-use crate::api::{leader, status_of};
+use crate::access::Caller;
 use crate::ha::observe;
 use crate::node::Node;
+use crate::peers::status_of;
 use crate::store::BoardView;
 use crate::task::{TaskContext, TaskFailure};
 
@@ -195,7 +195,7 @@ fn stuck(here: &Here, told: &BTreeMap<Name, String>) -> TaskFailure {
 
 /// What the leader's last plan says about each VM.
 async fn reasons(node: &Node, caller: &Caller) -> Result<BTreeMap<Name, String>, Status> {
-    let report = match leader::ask(node, |channel| status_of(channel, caller)).await? {
+    let report = match node.peers().ask_leader(|channel| status_of(channel, caller)).await? {
         None => {
             let plan = node.leader.last_plan();
             plan.report.iter().map(|(name, report)| format!("{name}: {report}")).collect()

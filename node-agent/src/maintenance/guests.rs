@@ -15,8 +15,9 @@ use proto::Name;
 use proto::record::{Phase, Placement};
 use proto::v1::VmProcessEmpty;
 
-use crate::events::stamped;
 use crate::node::Node;
+use crate::reconcile::departure::Guests;
+use crate::store::events::stamped;
 use crate::supervisor::{ExitReason, RunningVm, Stop, VmError, VmState};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,19 +25,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const GUEST_AGENT_AFTER: Duration = Duration::from_secs(10);
 /// After the guests' time limit: for flushing disks, and for SIGKILL to take effect.
 const STOP_LIMIT: Duration = Duration::from_secs(30);
-
-/// Which guests to shut down.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Guests {
-    Ha,
-    WithoutHa,
-}
-
-impl Guests {
-    fn includes(self, ha: bool) -> bool {
-        ha == (self == Self::Ha)
-    }
-}
 
 /// Shuts all such guests down in parallel, including those whose start or arrival is under way, and
 /// returns their names. Takes at most `timing.guest_shutdown_ms` plus [`STOP_LIMIT`].

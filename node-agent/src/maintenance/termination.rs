@@ -9,8 +9,6 @@
 //! Leadership goes first: every node's lease depends on the leader, and a machine that shuts down is
 //! short of CPU time. Raft, the lease and the API keep running until all of this is done.
 
-pub(crate) mod guests;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,11 +18,12 @@ use proto::Name;
 use proto::documents::ClusterDocument;
 use proto::record::AbsenceKind;
 
-use self::guests::Guests;
-use crate::absence::{self, Left};
+use super::absence::{self, Left};
+use super::guests;
+use crate::host::systemd::{self, StopReason};
+use crate::host::telemetry::LastFailure;
 use crate::node::Node;
-use crate::systemd::{self, StopReason};
-use crate::telemetry::LastFailure;
+use crate::reconcile::departure::Guests;
 
 const TRANSFER_ATTEMPTS: usize = 5;
 const RETRY_PAUSE: Duration = Duration::from_millis(300);

@@ -11,10 +11,9 @@ use vmm_core::memory::fault::Userfault;
 use vmm_core::virtio::FencedLock;
 
 use super::{LocalFiles, Manifest, MigrationError, MovedDisk, PROTOCOL, cpu};
-use crate::address::host_port;
+use crate::host::address::host_port;
 use crate::network::check_bridge;
-use crate::reconcile::STORAGE_LIMIT;
-use crate::storage::{Arrival, Pools, StorageError, Transit};
+use crate::storage::{Arrival, Pools, STORAGE_LIMIT, StorageError, Transit};
 use crate::supervisor::{
     IncomingLaunch, Launch, Nic, Purpose, StartError, Stop, Supervisor, VmState, resolve,
 };

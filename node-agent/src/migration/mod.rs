@@ -225,3 +225,25 @@ pub enum MigrationError {
         migration_id: String,
     },
 }
+
+impl From<MigrationError> for Status {
+    fn from(error: MigrationError) -> Self {
+        let text = error.to_string();
+        match error {
+            MigrationError::Request(_) => Self::invalid_argument(text),
+            MigrationError::UnknownIncoming { .. } => Self::not_found(text),
+            MigrationError::Cancelled(_) => Self::cancelled(text),
+            MigrationError::Vm(_)
+            | MigrationError::State { .. }
+            | MigrationError::Target { .. }
+            | MigrationError::Failed { .. }
+            | MigrationError::Refused { .. }
+            | MigrationError::Lost { .. }
+            | MigrationError::Processor(_)
+            | MigrationError::StorageHangs(_)
+            | MigrationError::NoPostCopy(_)
+            | MigrationError::Resolve(_)
+            | MigrationError::Start(_) => Self::failed_precondition(text),
+        }
+    }
+}

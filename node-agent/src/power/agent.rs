@@ -14,8 +14,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::output::{KEPT_BYTES, is_unprintable, last_bytes};
 use super::process::{self, Ran};
-use super::said::{KEPT_BYTES, is_unprintable, last_bytes};
 
 /// Where distributions put fence agents.
 const FOLDERS: [&str; 3] = ["/usr/sbin", "/sbin", "/usr/local/sbin"];

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::said::KEPT_BYTES;
+use super::output::KEPT_BYTES;
 use super::test_agents::{Folder, LONG, agent, gone, plain, secret};
 use super::{Action, Agent, AgentError, Denied, OptionValue, Power, Programs};
 

@@ -23,18 +23,18 @@
 //! Source of the protocol: FenceAgentAPI, <https://github.com/ClusterLabs/fence-agents/blob/main/doc/FenceAgentAPI.md>.
 
 mod agent;
-mod brief;
 mod levels;
+mod output;
 mod process;
-mod said;
+mod summary;
 
 pub use agent::{Action, Agent, AgentError, Denied, OptionValue, Power, Programs};
-pub use brief::switched_on;
 pub use levels::{
     AgentFailure, AgentReport, Level, LevelFailure, LevelReport, Levels, LevelsError, NotOff,
     Outcome,
 };
-pub(crate) use said::is_unprintable;
+pub(crate) use output::is_unprintable;
+pub use summary::switched_on;
 
 #[cfg(test)]
 mod agent_tests;

@@ -22,7 +22,7 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use super::said::Tail;
+use super::output::Tail;
 
 /// How long output is still read after the program ended and its group was killed: what is there is
 /// read at once, so only a process that left the group can take this long.

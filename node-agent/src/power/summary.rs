@@ -1,7 +1,7 @@
 //! What is kept for people of what was done to a machine's power: which agents of which levels were asked,
 //! and what came of it.
 //!
-//! Never: an agent's own words. They may hold a secret in a form that nothing recognises (see [`super::said`]),
+//! Never: an agent's own words. They may hold a secret in a form that nothing recognises (see [`super::output`]),
 //! and what is kept is read by everybody who may look at the cluster. They are in this node's log.
 
 use std::fmt::Write;

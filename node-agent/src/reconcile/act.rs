@@ -5,11 +5,11 @@ use ha_manager::owner::{self, Ended, Step};
 use proto::Name;
 use proto::record::{EndProof, Phase, Placement, WaitCause};
 
+use super::readiness;
 use super::{Memory, launch, locks, resume, wait};
-use crate::clock::boottime_ns;
-use crate::events::stamped;
+use crate::host::clock::boottime_ns;
 use crate::node::Node;
-use crate::ready;
+use crate::store::events::stamped;
 use crate::store::{RecordError, Versioned, giving_to, json};
 use crate::supervisor::{ExitReason, Launch, RunningVm, StartError, Stop, VmError};
 
@@ -189,7 +189,7 @@ impl Acting<'_> {
         placement: &Placement,
     ) -> Result<Launch, wait::NotLaunched> {
         // Before `made`: without KVM there is no CPU model either.
-        if !self.node.config.node.witness && crate::hardware::kvm() == "none" {
+        if !self.node.config.node.witness && crate::host::hardware::kvm() == "none" {
             return Err(wait::NotLaunched::NoKvm(self.node.name()));
         }
         let read_ns = self.memory.fenced.of(self.vm, placement);
@@ -233,7 +233,7 @@ impl Acting<'_> {
 
     async fn mark_started(&self) -> Result<(), ActError> {
         let here = self.node.name();
-        let waits = ready::sign(self.node, self.vm).await?.is_some();
+        let waits = readiness::sign(self.node, self.vm).await?.is_some();
         let delay_ms = pass_after_ms(self.node.lease.timing(), EndProof::Watchdog);
         self.put_event(|placement| {
             let read_ns = self.memory.fenced.of(self.vm, placement);
@@ -333,7 +333,7 @@ impl Acting<'_> {
     /// An agent restart in the middle of a migration: the VM stays here.
     async fn settle_migration(&self) -> Result<(), ActError> {
         self.put(|placement| {
-            placement.phase = Phase::Started;
+            ha_manager::transition::abort_migration(placement);
             placement.note(stamped("the migration was interrupted; the VM runs on here"));
         })
         .await

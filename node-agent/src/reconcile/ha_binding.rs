@@ -17,16 +17,15 @@ use proto::Name;
 use proto::record::{Phase, Placement};
 use tonic::Status;
 
-use super::unknown_vm;
+use super::may_run;
 use crate::node::Node;
-use crate::reconcile::may_run;
-use crate::store::store_status;
+use crate::store::{store_status, unknown_vm};
 
 /// Has the node lease bind the process of a VM that runs here. The caller holds its job.
 ///
 /// # Errors
 /// `FAILED_PRECONDITION`, `UNAVAILABLE`: what is in the way. Its document cannot say `ha` now.
-pub(super) async fn begin(node: &Node, vm: &Name) -> Result<(), Status> {
+pub(crate) async fn begin(node: &Node, vm: &Name) -> Result<(), Status> {
     let placement = node.store.placement(vm).await?.ok_or_else(|| unknown_vm(vm))?.value;
     if placement.ha {
         return Ok(()); // it is bound

@@ -7,12 +7,9 @@ use proto::record::Placement;
 use proto::{CpuModel, Name, VmSpec, parse_image};
 
 use crate::node::Node;
-use crate::storage::{Pools, StorageError};
+use crate::storage::{Pools, STORAGE_LIMIT, StorageError};
 use crate::store::RecordError;
 use crate::supervisor::{CpuidLeaf, Launch, Purpose, ResolveError, resolve};
-
-/// What a VM's files may take to be looked at, and made. Storage behind a network may never answer.
-pub(crate) const STORAGE_LIMIT: Duration = Duration::from_secs(30);
 
 /// Why no launch description could be made.
 #[derive(Debug, thiserror::Error)]
@@ -83,7 +80,7 @@ pub async fn make_launch(
     // Each try would leave a thread blocked on it.
     let health = node.health.look();
     let mut used =
-        crate::vms::image_uses(&spec).filter_map(|it| Some(parse_image(&it.image).ok()?.0));
+        crate::storage::image_uses(&spec).filter_map(|it| Some(parse_image(&it.image).ok()?.0));
     if let Some(pool) = used.find(|pool| health.pools_lost.contains(pool)) {
         let reason = "it is not mounted or does not answer; see `clusterctl storage list`";
         return Err(ResolveError::from(StorageError::unavailable(pool, reason.to_owned())).into());
@@ -154,7 +151,8 @@ pub async fn may_run(node: &Node, placement: &Placement) -> Result<(), LaunchErr
 async fn baseline(node: &Node) -> Result<(Vec<CpuidLeaf>, Option<u64>), LaunchError> {
     let nodes = node.store.nodes(Consistency::Stale).await?;
     let records: Vec<_> = nodes.into_values().map(|record| record.value).collect();
-    crate::hardware::baseline(&records).map_err(|error| LaunchError::Baseline(error.to_string()))
+    crate::host::hardware::baseline(&records)
+        .map_err(|error| LaunchError::Baseline(error.to_string()))
 }
 
 #[cfg(test)]

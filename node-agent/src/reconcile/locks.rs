@@ -11,10 +11,11 @@ use proto::record::{EndProof, FencedWriter, Placement};
 use proto::{Generation, Name, VmId};
 use vmm_core::virtio::{FencedLock, Image, ImageError, LockHolder};
 
-use super::launch::{LaunchError, STORAGE_LIMIT, in_time};
+use super::launch::{LaunchError, in_time};
 use super::wait::NotLaunched;
-use crate::clock::boottime_ns;
+use crate::host::clock::boottime_ns;
 use crate::node::Node;
+use crate::storage::STORAGE_LIMIT;
 use crate::store::BoardView;
 use crate::supervisor::Launch;
 

@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(told(&running, |_| ()), [96]);
         assert!(told(&running, |placement| placement.owner = NodeId(2)).is_empty());
         assert!(told(&running, |placement| placement.generation = Generation(4)).is_empty());
-        assert!(told(&running, |placement| placement.phase = Phase::Stopping).is_empty());
+        assert!(told(&running, ha_manager::transition::begin_stop).is_empty());
         assert!(told(&running, |placement| placement.memory_bytes = 64 << 20).is_empty());
         running.memory_due = true;
         assert_eq!(told(&running, |placement| placement.memory_bytes = 64 << 20), [64]);

@@ -9,8 +9,15 @@
 //! Never: chooses a node, works on a VM whose job a task holds.
 
 mod act;
+pub(crate) mod departure;
+pub(crate) mod ha_binding;
 mod launch;
+pub mod liveness;
 mod locks;
+pub mod memory;
+pub mod migrated_disks;
+pub(crate) mod nfs;
+pub mod readiness;
 mod resume;
 mod turns;
 mod wait;
@@ -25,14 +32,12 @@ use proto::{Generation, Name, NodeId, Revision};
 use tokio::sync::mpsc;
 use turns::Turns;
 
-pub(crate) use launch::STORAGE_LIMIT;
 pub use launch::{LaunchError, make_launch, may_run};
 pub(crate) use locks::fenced_locks;
 
 use crate::node::Node;
 use crate::store::BoardView;
 use crate::supervisor::{ExitReason, RunningVm, VmExited};
-use crate::vms::end_ha;
 
 /// A process that the node lease binds although no placement says so for this long is let go of. Before that, the
 /// document that it was bound for may be on its way.
@@ -212,7 +217,7 @@ fn look(
         tokio::spawn(async move {
             let act = async {
                 match let_go {
-                    true => end_ha(&node, &name).await.map_err(act::ActError::from),
+                    true => ha_binding::end(&node, &name).await.map_err(act::ActError::from),
                     false => act::act(&node, &memory, &name, known, forget).await,
                 }
             };

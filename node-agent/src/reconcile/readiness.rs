@@ -12,8 +12,8 @@ use proto::record::{Phase, Placement};
 use proto::{Generation, LifeSign, Name, VmSpec};
 use tokio::net::TcpStream;
 
-use crate::events::stamped;
 use crate::node::Node;
+use crate::store::events::stamped;
 use crate::store::{RecordError, Versioned};
 
 const ASK_EVERY: Duration = Duration::from_secs(1);

@@ -4,10 +4,10 @@ use cluster::Consistency;
 use proto::record::{Placement, Resume, SnapshotRecord};
 use proto::{Name, keys};
 
-use super::launch::{LaunchError, STORAGE_LIMIT, in_time, may_run, spec_of};
+use super::launch::{LaunchError, in_time, may_run, spec_of};
 use crate::migration::Manifest;
 use crate::node::Node;
-use crate::storage::Pools;
+use crate::storage::{Pools, STORAGE_LIMIT};
 use crate::supervisor::{Launch, Purpose, ResolveError, resolve};
 
 /// As [`make_launch`](super::make_launch): the machine that the VM had then, with this node's files and bridges.

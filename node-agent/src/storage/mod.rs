@@ -18,6 +18,7 @@ mod sparse;
 mod transit;
 mod unfinished;
 mod usage;
+mod uses;
 mod variables;
 
 pub use import::{ImageInfo, Import};
@@ -26,6 +27,10 @@ pub use memory::MemoryCopy;
 pub use pool::{Pool, PoolUsage, Pools};
 pub use snapshot::{Copied, DiskCopy, DiskRestore};
 pub use transit::{Arrival, Transit};
+pub use uses::{ImageShared, ImageUse, check_sharing, image_uses};
+
+/// What a VM's files may take to be looked at, and made. Storage behind a network may never answer.
+pub(crate) const STORAGE_LIMIT: std::time::Duration = std::time::Duration::from_secs(30);
 pub(crate) use usage::usage;
 
 use std::fs::File;

@@ -2,7 +2,7 @@
 //!
 //! While that is under way, and right after it, the image on either side carries a mark: whose disk it is,
 //! and the generation that the VM has once it has moved. On a node that does not own the VM then, or before,
-//! the image is worth nothing. Who owns it only the placement says: see [`crate::transit`].
+//! the image is worth nothing. Who owns it only the placement says: see [`crate::reconcile::migrated_disks`].
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -8,7 +8,7 @@ use std::fmt;
 
 use proto::{Name, VmSpec};
 
-use crate::storage::ImageKind;
+use super::ImageKind;
 
 /// One use of an image by a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]

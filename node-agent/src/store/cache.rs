@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::records::decode;
 use super::{RecordError, Store, Versioned};
-use crate::telemetry::LastFailure;
+use crate::host::telemetry::LastFailure;
 
 /// All placements as of some revision.
 #[derive(Debug, Clone, Default)]

@@ -70,3 +70,8 @@ impl From<UpdateError> for Status {
         }
     }
 }
+
+/// The status of a VM that does not exist.
+pub(crate) fn unknown_vm(vm: &proto::Name) -> Status {
+    Status::not_found(format!("no VM `{vm}` in this cluster: see `clusterctl vm list`"))
+}

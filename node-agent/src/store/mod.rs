@@ -3,12 +3,14 @@
 //!
 //! Never: caches (the [`Board`] is a view kept by a watch, and says so), decides.
 
-mod board;
+mod cache;
 mod documents;
 mod error;
+pub mod events;
 mod records;
 
-pub use board::{Board, BoardView};
+pub use cache::{Board, BoardView};
+pub(crate) use error::unknown_vm;
 pub use error::{RecordError, UpdateError, store_status};
 pub(crate) use records::json;
 pub use records::{Store, Versioned, giving_to};

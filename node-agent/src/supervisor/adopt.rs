@@ -8,7 +8,7 @@ use super::process::ProcessHandle;
 use super::{
     Entry, ExitReason, Files, Live, RunningVm, StateFile, Supervisor, VmError, VmState, client,
 };
-use crate::clock;
+use crate::host::clock;
 
 impl Supervisor {
     /// Adopts every VM process that an earlier agent left: the state file's pid must have the

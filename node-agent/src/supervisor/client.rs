@@ -21,8 +21,8 @@ use tonic::{Response, Status};
 use vm_process::ExitRecord;
 
 use super::{ExitReason, LastSeen, Live, RunningVm, Stop, VmError, VmState};
-use crate::clock::boottime_ns;
-use crate::telemetry::LastFailure;
+use crate::host::clock::boottime_ns;
+use crate::host::telemetry::LastFailure;
 
 /// How long a healthy process takes at most to answer what needs no disk.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::test_strangers::Stranger;
 use super::{Files, Supervisor, SupervisorConfig};
-use crate::clock::boottime_ns;
+use crate::host::clock::boottime_ns;
 
 /// What a process was told of HA and its deadline, and whether the next agent would know of it then.
 type Word = (bool, Option<u64>, bool);

@@ -23,7 +23,7 @@ use vm_process::{ExitRecord, Folder, GO, ProcessLaunch, Startup};
 use super::process::ProcessHandle;
 use super::program::NoProgram;
 use super::{Entry, Files, Launch, Live, StateFile, Supervisor, VmError, cgroup, client};
-use crate::clock;
+use crate::host::clock;
 use crate::network::{NetworkError, ensure_bridge};
 
 /// User ids are spread over this many from `uid_base` on.

@@ -52,7 +52,7 @@ fn launch(name: &Name, ha: bool) -> Launch {
         nics: Vec::new(),
         cpuid: Vec::new(),
         arch_capabilities: None,
-        deadline_ns: ha.then(|| crate::clock::boottime_ns() + 60_000_000_000),
+        deadline_ns: ha.then(|| crate::host::clock::boottime_ns() + 60_000_000_000),
         incoming: None,
         saved: Vec::new(),
         fenced_locks: Vec::new(),
@@ -134,7 +134,7 @@ async fn too_late_in_the_lease_no_ha_vm_is_started() {
     config.binary = folder.path().join("none");
     let supervisor = Supervisor::new(config).unwrap().0;
     let name: Name = "web".parse().unwrap();
-    let in_ns = |ms: u64| crate::clock::boottime_ns() + ms * 1_000_000;
+    let in_ns = |ms: u64| crate::host::clock::boottime_ns() + ms * 1_000_000;
     let with = |ms| Launch { deadline_ns: Some(in_ns(ms)), ..launch(&name, true) };
     let refused = supervisor.start(with(1_900)).await;
     assert!(matches!(refused, Err(StartError::NoLease(_))), "{refused:?}");

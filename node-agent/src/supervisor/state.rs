@@ -214,7 +214,7 @@ mod tests {
             generation: Generation(3),
             pid: 42,
             start_time: 4242,
-            boot_id: crate::clock::boot_id(),
+            boot_id: crate::host::clock::boot_id(),
             ha: true,
             memory_bytes: 64 << 20,
             uid: Some(100_007),

@@ -8,7 +8,7 @@ use proto::{Generation, VmId};
 
 use super::process::ProcessHandle;
 use super::{Files, StateFile};
-use crate::clock;
+use crate::host::clock;
 
 /// Ended with the test, whatever becomes of that.
 pub(crate) struct Stranger {

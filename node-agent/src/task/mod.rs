@@ -6,8 +6,12 @@
 //!
 //! Never: decides what a task does, talks to the network.
 
+mod shutdowns;
 mod store;
+pub mod vm_lock;
 
+pub(crate) use shutdowns::Overrule;
+pub use shutdowns::Shutdowns;
 pub use store::{TaskContext, TaskFailure, TaskStore, parse_id};
 
 /// Ended tasks that are kept.

@@ -8,11 +8,11 @@ use tokio::sync::watch;
 
 /// What takes a shutdown's place.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Overrule {
+pub(crate) struct Overrule {
     /// Who asked for what, for the shutdown's task.
-    pub(super) why: String,
+    pub(crate) why: String,
     /// It ends the VM as well, so that nothing says meanwhile that the VM runs on.
-    pub(super) ends: bool,
+    pub(crate) ends: bool,
 }
 
 type Waiting = BTreeMap<Name, Vec<Arc<watch::Sender<Option<Overrule>>>>>;
@@ -29,14 +29,14 @@ impl Shutdowns {
     }
 
     /// A shutdown begins; it is under way until the returned value is dropped.
-    pub(super) fn begin(&self, vm: &Name) -> Shutdown {
+    pub(crate) fn begin(&self, vm: &Name) -> Shutdown {
         let overruled = Arc::new(watch::Sender::new(None));
         self.lock().entry(vm.clone()).or_default().push(overruled.clone());
         Shutdown { all: self.clone(), vm: vm.clone(), overruled }
     }
 
     /// Ends every shutdown of this VM; says how many there were.
-    pub(super) fn overrule(&self, vm: &Name, overrule: &Overrule) -> usize {
+    pub(crate) fn overrule(&self, vm: &Name, overrule: &Overrule) -> usize {
         let waiting = self.lock();
         let of_vm = waiting.get(vm).map(Vec::as_slice).unwrap_or_default();
         for shutdown in of_vm {
@@ -52,7 +52,7 @@ impl Shutdowns {
 
 /// One shutdown.
 #[derive(Debug)]
-pub(super) struct Shutdown {
+pub(crate) struct Shutdown {
     all: Shutdowns,
     vm: Name,
     overruled: Arc<watch::Sender<Option<Overrule>>>,
@@ -60,7 +60,7 @@ pub(super) struct Shutdown {
 
 impl Shutdown {
     /// Waits until something takes its place.
-    pub(super) async fn overruled(&self) -> Overrule {
+    pub(crate) async fn overruled(&self) -> Overrule {
         let mut watch = self.overruled.subscribe();
         let overrule = watch.wait_for(Option::is_some).await.ok().and_then(|told| told.clone());
         match overrule {

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
 use super::{KEPT_MAX, LOG_MAX};
-use crate::clock::unix_ms;
+use crate::host::clock::unix_ms;
 
 /// Numbers that one write of the mark reserves.
 const BLOCK: u64 = 64;

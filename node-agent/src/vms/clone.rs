@@ -11,7 +11,7 @@ use vmm_core::machine::VARIABLES_IMAGE;
 
 use super::copying::{Source, parse};
 use super::{image_uses, no_task};
-use crate::api::forward::Caller;
+use crate::access::Caller;
 use crate::node::Node;
 use crate::storage::{ImageKind, Pools};
 

@@ -17,7 +17,7 @@ use vmm_core::machine::VARIABLES_IMAGE;
 
 use super::snapshots::being_restored;
 use super::unknown_vm;
-use crate::clock::unix_ms;
+use crate::host::clock::unix_ms;
 use crate::migration::Manifest;
 use crate::node::Node;
 use crate::storage::{Copied, DiskCopy, MemoryCopy, Pools, StorageError};

@@ -11,7 +11,7 @@ use proto::{DiskSpec, Name, NodeId, Revision, ValidatedVmSpec, VmId, VmSpec, key
 use tonic::Status;
 
 use super::{ImageUse, image_uses, show, start};
-use crate::api::forward::{Caller, channel, unreachable};
+use crate::access::Caller;
 use crate::documents::{self, Refusal, Wanted};
 use crate::ha::{Snapshot, movable};
 use crate::node::Node;
@@ -168,8 +168,9 @@ pub(crate) async fn check_images(
         return Ok(checked.map_err(|e| Status::internal(format!("internal error: {e}")))??);
     }
     let request = caller.request(ListImagesRequest::default())?;
-    let answer = StorageClient::new(channel(node, owner)?).list_images(request).await;
-    let images = answer.map_err(|status| unreachable(node, owner, &status))?.into_inner().images;
+    let answer = StorageClient::new(node.peers().channel(owner)?).list_images(request).await;
+    let images =
+        answer.map_err(|status| node.peers().unreachable(owner, &status))?.into_inner().images;
     for (image, kind, made) in uses {
         let found = images.iter().find(|found| format!("{}/{}", found.pool, found.name) == image);
         match found {

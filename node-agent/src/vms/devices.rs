@@ -7,7 +7,7 @@
 //! what it is given  the document is committed, with the claim on a disk ─► it is plugged in
 //! ```
 //! Invariant: a VM has no disk that it has no claim on. Where a step fails, or an agent ends between two, the VM has
-//! less than its document says, until it is started anew. But memory it is given again: see `crate::memory`.
+//! less than its document says, until it is started anew. But memory it is given again: see `crate::reconcile::memory`.
 
 use std::sync::Arc;
 
@@ -19,11 +19,10 @@ use proto::{DiskSpec, Name, NicSpec, NodeId, VmSpec, keys};
 use tonic::Status;
 use vmm_core::virtio::Backing;
 
-use super::{bind, memory, unknown_vm};
-use crate::api::forward::{channel, unreachable};
-use crate::events::stamped;
+use super::{memory, unknown_vm};
 use crate::node::Node;
-use crate::reconcile::make_launch;
+use crate::reconcile::{ha_binding, make_launch};
+use crate::store::events::stamped;
 use crate::store::{json, store_status};
 use crate::supervisor::{Launch, Nic, VmError, mac_of};
 
@@ -202,8 +201,8 @@ pub(crate) async fn refit_at(
         Change::Committed { more_memory } => (None, more_memory),
     };
     let request = RefitRequest { vm: vm.to_string(), document, more_memory };
-    let answer = PeerClient::new(channel(node, owner)?).refit(request).await;
-    answer.map(drop).map_err(|status| unreachable(node, owner, &status))
+    let answer = PeerClient::new(node.peers().channel(owner)?).refit(request).await;
+    answer.map(drop).map_err(|status| node.peers().unreachable(owner, &status))
 }
 
 /// A change of a running VM's document.
@@ -230,7 +229,7 @@ pub(crate) async fn refit(node: &Node, vm: &Name, change: Change<'_>) -> Result<
     let document = match change {
         Change::Comes(document) => document,
         Change::Committed { more_memory } => {
-            let let_go = bind::end(node, vm).await;
+            let let_go = ha_binding::end(node, vm).await;
             let given = give(node, &has).await;
             let has_memory = if more_memory { memory::give(node, vm).await } else { Ok(()) };
             return given.and(has_memory).and(let_go);
@@ -246,7 +245,7 @@ pub(crate) async fn refit(node: &Node, vm: &Name, change: Change<'_>) -> Result<
         memory::take(node, &has, document.memory).await?;
     }
     if document.ha.enabled {
-        bind::begin(node, vm).await?;
+        ha_binding::begin(node, vm).await?;
     }
     for device in exchange.lost(&has) {
         node.supervisor.unplug(vm, &device).await.map_err(|error| refused(&error))?;

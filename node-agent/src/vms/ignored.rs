@@ -5,10 +5,10 @@ use proto::Name;
 use proto::record::{Ignored, Placement, Requested};
 use tonic::Status;
 
-use crate::api::forward::Caller;
-use crate::clock::unix_ms;
-use crate::events::stamped;
+use crate::access::Caller;
+use crate::host::clock::unix_ms;
 use crate::node::Node;
+use crate::store::events::stamped;
 
 /// Has HA leave a VM alone; again is fine.
 ///

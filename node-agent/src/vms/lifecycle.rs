@@ -4,20 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::FileChange;
-use ha_manager::requested::ask;
+use ha_manager::transition;
 use proto::record::{Phase, Placement, Requested};
 use proto::{Name, keys};
 use tonic::Status;
 
-use super::shutdowns::Overrule;
 use super::{no_task, stop_first, unknown_vm};
-use crate::api::forward::Caller;
+use crate::access::Caller;
 use crate::documents::{self, Refusal, Wanted};
-use crate::events::stamped;
-use crate::jobs::Job;
 use crate::node::Node;
+use crate::store::events::stamped;
 use crate::supervisor::{Stop, VmError};
-use crate::task::{TaskContext, TaskFailure};
+use crate::task::vm_lock::Job;
+use crate::task::{Overrule, TaskContext, TaskFailure};
 
 impl From<VmError> for TaskFailure {
     fn from(error: VmError) -> Self {
@@ -28,19 +27,6 @@ impl From<VmError> for TaskFailure {
 impl From<crate::store::UpdateError> for TaskFailure {
     fn from(error: crate::store::UpdateError) -> Self {
         Self::Failed(error.to_string())
-    }
-}
-
-/// Whether a process of the VM may be there to be stopped.
-fn runs(phase: Phase) -> bool {
-    match phase {
-        Phase::Starting
-        | Phase::Started
-        | Phase::Stopping
-        | Phase::Migrating { .. }
-        | Phase::Relocating { .. }
-        | Phase::Frozen => true,
-        Phase::Stopped | Phase::Recovering | Phase::Error | Phase::Unplaceable => false,
     }
 }
 
@@ -194,12 +180,8 @@ async fn end<E: Into<Ended>>(
         .store
         .update_placement(vm, |placement| {
             refuse_migrating(vm, placement.phase)?;
-            ask(placement, Requested::Stopped);
+            transition::begin_stop(placement);
             placement.note(stamped(&format!("stop asked by {user}")));
-            placement.phase = match runs(placement.phase) {
-                true => Phase::Stopping,
-                false => Phase::Stopped,
-            };
             Ok(())
         })
         .await?;
@@ -230,12 +212,10 @@ async fn end<E: Into<Ended>>(
                 return Ok(());
             }
             if still_runs {
-                placement.phase = Phase::Started;
-                ask(placement, Requested::Started);
+                transition::abort_stop(placement);
                 placement.note(stamped("it runs on"));
             } else {
-                placement.phase = Phase::Stopped;
-                placement.message = None;
+                transition::finish_stop(placement);
                 placement.note(stamped("stopped"));
             }
             Ok(())
@@ -254,7 +234,7 @@ fn running_here(node: &Node, vm: &Name, placement: &Placement) -> Result<(), Sta
     Err(Status::failed_precondition(format!(
         "VM `{vm}` is {}, not running{}",
         placement.phase.word(),
-        if runs(placement.phase) { " yet" } else { ": start it first" }
+        if transition::may_have_process(placement.phase) { " yet" } else { ": start it first" }
     )))
 }
 

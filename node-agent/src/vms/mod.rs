@@ -5,18 +5,14 @@
 //!
 //! Never: chooses a node by itself (`ha-manager` does).
 
-mod bind;
 mod clone;
 mod copying;
 mod create;
 mod devices;
 mod ignored;
-mod images;
 mod lifecycle;
-mod local_disks;
 mod memory;
 mod migrate;
-mod shutdowns;
 mod snapshots;
 mod start;
 mod view;
@@ -27,16 +23,14 @@ use cluster::Consistency;
 use proto::record::Phase;
 use proto::{Name, VmSpec, keys};
 
-pub(crate) use bind::end as end_ha;
 pub use clone::copy;
 pub use create::create;
 pub(crate) use create::{check_images, choose};
 pub(crate) use devices::{Change, Exchange, refit, refit_at};
 pub use ignored::{ignore, manage};
-pub use images::{ImageShared, ImageUse, check_sharing, image_uses};
 pub use lifecycle::{delete, pause, reset, resume, shutdown, stop};
+pub(crate) use migrate::target as migration_target;
 pub use migrate::{check_migration, migrate};
-pub use shutdowns::Shutdowns;
 pub(crate) use snapshots::being_restored;
 pub use snapshots::{
     create_snapshot, delete_snapshot, list_snapshots, restore_snapshot, snapshot_holder,
@@ -46,7 +40,9 @@ pub use start::start;
 pub use view::{list, show};
 
 use crate::node::Node;
-use crate::store::RecordError;
+pub use crate::storage::{ImageShared, ImageUse, check_sharing, image_uses};
+use crate::store::{RecordError, unknown_vm};
+pub use crate::task::Shutdowns;
 
 /// All VMs' documents.
 ///
@@ -59,11 +55,6 @@ pub async fn specs(node: &Node) -> Result<BTreeMap<Name, VmSpec>, RecordError> {
         Some((spec.name.clone(), spec.get().clone()))
     };
     Ok(range.kvs.iter().filter_map(spec).collect())
-}
-
-/// The status of a VM that does not exist.
-pub(crate) fn unknown_vm(vm: &Name) -> tonic::Status {
-    tonic::Status::not_found(format!("no VM `{vm}` in this cluster: see `clusterctl vm list`"))
 }
 
 /// Why something is not done to a VM that is not off, and what to do.

@@ -8,22 +8,20 @@
 use std::sync::Arc;
 
 use cluster::{Consistency, Txn};
-use ha_manager::requested::ask;
-use proto::record::{
-    Phase, Placement, Requested, Resume, SnapshotDisk, SnapshotMemory, SnapshotRecord,
-};
+use ha_manager::transition;
+use proto::record::{Phase, Placement, Resume, SnapshotDisk, SnapshotMemory, SnapshotRecord};
 use proto::v1::{self, VmSnapshot};
 use proto::{Name, NodeId, keys};
 use tonic::Status;
 
 use super::copying::{Source, blocking, busy, parse};
 use super::{image_uses, no_task, stop_first, unknown_vm};
-use crate::api::forward::Caller;
-use crate::clock::unix_ms;
-use crate::events::stamped;
+use crate::access::Caller;
+use crate::host::clock::unix_ms;
 use crate::migration::Manifest;
 use crate::node::Node;
 use crate::storage::Pools;
+use crate::store::events::stamped;
 use crate::store::{RecordError, json};
 use crate::task::{TaskContext, TaskFailure};
 
@@ -294,12 +292,7 @@ async fn restore(
     node.store
         .update_placement(vm, |placement| {
             stopped(node, vm, placement)?;
-            // Whoever reads the disks meanwhile, at another node, notices.
-            placement.generation = placement.generation.next();
-            placement.phase = Phase::Stopped;
-            ask(placement, Requested::Stopped);
-            placement.lock = Some(lock.clone());
-            placement.resume = None;
+            transition::begin_restore(placement, &lock);
             placement.note(stamped(&format!("back to snapshot {snapshot}, asked by {user}")));
             Ok(())
         })
@@ -326,10 +319,7 @@ async fn restore(
     })?;
     node.store
         .update_placement(vm, |placement| {
-            if placement.lock.as_ref() == Some(&lock) {
-                placement.lock = None;
-                placement.resume.clone_from(&resume);
-            }
+            transition::finish_restore(placement, &lock, resume.as_ref());
             Ok(())
         })
         .await?;

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Txn;
-use ha_manager::requested::ask;
-use ha_manager::{Admitted, Policy, StartDenied, admit, owner};
-use proto::record::{Phase, Placement, Requested, WaitCause};
+use ha_manager::transition::{self, NotStartable};
+use ha_manager::{Admitted, Policy, StartDenied, admit};
+use proto::record::{Phase, Placement, WaitCause};
 use proto::{Name, NodeId, Revision, keys};
 use tonic::Status;
 
 use super::snapshots::being_restored;
 use super::{no_task, unknown_vm};
-use crate::api::forward::Caller;
-use crate::events::stamped;
+use crate::access::Caller;
 use crate::ha::{hear_out, observe};
+use crate::host::telemetry::LastFailure;
 use crate::node::Node;
+use crate::store::events::stamped;
 use crate::store::{BoardView, Versioned, giving_to};
 use crate::task::{TaskContext, TaskFailure};
-use crate::telemetry::LastFailure;
 
 /// Starts a VM that runs nowhere; gives the task's id.
 ///
@@ -72,16 +72,14 @@ fn startable(vm: &Name, placement: &Placement, owner: &str) -> Result<(), String
     if let Some(snapshot) = placement.restoring() {
         return Err(being_restored(vm, snapshot));
     }
-    match placement.phase {
-        Phase::Stopped | Phase::Error | Phase::Unplaceable | Phase::Recovering => Ok(()),
-        Phase::Frozen => Err(format!(
+    match transition::check_startable(placement.phase) {
+        Ok(()) => Ok(()),
+        Err(NotStartable::Frozen) => Err(format!(
             "VM `{vm}` is frozen while {owner} is down as planned: it starts when that is back"
         )),
-        Phase::Started | Phase::Migrating { .. } | Phase::Relocating { .. } => {
-            Err(format!("VM `{vm}` already runs on {owner}"))
-        }
-        Phase::Starting => Err(format!("VM `{vm}` is being started on {owner}")),
-        Phase::Stopping => {
+        Err(NotStartable::Running) => Err(format!("VM `{vm}` already runs on {owner}")),
+        Err(NotStartable::Starting) => Err(format!("VM `{vm}` is being started on {owner}")),
+        Err(NotStartable::Stopping) => {
             Err(format!("VM `{vm}` is being stopped on {owner}; start it when it is stopped"))
         }
     }
@@ -100,15 +98,7 @@ async fn request(
             vm,
             |placement| {
                 startable(vm, placement, &node.name_of(placement.owner))?;
-                placement.owner = to;
-                placement.generation = placement.generation.next();
-                placement.phase = Phase::Starting;
-                ask(placement, Requested::Started);
-                owner::forget_failures(placement);
-                placement.home = None;
-                placement.disks_failed = None;
-                placement.retry_at_unix_ms = None;
-                placement.message = None;
+                transition::start(placement, to);
                 placement.note(stamped(&format!("start on {to_name} asked by {}", caller.user)));
                 Ok(())
             },
@@ -201,6 +191,7 @@ async fn wait(
 
 #[cfg(test)]
 mod tests {
+    use ha_manager::owner;
     use proto::VmId;
 
     use super::*;

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::migrate::resident_bytes;
 use super::unknown_vm;
-use crate::clock::unix_ms;
+use crate::host::clock::unix_ms;
 use crate::node::Node;
 use crate::store::{RecordError, Versioned};
 use crate::supervisor::VmState;

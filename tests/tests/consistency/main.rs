@@ -153,7 +153,7 @@ fn no_seed_shows_an_anomaly() {
 }
 
 /// Members forget what they voted for and what they had, while leaders and voters change: as
-/// `cluster/src/rebuild.rs` argues, that loses nothing.
+/// `cluster/src/recovery/rebuild.rs` argues, that loses nothing.
 #[test]
 fn no_seed_with_members_that_are_rebuilt_shows_an_anomaly() {
     let first = number("HOLDFAST_FIRST_SEED", 1);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use ha_manager::Timing;
 
 use crate::config::Watchdog as Choice;
-use crate::watchdog::{self, Candidate, Watchdog, WatchdogError};
+use crate::host::watchdog::{self, Candidate, Watchdog, WatchdogError};
 
 /// How long a new member waits for `modprobe softdog`. A later device is still picked up.
 const LOAD_LIMIT: Duration = Duration::from_secs(10);

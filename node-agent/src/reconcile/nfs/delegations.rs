@@ -21,9 +21,8 @@ use proto::{Name, NodeId, VmSpec, parse_image};
 use vmm_core::virtio::{is_on_nfs, open_undelegated};
 
 use crate::node::Node;
-use crate::storage::Pool;
+use crate::storage::{Pool, image_uses};
 use crate::store::RecordError;
-use crate::vms::image_uses;
 
 const RECALL_EVERY: Duration = Duration::from_secs(10);
 

@@ -13,10 +13,12 @@ use proto::documents::StorageDocument;
 use proto::{Revision, keys};
 
 use crate::config::Config;
+use crate::host::systemd;
 use crate::node::Node;
 use crate::storage::nfs::{Mounts, Wanted};
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
+const MOUNT_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps the cluster's `nfs` pools mounted, for the agent's life. Needs no quorum.
 pub(crate) async fn keep_mounted(node: Arc<Node>) {
@@ -43,6 +45,22 @@ pub(crate) async fn keep_mounted(node: Arc<Node>) {
             () = keep => {}
             () = changed(&node, revision) => {}
         }
+    }
+}
+
+/// Has systemd mount unreachable pools again, for the agent's life: it tries an fstab entry once, and
+/// the server may boot later than the node.
+pub(crate) async fn retry_failed_mounts(node: Arc<Node>) {
+    while systemd::is_running() {
+        tokio::time::sleep(MOUNT_RETRY_INTERVAL).await;
+        let health = node.health.look();
+        if health.pools_lost.is_empty() {
+            continue;
+        }
+        let Ok(pools) = node.store.pools(Consistency::Stale).await else { continue };
+        let lost = pools.into_iter().filter(|pool| health.pools_lost.contains(&pool.name));
+        let paths: Vec<String> = lost.map(|pool| pool.path).collect();
+        systemd::start_failed_mounts(&paths).await;
     }
 }
 

@@ -13,7 +13,7 @@ use vmm_core::virtio::Qcow2Header;
 use crate::migration::{LocalFiles, MovedDisk};
 use crate::node::Node;
 use crate::storage::{Pools, Transit};
-use crate::store::Versioned;
+use crate::store::{Versioned, unknown_vm};
 use crate::supervisor::Launch;
 use crate::task::TaskContext;
 
@@ -54,7 +54,7 @@ impl LocalDisks {
         }
         let refuse = |error: &dyn std::error::Error| Status::failed_precondition(error.to_string());
         let launch = node.supervisor.launch_of(vm).await.map_err(|error| refuse(&error))?;
-        let process = node.supervisor.get(vm).ok_or_else(|| super::unknown_vm(vm))?;
+        let process = node.supervisor.get(vm).ok_or_else(|| unknown_vm(vm))?;
         let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
         let found = tokio::task::spawn_blocking(move || Self::find(&launch, &pools, process.pid));
         let found = found.await.map_err(|error| Status::internal(error.to_string()))??;
@@ -75,7 +75,7 @@ impl LocalDisks {
         let Some(format) = self.format else { return Ok(None) };
         let refuse = |why: String| Status::failed_precondition(format!("VM `{vm}` {why}"));
         let present = node.store.document(vm, Consistency::Linearizable).await?;
-        let present = present.ok_or_else(|| super::unknown_vm(vm))?;
+        let present = present.ok_or_else(|| unknown_vm(vm))?;
         let images: Vec<&str> = self.disks.iter().map(|disk| disk.image.as_str()).collect();
         let Some(value) = with_format(&present.value, &images, format).map_err(refuse)? else {
             return Ok(None);

@@ -4,10 +4,15 @@
 //! A VM with disks in a local pool moves when a person says so, with its disks. It never moves so by itself:
 //! that can take hours. Nor does it run without all of its memory (post-copy), unless a person says so.
 
+mod commit;
+mod local_disks;
+pub(crate) mod target;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster::{Cluster, Consistency, StoreError, Txn, TxnOutcome};
+use cluster::{Consistency, Txn};
+use ha_manager::transition::{self, MovedBy};
 use ha_manager::{Denied, Mobility, NoPlace, check_target, owner, place};
 use proto::record::{Phase, Placement};
 use proto::v1::peer_client::PeerClient;
@@ -15,21 +20,20 @@ use proto::v1::{MigrateVmRequest, MigrationCheck, MigrationDone, MigrationProgre
 use proto::{CpuModel, Name, NodeId, VmSpec, keys};
 use tonic::Status;
 
+use self::local_disks::LocalDisks;
 use super::create::unknown_node;
-use super::local_disks::LocalDisks;
 use super::{no_task, unknown_vm};
-use crate::api::forward::{Caller, channel, unreachable};
-use crate::events::{plain, stamped};
+use crate::access::Caller;
 use crate::ha::{HA_USER, Snapshot, observe};
 use crate::migration::{
     CommitOutcome, MigrationError, Moved, Rest, SourceOptions, ask_target, run_source,
 };
 use crate::node::Node;
 use crate::storage::Transit;
+use crate::store::events::{plain, stamped};
 use crate::store::{Versioned, giving_to, json};
 use crate::supervisor::VmState;
 use crate::task::{TaskContext, TaskFailure};
-use crate::telemetry::LastFailure;
 
 /// More than any pause takes, milliseconds: a day.
 const FORCED_DOWNTIME_MS: u64 = 86_400_000;
@@ -71,7 +75,7 @@ pub async fn check_migration(
 ) -> Result<MigrationCheck, Status> {
     let target = find_target(node, caller, vm, request).await?;
     let disks = LocalDisks::of(node, vm, &request.disk_format).await?.files();
-    let mut peer = PeerClient::new(channel(node, target)?);
+    let mut peer = PeerClient::new(node.peers().channel(target)?);
     let (post_copy, _) = post_copy(request);
     let checked = ask_target(&node.supervisor, vm, &mut peer, node.id, &disks, post_copy).await;
     let checks = checked.map_err(|error| reached(node, target, error))?;
@@ -208,11 +212,8 @@ async fn run(
                 if placement.owner != node.id || placement.phase != Phase::Started {
                     return Err(format!("VM `{vm}` is {} now", placement.phase.word()));
                 }
-                placement.phase = Phase::Migrating { target };
-                if user != HA_USER {
-                    // A person's wish takes the place of where HA would have brought it back to.
-                    placement.home = None;
-                }
+                let moved_by = if user == HA_USER { MovedBy::Ha } else { MovedBy::User };
+                transition::begin_migration(placement, target, moved_by);
                 placement.note(stamped(&format!("migration {from} → {to} asked by {by}")));
                 Ok(())
             },
@@ -341,7 +342,9 @@ async fn copy(
     (user, request): (&str, &MigrateVmRequest),
     disks: &LocalDisks,
 ) -> Result<Moved, MigrationError> {
-    let channel = channel(node, target)
+    let channel = node
+        .peers()
+        .channel(target)
         .map_err(|status| MigrationError::Target { name: vm.clone(), status })?;
     let peer = PeerClient::new(channel);
     let (downtime_limit_ms, bandwidth_limit_mib_s, compress) = wanted(node, request).await;
@@ -388,7 +391,7 @@ async fn copy(
                 .if_revision(key.clone(), revision)
                 .put(key, json(&committed))
                 .named(format!("migrate-{id}"), 1);
-            commit(&cluster, &node, &vm, txn, &committed).await
+            commit::commit(&cluster, &node, &vm, txn, &committed).await
         }
     };
     let mut report = reporter(task);
@@ -402,7 +405,7 @@ async fn copy(
 fn reached(node: &Node, target: NodeId, error: MigrationError) -> MigrationError {
     match error {
         MigrationError::Target { name, status } => {
-            MigrationError::Target { name, status: unreachable(node, target, &status) }
+            MigrationError::Target { name, status: node.peers().unreachable(target, &status) }
         }
         error => error,
     }
@@ -440,83 +443,6 @@ fn line(now: &MigrationProgress) -> String {
     )
 }
 
-/// The commit: asks until the outcome is known. The VM stays paused meanwhile, as it must: whether
-/// it is this node's or the target's is not known.
-async fn commit(
-    cluster: &Cluster,
-    node: &Node,
-    vm: &Name,
-    txn: Txn,
-    committed: &Placement,
-) -> CommitOutcome {
-    // What is sent to a leader that has fallen silent may be written or not, and nobody knows before a majority is back.
-    // A read that fails leaves no such doubt.
-    let missed_ms = 2 * node.lease.timing().heartbeat_interval_ms();
-    if node.lease.age_ms().is_none_or(|age_ms| age_ms > missed_ms)
-        && let Err(error) = cluster.get(&keys::placement(vm), Consistency::Linearizable).await
-    {
-        return CommitOutcome::Refused(error.to_string());
-    }
-    let (mut may_be_written, mut failure) = (false, LastFailure::default());
-    loop {
-        let why = match cluster.txn(txn.clone()).await {
-            Ok(TxnOutcome::Committed { .. }) => {
-                return CommitOutcome::Committed(committed.generation);
-            }
-            // It can no longer be written; what is written tells whose the VM is.
-            Ok(TxnOutcome::Conflict { .. }) | Err(StoreError::Forgotten { .. }) => {
-                match node.store.placement(vm).await {
-                    Ok(present) => {
-                        return settled(present.map(|p| p.value).as_ref(), committed, node.id);
-                    }
-                    Err(error) => format!("the outcome cannot be read yet: {error}"),
-                }
-            }
-            Err(StoreError::Invalid(why) | StoreError::TooLarge(why)) => {
-                return CommitOutcome::Refused(why);
-            }
-            // Nothing of it is in any log: the VM can go on here.
-            Err(
-                error @ (StoreError::NoQuorum { .. }
-                | StoreError::DiskFull { .. }
-                | StoreError::NoSpace { .. }),
-            ) if !may_be_written => {
-                return CommitOutcome::Refused(error.to_string());
-            }
-            Err(error) => {
-                may_be_written = true;
-                error.to_string()
-            }
-        };
-        if failure.note(&why) {
-            tracing::warn!(%vm, "committing the migration: {why}; asking until the outcome is known");
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-}
-
-/// What became of a commit that can no longer be written, by the placement that was read after.
-/// Anything but this node's VM at the old generation must not run on here.
-fn settled(present: Option<&Placement>, committed: &Placement, me: NodeId) -> CommitOutcome {
-    let Some(present) = present.filter(|present| present.vm_id == committed.vm_id) else {
-        return CommitOutcome::Gone("the VM was deleted meanwhile".to_owned());
-    };
-    if present.owner == committed.owner && present.generation == committed.generation {
-        return CommitOutcome::Committed(committed.generation);
-    }
-    if present.owner == me && present.generation.next() == committed.generation {
-        return CommitOutcome::Refused(
-            "its placement or its document was changed meanwhile, or the target was fenced"
-                .to_owned(),
-        );
-    }
-    CommitOutcome::Gone(format!(
-        "it was taken from this node meanwhile (it is {}, generation {})",
-        present.phase.word(),
-        present.generation
-    ))
-}
-
 /// After a failure before the commit: the phase goes back to started, with what happened. If that
 /// cannot be written now, the reconciler does it.
 async fn settle(
@@ -527,7 +453,7 @@ async fn settle(
     why: &str,
 ) {
     let mut placement = migrating.value.clone();
-    placement.phase = Phase::Started;
+    transition::abort_migration(&mut placement);
     placement.note(stamped(&format!("migration failed: {why}")));
     match node.store.put_placement_at(vm, migrating.revision, &placement).await {
         Ok(true) => {}
@@ -547,23 +473,9 @@ async fn settle(
 
 #[cfg(test)]
 mod tests {
-    use proto::record::Requested;
-    use proto::{Generation, VmId};
+    use proto::VmId;
 
     use super::*;
-
-    const ME: NodeId = NodeId(1);
-    const TARGET: NodeId = NodeId(2);
-
-    fn placement(owner: NodeId, generation: u64, phase: Phase) -> Placement {
-        Placement {
-            generation: Generation(generation),
-            phase,
-            requested: Requested::Started,
-            ha: true,
-            ..Placement::new(VmId(uuid::Uuid::from_u128(7)), owner)
-        }
-    }
 
     #[test]
     fn events_say_who_moved_the_vm_and_why() {
@@ -572,9 +484,14 @@ mod tests {
         let long = asked_by("ann", &"why\x1b\n".repeat(1_000));
         assert!(long.len() <= "ann: ".len() + REASON_BYTES_MAX, "{long}");
         assert!(long.starts_with("ann: why why") && !long.contains('\x1b'), "{long}");
-        let mut moved = placement(ME, 4, Phase::Migrating { target: TARGET });
+        let target = NodeId(2);
+        let mut moved = Placement {
+            generation: proto::Generation(4),
+            phase: Phase::Migrating { target },
+            ..Placement::new(VmId(uuid::Uuid::from_u128(7)), NodeId(1))
+        };
         let by = asked_by(HA_USER, "node1 is drained");
-        let event = owner::committed(&mut moved, TARGET, "node1", "node2", &by);
+        let event = owner::committed(&mut moved, target, "node1", "node2", &by);
         assert_eq!(event, "migrated from node1 to node2 by HA: node1 is drained; generation 5");
     }
 
@@ -605,27 +522,5 @@ mod tests {
         }
         assert_eq!(asks(true, OnTimeout::Unspecified), (true, Some(0)), "it is not slowed down");
         assert_eq!(asks(false, OnTimeout::PostCopy), (true, Some(80)), "as the last resort");
-    }
-
-    #[test]
-    fn after_a_conflict_the_vm_runs_on_here_only_as_this_nodes_at_the_old_generation() {
-        let committed = placement(TARGET, 5, Phase::Started);
-        let after = |present: Option<&Placement>| settled(present, &committed, ME);
-        // The answer was lost, and a repetition met its own effect.
-        assert_eq!(after(Some(&committed)), CommitOutcome::Committed(Generation(5)));
-        let mine = placement(ME, 4, Phase::Migrating { target: TARGET });
-        assert!(matches!(after(Some(&mine)), CommitOutcome::Refused(_)));
-        // This node was fenced; the target was fenced right after the commit; started elsewhere.
-        let mut another = placement(ME, 4, Phase::Started);
-        another.vm_id = VmId(uuid::Uuid::from_u128(8));
-        for gone in [
-            placement(ME, 5, Phase::Recovering),
-            placement(TARGET, 6, Phase::Recovering),
-            placement(NodeId(3), 6, Phase::Starting),
-            another,
-        ] {
-            assert!(matches!(after(Some(&gone)), CommitOutcome::Gone(_)), "{gone:?}");
-        }
-        assert!(matches!(after(None), CommitOutcome::Gone(_)));
     }
 }

@@ -1,0 +1,11 @@
+//! The machine that the agent runs on: clocks, addresses, hardware, KVM, the watchdog, systemd and logs.
+//!
+//! Nothing here knows the cluster.
+
+pub(crate) mod address;
+pub mod clock;
+pub mod hardware;
+pub(crate) mod kvm;
+pub(crate) mod systemd;
+pub mod telemetry;
+pub mod watchdog;

@@ -1,0 +1,98 @@
+//! Requests to other nodes. Any node accepts any request and forwards it to the node that can answer:
+//! a VM's owner, a task's node, or the leader.
+
+mod leader;
+
+use std::time::Duration;
+
+use cluster::Cluster;
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use proto::NodeId;
+use proto::v1::ha_client::HaClient;
+use proto::v1::{HaStatus, HaStatusRequest};
+use tonic::transport::Channel;
+use tonic::{Response, Status, Streaming};
+
+use crate::access::Caller;
+
+/// The other members, as this node reaches them. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Peers {
+    cluster: Cluster,
+    /// This node.
+    id: NodeId,
+    /// How long a request waits for a leader.
+    quorum_wait: Duration,
+}
+
+impl Peers {
+    pub(crate) fn new(cluster: Cluster, id: NodeId, quorum_wait: Duration) -> Self {
+        Self { cluster, id, quorum_wait }
+    }
+
+    /// The name of a member, or its id if it was removed.
+    pub(crate) fn name_of(&self, node: NodeId) -> String {
+        let member = self.cluster.members().into_iter().find(|member| member.node_id == node);
+        member.map_or_else(|| format!("node id {node}"), |member| member.name)
+    }
+
+    fn own_name(&self) -> String {
+        self.cluster.node_name().borrow().clone()
+    }
+
+    /// A channel to another node. Fails with `UNAVAILABLE` if that node is no longer a member.
+    pub(crate) fn channel(&self, to: NodeId) -> Result<Channel, Status> {
+        self.cluster.peer_channel(to).map_err(|error| Status::unavailable(error.to_string()))
+    }
+
+    /// A separate connection, for a stream that a client reads at its own pace. Unread data fills the
+    /// HTTP/2 window of the whole connection, and the cluster's own requests would wait behind it.
+    pub(crate) fn own_channel(&self, to: NodeId) -> Result<Channel, Status> {
+        self.cluster.own_peer_channel(to).map_err(|error| Status::unavailable(error.to_string()))
+    }
+
+    /// The error for a cluster without a leader.
+    pub(crate) fn no_quorum(&self) -> Status {
+        let voters = self.cluster.members().iter().filter(|member| member.voter).count();
+        Status::unavailable(format!(
+            "no quorum: no leader among the {voters} voters answers node {}; the cluster accepts no \
+             changes until a majority of them is up and connected (see `clusterctl cluster status`)",
+            self.own_name()
+        ))
+    }
+
+    /// The error of a forwarded call, with the node's name if the transport failed.
+    pub(crate) fn unreachable(&self, to: NodeId, status: &Status) -> Status {
+        if is_transport_error(status) {
+            return Status::unavailable(format!(
+                "node {} does not answer; look at `clusterctl node list`",
+                self.name_of(to)
+            ));
+        }
+        status.clone()
+    }
+
+    /// Relays another node's stream until it ends or the connection breaks.
+    pub(crate) fn relayed<T: Send + 'static>(
+        self,
+        from: NodeId,
+        answers: Streaming<T>,
+    ) -> BoxStream<'static, Result<T, Status>> {
+        answers.map(move |answer| answer.map_err(|status| self.unreachable(from, &status))).boxed()
+    }
+}
+
+/// Whether a forwarded call failed in transit. A status that the other node sent has no source.
+pub(crate) fn is_transport_error(status: &Status) -> bool {
+    let is_empty = status.code() == tonic::Code::Unavailable && status.message().is_empty();
+    is_empty || std::error::Error::source(status).is_some()
+}
+
+/// Another node's answer, as the leader.
+pub(crate) async fn status_of(
+    channel: Channel,
+    caller: &Caller,
+) -> Result<Response<HaStatus>, Status> {
+    HaClient::new(channel).status(caller.request(HaStatusRequest {})?).await
+}
