@@ -8,7 +8,6 @@ use proto::v1::{
 };
 use tonic::{Response, Status};
 
-use super::leader;
 use crate::access::Caller;
 use crate::ha::agents::{Askers, ask_here};
 use crate::ha::checks::check;
