@@ -1,6 +1,9 @@
 //! What the architecture forbids, checked on the sources: dependency directions, the purity of the
 //! cores, versions in one place, no stray files. Each rule carries its reason.
 
+#[path = "tidy/layers.rs"]
+mod layers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -74,7 +77,17 @@ const EFFECTS: &[&str] = &[
     "thread::spawn",
 ];
 
-const BANS: [Ban; 11] = [
+const BANS: [Ban; 13] = [
+    Ban {
+        folder: "node-agent/src",
+        words: &[".phase = ", "placement.requested = "],
+        reason: "ha-manager owns the changes of a VM's state",
+    },
+    Ban {
+        folder: "ha-manager/simulator/src",
+        words: &["placement.owner = ", "placement.generation = ", "placement.requested = "],
+        reason: "the simulator changes a VM's state with the functions that the agent calls",
+    },
     Ban {
         folder: "ha-manager/src",
         words: CLOCK_AND_CHANCE,

@@ -1,0 +1,137 @@
+//! No module imports from a layer above its own. Each crate's `src/lib.rs` describes its layers.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::{assert_none, code, read, root, rust_files};
+
+/// From the top down.
+type Layers = &'static [&'static [&'static str]];
+
+const AGENT: Layers = &[
+    &["agent", "api"],
+    &["vms", "documents", "maintenance", "check"],
+    &["reconcile", "ha", "lease", "health", "node"],
+    &["migration", "supervisor", "peers", "access", "task", "store"],
+    &["storage", "network", "power", "host", "config"],
+];
+
+const CLUSTER: Layers = &[
+    &["tree"],
+    &["recovery"],
+    &["open"],
+    &["cluster"],
+    &["service"],
+    &["membership"],
+    &["pki"],
+    &["node"],
+    &["consensus"],
+    &["tls"],
+    &["identity"],
+    &["storage"],
+    &["machine"],
+    &["config"],
+    &["host"],
+    &["json", "error", "types"],
+];
+
+const MOST_LOOSE_FILES: usize = 10;
+
+/// The top-level names that a source file reaches through `crate::` or a chain of `super::`. `depth` is how many
+/// modules lie between the file and the crate's root. Comments and the test module do not count.
+fn imports(source: &str, depth: usize) -> BTreeSet<String> {
+    let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or(source);
+    let text = product.lines().map(code).collect::<Vec<_>>().join(" ");
+    let name = |path: &str| -> String {
+        path.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()
+    };
+    let mut names = BTreeSet::new();
+    for prefix in ["crate::".to_owned(), "super::".repeat(depth)] {
+        for path in text.split(&prefix).skip(1) {
+            let Some(group) = path.strip_prefix('{') else {
+                names.insert(name(path));
+                continue;
+            };
+            names.insert(name(group));
+            let mut nesting = 0;
+            for (at, letter) in group.char_indices() {
+                match letter {
+                    '{' => nesting += 1,
+                    '}' if nesting == 0 => break,
+                    '}' => nesting -= 1,
+                    ',' if nesting == 0 => drop(names.insert(name(&group[at + 1..]))),
+                    _ => {}
+                }
+            }
+        }
+    }
+    names
+}
+
+fn upward_imports(sources: &Path, layers: Layers) -> Vec<String> {
+    let layer_of = |module: &str| layers.iter().position(|layer| layer.contains(&module));
+    let mut problems = Vec::new();
+    for file in rust_files(sources) {
+        let path = file.strip_prefix(sources).expect("it was found there").with_extension("");
+        let parts: Vec<&str> = path.iter().filter_map(|part| part.to_str()).collect();
+        let is_test = |part: &&str| part.ends_with("tests") || part.starts_with("test_");
+        if ["lib", "main", "bin"].contains(&parts[0]) || parts.iter().any(is_test) {
+            continue;
+        }
+        let Some(own) = layer_of(parts[0]) else {
+            problems.push(format!("{} is in no layer", path.display()));
+            continue;
+        };
+        let depth = parts.iter().filter(|part| **part != "mod").count();
+        for name in imports(&read(&file), depth) {
+            if layer_of(&name).is_some_and(|other| other < own) {
+                problems.push(format!("{} imports {name}", path.display()));
+            }
+        }
+    }
+    problems
+}
+
+#[test]
+fn no_import_points_upward() {
+    for (name, layers) in [("node-agent", AGENT), ("cluster", CLUSTER)] {
+        let problems = upward_imports(&root().join(name).join("src"), layers);
+        assert_none(&problems, &format!("upward imports in {name}"));
+    }
+}
+
+/// A released path such as `crate::drain` would hide an upward import.
+#[test]
+fn the_agent_does_not_use_its_own_aliases() {
+    let mut problems = Vec::new();
+    let modules = AGENT.concat();
+    for file in rust_files(&root().join("node-agent/src")) {
+        let source = read(&file);
+        let paths = source.lines().flat_map(|line| code(line).split("crate::").skip(1));
+        let aliases = paths.filter(|path| {
+            !modules.iter().any(|module| {
+                let rest = path.strip_prefix(module);
+                rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_alphanumeric()))
+            }) && !path.starts_with('{')
+        });
+        problems.extend(aliases.map(|path| format!("{}: crate::{path}", file.display())));
+    }
+    assert_none(&problems, "paths that do not begin with a module of a layer");
+}
+
+#[test]
+fn few_files_lie_loose() {
+    for name in ["node-agent", "cluster", "proto"] {
+        let sources = root().join(name).join("src");
+        let files = rust_files(&sources);
+        let loose: Vec<_> = files.iter().filter(|file| file.parent() == Some(&sources)).collect();
+        assert!(loose.len() <= MOST_LOOSE_FILES, "{loose:#?}");
+    }
+}
+
+#[test]
+fn imports_are_found_in_every_form() {
+    let source = "use crate::a::B;\nuse crate::{b::{x, y}, c};\nsuper::super::d::f(); super::z();\n\
+                  // crate::e\n#[cfg(test)]\nmod tests {\n use crate::f;\n}";
+    assert_eq!(imports(source, 2), ["a", "b", "c", "d"].map(str::to_owned).into());
+}
