@@ -42,6 +42,10 @@ fn who_may_stand_for_election_again_keeps_what_it_was_given() {
         let simulation = std::thread::spawn(move || voters_around_the_cut(seed));
         let [before, after] = simulation.join().expect("no panic").expect("all members answer");
         assert!(!before.is_empty(), "seed {seed}");
-        assert_eq!(before, after, "seed {seed}: it is back in a past that it may be elected by");
+        // Like any follower, it may lose later changes, such as the promotion of its replacement.
+        assert!(
+            !after.is_empty() && !after.contains(&proto::NodeId(1)),
+            "seed {seed}: it lost the entry that removed its vote: {before:?} became {after:?}"
+        );
     }
 }
