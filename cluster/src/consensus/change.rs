@@ -324,6 +324,14 @@ pub(crate) async fn transfer(
 ) -> Forwarded {
     let until = Instant::now() + limit;
     let mut metrics = current_metrics(raft);
+    // From the trigger on nobody renews leases, and openraft tells the heir only once. So connect first,
+    // and make the checks below on the state after that wait.
+    if leads(&metrics)
+        && let Ok(likely) = heir(&metrics, to, within)
+    {
+        let _ = tokio::time::timeout(limit / 3, peers.connect(likely)).await;
+        metrics = current_metrics(raft);
+    }
     while leads(&metrics) && !settled(&metrics) {
         if until.saturating_duration_since(Instant::now()) < limit / 2 {
             let why = "the voters are being changed, and that comes to no end; look at `clusterctl cluster status`";
@@ -342,8 +350,6 @@ pub(crate) async fn transfer(
         Ok(heir) => heir,
         Err(why) => return Forwarded::Refused(why),
     };
-    // From the trigger on nobody renews leases, and openraft tells the heir only once: connect first.
-    let _ = tokio::time::timeout(limit / 2, peers.connect(heir)).await;
     let asked = tokio::time::timeout_at(until, raft.trigger().transfer_leader(heir)).await;
     if let Ok(Err(error)) = asked {
         return Forwarded::Unavailable(error.to_string());
