@@ -21,7 +21,7 @@ pub use nfs::{NfsShare, NfsVersion};
 pub use node::{FencingAgent, FencingLevel, NodeDocument};
 pub use path::{DocumentPath, PATH_MAX, PathKind, PathRefused, SEGMENT_MAX, classify};
 pub use rules::{RuleKind, RuleSpec, RulesDocument, WEIGHT_MAX};
-pub use storage::{PoolKind, PoolSpec, StorageDocument};
+pub use storage::{PoolCapabilities, PoolKind, PoolSpec, StorageDocument};
 pub use vm::{
     BootSpec, CMDLINE_MAX, CPUS_MAX, CloudInitSpec, CpuModel, DiskCache, DiskFormat, DiskSpec,
     HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, ValidatedVmSpec, VmSpec, parse_mac,

@@ -51,7 +51,14 @@ impl PoolSpec {
     pub fn nfs_share(&self) -> Option<NfsShare> {
         let (server, export) = (self.server.clone()?, self.export.clone()?);
         let version = self.nfs_version.unwrap_or_default();
-        (self.kind == PoolKind::Nfs).then_some(NfsShare { server, export, version })
+        self.takes_nfs_keys().then_some(NfsShare { server, export, version })
+    }
+
+    fn takes_nfs_keys(&self) -> bool {
+        match self.kind {
+            PoolKind::Nfs => true,
+            PoolKind::LocalDir | PoolKind::SharedDir => false,
+        }
     }
 
     fn check_nfs_keys(&self, faults: &mut Faults) {
@@ -60,7 +67,7 @@ impl PoolSpec {
             ("export", self.export.is_some(), true),
             ("nfs_version", self.nfs_version.is_some(), false),
         ];
-        let is_nfs = self.kind == PoolKind::Nfs;
+        let is_nfs = self.takes_nfs_keys();
         for (key, present, required) in keys {
             if is_nfs && required && !present {
                 faults.within("kind", |faults| faults.add(format!("an NFS pool needs `{key}`")));
@@ -84,14 +91,32 @@ pub enum PoolKind {
     Nfs,
 }
 
+/// What a kind of pool can do. Ask this instead of comparing kinds: a new kind then has to state
+/// its answers in [`PoolKind::capabilities`] before the code compiles.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PoolCapabilities {
+    /// All nodes see the same volumes. Otherwise each node has its own.
+    pub shared: bool,
+    /// The agents mount the pool at its path. Otherwise the operator provides the directory.
+    pub managed_mount: bool,
+}
+
 impl PoolKind {
+    /// What pools of this kind can do.
+    #[must_use]
+    pub fn capabilities(self) -> PoolCapabilities {
+        match self {
+            Self::LocalDir => PoolCapabilities { shared: false, managed_mount: false },
+            Self::SharedDir => PoolCapabilities { shared: true, managed_mount: false },
+            Self::Nfs => PoolCapabilities { shared: true, managed_mount: true },
+        }
+    }
+
     /// Whether all nodes see the same files.
     #[must_use]
     pub fn is_shared(self) -> bool {
-        match self {
-            Self::LocalDir => false,
-            Self::SharedDir | Self::Nfs => true,
-        }
+        self.capabilities().shared
     }
 
     /// The word in the document.
@@ -124,7 +149,7 @@ impl StorageDocument {
     /// A mount would hide a pool below it, and without the mount that pool would fill the mount point.
     fn check_nfs(&self, name: &Name, pool: &PoolSpec, faults: &mut Faults) {
         pool.check_nfs_keys(faults);
-        if pool.kind != PoolKind::Nfs {
+        if !pool.kind.capabilities().managed_mount {
             return;
         }
         let path = Path::new(&pool.path);
