@@ -10,7 +10,7 @@
 //! | Operations | [`vms`], [`documents`], `maintenance`, `check` |
 //! | Control loops | [`reconcile`], [`ha`], [`lease`], [`health`], and [`node`], their shared state |
 //! | Services | [`migration`], [`supervisor`], `peers`, [`access`], [`task`], [`store`] |
-//! | Drivers | [`storage`], [`network`], [`power`], `host`, [`config`] |
+//! | Drivers | [`storage`], [`network`], [`power`], `host`, [`config`], and [`failure`], the error of operations |
 //!
 //! Architecture invariants:
 //! - This is the only crate that knows `cluster`, `ha-manager` and `vmm-core`. A VM's process knows `vmm-core` alone.
@@ -25,6 +25,7 @@ pub mod api;
 mod check;
 pub mod config;
 pub mod documents;
+pub mod failure;
 pub mod ha;
 pub mod health;
 mod host;

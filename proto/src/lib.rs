@@ -2,7 +2,7 @@
 //!
 //! | Source | Public path | Contents |
 //! | --- | --- | --- |
-//! | `rpc/` | [`v1`], [`methods`] | code generated from `proto/holdfast/v1/*.proto` |
+//! | `rpc/` | [`v1`], [`methods`], [`Reason`] | code generated from `proto/holdfast/v1/*.proto`; reason codes |
 //! | `values/` | crate root | IDs, names, revisions, sizes, time spans, probes, image references |
 //! | `documents/` | [`documents`] | the TOML documents that users write, and their parser |
 //! | `schema/` | [`schema`] | the macro that declares a document's fields, checks and help |
@@ -31,7 +31,7 @@ pub use documents::{
 };
 pub use formats::config_backup as backup;
 pub use mounts::{NfsMount, TREE_TYPE, nfs_mounts, tree_mounts};
-pub use rpc::{methods, v1};
+pub use rpc::{Reason, methods, v1};
 pub use values::{
     ByteSize, Generation, InvalidImage, InvalidLifeSign, InvalidName, InvalidSize, InvalidTimeSpan,
     LifeSign, Name, NodeId, Revision, TimeSpan, VM_OVERHEAD_BYTES, VmId, parse_image,

@@ -6,13 +6,16 @@
 //!
 //! Never: decides what a task does, talks to the network.
 
+mod error;
 mod shutdowns;
 mod store;
 pub mod vm_lock;
 
+pub use error::TaskFailure;
+pub(crate) use error::{TaskError, TaskResult};
 pub(crate) use shutdowns::Overrule;
 pub use shutdowns::Shutdowns;
-pub use store::{TaskContext, TaskFailure, TaskStore, parse_id};
+pub use store::{TaskContext, TaskStore, parse_id};
 
 /// Ended tasks that are kept.
 pub const KEPT_MAX: usize = 500;

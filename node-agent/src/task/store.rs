@@ -4,41 +4,19 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use futures::StreamExt as _;
+use futures::{StreamExt as _, TryFutureExt as _};
 use proto::v1::{Task, TaskProgress, TaskUpdate, task_update};
-use proto::{Name, NodeId};
+use proto::{Name, NodeId, Reason};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
-use super::{KEPT_MAX, LOG_MAX};
+use super::{KEPT_MAX, LOG_MAX, TaskError, TaskFailure, TaskResult};
+use crate::failure::Failure;
 use crate::host::clock::unix_ms;
 
 /// Numbers that one write of the mark reserves.
 const BLOCK: u64 = 64;
-
-/// Why a task did not do what it was for.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TaskFailure {
-    /// It failed: what, why, what to do.
-    #[error("{0}")]
-    Failed(String),
-    /// It was cancelled, and everything is as before.
-    #[error("cancelled")]
-    Cancelled,
-    /// Something else that was asked for took its place: who and what. Ends as cancelled, too.
-    #[error("cancelled: {0}")]
-    Overruled(String),
-}
-
-impl From<tonic::Status> for TaskFailure {
-    fn from(status: tonic::Status) -> Self {
-        match status.code() {
-            tonic::Code::Cancelled => Self::Cancelled,
-            _ => Self::Failed(status.message().to_owned()),
-        }
-    }
-}
 
 /// This node's tasks. Clones are handles on the same store.
 #[derive(Debug, Clone)]
@@ -123,7 +101,26 @@ impl TaskStore {
         })
     }
 
-    /// Runs `work` as a task and gives its id at once. `user` is who asked.
+    /// Runs `work` as a task and returns its ID at once. `user` is who asked.
+    pub(crate) fn start<F, Fut>(
+        &self,
+        kind: &str,
+        subject: &str,
+        user: &str,
+        work: F,
+    ) -> Result<String, Failure>
+    where
+        F: FnOnce(TaskContext) -> Fut,
+        Fut: Future<Output = TaskResult> + Send + 'static,
+    {
+        let context = self.begin(kind, subject, user).map_err(|error| {
+            let cause = format!("cannot write the task counter in the data folder: {error}");
+            Failure::new(Reason::Internal, cause)
+        })?;
+        Ok(self.run(context.clone(), [kind, subject, user], work(context)))
+    }
+
+    /// The released form of `start`. A task that fails here has the reason `unknown`.
     ///
     /// # Errors
     /// If no number can be had because the data folder cannot be written.
@@ -139,23 +136,32 @@ impl TaskStore {
         Fut: Future<Output = Result<Option<serde_json::Value>, TaskFailure>> + Send + 'static,
     {
         let context = self.begin(kind, subject, user)?;
+        let work = work(context.clone()).map_err(TaskError::from);
+        Ok(self.run(context, [kind, subject, user], work))
+    }
+
+    fn run(
+        &self,
+        context: TaskContext,
+        [kind, subject, user]: [&str; 3],
+        work: impl Future<Output = TaskResult> + Send + 'static,
+    ) -> String {
         let id = context.id.clone();
         let span = tracing::info_span!("task", id = %id, kind, subject, user);
         let store = self.clone();
-        let work = work(context.clone());
         tokio::spawn(
             async move {
                 // A panic in the work ends the task as failed instead of leaving it running for ever.
                 let outcome = match tokio::spawn(work.in_current_span()).await {
                     Ok(outcome) => outcome,
-                    Err(error) => Err(TaskFailure::Failed(format!("internal error: {error}"))),
+                    Err(error) => Err(TaskError::Failed(error.into())),
                 };
                 context.end(outcome);
                 store.trim();
             }
             .instrument(span),
         );
-        Ok(id)
+        id
     }
 
     fn begin(&self, kind: &str, subject: &str, user: &str) -> std::io::Result<TaskContext> {
@@ -328,7 +334,7 @@ impl TaskContext {
         &self.entry.cancel
     }
 
-    fn end(&self, outcome: Result<Option<serde_json::Value>, TaskFailure>) {
+    fn end(&self, outcome: TaskResult) {
         match &outcome {
             Ok(_) => tracing::info!(task = %self.id, "done"),
             Err(failure) => tracing::warn!(task = %self.id, "{failure}"),
@@ -341,13 +347,18 @@ impl TaskContext {
                     task.state = "done".to_owned();
                     task.result = result.map(|value| value.to_string()).unwrap_or_default();
                 }
-                Err(TaskFailure::Failed(error)) => {
+                Err(TaskError::Failed(failure)) => {
                     task.state = "failed".to_owned();
-                    task.error = error;
+                    task.reason = failure.reason().to_string();
+                    task.error = failure.to_string();
                 }
-                Err(TaskFailure::Cancelled) => task.state = "cancelled".to_owned(),
-                Err(TaskFailure::Overruled(why)) => {
+                Err(TaskError::Cancelled) => {
                     task.state = "cancelled".to_owned();
+                    task.reason = Reason::Cancelled.to_string();
+                }
+                Err(TaskError::Overruled(why)) => {
+                    task.state = "cancelled".to_owned();
+                    task.reason = Reason::Cancelled.to_string();
                     task.error = why;
                 }
             }
@@ -422,6 +433,24 @@ mod tests {
         assert!(store.cancel(&cancelled).is_some());
         assert_eq!(store.wait(&cancelled).await.unwrap().state, "cancelled");
         assert!(store.get("4-1").is_none() && store.get("x").is_none());
+    }
+
+    #[tokio::test]
+    async fn a_task_that_does_not_complete_has_a_reason() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = store(&dir);
+        let busy = Failure::new(Reason::VmBusy, "busy").with_remedy("wait");
+        let cases: [(TaskResult, [&str; 3]); 4] = [
+            (Ok(None), ["done", "", ""]),
+            (Err(busy.into()), ["failed", "vm-busy", "busy: wait"]),
+            (Err(Failure::new(Reason::Cancelled, "x").into()), ["cancelled", "cancelled", ""]),
+            (Err(TaskError::Overruled("stop".into())), ["cancelled", "cancelled", "stop"]),
+        ];
+        for (outcome, expected) in cases {
+            let id = store.start("a", "s", "u", |_| async { outcome }).unwrap();
+            let task = store.wait(&id).await.unwrap();
+            assert_eq!([task.state, task.reason, task.error], expected);
+        }
     }
 
     fn panic_for_test() -> TaskFailure {

@@ -18,18 +18,6 @@ use crate::supervisor::{Stop, VmError};
 use crate::task::vm_lock::Job;
 use crate::task::{Overrule, TaskContext, TaskFailure};
 
-impl From<VmError> for TaskFailure {
-    fn from(error: VmError) -> Self {
-        Self::Failed(error.to_string())
-    }
-}
-
-impl From<crate::store::UpdateError> for TaskFailure {
-    fn from(error: crate::store::UpdateError) -> Self {
-        Self::Failed(error.to_string())
-    }
-}
-
 async fn placement(node: &Node, vm: &Name) -> Result<Placement, Status> {
     let placement = node.store.placement(vm).await?;
     Ok(placement.ok_or_else(|| unknown_vm(vm))?.value)

@@ -13,7 +13,7 @@ const AGENT: Layers = &[
     &["vms", "documents", "maintenance", "check"],
     &["reconcile", "ha", "lease", "health", "node"],
     &["migration", "supervisor", "peers", "access", "task", "store"],
-    &["storage", "network", "power", "host", "config"],
+    &["storage", "network", "power", "host", "config", "failure"],
 ];
 
 const CLUSTER: Layers = &[
