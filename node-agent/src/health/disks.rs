@@ -6,13 +6,13 @@
 //! once it is back.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use proto::Name;
 use proto::record::PoolRecord;
 use proto::v1::{DiskFault, FailingDisk};
 
+use crate::storage::Pool;
 use crate::supervisor::VmDisks;
 
 /// Errors with less time between them are one failure; it is over after so long without one.
@@ -144,10 +144,7 @@ fn fault(
 
 /// The pool that a file is in, and what it is called there, as `pool/name`.
 fn image_of<'a>(path: &str, pools: &'a [PoolRecord]) -> Option<(&'a PoolRecord, String)> {
-    let below = pools.iter().filter_map(|pool| {
-        let name = Path::new(path).strip_prefix(&pool.path).ok()?.to_str()?;
-        Some((pool, name))
-    });
+    let below = pools.iter().filter_map(|pool| Some((pool, Pool::image_at(pool, path)?)));
     // One pool's folder may be in another's.
     let (pool, name) = below.min_by_key(|(_, name)| name.len())?;
     Some((pool, format!("{}/{name}", pool.name)))

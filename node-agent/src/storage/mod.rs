@@ -1,31 +1,24 @@
-//! Storage pools: folders that hold images (kernels, initramfs, firmware, disks).
+//! Storage pools and the images in them: kernels, initramfs, firmware, disks.
 //!
-//! Owns the files of the pools and their safety: a path never leaves its pool, an image appears
-//! whole or not at all, and a folder that is not the pool it stands for (an unmounted share) is
-//! noticed before anything is made in it. Knows nothing of VMs or of who may write a disk.
+//! The rest of the agent uses [`Pools`] and [`Pool`], which call the pool's driver. `driver.rs` has
+//! the interface; `directory/` and `nfs/` implement it. Nothing here decides who may write a disk.
 //!
 //! Blocking; call it from a blocking thread.
 
-mod disk;
-mod import;
+mod directory;
+mod driver;
 mod kind;
-mod memory;
 pub(crate) mod nfs;
 mod pool;
-mod qcow2;
-mod snapshot;
-mod sparse;
+mod pools;
 mod transit;
-mod unfinished;
 mod usage;
 mod uses;
-mod variables;
 
-pub use import::{ImageInfo, Import};
+pub use directory::{Copied, DiskCopy, DiskRestore, ImageInfo, Import, MemoryCopy};
 pub use kind::{Content, ImageKind, UnknownKind};
-pub use memory::MemoryCopy;
-pub use pool::{Pool, PoolUsage, Pools};
-pub use snapshot::{Copied, DiskCopy, DiskRestore};
+pub use pool::{Pool, PoolUsage};
+pub use pools::Pools;
 pub use transit::{Arrival, Transit};
 pub use uses::{ImageShared, ImageUse, check_sharing, image_uses};
 
@@ -33,25 +26,9 @@ pub use uses::{ImageShared, ImageUse, check_sharing, image_uses};
 pub(crate) const STORAGE_LIMIT: std::time::Duration = std::time::Duration::from_secs(30);
 pub(crate) use usage::usage;
 
-use std::fs::File;
-use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use proto::Name;
-use vmm_core::virtio::open_undelegated;
-
-/// Opens a file of a pool for reading. Unlike [`File::open`] it takes no NFS delegation, which would block
-/// other nodes if this one died.
-fn open_file(path: &Path) -> std::io::Result<File> {
-    open_undelegated(File::options().read(true), path)
-}
-
-/// As [`std::fs::read`], by [`open_file`].
-fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
-    let mut content = Vec::new();
-    open_file(path)?.read_to_end(&mut content)?;
-    Ok(content)
-}
 
 /// Why something in a pool failed.
 #[derive(Debug, thiserror::Error)]

@@ -8,12 +8,13 @@ mod command;
 mod create;
 mod mounts;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use proto::NodeId;
 use proto::record::PoolRecord;
 use vm_process::jail::NFS_DISK_GROUP;
 use vmm_core::virtio::is_on_nfs;
@@ -22,6 +23,8 @@ pub(crate) use create::create_pool;
 pub(crate) use mounts::{Mounts, Wanted};
 
 use super::StorageError;
+use super::directory::{self, MARKER, SharedDir, checked_path, open_marked, read_marker};
+use super::driver::{StorageDriver, Volumes};
 
 /// Pools are mounted below this directory unless they name a path.
 pub(crate) const MOUNT_ROOT: &str = "/mnt/holdfast";
@@ -33,8 +36,55 @@ fn failures() -> MutexGuard<'static, BTreeMap<PathBuf, String>> {
     FAILURES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// A shared directory that is usable only while the agent has it mounted.
+#[derive(Debug)]
+pub(super) struct Nfs;
+
+impl StorageDriver for Nfs {
+    fn check_exists(&self, record: &PoolRecord) -> Result<(), StorageError> {
+        SharedDir.check_exists(record)
+    }
+
+    fn initialise(&self, record: &PoolRecord) -> Result<Arc<dyn Volumes>, StorageError> {
+        checked_path(&record.path)?;
+        require_mounted(record)?;
+        SharedDir.initialise(record)
+    }
+
+    fn open(&self, record: &PoolRecord) -> Result<Arc<dyn Volumes>, StorageError> {
+        let path = checked_path(&record.path)?;
+        open_marked(record, path, nfs_marker(record)?)
+    }
+
+    fn probe(&self, record: &PoolRecord) -> Result<(), StorageError> {
+        directory::probe(self, record)
+    }
+
+    fn volume_at<'a>(&self, record: &PoolRecord, path: &'a str) -> Option<&'a str> {
+        SharedDir.volume_at(record, path)
+    }
+
+    fn eligible_nodes(&self, _: &PoolRecord, _: &str, _: NodeId) -> Option<BTreeSet<NodeId>> {
+        None
+    }
+}
+
+/// The marker of an `nfs` pool, which is unavailable without one.
+fn nfs_marker(record: &PoolRecord) -> Result<String, StorageError> {
+    require_mounted(record)?;
+    let reason = match read_marker(Path::new(&record.path)) {
+        Ok(Some(name)) => return Ok(name),
+        Ok(None) => format!(
+            "the export at {} has no file {MARKER}: check that the server has mounted the file system that it exports",
+            record.path
+        ),
+        Err(error) => format!("{error}: check the export on the server"),
+    };
+    Err(StorageError::unavailable(record.name.clone(), reason))
+}
+
 /// Fails unless the pool is safely mounted. Does not contact the server.
-pub(super) fn require_mounted(record: &PoolRecord) -> Result<(), StorageError> {
+fn require_mounted(record: &PoolRecord) -> Result<(), StorageError> {
     let path = Path::new(&record.path);
     let checked = match mount_options(path) {
         Some(options) => check_options(path, &options),

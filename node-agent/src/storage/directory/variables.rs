@@ -4,40 +4,34 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use proto::parse_image;
+use super::Directory;
+use crate::storage::driver::Volumes;
+use crate::storage::{ImageKind, StorageError};
 
-use super::{ImageKind, Pool, Pools, StorageError};
-
-impl Pools {
-    /// The path of an image with UEFI variables, made as a copy of `template` if it is not there.
-    ///
-    /// # Errors
-    /// [`StorageError::OtherVariables`] if it has another size, those of [`Pools::open`], or the system's.
-    pub fn ensure_variables(&self, image: &str, template: &Path) -> Result<PathBuf, StorageError> {
-        let (pool, name) = parse_image(image)?;
-        let pool = self.open(&pool)?;
-        let new = fs::read(template).map_err(StorageError::io("reading", template))?;
-        let path = match pool.existing(name) {
-            Err(StorageError::MissingImage { .. }) => pool.create_variables(name, &new)?,
-            known => known?,
-        };
-        let found = fs::metadata(&path).map_err(StorageError::io("reading", &path))?;
-        let (found_bytes, wanted_bytes) = (found.len(), new.len() as u64);
-        if found_bytes != wanted_bytes {
-            let image = image.to_owned();
-            return Err(StorageError::OtherVariables { image, path, found_bytes, wanted_bytes });
-        }
-        Ok(path)
+pub(super) fn ensure(
+    pool: &Directory,
+    name: &str,
+    template: &Path,
+) -> Result<PathBuf, StorageError> {
+    let new = fs::read(template).map_err(StorageError::io("reading", template))?;
+    let path = match pool.existing(name) {
+        Err(StorageError::MissingImage { .. }) => create(pool, name, &new)?,
+        known => known?,
+    };
+    let found = fs::metadata(&path).map_err(StorageError::io("reading", &path))?;
+    let (found_bytes, wanted_bytes) = (found.len(), new.len() as u64);
+    if found_bytes != wanted_bytes {
+        let image = pool.reference(name);
+        return Err(StorageError::OtherVariables { image, path, found_bytes, wanted_bytes });
     }
+    Ok(path)
 }
 
-impl Pool {
-    fn create_variables(&self, image: &str, content: &[u8]) -> Result<PathBuf, StorageError> {
-        let mut import = self.import(image, None)?;
-        import.write(content)?;
-        import.publish(ImageKind::Disk, String::new())?;
-        self.existing(image)
-    }
+fn create(pool: &Directory, image: &str, content: &[u8]) -> Result<PathBuf, StorageError> {
+    let mut import = pool.import(image, None)?;
+    import.write(content)?;
+    import.publish(ImageKind::Disk, String::new())?;
+    pool.existing(image)
 }
 
 #[cfg(test)]
@@ -45,6 +39,7 @@ mod tests {
     use proto::record::{PoolKind, PoolRecord};
 
     use super::*;
+    use crate::storage::Pools;
 
     #[test]
     fn they_begin_as_the_firmwares_own_and_stay_the_vms() {

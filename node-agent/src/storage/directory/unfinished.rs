@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use vmm_core::virtio::open_undelegated;
 
-use super::StorageError;
-use super::pool::{Pool, sync_folder};
+use super::{Directory, sync_folder};
+use crate::storage::StorageError;
 
 /// In each pool: where snapshots are.
 pub(super) const FOLDER: &str = ".snapshots";
 
 /// Where a snapshot's file is that belongs to an image.
-pub(super) fn snapshot_path(pool: &Pool, image: &str, tag: &str) -> PathBuf {
+pub(super) fn snapshot_path(pool: &Directory, image: &str, tag: &str) -> PathBuf {
     pool.folder().join(FOLDER).join(format!("{image}@{tag}"))
 }
 
@@ -35,7 +35,7 @@ pub(super) struct Unfinished {
 impl Unfinished {
     /// Makes the file of an image and a tag. `flags`: of open(2), where the file system takes them.
     pub(super) fn create(
-        pool: &Pool,
+        pool: &Directory,
         image: &str,
         tag: &str,
         flags: i32,

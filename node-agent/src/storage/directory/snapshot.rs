@@ -14,12 +14,12 @@ use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::fstatvfs;
 use nix::unistd::{Whence, lseek64};
-use proto::parse_image;
 use vmm_core::virtio::{Image, open_undelegated};
 
-use super::pool::Pool;
 use super::unfinished::{Unfinished, hidden, snapshot_path};
-use super::{ImageKind, Import, Pools, StorageError, open_file, sparse};
+use super::{Directory, Import, MemoryCopy, memory, open_file, sparse};
+use crate::storage::driver::{Snapshots, Volumes};
+use crate::storage::{ImageKind, StorageError};
 
 /// Bytes copied at once.
 const PIECE: u64 = 1 << 20;
@@ -53,44 +53,38 @@ enum Becomes {
     Image(Box<Import>, ImageKind),
 }
 
-impl Pools {
-    /// Begins to copy a disk.
-    ///
-    /// # Errors
-    /// [`StorageError::NotAFile`] of a device, or the system's.
-    pub fn begin_copy(&self, image: &str, tag: &str) -> Result<DiskCopy, StorageError> {
-        let (pool, name) = parse_image(image)?;
-        DiskCopy::begin(&self.open(&pool)?, name, tag)
+impl Snapshots for Directory {
+    fn begin_copy(&self, name: &str, tag: &str) -> Result<DiskCopy, StorageError> {
+        DiskCopy::begin(self, name, tag)
     }
 
-    /// Begins to copy a disk to a new image in a pool. `kind` is what its VM uses it as: what is on it is its guest's.
-    ///
-    /// # Errors
-    /// [`StorageError::Exists`], [`StorageError::NotAFile`] of a device, or the system's.
-    pub fn begin_clone(
+    fn open_disk(&self, image: &str) -> Result<(File, u64), StorageError> {
+        let path = self.existing(image)?;
+        let disk = open_file(&path).map_err(StorageError::io("opening", &path))?;
+        let found = disk.metadata().map_err(StorageError::io("reading", &path))?;
+        if !found.is_file() {
+            return Err(StorageError::NotAFile { image: self.reference(image), path });
+        }
+        Ok((disk, found.len()))
+    }
+
+    fn begin_clone(
         &self,
-        image: &str,
+        disk: File,
+        size_bytes: u64,
         new: &str,
         kind: ImageKind,
     ) -> Result<DiskCopy, StorageError> {
-        let ((from, name), (to, new)) = (parse_image(image)?, parse_image(new)?);
-        let (disk, size_bytes) = open_disk(&self.open(&from)?, name)?;
-        let import = self.open(&to)?.import(new, None)?;
+        let import = self.import(new, None)?;
         let copy = import.file().map_err(StorageError::io("opening", new))?;
         copy.set_len(size_bytes).map_err(StorageError::io("sizing", new))?;
         let becomes = Becomes::Image(Box::new(import), kind);
         Ok(DiskCopy { disk, copy, size_bytes, blank: true.into(), becomes })
     }
 
-    /// Gets ready to put a copy back on its disk, which no VM can run with from here on. Changes nothing yet.
-    ///
-    /// # Errors
-    /// [`StorageError::MissingImage`], [`StorageError::Io`] of a disk that is in use, or the system's.
-    pub fn begin_restore(&self, image: &str, tag: &str) -> Result<DiskRestore, StorageError> {
-        let (pool, name) = parse_image(image)?;
-        let pool = self.open(&pool)?;
-        let (from, path) = (snapshot_path(&pool, name, tag), pool.existing(name)?);
-        let copy = open_file(&from).map_err(|error| missing(error, &pool, name, &from))?;
+    fn begin_restore(&self, name: &str, tag: &str) -> Result<DiskRestore, StorageError> {
+        let (from, path) = (snapshot_path(self, name, tag), self.existing(name)?);
+        let copy = open_file(&from).map_err(|error| missing(error, self, name, &from))?;
         let size_bytes = copy.metadata().map_err(StorageError::io("reading", &from))?.len();
         let disk = open_undelegated(OpenOptions::new().read(true).write(true), &path);
         let disk = disk.map_err(StorageError::io("opening", &path))?;
@@ -104,13 +98,8 @@ impl Pools {
         Ok(DiskRestore { copy, disk, path, size_bytes })
     }
 
-    /// Deletes a snapshot's copy of a disk; one that is not there is deleted.
-    ///
-    /// # Errors
-    /// The system's.
-    pub fn delete_copy(&self, image: &str, tag: &str) -> Result<(), StorageError> {
-        let (pool, name) = parse_image(image)?;
-        let path = snapshot_path(&self.open(&pool)?, name, tag);
+    fn delete_copy(&self, name: &str, tag: &str) -> Result<(), StorageError> {
+        let path = snapshot_path(self, name, tag);
         [hidden(&path), path].into_iter().try_for_each(|path| match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(StorageError::io("deleting", path)(error))
@@ -118,20 +107,21 @@ impl Pools {
             _ => Ok(()),
         })
     }
-}
 
-/// A disk that is to be copied, and its bytes.
-fn open_disk(pool: &Pool, image: &str) -> Result<(File, u64), StorageError> {
-    let path = pool.existing(image)?;
-    let disk = open_file(&path).map_err(StorageError::io("opening", &path))?;
-    let found = disk.metadata().map_err(StorageError::io("reading", &path))?;
-    if !found.is_file() {
-        return Err(StorageError::NotAFile { image: pool.reference(image), path });
+    fn begin_memory(&self, name: &str, tag: &str, bytes: u64) -> Result<MemoryCopy, StorageError> {
+        memory::begin(self, name, tag, bytes)
     }
-    Ok((disk, found.len()))
+
+    fn memory_files(&self, name: &str, tag: &str) -> Result<Vec<PathBuf>, StorageError> {
+        memory::files(self, name, tag)
+    }
+
+    fn delete_memory(&self, name: &str, tag: &str) -> Result<(), StorageError> {
+        memory::tags(tag).try_for_each(|tag| self.delete_copy(name, &tag))
+    }
 }
 
-fn missing(error: io::Error, pool: &Pool, image: &str, path: &Path) -> StorageError {
+fn missing(error: io::Error, pool: &Directory, image: &str, path: &Path) -> StorageError {
     if error.kind() == ErrorKind::NotFound {
         return StorageError::MissingImage { image: pool.reference(image), path: path.to_owned() };
     }
@@ -175,8 +165,8 @@ impl DiskRestore {
 }
 
 impl DiskCopy {
-    fn begin(pool: &Pool, image: &str, tag: &str) -> Result<Self, StorageError> {
-        let (disk, size_bytes) = open_disk(pool, image)?;
+    fn begin(pool: &Directory, image: &str, tag: &str) -> Result<Self, StorageError> {
+        let (disk, size_bytes) = pool.open_disk(image)?;
         let (unfinished, copy) = Unfinished::create(pool, image, tag, 0)?;
         copy.set_len(size_bytes).map_err(StorageError::io("sizing", image))?;
         Ok(Self {
@@ -382,7 +372,8 @@ mod tests {
     use proto::record::{PoolKind, PoolRecord};
 
     use super::*;
-    use crate::storage::unfinished::FOLDER;
+    use crate::storage::Pools;
+    use crate::storage::directory::unfinished::FOLDER;
 
     const SIZE: u64 = 64 << 20;
 

@@ -4,12 +4,12 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
-use proto::parse_image;
 use vmm_core::saved::MEMORY_FILES;
 
+use super::Directory;
 use super::snapshot::free_bytes;
 use super::unfinished::{Unfinished, snapshot_path};
-use super::{Pools, StorageError};
+use crate::storage::StorageError;
 
 /// Files that a VM's memory is copied to: a snapshot's once they are complete. Dropped before, they are gone.
 #[derive(Debug)]
@@ -19,65 +19,43 @@ pub struct MemoryCopy {
 }
 
 /// The tags of its files: that of the machine's state, then those for memory.
-fn tags(tag: &str) -> impl Iterator<Item = String> + '_ {
+pub(super) fn tags(tag: &str) -> impl Iterator<Item = String> + '_ {
     let memory = (0..MEMORY_FILES).map(move |index| format!("{tag}.memory-{index}"));
     std::iter::once(format!("{tag}.state")).chain(memory)
 }
 
-impl Pools {
-    /// Makes the files for a VM's memory, so many bytes at most, beside the copy of a disk.
-    ///
-    /// # Errors
-    /// The system's, or that there is no room.
-    pub fn begin_memory(
-        &self,
-        image: &str,
-        tag: &str,
-        bytes: u64,
-    ) -> Result<MemoryCopy, StorageError> {
-        let (pool, name) = parse_image(image)?;
-        let pool = self.open(&pool)?;
-        let mut copy = MemoryCopy { names: Vec::new(), files: Vec::new() };
-        for (index, tag) in tags(tag).enumerate() {
-            // Caches would count as the VM's own memory, and it may have no more. The state is small, and in odd pieces.
-            let flags = if index == 0 { 0 } else { libc::O_DIRECT };
-            let (unfinished, file) = Unfinished::create(&pool, name, &tag, flags)?;
-            copy.names.push(unfinished);
-            copy.files.push(file);
-        }
-        let folder = pool.folder();
-        let free = copy.files.first().map_or(Ok(0), free_bytes);
-        let free = free.map_err(StorageError::io("measuring", folder))?;
-        if bytes > free / 10 * 9 {
-            let (needed, free) = (bytes >> 20, free >> 20);
-            let full = format!("its memory takes up to {needed} MiB, and {free} MiB are free");
-            let full = io::Error::new(io::ErrorKind::StorageFull, full);
-            return Err(StorageError::io("copying to", folder)(full));
-        }
-        Ok(copy)
+pub(super) fn begin(
+    pool: &Directory,
+    name: &str,
+    tag: &str,
+    bytes: u64,
+) -> Result<MemoryCopy, StorageError> {
+    let mut copy = MemoryCopy { names: Vec::new(), files: Vec::new() };
+    for (index, tag) in tags(tag).enumerate() {
+        // Caches would count as the VM's own memory, and it may have no more. The state is small, and in odd pieces.
+        let flags = if index == 0 { 0 } else { libc::O_DIRECT };
+        let (unfinished, file) = Unfinished::create(pool, name, &tag, flags)?;
+        copy.names.push(unfinished);
+        copy.files.push(file);
     }
+    let folder = pool.folder();
+    let free = copy.files.first().map_or(Ok(0), free_bytes);
+    let free = free.map_err(StorageError::io("measuring", folder))?;
+    if bytes > free / 10 * 9 {
+        let (needed, free) = (bytes >> 20, free >> 20);
+        let full = format!("its memory takes up to {needed} MiB, and {free} MiB are free");
+        let full = io::Error::new(io::ErrorKind::StorageFull, full);
+        return Err(StorageError::io("copying to", folder)(full));
+    }
+    Ok(copy)
+}
 
-    /// The files of a snapshot's memory, for a VM that goes on from there.
-    ///
-    /// # Errors
-    /// [`StorageError::MissingImage`], or the system's.
-    pub fn memory_files(&self, image: &str, tag: &str) -> Result<Vec<PathBuf>, StorageError> {
-        let (pool, name) = parse_image(image)?;
-        let pool = self.open(&pool)?;
-        let existing = |tag: String| match snapshot_path(&pool, name, &tag) {
-            path if path.is_file() => Ok(path),
-            path => Err(StorageError::MissingImage { image: pool.reference(name), path }),
-        };
-        tags(tag).map(existing).collect()
-    }
-
-    /// Deletes them; those that are not there are deleted.
-    ///
-    /// # Errors
-    /// The system's.
-    pub fn delete_memory(&self, image: &str, tag: &str) -> Result<(), StorageError> {
-        tags(tag).try_for_each(|tag| self.delete_copy(image, &tag))
-    }
+pub(super) fn files(pool: &Directory, name: &str, tag: &str) -> Result<Vec<PathBuf>, StorageError> {
+    let existing = |tag: String| match snapshot_path(pool, name, &tag) {
+        path if path.is_file() => Ok(path),
+        path => Err(StorageError::MissingImage { image: pool.reference(name), path }),
+    };
+    tags(tag).map(existing).collect()
 }
 
 impl MemoryCopy {
@@ -104,6 +82,7 @@ mod tests {
     use proto::record::{PoolKind, PoolRecord};
 
     use super::*;
+    use crate::storage::Pools;
 
     #[test]
     fn files_for_memory_are_a_snapshots_once_they_are_complete() {

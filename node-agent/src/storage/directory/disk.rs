@@ -1,64 +1,93 @@
 //! Disks in their pools, of either format: made where they are missing, and looked at before a VM begins with them.
 
-use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use proto::{DiskFormat, DiskSpec, parse_image};
+use proto::{DiskFormat, DiskSpec};
 use vmm_core::virtio::{Image, Qcow2Header};
 
-use super::{ImageInfo, ImageKind, Import, Pool, Pools, StorageError, nfs, open_file, qcow2};
+use super::{Directory, ImageInfo, Import, open_file, qcow2, variables};
+use crate::storage::driver::{Disks, Volumes};
+use crate::storage::{ImageKind, StorageError, nfs};
 
-impl Pools {
-    /// The image of a disk that a VM is to boot with, made (sparse, zeroed, durable) if it is not there and has a size.
-    ///
-    /// # Errors
-    /// [`StorageError::MissingImage`]; [`StorageError::DiskLength`] if it is there and cannot be whole;
-    /// [`StorageError::WrongKind`] if it has another format; those of [`Pools::open`], or the system's.
-    pub fn boot_disk(&self, disk: &DiskSpec) -> Result<PathBuf, StorageError> {
-        let path = self.checked_disk(disk)?;
+impl Disks for Directory {
+    fn create_disk(&self, image: &str, size_bytes: u64) -> Result<PathBuf, StorageError> {
+        self.create(image, DiskFormat::Raw, size_bytes, 0)
+    }
+
+    fn ensure_disk(&self, image: &str, size_bytes: u64) -> Result<PathBuf, StorageError> {
+        let path = match self.existing(image) {
+            Err(StorageError::MissingImage { .. }) => match self.create_disk(image, size_bytes) {
+                Err(StorageError::Exists(_)) => self.existing(image)?,
+                made => return made,
+            },
+            known => known?,
+        };
+        self.check_length(image, path, size_bytes)
+    }
+
+    fn existing_disk(&self, name: &str) -> Result<PathBuf, StorageError> {
+        self.check_length(name, self.existing(name)?, 0)
+    }
+
+    fn boot_disk(&self, name: &str, disk: &DiskSpec) -> Result<PathBuf, StorageError> {
+        let path = self.checked_disk(name, disk)?;
         if !disk.readonly {
+            // A `shared-dir` or `local-dir` pool may be on NFS, too.
             nfs::allow_discard(&path);
         }
         Ok(path)
     }
 
-    fn checked_disk(&self, disk: &DiskSpec) -> Result<PathBuf, StorageError> {
-        let (pool, name) = parse_image(&disk.image)?;
-        let pool = self.open(&pool)?;
-        if disk.format == DiskFormat::Qcow2 {
-            return pool.qcow2_disk(name, disk.size.map(|size| size.0));
-        }
-        pool.refuse_qcow2(name)?;
-        match disk.size {
-            Some(size) => self.ensure_disk(&disk.image, size.0),
-            None => self.existing_disk(&disk.image),
-        }
-    }
-
-    /// A disk that is to stand for the backing file of an import. It is not locked: the import may be long on its way.
-    ///
-    /// # Errors
-    /// [`StorageError::MissingImage`]; [`StorageError::WrongKind`] if it is no disk; [`StorageError::DiskLength`] if it cannot
-    /// be whole; [`StorageError::Io`] of one that a VM writes to, or the system's.
-    pub fn backing_disk(&self, image: &str) -> Result<Image, StorageError> {
-        let (pool, name) = parse_image(image)?;
-        let pool = self.open(&pool)?;
-        pool.existing(name)?;
+    fn backing_disk(&self, name: &str) -> Result<Image, StorageError> {
+        self.existing(name)?;
         // As it was imported or made: what is on a raw disk is its guest's.
-        let kind = ImageInfo::read(pool.folder(), name).and_then(|info| info.kind.parse().ok());
+        let kind = ImageInfo::read(self.folder(), name).and_then(|info| info.kind.parse().ok());
         let (path, format) = if kind == Some(ImageKind::Qcow2) {
-            (pool.qcow2_disk(name, None)?, DiskFormat::Qcow2)
+            (self.qcow2_disk(name, None)?, DiskFormat::Qcow2)
         } else {
-            pool.existing_as(name, ImageKind::Disk)?;
-            (self.existing_disk(image)?, DiskFormat::Raw)
+            self.existing_as(name, ImageKind::Disk)?;
+            (self.existing_disk(name)?, DiskFormat::Raw)
         };
         let opened = Image::open(&path, true).and_then(|disk| disk.with_format(format));
         let free = opened.and_then(|disk| disk.lock().and_then(|()| disk.unlock()).map(|()| disk));
         free.map_err(|error| StorageError::io("reading", &path)(io::Error::other(error)))
     }
+
+    fn ensure_variables(&self, name: &str, template: &Path) -> Result<PathBuf, StorageError> {
+        variables::ensure(self, name, template)
+    }
 }
 
-impl Pool {
+impl Directory {
+    fn checked_disk(&self, name: &str, disk: &DiskSpec) -> Result<PathBuf, StorageError> {
+        if disk.format == DiskFormat::Qcow2 {
+            return self.qcow2_disk(name, disk.size.map(|size| size.0));
+        }
+        self.refuse_qcow2(name)?;
+        match disk.size {
+            Some(size) => self.ensure_disk(name, size.0),
+            None => self.existing_disk(name),
+        }
+    }
+
+    /// A disk that is shorter than its document says would lose what the guest kept at its end.
+    /// A longer one has been grown behind the document's back, and loses nothing.
+    fn check_length(
+        &self,
+        image: &str,
+        path: PathBuf,
+        size_bytes: u64,
+    ) -> Result<PathBuf, StorageError> {
+        let metadata = fs::metadata(&path).map_err(StorageError::io("reading", path.clone()))?;
+        let found_bytes = metadata.len();
+        if metadata.is_file() && (found_bytes < size_bytes || !found_bytes.is_multiple_of(512)) {
+            let image = self.reference(image);
+            return Err(StorageError::DiskLength { image, path, found_bytes, size_bytes });
+        }
+        Ok(path)
+    }
+
     /// Makes the image of a disk of zeros: sparse, durable when this returns. `rest`: bytes behind it, by which an
     /// unfinished copy is told from a disk.
     pub(super) fn create(
@@ -129,6 +158,7 @@ mod tests {
     use proto::record::{PoolKind, PoolRecord};
 
     use super::*;
+    use crate::storage::Pools;
 
     fn disk(text: &str) -> DiskSpec {
         let text =

@@ -12,9 +12,9 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use vmm_core::virtio::{Image, open_undelegated};
 
-use super::pool::{Pool, sync_folder};
 use super::transit::Mark;
-use super::{Content, ImageKind, StorageError, open_file, qcow2, read_file, sparse};
+use super::{Directory, open_file, qcow2, read_file, sparse, sync_folder};
+use crate::storage::{Content, ImageKind, StorageError};
 
 /// What is known of an image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,7 +128,7 @@ impl std::fmt::Debug for DigestContext {
 
 impl Import {
     pub(super) fn begin(
-        pool: &Pool,
+        pool: &Directory,
         image: &str,
         expected_bytes: Option<u64>,
     ) -> Result<Self, StorageError> {
@@ -357,7 +357,7 @@ mod tests {
     use std::os::unix::fs::FileExt;
 
     use super::*;
-    use crate::storage::Pools;
+    use crate::storage::{Pool, Pools};
 
     fn record(kind: PoolKind, path: &Path) -> PoolRecord {
         let path = path.to_str().unwrap().to_owned();

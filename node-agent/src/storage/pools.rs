@@ -1,0 +1,243 @@
+//! All pools of the cluster: resolves `pool/name` references and calls the pool's driver.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use proto::record::PoolRecord;
+use proto::{DiskSpec, Name, NodeId, VmSpec, parse_image};
+use vmm_core::virtio::Image;
+
+use super::driver::{Volumes, driver};
+use super::{DiskCopy, DiskRestore, ImageKind, MemoryCopy, Pool, StorageError, image_uses};
+
+/// All pools of the cluster, as this node sees them.
+#[derive(Debug, Clone, Default)]
+pub struct Pools(Vec<PoolRecord>);
+
+impl Pools {
+    /// The pools of these records.
+    #[must_use]
+    pub fn new(records: Vec<PoolRecord>) -> Self {
+        Self(records)
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = &PoolRecord> {
+        self.0.iter()
+    }
+
+    fn record(&self, name: &Name) -> Result<&PoolRecord, StorageError> {
+        let record = self.0.iter().find(|record| record.name == *name);
+        record.ok_or_else(|| StorageError::UnknownPool(name.clone()))
+    }
+
+    /// Opens the pool of a `pool/name` reference. Also returns the name.
+    pub(super) fn locate<'a>(
+        &self,
+        image: &'a str,
+    ) -> Result<(Arc<dyn Volumes>, &'a str), StorageError> {
+        let (pool, name) = parse_image(image)?;
+        Ok((self.open(&pool)?.volumes, name))
+    }
+
+    /// Opens a pool's folder on this node.
+    ///
+    /// # Errors
+    /// [`StorageError::UnknownPool`], or those of [`Pool::open`].
+    pub fn open(&self, name: &Name) -> Result<Pool, StorageError> {
+        Pool::open(self.record(name)?)
+    }
+
+    /// Whether every node sees the same content under this `pool/name`.
+    ///
+    /// # Errors
+    /// [`StorageError::UnknownPool`] or a malformed reference.
+    pub fn is_shared(&self, image: &str) -> Result<bool, StorageError> {
+        let (pool, _) = parse_image(image)?;
+        Ok(self.record(&pool)?.kind.capabilities().shared)
+    }
+
+    /// The nodes that reach all images of a VM that `owner` owns; `None`: every node. An image in an
+    /// unknown pool keeps the VM on its owner. Does no I/O.
+    pub(crate) fn eligible_nodes(&self, spec: &VmSpec, owner: NodeId) -> Option<BTreeSet<NodeId>> {
+        let of_image = |image: &str| -> Result<Option<BTreeSet<NodeId>>, StorageError> {
+            let (pool, name) = parse_image(image)?;
+            let record = self.record(&pool)?;
+            Ok(driver(record).eligible_nodes(record, name, owner))
+        };
+        image_uses(spec)
+            .filter_map(|used| {
+                of_image(&used.image).unwrap_or_else(|_| Some(BTreeSet::from([owner])))
+            })
+            .reduce(|all, next| &all & &next)
+    }
+
+    /// The path of an image that must be there, given as `pool/name`.
+    ///
+    /// # Errors
+    /// [`StorageError::MissingImage`] with the path it was looked for at, and those of `open`.
+    pub fn existing(&self, image: &str) -> Result<PathBuf, StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.existing(name)
+    }
+
+    /// As [`Pools::existing`], of an image that can be used as `kind`.
+    ///
+    /// # Errors
+    /// [`StorageError::WrongKind`] with what it is, and those of `existing`.
+    pub fn existing_as(&self, image: &str, kind: ImageKind) -> Result<PathBuf, StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.existing_as(name, kind)
+    }
+
+    /// The path of a raw disk, made (sparse, zeroed, durable) if it is not there.
+    ///
+    /// # Errors
+    /// As [`Pools::open`]; [`StorageError::Io`] if the file system refuses.
+    pub fn ensure_disk(&self, image: &str, size_bytes: u64) -> Result<PathBuf, StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.ensure_disk(name, size_bytes)
+    }
+
+    /// The path of a raw disk that must be there, as a whole.
+    ///
+    /// # Errors
+    /// [`StorageError::DiskLength`], and those of [`Pools::existing`].
+    pub fn existing_disk(&self, image: &str) -> Result<PathBuf, StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.existing_disk(name)
+    }
+
+    /// The image of a disk that a VM is to boot with, made (sparse, zeroed, durable) if it is not there and has a size.
+    ///
+    /// # Errors
+    /// [`StorageError::MissingImage`]; [`StorageError::DiskLength`] if it is there and cannot be whole;
+    /// [`StorageError::WrongKind`] if it has another format; those of [`Pools::open`], or the system's.
+    pub fn boot_disk(&self, disk: &DiskSpec) -> Result<PathBuf, StorageError> {
+        let (volumes, name) = self.locate(&disk.image)?;
+        volumes.boot_disk(name, disk)
+    }
+
+    /// A disk that is to stand for the backing file of an import. It is not locked: the import may be long on its way.
+    ///
+    /// # Errors
+    /// [`StorageError::MissingImage`]; [`StorageError::WrongKind`] if it is no disk; [`StorageError::DiskLength`] if it cannot
+    /// be whole; [`StorageError::Io`] of one that a VM writes to, or the system's.
+    pub fn backing_disk(&self, image: &str) -> Result<Image, StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.backing_disk(name)
+    }
+
+    /// The path of an image with UEFI variables, made as a copy of `template` if it is not there.
+    ///
+    /// # Errors
+    /// [`StorageError::OtherVariables`] if it has another size, those of [`Pools::open`], or the system's.
+    pub fn ensure_variables(&self, image: &str, template: &Path) -> Result<PathBuf, StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.ensure_variables(name, template)
+    }
+
+    /// Begins to copy a disk.
+    ///
+    /// # Errors
+    /// [`StorageError::NotAFile`] of a device, or the system's.
+    pub fn begin_copy(&self, image: &str, tag: &str) -> Result<DiskCopy, StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.begin_copy(name, tag)
+    }
+
+    /// Begins to copy a disk to a new image in a pool. `kind` is what its VM uses it as: what is on it is its guest's.
+    ///
+    /// # Errors
+    /// [`StorageError::Exists`], [`StorageError::NotAFile`] of a device, or the system's.
+    pub fn begin_clone(
+        &self,
+        image: &str,
+        new: &str,
+        kind: ImageKind,
+    ) -> Result<DiskCopy, StorageError> {
+        let ((from, name), (to, new)) = (parse_image(image)?, parse_image(new)?);
+        let (disk, size_bytes) = self.open(&from)?.volumes.open_disk(name)?;
+        self.open(&to)?.volumes.begin_clone(disk, size_bytes, new, kind)
+    }
+
+    /// Gets ready to put a copy back on its disk, which no VM can run with from here on. Changes nothing yet.
+    ///
+    /// # Errors
+    /// [`StorageError::MissingImage`], [`StorageError::Io`] of a disk that is in use, or the system's.
+    pub fn begin_restore(&self, image: &str, tag: &str) -> Result<DiskRestore, StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.begin_restore(name, tag)
+    }
+
+    /// Deletes a snapshot's copy of a disk; one that is not there is deleted.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn delete_copy(&self, image: &str, tag: &str) -> Result<(), StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.delete_copy(name, tag)
+    }
+
+    /// Makes the files for a VM's memory, so many bytes at most, beside the copy of a disk.
+    ///
+    /// # Errors
+    /// The system's, or that there is no room.
+    pub fn begin_memory(
+        &self,
+        image: &str,
+        tag: &str,
+        bytes: u64,
+    ) -> Result<MemoryCopy, StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.begin_memory(name, tag, bytes)
+    }
+
+    /// The files of a snapshot's memory, for a VM that goes on from there.
+    ///
+    /// # Errors
+    /// [`StorageError::MissingImage`], or the system's.
+    pub fn memory_files(&self, image: &str, tag: &str) -> Result<Vec<PathBuf>, StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.memory_files(name, tag)
+    }
+
+    /// Deletes them; those that are not there are deleted.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn delete_memory(&self, image: &str, tag: &str) -> Result<(), StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.delete_memory(name, tag)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::record::PoolKind;
+
+    use super::*;
+
+    #[test]
+    fn a_vm_is_eligible_for_the_nodes_that_reach_all_its_images() {
+        let kinds = [PoolKind::LocalDir, PoolKind::SharedDir, PoolKind::Nfs];
+        let record = |kind: PoolKind| PoolRecord {
+            name: kind.word().parse().unwrap(),
+            kind,
+            path: format!("/pools/{}", kind.word()),
+        };
+        let pools = Pools::new(kinds.map(record).to_vec());
+        let eligible = |kernel: &str, disk: &str| {
+            let text = format!(
+                "name = \"a\"\nmemory = \"64MiB\"\n[boot]\nkernel = \"{kernel}/kernel\"\n\
+                 [[disks]]\nimage = \"{disk}/disk\"\n"
+            );
+            pools.eligible_nodes(VmSpec::parse(&text).unwrap().get(), NodeId(2))
+        };
+        assert_eq!(eligible("shared-dir", "nfs"), None);
+        let owner = Some(BTreeSet::from([NodeId(2)]));
+        for (kernel, disk) in [("local-dir", "nfs"), ("nfs", "local-dir"), ("nfs", "unknown")] {
+            assert_eq!(eligible(kernel, disk), owner, "{kernel}, {disk}");
+        }
+    }
+}
