@@ -2,10 +2,12 @@
 //! kernel says in `/sys/class/net/NAME/carrier` (Documentation/ABI/testing/sysfs-class-net).
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use proto::Name;
 use proto::record::NetworkRecord;
+
+use crate::network::driver_of_network;
 
 /// What was seen the last time: a link counts as down when it was so twice.
 #[derive(Debug)]
@@ -23,32 +25,11 @@ impl Default for Links {
 impl Links {
     /// Gives the networks whose link is down.
     pub(super) fn look(&mut self, networks: &[NetworkRecord]) -> BTreeSet<Name> {
-        let is_down = |network: &&NetworkRecord| self.is_down(network);
+        let is_down = |network: &&NetworkRecord| driver_of_network(network).is_link_down(&self.sys);
         let down = networks.iter().filter(is_down).map(|network| network.name.clone()).collect();
         let before = std::mem::replace(&mut self.down, down);
         self.down.intersection(&before).cloned().collect()
     }
-
-    /// A bridge that is not here yet is made when a VM needs it; one without a card of the machine's
-    /// leads nowhere, and is meant to.
-    fn is_down(&self, network: &NetworkRecord) -> bool {
-        let bridge = self.sys.join(&network.bridge);
-        if !bridge.exists() {
-            return false;
-        }
-        if !network.uplink.is_empty() {
-            return !has_carrier(&self.sys.join(&network.uplink));
-        }
-        let Ok(ports) = std::fs::read_dir(bridge.join("brif")) else { return false };
-        let ports = ports.flatten().map(|port| self.sys.join(port.file_name()));
-        let mut cards = ports.filter(|port| port.join("device").exists()).peekable();
-        cards.peek().is_some() && !cards.any(|card| has_carrier(&card))
-    }
-}
-
-/// An interface that is switched off gives an error instead of a value.
-fn has_carrier(interface: &Path) -> bool {
-    std::fs::read_to_string(interface.join("carrier")).is_ok_and(|carrier| carrier.trim() == "1")
 }
 
 #[cfg(test)]

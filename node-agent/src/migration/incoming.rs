@@ -12,10 +12,10 @@ use vmm_core::virtio::FencedLock;
 
 use super::{LocalFiles, Manifest, MigrationError, MovedDisk, PROTOCOL, cpu};
 use crate::host::address::host_port;
-use crate::network::check_bridge;
+use crate::network::driver_of_nic;
 use crate::storage::{Arrival, Pools, STORAGE_LIMIT, StorageError, Transit};
 use crate::supervisor::{
-    IncomingLaunch, Launch, Nic, Purpose, StartError, Stop, Supervisor, VmState, resolve,
+    IncomingLaunch, Launch, Purpose, StartError, Stop, Supervisor, VmState, resolve,
 };
 
 /// The receiving side of this node.
@@ -98,8 +98,8 @@ impl Incoming {
         let Resolved { launch, protocol, .. } =
             self.resolve(request, pools, networks, Disks::Check, ()).await?;
         cpu::check(&launch, &request.vcpu_sample).await?;
-        for Nic { bridge, uplink, .. } in &launch.nics {
-            let found = check_bridge(bridge, uplink);
+        for nic in &launch.nics {
+            let found = driver_of_nic(nic).check();
             found.map_err(|source| StartError::Network { name: launch.name.clone(), source })?;
         }
         self.supervisor.check_room(&launch)?;

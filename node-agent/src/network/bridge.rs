@@ -1,10 +1,64 @@
-//! Bridges by netlink: made where missing, brought up, and given their uplink.
+//! The driver of bridge networks. Bridges are set up by netlink: created where missing, brought up,
+//! and given their uplink.
 
 use std::path::Path;
 
 use rtnetlink::{Handle, LinkBridge, LinkUnspec, new_connection};
+use vm_process::{Tap, TapFiles};
 
+use super::driver::NetworkDriver;
 use super::{NetworkError, bridge_problems, check_name};
+
+/// A Linux bridge with the same name on every node.
+#[derive(Debug)]
+pub(super) struct Bridge<'a> {
+    pub(super) name: &'a str,
+    /// Empty: none.
+    pub(super) uplink: &'a str,
+}
+
+#[async_trait::async_trait]
+impl NetworkDriver for Bridge<'_> {
+    fn check(&self) -> Result<(), NetworkError> {
+        check_bridge(self.name, self.uplink)
+    }
+
+    async fn ensure(&self) -> Result<(), NetworkError> {
+        ensure_bridge(self.name, self.uplink).await
+    }
+
+    async fn create_tap(&self, queues: u16) -> Result<TapFiles, NetworkError> {
+        // The ioctls wait for the kernel's RTNL lock, which is contended when many VMs start.
+        let bridge = self.name.to_owned();
+        let create = move || Tap::open(&bridge, queues).map(TapFiles::from);
+        let created = tokio::task::spawn_blocking(create).await.map_err(std::io::Error::other);
+        created.map_err(NetworkError::io("making a tap for", self.name))?.map_err(|error| {
+            let (action, interface, source) = error.into_parts();
+            NetworkError::Io { action, interface, source }
+        })
+    }
+
+    /// A missing bridge is created when a VM needs it. A bridge without a physical NIC is meant to
+    /// be isolated.
+    fn is_link_down(&self, sysfs: &Path) -> bool {
+        let bridge = sysfs.join(self.name);
+        if !bridge.exists() {
+            return false;
+        }
+        if !self.uplink.is_empty() {
+            return !has_carrier(&sysfs.join(self.uplink));
+        }
+        let Ok(ports) = std::fs::read_dir(bridge.join("brif")) else { return false };
+        let ports = ports.flatten().map(|port| sysfs.join(port.file_name()));
+        let mut cards = ports.filter(|port| port.join("device").exists()).peekable();
+        cards.peek().is_some() && !cards.any(|card| has_carrier(&card))
+    }
+}
+
+/// An interface that is switched off gives an error instead of a value.
+fn has_carrier(interface: &Path) -> bool {
+    std::fs::read_to_string(interface.join("carrier")).is_ok_and(|carrier| carrier.trim() == "1")
+}
 
 /// Makes sure that a bridge is there and up, and that `uplink` (if not empty) belongs to it.
 /// Doing it again changes nothing. Logs the bridge's problems.

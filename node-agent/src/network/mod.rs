@@ -1,11 +1,14 @@
-//! Bridges: how VMs reach the network. Their processes plug taps into them.
+//! Networks: how VMs reach the outside. `driver.rs` has the interface; `bridge.rs` implements it.
+//! The agent creates every tap here and hands its descriptors to the VM process.
 //!
 //! Owns the bridges it makes (on demand, by name). Never touches addresses, routes or firewalls.
 
 mod bridge;
+mod driver;
 mod problems;
 
 pub use bridge::{check_bridge, ensure_bridge, has_interface};
+pub(crate) use driver::{driver_of_network, driver_of_nic};
 pub use problems::{BridgeProblem, bridge_problems};
 
 /// Why a network could not be set up.

@@ -13,11 +13,11 @@ use proto::v1::{
 };
 use proto::{ByteSize, DiskFormat, Name, VmSpec};
 use tonic::{Code, Status};
-use vm_process::{Tap, handover, open_vhost};
+use vm_process::{handover, open_vhost};
 use vmm_core::virtio::Backing;
 
 use super::{Launch, Live, Supervisor, VmError, cgroup};
-use crate::network::ensure_bridge;
+use crate::network::driver_of_nic;
 
 /// How long storage may take to open an image, and the process to answer.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -62,11 +62,11 @@ impl Supervisor {
         let refused =
             |error: String| live.refused("plugging in", Status::failed_precondition(error));
         for nic in launch.nics.iter().skip(has.nics.len()) {
-            let bridge = ensure_bridge(&nic.bridge, &nic.uplink).await;
-            bridge.map_err(|error| refused(error.to_string()))?;
-            let tap = Tap::open(&nic.bridge, nic.queues);
+            let network = driver_of_nic(nic);
+            network.ensure().await.map_err(|error| refused(error.to_string()))?;
+            let tap = network.create_tap(nic.queues).await;
             let tap = tap.map_err(|error| refused(error.to_string()))?;
-            let (mtu, mut files) = (tap.guest_mtu().map_or(0, u32::from), tap.files);
+            let (mtu, mut files) = (tap.guest_mtu.map_or(0, u32::from), tap.queues);
             files.extend(open_vhost(files.len()));
             let request = PlugRequest { queues: nic.queues.into(), mtu, ..PlugRequest::default() };
             live.plug(files, &Backing::Nic(nic.mac), request).await?;

@@ -15,16 +15,16 @@ use std::time::Instant;
 use nix::sys::signal::Signal;
 use nix::sys::wait::WaitStatus;
 use proto::{ByteSize, Name, vm_needs_bytes};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
-use vm_process::{ExitRecord, Folder, GO, ProcessLaunch, Startup};
+use vm_process::{ExitRecord, Folder, ProcessLaunch, Startup, TapFiles, send_go};
 
 use super::process::ProcessHandle;
 use super::program::NoProgram;
 use super::{Entry, Files, Launch, Live, StateFile, Supervisor, VmError, cgroup, client};
 use crate::host::clock;
-use crate::network::{NetworkError, ensure_bridge};
+use crate::network::{NetworkError, driver_of_nic};
 
 /// User ids are spread over this many from `uid_base` on.
 const UID_RANGE: u32 = 50_000;
@@ -145,11 +145,7 @@ impl Supervisor {
         if launch.ha && !self.has_start_margin(launch.deadline_ns) {
             return Err(StartError::NoLease(name));
         }
-        for nic in &launch.nics {
-            ensure_bridge(&nic.bridge, &nic.uplink)
-                .await
-                .map_err(|source| StartError::Network { name: name.clone(), source })?;
-        }
+        let taps = create_taps(&launch).await?;
         let files = self.files(&name);
         files.prepare()?;
         let cgroup = self.shared.config.cgroups.then(|| {
@@ -167,7 +163,7 @@ impl Supervisor {
         if process_launch.launch.ha {
             self.shared.deadlines.add(&name, files.deadline_socket());
         }
-        self.spawn(&files, &process_launch, attempt).await
+        self.spawn(&files, &process_launch, taps, attempt).await
     }
 
     pub(super) fn has_start_margin(&self, deadline_ns: Option<u64>) -> bool {
@@ -182,6 +178,7 @@ impl Supervisor {
         &self,
         files: &Files,
         process_launch: &ProcessLaunch,
+        taps: Vec<TapFiles>,
         attempt: &mut Attempt,
     ) -> Result<Started, StartError> {
         let launch = &process_launch.launch;
@@ -227,7 +224,7 @@ impl Supervisor {
         };
         attempt.process = Some(process);
         files.write_state(&state)?;
-        let talk = converse(ours);
+        let talk = converse(ours, taps);
         let answer = tokio::time::timeout(self.shared.config.start_timeout, talk).await;
         let lost = |how: &str| StartError::Lost {
             name: name.clone(),
@@ -434,11 +431,30 @@ fn choose_uid(base: u32, vm_id: proto::VmId, taken: &[u32]) -> u32 {
     (0..UID_RANGE).map(nth).find(|uid| !taken.contains(uid)).unwrap_or(base)
 }
 
-/// Says "go", then waits for the process's one line.
-async fn converse(ours: std::os::unix::net::UnixStream) -> io::Result<Startup> {
+/// Sets up the VM's networks and creates a tap for each NIC. Dropping a tap deletes it, so a start
+/// that fails or is cancelled leaves none behind.
+async fn create_taps(launch: &Launch) -> Result<Vec<TapFiles>, StartError> {
+    let name = || launch.name.clone();
+    let mut taps = Vec::new();
+    for nic in &launch.nics {
+        let network = driver_of_nic(nic);
+        network.ensure().await.map_err(|source| StartError::Network { name: name(), source })?;
+        let tap = network.create_tap(nic.queues).await;
+        taps.push(
+            tap.map_err(|error| StartError::Refused { name: name(), reason: error.to_string() })?,
+        );
+    }
+    Ok(taps)
+}
+
+/// Says "go" and hands over the taps, then waits for the process's one line.
+async fn converse(
+    ours: std::os::unix::net::UnixStream,
+    taps: Vec<TapFiles>,
+) -> io::Result<Startup> {
+    send_go(&ours, taps)?;
     ours.set_nonblocking(true)?;
-    let mut stream = UnixStream::from_std(ours)?;
-    stream.write_all(GO.as_bytes()).await?;
+    let stream = UnixStream::from_std(ours)?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line).await?;
     if line.is_empty() {

@@ -1,5 +1,6 @@
 //! Open files on their way from the agent to a VM's process, which can open none: a datagram for each device, for a
 //! copy of its memory, and for the sockets of a migration or a heartbeat (SCM_RIGHTS, unix(7)).
+//! The taps that a VM starts with travel the same way, on the startup connection.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -32,31 +33,47 @@ pub fn send(socket: &Path, files: &[impl AsRawFd]) -> io::Result<()> {
     let sender = UnixDatagram::unbound()?;
     sender.connect(socket)?;
     let files: Vec<RawFd> = files.iter().map(AsRawFd::as_raw_fd).collect();
-    let rights = [ControlMessage::ScmRights(&files)];
-    let flags = MsgFlags::MSG_DONTWAIT;
-    sendmsg::<()>(sender.as_raw_fd(), &[IoSlice::new(&[0])], &rights, flags, None)?;
+    send_message(sender.as_raw_fd(), &[0], &files)
+}
+
+/// Sends one short message with descriptors. Does not block.
+pub(super) fn send_message(socket: RawFd, data: &[u8], files: &[RawFd]) -> io::Result<()> {
+    let rights = [ControlMessage::ScmRights(files)];
+    let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
+    sendmsg::<()>(socket, &[IoSlice::new(data)], &rights, flags, None)?;
     Ok(())
 }
 
 /// The files that came last, if some have come. Those before them are of an agent that ended before it said what for.
 pub(super) fn receive(socket: &UnixDatagram) -> Vec<OwnedFd> {
-    let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_CMSG_CLOEXEC;
+    let (socket, flags) = (socket.as_raw_fd(), MsgFlags::MSG_DONTWAIT);
     let mut last = Vec::new();
-    loop {
-        let mut byte = [0];
-        let mut parts = [IoSliceMut::new(&mut byte)];
-        let mut space = nix::cmsg_space!([RawFd; FILES_MAX]);
-        let message = recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(&mut space), flags);
-        let Ok(message) = message else { return last };
-        last.clear();
-        for rights in message.cmsgs().into_iter().flatten() {
-            let ControlMessageOwned::ScmRights(files) = rights else { continue };
-            for file in files {
-                // SAFETY: the kernel has just made this descriptor for this message, and nobody else has it.
-                last.push(unsafe { OwnedFd::from_raw_fd(file) });
-            }
+    while let Ok((_, files)) = receive_message::<FILES_MAX>(socket, &mut [0], flags) {
+        last = files;
+    }
+    last
+}
+
+/// Receives one message into `data`. Returns its length and its descriptors, or no descriptors if
+/// there are more than `MAX`.
+pub(super) fn receive_message<const MAX: usize>(
+    socket: RawFd,
+    data: &mut [u8],
+    flags: MsgFlags,
+) -> io::Result<(usize, Vec<OwnedFd>)> {
+    let mut parts = [IoSliceMut::new(data)];
+    let mut space = nix::cmsg_space!([RawFd; MAX]);
+    let flags = flags | MsgFlags::MSG_CMSG_CLOEXEC;
+    let message = recvmsg::<()>(socket, &mut parts, Some(&mut space), flags)?;
+    let mut received = Vec::new();
+    for rights in message.cmsgs().into_iter().flatten() {
+        let ControlMessageOwned::ScmRights(files) = rights else { continue };
+        for file in files {
+            // SAFETY: the kernel has just made this descriptor for this message, and nobody else has it.
+            received.push(unsafe { OwnedFd::from_raw_fd(file) });
         }
     }
+    Ok((message.bytes, received))
 }
 
 #[cfg(test)]

@@ -72,8 +72,8 @@ pub use launch::{
     BootFiles, CpuidLeaf, DiskFile, IncomingLaunch, Launch, Nic, ProcessLaunch, Startup,
 };
 pub use rarp::rarp_frame;
-pub use startup::GO;
-pub use tap::{Tap, TapError, VNET_HEADER_BYTES};
+pub use startup::{GO, send_go};
+pub use tap::{Tap, TapError, TapFiles, VNET_HEADER_BYTES};
 pub use vhost::open_vhost;
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -146,7 +146,7 @@ struct Started {
 fn start(launch_file: &Path, startup: &StartupChannel) -> Result<Started, BoxError> {
     // A session of its own: no terminal and no group signal of the agent's reaches it.
     nix::unistd::setsid()?;
-    startup.wait_for_go()?;
+    let taps = startup.wait_for_go()?;
     let text = std::fs::read(launch_file)?;
     let process: ProcessLaunch = serde_json::from_slice(&text)?;
     if let Some(cgroup) = &process.cgroup {
@@ -156,7 +156,7 @@ fn start(launch_file: &Path, startup: &StartupChannel) -> Result<Started, BoxErr
         }
     }
     jail::enter_namespaces()?;
-    let opened = setup::open(&process)?;
+    let opened = setup::open(&process, taps)?;
     jail::drop_privileges(&opened.root, process.uid)?;
     jail::seccomp::install()?;
     threads::confine_with(jail::seccomp::confine);

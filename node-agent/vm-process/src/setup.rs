@@ -30,6 +30,7 @@ use super::cloud_init;
 use super::folder::Folder;
 use super::handover::Arrivals;
 use super::launch::{Launch, ProcessLaunch};
+use super::tap::TapFiles;
 use super::{BoxError, tap, vhost};
 
 /// The console's log on disk is cut at this size.
@@ -56,8 +57,8 @@ pub(super) struct Opened {
     pub(super) root: PathBuf,
 }
 
-/// Opens it all, and makes the machine.
-pub(super) fn open(process: &ProcessLaunch) -> Result<Opened, BoxError> {
+/// Opens it all, and makes the machine. `taps` are the agent's, one for each NIC.
+pub(super) fn open(process: &ProcessLaunch, taps: Vec<TapFiles>) -> Result<Opened, BoxError> {
     let launch = &process.launch;
     let files = &process.folder;
     let exit_file = create(&files.exit_record())?;
@@ -79,7 +80,7 @@ pub(super) fn open(process: &ProcessLaunch) -> Result<Opened, BoxError> {
     let root = files.empty_root();
     fs::DirBuilder::new().recursive(true).mode(0o755).create(&root).map_err(at(&root))?;
     let gate = WriteGate::new(launch.deadline_ns.filter(|_| launch.ha).unwrap_or(NO_DEADLINE));
-    let (mut config, announcer) = machine_config(launch, files, gate.clone())?;
+    let (mut config, announcer) = machine_config(launch, files, taps, gate.clone())?;
     let guest_agent = ConsolePort::new()?;
     config.guest_agent = Some(Arc::clone(&guest_agent));
     let kvm = Kvm::new().map_err(|error| {
@@ -140,6 +141,7 @@ fn saved_files(paths: &[PathBuf]) -> Result<Option<SavedFiles>, BoxError> {
 fn machine_config(
     launch: &Launch,
     files: &Folder,
+    taps: Vec<TapFiles>,
     gate: WriteGate,
 ) -> Result<(MachineConfig, Announcer), BoxError> {
     let vcpus = u8::try_from(launch.spec.cpus)?;
@@ -175,19 +177,35 @@ fn machine_config(
     for disc in &launch.cdroms {
         config.cdroms.push(Image::open(disc, true)?);
     }
-    let mut taps = Vec::new();
-    for nic in &launch.nics {
-        let opened = tap::Tap::open(&nic.bridge, nic.queues)?;
-        let (mtu, files) = (opened.guest_mtu(), opened.files);
+    let mut announced = Vec::new();
+    for (nic, tap) in launch.nics.iter().zip(taps_of(launch, taps)?) {
+        let TapFiles { queues: files, guest_mtu: mtu } = tap;
         // Only a VM that may have been elsewhere is announced: a second descriptor keeps the tap.
         if let Some(first) = files.first().filter(|_| launch.goes_on()) {
-            taps.push((first.try_clone()?, nic.mac));
+            announced.push((first.try_clone()?, nic.mac));
         }
         let vhost = vhost::open_vhost(files.len());
         let tap = Tap::from_files(files.into_iter().map(Into::into).collect())?;
         config.nics.push(NetConfig { tap, vhost, mac: nic.mac, mtu });
     }
-    Ok((config, Announcer::new(taps)))
+    Ok((config, Announcer::new(announced)))
+}
+
+/// One tap for each NIC. An agent of the first release hands over none, and expects the process to
+/// create them.
+fn taps_of(launch: &Launch, received: Vec<TapFiles>) -> Result<Vec<TapFiles>, BoxError> {
+    let (nics, taps) = (launch.nics.len(), received.len());
+    if taps == nics {
+        return Ok(received);
+    }
+    if taps > 0 {
+        return Err(format!("the agent handed over {taps} taps for {nics} NICs").into());
+    }
+    let mut created = Vec::new();
+    for nic in &launch.nics {
+        created.push(TapFiles::from(tap::Tap::open(&nic.bridge, nic.queues)?));
+    }
+    Ok(created)
 }
 
 fn boot_source(launch: &Launch) -> Result<BootSource, BoxError> {

@@ -1,5 +1,5 @@
-//! A tap: opened, plugged into its bridge and brought up by the VM process itself while it is still
-//! root, or for one that runs by its agent. Not persistent: it is gone when the process is.
+//! A tap on a bridge. The agent creates it and hands its descriptors to the VM process. It is not
+//! persistent: the kernel deletes it when the last descriptor is closed.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -21,6 +21,22 @@ pub struct Tap {
     pub name: String,
 }
 
+/// What a VM process gets of a tap.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct TapFiles {
+    /// One file for each queue, as in [`Tap::files`].
+    pub queues: Vec<File>,
+    /// The MTU to announce to the guest, if any.
+    pub guest_mtu: Option<u16>,
+}
+
+impl From<Tap> for TapFiles {
+    fn from(tap: Tap) -> Self {
+        Self { guest_mtu: tap.guest_mtu(), queues: tap.files }
+    }
+}
+
 /// The kernel makes no tap, or does not plug it in.
 #[derive(Debug, thiserror::Error)]
 #[error("{action} `{bridge}` failed: {source}")]
@@ -34,6 +50,12 @@ pub struct TapError {
 }
 
 impl TapError {
+    /// The failed action, the bridge and the kernel's error.
+    #[must_use]
+    pub fn into_parts(self) -> (&'static str, String, io::Error) {
+        (self.action, self.bridge, self.source)
+    }
+
     fn io(action: &'static str, bridge: &str) -> impl FnOnce(io::Error) -> Self {
         let bridge = bridge.to_owned();
         move |source| Self { action, bridge, source }

@@ -1,0 +1,37 @@
+//! The interface between the agent and a kind of network.
+
+use std::path::Path;
+
+use proto::record::NetworkRecord;
+use vm_process::{Nic, TapFiles};
+
+use super::NetworkError;
+use super::bridge::Bridge;
+
+/// One network on this node.
+#[async_trait::async_trait]
+pub(crate) trait NetworkDriver: Send + Sync {
+    /// Checks that `ensure` would succeed. Changes nothing.
+    fn check(&self) -> Result<(), NetworkError>;
+
+    /// Sets the network up on this node. Idempotent.
+    async fn ensure(&self) -> Result<(), NetworkError>;
+
+    /// Creates a tap for a NIC, configures it and connects it to the network, which must be set up.
+    /// Sends no frame: the tap may belong to a migration target. The descriptors are close-on-exec,
+    /// and the tap disappears with the last of them.
+    async fn create_tap(&self, queues: u16) -> Result<TapFiles, NetworkError>;
+
+    /// Whether the network has lost its link to the outside. `sysfs` is `/sys/class/net`.
+    fn is_link_down(&self, sysfs: &Path) -> bool;
+}
+
+/// The driver of a network in the configuration.
+pub(crate) fn driver_of_network(network: &NetworkRecord) -> Box<dyn NetworkDriver + '_> {
+    Box::new(Bridge { name: &network.bridge, uplink: &network.uplink })
+}
+
+/// The driver of the network that a NIC connects to.
+pub(crate) fn driver_of_nic(nic: &Nic) -> Box<dyn NetworkDriver + '_> {
+    Box::new(Bridge { name: &nic.bridge, uplink: &nic.uplink })
+}
