@@ -1,6 +1,7 @@
 //! Which node can take a VM, and why the others cannot.
 //!
-//! Strict rules, memory and the node's state say which nodes can. Among these: not one where its network
+//! The VM's eligible nodes, strict rules, memory and the node's state say which nodes can.
+//! Among these: not one where its network
 //! is cut off, not one that overheats or is in quarantine, not one where it just failed to start or its disks
 //! failed, then the heavier one by node affinity (of all that must be together), the one with more VMs it
 //! should be with, with fewer it should not, the one where it is, the least loaded, the first by name. No
@@ -48,7 +49,7 @@ pub enum Denied {
     /// It is there to vote.
     #[error("the node is a witness and runs no VMs")]
     Witness,
-    /// Its disks could not be read there.
+    /// Its disks could not be read there: a pool is lost, or the node is not eligible for the VM.
     #[error("a storage pool that the VM uses does not answer on the node")]
     StorageLost,
     /// It could not reach anybody there.
@@ -206,6 +207,10 @@ impl<'a> Placer<'a> {
         if wanted.vm.bound_to().is_some_and(|bound_to| bound_to != node) {
             return Err(Denied::NotShared);
         }
+        // First: a plan reuses one VM's lack of a place for others, unless it sees this reason.
+        if !self.state.rules.is_eligible(wanted.name, node) {
+            return Err(Denied::StorageLost);
+        }
         self.check_node(wanted.vm, view, node, wanted.runs)?;
         // An HA VM that cannot stay is restarted there instead.
         if self.changes_vendor(wanted, view) && !(wanted.flees && wanted.vm.managed()) {
@@ -289,6 +294,9 @@ impl<'a> Placer<'a> {
         self.check_node_affinity(wanted.name, view)?;
         for name in self.state.rules.bundle(wanted.name) {
             self.check_node_affinity(name, view)?;
+            if !self.state.rules.is_eligible(name, node) {
+                return Err(Denied::Affinity);
+            }
         }
         let elsewhere = match mates.gather.filter(|to| wanted.leaving != Some(*to)) {
             // Those that run come there first, and the others start beside them.
@@ -423,6 +431,7 @@ impl<'a> Placer<'a> {
                 None => continue,
             };
             let is_well_there = self.check_node(vm, view, node, true).is_ok()
+                && self.state.rules.is_eligible(name, node)
                 && self.check_node_affinity(name, view).is_ok()
                 && self.observations.cut_off(node, vm).is_none()
                 && !vm.disks_failed_on(node);

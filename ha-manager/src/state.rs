@@ -83,7 +83,7 @@ pub struct VmView {
     pub wishes: Arc<Wishes>,
 }
 
-/// How a VM can leave its owner.
+/// How a VM can leave its owner. [`Rules::with_eligible_nodes`] says where it can go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mobility {
     /// While it runs.

@@ -3,6 +3,9 @@
 //! A set of VMs that strict rules keep together, directly or through others, is a *bundle*: it is
 //! placed and moved as one. What a rule says of names that do not exist has no effect.
 //!
+//! [`Rules`] also carries the one constraint that users do not write: the nodes that reach a VM's
+//! storage. The released [`crate::VmView`] and [`crate::ClusterState`] cannot gain a field for it.
+//!
 //! Invariant: a [`Rules`] value was checked by [`Rules::new`]: no strict rule contradicts another.
 
 mod conflicts;
@@ -11,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::fmt;
 use std::iter::Peekable;
 
-use proto::Name;
 use proto::documents::{RuleSpec, RulesDocument};
+use proto::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 
 pub use conflicts::Conflict;
@@ -73,6 +76,7 @@ pub struct Rules {
     list: Vec<Rule>,
     of: BTreeMap<Name, Of>,
     bundles: Vec<Vec<Name>>,
+    eligible: BTreeMap<Name, BTreeSet<NodeId>>,
 }
 
 /// Where a VM's rules are.
@@ -120,7 +124,20 @@ impl Rules {
                 of.entry(name.clone()).or_default().bundle = Some(index);
             }
         }
-        Self { list, of, bundles }
+        Self { list, of, bundles, eligible: BTreeMap::new() }
+    }
+
+    /// Limits each of these VMs to the nodes that reach its storage: it is started on, recovered on
+    /// and moved to no other. A VM without an entry is eligible for every node, unless it is
+    /// [`crate::Mobility::Bound`] to its owner.
+    #[must_use]
+    pub fn with_eligible_nodes(self, eligible: BTreeMap<Name, BTreeSet<NodeId>>) -> Self {
+        Self { eligible, ..self }
+    }
+
+    /// Whether [`Self::with_eligible_nodes`] allows the VM on the node.
+    pub(crate) fn is_eligible(&self, vm: &Name, node: NodeId) -> bool {
+        self.eligible.get(vm).is_none_or(|nodes| nodes.contains(&node))
     }
 
     /// As they are written.

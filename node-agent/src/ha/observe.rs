@@ -14,6 +14,7 @@ use proto::record::{
 use proto::{CpuModel, Name, NodeId, Revision, VmSpec, keys, parse_image};
 
 use crate::node::Node;
+use crate::storage::Pools;
 use crate::store::RecordError;
 
 /// The configuration as the decisions see it.
@@ -38,7 +39,7 @@ pub struct Snapshot {
 pub fn movable(spec: &VmSpec, pools: &[PoolRecord]) -> bool {
     images(spec).all(|image| {
         let Ok((pool, _)) = parse_image(&image) else { return false };
-        pools.iter().any(|record| record.name == pool && record.kind.is_shared())
+        pools.iter().any(|record| record.name == pool && record.kind.capabilities().shared)
     })
 }
 
@@ -47,13 +48,17 @@ fn images(spec: &VmSpec) -> impl Iterator<Item = Cow<'_, str>> {
     crate::storage::image_uses(spec).map(|used| used.image)
 }
 
-/// How a VM can leave its node.
-fn mobility(spec: &VmSpec, pools: &[PoolRecord]) -> Mobility {
-    match (movable(spec, pools), spec.cpu) {
-        (false, _) => Mobility::Bound,
+/// How a VM can leave its owner, and the nodes that it can go to if these are not all. A bound VM
+/// gets no set: a migration that copies its disks may take it to any node.
+fn mobility(spec: &VmSpec, owner: NodeId, pools: &Pools) -> (Mobility, Option<BTreeSet<NodeId>>) {
+    let eligible = pools.eligible_nodes(spec, owner);
+    if eligible.as_ref().is_some_and(|nodes| nodes.iter().all(|node| *node == owner)) {
+        return (Mobility::Bound, None);
+    }
+    match spec.cpu {
         // Another processor may lack what the guest has found.
-        (true, CpuModel::Host) => Mobility::Cold,
-        (true, CpuModel::Baseline) => Mobility::Live,
+        CpuModel::Host => (Mobility::Cold, eligible),
+        CpuModel::Baseline => (Mobility::Live, eligible),
     }
 }
 
@@ -186,12 +191,17 @@ async fn observe_at(node: &Node, consistency: Consistency) -> Result<Snapshot, R
             (id, NodeView { record, fenced, power_fencing, failures, unarmed })
         })
         .collect();
+    let storage = Pools::new(pools.clone());
+    let mut eligible: BTreeMap<Name, BTreeSet<NodeId>> = BTreeMap::new();
     let vms = placements
         .into_iter()
         .map(|(name, placement, mod_revision)| {
             let spec = documents.get(&name).and_then(|text| VmSpec::parse(text).ok());
-            let mobility =
-                spec.as_ref().map_or(Mobility::Bound, |spec| mobility(spec.get(), &pools));
+            let (mobility, nodes) = match &spec {
+                Some(spec) => mobility(spec.get(), placement.owner, &storage),
+                None => (Mobility::Bound, None),
+            };
+            eligible.extend(nodes.map(|nodes| (name.clone(), nodes)));
             let wishes = spec.map(|spec| wishes(spec.get())).unwrap_or_default();
             let wishes = Arc::new(wishes);
             (name, VmView { placement, mod_revision, mobility, wishes })
@@ -200,7 +210,8 @@ async fn observe_at(node: &Node, consistency: Consistency) -> Result<Snapshot, R
     let settings = node.store.settings(consistency).await?.ha;
     let policy = Policy::of(&settings, node.lease.timing());
     let (written, _) = node.cluster().get(keys::RULES_DOCUMENT, consistency).await?;
-    let rules = Arc::new(rules(written.as_ref().map(|kv| kv.value.as_slice())));
+    let rules = rules(written.as_ref().map(|kv| kv.value.as_slice()));
+    let rules = Arc::new(rules.with_eligible_nodes(eligible));
     let state =
         ClusterState { nodes, vms, rules, disarmed: disarmed.as_ref().map(|record| record.mode) };
     Ok(Snapshot { state, documents, pools, policy, disarmed, unarmed })

@@ -1,0 +1,82 @@
+//! A VM is placed, recovered and migrated only on the nodes that reach its storage.
+
+mod common;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use common::{Cluster, id, name};
+use ha_manager::reserve::loss;
+use ha_manager::{Denied, Rules, admit, check_start, check_target, place};
+
+/// node3 has the least memory and the last name, so it is chosen only for lack of another node.
+const OTHERS: &str = "node2 alive 4096MiB\nnode3 alive 1024MiB";
+
+fn restrict(cluster: &mut Cluster, vm: &str, nodes: &[&str]) {
+    let nodes: BTreeSet<_> = nodes.iter().copied().map(id).collect();
+    let rules = Rules::clone(&cluster.state.rules).with_eligible_nodes([(name(vm), nodes)].into());
+    cluster.state.rules = Arc::new(rules);
+}
+
+#[test]
+fn a_vm_is_placed_within_its_set() {
+    let mut cluster = Cluster::new(&format!("node1 alive\n{OTHERS}\nvm a on node1 stopped down"));
+    restrict(&mut cluster, "a", &["node3"]);
+    let Cluster { state, observations, policy, .. } = &cluster;
+    let (a, vm) = (name("a"), &state.vms[&name("a")]);
+    assert_eq!(place(state, observations, policy, &a, vm, false), Ok(id("node3")));
+    assert_eq!(admit(state, observations, policy, &a, vm).unwrap().to, id("node3"));
+    let on_node2 = check_start(state, observations, policy, &a, vm, id("node2"));
+    assert_eq!(on_node2, Err(Denied::StorageLost));
+}
+
+#[test]
+fn a_vm_is_recovered_within_its_set() {
+    let mut cluster =
+        Cluster::new(&format!("node1 dead fenced\n{OTHERS}\nvm a on node1 recovering ha"));
+    assert_eq!(cluster.actions(), ["start a g3 r40 on node2"]);
+    restrict(&mut cluster, "a", &["node1", "node3"]);
+    assert_eq!(cluster.actions(), ["start a g3 r40 on node3"]);
+}
+
+#[test]
+fn a_vm_without_an_eligible_node_waits_and_holds_up_no_other() {
+    let vms = "vm a on node1 recovering ha\nvm b on node1 recovering ha";
+    let mut cluster = Cluster::new(&format!("node1 dead fenced\n{OTHERS}\n{vms}"));
+    restrict(&mut cluster, "a", &["node1"]);
+    let actions = cluster.actions();
+    assert!(actions[0].starts_with("unplaceable a "), "{actions:?}");
+    assert_eq!(actions[1..], ["start b g3 r40 on node2"]);
+}
+
+#[test]
+fn a_vm_is_migrated_within_its_set() {
+    let mut cluster =
+        Cluster::new(&format!("node1 alive drained\n{OTHERS}\nvm a on node1 started"));
+    assert_eq!(cluster.actions(), ["migrate a g3 r40 node1 -> node2"]);
+    restrict(&mut cluster, "a", &["node1", "node3"]);
+    assert_eq!(cluster.actions(), ["migrate a g3 r40 node1 -> node3"]);
+    let Cluster { state, observations, policy, .. } = &cluster;
+    let (a, vm) = (name("a"), &state.vms[&name("a")]);
+    let to = |node: &str| check_target(state, observations, policy, &a, vm, id(node));
+    assert_eq!((to("node2"), to("node3")), (Err(Denied::StorageLost), Ok(())));
+}
+
+#[test]
+fn vms_that_must_be_together_start_where_all_are_eligible() {
+    let vms = "vm a on node1 recovering ha\nvm b on node1 recovering ha";
+    let mut cluster = Cluster::new(&format!("node1 dead fenced\n{OTHERS}\n{vms}"));
+    cluster.rules(&["together! a b"]);
+    restrict(&mut cluster, "b", &["node1", "node3"]);
+    assert_eq!(cluster.actions(), ["start a g3 r40 on node3", "start b g3 r40 on node3"]);
+}
+
+#[test]
+fn the_reserve_counts_only_eligible_nodes() {
+    let mut cluster = Cluster::new(&format!("node1 alive\n{OTHERS}\nvm a on node1 started ha"));
+    restrict(&mut cluster, "a", &["node1", "node3"]);
+    let Cluster { state, observations, policy, .. } = &cluster;
+    let stranded = |lost: BTreeSet<_>| loss(state, observations, policy, &lost).unplaceable;
+    assert!(stranded([id("node1")].into()).is_empty());
+    assert_eq!(stranded([id("node1"), id("node3")].into()), [name("a")]);
+}
