@@ -77,7 +77,12 @@ const EFFECTS: &[&str] = &[
     "thread::spawn",
 ];
 
-const BANS: [Ban; 13] = [
+const BANS: [Ban; 14] = [
+    Ban {
+        folder: "node-agent/src/vms",
+        words: &["Status", "tonic", "_client::"],
+        reason: "operations return a Failure, and call other nodes through peers",
+    },
     Ban {
         folder: "node-agent/src",
         words: &[".phase = ", "placement.requested = "],
@@ -132,6 +137,9 @@ const BANS: [Ban; 13] = [
         reason: "a crate that is named there is linked into what faces a guest",
     },
 ];
+
+/// Exempt from the bans: it keeps released signatures, which name `Status`.
+const RELEASED_WRAPPERS: &str = "node-agent/src/vms/released.rs";
 
 /// Crates that must not be among a crate's dependencies, tests included.
 const CRATE_BANS: [(&str, &[&str]); 4] = [
@@ -325,7 +333,7 @@ fn pure_code_stays_pure() {
     for Ban { folder, words, reason } in BANS {
         let files = rust_files(&root().join(folder));
         assert!(!files.is_empty(), "{folder} has no Rust file: this rule looks at nothing");
-        for file in files {
+        for file in files.into_iter().filter(|file| !file.ends_with(RELEASED_WRAPPERS)) {
             let shown = file.strip_prefix(root()).unwrap_or(&file).display().to_string();
             let hits = banned_words(&read(&file), words);
             problems.extend(hits.into_iter().map(|hit| format!("{shown}:{hit} ({reason})")));
@@ -396,6 +404,14 @@ fn documentation_has_no_examples_that_nobody_runs() {
         }
     }
     assert_none(&problems, "tests/run compiles none: write a test, or mark the block as text");
+}
+
+#[test]
+fn every_reason_code_is_documented() {
+    let page = read(&root().join("docs/troubleshooting.md"));
+    let names = proto::Reason::ALL.iter().map(|reason| format!("`{reason}`"));
+    let missing: Vec<String> = names.filter(|name| !page.contains(name.as_str())).collect();
+    assert_none(&missing, "reason codes that docs/troubleshooting.md does not list");
 }
 
 #[test]

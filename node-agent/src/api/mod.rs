@@ -57,7 +57,7 @@ impl Api {
     /// `FAILED_PRECONDITION` before it belongs to a cluster.
     pub(crate) fn node(&self) -> Result<Arc<Node>, Status> {
         self.slot.load_full().ok_or_else(|| {
-            Status::failed_precondition(
+            proto::Reason::NotInCluster.status(
                 "this node belongs to no cluster yet; run `clusterctl cluster init` or \
                  `clusterctl cluster join`",
             )

@@ -26,7 +26,7 @@ impl Peer for Api {
         if message.node_id != from.0 {
             return Err(Status::permission_denied("a node sends heartbeats for itself only"));
         }
-        node.leader.heartbeat(&node, from, message).await.map(Response::new)
+        Ok(Response::new(node.leader.heartbeat(&node, from, message).await?))
     }
 
     async fn prepare_migration(
@@ -37,7 +37,7 @@ impl Peer for Api {
         let from = node.cluster().require_member(&request)?;
         let message = request.into_inner();
         let vm = parse_name(&message.vm)?;
-        migration_target::prepare(&node, from, &vm, &message).await.map(Response::new)
+        Ok(Response::new(migration_target::prepare(&node, from, &vm, &message).await?))
     }
 
     async fn check_migration(
@@ -59,7 +59,7 @@ impl Peer for Api {
         node.cluster().require_member(&request)?;
         let message = request.into_inner();
         let vm = parse_name(&message.vm)?;
-        migration_target::finish(&node, &vm, &message).await.map(Response::new)
+        Ok(Response::new(migration_target::finish(&node, &vm, &message).await?))
     }
 
     async fn abort_migration(
@@ -94,7 +94,7 @@ impl Peer for Api {
     ) -> Result<Response<proto::v1::ProbeResponse>, Status> {
         let node = self.node()?;
         let from = node.cluster().require_member(&request)?;
-        crate::check::answer_probe(&node, from, request.into_inner()).await.map(Response::new)
+        Ok(Response::new(crate::check::answer_probe(&node, from, request.into_inner()).await?))
     }
 
     async fn has_interface(

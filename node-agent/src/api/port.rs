@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use futures::future::ready;
 use futures::{StreamExt as _, stream};
-use proto::Name;
 use proto::v1::vms_client::VmsClient;
 use proto::v1::{PortInput, PortOutput};
+use proto::{Name, Reason};
 use tonic::{Status, Streaming};
 
 use super::vm::owner_of_stream;
@@ -37,9 +37,8 @@ pub(super) async fn connect(
     }
     let process = node.supervisor.own_client(&vm);
     let mut process = process.map_err(|_| {
-        Status::failed_precondition(format!(
-            "VM `{vm}` does not run: start it with `clusterctl vm start {vm}`"
-        ))
+        Reason::WrongState
+            .status(format!("VM `{vm}` does not run: start it with `clusterctl vm start {vm}`"))
     })?;
     let answer = process
         .connect_port(messages)

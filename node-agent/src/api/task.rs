@@ -1,11 +1,11 @@
 //! `Tasks`: each task lives on the node that its id names.
 
 use futures::StreamExt as _;
-use proto::NodeId;
 use proto::documents::Role;
 use proto::v1::tasks_client::TasksClient;
 use proto::v1::tasks_server::Tasks;
 use proto::v1::{GetTaskRequest, ListTasksRequest, ListTasksResponse, Task, TaskUpdate};
+use proto::{NodeId, Reason};
 use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -20,7 +20,7 @@ use crate::task::parse_id;
 const LIST_LIMIT: Duration = Duration::from_secs(2);
 
 fn unknown(id: &str) -> Status {
-    Status::not_found(format!(
+    Reason::TaskNotFound.status(format!(
         "no task `{id}`: tasks are kept by the node that ran them, the newest ones, until its agent \
          restarts; see `clusterctl task list`"
     ))

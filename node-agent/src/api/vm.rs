@@ -21,9 +21,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Answers, Api, parse_name, port};
 use crate::access::Caller;
+use crate::failure::Failure;
 use crate::node::Node;
-use crate::store::unknown_vm;
-use crate::vms;
+use crate::vms::{self, lifecycle, snapshots, view};
 
 /// How long a VM's owner, or for all VMs the leader, has to say what only it knows. Then this node answers by itself.
 const SHOW_LIMIT: Duration = Duration::from_secs(2);
@@ -32,10 +32,10 @@ const LOG_EVERY: Duration = Duration::from_millis(200);
 
 /// The VM's owner, if it is not this node. The placement as applied here tells; the owner, if it
 /// is not it any more, passes the request on.
-async fn other_owner(node: &Node, vm: &Name) -> Result<Option<NodeId>, Status> {
+async fn other_owner(node: &Node, vm: &Name) -> Result<Option<NodeId>, Failure> {
     let placement = match node.board.get(vm) {
         Some(placement) => placement,
-        None => node.store.placement(vm).await?.ok_or_else(|| unknown_vm(vm))?,
+        None => node.store.placement(vm).await?.ok_or_else(|| Failure::vm_not_found(vm))?,
     };
     Ok(Some(placement.value.owner).filter(|owner| *owner != node.id))
 }
@@ -55,8 +55,8 @@ pub(super) async fn owner_of_stream(
     other.map(|owner| Ok((owner, node.peers().own_channel(owner)?))).transpose()
 }
 
-fn task(id: String) -> Response<TaskRef> {
-    Response::new(TaskRef { task_id: id })
+fn task(started: Result<String, Failure>) -> Result<Response<TaskRef>, Status> {
+    Ok(Response::new(TaskRef { task_id: started? }))
 }
 
 /// Serves a [`VmRequest`] at the owner: here by `$local`, else by the same call over there.
@@ -66,7 +66,7 @@ macro_rules! at_owner {
         let message = $request.into_inner();
         let vm = parse_name(&message.vm)?;
         match owner(&node, &vm).await? {
-            None => vms::$method(&node, &caller, &vm).await.map(task),
+            None => task(lifecycle::$method(&vms::Vms::of(&node), &caller, &vm).await),
             Some((to, channel)) => {
                 let answer = VmsClient::new(channel).$method(caller.request(message)?).await;
                 answer.map_err(|status| node.peers().unreachable(to, &status))
@@ -83,8 +83,8 @@ macro_rules! snapshot_at_owner {
         let (vm, snapshot) = (parse_name(&message.vm)?, parse_name(&message.snapshot)?);
         match owner(&node, &vm).await? {
             None => {
-                let begun = vms::$method(&node, &caller, &vm, &snapshot, message.memory).await;
-                begun.map(task)
+                let handles = vms::Vms::of(&node);
+                task(snapshots::$method(&handles, &caller, &vm, &snapshot, message.memory).await)
             }
             Some((to, channel)) => {
                 let answer = VmsClient::new(channel).$method(caller.request(message)?).await;
@@ -101,15 +101,8 @@ impl Vms for Api {
         request: Request<CreateVmRequest>,
     ) -> Result<Response<CreateVmResponse>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
-        let message = request.into_inner();
-        let there = |channel| {
-            let request = caller.request(message.clone());
-            async move { VmsClient::new(channel).create(request?).await }
-        };
-        match node.peers().run_on_leader(there).await? {
-            None => vms::create(&node, &caller, message).await.map(Response::new),
-            Some(answer) => Ok(answer),
-        }
+        let created = vms::create::create_on_leader(&node, &caller, request.into_inner()).await?;
+        Ok(Response::new(created))
     }
 
     async fn list(
@@ -128,7 +121,7 @@ impl Vms for Api {
                 return Ok(answer);
             }
         }
-        Ok(Response::new(ListVmsResponse { vms: vms::list(&node).await? }))
+        Ok(Response::new(ListVmsResponse { vms: view::list(&vms::Vms::of(&node)).await? }))
     }
 
     async fn show(&self, request: Request<ShowVmRequest>) -> Result<Response<Vm>, Status> {
@@ -144,7 +137,7 @@ impl Vms for Api {
                 return Ok(answer);
             }
         }
-        Ok(Response::new(vms::show(&node, &vm).await?))
+        Ok(Response::new(view::show(&vms::Vms::of(&node), &vm).await?))
     }
 
     async fn start(&self, request: Request<VmRequest>) -> Result<Response<TaskRef>, Status> {
@@ -156,7 +149,7 @@ impl Vms for Api {
             async move { VmsClient::new(channel).start(request?).await }
         };
         match node.peers().run_on_leader(there).await? {
-            None => vms::start(&node, &caller, &vm).await.map(task),
+            None => task(vms::start::start(&node, &caller, &vm).await),
             Some(answer) => Ok(answer),
         }
     }
@@ -173,14 +166,15 @@ impl Vms for Api {
             return answer.map_err(|status| node.peers().unreachable(to, &status));
         }
         let (timeout_s, force) = (message.timeout_s, message.force);
-        vms::shutdown(&node, &caller, &vm, timeout_s, force).await.map(task)
+        task(lifecycle::shutdown(&vms::Vms::of(&node), &caller, &vm, timeout_s, force).await)
     }
 
     async fn stop(&self, request: Request<VmRequest>) -> Result<Response<TaskRef>, Status> {
         let node = self.node()?;
         let vm = parse_name(&request.get_ref().vm)?;
         // What runs nowhere needs no owner to be stopped: the owner may be dead.
-        let nowhere = node.store.placement(&vm).await?.is_some_and(|placement| {
+        let placement = node.store.placement(&vm).await.map_err(Failure::from)?;
+        let nowhere = placement.is_some_and(|placement| {
             matches!(
                 placement.value.phase,
                 Phase::Stopped | Phase::Recovering | Phase::Unplaceable | Phase::Error
@@ -188,7 +182,7 @@ impl Vms for Api {
         });
         if nowhere {
             let caller = Caller::of(&request)?;
-            return vms::stop(&node, &caller, &vm).await.map(task);
+            return task(lifecycle::stop(&vms::Vms::of(&node), &caller, &vm).await);
         }
         at_owner!(self, request, stop)
     }
@@ -213,7 +207,7 @@ impl Vms for Api {
         let message = request.into_inner();
         let vm = parse_name(&message.vm)?;
         match owner(&node, &vm).await? {
-            None => vms::migrate(&node, &caller, &vm, message).await.map(task),
+            None => task(vms::migrate::migrate(&node, &caller, &vm, message).await),
             Some((to, channel)) => {
                 let answer = VmsClient::new(channel).migrate(caller.request(message)?).await;
                 answer.map_err(|status| node.peers().unreachable(to, &status))
@@ -229,7 +223,9 @@ impl Vms for Api {
         let message = request.into_inner();
         let vm = parse_name(&message.vm)?;
         match owner(&node, &vm).await? {
-            None => vms::check_migration(&node, &caller, &vm, &message).await.map(Response::new),
+            None => Ok(Response::new(
+                vms::migrate::check_migration(&node, &caller, &vm, &message).await?,
+            )),
             Some((to, channel)) => {
                 let answer =
                     VmsClient::new(channel).check_migration(caller.request(message)?).await;
@@ -241,7 +237,7 @@ impl Vms for Api {
     async fn delete(&self, request: Request<VmRequest>) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let vm = parse_name(&request.into_inner().vm)?;
-        vms::delete(&node, &caller, &vm).await.map(task)
+        task(lifecycle::delete(&node, &caller, &vm).await)
     }
 
     async fn copy(&self, request: Request<CopyVmRequest>) -> Result<Response<TaskRef>, Status> {
@@ -249,7 +245,7 @@ impl Vms for Api {
         let message = request.into_inner();
         let (vm, name) = (parse_name(&message.vm)?, parse_name(&message.name)?);
         match owner(&node, &vm).await? {
-            None => vms::copy(&node, &caller, &vm, &name).await.map(task),
+            None => task(vms::clone::copy(&node, &caller, &vm, &name, message.create).await),
             Some((to, channel)) => {
                 let answer = VmsClient::new(channel).copy(caller.request(message)?).await;
                 answer.map_err(|status| node.peers().unreachable(to, &status))
@@ -270,7 +266,8 @@ impl Vms for Api {
     ) -> Result<Response<ListSnapshotsResponse>, Status> {
         Caller::of(&request)?;
         let vm = parse_name(&request.into_inner().vm)?;
-        let snapshots = vms::list_snapshots(&*self.node()?, &vm).await?;
+        let handles = vms::Vms::of(&*self.node()?);
+        let snapshots = snapshots::list_snapshots(&handles, &vm).await.map_err(Failure::from)?;
         Ok(Response::new(ListSnapshotsResponse { snapshots }))
     }
 
@@ -288,13 +285,14 @@ impl Vms for Api {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
         let (vm, snapshot) = (parse_name(&message.vm)?, parse_name(&message.snapshot)?);
-        match vms::snapshot_holder(&node, &vm, &snapshot).await? {
+        let handles = vms::Vms::of(&node);
+        match snapshots::snapshot_holder(&handles, &vm, &snapshot).await? {
             Some(holder) if holder != node.id => {
                 let client = &mut VmsClient::new(node.peers().channel(holder)?);
                 let answer = client.delete_snapshot(caller.request(message)?).await;
                 answer.map_err(|status| node.peers().unreachable(holder, &status))
             }
-            _ => vms::delete_snapshot(&node, &caller, &vm, &snapshot).await.map(task),
+            _ => task(snapshots::delete_snapshot(&handles, &caller, &vm, &snapshot).await),
         }
     }
 
@@ -321,7 +319,7 @@ impl Vms for Api {
         let bytes = futures::stream::iter([first]).chain(rest).map(|message| message.data);
         let bytes = bytes.filter(|data| futures::future::ready(!data.is_empty()));
         let output = node.supervisor.console(&vm, bytes).await;
-        let output = output.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let output = output.map_err(Failure::from)?;
         Ok(Response::new(output.boxed()))
     }
 

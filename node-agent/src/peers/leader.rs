@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use proto::NodeId;
+use proto::{NodeId, Reason};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
@@ -118,7 +118,7 @@ impl Peers {
     }
 
     fn silent(&self, leader: NodeId) -> Status {
-        Status::unavailable(format!(
+        Reason::NoQuorum.status(format!(
             "the leader, {}, does not answer {}, and in {} ms no other was elected: {1} is cut off, or no \
          majority of the voters is up",
             self.name_of(leader),
@@ -128,7 +128,7 @@ impl Peers {
     }
 
     fn unknown(&self, leader: NodeId) -> Status {
-        Status::deadline_exceeded(format!(
+        Reason::OutcomeUnknown.status(format!(
             "the leader, {}, stopped answering while it was at it: whether it was done is not known; look \
          before repeating it",
             self.name_of(leader)

@@ -2,15 +2,16 @@
 //! a VM's owner, a task's node, or the leader.
 
 mod leader;
+mod vms;
 
 use std::time::Duration;
 
 use cluster::Cluster;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use proto::NodeId;
 use proto::v1::ha_client::HaClient;
 use proto::v1::{HaStatus, HaStatusRequest};
+use proto::{NodeId, Reason};
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
@@ -37,25 +38,30 @@ impl Peers {
         member.map_or_else(|| format!("node id {node}"), |member| member.name)
     }
 
-    fn own_name(&self) -> String {
+    /// The name of this node.
+    pub(crate) fn own_name(&self) -> String {
         self.cluster.node_name().borrow().clone()
     }
 
     /// A channel to another node. Fails with `UNAVAILABLE` if that node is no longer a member.
     pub(crate) fn channel(&self, to: NodeId) -> Result<Channel, Status> {
-        self.cluster.peer_channel(to).map_err(|error| Status::unavailable(error.to_string()))
+        self.cluster
+            .peer_channel(to)
+            .map_err(|error| Reason::NodeUnreachable.status(error.to_string()))
     }
 
     /// A separate connection, for a stream that a client reads at its own pace. Unread data fills the
     /// HTTP/2 window of the whole connection, and the cluster's own requests would wait behind it.
     pub(crate) fn own_channel(&self, to: NodeId) -> Result<Channel, Status> {
-        self.cluster.own_peer_channel(to).map_err(|error| Status::unavailable(error.to_string()))
+        self.cluster
+            .own_peer_channel(to)
+            .map_err(|error| Reason::NodeUnreachable.status(error.to_string()))
     }
 
     /// The error for a cluster without a leader.
     pub(crate) fn no_quorum(&self) -> Status {
         let voters = self.cluster.members().iter().filter(|member| member.voter).count();
-        Status::unavailable(format!(
+        Reason::NoQuorum.status(format!(
             "no quorum: no leader among the {voters} voters answers node {}; the cluster accepts no \
              changes until a majority of them is up and connected (see `clusterctl cluster status`)",
             self.own_name()
@@ -65,7 +71,7 @@ impl Peers {
     /// The error of a forwarded call, with the node's name if the transport failed.
     pub(crate) fn unreachable(&self, to: NodeId, status: &Status) -> Status {
         if is_transport_error(status) {
-            return Status::unavailable(format!(
+            return Reason::NodeUnreachable.status(format!(
                 "node {} does not answer; look at `clusterctl node list`",
                 self.name_of(to)
             ));

@@ -79,7 +79,8 @@ macro_rules! through_failure {
     )*};
 }
 
-through_failure!(MigrationError, RecordError, StorageError, StoreError, UpdateError, VmError => TaskError);
+through_failure!(tonic::Status, MigrationError => TaskError);
+through_failure!(RecordError, StorageError, StoreError, UpdateError, VmError => TaskError);
 through_failure!(tonic::Status, UpdateError, VmError => TaskFailure);
 
 impl From<RecordError> for Failure {

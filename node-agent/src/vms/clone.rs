@@ -1,62 +1,138 @@
-//! `vm clone`: copies the disks of a VM for another one, and says what that one's document is. Whoever asked
-//! creates it then, as any other VM.
+//! `vm clone`: one task copies the disks of a VM, creates the new VM, and deletes the copies if that fails.
+//! An older client asks for the copies only, and creates the VM itself.
 
 use std::sync::Arc;
 
 use cluster::Consistency;
-use proto::{LifeSign, Name, VmSpec};
+use proto::v1::CreateVmRequest;
+use proto::{LifeSign, Name, Reason, VmSpec, parse_image};
 use toml_edit::{DocumentMut, value};
-use tonic::Status;
 use vmm_core::machine::VARIABLES_IMAGE;
 
-use super::copying::{Source, parse};
-use super::{image_uses, no_task};
+use super::copying::{Source, blocking, parse};
+use super::create::create_on_leader;
+use super::{Vms, image_uses, specs};
 use crate::access::Caller;
+use crate::failure::Failure;
 use crate::node::Node;
-use crate::storage::{ImageKind, Pools};
+use crate::storage::{DiskCopy, ImageKind, Pools, StorageError};
+use crate::task::{TaskContext, TaskResult};
 
-/// Begins to copy a VM's disks for the VM `name`; gives the task's id. Its result has that one's document, and
-/// the node that it must be created on where only that has the disks. For the owner.
-///
-/// # Errors
-/// `NOT_FOUND`, `ALREADY_EXISTS`, `FAILED_PRECONDITION`: nothing was changed.
-pub async fn copy(
+/// What a clone task does.
+struct Plan {
+    source: Source,
+    /// The new VM's name.
+    name: Name,
+    /// The new VM's document.
+    document: String,
+    /// Every image of the source, and what it is used as.
+    uses: Vec<(String, ImageKind)>,
+    /// Whether the task creates the VM, or leaves that to the client.
+    create: bool,
+}
+
+/// Starts a task that copies a VM's disks for the VM `name` and, with `create`, creates that VM.
+/// Returns the task's ID; `vm.proto` describes its result. For the owner.
+pub(crate) async fn copy(
     node: &Arc<Node>,
     caller: &Caller,
     vm: &Name,
     name: &Name,
-) -> Result<String, Status> {
-    let source = Source::find(node, vm).await?;
+    create: bool,
+) -> Result<String, Failure> {
+    let source = Source::find(&Vms::of(node), vm).await?;
     if node.store.placement(name).await?.is_some() {
-        return Err(Status::already_exists(format!("VM `{name}` already exists")));
+        return Err(Failure::new(Reason::VmExists, format!("VM `{name}` already exists")));
     }
-    let renamed = |image: &str| image_of(image, vm, name);
-    let document = document_of(&source, name, renamed)?;
+    let document = document_of(&source, name, |image| image_of(image, vm, name))?;
     let spec = parse(vm, &source.document.value)?;
-    let uses = image_uses(&spec).map(|used| (used.image.into_owned(), used.kind));
-    let uses: Vec<(String, ImageKind)> = uses.collect();
-    let made: Vec<_> = source.disks.iter().map(|(_, image)| renamed(image)).collect();
-    let (node_, vm_, name_) = (node.clone(), vm.clone(), name.clone());
-    node.tasks
-        .spawn("vm.copy", vm.as_str(), &caller.user, move |task| async move {
-            let task = Arc::new(task);
-            let pools = node_.store.pools(Consistency::Stale).await.map_err(Status::from)?;
-            let pools = Pools::new(pools);
-            let shared = uses.iter().all(|(image, _)| pools.is_shared(image).unwrap_or(true));
-            let begin = {
-                let (vm, name) = (vm_.clone(), name_.clone());
-                move |image: &str| {
-                    let used = uses.iter().find(|(used, _)| used == image);
-                    let kind = used.map_or(ImageKind::Disk, |(_, kind)| *kind);
-                    pools.begin_clone(image, &image_of(image, &vm, &name), kind)
-                }
-            };
-            source.copy(&node_, &task, begin, None).await?.commit().await?;
-            task.log(format!("the disks of {vm_} are copied for {name_}"));
-            let at = if shared { String::new() } else { node_.name().to_string() };
-            Ok(Some(serde_json::json!({ "document": document, "node": at, "images": made })))
-        })
-        .map_err(no_task)
+    let uses = image_uses(&spec).map(|used| (used.image.into_owned(), used.kind)).collect();
+    let plan = Plan { source, name: name.clone(), document, uses, create };
+    let (node_, caller_) = (node.clone(), caller.clone());
+    node.tasks.start("vm.copy", vm.as_str(), &caller.user, move |task| async move {
+        run(&node_, &caller_, Arc::new(task), plan).await
+    })
+}
+
+async fn run(node: &Arc<Node>, caller: &Caller, task: Arc<TaskContext>, plan: Plan) -> TaskResult {
+    let Plan { source, name, document, uses, create } = plan;
+    let vm = &source.vm;
+    let images: Vec<String> =
+        source.disks.iter().map(|(_, image)| image_of(image, vm, &name)).collect();
+    let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
+    let shared = uses.iter().all(|(image, _)| pools.is_shared(image).unwrap_or(true));
+    let begin = {
+        let (pools, vm, name) = (pools.clone(), vm.clone(), name.clone());
+        move |image: &str| {
+            let used = uses.iter().find(|(used, _)| used == image);
+            let kind = used.map_or(ImageKind::Disk, |(_, kind)| *kind);
+            pools.begin_clone(image, &image_of(image, &vm, &name), kind)
+        }
+    };
+    let copies = source.copy(&Vms::of(node), &task, begin, None).await?.disks;
+    let (published, outcome) = blocking(move || publish(copies)).await?;
+    if let Err(error) = outcome {
+        // An image of the name that failed may be somebody else's.
+        discard(node, &task, &pools, &images[..published]).await;
+        return Err(error.into());
+    }
+    task.log(format!("the disks of {vm} are copied for {name}"));
+    let at = if shared { String::new() } else { node.name().to_string() };
+    if create {
+        let (document, at) = (document.clone(), at.clone());
+        let request = CreateVmRequest { document, node: at, ..CreateVmRequest::default() };
+        if let Err(failure) = create_on_leader(node, caller, request).await {
+            if may_still_commit(failure.reason()) {
+                task.log(format!("kept {}: VM {name} may have been created", images.join(", ")));
+            } else {
+                discard(node, &task, &pools, &images).await;
+            }
+            return Err(failure.into());
+        }
+    }
+    Ok(Some(serde_json::json!({
+        "document": document,
+        "node": at,
+        "images": images,
+        "created": create,
+    })))
+}
+
+/// Gives the copies their names, in order, until one fails. Returns how many have theirs.
+fn publish(copies: Vec<DiskCopy>) -> (usize, Result<(), StorageError>) {
+    let mut published = 0;
+    let outcome = copies.into_iter().try_for_each(|copy| copy.commit().map(|()| published += 1));
+    (published, outcome)
+}
+
+/// Whether a transaction that failed for this reason can still take effect. An older leader reports
+/// an unknown outcome with the general reason.
+fn may_still_commit(reason: Reason) -> bool {
+    matches!(reason, Reason::OutcomeUnknown | Reason::DeadlineExceeded)
+}
+
+/// Deletes the images that this task made, and logs what became of each.
+async fn discard(node: &Node, task: &TaskContext, pools: &Pools, images: &[String]) {
+    for image in images {
+        match delete_unused(node, pools, image).await {
+            Ok(()) => task.log(format!("deleted the copy {image}")),
+            Err(failure) => task.log(format!("kept the copy {image}: {failure}")),
+        }
+    }
+}
+
+async fn delete_unused(node: &Node, pools: &Pools, image: &str) -> Result<(), Failure> {
+    for (vm, spec) in specs(node).await? {
+        if image_uses(&spec).any(|used| used.image == image) {
+            return Err(Failure::new(Reason::FailedPrecondition, format!("VM `{vm}` uses it")));
+        }
+    }
+    let (pools, image) = (pools.clone(), image.to_owned());
+    let delete = move || -> Result<(), StorageError> {
+        let (pool, name) = parse_image(&image)?;
+        pools.open(&pool)?.delete(name)
+    };
+    blocking(delete).await?.map_err(Failure::from)
 }
 
 /// The copy's name: the VM's own at its beginning is replaced, else the new one goes before it.
@@ -74,8 +150,9 @@ fn document_of(
     source: &Source,
     name: &Name,
     renamed: impl Fn(&str) -> String,
-) -> Result<String, Status> {
-    let broken = |error: String| Status::failed_precondition(format!("its document: {error}"));
+) -> Result<String, Failure> {
+    let broken =
+        |error: String| Failure::new(Reason::UnreadableDocument, format!("its document: {error}"));
     let mut document: DocumentMut = source
         .document
         .value

@@ -11,19 +11,18 @@ use std::sync::Arc;
 use cluster::Consistency;
 use proto::record::{Phase, SnapshotMemory};
 use proto::v1::PageRange;
-use proto::{Generation, Name, VmSpec};
-use tonic::Status;
+use proto::{Generation, Name, Reason, VmSpec};
 use vmm_core::machine::VARIABLES_IMAGE;
 
-use super::snapshots::being_restored;
-use super::unknown_vm;
+use super::Vms;
+use super::snapshots::restore_in_progress;
+use crate::failure::Failure;
 use crate::host::clock::unix_ms;
 use crate::migration::Manifest;
-use crate::node::Node;
 use crate::storage::{Copied, DiskCopy, MemoryCopy, Pools, StorageError};
 use crate::store::Versioned;
 use crate::supervisor::{Launch, Writes};
-use crate::task::{TaskContext, TaskFailure};
+use crate::task::{TaskContext, TaskError};
 
 /// Bytes of a page in what a VM's process says.
 const PAGE: u64 = 4096;
@@ -72,12 +71,12 @@ pub(super) struct Copy {
 
 impl Copy {
     /// Makes them durable under their names.
-    pub(super) async fn commit(self) -> Result<(), TaskFailure> {
+    pub(super) async fn commit(self) -> Result<(), TaskError> {
         let commit = move || {
             self.disks.into_iter().try_for_each(DiskCopy::commit)?;
             self.memory.map_or(Ok(()), MemoryCopy::commit)
         };
-        Ok(blocking(commit).await?.map_err(Status::from)?)
+        blocking(commit).await?.map_err(TaskError::from)
     }
 }
 
@@ -95,30 +94,33 @@ impl Source {
 
     /// # Errors
     /// `NOT_FOUND`; `FAILED_PRECONDITION` of a VM that neither runs nor is stopped, or writes no disk.
-    pub(super) async fn find(node: &Node, vm: &Name) -> Result<Self, Status> {
-        let placement = node.store.placement(vm).await?.ok_or_else(|| unknown_vm(vm))?.value;
+    pub(super) async fn find(vms: &Vms, vm: &Name) -> Result<Self, Failure> {
+        let placement =
+            vms.store.placement(vm).await?.ok_or_else(|| Failure::vm_not_found(vm))?.value;
         if let Some(snapshot) = placement.restoring() {
-            return Err(Status::failed_precondition(being_restored(vm, snapshot)));
+            return Err(restore_in_progress(vm, snapshot));
         }
         let running = match placement.phase {
             Phase::Started => true,
             Phase::Stopped | Phase::Error | Phase::Unplaceable => false,
             phase => {
-                return Err(Status::failed_precondition(format!(
-                    "VM `{vm}` is {}: its disks are copied while it runs or is stopped; try again then",
+                let cause = format!(
+                    "VM `{vm}` is {}: its disks are copied while it runs or is stopped",
                     phase.word()
-                )));
+                );
+                return Err(Failure::new(Reason::WrongState, cause)
+                    .with_remedy_after("; ", "try again then"));
             }
         };
-        let document = node.store.document(vm, Consistency::Linearizable).await?;
-        let document = document.ok_or_else(|| unknown_vm(vm))?;
+        let document = vms.store.document(vm, Consistency::Linearizable).await?;
+        let document = document.ok_or_else(|| Failure::vm_not_found(vm))?;
         let spec = parse(vm, &document.value)?;
-        let variables = variables(node, &spec).await?;
+        let variables = variables(vms, &spec).await?;
         let written = (0..).zip(spec.disks).filter(|(_, disk)| !disk.readonly);
         let mut disks: Vec<_> = written.map(|(index, disk)| (index, disk.image)).collect();
         if disks.is_empty() {
-            let reason = format!("VM `{vm}` has no disks that it writes");
-            return Err(Status::failed_precondition(reason));
+            let cause = format!("VM `{vm}` has no disks that it writes");
+            return Err(Failure::new(Reason::FailedPrecondition, cause));
         }
         disks.extend(variables.map(|image| (u32::from(VARIABLES_IMAGE), image)));
         let generation = placement.generation;
@@ -128,48 +130,48 @@ impl Source {
     /// Copies the disks, `begin` begins the copy of one; and the memory of a VM that runs, if there are files for it.
     pub(super) async fn copy(
         &self,
-        node: &Node,
+        vms: &Vms,
         task: &Arc<TaskContext>,
         begin: impl Fn(&str) -> Result<DiskCopy, StorageError> + Send + 'static,
         memory: Option<MemoryCopy>,
-    ) -> Result<Copy, TaskFailure> {
-        let _copying = node.copies.try_begin(&self.vm).ok_or_else(|| busy(&self.vm))?;
+    ) -> Result<Copy, TaskError> {
+        let _copying = vms.copies.try_begin(&self.vm).ok_or_else(|| busy(&self.vm))?;
         let disks = self.disks.clone();
         let begin = move || {
             let begun = disks.into_iter().map(|(index, image)| Ok((index, begin(&image)?)));
             begun.collect::<Result<Copies, StorageError>>()
         };
-        let copies = Arc::new(blocking(begin).await?.map_err(Status::from)?);
+        let copies = Arc::new(blocking(begin).await??);
         let moment = match self.running {
-            true => self.copy_running(node, task, &copies, memory.as_ref()).await?,
+            true => self.copy_running(vms, task, &copies, memory.as_ref()).await?,
             false => {
-                let at_unix_ms = self.copy_stopped(node, task, &copies).await?;
+                let at_unix_ms = self.copy_stopped(vms, task, &copies).await?;
                 Moment { at_unix_ms, ..Moment::default() }
             }
         };
-        let copies = Arc::into_inner(copies)
-            .ok_or_else(|| TaskFailure::Failed("internal error: a copy is in use".into()))?;
+        let copies =
+            Arc::into_inner(copies).ok_or_else(|| Failure::internal("a copy is in use"))?;
         let disks = copies.into_iter().map(|(_, copy)| copy).collect();
         Ok(Copy { disks, memory, moment })
     }
 
     async fn copy_running(
         &self,
-        node: &Node,
+        vms: &Vms,
         task: &Arc<TaskContext>,
         copies: &Arc<Copies>,
         memory: Option<&MemoryCopy>,
-    ) -> Result<Moment, TaskFailure> {
-        let mut writes = node.supervisor.record_writes(&self.vm).await?;
+    ) -> Result<Moment, TaskError> {
+        let mut writes = vms.supervisor.record_writes(&self.vm).await?;
         // From here on it is given no disk and loses none. Its process counts those that it has.
-        let has = node.supervisor.launch_of(&self.vm).await?;
+        let has = vms.supervisor.launch_of(&self.vm).await?;
         let is_there = |(number, image): &(u32, String)| {
             has.images().any(|(index, disk)| u32::from(index) == *number && disk.image == *image)
         };
         if !self.disks.iter().all(is_there) {
-            return Err(TaskFailure::Failed(
-                "the VM has other disks than its document says: try again, or stop it first".into(),
-            ));
+            let cause = "the VM has other disks than its document says";
+            let failure = Failure::new(Reason::RestartRequired, cause);
+            return Err(failure.with_remedy("try again, or stop it first").into());
         }
         copy_all(task, copies).await?;
         let mut bytes = u64::MAX;
@@ -182,14 +184,14 @@ impl Source {
             }
         }
         if bytes > HELD_BYTES {
-            return Err(TaskFailure::Failed(
-                "the guest writes faster than its disks are copied: try again when it does less, or stop it \
-                 first"
-                    .into(),
-            ));
+            let cause = "the guest writes faster than its disks are copied";
+            let failure = Failure::new(Reason::CopyFailed, cause);
+            return Err(failure
+                .with_remedy("try again when it does less, or stop it first")
+                .into());
         }
         if let Some(memory) = memory {
-            node.supervisor.give_files(&self.vm, memory.files())?;
+            vms.supervisor.give_files(&self.vm, memory.files())?;
             copy_memory(task, copies, &mut writes).await?;
         }
         // What was copied must not have to reach the storage while the guest waits, or the VM stands still.
@@ -215,51 +217,53 @@ impl Source {
 
     async fn copy_stopped(
         &self,
-        node: &Node,
+        vms: &Vms,
         task: &Arc<TaskContext>,
         copies: &Arc<Copies>,
-    ) -> Result<u64, TaskFailure> {
+    ) -> Result<u64, TaskError> {
         let at_unix_ms = unix_ms();
         copy_all(task, copies).await?;
-        let placement = node.store.placement(&self.vm).await.map_err(Status::from)?;
+        let placement = vms.store.placement(&self.vm).await?;
         if placement.is_none_or(|now| now.value.generation != self.generation) {
-            return Err(TaskFailure::Failed("the VM was started meanwhile: try again".into()));
+            let failure = Failure::new(Reason::Conflict, "the VM was started meanwhile");
+            return Err(failure.with_remedy("try again").into());
         }
         Ok(at_unix_ms)
     }
 }
 
 /// The image with the variables of a VM's firmware, if it has one. The first start makes it.
-async fn variables(node: &Node, spec: &VmSpec) -> Result<Option<String>, Status> {
+async fn variables(vms: &Vms, spec: &VmSpec) -> Result<Option<String>, Failure> {
     let Some(image) = spec.uefi_variables() else { return Ok(None) };
-    let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
+    let pools = Pools::new(vms.store.pools(Consistency::Stale).await?);
     let look = move || match pools.existing(&image) {
         Err(StorageError::MissingImage { .. }) => Ok(None),
         found => found.map(|_| Some(image)),
     };
-    let looked = tokio::task::spawn_blocking(look).await;
-    Ok(looked.map_err(|error| Status::internal(format!("internal error: {error}")))??)
+    blocking(look).await?.map_err(Failure::from)
 }
 
 /// Its disks are being copied, or put back.
-pub(super) fn busy(vm: &Name) -> TaskFailure {
-    TaskFailure::Failed(format!(
-        "the disks of VM `{vm}` are being copied already: wait for that task, or cancel it (`clusterctl task list`)"
-    ))
+pub(super) fn busy(vm: &Name) -> Failure {
+    Failure::new(Reason::VmBusy, format!("the disks of VM `{vm}` are being copied already"))
+        .with_remedy("wait for that task, or cancel it (`clusterctl task list`)")
 }
 
 /// A VM's document.
 ///
 /// # Errors
 /// `FAILED_PRECONDITION` of one that does not hold.
-pub(super) fn parse(vm: &Name, document: &str) -> Result<VmSpec, Status> {
+pub(super) fn parse(vm: &Name, document: &str) -> Result<VmSpec, Failure> {
     let spec = VmSpec::parse(document).map_err(|error| {
-        Status::failed_precondition(format!("the document of VM `{vm}` does not hold: {error}"))
+        Failure::new(
+            Reason::UnreadableDocument,
+            format!("the document of VM `{vm}` does not hold: {error}"),
+        )
     })?;
     Ok(spec.get().clone())
 }
 
-async fn copy_all(task: &Arc<TaskContext>, copies: &Arc<Copies>) -> Result<(), TaskFailure> {
+async fn copy_all(task: &Arc<TaskContext>, copies: &Arc<Copies>) -> Result<(), TaskError> {
     let total: u64 = copies.iter().map(|(_, copy)| copy.used_bytes()).sum();
     let task_ = task.clone();
     copying(task, copies, move |copies, copied| {
@@ -283,7 +287,7 @@ fn bytes_of(ranges: &[PageRange]) -> u64 {
     ranges.iter().map(|range| range.count * PAGE).sum()
 }
 
-async fn sync(task: &Arc<TaskContext>, copies: &Arc<Copies>) -> Result<(), TaskFailure> {
+async fn sync(task: &Arc<TaskContext>, copies: &Arc<Copies>) -> Result<(), TaskError> {
     copying(task, copies, |copies, _| copies.iter().try_for_each(|(_, copy)| copy.sync())).await
 }
 
@@ -292,11 +296,11 @@ async fn copy_memory(
     task: &Arc<TaskContext>,
     copies: &Arc<Copies>,
     writes: &mut Writes,
-) -> Result<(), TaskFailure> {
+) -> Result<(), TaskError> {
     for round in 0..=ROUNDS {
         let ranges = tokio::select! {
             ranges = writes.copy_memory() => ranges?,
-            () = task.cancel().cancelled() => return Err(TaskFailure::Cancelled),
+            () = task.cancel().cancelled() => return Err(TaskError::Cancelled),
         };
         copy_ranges(task, copies, ranges).await?;
         let mib = writes.memory_bytes() >> 20;
@@ -309,19 +313,15 @@ async fn copy_memory(
     if writes.memory_bytes() <= HELD_BYTES {
         return Ok(());
     }
-    Err(TaskFailure::Failed(
-        "the guest writes to its memory faster than that is copied: try again when it does less, or take a snapshot \
-         without memory"
-            .into(),
-    ))
+    let cause = "the guest writes to its memory faster than that is copied";
+    let remedy = "try again when it does less, or take a snapshot without memory";
+    Err(Failure::new(Reason::CopyFailed, cause).with_remedy(remedy).into())
 }
 
 /// What there has to be for a VM that goes on with this one's memory.
-fn described(launch: Launch) -> Result<SnapshotMemory, TaskFailure> {
+fn described(launch: Launch) -> Result<SnapshotMemory, TaskError> {
     let size_bytes = launch.spec.memory.0;
-    let machine = serde_json::to_string(&Manifest::of(launch));
-    let machine =
-        machine.map_err(|error| TaskFailure::Failed(format!("internal error: {error}")))?;
+    let machine = serde_json::to_string(&Manifest::of(launch)).map_err(Failure::internal)?;
     Ok(SnapshotMemory { size_bytes, machine })
 }
 
@@ -329,7 +329,7 @@ async fn copy_ranges(
     task: &Arc<TaskContext>,
     copies: &Arc<Copies>,
     ranges: Vec<PageRange>,
-) -> Result<(), TaskFailure> {
+) -> Result<(), TaskError> {
     copying(task, copies, move |copies, copied| {
         for range in ranges {
             // Disks that the VM only reads are not copied.
@@ -347,7 +347,7 @@ async fn copying(
     task: &Arc<TaskContext>,
     copies: &Arc<Copies>,
     work: impl FnOnce(&Copies, Copied<'_>) -> io::Result<()> + Send + 'static,
-) -> Result<(), TaskFailure> {
+) -> Result<(), TaskError> {
     let (task_, copies) = (task.clone(), copies.clone());
     let done = blocking(move || work(&copies, &mut |_| go_on(&task_))).await?;
     ended(task, done)
@@ -357,17 +357,18 @@ fn go_on(task: &TaskContext) -> io::Result<()> {
     if task.cancel().is_cancelled() { Err(io::Error::other("cancelled")) } else { Ok(()) }
 }
 
-fn ended(task: &TaskContext, done: io::Result<()>) -> Result<(), TaskFailure> {
+fn ended(task: &TaskContext, done: io::Result<()>) -> Result<(), TaskError> {
     done.map_err(|error| match task.cancel().is_cancelled() {
-        true => TaskFailure::Cancelled,
-        false => TaskFailure::Failed(format!("the disks cannot be copied: {error}")),
+        true => TaskError::Cancelled,
+        false => {
+            Failure::new(Reason::CopyFailed, format!("the disks cannot be copied: {error}")).into()
+        }
     })
 }
 
 /// Does what blocks in a thread of its own.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, TaskFailure> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| TaskFailure::Failed(format!("internal error: {error}")))
+) -> Result<T, Failure> {
+    tokio::task::spawn_blocking(work).await.map_err(Failure::from)
 }

@@ -5,34 +5,49 @@ use std::sync::Arc;
 use cluster::FileChange;
 use ha_manager::{Mobility, Observations, VmView, check_stopped, place_stopped};
 use proto::record::{Phase, Placement, PoolRecord};
-use proto::v1::storage_client::StorageClient;
-use proto::v1::{CreateVmRequest, CreateVmResponse, ListImagesRequest};
-use proto::{DiskSpec, Name, NodeId, Revision, ValidatedVmSpec, VmId, VmSpec, keys};
-use tonic::Status;
+use proto::v1::{CreateVmRequest, CreateVmResponse};
+use proto::{DiskSpec, Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, VmSpec, keys};
 
-use super::{ImageUse, image_uses, show, start};
+use super::start::start;
+use super::view::show;
+use super::{ImageUse, Vms, image_uses};
 use crate::access::Caller;
 use crate::documents::{self, Refusal, Wanted};
+use crate::failure::Failure;
 use crate::ha::{Snapshot, movable};
 use crate::node::Node;
 use crate::storage::{ImageKind, Pools, StorageError};
+
+/// Runs [`create`] on the leader, which may be this node.
+pub(crate) async fn create_on_leader(
+    node: &Arc<Node>,
+    caller: &Caller,
+    request: CreateVmRequest,
+) -> Result<CreateVmResponse, Failure> {
+    let forwarded = node.peers().create_vm(caller, &request).await?;
+    match forwarded {
+        Some(created) => Ok(created),
+        None => create(node, caller, request).await,
+    }
+}
 
 /// Checks everything and creates the VM; starts it where asked.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT`, `ALREADY_EXISTS`, `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
-pub async fn create(
+pub(super) async fn create(
     node: &Arc<Node>,
     caller: &Caller,
     request: CreateVmRequest,
-) -> Result<CreateVmResponse, Status> {
-    let invalid = |error: proto::DocumentError| Status::invalid_argument(error.to_string());
+) -> Result<CreateVmResponse, Failure> {
+    let invalid = |error: proto::DocumentError| Failure::new(Reason::InvalidDocument, error);
     let spec = VmSpec::parse(&request.document).map_err(invalid)?;
     let path = keys::vm_document(&spec.name);
     let change = FileChange::write(path, request.document.clone()).if_revision(Revision(0));
+    let no_id = || Failure::new(Reason::InvalidArgument, "`id` is no VM's id");
     let id = match request.id.as_str() {
         "" => None,
-        id => Some(VmId(id.parse().map_err(|_| Status::invalid_argument("`id` is no VM's id"))?)),
+        id => Some(VmId(id.parse().map_err(|_| no_id())?)),
     };
     let (node_name, dry_run) = (request.node.clone(), request.dry_run);
     let wanted = Wanted { node: node_name, id, dry_run, make_folders: false };
@@ -42,7 +57,7 @@ pub async fn create(
             let taken = |refusal: &&Refusal| refusal.present.is_some();
             return Err(match (refusals.iter().find(taken), refusals.first()) {
                 (Some(_), _) | (None, None) => name_taken(&spec.name),
-                (None, Some(refusal)) => refusal.status(),
+                (None, Some(refusal)) => refused(refusal),
             });
         }
     };
@@ -56,7 +71,7 @@ pub async fn create(
         true => start(node, caller, &spec.name).await?,
         false => String::new(),
     };
-    Ok(CreateVmResponse { vm: Some(show(node, &spec.name).await?), task_id })
+    Ok(CreateVmResponse { vm: Some(show(&Vms::of(node), &spec.name).await?), task_id })
 }
 
 /// What a VM that was only checked looks like.
@@ -74,10 +89,19 @@ fn checked(spec: &VmSpec, node: String, document: String) -> proto::v1::Vm {
     }
 }
 
-fn name_taken(name: &Name) -> Status {
-    Status::already_exists(format!(
-        "VM `{name}` already exists: choose another name, or delete it with `clusterctl vm delete {name}`"
+fn name_taken(name: &Name) -> Failure {
+    Failure::new(Reason::VmExists, format!("VM `{name}` already exists")).with_remedy(format!(
+        "choose another name, or delete it with `clusterctl vm delete {name}`"
     ))
+}
+
+/// The failure for a refused change of a VM's document. A refusal has only a gRPC code.
+pub(super) fn refused(refusal: &Refusal) -> Failure {
+    let reason = match Reason::general(refusal.code) {
+        Reason::InvalidArgument => Reason::InvalidDocument,
+        general => general,
+    };
+    Failure::new(reason, &refusal.fault)
 }
 
 /// The node that will own the VM: the wanted one if it can, else the one that `ha-manager` picks.
@@ -87,7 +111,7 @@ pub(crate) fn choose(
     observations: &Observations,
     spec: &VmSpec,
     wanted: &str,
-) -> Result<NodeId, Status> {
+) -> Result<NodeId, Failure> {
     if wanted.is_empty() {
         let nowhere = nowhere(spec);
         return place_stopped(
@@ -97,11 +121,11 @@ pub(crate) fn choose(
             &spec.name,
             &nowhere,
         )
-        .map_err(|none| Status::failed_precondition(none.to_string()));
+        .map_err(|none| Failure::new(Reason::NoPlacement, none));
     }
-    let id = node.find(wanted).ok_or_else(|| unknown_node(wanted))?;
+    let id = node.find(wanted).ok_or_else(|| Failure::node_not_found(wanted))?;
     fits(snapshot, observations, spec, id).map_err(|denied| {
-        Status::failed_precondition(format!("node `{wanted}` cannot take the VM: {denied}"))
+        Failure::new(Reason::NoPlacement, format!("node `{wanted}` cannot take the VM: {denied}"))
     })?;
     Ok(id)
 }
@@ -133,10 +157,6 @@ fn nowhere(spec: &VmSpec) -> VmView {
     }
 }
 
-pub(super) fn unknown_node(name: &str) -> Status {
-    Status::not_found(format!("no node `{name}` in this cluster: see `clusterctl node list`"))
-}
-
 /// Boot files, and disks that are not to be made, must be there and be what they are used as: in a
 /// shared pool for this node, in a local one at the owner.
 pub(crate) async fn check_images(
@@ -145,7 +165,7 @@ pub(crate) async fn check_images(
     pools: &[PoolRecord],
     spec: &ValidatedVmSpec,
     owner: NodeId,
-) -> Result<(), Status> {
+) -> Result<(), Failure> {
     let variables = spec.uefi_variables();
     let made = |image: &str| {
         let disk = |disk: &DiskSpec| disk.image == image && disk.size.is_some();
@@ -164,13 +184,9 @@ pub(crate) async fn check_images(
                 found => found.map(drop),
             })
         };
-        let checked = tokio::task::spawn_blocking(check).await;
-        return Ok(checked.map_err(|e| Status::internal(format!("internal error: {e}")))??);
+        return tokio::task::spawn_blocking(check).await?.map_err(Failure::from);
     }
-    let request = caller.request(ListImagesRequest::default())?;
-    let answer = StorageClient::new(node.peers().channel(owner)?).list_images(request).await;
-    let images =
-        answer.map_err(|status| node.peers().unreachable(owner, &status))?.into_inner().images;
+    let images = node.peers().images(owner, caller).await?;
     for (image, kind, made) in uses {
         let found = images.iter().find(|found| format!("{}/{}", found.pool, found.name) == image);
         match found {
@@ -181,10 +197,9 @@ pub(crate) async fn check_images(
             }
             None if made => {}
             None => {
-                return Err(Status::not_found(format!(
-                    "image `{image}` is missing on node {}; import it there with `clusterctl image import`",
-                    node.name_of(owner)
-                )));
+                let cause = format!("image `{image}` is missing on node {}", node.name_of(owner));
+                return Err(Failure::new(Reason::ImageNotFound, cause)
+                    .with_remedy_after("; ", "import it there with `clusterctl image import`"));
             }
         }
     }

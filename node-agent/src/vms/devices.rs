@@ -14,17 +14,16 @@ use std::sync::Arc;
 use cluster::{Consistency, Txn};
 use proto::record::{Phase, Placement};
 use proto::v1::RefitRequest;
-use proto::v1::peer_client::PeerClient;
-use proto::{DiskSpec, Name, NicSpec, NodeId, VmSpec, keys};
-use tonic::Status;
+use proto::{DiskSpec, Name, NicSpec, NodeId, Reason, VmSpec, keys};
 use vmm_core::virtio::Backing;
 
-use super::{memory, unknown_vm};
+use super::memory;
+use crate::failure::Failure;
 use crate::node::Node;
 use crate::reconcile::{ha_binding, make_launch};
 use crate::store::events::stamped;
-use crate::store::{json, store_status};
-use crate::supervisor::{Launch, Nic, VmError, mac_of};
+use crate::store::json;
+use crate::supervisor::{Launch, Nic, mac_of};
 
 /// How often it is tried when others change the same records.
 const TRIES: usize = 8;
@@ -192,7 +191,7 @@ pub(crate) async fn refit_at(
     owner: NodeId,
     vm: &Name,
     change: Change<'_>,
-) -> Result<(), Status> {
+) -> Result<(), Failure> {
     if owner == node.id {
         return refit(node, vm, change).await;
     }
@@ -201,8 +200,7 @@ pub(crate) async fn refit_at(
         Change::Committed { more_memory } => (None, more_memory),
     };
     let request = RefitRequest { vm: vm.to_string(), document, more_memory };
-    let answer = PeerClient::new(node.peers().channel(owner)?).refit(request).await;
-    answer.map(drop).map_err(|status| node.peers().unreachable(owner, &status))
+    node.peers().refit(owner, request).await
 }
 
 /// A change of a running VM's document.
@@ -223,16 +221,22 @@ pub(crate) enum Change<'a> {
 ///
 /// # Errors
 /// `FAILED_PRECONDITION`: what is in the way.
-pub(crate) async fn refit(node: &Node, vm: &Name, change: Change<'_>) -> Result<(), Status> {
+pub(crate) async fn refit(node: &Node, vm: &Name, change: Change<'_>) -> Result<(), Failure> {
     let _job = node.jobs.begin(vm).await;
-    let has = node.supervisor.launch_of(vm).await.map_err(|error| refused(&error))?;
+    let has = node.supervisor.launch_of(vm).await?;
     let document = match change {
         Change::Comes(document) => document,
         Change::Committed { more_memory } => {
             let let_go = ha_binding::end(node, vm).await;
             let given = give(node, &has).await;
-            let has_memory = if more_memory { memory::give(node, vm).await } else { Ok(()) };
-            return given.and(has_memory).and(let_go);
+            let has_memory = if more_memory {
+                memory::give(&node.store, &node.supervisor, vm).await
+            } else {
+                Ok(())
+            };
+            given.and(has_memory)?;
+            let_go?;
+            return Ok(());
         }
     };
     let exchange = Exchange::between(&has.spec, document).ok_or_else(|| differs(vm))?;
@@ -242,61 +246,55 @@ pub(crate) async fn refit(node: &Node, vm: &Name, change: Change<'_>) -> Result<
     }
     // First: it is what a guest refuses most.
     if document.memory < has.spec.memory {
-        memory::take(node, &has, document.memory).await?;
+        memory::take(&node.supervisor, &has, document.memory).await?;
     }
     if document.ha.enabled {
         ha_binding::begin(node, vm).await?;
     }
     for device in exchange.lost(&has) {
-        node.supervisor.unplug(vm, &device).await.map_err(|error| refused(&error))?;
+        node.supervisor.unplug(vm, &device).await?;
     }
     if document.cpus < has.spec.cpus {
-        let taken_out = node.supervisor.take_cpus_out(vm, document.cpus).await;
-        taken_out.map_err(|error| refused(&error))?;
+        node.supervisor.take_cpus_out(vm, document.cpus).await?;
     }
     Ok(())
 }
 
-fn no_room(vm: &Name, cpus: u32, room: u32) -> Status {
-    Status::failed_precondition(format!(
-        "VM `{vm}` was started with room for {room} vCPUs, not for {cpus}: stop it first (`clusterctl vm shutdown {vm}`), \
-         then change it. `cpus_max` says how many it is to have room for"
+fn no_room(vm: &Name, cpus: u32, room: u32) -> Failure {
+    let cause = format!("VM `{vm}` was started with room for {room} vCPUs, not for {cpus}");
+    Failure::new(Reason::RestartRequired, cause).with_remedy(format!(
+        "stop it first (`clusterctl vm shutdown {vm}`), then change it. `cpus_max` says how many it is to have room for"
     ))
 }
 
-pub(super) fn refused(error: &VmError) -> Status {
-    Status::failed_precondition(error.to_string())
+fn differs(vm: &Name) -> Failure {
+    let cause = format!("VM `{vm}` lacks something that its document had before");
+    Failure::new(Reason::RestartRequired, cause).with_remedy("stop it, and start it anew")
 }
 
-fn differs(vm: &Name) -> Status {
-    Status::failed_precondition(format!(
-        "VM `{vm}` lacks something that its document had before: stop it, and start it anew"
-    ))
-}
-
-async fn give(node: &Node, has: &Launch) -> Result<(), Status> {
+async fn give(node: &Node, has: &Launch) -> Result<(), Failure> {
     let vm = &has.name;
     for _ in 0..TRIES {
-        let placement = node.store.placement(vm).await?.ok_or_else(|| unknown_vm(vm))?;
+        let placement = node.store.placement(vm).await?.ok_or_else(|| Failure::vm_not_found(vm))?;
         if placement.value.owner != node.id || placement.value.phase != Phase::Started {
             let phase = placement.value.phase.word();
-            return Err(Status::failed_precondition(format!("VM `{vm}` is {phase} by now")));
+            return Err(Failure::new(Reason::WrongState, format!("VM `{vm}` is {phase} by now")));
         }
         // No older than the placement.
         let document = node.store.document(vm, Consistency::Stale).await?;
-        let document = document.ok_or_else(|| unknown_vm(vm))?;
+        let document = document.ok_or_else(|| Failure::vm_not_found(vm))?;
         let spec = VmSpec::parse(&document.value)
-            .map_err(|error| Status::failed_precondition(error.to_string()))?;
+            .map_err(|error| Failure::new(Reason::UnreadableDocument, error))?;
         let exchange = Exchange::between(&has.spec, &spec);
         let exchange = exchange.filter(|it| !it.loses()).ok_or_else(|| differs(vm))?;
         if exchange.limits() {
-            node.supervisor.limit(has, &spec).await.map_err(|error| refused(&error))?;
+            node.supervisor.limit(has, &spec).await?;
         }
         if !exchange.gives() {
             return Ok(());
         }
         let wanted = make_launch(node, vm, &placement.value).await;
-        let wanted = wanted.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let wanted = wanted.map_err(|error| Failure::new(Reason::FailedPrecondition, error))?;
         let (launch, names) = with_more(has, &wanted);
         let mut noted = placement.value;
         noted.note(stamped(&format!("given {}", names.join(", "))));
@@ -307,7 +305,7 @@ async fn give(node: &Node, has: &Launch) -> Result<(), Status> {
             .if_revision(keys::vm_document(vm), document.revision)
             .if_revision(key.clone(), placement.revision)
             .put(key, json(&noted));
-        let done = node.cluster().txn(txn).await.map_err(|error| store_status(&error))?;
+        let done = node.cluster().txn(txn).await?;
         if done.committed() {
             let Err(error) = node.supervisor.plug(has, &launch).await else { return Ok(()) };
             // For whoever is not told by an answer.
@@ -317,10 +315,10 @@ async fn give(node: &Node, has: &Launch) -> Result<(), Status> {
                 Ok(())
             };
             drop(node.store.update_placement(vm, note).await);
-            return Err(refused(&error));
+            return Err(error.into());
         }
     }
-    Err(Status::aborted(format!("others keep changing VM `{vm}`")))
+    Err(Failure::new(Reason::Conflict, format!("others keep changing VM `{vm}`")))
 }
 
 /// What the VM has, with what `wanted` has more behind it; and what that is called.

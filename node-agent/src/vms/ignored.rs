@@ -1,31 +1,34 @@
 //! `ha ignore`, `ha manage`: HA leaves one VM alone, and looks after it again.
 
+use cluster::Txn;
 use ha_manager::requested::{leave_alone, look_after};
-use proto::Name;
 use proto::record::{Ignored, Placement, Requested};
-use tonic::Status;
+use proto::{Name, Reason};
 
+use super::update_placement;
 use crate::access::Caller;
+use crate::failure::Failure;
 use crate::host::clock::unix_ms;
-use crate::node::Node;
+use crate::store::Store;
 use crate::store::events::stamped;
 
 /// Has HA leave a VM alone; again is fine.
 ///
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
-pub async fn ignore(node: &Node, caller: &Caller, vm: &Name) -> Result<(), Status> {
+pub(crate) async fn ignore(store: &Store, caller: &Caller, vm: &Name) -> Result<(), Failure> {
     let asked = Ignored { by: caller.user.clone(), since_unix_ms: unix_ms() };
     let event = stamped(&format!("HA leaves it alone, as {} asked", caller.user));
     let change = |placement: &mut Placement| {
         let known = placement.requested == Requested::Ignored;
-        leave_alone(placement, asked.clone()).map_err(|denied| format!("VM `{vm}`: {denied}"))?;
+        leave_alone(placement, asked.clone())
+            .map_err(|denied| Failure::new(Reason::WrongState, format!("VM `{vm}`: {denied}")))?;
         if !known {
             placement.note(event.clone());
         }
         Ok(())
     };
-    node.store.update_placement(vm, change).await?;
+    update_placement(store, vm, change, Txn::new).await?;
     Ok(())
 }
 
@@ -33,13 +36,17 @@ pub async fn ignore(node: &Node, caller: &Caller, vm: &Name) -> Result<(), Statu
 ///
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
-pub async fn manage(node: &Node, caller: &Caller, vm: &Name) -> Result<Requested, Status> {
+pub(crate) async fn manage(
+    store: &Store,
+    caller: &Caller,
+    vm: &Name,
+) -> Result<Requested, Failure> {
     let event = stamped(&format!("HA looks after it again, as {} asked", caller.user));
     let change = |placement: &mut Placement| {
         if !placement.ha {
-            return Err(format!(
-                "VM `{vm}` is not highly available: `clusterctl config set vms/{vm} ha.enabled=true`"
-            ));
+            let cause = format!("VM `{vm}` is not highly available");
+            return Err(Failure::new(Reason::HaNotEnabled, cause)
+                .with_remedy(format!("`clusterctl config set vms/{vm} ha.enabled=true`")));
         }
         if placement.requested == Requested::Ignored {
             look_after(placement);
@@ -47,5 +54,5 @@ pub async fn manage(node: &Node, caller: &Caller, vm: &Name) -> Result<Requested
         }
         Ok(())
     };
-    Ok(node.store.update_placement(vm, change).await?.value.requested)
+    Ok(update_placement(store, vm, change, Txn::new).await?.value.requested)
 }

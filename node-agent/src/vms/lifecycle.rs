@@ -3,30 +3,33 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::FileChange;
+use cluster::{FileChange, Txn};
 use ha_manager::transition;
 use proto::record::{Phase, Placement, Requested};
-use proto::{Name, keys};
-use tonic::Status;
+use proto::{Name, Reason, keys};
 
-use super::{no_task, stop_first, unknown_vm};
+use super::create::refused;
+use super::{Vms, not_stopped, update_placement};
 use crate::access::Caller;
-use crate::documents::{self, Refusal, Wanted};
+use crate::documents::{self, Wanted};
+use crate::failure::Failure;
 use crate::node::Node;
+use crate::store::Store;
 use crate::store::events::stamped;
 use crate::supervisor::{Stop, VmError};
 use crate::task::vm_lock::Job;
-use crate::task::{Overrule, TaskContext, TaskFailure};
+use crate::task::{Overrule, TaskContext, TaskError, TaskResult};
 
-async fn placement(node: &Node, vm: &Name) -> Result<Placement, Status> {
-    let placement = node.store.placement(vm).await?;
-    Ok(placement.ok_or_else(|| unknown_vm(vm))?.value)
+async fn placement(store: &Store, vm: &Name) -> Result<Placement, Failure> {
+    let placement = store.placement(vm).await?;
+    Ok(placement.ok_or_else(|| Failure::vm_not_found(vm))?.value)
 }
 
-fn refuse_migrating(vm: &Name, phase: Phase) -> Result<(), String> {
+fn refuse_migrating(vm: &Name, phase: Phase) -> Result<(), Failure> {
     match phase {
         Phase::Migrating { .. } => {
-            Err(format!("VM `{vm}` is being migrated: cancel that task or wait for its end"))
+            Err(Failure::new(Reason::VmBusy, format!("VM `{vm}` is being migrated"))
+                .with_remedy("cancel that task or wait for its end"))
         }
         _ => Ok(()),
     }
@@ -37,52 +40,48 @@ fn refuse_migrating(vm: &Name, phase: Phase) -> Result<(), String> {
 ///
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
-pub async fn stop(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<String, Status> {
-    let present = placement(node, vm).await?;
-    refuse_migrating(vm, present.phase).map_err(Status::failed_precondition)?;
+pub(crate) async fn stop(vms: &Vms, caller: &Caller, vm: &Name) -> Result<String, Failure> {
+    let present = placement(&vms.store, vm).await?;
+    refuse_migrating(vm, present.phase)?;
     if present.phase == Phase::Stopped && present.requested != Requested::Started {
-        return Err(Status::failed_precondition(format!("VM `{vm}` is not running")));
+        return Err(Failure::new(Reason::WrongState, format!("VM `{vm}` is not running")));
     }
-    let (node_, vm_, user) = (node.clone(), vm.clone(), caller.user.clone());
-    node.tasks
-        .spawn("vm.stop", vm.as_str(), &caller.user, move |task| async move {
-            let why = format!("stop asked by {user}, task {}", task.id());
-            overrule_shutdowns(&node_, &task, &vm_, &Overrule { why, ends: true });
-            let job = node_.jobs.begin(&vm_).await;
-            end(&node_, &task, &vm_, &user, job, node_.supervisor.stop(&vm_, Stop::Graceful)).await
-        })
-        .map_err(no_task)
+    let (vms_, vm_, user) = (vms.clone(), vm.clone(), caller.user.clone());
+    vms.tasks.start("vm.stop", vm.as_str(), &caller.user, move |task| async move {
+        let why = format!("stop asked by {user}, task {}", task.id());
+        overrule_shutdowns(&vms_, &task, &vm_, &Overrule { why, ends: true });
+        let job = vms_.jobs.begin(&vm_).await;
+        end(&vms_, &task, &vm_, &user, job, vms_.supervisor.stop(&vm_, Stop::Graceful)).await
+    })
 }
 
 /// Presses the power button and waits for the guest; gives the task's id. For the owner.
 ///
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
-pub async fn shutdown(
-    node: &Arc<Node>,
+pub(crate) async fn shutdown(
+    vms: &Vms,
     caller: &Caller,
     vm: &Name,
     timeout_s: u32,
     force: bool,
-) -> Result<String, Status> {
-    let present = placement(node, vm).await?;
-    refuse_migrating(vm, present.phase).map_err(Status::failed_precondition)?;
-    running_here(node, vm, &present)?;
+) -> Result<String, Failure> {
+    let present = placement(&vms.store, vm).await?;
+    refuse_migrating(vm, present.phase)?;
+    running_here(vms, vm, &present)?;
     let timeout = Duration::from_secs(match timeout_s {
         0 => 60,
         seconds => u64::from(seconds),
     });
-    let (node_, vm_, user) = (node.clone(), vm.clone(), caller.user.clone());
-    node.tasks
-        .spawn("vm.shutdown", vm.as_str(), &caller.user, move |task| async move {
-            press_power_button(&node_, &task, &vm_, &user, timeout, force).await
-        })
-        .map_err(no_task)
+    let (vms_, vm_, user) = (vms.clone(), vm.clone(), caller.user.clone());
+    vms.tasks.start("vm.shutdown", vm.as_str(), &caller.user, move |task| async move {
+        press_power_button(&vms_, &task, &vm_, &user, timeout, force).await
+    })
 }
 
 /// Tells the VM's shutdowns that something else takes their place.
-fn overrule_shutdowns(node: &Node, task: &TaskContext, vm: &Name, overrule: &Overrule) {
-    let count = node.shutdowns.overrule(vm, overrule);
+fn overrule_shutdowns(vms: &Vms, task: &TaskContext, vm: &Name, overrule: &Overrule) {
+    let count = vms.shutdowns.overrule(vm, overrule);
     if count > 0 {
         task.log(format!("{count} shutdown of {vm} under way: cancelled for this"));
     }
@@ -94,7 +93,7 @@ enum GaveUp {
     Overruled(Overrule),
 }
 
-impl From<GaveUp> for TaskFailure {
+impl From<GaveUp> for TaskError {
     fn from(gave_up: GaveUp) -> Self {
         match gave_up {
             GaveUp::Cancelled => Self::Cancelled,
@@ -104,14 +103,14 @@ impl From<GaveUp> for TaskFailure {
 }
 
 async fn press_power_button(
-    node: &Node,
+    vms: &Vms,
     task: &TaskContext,
     vm: &Name,
     user: &str,
     timeout: Duration,
     force: bool,
-) -> Result<Option<serde_json::Value>, TaskFailure> {
-    let shutdown = node.shutdowns.begin(vm);
+) -> TaskResult {
+    let shutdown = vms.shutdowns.begin(vm);
     let gave_up = || async {
         tokio::select! {
             overrule = shutdown.overruled() => GaveUp::Overruled(overrule),
@@ -119,19 +118,19 @@ async fn press_power_button(
         }
     };
     let job = tokio::select! {
-        job = node.jobs.begin(vm) => job,
+        job = vms.jobs.begin(vm) => job,
         gave_up = gave_up() => return Err(gave_up.into()),
     };
     let stopping = async {
         task.progress("waiting for the guest", 0, 0);
         tokio::select! {
-            stopped = node.supervisor.stop(vm, Stop::PowerButton { timeout, force }) => {
+            stopped = vms.supervisor.stop(vm, Stop::PowerButton { timeout, force }) => {
                 stopped.map_err(Ended::from)
             }
             gave_up = gave_up() => Err(Ended::GaveUp(gave_up)),
         }
     };
-    end(node, task, vm, user, job, stopping).await
+    end(vms, task, vm, user, job, stopping).await
 }
 
 /// Why a VM that was to end has not, as far as is known.
@@ -146,7 +145,7 @@ impl From<VmError> for Ended {
     }
 }
 
-impl From<Ended> for TaskFailure {
+impl From<Ended> for TaskError {
     fn from(ended: Ended) -> Self {
         match ended {
             Ended::GaveUp(gave_up) => gave_up.into(),
@@ -157,32 +156,29 @@ impl From<Ended> for TaskFailure {
 
 /// Says that the VM is to end, lets `stopping` end it, and says what became of it.
 async fn end<E: Into<Ended>>(
-    node: &Node,
+    vms: &Vms,
     task: &TaskContext,
     vm: &Name,
     user: &str,
     job: Job,
     stopping: impl Future<Output = Result<(), E>>,
-) -> Result<Option<serde_json::Value>, TaskFailure> {
-    let changed = node
-        .store
-        .update_placement(vm, |placement| {
-            refuse_migrating(vm, placement.phase)?;
-            transition::begin_stop(placement);
-            placement.note(stamped(&format!("stop asked by {user}")));
-            Ok(())
-        })
-        .await?;
+) -> TaskResult {
+    let begin_stop = |placement: &mut Placement| -> Result<(), Failure> {
+        refuse_migrating(vm, placement.phase)?;
+        transition::begin_stop(placement);
+        placement.note(stamped(&format!("stop asked by {user}")));
+        Ok(())
+    };
+    let changed = update_placement(&vms.store, vm, begin_stop, Txn::new).await?;
     if changed.value.phase == Phase::Stopped {
         task.log(format!("{vm} was not running; it is not started again"));
         return Ok(None);
     }
-    if changed.value.owner != node.id {
+    if changed.value.owner != vms.node_id {
         drop(job);
-        return Err(TaskFailure::Failed(format!(
-            "VM `{vm}` moved to {} meanwhile, which stops it",
-            node.name_of(changed.value.owner)
-        )));
+        let owner = vms.peers.name_of(changed.value.owner);
+        let cause = format!("VM `{vm}` moved to {owner} meanwhile, which stops it");
+        return Err(Failure::new(Reason::Conflict, cause).into());
     }
     task.progress("stopping", 0, 0);
     let stopped = stopping.await.map_err(Into::into);
@@ -191,12 +187,12 @@ async fn end<E: Into<Ended>>(
     {
         // Whoever ends it now finds it stopping, and so does the reconciler if nobody does.
         drop(job);
-        return Err(TaskFailure::Overruled(overrule.why.clone()));
+        return Err(TaskError::Overruled(overrule.why.clone()));
     }
-    let still_runs = stopped.is_err() && node.supervisor.get(vm).is_some();
-    node.store
+    let still_runs = stopped.is_err() && vms.supervisor.get(vm).is_some();
+    vms.store
         .update_placement(vm, |placement| {
-            if placement.owner != node.id || placement.phase != Phase::Stopping {
+            if placement.owner != vms.node_id || placement.phase != Phase::Stopping {
                 return Ok(());
             }
             if still_runs {
@@ -215,15 +211,16 @@ async fn end<E: Into<Ended>>(
     Ok(None)
 }
 
-fn running_here(node: &Node, vm: &Name, placement: &Placement) -> Result<(), Status> {
-    if placement.owner == node.id && node.supervisor.get(vm).is_some() {
+fn running_here(vms: &Vms, vm: &Name, placement: &Placement) -> Result<(), Failure> {
+    if placement.owner == vms.node_id && vms.supervisor.get(vm).is_some() {
         return Ok(());
     }
-    Err(Status::failed_precondition(format!(
-        "VM `{vm}` is {}, not running{}",
-        placement.phase.word(),
-        if transition::may_have_process(placement.phase) { " yet" } else { ": start it first" }
-    )))
+    let cause = format!("VM `{vm}` is {}, not running", placement.phase.word());
+    Err(if transition::may_have_process(placement.phase) {
+        Failure::new(Reason::WrongState, format!("{cause} yet"))
+    } else {
+        Failure::new(Reason::WrongState, cause).with_remedy("start it first")
+    })
 }
 
 /// What is done to a running VM without changing its placement.
@@ -234,61 +231,54 @@ enum Press {
     Resume,
 }
 
-async fn press(
-    node: &Arc<Node>,
-    caller: &Caller,
-    vm: &Name,
-    press: Press,
-) -> Result<String, Status> {
-    let present = placement(node, vm).await?;
-    refuse_migrating(vm, present.phase).map_err(Status::failed_precondition)?;
-    running_here(node, vm, &present)?;
+async fn press(vms: &Vms, caller: &Caller, vm: &Name, press: Press) -> Result<String, Failure> {
+    let present = placement(&vms.store, vm).await?;
+    refuse_migrating(vm, present.phase)?;
+    running_here(vms, vm, &present)?;
     let kind = match press {
         Press::Reset => "vm.reset",
         Press::Pause => "vm.pause",
         Press::Resume => "vm.resume",
     };
-    let (node_, vm_, user) = (node.clone(), vm.clone(), caller.user.clone());
-    node.tasks
-        .spawn(kind, vm.as_str(), &caller.user, move |task| async move {
-            if matches!(press, Press::Reset) {
-                let why = format!("reset asked by {user}, task {}", task.id());
-                overrule_shutdowns(&node_, &task, &vm_, &Overrule { why, ends: false });
-            }
-            let _job = node_.jobs.begin(&vm_).await;
-            match press {
-                Press::Reset => node_.supervisor.reset(&vm_).await?,
-                Press::Pause => node_.supervisor.pause(&vm_).await?,
-                Press::Resume => node_.supervisor.resume(&vm_).await?,
-            }
-            task.log(format!("{kind} of {vm_}: done"));
-            Ok(None)
-        })
-        .map_err(no_task)
+    let (vms_, vm_, user) = (vms.clone(), vm.clone(), caller.user.clone());
+    vms.tasks.start(kind, vm.as_str(), &caller.user, move |task| async move {
+        if matches!(press, Press::Reset) {
+            let why = format!("reset asked by {user}, task {}", task.id());
+            overrule_shutdowns(&vms_, &task, &vm_, &Overrule { why, ends: false });
+        }
+        let _job = vms_.jobs.begin(&vm_).await;
+        match press {
+            Press::Reset => vms_.supervisor.reset(&vm_).await?,
+            Press::Pause => vms_.supervisor.pause(&vm_).await?,
+            Press::Resume => vms_.supervisor.resume(&vm_).await?,
+        }
+        task.log(format!("{kind} of {vm_}: done"));
+        Ok(None)
+    })
 }
 
 /// Presses the reset button; for the owner. Gives the task's id.
 ///
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`.
-pub async fn reset(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<String, Status> {
-    press(node, caller, vm, Press::Reset).await
+pub(crate) async fn reset(vms: &Vms, caller: &Caller, vm: &Name) -> Result<String, Failure> {
+    press(vms, caller, vm, Press::Reset).await
 }
 
 /// Stops the vCPUs and keeps all else; for the owner. Gives the task's id.
 ///
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`.
-pub async fn pause(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<String, Status> {
-    press(node, caller, vm, Press::Pause).await
+pub(crate) async fn pause(vms: &Vms, caller: &Caller, vm: &Name) -> Result<String, Failure> {
+    press(vms, caller, vm, Press::Pause).await
 }
 
 /// Lets the vCPUs run again; for the owner. Gives the task's id.
 ///
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`.
-pub async fn resume(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<String, Status> {
-    press(node, caller, vm, Press::Resume).await
+pub(crate) async fn resume(vms: &Vms, caller: &Caller, vm: &Name) -> Result<String, Failure> {
+    press(vms, caller, vm, Press::Resume).await
 }
 
 /// Deletes a VM that runs nowhere: document, placement and disk claims in one transaction. Its
@@ -296,35 +286,37 @@ pub async fn resume(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<Stri
 ///
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
-pub async fn delete(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<String, Status> {
-    let present = placement(node, vm).await?;
-    deletable(vm, &present).map_err(Status::failed_precondition)?;
+pub(crate) async fn delete(
+    node: &Arc<Node>,
+    caller: &Caller,
+    vm: &Name,
+) -> Result<String, Failure> {
+    let present = placement(&node.store, vm).await?;
+    deletable(vm, &present)?;
     let (node_, vm_, caller_) = (node.clone(), vm.clone(), caller.clone());
-    node.tasks
-        .spawn("vm.delete", vm.as_str(), &caller.user, move |task| async move {
-            remove(&node_, &caller_, &vm_).await?;
-            task.log(format!(
-                "{vm_} is deleted; its disk images are kept, see `clusterctl image list`"
-            ));
-            if !node_.store.snapshots(&vm_).await.map_err(Status::from)?.is_empty() {
-                task.log(format!("its snapshots, too: see `clusterctl vm snapshot list {vm_}`"));
-            }
-            Ok(None)
-        })
-        .map_err(no_task)
+    node.tasks.start("vm.delete", vm.as_str(), &caller.user, move |task| async move {
+        remove(&node_, &caller_, &vm_).await?;
+        task.log(format!(
+            "{vm_} is deleted; its disk images are kept, see `clusterctl image list`"
+        ));
+        if !node_.store.snapshots(&vm_).await?.is_empty() {
+            task.log(format!("its snapshots, too: see `clusterctl vm snapshot list {vm_}`"));
+        }
+        Ok(None)
+    })
 }
 
-fn deletable(vm: &Name, placement: &Placement) -> Result<(), String> {
+fn deletable(vm: &Name, placement: &Placement) -> Result<(), Failure> {
     match placement.phase {
         Phase::Stopped | Phase::Error | Phase::Unplaceable => Ok(()),
-        phase => Err(stop_first(vm, phase)),
+        phase => Err(not_stopped(vm, phase)),
     }
 }
 
-async fn remove(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<(), Status> {
+async fn remove(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<(), Failure> {
     let change = [FileChange::remove(keys::vm_document(vm))];
     match documents::commit(node, caller, &change, &Wanted::default()).await? {
         Ok(_) => Ok(()),
-        Err(refusals) => Err(refusals.first().map_or_else(|| unknown_vm(vm), Refusal::status)),
+        Err(refusals) => Err(refusals.first().map_or_else(|| Failure::vm_not_found(vm), refused)),
     }
 }

@@ -3,46 +3,84 @@
 //! Each change that takes time is a task. Placements change only by transactions that compare
 //! them; the owner's reconciler does what they say, except where a task holds the VM's job.
 //!
+//! Operations return a [`Failure`], and reach other nodes through `peers`. They take `Vms` or single
+//! handles. Those that call `ha`, `reconcile` or `documents` take the [`Node`] that these require.
+//!
 //! Never: chooses a node by itself (`ha-manager` does).
 
-mod clone;
+pub(crate) mod clone;
 mod copying;
-mod create;
+pub(crate) mod create;
 mod devices;
-mod ignored;
-mod lifecycle;
+pub(crate) mod ignored;
+pub(crate) mod lifecycle;
 mod memory;
-mod migrate;
-mod snapshots;
-mod start;
-mod view;
+pub(crate) mod migrate;
+mod released;
+pub(crate) mod snapshots;
+pub(crate) mod start;
+pub(crate) mod view;
 
 use std::collections::BTreeMap;
 
-use cluster::Consistency;
-use proto::record::Phase;
-use proto::{Name, VmSpec, keys};
+use cluster::{Consistency, Txn};
+use proto::record::{Phase, Placement};
+use proto::{Name, NodeId, Reason, VmSpec, keys};
 
-pub use clone::copy;
-pub use create::create;
 pub(crate) use create::{check_images, choose};
 pub(crate) use devices::{Change, Exchange, refit, refit_at};
-pub use ignored::{ignore, manage};
-pub use lifecycle::{delete, pause, reset, resume, shutdown, stop};
 pub(crate) use migrate::target as migration_target;
-pub use migrate::{check_migration, migrate};
-pub(crate) use snapshots::being_restored;
-pub use snapshots::{
-    create_snapshot, delete_snapshot, list_snapshots, restore_snapshot, snapshot_holder,
+pub use released::{
+    check_migration, copy, create, create_snapshot, delete, delete_snapshot, ignore, list,
+    list_snapshots, manage, migrate, pause, reset, restore_snapshot, resume, show, shutdown,
+    snapshot_holder, start, stop,
 };
+pub(crate) use snapshots::being_restored;
 pub(crate) use start::more_room;
-pub use start::start;
-pub use view::{list, show};
 
+use crate::failure::Failure;
+use crate::ha::Leader;
 use crate::node::Node;
+use crate::peers::Peers;
 pub use crate::storage::{ImageShared, ImageUse, check_sharing, image_uses};
-use crate::store::{RecordError, unknown_vm};
+use crate::store::{RecordError, Store, Versioned};
+use crate::supervisor::Supervisor;
 pub use crate::task::Shutdowns;
+use crate::task::TaskStore;
+use crate::task::vm_lock::Jobs;
+
+/// The handles that VM operations use. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Vms {
+    /// This node.
+    node_id: NodeId,
+    store: Store,
+    supervisor: Supervisor,
+    tasks: TaskStore,
+    peers: Peers,
+    leader: Leader,
+    /// Held while a VM's process or placement is changed.
+    jobs: Jobs,
+    /// Held while a VM's disks are copied or restored.
+    copies: Jobs,
+    shutdowns: Shutdowns,
+}
+
+impl Vms {
+    pub(crate) fn of(node: &Node) -> Self {
+        Self {
+            node_id: node.id,
+            store: node.store.clone(),
+            supervisor: node.supervisor.clone(),
+            tasks: node.tasks.clone(),
+            peers: node.peers(),
+            leader: node.leader.clone(),
+            jobs: node.jobs.clone(),
+            copies: node.copies.clone(),
+            shutdowns: node.shutdowns.clone(),
+        }
+    }
+}
 
 /// All VMs' documents.
 ///
@@ -59,10 +97,25 @@ pub async fn specs(node: &Node) -> Result<BTreeMap<Name, VmSpec>, RecordError> {
 
 /// Why something is not done to a VM that is not off, and what to do.
 pub(crate) fn stop_first(vm: &Name, phase: Phase) -> String {
-    format!("VM `{vm}` is {}: stop it first (`clusterctl vm shutdown {vm}`)", phase.word())
+    not_stopped(vm, phase).to_string()
 }
 
-/// A task that cannot be made for want of its number.
-pub(crate) fn no_task(error: std::io::Error) -> tonic::Status {
-    tonic::Status::internal(format!("cannot write the task counter in the data folder: {error}"))
+fn not_stopped(vm: &Name, phase: Phase) -> Failure {
+    Failure::new(Reason::WrongState, format!("VM `{vm}` is {}", phase.word()))
+        .with_remedy(format!("stop it first (`clusterctl vm shutdown {vm}`)"))
+}
+
+/// [`Store::update_placement_if`] for a change whose refusal has a reason of its own.
+async fn update_placement(
+    store: &Store,
+    vm: &Name,
+    mut change: impl FnMut(&mut Placement) -> Result<(), Failure>,
+    base: impl Fn() -> Txn,
+) -> Result<Versioned<Placement>, Failure> {
+    let mut refused: Option<Failure> = None;
+    let remember = |placement: &mut Placement| {
+        change(placement).map_err(|failure| refused.insert(failure).to_string())
+    };
+    let updated = store.update_placement_if(vm, remember, base).await;
+    updated.map_err(|error| refused.unwrap_or_else(|| error.into()))
 }

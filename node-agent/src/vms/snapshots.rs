@@ -11,53 +11,55 @@ use cluster::{Consistency, Txn};
 use ha_manager::transition;
 use proto::record::{Phase, Placement, Resume, SnapshotDisk, SnapshotMemory, SnapshotRecord};
 use proto::v1::{self, VmSnapshot};
-use proto::{Name, NodeId, keys};
-use tonic::Status;
+use proto::{Name, NodeId, Reason, keys};
 
 use super::copying::{Source, blocking, busy, parse};
-use super::{image_uses, no_task, stop_first, unknown_vm};
+use super::{Vms, image_uses, not_stopped, update_placement};
 use crate::access::Caller;
+use crate::failure::Failure;
 use crate::host::clock::unix_ms;
 use crate::migration::Manifest;
-use crate::node::Node;
 use crate::storage::Pools;
 use crate::store::events::stamped;
 use crate::store::{RecordError, json};
-use crate::task::{TaskContext, TaskFailure};
-
-type TaskResult = Result<Option<serde_json::Value>, TaskFailure>;
+use crate::task::{TaskContext, TaskError, TaskResult};
 
 /// Why nothing else is done with a VM whose disks are being replaced.
 pub(crate) fn being_restored(vm: &Name, snapshot: &str) -> String {
-    format!(
-        "the disks of VM `{vm}` are being replaced by those of snapshot `{snapshot}`: wait for that task; if it was \
-         cut off, do it again: `clusterctl vm snapshot restore {vm} {snapshot}`"
-    )
+    restore_in_progress(vm, snapshot).to_string()
+}
+
+pub(super) fn restore_in_progress(vm: &Name, snapshot: &str) -> Failure {
+    let cause =
+        format!("the disks of VM `{vm}` are being replaced by those of snapshot `{snapshot}`");
+    Failure::new(Reason::VmBusy, cause).with_remedy(format!(
+        "wait for that task; if it was cut off, do it again: `clusterctl vm snapshot restore {vm} {snapshot}`"
+    ))
 }
 
 /// Begins to copy a VM's disks, and its memory if that is wanted; gives the task's id. For the owner.
 ///
 /// # Errors
 /// `NOT_FOUND`, `ALREADY_EXISTS`, `FAILED_PRECONDITION`: nothing was changed.
-pub async fn create_snapshot(
-    node: &Arc<Node>,
+pub(crate) async fn create_snapshot(
+    vms: &Vms,
     caller: &Caller,
     vm: &Name,
     snapshot: &Name,
     with_memory: bool,
-) -> Result<String, Status> {
-    let source = Source::find(node, vm).await?;
+) -> Result<String, Failure> {
+    let source = Source::find(vms, vm).await?;
     if with_memory && !source.running {
-        return Err(Status::failed_precondition(format!(
-            "VM `{vm}` does not run, and has no memory to copy: take a snapshot without `--memory`"
-        )));
+        let cause = format!("VM `{vm}` does not run, and has no memory to copy");
+        return Err(Failure::new(Reason::WrongState, cause)
+            .with_remedy("take a snapshot without `--memory`"));
     }
     let spec = parse(vm, &source.document.value)?;
     let memory = SnapshotMemory { size_bytes: spec.memory.0, machine: String::new() };
-    if record(node, vm, snapshot).await?.is_some() {
-        return Err(Status::already_exists(format!(
-            "VM `{vm}` has a snapshot `{snapshot}`: choose another name, or delete it first"
-        )));
+    if record(vms, vm, snapshot).await?.is_some() {
+        let cause = format!("VM `{vm}` has a snapshot `{snapshot}`");
+        return Err(Failure::new(Reason::SnapshotExists, cause)
+            .with_remedy("choose another name, or delete it first"));
     }
     let disk = |(_, image): &(u32, String)| SnapshotDisk { image: image.clone(), size_bytes: 0 };
     let record = SnapshotRecord {
@@ -67,46 +69,45 @@ pub async fn create_snapshot(
         frozen: false,
         tag: format!("{snapshot}-{:08x}", uuid::Uuid::new_v4().as_fields().0),
         complete: false,
-        node: node.id,
+        node: vms.node_id,
         document_revision: source.document.revision,
         disks: source.disks.iter().map(disk).collect(),
         memory: with_memory.then_some(memory),
     };
-    let (node_, snapshot_) = (node.clone(), snapshot.clone());
-    node.tasks
-        .spawn("vm.snapshot", vm.as_str(), &caller.user, move |task| async move {
-            take(&node_, task, &source, &snapshot_, record).await
-        })
-        .map_err(no_task)
+    let (vms_, snapshot_) = (vms.clone(), snapshot.clone());
+    vms.tasks.start("vm.snapshot", vm.as_str(), &caller.user, move |task| async move {
+        take(&vms_, task, &source, &snapshot_, record).await
+    })
 }
 
 async fn record(
-    node: &Node,
+    vms: &Vms,
     vm: &Name,
     snapshot: &Name,
 ) -> Result<Option<SnapshotRecord>, RecordError> {
     let key = keys::snapshot(vm, snapshot);
-    Ok(node.store.record(&key, Consistency::Linearizable).await?.map(|record| record.value))
+    Ok(vms.store.record(&key, Consistency::Linearizable).await?.map(|record| record.value))
 }
 
 async fn take(
-    node: &Arc<Node>,
+    vms: &Vms,
     task: TaskContext,
     source: &Source,
     snapshot: &Name,
     mut record: SnapshotRecord,
 ) -> TaskResult {
     let task = Arc::new(task);
-    let pools = Pools::new(node.store.pools(Consistency::Stale).await.map_err(Status::from)?);
+    let pools = Pools::new(vms.store.pools(Consistency::Stale).await?);
     let vm = &source.vm;
     let key = keys::snapshot(vm, snapshot);
     // Whoever else wants the name finds it taken from here on.
     let claim = Txn::new().if_absent(key.clone()).put(key.clone(), json(&record));
-    let claimed = node.cluster().txn(claim).await.map_err(Status::from)?;
+    let claimed = vms.store.cluster().txn(claim).await?;
     if !claimed.committed() {
-        return Err(TaskFailure::Failed("another snapshot of that name is being taken".into()));
+        let cause = "another snapshot of that name is being taken";
+        return Err(Failure::new(Reason::SnapshotExists, cause).into());
     }
-    let taken = copy(node, &task, source, &pools, &mut record).await;
+    let taken = copy(vms, &task, source, &pools, &mut record).await;
     record.complete = taken.is_ok();
     // It may be deleted while it is taken.
     let ours = Txn::new().if_revision(key.clone(), claimed.revision());
@@ -117,35 +118,36 @@ async fn take(
     if taken.is_err() {
         delete_copies(&pools, vm, snapshot, &record).await?;
     }
-    let ended = node.cluster().txn(end).await.map_err(Status::from);
+    let ended = vms.store.cluster().txn(end).await;
     taken?;
     if !ended?.committed() {
         delete_copies(&pools, vm, snapshot, &record).await?;
-        return Err(TaskFailure::Failed("the snapshot was deleted while it was taken".into()));
+        let cause = "the snapshot was deleted while it was taken";
+        return Err(Failure::new(Reason::Conflict, cause).into());
     }
     task.log(format!("{vm}: snapshot {snapshot} is taken"));
     Ok(None)
 }
 
 async fn copy(
-    node: &Arc<Node>,
+    vms: &Vms,
     task: &Arc<TaskContext>,
     source: &Source,
     pools: &Pools,
     record: &mut SnapshotRecord,
-) -> Result<(), TaskFailure> {
+) -> Result<(), TaskError> {
     let memory = match record.memory.as_ref().zip(record.disks.first()) {
         Some((memory, first)) => {
             let (pools, tag) = (pools.clone(), record.tag.clone());
             let (image, bytes) = (first.image.clone(), memory.size_bytes);
             let begun = blocking(move || pools.begin_memory(&image, &tag, bytes)).await?;
-            Some(begun.map_err(Status::from)?)
+            Some(begun?)
         }
         None => None,
     };
     let (pools, tag) = (pools.clone(), record.tag.clone());
     let begin = move |image: &str| pools.begin_copy(image, &tag);
-    let copy = source.copy(node, task, begin, memory).await?;
+    let copy = source.copy(vms, task, begin, memory).await?;
     (record.taken_unix_ms, record.frozen) = (copy.moment.at_unix_ms, copy.moment.frozen);
     record.memory.clone_from(&copy.moment.memory);
     for (disk, copied) in record.disks.iter_mut().zip(&copy.disks) {
@@ -158,13 +160,13 @@ async fn copy(
 ///
 /// # Errors
 /// `NOT_FOUND`.
-pub async fn snapshot_holder(
-    node: &Node,
+pub(crate) async fn snapshot_holder(
+    vms: &Vms,
     vm: &Name,
     snapshot: &Name,
-) -> Result<Option<NodeId>, Status> {
-    let record = existing(node, vm, snapshot).await?;
-    let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
+) -> Result<Option<NodeId>, Failure> {
+    let record = existing(vms, vm, snapshot).await?;
+    let pools = Pools::new(vms.store.pools(Consistency::Stale).await?);
     let shared = record.disks.iter().all(|disk| pools.is_shared(&disk.image).unwrap_or(true));
     Ok((!shared).then_some(record.node))
 }
@@ -173,8 +175,8 @@ pub async fn snapshot_holder(
 ///
 /// # Errors
 /// [`RecordError`].
-pub async fn list_snapshots(node: &Node, vm: &Name) -> Result<Vec<VmSnapshot>, RecordError> {
-    let mut found = node.store.snapshots(vm).await?;
+pub(crate) async fn list_snapshots(vms: &Vms, vm: &Name) -> Result<Vec<VmSnapshot>, RecordError> {
+    let mut found = vms.store.snapshots(vm).await?;
     found.sort_by_key(|(_, record)| record.taken_unix_ms);
     let shown = |(name, record): (Name, SnapshotRecord)| VmSnapshot {
         name: name.to_string(),
@@ -183,7 +185,7 @@ pub async fn list_snapshots(node: &Node, vm: &Name) -> Result<Vec<VmSnapshot>, R
         running: record.running,
         frozen: record.frozen,
         complete: record.complete,
-        node: node.name_of(record.node),
+        node: vms.peers.name_of(record.node),
         document_revision: record.document_revision.0,
         memory_bytes: record.memory.map_or(0, |memory| memory.size_bytes),
         disks: record
@@ -195,11 +197,10 @@ pub async fn list_snapshots(node: &Node, vm: &Name) -> Result<Vec<VmSnapshot>, R
     Ok(found.into_iter().map(shown).collect())
 }
 
-async fn existing(node: &Node, vm: &Name, snapshot: &Name) -> Result<SnapshotRecord, Status> {
-    record(node, vm, snapshot).await?.ok_or_else(|| {
-        Status::not_found(format!(
-            "VM `{vm}` has no snapshot `{snapshot}`: see `clusterctl vm snapshot list {vm}`"
-        ))
+async fn existing(vms: &Vms, vm: &Name, snapshot: &Name) -> Result<SnapshotRecord, Failure> {
+    record(vms, vm, snapshot).await?.ok_or_else(|| {
+        Failure::new(Reason::SnapshotNotFound, format!("VM `{vm}` has no snapshot `{snapshot}`"))
+            .with_remedy(format!("see `clusterctl vm snapshot list {vm}`"))
     })
 }
 
@@ -208,65 +209,68 @@ async fn existing(node: &Node, vm: &Name, snapshot: &Name) -> Result<SnapshotRec
 ///
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
-pub async fn restore_snapshot(
-    node: &Arc<Node>,
+pub(crate) async fn restore_snapshot(
+    vms: &Vms,
     caller: &Caller,
     vm: &Name,
     snapshot: &Name,
     with_memory: bool,
-) -> Result<String, Status> {
-    let record = existing(node, vm, snapshot).await?;
+) -> Result<String, Failure> {
+    let record = existing(vms, vm, snapshot).await?;
     if !record.complete {
-        return Err(Status::failed_precondition(format!(
+        let cause = format!(
             "snapshot `{snapshot}` of VM `{vm}` is not complete: it is being taken, or that was cut off"
-        )));
+        );
+        return Err(Failure::new(Reason::SnapshotUnusable, cause));
     }
-    let document = node.store.document(vm, Consistency::Linearizable).await?;
-    let document = document.ok_or_else(|| unknown_vm(vm))?;
+    let document = vms.store.document(vm, Consistency::Linearizable).await?;
+    let document = document.ok_or_else(|| Failure::vm_not_found(vm))?;
     let spec = parse(vm, &document.value)?;
     let own = |image: &str| image_uses(&spec).any(|used| used.written && used.image == image);
     if let Some(lost) = record.disks.iter().find(|disk| !own(&disk.image)) {
-        return Err(Status::failed_precondition(format!(
-            "disk `{}` is not the VM's any more: first give it back by its document (as it was: \
-             `clusterctl config rollback vms/{vm} --to {}`)",
-            lost.image, record.document_revision
+        let cause = format!("disk `{}` is not the VM's any more", lost.image);
+        return Err(Failure::new(Reason::SnapshotUnusable, cause).with_remedy(format!(
+            "first give it back by its document (as it was: `clusterctl config rollback vms/{vm} --to {}`)",
+            record.document_revision
         )));
     }
     let memory = record.memory.as_ref().filter(|_| with_memory);
     if let Some(memory) = memory
         && !serde_json::from_str(&memory.machine).is_ok_and(|then: Manifest| then.is_of(&spec))
     {
-        return Err(Status::failed_precondition(format!(
-            "with its memory VM `{vm}` goes on as the machine that it was, and its document says another one by now: first \
-             put that back (`clusterctl config rollback vms/{vm} --to {}`), or restore its disks alone (`--disks-only`)",
+        let cause = format!(
+            "with its memory VM `{vm}` goes on as the machine that it was, and its document says another one by now"
+        );
+        return Err(Failure::new(Reason::SnapshotUnusable, cause).with_remedy(format!(
+            "first put that back (`clusterctl config rollback vms/{vm} --to {}`), or restore its disks alone \
+             (`--disks-only`)",
             record.document_revision
         )));
     }
     let resume =
         memory.map(|_| Resume { snapshot: snapshot.clone(), document_revision: document.revision });
-    let placement = node.store.placement(vm).await?.ok_or_else(|| unknown_vm(vm))?.value;
-    stopped(node, vm, &placement).map_err(Status::failed_precondition)?;
-    let (node_, vm_, snapshot_, user) =
-        (node.clone(), vm.clone(), snapshot.clone(), caller.user.clone());
-    node.tasks
-        .spawn("vm.snapshot-restore", vm.as_str(), &caller.user, move |task| async move {
-            restore(&node_, task, &vm_, &snapshot_, record, resume, &user).await
-        })
-        .map_err(no_task)
+    let placement = vms.store.placement(vm).await?.ok_or_else(|| Failure::vm_not_found(vm))?.value;
+    stopped(vms, vm, &placement)?;
+    let (vms_, vm_, snapshot_, user) =
+        (vms.clone(), vm.clone(), snapshot.clone(), caller.user.clone());
+    vms.tasks.start("vm.snapshot-restore", vm.as_str(), &caller.user, move |task| async move {
+        restore(&vms_, task, &vm_, &snapshot_, record, resume, &user).await
+    })
 }
 
-fn stopped(node: &Node, vm: &Name, placement: &Placement) -> Result<(), String> {
-    if placement.owner != node.id {
-        return Err(format!("VM `{vm}` belongs to another node by now: try again"));
+fn stopped(vms: &Vms, vm: &Name, placement: &Placement) -> Result<(), Failure> {
+    if placement.owner != vms.node_id {
+        let cause = format!("VM `{vm}` belongs to another node by now");
+        return Err(Failure::new(Reason::WrongState, cause).with_remedy("try again"));
     }
     match placement.phase {
         Phase::Stopped | Phase::Error | Phase::Unplaceable => Ok(()),
-        phase => Err(stop_first(vm, phase)),
+        phase => Err(not_stopped(vm, phase)),
     }
 }
 
 async fn restore(
-    node: &Arc<Node>,
+    vms: &Vms,
     task: TaskContext,
     vm: &Name,
     snapshot: &Name,
@@ -274,9 +278,9 @@ async fn restore(
     resume: Option<Resume>,
     user: &str,
 ) -> TaskResult {
-    let _job = node.jobs.begin(vm).await;
-    let _copying = node.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
-    let pools = Pools::new(node.store.pools(Consistency::Stale).await.map_err(Status::from)?);
+    let _job = vms.jobs.begin(vm).await;
+    let _copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
+    let pools = Pools::new(vms.store.pools(Consistency::Stale).await?);
     let (disks, tag) = (record.disks.clone(), record.tag.clone());
     // All copies are there, and no VM has a disk: held until the VM is free again.
     let has_memory = resume.is_some();
@@ -287,16 +291,15 @@ async fn restore(
         let begun = disks.iter().map(|disk| pools.begin_restore(&disk.image, &tag));
         begun.collect::<Result<Vec<_>, _>>()
     };
-    let restores = Arc::new(blocking(begin).await?.map_err(Status::from)?);
+    let restores = Arc::new(blocking(begin).await??);
     let lock = format!("{}{snapshot}", Placement::RESTORE);
-    node.store
-        .update_placement(vm, |placement| {
-            stopped(node, vm, placement)?;
-            transition::begin_restore(placement, &lock);
-            placement.note(stamped(&format!("back to snapshot {snapshot}, asked by {user}")));
-            Ok(())
-        })
-        .await?;
+    let begin_restore = |placement: &mut Placement| -> Result<(), Failure> {
+        stopped(vms, vm, placement)?;
+        transition::begin_restore(placement, &lock);
+        placement.note(stamped(&format!("back to snapshot {snapshot}, asked by {user}")));
+        Ok(())
+    };
+    update_placement(&vms.store, vm, begin_restore, Txn::new).await?;
     let task = Arc::new(task);
     let total: u64 = record.disks.iter().map(|disk| disk.size_bytes).sum();
     let work = {
@@ -313,11 +316,11 @@ async fn restore(
         }
     };
     blocking(work).await?.map_err(|error| {
-        TaskFailure::Failed(format!(
-            "{error}. VM `{vm}` does not start before one of its snapshots is restored as a whole"
-        ))
+        let remedy =
+            format!("VM `{vm}` does not start before one of its snapshots is restored as a whole");
+        Failure::from(error).with_remedy_after(". ", remedy)
     })?;
-    node.store
+    vms.store
         .update_placement(vm, |placement| {
             transition::finish_restore(placement, &lock, resume.as_ref());
             Ok(())
@@ -337,37 +340,36 @@ async fn restore(
 ///
 /// # Errors
 /// `NOT_FOUND`: nothing was changed.
-pub async fn delete_snapshot(
-    node: &Arc<Node>,
+pub(crate) async fn delete_snapshot(
+    vms: &Vms,
     caller: &Caller,
     vm: &Name,
     snapshot: &Name,
-) -> Result<String, Status> {
-    let record = existing(node, vm, snapshot).await?;
-    let placement = node.store.placement(vm).await?;
+) -> Result<String, Failure> {
+    let record = existing(vms, vm, snapshot).await?;
+    let placement = vms.store.placement(vm).await?;
     if let Some(restoring) = placement.as_ref().and_then(|placement| placement.value.restoring())
         && restoring == snapshot.as_str()
     {
-        return Err(Status::failed_precondition(being_restored(vm, restoring)));
+        return Err(restore_in_progress(vm, restoring));
     }
     let resumes = |resume: &Resume| resume.snapshot == *snapshot;
     if placement.is_some_and(|placement| placement.value.resume.as_ref().is_some_and(resumes)) {
-        return Err(Status::failed_precondition(format!(
-            "VM `{vm}` goes on from the memory of snapshot `{snapshot}` when it is started: start it first"
-        )));
+        let cause = format!(
+            "VM `{vm}` goes on from the memory of snapshot `{snapshot}` when it is started"
+        );
+        return Err(Failure::new(Reason::WrongState, cause).with_remedy("start it first"));
     }
-    let (node_, vm_, snapshot_) = (node.clone(), vm.clone(), snapshot.clone());
-    node.tasks
-        .spawn("vm.snapshot-delete", vm.as_str(), &caller.user, move |task| async move {
-            let _copying = node_.copies.try_begin(&vm_).ok_or_else(|| busy(&vm_))?;
-            let pools = node_.store.pools(Consistency::Stale).await.map_err(Status::from)?;
-            delete_copies(&Pools::new(pools), &vm_, &snapshot_, &record).await?;
-            let forget = Txn::new().delete(keys::snapshot(&vm_, &snapshot_));
-            node_.cluster().txn(forget).await.map_err(Status::from)?;
-            task.log(format!("{vm_}: snapshot {snapshot_} is deleted"));
-            Ok(None)
-        })
-        .map_err(no_task)
+    let (vms_, vm_, snapshot_) = (vms.clone(), vm.clone(), snapshot.clone());
+    vms.tasks.start("vm.snapshot-delete", vm.as_str(), &caller.user, move |task| async move {
+        let _copying = vms_.copies.try_begin(&vm_).ok_or_else(|| busy(&vm_))?;
+        let pools = vms_.store.pools(Consistency::Stale).await?;
+        delete_copies(&Pools::new(pools), &vm_, &snapshot_, &record).await?;
+        let forget = Txn::new().delete(keys::snapshot(&vm_, &snapshot_));
+        vms_.store.cluster().txn(forget).await?;
+        task.log(format!("{vm_}: snapshot {snapshot_} is deleted"));
+        Ok(None)
+    })
 }
 
 async fn delete_copies(
@@ -375,7 +377,7 @@ async fn delete_copies(
     vm: &Name,
     snapshot: &Name,
     record: &SnapshotRecord,
-) -> Result<(), TaskFailure> {
+) -> Result<(), TaskError> {
     let (pools, record) = (pools.clone(), record.clone());
     let delete = move || {
         if let Some(first) = record.disks.first().filter(|_| record.memory.is_some()) {
@@ -384,9 +386,9 @@ async fn delete_copies(
         record.disks.iter().try_for_each(|disk| pools.delete_copy(&disk.image, &record.tag))
     };
     blocking(delete).await?.map_err(|error| {
-        TaskFailure::Failed(format!(
-            "{error}. What is left of snapshot `{snapshot}` goes with `clusterctl vm snapshot delete {vm} \
-             {snapshot}`"
-        ))
+        let remedy = format!(
+            "What is left of snapshot `{snapshot}` goes with `clusterctl vm snapshot delete {vm} {snapshot}`"
+        );
+        Failure::from(error).with_remedy_after(". ", remedy).into()
     })
 }

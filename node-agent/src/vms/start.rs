@@ -8,30 +8,29 @@ use cluster::Txn;
 use ha_manager::transition::{self, NotStartable};
 use ha_manager::{Admitted, Policy, StartDenied, admit};
 use proto::record::{Phase, Placement, WaitCause};
-use proto::{Name, NodeId, Revision, keys};
-use tonic::Status;
+use proto::{Name, NodeId, Reason, Revision, keys};
 
-use super::snapshots::being_restored;
-use super::{no_task, unknown_vm};
+use super::snapshots::restore_in_progress;
+use super::update_placement;
 use crate::access::Caller;
+use crate::failure::Failure;
 use crate::ha::{hear_out, observe};
 use crate::host::telemetry::LastFailure;
 use crate::node::Node;
 use crate::store::events::stamped;
 use crate::store::{BoardView, Versioned, giving_to};
-use crate::task::{TaskContext, TaskFailure};
+use crate::task::{TaskContext, TaskResult};
 
 /// Starts a VM that runs nowhere; gives the task's id.
 ///
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
-pub async fn start(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<String, Status> {
+pub(crate) async fn start(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<String, Failure> {
     hear_out(node).await?;
     let snapshot = observe(node).await?;
     let observations = node.leader.observations(&snapshot);
-    let view = snapshot.state.vms.get(vm).ok_or_else(|| unknown_vm(vm))?;
-    startable(vm, &view.placement, &node.name_of(view.placement.owner))
-        .map_err(Status::failed_precondition)?;
+    let view = snapshot.state.vms.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?;
+    startable(vm, &view.placement, &node.name_of(view.placement.owner))?;
     let policy = &snapshot.policy;
     let Admitted { to, warning } = admit(&snapshot.state, &observations, policy, vm, view)
         .map_err(|denied| not_started(vm, &denied, policy))?;
@@ -39,23 +38,24 @@ pub async fn start(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<Strin
     let generation = asked.value.generation;
     let node_ = node.clone();
     let vm_ = vm.clone();
-    node.tasks
-        .spawn("vm.start", vm.as_str(), &caller.user, move |task| async move {
-            task.log(format!("{to_name} is to start {vm_}, generation {generation}"));
-            if let Some(warning) = warning {
-                task.log(format!("warning: {warning}"));
-            }
-            wait(&node_, &task, &vm_, asked.revision, &to_name).await
-        })
-        .map_err(no_task)
+    node.tasks.start("vm.start", vm.as_str(), &caller.user, move |task| async move {
+        task.log(format!("{to_name} is to start {vm_}, generation {generation}"));
+        if let Some(warning) = warning {
+            task.log(format!("warning: {warning}"));
+        }
+        wait(&node_, &task, &vm_, asked.revision, &to_name).await
+    })
 }
 
-fn not_started(vm: &Name, denied: &StartDenied, policy: &Policy) -> Status {
-    Status::failed_precondition(match denied {
-        StartDenied::NoPlace(nowhere) => nowhere.to_string(),
-        StartDenied::AtItsFiles { .. } => format!("VM `{vm}` {denied}"),
-        StartDenied::Reserve(_) => format!("VM `{vm}` {denied}. {}", more_room(policy)),
-    })
+fn not_started(vm: &Name, denied: &StartDenied, policy: &Policy) -> Failure {
+    match denied {
+        StartDenied::NoPlace(nowhere) => Failure::new(Reason::NoPlacement, nowhere),
+        StartDenied::AtItsFiles { .. } => {
+            Failure::new(Reason::NoPlacement, format!("VM `{vm}` {denied}"))
+        }
+        StartDenied::Reserve(_) => Failure::new(Reason::HaReserve, format!("VM `{vm}` {denied}"))
+            .with_remedy_after(". ", more_room(policy)),
+    }
 }
 
 /// What to do where the cluster's reserve refuses something.
@@ -68,21 +68,20 @@ pub(crate) fn more_room(policy: &Policy) -> String {
 }
 
 /// Whether a VM in this state may be started, and why not.
-fn startable(vm: &Name, placement: &Placement, owner: &str) -> Result<(), String> {
+fn startable(vm: &Name, placement: &Placement, owner: &str) -> Result<(), Failure> {
     if let Some(snapshot) = placement.restoring() {
-        return Err(being_restored(vm, snapshot));
+        return Err(restore_in_progress(vm, snapshot));
     }
-    match transition::check_startable(placement.phase) {
-        Ok(()) => Ok(()),
-        Err(NotStartable::Frozen) => Err(format!(
-            "VM `{vm}` is frozen while {owner} is down as planned: it starts when that is back"
+    let refuse = |why: String| Failure::new(Reason::WrongState, format!("VM `{vm}` {why}"));
+    transition::check_startable(placement.phase).map_err(|why| match why {
+        NotStartable::Frozen => refuse(format!(
+            "is frozen while {owner} is down as planned: it starts when that is back"
         )),
-        Err(NotStartable::Running) => Err(format!("VM `{vm}` already runs on {owner}")),
-        Err(NotStartable::Starting) => Err(format!("VM `{vm}` is being started on {owner}")),
-        Err(NotStartable::Stopping) => {
-            Err(format!("VM `{vm}` is being stopped on {owner}; start it when it is stopped"))
-        }
-    }
+        NotStartable::Running => refuse(format!("already runs on {owner}")),
+        NotStartable::Starting => refuse(format!("is being started on {owner}")),
+        NotStartable::Stopping => refuse(format!("is being stopped on {owner}"))
+            .with_remedy_after("; ", "start it when it is stopped"),
+    })
 }
 
 async fn request(
@@ -90,21 +89,15 @@ async fn request(
     caller: &Caller,
     vm: &Name,
     to: NodeId,
-) -> Result<(Versioned<Placement>, String), Status> {
+) -> Result<(Versioned<Placement>, String), Failure> {
     let to_name = node.name_of(to);
-    let changed = node
-        .store
-        .update_placement_if(
-            vm,
-            |placement| {
-                startable(vm, placement, &node.name_of(placement.owner))?;
-                transition::start(placement, to);
-                placement.note(stamped(&format!("start on {to_name} asked by {}", caller.user)));
-                Ok(())
-            },
-            || giving_to(Txn::new(), to),
-        )
-        .await?;
+    let change = |placement: &mut Placement| -> Result<(), Failure> {
+        startable(vm, placement, &node.name_of(placement.owner))?;
+        transition::start(placement, to);
+        placement.note(stamped(&format!("start on {to_name} asked by {}", caller.user)));
+        Ok(())
+    };
+    let changed = update_placement(&node.store, vm, change, || giving_to(Txn::new(), to)).await?;
     Ok((changed, to_name))
 }
 
@@ -134,13 +127,7 @@ async fn waits_for_long(node: &Node, vm: &Name, asked: Revision) -> String {
 }
 
 /// Waits for the owner's word on the start that was committed at revision `asked`.
-async fn wait(
-    node: &Node,
-    task: &TaskContext,
-    vm: &Name,
-    asked: Revision,
-    to: &str,
-) -> Result<Option<serde_json::Value>, TaskFailure> {
+async fn wait(node: &Node, task: &TaskContext, vm: &Name, asked: Revision, to: &str) -> TaskResult {
     task.progress("starting", 0, 0);
     let mut failure = LastFailure::default();
     let outcome = node.board.wait_for(|view| {
@@ -149,7 +136,7 @@ async fn wait(
         }
         let Some(placement) = view.placements.get(vm).map(|placement| &placement.value) else {
             let deleted = format!("VM `{vm}` was deleted while it started");
-            return Some(Err(TaskFailure::Failed(deleted)));
+            return Some(Err(Failure::new(Reason::VmNotFound, deleted)));
         };
         if let Some(why) = tried_again(placement)
             && failure.note(&why)
@@ -166,26 +153,31 @@ async fn wait(
             | Phase::Relocating { .. }
             | Phase::Frozen => None,
             Phase::Stopped => {
-                Some(Err(TaskFailure::Failed(format!("VM `{vm}` was stopped again"))))
+                Some(Err(Failure::new(Reason::Conflict, format!("VM `{vm}` was stopped again"))))
             }
-            Phase::Error | Phase::Unplaceable => {
-                Some(Err(TaskFailure::Failed(message.unwrap_or_else(|| "it failed".to_owned()))))
-            }
+            Phase::Error | Phase::Unplaceable => Some(Err(Failure::new(
+                Reason::StartFailed,
+                message.as_deref().unwrap_or("it failed"),
+            ))),
         }
     });
     tokio::select! {
         outcome = outcome => {
-            let owner = outcome.unwrap_or_else(|| Err(TaskFailure::Failed("the agent is ending".into())))?;
+            let owner = outcome.unwrap_or_else(|| Err(Failure::new(Reason::Unavailable, "the agent is ending")))?;
             let name = node.name_of(owner);
             task.log(format!("{vm} runs on {name}"));
             Ok(Some(serde_json::json!({ "node": name })))
         }
-        waits = waits_for_long(node, vm, asked) => Err(TaskFailure::Failed(format!(
-            "VM `{vm}` is {waits}. It starts by itself when that is over; `clusterctl vm stop {vm}` cancels the start"
-        ))),
-        () = task.cancel().cancelled() => Err(TaskFailure::Failed(format!(
-            "no longer waiting; {to} goes on starting `{vm}`: use `clusterctl vm stop {vm}`"
-        ))),
+        waits = waits_for_long(node, vm, asked) => {
+            let cause = format!("VM `{vm}` is {waits}. It starts by itself when that is over");
+            let remedy = format!("`clusterctl vm stop {vm}` cancels the start");
+            Err(Failure::new(Reason::StartPending, cause).with_remedy_after("; ", remedy).into())
+        }
+        () = task.cancel().cancelled() => {
+            let cause = format!("no longer waiting; {to} goes on starting `{vm}`");
+            let remedy = format!("use `clusterctl vm stop {vm}`");
+            Err(Failure::new(Reason::StartPending, cause).with_remedy(remedy).into())
+        }
     }
 }
 

@@ -2,27 +2,30 @@
 
 use std::time::Duration;
 
-use cluster::{Cluster, Consistency, StoreError, Txn, TxnOutcome};
+use cluster::{Consistency, StoreError, Txn, TxnOutcome};
 use proto::record::Placement;
 use proto::{Name, NodeId, keys};
 
 use crate::host::telemetry::LastFailure;
+use crate::lease::Lease;
 use crate::migration::CommitOutcome;
-use crate::node::Node;
+use crate::store::Store;
 
 /// The commit: asks until the outcome is known. The VM stays paused meanwhile, as it must: whether
 /// it is this node's or the target's is not known.
 pub(super) async fn commit(
-    cluster: &Cluster,
-    node: &Node,
+    store: &Store,
+    lease: &Lease,
+    me: NodeId,
     vm: &Name,
     txn: Txn,
     committed: &Placement,
 ) -> CommitOutcome {
+    let cluster = store.cluster();
     // What is sent to a leader that has fallen silent may be written or not, and nobody knows before a majority is back.
     // A read that fails leaves no such doubt.
-    let missed_ms = 2 * node.lease.timing().heartbeat_interval_ms();
-    if node.lease.age_ms().is_none_or(|age_ms| age_ms > missed_ms)
+    let missed_ms = 2 * lease.timing().heartbeat_interval_ms();
+    if lease.age_ms().is_none_or(|age_ms| age_ms > missed_ms)
         && let Err(error) = cluster.get(&keys::placement(vm), Consistency::Linearizable).await
     {
         return CommitOutcome::Refused(error.to_string());
@@ -35,9 +38,9 @@ pub(super) async fn commit(
             }
             // It can no longer be written; what is written tells whose the VM is.
             Ok(TxnOutcome::Conflict { .. }) | Err(StoreError::Forgotten { .. }) => {
-                match node.store.placement(vm).await {
+                match store.placement(vm).await {
                     Ok(present) => {
-                        return settled(present.map(|p| p.value).as_ref(), committed, node.id);
+                        return settled(present.map(|p| p.value).as_ref(), committed, me);
                     }
                     Err(error) => format!("the outcome cannot be read yet: {error}"),
                 }

@@ -5,16 +5,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use cluster::Consistency;
-use proto::{DiskFormat, Name, VmSpec};
+use proto::{DiskFormat, Name, Reason, VmSpec};
 use toml_edit::{DocumentMut, value};
-use tonic::Status;
 use vmm_core::virtio::Qcow2Header;
 
+use crate::failure::Failure;
 use crate::migration::{LocalFiles, MovedDisk};
-use crate::node::Node;
 use crate::storage::{Pools, Transit};
-use crate::store::{Versioned, unknown_vm};
-use crate::supervisor::Launch;
+use crate::store::{Store, Versioned};
+use crate::supervisor::{Launch, Supervisor};
 use crate::task::TaskContext;
 
 /// Most bytes of disks that move live: what is known of each of their pages takes the VM's process 100 MiB a TiB.
@@ -47,19 +46,26 @@ impl LocalDisks {
     ///
     /// # Errors
     /// `FAILED_PRECONDITION`: the VM does not run here, or one of them cannot move, or not so; `INVALID_ARGUMENT`.
-    pub(super) async fn of(node: &Node, vm: &Name, format: &str) -> Result<Self, Status> {
+    pub(super) async fn of(
+        store: &Store,
+        supervisor: &Supervisor,
+        vm: &Name,
+        format: &str,
+    ) -> Result<Self, Failure> {
         let known = FORMATS.into_iter().find(|(_, name)| *name == format);
         if known.is_none() && !format.is_empty() {
-            return Err(Status::invalid_argument("a disk's format is `raw` or `qcow2`"));
+            return Err(Failure::new(
+                Reason::InvalidArgument,
+                "a disk's format is `raw` or `qcow2`",
+            ));
         }
-        let refuse = |error: &dyn std::error::Error| Status::failed_precondition(error.to_string());
-        let launch = node.supervisor.launch_of(vm).await.map_err(|error| refuse(&error))?;
-        let process = node.supervisor.get(vm).ok_or_else(|| unknown_vm(vm))?;
-        let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
+        let launch = supervisor.launch_of(vm).await?;
+        let process = supervisor.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?;
+        let pools = Pools::new(store.pools(Consistency::Stale).await?);
         let found = tokio::task::spawn_blocking(move || Self::find(&launch, &pools, process.pid));
-        let found = found.await.map_err(|error| Status::internal(error.to_string()))??;
+        let found = found.await.map_err(|error| Failure::new(Reason::Internal, error))??;
         let found = Self { format: known, ..found };
-        found.document(node, vm).await?;
+        found.document(store, vm).await?;
         Ok(found)
     }
 
@@ -69,27 +75,27 @@ impl LocalDisks {
     /// `FAILED_PRECONDITION`: their format cannot be changed.
     pub(super) async fn document(
         &self,
-        node: &Node,
+        store: &Store,
         vm: &Name,
-    ) -> Result<Option<Versioned<String>>, Status> {
+    ) -> Result<Option<Versioned<String>>, Failure> {
         let Some(format) = self.format else { return Ok(None) };
-        let refuse = |why: String| Status::failed_precondition(format!("VM `{vm}` {why}"));
-        let present = node.store.document(vm, Consistency::Linearizable).await?;
-        let present = present.ok_or_else(|| unknown_vm(vm))?;
+        let refuse = |why: String| Failure::new(Reason::NotMigratable, format!("VM `{vm}` {why}"));
+        let present = store.document(vm, Consistency::Linearizable).await?;
+        let present = present.ok_or_else(|| Failure::vm_not_found(vm))?;
         let images: Vec<&str> = self.disks.iter().map(|disk| disk.image.as_str()).collect();
         let Some(value) = with_format(&present.value, &images, format).map_err(refuse)? else {
             return Ok(None);
         };
-        if !node.store.snapshots(vm).await?.is_empty() {
-            return Err(refuse(format!(
-                "has snapshots, of its disks in their present format: delete them first (`clusterctl vm snapshot list \
-                 {vm}`), or move it without --disk-format"
+        if !store.snapshots(vm).await?.is_empty() {
+            let failure = refuse("has snapshots, of its disks in their present format".to_owned());
+            return Err(failure.with_remedy(format!(
+                "delete them first (`clusterctl vm snapshot list {vm}`), or move it without --disk-format"
             )));
         }
         Ok(Some(Versioned { value, ..present }))
     }
 
-    fn find(launch: &Launch, pools: &Pools, pid: u32) -> Result<Self, Status> {
+    fn find(launch: &Launch, pools: &Pools, pid: u32) -> Result<Self, Failure> {
         let mut found = Vec::new();
         for (index, disk) in launch.images() {
             if pools.is_shared(&disk.image)? {
@@ -97,23 +103,20 @@ impl LocalDisks {
             }
             let refuse = |why: &str| {
                 let (vm, image) = (&launch.name, &disk.image);
-                Err(Status::failed_precondition(format!(
-                    "disk `{image}` of VM `{vm}` cannot move: {why}"
-                )))
+                let cause = format!("disk `{image}` of VM `{vm}` cannot move: {why}");
+                Failure::new(Reason::NotMigratable, cause)
             };
             let file = std::fs::metadata(&disk.path)?;
             if disk.readonly {
-                return refuse(
-                    "it is read-only and in a local pool, where other VMs may use it too; import it into a shared pool",
-                );
+                let why = "it is read-only and in a local pool, where other VMs may use it too";
+                return Err(refuse(why).with_remedy_after("; ", "import it into a shared pool"));
             }
             if !file.is_file() {
-                return refuse("it is no plain file, and in a local pool");
+                return Err(refuse("it is no plain file, and in a local pool"));
             }
             if !has_open(pid, &disk.path)? {
-                return refuse(
-                    "another file has taken its place since the VM was started; stop the VM first",
-                );
+                let why = "another file has taken its place since the VM was started";
+                return Err(refuse(why).with_remedy_after("; ", "stop the VM first"));
             }
             let size_bytes = match launch.format(disk) {
                 DiskFormat::Raw => file.len(),
@@ -124,11 +127,12 @@ impl LocalDisks {
             found.push(LocalDisk { image: disk.image.clone(), inode: file.ino(), moved });
         }
         if found.iter().map(|disk| disk.moved.size_bytes).sum::<u64>() > BYTES_MAX {
-            return Err(Status::failed_precondition(format!(
-                "VM `{}` cannot move while it runs: its disks in local pools have more than 1 TiB; stop it, and copy \
-                 them to a shared pool",
+            let cause = format!(
+                "VM `{}` cannot move while it runs: its disks in local pools have more than 1 TiB",
                 launch.name
-            )));
+            );
+            return Err(Failure::new(Reason::NotMigratable, cause)
+                .with_remedy_after("; ", "stop it, and copy them to a shared pool"));
         }
         let files = &launch.spec.boot;
         let files = [&files.kernel, &files.initrd, &files.firmware].into_iter().flatten();
@@ -149,7 +153,7 @@ impl LocalDisks {
     /// The VM is another node's now, with them. If it runs there for certain, what is here is worth nothing any more.
     pub(super) async fn leave(
         &self,
-        node: &Node,
+        store: &Store,
         task: &TaskContext,
         transit: Transit,
         runs_there: bool,
@@ -157,7 +161,7 @@ impl LocalDisks {
         for disk in &self.disks {
             let image = &disk.image;
             let left = if runs_there {
-                mark(node, disk.clone(), transit).await
+                mark(store, disk.clone(), transit).await
             } else {
                 Err(anyhow::anyhow!("the other node has not said that the VM runs"))
             };
@@ -198,8 +202,8 @@ fn with_format(
     Ok(is_changed.then(|| document.to_string()))
 }
 
-async fn mark(node: &Node, disk: LocalDisk, transit: Transit) -> anyhow::Result<()> {
-    let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
+async fn mark(store: &Store, disk: LocalDisk, transit: Transit) -> anyhow::Result<()> {
+    let pools = Pools::new(store.pools(Consistency::Stale).await?);
     let marked = tokio::task::spawn_blocking(move || {
         let inode = std::fs::metadata(pools.existing(&disk.image)?)?.ino();
         anyhow::ensure!(inode == disk.inode, "another file has taken its place");

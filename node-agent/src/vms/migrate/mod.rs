@@ -13,17 +13,14 @@ use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
 use ha_manager::transition::{self, MovedBy};
-use ha_manager::{Denied, Mobility, NoPlace, check_target, owner, place};
+use ha_manager::{Denied, Mobility, check_target, owner, place};
 use proto::record::{Phase, Placement};
-use proto::v1::peer_client::PeerClient;
 use proto::v1::{MigrateVmRequest, MigrationCheck, MigrationDone, MigrationProgress, OnTimeout};
-use proto::{CpuModel, Name, NodeId, VmSpec, keys};
-use tonic::Status;
+use proto::{CpuModel, Name, NodeId, Reason, VmSpec, keys};
 
 use self::local_disks::LocalDisks;
-use super::create::unknown_node;
-use super::{no_task, unknown_vm};
 use crate::access::Caller;
+use crate::failure::Failure;
 use crate::ha::{HA_USER, Snapshot, observe};
 use crate::migration::{
     CommitOutcome, MigrationError, Moved, Rest, SourceOptions, ask_target, run_source,
@@ -33,7 +30,7 @@ use crate::storage::Transit;
 use crate::store::events::{plain, stamped};
 use crate::store::{Versioned, giving_to, json};
 use crate::supervisor::VmState;
-use crate::task::{TaskContext, TaskFailure};
+use crate::task::{TaskContext, TaskError, TaskResult};
 
 /// More than any pause takes, milliseconds: a day.
 const FORCED_DOWNTIME_MS: u64 = 86_400_000;
@@ -46,20 +43,18 @@ const REASON_BYTES_MAX: usize = 200;
 ///
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed, not a byte was moved.
-pub async fn migrate(
+pub(crate) async fn migrate(
     node: &Arc<Node>,
     caller: &Caller,
     vm: &Name,
     request: MigrateVmRequest,
-) -> Result<String, Status> {
+) -> Result<String, Failure> {
     let target = find_target(node, caller, vm, &request).await?;
-    LocalDisks::of(node, vm, &request.disk_format).await?;
+    LocalDisks::of(&node.store, &node.supervisor, vm, &request.disk_format).await?;
     let (node_, vm_, user) = (node.clone(), vm.clone(), caller.user.clone());
-    node.tasks
-        .spawn("vm.migrate", vm.as_str(), &caller.user, move |task| async move {
-            run(&node_, &task, &vm_, target, &user, &request).await
-        })
-        .map_err(no_task)
+    node.tasks.start("vm.migrate", vm.as_str(), &caller.user, move |task| async move {
+        run(&node_, &task, &vm_, target, &user, &request).await
+    })
 }
 
 /// Whether and where to [`migrate`] would move it, and how much that is. The target looks for all that it
@@ -67,19 +62,20 @@ pub async fn migrate(
 ///
 /// # Errors
 /// Those of [`migrate`], and what the target lacks.
-pub async fn check_migration(
+pub(crate) async fn check_migration(
     node: &Arc<Node>,
     caller: &Caller,
     vm: &Name,
     request: &MigrateVmRequest,
-) -> Result<MigrationCheck, Status> {
+) -> Result<MigrationCheck, Failure> {
     let target = find_target(node, caller, vm, request).await?;
-    let disks = LocalDisks::of(node, vm, &request.disk_format).await?.files();
-    let mut peer = PeerClient::new(node.peers().channel(target)?);
+    let disks =
+        LocalDisks::of(&node.store, &node.supervisor, vm, &request.disk_format).await?.files();
+    let mut peer = node.peers().client(target)?;
     let (post_copy, _) = post_copy(request);
     let checked = ask_target(&node.supervisor, vm, &mut peer, node.id, &disks, post_copy).await;
     let checks = checked.map_err(|error| reached(node, target, error))?;
-    let process = node.supervisor.get(vm).ok_or_else(|| unknown_vm(vm))?;
+    let process = node.supervisor.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?;
     let (_, bandwidth_limit_mib_s, _) = wanted(node, request).await;
     Ok(MigrationCheck {
         source: node.name().to_string(),
@@ -106,31 +102,33 @@ async fn find_target(
     caller: &Caller,
     vm: &Name,
     request: &MigrateVmRequest,
-) -> Result<NodeId, Status> {
+) -> Result<NodeId, Failure> {
     let observations = crate::ha::observations(node, caller, &observe(node).await?).await?;
     // Only now: a new leader may have taken seconds to hear all nodes, and others have decided meanwhile.
     let snapshot = observe(node).await?;
-    let mut view = snapshot.state.vms.get(vm).ok_or_else(|| unknown_vm(vm))?.clone();
+    let mut view = snapshot.state.vms.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?.clone();
     check_phase(node, vm, view.placement.phase)?;
     let refuse = |target: &str, why: Denied| {
-        Status::failed_precondition(format!("VM `{vm}` cannot move to {target}: {why}"))
+        Failure::new(Reason::NoPlacement, format!("VM `{vm}` cannot move to {target}: {why}"))
     };
     if view.mobility == Mobility::Bound {
         if request.target.is_empty() && !request.with_disks {
-            return Err(Status::failed_precondition(format!(
-                "VM `{vm}` has files in a local pool of {}, and its disks would be copied: name the node that it is to \
-                 move to, or say --with-disks",
+            let cause = format!(
+                "VM `{vm}` has files in a local pool of {}, and its disks would be copied",
                 node.name()
-            )));
+            );
+            return Err(Failure::new(Reason::NotMigratable, cause)
+                .with_remedy("name the node that it is to move to, or say --with-disks"));
         }
         // Its disks move with it; whatever else is missing there, the target says.
         view.mobility = Mobility::Live;
     }
     let target = if request.target.is_empty() {
         place(&snapshot.state, &observations, &snapshot.policy, vm, &view, true)
-            .map_err(|NoPlace(denied)| Status::failed_precondition(NoPlace(denied).to_string()))?
+            .map_err(|nowhere| Failure::new(Reason::NoPlacement, nowhere))?
     } else {
-        let target = node.find(&request.target).ok_or_else(|| unknown_node(&request.target))?;
+        let target =
+            node.find(&request.target).ok_or_else(|| Failure::node_not_found(&request.target))?;
         check_target(&snapshot.state, &observations, &snapshot.policy, vm, &view, target)
             .map_err(|denied| refuse(&request.target, denied))?;
         target
@@ -139,35 +137,33 @@ async fn find_target(
     Ok(target)
 }
 
-fn check_phase(node: &Node, vm: &Name, phase: Phase) -> Result<(), Status> {
-    let refuse = |why: String| Err(Status::failed_precondition(format!("VM `{vm}` {why}")));
+fn check_phase(node: &Node, vm: &Name, phase: Phase) -> Result<(), Failure> {
     match phase {
         Phase::Started => Ok(()),
         Phase::Migrating { target } => {
-            refuse(format!("is being migrated to {} already", node.name_of(target)))
+            let cause = format!("VM `{vm}` is being migrated to {} already", node.name_of(target));
+            Err(Failure::new(Reason::VmBusy, cause))
         }
         phase => {
-            refuse(format!("is {}: only a running VM is migrated; start it first", phase.word()))
+            let cause = format!("VM `{vm}` is {}: only a running VM is migrated", phase.word());
+            Err(Failure::new(Reason::WrongState, cause).with_remedy_after("; ", "start it first"))
         }
     }
 }
 
 /// Whether the VM's process is in a state to be moved.
-async fn check_process(node: &Node, vm: &Name, snapshot: &Snapshot) -> Result<(), Status> {
-    let refuse = |why: String| Err(Status::failed_precondition(format!("VM `{vm}` {why}")));
+async fn check_process(node: &Node, vm: &Name, snapshot: &Snapshot) -> Result<(), Failure> {
     let spec = snapshot.documents.get(vm).and_then(|text| VmSpec::parse(text).ok());
     if spec.is_some_and(|spec| spec.cpu == CpuModel::Host) {
-        return refuse(
-            "has cpu = \"host\", which ties it to this node's processor; set cpu = \"baseline\" in \
-             its document and start it anew"
-                .to_owned(),
-        );
+        let cause = format!("VM `{vm}` has cpu = \"host\", which ties it to this node's processor");
+        return Err(Failure::new(Reason::NotMigratable, cause)
+            .with_remedy_after("; ", "set cpu = \"baseline\" in its document and start it anew"));
     }
-    match node.supervisor.status(vm).await.map(|vm| vm.state) {
-        Ok(VmState::Running) => Ok(()),
-        Ok(VmState::Paused) => refuse("is paused: resume it first".to_owned()),
-        Ok(state) => refuse(format!("is not ready to move (its process is {})", state.word())),
-        Err(error) => Err(Status::failed_precondition(error.to_string())),
+    let refuse = |why: &str| Failure::new(Reason::WrongState, format!("VM `{vm}` {why}"));
+    match node.supervisor.status(vm).await?.state {
+        VmState::Running => Ok(()),
+        VmState::Paused => Err(refuse("is paused").with_remedy("resume it first")),
+        state => Err(refuse(&format!("is not ready to move (its process is {})", state.word()))),
     }
 }
 
@@ -195,11 +191,10 @@ async fn run(
     target: NodeId,
     user: &str,
     request: &MigrateVmRequest,
-) -> Result<Option<serde_json::Value>, TaskFailure> {
+) -> TaskResult {
     let job = node.jobs.begin(vm).await;
     // Once more: from now on none comes or goes.
-    let disks = LocalDisks::of(node, vm, &request.disk_format).await;
-    let disks = disks.map_err(|status| TaskFailure::Failed(status.message().to_owned()))?;
+    let disks = LocalDisks::of(&node.store, &node.supervisor, vm, &request.disk_format).await?;
     let by = asked_by(user, &request.reason);
     let told = Told { from: node.name().to_string(), to: node.name_of(target), by };
     let Told { from, to, by } = &told;
@@ -232,7 +227,7 @@ async fn run(
             }
             let Placement { vm_id, generation, .. } = migrating.value;
             let transit = Transit { vm_id, generation: generation.next() };
-            disks.leave(node, task, transit, is_confirmed).await;
+            disks.leave(&node.store, task, transit, is_confirmed).await;
             // Whatever the target still fetches, the placement alone says from here on what is done about the VM.
             drop(job);
             node.transit.notify_one();
@@ -250,10 +245,7 @@ async fn run(
         Err(error) => {
             settle(node, task, vm, &migrating, &error.to_string()).await;
             drop(job);
-            Err(match error {
-                MigrationError::Cancelled(_) => TaskFailure::Cancelled,
-                error => TaskFailure::Failed(error.to_string()),
-            })
+            Err(error.into())
         }
     }
 }
@@ -272,16 +264,16 @@ async fn follow(
     target_name: &str,
     so_far: &MigrationDone,
     rest: Rest,
-) -> Result<MigrationDone, TaskFailure> {
+) -> Result<MigrationDone, TaskError> {
     task.log(format!(
         "{vm} runs on {target_name}, and fetches {} MiB of its memory from here: this cannot be cancelled, and if this \
          node fails meanwhile the VM has to be started anew",
         so_far.missing_bytes.div_ceil(1 << 20)
     ));
     let done = rest.follow(reporter(task)).await.map_err(|why| {
-        TaskFailure::Failed(format!(
-            "{vm} moved to {target_name}, but not all of its memory: {why}; see `clusterctl vm show {vm}`"
-        ))
+        let cause = format!("{vm} moved to {target_name}, but not all of its memory: {why}");
+        Failure::new(Reason::MigrationFailed, cause)
+            .with_remedy_after("; ", format!("see `clusterctl vm show {vm}`"))
     })?;
     task.log(summary(vm, target_name, &done));
     Ok(done)
@@ -342,11 +334,10 @@ async fn copy(
     (user, request): (&str, &MigrateVmRequest),
     disks: &LocalDisks,
 ) -> Result<Moved, MigrationError> {
-    let channel = node
+    let peer = node
         .peers()
-        .channel(target)
-        .map_err(|status| MigrationError::Target { name: vm.clone(), status })?;
-    let peer = PeerClient::new(channel);
+        .client(target)
+        .map_err(|failure| MigrationError::Target { name: vm.clone(), status: failure.into() })?;
     let (downtime_limit_ms, bandwidth_limit_mib_s, compress) = wanted(node, request).await;
     let (post_copy, throttle_limit_percent) = post_copy(request);
     let options = SourceOptions {
@@ -368,14 +359,14 @@ async fn copy(
     let mut committed = migrating.value.clone();
     let event = owner::committed(&mut committed, target, &told.from, &told.to, &told.by);
     let commit = {
-        let (cluster, node, revision) = (node.cluster().clone(), node.clone(), migrating.revision);
+        let (node, revision) = (node.clone(), migrating.revision);
         let (vm, task, id) = (vm.clone(), task.clone(), options.migration_id.clone());
         move || async move {
             task.log("all of it is over there; committing".to_owned());
             committed.note(stamped(&event));
             let mut txn = giving_to(Txn::new(), target);
             // Only now: what it does not say of the machine may have been changed meanwhile.
-            match disks.document(&node, &vm).await {
+            match disks.document(&node.store, &vm).await {
                 Ok(None) => {}
                 Ok(Some(Versioned { value, revision })) => {
                     let key = keys::vm_document(&vm);
@@ -384,14 +375,14 @@ async fn copy(
                         .put(key, value.into_bytes())
                         .by(user);
                 }
-                Err(status) => return CommitOutcome::Refused(status.message().to_owned()),
+                Err(failure) => return CommitOutcome::Refused(failure.to_string()),
             }
             let key = keys::placement(&vm);
             let txn = txn
                 .if_revision(key.clone(), revision)
                 .put(key, json(&committed))
                 .named(format!("migrate-{id}"), 1);
-            commit::commit(&cluster, &node, &vm, txn, &committed).await
+            commit::commit(&node.store, &node.lease, node.id, &vm, txn, &committed).await
         }
     };
     let mut report = reporter(task);

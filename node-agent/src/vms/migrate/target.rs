@@ -8,15 +8,14 @@ use proto::v1::{
     AbortMigrationRequest, FinishMigrationRequest, FinishMigrationResponse,
     PrepareMigrationRequest, PrepareMigrationResponse,
 };
-use proto::{Name, NodeId};
-use tonic::Status;
+use proto::{Name, NodeId, Reason};
 
+use crate::failure::Failure;
 use crate::host::clock::boottime_ns;
 use crate::migration::{Incoming, vm_of};
 use crate::node::Node;
 use crate::reconcile::{fenced_locks, may_run};
 use crate::storage::Pools;
-use crate::store::unknown_vm;
 
 /// Starts the process that receives the VM.
 pub(crate) async fn prepare(
@@ -24,7 +23,7 @@ pub(crate) async fn prepare(
     from: NodeId,
     vm: &Name,
     message: &PrepareMigrationRequest,
-) -> Result<PrepareMigrationResponse, Status> {
+) -> Result<PrepareMigrationResponse, Failure> {
     let job = Arc::new(node.jobs.begin(vm).await);
     let placement = expected(node, vm, from, message).await?;
     let fenced = fenced_locks(&placement, node.lease.timing(), boottime_ns());
@@ -47,13 +46,13 @@ pub(crate) async fn check(
     node: &Node,
     vm: &Name,
     message: &PrepareMigrationRequest,
-) -> Result<Vec<String>, Status> {
+) -> Result<Vec<String>, Failure> {
     takes_vms(node)?;
     let placement = node.store.placement(vm).await?;
-    let placement = placement.ok_or_else(|| unknown_vm(vm))?;
+    let placement = placement.ok_or_else(|| Failure::vm_not_found(vm))?;
     may_run(node, &placement.value)
         .await
-        .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        .map_err(|error| Failure::new(Reason::NoPlacement, error))?;
     let pools = Pools::new(node.store.pools(Consistency::Linearizable).await?);
     let networks = node.store.networks(Consistency::Linearizable).await?;
     let checks = incoming(node).check(message, &pools, &networks).await?;
@@ -65,7 +64,7 @@ pub(crate) async fn finish(
     node: &Node,
     vm: &Name,
     message: &FinishMigrationRequest,
-) -> Result<FinishMigrationResponse, Status> {
+) -> Result<FinishMigrationResponse, Failure> {
     let _job = node.jobs.begin(vm).await;
     // Before the placement is read: until then nobody else is given what it says is ours.
     let deadline_ns = node.lease.deadline_ns();
@@ -78,11 +77,14 @@ pub(crate) async fn finish(
             && value.phase == Phase::Started
     });
     let Some(committed) = committed else {
-        return Err(Status::failed_precondition(format!(
-            "VM `{vm}` does not belong to node {} at generation {}",
-            node.name(),
-            message.generation
-        )));
+        return Err(Failure::new(
+            Reason::WrongState,
+            format!(
+                "VM `{vm}` does not belong to node {} at generation {}",
+                node.name(),
+                message.generation
+            ),
+        ));
     };
     let (id, generation) = (&message.migration_id, committed.value.generation);
     let done = incoming(node).run(vm, id, generation, deadline_ns).await?;
@@ -96,12 +98,15 @@ pub(crate) async fn abort(
     node: &Node,
     vm: &Name,
     message: &AbortMigrationRequest,
-) -> Result<(), Status> {
+) -> Result<(), Failure> {
     let _job = node.jobs.begin(vm).await;
     // Never against the placement: a commit that the source does not know of counts.
     let placement = node.store.placement(vm).await?;
     if placement.is_some_and(|placement| placement.value.owner == node.id) {
-        return Err(Status::failed_precondition(format!("VM `{vm}` belongs to this node now")));
+        return Err(Failure::new(
+            Reason::WrongState,
+            format!("VM `{vm}` belongs to this node now"),
+        ));
     }
     incoming(node).abort(vm, &message.migration_id, &message.reason).await?;
     Ok(())
@@ -113,10 +118,10 @@ fn incoming(node: &Node) -> Incoming {
     Incoming::new(node.supervisor.clone(), listen, advertise)
 }
 
-fn takes_vms(node: &Node) -> Result<(), Status> {
+fn takes_vms(node: &Node) -> Result<(), Failure> {
     if node.absence.is_leaving() {
-        let reason = format!("node {} goes down: it takes no VMs", node.name());
-        return Err(Status::failed_precondition(reason));
+        let cause = format!("node {} goes down: it takes no VMs", node.name());
+        return Err(Failure::new(Reason::NoPlacement, cause));
     }
     Ok(())
 }
@@ -127,24 +132,25 @@ async fn expected(
     vm: &Name,
     from: NodeId,
     request: &PrepareMigrationRequest,
-) -> Result<Placement, Status> {
+) -> Result<Placement, Failure> {
     let placement = node.store.placement(vm).await?;
-    let placement = placement.ok_or_else(|| unknown_vm(vm))?.value;
+    let placement = placement.ok_or_else(|| Failure::vm_not_found(vm))?.value;
     let moving = placement.phase == Phase::Migrating { target: node.id };
-    may_run(node, &placement)
-        .await
-        .map_err(|error| Status::failed_precondition(error.to_string()))?;
+    may_run(node, &placement).await.map_err(|error| Failure::new(Reason::NoPlacement, error))?;
     takes_vms(node)?;
     let same = placement.generation.0 == request.generation && placement.vm_id == vm_of(request)?;
     if placement.owner == from && same && moving {
         return Ok(placement);
     }
-    Err(Status::failed_precondition(format!(
-        "VM `{vm}` is not being moved from {} to {}: it is {} at {}, generation {}",
-        node.name_of(from),
-        node.name(),
-        placement.phase.word(),
-        node.name_of(placement.owner),
-        placement.generation
-    )))
+    Err(Failure::new(
+        Reason::WrongState,
+        format!(
+            "VM `{vm}` is not being moved from {} to {}: it is {} at {}, generation {}",
+            node.name_of(from),
+            node.name(),
+            placement.phase.word(),
+            node.name_of(placement.owner),
+            placement.generation
+        ),
+    ))
 }

@@ -1,0 +1,47 @@
+//! The calls that VM operations make to other nodes.
+
+use proto::NodeId;
+use proto::v1::peer_client::PeerClient;
+use proto::v1::storage_client::StorageClient;
+use proto::v1::vms_client::VmsClient;
+use proto::v1::{CreateVmRequest, CreateVmResponse, Image, ListImagesRequest, RefitRequest};
+use tonic::Response;
+use tonic::transport::Channel;
+
+use super::Peers;
+use crate::access::Caller;
+use crate::failure::Failure;
+
+impl Peers {
+    /// Creates a VM on the leader, at most once. `None`: this node leads, and nothing was done.
+    pub(crate) async fn create_vm(
+        &self,
+        caller: &Caller,
+        message: &CreateVmRequest,
+    ) -> Result<Option<CreateVmResponse>, Failure> {
+        let call = |channel| {
+            let request = caller.request(message.clone());
+            async move { VmsClient::new(channel).create(request?).await }
+        };
+        Ok(self.run_on_leader(call).await?.map(Response::into_inner))
+    }
+
+    /// The images in the pools of another node.
+    pub(crate) async fn images(&self, of: NodeId, caller: &Caller) -> Result<Vec<Image>, Failure> {
+        let request = caller.request(ListImagesRequest::default())?;
+        let mut client = StorageClient::new(self.channel(of)?);
+        let answer = client.list_images(request).await;
+        Ok(answer.map_err(|status| self.unreachable(of, &status))?.into_inner().images)
+    }
+
+    /// Has a VM's owner apply a change of the VM's document.
+    pub(crate) async fn refit(&self, owner: NodeId, request: RefitRequest) -> Result<(), Failure> {
+        let answer = self.client(owner)?.refit(request).await;
+        answer.map(drop).map_err(|status| self.unreachable(owner, &status).into())
+    }
+
+    /// A client of another node's `Peer` service, for the migration protocol.
+    pub(crate) fn client(&self, of: NodeId) -> Result<PeerClient<Channel>, Failure> {
+        Ok(PeerClient::new(self.channel(of)?))
+    }
+}

@@ -1,0 +1,110 @@
+//! Reason codes and clones, through the API. No VM runs in these tests.
+
+use std::path::Path;
+
+use proto::Reason;
+use proto::v1::{CopyVmRequest, CreateVmRequest, SnapshotRequest, Task};
+use tonic::Status;
+
+use crate::rig::Rig;
+use crate::vm::{config, first, kvm_is_here, request};
+
+const DISK_BYTES: usize = 1 << 20;
+
+fn document(name: &str, disks: &[&str]) -> String {
+    let mut text = format!("name = '{name}'\nmemory = '64MiB'\nboot.firmware = 'shared/count'\n");
+    for disk in disks {
+        text.push_str(&format!("[[disks]]\nimage = 'shared/{disk}'\nsize = '1MiB'\n"));
+    }
+    text
+}
+
+/// Node n1 with the stopped VM `web`, which has two disks. Node n2 joins afterwards, so it neither
+/// leads nor owns the VM.
+async fn cluster(dir: &Path) -> (Rig, Rig) {
+    let owner = first(dir).await;
+    for disk in ["web.raw", "web-data.raw"] {
+        std::fs::write(dir.join("shared").join(disk), vec![7_u8; DISK_BYTES]).unwrap();
+    }
+    owner.create(&document("web", &["web.raw", "web-data.raw"])).await.unwrap();
+    std::fs::create_dir(dir.join("n2")).unwrap();
+    let other = Rig::with(config(&dir.join("n2"), 920_000)).await;
+    other.join(&owner, "n2").await;
+    owner.online(2).await;
+    (owner, other)
+}
+
+async fn clone_vm(rig: &Rig, vm: &str, name: &str) -> Task {
+    let wanted = CopyVmRequest { vm: vm.into(), name: name.into(), create: true };
+    let task = rig.vm_client().copy(wanted).await.unwrap().into_inner();
+    rig.ended(task).await
+}
+
+fn reason<T: std::fmt::Debug>(answer: Result<T, Status>) -> Reason {
+    Reason::of(&answer.unwrap_err())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reasons_survive_forwarding() {
+    if !kvm_is_here() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (owner, other) = cluster(dir.path()).await;
+    for rig in [&owner, &other] {
+        let mut vms = rig.vm_client();
+        assert_eq!(reason(vms.start(request("nope")).await), Reason::VmNotFound);
+        assert_eq!(reason(vms.pause(request("web")).await), Reason::WrongState);
+        assert_eq!(reason(rig.create("name = 7").await), Reason::InvalidDocument);
+        assert_eq!(reason(rig.create(&document("web", &[])).await), Reason::VmExists);
+        let missing = SnapshotRequest { vm: "web".into(), snapshot: "nope".into(), memory: false };
+        assert_eq!(reason(vms.restore_snapshot(missing).await), Reason::SnapshotNotFound);
+    }
+    other.agent.end().await;
+    owner.agent.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clone_task_creates_the_vm_or_deletes_its_copies() {
+    if !kvm_is_here() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let image = |name: &str| dir.path().join("shared").join(name);
+    let (leader, other) = cluster(dir.path()).await;
+
+    let task = clone_vm(&other, "web", "shop").await;
+    assert_eq!((task.state.as_str(), task.reason.as_str()), ("done", ""), "{task:?}");
+    let result: serde_json::Value = serde_json::from_str(&task.result).unwrap();
+    assert_eq!(result["created"], true);
+    assert_eq!(other.vm("shop").await.phase, "stopped");
+    assert!(std::fs::read(image("shop-data.raw")).unwrap() == vec![7_u8; DISK_BYTES]);
+
+    // An owner that does not lead has the leader create the clone.
+    std::fs::write(image("db.raw"), vec![7_u8; DISK_BYTES]).unwrap();
+    let on_n2 = CreateVmRequest {
+        document: document("db", &["db.raw"]),
+        node: "n2".into(),
+        ..CreateVmRequest::default()
+    };
+    leader.vm_client().create(on_n2).await.unwrap();
+    let task = clone_vm(&leader, "db", "replica").await;
+    assert_eq!((task.state.as_str(), task.node.as_str()), ("done", "n2"), "{task:?}");
+
+    // Another VM claims an image of the clone, so its creation is refused after the copy.
+    leader.create(&document("claimant", &["twin.raw"])).await.unwrap();
+    let task = clone_vm(&other, "web", "twin").await;
+    assert!(task.state == "failed" && task.error.contains("claimant"), "{task:?}");
+    assert!(!image("twin-data.raw").exists(), "an orphan image is left");
+    assert!(image("twin.raw").exists(), "an image that a VM uses was deleted");
+
+    // An image that was there before is not the task's to delete.
+    std::fs::write(image("test-data.raw"), "precious").unwrap();
+    let task = clone_vm(&other, "web", "test").await;
+    assert_eq!(task.reason, Reason::ImageExists.as_str(), "{task:?}");
+    assert!(image("test-data.raw").exists() && !image("test.raw").exists());
+
+    assert_eq!(leader.vms().await, ["claimant", "db", "replica", "shop", "web"]);
+    other.agent.end().await;
+    leader.agent.end().await;
+}
