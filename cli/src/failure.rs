@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::fmt;
 
+use proto::Reason;
 use rustls::AlertDescription;
 use tonic::{Code, Status};
 
@@ -32,6 +33,19 @@ impl Exit {
             Self::Interrupted => 130,
         }
     }
+
+    /// The reason code of a failure that has no better one.
+    fn reason(self) -> Reason {
+        match self {
+            Self::Ok | Self::Failed => Reason::Unknown,
+            Self::Usage => Reason::InvalidArgument,
+            Self::NotFound => Reason::NotFound,
+            Self::Refused => Reason::FailedPrecondition,
+            Self::Unreachable => Reason::Unavailable,
+            Self::Timeout => Reason::DeadlineExceeded,
+            Self::Interrupted => Reason::Cancelled,
+        }
+    }
 }
 
 /// A command that did not do what was asked.
@@ -43,11 +57,31 @@ pub(crate) struct Failure {
     pub(crate) remedy: Option<String>,
     /// The API's word, where that is what failed.
     pub(crate) code: Option<Code>,
+    /// The stable reason code. A string, because a newer agent may send one that is unknown here.
+    pub(crate) reason: Option<String>,
 }
 
 impl Failure {
     pub(crate) fn new(exit: Exit, what: impl Into<String>) -> Self {
-        Self { exit, what: what.into(), why: None, remedy: None, code: None }
+        Self { exit, what: what.into(), why: None, remedy: None, code: None, reason: None }
+    }
+
+    pub(crate) fn reason(mut self, reason: impl fmt::Display) -> Self {
+        self.reason = Some(reason.to_string());
+        self
+    }
+
+    /// The failure as `-o json` and `-o yaml` print it.
+    pub(crate) fn structured(&self) -> serde_json::Value {
+        let reason = self.reason.as_deref().unwrap_or(self.exit.reason().as_str());
+        serde_json::json!({
+            "error": {
+                "reason": reason,
+                "message": self.what,
+                "cause": self.why,
+                "remedy": self.remedy,
+            }
+        })
     }
 
     pub(crate) fn why(mut self, why: impl Into<String>) -> Self {
@@ -78,6 +112,9 @@ impl Failure {
         let code = if status.source().is_some() { Code::Unavailable } else { status.code() };
         let mut failure = Self::new(exit_of(code), format!("cannot {what}")).why(explain(status));
         failure.code = Some(code);
+        if status.source().is_none() {
+            failure = failure.reason(Reason::name_in(status));
+        }
         match remedy_of(code) {
             Some(remedy) => failure.remedy(remedy),
             None => failure,
@@ -102,6 +139,7 @@ impl Failure {
             _ => "the node ended the TLS handshake",
         };
         Self::new(Exit::Refused, format!("cannot {what}"))
+            .reason(Reason::Unauthenticated)
             .why(format!("{why} (TLS alert {})", u8::from(alert)))
             .remedy("make a new context on one of the cluster's nodes, as root: `clusterctl context create-admin NAME`")
     }
@@ -244,6 +282,19 @@ mod tests {
             assert!(failure.to_string().starts_with("error: cannot start vm web\n  why: because"));
         }
         assert_eq!((Exit::Ok.code(), Exit::Interrupted.code()), (0, 130));
+    }
+
+    #[test]
+    fn the_reason_is_the_agents_or_follows_from_the_code() {
+        let broken = Status::from_error(Box::new(std::io::Error::other("pulled out")));
+        for (status, reason) in [
+            (Reason::VmBusy.status("because"), "vm-busy"),
+            (Status::permission_denied("because"), "permission-denied"),
+            (broken, "unavailable"),
+        ] {
+            let printed = Failure::status("stop vm web", &status).structured();
+            assert_eq!(printed["error"]["reason"], reason);
+        }
     }
 
     #[test]

@@ -30,10 +30,11 @@ use crate::failure::{Exit, Failure};
 
 fn main() -> ExitCode {
     let cli = Cli::try_parse().unwrap_or_else(|error| args::refuse(&error));
+    let format = cli.global.output;
     match run(cli) {
         Ok(()) => ExitCode::from(Exit::Ok.code()),
         Err(failure) => {
-            eprintln!("{failure}");
+            output::failure(format, &failure);
             ExitCode::from(failure.exit.code())
         }
     }

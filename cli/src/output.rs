@@ -3,6 +3,7 @@
 
 use std::io::Write;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use comfy_table::{ContentArrangement, Table, presets};
@@ -11,24 +12,44 @@ use serde::Serialize;
 use crate::args::Format;
 use crate::failure::{Exit, Failure};
 
+/// Whether anything was written to stdout.
+static PRINTED: AtomicBool = AtomicBool::new(false);
+
+/// Reports a failed command on stderr. JSON and YAML also get an error object on stdout, unless
+/// the command has printed there: a second document would break the reader's parser.
+pub(crate) fn failure(format: Format, failure: &Failure) {
+    eprintln!("{failure}");
+    if format == Format::Table || PRINTED.load(Ordering::Relaxed) {
+        return;
+    }
+    if let Ok(text) = render(format, &failure.structured(), |_| String::new()) {
+        // Not by `line`: a closed pipe must not turn the failure into exit code 0.
+        let _ = writeln!(std::io::stdout(), "{}", text.trim_end());
+    }
+}
+
 /// Prints `value` in the wanted form; `table` makes the form for people.
 pub(crate) fn print<T: Serialize>(
     format: Format,
     value: &T,
     table: impl FnOnce(&T) -> String,
 ) -> Result<(), Failure> {
-    let unprintable =
-        |error: String| Failure::new(Exit::Failed, "cannot print the answer").why(error);
-    let text = match format {
-        Format::Table => table(value),
-        Format::Json => {
-            serde_json::to_string_pretty(value).map_err(|error| unprintable(error.to_string()))?
-        }
-        Format::Yaml => {
-            serde_yaml_ng::to_string(value).map_err(|error| unprintable(error.to_string()))?
-        }
-    };
+    let text = render(format, value, table);
+    let text =
+        text.map_err(|why| Failure::new(Exit::Failed, "cannot print the answer").why(why))?;
     line(text.trim_end())
+}
+
+fn render<T: Serialize>(
+    format: Format,
+    value: &T,
+    table: impl FnOnce(&T) -> String,
+) -> Result<String, String> {
+    match format {
+        Format::Table => Ok(table(value)),
+        Format::Json => serde_json::to_string_pretty(value).map_err(|error| error.to_string()),
+        Format::Yaml => serde_yaml_ng::to_string(value).map_err(|error| error.to_string()),
+    }
 }
 
 /// Prints one line to stdout. A reader that has gone away (`| head`) ends the command quietly.
@@ -39,6 +60,7 @@ pub(crate) fn line(text: &str) -> Result<(), Failure> {
 
 /// Writes bytes to stdout as they are.
 pub(crate) fn bytes(bytes: &[u8]) -> Result<(), Failure> {
+    PRINTED.store(true, Ordering::Relaxed);
     let mut stdout = std::io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(()),

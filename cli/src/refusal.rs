@@ -1,6 +1,7 @@
 //! How a refused document is shown: file, line and column, the line itself, and the reason under
 //! it, as compilers do.
 
+use proto::Reason;
 use proto::v1::Refusal;
 use tonic::Code;
 
@@ -51,8 +52,11 @@ pub(crate) fn is_conflict(refusals: &[Refusal]) -> bool {
 
 /// Whether nothing is wrong with the document itself: it cannot be written as things are (the VM runs).
 fn is_of_the_moment(refusal: &Refusal) -> bool {
-    let code = i32::try_from(refusal.code).map_or(Code::Unknown, Code::from);
-    matches!(code, Code::FailedPrecondition | Code::PermissionDenied)
+    matches!(code_of(refusal), Code::FailedPrecondition | Code::PermissionDenied)
+}
+
+fn code_of(refusal: &Refusal) -> Code {
+    i32::try_from(refusal.code).map_or(Code::Unknown, Code::from)
 }
 
 /// A commit that was refused, as the command's failure. `file_of` says what the person calls the
@@ -73,11 +77,16 @@ pub(crate) fn failure<'a>(
     let why = texts.join("\n");
     if is_conflict(refusals) {
         return Failure::new(Exit::Refused, format!("cannot {what}"))
+            .reason(Reason::Conflict)
             .why(why)
             .remedy("somebody else changed it at the same time: look again, then try again");
     }
     let exit = if refusals.iter().all(is_of_the_moment) { Exit::Refused } else { Exit::Usage };
-    Failure::new(exit, format!("cannot {what}")).why(why)
+    let reason = match refusals.first().map_or(Code::Unknown, code_of) {
+        Code::InvalidArgument => Reason::InvalidDocument,
+        code => Reason::general(code),
+    };
+    Failure::new(exit, format!("cannot {what}")).reason(reason).why(why)
 }
 
 #[cfg(test)]

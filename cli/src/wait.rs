@@ -6,9 +6,9 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use proto::v1;
 use proto::v1::task_update::Update;
 use proto::v1::tasks_client::TasksClient;
+use proto::{Reason, v1};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -91,7 +91,7 @@ impl Session {
 pub(crate) async fn cancel(session: &Session, task_id: &str) -> Result<v1::Task, Failure> {
     let request = v1::GetTaskRequest { task_id: task_id.to_owned() };
     let mut client = TasksClient::new(session.channel.clone());
-    session.call(&format!("cancel task {task_id}"), client.cancel(request)).await
+    session.call(&format!("cancel task {task_id}"), client.cancel(request)).await.map(with_reason)
 }
 
 /// `vm web started (1.2 s)`.
@@ -105,7 +105,21 @@ pub(crate) fn ended_line(what: &str, task: &v1::Task) -> String {
     }
 }
 
+/// Gives a general reason to a task that an older agent reports without one.
+pub(crate) fn with_reason(mut task: v1::Task) -> v1::Task {
+    if task.reason.is_empty() {
+        match task.state.as_str() {
+            "failed" => task.reason = Reason::Unknown.to_string(),
+            "cancelled" => task.reason = Reason::Cancelled.to_string(),
+            _ => {}
+        }
+    }
+    task
+}
+
 fn judge(what: &str, task: v1::Task) -> Result<v1::Task, Failure> {
+    let task = with_reason(task);
+    let failure = Failure::new(Exit::Failed, format!("cannot {what}")).reason(&task.reason);
     let log = format!("its log: `clusterctl task log {}`", task.task_id);
     match task.state.as_str() {
         "done" => Ok(task),
@@ -114,11 +128,11 @@ fn judge(what: &str, task: v1::Task) -> Result<v1::Task, Failure> {
                 "" => "the task was cancelled".to_owned(),
                 reason => format!("the task was cancelled: {reason}"),
             };
-            Err(Failure::new(Exit::Failed, format!("cannot {what}")).why(why).remedy(log))
+            Err(failure.why(why).remedy(log))
         }
         _ => {
             let why = if task.error.is_empty() { "the task failed".to_owned() } else { task.error };
-            Err(Failure::new(Exit::Failed, format!("cannot {what}")).why(why).remedy(log))
+            Err(failure.why(why).remedy(log))
         }
     }
 }
@@ -319,6 +333,16 @@ mod tests {
         assert_eq!(failure.exit, Exit::Failed);
         let text = failure.to_string();
         assert!(text.contains("no such kernel") && text.contains("task log 3-17"), "{text}");
+    }
+
+    #[test]
+    fn a_failure_has_the_reason_of_its_task() {
+        let busy = v1::Task { reason: "vm-busy".to_owned(), ..task("failed") };
+        for (task, reason) in
+            [(busy, "vm-busy"), (task("failed"), "unknown"), (task("cancelled"), "cancelled")]
+        {
+            assert_eq!(judge("stop vm web", task).unwrap_err().reason.as_deref(), Some(reason));
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use crate::connect::Session;
 use crate::failure::Failure;
 use crate::output::{self, or_dash};
-use crate::wait::{OnInterrupt, cancel, ended_line};
+use crate::wait::{OnInterrupt, cancel, ended_line, with_reason};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -54,13 +54,14 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
     match command {
         Command::List { limit } => {
             let tasks = client.list(v1::ListTasksRequest { limit });
-            let tasks = session.call("list tasks", tasks).await?;
+            let mut tasks = session.call("list tasks", tasks).await?;
+            tasks.tasks = tasks.tasks.into_iter().map(with_reason).collect();
             output::print(format, &tasks, |tasks| list_table(&tasks.tasks))
         }
         Command::Show { id } => {
             let what = format!("show task {id}");
             let task = client.get(v1::GetTaskRequest { task_id: id });
-            let task = session.call(&what, task).await?;
+            let task = with_reason(session.call(&what, task).await?);
             output::print(format, &task, task_table)
         }
         Command::Log { id } => {
@@ -143,6 +144,7 @@ fn task_table(task: &v1::Task) -> String {
         ("started", output::ago(task.started_unix_ms)),
         ("took", took(task)),
         ("progress", task.progress.as_ref().map(|p| p.text.clone()).unwrap_or_default()),
+        ("reason", task.reason.clone()),
         ("error", task.error.clone()),
         ("result", task.result.clone()),
     ])

@@ -1,5 +1,6 @@
 //! `clusterctl vm`: virtual machines.
 
+mod clone;
 mod connect;
 mod snapshot;
 mod ssh;
@@ -9,7 +10,6 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use proto::v1;
-use proto::v1::storage_client::StorageClient;
 use proto::v1::vms_client::VmsClient;
 use serde::{Deserialize, Serialize};
 use tonic::transport::Channel;
@@ -390,7 +390,9 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let task = session.call(&what, client.resume(request)).await?;
             session.finish(&what, &task.task_id).await
         }
-        Command::Clone { vm, name, start } => clone(session, &mut client, vm, name, start).await,
+        Command::Clone { vm, name, start } => {
+            clone::run(session, &mut client, vm, name, start).await
+        }
         Command::Snapshot(command) => snapshot::run(session, &mut client, command).await,
         Command::Edit { vm } => config::edit(session, &document_path(&vm)?).await,
         Command::Set { vm, keys } => config::set(session, &document_path(&vm)?, &keys).await,
@@ -428,43 +430,6 @@ fn read_document(file: &Path) -> Result<String, Failure> {
     std::fs::read_to_string(file).map_err(|error| Failure::file("read", file, &error))
 }
 
-/// What a task says that has copied disks for another VM.
-#[derive(Debug, Deserialize)]
-struct Copied {
-    document: String,
-    node: String,
-    images: Vec<String>,
-}
-
-async fn clone(
-    session: &Session,
-    client: &mut VmsClient<Channel>,
-    vm: String,
-    name: String,
-    start: bool,
-) -> Result<(), Failure> {
-    let what = format!("copy the disks of vm {vm}");
-    let request = v1::CopyVmRequest { vm, name };
-    let task = session.call(&what, client.copy(request)).await?;
-    let task = session.wait(&what, &task.task_id, OnInterrupt::OfferCancel).await?;
-    let Copied { document, node, images } =
-        serde_json::from_str(&task.result).map_err(|error| {
-            Failure::new(Exit::Failed, format!("cannot {what}")).why(error.to_string())
-        })?;
-    let request = v1::CreateVmRequest { document, start, node, ..v1::CreateVmRequest::default() };
-    let created = create(session, client, Path::new("the copies"), request).await;
-    let Err(failure) = created else { return Ok(()) };
-    // It may have been created, and not started: then they are in use, and stay.
-    let mut storage = StorageClient::new(session.channel.clone());
-    for image in images {
-        if let Some((pool, name)) = image.split_once('/') {
-            let request = v1::DeleteImageRequest { pool: pool.to_owned(), name: name.to_owned() };
-            let _ = storage.delete_image(request).await;
-        }
-    }
-    Err(failure)
-}
-
 async fn create(
     session: &Session,
     client: &mut VmsClient<Channel>,
@@ -474,6 +439,16 @@ async fn create(
     let dry_run = request.dry_run;
     let what = format!("create a VM from {}", output::source(file));
     let made = session.call(&what, client.create(request)).await?;
+    print_created(session, client, made, dry_run).await
+}
+
+/// Prints a new VM, after waiting for its start if one was requested.
+async fn print_created(
+    session: &Session,
+    client: &mut VmsClient<Channel>,
+    made: v1::CreateVmResponse,
+    dry_run: bool,
+) -> Result<(), Failure> {
     let format = session.global.output;
     let vm = made.vm.clone().unwrap_or_default();
     if made.task_id.is_empty() || session.global.no_wait {

@@ -1,0 +1,73 @@
+//! `clusterctl vm clone`. The agent copies the disks and creates the VM in one task. An older agent
+//! only copies, and the remaining steps are done here.
+
+use std::path::Path;
+
+use proto::v1;
+use proto::v1::storage_client::StorageClient;
+use proto::v1::vms_client::VmsClient;
+use serde::Deserialize;
+use tonic::transport::Channel;
+
+use super::{create, print_created};
+use crate::connect::Session;
+use crate::failure::{Exit, Failure};
+use crate::wait::OnInterrupt;
+
+/// The result of the task.
+#[derive(Debug, Deserialize)]
+struct Copied {
+    document: String,
+    node: String,
+    images: Vec<String>,
+    /// An older agent omits it.
+    #[serde(default)]
+    created: bool,
+}
+
+pub(super) async fn run(
+    session: &Session,
+    client: &mut VmsClient<Channel>,
+    vm: String,
+    name: String,
+    start: bool,
+) -> Result<(), Failure> {
+    let what = format!("clone vm {vm}");
+    let request = v1::CopyVmRequest { vm, name: name.clone(), create: true };
+    let task = session.call(&what, client.copy(request)).await?;
+    let task = session.wait(&what, &task.task_id, OnInterrupt::OfferCancel).await?;
+    let copied: Copied = serde_json::from_str(&task.result).map_err(|error| {
+        Failure::new(Exit::Failed, format!("cannot {what}")).why(error.to_string())
+    })?;
+    if !copied.created {
+        return create_from_copies(session, client, copied, start).await;
+    }
+    let task_id = if start {
+        let started = client.start(v1::VmRequest { vm: name.clone() });
+        session.call(&format!("start vm {name}"), started).await?.task_id
+    } else {
+        String::new()
+    };
+    let vm = session.call("show the VM", client.show(v1::ShowVmRequest { vm: name })).await?;
+    print_created(session, client, v1::CreateVmResponse { vm: Some(vm), task_id }, false).await
+}
+
+async fn create_from_copies(
+    session: &Session,
+    client: &mut VmsClient<Channel>,
+    Copied { document, node, images, .. }: Copied,
+    start: bool,
+) -> Result<(), Failure> {
+    let request = v1::CreateVmRequest { document, start, node, ..v1::CreateVmRequest::default() };
+    let created = create(session, client, Path::new("the copies"), request).await;
+    let Err(failure) = created else { return Ok(()) };
+    // If the VM was created and only its start failed, the agent refuses to delete its images.
+    let mut storage = StorageClient::new(session.channel.clone());
+    for image in images {
+        if let Some((pool, name)) = image.split_once('/') {
+            let request = v1::DeleteImageRequest { pool: pool.to_owned(), name: name.to_owned() };
+            let _ = storage.delete_image(request).await;
+        }
+    }
+    Err(failure)
+}
