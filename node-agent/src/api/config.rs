@@ -12,7 +12,7 @@ use proto::documents::{PathKind, PathRefused, classify};
 use proto::v1::config_client::ConfigClient;
 use proto::v1::config_server::Config;
 use proto::v1::{self, watch_event, write_op};
-use proto::{Revision, keys};
+use proto::{Reason, Revision, keys};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -20,8 +20,8 @@ use super::{Answers, Api};
 use crate::access::Caller;
 use crate::access::{again, may_write, resting};
 use crate::documents::{self, Done, Refusal, Wanted};
+use crate::failure::Failure;
 use crate::node::Node;
-use crate::store::store_status;
 
 /// How often a transaction is judged anew while roles change.
 const JUDGED_MAX: usize = 4;
@@ -101,7 +101,7 @@ async fn commit_judged(
     node: &Node,
     mut caller: Caller,
     mut message: v1::TxnRequest,
-) -> Result<TxnOutcome, Status> {
+) -> Result<TxnOutcome, Failure> {
     if !message.client.is_empty() {
         let mut named = node.named.lock().unwrap_or_else(PoisonError::into_inner);
         message.client = named.bind(&caller.names, &message.client, Instant::now())?;
@@ -111,14 +111,13 @@ async fn commit_judged(
         let txn = resting(txn(message.clone())?.by(&caller.user), &caller);
         match node.cluster().txn(txn).await {
             Err(StoreError::Overtaken) => {
-                let caught_up = node.access.catch_up(&node.store).await;
-                caught_up.map_err(|error| store_status(&error))?;
+                node.access.catch_up(&node.store).await?;
                 caller = again(&caller, "Config.Txn", &node.access.known())?;
             }
-            outcome => return outcome.map_err(|error| store_status(&error)),
+            outcome => return outcome.map_err(Failure::from),
         }
     }
-    Err(store_status(&StoreError::Overtaken))
+    Err(Failure::new(Reason::Conflict, StoreError::Overtaken))
 }
 
 impl Api {
@@ -127,7 +126,7 @@ impl Api {
     fn admitted<T>(&self, request: &Request<T>) -> Result<(Arc<Node>, Caller), Status> {
         let (caller, node) = (Caller::of(request)?, self.node()?);
         if !caller.is_forwarded() {
-            node.cluster().take_turn(&caller.user).map_err(|error| store_status(&error))?;
+            node.cluster().take_turn(&caller.user).map_err(Failure::from)?;
         }
         Ok((node, caller))
     }
@@ -149,7 +148,7 @@ impl Config for Api {
             return Ok(Response::new(v1::GetResponse { kv, revision }));
         }
         let got = node.cluster().get(&message.key, consistency(message.consistency)).await;
-        let (kv, revision) = got.map_err(|error| store_status(&error))?;
+        let (kv, revision) = got.map_err(Failure::from)?;
         Ok(Response::new(v1::GetResponse { kv: kv.map(Into::into), revision: revision.0 }))
     }
 
@@ -165,7 +164,7 @@ impl Config for Api {
         let range = if message.at_revision == 0 {
             let consistency = consistency(message.consistency);
             let got = node.cluster().range_page(prefix, after, limit, consistency).await;
-            got.map_err(|error| store_status(&error))?
+            got.map_err(Failure::from)?
         } else {
             let revision = Revision(message.at_revision);
             node.cluster().range_at(prefix, after, limit, revision).await.map_err(past_status)?
@@ -206,7 +205,7 @@ impl Config for Api {
         let before = Revision(message.before_revision);
         let limit = usize::try_from(message.limit).unwrap_or(usize::MAX);
         let found = node.cluster().history(&message.prefix, message.exact, before, limit).await;
-        let history = found.map_err(|error| store_status(&error))?;
+        let history = found.map_err(Failure::from)?;
         Ok(Response::new(v1::HistoryResponse {
             changes: history.changes.into_iter().map(Into::into).collect(),
             compacted_revision: history.compacted.0,
@@ -235,12 +234,12 @@ impl Config for Api {
             return Ok(answer);
         }
         let wanted = Wanted { dry_run, ..Wanted::default() };
-        let response = match documents::commit(&node, &caller, &changes, &wanted).await? {
+        let response = match documents::apply(&node, &caller, &changes, &wanted).await? {
             Ok(Done { revision, pending, effects, .. }) => {
                 v1::CommitResponse { revision: revision.0, refusals: Vec::new(), pending, effects }
             }
             Err(refusals) => {
-                let refusals = refusals.iter().map(Refusal::message).collect();
+                let refusals = refusals.into_iter().map(|it| Refusal::from(it).message()).collect();
                 v1::CommitResponse { refusals, ..v1::CommitResponse::default() }
             }
         };
@@ -257,10 +256,9 @@ impl Config for Api {
         let message = request.into_inner();
         check_read(&message.prefix)?;
         let from = Revision(message.from_revision);
-        let watch =
-            node.cluster().watch_for_client(&message.prefix, from).map_err(|e| watch_status(&e))?;
+        let watch = node.cluster().watch_for_client(&message.prefix, from).map_err(watch_status)?;
         let responses = watch.map(|batch| {
-            let batch = batch.map_err(|error| watch_status(&error))?;
+            let batch = batch.map_err(watch_status)?;
             let revision = batch.revision.0;
             let events = batch.events.into_iter().filter_map(|event| event_of(event, revision));
             Ok(v1::WatchResponse { revision, events: events.collect() })
@@ -293,15 +291,15 @@ fn past_status(error: ReadAtError) -> Status {
         ReadAtError::Compacted(_) | ReadAtError::Future { .. } => {
             Status::out_of_range(error.to_string())
         }
-        ReadAtError::Store(error) => store_status(&error),
+        ReadAtError::Store(error) => Failure::from(error).into(),
     }
 }
 
-fn watch_status(error: &WatchError) -> Status {
+fn watch_status(error: WatchError) -> Status {
     match error {
         WatchError::Compacted(_) => Status::out_of_range(error.to_string()),
         WatchError::TooMany { .. } => Status::resource_exhausted(error.to_string()),
-        WatchError::Store(error) => store_status(error),
+        WatchError::Store(error) => Failure::from(error).into(),
     }
 }
 

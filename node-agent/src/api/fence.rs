@@ -1,6 +1,7 @@
 //! `Nodes.Fence`, passed to the leader, which alone knows who is dead; and what power fencing needs.
 
 use cluster::{SECRET_MAX, SecretError};
+use proto::Reason;
 use proto::v1::nodes_client::NodesClient;
 use proto::v1::{
     FenceNodeRequest, FenceNodeResponse, SecretRef, SetSecretRequest, TestFencingRequest,
@@ -9,11 +10,11 @@ use proto::v1::{
 use tonic::{Response, Status};
 
 use crate::access::Caller;
+use crate::failure::Failure;
 use crate::ha::agents::{Askers, ask_here};
 use crate::ha::checks::check;
-use crate::ha::fence_by_hand;
+use crate::ha::fence_manually;
 use crate::node::Node;
-use crate::store::store_status;
 
 pub(super) async fn fence(
     node: &std::sync::Arc<Node>,
@@ -28,7 +29,7 @@ pub(super) async fn fence(
         return Ok(answer);
     }
     let target = node.find(&request.node).ok_or_else(|| super::node::unknown(&request.node))?;
-    let vms = fence_by_hand(node, target, request.machine_is_off, &caller.user).await?;
+    let vms = fence_manually(node, target, request.machine_is_off, &caller.user).await?;
     Ok(Response::new(FenceNodeResponse { vms }))
 }
 
@@ -80,10 +81,10 @@ pub(super) async fn delete_secret(
     Ok(Response::new(SecretRef { name }))
 }
 
-fn refused(error: SecretError) -> Status {
+fn refused(error: SecretError) -> Failure {
     match error {
-        SecretError::Store(error) => store_status(&error),
-        unknown @ SecretError::Unknown(_) => Status::not_found(unknown.to_string()),
-        sealed @ SecretError::Sealed(..) => Status::failed_precondition(sealed.to_string()),
+        SecretError::Store(error) => error.into(),
+        unknown @ SecretError::Unknown(_) => Failure::new(Reason::SecretNotFound, unknown),
+        sealed @ SecretError::Sealed(..) => Failure::new(Reason::FailedPrecondition, sealed),
     }
 }

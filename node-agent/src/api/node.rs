@@ -1,10 +1,9 @@
 //! `Nodes`: what the members are and have, and maintenance.
 
-use std::time::Duration;
-
-use cluster::{Consistency, Txn};
+use cluster::Consistency;
 use ha_manager::{ClusterState, NodeView};
-use proto::record::{AbsenceKind, FailuresRecord, NodeRecord, Phase, Placement};
+use proto::NodeId;
+use proto::record::{NodeRecord, Phase, Placement};
 use proto::v1::nodes_client::NodesClient;
 use proto::v1::nodes_server::Nodes;
 use proto::v1::{
@@ -13,19 +12,19 @@ use proto::v1::{
     ResumeNodeRequest, SecretRef, SetSecretRequest, ShowNodeRequest, ShutdownNodeRequest, TaskRef,
     TestFencingRequest, TestFencingResponse,
 };
-use proto::{Name, NodeId, keys};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::Api;
 use crate::access::Caller;
 use crate::documents::renamed;
+use crate::failure::Failure;
 use crate::ha::troubles;
+use crate::maintenance::{absence, crash, drain};
 use crate::node::Node;
-use crate::store::{json, store_status};
 
 pub(super) fn unknown(name: &str) -> Status {
-    Status::not_found(format!("no node `{name}` in this cluster: see `clusterctl node list`"))
+    Failure::node_not_found(name).into()
 }
 
 #[tonic::async_trait]
@@ -95,19 +94,7 @@ impl Nodes for Api {
 
     async fn drain(&self, request: Request<DrainNodeRequest>) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
-        let wanted = request.into_inner().node;
-        let id = node.find(&wanted).ok_or_else(|| unknown(&wanted))?;
-        set_maintenance(&node, id, &wanted, true).await?;
-        tracing::info!(node = %wanted, user = %caller.user, "draining");
-        crate::maintenance::leader_transfer::leave_if_drained(&node, id).await;
-        let node_ = node.clone();
-        let caller_ = caller.clone();
-        let task_id = node
-            .tasks
-            .spawn("node.drain", &wanted, &caller.user, move |task| async move {
-                crate::maintenance::drain::run(&node_, &caller_, &task, id).await
-            })
-            .map_err(crate::vms::no_task)?;
+        let task_id = drain::start(&node, &caller, &request.into_inner().node).await?;
         Ok(Response::new(TaskRef { task_id }))
     }
 
@@ -118,9 +105,7 @@ impl Nodes for Api {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let wanted = request.get_ref().node.clone();
         let id = node.find(&wanted).ok_or_else(|| unknown(&wanted))?;
-        set_maintenance(&node, id, &wanted, false).await?;
-        forgive(&node, id, &caller.user).await?;
-        tracing::info!(node = %wanted, user = %caller.user, "resumed");
+        drain::resume(&node.store, id, &wanted, &caller.user).await?;
         let mut show = Request::new(ShowNodeRequest { node: wanted });
         *show.extensions_mut() = request.extensions().clone();
         *show.metadata_mut() = request.metadata().clone();
@@ -142,28 +127,7 @@ impl Nodes for Api {
             let answer = NodesClient::new(there).shutdown(request).await;
             return answer.map_err(|status| node.peers().unreachable(id, &status));
         }
-        let kind = if request.reboot { AbsenceKind::Reboot } else { AbsenceKind::Shutdown };
-        let settings = node.store.settings(Consistency::Linearizable).await?.ha;
-        if !node.absence.begin(kind) {
-            return Err(Status::failed_precondition(format!(
-                "node {} goes down already: see `clusterctl task list`",
-                node.name()
-            )));
-        }
-        let limit_ms = request.limit_ms.unwrap_or(settings.shutdown_limit.as_ms());
-        let limit = Duration::from_millis(limit_ms.min(86_400_000));
-        let word = if request.reboot { "node.reboot" } else { "node.shutdown" };
-        tracing::info!(user = %caller.user, reboot = request.reboot, "this machine goes down");
-        let (node_, name) = (node.clone(), node.name().to_string());
-        let task_id = node
-            .tasks
-            .spawn(word, &name, &caller.user, move |task| async move {
-                crate::maintenance::absence::run(&node_, &task, kind, limit).await
-            })
-            .map_err(|error| {
-                node.absence.end();
-                crate::vms::no_task(error)
-            })?;
+        let task_id = absence::start(&node, &caller, request.reboot, request.limit_ms).await?;
         Ok(Response::new(TaskRef { task_id }))
     }
 
@@ -174,14 +138,7 @@ impl Nodes for Api {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let wanted = request.into_inner().node;
         let id = node.find(&wanted).ok_or_else(|| unknown(&wanted))?;
-        if id != node.id {
-            let there = node.peers().channel(id)?;
-            let request = caller.request(ResetNodeRequest { node: id.to_string() })?;
-            let answer = NodesClient::new(there).reset(request).await;
-            return answer.map_err(|status| node.peers().unreachable(id, &status));
-        }
-        crate::maintenance::crash::soon(&node, &caller.user)
-            .map_err(Status::failed_precondition)?;
+        crash::reset(&node, &caller, id).await?;
         Ok(Response::new(ResetNodeResponse {}))
     }
 
@@ -196,21 +153,7 @@ impl Nodes for Api {
         let RenameNodeRequest { node: wanted, name } = request.into_inner();
         let id = node.find(&wanted).ok_or_else(|| unknown(&wanted))?;
         let name = super::parse_name(&name)?;
-        let old = node.name_of(id).parse::<Name>().ok().filter(|old| *old != name);
-        // The rename is refused then: no rule is to name the other node.
-        let old = old.filter(|_| node.find(name.as_str()).is_none());
-        if let Some(old) = &old {
-            renamed::name_both(&node, old, &name, &caller.user).await?;
-        }
-        node.cluster().rename_node(id, &name, &caller.user).await?;
-        // The node does it too; one that is down does not.
-        let renamed = |record: Option<NodeRecord>| {
-            record.map(|record| NodeRecord { name: name.clone(), ..record })
-        };
-        node.store.update_node(id, renamed).await?;
-        if let Some(old) = &old {
-            renamed::drop_old(&node, old, &name, &caller.user).await?;
-        }
+        renamed::rename_node(&node, id, &name, &caller.user).await?;
         tracing::info!(from = %wanted, to = %name, user = %caller.user, "renamed");
         // By id: the node that answers may not have applied the new name yet.
         show.get_mut().node = id.to_string();
@@ -252,40 +195,13 @@ impl Nodes for Api {
     }
 }
 
-/// Whoever takes a node back has looked at why it failed.
-async fn forgive(node: &Node, id: NodeId, user: &str) -> Result<(), Status> {
-    let key = keys::failures(id);
-    let failures = node.store.record::<FailuresRecord>(&key, Consistency::Linearizable).await?;
-    if failures.is_none_or(|failures| failures.value.at_unix_ms.is_empty()) {
-        return Ok(());
-    }
-    let record = FailuresRecord::forgiven(format!("resumed by {user}"));
-    let forgiven = Txn::new().put(key, json(&record)).by(user);
-    node.cluster().txn(forgiven).await.map(drop).map_err(|error| store_status(&error))
-}
-
 /// Another node's answer, as the leader.
 async fn list_of(channel: Channel, caller: &Caller) -> Result<Response<ListNodesResponse>, Status> {
     NodesClient::new(channel).list(caller.request(ListNodesRequest {})?).await
 }
 
-async fn set_maintenance(
-    node: &Node,
-    id: NodeId,
-    name: &str,
-    maintenance: bool,
-) -> Result<(), Status> {
-    let changed = node
-        .store
-        .update_node(id, |record| record.map(|record| NodeRecord { maintenance, ..record }))
-        .await?;
-    changed.map(drop).ok_or_else(|| {
-        Status::failed_precondition(format!("node `{name}` has not come up yet: it has no record"))
-    })
-}
-
 /// All nodes as this node knows them; the leader knows the leases too.
-async fn list(node: &Node) -> Result<Vec<proto::v1::Node>, Status> {
+async fn list(node: &Node) -> Result<Vec<proto::v1::Node>, Failure> {
     let consistency = match node.store.nodes(Consistency::Linearizable).await {
         Ok(_) => Consistency::Linearizable,
         Err(_) => Consistency::Stale,

@@ -1,13 +1,11 @@
 //! `Storage`: pools and networks in the configuration, images in the pools of the node that is
 //! asked (for a shared pool, of all).
 
-use std::time::Duration;
-
 use cluster::Consistency;
 use futures::StreamExt as _;
 use proto::document::parse;
 use proto::documents::{NfsShare, PoolSpec, StorageDocument};
-use proto::record::{NetworkRecord, PoolKind, PoolRecord};
+use proto::record::{NetworkRecord, PoolRecord};
 use proto::v1::storage_server::Storage;
 use proto::v1::{
     CreateNetworkRequest, CreatePoolRequest, DeleteImageRequest, DeleteImageResponse,
@@ -15,54 +13,35 @@ use proto::v1::{
     ImportImageRequest, ListImagesRequest, ListImagesResponse, ListNetworksRequest,
     ListNetworksResponse, ListPoolsRequest, ListPoolsResponse, Network,
 };
-use proto::{Name, keys, parse_image};
+use proto::{Reason, keys, parse_image};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Api, parse_name, uplink};
 use crate::access::Caller;
-use crate::documents::{Entry, Wanted};
+use crate::documents::definitions;
+use crate::failure::Failure;
 use crate::node::Node;
 use crate::storage::{self, ImageInfo, ImageKind, Import, Pools, StorageError};
+use crate::store::Store;
 
 impl From<StorageError> for Status {
     fn from(error: StorageError) -> Self {
-        let text = error.to_string();
-        match error {
-            StorageError::Reference(_) | StorageError::BadPath(_) => Self::invalid_argument(text),
-            StorageError::UnknownPool(_) | StorageError::MissingImage { .. } => {
-                Self::not_found(text)
-            }
-            StorageError::Exists(_) => Self::already_exists(text),
-            StorageError::Import { .. } => Self::invalid_argument(text),
-            StorageError::NotMounted { .. }
-            | StorageError::OtherPool { .. }
-            | StorageError::DiskLength { .. }
-            | StorageError::OtherVariables { .. }
-            | StorageError::WrongKind { .. }
-            | StorageError::InTheWay { .. }
-            | StorageError::NoRoom { .. }
-            | StorageError::OtherContent(_)
-            | StorageError::NoFolder { .. }
-            | StorageError::NotAFile { .. } => Self::failed_precondition(text),
-            StorageError::Io { .. } if error.is_unavailable() => Self::failed_precondition(text),
-            StorageError::Io { .. } => Self::internal(text),
-        }
+        Failure::from(error).into()
     }
 }
 
 /// Runs blocking storage work off the async threads.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
-) -> Result<T, Status> {
-    let done = tokio::task::spawn_blocking(work).await;
-    Ok(done.map_err(|error| Status::internal(format!("internal error: {error}")))??)
+) -> Result<T, Failure> {
+    Ok(tokio::task::spawn_blocking(work).await??)
 }
 
-async fn pools(node: &Node) -> Result<Vec<PoolRecord>, Status> {
-    match node.store.pools(Consistency::Linearizable).await {
+async fn pools(store: &Store) -> Result<Vec<PoolRecord>, Failure> {
+    match store.pools(Consistency::Linearizable).await {
         Ok(pools) => Ok(pools),
         // Reading images needs no quorum.
-        Err(_) => Ok(node.store.pools(Consistency::Stale).await?),
+        Err(_) => Ok(store.pools(Consistency::Stale).await?),
     }
 }
 
@@ -95,26 +74,18 @@ async fn describe(node: &Node, record: PoolRecord, share: Option<NfsShare>) -> p
 }
 
 /// All pools, as this node sees them.
-async fn describe_all(node: &Node) -> Result<Vec<proto::v1::Pool>, Status> {
+async fn describe_all(node: &Node) -> Result<Vec<proto::v1::Pool>, Failure> {
     let text = match node.store.text(keys::STORAGE_DOCUMENT, Consistency::Linearizable).await {
         Ok(text) => text,
         Err(_) => node.store.text(keys::STORAGE_DOCUMENT, Consistency::Stale).await?,
     };
     let document = parse::<StorageDocument>(&text.map(|text| text.value).unwrap_or_default())
-        .map_err(|error| Status::internal(format!("{}: {error}", keys::STORAGE_DOCUMENT)))?;
+        .map_err(|error| {
+            Failure::new(Reason::Internal, format!("{}: {error}", keys::STORAGE_DOCUMENT))
+        })?;
     let shares = document.pools.values().map(PoolSpec::nfs_share);
     let pools = document.records().into_iter().zip(shares);
     Ok(futures::future::join_all(pools.map(|(record, share)| describe(node, record, share))).await)
-}
-
-/// Waits a moment for this node's mount of a new pool, so that the next command can use it.
-async fn await_mount(record: &PoolRecord) {
-    let mounted = async {
-        while storage::usage(record).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    drop(tokio::time::timeout(Duration::from_secs(5), mounted).await);
 }
 
 fn image(pool: &str, info: ImageInfo) -> Image {
@@ -143,36 +114,8 @@ impl Storage for Api {
     ) -> Result<Response<proto::v1::Pool>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let CreatePoolRequest { pool: wanted, create_folder } = request.into_inner();
-        let mut wanted = wanted.ok_or_else(|| Status::invalid_argument("no pool is given"))?;
-        let kind = match wanted.kind.as_str() {
-            "local-dir" => PoolKind::LocalDir,
-            "shared-dir" => PoolKind::SharedDir,
-            "nfs" => PoolKind::Nfs,
-            other => {
-                return Err(Status::invalid_argument(format!(
-                    "`{other}` is not a kind of pool: use local-dir, shared-dir or nfs"
-                )));
-            }
-        };
-        let name = parse_name(&wanted.name)?;
-        if kind == PoolKind::Nfs && wanted.path.is_empty() {
-            wanted.path = format!("{}/{name}", storage::nfs::MOUNT_ROOT);
-        }
-        let record = PoolRecord { name, kind, path: wanted.path.clone() };
-        let wanted_folder = Wanted { make_folders: create_folder, ..Wanted::default() };
-        let fields = [
-            ("kind", kind.word()),
-            ("path", record.path.as_str()),
-            ("server", wanted.server.as_str()),
-            ("export", wanted.export.as_str()),
-            ("nfs_version", wanted.nfs_version.as_str()),
-        ];
-        pool_entry(&record.name).add(&node, &caller, &fields, &wanted_folder).await?;
-        tracing::info!(pool = %record.name, path = %record.path, user = %caller.user, "pool created");
-        if kind == PoolKind::Nfs && !node.config.node.witness {
-            await_mount(&record).await;
-        }
-        Ok(Response::new(wanted))
+        let wanted = wanted.ok_or_else(|| Status::invalid_argument("no pool is given"))?;
+        Ok(Response::new(definitions::create_pool(&node, &caller, wanted, create_folder).await?))
     }
 
     async fn list_images(
@@ -180,7 +123,8 @@ impl Storage for Api {
         request: Request<ListImagesRequest>,
     ) -> Result<Response<ListImagesResponse>, Status> {
         Caller::of(&request)?;
-        let records = pools(&*self.node()?).await?;
+        let node = self.node()?;
+        let records = pools(&node.store).await?;
         let wanted = request.into_inner().pool;
         let names: Vec<proto::Name> = if wanted.is_empty() {
             // One pool whose server hangs does not hide the others.
@@ -221,7 +165,7 @@ impl Storage for Api {
         let reference = format!("{}/{}", header.pool, header.name);
         let invalid = |error: proto::InvalidImage| Status::invalid_argument(error.to_string());
         let (pool, _) = parse_image(&reference).map_err(invalid)?;
-        let pools = Pools::new(pools(&node).await?);
+        let pools = Pools::new(pools(&node.store).await?);
         let (name, size) = (header.name.clone(), header.size_bytes);
         let begun = blocking(move || {
             let backing =
@@ -253,12 +197,12 @@ impl Storage for Api {
             if let Some(used) =
                 crate::storage::image_uses(&spec).find(|used| used.image == reference)
             {
-                return Err(Status::failed_precondition(format!(
-                    "image `{reference}` is a {used} of VM `{vm}`: delete the VM first"
-                )));
+                let cause = format!("image `{reference}` is a {used} of VM `{vm}`");
+                let in_use = Failure::new(Reason::InUse, cause);
+                return Err(in_use.with_remedy("delete the VM first").into());
             }
         }
-        let pools = Pools::new(pools(&node).await?);
+        let pools = Pools::new(pools(&node.store).await?);
         blocking(move || pools.open(&pool)?.delete(&message.name)).await?;
         tracing::info!(image = %reference, user = %caller.user, "deleted");
         Ok(Response::new(DeleteImageResponse {}))
@@ -272,7 +216,7 @@ impl Storage for Api {
         let node = self.node()?;
         let records = match node.store.networks(Consistency::Linearizable).await {
             Ok(records) => records,
-            Err(_) => node.store.networks(Consistency::Stale).await?,
+            Err(_) => node.store.networks(Consistency::Stale).await.map_err(Failure::from)?,
         };
         let network = |record: NetworkRecord| Network {
             name: record.name.to_string(),
@@ -292,11 +236,9 @@ impl Storage for Api {
         let wanted = wanted.ok_or_else(|| Status::invalid_argument("no network is given"))?;
         let name = parse_name(&wanted.name)?;
         if !force {
-            uplink::check(&node, &wanted.uplink).await?;
+            uplink::check(node.cluster(), &wanted.uplink).await?;
         }
-        let fields = [("bridge", wanted.bridge.as_str()), ("uplink", wanted.uplink.as_str())];
-        network_entry(&name).add(&node, &caller, &fields, &Wanted::default()).await?;
-        tracing::info!(network = %name, bridge = %wanted.bridge, user = %caller.user, "network created");
+        definitions::create_network(&node, &caller, &name, &wanted).await?;
         Ok(Response::new(wanted))
     }
 
@@ -306,7 +248,7 @@ impl Storage for Api {
     ) -> Result<Response<DeletePoolResponse>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let name = parse_name(&request.into_inner().name)?;
-        pool_entry(&name).remove(&node, &caller).await?;
+        definitions::delete_pool(&node, &caller, &name).await?;
         Ok(Response::new(DeletePoolResponse {}))
     }
 
@@ -316,15 +258,7 @@ impl Storage for Api {
     ) -> Result<Response<DeleteNetworkResponse>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let name = parse_name(&request.into_inner().name)?;
-        network_entry(&name).remove(&node, &caller).await?;
+        definitions::delete_network(&node, &caller, &name).await?;
         Ok(Response::new(DeleteNetworkResponse {}))
     }
-}
-
-fn pool_entry(name: &Name) -> Entry<'_> {
-    Entry { document: keys::STORAGE_DOCUMENT, section: "pools", noun: "pool", name }
-}
-
-fn network_entry(name: &Name) -> Entry<'_> {
-    Entry { document: keys::NETWORKS_DOCUMENT, section: "networks", noun: "network", name }
 }

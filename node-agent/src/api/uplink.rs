@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use cluster::Cluster;
 use futures::future::join_all;
-use proto::NodeId;
 use proto::v1::HasInterfaceRequest;
 use proto::v1::peer_client::PeerClient;
-use tonic::Status;
+use proto::{NodeId, Reason};
 
+use crate::failure::Failure;
 use crate::network::has_interface;
-use crate::node::Node;
 
 /// A node that takes longer is not waited for.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
@@ -18,32 +18,34 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// `FAILED_PRECONDITION`, with their names.
-pub(super) async fn check(node: &Node, uplink: &str) -> Result<(), Status> {
+pub(super) async fn check(cluster: &Cluster, uplink: &str) -> Result<(), Failure> {
     if uplink.is_empty() {
         return Ok(());
     }
-    let members = node.cluster().members().into_iter().filter(|member| !member.witness);
+    let members = cluster.members().into_iter().filter(|member| !member.witness);
     let asked = members.map(|member| async move {
-        let lacks = has(node, member.node_id, uplink).await == Some(false);
+        let lacks = has(cluster, member.node_id, uplink).await == Some(false);
         lacks.then_some(member.name)
     });
     let lacking: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
     if lacking.is_empty() {
         return Ok(());
     }
-    Err(Status::failed_precondition(format!(
-        "there is no network interface `{uplink}` on {}, where no VM of this network could start. Name one that each node \
-         has (`ip link` lists them); or make the network all the same, with --force",
+    let cause = format!(
+        "there is no network interface `{uplink}` on {}, where no VM of this network could start",
         lacking.join(", ")
-    )))
+    );
+    let remedy = "Name one that each node has (`ip link` lists them); or make the network all the same, \
+                  with --force";
+    Err(Failure::new(Reason::UplinkMissing, cause).with_remedy_after(". ", remedy))
 }
 
 /// `None`: it does not say.
-async fn has(node: &Node, member: NodeId, interface: &str) -> Option<bool> {
-    if member == node.id {
+async fn has(cluster: &Cluster, member: NodeId, interface: &str) -> Option<bool> {
+    if member == cluster.node_id() {
         return Some(has_interface(interface));
     }
-    let mut peer = PeerClient::new(node.peers().channel(member).ok()?);
+    let mut peer = PeerClient::new(cluster.peer_channel(member).ok()?);
     let asked = peer.has_interface(HasInterfaceRequest { name: interface.to_owned() });
     let answer = tokio::time::timeout(ANSWER_LIMIT, asked).await.ok()?.ok()?;
     Some(answer.into_inner().is_there)

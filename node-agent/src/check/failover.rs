@@ -6,7 +6,6 @@ use proto::record::{EndProof, NodeRecord};
 use super::host::Protection;
 use super::{Finding, pools};
 use crate::config::Timing;
-use crate::node::Node;
 
 /// The default lease of a Linux NFS 4 server. A client cannot read the actual value reliably.
 const NFS4_LEASE_S: u64 = 90;
@@ -19,13 +18,13 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn of(node: &Node, others: &[NodeRecord]) -> Self {
-        let mut voters = node.cluster().members();
+    pub(super) fn of(cluster: &cluster::Cluster, others: &[NodeRecord]) -> Self {
+        let mut voters = cluster.members();
         voters.retain(|member| member.voter);
-        let remaining = voters.iter().filter(|voter| voter.node_id != node.id).count();
+        let remaining = voters.iter().filter(|voter| voter.node_id != cluster.node_id()).count();
         Self {
             keeps_quorum: 2 * remaining > voters.len(),
-            has_other_host: others.iter().any(|other| !other.witness && other.kvm != "none"),
+            has_other_host: others.iter().any(|other| !other.witness && !other.lacks_kvm()),
         }
     }
 }

@@ -15,11 +15,11 @@ use std::sync::Arc;
 use cluster::Consistency;
 use proto::record::NodeRecord;
 use proto::v1::NodeCheck;
-use tonic::Status;
 
 pub(crate) use peers::answer_probe;
 
 use crate::config::Config;
+use crate::failure::Failure;
 use crate::node::Node;
 
 /// How a check went.
@@ -87,7 +87,7 @@ async fn bridge(name: String) -> Vec<Finding> {
 pub(crate) async fn run(
     config: &Arc<Config>,
     node: Option<&Arc<Node>>,
-) -> Result<Vec<NodeCheck>, Status> {
+) -> Result<Vec<NodeCheck>, Failure> {
     let (mut others, mut pools, mut power_fencing) = (Vec::<NodeRecord>::new(), Vec::new(), false);
     if let Some(node) = node {
         let records = node.store.nodes(Consistency::Stale).await?.into_values();
@@ -121,7 +121,7 @@ pub(crate) async fn run(
     for pool in &pools {
         report.add(&format!("pool {}", pool.name), pool.findings.clone());
     }
-    let cluster = node.map(|node| failover::Cluster::of(node, &others));
+    let cluster = node.map(|node| failover::Cluster::of(node.cluster(), &others));
     report.add("failover", failover::check(&config.timing, &protection, cluster, &pools));
     Ok(report.0)
 }

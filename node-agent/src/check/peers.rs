@@ -10,16 +10,17 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cluster::Member;
 use futures::future::join_all;
-use proto::NodeId;
 use proto::record::NodeRecord;
 use proto::v1::peer_client::PeerClient;
 use proto::v1::{ProbeRequest, ProbeResponse};
+use proto::{NodeId, Reason};
 use tokio::net::{TcpListener, TcpStream};
-use tonic::{Code, Status};
 
 use super::Finding;
 use crate::config::Config;
+use crate::failure::Failure;
 use crate::node::Node;
+use crate::peers::Peers;
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 const PROBE_LIMIT: Duration = Duration::from_secs(8);
@@ -70,11 +71,11 @@ pub(crate) async fn answer_probe(
     node: &Node,
     from: NodeId,
     request: ProbeRequest,
-) -> Result<ProbeResponse, Status> {
+) -> Result<ProbeResponse, Failure> {
     let received_unix_us = unix_us();
     let member = node.cluster().members().into_iter().find(|member| member.node_id == from);
-    let member =
-        member.ok_or_else(|| Status::unavailable("the caller is not known as a member"))?;
+    let member = member
+        .ok_or_else(|| Failure::new(Reason::Unavailable, "the caller is not known as a member"))?;
     // A witness is never the source of a migration.
     let migration = if node.config.node.witness { "" } else { &request.migration_address };
     let (api_error, join_error, migration_error) = tokio::join!(
@@ -115,7 +116,8 @@ pub(super) async fn check(
         checked.ports.push(Finding::failed(found, "correct `migration_address`"));
     }
     let address = listener.as_ref().map_or("", |(_, address)| address.as_str());
-    let probes = join_all(peers.iter().map(|peer| probe(node, peer, address))).await;
+    let channels = node.peers();
+    let probes = join_all(peers.iter().map(|peer| probe(&channels, peer, address))).await;
     let mut offsets = Vec::new();
     for (peer, probed) in peers.iter().zip(probes) {
         match probed {
@@ -124,7 +126,7 @@ pub(super) async fn check(
                 checked.clock.extend(offset.finding(&peer.name));
                 offsets.push(offset.us.unsigned_abs());
             }
-            Err(status) => checked.ports.push(not_probed(peer, records, &status)),
+            Err(failure) => checked.ports.push(not_probed(peer, records, failure.reason())),
         }
     }
     if checked.ports.is_empty() {
@@ -152,22 +154,23 @@ async fn migration_listener(config: &Config) -> Option<(TcpListener, String)> {
 }
 
 async fn probe(
-    node: &Node,
+    peers: &Peers,
     peer: &Member,
     migration_address: &str,
-) -> Result<(ProbeResponse, Offset), Status> {
-    let mut client = PeerClient::new(node.peers().channel(peer.node_id)?);
+) -> Result<(ProbeResponse, Offset), Failure> {
+    let mut client = PeerClient::new(peers.channel(peer.node_id)?);
     let request = ProbeRequest { migration_address: migration_address.to_owned() };
     let sent_us = unix_us();
     let response = tokio::time::timeout(PROBE_LIMIT, client.probe(request)).await;
-    let response = response.map_err(|_| Status::deadline_exceeded("no response"))??.into_inner();
+    let response =
+        response.map_err(|_| Failure::new(Reason::DeadlineExceeded, "no response"))??.into_inner();
     let offset = Offset::new(sent_us, &response, unix_us());
     Ok((response, offset))
 }
 
-fn not_probed(peer: &Member, records: &[NodeRecord], status: &Status) -> Finding {
+fn not_probed(peer: &Member, records: &[NodeRecord], reason: Reason) -> Finding {
     let name = &peer.name;
-    if status.code() == Code::Unimplemented {
+    if reason == Reason::Unimplemented {
         let found = format!("{name} runs an older agent, which cannot test this node's ports");
         return Finding::warning(found, format!("upgrade {name}"));
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use proto::Name;
-use proto::record::{PoolKind, PoolRecord};
+use proto::record::PoolRecord;
 use tokio::sync::oneshot;
 
 use super::Finding;
@@ -37,7 +37,7 @@ pub(super) async fn check(pools: Vec<PoolRecord>, has_peers: bool) -> Vec<Checke
 }
 
 async fn check_one(pool: PoolRecord, has_peers: bool) -> Checked {
-    let shared = pool.kind != PoolKind::LocalDir;
+    let shared = pool.kind.capabilities().shared;
     let record = pool.clone();
     let probed = within(PROBE_LIMIT, &pool.path, move || probe(&record)).await;
     let path = probed.as_deref().unwrap_or(Path::new(&pool.path));

@@ -6,10 +6,9 @@
 
 use proto::documents::Role;
 use proto::record::AdministrationRecord;
-use proto::{Name, keys};
-use tonic::Code;
+use proto::{Name, Reason, keys};
 
-use super::Refusal;
+use super::Rejection;
 use super::plan::{Plan, Present, extend};
 use crate::store::json;
 
@@ -18,7 +17,11 @@ use crate::store::json;
 /// # Errors
 /// The documents that would be there name no administrator; or they would all go at once, and with
 /// them whatever limits those who are no administrators.
-pub(super) fn keep_one(plan: &mut Plan, present: &Present, after: &Present) -> Result<(), Refusal> {
+pub(super) fn keep_one(
+    plan: &mut Plan,
+    present: &Present,
+    after: &Present,
+) -> Result<(), Rejection> {
     let (before, now) = (present.roles(), after.roles());
     if before == now {
         return Ok(());
@@ -34,7 +37,7 @@ pub(super) fn keep_one(plan: &mut Plan, present: &Present, after: &Present) -> R
         .find(|name| before.get(*name) != now.get(*name))
         .map(keys::access_document)
         .unwrap_or_default();
-    let refused = |why: &str| Err(Refusal::new(&changed, Code::FailedPrecondition, why));
+    let refused = |why: &str| Err(Rejection::new(&changed, Reason::LastAdministrator, why));
     if now.is_empty() && before.len() > 1 {
         return refused(
             "without any document under access/ every client certificate is an administrator's: \

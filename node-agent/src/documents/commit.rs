@@ -1,26 +1,26 @@
 //! Reads what is there, has the changes judged, and commits what they come to; again, if others
 //! were faster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cluster::{Consistency, FileChange, FileRefused, StoreError, TxnOutcome};
 use ha_manager::{ClusterState, admit_running};
 use proto::documents::{DocumentPath, classify};
-use proto::record::DiskClaim;
 use proto::v1::config_client::ConfigClient;
-use proto::{Name, NodeId, Revision, VmId, keys, v1};
-use tonic::{Code, Response, Status};
+use proto::{Name, NodeId, Reason, Revision, VmId, keys, v1};
+use tonic::{Response, Status};
 
 use super::plan::{Largest, NewVm, Plan, Present, Refit, plan};
-use super::refusal::{status_refused, store_refused};
-use super::{Refusal, memory, paths};
+use super::refusal::{failure_refused, store_refused};
+use super::{Refusal, Rejection, memory, paths};
 use crate::access::Caller;
-use crate::ha::{Snapshot, hear_out, observe};
+use crate::failure::Failure;
+use crate::ha::{Leader, Snapshot, await_heartbeats, observe};
 use crate::node::Node;
 use crate::storage::{Pool, nfs};
 use crate::store::events::stamped;
-use crate::store::{RecordError, Versioned, store_status};
+use crate::store::{RecordError, Store, Versioned};
 use crate::vms::{Change, check_images, choose, more_room, refit_at};
 
 /// How often changes are judged anew when others were faster.
@@ -62,7 +62,20 @@ pub fn need_leader(changes: &[FileChange]) -> bool {
     })
 }
 
-/// Judges and commits changes at this node: what became of them, or each change that is refused.
+/// Validates and commits changes on this node. The inner error lists each rejected change.
+pub(crate) async fn apply(
+    node: &Arc<Node>,
+    caller: &Caller,
+    changes: &[FileChange],
+    wanted: &Wanted,
+) -> Result<Result<Done, Vec<Rejection>>, Failure> {
+    try_commit(node, caller, changes, wanted).await.map_err(|failed| match failed {
+        Failed::Store(error) => error.into(),
+        Failed::Other(failure) => failure,
+    })
+}
+
+/// The released form of `apply`.
 ///
 /// # Errors
 /// The store's, as a status.
@@ -72,17 +85,14 @@ pub async fn commit(
     changes: &[FileChange],
     wanted: &Wanted,
 ) -> Result<Result<Done, Vec<Refusal>>, Status> {
-    match try_commit(node, caller, changes, wanted).await {
-        Ok(done) => Ok(done),
-        Err(Failed::Store(error)) => Err(store_status(&error)),
-        Err(Failed::Other(status)) => Err(status),
-    }
+    let applied = apply(node, caller, changes, wanted).await?;
+    Ok(applied.map_err(|rejections| rejections.into_iter().map(Refusal::from).collect()))
 }
 
 /// Why nothing was judged, or not committed.
 enum Failed {
     Store(StoreError),
-    Other(Status),
+    Other(Failure),
 }
 
 impl From<StoreError> for Failed {
@@ -105,27 +115,29 @@ async fn try_commit(
     caller: &Caller,
     changes: &[FileChange],
     wanted: &Wanted,
-) -> Result<Result<Done, Vec<Refusal>>, Failed> {
+) -> Result<Result<Done, Vec<Rejection>>, Failed> {
     if changes.len() > paths::CHANGES_MAX {
         // Before each of them is read.
         return Ok(plan(&Present::default(), changes, &mut |_| unreachable_choice())
             .map(|_| Done::default()));
     }
     if need_leader(changes) {
-        hear_out(node).await.map_err(Failed::Other)?;
+        await_heartbeats(node).await.map_err(Failed::Other)?;
     }
     for _ in 0..TRIES {
         let documents = changes.iter().any(|change| DocumentPath::of(&change.path).is_some());
         let snapshot = if documents { Some(observe(node).await?) } else { None };
-        let (present, revision) = read(node, changes, snapshot.as_ref()).await?;
+        let (present, revision) = read(&node.store, changes, snapshot.as_ref()).await?;
         let planned = plan(&present, changes, &mut |spec| {
             let Some(snapshot) = &snapshot else { return unreachable_choice() };
             let observations = node.leader.observations(snapshot);
-            let owner = choose(node, snapshot, &observations, spec, &wanted.node)
-                .map_err(|status| (status.code(), status.message().to_owned()))?;
+            let owner = choose(node, snapshot, &observations, spec, &wanted.node)?;
             let taken = |id: &VmId| snapshot.state.vms.values().any(|vm| vm.placement.vm_id == *id);
             if let Some(id) = wanted.id.filter(taken) {
-                return Err((Code::AlreadyExists, format!("there is a VM with the id {id}")));
+                return Err(Failure::new(
+                    Reason::VmExists,
+                    format!("there is a VM with the id {id}"),
+                ));
             }
             let id = wanted.id.unwrap_or_else(|| VmId(uuid::Uuid::new_v4()));
             let event = format!("created by {} on {}", caller.user, node.name_of(owner));
@@ -139,8 +151,10 @@ async fn try_commit(
             look(node, caller, snapshot.as_ref(), &present, changes, &plan, wanted).await;
         let (effects, mut pending) = (std::mem::take(&mut plan.effects), Vec::new());
         let snapshot = snapshot.as_ref();
-        let judged =
-            [look_after(node, snapshot, &plan.refits), memory::grow(node, snapshot, &plan.refits)];
+        let judged = [
+            look_after(&node.leader, snapshot, &plan.refits),
+            memory::grow(&node.leader, snapshot, &plan.refits),
+        ];
         for told in judged {
             match told {
                 Ok(told) => pending.extend(told),
@@ -168,25 +182,25 @@ async fn try_commit(
             TxnOutcome::Conflict { .. } => {}
         }
     }
-    let busy = "others keep changing the same documents; try again";
-    Err(Failed::Other(Status::aborted(busy)))
+    let busy = Failure::new(Reason::Conflict, "others keep changing the same documents");
+    Err(Failed::Other(busy.with_remedy_after("; ", "try again")))
 }
 
 /// Whether HA can look after the running VMs that it begins to; what is to be said of that.
 fn look_after(
-    node: &Node,
+    leader: &Leader,
     snapshot: Option<&Snapshot>,
     refits: &[Refit],
-) -> Result<Vec<String>, Refusal> {
+) -> Result<Vec<String>, Rejection> {
     let begins = refits.iter().filter(|refit| refit.ha == Some(true));
     let vms: Vec<(&Name, NodeId)> = begins.map(|it| (&it.spec.name, it.owner)).collect();
     let (Some(snapshot), Some((first, _))) = (snapshot, vms.first()) else { return Ok(Vec::new()) };
     let policy = &snapshot.policy;
-    let observations = node.leader.observations(snapshot);
+    let observations = leader.observations(snapshot);
     let short = admit_running(&snapshot.state, &observations, policy, &vms).map_err(|short| {
         let reason =
             format!("HA does not look after VM `{first}`: then {short}. {}", more_room(policy));
-        Refusal::new(&keys::vm_document(first), Code::FailedPrecondition, reason)
+        Rejection::new(&keys::vm_document(first), Reason::HaReserve, reason)
     })?;
     let disarmed = snapshot.disarmed.is_some().then(|| {
         format!(
@@ -198,10 +212,10 @@ fn look_after(
 
 /// Has running VMs lose what their documents have no more, and the lease of their nodes bind those that HA begins to
 /// look after. A VM that has no room for more vCPUs, or whose guest cannot do with less memory, keeps its document.
-async fn prepare(node: &Arc<Node>, refits: &[Refit]) -> Result<(), Refusal> {
+async fn prepare(node: &Arc<Node>, refits: &[Refit]) -> Result<(), Rejection> {
     for Refit { path, owner, spec, .. } in refits.iter().filter(|refit| refit.precedes()) {
         let ready = refit_at(node, *owner, &spec.name, Change::Comes(spec.get())).await;
-        ready.map_err(|status| Refusal::new(path, status.code(), status.message()))?;
+        ready.map_err(|failure| Rejection::of(path, failure))?;
     }
     Ok(())
 }
@@ -219,9 +233,8 @@ async fn follow(node: &Arc<Node>, mut refits: Vec<Refit>) -> Vec<String> {
         for refit in &refits {
             let (vm, more_memory) = (&refit.spec.name, refit.grows());
             let change = Change::Committed { more_memory };
-            if let Err(status) = refit_at(&node, refit.owner, vm, change).await {
-                let why = status.message();
-                tracing::warn!(%vm, why, "it is not yet as its document says");
+            if let Err(why) = refit_at(&node, refit.owner, vm, change).await {
+                tracing::warn!(%vm, %why, "it is not yet as its document says");
                 pending.push(if refit.exchange.gives() || refit.exchange.limits() {
                     format!("VM `{vm}` has what is new when it is started anew: {why}")
                 } else if more_memory {
@@ -236,17 +249,17 @@ async fn follow(node: &Arc<Node>, mut refits: Vec<Refit>) -> Vec<String> {
     following.await.unwrap_or_default()
 }
 
-fn unreachable_choice() -> Result<NewVm, (Code, String)> {
-    Err((Code::Internal, "a VM was to be placed without looking at the nodes".to_owned()))
+fn unreachable_choice() -> Result<NewVm, Failure> {
+    Err(Failure::new(Reason::Internal, "a VM was to be placed without looking at the nodes"))
 }
 
 /// What the changes need to know, and the store's revision.
 async fn read(
-    node: &Node,
+    store: &Store,
     changes: &[FileChange],
     snapshot: Option<&Snapshot>,
 ) -> Result<(Present, Revision), Failed> {
-    let cluster = node.cluster();
+    let cluster = store.cluster();
     // The one read that asks the quorum; those after it see at least as much.
     let (_, revision) = cluster.get(keys::STORAGE_DOCUMENT, Consistency::Linearizable).await?;
     let mut present = Present::default();
@@ -282,7 +295,7 @@ async fn read(
         let nodes = snapshot.state.nodes.values().map(|view| &view.record);
         let nodes = nodes.filter(|record| !record.witness);
         present.nodes = nodes.map(|record| record.name.clone()).collect();
-        present.claims = claims(node).await?;
+        present.claims = store.claims(Consistency::Stale).await?;
         let (record, _) = cluster.get(keys::ADMINISTRATION, Consistency::Stale).await?;
         present.administration = record.map(|kv| kv.mod_revision).unwrap_or_default();
         if changes.iter().any(|change| change.path.starts_with(keys::ACCESS)) {
@@ -304,11 +317,6 @@ fn largest(state: &ClusterState) -> Option<Largest> {
     Some(Largest { node: largest.name.clone(), memory_bytes: largest.memory_bytes })
 }
 
-async fn claims(node: &Node) -> Result<BTreeMap<String, Versioned<DiskClaim>>, Failed> {
-    let all = node.store.claims(Consistency::Stale).await?;
-    Ok(all)
-}
-
 /// Looks at what is outside the configuration: images, and folders of new pools.
 async fn look(
     node: &Arc<Node>,
@@ -318,17 +326,14 @@ async fn look(
     changes: &[FileChange],
     plan: &Plan,
     wanted: &Wanted,
-) -> Vec<Refusal> {
+) -> Vec<Rejection> {
     let mut refusals = Vec::new();
-    let mut refused = |path: &str, status: &Status| {
-        refusals.push(Refusal::new(path, status.code(), status.message()));
-    };
     let pools = present.after_pools(changes);
     for (path, spec, owner) in &plan.look_at {
         if snapshot.is_some()
-            && let Err(status) = check_images(node, caller, &pools, spec, *owner).await
+            && let Err(failure) = check_images(node, caller, &pools, spec, *owner).await
         {
-            refused(path, &status);
+            refusals.push(Rejection::of(path, failure));
         }
     }
     let (make, dry_run) = (wanted.make_folders, wanted.dry_run);
@@ -339,16 +344,16 @@ async fn look(
                  of a disk",
                 record.name, record.path
             );
-            refused(&path, &Status::invalid_argument(reason));
+            refusals.push(Rejection::new(&path, Reason::InvalidDocument, reason));
             continue;
         }
         if let Some(share) = present.after_share(changes, &record.name) {
             if let Err(reason) =
                 crate::reconcile::nfs::check_mount_point(record.path.as_ref(), &node.config)
             {
-                refused(&path, &Status::invalid_argument(reason));
+                refusals.push(Rejection::new(&path, Reason::InvalidDocument, reason));
             } else if !dry_run && let Err(error) = nfs::create_pool(record, share).await {
-                refused(&path, &error.into());
+                refusals.push(Rejection::of(&path, error));
             }
             continue;
         }
@@ -360,8 +365,8 @@ async fn look(
         });
         match made.await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => refused(&path, &error.into()),
-            Err(error) => refused(&path, &Status::internal(format!("internal error: {error}"))),
+            Ok(Err(error)) => refusals.push(Rejection::of(&path, error)),
+            Err(error) => refusals.push(Rejection::of(&path, error)),
         }
     }
     refusals
@@ -381,9 +386,11 @@ pub(super) async fn route(
     let Some(answer) = answer else {
         return match try_commit(node, &caller, &changes, &Wanted::default()).await {
             Ok(Ok(done)) => Ok(done.revision),
-            Ok(Err(refusals)) => Err(first(refusals.into_iter().map(Into::into))),
+            Ok(Err(refusals)) => {
+                Err(first(refusals.into_iter().map(Refusal::from).map(Into::into)))
+            }
             Err(Failed::Store(error)) => Err(store_refused(&error)),
-            Err(Failed::Other(status)) => Err(status_refused(&status)),
+            Err(Failed::Other(failure)) => Err(failure_refused(failure)),
         };
     };
     match answer.refusals.is_empty() {
@@ -404,7 +411,7 @@ async fn at_leader(
         async move { ConfigClient::new(channel).commit(request?).await }
     };
     let answer = node.peers().run_on_leader(there).await;
-    Ok(answer.map_err(|status| status_refused(&status))?.map(Response::into_inner))
+    Ok(answer.map_err(failure_refused)?.map(Response::into_inner))
 }
 
 fn first(mut refused: impl Iterator<Item = FileRefused>) -> FileRefused {

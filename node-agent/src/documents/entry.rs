@@ -4,12 +4,13 @@
 use std::sync::Arc;
 
 use cluster::{Consistency, FileChange};
-use proto::{Name, Revision};
+use proto::{Name, Reason, Revision};
 use toml_edit::{DocumentMut, Item, Table, value};
 use tonic::Status;
 
-use super::{Refusal, Wanted, commit};
+use super::{Rejection, Wanted, apply};
 use crate::access::Caller;
+use crate::failure::Failure;
 use crate::node::Node;
 
 /// How often an entry is tried again when others write the same document.
@@ -29,7 +30,7 @@ pub struct Entry<'a> {
 }
 
 /// What becomes of an entry.
-enum Change<'a> {
+pub(super) enum Change<'a> {
     Add(&'a [(&'a str, &'a str)]),
     Remove,
 }
@@ -46,7 +47,7 @@ impl Entry<'_> {
         fields: &[(&str, &str)],
         wanted: &Wanted,
     ) -> Result<(), Status> {
-        self.change(node, caller, &Change::Add(fields), wanted).await
+        Ok(self.change(node, caller, &Change::Add(fields), wanted).await?)
     }
 
     /// Removes it.
@@ -54,51 +55,55 @@ impl Entry<'_> {
     /// # Errors
     /// `NOT_FOUND`, or the document's refusal.
     pub async fn remove(self, node: &Arc<Node>, caller: &Caller) -> Result<(), Status> {
-        self.change(node, caller, &Change::Remove, &Wanted::default()).await
+        Ok(self.change(node, caller, &Change::Remove, &Wanted::default()).await?)
     }
 
-    async fn change(
+    /// The typed form of the released `add` and `remove`.
+    pub(super) async fn change(
         self,
         node: &Arc<Node>,
         caller: &Caller,
         change: &Change<'_>,
         wanted: &Wanted,
-    ) -> Result<(), Status> {
+    ) -> Result<(), Failure> {
         for _ in 0..TRIES {
             let present = node.store.text(self.document, Consistency::Linearizable).await?;
             let (text, revision) =
                 present.map_or((String::new(), Revision(0)), |file| (file.value, file.revision));
             let text = self.edit(&text, change)?;
             let file = FileChange::write(self.document, text).if_revision(revision);
-            match commit(node, caller, &[file], wanted).await? {
+            match apply(node, caller, &[file], wanted).await? {
                 Ok(_) => return Ok(()),
                 Err(refusals) if refusals.iter().any(|refusal| refusal.present.is_some()) => {}
                 Err(refusals) => {
-                    let first = refusals.first().map(Refusal::status);
-                    return Err(first.unwrap_or_else(|| Status::internal("refused")));
+                    let first = refusals.first().map(Rejection::failure);
+                    return Err(first.unwrap_or_else(|| Failure::new(Reason::Internal, "refused")));
                 }
             }
         }
-        Err(Status::aborted(format!("others keep changing {}; try again", self.document)))
+        let cause = format!("others keep changing {}", self.document);
+        Err(Failure::new(Reason::Conflict, cause).with_remedy_after("; ", "try again"))
     }
 
     /// The document's text with the entry added or removed.
-    fn edit(self, text: &str, change: &Change<'_>) -> Result<String, Status> {
+    fn edit(self, text: &str, change: &Change<'_>) -> Result<String, Failure> {
         let Self { document: path, section, noun, name } = self;
+        let unreadable = |cause: String| Failure::new(Reason::UnreadableDocument, cause);
         let mut document: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| {
-            Status::failed_precondition(format!("{path} cannot be read: {}", error.message()))
+            unreadable(format!("{path} cannot be read: {}", error.message()))
         })?;
         let entries = document.entry(section).or_insert_with(|| {
             let mut table = Table::new();
             table.set_implicit(true);
             Item::Table(table)
         });
-        let entries = entries.as_table_like_mut().ok_or_else(|| {
-            Status::failed_precondition(format!("`{section}` in {path} is not a table"))
-        })?;
+        let entries = entries
+            .as_table_like_mut()
+            .ok_or_else(|| unreadable(format!("`{section}` in {path} is not a table")))?;
         match change {
             Change::Add(_) if entries.contains_key(name.as_str()) => {
-                return Err(Status::already_exists(format!("{noun} `{name}` already exists")));
+                let cause = format!("{noun} `{name}` already exists");
+                return Err(Failure::new(Reason::AlreadyExists, cause));
             }
             Change::Add(fields) => {
                 let mut table = Table::new();
@@ -109,7 +114,7 @@ impl Entry<'_> {
             }
             Change::Remove => {
                 entries.remove(name.as_str()).ok_or_else(|| {
-                    Status::not_found(format!("no {noun} `{name}` in this cluster"))
+                    Failure::new(Reason::NotFound, format!("no {noun} `{name}` in this cluster"))
                 })?;
             }
         }
@@ -133,11 +138,11 @@ mod tests {
         assert!(with.contains("[networks.lan]\nbridge = \"br0\"\n"), "{with}");
         assert!(!with.contains("uplink"), "{with}");
         let twice = entry.edit(&with, &Change::Add(&fields)).unwrap_err();
-        assert_eq!(twice.code(), tonic::Code::AlreadyExists);
+        assert_eq!(twice.reason(), Reason::AlreadyExists);
         let without = entry.edit(&with, &Change::Remove).unwrap();
         assert_eq!(without.trim(), before.trim());
         let gone = entry.edit(&without, &Change::Remove).unwrap_err();
-        assert_eq!(gone.code(), tonic::Code::NotFound);
+        assert_eq!(gone.reason(), Reason::NotFound);
         let new = entry.edit("", &Change::Add(&fields)).unwrap();
         assert_eq!(new, "[networks.lan]\nbridge = \"br0\"\n");
         assert!(entry.edit("networks = 3", &Change::Add(&fields)).is_err());

@@ -13,6 +13,7 @@
 
 mod access;
 mod commit;
+pub(crate) mod definitions;
 mod entry;
 mod memory;
 mod paths;
@@ -31,9 +32,11 @@ use async_trait::async_trait;
 use cluster::{FileChange, FileRefused, FileWriter};
 use proto::Revision;
 
+pub(crate) use commit::apply;
 pub use commit::{Done, Wanted, commit, need_leader};
 pub use entry::Entry;
 pub use refusal::Refusal;
+pub(crate) use refusal::Rejection;
 
 use crate::node::Node;
 

@@ -11,10 +11,10 @@ use proto::documents::{
     RulesDocument, StorageDocument, classify, roles,
 };
 use proto::record::{DiskClaim, Placement, PoolRecord};
-use proto::{Name, NodeId, Revision, ValidatedVmSpec, VmId, VmSpec, keys};
-use tonic::Code;
+use proto::{Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, VmSpec, keys};
 
-use super::{Refusal, access, paths, rules, shared, vm};
+use super::{Rejection, access, paths, rules, shared, vm};
+use crate::failure::Failure;
 use crate::store::Versioned;
 use crate::vms::Exchange;
 
@@ -56,7 +56,7 @@ pub(super) struct NewVm {
 }
 
 /// Chooses for a new VM.
-pub(super) type Choose<'a> = dyn FnMut(&ValidatedVmSpec) -> Result<NewVm, (Code, String)> + 'a;
+pub(super) type Choose<'a> = dyn FnMut(&ValidatedVmSpec) -> Result<NewVm, Failure> + 'a;
 
 /// A running VM that loses devices or vCPUs, is given some, or has other limits for its devices; that HA begins to look
 /// after, or ends to; or whose memory changes.
@@ -178,17 +178,21 @@ pub(super) fn plan(
     present: &Present,
     changes: &[FileChange],
     choose: &mut Choose<'_>,
-) -> Result<Plan, Vec<Refusal>> {
+) -> Result<Plan, Vec<Rejection>> {
     if changes.len() > paths::CHANGES_MAX {
         let reason =
             format!("{} files in one commit; at most {}", changes.len(), paths::CHANGES_MAX);
-        return Err(vec![Refusal::new("", Code::ResourceExhausted, reason)]);
+        return Err(vec![Rejection::new("", Reason::ResourceExhausted, reason)]);
     }
     let mut refusals = Vec::new();
     let mut seen = BTreeSet::new();
     for change in changes {
         if !seen.insert(&change.path) {
-            refusals.push(Refusal::new(&change.path, Code::InvalidArgument, "it is listed twice"));
+            refusals.push(Rejection::new(
+                &change.path,
+                Reason::InvalidArgument,
+                "it is listed twice",
+            ));
         } else if let Err(refusal) = form(present, change) {
             refusals.push(refusal);
         }
@@ -224,24 +228,24 @@ pub(super) fn plan(
 }
 
 /// What can be said of a change by itself.
-fn form(present: &Present, change: &FileChange) -> Result<(), Refusal> {
+fn form(present: &Present, change: &FileChange) -> Result<(), Rejection> {
     let path = change.path.as_str();
     let kind = classify(path).map_err(|refused| {
         let shown: String = path.chars().take(200).flat_map(char::escape_debug).collect();
         let code = match refused {
-            PathRefused::Invalid(_) => Code::InvalidArgument,
-            PathRefused::Denied(_) => Code::PermissionDenied,
+            PathRefused::Invalid(_) => Reason::InvalidArgument,
+            PathRefused::Denied(_) => Reason::PermissionDenied,
         };
-        Refusal::new(&shown, code, refused.to_string())
+        Rejection::new(&shown, code, refused.to_string())
     })?;
     let is = present.revision(path);
     if change.expected.is_some_and(|expected| expected != is) {
-        return Err(Refusal::conflict(path, is));
+        return Err(Rejection::conflict(path, is));
     }
     let Some(content) = &change.content else { return Ok(()) };
     if content.len() > paths::FILE_MAX {
         let reason = format!("{} bytes; a file has at most {}", content.len(), paths::FILE_MAX);
-        return Err(Refusal::new(path, Code::ResourceExhausted, reason));
+        return Err(Rejection::new(path, Reason::ResourceExhausted, reason));
     }
     if let Some(file) = paths::above(path).find(|above| present.files.contains_key(*above)) {
         return Err(wrong(path, &format!("`{file}` is a file, not a folder")));
@@ -262,8 +266,8 @@ fn form(present: &Present, change: &FileChange) -> Result<(), Refusal> {
     }
 }
 
-fn wrong(path: &str, reason: &str) -> Refusal {
-    Refusal::new(path, Code::InvalidArgument, reason)
+fn wrong(path: &str, reason: &str) -> Rejection {
+    Rejection::new(path, Reason::InvalidArgument, reason)
 }
 
 /// The file itself.
@@ -283,14 +287,14 @@ fn follow(
     after: &Present,
     change: &FileChange,
     choose: &mut Choose<'_>,
-) -> Result<(), Vec<Refusal>> {
+) -> Result<(), Vec<Rejection>> {
     let path = change.path.as_str();
     let Some(document) = DocumentPath::of(path) else { return Ok(()) };
     let parsed = match change.content.as_deref().map(String::from_utf8_lossy) {
         None => None,
         Some(text) => Some(
             AnyDocument::parse(document.kind(), &text)
-                .map_err(|error| Refusal::document(path, &error))?,
+                .map_err(|error| Rejection::document(path, &error))?,
         ),
     };
     let followed = match (document, parsed) {
@@ -309,12 +313,12 @@ fn follow(
 }
 
 /// Agents that may be run, with options that may be set.
-fn fencing(after: &Present, path: &str, said: &NodeDocument) -> Result<(), Refusal> {
+fn fencing(after: &Present, path: &str, said: &NodeDocument) -> Result<(), Rejection> {
     let Err((level, agent, denied)) = crate::ha::power::check(said) else { return Ok(()) };
     let place = ["fencing".to_owned(), level.to_string(), "agents".to_owned(), agent.to_string()];
     let at = locate(after.text(path).unwrap_or_default(), &place);
-    let refusal = Refusal::new(path, Code::InvalidArgument, "");
-    Err(Refusal { fault: Fault::new(at, &denied.to_string()), ..refusal })
+    let refusal = Rejection::new(path, Reason::InvalidDocument, "");
+    Err(Rejection { fault: Fault::new(at, &denied.to_string()), ..refusal })
 }
 
 /// Adds compares and writes to a plan's transaction.

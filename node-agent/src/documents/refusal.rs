@@ -2,8 +2,10 @@
 
 use cluster::{FileRefused, StoreError};
 use proto::document::Fault;
-use proto::{DocumentError, Revision, v1};
+use proto::{DocumentError, Reason, Revision, v1};
 use tonic::{Code, Status};
+
+use crate::failure::Failure;
 
 /// One file's change, refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,21 +20,38 @@ pub struct Refusal {
     pub present: Option<Revision>,
 }
 
-impl Refusal {
-    /// With a reason alone.
-    pub(super) fn new(path: &str, code: Code, reason: impl Into<String>) -> Self {
-        Self { path: path.to_owned(), fault: Fault::new(None, &reason.into()), code, present: None }
+/// A [`Refusal`] with a reason code. That released struct cannot gain a field.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Rejection {
+    pub(crate) path: String,
+    pub(crate) fault: Fault,
+    pub(crate) reason: Reason,
+    /// The file's revision (0: absent), if it is not the expected one.
+    pub(crate) present: Option<Revision>,
+}
+
+impl Rejection {
+    pub(super) fn new(path: &str, reason: Reason, text: impl Into<String>) -> Self {
+        Self { path: path.to_owned(), fault: Fault::new(None, &text.into()), reason, present: None }
     }
+
+    /// For a check or a preparation that failed.
+    pub(super) fn of(path: &str, error: impl Into<Failure>) -> Self {
+        let failure: Failure = error.into();
+        Self::new(path, failure.reason(), failure.to_string())
+    }
+
     /// All that is wrong with a document by itself.
     pub(super) fn document(path: &str, error: &DocumentError) -> Vec<Self> {
-        let refusal = |fault: &Fault| Self {
+        let rejection = |fault: &Fault| Self {
             path: path.to_owned(),
             fault: fault.clone(),
-            code: Code::InvalidArgument,
+            reason: Reason::InvalidDocument,
             present: None,
         };
-        error.faults().iter().map(refusal).collect()
+        error.faults().iter().map(rejection).collect()
     }
+
     /// Not what was expected.
     pub(super) fn conflict(path: &str, present: Revision) -> Self {
         let now = if present.0 == 0 {
@@ -41,8 +60,27 @@ impl Refusal {
             format!("its last change is revision {present}")
         };
         let reason = format!("changed in the meantime ({now}); look at it again, then repeat");
-        Self { present: Some(present), ..Self::new(path, Code::AlreadyExists, reason) }
+        Self { present: Some(present), ..Self::new(path, Reason::RevisionMismatch, reason) }
     }
+
+    pub(super) fn code(&self) -> Code {
+        self.reason.code()
+    }
+
+    /// For a request that writes this document alone.
+    pub(crate) fn failure(&self) -> Failure {
+        Failure::new(self.reason, &self.fault)
+    }
+}
+
+impl From<Rejection> for Refusal {
+    fn from(rejection: Rejection) -> Self {
+        let code = rejection.code();
+        Self { path: rejection.path, fault: rejection.fault, code, present: rejection.present }
+    }
+}
+
+impl Refusal {
     /// For the API's answer.
     #[must_use]
     pub fn message(&self) -> v1::Refusal {
@@ -93,10 +131,11 @@ pub(super) fn store_refused(error: &StoreError) -> FileRefused {
     }
 }
 
-/// A status of the leader's answer in the words of the mounted tree.
-pub(super) fn status_refused(status: &Status) -> FileRefused {
-    let text = status.message().to_owned();
-    match status.code() {
+/// Any other failure, such as the leader's, as an error of the mounted tree.
+pub(super) fn failure_refused(error: impl Into<Failure>) -> FileRefused {
+    let failure: Failure = error.into();
+    let text = failure.to_string();
+    match failure.reason().code() {
         Code::Unavailable => FileRefused::NoQuorum(text),
         Code::DeadlineExceeded | Code::Cancelled => FileRefused::Unknown(text),
         Code::PermissionDenied | Code::Unauthenticated => FileRefused::Denied(text),

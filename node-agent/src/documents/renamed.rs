@@ -4,29 +4,49 @@
 //! strict rule forbid the node that it means.
 
 use cluster::{Consistency, Txn};
-use proto::{Name, keys};
+use proto::record::NodeRecord;
+use proto::{Name, NodeId, Reason, keys};
 use toml_edit::{DocumentMut, Item, TableLike};
 use tonic::Status;
 
+use crate::failure::Failure;
 use crate::node::Node;
-use crate::store::store_status;
+use crate::store::Store;
 
 /// How often it is tried again when others write the same document.
 const TRIES: usize = 8;
+
+/// Renames a member, in the membership, its record and the HA rules.
+pub(crate) async fn rename_node(
+    node: &Node,
+    id: NodeId,
+    name: &Name,
+    author: &str,
+) -> Result<(), Failure> {
+    let old = node.name_of(id).parse::<Name>().ok().filter(|old| old != name);
+    // The rename is refused then: no rule is to name the other node.
+    let old = old.filter(|_| node.find(name.as_str()).is_none());
+    if let Some(old) = &old {
+        change(&node.store, author, |nodes| add_new(nodes, old, name)).await?;
+    }
+    node.cluster().rename_node(id, name, author).await.map_err(Status::from)?;
+    // The node does it too; one that is down does not.
+    let renamed = |record: Option<NodeRecord>| {
+        record.map(|record| NodeRecord { name: name.clone(), ..record })
+    };
+    node.store.update_node(id, renamed).await?;
+    if let Some(old) = &old {
+        change(&node.store, author, |nodes| remove_old(nodes, old, name)).await?;
+    }
+    Ok(())
+}
 
 /// Names `new` beside `old` in every rule, with the same weight.
 ///
 /// # Errors
 /// The store's.
 pub async fn name_both(node: &Node, old: &Name, new: &Name, author: &str) -> Result<(), Status> {
-    change(node, author, |nodes| match nodes.get(old.as_str()).cloned() {
-        Some(weight) if !nodes.contains_key(new.as_str()) => {
-            nodes.insert(new.as_str(), weight);
-            true
-        }
-        _ => false,
-    })
-    .await
+    Ok(change(&node.store, author, |nodes| add_new(nodes, old, new)).await?)
 }
 
 /// Removes `old` from every rule that names `new` as well.
@@ -34,30 +54,42 @@ pub async fn name_both(node: &Node, old: &Name, new: &Name, author: &str) -> Res
 /// # Errors
 /// The store's.
 pub async fn drop_old(node: &Node, old: &Name, new: &Name, author: &str) -> Result<(), Status> {
-    change(node, author, |nodes| {
-        nodes.contains_key(new.as_str()) && nodes.remove(old.as_str()).is_some()
-    })
-    .await
+    Ok(change(&node.store, author, |nodes| remove_old(nodes, old, new)).await?)
+}
+
+fn add_new(nodes: &mut dyn TableLike, old: &Name, new: &Name) -> bool {
+    match nodes.get(old.as_str()).cloned() {
+        Some(weight) if !nodes.contains_key(new.as_str()) => {
+            nodes.insert(new.as_str(), weight);
+            true
+        }
+        _ => false,
+    }
+}
+
+fn remove_old(nodes: &mut dyn TableLike, old: &Name, new: &Name) -> bool {
+    nodes.contains_key(new.as_str()) && nodes.remove(old.as_str()).is_some()
 }
 
 async fn change(
-    node: &Node,
+    store: &Store,
     author: &str,
     edit: impl Fn(&mut dyn TableLike) -> bool,
-) -> Result<(), Status> {
+) -> Result<(), Failure> {
     let key = keys::RULES_DOCUMENT;
     for _ in 0..TRIES {
-        let Some(file) = node.store.text(key, Consistency::Linearizable).await? else {
+        let Some(file) = store.text(key, Consistency::Linearizable).await? else {
             return Ok(());
         };
         let Some(text) = edited(&file.value, &edit) else { return Ok(()) };
         let txn = Txn::new().if_revision(key, file.revision).put(key, text).by(author);
-        let outcome = node.cluster().txn(txn).await.map_err(|error| store_status(&error))?;
+        let outcome = store.cluster().txn(txn).await?;
         if outcome.committed() {
             return Ok(());
         }
     }
-    Err(Status::aborted(format!("others keep changing {key}; try again")))
+    let busy = Failure::new(Reason::Conflict, format!("others keep changing {key}"));
+    Err(busy.with_remedy_after("; ", "try again"))
 }
 
 /// The document with each rule's `nodes` edited; `None`: nothing changed, or it cannot be read.

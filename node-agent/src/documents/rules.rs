@@ -5,15 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha_manager::Rules;
 use ha_manager::rules::{cycle, of_document};
 use proto::document::{Fault, locate};
-use proto::{Name, ValidatedVmSpec, keys};
-use tonic::Code;
+use proto::{Name, Reason, ValidatedVmSpec, keys};
 
-use super::Refusal;
+use super::Rejection;
 use super::plan::{Plan, Present, extend};
 
 /// Rules that name what is there, and do not contradict each other. A name that the document has
 /// had already may have gone since.
-pub(super) fn rules(present: &Present, after: &Present) -> Result<(), Refusal> {
+pub(super) fn rules(present: &Present, after: &Present) -> Result<(), Rejection> {
     let (old, new) = (present.rules(), after.rules());
     let mut vms: BTreeSet<Name> = after.specs().keys().cloned().collect();
     let mut nodes = present.nodes.clone();
@@ -25,8 +24,8 @@ pub(super) fn rules(present: &Present, after: &Present) -> Result<(), Refusal> {
     let text = after.text(keys::RULES_DOCUMENT).unwrap_or_default();
     let at = locate(text, &["rules".to_owned(), conflict.rule().to_owned()]);
     let reason = conflict.to_string();
-    let refusal = Refusal::new(keys::RULES_DOCUMENT, Code::FailedPrecondition, reason.clone());
-    Err(Refusal { fault: Fault::new(at, &reason), ..refusal })
+    let refusal = Rejection::new(keys::RULES_DOCUMENT, Reason::RuleConflict, reason.clone());
+    Err(Rejection { fault: Fault::new(at, &reason), ..refusal })
 }
 
 /// VMs that a VM is started after are there, and none of them waits for it in turn. What was looked
@@ -37,7 +36,7 @@ pub(super) fn start_order(
     after: &Present,
     path: &str,
     (before, spec): (Option<&ValidatedVmSpec>, &ValidatedVmSpec),
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     let had = before.map_or(&[][..], |before| &before.ha.after);
     if spec.ha.after.iter().all(|name| had.contains(name)) {
         return Ok(());
@@ -45,17 +44,17 @@ pub(super) fn start_order(
     let refuse = |code, reason: String| {
         let text = after.text(path).unwrap_or_default();
         let at = locate(text, &["ha".to_owned(), "after".to_owned()]);
-        Err(Refusal { fault: Fault::new(at, &reason), ..Refusal::new(path, code, "") })
+        Err(Rejection { fault: Fault::new(at, &reason), ..Rejection::new(path, code, "") })
     };
     let specs = after.specs();
     let unknown = |name: &&Name| !specs.contains_key(*name) && !had.contains(*name);
     if let Some(name) = spec.ha.after.iter().find(unknown) {
-        return refuse(Code::NotFound, format!("[ha] after: there is no VM `{name}`"));
+        return refuse(Reason::VmNotFound, format!("[ha] after: there is no VM `{name}`"));
     }
     if let Some(ring) = ring(specs, &spec.name) {
         let ring: Vec<&str> = ring.iter().map(|name| name.as_str()).collect();
         let reason = format!("[ha] after: they wait for each other: {}", ring.join(" after "));
-        return refuse(Code::FailedPrecondition, reason);
+        return refuse(Reason::RuleConflict, reason);
     }
     for name in reached(specs, &spec.name) {
         let document = keys::vm_document(name);

@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use proto::{Name, ValidatedVmSpec, keys, parse_image};
-use tonic::Code;
+use proto::{Name, Reason, ValidatedVmSpec, keys, parse_image};
 
-use super::Refusal;
+use super::Rejection;
 use super::plan::{Plan, Present};
 use crate::storage::image_uses;
 
-fn refuse(path: &str, reason: String) -> Result<(), Refusal> {
-    Err(Refusal::new(path, Code::FailedPrecondition, reason))
+fn refuse(path: &str, reason: String) -> Result<(), Rejection> {
+    Err(Rejection::new(path, Reason::InUse, reason))
 }
 
 /// The VM that uses a pool, if there is one.
@@ -22,7 +21,11 @@ fn user_of_pool<'a>(specs: &'a BTreeMap<Name, ValidatedVmSpec>, pool: &Name) -> 
 }
 
 /// A pool that VMs use stays where and what it is.
-pub(super) fn storage(plan: &mut Plan, present: &Present, after: &Present) -> Result<(), Refusal> {
+pub(super) fn storage(
+    plan: &mut Plan,
+    present: &Present,
+    after: &Present,
+) -> Result<(), Rejection> {
     let (old, new) = (present.storage(), after.storage());
     let specs = after.specs();
     for (name, pool) in &old.pools {
@@ -44,7 +47,7 @@ pub(super) fn storage(plan: &mut Plan, present: &Present, after: &Present) -> Re
 }
 
 /// A network that VMs use stays what it is.
-pub(super) fn networks(present: &Present, after: &Present) -> Result<(), Refusal> {
+pub(super) fn networks(present: &Present, after: &Present) -> Result<(), Rejection> {
     let (old, new) = (present.networks(), after.networks());
     let specs = after.specs();
     for (name, network) in &old.networks {

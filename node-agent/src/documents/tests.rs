@@ -5,7 +5,7 @@ use proto::record::{DiskClaim, Phase, Placement, Requested};
 use proto::{NodeId, Revision, VmId, VmSpec, keys};
 use tonic::Code;
 
-use super::Refusal;
+use super::Rejection;
 use super::plan::{Largest, NewVm, Plan, Present, plan};
 use crate::store::{Versioned, json};
 
@@ -24,14 +24,14 @@ fn id() -> VmId {
     VmId(uuid::Uuid::from_u128(7))
 }
 
-fn judge(present: &Present, changes: &[FileChange]) -> Result<Plan, Vec<Refusal>> {
+fn judge(present: &Present, changes: &[FileChange]) -> Result<Plan, Vec<Rejection>> {
     plan(present, changes, &mut |_| {
         let id = VmId(uuid::Uuid::from_u128(8));
         Ok(NewVm { id, owner: NodeId(1), event: "created".to_owned() })
     })
 }
 
-fn refusal(present: &Present, change: FileChange) -> Refusal {
+fn refusal(present: &Present, change: FileChange) -> Rejection {
     let mut refusals = judge(present, &[change]).expect_err("taken");
     refusals.remove(0)
 }
@@ -143,7 +143,7 @@ fn no_vm_is_made_or_grows_larger_than_any_node() {
     for present in [&made, &changed] {
         assert!(judge(present, &[of("128MiB")]).is_ok());
         let refused = refusal(present, of("4GiB"));
-        assert_eq!(refused.code, Code::InvalidArgument);
+        assert_eq!(refused.code(), Code::InvalidArgument);
         for words in ["4GiB", "more than any node has", "n2", "200MiB"] {
             assert!(refused.fault.reason.contains(words), "{refused:?}");
         }
@@ -170,10 +170,10 @@ fn what_runs_keeps_its_document_but_for_its_comments() {
         let text = web("shared/web.raw");
         let bigger = text.replace("64MiB", "128MiB");
         let refused = refusal(&present, FileChange::write("vms/web.toml", bigger));
-        assert_eq!(refused.code, Code::FailedPrecondition, "{phase:?}");
+        assert_eq!(refused.code(), Code::FailedPrecondition, "{phase:?}");
         assert!(refused.fault.reason.contains("vm shutdown web"), "{refused:?}");
         let refused = refusal(&present, FileChange::remove("vms/web.toml"));
-        assert_eq!(refused.code, Code::FailedPrecondition, "{phase:?}");
+        assert_eq!(refused.code(), Code::FailedPrecondition, "{phase:?}");
         let commented = format!("# the shop\n{text}");
         let made = judge(&present, &[FileChange::write("vms/web.toml", commented.clone())]);
         let expected =
@@ -221,7 +221,7 @@ fn a_running_vm_is_given_devices_and_loses_them() {
     }
     let (moving, _) = with_web(Phase::Migrating { target: NodeId(2) });
     let change = FileChange::write("vms/web.toml", format!("{text}[[nics]]\nnetwork = \"lan\"\n"));
-    assert_eq!(refusal(&moving, change).code, Code::FailedPrecondition);
+    assert_eq!(refusal(&moving, change).code(), Code::FailedPrecondition);
 }
 
 #[test]
@@ -311,7 +311,7 @@ fn documents_that_do_not_fit_the_others_are_refused() {
     ];
     for (path, text, code, words) in cases {
         let refused = refusal(&present, FileChange::write(path, text.clone()));
-        assert_eq!(refused.code, code, "{path}: {text}: {refused:?}");
+        assert_eq!(refused.code(), code, "{path}: {text}: {refused:?}");
         assert!(refused.fault.reason.contains(words), "{path}: {text}: {refused:?}");
     }
     // Without any VM the same is fine; a pool that is new is to be looked at.
@@ -337,7 +337,7 @@ fn several_documents_are_judged_together() {
     let refused = judge(&empty(), &same).unwrap_err();
     assert!(refused[0].fault.reason.contains("shared/web.raw"), "{refused:?}");
     let twice = [FileChange::write("a", "1"), FileChange::write("a", "2")];
-    assert_eq!(judge(&empty(), &twice).unwrap_err()[0].code, Code::InvalidArgument);
+    assert_eq!(judge(&empty(), &twice).unwrap_err()[0].code(), Code::InvalidArgument);
 }
 
 #[test]
@@ -370,7 +370,7 @@ fn files_are_files_and_folders_folders() {
     }
     let many: Vec<FileChange> =
         (0..10_000).map(|n| FileChange::write(format!("f{n}"), "")).collect();
-    assert_eq!(judge(&present, &many).unwrap_err()[0].code, Code::ResourceExhausted);
+    assert_eq!(judge(&present, &many).unwrap_err()[0].code(), Code::ResourceExhausted);
 }
 
 #[test]
@@ -420,7 +420,7 @@ fn there_is_always_one_administrator() {
         (&with(&[]), vec![role("ann", "viewer")], "name no administrator"),
     ] {
         let refused = judge(present, &changes).unwrap_err();
-        assert_eq!(refused[0].code, Code::FailedPrecondition, "{refused:?}");
+        assert_eq!(refused[0].code(), Code::FailedPrecondition, "{refused:?}");
         assert!(refused[0].fault.reason.contains(words), "{changes:?}: {refused:?}");
     }
     for (present, changes) in [
@@ -637,5 +637,24 @@ fn power_fencing_names_agents_that_can_switch_off() {
     for (agent, place, words) in cases {
         let reason = refusal(&present, with(agent)).fault.to_string();
         assert!(reason.starts_with(place) && reason.contains(words), "{agent}\n{reason}");
+    }
+}
+
+#[test]
+fn a_rejected_change_has_a_specific_reason() {
+    use proto::Reason;
+
+    let (present, _) = with_web(Phase::Started);
+    let other = |image: &str| {
+        FileChange::write("vms/other.toml", web(image).replace("\"web\"", "\"other\""))
+    };
+    for (change, reason) in [
+        (other("shared/web.raw"), Reason::InUse),
+        (other("gone/x"), Reason::PoolNotFound),
+        (FileChange::remove("vms/web.toml"), Reason::WrongState),
+        (FileChange::write("cluster.toml", "x = "), Reason::InvalidDocument),
+        (FileChange::write("notes", "x").if_revision(Revision(3)), Reason::RevisionMismatch),
+    ] {
+        assert_eq!(refusal(&present, change).failure().reason(), reason);
     }
 }

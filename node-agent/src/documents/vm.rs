@@ -5,15 +5,14 @@ use std::collections::BTreeSet;
 
 use cluster::Txn;
 use ha_manager::requested::end_ha;
-use proto::record::{DiskClaim, Phase, Placement, PoolKind};
+use proto::record::{DiskClaim, Phase, Placement};
 use proto::{
-    ByteSize, HaSpec, Name, NodeId, VM_OVERHEAD_BYTES, ValidatedVmSpec, VmId, VmSpec, keys,
+    ByteSize, HaSpec, Name, NodeId, Reason, VM_OVERHEAD_BYTES, ValidatedVmSpec, VmId, VmSpec, keys,
     parse_image, vm_needs_bytes,
 };
-use tonic::Code;
 
 use super::plan::{Choose, Largest, Plan, Present, Refit, extend};
-use super::{Refusal, rules};
+use super::{Rejection, rules};
 use crate::storage::{ImageUse, StorageError, check_sharing, image_uses};
 use crate::store::{Versioned, giving_to, json};
 use crate::vms::{Exchange, being_restored, stop_first};
@@ -29,14 +28,14 @@ pub(super) fn write(
     (path, name): (&str, &Name),
     spec: ValidatedVmSpec,
     choose: &mut Choose<'_>,
-) -> Result<(), Refusal> {
-    let refuse = |code, reason: String| Refusal::new(path, code, reason);
+) -> Result<(), Rejection> {
+    let refuse = |code, reason: String| Rejection::new(path, code, reason);
     if spec.name != *name {
         let reason = format!(
             "name = \"{}\", but the file is {name}.toml: a VM's name is its file's, and it cannot be renamed",
             spec.name
         );
-        return Err(refuse(Code::InvalidArgument, reason));
+        return Err(refuse(Reason::InvalidDocument, reason));
     }
     let before = present.spec(name);
     let placement = present.placements.get(name);
@@ -57,7 +56,7 @@ pub(super) fn write(
     }
     let others = after.specs();
     check_sharing(&spec, others.values().map(|other| other.get()))
-        .map_err(|error| refuse(Code::FailedPrecondition, error.to_string()))
+        .map_err(|error| refuse(Reason::InUse, error.to_string()))
 }
 
 fn create(
@@ -66,8 +65,8 @@ fn create(
     path: &str,
     spec: ValidatedVmSpec,
     choose: &mut Choose<'_>,
-) -> Result<(), Refusal> {
-    let new = choose(&spec).map_err(|(code, reason)| Refusal::new(path, code, reason))?;
+) -> Result<(), Rejection> {
+    let new = choose(&spec).map_err(|failure| Rejection::of(path, failure))?;
     let placement = Placement {
         ha: spec.ha.enabled,
         cpus: spec.cpus,
@@ -94,7 +93,7 @@ fn edit(
     path: &str,
     (before, spec): (Option<&ValidatedVmSpec>, ValidatedVmSpec),
     placement: &Versioned<Placement>,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     let exchange = before.and_then(|before| Exchange::between(before, &spec));
     let ha = (placement.value.ha != spec.ha.enabled).then_some(spec.ha.enabled);
     let had_bytes = placement.value.memory_bytes;
@@ -110,7 +109,7 @@ fn edit(
             plan.refits.push(Refit { path, owner, spec: spec.clone(), exchange, ha, had_bytes });
         }
         Some(_) => in_motion(path, &spec.name, &placement.value)?,
-        None => at_rest(path, &spec.name, &placement.value, "change").map_err(|mut refusal| {
+        None => at_rest(path, &spec.name, &placement.value).map_err(|mut refusal| {
             if before.is_some_and(|before| before.most_memory() != spec.most_memory()) {
                 let most = before.map_or(spec.most_memory(), |before| before.most_memory());
                 let more = format!(
@@ -145,9 +144,10 @@ pub(super) fn remove(
     present: &Present,
     path: &str,
     name: &Name,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     let Some(placement) = present.placements.get(name) else { return Ok(()) };
-    at_rest(path, name, &placement.value, "delete")?;
+    // Allowed during an unfinished restore: if no snapshot is readable, nothing else can be done.
+    runs_nowhere(path, name, &placement.value, "delete")?;
     let before = present.spec(name);
     let old = before.as_ref().map(ValidatedVmSpec::get);
     claims(plan, present, path, old, None, placement.value.vm_id)?;
@@ -156,7 +156,7 @@ pub(super) fn remove(
 }
 
 /// What could be changed while the VM runs, or is at rest: it is on its way from one to the other, or to another node.
-fn in_motion(path: &str, name: &Name, placement: &Placement) -> Result<(), Refusal> {
+fn in_motion(path: &str, name: &Name, placement: &Placement) -> Result<(), Rejection> {
     match placement.phase {
         phase @ (Phase::Starting
         | Phase::Stopping
@@ -164,9 +164,9 @@ fn in_motion(path: &str, name: &Name, placement: &Placement) -> Result<(), Refus
         | Phase::Relocating { .. }) => {
             let word = phase.word();
             let reason = format!("VM `{name}` is {word}: try again when that is done");
-            Err(Refusal::new(path, Code::FailedPrecondition, reason))
+            Err(Rejection::new(path, Reason::WrongState, reason))
         }
-        _ => at_rest(path, name, placement, "change"),
+        _ => at_rest(path, name, placement),
     }
 }
 
@@ -195,12 +195,20 @@ fn effect(before: &VmSpec, after: &VmSpec) -> Option<String> {
 
 /// What runs keeps the document it was started with, but for its devices, vCPUs and memory, and what HA makes of it: it
 /// says how to receive it elsewhere.
-fn at_rest(path: &str, name: &Name, placement: &Placement, verb: &str) -> Result<(), Refusal> {
-    // Where no copy can be read any more, deleting it is all that is left.
-    if let Some(snapshot) = placement.restoring().filter(|_| verb != "delete") {
+fn at_rest(path: &str, name: &Name, placement: &Placement) -> Result<(), Rejection> {
+    if let Some(snapshot) = placement.restoring() {
         let reason = being_restored(name, snapshot);
-        return Err(Refusal::new(path, Code::FailedPrecondition, reason));
+        return Err(Rejection::new(path, Reason::VmBusy, reason));
     }
+    runs_nowhere(path, name, placement, "change")
+}
+
+fn runs_nowhere(
+    path: &str,
+    name: &Name,
+    placement: &Placement,
+    verb: &str,
+) -> Result<(), Rejection> {
     match placement.phase {
         Phase::Stopped | Phase::Error | Phase::Unplaceable => Ok(()),
         Phase::Starting
@@ -211,7 +219,7 @@ fn at_rest(path: &str, name: &Name, placement: &Placement, verb: &str) -> Result
         | Phase::Recovering
         | Phase::Frozen => {
             let reason = format!("{}, then {verb} it", stop_first(name, placement.phase));
-            Err(Refusal::new(path, Code::FailedPrecondition, reason))
+            Err(Rejection::new(path, Reason::WrongState, reason))
         }
     }
 }
@@ -256,7 +264,7 @@ fn claims(
     old: Option<&VmSpec>,
     new: Option<&VmSpec>,
     vm_id: VmId,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     let (old_disks, new_disks) = (written(old), written(new));
     for image in old_disks.difference(&new_disks) {
         let key = keys::disk_claim(image);
@@ -277,7 +285,7 @@ fn claims(
                      `readonly = true`",
                     image, held.value.vm
                 );
-                return Err(Refusal::new(path, Code::FailedPrecondition, reason));
+                return Err(Rejection::new(path, Reason::InUse, reason));
             }
             None => extend(plan, |txn: Txn| match (txn.names(&key), written) {
                 (true, _) => txn,
@@ -291,7 +299,7 @@ fn claims(
 
 /// Its guest can live in its memory, and some node could run it, were it empty. One that grew too large by the loss
 /// of a node may be changed in all else.
-fn size(present: &Present, path: &str, spec: &VmSpec) -> Result<(), Refusal> {
+fn size(present: &Present, path: &str, spec: &VmSpec) -> Result<(), Rejection> {
     if spec.most_memory().0 / MEMORY_MAX_TIMES > spec.memory.0 {
         let reason = format!(
             "memory_max = \"{}\" is more than {MEMORY_MAX_TIMES} times `memory`, which is {}: the guest's kernel would \
@@ -299,7 +307,7 @@ fn size(present: &Present, path: &str, spec: &VmSpec) -> Result<(), Refusal> {
             spec.most_memory(),
             spec.memory
         );
-        return Err(Refusal::new(path, Code::InvalidArgument, reason));
+        return Err(Rejection::new(path, Reason::InvalidDocument, reason));
     }
     let too_small = |largest: &&Largest| largest.memory_bytes < vm_needs_bytes(spec.memory.0);
     let Some(largest) = present.largest.as_ref().filter(too_small) else { return Ok(()) };
@@ -310,20 +318,22 @@ fn size(present: &Present, path: &str, spec: &VmSpec) -> Result<(), Refusal> {
         largest.node,
         ByteSize(largest.memory_bytes >> 20 << 20)
     );
-    Err(Refusal::new(path, Code::InvalidArgument, reason))
+    Err(Rejection::new(path, Reason::InvalidDocument, reason))
 }
 
 /// The pools and networks it names are there, and will do.
-fn references(after: &Present, path: &str, spec: &VmSpec) -> Result<(), Refusal> {
-    let refuse = |code, reason: String| Err(Refusal::new(path, code, reason));
+fn references(after: &Present, path: &str, spec: &VmSpec) -> Result<(), Rejection> {
+    let refuse = |code, reason: String| Err(Rejection::new(path, code, reason));
     let pools = after.storage().pools;
     for image in image_uses(spec).map(|used| used.image) {
         let Ok((pool, _)) = parse_image(&image) else { continue };
         match pools.get(&pool) {
-            None => return refuse(Code::NotFound, StorageError::UnknownPool(pool).to_string()),
-            Some(entry) if spec.ha.enabled && entry.kind == PoolKind::LocalDir => {
+            None => {
+                return refuse(Reason::PoolNotFound, StorageError::UnknownPool(pool).to_string());
+            }
+            Some(entry) if spec.ha.enabled && !entry.kind.capabilities().shared => {
                 return refuse(
-                    Code::FailedPrecondition,
+                    Reason::SharedStorageRequired,
                     format!(
                         "`{image}` is in pool `{pool}`, which is local to each node: a highly \
                          available VM needs all its files in shared pools; move it, or set [ha] \
@@ -338,7 +348,7 @@ fn references(after: &Present, path: &str, spec: &VmSpec) -> Result<(), Refusal>
     match spec.nics.iter().find(|nic| !networks.contains_key(&nic.network)) {
         None => Ok(()),
         Some(nic) => refuse(
-            Code::NotFound,
+            Reason::NetworkNotFound,
             format!(
                 "network `{0}` does not exist: create it with `clusterctl network create {0}`, or \
                  change the VM's [[nics]]",

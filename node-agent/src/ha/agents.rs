@@ -8,14 +8,15 @@ use std::time::{Duration, Instant};
 
 use cluster::Member;
 use ha_manager::Verdict;
-use proto::NodeId;
 use proto::v1::nodes_client::NodesClient;
 use proto::v1::{FencingAnswer, TestFencingRequest, TestFencingResponse};
+use proto::{NodeId, Reason};
 use tokio::sync::{Mutex, watch};
-use tonic::{Code, Status};
+use tonic::Code;
 
 use super::power;
 use crate::access::Caller;
+use crate::failure::Failure;
 use crate::node::Node;
 use crate::power::{AgentError, Power, Programs};
 
@@ -84,7 +85,7 @@ pub(super) async fn ask_each(
     caller: &Caller,
     target: NodeId,
     which: Askers,
-) -> Result<TestFencingResponse, Status> {
+) -> Result<TestFencingResponse, Failure> {
     let is_alive = |id: NodeId| {
         let verdicts = node.leader.verdicts([id]).verdicts;
         matches!(verdicts.get(&id), Some(Verdict::Alive { .. }))
@@ -108,7 +109,7 @@ pub(super) async fn ask_each(
                 Err(status) if status.code() == Code::Unavailable => {
                     tested.silent.push(node.name_of(id));
                 }
-                Err(status) => return Err(status),
+                Err(status) => return Err(status.into()),
             }
         } else {
             tested.silent.push(node.name_of(id));
@@ -129,7 +130,7 @@ pub(super) fn is_fault(answer: &FencingAnswer) -> bool {
 }
 
 fn is_off(answer: &FencingAnswer) -> bool {
-    answer.power == "off"
+    answer.power == power_word(Power::Off)
 }
 
 /// Whether a node gives a sign of life from now on: one from before says nothing of a machine that has lost its
@@ -160,9 +161,9 @@ fn could_lead(members: &[Member], target: NodeId) -> Vec<NodeId> {
 ///
 /// # Errors
 /// `FAILED_PRECONDITION`: it has none, or they cannot be used as they are configured.
-pub(crate) async fn ask_here(node: &Node, target: NodeId) -> Result<TestFencingResponse, Status> {
+pub(crate) async fn ask_here(node: &Node, target: NodeId) -> Result<TestFencingResponse, Failure> {
     let levels = power::levels_of(node, target).await;
-    let levels = levels.map_err(|error| Status::failed_precondition(error.to_string()))?;
+    let levels = levels.map_err(|error| Failure::new(Reason::FencingUnusable, error))?;
     let by = node.name().to_string();
     let mut answers = Vec::new();
     for report in levels.test(&Programs::installed()).await {
@@ -173,12 +174,16 @@ pub(crate) async fn ask_here(node: &Node, target: NodeId) -> Result<TestFencingR
     Ok(TestFencingResponse { answers, silent: Vec::new() })
 }
 
+/// The value of `FencingAnswer.power`.
+fn power_word(power: Power) -> &'static str {
+    match power {
+        Power::On => "on",
+        Power::Off => "off",
+    }
+}
+
 fn answer(level: u32, agent: String, said: Result<Power, AgentError>, by: String) -> FencingAnswer {
-    let power = match said {
-        Ok(Power::On) => "on",
-        Ok(Power::Off) => "off",
-        Err(_) => "",
-    };
+    let power = said.as_ref().map_or("", |power| power_word(*power));
     let error = said.as_ref().err().map(ToString::to_string).unwrap_or_default();
     let brief = said.as_ref().err().map(AgentError::brief).unwrap_or_default();
     FencingAnswer { level, agent, power: power.to_owned(), error, by, brief }

@@ -27,9 +27,10 @@ use proto::record::{Disarm, DisarmedRecord, UnarmedRecord};
 use proto::{Revision, keys};
 use tonic::Status;
 
+use crate::failure::Failure;
 use crate::host::clock::{boottime_ns, unix_ms};
 use crate::node::Node;
-use crate::store::{RecordError, json, store_status};
+use crate::store::{RecordError, Store, json};
 
 /// How soon it is looked again while something is left to do, or a process may have been started in
 /// between.
@@ -39,24 +40,34 @@ const AT_REST: Duration = Duration::from_secs(60);
 
 /// Has HA do nothing by itself, and no lease end a VM, from now on. Each node says when it has heard of
 /// it ([`keys::unarmed`]).
+pub(crate) async fn set_disarmed(store: &Store, mode: Disarm, by: String) -> Result<(), Failure> {
+    tracing::warn!(%by, "HA is disarmed ({})", mode.word());
+    let record = DisarmedRecord { mode, by, since_unix_ms: unix_ms() };
+    store.cluster().txn(Txn::new().put(keys::HA_DISARMED, json(&record))).await?;
+    Ok(())
+}
+
+/// Has HA act again, and the leases bind: each node says when its does.
+pub(crate) async fn set_armed(store: &Store, by: &str) -> Result<(), Failure> {
+    tracing::warn!(by, "HA is armed");
+    store.cluster().txn(Txn::new().delete(keys::HA_DISARMED)).await?;
+    Ok(())
+}
+
+/// The released form of `set_disarmed`.
 ///
 /// # Errors
 /// It was not written.
 pub async fn disarm(node: &Node, mode: Disarm, by: String) -> Result<(), Status> {
-    tracing::warn!(%by, "HA is disarmed ({})", mode.word());
-    let record = DisarmedRecord { mode, by, since_unix_ms: unix_ms() };
-    let txn = Txn::new().put(keys::HA_DISARMED, json(&record));
-    node.cluster().txn(txn).await.map(drop).map_err(|error| store_status(&error))
+    Ok(set_disarmed(&node.store, mode, by).await?)
 }
 
-/// Has HA act again, and the leases bind: each node says when its does.
+/// The released form of `set_armed`.
 ///
 /// # Errors
 /// It was not written.
 pub async fn arm(node: &Node, by: &str) -> Result<(), Status> {
-    tracing::warn!(by, "HA is armed");
-    let txn = Txn::new().delete(keys::HA_DISARMED);
-    node.cluster().txn(txn).await.map(drop).map_err(|error| store_status(&error))
+    Ok(set_armed(&node.store, by).await?)
 }
 
 /// Follows what the cluster says, for the agent's life.

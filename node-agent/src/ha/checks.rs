@@ -15,8 +15,8 @@ use cluster::Consistency;
 use ha_manager::{FencingCheck, Verdict};
 use proto::documents::FencingLevel;
 use proto::v1::{FencingAnswer, TestFencingResponse};
-use proto::{Name, NodeId, Revision};
-use tonic::{Code, Status};
+use proto::{Name, NodeId, Reason, Revision};
+use tonic::Code;
 
 use super::agents::{Askers, ask_each, is_fault};
 use super::execute::HA_USER;
@@ -24,9 +24,10 @@ use super::leader::{Epoch, confirm};
 use super::planning::falls_silent;
 use super::power::deposed;
 use crate::access::Caller;
+use crate::failure::Failure;
 use crate::lease::boottime_ms;
 use crate::node::Node;
-use crate::store::RecordError;
+use crate::store::{RecordError, Store};
 
 /// Between two nodes.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -102,15 +103,15 @@ pub(crate) async fn run(node: Arc<Node>) {
         tokio::select! {
             biased;
             () = deposed(&node, epoch) => {}
-            checked = check_next(&node, epoch) => if let Err(status) = checked {
-                tracing::debug!("power fencing was not checked: {}", status.message());
+            checked = check_next(&node, epoch) => if let Err(failure) = checked {
+                tracing::debug!("power fencing was not checked: {failure}");
             }
         }
     }
 }
 
-async fn check_next(node: &Node, epoch: Epoch) -> Result<(), Status> {
-    let given = given(node).await?;
+async fn check_next(node: &Node, epoch: Epoch) -> Result<(), Failure> {
+    let given = given(&node.store).await?;
     if given.is_empty() {
         return Ok(());
     }
@@ -143,15 +144,14 @@ pub(crate) async fn check(
     caller: &Caller,
     target: NodeId,
     which: Askers,
-) -> Result<TestFencingResponse, Status> {
+) -> Result<TestFencingResponse, Failure> {
     let epoch = node.leader.epoch();
-    let given = given(node).await?.remove(&target);
+    let given = given(&node.store).await?.remove(&target);
     let tested = node.leader.devices.ask(ask_each(node, caller, target, which)).await;
     let tested = tested.ok_or_else(|| {
-        Status::aborted(
-            "a node is being switched off or on from outside, and the devices are left to that: try again in \
-             a moment",
-        )
+        let cause =
+            "a node is being switched off or on from outside, and the devices are left to that";
+        Failure::new(Reason::Conflict, cause).with_remedy("try again in a moment")
     })?;
     if let (Some(epoch), Some(given)) = (epoch, given) {
         let checked = Checked { given, at_ms: boottime_ms(), found: judge(&tested) };
@@ -176,13 +176,13 @@ fn tell(name: &str, before: Option<&FencingCheck>, now: Option<&FencingCheck>) {
 }
 
 /// What the agents' answers mean; `None`: nothing, as nobody could be asked.
-fn judge(tested: &Result<TestFencingResponse, Status>) -> Option<FencingCheck> {
+fn judge(tested: &Result<TestFencingResponse, Failure>) -> Option<FencingCheck> {
     let answers = match tested {
         Ok(tested) if tested.answers.is_empty() => return None,
         Ok(tested) => &tested.answers,
-        // A secret is missing, say.
-        Err(status) if status.code() == Code::FailedPrecondition => {
-            return Some(FencingCheck::Fails(vec![status.message().to_owned()]));
+        // A secret is missing, say. By the gRPC code, because an older node sends no reason.
+        Err(failure) if failure.reason().code() == Code::FailedPrecondition => {
+            return Some(FencingCheck::Fails(vec![failure.to_string()]));
         }
         Err(_) => return None,
     };
@@ -209,17 +209,17 @@ fn fault(answer: &FencingAnswer) -> String {
 }
 
 /// What all nodes' agents are given, of those that have any.
-async fn given(node: &Node) -> Result<BTreeMap<NodeId, Given>, RecordError> {
-    let mut documents = node.store.node_documents(Consistency::Stale).await?;
+async fn given(store: &Store) -> Result<BTreeMap<NodeId, Given>, RecordError> {
+    let mut documents = store.node_documents(Consistency::Stale).await?;
     documents.retain(|_, document| !document.fencing.is_empty());
     let mut given = BTreeMap::new();
-    for member in node.cluster().members() {
+    for member in store.cluster().members() {
         let name = member.name.parse::<Name>().ok();
         let Some(document) = name.and_then(|name| documents.remove(&name)) else { continue };
         let levels = document.fencing;
         let mut secrets = Vec::new();
         for name in secrets_of(&levels) {
-            secrets.push(node.cluster().secret_revision(&name).await?);
+            secrets.push(store.cluster().secret_revision(&name).await?);
         }
         given.insert(member.node_id, Given { levels, secrets });
     }
@@ -300,8 +300,9 @@ mod tests {
 
     #[test]
     fn what_cannot_be_used_fails_and_what_was_not_asked_says_nothing() {
-        let missing = judge(&Err(Status::failed_precondition("there is no secret `bmc`")));
+        let missing =
+            judge(&Err(Failure::new(Reason::FencingUnusable, "there is no secret `bmc`")));
         assert_eq!(missing, Some(FencingCheck::Fails(vec!["there is no secret `bmc`".to_owned()])));
-        assert_eq!(judge(&Err(Status::unavailable("n2 does not answer"))), None);
+        assert_eq!(judge(&Err(Failure::new(Reason::NodeUnreachable, "n2 does not answer"))), None);
     }
 }

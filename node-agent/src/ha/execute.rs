@@ -4,13 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{Txn, TxnOutcome};
+use cluster::{Cluster, Txn, TxnOutcome};
 use ha_manager::{Action, Edit, FencedVm, VmRef, edits, edits_confirmed_off};
+use proto::ha::TaskState;
 use proto::record::{FailuresRecord, FencedRecord, Phase, Placement};
 use proto::v1::tasks_client::TasksClient;
 use proto::v1::vms_client::VmsClient;
 use proto::v1::{GetTaskRequest, MigrateVmRequest};
-use proto::{Name, NodeId, Revision, keys};
+use proto::{Name, NodeId, Reason, Revision, keys};
 use tokio::sync::oneshot;
 use tonic::Code;
 
@@ -18,6 +19,7 @@ use super::fencing::{Fenced, FencingClaim, carry_out};
 use super::journal::Journal;
 use super::leader::Epoch;
 use super::observe::Snapshot;
+use crate::failure::Failure;
 use crate::node::Node;
 use crate::store::events::{plain, stamped};
 use crate::store::{giving_to, json};
@@ -83,12 +85,11 @@ pub(super) async fn execute(node: &Arc<Node>, snapshot: &Snapshot, action: Actio
                 tracing::info!(vm = %vm.name, "HA: {reason}: moving to {to_name}");
                 let node = node.clone();
                 tokio::spawn(async move {
-                    let moved = migrate(&node, &vm, from, to, &reason).await;
+                    let moved = migrate(node.cluster(), &vm, from, to, &reason).await;
                     node.leader.end_move(&vm.name, moved.is_ok());
-                    if let Err(status) = moved {
-                        tracing::warn!(vm = %vm.name, "moving it failed: {}", status.message());
-                        if status.code() == Code::FailedPrecondition {
-                            let why = status.message();
+                    if let Err(why) = moved {
+                        tracing::warn!(vm = %vm.name, "moving it failed: {why}");
+                        if why.reason().code() == Code::FailedPrecondition {
                             let event =
                                 format!("HA could not move it to {to_name} ({reason}): {why}");
                             note_refusal(&node, &vm.name, &plain(&event, EVENT_BYTES_MAX)).await;
@@ -204,32 +205,31 @@ async fn note_refusal(node: &Node, vm: &Name, event: &str) {
 
 /// Asks the owner to move the VM, and waits for its task.
 async fn migrate(
-    node: &Node,
+    cluster: &Cluster,
     vm: &VmRef,
     from: NodeId,
     to: NodeId,
     reason: &str,
-) -> Result<(), tonic::Status> {
+) -> Result<(), Failure> {
     let request = MigrateVmRequest {
         vm: vm.name.to_string(),
         target: to.to_string(),
         reason: reason.to_owned(),
         ..MigrateVmRequest::default()
     };
-    let channel = node
-        .cluster()
-        .peer_channel(from)
-        .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+    let channel =
+        cluster.peer_channel(from).map_err(|error| Failure::new(Reason::NodeUnreachable, error))?;
     let mut request = tonic::Request::new(request);
     crate::access::set_user(&mut request, HA_USER);
     let task_id = VmsClient::new(channel.clone()).migrate(request).await?.into_inner().task_id;
     let mut tasks = TasksClient::new(channel);
     loop {
         let task = tasks.get(GetTaskRequest { task_id: task_id.clone() }).await?.into_inner();
-        match task.state.as_str() {
-            "running" => tokio::time::sleep(Duration::from_millis(500)).await,
-            "done" => return Ok(()),
-            _ => return Err(tonic::Status::aborted(task.error)),
+        match task.task_state() {
+            TaskState::Running => tokio::time::sleep(Duration::from_millis(500)).await,
+            TaskState::Done => return Ok(()),
+            // Not the task's own reason: only a refusal before the task is noted by the caller.
+            _ => return Err(Failure::new(Reason::Aborted, task.error)),
         }
     }
 }

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 use ha_manager::by_hand::by_word_alone;
 use ha_manager::{Action, ByHand, FenceDenied, NodeView, plan_by_hand};
 use proto::v1::ReleasedVm;
-use proto::{NodeId, keys};
+use proto::{NodeId, Reason, keys};
 use tonic::Status;
 
 use super::execute::{fence, txn_of};
 use super::fencing::Fenced;
 use super::observe::{Snapshot, observe};
+use crate::failure::Failure;
 use crate::node::Node;
 
 /// How long others (the plan's own fencing, changes of the VMs) may keep this one from its turn.
@@ -26,12 +27,12 @@ const AGAIN: Duration = Duration::from_millis(200);
 /// `FAILED_PRECONDITION`: it is heard, its lease may still run, or the person did not say that the
 /// machine is off; nothing was changed. `UNAVAILABLE`: this node does not lead, or the outcome
 /// cannot be learnt; asking again is safe.
-pub async fn fence_by_hand(
+pub(crate) async fn fence_manually(
     node: &Arc<Node>,
     target: NodeId,
     machine_is_off: bool,
     user: &str,
-) -> Result<Vec<ReleasedVm>, Status> {
+) -> Result<Vec<ReleasedVm>, Failure> {
     let begin = Instant::now();
     loop {
         let snapshot = observe(node).await?;
@@ -39,24 +40,41 @@ pub async fn fence_by_hand(
         let timing = node.lease.timing();
         let planned =
             plan_by_hand(&snapshot.state, &observations, timing, target, machine_is_off, user);
-        let planned = planned.map_err(|denied| refused(node, target, denied))?;
+        let planned = planned.map_err(|denied| refused(&node.name_of(target), denied))?;
         match carry_out(node, &snapshot, &planned).await? {
             Some(Fenced::Committed) => {
                 tracing::warn!(node = %target, user, "fenced by hand");
                 return Ok(released(&snapshot, &planned));
             }
-            Some(Fenced::Failed(why)) => return Err(Status::unavailable(why)),
+            Some(Fenced::Failed(why)) => return Err(Failure::new(Reason::Unavailable, why)),
             Some(Fenced::Overtaken) | None if begin.elapsed() < TURN_LIMIT => {
                 tokio::time::sleep(AGAIN).await;
             }
             Some(Fenced::Overtaken) | None => {
-                return Err(Status::aborted(format!(
-                    "node {} is being fenced by the HA manager, or its VMs are being changed; try again",
+                let cause = format!(
+                    "node {} is being fenced by the HA manager, or its VMs are being changed",
                     node.name_of(target)
-                )));
+                );
+                return Err(
+                    Failure::new(Reason::Conflict, cause).with_remedy_after("; ", "try again")
+                );
             }
         }
     }
+}
+
+/// The released form of `fence_manually`.
+///
+/// # Errors
+/// `FAILED_PRECONDITION` if the node may still run. `UNAVAILABLE` if this node is not the leader, or
+/// the outcome is unknown.
+pub async fn fence_by_hand(
+    node: &Arc<Node>,
+    target: NodeId,
+    machine_is_off: bool,
+    user: &str,
+) -> Result<Vec<ReleasedVm>, Status> {
+    Ok(fence_manually(node, target, machine_is_off, user).await?)
 }
 
 /// `None`: another fencing of the node is under way.
@@ -64,11 +82,12 @@ async fn carry_out(
     node: &Arc<Node>,
     snapshot: &Snapshot,
     planned: &ByHand,
-) -> Result<Option<Fenced>, Status> {
+) -> Result<Option<Fenced>, Failure> {
     let epoch = node.leader.epoch();
-    let epoch = epoch.ok_or_else(|| Status::unavailable(FenceDenied::NotLeading.to_string()))?;
+    let epoch =
+        epoch.ok_or_else(|| Failure::new(Reason::LeaderChanging, FenceDenied::NotLeading))?;
     let Action::Fence { node: dead, fenced, vms, reason, .. } = &planned.action else {
-        return Err(Status::internal("internal error: not a fencing"));
+        return Err(Failure::internal("not a fencing"));
     };
     // Dead, and not merely fenced once: a node that is heard again is not taken anything from. One that
     // no lease binds (it has gone as planned, or HA is disarmed) is never dead by its silence.
@@ -81,18 +100,18 @@ async fn carry_out(
     let txn = txn_of(epoch).delete(keys::lease_holder(*dead));
     let outcome = fence(node, snapshot, claim, epoch, txn, *dead, *fenced, vms, reason, true);
     let outcome = outcome.await;
-    outcome.map(Some).map_err(|_| Status::unavailable("the agent is ending"))
+    outcome.map(Some).map_err(|_| Failure::new(Reason::Unavailable, "the agent is ending"))
 }
 
-fn refused(node: &Node, target: NodeId, denied: FenceDenied) -> Status {
-    let text = format!("node {} is not fenced: {denied}", node.name_of(target));
-    match denied {
-        FenceDenied::NoSuchNode => Status::not_found(text),
-        FenceDenied::NotLeading => Status::unavailable(text),
+fn refused(name: &str, denied: FenceDenied) -> Failure {
+    let reason = match denied {
+        FenceDenied::NoSuchNode => Reason::NodeNotFound,
+        FenceDenied::NotLeading => Reason::LeaderChanging,
         FenceDenied::Heard { .. } | FenceDenied::LeaseMayRun { .. } | FenceDenied::Unconfirmed => {
-            Status::failed_precondition(text)
+            Reason::FencingRefused
         }
-    }
+    };
+    Failure::new(reason, format!("node {name} is not fenced: {denied}"))
 }
 
 fn released(snapshot: &Snapshot, planned: &ByHand) -> Vec<ReleasedVm> {

@@ -30,7 +30,7 @@ pub fn voices(status: &v1::ClusterStatus) -> Vec<Voice> {
             id: NodeId(member.node_id),
             name: member.name.clone(),
             voter: member.voter,
-            up: matches!(of.health.as_str(), "leader" | "well" | "behind"),
+            up: of.is_up(),
             rebuilding: of.rebuilding,
         })
     };

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use proto::NodeId;
+use proto::{NodeId, Reason};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use super::observe;
+use crate::failure::Failure;
 use crate::node::Node;
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
@@ -20,7 +21,7 @@ const LIMIT: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// `UNAVAILABLE` if another node took the lead meanwhile: this one knows nothing of the others then.
-pub async fn hear_out(node: &Node) -> Result<(), Status> {
+pub(crate) async fn await_heartbeats(node: &Node) -> Result<(), Failure> {
     let everyone = node.cluster().members().into_iter().map(|member| member.node_id);
     if !node.leader.is_new_to(everyone) {
         return Ok(());
@@ -37,14 +38,23 @@ pub async fn hear_out(node: &Node) -> Result<(), Status> {
     while node.leader.is_new_to(up.iter().copied()) && Instant::now() < until {
         tokio::time::sleep(LOOK_AGAIN).await;
         if node.cluster().leader() != Some(node.id) {
-            return Err(Status::unavailable("the leader is changing; nothing was done: try again"));
+            let cause = "the leader is changing; nothing was done";
+            return Err(Failure::new(Reason::LeaderChanging, cause).with_remedy("try again"));
         }
     }
     Ok(())
 }
 
+/// The released form of `await_heartbeats`.
+///
+/// # Errors
+/// `UNAVAILABLE` if another node became the leader meanwhile.
+pub async fn hear_out(node: &Node) -> Result<(), Status> {
+    Ok(await_heartbeats(node).await?)
+}
+
 /// Asks the leader a question that depends on its view of the nodes. `None`: this node leads, and has
-/// [waited for the nodes' heartbeats](hear_out). If it loses leadership meanwhile, the next leader is asked.
+/// [waited for the nodes' heartbeats](await_heartbeats). If it loses leadership meanwhile, the next leader is asked.
 pub(crate) async fn ask_warm_leader<T, F>(
     node: &Node,
     call: impl Fn(Channel) -> F,
@@ -54,7 +64,7 @@ where
 {
     loop {
         let answer = node.peers().ask_leader(&call).await?;
-        if answer.is_some() || hear_out(node).await.is_ok() {
+        if answer.is_some() || await_heartbeats(node).await.is_ok() {
             return Ok(answer);
         }
     }

@@ -16,10 +16,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::Consistency;
-use proto::Name;
 use proto::record::{Absence, AbsenceKind, NodeRecord, Phase, Placement, Requested};
+use proto::{Name, Reason};
 
 use super::{guests, leader_transfer};
+use crate::access::Caller;
+use crate::failure::Failure;
 use crate::host::systemd::{self, StopReason};
 use crate::host::telemetry::{self, LastFailure};
 use crate::node::Node;
@@ -27,7 +29,7 @@ use crate::reconcile::departure::Guests;
 pub use crate::reconcile::departure::{Departure, Permit};
 use crate::store::{RecordError, Versioned};
 use crate::supervisor::{RunningVm, VmState};
-use crate::task::{TaskContext, TaskFailure};
+use crate::task::{TaskContext, TaskError, TaskFailure, TaskResult};
 
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 /// What systemd is asked to wait longer, each time that there is still something to wait for.
@@ -133,7 +135,32 @@ pub async fn machine_goes_down() -> Option<AbsenceKind> {
     }
 }
 
-/// `node reboot`, `node shutdown`: the VMs leave, then the machine goes down.
+/// Begins `node reboot` or `node shutdown` on this node, and returns the task's ID.
+pub(crate) async fn start(
+    node: &Arc<Node>,
+    caller: &Caller,
+    reboot: bool,
+    limit_ms: Option<u64>,
+) -> Result<String, Failure> {
+    let kind = if reboot { AbsenceKind::Reboot } else { AbsenceKind::Shutdown };
+    let settings = node.store.settings(Consistency::Linearizable).await?.ha;
+    let name = node.name();
+    if !node.absence.begin(kind) {
+        return Err(Failure::new(Reason::WrongState, format!("node {name} goes down already"))
+            .with_remedy("see `clusterctl task list`"));
+    }
+    let limit_ms = limit_ms.unwrap_or(settings.shutdown_limit.as_ms());
+    let limit = Duration::from_millis(limit_ms.min(86_400_000));
+    let word = if reboot { "node.reboot" } else { "node.shutdown" };
+    tracing::info!(user = %caller.user, reboot, "this machine goes down");
+    let started = node.tasks.start(word, name.as_str(), &caller.user, |task| {
+        let node = node.clone();
+        async move { depart(&node, &task, kind, limit).await }
+    });
+    started.inspect_err(|_| node.absence.end())
+}
+
+/// The released form of the task of `node reboot` and `node shutdown`.
 ///
 /// # Errors
 /// HA VMs that are still here when the time is over: the machine stays up, and takes VMs again.
@@ -143,6 +170,16 @@ pub async fn run(
     kind: AbsenceKind,
     limit: Duration,
 ) -> Result<Option<serde_json::Value>, TaskFailure> {
+    depart(node, task, kind, limit).await.map_err(super::released)
+}
+
+/// The VMs leave, then the machine goes down.
+async fn depart(
+    node: &Arc<Node>,
+    task: &TaskContext,
+    kind: AbsenceKind,
+    limit: Duration,
+) -> TaskResult {
     let report = |here: &BTreeSet<Name>| {
         let left = here.len();
         task.progress(format!("{left} HA VM(s) are still here"), 0, 0);
@@ -151,21 +188,14 @@ pub async fn run(
         }
     };
     let leaving = leave(node, kind, limit, report);
-    let failed = tokio::select! {
+    let failed: Option<TaskError> = tokio::select! {
         left = leaving => match left {
             Ok(Left::Clear) => None,
-            Ok(Left::Still(left)) => Some(TaskFailure::Failed(format!(
-                "still here after {} s: {}. The machine stays up; see `clusterctl ha explain VM`",
-                limit.as_secs(), names(left.iter())
-            ))),
-            Ok(Left::Disarmed(here)) => Some(TaskFailure::Failed(format!(
-                "HA is disarmed, so nothing moves {}. The machine stays up; migrate or stop them, or \
-                 `clusterctl ha arm` first",
-                names(here.iter())
-            ))),
-            Err(error) => Some(TaskFailure::Failed(error.to_string())),
+            Ok(Left::Still(left)) => Some(still_here(limit, &left).into()),
+            Ok(Left::Disarmed(here)) => Some(disarmed(&here).into()),
+            Err(error) => Some(TaskError::from(error)),
         },
-        () = task.cancel().cancelled() => Some(TaskFailure::Cancelled),
+        () = task.cancel().cancelled() => Some(TaskError::Cancelled),
     };
     if let Some(failed) = failed {
         stay(node, &[]).await;
@@ -173,11 +203,25 @@ pub async fn run(
     }
     let shut_down = guests::shut_down(node, Guests::WithoutHa, |line| task.log(line)).await;
     task.log("no HA VM is here any more: the machine goes down".to_owned());
-    if let Err(error) = go_down(kind).await {
+    if let Err(failure) = go_down(kind).await {
         stay(node, &shut_down).await;
-        return Err(TaskFailure::Failed(format!("the machine does not go down: {error}")));
+        return Err(failure.into());
     }
     Ok(None)
+}
+
+fn still_here(limit: Duration, vms: &[Name]) -> Failure {
+    let (seconds, vms) = (limit.as_secs(), names(vms.iter()));
+    let cause = format!("still here after {seconds} s: {vms}. The machine stays up");
+    Failure::new(Reason::DrainIncomplete, cause)
+        .with_remedy_after("; ", "see `clusterctl ha explain VM`")
+}
+
+fn disarmed(vms: &[Name]) -> Failure {
+    let vms = names(vms.iter());
+    let cause = format!("HA is disarmed, so nothing moves {vms}. The machine stays up");
+    Failure::new(Reason::HaDisarmed, cause)
+        .with_remedy_after("; ", "migrate or stop them, or `clusterctl ha arm` first")
 }
 
 fn names<'a>(names: impl Iterator<Item = &'a Name>) -> String {
@@ -203,7 +247,7 @@ async fn stay(node: &Node, shut_down: &[Name]) {
     node.absence.end();
 }
 
-async fn go_down(kind: AbsenceKind) -> Result<(), String> {
+async fn go_down(kind: AbsenceKind) -> Result<(), Failure> {
     let word = match kind {
         AbsenceKind::Reboot => "reboot",
         AbsenceKind::Shutdown => "poweroff",
@@ -215,6 +259,11 @@ async fn go_down(kind: AbsenceKind) -> Result<(), String> {
     } else {
         tokio::process::Command::new(word)
     };
-    let status = command.status().await.map_err(|error| format!("`{word}`: {error}"))?;
-    if status.success() { Ok(()) } else { Err(format!("`{word}`: {status}")) }
+    let why = match command.status().await {
+        Ok(status) if status.success() => return Ok(()),
+        Ok(status) => status.to_string(),
+        Err(error) => error.to_string(),
+    };
+    let cause = format!("the machine does not go down: `{word}`: {why}");
+    Err(Failure::new(Reason::NodeShutdownFailed, cause))
 }

@@ -2,22 +2,42 @@
 
 use std::time::Duration;
 
+use proto::v1::ResetNodeRequest;
+use proto::v1::nodes_client::NodesClient;
+use proto::{NodeId, Reason};
+
+use crate::access::Caller;
+use crate::failure::Failure;
 use crate::node::Node;
 
 /// The answer to whoever asked gets out in this time.
 const FAREWELL: Duration = Duration::from_millis(300);
 
+/// Has `target`, which may be this node, reset its machine.
+pub(crate) async fn reset(node: &Node, caller: &Caller, target: NodeId) -> Result<(), Failure> {
+    if target == node.id {
+        return soon(node, &caller.user);
+    }
+    let peers = node.peers();
+    let mut client = NodesClient::new(peers.channel(target)?);
+    let request = caller.request(ResetNodeRequest { node: target.to_string() })?;
+    client.reset(request).await.map_err(|status| peers.unreachable(target, &status))?;
+    Ok(())
+}
+
 /// Resets the machine in a moment.
 ///
 /// # Errors
 /// Why it is not: this agent guards no machine of its own, as one of several on a host does not.
-pub(crate) fn soon(node: &Node, user: &str) -> Result<(), String> {
+fn soon(node: &Node, user: &str) -> Result<(), Failure> {
     if node.watchdog.borrow().is_empty() {
         let name = node.name();
-        return Err(format!(
+        let cause = format!(
             "no watchdog guards node {name}: its agent may be one of several on a machine, which is \
-             not reset for it. Cut its power by hand instead"
-        ));
+             not reset for it"
+        );
+        let failure = Failure::new(Reason::NoWatchdog, cause);
+        return Err(failure.with_remedy_after(". ", "Cut its power by hand instead"));
     }
     tracing::warn!(user, "this machine is reset, for a rehearsal");
     tokio::spawn(async {

@@ -1,21 +1,23 @@
-//! `node drain`, after the node was marked: the leader's plan moves the VMs; this watches until none
-//! is left, and says what stays, why, and what to do about it.
+//! `node drain` and `node resume`. A drain marks the node, and the leader's plan moves the VMs. The task
+//! watches until none is left, and says what stays, why, and what to do about it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cluster::{Consistency, Txn};
 use ha_manager::Mobility;
-use proto::record::Phase;
-use proto::{Name, NodeId};
-use tonic::Status;
+use proto::record::{FailuresRecord, NodeRecord, Phase};
+use proto::{Name, NodeId, Reason, keys};
 
+use super::leader_transfer::leave_if_drained;
 use crate::access::Caller;
+use crate::failure::Failure;
 use crate::ha::observe;
 use crate::node::Node;
 use crate::peers::status_of;
-use crate::store::BoardView;
-use crate::task::{TaskContext, TaskFailure};
+use crate::store::{BoardView, Store, json};
+use crate::task::{TaskContext, TaskError, TaskFailure, TaskResult};
 
 /// A drain that gets nowhere for so long is given up waiting for; the node stays drained.
 const STUCK: Duration = Duration::from_secs(30);
@@ -63,8 +65,56 @@ impl Here {
     }
 }
 
-/// Watches a drain to its end. VMs that run nowhere and whose files are in a local pool stay with
-/// the node; that is no failure.
+/// Marks the node as drained, and returns the ID of the task that watches its VMs leave.
+pub(crate) async fn start(
+    node: &Arc<Node>,
+    caller: &Caller,
+    name: &str,
+) -> Result<String, Failure> {
+    let id = node.find(name).ok_or_else(|| Failure::node_not_found(name))?;
+    set_maintenance(&node.store, id, name, true).await?;
+    tracing::info!(node = %name, user = %caller.user, "draining");
+    leave_if_drained(node, id).await;
+    node.tasks.start("node.drain", name, &caller.user, |task| {
+        let (node, caller) = (node.clone(), caller.clone());
+        async move { watch(&node, &caller, &task, id).await }
+    })
+}
+
+/// Ends the node's maintenance, and clears its failure count: whoever resumes it has looked at the cause.
+pub(crate) async fn resume(
+    store: &Store,
+    id: NodeId,
+    name: &str,
+    user: &str,
+) -> Result<(), Failure> {
+    set_maintenance(store, id, name, false).await?;
+    let key = keys::failures(id);
+    let failures = store.record::<FailuresRecord>(&key, Consistency::Linearizable).await?;
+    if failures.is_some_and(|failures| !failures.value.at_unix_ms.is_empty()) {
+        let record = FailuresRecord::forgiven(format!("resumed by {user}"));
+        store.cluster().txn(Txn::new().put(key, json(&record)).by(user)).await?;
+    }
+    tracing::info!(node = %name, %user, "resumed");
+    Ok(())
+}
+
+async fn set_maintenance(
+    store: &Store,
+    id: NodeId,
+    name: &str,
+    maintenance: bool,
+) -> Result<(), Failure> {
+    let changed = store
+        .update_node(id, |record| record.map(|record| NodeRecord { maintenance, ..record }))
+        .await?;
+    changed.map(drop).ok_or_else(|| {
+        let cause = format!("node `{name}` has not come up yet: it has no record");
+        Failure::new(Reason::WrongState, cause)
+    })
+}
+
+/// The released form of the task of `node drain`.
 ///
 /// # Errors
 /// VMs that should leave and cannot: each with the plan's reason.
@@ -74,6 +124,12 @@ pub async fn run(
     task: &TaskContext,
     id: NodeId,
 ) -> Result<Option<serde_json::Value>, TaskFailure> {
+    watch(node, caller, task, id).await.map_err(super::released)
+}
+
+/// Watches a drain to its end. VMs that run nowhere and whose files are in a local pool stay with
+/// the node; that is no failure.
+async fn watch(node: &Node, caller: &Caller, task: &TaskContext, id: NodeId) -> TaskResult {
     let mut before = Here::default();
     let mut told: BTreeMap<Name, String> = BTreeMap::new();
     let mut stuck_since = None;
@@ -96,7 +152,7 @@ pub async fn run(
             return Ok(ended(task, &node.name_of(id), &stay, all));
         }
         if !here.migrating && node.store.disarmed().await.is_ok_and(|mode| mode.is_some()) {
-            return Err(disarmed(&here));
+            return Err(disarmed(&here).into());
         }
         if here != before || here.migrating {
             stuck_since = None;
@@ -110,14 +166,14 @@ pub async fn run(
         // VMs that cannot leave now may later: the node stays drained, the task ends with why.
         let stuck_for = stuck_since.get_or_insert_with(Instant::now).elapsed();
         if stuck_for > STUCK || all_stay(node, &here, &told).await {
-            return Err(stuck(&here, &told));
+            return Err(stuck(&here, &told).into());
         }
         before = here;
         tokio::select! {
             () = tokio::time::sleep(LOOK_EVERY) => {}
             () = task.cancel().cancelled() => {
                 task.log("no longer waiting; the node stays drained until `node resume`".to_owned());
-                return Err(TaskFailure::Cancelled);
+                return Err(TaskError::Cancelled);
             }
         }
     }
@@ -163,50 +219,52 @@ fn ended(task: &TaskContext, name: &str, stay: &[Name], all: u64) -> Option<serd
     let names: Vec<&str> = stay.iter().map(Name::as_str).collect();
     task.log(format!(
         "nothing runs on {name} any more. Stopped VMs with files in a pool of its own stay: {}. \
-         Only if the node is to leave for good: before `clusterctl cluster remove {name}`, export \
-         what is worth keeping (`clusterctl image`) and delete them (`clusterctl vm delete`)",
+         Only if the node is to leave for good: before `clusterctl cluster remove {name}`, copy any \
+         disks that you need out of the pool's directory, then delete the VMs (`clusterctl vm delete`)",
         names.join(", ")
     ));
     Some(serde_json::json!({ "stay": names }))
 }
 
-fn disarmed(here: &Here) -> TaskFailure {
+fn disarmed(here: &Here) -> Failure {
     let names: Vec<&str> = here.names().map(Name::as_str).collect();
-    TaskFailure::Failed(format!(
-        "HA is disarmed, so nothing moves {}. The node stays drained and gives them away after \
-         `clusterctl ha arm`; `clusterctl vm migrate` moves one now",
-        names.join(", ")
-    ))
+    let cause = format!("HA is disarmed, so nothing moves {}", names.join(", "));
+    let remedy = "The node stays drained and gives them away after `clusterctl ha arm`; \
+                  `clusterctl vm migrate` moves one now";
+    Failure::new(Reason::HaDisarmed, cause).with_remedy_after(". ", remedy)
 }
 
-fn stuck(here: &Here, told: &BTreeMap<Name, String>) -> TaskFailure {
+fn stuck(here: &Here, told: &BTreeMap<Name, String>) -> Failure {
     let why: Vec<String> = here
         .names()
         .map(|name| {
             format!("{name}: {}", told.get(name).map_or("no reason is known", String::as_str))
         })
         .collect();
-    TaskFailure::Failed(format!(
-        "not all VMs can leave: {}. The node stays drained and gives them away when that changes; \
-         `clusterctl node resume` ends it",
+    let cause = format!(
+        "not all VMs can leave: {}. The node stays drained and gives them away when that changes",
         why.join(" | ")
-    ))
+    );
+    Failure::new(Reason::DrainIncomplete, cause)
+        .with_remedy_after("; ", "`clusterctl node resume` ends it")
 }
 
 /// What the leader's last plan says about each VM.
-async fn reasons(node: &Node, caller: &Caller) -> Result<BTreeMap<Name, String>, Status> {
-    let report = match node.peers().ask_leader(|channel| status_of(channel, caller)).await? {
-        None => {
-            let plan = node.leader.last_plan();
-            plan.report.iter().map(|(name, report)| format!("{name}: {report}")).collect()
-        }
-        Some(answer) => answer.into_inner().report,
+async fn reasons(node: &Node, caller: &Caller) -> Result<BTreeMap<Name, String>, Failure> {
+    let Some(answer) = node.peers().ask_leader(|channel| status_of(channel, caller)).await? else {
+        let plan = node.leader.last_plan();
+        return Ok(plan
+            .report
+            .iter()
+            .map(|(vm, report)| (vm.clone(), report.to_string()))
+            .collect());
     };
+    // `HaStatus.report` is specified as lines of `VM: why`.
     let split = |line: &String| {
         let (name, reason) = line.split_once(": ")?;
         Some((name.parse().ok()?, reason.to_owned()))
     };
-    Ok(report.iter().filter_map(split).collect())
+    Ok(answer.get_ref().report.iter().filter_map(split).collect())
 }
 
 #[cfg(test)]

@@ -147,6 +147,40 @@ reasons! {
     SnapshotExists = "snapshot-exists", AlreadyExists;
     /// The snapshot is incomplete, or does not match the VM's document.
     SnapshotUnusable = "snapshot-unusable", FailedPrecondition;
+
+    /// The file is not at the revision that the request expects.
+    RevisionMismatch = "revision-mismatch", AlreadyExists;
+    /// A VM uses the pool, network, image or disk.
+    InUse = "in-use", FailedPrecondition;
+    /// There is no such network.
+    NetworkNotFound = "network-not-found", NotFound;
+    /// A node lacks the network's uplink interface.
+    UplinkMissing = "uplink-missing", FailedPrecondition;
+    /// The change would leave the cluster without an administrator.
+    LastAdministrator = "last-administrator", FailedPrecondition;
+    /// There is no such secret.
+    SecretNotFound = "secret-not-found", NotFound;
+
+    /// The leader is changing. The request may be repeated.
+    LeaderChanging = "leader-changing", Unavailable;
+    /// An HA VM has a file in a local pool.
+    SharedStorageRequired = "shared-storage-required", FailedPrecondition;
+    /// HA rules or start orders contradict each other, or a rule names something unknown.
+    RuleConflict = "rule-conflict", FailedPrecondition;
+    /// The operation needs HA to be armed.
+    HaDisarmed = "ha-disarmed", FailedPrecondition;
+    /// Some VMs could not leave the node.
+    DrainIncomplete = "drain-incomplete", FailedPrecondition;
+    /// The node may still run, or the request does not confirm that it is off.
+    FencingRefused = "fencing-refused", FailedPrecondition;
+    /// The node has no fence agents, or they are misconfigured.
+    FencingUnusable = "fencing-unusable", FailedPrecondition;
+    /// A failover test is not safe now.
+    RehearsalRefused = "rehearsal-refused", FailedPrecondition;
+    /// The operation needs a watchdog on the node.
+    NoWatchdog = "no-watchdog", FailedPrecondition;
+    /// The machine refused to reboot or power off.
+    NodeShutdownFailed = "node-shutdown-failed", FailedPrecondition;
 }
 
 impl Reason {
