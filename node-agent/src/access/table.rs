@@ -119,6 +119,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("Manage", OPERATOR, ""),
         ],
     ),
+    ("HaOperations", &[("ListEvents", VIEWER, ""), ("Rehearse", ADMIN, "")]),
     (
         "Tasks",
         &[

@@ -75,6 +75,7 @@ fn each_role_may_do_what_it_may_and_no_more() {
         a.difference(b).cloned().collect()
     };
     let sees = "Config.Get Config.History Config.Range Config.Watch Ha.Explain Ha.Status \
+                HaOperations.ListEvents \
                 Membership.GetCaStatus Membership.IssueClient Membership.ListCertificates \
                 Membership.Status Membership.WhoAmI Nodes.List \
                 Nodes.Show Storage.ListImages Storage.ListNetworks Storage.ListPools Tasks.Follow \
@@ -87,7 +88,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
                  Vms.Reset Vms.RestoreSnapshot Vms.Resume \
                  Vms.Shutdown Vms.Start Vms.Stop";
     assert_eq!(more(&operator, &viewer).join(" "), works);
-    let administers = "Ha.Arm Ha.Disarm Membership.CreateToken Membership.RemoveNode \
+    let administers = "Ha.Arm Ha.Disarm HaOperations.Rehearse \
+                       Membership.CreateToken Membership.RemoveNode \
                        Membership.RenewCertificates Membership.RevokeCertificates \
                        Membership.RotateCa Membership.TransferLeader Membership.Verify \
                        Nodes.Check \

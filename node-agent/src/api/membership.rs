@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::tls::{PeerIdentity, client_serial, peer};
-use cluster::{Consistency, InitError, JoinError, RestoreError, StoreError};
+use cluster::{Consistency, InitError, JoinError, RestoreError};
 use futures::StreamExt as _;
+use proto::NodeId;
 use proto::backup::BackupError;
 use proto::v1::membership_client::MembershipClient;
 use proto::v1::membership_server::Membership;
@@ -14,13 +15,11 @@ use proto::v1::{
     BackupChunk, BackupRequest, CaStatus, CaStatusRequest, ClusterStatus, ClusterStatusRequest,
     CreateTokenRequest, CreateTokenResponse, InitRequest, InitResponse, IssueClientRequest,
     IssueClientResponse, JoinRequest, JoinResponse, ListCertificatesRequest,
-    ListCertificatesResponse, NodeFailure, RemoveNodeRequest, RemoveNodeResponse,
-    RenewCertificatesRequest, RenewCertificatesResponse, RenewedCertificate, RestoreRequest,
-    RestoreResponse, RevokeCertificatesRequest, RevokeCertificatesResponse, RotateCaRequest,
-    TransferLeaderRequest, TransferLeaderResponse, Verification, VerifyRequest, WhoAmIRequest,
-    WhoAmIResponse,
+    ListCertificatesResponse, RemoveNodeRequest, RemoveNodeResponse, RenewCertificatesRequest,
+    RenewCertificatesResponse, RenewedCertificate, RestoreRequest, RestoreResponse,
+    RevokeCertificatesRequest, RevokeCertificatesResponse, RotateCaRequest, TransferLeaderRequest,
+    TransferLeaderResponse, Verification, VerifyRequest, WhoAmIRequest, WhoAmIResponse,
 };
-use proto::{Name, NodeId};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -28,8 +27,8 @@ use super::node::unknown;
 use super::{Answers, Api};
 use crate::access::Caller;
 use crate::access::may_issue;
-use crate::ha::observe;
-use crate::ha::tolerance::{outlook, voices};
+use crate::failure::Failure;
+use crate::ha::status::cluster_status;
 use crate::node::Node;
 use crate::store::store_status;
 
@@ -44,8 +43,6 @@ pub trait Former: Send + Sync + std::fmt::Debug {
     async fn restore(&self, chunks: Streaming<RestoreRequest>) -> Result<RestoreResponse, Status>;
 }
 
-/// A node that was removed hears so from whom it asks for a quorum, and knows it so much later.
-const REMOVAL_LIMIT: Duration = Duration::from_millis(500);
 /// How long another node may take to get its new certificate.
 const RENEWAL_LIMIT: Duration = Duration::from_secs(15);
 
@@ -100,32 +97,6 @@ impl MembershipService {
             )),
         }
     }
-}
-
-/// What the failure of each node would mean.
-async fn if_fails(
-    node: &Node,
-    caller: &Caller,
-    status: &ClusterStatus,
-) -> Result<Vec<NodeFailure>, Status> {
-    let snapshot = observe(node).await?;
-    let observations = crate::ha::observations(node, caller, &snapshot).await?;
-    let texts = |names: &[Name]| names.iter().map(ToString::to_string).collect();
-    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    let outlook = outlook(&voices(status), &snapshot.state, &observations, &snapshot.policy);
-    Ok(outlook
-        .into_iter()
-        .map(|outlook| NodeFailure {
-            quorum: outlook.quorum(),
-            voters_left: count(outlook.voters_left),
-            voters: count(outlook.voters),
-            restart: texts(&outlook.restart),
-            unplaceable: texts(&outlook.unplaceable),
-            wait: texts(&outlook.wait),
-            summary: outlook.summary(),
-            node: outlook.node,
-        })
-        .collect())
 }
 
 /// A channel to another member, the leader where it is one; `None` where this node is alone.
@@ -199,18 +170,7 @@ impl Membership for MembershipService {
         let Ok(node) = self.api.node() else {
             return Ok(Response::new(ClusterStatus::default()));
         };
-        let mut status = node.cluster().status().await;
-        if status.quorum {
-            match if_fails(&node, &caller, &status).await {
-                Ok(outlook) => status.if_fails = outlook,
-                Err(error) => tracing::debug!("what a failure would mean: {}", error.message()),
-            }
-        } else if let Ok(removed @ StoreError::Removed) =
-            tokio::time::timeout(REMOVAL_LIMIT, node.cluster().failed()).await
-        {
-            return Err(store_status(&removed));
-        }
-        Ok(Response::new(status))
+        Ok(Response::new(cluster_status(&node, &caller).await?))
     }
 
     async fn remove_node(
@@ -308,9 +268,9 @@ impl Membership for MembershipService {
         may_issue(&caller, &message.name)?;
         if serial.is_some() {
             let counted = node.cluster().take_turn(&caller.user);
-            counted.map_err(|error| store_status(&error))?;
+            counted.map_err(Failure::from)?;
             // It is good for long: nobody gets it by a role that this node has not heard the end of.
-            node.access.catch_up(&node.store).await.map_err(|error| store_status(&error))?;
+            node.access.catch_up(&node.store).await.map_err(Failure::from)?;
             let now = node.access.of(&caller.user).role();
             may_issue(&caller.with_role(now)?, &message.name)?;
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use proto::ha::NodeState;
 use proto::v1;
 use proto::v1::ha_client::HaClient;
 
@@ -69,7 +70,9 @@ async fn status(session: &Session) -> Result<v1::HaStatus, Failure> {
 
 /// The nodes that are waited for: those that are not up say nothing.
 fn left(status: &v1::HaStatus, done: fn(&v1::HaNode) -> bool) -> Vec<&str> {
-    let up = |node: &&v1::HaNode| matches!(node.state.as_str(), "online" | "maintenance");
+    let up = |node: &&v1::HaNode| {
+        matches!(node.node_state(), NodeState::Online | NodeState::Maintenance)
+    };
     let silent_ms = u64::from(status.lease_ms) * 3 / 10;
     let heard = |node: &&v1::HaNode| node.lease_age_ms.is_some_and(|ms| ms < silent_ms);
     let missing = status.nodes.iter().filter(up).filter(heard).filter(|node| !done(node));

@@ -11,6 +11,7 @@ use ha_simulator::scenario::{
 };
 use proto::document::{Document, parse};
 use proto::documents::{ClusterDocument, NodeDocument, RulesDocument, StorageDocument};
+use proto::ha::NodeState;
 use proto::record::{NodeRecord, Phase, Placement, Requested};
 use proto::v1::ha_client::HaClient;
 use proto::{ByteSize, CpuModel, Name, NodeId, VmSpec, keys, parse_image, v1};
@@ -93,7 +94,7 @@ impl Cluster {
         let mut left_out = Vec::new();
         let state = |name: &Name| {
             let node = status.nodes.iter().find(|node| node.name == name.as_str());
-            node.map_or("gone", |node| node.state.as_str())
+            node.map_or(NodeState::Gone, v1::HaNode::node_state)
         };
         let nodes: BTreeMap<Name, NodeSpec> = self
             .nodes
@@ -150,9 +151,10 @@ impl Cluster {
         Present { scenario, revision, disarmed: status.disarmed.clone(), left_out, bandwidth }
     }
 
-    fn node(&self, record: &NodeRecord, state: &str) -> NodeSpec {
+    fn node(&self, record: &NodeRecord, state: NodeState) -> NodeSpec {
         // One that went down as planned is in maintenance.
-        let is_off = matches!(state, "fenced" | "fencing" | "gone") || record.absence.is_some();
+        let is_off = matches!(state, NodeState::Fenced | NodeState::Fencing | NodeState::Gone)
+            || record.absence.is_some();
         let power = if is_off { Switch::Off } else { Switch::On };
         let said = self.said.get(&record.name);
         let reserved = said.and_then(|said| said.reserved_memory).map_or(0, |size| size.0);
@@ -218,7 +220,7 @@ impl Cluster {
         let mut images = boot.into_iter().flatten().chain(disks).chain(&spec.cdroms);
         images.all(|image| {
             let pool = parse_image(image).ok().and_then(|(pool, _)| self.storage.pools.get(&pool));
-            pool.is_some_and(|pool| pool.kind.is_shared())
+            pool.is_some_and(|pool| pool.kind.capabilities().shared)
         })
     }
 

@@ -52,3 +52,23 @@ impl v1::ha_server::Ha for Agent {
         Ok(Response::new(v1::ManageResponse { requested: "started".to_owned() }))
     }
 }
+
+#[tonic::async_trait]
+impl v1::ha_operations_server::HaOperations for Agent {
+    async fn list_events(
+        &self,
+        request: Request<v1::ListHaEventsRequest>,
+    ) -> Answer<v1::ListHaEventsResponse> {
+        if !self.0.has_ha_operations.load(Ordering::SeqCst) {
+            return Err(Status::unimplemented("the agent has no such call"));
+        }
+        let v1::ListHaEventsRequest { subject, limit } = request.into_inner();
+        let (subject, event) = (subject.unwrap_or_default(), format!("one of at most {limit}"));
+        let events = vec![v1::HaEvent { subject, event, ..v1::HaEvent::default() }];
+        Ok(Response::new(v1::ListHaEventsResponse { events, compacted_revision: 7 }))
+    }
+    /// Any time limit is too short.
+    async fn rehearse(&self, request: Request<v1::RehearseRequest>) -> Answer<v1::TaskRef> {
+        super::reference(if request.get_ref().limit_ms.is_none() { "1-20" } else { "1-21" })
+    }
+}

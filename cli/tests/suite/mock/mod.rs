@@ -49,6 +49,8 @@ pub(crate) struct Seen {
     pub(crate) ca: std::sync::Mutex<v1::CaStatus>,
     /// HA leaves its VM alone.
     ignored: AtomicBool,
+    /// The agent serves `HaOperations`, which the first release does not.
+    pub(crate) has_ha_operations: AtomicBool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -261,6 +263,16 @@ impl v1::tasks_server::Tasks for Agent {
                     .to_string();
                 let ended = Update::Ended(v1::Task { result, ..task(&id, "done") });
                 stream(vec![update(ended)])
+            }
+            // Failover tests: one that passes, and one whose time limit passes.
+            "1-20" | "1-21" => {
+                let back_ms = (id == "1-20").then_some(61_500);
+                let vms = [serde_json::json!({"vm": "web", "node": "node2", "started_ms": 12_300})];
+                let result = serde_json::json!({
+                    "node": "node1", "dead_ms": 10_000, "back_ms": back_ms, "vms": vms, "missing": [],
+                });
+                let task = v1::Task { result: result.to_string(), ..task(&id, "done") };
+                stream(vec![log("node1 is reset"), update(Update::Ended(task))])
             }
             // Breaks once; then tells everything again from the start.
             "1-3" if before == 0 => stream(vec![log("first"), Err(Status::unavailable("gone"))]),
@@ -579,6 +591,7 @@ impl Mock {
             .add_service(v1::membership_server::MembershipServer::new(agent.clone()))
             .add_service(v1::config_server::ConfigServer::new(agent.clone()))
             .add_service(v1::ha_server::HaServer::new(agent.clone()))
+            .add_service(v1::ha_operations_server::HaOperationsServer::new(agent.clone()))
             .add_service(v1::tasks_server::TasksServer::new(agent.clone()))
             .add_service(v1::storage_server::StorageServer::new(agent.clone()));
         runtime.spawn(server.serve_with_incoming(UnixListenerStream::new(listener)));

@@ -1,0 +1,162 @@
+//! The state of HA and of the cluster, as the API reports it and as a failover test reads it.
+
+use std::time::Duration;
+
+use cluster::StoreError;
+use ha_manager::{Explainer, FencingCheck, NodeState, NodeView, Outages, VmView};
+use proto::Name;
+use proto::v1::{ClusterStatus, HaNode, HaResource, HaStatus, NodeFailure};
+use tonic::Code;
+
+use super::tolerance::{self, outlook, voices};
+use super::troubles::hot_sensor;
+use super::{ask_warm_leader, leader_observations, observe};
+use crate::access::Caller;
+use crate::failure::Failure;
+use crate::node::Node;
+use crate::peers::status_of;
+
+/// A node that was removed hears so from whom it asks for a quorum, and knows it so much later.
+const REMOVAL_LIMIT: Duration = Duration::from_millis(500);
+
+/// The leader's view. Without a leader, a status without quorum that says why.
+pub(crate) async fn ha_status(node: &Node, caller: &Caller) -> Result<HaStatus, Failure> {
+    let lease_ms = u32::try_from(node.config.timing.lease_ms).unwrap_or(u32::MAX);
+    match ask_warm_leader(node, |channel| status_of(channel, caller)).await {
+        Ok(None) => as_leader(node, lease_ms).await,
+        Ok(Some(answer)) => Ok(answer.into_inner()),
+        Err(none) if none.code() == Code::Unavailable => Ok(HaStatus {
+            quorum: false,
+            lease_ms,
+            report: vec![none.message().to_owned()],
+            ..HaStatus::default()
+        }),
+        Err(refused) => Err(refused.into()),
+    }
+}
+
+/// The members and the quorum, with what the failure of each node would mean.
+pub(crate) async fn cluster_status(node: &Node, caller: &Caller) -> Result<ClusterStatus, Failure> {
+    let mut status = node.cluster().status().await;
+    if status.quorum {
+        match if_fails(node, caller, &status).await {
+            Ok(outlook) => status.if_fails = outlook,
+            Err(failure) => tracing::debug!("what a failure would mean: {failure}"),
+        }
+    } else if let Ok(removed @ StoreError::Removed) =
+        tokio::time::timeout(REMOVAL_LIMIT, node.cluster().failed()).await
+    {
+        return Err(removed.into());
+    }
+    Ok(status)
+}
+
+/// What the failure of each node would mean.
+async fn if_fails(
+    node: &Node,
+    caller: &Caller,
+    status: &ClusterStatus,
+) -> Result<Vec<NodeFailure>, Failure> {
+    let snapshot = observe(node).await?;
+    let observations = leader_observations(node, caller, &snapshot).await?;
+    let texts = |names: &[Name]| names.iter().map(ToString::to_string).collect();
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let outlook = outlook(&voices(status), &snapshot.state, &observations, &snapshot.policy);
+    Ok(outlook
+        .into_iter()
+        .map(|outlook| NodeFailure {
+            quorum: outlook.quorum(),
+            voters_left: count(outlook.voters_left),
+            voters: count(outlook.voters),
+            restart: texts(&outlook.restart),
+            unplaceable: texts(&outlook.unplaceable),
+            wait: texts(&outlook.wait),
+            summary: outlook.summary(),
+            node: outlook.node,
+        })
+        .collect())
+}
+
+pub(crate) fn resource(node: &Node, name: &Name, vm: &VmView, reason: String) -> HaResource {
+    let placement = &vm.placement;
+    let ignored = placement.ignored.clone().unwrap_or_default();
+    HaResource {
+        vm: name.to_string(),
+        state: placement.phase.word().to_owned(),
+        requested: placement.requested.word().to_owned(),
+        node: node.name_of(placement.owner),
+        generation: placement.generation.0,
+        reason,
+        ignored_by: ignored.by,
+        ignored_unix_ms: ignored.since_unix_ms,
+    }
+}
+
+/// How a node is kept from running HA VMs that it should not run any more.
+fn protection(view: &NodeView, check: Option<&FencingCheck>) -> String {
+    let mut layers = vec![if view.unarmed { "lease (lifted)" } else { "lease" }.to_owned()];
+    if !view.record.watchdog.is_empty() {
+        layers.push(format!("watchdog ({})", view.record.watchdog));
+    }
+    if view.power_fencing {
+        layers.push(format!(
+            "power fencing{}",
+            match check {
+                Some(FencingCheck::Works) => "",
+                Some(FencingCheck::InPart(_)) => " (fails in part)",
+                Some(FencingCheck::Fails(_)) => " (fails)",
+                None => " (not checked yet)",
+            }
+        ));
+    }
+    layers.join(", ")
+}
+
+fn strings(outages: Option<&Outages>) -> Vec<String> {
+    outages.into_iter().flat_map(|lost| lost.keys()).map(ToString::to_string).collect()
+}
+
+async fn as_leader(node: &Node, lease_ms: u32) -> Result<HaStatus, Failure> {
+    let snapshot = observe(node).await?;
+    let members = voices(&node.cluster().status().await);
+    let observations = node.leader.observations(&snapshot);
+    let plan = node.leader.last_plan();
+    let explainer = Explainer::new(&snapshot.state, &observations, &snapshot.policy, &plan);
+    let nodes = snapshot.state.nodes.iter().map(|(id, view)| {
+        let state: NodeState = snapshot.state.node_state(&observations, *id);
+        HaNode {
+            name: view.record.name.to_string(),
+            node_id: Some(id.0),
+            state: state.word().to_owned(),
+            lease_age_ms: node.leader.look(*id).age_ms,
+            protection: protection(view, observations.fencing.get(id)),
+            lifted: match snapshot.unarmed.get(id) {
+                Some((_, said)) => said.done,
+                // It runs no VMs, and says nothing.
+                None => view.record.witness && snapshot.disarmed.is_some(),
+            },
+            unarmed: view.unarmed,
+            pools_lost: strings(observations.pools_lost.get(id)),
+            uplinks_down: strings(observations.uplinks_down.get(id)),
+            hot: observations.hot.get(id).map(hot_sensor),
+        }
+    });
+    let managed = snapshot.state.vms.iter().filter(|(_, vm)| vm.placement.ha);
+    let resources = managed.map(|(name, vm)| {
+        let why = explainer.report(name).map(|report| report.why).unwrap_or_default();
+        resource(node, name, vm, why)
+    });
+    let degraded = tolerance::no_reserve(&members).into_iter().chain(explainer.degraded());
+    Ok(HaStatus {
+        quorum: true,
+        leader: node.name().to_string(),
+        lease_ms,
+        nodes: nodes.collect(),
+        resources: resources.collect(),
+        report: plan.report.iter().map(|(name, report)| format!("{name}: {report}")).collect(),
+        degraded: degraded.collect(),
+        disarmed: snapshot.disarmed.as_ref().map_or("", |record| record.mode.word()).to_owned(),
+        disarmed_by: snapshot.disarmed.as_ref().map(|record| record.by.clone()).unwrap_or_default(),
+        disarmed_unix_ms: snapshot.disarmed.as_ref().map_or(0, |record| record.since_unix_ms),
+    })
+}

@@ -1,0 +1,8 @@
+//! Pure readings of the HA API that the agent and `clusterctl` share. The agent runs `ha events` and
+//! `ha rehearse`; `clusterctl` needs the same logic for an agent that predates those RPCs.
+
+pub mod events;
+pub mod rehearsal;
+mod states;
+
+pub use states::{NodeState, TaskState};
