@@ -7,6 +7,7 @@
 //! | `documents/` | [`documents`] | the TOML documents that users write, and their parser |
 //! | `schema/` | [`schema`] | the macro that declares a document's fields, checks and help |
 //! | `record/` | [`record`] | the JSON records that the system writes, by topic |
+//! | `ha/` | [`ha`] | HA states, events and rehearsal checks that the agent and the CLI share |
 //! | `keys.rs` | [`keys`] | the store keys of documents and records |
 //! | `formats/` | [`backup`] | the file format of configuration backups |
 //! | `mounts.rs` | crate root | a parser for the kernel's mount table |
@@ -15,6 +16,7 @@
 
 pub mod documents;
 mod formats;
+pub mod ha;
 pub mod keys;
 mod mounts;
 pub mod record;

@@ -12,7 +12,7 @@ use super::start::start;
 use super::view::show;
 use super::{ImageUse, Vms, image_uses};
 use crate::access::Caller;
-use crate::documents::{self, Refusal, Wanted};
+use crate::documents::{self, Rejection, Wanted};
 use crate::failure::Failure;
 use crate::ha::{Snapshot, movable};
 use crate::node::Node;
@@ -51,13 +51,13 @@ pub(super) async fn create(
     };
     let (node_name, dry_run) = (request.node.clone(), request.dry_run);
     let wanted = Wanted { node: node_name, id, dry_run, make_folders: false };
-    let done = match documents::commit(node, caller, &[change], &wanted).await? {
+    let done = match documents::apply(node, caller, &[change], &wanted).await? {
         Ok(done) => done,
         Err(refusals) => {
-            let taken = |refusal: &&Refusal| refusal.present.is_some();
+            let taken = |refusal: &&Rejection| refusal.present.is_some();
             return Err(match (refusals.iter().find(taken), refusals.first()) {
                 (Some(_), _) | (None, None) => name_taken(&spec.name),
-                (None, Some(refusal)) => refused(refusal),
+                (None, Some(refusal)) => refusal.failure(),
             });
         }
     };
@@ -93,15 +93,6 @@ fn name_taken(name: &Name) -> Failure {
     Failure::new(Reason::VmExists, format!("VM `{name}` already exists")).with_remedy(format!(
         "choose another name, or delete it with `clusterctl vm delete {name}`"
     ))
-}
-
-/// The failure for a refused change of a VM's document. A refusal has only a gRPC code.
-pub(super) fn refused(refusal: &Refusal) -> Failure {
-    let reason = match Reason::general(refusal.code) {
-        Reason::InvalidArgument => Reason::InvalidDocument,
-        general => general,
-    };
-    Failure::new(reason, &refusal.fault)
 }
 
 /// The node that will own the VM: the wanted one if it can, else the one that `ha-manager` picks.

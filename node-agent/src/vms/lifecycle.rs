@@ -8,10 +8,9 @@ use ha_manager::transition;
 use proto::record::{Phase, Placement, Requested};
 use proto::{Name, Reason, keys};
 
-use super::create::refused;
 use super::{Vms, not_stopped, update_placement};
 use crate::access::Caller;
-use crate::documents::{self, Wanted};
+use crate::documents::{self, Rejection, Wanted};
 use crate::failure::Failure;
 use crate::node::Node;
 use crate::store::Store;
@@ -315,8 +314,10 @@ fn deletable(vm: &Name, placement: &Placement) -> Result<(), Failure> {
 
 async fn remove(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<(), Failure> {
     let change = [FileChange::remove(keys::vm_document(vm))];
-    match documents::commit(node, caller, &change, &Wanted::default()).await? {
+    match documents::apply(node, caller, &change, &Wanted::default()).await? {
         Ok(_) => Ok(()),
-        Err(refusals) => Err(refusals.first().map_or_else(|| Failure::vm_not_found(vm), refused)),
+        Err(refusals) => {
+            Err(refusals.first().map_or_else(|| Failure::vm_not_found(vm), Rejection::failure))
+        }
     }
 }

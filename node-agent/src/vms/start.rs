@@ -14,7 +14,7 @@ use super::snapshots::restore_in_progress;
 use super::update_placement;
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::ha::{hear_out, observe};
+use crate::ha::{await_heartbeats, observe};
 use crate::host::telemetry::LastFailure;
 use crate::node::Node;
 use crate::store::events::stamped;
@@ -26,7 +26,7 @@ use crate::task::{TaskContext, TaskResult};
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
 pub(crate) async fn start(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<String, Failure> {
-    hear_out(node).await?;
+    await_heartbeats(node).await?;
     let snapshot = observe(node).await?;
     let observations = node.leader.observations(&snapshot);
     let view = snapshot.state.vms.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?;

@@ -21,14 +21,13 @@ fn document(name: &str, disks: &[&str]) -> String {
 
 /// Node n1 with the stopped VM `web`, which has two disks. Node n2 joins afterwards, so it neither
 /// leads nor owns the VM.
-async fn cluster(dir: &Path) -> (Rig, Rig) {
+async fn cluster(dir: &Path, other_dir: &Path) -> (Rig, Rig) {
     let owner = first(dir).await;
     for disk in ["web.raw", "web-data.raw"] {
         std::fs::write(dir.join("shared").join(disk), vec![7_u8; DISK_BYTES]).unwrap();
     }
     owner.create(&document("web", &["web.raw", "web-data.raw"])).await.unwrap();
-    std::fs::create_dir(dir.join("n2")).unwrap();
-    let other = Rig::with(config(&dir.join("n2"), 920_000)).await;
+    let other = Rig::with(config(other_dir, 960_000)).await;
     other.join(&owner, "n2").await;
     owner.online(2).await;
     (owner, other)
@@ -49,8 +48,8 @@ async fn reasons_survive_forwarding() {
     if !kvm_is_here() {
         return;
     }
-    let dir = tempfile::tempdir().unwrap();
-    let (owner, other) = cluster(dir.path()).await;
+    let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (owner, other) = cluster(dir.path(), other_dir.path()).await;
     for rig in [&owner, &other] {
         let mut vms = rig.vm_client();
         assert_eq!(reason(vms.start(request("nope")).await), Reason::VmNotFound);
@@ -69,9 +68,9 @@ async fn a_clone_task_creates_the_vm_or_deletes_its_copies() {
     if !kvm_is_here() {
         return;
     }
-    let dir = tempfile::tempdir().unwrap();
+    let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let image = |name: &str| dir.path().join("shared").join(name);
-    let (leader, other) = cluster(dir.path()).await;
+    let (leader, other) = cluster(dir.path(), other_dir.path()).await;
 
     let task = clone_vm(&other, "web", "shop").await;
     assert_eq!((task.state.as_str(), task.reason.as_str()), ("done", ""), "{task:?}");
@@ -94,7 +93,7 @@ async fn a_clone_task_creates_the_vm_or_deletes_its_copies() {
     // Another VM claims an image of the clone, so its creation is refused after the copy.
     leader.create(&document("claimant", &["twin.raw"])).await.unwrap();
     let task = clone_vm(&other, "web", "twin").await;
-    assert!(task.state == "failed" && task.error.contains("claimant"), "{task:?}");
+    assert_eq!(task.reason, Reason::InUse.as_str(), "{task:?}");
     assert!(!image("twin-data.raw").exists(), "an orphan image is left");
     assert!(image("twin.raw").exists(), "an image that a VM uses was deleted");
 

@@ -21,7 +21,7 @@ use proto::{CpuModel, Name, NodeId, Reason, VmSpec, keys};
 use self::local_disks::LocalDisks;
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::ha::{HA_USER, Snapshot, observe};
+use crate::ha::{HA_USER, Snapshot, leader_observations, observe};
 use crate::migration::{
     CommitOutcome, MigrationError, Moved, Rest, SourceOptions, ask_target, run_source,
 };
@@ -103,7 +103,7 @@ async fn find_target(
     vm: &Name,
     request: &MigrateVmRequest,
 ) -> Result<NodeId, Failure> {
-    let observations = crate::ha::observations(node, caller, &observe(node).await?).await?;
+    let observations = leader_observations(node, caller, &observe(node).await?).await?;
     // Only now: a new leader may have taken seconds to hear all nodes, and others have decided meanwhile.
     let snapshot = observe(node).await?;
     let mut view = snapshot.state.vms.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?.clone();
