@@ -3,8 +3,10 @@
 mod backup;
 mod commands;
 mod config;
+mod ha;
 mod mock;
 mod port;
+mod reasons;
 mod released;
 mod terminal;
 mod tls;

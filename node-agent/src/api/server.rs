@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::v1::config_server::ConfigServer;
+use proto::v1::ha_operations_server::HaOperationsServer;
 use proto::v1::ha_server::HaServer;
 use proto::v1::membership_server::MembershipServer;
 use proto::v1::nodes_server::NodesServer;
@@ -48,6 +49,7 @@ fn client_routes(api: &Api, former: Option<Arc<dyn Former>>) -> Routes {
         .add_service(NodesServer::new(api.clone()))
         .add_service(VmsServer::new(api.clone()))
         .add_service(HaServer::new(api.clone()))
+        .add_service(HaOperationsServer::new(api.clone()))
         .add_service(TasksServer::new(api.clone()))
         .add_service(StorageServer::new(api.clone()))
 }

@@ -1,5 +1,7 @@
 //! Bridges and taps, in a network namespace of the test's own.
 
+mod taps;
+
 use std::fs;
 use std::io::{Read, Write};
 use std::path::Path;

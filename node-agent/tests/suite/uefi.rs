@@ -79,7 +79,7 @@ async fn a_vm_keeps_what_its_firmware_sets() {
     rig.done(vms.restore_snapshot(before).await.unwrap().into_inner()).await;
     assert_eq!(starts(dir, "web"), Some(2), "they are not those of the snapshot");
 
-    let copy = CopyVmRequest { vm: "web".into(), name: "twin".into() };
+    let copy = CopyVmRequest { vm: "web".into(), name: "twin".into(), create: false };
     let copied = rig.done(vms.copy(copy).await.unwrap().into_inner()).await;
     let copied: serde_json::Value = serde_json::from_str(&copied.result).unwrap();
     create(&rig, copied["document"].as_str().unwrap()).await;
