@@ -497,7 +497,7 @@ impl Cluster {
         self.node.admit(request)?;
         if self.node.was_removed(id) || !self.members().iter().any(|m| m.node_id == id) {
             return Err(Status::permission_denied(format!(
-                "node {id} is no member of this cluster"
+                "node {id} is not a member of this cluster"
             )));
         }
         Ok(id)

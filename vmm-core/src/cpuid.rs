@@ -61,12 +61,12 @@ pub enum CpuidPolicy {
 #[derive(Debug, thiserror::Error)]
 pub enum CpuidError {
     /// KVM does not say what it supports.
-    #[error("KVM does not say which CPUID features it supports")]
+    #[error("cannot read the supported CPUID features from KVM")]
     Supported(#[source] kvm_ioctls::Error),
     /// Different makers.
     #[error(
-        "the processors are of different makers ({ours} and {theirs}): no CPU model fits both, \
-         a VM cannot move between them while it runs"
+        "the CPUs are from different vendors ({ours} and {theirs}): no CPU model fits both, so a \
+         VM cannot live-migrate between them"
     )]
     Vendor {
         /// The first maker.

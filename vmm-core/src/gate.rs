@@ -21,8 +21,8 @@ const CLOSED: u64 = 0;
 pub enum Refused {
     /// The lease ended without being renewed.
     #[error(
-        "disk write refused: the lease ended at {deadline_ns} ns, it is {now_ns} ns \
-         (CLOCK_BOOTTIME); the virtual machine may be running elsewhere by now"
+        "disk write refused: the lease expired at {deadline_ns} ns, and it is now {now_ns} ns \
+         (CLOCK_BOOTTIME); the VM may be running on another node"
     )]
     DeadlinePassed {
         /// The deadline, nanoseconds of `CLOCK_BOOTTIME`.
@@ -31,7 +31,7 @@ pub enum Refused {
         now_ns: u64,
     },
     /// The gate was closed: this process gave up the virtual machine.
-    #[error("disk write refused: this process gave up the virtual machine's disks for good")]
+    #[error("disk write refused: this process has permanently released the VM's disks")]
     Closed,
 }
 

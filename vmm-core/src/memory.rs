@@ -40,8 +40,9 @@ pub enum MemoryError {
     Firmware(u64),
     /// The firmware's variables do not fit it.
     #[error(
-        "firmware of {firmware_bytes} bytes cannot have its variables in {variables_bytes}: they are of another \
-         build; give the VM the firmware that they were made for, or begin with new ones"
+        "firmware of {firmware_bytes} bytes does not match UEFI variables of {variables_bytes} \
+         bytes: they are from another build; use the firmware that they were created for, or start \
+         with new variables"
     )]
     Variables {
         /// Bytes of the firmware.

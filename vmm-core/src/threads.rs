@@ -94,7 +94,7 @@ pub fn spawn<T: Send + 'static>(
 ) -> io::Result<JoinHandle<T>> {
     let (inherited, own) = (CONFINED.get(), 1 << kind as u8);
     if kind == Kind::Vcpu && inherited & !own != 0 {
-        let why = "the thread that would start it may run no vCPU";
+        let why = "the calling thread is not allowed to start a vCPU thread";
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
     }
     Builder::new().name(name.to_owned()).spawn(move || {

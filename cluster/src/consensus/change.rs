@@ -146,7 +146,7 @@ pub(crate) async fn begin_anew(
     let begin = Instant::now();
     while reachable(&current_metrics(raft), within).contains(&id) {
         if begin.elapsed() > within * 2 {
-            return Forwarded::Refused("this node is up: its agent must be stopped".to_owned());
+            return Forwarded::Refused("this node is running: stop its agent first".to_owned());
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -188,7 +188,9 @@ fn another_anew(metrics: &Metrics, id: u64) -> Option<Forwarded> {
     let (_, other) = nodes.find(|(other, node)| **other != id && node.rebuilding)?;
     let name = &other.name;
     Some(Forwarded::Refused(format!(
-        "node `{name}` is being rebuilt, and only one may be at a time: have its agent run until `clusterctl cluster status` shows that it has caught up, then try again; if it is lost, `clusterctl cluster remove {name}` on another node"
+        "node `{name}` is being rebuilt, and only one node can be rebuilt at a time: run its agent \
+         until `clusterctl cluster status` shows that it has caught up, then try again; if that \
+         node is lost, run `clusterctl cluster remove {name}` on another node"
     )))
 }
 
@@ -253,7 +255,7 @@ pub(crate) async fn finish_joint(raft: &Raft, limit: Duration) {
     if committed && let [_, .., last] = joint.as_slice() {
         tracing::info!(
             voters = ids(last),
-            "ending the change of voters that an earlier leader began"
+            "completing the voter change that an earlier leader started"
         );
         let answer = set_voters(raft, &metrics, last.clone(), limit).await;
         tracing::debug!(?answer, "the change of voters");
@@ -334,7 +336,8 @@ pub(crate) async fn transfer(
     }
     while leads(&metrics) && !settled(&metrics) {
         if until.saturating_duration_since(Instant::now()) < limit / 2 {
-            let why = "the voters are being changed, and that comes to no end; look at `clusterctl cluster status`";
+            let why = "another voter change is in progress and has not finished; see `clusterctl \
+                cluster status`";
             return Forwarded::Refused(why.to_owned());
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -373,13 +376,15 @@ fn heir(metrics: &Metrics, to: Option<u64>, within: Duration) -> Result<u64, Str
     let others: Vec<Seen> = seen(metrics).into_iter().filter(|s| s.id != metrics.id).collect();
     if let Some(to) = to {
         let Some(seen) = others.iter().find(|seen| seen.id == to) else {
-            return Err(format!("node {to} is no member"));
+            return Err(format!("node {to} is not a member"));
         };
         return match (seen.voter, answers(seen) && seen.caught_up) {
             (true, true) => Ok(to),
-            (false, _) => Err(format!("node `{}` has no vote, so it cannot lead", seen.node.name)),
+            (false, _) => {
+                Err(format!("node `{}` has no vote, so it cannot become leader", seen.node.name))
+            }
             (true, false) => Err(format!(
-                "node `{}` does not answer, or its log is behind; look at `clusterctl cluster status`",
+                "node `{}` does not answer, or its log is behind; see `clusterctl cluster status`",
                 seen.node.name
             )),
         };
@@ -390,7 +395,6 @@ fn heir(metrics: &Metrics, to: Option<u64>, within: Duration) -> Result<u64, Str
     let fit = others.iter().filter(|seen| seen.voter && answers(seen) && seen.caught_up);
     let best = fit.min_by_key(|s| (s.node.witness, Reverse(matched(s.id).map(|m| m.index)), s.id));
     best.map(|seen| seen.id).ok_or_else(|| {
-        "no other voter answers and has the whole log; look at `clusterctl cluster status`"
-            .to_owned()
+        "no other voter is reachable and up to date; see `clusterctl cluster status`".to_owned()
     })
 }

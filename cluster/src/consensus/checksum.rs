@@ -168,7 +168,9 @@ impl Slot {
                 }
                 Err(Stop::GivenUp(why)) => Checked::Failed(why.to_owned()),
                 Err(Stop::Read(_)) if reading.is_closing() => Checked::Failed(CLOSING.to_owned()),
-                Err(Stop::Read(error)) => Checked::Failed(format!("it was not read: {error}")),
+                Err(Stop::Read(error)) => {
+                    Checked::Failed(format!("its copy was not read: {error}"))
+                }
             });
         }));
         // An error: the database is closed, there was no view to take.
@@ -178,7 +180,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let unfinished = || Checked::Failed("the work ended in the middle".to_owned());
+        let unfinished = || Checked::Failed("the check was interrupted".to_owned());
         self.of.end(self.index, self.end.take().unwrap_or_else(unfinished));
     }
 }
@@ -429,7 +431,7 @@ mod tests {
                 slot.run(&db, |_, _| panic!("of the test")).await;
                 let ended = checksums.get(index);
                 assert!(
-                    matches!(&ended, Some(Checked::Failed(why)) if why.contains("in the middle")),
+                    matches!(&ended, Some(Checked::Failed(why)) if why.contains("was interrupted")),
                     "{ended:?}"
                 );
             }

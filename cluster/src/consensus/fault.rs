@@ -15,7 +15,7 @@ pub(crate) fn fault(request: &AppendEntriesRequest<TypeConfig>) -> Option<&'stat
     let mut last = request.prev_log_id;
     for entry in &request.entries {
         if last.map_or(Some(0), |last| last.index.checked_add(1)) != Some(entry.log_id.index) {
-            return Some("do not follow each other");
+            return Some("are not consecutive");
         }
         if last >= Some(entry.log_id) {
             return Some("go back to an earlier term");
@@ -25,7 +25,7 @@ pub(crate) fn fault(request: &AppendEntriesRequest<TypeConfig>) -> Option<&'stat
     let term = request.vote.leader_id.term;
     let is_later = |id: Option<LogId>| id.is_some_and(|id| id.committed_leader_id().term > term);
     (is_later(last) || is_later(request.leader_commit))
-        .then_some("name a later term than that of their leader")
+        .then_some("have a later term than their leader")
 }
 
 /// Whether a request shows that its leader lacks the entry that was `applied` here last, in `term` or before.
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn entries_after_a_gap_are_not_taken() {
-        let gap = Some("do not follow each other");
+        let gap = Some("are not consecutive");
         assert_eq!(judged(Some((2, 7)), &[(2, 11), (2, 12)], None), gap);
         assert_eq!(judged(Some((2, 7)), &[(2, 8), (2, 10)], None), gap);
         assert_eq!(judged(None, &[(2, 1)], None), gap);

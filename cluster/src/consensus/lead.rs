@@ -322,6 +322,6 @@ pub(crate) async fn initialize(raft: &Raft, id: u64, node: MemberNode) -> Result
 /// Ends Raft on this node.
 pub(crate) async fn stop(raft: &Raft) {
     if let Err(error) = raft.shutdown().await {
-        tracing::error!(%error, "Raft ended badly");
+        tracing::error!(%error, "Raft stopped with an error");
     }
 }

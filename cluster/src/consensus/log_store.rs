@@ -94,7 +94,10 @@ pub(super) fn entry(key: &[u8], value: &[u8]) -> io::Result<Entry> {
         io::Error::new(
             io::ErrorKind::InvalidData,
             format!(
-                "log entry {index} cannot be read by this agent, version {version} ({error}): another version wrote it, or it is damaged; all nodes of a cluster run the same version: install the one that the others run, and if the error stays, stop this agent and run `node-agent rebuild --force`: the other members have another copy"
+                "log entry {index} cannot be read by this agent, version {version} ({error}): \
+                 another version wrote it, or it is damaged; install the version that the other \
+                 nodes run; if the error persists, stop this agent and run `node-agent rebuild \
+                 --force` to copy the data from the other members"
             ),
         )
     })
@@ -104,7 +107,8 @@ fn gap(index: u64) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
         format!(
-            "the log has a gap before entry {index}: it is damaged; stop this agent and run `node-agent rebuild --force`: the other members have another copy"
+            "the log has a gap before entry {index}: it is damaged; stop this agent and run \
+             `node-agent rebuild --force` to copy the data from the other members"
         ),
     )
 }
@@ -234,7 +238,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let db = self.db.clone();
         self.db.host().blocking(Box::new(move || {
             if let Err(error) = db.flush_log() {
-                tracing::warn!(%error, "the log's end was not written out; it stays in the write-ahead log");
+                tracing::warn!(%error, "cannot flush the end of the Raft log; it remains in the \
+                    write-ahead log");
             }
         }));
         Ok(())
@@ -319,7 +324,7 @@ mod tests {
         for failed in [read, begun] {
             let text = failed.err().ok_or("it was read")?.to_string();
             assert!(text.contains("log entry 7 cannot be read"), "{text}");
-            assert!(text.contains("run the same version"), "{text}");
+            assert!(text.contains("install the version that the other nodes run"), "{text}");
         }
         db.close();
         Ok(())

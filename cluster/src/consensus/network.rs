@@ -162,7 +162,7 @@ pub(crate) async fn ask(
             .unwrap_or_else(|status| Forwarded::Unknown(status.message().to_owned())),
         Err(status) => {
             note_removal(removed, &status);
-            let why = format!("the leader cannot be asked: {}", in_full(&status));
+            let why = format!("cannot reach the leader: {}", in_full(&status));
             if nothing_was_sent(&status) {
                 Forwarded::Unavailable(why)
             } else {
@@ -562,7 +562,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
             StreamingError::Network(NetworkError::from_string(error.to_string()))
         };
         let SnapshotData::Own(db) = snapshot.snapshot else {
-            return Err(network(&"only what this member holds itself is sent"));
+            return Err(network(&"only this member's own snapshot can be sent"));
         };
         let mut client = self.client().map_err(StreamingError::from)?;
         let answer = client.install_snapshot(chunks(self.host.clone(), vote, db));
@@ -589,7 +589,11 @@ fn as_of_a_stream(
         AppendEntriesResponse::PartialSuccess(matching) => Ok(matching),
         AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
         AppendEntriesResponse::Conflict => {
-            let conflict = prev.ok_or_else(|| unreachable("a conflict with nothing"))?;
+            let conflict = prev.ok_or_else(|| {
+                unreachable(
+                    "the peer reported a conflict for a request without a previous log entry",
+                )
+            })?;
             Err(StreamAppendError::Conflict(conflict))
         }
     })

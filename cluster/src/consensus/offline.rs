@@ -58,7 +58,7 @@ fn apply_until<'a, 'v>(
         && let Some(row) = log.get(Cf::Log, &applied.index.to_be_bytes())?
         && entry(&applied.index.to_be_bytes(), &row)?.log_id != applied
     {
-        let detail = "the log has another entry than the one that was applied";
+        let detail = "the log entry differs from the one that was applied";
         return Err(io::Error::new(io::ErrorKind::InvalidData, detail));
     }
     // Raft's first entry has index 0.

@@ -202,7 +202,7 @@ pub(super) fn load(
     let file = BufReader::with_capacity(1 << 20, File::open(&snapshot.path)?);
     let mut reader = Summed { inner: file, sum: crc32fast::Hasher::new() };
     if reader.read::<8>()? != *MAGIC {
-        return Err(damaged("it does not begin as one"));
+        return Err(damaged("the magic number is wrong"));
     }
     let size = reader.read::<4>()?;
     let meta = decode(&reader.read_part(size)?)?;

@@ -140,7 +140,7 @@ impl StateMachine {
             let db = self.db.clone();
             self.db.host().blocking(Box::new(move || {
                 if let Err(error) = db.flush() {
-                    tracing::error!(%error, "the state was not written out");
+                    tracing::error!(%error, "cannot flush the state database");
                 }
             }));
         }

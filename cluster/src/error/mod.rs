@@ -20,7 +20,7 @@ pub enum StoreError {
     },
     /// The transaction may or may not have been written. Ask again with the same client and
     /// sequence to learn which.
-    #[error("the outcome is unknown: {why}; look whether it was done before you repeat it")]
+    #[error("the outcome is unknown: {why}; check whether the change was made before you retry")]
     UnknownOutcome {
         /// What was tried last.
         why: String,
@@ -28,7 +28,8 @@ pub enum StoreError {
     /// The transaction was repeated so late that its answer is forgotten; whether it was applied
     /// can be told only by reading.
     #[error(
-        "transaction {sequence} of client `{client}` is older than the answers that are kept; read the keys to learn whether it was applied"
+        "the result of transaction {sequence} of client `{client}` is no longer stored; read the \
+         keys to check whether it was applied"
     )]
     Forgotten {
         /// Who asked.
@@ -44,7 +45,10 @@ pub enum StoreError {
     TooLarge(String),
     /// The data is as large as it may be.
     #[error(
-        "no space: {what} would be over their limit of {limit_bytes} bytes and {limit_keys} keys ({used_bytes} and {used_keys} are used), nothing was written; delete what is not needed (deletes are always taken), or raise the limit: see `clusterctl config explain cluster.limits`"
+        "no space: {what} would exceed their limit of {limit_bytes} bytes and {limit_keys} keys \
+         ({used_bytes} bytes and {used_keys} keys are used); nothing was written; delete what you \
+         do not need (deletes are always accepted), or raise the limit: see `clusterctl config \
+         explain cluster.limits`"
     )]
     NoSpace {
         /// `the files` or `the system's records`.
@@ -60,7 +64,8 @@ pub enum StoreError {
     },
     /// A client asks too often.
     #[error(
-        "`{client}` asks more often than {per_s} times a second; nothing was done: wait a moment, then ask again, or raise `client_requests_per_s` under [limits] of the agent's configuration"
+        "`{client}` exceeded the limit of {per_s} requests a second; nothing was done: wait and \
+         try again, or raise `client_requests_per_s` under [limits] in node-agent.toml"
     )]
     TooOften {
         /// Who.
@@ -70,18 +75,17 @@ pub enum StoreError {
     },
     /// Nothing was written: what the request was let through by has changed since, see
     /// [`Txn::resting_on`](crate::Txn::resting_on).
-    #[error(
-        "who may do what was changed meanwhile, and nothing was written; repeat the request to have it judged anew"
-    )]
+    #[error("permissions changed during the request; nothing was written; try again")]
     Overtaken,
     /// This node does as much of it as it can.
     #[error("this node is busy: {0}")]
     Busy(String),
     /// A key under `priv/`.
-    #[error("`{0}` is private to the cluster's agents and can be neither read nor written here")]
+    #[error("`{0}` is private to the cluster's agents: clients cannot read or write it")]
     Private(String),
     /// The disk under the data folder is (nearly) full.
-    #[error("the disk under {} is full ({free_bytes} bytes free): nothing was written; free some space, the node goes on by itself", path.display())]
+    #[error("the disk under {} is full ({free_bytes} bytes free): nothing was written; free some \
+        space, and the node resumes automatically", path.display())]
     DiskFull {
         /// The data folder.
         path: PathBuf,
@@ -91,7 +95,8 @@ pub enum StoreError {
     /// The machine lost power, and this node has not caught up with a quorum since: it could
     /// answer with less than it once answered.
     #[error(
-        "this node restarted after a power loss, or is being rebuilt, and has not caught up with a quorum yet; ask another node, or again when a majority is up"
+        "this node restarted after a power loss, or is being rebuilt, and has not caught up with a \
+         quorum yet; use another node, or retry when a majority is up"
     )]
     Recovering,
     /// The local database failed; the node takes no part any more.
@@ -104,7 +109,8 @@ pub enum StoreError {
     },
     /// This node was removed from the cluster.
     #[error(
-        "this node was removed from the cluster; to use it again, empty its data folder and join anew"
+        "this node was removed from the cluster; to use it again, empty its data directory and \
+         join again"
     )]
     Removed,
     /// The cluster object was shut down.
@@ -115,7 +121,8 @@ pub enum StoreError {
 /// The first revision that was asked for is no longer kept.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
-    "revision {asked} is compacted: the history begins at {oldest}; read the present state, and watch from its revision + 1"
+    "revision {asked} is compacted: the history begins at {oldest}; read the current state, and \
+     watch from its revision + 1"
 )]
 pub struct Compacted {
     /// First revision wanted.
@@ -151,7 +158,8 @@ pub enum WatchError {
     Compacted(#[from] Compacted),
     /// This node has as many clients' watches as it takes.
     #[error(
-        "this node has {limit} watches of clients, as many as it takes; end some, ask another node, or raise `client_watches` under [limits] of its agent's configuration"
+        "this node has reached its limit of {limit} client watches; close some, use another node, \
+         or raise `client_watches` under [limits] in its node-agent.toml"
     )]
     TooMany {
         /// How many it takes.
@@ -180,7 +188,7 @@ pub enum NotLeader {
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process holds the folder.
-    #[error("{} is in use by another node-agent{}; each agent needs a data folder of its own", path.display(), holder.map(|pid| format!(" (process {pid})")).unwrap_or_default())]
+    #[error("{} is in use by another node-agent{}; each agent needs its own data directory", path.display(), holder.map(|pid| format!(" (process {pid})")).unwrap_or_default())]
     InUse {
         /// The data folder.
         path: PathBuf,
@@ -188,7 +196,8 @@ pub enum OpenError {
         holder: Option<u32>,
     },
     /// The database cannot be read.
-    #[error("the database in {} is damaged ({detail}); this node's copy cannot be trusted: stop this agent and run `node-agent rebuild`: the other members have another one", path.display())]
+    #[error("the database in {} is damaged ({detail}); stop this agent and run `node-agent \
+        rebuild` to copy the data from the other members", path.display())]
     Corrupt {
         /// The data folder.
         path: PathBuf,
@@ -205,7 +214,7 @@ pub enum OpenError {
     },
     /// The node was taken out of its cluster.
     #[error(
-        "this node was removed from its cluster; to use it again, empty {} and join anew",
+        "this node was removed from its cluster; to use it again, empty {} and join again",
         path.display()
     )]
     Removed {
@@ -241,13 +250,13 @@ pub enum InitError {
     #[error(transparent)]
     Name(#[from] proto::InvalidName),
     /// Keys or certificates could not be made.
-    #[error("cannot make the cluster's identity: {0}")]
+    #[error("cannot create the cluster's identity: {0}")]
     Identity(String),
     /// The data folder.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The first records could not be written.
-    #[error("cannot write the first records: {0}")]
+    #[error("cannot write the cluster's initial records: {0}")]
     Store(#[from] StoreError),
 }
 
@@ -259,25 +268,29 @@ pub enum JoinError {
     Name(#[from] proto::InvalidName),
     /// Not a token at all.
     #[error(
-        "this is not a join token: {0}; make one with `clusterctl cluster token create` on a member"
+        "this is not a join token: {0}; create one with `clusterctl cluster token create` on a \
+         member"
     )]
     Malformed(String),
     /// A member refused; the message is its own.
     #[error("the cluster refused: {0}")]
     Refused(String),
     /// No member could be reached.
-    #[error("no member of the cluster could be reached: {}; check the addresses, and that port is open", .0.join("; "))]
+    #[error("no member of the cluster could be reached: {}; check the addresses, and that the port \
+        is open", .0.join("; "))]
     Unreachable(Vec<String>),
     /// The server is not of the cluster that made the token.
     #[error(
-        "{address} does not belong to the cluster that made this token, or the cluster's CA was replaced since (it has another fingerprint); nothing was sent to it. Where it is the right cluster, make a new token with `clusterctl cluster token create`"
+        "{address} does not belong to the cluster that issued this token, or the cluster's CA has \
+         been replaced (the fingerprint differs); nothing was sent to it. If it is the right \
+         cluster, create a new token with `clusterctl cluster token create`"
     )]
     WrongCluster {
         /// Who answered.
         address: String,
     },
     /// Keys or certificates could not be made or stored.
-    #[error("cannot make this node's identity: {0}")]
+    #[error("cannot create this node's identity: {0}")]
     Identity(String),
     /// The data folder.
     #[error(transparent)]
@@ -304,12 +317,14 @@ pub enum MembershipError {
     },
     /// The last one.
     #[error(
-        "node {0} is the only member; to end the cluster stop the agent and empty its data folder"
+        "node {0} is the only member and cannot be removed; to delete the cluster, stop the agent \
+         and empty its data directory"
     )]
     LastNode(NodeId),
     /// They would be nobody's.
     #[error(
-        "node `{node}` still owns VMs: {}; move them away with `clusterctl node drain {node}`, or delete them, first",
+        "node `{node}` still owns VMs: {}; first move them with `clusterctl node drain {node}`, or \
+         delete them",
         vms.join(", ")
     )]
     OwnsVms {
@@ -319,29 +334,35 @@ pub enum MembershipError {
         vms: Vec<String>,
     },
     /// A node was asked to remove itself: it could not see the removal through.
-    #[error(
-        "node {0} cannot remove itself: once it is no member it cannot finish the removal; ask another node for it"
-    )]
+    #[error("node {0} cannot remove itself; run the command on another node")]
     Itself(NodeId),
     /// No such certificate.
     #[error(
-        "no certificate is of a client `{0}` or has this serial number; see `clusterctl cluster cert list`"
+        "no certificate has the client name or serial number `{0}`; see `clusterctl cluster cert \
+         list`"
     )]
     UnknownCertificate(String),
     /// The cluster would have no administrator who can come in.
     #[error(
-        "`{0}` would be without a certificate, and no other administrator (access/NAME.toml) has one: give somebody else who has a certificate the role first (`clusterctl config set access/NAME role=admin`), or, on a node as root, make `{0}` another certificate (`clusterctl context create-admin NAME --client-name {0}`) and revoke the old one by its serial number"
+        "`{0}` would be left without a certificate, and no other administrator (access/NAME.toml) \
+         has one: first give the role to another client that has a certificate (`clusterctl config \
+         set access/NAME role=admin`), or, as root on a node, create another certificate for `{0}` \
+         (`clusterctl context create-admin NAME --client-name {0}`) and revoke the old one by its \
+         serial number"
     )]
     LastAdministrator(String),
     /// Nobody would be let in any more who may do what an administrator may.
     #[error(
-        "no administrator (access/NAME.toml) has a certificate of the CA that stays, and nobody could administer but root on a node: {names} first has to get one, by `clusterctl context renew` where the context is or, on a node as root, by `clusterctl context create-admin NAME --client-name {first}`; or go on without, with --force",
+        "no administrator (access/NAME.toml) has a certificate from the new CA, so only root on a \
+         node could administer the cluster: first get one for {names}, with `clusterctl context \
+         renew` on the machine that has the context, or with `clusterctl context create-admin NAME \
+         --client-name {first}` as root on a node; or use --force to continue anyway",
         names = .0.join(", "),
         first = .0.first().map_or("NAME", String::as_str)
     )]
     NoAdministratorLeft(Vec<String>),
     /// A node goes on with the certificate that it has.
-    #[error("the node did not get a new certificate: {0}; it goes on with the one that it has")]
+    #[error("the node did not get a new certificate: {0}; it keeps its current one")]
     NotRenewed(String),
     /// The node that was asked has no use of the CA's key.
     #[error("node `{node}` cannot sign certificates: {why}")]
@@ -356,7 +377,8 @@ pub enum MembershipError {
     Invalid(String),
     /// The cluster did not take the change within this time.
     #[error(
-        "the change was not confirmed within {0:?}; look at `clusterctl cluster status` before trying again"
+        "the change was not confirmed within {0:?}; check `clusterctl cluster status` before \
+         trying again"
     )]
     Timeout(Duration),
     /// The store.

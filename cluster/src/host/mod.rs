@@ -76,7 +76,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     host.blocking(Box::new(move || {
         let _ = answer.send(work());
     }));
-    answered.await.map_err(|_| io::Error::other("the work was not finished"))
+    answered.await.map_err(|_| io::Error::other("the background job did not finish"))
 }
 
 /// Where connections come in.

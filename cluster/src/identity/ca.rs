@@ -66,7 +66,8 @@ pub(crate) enum SignError {
     Request(String),
     /// The signer's clock, seconds since 1970, is surely wrong.
     #[error(
-        "the clock of the node that signs is {0} s after 1970, outside of the time of the cluster's CA (2020 to 2070): set it (`timedatectl set-ntp true`)"
+        "the clock of the signing node reads {0} s after 1970, outside the validity of the \
+         cluster's CA (2020 to 2070): set the clock (`timedatectl set-ntp true`)"
     )]
     Clock(u64),
 }
@@ -251,7 +252,9 @@ pub(crate) fn check_renewal(
     let expected = names::node_uri(cluster_id, node);
     if named != [expected.as_str()] {
         let shown: String = named.join(", ").chars().take(200).collect();
-        return Err(SignError::Request(format!("it names `{shown}`, but `{expected}` asks")));
+        return Err(SignError::Request(format!(
+            "it names `{shown}`, but was sent by `{expected}`"
+        )));
     }
     Ok(())
 }

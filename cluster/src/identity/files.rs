@@ -55,10 +55,14 @@ impl Identity {
         if !folder.join(RECORD).exists() {
             return Ok(None);
         }
-        let record = serde_json::from_str(&read(folder, RECORD)?).map_err(|error| OpenError::Unusable {
-            path: folder.join(RECORD),
-            detail: format!("is not readable ({error}); restore it, or remove this node, empty its data folder and join again"),
-        })?;
+        let record =
+            serde_json::from_str(&read(folder, RECORD)?).map_err(|error| OpenError::Unusable {
+                path: folder.join(RECORD),
+                detail: format!(
+                    "is not readable ({error}); restore it, or remove this node, empty its \
+                data directory and join again"
+                ),
+            })?;
         let (pair, previous) = Pair::load(folder)?;
         let trusted = Trusted::parse(&read(folder, CA_FILE)?);
         Ok(Some(Self { record, pair, previous, trusted }))

@@ -48,18 +48,19 @@ pub(crate) enum SealError {
         source: io::Error,
     },
     /// Whoever else can read it may have done so.
-    #[error("{} may be read by others than this agent's user (owner {owner}, mode {mode:03o})", path.display())]
+    #[error("{} is accessible to users other than the agent's (owner {owner}, mode {mode:03o})", path.display())]
     Exposed { path: PathBuf, owner: u32, mode: u32 },
     /// It holds something else than a key.
     #[error("{} is damaged", .0.display())]
     Damaged(PathBuf),
     /// It does not fit.
     #[error(
-        "the CA's key in the store cannot be decrypted with this node's {SEALING_KEY}: one of them is damaged, or of another cluster"
+        "the CA key in the store cannot be decrypted with this node's {SEALING_KEY}: one of them \
+         is damaged or belongs to another cluster"
     )]
     Refused,
     /// Nothing could be encrypted.
-    #[error("the system has no randomness, or the cipher failed")]
+    #[error("the random number generator or the cipher failed")]
     Cipher,
 }
 

@@ -76,13 +76,12 @@ impl Token {
             return Err("it is too long".to_owned());
         }
         let body = text.strip_prefix(PREFIX).ok_or("it does not begin with hf1-")?;
-        let bytes = URL_SAFE_NO_PAD
-            .decode(body)
-            .map_err(|_| "it is incomplete or was changed on the way".to_owned())?;
-        let token: Self = postcard::from_bytes(&bytes)
-            .map_err(|_| "it is incomplete or was changed on the way".to_owned())?;
+        let bytes =
+            URL_SAFE_NO_PAD.decode(body).map_err(|_| "it is incomplete or corrupted".to_owned())?;
+        let token: Self =
+            postcard::from_bytes(&bytes).map_err(|_| "it is incomplete or corrupted".to_owned())?;
         if token.addresses.is_empty() {
-            return Err("it names no address".to_owned());
+            return Err("it contains no address".to_owned());
         }
         Ok(token)
     }

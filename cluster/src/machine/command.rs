@@ -250,7 +250,7 @@ pub(crate) fn validate(txn: &TxnCommand) -> Result<(), Unfit> {
 fn fits(txn: &TxnCommand) -> Result<(), String> {
     if txn.compares.len() + txn.writes.len() > OPS_MAX {
         return Err(format!(
-            "more than {OPS_MAX} compares and writes in one transaction; change less at once"
+            "more than {OPS_MAX} compares and writes in one transaction; split the change"
         ));
     }
     for KeyWrite { key, value } in &txn.writes {
@@ -262,7 +262,7 @@ fn fits(txn: &TxnCommand) -> Result<(), String> {
     let total = txn.bytes();
     if total > TXN_MAX {
         return Err(format!(
-            "the transaction has {total} bytes; at most {TXN_MAX} are allowed: do it in parts"
+            "the transaction has {total} bytes; at most {TXN_MAX} are allowed: split the change"
         ));
     }
     Ok(())
@@ -271,7 +271,10 @@ fn fits(txn: &TxnCommand) -> Result<(), String> {
 /// Checks one key.
 pub(crate) fn valid_key(key: &str) -> Result<(), String> {
     if key.is_empty() || key.len() > KEY_MAX {
-        return Err(format!("a key has 1 to {KEY_MAX} bytes, this one has {}", key.len()));
+        return Err(format!(
+            "a key must have 1 to {KEY_MAX} bytes, but this one has {}",
+            key.len()
+        ));
     }
     if key.chars().any(char::is_control) {
         return Err(format!("the key `{}` contains control characters", key.escape_debug()));

@@ -21,14 +21,15 @@ pub(crate) async fn check(node: &Node, brings: &v1::Brought) -> Result<(), Statu
             .parse()
             .map_err(|error: proto::InvalidName| Status::invalid_argument(error.to_string()))?;
         if node.get(&keys::vm_document(&name), Consistency::Stale).await?.0.is_some() {
-            clashes.push(format!("there is a VM `{name}` already"));
+            clashes.push(format!("VM `{name}` already exists"));
         }
     }
     if clashes.is_empty() {
         return Ok(());
     }
     Err(Status::already_exists(format!(
-        "what the node brings does not go with what is there: {}. Nothing was changed: give one of the two another name, or delete it, then join again, with the same token",
+        "the joining node's configuration conflicts with the cluster's: {}. Nothing was changed: \
+         rename or delete one side of each conflict, then join again with the same token",
         clashes.join("; ")
     )))
 }
@@ -54,7 +55,7 @@ fn clashes(
         clashes.extend(clash.map(|there| {
             let (name, kind, path) = (&there.name, there.kind.word(), &there.path);
             format!(
-                "pool `{}` ({} {}), where pool `{name}` is {kind} {path}",
+                "pool `{}` ({} {}) conflicts with the cluster's pool `{name}` ({kind} {path})",
                 pool.name, pool.kind, pool.path
             )
         }));
@@ -71,8 +72,14 @@ fn clashes(
         });
         clashes.extend(clash.map(|there| {
             format!(
-                "network `{}` (bridge `{}`, uplink `{}`), where network `{}` has bridge `{}`, uplink `{}`",
-                network.name, network.bridge, network.uplink, there.name, there.bridge, there.uplink
+                "network `{}` (bridge `{}`, uplink `{}`) conflicts with the cluster's network `{}` \
+                 (bridge `{}`, uplink `{}`)",
+                network.name,
+                network.bridge,
+                network.uplink,
+                there.name,
+                there.bridge,
+                there.uplink
             )
         }));
     }

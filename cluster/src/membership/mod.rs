@@ -155,7 +155,8 @@ const RESERVED: [&str; 2] = ["root", "system"];
 fn check_client(name: &Name) -> Result<(), MembershipError> {
     if RESERVED.contains(&name.as_str()) {
         let text = format!(
-            "no client is named `{name}`: it stands for the cluster itself, or root on a node, in the history; choose another name"
+            "the client name `{name}` is reserved: the history uses it for the cluster itself or \
+             for root on a node; choose another name"
         );
         return Err(MembershipError::Invalid(text));
     }
@@ -170,15 +171,16 @@ fn for_strangers(error: MembershipError) -> Status {
         MembershipError::Store(StoreError::DiskFull { .. }) => "the disk is full",
         _ => return error.into(),
     };
-    tracing::warn!(%error, "a node that joins was sent elsewhere");
-    Status::unavailable(format!("this member cannot let nodes in: {why}; its log says more"))
+    tracing::warn!(%error, "cannot admit a joining node; it must use another member");
+    Status::unavailable(format!("this member cannot admit nodes: {why}; see its log"))
 }
 
 /// Refuses names that are numbers: people name nodes by id, too.
 pub(crate) fn check_label(name: &Name) -> Result<(), MembershipError> {
     if name.as_str().bytes().all(|byte| byte.is_ascii_digit()) {
-        let text =
-            format!("`{name}` would pass for a node's id; choose a name with a letter in it");
+        let text = format!(
+            "`{name}` could be mistaken for a node ID; choose a name that contains a letter"
+        );
         return Err(MembershipError::Invalid(text));
     }
     Ok(())
@@ -190,7 +192,7 @@ pub(crate) fn check_described(api: &str, enrol: &str, zone: &str) -> Result<(), 
         let parts = address.rsplit_once(':').filter(|_| address.len() <= ADDRESS_MAX);
         if !parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
             let shown: String = address.chars().take(ADDRESS_MAX).collect();
-            return Err(format!("`{shown}` is not an address: host:port is needed"));
+            return Err(format!("`{shown}` is not an address: use host:port"));
         }
     }
     if !zone.is_empty() && zone.parse::<Name>().is_err() {
@@ -277,7 +279,8 @@ async fn sign_in(
 
 fn removed_since(id: NodeId) -> Status {
     Status::permission_denied(format!(
-        "node {id}, which came in with this join token, was removed from the cluster: empty the data folder, make a new token with `clusterctl cluster token create` and join with that"
+        "node {id}, which joined with this token, was removed from the cluster: empty the data \
+         directory, create a new token with `clusterctl cluster token create` and join again"
     ))
 }
 
@@ -288,7 +291,8 @@ async fn take_back_if_removed(node: &Node, id: NodeId) -> Result<(), Status> {
     if from_json::<RemovalRecord>(&kv)?.state == RemovalState::Removed {
         let until = Instant::now() + node.config().request_timeout;
         if let Err(error) = node.ask_leader(Forward::Remove { id: id.0 }, until).await {
-            tracing::warn!(node = %id, %error, "it was removed, and is listed as a member again");
+            tracing::warn!(node = %id, %error, "a removed node is listed as a member again; remove \
+                it again");
         }
     }
     Err(removed_since(id))
@@ -314,7 +318,8 @@ async fn admit(
 ) -> Result<NodeId, Status> {
     let unknown = || {
         Status::permission_denied(
-            "the join token is not known here: it is forged, or was made by another cluster; make a new one with `clusterctl cluster token create`",
+            "the join token is unknown: it is invalid, or another cluster issued it; create a new \
+             one with `clusterctl cluster token create`",
         )
     };
     if request.token_id.is_empty() || request.token_id.len() > 64 || request.token_id.contains('/')
@@ -337,23 +342,28 @@ async fn admit(
             }
             if expired && used.node_name == name.as_str() {
                 return Err(Status::permission_denied(format!(
-                    "the join token was used for node `{name}`, and its time is over; remove that node (`clusterctl cluster remove {name}`), make a new token with `clusterctl cluster token create` and join with that"
+                    "the join token was used for node `{name}` and has expired; remove that node \
+                     (`clusterctl cluster remove {name}`), create a new token with `clusterctl \
+                     cluster token create` and join again"
                 )));
             }
             return Err(Status::permission_denied(format!(
-                "the join token was used already, by node `{}`; each node needs a token of its own: make one with `clusterctl cluster token create`",
+                "the join token was used already, by node `{}`; each node needs its own token: \
+                 create one with `clusterctl cluster token create`",
                 used.node_name
             )));
         }
         if expired {
             return Err(Status::permission_denied(
-                "the join token has expired; make a new one with `clusterctl cluster token create`",
+                "the join token has expired; create a new one with `clusterctl cluster token \
+                 create`",
             ));
         }
         let taken = read(node, &name_key(name.as_str())).await?;
         if taken.is_some() {
             return Err(Status::already_exists(format!(
-                "a node named `{name}` is in the cluster already; choose another name, or, where that node is gone for good, remove it first: `clusterctl cluster remove {name}`"
+                "a node named `{name}` is in the cluster already; choose another name or, if that \
+                 node is permanently lost, remove it first: `clusterctl cluster remove {name}`"
             )));
         }
         if let Some(brings) = &request.brings {
@@ -392,7 +402,7 @@ pub(crate) async fn transfer_leader(
         let leader = match node.ask_leader(asked, until).await {
             Ok(Forwarded::Leader(leader)) => leader,
             Ok(Forwarded::Refused(why)) => {
-                let text = format!("leadership stays where it is: {why}");
+                let text = format!("leadership was not transferred: {why}");
                 return Err(MembershipError::Invalid(text));
             }
             Err(StoreError::UnknownOutcome { .. }) => return Err(MembershipError::Timeout(limit)),

@@ -108,7 +108,9 @@ async fn announce(node: &Node, leaver: &Leaver) -> Result<(Revision, bool), Memb
             return Ok((revision, before.is_some()));
         }
     }
-    Err(MembershipError::Invalid("this node is being removed by others; look again".to_owned()))
+    Err(MembershipError::Invalid(
+        "another request is removing this node; check `clusterctl cluster status`".to_owned(),
+    ))
 }
 
 /// The VMs that are the node's, or on their way to it.
@@ -137,7 +139,8 @@ async fn withdraw(
     let key = keys::removal(leaver.id);
     let txn = Txn::new().if_revision(key.clone(), leaver.announced).delete(key);
     if let Err(error) = node.txn(txn).await {
-        tracing::warn!(node = %leaver.name, "it stays, and cannot be given VMs yet: {error}");
+        tracing::warn!(node = %leaver.name, "cannot withdraw the removal; the node remains a \
+            member but cannot be given VMs yet: {error}");
     }
     Err(why)
 }
@@ -158,7 +161,7 @@ async fn leave_raft(node: &Node, id: NodeId) -> Result<(), MembershipError> {
         }
         // It leads, and nobody else can.
         Ok(Forwarded::Refused(why)) => {
-            Err(MembershipError::Invalid(format!("node {id} stays a member: {why}")))
+            Err(MembershipError::Invalid(format!("node {id} was not removed: {why}")))
         }
         Ok(other) => Err(StoreError::UnknownOutcome { why: other.to_string() }.into()),
     }

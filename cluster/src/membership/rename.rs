@@ -38,7 +38,7 @@ pub(crate) async fn rename_node(
             return Ok(());
         }
     }
-    let text = "this node is being renamed by others at the same time; look again";
+    let text = "another request is renaming this node; check `clusterctl cluster status`";
     Err(MembershipError::Invalid(text.to_owned()))
 }
 
@@ -55,8 +55,9 @@ struct Claim {
 async fn claim(node: &Node, id: NodeId, name: &Name) -> Result<Option<Claim>, MembershipError> {
     let removal = keys::removal(id);
     if node.get(&removal, Consistency::Linearizable).await?.0.is_some() {
-        let text =
-            format!("node {id} is being removed from the cluster, or was; it keeps its name");
+        let text = format!(
+            "node {id} cannot be renamed: it was removed from the cluster, or is being removed"
+        );
         return Err(MembershipError::Invalid(text));
     }
     let key = name_key(name.as_str());

@@ -67,7 +67,7 @@ impl Unnoted {
                 return;
             }
             Err(error) => {
-                tracing::error!(%error, "how old the history is cannot be read");
+                tracing::error!(%error, "cannot read the age of the history");
                 return;
             }
         };

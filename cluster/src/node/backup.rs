@@ -39,7 +39,9 @@ pub(crate) async fn backup(
     consistency: Consistency,
 ) -> Result<BoxStream<'static, Piece>, StoreError> {
     let Ok(slot) = node.backup_slots().clone().try_acquire_owned() else {
-        let why = format!("it sends {AT_ONCE} backups already; wait for one, or ask another node");
+        let why = format!(
+            "it is already sending {AT_ONCE} backups; wait for one to finish, or use another node"
+        );
         return Err(StoreError::Busy(why));
     };
     node.ready(consistency).await?;
@@ -53,7 +55,7 @@ pub(crate) async fn backup(
             write(view.all_rows(Table::Data, b"")?, &header, |piece| sending.send(Ok(piece)))
         });
         if let Err(error) = sent {
-            tracing::warn!(%error, "a backup was not sent to its end");
+            tracing::warn!(%error, "a backup was not sent completely");
             // Whoever is gone hears nothing; whoever is slow finds the end without its last part.
             let _ = sending.send(Err(StoreError::Failed { why: error.to_string() }));
         }
@@ -72,7 +74,7 @@ impl Sending<'_> {
         let begin = Instant::now();
         loop {
             if self.node.alive().is_err() {
-                return Err(io::Error::other("the node is ending"));
+                return Err(io::Error::other("the node is shutting down"));
             }
             // Without the runtime: its timers stand still while its threads wait for the database
             // that is read here.
@@ -82,10 +84,10 @@ impl Sending<'_> {
                     return Ok(());
                 }
                 Err(TrySendError::Closed(())) => {
-                    return Err(io::Error::other("the other side hung up"));
+                    return Err(io::Error::other("the client disconnected"));
                 }
                 Err(TrySendError::Full(())) if begin.elapsed() >= STALLED => {
-                    return Err(io::Error::other("the other side takes nothing"));
+                    return Err(io::Error::other("the client stopped reading"));
                 }
                 Err(TrySendError::Full(())) => std::thread::sleep(LOOK),
             }

@@ -83,7 +83,7 @@ impl Node {
         match denied(&self.db) {
             Ok(denied) => self.trust.deny(denied),
             Err(error) => {
-                tracing::warn!(%error, "which certificates are refused is not known anew")
+                tracing::warn!(%error, "cannot refresh the list of refused certificates")
             }
         }
     }

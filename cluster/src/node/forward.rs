@@ -48,11 +48,11 @@ impl Forwarder {
         let until = Instant::now() + limit;
         let (answer, answered) = oneshot::channel();
         if self.queue.send(Waiting { leader, txn, until, answer }).is_err() {
-            return Forwarded::Unavailable("this node is at its end".to_owned());
+            return Forwarded::Unavailable("this node is shutting down".to_owned());
         }
         match tokio::time::timeout_at(until, answered).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Forwarded::Unknown("this node is at its end".to_owned()),
+            Ok(Err(_)) => Forwarded::Unknown("this node is shutting down".to_owned()),
             Err(_) => Forwarded::Unknown("the leader did not answer in time".to_owned()),
         }
     }
@@ -113,7 +113,7 @@ async fn send(node: &Node, message: Vec<Waiting>) {
     let answer = tokio::select! {
         answer = node.ask_member(leader, &txns, limit) => answer,
         () = node.another_leads([Some(leader), known]) => {
-            Forwarded::Unknown(format!("node {leader} led no more before it answered"))
+            Forwarded::Unknown(format!("node {leader} lost leadership before it answered"))
         }
     };
     let each = match answer {

@@ -73,7 +73,9 @@ async fn wait_for_recovery(node: Arc<Node>) {
     let resume = loop {
         match rebuild::resume(&node.config.data_dir) {
             Ok(resume) => break resume.map(|resume| resume.index),
-            Err(error) => tracing::warn!(%error, "whether this node is being rebuilt is not known"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot determine whether this node is being rebuilt")
+            }
         }
         tokio::time::sleep(EVERY).await;
     };
@@ -81,7 +83,7 @@ async fn wait_for_recovery(node: Arc<Node>) {
         return;
     }
     if let Err(error) = node.db.tail_is_back() {
-        tracing::warn!(%error, "that this node has caught up after a power loss is not noted");
+        tracing::warn!(%error, "cannot record that this node has caught up after a power loss");
     }
     // What the others have committed is applied here before this disk has it.
     let is_kept = if resume.is_some() { node.db.durable().await } else { Ok(()) };
@@ -89,7 +91,8 @@ async fn wait_for_recovery(node: Arc<Node>) {
         Ok(()) => lead::stand(&node.raft),
         Err(error) => tracing::error!(
             %error,
-            "this node is rebuilt, and that cannot be noted: it gets no vote before its agent is started anew"
+            "cannot record that the rebuild finished: this node gets no vote until its agent is \
+             restarted"
         ),
     }
     node.recovered.send_replace(true);
@@ -100,11 +103,11 @@ async fn wait_for_removal(node: Arc<Node>) {
     if removed.wait_for(|removed| *removed).await.is_err() {
         return;
     }
-    tracing::error!("this node was removed from the cluster and stops");
+    tracing::error!("this node was removed from the cluster and is stopping");
     // First: whoever hears of it may end this process.
     let marker = node.config.data_dir.join("removed");
     if let Err(error) = crate::identity::write_private(&marker, b"removed from the cluster\n") {
-        tracing::warn!(%error, "the removal could not be noted in the data folder");
+        tracing::warn!(%error, "cannot record the removal in the data directory");
     }
     node.failure.send_replace(Some(StoreError::Removed));
     lead::stop(&node.raft).await;

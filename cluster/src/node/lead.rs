@@ -151,7 +151,7 @@ impl Node {
                 // What this node proposed before it ended is in the log, and the others may commit it.
                 return Err(if perhaps_done {
                     StoreError::UnknownOutcome {
-                        why: format!("{why}; then this node ended ({over})"),
+                        why: format!("{why}; then this node stopped ({over})"),
                     }
                 } else {
                     over
@@ -186,7 +186,7 @@ impl Node {
                 Some(id) => tokio::select! {
                     answer = self.ask_other(id, &asked, left) => answer,
                     () = self.another_leads([Some(id), known]) => {
-                        Forwarded::Unknown(format!("node {id} led no more before it answered"))
+                        Forwarded::Unknown(format!("node {id} lost leadership before it answered"))
                     }
                 },
             };
@@ -212,7 +212,7 @@ impl Node {
                 }
                 Forwarded::Reply(Reply::Full(_) | Reply::Oversized(_)) if perhaps_done => {
                     return Err(StoreError::UnknownOutcome {
-                        why: format!("{why}; then there was no space for it any more"),
+                        why: format!("{why}; then the store had no space for the retry"),
                     });
                 }
                 refusal @ (Forwarded::Refused(_)
@@ -221,7 +221,7 @@ impl Node {
                     if perhaps_done =>
                 {
                     return Err(StoreError::UnknownOutcome {
-                        why: format!("{why}; asked again, it was refused ({refusal})"),
+                        why: format!("{why}; the retry was refused ({refusal})"),
                     });
                 }
                 answer => return Ok(answer),
@@ -280,7 +280,7 @@ impl Node {
         let channel = address.and_then(|address| self.peers.shared(id, &address));
         let Some(channel) = channel else {
             return Forwarded::Unavailable(format!(
-                "node {id} leads, and its address is not known"
+                "node {id} is the leader, but its address is unknown"
             ));
         };
         ask(channel, asked, left, &self.removed).await

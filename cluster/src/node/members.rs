@@ -62,7 +62,8 @@ impl Node {
         if node == *present {
             return true;
         }
-        tracing::info!(address = %node.api_address, zone = %node.zone, "telling the cluster what this node is now");
+        tracing::info!(address = %node.api_address, zone = %node.zone, "publishing this node's \
+            address and zone");
         let answer = self.ask_leader(Forward::Describe { id: me, node }, self.deadline()).await;
         if !matches!(answer, Ok(Forwarded::Done)) {
             let why = answer.map_or_else(|error| error.to_string(), |other| other.to_string());
@@ -107,6 +108,6 @@ impl Node {
         }
         let (me, silence) = (self.id().0, self.silence_limit());
         let answer = change::transfer(&self.raft, &self.peers, me, None, HAND_OVER, silence).await;
-        tracing::info!(%answer, "handing leadership over");
+        tracing::info!(%answer, "transferring leadership");
     }
 }

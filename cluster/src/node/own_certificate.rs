@@ -35,9 +35,9 @@ pub(crate) struct Held {
 impl Held {
     /// Refuses what is no certificate of this node.
     pub(crate) fn of(id: NodeId, pair: &Pair, previous: Option<Pair>) -> Result<Self, String> {
-        let certificate = pair.certificate().ok_or("it is no certificate of a node")?;
+        let certificate = pair.certificate().ok_or("it is not a node certificate")?;
         if certificate.holder != PeerIdentity::Node(id) {
-            return Err(format!("it is a certificate of {}", certificate.holder));
+            return Err(format!("the certificate belongs to {}", certificate.holder));
         }
         Ok(Self { certificate, pair: pair.clone(), previous })
     }

@@ -140,7 +140,7 @@ impl Proposals {
         };
         match tokio::time::timeout_at(until, answered).await {
             Ok(Ok(answers)) => answers,
-            Ok(Err(_)) => vec![Forwarded::Unknown("this node is at its end".to_owned()); count],
+            Ok(Err(_)) => vec![Forwarded::Unknown("this node is shutting down".to_owned()); count],
             Err(_) => vec![self.too_late(number); count],
         }
     }
@@ -165,7 +165,7 @@ impl Proposals {
         queue.waiting.retain(|waiting| waiting.number != number);
         if queue.waiting.len() < before {
             return Forwarded::Unavailable(
-                "no majority confirmed the writes before it in time".to_owned(),
+                "no majority confirmed the preceding writes in time".to_owned(),
             );
         }
         Forwarded::Unknown("no majority confirmed the write in time".to_owned())

@@ -62,7 +62,7 @@ impl Rounds {
     pub(super) async fn confirm(&self, limit: Duration) -> Outcome {
         let until = Instant::now() + limit;
         let (answer, answered) = oneshot::channel();
-        let ends = || Forwarded::Unavailable("this node is at its end".to_owned());
+        let ends = || Forwarded::Unavailable("this node is shutting down".to_owned());
         if self.queue.send(Waiting { until, answer }).is_err() {
             return Err(ends());
         }

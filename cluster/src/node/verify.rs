@@ -36,7 +36,7 @@ pub(crate) async fn verify(node: &Arc<Node>) -> Result<VerificationRecord, Store
     let (index, revision) = match asked.map_err(nothing_to_learn)? {
         Forwarded::Reply(Reply::CheckAt { index, revision }) => (index, revision),
         other => {
-            let why = format!("the leader gave an answer that does not fit ({other})");
+            let why = format!("unexpected answer from the leader ({other})");
             return Err(StoreError::UnknownOutcome { why });
         }
     };
@@ -54,7 +54,7 @@ pub(crate) async fn verify(node: &Arc<Node>) -> Result<VerificationRecord, Store
     report(&record);
     let txn = Txn::new().by("system").put(keys::VERIFICATION, to_json(&record)?);
     if let Err(error) = node.txn(txn).await {
-        tracing::warn!(%error, "how the copies compare could not be written down");
+        tracing::warn!(%error, "cannot record the result of the verification");
     }
     Ok(record)
 }
@@ -92,11 +92,13 @@ async fn checksum_of(node: &Node, member: &Member, index: u64) -> Result<Checksu
             Forwarded::Checked(Checked::Failed(why)) => return unknown(why),
             Forwarded::Checked(Checked::Faulty(why)) => return Err(Missing::Faulty(why)),
             Forwarded::Checked(Checked::Absent { applied }) if applied >= index => {
-                return unknown("it restarted, or caught up by a snapshot, meanwhile".to_owned());
+                return unknown(
+                    "it restarted, or installed a snapshot, during the check".to_owned(),
+                );
             }
             Forwarded::Checked(Checked::Absent { .. } | Checked::Running) => None,
             Forwarded::Unavailable(why) | Forwarded::Unknown(why) => Some(why),
-            other => Some(format!("it gave an answer that does not fit ({other})")),
+            other => Some(format!("unexpected answer ({other})")),
         };
         match silent {
             None => heard = Instant::now(),
@@ -109,7 +111,7 @@ async fn checksum_of(node: &Node, member: &Member, index: u64) -> Result<Checksu
             return unknown(format!("it was not ready within {} s", LIMIT.as_secs()));
         }
         if node.alive().is_err() {
-            return unknown("the node that compares is ending".to_owned());
+            return unknown("the node that runs the verification is shutting down".to_owned());
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -142,7 +144,7 @@ fn compare<'a>(
                 (VerificationOutcome::Differs, own.whole(), detail)
             }
             (Ok(own), None) => {
-                let detail = "no copy is in the majority: it cannot be told which is right";
+                let detail = "no copy is in the majority, so the correct one is unknown";
                 (VerificationOutcome::Differs, own.whole(), detail.to_owned())
             }
         };
@@ -170,7 +172,8 @@ fn summary(record: &VerificationRecord) -> String {
     let same = with(record, VerificationOutcome::Same).len();
     let mut text = if !differ.is_empty() {
         format!(
-            "THE COPIES DIFFER: {}; keep a backup, then run `node-agent rebuild --force` on the node whose copy is wrong, its agent stopped",
+            "THE COPIES DIFFER: {}; take a backup, then stop the agent of the node whose copy is \
+             wrong and run `node-agent rebuild --force` there",
             named(&differ)
         )
     } else if same == 1 && record.members.len() == 1 {
@@ -180,7 +183,8 @@ fn summary(record: &VerificationRecord) -> String {
     };
     if !faulty.is_empty() {
         text = format!(
-            "A COPY IS DAMAGED: {}; look at that node's disk and memory, then run `node-agent rebuild` there, its agent stopped; {text}",
+            "A COPY IS DAMAGED: {}; check that node's disk and memory, then stop its agent and run \
+             `node-agent rebuild` there; {text}",
             named(&faulty)
         );
     }
@@ -331,7 +335,7 @@ mod tests {
     fn without_a_majority_no_copy_is_called_right() {
         let record = compared(&[Some(1), Some(2)]);
         assert_eq!(outcomes(&record), ["differs", "differs"]);
-        assert!(to_api(record).summary.contains("cannot be told"));
+        assert!(to_api(record).summary.contains("the correct one is unknown"));
         let record = compared(&[Some(1), Some(1), Some(2), Some(2), None]);
         assert_eq!(outcomes(&record)[4], "unknown");
         assert_eq!(with(&record, VerificationOutcome::Differs).len(), 4);

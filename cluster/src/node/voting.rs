@@ -65,7 +65,7 @@ impl Voting {
         let seats: Vec<Seat> =
             seen.iter().map(|seen| self.seat(seen, silent_after, patience, now)).collect();
         if let Some(voters) = next_voters(metrics.id, &seats, node.config().voters_max) {
-            tracing::info!(voters = change::ids(&voters), "changing who votes");
+            tracing::info!(voters = change::ids(&voters), "changing the voters");
             let answer = change::set_voters(node.raft(), &metrics, voters, limit).await;
             if !matches!(answer, Forwarded::Done) {
                 tracing::warn!(%answer, "the voters were not changed");
@@ -118,7 +118,7 @@ async fn leave_to_others(node: &Node, metrics: &Metrics, seen: &[Seen]) {
         let (heir, patience) = (Some(heir.id), node.config().request_timeout);
         let answer =
             change::transfer(node.raft(), node.peers(), metrics.id, heir, patience, limit).await;
-        tracing::info!(%answer, "a witness leaves the lead to another voter");
+        tracing::info!(%answer, "this witness is transferring leadership to another voter");
     }
 }
 

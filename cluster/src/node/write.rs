@@ -77,7 +77,7 @@ impl Node {
                 Err(StoreError::DiskFull { path: PathBuf::from(folder), free_bytes })
             }
             other => Err(StoreError::UnknownOutcome {
-                why: format!("the leader gave an answer that does not fit ({other})"),
+                why: format!("unexpected answer from the leader ({other})"),
             }),
         }
     }

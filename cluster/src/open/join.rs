@@ -103,7 +103,8 @@ fn not_connected(address: &str, error: Option<&rustls::Error>) -> Option<Failed>
     Some(match why {
         Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. } => {
             Failed::Here(format!(
-                "its certificate is not good at this node's time ({why}): set the clock that is wrong (`timedatectl set-ntp true`)"
+                "its certificate is not valid by this node's clock ({why}): correct the wrong \
+                 clock (`timedatectl set-ntp true`)"
             ))
         }
         _ => Failed::Everywhere(JoinError::WrongCluster { address: address.to_owned() }),
@@ -121,9 +122,9 @@ fn identity(
     let pinned = |root: &String| fingerprint(root).as_ref() == Some(&token.ca_fingerprint);
     let same_ca = trusted.roots.iter().any(pinned);
     if !same_ca || answer.cluster_id != token.cluster_id {
-        return Err(JoinError::Identity("the answer does not fit the token".to_owned()));
+        return Err(JoinError::Identity("the answer does not match the token".to_owned()));
     }
-    let unreadable = || JoinError::Identity("the answer holds no sealing key".to_owned());
+    let unreadable = || JoinError::Identity("the answer contains no sealing key".to_owned());
     let sealing_key = SealingKey::from_bytes(&answer.sealing_key).ok_or_else(unreadable)?;
     let identity = Identity {
         record: NodeIdentity {

@@ -35,7 +35,7 @@ impl Cluster {
         };
         let kept = JOINING.kept(&own.data_dir, self.cluster_id());
         if kept.exists() {
-            return Err(unusable(kept, "is there already: move it elsewhere"));
+            return Err(unusable(kept, "already exists: move it elsewhere"));
         }
         let made = JOINING.made(&own.data_dir);
         let config = ClusterConfig { data_dir: made.clone(), ..own.clone() };
@@ -43,7 +43,7 @@ impl Cluster {
             Opened::Fresh(fresh) => fresh.join_with(token, node_name, Some(brings)).await?,
             Opened::Member(cluster) => {
                 cluster.shutdown().await;
-                let detail = "this node has joined another cluster already; start its agent again";
+                let detail = "this node has already joined another cluster; restart its agent";
                 return Err(unusable(made, detail));
             }
         };

@@ -60,7 +60,9 @@ pub async fn open(config: ClusterConfig) -> Result<Opened, OpenError> {
         if RECOVERY.is_interrupted(folder) {
             return Err(OpenError::Unusable {
                 path: folder.clone(),
-                detail: "a recovery was interrupted while its files were exchanged; run `node-agent recover` again: it goes on from there".to_owned(),
+                detail: "a recovery was interrupted while it replaced the data directory's files; \
+                    run `node-agent recover` again to resume it"
+                    .to_owned(),
             });
         }
         // Not where joining was interrupted just before its end: that is tried again.
@@ -68,7 +70,9 @@ pub async fn open(config: ClusterConfig) -> Result<Opened, OpenError> {
         if !joining && ["node.pem", "ca.crt", STATE].iter().all(|part| folder.join(part).exists()) {
             return Err(OpenError::Unusable {
                 path: folder.join("identity.json"),
-                detail: "is missing, and the rest of a member is here: put it back; or, if this node is of no cluster any more, empty the data folder".to_owned(),
+                detail: "is missing, but the member's other files exist: restore it or, if this \
+                    node no longer belongs to a cluster, empty the data directory"
+                    .to_owned(),
             });
         }
         return Ok(Opened::Fresh(Uninitialized {
@@ -84,7 +88,9 @@ pub async fn open(config: ClusterConfig) -> Result<Opened, OpenError> {
     {
         return Err(OpenError::Unusable {
             path: folder.join(part),
-            detail: "is missing: a member that forgot its votes must not take part; stop this agent and run `node-agent rebuild`: the other members have another copy".to_owned(),
+            detail: "is missing, so this member has lost its Raft votes and cannot start; stop \
+                this agent and run `node-agent rebuild` to copy the data from the other members"
+                .to_owned(),
         });
     }
     let open: OpenDb = if begins { Db::create } else { Db::open };

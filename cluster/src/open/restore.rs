@@ -44,7 +44,7 @@ const BATCH_KEYS: usize = 1000;
 
 /// What a restored VM says of itself.
 const MESSAGE: &str =
-    "restored from a backup; start it once no machine of the old cluster can run it";
+    "restored from a backup; start it only when no node of the old cluster can run it";
 
 /// What was restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub enum RestoreError {
     Backup(#[from] BackupError),
     /// It is whole, and something in it cannot be.
     #[error(
-        "the backup holds something that cannot be restored: {key:?}: {why}; nothing was changed"
+        "the backup contains an entry that cannot be restored: {key:?}: {why}; nothing was changed"
     )]
     Content {
         /// Which key.
@@ -112,7 +112,7 @@ impl Uninitialized {
         tracing::warn!(
             from = %restored.header.cluster_id, revision = restored.header.revision,
             keys = restored.keys, vms = restored.vms,
-            "restored from a backup: every VM is at rest until a person starts it"
+            "restored from a backup: no VM runs until you start it"
         );
         Ok((cluster, restored))
     }
@@ -231,7 +231,9 @@ fn batched(
     let (mut batch, mut bytes) = (Vec::new(), 0);
     // Whoever writes them gave up, and says why.
     let send = |batch: Vec<Row>| {
-        batches.blocking_send(batch).map_err(|_| io::Error::other("given up").into())
+        batches
+            .blocking_send(batch)
+            .map_err(|_| io::Error::other("the restore was abandoned").into())
     };
     read(file, |row| {
         let key = row.0.clone();

@@ -71,7 +71,10 @@ pub(super) fn replace_if_useless(
 ) -> Result<(), String> {
     let (id, previous) = (identity.record.node_id, identity.previous.clone());
     let held = Held::of(id, &identity.pair, previous).map_err(|why| {
-        format!("node.pem: {why}; remove this node from the cluster, empty its data folder and join again")
+        format!(
+            "node.pem: {why}; remove this node from the cluster, empty its data directory and \
+            join again"
+        )
     })?;
     let now_unix_s = unix_now_s();
     let standing = held.certificate.standing(now_unix_s);
@@ -89,13 +92,17 @@ pub(super) fn replace_if_useless(
     };
     match alone::replacement(&owner, &held, db, now_unix_s) {
         Ok(next) => {
-            tracing::warn!(%standing, serial = %next.certificate.serial, "this node's certificate was of no use at this time; it goes on with another one");
+            tracing::warn!(%standing, serial = %next.certificate.serial, "this node's certificate \
+                was not valid at the current time; switched to another one");
             let stored = next.pair.store(&config.data_dir, next.previous.as_ref());
             stored.map_err(|error| error.to_string())?;
             (identity.pair, identity.previous) = (next.pair, next.previous);
         }
         Err(why) => {
-            tracing::error!(%standing, %why, "this node's certificate is of no use at this time; the other members will not talk to it: set the clock (`timedatectl set-ntp true`), or else remove the node from the cluster, empty its data folder and join again");
+            tracing::error!(%standing, %why, "this node's certificate is not valid at the current \
+                time, so the other members refuse its connections: set the clock (`timedatectl \
+                set-ntp true`), or remove the node from the cluster, empty its data directory and \
+                join again");
         }
     }
     Ok(())
@@ -113,7 +120,7 @@ pub(super) async fn keep(node: Arc<Node>) {
             Ok(()) => failures = 0,
             Err(why) => {
                 failures = failures.saturating_add(1);
-                tracing::warn!(%why, failures, "this node did not get its next certificate");
+                tracing::warn!(%why, failures, "cannot renew this node's certificate");
                 let _ = certificates::note_trouble(&node, &node.certificate(), &why).await;
             }
         }
@@ -210,7 +217,8 @@ impl Node {
         if !self.is_useless(&held.certificate, now_unix_s) {
             return Err(why);
         }
-        tracing::warn!(%why, "this node's certificate is of no use at this time; it helps itself");
+        tracing::warn!(%why, "this node's certificate is not valid at the current time; signing a \
+            new one locally");
         let trusted = self.trusted();
         let owner = Owner {
             cluster_id: &self.identity().cluster_id,
@@ -220,7 +228,7 @@ impl Node {
             life: self.config().certificates.node,
         };
         let next = alone::replacement(&owner, &held, self.db(), now_unix_s);
-        let next = next.map_err(|alone| format!("{why}; and alone: {alone}"))?;
+        let next = next.map_err(|alone| format!("{why}; signing locally also failed: {alone}"))?;
         self.show(next).await?;
         Ok(self.certificate())
     }
@@ -247,7 +255,7 @@ impl Node {
     async fn ask_for_next(&self) -> Result<Pair, String> {
         let id = self.id();
         let (key, csr_pem) = renewal_request(&self.identity().cluster_id, id)
-            .map_err(|error| format!("no key could be made: {error}"))?;
+            .map_err(|error| format!("cannot generate a key: {error}"))?;
         let request = RenewRequest { node_id: id.0, csr_pem, now_unix_s: unix_now_s() };
         let leader = self.leader().ok_or("no leader is known")?;
         let limit = self.config().request_timeout;
@@ -275,7 +283,8 @@ impl Node {
         if standing != Standing::Good {
             self.renewal().set_next(None);
             return Err(format!(
-                "the leader's certificate is of no use by this node's clock ({standing}): set the clock of the one that is wrong (`timedatectl set-ntp true`)"
+                "the leader's certificate is not valid by this node's clock ({standing}): correct \
+                 the wrong clock (`timedatectl set-ntp true`)"
             ));
         }
         // Whatever becomes of it, the records are looked at afterwards.
@@ -295,7 +304,7 @@ impl Node {
         blocking(self.db().host(), move || stored.pair.store(&folder, stored.previous.as_ref()))
             .await
             .map_err(|error| error.to_string())?
-            .map_err(|error| format!("it cannot be kept: {error}"))?;
+            .map_err(|error| format!("cannot store the new certificate: {error}"))?;
         self.renewal().settled.store(false, Ordering::SeqCst);
         self.credentials().replace(&next.pair).map_err(|error| error.to_string())?;
         let certificate = &next.certificate;

@@ -13,13 +13,13 @@ use crate::types::{Consistency, Txn};
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     /// There is none.
-    #[error(
-        "there is no secret `{0}`: give it to the cluster with `clusterctl node secret set {0}`"
-    )]
+    #[error("there is no secret `{0}`: set it with `clusterctl node secret set {0}`")]
     Unknown(Name),
     /// This node cannot decrypt it, or nothing can be encrypted.
     #[error(
-        "secret `{0}`: {1}; copy {SEALING_KEY} from a member that can decrypt it (for the agent's user alone, mode 600) or, where none can, give it anew with `clusterctl node secret set {0}`"
+        "secret `{0}`: {1}; copy {SEALING_KEY} from a member that can decrypt it (owned by the \
+         agent's user, mode 600) or, if none can, set it again with `clusterctl node secret set \
+         {0}`"
     )]
     Sealed(Name, String),
     /// The store's.

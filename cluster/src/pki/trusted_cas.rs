@@ -31,7 +31,7 @@ pub(super) fn at_start(identity: &Identity, db: &Db, folder: &Path) -> Trusted {
                     && let Err(error) = store_trusted(folder, &trusted)
                 {
                     // It is tried again: until then the disk's are what this node says it trusts.
-                    tracing::error!(%error, "the CAs that are trusted cannot be kept");
+                    tracing::error!(%error, "cannot store the trusted CAs");
                     return identity.trusted.clone();
                 }
                 return trusted;
@@ -51,7 +51,7 @@ pub(super) async fn follow(node: Arc<Node>) {
         // Before the state is read, so that no change is missed.
         applied.mark_unchanged();
         let settled = step(&node).await.unwrap_or_else(|why| {
-            tracing::warn!(%why, "the CAs that are trusted are not followed");
+            tracing::warn!(%why, "cannot update the trusted CAs");
             false
         });
         tokio::time::sleep(PAUSE).await;
@@ -95,12 +95,12 @@ impl Node {
         blocking(self.db().host(), move || store_trusted(&folder, &stored))
             .await
             .map_err(|error| error.to_string())?
-            .map_err(|error| format!("they cannot be kept: {error}"))?;
+            .map_err(|error| format!("cannot store the trusted CAs: {error}"))?;
         // Before what is trusted: of the CA before, what is recorded counts.
         self.refresh_denied();
         self.credentials().trust(&trusted).map_err(|error| error.to_string())?;
         self.trust().recheck();
-        tracing::info!(roots, signer = %trusted.signer_fingerprint(), "this node trusts other CAs");
+        tracing::info!(roots, signer = %trusted.signer_fingerprint(), "the trusted CAs changed");
         self.set_trusted(trusted);
         self.renewal().wake();
         Ok(())

@@ -74,16 +74,22 @@ pub enum RebuildError {
     #[error("{} belongs to no cluster", .0.display())]
     NoMember(PathBuf),
     /// There is no need.
-    #[error("the database in {} is not damaged: start the agent; to replace it all the same (where `clusterctl cluster verify` says that it differs from the others'), add --force", .0.display())]
+    #[error("the database in {} is not damaged: start the agent; to replace it anyway (if \
+        `clusterctl cluster verify` reports that it differs from the other copies), add --force", .0.display())]
     Whole(PathBuf),
     /// There is nobody to ask.
     #[error(
-        "no other member is known here. Where there is one, give its address with --from HOST:PORT; where this node was the only one, there is no other copy: empty {} and restore a backup (`clusterctl cluster restore FILE`)", .0.display()
+        "no other member is known. If there is one, give its address with --from HOST:PORT. If \
+         this node was the only member, there is no other copy: empty {} and restore a backup \
+         (`clusterctl cluster restore FILE`)", .0.display()
     )]
     Alone(PathBuf),
     /// What came of asking, by address.
     #[error(
-        "the others did not take this node's vote: {}. It takes the leader and a majority of the other voters; where that is at another address (`clusterctl cluster status` on another node), give it with --from HOST:PORT; where the others are too few for good, see `node-agent recover` on one of them", .0.join("; ")
+        "the other members did not remove this node's vote: {}. A rebuild needs the leader and a \
+         majority of the other voters. If the leader has another address (see `clusterctl cluster \
+         status` on another node), give it with --from HOST:PORT. If the quorum is permanently \
+         lost, see `node-agent recover` on one of the other members", .0.join("; ")
     )]
     Refused(Vec<String>),
     /// The data folder.
@@ -183,7 +189,7 @@ async fn ask_all(member: &Channel, asked: &[Forward], limit: Duration) -> Forwar
 
 fn in_words(answer: Forwarded) -> String {
     match answer {
-        Forwarded::NotLeader { leader: Some(id) } => format!("node {id} leads, not this one"),
+        Forwarded::NotLeader { leader: Some(id) } => format!("it is not the leader; node {id} is"),
         Forwarded::NotLeader { leader: None } => "it knows no leader".to_owned(),
         Forwarded::QuorumAtRisk { left, voters } => {
             format!("only {left} of {voters} voters answer")

@@ -67,18 +67,24 @@ const BACKUP: &str = "recover.hfb";
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// There is nothing to recover.
-    #[error("{} belongs to no cluster; to begin with a backup, use `clusterctl cluster restore`", .0.display())]
+    #[error("{} belongs to no cluster; to start from a backup, use `clusterctl cluster restore`", .0.display())]
     NoMember(PathBuf),
     /// Others are up, or are not known to be gone.
     #[error(
-        "not all others of the old cluster are gone: {}. Nothing was changed: recovering makes sense only where all others are lost. Start this node's agent and see `clusterctl cluster status`; if the others are too few for a quorum and cannot be brought back, power their machines off (VMs outlive an agent), and end whatever else is at these addresses, then try again", others::list(.0)
+        "other members of the old cluster may still be running: {}. Nothing was changed: recover \
+         only if all other members are lost. Start this node's agent and check `clusterctl cluster \
+         status`. If the others are too few for a quorum and cannot be brought back, power off \
+         their machines (VMs keep running without an agent), stop anything else that listens at \
+         these addresses, then try again", others::list(.0)
     )]
     Answers(Vec<Heard>),
     /// Its copy is too young to say who the others are.
-    #[error("the copy in {} does not have this node as a member: it has never caught up since it joined, or the node was removed; recover another node, or restore a backup (`clusterctl cluster restore FILE`); nothing was changed", .0.display())]
+    #[error("the copy in {} does not list this node as a member: the node never caught up after it \
+        joined, or it was removed; recover another node, or restore a backup (`clusterctl cluster \
+        restore FILE`); nothing was changed", .0.display())]
     Behind(PathBuf),
     /// Where the old cluster's files are to go.
-    #[error("{} is there already: move it elsewhere; nothing was changed", .0.display())]
+    #[error("{} already exists: move it elsewhere; nothing was changed", .0.display())]
     Kept(PathBuf),
     /// The data folder.
     #[error(transparent)]
@@ -266,7 +272,7 @@ impl Survivor {
             restored,
         };
         cluster.shutdown().await;
-        sealed.map_err(io::Error::other).map_err(failed("cannot take over the secrets"))?;
+        sealed.map_err(io::Error::other).map_err(failed("cannot carry over the secrets"))?;
         // Read to its end, which took a while.
         drop(self.db);
         look_again(&asking, &self.identity, &self.survey).await?;
@@ -355,7 +361,7 @@ async fn look_again(
         .map(|member| Heard {
             name: member.name.clone(),
             address: member.api_address.clone(),
-            seen: "its machine was switched on meanwhile".to_owned(),
+            seen: "its machine was powered on during the recovery".to_owned(),
         })
         .collect();
     if came.is_empty() { Ok(()) } else { Err(RecoverError::Answers(came)) }
@@ -415,7 +421,7 @@ fn opened(state: &Overlay<'_, View<'_>>, folder: &Path, cluster_id: &str) -> io:
     let key = match SealingKey::load(folder) {
         Ok(key) => key,
         Err(error) => {
-            tracing::warn!(%error, "no secret can be taken over");
+            tracing::warn!(%error, "cannot carry over any secret");
             return Ok(found);
         }
     };
@@ -454,7 +460,8 @@ fn rows<'a>(
     })
 }
 
-const UNFINISHED: &str = "the files cannot be exchanged; once the cause is gone, run `node-agent recover` again: it goes on from here";
+const UNFINISHED: &str = "cannot replace the data directory's files; fix the cause, then run \
+    `node-agent recover` again to resume";
 
 /// Does the rest of a recovery that was interrupted while files were exchanged; where the old
 /// cluster's files are. `None`: none was.

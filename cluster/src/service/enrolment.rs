@@ -42,9 +42,10 @@ impl Enrolment for EnrolmentService {
         let name = request.node_name.clone();
         let answer = membership::enrol(&self.node, request).await;
         match &answer {
-            Ok(answer) => tracing::info!(node = answer.node_id, name, "a node joins"),
+            Ok(answer) => tracing::info!(node = answer.node_id, name, "a node is joining"),
             Err(status) => {
-                tracing::warn!(name = %name.escape_debug(), why = status.message(), "a node was not let in");
+                tracing::warn!(name = %name.escape_debug(), why = status.message(), "refused a \
+                    join request");
             }
         }
         answer.map(Response::new)

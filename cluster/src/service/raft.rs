@@ -53,7 +53,7 @@ impl RaftService {
             return Ok(());
         }
         // One that joins may be a moment early.
-        Err(Status::permission_denied(format!("node {from} is no member of this cluster (yet)")))
+        Err(Status::permission_denied(format!("node {from} is not a member of this cluster (yet)")))
     }
 
     /// Entries from a leader. Those that cannot be read, or do not fit together, are not taken, and this
@@ -63,7 +63,8 @@ impl RaftService {
         let request = read.map_err(|status| {
             let version = env!("CARGO_PKG_VERSION");
             self.take_none(format!(
-                "this agent, version {version}, cannot read the log entries of node {from} ({}) and takes none; all nodes of a cluster run the same version",
+                "this agent, version {version}, cannot read the log entries of node {from} ({}) \
+                 and rejects them; install the version that the other nodes run",
                 status.message()
             ))
         })?;
@@ -71,7 +72,11 @@ impl RaftService {
             |now: &Metrics| lacks_committed(&request, now.current_term, now.last_applied);
         if lead::look(self.node.raft(), is_lacking) {
             return Err(self.take_none(format!(
-                "node {from} leads without writes that are committed: members have lost what they had synced (a disk that lies, a data folder put back from a copy). This member keeps them, and takes nothing from that leader; with its agent stopped, `node-agent recover` begins anew from this copy, `node-agent rebuild --force` gives it up"
+                "COMMITTED WRITES ARE MISSING on the leader, node {from}: members have lost synced \
+                 data (a disk that ignores flushes, or a data directory restored from a copy). \
+                 This member still has the writes and rejects that leader's entries. Stop this \
+                 agent, then run `node-agent recover` to start a new cluster from this copy, or \
+                 `node-agent rebuild --force` to discard this copy and lose the writes"
             )));
         }
         match fault(&request) {
@@ -80,7 +85,8 @@ impl RaftService {
                 Ok(request)
             }
             Some(why) => Err(self.take_none(format!(
-                "the log entries that node {from} sent {why}: none is taken, and the leader begins anew"
+                "the log entries that node {from} sent {why}: they are rejected, and the leader \
+                 must send them again"
             ))),
         }
     }
@@ -98,7 +104,7 @@ impl RaftService {
             Ok(None) => Ok(()),
             // Also where the disk does not say.
             Ok(Some(_)) | Err(_) => {
-                Err(Status::failed_precondition("this node is being rebuilt, and elects nobody"))
+                Err(Status::failed_precondition("this node is being rebuilt and does not vote"))
             }
         }
     }
@@ -245,9 +251,7 @@ impl RaftApi for RaftService {
             .last_log_id
             .is_some_and(|last| last.committed_leader_id().term > vote.leader_id.term)
         {
-            return Err(Status::invalid_argument(
-                "the snapshot is of a later term than its leader",
-            ));
+            return Err(Status::invalid_argument("the snapshot has a later term than its leader"));
         }
         let disk = |error: std::io::Error| Status::resource_exhausted(error.to_string());
         let folder = self.node.db().folder().join("snapshots");
@@ -271,7 +275,7 @@ impl RaftApi for RaftService {
         // Checked before Raft sees it: a damaged snapshot must not stop this node.
         let found = verified.map_err(|error| Status::data_loss(error.to_string()))?;
         if found != meta {
-            return Err(Status::invalid_argument("the snapshot is not the one its header names"));
+            return Err(Status::invalid_argument("the snapshot does not match its header"));
         }
         let answer = self
             .node
@@ -298,7 +302,7 @@ impl RaftApi for RaftService {
         if let Forward::Describe { id, .. } | Forward::BeginAnew { id } = &asked
             && *id != from.0
         {
-            return Err(Status::permission_denied("a node asks that for itself only"));
+            return Err(Status::permission_denied("a node may make this request only for itself"));
         }
         if let Forward::Describe { node, .. } = &asked {
             check_described(&node.api_address, &node.enrol_address, &node.zone)
@@ -318,7 +322,7 @@ impl RaftApi for RaftService {
         let request = request.into_inner();
         if request.node_id != from.0 {
             return Err(Status::permission_denied(format!(
-                "node {from} asks for node {}'s certificate; a node gets its own only",
+                "node {from} requested node {}'s certificate; a node may request only its own",
                 request.node_id
             )));
         }

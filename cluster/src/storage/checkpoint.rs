@@ -56,7 +56,8 @@ impl Drop for Checkpoint {
         if let Err(error) = fs::remove_dir_all(&self.folder)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(%error, folder = %self.folder.display(), "a checkpoint is left until the next start");
+            tracing::warn!(%error, folder = %self.folder.display(), "cannot remove a checkpoint; \
+                it remains until the next start");
         }
     }
 }

@@ -317,9 +317,10 @@ impl Db {
         let low = self.free_bytes().is_some_and(|free| free < min_free_bytes);
         if self.disk_low.swap(low, Ordering::Relaxed) != low {
             if low {
-                tracing::error!(folder = %self.folder.display(), "the disk is nearly full: this node takes no log entries until there is room");
+                tracing::error!(folder = %self.folder.display(), "the disk is nearly full: this \
+                    node accepts no log entries until space is freed");
             } else {
-                tracing::info!(folder = %self.folder.display(), "the disk has room again");
+                tracing::info!(folder = %self.folder.display(), "the disk has free space again");
             }
         }
         low
@@ -341,7 +342,7 @@ impl Db {
                 open.log.flush_wal(true).map_err(io_error)
             };
             if let Err(error) = end() {
-                tracing::error!(%error, "the database could not be written out at its end");
+                tracing::error!(%error, "cannot flush the database at shutdown");
             }
         }
     }
@@ -433,7 +434,8 @@ pub(super) fn open_error(folder: &Path, error: &io::Error) -> OpenError {
         OpenError::Unusable {
             path,
             detail: format!(
-                "its databases cannot be opened ({detail}); if files are missing, stop this agent and run `node-agent rebuild`: the other members have another copy"
+                "its databases cannot be opened ({detail}); if files are missing, stop this agent \
+                 and run `node-agent rebuild` to copy the data from the other members"
             ),
         }
     }

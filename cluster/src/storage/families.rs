@@ -208,7 +208,9 @@ pub(super) fn check(log: &DB, state: &DB) -> io::Result<u64> {
         read_through(log, handle(log, Cf::Local)?)?;
         let logged = read_through(log, handle(log, Cf::Log)?)?;
         for table in reading {
-            table.join().map_err(|_| io::Error::other("reading a table ended oddly"))??;
+            table
+                .join()
+                .map_err(|_| io::Error::other("the thread that reads a table panicked"))??;
         }
         Ok(logged)
     })

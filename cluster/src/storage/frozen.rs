@@ -34,7 +34,9 @@ impl Frozen {
             if !path.join("CURRENT").exists() {
                 return Err(OpenError::Unusable {
                     path,
-                    detail: "is not there, or not whole: this node's copy is lost; recover another node, or restore a backup".to_owned(),
+                    detail: "is missing or incomplete: this node's copy is lost; recover another \
+                        node, or restore a backup"
+                        .to_owned(),
                 });
             }
         }

@@ -23,7 +23,7 @@ const ALPN: &[u8] = b"h2";
 
 /// Keys or certificates that rustls does not take.
 #[derive(Debug, thiserror::Error)]
-#[error("the node's key and certificates do not work: {0}")]
+#[error("the node's key and certificates are unusable: {0}")]
 pub(crate) struct TlsError(String);
 
 impl TlsError {

@@ -88,7 +88,7 @@ fn trusted(
         (open, None) => Ok(Guarded::new(stream, Some(open))),
         (_, Some(refusal)) => Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
-            format!("its certificate counts no more ({refusal})"),
+            format!("its certificate is no longer accepted ({refusal})"),
         )),
     }
 }

@@ -106,7 +106,7 @@ impl Listening {
                 Some(done) = self.handshakes.join_next() => match done {
                     Ok((_, Ok(connection))) => return connection,
                     Ok((remote, Err(error))) => self.complain(remote, &error),
-                    Err(error) => tracing::warn!(%error, "a handshake ended oddly"),
+                    Err(error) => tracing::warn!(%error, "a TLS handshake task failed"),
                 },
             }
         }
@@ -162,7 +162,7 @@ async fn handshake(
     let der = chain.first().ok_or_else(nobody)?;
     let (cluster, peer) = subject_of(der).ok_or_else(nobody)?;
     if cluster != cluster_id {
-        return Err(denied(format!("its certificate is of cluster {cluster}")));
+        return Err(denied(format!("its certificate belongs to cluster {cluster}")));
     }
     let certificate = Certificate::from_der(der).ok_or_else(nobody)?;
     let info = ConnectInfo { peer, serial: certificate.serial.as_str().into(), remote };
@@ -172,7 +172,7 @@ async fn handshake(
     }
     if let Some(refusal) = refusal {
         // Each of its requests is answered with the reason, and nothing else.
-        tracing::warn!(%remote, peer = %info.peer, serial = %info.serial, %refusal, "refused");
+        tracing::warn!(%remote, peer = %info.peer, serial = %info.serial, %refusal, "refused a certificate");
         open.keep_to_tell();
         let open = Arc::downgrade(&open);
         tokio::spawn(async move {

@@ -64,10 +64,12 @@ impl Refusal {
                 "this certificate was revoked (see `clusterctl cluster cert list`); get a new one from an administrator"
             }
             Self::Unrecorded => {
-                "the cluster has no record of this certificate, and its CA signs no more; a node that signed it itself is removed and joins again"
+                "the cluster has no record of this certificate, and its CA no longer signs; if a \
+                 node signed it locally, remove that node and join it again"
             }
             Self::Leaving => {
-                "this node is being removed from the cluster: it is no member any more; remove it once more from another node (`clusterctl cluster remove NODE`) to finish that"
+                "this node is being removed from the cluster and is no longer a member; to finish \
+                 the removal, run `clusterctl cluster remove NODE` again on another node"
             }
             Self::Untrusted => {
                 "the CA that signed this certificate was replaced; get a new one from an administrator"
@@ -214,7 +216,8 @@ impl Trust {
         for open in all.iter().filter_map(Weak::upgrade) {
             if let Some(refusal) = self.unvouched(&open) {
                 let Certificate { holder, serial, .. } = &open.certificate;
-                tracing::warn!(%holder, serial, %refusal, "its CA was replaced: its connection is cut");
+                tracing::warn!(%holder, serial, %refusal, "closing a connection: the CA of its \
+                    certificate was replaced");
                 open.cut();
             }
         }
@@ -239,7 +242,8 @@ impl Trust {
             if let Some(refusal) = refused
                 && !open.told.load(Ordering::SeqCst)
             {
-                tracing::warn!(%holder, serial, %refusal, "its connection is cut");
+                tracing::warn!(%holder, serial, %refusal, "closing a connection: its certificate \
+                    is no longer accepted");
                 open.cut();
             }
         }
@@ -262,7 +266,7 @@ impl<S> Guarded<S> {
         match &self.open {
             Some(open) if open.over.load(Ordering::SeqCst) => Err(io::Error::new(
                 io::ErrorKind::ConnectionAborted,
-                "the other end's certificate counts no more",
+                "the peer's certificate is no longer accepted",
             )),
             _ => Ok(()),
         }

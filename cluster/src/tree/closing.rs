@@ -64,7 +64,7 @@ impl Tree {
                 }
             }
             if let Err(error) = bounded(self.save(inode, caller)).await {
-                tracing::warn!(%error, "a file of the mounted tree was not saved");
+                tracing::warn!(%error, "a file in the cluster filesystem was not saved");
             }
         }
         self.give_up(inode).await;

@@ -27,8 +27,8 @@ pub(super) enum Failure {
 }
 
 /// What a person is told of a change that was given up.
-const GIVEN_UP: &str = "the outcome is unknown: the quorum was lost while the change was under way; \
-                        look at the file when there is one again, before repeating the change";
+const GIVEN_UP: &str = "the outcome is unknown: the quorum was lost during the change; when the \
+    quorum is back, check the file before repeating the change";
 
 impl Tree {
     /// Commits changes, and waits until the names in memory have them. The answer is the revision.
@@ -76,7 +76,7 @@ impl Tree {
             Failure::GivenUp => return Errno::EROFS,
             Failure::Refused(refused) => refused,
         };
-        tracing::info!(%refused, "a change in the mounted tree was refused");
+        tracing::info!(%refused, "a change in the cluster filesystem was refused");
         match &refused {
             FileRefused::Invalid { path, .. } => {
                 let reason = match self.removed_at(path) {
@@ -140,9 +140,8 @@ impl Tree {
 /// `install` from another file system remove that first.
 fn removed_before(path: &str, revision: u64) -> String {
     format!(
-        "{path} was removed before, in revision {revision}, as `mv` and `install` from another file \
-         system do: there is none now. Its content from before comes back with `clusterctl config \
-         rollback {path} --to {}`",
+        "{path} WAS DELETED in revision {revision}: `mv` and `install` from another file system \
+         delete the target first. Restore it with `clusterctl config rollback {path} --to {}`",
         revision.saturating_sub(1)
     )
 }
@@ -169,7 +168,7 @@ fn reason_beside(failure: &Failure) -> Option<String> {
 }
 
 fn unanswered() -> Failure {
-    let why = format!("no answer within {LIMIT:?}; look at the file before repeating the change");
+    let why = format!("no answer within {LIMIT:?}; check the file before repeating the change");
     Failure::Refused(FileRefused::Unknown(why))
 }
 

@@ -25,7 +25,7 @@ pub(super) async fn follow(tree: Arc<Tree>) {
         match follow_once(&tree).await {
             Ok(()) => {}
             Err(WatchError::Compacted(error)) => {
-                tracing::info!(%error, "the mounted tree reads everything again");
+                tracing::info!(%error, "reloading the cluster filesystem");
             }
             Err(error @ (WatchError::Store(_) | WatchError::TooMany { .. })) => {
                 tracing::debug!(%error, "the mounted tree cannot follow the store");

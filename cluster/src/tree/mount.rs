@@ -55,14 +55,14 @@ pub enum MountError {
     NoFuse(#[source] io::Error),
     /// Another agent's mount, alive.
     #[error(
-        "{} is in use by another agent's tree; give each agent a mount point of its own", .0.display()
+        "{} is in use by another agent's cluster filesystem; give each agent its own mount point", .0.display()
     )]
     InUse(PathBuf),
     /// Something there does not answer.
-    #[error("{} does not answer within {LOOK_LIMIT:?}; unmount what hangs there (`umount -l`)", .0.display())]
+    #[error("{} does not answer within {LOOK_LIMIT:?}; unmount the hung file system (`umount -l`)", .0.display())]
     Hangs(PathBuf),
     /// The system refused.
-    #[error("cannot mount the tree at {}: {source}", path.display())]
+    #[error("cannot mount the cluster filesystem at {}: {source}", path.display())]
     Io {
         /// The mount point.
         path: PathBuf,
@@ -113,7 +113,7 @@ impl Mount {
         let this = Self { path, tree, tasks, ended };
         this.first_names().await;
         this.attach(device, ends).await?;
-        tracing::info!(path = %this.path.display(), "the tree is mounted");
+        tracing::info!(path = %this.path.display(), "the cluster filesystem is mounted");
         Ok(this)
     }
 
@@ -160,7 +160,7 @@ impl Drop for Mount {
 /// Takes the uppermost mount away at once; whoever still uses it keeps it until they are done.
 fn detach(path: &Path) {
     if let Err(error) = umount2(path, MntFlags::MNT_DETACH) {
-        tracing::warn!(%error, path = %path.display(), "the tree cannot be unmounted");
+        tracing::warn!(%error, path = %path.display(), "cannot unmount the cluster filesystem");
     }
 }
 
@@ -199,7 +199,7 @@ fn serve(
     let thread = std::thread::Builder::new().name("tree".to_owned());
     thread.spawn(move || {
         if let Err(error) = session.run() {
-            tracing::error!(%error, "the mounted tree ended");
+            tracing::error!(%error, "the cluster filesystem stopped");
         }
         notices.end();
         ends.send_replace(true);
@@ -213,7 +213,8 @@ async fn prepare(wanted: &Path) -> Result<PathBuf, MountError> {
         match look(wanted).await? {
             Look::Free(path) => return Ok(path),
             Look::Dead => {
-                tracing::info!(path = %wanted.display(), "unmounting the tree of an agent that is gone");
+                tracing::info!(path = %wanted.display(), "unmounting the stale cluster filesystem \
+                    of an earlier agent");
                 detach(wanted);
             }
         }

@@ -56,7 +56,9 @@ impl Quorum {
     /// A write found none.
     pub(super) fn lose(&self) {
         if !self.lost.swap(true, Ordering::SeqCst) {
-            tracing::warn!("no quorum: the mounted tree is read-only until there is one");
+            tracing::warn!(
+                "no quorum: the cluster filesystem is read-only until the quorum is back"
+            );
         }
     }
 
@@ -103,7 +105,7 @@ impl Quorum {
                 if answers(&source, ANSWER).await {
                     self.lost.store(false, Ordering::SeqCst);
                     self.unheard.store(false, Ordering::SeqCst);
-                    tracing::info!("there is a quorum again: the mounted tree can be written");
+                    tracing::info!("the quorum is back: the cluster filesystem is writable");
                 }
             } else if !node.leads()
                 && node.silence() > SILENCE

@@ -110,10 +110,10 @@ impl Tree {
     /// Says why a document was not moved away, and remembers for whom.
     fn stays(&self, (inode, from): (u64, &str), to: &str, caller: Caller) -> Errno {
         let reason = format!(
-            "{from} was not renamed to {to}: that would remove what the document stands for; write \
-             into it, or rename another file over it (a backup is a copy, `cp`)"
+            "{from} was not renamed to {to}: that would delete the object that the document \
+             defines; edit the file, or rename another file over it (use `cp` for a backup)"
         );
-        tracing::info!(%reason, "a change in the mounted tree was refused");
+        tracing::info!(%reason, "a change in the cluster filesystem was refused");
         self.lock().stayed = Some(Stayed { inode, pid: caller.pid, at: Instant::now() });
         self.change(|names| ((), names.note(from, &reason, false)));
         Errno::EPERM

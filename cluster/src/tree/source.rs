@@ -65,7 +65,7 @@ impl Source {
         match tokio::time::timeout(READ_LIMIT, reading).await {
             Ok(Ok(Ok(answer))) => Ok(answer),
             Ok(Ok(Err(error))) => {
-                tracing::warn!(%error, "the mounted tree cannot read the store");
+                tracing::warn!(%error, "the cluster filesystem cannot read the store");
                 Err(Errno::EIO)
             }
             Ok(Err(_)) | Err(_) => Err(Errno::EIO),

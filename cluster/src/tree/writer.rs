@@ -64,7 +64,7 @@ pub enum FileRefused {
         column: Option<u32>,
     },
     /// A file is not what was expected.
-    #[error("{path} was changed in the meantime ({}); look at it again, then repeat the change", described(*present))]
+    #[error("{path} was changed in the meantime ({}); read it again, then repeat the change", described(*present))]
     Conflict {
         /// The file.
         path: String,
@@ -101,7 +101,7 @@ fn position(line: Option<u32>, column: Option<u32>) -> String {
 }
 
 fn described(present: Revision) -> String {
-    if present.0 == 0 { "it is gone".to_owned() } else { format!("revision {}", present.0) }
+    if present.0 == 0 { "it was deleted".to_owned() } else { format!("revision {}", present.0) }
 }
 
 #[cfg(test)]
@@ -122,11 +122,11 @@ mod tests {
             (refused(None, None), "vms/web.toml: `cpus` is missing"),
             (
                 FileRefused::Conflict { path: "a".to_owned(), present: Revision(9) },
-                "a was changed in the meantime (revision 9); look at it again, then repeat the change",
+                "a was changed in the meantime (revision 9); read it again, then repeat the change",
             ),
             (
                 FileRefused::Conflict { path: "a".to_owned(), present: Revision(0) },
-                "a was changed in the meantime (it is gone); look at it again, then repeat the change",
+                "a was changed in the meantime (it was deleted); read it again, then repeat the change",
             ),
         ];
         for (refused, expected) in shown {

@@ -356,7 +356,7 @@ fn what_is_left_of_a_member_is_not_overwritten() -> Outcome {
     std::fs::rename(&there, &away)?;
     let refused = tokio::runtime::Runtime::new()?.block_on(open(lab.nodes[0].config.clone()));
     let text = refused.map(drop).err().ok_or("it was opened")?.to_string();
-    assert!(text.contains("identity.json: is missing") && text.contains("put it back"), "{text}");
+    assert!(text.contains("identity.json: is missing") && text.contains("restore it"), "{text}");
     std::fs::rename(&away, &there)?;
     lab.nodes[0].start()?;
     lab.leader().map(drop)

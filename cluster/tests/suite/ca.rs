@@ -56,7 +56,7 @@ fn a_node_without_its_sealing_key_works_and_says_why_it_does_not_sign() -> Outco
     let cases: [(&str, Option<&str>, u32); 4] = [
         ("cannot be decrypted", Some(&wrong), 0o600),
         ("is damaged", Some("not a key"), 0o600),
-        ("may be read by others", Some(&good), 0o644),
+        ("is accessible to users other than", Some(&good), 0o644),
         ("cannot be read", None, 0o600),
     ];
     for (words, content, mode) in cases {

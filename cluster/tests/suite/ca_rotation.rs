@@ -217,7 +217,7 @@ fn the_ca_is_replaced_while_clients_write_and_leaders_die() -> Outcome {
     // Tokens of before are refused with the reason, new ones let in.
     let mut fifth = TestNode::new(lab.folder(), "n5")?;
     let why = fifth.join(&late).err().ok_or("it was let in")?.to_string();
-    assert!(why.contains("CA was replaced since"), "{why}");
+    assert!(why.contains("CA has been replaced"), "{why}");
     fifth.join(&lab.token(2)?)?;
     assert!(is_served(&lab, &papers_from(&lab, 3, "eve")?.0, &new_ca)?);
     Ok(())

@@ -230,7 +230,7 @@ fn a_renewal_that_fails_is_shown_and_tried_again() -> Outcome {
     let Err(error @ MembershipError::NotRenewed(_)) = refused else {
         return Err(format!("{refused:?}").into());
     };
-    assert!(error.to_string().contains("cannot be kept"), "{error}");
+    assert!(error.to_string().contains("cannot store the new certificate"), "{error}");
     assert_eq!(own(&lab, 0)?.serial, before.serial, "what is not on disk is not shown");
     // The one that it works with is not replaced by one that it does not have.
     let serial = before.serial.clone();
@@ -241,7 +241,7 @@ fn a_renewal_that_fails_is_shown_and_tried_again() -> Outcome {
     lab.wait("the list says why there is none", |lab| {
         Ok(list(lab, 0)?
             .iter()
-            .any(|one| one.serial == before.serial && one.trouble.contains("kept")))
+            .any(|one| one.serial == before.serial && one.trouble.contains("cannot store")))
     })?;
     std::fs::remove_dir(&obstacle)?;
     lab.wait("it got one by itself", |lab| Ok(own(lab, 0)?.serial != before.serial))?;
@@ -319,14 +319,14 @@ fn a_node_gets_its_own_next_certificate_only_and_only_while_it_is_a_member() -> 
     let good = csr(&[uri(id)])?;
     let both = csr(&[uri(id), uri(others)])?;
     let cases: [(&str, &Papers, u64, &str, u64, Code, &str); 9] = [
-        (&at_leader, &papers_of, others, &good, now, Code::PermissionDenied, "its own only"),
+        (&at_leader, &papers_of, others, &good, now, Code::PermissionDenied, "only its own"),
         (&at_leader, &papers_of, id, &csr(&[uri(others)])?, now, Code::InvalidArgument, "names"),
         (&at_leader, &papers_of, id, &both, now, Code::InvalidArgument, "names"),
         (&at_leader, &papers_of, id, &csr(&[])?, now, Code::InvalidArgument, "names"),
         (&at_leader, &papers_of, id, "garbage", now, Code::InvalidArgument, "not valid"),
         (&at_leader, &papers_of, id, &good, now - 3600, Code::FailedPrecondition, "clock"),
         (&at_leader, &ann, id, &good, now, Code::PermissionDenied, "nodes only"),
-        (&elsewhere, &papers_of, id, &good, now, Code::Unavailable, "does not lead"),
+        (&elsewhere, &papers_of, id, &good, now, Code::Unavailable, "is not the leader"),
         // A clock that is a minute off is nobody's fault.
         (&at_leader, &papers_of, id, &good, now - 60, Code::Ok, ""),
     ];
@@ -335,7 +335,7 @@ fn a_node_gets_its_own_next_certificate_only_and_only_while_it_is_a_member() -> 
         assert!(got == code && text.contains(words), "case {place}: {got}: {text}");
     }
     let (code, text) = ask(&at_leader, &papers_of, id, &good, now)?;
-    assert!(code == Code::AlreadyExists && text.contains("made before"), "{code}: {text}");
+    assert!(code == Code::AlreadyExists && text.contains("already issued"), "{code}: {text}");
 
     // Once removed it gets nothing, and hears why.
     lab.nodes[asker].kill();
@@ -526,7 +526,7 @@ fn a_node_whose_removal_was_interrupted_is_let_in_no_more_and_the_next_removal_e
         let _inside = client.enter();
         dial(&lab.nodes[leader].config.api_address, &ca, &name, Some(papers))?
     };
-    client.block_on(told(&channel, "no member any more"))?;
+    client.block_on(told(&channel, "no longer a member"))?;
     remove(called)??;
     client.block_on(told(&channel, "was removed from the cluster"))?;
     Ok(())

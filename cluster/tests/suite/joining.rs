@@ -46,7 +46,7 @@ fn bad_tokens_and_taken_names_are_refused_with_the_reason() -> Outcome {
     let letter = if &forged[at..=at] == "A" { "B" } else { "A" };
     forged.replace_range(at..=at, letter);
     let why = refused(third.join(&forged))?;
-    assert!(why.contains("not known here") || why.contains("not a join token"), "{why}");
+    assert!(why.contains("token is unknown") || why.contains("not a join token"), "{why}");
     let made = lab.nodes[0].run(|c| async move { c.create_token(1).await })??;
     let expires = std::time::UNIX_EPOCH + Duration::from_secs(made.expires_unix_s);
     lab.wait("it has expired", |_| Ok(std::time::SystemTime::now() > expires))?;
@@ -109,7 +109,7 @@ fn a_token_of_another_cluster_is_not_told_to_this_one() -> Outcome {
         Outcome::Ok(())
     })??;
     let why = refused(node.join(&token))?;
-    assert!(why.contains("does not belong to the cluster that made this token"), "{why}");
+    assert!(why.contains("does not belong to the cluster that issued this token"), "{why}");
     Ok(())
 }
 

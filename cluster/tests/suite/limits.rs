@@ -136,7 +136,7 @@ fn each_limit_has_an_error_of_its_own() -> Outcome {
         assert!(many.contains("more than 8192 compares and writes"), "{many}");
         let whole = (0..4).fold(Txn::new(), |txn, n| txn.put(format!("f{n}"), vec![0; 1 << 20]));
         let whole = said(c.txn(whole).await.err().ok_or("taken")?);
-        assert!(whole.contains("do it in parts"), "{whole}");
+        assert!(whole.contains("allowed: split the change"), "{whole}");
         let key = said(c.txn(put(&"k".repeat(1025), 1)).await.err().ok_or("taken")?);
         assert!(key.contains("1 to 1024 bytes"), "{key}");
         let watch = || c.watch_for_client("", Revision(0));

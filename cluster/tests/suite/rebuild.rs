@@ -117,7 +117,7 @@ fn a_follower_is_rebuilt_by_force_and_for_nobody_else() -> Outcome {
         Outcome::Ok(refused)
     })?;
     assert!(refused.iter().all(|status| status.code() == Code::PermissionDenied), "{refused:?}");
-    assert!(refused[0].message().contains("for itself only"), "{refused:?}");
+    assert!(refused[0].message().contains("only for itself"), "{refused:?}");
 
     lab.nodes[place].stop();
     rebuild(&lab.nodes[place], true)??;

@@ -325,7 +325,10 @@ fn a_log_entry_of_another_version_stops_a_member_and_says_so() -> Outcome {
     })?;
     let refused = answer.err().ok_or("it was taken")?;
     assert_eq!(refused.code(), tonic::Code::FailedPrecondition, "{refused}");
-    assert!(refused.message().contains("run the same version"), "{refused}");
+    assert!(
+        refused.message().contains("install the version that the other nodes run"),
+        "{refused}"
+    );
     // In its own log.
     lab.nodes[0].stop();
     lab.nodes[0].wait_closed();
@@ -346,7 +349,7 @@ fn a_log_entry_of_another_version_stops_a_member_and_says_so() -> Outcome {
     for refused in [started, recovered] {
         let text = refused.err().ok_or("it was taken")?;
         assert!(text.contains("cannot be read by this agent"), "{text}");
-        assert!(text.contains("run the same version"), "{text}");
+        assert!(text.contains("install the version that the other nodes run"), "{text}");
     }
     Ok(())
 }

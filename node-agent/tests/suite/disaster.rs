@@ -145,7 +145,7 @@ async fn a_survivor_is_recovered_only_alone_and_by_its_name_and_starts_no_vm_of_
     let confirm = Some("test/n2");
     refused(&survivor, confirm, "must be stopped first").await;
     survivor.agent.end().await;
-    refused(&survivor, confirm, "not all others of the old cluster are gone: n1 (").await;
+    refused(&survivor, confirm, "of the old cluster may still be running: n1 (").await;
     lost.agent.end().await;
     for confirm in [None, Some("recover"), Some("test/n1"), Some("n2"), Some("")] {
         refused(&survivor, confirm, "--confirm test/n2").await;

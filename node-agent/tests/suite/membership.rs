@@ -145,7 +145,7 @@ async fn a_removal_that_was_interrupted_gives_the_node_nothing_and_is_repeated()
     );
     let ended = again.await.map(drop).unwrap_err();
     let ended = ended.downcast::<node_agent::agent::Ended>().unwrap();
-    assert!(matches!(&ended, node_agent::agent::Ended::Removed(why) if why.contains("join anew")));
+    assert!(matches!(&ended, node_agent::agent::Ended::Removed(why) if why.contains("join again")));
 
     // As if the first attempt had ended after Raft's part: the name still finds it.
     let stale = serde_json::to_vec(&rigs[0].agent.node().unwrap().record(None, true));

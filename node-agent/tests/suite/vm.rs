@@ -331,7 +331,7 @@ async fn a_running_vm_is_given_a_disk_and_vcpus_and_moves_with_them() {
     // Its guest knows nothing of devices and vCPUs, and lets go of none.
     for fewer in [&before.replace("cpus = 1", "cpus = 3"), &with_cpus(2)] {
         let refused = write(&rig, fewer).await.refusals;
-        assert!(refused.iter().any(|it| it.reason.contains("does not listen")), "{refused:?}");
+        assert!(refused.iter().any(|it| it.reason.contains("does not handle")), "{refused:?}");
     }
 
     let migrate =

@@ -44,7 +44,8 @@ impl Announcer {
             }
         });
         if let Err(error) = spawned {
-            tracing::warn!(%error, "switches are not told; the guest's next frame tells them");
+            tracing::warn!(%error, "cannot announce the VM's MAC address; switches learn it from \
+                the guest's next frame");
         }
     }
 }

@@ -215,7 +215,8 @@ impl Control {
         match self.missing_bytes() {
             0 => Ok(()),
             missing_bytes => Err(Status::unavailable(format!(
-                "{} MiB of its memory are still where it came from, on a node or in a snapshot: try again when they are here",
+                "{} MiB of the VM's memory are still being loaded from another node or a snapshot: \
+                 try again when that has finished",
                 missing_bytes.div_ceil(1 << 20)
             ))),
         }
@@ -245,7 +246,7 @@ impl Control {
     /// Locks the disks and lets the VM run from its beginning.
     pub(super) fn boot(&self) -> Result<(), Box<dyn Error + Send + Sync>> {
         self.run(&mut self.state())?;
-        tracing::info!("the guest runs");
+        tracing::info!("the guest is running");
         Ok(())
     }
 
@@ -307,7 +308,7 @@ impl Control {
         let mut state = self.state();
         state.must_be_live("copied")?;
         if state.copying != Copying::No {
-            return Err(Status::failed_precondition("its disks are being copied already"));
+            return Err(Status::failed_precondition("the VM's disks are being copied already"));
         }
         // With the lock: no migration may begin meanwhile, and give the disks away.
         let gate = || self.gate.check().map_err(io::Error::other);
@@ -366,7 +367,7 @@ impl Control {
 
     fn stop_recording_memory(&self) {
         if let Err(error) = self.machine.stop_dirty_tracking() {
-            tracing::warn!(%error, "writes to memory are recorded for nobody");
+            tracing::warn!(%error, "cannot stop dirty page tracking");
         }
     }
 
@@ -387,7 +388,7 @@ impl Control {
             && !self.machine.is_halted()
             && let Err(error) = self.machine.resume()
         {
-            tracing::error!(error = chain(&error), "the VM does not run on after a snapshot");
+            tracing::error!(error = chain(&error), "cannot resume the VM after a snapshot");
             state.paused = true;
         }
         drop(state);
@@ -406,7 +407,7 @@ impl Control {
             state.button_at = Some(Instant::now());
             return Ok(());
         }
-        Err(Status::unavailable("the guest does not listen to its power button (yet)"))
+        Err(Status::unavailable("the guest does not handle the power button (yet)"))
     }
 
     /// Stands still with all disk writes durable, ready for [`Control::end`].
@@ -423,7 +424,9 @@ impl Control {
             MachineEvent::DeadlinePassed => self.end(&ExitRecord::Lease),
             // Overtaken by what was done about an earlier one: the guest runs on already, or is
             // being moved by now, and is not touched.
-            _ if !self.machine.is_halted() => tracing::info!("nothing is left to do about it"),
+            _ if !self.machine.is_halted() => {
+                tracing::info!("ignoring the event: the guest is no longer halted")
+            }
             MachineEvent::Shutdown => {
                 // Devices are drained and flushed by the pause.
                 let record = match self.quiesce() {
@@ -434,7 +437,7 @@ impl Control {
             }
             // HA decides what becomes of it: started again here, and elsewhere if that does not help.
             MachineEvent::Reset(ResetCause::Watchdog) if self.binding.is_ha() => {
-                self.end(&ExitRecord::GuestHung("it did not pet its watchdog in time".to_owned()))
+                self.end(&ExitRecord::GuestHung("its watchdog expired".to_owned()))
             }
             MachineEvent::Reset(_) => {
                 // It would run on while its disks are copied.
@@ -478,7 +481,7 @@ impl Control {
 }
 
 pub(super) fn moved_on() -> Status {
-    Status::aborted("the VM moves to another node: copy its disks when it is there")
+    Status::aborted("the VM is being migrated: copy its disks after the migration")
 }
 
 pub(super) fn internal(error: &(dyn Error + 'static)) -> Status {

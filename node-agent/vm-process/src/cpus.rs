@@ -13,7 +13,7 @@ impl Control {
     /// keeps all of them.
     pub(super) fn set_cpus(&self, cpus: u32) -> Result<(), Status> {
         let wanted = u8::try_from(cpus).ok().filter(|wanted| *wanted > 0);
-        let wanted = wanted.ok_or_else(|| Status::invalid_argument("no VM has so many vCPUs"))?;
+        let wanted = wanted.ok_or_else(|| Status::invalid_argument("too many vCPUs"))?;
         // Where it waits for memory a vCPU does not stand still, as it has to for a moment.
         self.must_have_its_memory()?;
         let before = {
@@ -23,7 +23,7 @@ impl Control {
             if wanted >= before {
                 self.machine.plug_vcpus(wanted).map_err(|error| internal(&error))?;
             } else if state.paused {
-                return Err(Status::failed_precondition("it is paused: resume it first"));
+                return Err(Status::failed_precondition("the VM is paused: resume it first"));
             }
             before
         };
@@ -41,7 +41,8 @@ impl Control {
     fn take_cpus_out(&self, keep: u8) -> Result<(), Status> {
         if !self.machine.ask_for_vcpus(keep) {
             return Err(Status::failed_precondition(
-                "its guest does not listen (yet) when it is asked to let go of a vCPU: try again once it has booted, or stop the VM",
+                "the guest does not handle vCPU hot-unplug requests (yet): try again once it has \
+                 booted, or stop the VM",
             ));
         }
         let begin = Instant::now();
@@ -50,12 +51,14 @@ impl Control {
                 Answer::LetGo => break,
                 Answer::Refused => {
                     return Err(Status::failed_precondition(
-                        "its guest does not let go of a vCPU: its kernel's log says why; or stop the VM first",
+                        "the guest refused to release a vCPU: see its kernel log, or stop the VM \
+                         first",
                     ));
                 }
                 Answer::Waits if begin.elapsed() >= LET_GO_LIMIT => {
                     return Err(Status::failed_precondition(format!(
-                        "its guest has not let go of them within {} s: try again, or stop the VM first",
+                        "the guest did not release the vCPUs within {} s: try again, or stop the \
+                         VM first",
                         LET_GO_LIMIT.as_secs()
                     )));
                 }
@@ -67,7 +70,7 @@ impl Control {
         state.must_take_devices()?;
         if self.machine.vcpus_answer(keep) != Answer::LetGo {
             return Err(Status::failed_precondition(
-                "its guest has begun anew meanwhile: try again",
+                "the guest restarted during the change: try again",
             ));
         }
         self.machine.take_vcpus_out(keep).map_err(|error| internal(&error))

@@ -58,13 +58,15 @@ impl Binding {
         switch: impl FnOnce(bool) -> Result<(), Status>,
     ) -> Result<(), Status> {
         let late =
-            || Status::failed_precondition("the deadline has passed, or another was set since");
+            || Status::failed_precondition("the lease deadline has passed, or a newer one was set");
         let mut last = match self.sequence.try_lock() {
             Ok(last) => last,
             Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
             // Those that wait would become more and more where a disk hangs.
             Err(TryLockError::WouldBlock) => {
-                return Err(Status::unavailable("an earlier word is still being taken: try again"));
+                return Err(Status::unavailable(
+                    "an earlier lease update is still in progress: try again",
+                ));
             }
         };
         if word.sequence <= *last {
@@ -96,7 +98,7 @@ impl Control {
                 self.must_have_its_memory()?;
             }
             let mut state = self.state();
-            state.must_be_live(if ha { "looked after by HA" } else { "let go of by HA" })?;
+            state.must_be_live(if ha { "put under HA" } else { "released from HA" })?;
             self.write_through(&mut state, ha);
             drop(state);
             if !ha {

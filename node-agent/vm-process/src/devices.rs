@@ -38,8 +38,11 @@ impl Control {
         let state = self.state();
         state.must_take_devices()?;
         let mut files = handover::receive(&self.arrivals.files).into_iter();
-        let file =
-            files.next().ok_or_else(|| Status::failed_precondition("its file has not come"))?;
+        let file = files.next().ok_or_else(|| {
+            Status::failed_precondition(
+                "the VM process did not receive the device's file descriptor",
+            )
+        })?;
         let device = new_device(request, file, files, state.writes_through, &self.writer);
         let device = device.map_err(|error| internal(error.as_ref()))?;
         self.machine.plug(device).map_err(|error| internal(&error))
@@ -57,20 +60,21 @@ impl Control {
             let state = self.state();
             state.must_take_devices()?;
             if state.paused {
-                return Err(Status::failed_precondition("it is paused: resume it first"));
+                return Err(Status::failed_precondition("the VM is paused: resume it first"));
             }
         }
         if !self.machine.ask_for(slot) {
             return Err(Status::failed_precondition(
-                "its guest does not listen (yet) when it is asked to let go of a device: try again once it has booted, or stop the VM",
+                "the guest does not handle hot-unplug requests (yet): try again once it has \
+                 booted, or stop the VM",
             ));
         }
         let begin = Instant::now();
         while !self.machine.has_let_go(slot) {
             if begin.elapsed() >= LET_GO_LIMIT {
                 return Err(Status::failed_precondition(format!(
-                    "its guest has not let go of it within {} s: see that nothing there uses it, then try again, or \
-                     stop the VM first",
+                    "the guest did not release the device within {} s: make sure that nothing in \
+                     the guest uses it and try again, or stop the VM first",
                     LET_GO_LIMIT.as_secs()
                 )));
             }

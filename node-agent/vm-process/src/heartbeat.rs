@@ -159,7 +159,7 @@ impl Control {
             Some(LifeSign::Port(_)) if sign(heart.wanted) == sign(wanted) => {}
             Some(LifeSign::Port(_)) => {
                 return Err(Status::failed_precondition(
-                    "the socket for the heartbeat has not come",
+                    "the VM process did not receive the heartbeat socket",
                 ));
             }
             Some(LifeSign::GuestAgent) | None => heart.probe = None,

@@ -68,7 +68,11 @@ fn run(control: &Arc<Control>, mut acceptor: TlsAcceptor, options: &TargetOption
         Ok(ready) => ready,
         Err(error) => control.end(&ExitRecord::IncomingAborted(chain(&error))),
     };
-    tracing::info!(rounds = ready.rounds, pages = ready.pages, "received; waiting for the commit");
+    tracing::info!(
+        rounds = ready.rounds,
+        pages = ready.pages,
+        "received the VM; waiting for the commit"
+    );
     if let Some(missing) = ready.missing.take() {
         fetch(control, missing, acceptor);
     }
@@ -104,7 +108,7 @@ fn fetch(control: &Arc<Control>, missing: MissingMemory, mut acceptor: TlsAccept
         let cut_off = |cut_off| fetching.machine.set_cut_off(cut_off);
         match missing.fetch(&mut acceptor, cut_off) {
             Ok(()) => {
-                tracing::info!("all of its memory is here");
+                tracing::info!("all guest memory has been received");
                 fetching.machine.pci().let_kernel(true);
                 settle();
             }
@@ -112,6 +116,6 @@ fn fetch(control: &Arc<Control>, missing: MissingMemory, mut acceptor: TlsAccept
         }
     });
     if let Err(error) = spawned {
-        control.end(&ExitRecord::Error(format!("its memory cannot be fetched: {error}")));
+        control.end(&ExitRecord::Error(format!("cannot fetch the VM's memory: {error}")));
     }
 }

@@ -117,7 +117,7 @@ fn run_vm(launch_file: &Path) -> ExitCode {
         Ok(started) => started.serve(startup),
         Err(error) => {
             let reason = control::chain(error.as_ref());
-            tracing::error!(reason, "not started");
+            tracing::error!(reason, "the VM did not start");
             match error.downcast_ref().is_some_and(MachineError::is_in_use) {
                 true => startup.disk_in_use(reason),
                 false => startup.failed(reason),
@@ -152,7 +152,8 @@ fn start(launch_file: &Path, startup: &StartupChannel) -> Result<Started, BoxErr
     if let Some(cgroup) = &process.cgroup {
         // A host whose cgroups are laid out otherwise may refuse; the VM then runs without limits.
         if let Err(error) = jail::join_cgroup(cgroup) {
-            tracing::warn!(cgroup = %cgroup.display(), %error, "not joined");
+            tracing::warn!(cgroup = %cgroup.display(), %error, "cannot join the cgroup; the VM \
+                runs without resource limits");
         }
     }
     jail::enter_namespaces()?;
@@ -239,8 +240,9 @@ impl Started {
         // Of no kind, as this thread: what the agent asks for there begins threads of all kinds.
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.thread_name("control").enable_all().build();
-        let runtime = runtime
-            .unwrap_or_else(|error| end_alone(&control, &format!("nothing serves it: {error}")));
+        let runtime = runtime.unwrap_or_else(|error| {
+            end_alone(&control, &format!("cannot serve the control socket: {error}"))
+        });
         let (address, fingerprint) = receiving.unzip();
         let served = runtime.block_on(async {
             let listener = tokio::net::UnixListener::from_std(listener)?;
@@ -257,7 +259,8 @@ impl Started {
                 .await?;
             Ok::<(), BoxError>(())
         });
-        let reason = served.err().map_or_else(|| "it ended".to_owned(), |error| error.to_string());
+        let reason =
+            served.err().map_or_else(|| "the server stopped".to_owned(), |error| error.to_string());
         end_alone(&control, &format!("the control socket: {reason}"))
     }
 }
@@ -266,7 +269,7 @@ impl Started {
 fn look_after(control: &Arc<Control>, name: &str, work: impl FnOnce(&Control) + Send + 'static) {
     let own = Arc::clone(control);
     if let Err(error) = threads::spawn(Kind::Helper, name, move || work(&own)) {
-        end_alone(control, &format!("no thread `{name}`: {error}"));
+        end_alone(control, &format!("cannot start thread `{name}`: {error}"));
     }
 }
 

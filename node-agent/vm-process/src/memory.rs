@@ -72,12 +72,13 @@ impl Control {
                 return Ok(());
             }
             if self.state().paused {
-                return Err(Status::failed_precondition("it is paused: resume it first"));
+                return Err(Status::failed_precondition("the VM is paused: resume it first"));
             }
             if begin.elapsed() >= LET_GO_LIMIT {
                 return Err(Status::failed_precondition(format!(
-                    "its guest has let go of {} MiB of {} MiB within {} s, and keeps all of it: what its kernel cannot move \
-                     stays where it is; try again when it does less, or stop the VM first",
+                    "the guest released only {} MiB of {} MiB within {} s, so it keeps all of its \
+                     memory: its kernel cannot move some pages; try again under less load, or stop \
+                     the VM first",
                     bytes.saturating_sub(left) >> 20,
                     bytes >> 20,
                     LET_GO_LIMIT.as_secs()
@@ -111,15 +112,15 @@ impl Control {
                 continue;
             }
             return if !more.has_driver() {
-                "its guest has no driver for memory that comes while it runs, or not yet (Linux has had virtio_mem since \
-                 5.8); it has all of it when it is started anew"
+                "the guest has no memory hot-plug driver, or has not loaded it yet (virtio_mem, \
+                 Linux 5.8 or later); it gets all of the memory when the VM is restarted"
                     .to_owned()
             } else if has > had && !uses {
-                "its guest leaves new memory unused: install qemu-guest-agent in it, or start its kernel with \
-                 memhp_default_state=online_movable"
+                "the guest leaves the new memory offline: install qemu-guest-agent in it, or boot \
+                 its kernel with memhp_default_state=online_movable"
                     .to_owned()
             } else {
-                format!("its guest has taken {} MiB of {} MiB so far", has >> 20, wanted >> 20)
+                format!("the guest has taken {} MiB of {} MiB so far", has >> 20, wanted >> 20)
             };
         }
     }
@@ -140,7 +141,8 @@ fn can_lose(bytes: u64, says: Option<GuestMemory>) -> Result<(), Status> {
         return Ok(());
     };
     Err(Status::failed_precondition(format!(
-        "its guest is to let go of {} MiB, and its programs leave {} MiB free: end some there first, or stop the VM",
+        "the guest must release {} MiB but has only {} MiB free: stop some of its programs first, \
+         or stop the VM",
         bytes >> 20,
         free >> 20
     )))
@@ -155,7 +157,7 @@ mod tests {
         let says = Some(GuestMemory { total_bytes: 1000 << 20, available_bytes: 300 << 20 });
         assert!(can_lose(300 << 20, says).is_ok());
         let refused = can_lose(512 << 20, says).unwrap_err();
-        assert!(refused.message().contains("512 MiB, and its programs leave 300 MiB"), "{refused}");
+        assert!(refused.message().contains("512 MiB but has only 300 MiB"), "{refused}");
         assert!(can_lose(u64::MAX, None).is_ok(), "it does not say");
     }
 }

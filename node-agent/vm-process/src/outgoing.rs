@@ -45,11 +45,13 @@ pub(super) fn begin(
         .parse()
         .map_err(|error| Status::invalid_argument(format!("{error}")))?;
     if sockets.is_empty() {
-        return Err(Status::failed_precondition("the sockets for the migration have not come"));
+        return Err(Status::failed_precondition(
+            "the VM process did not receive the migration's sockets",
+        ));
     }
     let identity = control.identity.lock().unwrap_or_else(PoisonError::into_inner).take();
     let identity = identity
-        .ok_or_else(|| Status::failed_precondition("ask for the migration's identity first"))?;
+        .ok_or_else(|| Status::failed_precondition("request the migration's TLS identity first"))?;
     let connector = TlsConnector::new(target, &identity, peer, CONNECT_LIMIT)
         .map_err(|error| internal(&error))?
         .with_sockets(sockets);
@@ -71,14 +73,14 @@ fn enter(control: &Control, request: &MigrateOutRequest) -> Result<SourceOptions
     control.must_have_its_memory()?;
     let mut state = control.state();
     if !matches!(state.phase, Phase::Live) || state.paused {
-        return Err(Status::failed_precondition("only a running VM can be moved"));
+        return Err(Status::failed_precondition("only a running VM can be live-migrated"));
     }
     match state.copying {
         Copying::No => {}
         // The copy notices, and is given up: a VM that has to leave its node does not wait for it.
         Copying::Recorded => control.forget_copying(&mut state),
         Copying::Frozen | Copying::Held => {
-            return Err(Status::unavailable("it stands still for a snapshot: try again"));
+            return Err(Status::unavailable("the VM is paused for a snapshot: try again"));
         }
     }
     let mut options = SourceOptions::new(Subject {
@@ -130,7 +132,7 @@ fn run(
                 rounds,
                 total_ms = migrated.total.as_millis(),
                 downtime_ms,
-                "moved away"
+                "migrated to the target"
             );
             send(&events, Event::Done(done(&migrated)));
             hooks.wait_until_heard();
@@ -169,7 +171,7 @@ impl SourceHooks for Hooks<'_> {
             }),
         );
         if !heard && self.cancel.cancel() {
-            tracing::warn!("the agent is gone: the migration is cancelled");
+            tracing::warn!("the agent disconnected: cancelling the migration");
         }
     }
 
@@ -179,7 +181,7 @@ impl SourceHooks for Hooks<'_> {
         let (decide, decision) = sync_channel(1);
         let (id, serves) = (self.id.clone(), wanted.missing_bytes > 0);
         if !self.control.set_phase(Phase::AwaitingCommit { id, decide, serves }) {
-            return Commit::Refused("the VM is ending".into());
+            return Commit::Refused("the VM is stopping".into());
         }
         let asked = send(
             &self.events,
@@ -192,7 +194,7 @@ impl SourceHooks for Hooks<'_> {
             }),
         );
         if !asked {
-            return Commit::Refused("the agent went away before it was asked to commit".into());
+            return Commit::Refused("the agent disconnected before it was asked to commit".into());
         }
         match decision.recv() {
             Ok(true) => Commit::Committed,

@@ -35,7 +35,7 @@ impl Control {
         }
         // What has halted it is no part of its state: it would go on over that, as if nothing had been.
         if self.machine.is_halted() {
-            return Err(Status::unavailable("its guest powers off, or begins anew: try again"));
+            return Err(Status::unavailable("the guest is powering off or restarting: try again"));
         }
         self.machine.finish_saving(saving).map_err(|error| internal(&error))?;
         Ok((pages.bytes(), None))
@@ -51,8 +51,9 @@ impl Control {
         let files = handover::receive(&self.arrivals.files).into_iter().map(File::from);
         let mut files = files.filter(is_new);
         let first = files.next();
-        let first =
-            first.ok_or_else(|| Status::unavailable("its files have not come: try again"))?;
+        let first = first.ok_or_else(|| {
+            Status::unavailable("the VM process did not receive the snapshot's files: try again")
+        })?;
         let files = SavedFiles { state: first, memory: files.collect() };
         let saving = self.machine.begin_saving(files).map_err(|error| internal(&error))?;
         // Before it is looked at: what is written from here on is copied later.
@@ -88,7 +89,7 @@ impl Control {
             {
                 control.end(&ExitRecord::Error(chain(&error)));
             }
-            tracing::info!("all of its memory is here");
+            tracing::info!("all guest memory has been loaded");
         })?;
         Ok(())
     }

@@ -134,9 +134,9 @@ impl VmProcess for Service {
         self.act(|control| match &control.state().phase {
             Phase::MovingOut { cancel, .. } if cancel.cancel() => Ok(()),
             Phase::MovingOut { .. } | Phase::AwaitingCommit { .. } => {
-                Err(Status::failed_precondition("its migration is being committed"))
+                Err(Status::failed_precondition("the VM's migration is being committed"))
             }
-            _ => Err(Status::failed_precondition("it is not being migrated")),
+            _ => Err(Status::failed_precondition("the VM is not being migrated")),
         })
         .await
     }

@@ -218,17 +218,21 @@ fn boot_source(launch: &Launch) -> Result<BootSource, BoxError> {
         }),
         (None, Some(firmware)) if launch.spec.boot.uefi => Ok(BootSource::Uefi(read(firmware)?)),
         (None, Some(firmware)) => Ok(BootSource::Firmware(read(firmware)?)),
-        (None, None) => Err("it has neither a kernel nor a firmware image".into()),
+        (None, None) => Err("the VM has neither a kernel nor a firmware image".into()),
     }
 }
 
 fn log_device_events() -> EventSink {
     Arc::new(|event| match event {
-        DeviceEvent::WriteRefused { device, reason } => tracing::warn!(device, %reason, "refused"),
-        DeviceEvent::NeedsReset { device, reason } => {
-            tracing::warn!(device, reason, "waits for the guest's reset");
+        DeviceEvent::WriteRefused { device, reason } => {
+            tracing::warn!(device, %reason, "disk write refused")
         }
-        DeviceEvent::BackendFailed { device, reason } => tracing::error!(device, reason, "failed"),
+        DeviceEvent::NeedsReset { device, reason } => {
+            tracing::warn!(device, reason, "the device is stopped until the guest resets it");
+        }
+        DeviceEvent::BackendFailed { device, reason } => {
+            tracing::error!(device, reason, "device backend failed")
+        }
     })
 }
 

@@ -86,13 +86,13 @@ impl StartupChannel {
         }
         match text.lines().next().and_then(|line| line.strip_prefix("go ")) {
             Some(version) => Err(io::Error::other(format!(
-                "the agent is version {}, and its program for VMs version {}: install both of one version, then \
-                 restart the agent",
+                "the agent is version {}, but holdfast-vm is version {}: install the same version \
+                 of both, then restart the agent",
                 version.trim_end(),
                 env!("CARGO_PKG_VERSION")
             ))),
             None => {
-                let gone = "the agent went away before the start";
+                let gone = "the agent disconnected before the start";
                 Err(io::Error::new(io::ErrorKind::UnexpectedEof, gone))
             }
         }

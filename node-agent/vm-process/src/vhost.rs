@@ -17,8 +17,8 @@ pub fn open_vhost(queues: usize) -> Vec<File> {
         SAID.call_once(|| {
             tracing::warn!(
                 %error,
-                "{DEVICE} cannot be opened: VMs move their frames themselves, which takes more of the processor; load the \
-                 kernel's module vhost_net"
+                "cannot open {DEVICE}: VMs process network frames in user space, which uses more \
+                 CPU; load the kernel module vhost_net"
             );
         });
         Vec::new()

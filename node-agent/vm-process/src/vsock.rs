@@ -26,7 +26,7 @@ pub(super) async fn connect(
 ) -> Result<Output, Status> {
     let first = input.message().await?;
     let PortInput { port, data, .. } =
-        first.ok_or_else(|| Status::invalid_argument("no port is named"))?;
+        first.ok_or_else(|| Status::invalid_argument("no port was given"))?;
     let refused = |error| refused(port, error);
     let host = machine.vsock().ok_or_else(|| refused(VsockError::NoDriver))?;
     let stream = Arc::new(host.connect(port).map_err(refused)?);
@@ -78,12 +78,14 @@ fn refused(port: u32, error: VsockError) -> Status {
             "{error}: wait until it has booted; Linux has the driver as module vmw_vsock_virtio_transport"
         )),
         VsockError::Refused if port == SSH_PORT => Status::failed_precondition(
-            "no ssh server of the guest's listens on vsock: install one (with systemd 256 or newer that is all; \
-             restart the guest then), or run `socat VSOCK-LISTEN:22,fork,reuseaddr TCP:localhost:22` in it",
+            "no SSH server in the guest listens on vsock: install one and restart the guest \
+             (enough with systemd 256 or newer), or run `socat VSOCK-LISTEN:22,fork,reuseaddr \
+             TCP:localhost:22` in the guest",
         ),
         VsockError::Refused => Status::failed_precondition(format!(
-            "nothing in the guest listens on vsock port {port}: start there what is to answer (a TCP port is another \
-             one; `socat VSOCK-LISTEN:{port},fork,reuseaddr TCP:localhost:{port}` connects them)"
+            "nothing in the guest listens on vsock port {port}: start a service on it (vsock ports \
+             are not TCP ports; `socat VSOCK-LISTEN:{port},fork,reuseaddr TCP:localhost:{port}` \
+             forwards one to the other)"
         )),
         VsockError::TooMany => {
             Status::resource_exhausted(format!("{error}: close some of them first"))

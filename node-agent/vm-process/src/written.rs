@@ -71,7 +71,7 @@ async fn serve(
         let request = match (held, frozen_until) {
             (true, _) => tokio::time::timeout(HOLD_LIMIT, next).await.map_err(|_| {
                 Status::deadline_exceeded(format!(
-                    "copying what was written last took more than {} s: the VM runs on",
+                    "copying the last writes took more than {} s: the VM keeps running",
                     HOLD_LIMIT.as_secs()
                 ))
             })?,
@@ -109,7 +109,10 @@ async fn serve(
         let (ranges, answer, after) = copied.await?;
         saving = after;
         let sent = tokio::time::timeout(HOLD_LIMIT, send(answers, ranges, &answer));
-        if !sent.await.map_err(|_| Status::deadline_exceeded("nobody takes the answer"))? {
+        if !sent
+            .await
+            .map_err(|_| Status::deadline_exceeded("the agent did not read the answer in time"))?
+        {
             return Ok(());
         }
     }

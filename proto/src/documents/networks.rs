@@ -63,7 +63,7 @@ impl Document for NetworksDocument {
                     faults.within("uplink", |faults| {
                         faults.add(format!(
                             "uplink `{}` already belongs to the bridge of network `{other}`: an \
-                             interface joins one bridge",
+                             interface can be in only one bridge",
                             network.uplink
                         ));
                     });

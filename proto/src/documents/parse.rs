@@ -235,7 +235,7 @@ fn unknown_below(
         }
         // serde would take its items for the table's keys, in their order.
         (DeValue::Array(_), Shape::Table(_)) => {
-            found.push((value.span(), "a list stands where a table belongs".to_owned()));
+            found.push((value.span(), "expected a table, found a list".to_owned()));
         }
         _ => {}
     }
@@ -248,7 +248,7 @@ fn unknown_key(key: &str, known: &Table) -> String {
         Some(meant) => format!("unknown key `{key}`: did you mean `{meant}`?"),
         None => {
             let names: Vec<&str> = names().collect();
-            format!("unknown key `{key}`: known here are {}", names.join(", "))
+            format!("unknown key `{key}`: the valid keys are {}", names.join(", "))
         }
     }
 }
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn a_list_is_no_table() {
         let found = faults(DocumentKind::Vm, &format!("disks = [[\"a/b\"]]\n{VM}"));
-        assert!(found[0].contains("a list stands where a table belongs"), "{found:?}");
+        assert!(found[0].contains("expected a table, found a list"), "{found:?}");
     }
 
     #[test]
@@ -288,7 +288,7 @@ mod tests {
             (vm("\"a/k\"", "\"../k\""), "line 5, column 10: `kernel` is refused: pool/name"),
             (
                 vm("cpus = 2", "\"ä\" = 1"),
-                "line 2, column 1: unknown key `ä`: known here are name, cpus",
+                "line 2, column 1: unknown key `ä`: the valid keys are name, cpus",
             ),
             (vm("cpus = 2", "cpus = "), "line 2, column 8: "),
             (
@@ -311,7 +311,7 @@ mod tests {
                     DocumentKind::Storage,
                     "pools.a = { kind = \"local-dir\", path = \"/x\" }\npools.b = { kind = \"local-dir\", path = \"/x/\" }\n",
                 ),
-                "line 2, column 40: pool `a` has the same folder",
+                "line 2, column 40: pool `a` has the same directory",
             ),
             (
                 faults(

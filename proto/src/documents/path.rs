@@ -90,16 +90,16 @@ pub fn classify(path: &str) -> Result<PathKind, PathRefused> {
         None => (path, None),
     };
     match (first, rest) {
-        ("status", _) => return Err(denied(path, "the system writes it, nobody else")),
-        ("priv", _) => return Err(denied(path, "it is for the agents alone")),
+        ("status", _) => return Err(denied(path, "only the system writes it")),
+        ("priv", _) => return Err(denied(path, "it is private to the agents")),
         (name, None) if FOLDERS.contains(&name) => {
-            return Err(denied(path, "it is a folder of the cluster's layout"));
+            return Err(denied(path, "it is a directory of the cluster's layout"));
         }
         ("storage.toml" | "networks.toml" | "cluster.toml", Some(_)) => {
-            return Err(denied(path, "the document of this name is a file"));
+            return Err(denied(path, "this name is a document, not a directory"));
         }
         (name, _) if GENERATED.contains(&name) => {
-            return Err(denied(path, "the mounted tree makes it up"));
+            return Err(denied(path, "the cluster filesystem generates it"));
         }
         _ => {}
     }
@@ -116,7 +116,7 @@ pub fn classify(path: &str) -> Result<PathKind, PathRefused> {
         ("ha", Some("rules.toml")) => DocumentPath::Rules,
         ("ha", Some(file)) if is_document(file) => {
             return Err(PathRefused::Denied(format!(
-                "`{path}`: the folder's one document is `{}`; nothing would read this one",
+                "`{path}`: the only document in this directory is `{}`; this file would be ignored",
                 keys::RULES_DOCUMENT
             )));
         }
@@ -157,17 +157,17 @@ fn check_form(path: &str) -> Result<(), PathRefused> {
         Err(PathRefused::Invalid(format!("`{}` is not a path: {why}", shown.escape_debug())))
     };
     if path.is_empty() || path.len() > PATH_MAX {
-        return invalid("it has 1 to 1024 bytes");
+        return invalid("it must have 1 to 1024 bytes");
     }
     if path.chars().any(char::is_control) {
-        return invalid("it has no control characters");
+        return invalid("it must not contain control characters");
     }
     for segment in path.strip_suffix('/').unwrap_or(path).split('/') {
         match segment {
-            "" => return invalid("it does not begin with a slash, and none follows another"),
-            "." | ".." => return invalid("`.` and `..` are no names"),
+            "" => return invalid("it must not begin with a slash or contain `//`"),
+            "." | ".." => return invalid("`.` and `..` are not allowed"),
             name if name.len() > SEGMENT_MAX => {
-                return invalid("a name between two slashes has at most 255 bytes");
+                return invalid("each component must have at most 255 bytes");
             }
             _ => {}
         }

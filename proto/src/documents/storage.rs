@@ -181,8 +181,9 @@ impl Document for StorageDocument {
             faults.within("pools", |faults| {
                 faults.within(name, |faults| {
                     faults.within("path", |faults| {
-                        faults
-                            .add(format!("pool `{other}` has the same folder: give each its own"));
+                        faults.add(format!(
+                            "pool `{other}` has the same directory: give each pool its own"
+                        ));
                     });
                 });
             });

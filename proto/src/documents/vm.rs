@@ -293,8 +293,7 @@ impl Document for VmSpec {
         }
         if self.disks.len() + self.cdroms.len() + self.nics.len() > DEVICES_MAX {
             faults.add(format!(
-                "there are more than {DEVICES_MAX} disks, CD-ROMs and network cards together, which is all that a VM \
-                 has room for"
+                "a VM can have at most {DEVICES_MAX} disks, CD-ROMs and NICs in total"
             ));
         }
     }
@@ -312,8 +311,10 @@ impl BootSpec {
         }
         if self.uefi && (self.kernel.is_some() || self.firmware.is_some()) {
             faults.within("uefi", |faults| {
-                faults
-                    .add("`uefi` starts the VM's disk: leave `kernel` and `firmware` out with it");
+                faults.add(
+                    "`uefi` boots from the VM's disk: do not combine it with `kernel` or \
+                        `firmware`",
+                );
             });
         }
     }
@@ -585,7 +586,7 @@ mod tests {
                 "line 4, column 14: `memory_max` is less than",
             ),
             ("[boot]", "[boot]\nfirmware = \"shared/bios\"", "either `kernel` or `firmware`"),
-            ("[boot]", "[boot]\nuefi = true", "line 5, column 8: `uefi` starts the VM's disk"),
+            ("[boot]", "[boot]\nuefi = true", "line 5, column 8: `uefi` boots from the VM's disk"),
             ("shared/web.raw", "shared/../web.raw", "pool/name"),
             ("shared/web.raw", "web.raw", "pool/name"),
             ("1GiB", "100", "multiple of 512"),

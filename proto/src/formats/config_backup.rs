@@ -77,7 +77,7 @@ impl Header {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// Another kind of file.
-    #[error("this is not a backup of a Holdfast cluster (it does not begin as one)")]
+    #[error("this is not a backup of a Holdfast cluster (the magic number is wrong)")]
     Foreign,
     /// Another version's.
     #[error(
@@ -287,7 +287,7 @@ impl Reader {
             return if self.rest().is_empty() {
                 Ok(false)
             } else {
-                Err(self.damaged("there is more after its end"))
+                Err(self.damaged("there is data after its end"))
             };
         }
         if self.header.is_none() { self.step_header() } else { self.step_frame(rows) }
@@ -367,14 +367,14 @@ impl Reader {
                 self.pass(part.len());
                 self.ended = true;
             }
-            _ => return Err(self.damaged("a part of an unknown kind")),
+            _ => return Err(self.damaged("a frame has an unknown type")),
         }
         Ok(true)
     }
 
     fn rows_of(&mut self, mut payload: &[u8], rows: &mut Vec<Row>) -> Result<(), BackupError> {
         while !payload.is_empty() {
-            let row = split_row(payload).ok_or_else(|| self.damaged("a row is not whole"))?;
+            let row = split_row(payload).ok_or_else(|| self.damaged("a row is incomplete"))?;
             let (key, value, rest) = row;
             if self.rows > 0 && key <= self.last_key.as_str() {
                 return Err(self.damaged("its keys are not in order"));
@@ -394,7 +394,7 @@ impl Reader {
         }
         let sum = self.sum.clone().finish();
         if payload.get(16..) != Some(sum.as_ref()) {
-            return Err(self.damaged("the checksum of the whole is wrong"));
+            return Err(self.damaged("the overall checksum is wrong"));
         }
         Ok(())
     }
@@ -498,7 +498,7 @@ mod tests {
         let mut longer = written(&rows()[..3]);
         longer.push(0);
         let found = read(&longer, longer.len()).unwrap_err().to_string();
-        assert!(found.contains("more after its end"), "{found}");
+        assert!(found.contains("data after its end"), "{found}");
     }
 
     /// Frames whose checksums are right and whose content is not.
@@ -512,14 +512,14 @@ mod tests {
             [&length(key.len())[..], &value_length.to_le_bytes(), key].concat()
         };
         let cases = [
-            (framed(ROWS, &row(b"a", 9)), "not whole"),
-            (framed(ROWS, &row(b"\xff", 0)), "not whole"),
-            (framed(ROWS, &u32::MAX.to_le_bytes()), "not whole"),
+            (framed(ROWS, &row(b"a", 9)), "row is incomplete"),
+            (framed(ROWS, &row(b"\xff", 0)), "row is incomplete"),
+            (framed(ROWS, &u32::MAX.to_le_bytes()), "row is incomplete"),
             (framed(ROWS, &[row(b"b", 0), row(b"a", 0)].concat()), "not in order"),
             (framed(ROWS, &[row(b"a", 0), row(b"a", 0)].concat()), "not in order"),
-            (framed(7, b""), "unknown kind"),
+            (framed(7, b""), "unknown type"),
             (framed(END, b""), "rows are missing"),
-            (framed(END, &[0; 48]), "whole is wrong"),
+            (framed(END, &[0; 48]), "overall checksum is wrong"),
         ];
         for (frame, expected) in cases {
             let found = read(&[begin.as_slice(), &frame].concat(), 64).unwrap_err().to_string();

@@ -110,7 +110,7 @@ impl Change<'_> {
         }
         if let Some(id) = path.strip_prefix(keys::FENCED) {
             let event = match self.records::<FencedRecord>().1 {
-                None => "is back, and no VM of before runs there".to_owned(),
+                None => "is back, and runs none of its former VMs".to_owned(),
                 Some(fenced) if fenced.vms.is_empty() => format!("fenced: {}", fenced.reason),
                 Some(fenced) => format!("fenced: {}; its VMs: {}", fenced.reason, fenced.vms),
             };
@@ -122,17 +122,21 @@ impl Change<'_> {
         }
         if let Some(id) = path.strip_prefix(keys::HA_HOLDERS) {
             let (Some(before), Some(after)) = self.records::<LeaseHolder>() else { return None };
-            let event =
-                if after.is_reboot_of(&before) { "has booted" } else { "is another machine now" };
+            let event = if after.is_reboot_of(&before) {
+                "has booted"
+            } else {
+                "was replaced by another machine"
+            };
             return Some((self.name_of(id), event.to_owned()));
         }
         if let Some(id) = path.strip_prefix(keys::HA_FAILURES) {
             let (_, failures) = self.records::<FailuresRecord>();
             let FailuresRecord { at_unix_ms, quarantine, forgiven } = failures?;
-            let quarantined =
-                || format!("in quarantine: fenced {} times within a short while", at_unix_ms.len());
+            let quarantined = || {
+                format!("in quarantine: fenced {} times within a short period", at_unix_ms.len())
+            };
             let event = match forgiven {
-                Some(why) => Some(format!("its failures count no more: {why}")),
+                Some(why) => Some(format!("its failure count was reset: {why}")),
                 None => quarantine.then(quarantined),
             };
             return Some((self.name_of(id), event?));
@@ -148,7 +152,7 @@ impl Change<'_> {
             keys::HA_LEADER => {
                 let (_, leader) = self.records::<HaLeaderRecord>();
                 let leader = leader?;
-                format!("{} acts for HA, term {}", self.name(leader.node), leader.term)
+                format!("{} is the HA leader, term {}", self.name(leader.node), leader.term)
             }
             _ => return None,
         };
@@ -164,8 +168,8 @@ impl Change<'_> {
         let (before, after) = self.records::<Placement>();
         let Some(after) = after else { return Some("deleted".to_owned()) };
         match (before.as_ref().map(|before| before.ha), after.ha) {
-            (Some(false), true) => return Some("highly available from now on".to_owned()),
-            (Some(true), false) => return Some("not highly available any more".to_owned()),
+            (Some(false), true) => return Some("HA enabled".to_owned()),
+            (Some(true), false) => return Some("HA disabled".to_owned()),
             _ => {}
         }
         let last = after.events.last()?;
@@ -178,7 +182,7 @@ impl Change<'_> {
         let (Some(before), after) = self.records::<NodeRecord>() else { return None };
         let Some(after) = after else { return Some("left the cluster".to_owned()) };
         let events = [
-            (before.name != after.name).then(|| format!("was called {} before", before.name)),
+            (before.name != after.name).then(|| format!("was renamed from {}", before.name)),
             match (before.maintenance, after.maintenance) {
                 (false, true) => Some("maintenance begins".to_owned()),
                 (true, false) => Some("maintenance ends".to_owned()),
@@ -282,14 +286,14 @@ mod tests {
             found,
             [
                 "3 web: started on node3, generation 3",
-                "5 : node 9 acts for HA, term 4",
+                "5 : node 9 is the HA leader, term 4",
                 "6 node3: fenced: silent for 12 s; its VMs: web recovering",
-                "7 node3: is back, and no VM of before runs there",
+                "7 node3: is back, and runs none of its former VMs",
                 "8 node3: maintenance begins",
                 "10 web: deleted",
                 "11 node3: switched off from outside",
-                "13 node3: in quarantine: fenced 3 times within a short while",
-                "14 node3: its failures count no more: resumed by ann",
+                "13 node3: in quarantine: fenced 3 times within a short period",
+                "14 node3: its failure count was reset: resumed by ann",
             ]
         );
     }
@@ -310,7 +314,7 @@ mod tests {
         changes.reverse();
         let found: Vec<_> =
             events(&changes, &Names::new()).into_iter().map(|event| event.event).collect();
-        let [on, off] = ["highly available from now on", "not highly available any more"];
+        let [on, off] = ["HA enabled", "HA disabled"];
         assert_eq!(found, ["started on node3", on, off]);
     }
 

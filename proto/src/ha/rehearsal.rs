@@ -46,9 +46,11 @@ pub fn check<'a>(
     if members.any(|member| member.node_id == cluster.answered_by && member.name == node) {
         return Err(Denied {
             reason: Reason::InvalidArgument,
-            summary: format!("{node} answers this program, and would be gone with the answer"),
+            summary: format!(
+                "clusterctl is connected to {node}, and would lose the connection during the test"
+            ),
             obstacles: Vec::new(),
-            remedy: "run the same on another node, or with a context that names others",
+            remedy: "run the command on another node, or use a context that names other nodes",
         });
     }
     let forecast = cluster.if_fails.iter().find(|failure| failure.node == node);
@@ -64,7 +66,7 @@ pub fn check<'a>(
     }
     Err(Denied {
         reason: Reason::RehearsalRefused,
-        summary: format!("the failure of {node} is not rehearsed: {node} was left alone"),
+        summary: format!("cannot test the failover of {node}: {node} was not reset"),
         obstacles,
         remedy: "see `clusterctl ha status` and `clusterctl cluster status`",
     })
@@ -96,7 +98,7 @@ fn obstacles(
     }
     if !forecast.wait.is_empty() && !with_others {
         let vms = forecast.wait.join(", ");
-        reasons.push(format!("{vms} would go down with it (--with-others lets them)"));
+        reasons.push(format!("{vms} would go down with it (--with-others allows that)"));
     }
     reasons
 }
@@ -171,7 +173,7 @@ impl Progress {
         self.was_offline |= state != NodeState::Online;
         if matches!(state, NodeState::Fencing | NodeState::Fenced) && report.dead_ms.is_none() {
             report.dead_ms = Some(ms);
-            log.push(format!("{} is held for dead after {}", report.node, seconds(ms)));
+            log.push(format!("{} was declared dead after {}", report.node, seconds(ms)));
         }
         for vm in status.resources.iter().filter(|vm| vm.is_started()) {
             if let Some(index) = report.missing.iter().position(|missing| *missing == vm.vm)
@@ -272,7 +274,7 @@ mod tests {
         assert_eq!(observe(no_quorum, 2), pending(""));
         assert_eq!(
             observe(status("fencing", "n1", 1), 3),
-            pending("n1 is held for dead after 3.0 s")
+            pending("n1 was declared dead after 3.0 s")
         );
         assert_eq!(observe(status("fenced", "n2", 2), 4), pending("web runs on n2 after 4.0 s"));
         assert_eq!(observe(status("online", "n2", 2), 5), (String::new(), true));

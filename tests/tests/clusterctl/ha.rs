@@ -68,10 +68,10 @@ fn rules_are_set_refused_explained_and_follow_a_renamed_node() {
     assert!(node.get("ha/rules.toml").contains("[rules.apart]"));
     // So is what happened to it.
     let shown = node.ctl(&["node", "show", "east"]).good();
-    assert!(shown.lines().any(|line| line.ends_with("Z was called n2 before")), "{shown}");
+    assert!(shown.lines().any(|line| line.ends_with("Z was renamed from n2")), "{shown}");
     let shown = node.ctl(&["node", "show", "east", "-o", "json"]).json();
     let events = shown["events"].as_array().unwrap();
-    let renamed = events.iter().any(|event| event["event"] == "was called n2 before");
+    let renamed = events.iter().any(|event| event["event"] == "was renamed from n2");
     assert!(renamed && shown["name"] == "east", "{shown}");
 
     // Nothing runs, so nothing moves; what is supposed must be there.

@@ -26,7 +26,7 @@ fn the_only_member_of_a_cluster_brings_its_vms_into_another_one() {
     let token = other.ctl(&["cluster", "token", "create"]).good();
     let join = ["cluster", "join", token.trim(), "--with-vms", "--node-name", "n2"];
     // Both have a pool and a VM of one name, which are not the same.
-    node.ctl(&join).refused(4, &["pool `shared`", "a VM `web` already", "the same token"]);
+    node.ctl(&join).refused(4, &["pool `shared`", "VM `web` already exists", "the same token"]);
     assert_eq!(status(&node)["cluster_id"], old["cluster_id"]);
     assert_eq!((show(&node, "db"), show(&node, "web")), (db.clone(), web.clone()));
 

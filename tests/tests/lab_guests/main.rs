@@ -334,7 +334,7 @@ fn a_guest_that_hangs(stage: &mut OneNode) -> anyhow::Result<()> {
     })?;
     let events = lab.vm(1, &guest.name)?.events;
     println!("{events:?}");
-    ensure!(events.iter().any(|event| event.contains("did not pet its watchdog")), "{events:?}");
+    ensure!(events.iter().any(|event| event.contains("its watchdog expired")), "{events:?}");
     let answers = format!("answers at {}", guest.address());
     wait_until(BOOT, "what waits for it may start", || {
         let events = lab.vm(1, &guest.name)?.events;

@@ -53,13 +53,13 @@ pub(super) fn check(lab: &Lab) -> anyhow::Result<()> {
     let huge = huge_mib(lab)?;
     ensure!(huge >= HELD_MIB / 2, "KVM gives it {huge} MiB in huge pages, of {held} that it uses");
     let refused = set("224MiB").err().context("programs lost memory that they use")?;
-    ensure!(format!("{refused:#}").contains("its programs leave"), "{refused:#}");
+    ensure!(format!("{refused:#}").contains("MiB but has only"), "{refused:#}");
     println!("it says: {:?}", hold(0)?);
     wait_until(BOOT, "the node has back what the guest has freed", || Ok(used_mib()? < LEAST_MIB))?;
     println!("{held} MiB were used, and {} are", used_mib()?);
     // A slow guest is still busy with what it has freed, and is asked again as the refusal says.
     wait_until(BOOT, "it may have less", || match set("224MiB") {
-        Err(refused) if format!("{refused:#}").contains("has let go of") => Ok(false),
+        Err(refused) if format!("{refused:#}").contains("guest released only") => Ok(false),
         said => said.map(|_| true),
     })?;
     has(false)?;

@@ -41,7 +41,7 @@ pub(super) fn check_and_delete(lab: &Lab, guest: &Guest) -> anyhow::Result<()> {
         Ok(())
     };
     refused("9", "nothing in the guest listens on vsock port 9")?;
-    refused("22", "no ssh server")?;
+    refused("22", "no SSH server")?;
     lab.ctl(1, &["vm", "stop", name])?;
     refused("9", "does not run")?;
     lab.ctl(1, &["vm", "delete", name]).map(drop)

@@ -41,7 +41,7 @@ pub(super) fn load(
     let end = start.saturating_add(u64::from(header.init_size));
     let available = linux::low_ram_end(memory);
     if start < layout::HIGH_MEMORY {
-        return Err(BootError::Damaged(format!("it wants to be loaded at {start:#x}")));
+        return Err(BootError::Damaged(format!("its load address {start:#x} is below 1 MiB")));
     }
     if end > available {
         return Err(BootError::NoRoom { what: "kernel", needed: end, available });
@@ -52,7 +52,7 @@ pub(super) fn load(
         return Err(BootError::Damaged("it is longer than its header says".to_owned()));
     }
     if loaded.kernel_end <= start + ENTRY_64 {
-        return Err(BootError::Damaged("it ends before its entry".to_owned()));
+        return Err(BootError::Damaged("it ends before its entry point".to_owned()));
     }
 
     linux::load_cmdline(memory, cmdline, usize::try_from(header.cmdline_size).unwrap_or(0))?;
@@ -84,7 +84,7 @@ fn check_whole(kernel: &File, header: &setup_header) -> Result<(), BootError> {
     let setup_sectors = if header.setup_sects == 0 { 4 } else { u64::from(header.setup_sects) };
     let announced = (setup_sectors + 1) * 512 + u64::from(header.syssize) * PARAGRAPH;
     if found.next_multiple_of(PARAGRAPH) < announced {
-        let text = format!("it has {found} bytes, its header announces {announced}");
+        let text = format!("it has {found} bytes, but its header declares {announced}");
         return Err(BootError::Damaged(text));
     }
     Ok(())

@@ -138,7 +138,7 @@ fn program_headers(file: &File) -> Result<Vec<Elf64_Phdr>, BootError> {
     let ident = header.e_ident;
     let kind = (ident[elf::EI_CLASS], ident[elf::EI_DATA], header.e_machine);
     if kind != (elf::ELFCLASS64, elf::ELFDATA2LSB, elf::EM_X86_64) {
-        return Err(BootError::Unsupported("the ELF image is not one for 64-bit x86 processors"));
+        return Err(BootError::Unsupported("the ELF image is not for x86-64"));
     }
     let (count, size) = (header.e_phnum, header.e_phentsize);
     if count > HEADERS_MAX || usize::from(size) != size_of::<Elf64_Phdr>() {
@@ -166,10 +166,12 @@ fn segment(index: usize, header: &Elf64_Phdr, file_bytes: u64) -> Result<Segment
     }
     // Below are the boot structures.
     if p_paddr < layout::HIGH_MEMORY {
-        return damaged(&format!("wants to be loaded at {p_paddr:#x}, below 1 MiB"));
+        return damaged(&format!("has the load address {p_paddr:#x}, below 1 MiB"));
     }
     if p_paddr.checked_add(p_memsz).is_none() {
-        return damaged(&format!("has {p_memsz} bytes from {p_paddr:#x}: no address is so high"));
+        return damaged(&format!(
+            "has {p_memsz} bytes from {p_paddr:#x}, beyond the address space"
+        ));
     }
     Ok(Segment { offset: p_offset, start: p_paddr, file_bytes: p_filesz, bytes: p_memsz })
 }
@@ -194,7 +196,7 @@ fn pvh_entry(file: &File, headers: &[Elf64_Phdr]) -> Result<u32, BootError> {
         }
     }
     Err(BootError::Unsupported(
-        "the ELF image has no PVH entry (build it with CONFIG_PVH, or give the bzImage)",
+        "the ELF image has no PVH entry (build it with CONFIG_PVH, or use the bzImage)",
     ))
 }
 

@@ -54,8 +54,8 @@ pub enum BootError {
     },
     /// Neither a bzImage nor an ELF image.
     #[error(
-        "the kernel is neither a bzImage nor an ELF image: give it /boot/vmlinuz-... of a Linux \
-         package, and check that the file is whole"
+        "the kernel is neither a bzImage nor an ELF image: use /boot/vmlinuz-... from a Linux \
+         package, and check that the file is complete"
     )]
     NotAKernel,
     /// A kernel that lacks what is needed.
@@ -66,8 +66,8 @@ pub enum BootError {
     Damaged(String),
     /// It does not fit.
     #[error(
-        "the VM's memory is too small: the {what} needs memory up to {needed:#x}, below 4 GiB \
-         there is {available:#x}; give the VM more memory"
+        "the VM's memory is too small: the {what} needs memory up to {needed:#x}, but memory below \
+         4 GiB ends at {available:#x}; give the VM more memory"
     )]
     NoRoom {
         /// What does not fit.
@@ -78,7 +78,9 @@ pub enum BootError {
         available: u64,
     },
     /// The command line is too long.
-    #[error("the kernel's command line has {length} bytes, this kernel takes {limit}")]
+    #[error(
+        "the kernel's command line has {length} bytes, but this kernel accepts at most {limit}"
+    )]
     CommandLine {
         /// Bytes given.
         length: usize,
@@ -86,7 +88,7 @@ pub enum BootError {
         limit: usize,
     },
     /// A NUL in the command line.
-    #[error("the kernel's command line holds a NUL byte")]
+    #[error("the kernel's command line contains a NUL byte")]
     CommandLineNul,
     /// The firmware image has a size that cannot be.
     #[error("the firmware image has {0} bytes: it must be a multiple of 4096, at most 16 MiB")]

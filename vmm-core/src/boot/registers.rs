@@ -55,13 +55,13 @@ pub enum BootRegisters {
 #[derive(Debug, thiserror::Error)]
 pub enum RegistersError {
     /// KVM refused.
-    #[error("the registers to boot with cannot be set")]
+    #[error("cannot set the boot registers")]
     Kvm(#[from] kvm_ioctls::Error),
     /// The tables do not fit memory.
-    #[error("the page tables to boot with cannot be written")]
+    #[error("cannot write the boot page tables")]
     Memory(#[from] vm_memory::GuestMemoryError),
     /// MSRs.
-    #[error("the memory types (MTRR) to boot with cannot be set")]
+    #[error("cannot set the boot memory types (MTRR)")]
     Msrs,
 }
 

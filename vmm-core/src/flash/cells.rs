@@ -72,7 +72,7 @@ impl Cells {
         match changed {
             Ok(()) => self.is_shown = shown,
             Err(error) => {
-                tracing::warn!(%error, shown, "the window on the UEFI variables stays as it is");
+                tracing::warn!(%error, shown, "cannot change the mapping of the UEFI variables");
                 self.vm = None;
             }
         }

@@ -176,7 +176,7 @@ impl Writes {
         }
         if self.current.bytes.is_empty() {
             if !self.waiting.has_room() {
-                tracing::warn!("the storage is too slow for what the guest sets in its firmware");
+                tracing::warn!("the storage is too slow for the guest's writes to UEFI variables");
                 return false;
             }
             self.current.offset = offset;
@@ -306,7 +306,7 @@ mod tests {
         writes.end();
         writes.add(0, &[2]);
         let refused = writes.end().flush().unwrap_err();
-        assert!(refused.to_string().contains("lease ended"), "{refused}");
+        assert!(refused.to_string().contains("lease expired"), "{refused}");
         assert_eq!(content(&file)[0], 0);
         gate.renew(crate::gate::NO_DEADLINE);
         writes.end().flush().unwrap();

@@ -20,7 +20,7 @@ pub enum InterruptError {
     #[error("no eventfd for an interrupt vector or a doorbell: raise the open file limit")]
     EventFd(#[source] std::io::Error),
     /// KVM's routing table is full.
-    #[error("no free GSI: {limit} interrupt routes are in use; take devices off the machine")]
+    #[error("no free GSI: {limit} interrupt routes are in use; remove devices from the VM")]
     NoGsi {
         /// Number of routes that KVM takes.
         limit: u32,

@@ -64,7 +64,7 @@ pub(super) fn start(core: &Arc<Core>, log: LogFile) {
     let mut writer = Writer { core: Arc::clone(core), log, file_bytes };
     let spawned = threads::spawn(Kind::Helper, "serial-log", move || writer.run());
     if let Err(error) = spawned {
-        tracing::warn!(%error, "no thread for the serial log: there is none");
+        tracing::warn!(%error, "cannot start the serial log's thread; the serial log is disabled");
         core.lock().written = None;
     }
 }
@@ -86,7 +86,7 @@ impl Writer {
             self.core.flushed.notify_all();
         };
         if let Err(error) = outcome {
-            tracing::warn!(%error, "the serial log cannot be written any more, giving it up");
+            tracing::warn!(%error, "cannot write the serial log; it is disabled");
         }
         self.core.lock().written = None;
         self.core.flushed.notify_all();

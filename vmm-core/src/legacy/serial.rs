@@ -142,7 +142,7 @@ impl SerialLine {
         if saved.waiting.len() > INPUT_LIMIT {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the serial line's saved input is longer than a line can hold",
+                "the serial port's saved input exceeds its buffer",
             ));
         }
         let state = SerialState {
@@ -161,7 +161,7 @@ impl SerialLine {
             let irq = inner.uart.interrupt_evt().0.try_clone()?;
             inner.uart = Serial::from_state(&state, IrqTrigger(irq), NoEvents, self.ring.clone())
                 .map_err(|error| {
-                let text = format!("the serial line's saved state is wrong: {error}");
+                let text = format!("the serial port's saved state is invalid: {error}");
                 io::Error::new(io::ErrorKind::InvalidData, text)
             })?;
             inner.waiting = saved.waiting.iter().copied().collect();

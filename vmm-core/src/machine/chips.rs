@@ -34,7 +34,10 @@ pub(super) struct ChipState {
 /// the VM's descriptor for so long, whatever becomes of the machine. Meanwhile KVM holds the timer, so a guest that reads it,
 /// or whose first vCPU changes its processor just then, begins a moment later.
 pub(super) fn drop_missed_ticks(vm: Arc<VmFd>) {
-    let failed = |error: io::Error| tracing::warn!(%error, "the guest's 8254 timer makes up for missed ticks");
+    let failed = |error: io::Error| {
+        tracing::warn!(%error, "cannot disable tick reinjection for \
+        the guest's 8254 timer")
+    };
     let work = move || {
         if let Err(error) = kvm_ext::drop_missed_ticks(&vm) {
             failed(error);

@@ -21,7 +21,8 @@ pub enum MachineError {
     Vcpus(u8),
     /// More vCPUs than a machine that runs can be given.
     #[error(
-        "the VM was started with room for {possible} vCPUs, not for {wanted}: stop it, and start it anew with more"
+        "the VM was started with room for {possible} vCPUs and cannot have {wanted}: stop it and \
+         start it again with more"
     )]
     VcpuRoom {
         /// So many in all.
@@ -31,8 +32,8 @@ pub enum MachineError {
     },
     /// More memory than a machine that runs can be given, or less than it can have.
     #[error(
-        "the VM was started with {least} bytes of memory and room for {most}, and cannot come to {wanted}: stop it, and \
-         start it anew with that"
+        "the VM was started with {least} bytes of memory and a maximum of {most}, and cannot be \
+         resized to {wanted}: stop it and start it again with that size"
     )]
     MemoryRoom {
         /// So many bytes in all.
@@ -43,7 +44,7 @@ pub enum MachineError {
         most: u64,
     },
     /// Memory.
-    #[error("the VM's memory cannot be made")]
+    #[error("cannot create the VM's memory")]
     Memory(#[from] MemoryError),
     /// KVM.
     #[error("KVM cannot {what}")]
@@ -67,7 +68,7 @@ pub enum MachineError {
     #[error("two devices of the machine are at the same address")]
     Layout(#[from] RangeTaken),
     /// The CPU model.
-    #[error("the VM's CPU model cannot be made")]
+    #[error("cannot create the VM's CPU model")]
     Cpuid(#[from] CpuidError),
     /// Boot images.
     #[error("the VM cannot boot")]
@@ -98,8 +99,8 @@ pub enum MachineError {
     State(#[from] StateError),
     /// Saved on a different machine.
     #[error(
-        "the saved state is of a VM with {saved_vcpus} and {saved_memory} bytes of memory, this one has \
-         {vcpus} and {memory}: create it with the same"
+        "the saved state is from a VM with {saved_vcpus} and {saved_memory} bytes of memory, but \
+         this VM has {vcpus} and {memory}: use the same configuration"
     )]
     OtherShape {
         /// vCPUs in the state.
@@ -112,7 +113,7 @@ pub enum MachineError {
         memory: u64,
     },
     /// Wrong moment.
-    #[error("the VM is {is}, it must be {wanted} for that")]
+    #[error("the VM is {is}; for this operation it must be {wanted}")]
     WrongState {
         /// What it is.
         is: super::RunState,

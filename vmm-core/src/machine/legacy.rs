@@ -74,9 +74,9 @@ impl LegacyDevices {
         ports: &mut Bus,
     ) -> Result<Self, MachineError> {
         let irq = EventFd::new(libc::EFD_NONBLOCK | libc::EFD_CLOEXEC)
-            .map_err(os("make the serial line's interrupt"))?;
+            .map_err(os("create the serial port's interrupt"))?;
         vm.register_irqfd(&irq, layout::SERIAL_GSI)
-            .map_err(kvm("connect the serial line's interrupt"))?;
+            .map_err(kvm("connect the serial port's interrupt"))?;
         let serial = SerialLine::new(irq, ring);
         let line = Arc::clone(vm);
         let sci: SciLine = Arc::new(move |level| {
@@ -161,7 +161,7 @@ impl LegacyDevices {
         let watchdog: Watchdog = later(sections, SECTION_WATCHDOG)?;
         let slots: Slots = later(sections, SECTION_SLOTS)?;
         let processors: Processors = find(SECTION_PROCESSORS)?.decode(VERSION)?;
-        self.serial.restore(&serial).map_err(os("restore the serial line"))?;
+        self.serial.restore(&serial).map_err(os("restore the serial port"))?;
         with(&self.rtc, |it| *it = rtc);
         with(&self.i8042, |it| it.restore(i8042));
         with(&self.power, |it| it.restore(power));
@@ -190,7 +190,7 @@ impl LegacyDevices {
 
     /// Back to power-on; what the serial line printed stays.
     pub(super) fn reset(&self) -> Result<(), MachineError> {
-        self.serial.restore(&self.serial_at_power_on).map_err(os("reset the serial line"))?;
+        self.serial.restore(&self.serial_at_power_on).map_err(os("reset the serial port"))?;
         with(&self.rtc, |it| *it = Rtc::default());
         with(&self.i8042, |it| it.restore(i8042::SavedI8042::default()));
         with(&self.power, Power::reset);

@@ -142,7 +142,7 @@ impl Machine {
     pub fn reset(&self) -> Result<(), MachineError> {
         let mut state = lock(&self.state);
         if self.control.is_exiting() {
-            return Err(MachineError::WrongState { is: *state, wanted: "not stopped for good" });
+            return Err(MachineError::WrongState { is: *state, wanted: "not permanently stopped" });
         }
         self.control.request_pause();
         self.control.wait_paused()?;

@@ -83,7 +83,7 @@ impl Machine {
             });
         };
         let given = more.map_or(Ok(()), |more| more.want(more_bytes));
-        given.map_err(os("give the guest memory"))
+        given.map_err(os("add guest memory"))
     }
 
     /// The pages that are its guest's: of memory that comes and goes those that it has at present. All others are zero, or

@@ -56,7 +56,7 @@ pub enum DirtyError {
         source: io::Error,
     },
     /// KVM refused.
-    #[error("the guest cannot be given memory slot {slot}, or rid of it")]
+    #[error("cannot add or remove guest memory slot {slot}")]
     Slot {
         /// KVM's memory slot.
         slot: u32,

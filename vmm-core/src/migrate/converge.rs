@@ -86,7 +86,7 @@ pub enum StopReason {
 impl std::fmt::Display for StopReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Small => "little is left",
+            Self::Small => "few dirty pages remain",
             Self::WithinLimit => "the downtime limit is met",
             Self::Forced => "more rounds do not help",
         })
@@ -139,7 +139,8 @@ impl fmt::Display for GaveUp {
         }
         write!(
             f,
-            "after {} rounds the guest writes {} MiB/s, the connection carries {} MiB/s, and the pause would take {} ms (at most {} ms)",
+            "after {} rounds the guest writes {} MiB/s, the connection carries {} MiB/s, and the \
+             downtime would be {} ms (at most {} ms)",
             self.rounds,
             mib(self.estimate.dirty_bytes_s),
             mib(self.estimate.bandwidth_bytes_s),

@@ -55,7 +55,7 @@ fn find(disks: &[MovedDisk], run: PageRun) -> Result<(&MovedDisk, u64), StreamEr
     };
     disks.iter().find_map(|disk| Some((disk, on(disk)?))).ok_or_else(|| {
         let PageRun { first, count } = run;
-        StreamError::protocol(format!("pages {first:#x}+{count:#x} are on no disk that moves"))
+        StreamError::protocol(format!("pages {first:#x}+{count:#x} are not on a migrated disk"))
     })
 }
 

@@ -20,7 +20,7 @@ pub enum StreamError {
         source: io::Error,
     },
     /// The peer closed the connection.
-    #[error("the other side closed the migration connection while {doing}; its log says why")]
+    #[error("the other side closed the migration connection while {doing}; see its log")]
     Closed {
         /// What was being done.
         doing: &'static str,
@@ -37,7 +37,8 @@ pub enum StreamError {
     },
     /// Things moved, but too slowly for a VM that stands still meanwhile.
     #[error(
-        "the VM would have stood still for too long while {doing}: the connection or the other node has become slow; try again later"
+        "the VM would have been paused for too long while {doing}: the connection or the other \
+         node has become slow; try again later"
     )]
     Overdue {
         /// What was being done.
@@ -56,7 +57,7 @@ pub enum StreamError {
         reason: String,
     },
     /// The peer sent something that does not belong there.
-    #[error("the other side broke the migration protocol: {reason}")]
+    #[error("the other side violated the migration protocol: {reason}")]
     Protocol {
         /// What was wrong.
         reason: String,
@@ -114,16 +115,21 @@ pub enum SourceError {
         reason: GaveUp,
     },
     /// The migration was cancelled before the commit.
-    #[error("the migration was cancelled; the VM runs on here")]
+    #[error("the migration was cancelled; the VM keeps running on the source")]
     Cancelled,
     /// The commit was refused.
-    #[error("the commit of the migration was refused: {reason}; the VM runs on here")]
+    #[error(
+        "the commit of the migration was refused: {reason}; the VM keeps running on the source"
+    )]
     CommitRefused {
         /// What the caller said.
         reason: String,
     },
     /// The migration failed, and then the VM did not resume either.
-    #[error("the migration failed ({cause}), and the VM could not resume here; stop and start it")]
+    #[error(
+        "the migration failed ({cause}), and the VM could not resume on the source; stop and start \
+         it"
+    )]
     NotResumed {
         /// Why the migration failed.
         cause: Box<SourceError>,
@@ -147,7 +153,7 @@ pub enum TargetError {
     #[error(transparent)]
     Stream(#[from] StreamError),
     /// The source's VM is not the one that was announced, or does not fit the one that was built.
-    #[error("the incoming VM does not fit: {reason}")]
+    #[error("the incoming VM does not match: {reason}")]
     Mismatch {
         /// What differs.
         reason: String,
@@ -160,7 +166,7 @@ pub enum TargetError {
         source: VmError,
     },
     /// What touches memory that is still at the source cannot be served.
-    #[error("memory that is still at the source cannot be brought here")]
+    #[error("cannot fetch the remaining memory from the source")]
     Faults {
         /// What userfaultfd(2) said.
         #[source]
@@ -168,7 +174,8 @@ pub enum TargetError {
     },
     /// The VM runs here, and cannot go on.
     #[error(
-        "{} MiB of the VM's memory are lost: the source, which had them, does not come back; start the VM anew",
+        "{} MiB of the VM's memory are lost: the source did not reconnect during post-copy; \
+         restart the VM",
         bytes.div_ceil(1 << 20)
     )]
     MemoryLost {

@@ -160,7 +160,8 @@ pub fn migrate(
     end_throttle(vm);
     disks::stop_tracking(&options.disks);
     if let Err(error) = vm.stop_dirty_tracking() {
-        tracing::warn!(%error, "dirty tracking could not be stopped; the VM runs on, more slowly");
+        tracing::warn!(%error, "cannot stop dirty page tracking; the VM keeps running, but more \
+            slowly");
     }
     let cause = match error {
         SourceError::Stream(error) => session.reason(error),
@@ -291,7 +292,7 @@ impl<'a> Session<'a> {
             match converge::decide(&self.rounds, &limits) {
                 Decision::AnotherRound(_) => {}
                 Decision::Throttle(percent, estimate) => {
-                    tracing::info!(percent, %estimate, "the guest is slowed down");
+                    tracing::info!(percent, %estimate, "throttling the guest");
                     vm.throttle(percent).map_err(vm_error("slow down"))?;
                     self.throttle_percent = percent;
                 }
@@ -300,7 +301,7 @@ impl<'a> Session<'a> {
                         %reason,
                         %estimate,
                         rounds = self.acknowledged,
-                        "stopping to copy the rest"
+                        "pausing the VM for stop-and-copy"
                     );
                     let flush = Instant::now();
                     vm.flush_disks().map_err(vm_error("flush its disks"))?;
@@ -313,7 +314,7 @@ impl<'a> Session<'a> {
                 }
                 Decision::PostCopy(estimate) => {
                     let rounds = self.acknowledged;
-                    tracing::info!(%estimate, rounds, "stopping; the target fetches what is left");
+                    tracing::info!(%estimate, rounds, "pausing the VM to switch to post-copy");
                     vm.flush_disks().map_err(vm_error("flush its disks"))?;
                     break (estimate.downtime, true);
                 }
@@ -379,7 +380,7 @@ impl<'a> Session<'a> {
 
     /// What was written since this was last called: memory, and disks that move.
     fn take_dirty(&self) -> Result<DirtyPages, SourceError> {
-        let mut dirty = self.vm.take_dirty().map_err(vm_error("give its dirty pages"))?;
+        let mut dirty = self.vm.take_dirty().map_err(vm_error("report its dirty pages"))?;
         dirty.merge(disks::take_written(&self.options.disks));
         Ok(dirty)
     }
@@ -555,7 +556,8 @@ impl<'a> Session<'a> {
             wire::receive(control, &mut payload, &[Kind::Running], patience, doing)
         });
         if let Err(error) = &running {
-            tracing::warn!(%error, "committed, but the target's word that it runs did not come");
+            tracing::warn!(%error, "the migration is committed, but the target did not confirm \
+                that the VM runs");
         }
         Migrated {
             total: self.begin.elapsed(),
@@ -633,7 +635,7 @@ fn check_tally(payload: &[u8], expected: Tally) -> Result<(), SourceError> {
 
 fn end_throttle(vm: &dyn MigrationVm) {
     if let Err(error) = vm.throttle(0) {
-        tracing::warn!(error, "the guest stays slowed down");
+        tracing::warn!(error, "cannot stop throttling the guest");
     }
 }
 

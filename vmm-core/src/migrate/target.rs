@@ -136,7 +136,7 @@ impl<V> Ready<V> {
         let never = CancelToken::default();
         let patience = Patience::new(FAREWELL, &never);
         if let Err(error) = wire::send(self.control.as_mut(), Kind::Running, &[], patience) {
-            tracing::info!(%error, "the source could not be told that the VM runs");
+            tracing::info!(%error, "cannot notify the source that the VM runs");
         }
     }
 
@@ -247,7 +247,7 @@ impl Session<'_> {
         // From here on the source may commit. Whether this arrives can't be known here, so that an error
         // does not throw the VM away: the caller reads in the configuration who owns it.
         if let Err(error) = wire::send(self.control, Kind::Ready, &tally.encode(), self.patience) {
-            tracing::warn!(%error, "the source could not be told that the VM is ready");
+            tracing::warn!(%error, "cannot notify the source that the VM is ready");
         }
         Ok(missing)
     }
@@ -276,7 +276,7 @@ impl Session<'_> {
     /// be fetched later.
     fn prepare(&mut self, memory: &GuestMemory) -> Result<(Accept, bool), TargetError> {
         let mut payload = Vec::new();
-        let doing = "waiting for the source to name its VM";
+        let doing = "waiting for the source to identify its VM";
         wire::receive(self.control, &mut payload, &[Kind::Hello], self.patience, doing)?;
         let hello = Hello::decode(&payload)?;
         self.check(&hello, memory)?;
@@ -305,7 +305,8 @@ impl Session<'_> {
         let expected = &self.options.subject;
         if hello.subject != *expected {
             return mismatch(format!(
-                "the source sends VM {} generation {} in migration {:?}, expected is VM {} generation {} in migration {:?}",
+                "the source sends VM {} generation {} in migration {:?}, but the target expects VM \
+                 {} generation {} in migration {:?}",
                 hello.subject.vm_id,
                 hello.subject.generation,
                 hello.subject.migration_id,
@@ -318,8 +319,8 @@ impl Session<'_> {
         if hello.layout != ours {
             let (theirs, ours) = (listed(&hello.layout), listed(&ours));
             return mismatch(format!(
-                "its memory is laid out as {theirs}, here as {ours} (the last range below 4 GiB is its firmware, \
-                 which has to be the same on all nodes)"
+                "its memory layout is {theirs} on the source and {ours} on the target (the last \
+                 range below 4 GiB is the firmware, which must be the same on all nodes)"
             ));
         }
         let disk =
@@ -327,10 +328,14 @@ impl Session<'_> {
         let ours: Vec<_> = self.options.disks.iter().map(disk).collect();
         if hello.disks != ours {
             let (theirs, ours) = (listed(&hello.disks), listed(&ours));
-            return mismatch(format!("the disks ({theirs}) come with it, expected are ({ours})"));
+            return mismatch(format!(
+                "the source sends the disks ({theirs}), but the target expects ({ours})"
+            ));
         }
         if hello.post_copy && self.options.faults.is_none() {
-            return mismatch("the source wants post-copy, which was not announced here".to_owned());
+            return mismatch(
+                "the source requests post-copy, but the target was not prepared for it".to_owned(),
+            );
         }
         Ok(())
     }
@@ -500,7 +505,7 @@ impl IncomingRound<'_> {
             let batch = compression.pages(kind, payload)?;
             if batch.is_empty() {
                 // Else a source could go on with them for ever.
-                return Err(StreamError::protocol("pages that are none").into());
+                return Err(StreamError::protocol("an empty batch of pages").into());
             }
             for record in Records::of(batch) {
                 let record = record?;

@@ -418,7 +418,7 @@ impl RoundEnd {
         let (round, last, pages) = (fields.u32()?, fields.u32()?, fields.u64()?);
         fields.end()?;
         if last > 1 {
-            return Err(StreamError::protocol("a round that is neither last nor not"));
+            return Err(StreamError::protocol("an invalid last-round flag"));
         }
         Ok(Self { round, is_last: last == 1, pages })
     }

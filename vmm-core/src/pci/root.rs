@@ -75,7 +75,7 @@ impl Default for PciLayout {
 #[derive(Debug, thiserror::Error)]
 pub enum PciError {
     /// No slot is left behind the devices of its kind.
-    #[error("no PCI slot is free for another device: take some out, or start the machine anew")]
+    #[error("no PCI slot is free for another device: remove a device, or stop and start the VM")]
     Full,
     /// The bus ranges are taken.
     #[error("the PCI bus cannot be attached")]
@@ -94,7 +94,7 @@ pub enum PciError {
     State(#[from] StateError),
     /// The devices are not those of the state.
     #[error(
-        "the saved state has the virtio devices ({}), this machine ({}) (by their ids): start it with the \
+        "the saved state has the virtio device IDs ({}), but this VM has ({}): start it with the \
          same devices",
         crate::text::listed(saved),
         crate::text::listed(here)
@@ -106,7 +106,7 @@ pub enum PciError {
         here: Vec<u16>,
     },
     /// UEFI firmware needs another one than all else.
-    #[error("the saved state is of a machine with another chipset: boot it in the same way")]
+    #[error("the saved state is from a VM with another chipset: use the same boot method")]
     OtherChipset,
     /// Saving needs a pause.
     #[error("{device} is running: pause the devices before their state is saved or replaced")]

@@ -82,7 +82,7 @@ impl Loading {
         if self.owner.0.arriving.keep() {
             return Ok(self);
         }
-        self.wait().and(Err(io::Error::other("its memory was given up")))
+        self.wait().and(Err(io::Error::other("loading the VM's memory was abandoned")))
     }
 
     /// A handle on what is missing.
@@ -106,7 +106,8 @@ impl Loading {
 impl Shared {
     fn give_up(&self) {
         if let Err(error) = self.arriving.fail() {
-            tracing::warn!(%error, "who waits for memory of a VM that is not restored waits on");
+            tracing::warn!(%error, "cannot wake the threads that wait for memory after a failed \
+                restore");
         }
         self.arriving.give_up();
     }

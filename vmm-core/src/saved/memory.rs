@@ -132,13 +132,14 @@ impl SavedMemory {
     pub(crate) fn open(saved: Saved, files: Vec<File>, memory: &GuestMemory) -> io::Result<Self> {
         if saved.files != files.len() as u64 {
             let wanted = saved.files;
-            let what = format!("its memory is in {wanted} files, and here are {}", files.len());
+            let what =
+                format!("its memory was saved in {wanted} files, but {} were given", files.len());
             return Err(io::Error::new(ErrorKind::InvalidInput, what));
         }
         let own = Self::new(memory, files)?;
         if saved.regions != own.regions {
             let what =
-                "its memory lies elsewhere than this VM's: both need firmware of the same size";
+                "its memory layout differs from this VM's: both need firmware of the same size";
             return Err(io::Error::new(ErrorKind::InvalidInput, what));
         }
         if saved.spans.values().any(|span| span.sums.len() != SPAN_PAGES) {
@@ -234,7 +235,7 @@ impl SavedMemory {
         for piece in self.pieces(run) {
             let bytes = &mut buffer[..piece.bytes()];
             piece.file.read_exact_at(bytes, piece.offset).map_err(|error| match error.kind() {
-                ErrorKind::UnexpectedEof => damaged("a file with its memory was cut off"),
+                ErrorKind::UnexpectedEof => damaged("one of its memory files is truncated"),
                 _ => error,
             })?;
             self.check(&piece, bytes)?;
@@ -249,7 +250,9 @@ impl SavedMemory {
         let (pages, _) = bytes.as_chunks::<PAGE>();
         for ((frame, number), page) in (piece.run.first..).zip(piece.page..).zip(pages) {
             if span.and_then(|span| span.sum(number)) != Some(checksum(frame, page)) {
-                return Err(damaged(format!("page {frame:#x} of its memory is another one")));
+                return Err(damaged(format!(
+                    "page {frame:#x} of its memory has the wrong checksum"
+                )));
             }
         }
         Ok(())

@@ -73,7 +73,7 @@ impl Saved {
         }
         let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
         file.read_exact_at(&mut bytes, 0)?;
-        let unfinished = || damaged("its state was not written as a whole, or was changed");
+        let unfinished = || damaged("its state is incomplete or was modified");
         let (bytes, sum) = bytes.split_last_chunk().ok_or_else(unfinished)?;
         if crc32fast::hash(bytes) != u32::from_le_bytes(*sum) {
             return Err(unfinished());

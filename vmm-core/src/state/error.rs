@@ -33,7 +33,7 @@ pub enum StateError {
         found: u32,
     },
     /// Two sections have the same kind and instance.
-    #[error("section {kind}/{instance} of the saved state is there twice")]
+    #[error("section {kind}/{instance} appears twice in the saved state")]
     Duplicate {
         /// The section's kind.
         kind: u16,
@@ -42,7 +42,8 @@ pub enum StateError {
     },
     /// The end section does not hold the number of sections before it.
     #[error(
-        "the saved state has {found} sections, its end names {expected}; send or copy it again"
+        "the saved state has {found} sections, but its trailer declares {expected}; send or copy \
+         it again"
     )]
     WrongCount {
         /// What the end section says.

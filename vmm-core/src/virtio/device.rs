@@ -62,7 +62,7 @@ pub enum DeviceError {
         source: std::io::Error,
     },
     /// The state does not fit this device.
-    #[error("{device}: the saved state does not fit: {reason}")]
+    #[error("{device}: the saved state does not match: {reason}")]
     State {
         /// The device.
         device: String,

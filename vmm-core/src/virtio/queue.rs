@@ -15,7 +15,7 @@ use crate::memory::GuestMemory;
 
 /// The ring cannot be used any more; the device was told to ask for its reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the guest broke the ring")]
+#[error("the guest corrupted the virtqueue")]
 pub struct QueueBroken;
 
 /// How long a worker goes on with one queue before it looks whether it shall stop: a pause waits

@@ -87,7 +87,7 @@ impl Signal {
     pub fn needs_reset(&self, reason: &str) {
         let before = self.status.fetch_or(STATUS_NEEDS_RESET, Ordering::AcqRel);
         if before & STATUS_NEEDS_RESET == 0 {
-            tracing::warn!(device = %self.name, reason, "the guest broke a virtio device");
+            tracing::warn!(device = %self.name, reason, "a virtio device failed and needs a reset");
             let (device, reason) = (self.name.clone(), reason.to_owned());
             (self.events)(DeviceEvent::NeedsReset { device, reason });
             if before & STATUS_DRIVER_OK != 0 {

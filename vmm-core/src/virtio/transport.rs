@@ -296,9 +296,9 @@ impl VirtioPci {
         self.phase = Phase::Running;
         if let Err(error) = self.start() {
             let error: &dyn std::error::Error = &error;
-            tracing::error!(device = self.name(), error, "a virtio device does not start");
+            tracing::error!(device = self.name(), error, "cannot start a virtio device");
             self.signal.backend_failed(&error.to_string());
-            self.signal.needs_reset("it does not start");
+            self.signal.needs_reset("the device did not start");
         }
         self.place_doorbells();
     }
@@ -447,7 +447,11 @@ impl VirtioPci {
                 // The write then comes as an exit, to `ring`: slower, but it works.
                 if !std::mem::replace(&mut self.complained, true) {
                     let error: &dyn std::error::Error = &error;
-                    tracing::warn!(device = self.name(), error, "a doorbell is not direct");
+                    tracing::warn!(
+                        device = self.name(),
+                        error,
+                        "cannot register an ioeventfd; queue notifications will be slower"
+                    );
                 }
                 self.remove_doorbells(base, index);
                 return;
@@ -460,7 +464,7 @@ impl VirtioPci {
         for (index, address) in doorbell_addresses(base, count) {
             if let Err(error) = self.platform.remove_doorbell(address, &self.doorbells[index]) {
                 let error: &dyn std::error::Error = &error;
-                tracing::warn!(device = self.name(), error, "a doorbell is left behind");
+                tracing::warn!(device = self.name(), error, "cannot unregister an ioeventfd");
             }
         }
     }
@@ -509,7 +513,8 @@ impl VirtioPci {
         let agreed = state.running || state.status & STATUS_FEATURES_OK != 0;
         let missing = state.common.driver_features & !self.offered();
         if agreed && missing != 0 {
-            let reason = format!("the guest uses features {missing:#x} that are not here");
+            let reason =
+                format!("the guest uses features {missing:#x} that this device does not offer");
             self.reset();
             return Err(DeviceError::State { device: self.signal.name().to_owned(), reason });
         }
@@ -521,7 +526,9 @@ impl VirtioPci {
             |reason: String| DeviceError::State { device: self.signal.name().to_owned(), reason };
         if state.device_id != self.device.id() {
             let (saved, here) = (state.device_id, self.device.id());
-            return Err(refuse(format!("it is of virtio device {saved}, here is {here}")));
+            return Err(refuse(format!(
+                "it is for virtio device {saved}, but this device is {here}"
+            )));
         }
         let queues = &state.common.queues;
         if queues.len() != self.max_sizes.len() || state.queue_vectors.len() != queues.len() {
@@ -533,7 +540,9 @@ impl VirtioPci {
             }
         }
         if !self.config.restore(&state.config) {
-            return Err(refuse("its configuration space is of another function".to_owned()));
+            return Err(refuse(
+                "its configuration space belongs to another PCI function".to_owned(),
+            ));
         }
         if !self.signal.with_msix(|msix| msix.restore(&state.msix)) {
             let count = state.msix.entries.len();

@@ -90,7 +90,7 @@ impl<E: Engine> Worker<E> {
     /// Has the thread end after what it is at, and does not wait for that.
     pub(crate) fn tell_to_stop(&self) {
         if let Err(error) = self.stop.write(1) {
-            tracing::error!(%error, "a device's worker cannot be told to stop");
+            tracing::error!(%error, "cannot signal a device worker to stop");
         }
     }
 
@@ -147,7 +147,7 @@ fn run<E: Engine>(epoll: &Epoll, mut watched: Watched, mut engine: Box<E>) -> Bo
             Ok(count) => count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => {
-                tracing::error!(%error, "a device's worker cannot wait; it ends");
+                tracing::error!(%error, "a device worker cannot wait for events and is exiting");
                 return engine;
             }
         };
@@ -167,7 +167,7 @@ fn run<E: Engine>(epoll: &Epoll, mut watched: Watched, mut engine: Box<E>) -> Bo
         if engine.sources_changed()
             && let Err(error) = watched.update(epoll, &engine.sources())
         {
-            tracing::error!(%error, "a device's worker cannot wait; it ends");
+            tracing::error!(%error, "a device worker cannot wait for events and is exiting");
             return engine;
         }
     }

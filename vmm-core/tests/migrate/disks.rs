@@ -150,7 +150,7 @@ fn a_target_takes_no_disk_that_it_did_not_make() {
         let (migrated, ready) =
             migrate_over(sides, &vm, incoming, options, &mut Hooks::committing());
         let refused = migrated.unwrap_err().to_string();
-        assert!(refused.contains("come with it, expected are"), "{refused}");
+        assert!(refused.contains("but the target expects ("), "{refused}");
         ready.unwrap_err();
         assert_runs(&vm, "refused");
         assert!(bytes(&there).iter().all(|byte| *byte == 0));

@@ -175,7 +175,7 @@ fn a_target_that_expects_something_else_refuses() {
             migrate_over(sides, &vm, incoming, (&from, &to), &mut Hooks::committing());
         assert!(ready.is_err());
         let error = migrated.unwrap_err();
-        assert!(error.to_string().contains("does not fit"), "{error}");
+        assert!(error.to_string().contains("does not match"), "{error}");
         assert_runs(&vm, "mismatch");
     }
 }
@@ -205,7 +205,7 @@ fn a_vm_that_would_stand_still_for_too_long_runs_on() {
     let sides = (Arc::default(), Arc::default());
     let (migrated, _) = migrate_over(sides, &vm, incoming, (&from, &to), &mut hooks);
     let error = migrated.unwrap_err();
-    assert!(error.to_string().contains("stood still for too long"), "{error}");
+    assert!(error.to_string().contains("paused for too long"), "{error}");
     assert!(hooks.wanted.is_none(), "committed although it runs on");
     assert_runs(&vm, "overdue");
 }

@@ -159,10 +159,10 @@ fn pages_outside_memory_or_too_many_of_them_are_refused() {
         ("across the end", pages(PAGES / 2 - 1, 2, 1, 8192), "not guest memory"),
         ("a wrapping run", pages(u64::MAX - 1, 4, 0, 0), "pages from page"),
         ("beyond any memory", pages((1 << 48) - 1, 1, 0, 0), "not guest memory"),
-        ("on a disk", pages(1 << 48, 1, 0, 0), "on no disk that moves"),
-        ("on a disk without a number", pages(1 << 52, 1, 0, 0), "on no disk that moves"),
+        ("on a disk", pages(1 << 48, 1, 0, 0), "not on a migrated disk"),
+        ("on a disk without a number", pages(1 << 52, 1, 0, 0), "not on a migrated disk"),
         ("no pages", pages(0, 0, 0, 0), "0 pages"),
-        ("a frame without any", frame(4, &[]), "pages that are none"),
+        ("a frame without any", frame(4, &[]), "an empty batch of pages"),
         ("an unknown kind", pages(0, 1, 2, 0), "unknown kind"),
         ("rubbish that is said to be compressed", frame(16, &[7; 40]), "cannot be decompressed"),
         (
@@ -170,7 +170,7 @@ fn pages_outside_memory_or_too_many_of_them_are_refused() {
             compressed(&vec![0; 3 << 20]),
             "cannot be decompressed",
         ),
-        ("a compressed frame without any", compressed(&[]), "pages that are none"),
+        ("a compressed frame without any", compressed(&[]), "an empty batch of pages"),
         (
             "compressed pages in the hole",
             compressed(&pages(PAGES / 2, 1, 0, 0)[12..]),

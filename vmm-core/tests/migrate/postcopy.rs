@@ -352,7 +352,7 @@ fn before_the_commit_every_failure_leaves_the_vm_where_it_is() {
     let mut hooks = Hooks::committing();
     let (migrated, _) = migrate_over(sides(), &vm, incoming, (&from, &to), &mut hooks);
     let refused = migrated.unwrap_err().to_string();
-    assert!(refused.contains("not announced here"), "{refused}");
+    assert!(refused.contains("not prepared for it"), "{refused}");
     assert!(hooks.progress.is_empty(), "something was sent");
     assert_runs(&vm, "not expected");
     drop(guest);

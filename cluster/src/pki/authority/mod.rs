@@ -198,14 +198,16 @@ pub(crate) async fn signer(node: &Node) -> Result<Signer, MembershipError> {
 pub(crate) fn check(record: &CaRecord, folder: &Path, cluster_id: &str) {
     if let Err(error) = record.open(folder, cluster_id) {
         let why = cannot_sign(&error);
-        tracing::error!(%why, "this node cannot sign certificates; all else works");
+        tracing::error!(%why, "this node cannot sign certificates; other functions are not \
+            affected");
     }
 }
 
 /// Why nothing is signed, and what helps.
 fn cannot_sign(error: &SealError) -> String {
     format!(
-        "{error}; copy {SEALING_KEY} from another member's data folder (for the agent's user alone, mode 600), or remove this node, empty its data folder and join again"
+        "{error}; copy {SEALING_KEY} from another member's data directory (owned by the agent's \
+         user, mode 600), or remove this node, empty its data directory and join again"
     )
 }
 

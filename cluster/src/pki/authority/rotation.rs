@@ -56,7 +56,7 @@ pub(crate) async fn begin(node: &Node, by: &str) -> Result<v1::CaStatus, Members
 fn next(node: &Node, signer: &Signer) -> Result<CaRecord, String> {
     let cluster_id = &node.identity().cluster_id;
     let made = Ca::make(cluster_id).and_then(|ca| Ok((signer.ca.cross_sign(&ca)?, ca)));
-    let (cross_pem, ca) = made.map_err(|error| format!("no CA could be made: {error}"))?;
+    let (cross_pem, ca) = made.map_err(|error| format!("cannot create a CA: {error}"))?;
     let next = SealedCa::seal(&ca, &signer.sealing_key, cluster_id, CA_KEY);
     let next = next.map_err(|error| error.to_string())?;
     let rotation = Some(Rotation::Trusting { next, cross_pem });
@@ -85,7 +85,7 @@ pub(crate) async fn advance(node: &Node, own: &OwnCopy) -> Result<(), StoreError
     };
     let txn = Txn::new().by("system").if_revision(CA_KEY, own.revision);
     if node.txn(txn.put(CA_KEY, to_json(&record)?)).await?.committed() {
-        tracing::warn!(phase = phase(&record), "the rotation of the cluster's CA goes on");
+        tracing::warn!(phase = phase(&record), "the CA rotation advanced");
     }
     Ok(())
 }
@@ -105,14 +105,16 @@ pub(crate) async fn finish(
                 named(distrusting(node, revision).await?, "does not trust the new CA yet")
             }
             Some(Rotation::Renewing(_) | Rotation::Renewed(_)) => {
-                named(outdated(node, &record).await?, "has no certificate of the new CA yet")
+                named(outdated(node, &record).await?, "has no certificate from the new CA yet")
             }
         };
         if !waiting.is_empty() || !matches!(record.rotation, Some(Rotation::Renewed(_))) {
             let of =
                 if waiting.is_empty() { "its next phase".to_owned() } else { waiting.join(", ") };
             return Err(MembershipError::Invalid(format!(
-                "the CA's rotation is in phase `{}` and waits for {of}; see `clusterctl cluster ca status`, bring that node back or remove it (`clusterctl cluster remove NODE`), then finish",
+                "the CA rotation is in phase `{}` and waits for {of}; see `clusterctl cluster ca \
+                 status`, bring that node back or remove it (`clusterctl cluster remove NODE`), \
+                 then finish the rotation",
                 phase(&record)
             )));
         }
@@ -129,7 +131,7 @@ pub(crate) async fn finish(
             txn = txn.delete(kv.key);
         }
         if node.txn(txn).await?.committed() {
-            tracing::warn!(%by, "the cluster's previous CA is trusted no more");
+            tracing::warn!(%by, "the cluster's previous CA is no longer trusted");
             break;
         }
     }
@@ -213,7 +215,7 @@ pub(crate) async fn status(
             named(distrusting(node, revision).await?, "does not trust the new CA yet")
         }
         Some(Rotation::Renewing(_) | Rotation::Renewed(_)) => {
-            named(outdated(node, &record).await?, "has no certificate of the new CA yet")
+            named(outdated(node, &record).await?, "has no certificate from the new CA yet")
         }
         None => Vec::new(),
     };

@@ -43,19 +43,23 @@ fn judge(request: &RenewRequest, facts: &Facts<'_>) -> Result<(), Status> {
         return Err(Status::permission_denied(REMOVED));
     }
     if !facts.member {
-        return Err(Status::permission_denied(format!("node {id} is no member of this cluster")));
+        return Err(Status::permission_denied(format!(
+            "node {id} is not a member of this cluster"
+        )));
     }
     let off_s = request.now_unix_s.abs_diff(facts.now_unix_s);
     if off_s > CLOCK_MAX_S {
         return Err(Status::failed_precondition(format!(
-            "the request was made {off_s} s from now by the leader's clock, at most {CLOCK_MAX_S} s are allowed: set node {id}'s clock, or the leader's (`timedatectl set-ntp true`)"
+            "the request's time differs from the leader's clock by {off_s} s, at most \
+             {CLOCK_MAX_S} s are allowed: set node {id}'s clock, or the leader's (`timedatectl \
+             set-ntp true`)"
         )));
     }
     check_renewal(facts.cluster_id, id, &request.csr_pem).map_err(|error| not_signed(&error))?;
     let key_hash = request_key_hash(&request.csr_pem).map_err(|error| not_signed(&error))?;
     if facts.keys.contains(key_hash.as_str()) {
         return Err(Status::already_exists(
-            "there is a certificate on this key already: this request was made before; a renewal brings a new key",
+            "a certificate was already issued for this key; a renewal needs a new key",
         ));
     }
     Ok(())
@@ -66,7 +70,9 @@ fn judge(request: &RenewRequest, facts: &Facts<'_>) -> Result<(), Status> {
 pub(crate) async fn issue_next(node: &Node, request: &RenewRequest) -> Result<String, Status> {
     let metrics = node.metrics();
     if !lead::leads(&metrics) {
-        return Err(Status::unavailable("this node does not lead: ask the one that does"));
+        return Err(Status::unavailable(
+            "this node is not the leader: send the request to the leader",
+        ));
     }
     // Two requests on one key do not pass each other.
     let _one = node.issuing().await;
@@ -87,7 +93,7 @@ pub(crate) async fn issue_next(node: &Node, request: &RenewRequest) -> Result<St
         keys: known.iter().map(|known| known.record.key_hash.as_str()).collect(),
     };
     judge(request, &facts).inspect_err(|status| {
-        tracing::warn!(node = %id, why = status.message(), "it gets no new certificate");
+        tracing::warn!(node = %id, why = status.message(), "refused to renew a node's certificate");
     })?;
     let life = Life::from_now(node.config().certificates.node);
     let signer = authority::signer(node).await?;
@@ -100,7 +106,7 @@ pub(crate) async fn issue_next(node: &Node, request: &RenewRequest) -> Result<St
     if node.txn(recorded(txn, &signed)?).await?.committed() {
         return Ok(signed);
     }
-    Err(Status::aborted("the node is being removed, or the CA rotated; ask again"))
+    Err(Status::aborted("the node is being removed, or the CA is being rotated; try again"))
 }
 
 /// Signs a client's certificate. PEM; and the CA's record that it was signed by. `caller`: the serial
@@ -131,7 +137,7 @@ pub(crate) async fn issue_client(
             return Ok((signed, signer.record));
         }
     }
-    let why = "the cluster's CA is being rotated; ask again";
+    let why = "the cluster's CA is being rotated; try again";
     Err(MembershipError::Invalid(why.to_owned()))
 }
 
@@ -145,7 +151,9 @@ fn check_number(known: &[Known], name: &str, now_unix_s: u64) -> Result<(), Memb
         return Ok(());
     }
     Err(MembershipError::Invalid(format!(
-        "`{name}` has {LIVE_MAX} certificates that are good, as many as a name may have: revoke what nobody uses (`clusterctl cluster cert list`, then `clusterctl cluster cert revoke SERIAL`, or `revoke {name}` for all of them)"
+        "`{name}` has reached the limit of {LIVE_MAX} valid certificates: revoke unused ones \
+         (`clusterctl cluster cert list`, then `clusterctl cluster cert revoke SERIAL`, or `revoke \
+         {name}` for all of them)"
     )))
 }
 
@@ -157,7 +165,7 @@ async fn unrevoked(node: &Node, key: &str) -> Result<Revision, MembershipError> 
             return Ok(kv.mod_revision);
         }
     }
-    Err(MembershipError::Invalid("the certificate that asks for it was revoked".to_owned()))
+    Err(MembershipError::Invalid("the certificate that made this request was revoked".to_owned()))
 }
 
 #[cfg(test)]
@@ -208,7 +216,7 @@ mod tests {
         let hash = request_key_hash(&good.csr_pem).unwrap();
         let replayed = Facts { keys: [hash.as_str()].into(), ..facts() };
         let (code, text) = refusal(&good, &replayed);
-        assert!(code == tonic::Code::AlreadyExists && text.contains("made before"), "{text}");
+        assert!(code == tonic::Code::AlreadyExists && text.contains("already issued"), "{text}");
         for now_unix_s in [NOW - 301, NOW + 301, 0, u64::MAX] {
             let (code, text) = refusal(&RenewRequest { now_unix_s, ..good.clone() }, &facts());
             assert!(code == tonic::Code::FailedPrecondition && text.contains("clock"), "{text}");
@@ -216,7 +224,7 @@ mod tests {
         let (code, text) = refusal(&good, &Facts { removed: true, ..facts() });
         assert!(code == tonic::Code::PermissionDenied && text == REMOVED, "{text}");
         let (code, text) = refusal(&good, &Facts { member: false, ..facts() });
-        assert!(code == tonic::Code::PermissionDenied && text.contains("no member"), "{text}");
+        assert!(code == tonic::Code::PermissionDenied && text.contains("not a member"), "{text}");
         let others = RenewRequest { node_id: 4, ..good.clone() };
         let (code, text) = refusal(&others, &facts());
         assert!(code == tonic::Code::InvalidArgument && text.contains("/node/3"), "{text}");

@@ -102,13 +102,17 @@ pub(crate) fn not_signed(error: &SignError) -> Status {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClaimError {
     /// An administrator was faster.
-    #[error("it was revoked before it was used; the next attempt gets another one")]
+    #[error(
+        "the new certificate was revoked before it was used; the next attempt requests another one"
+    )]
     Revoked,
     /// It was never recorded, or that was forgotten.
-    #[error("the cluster has no record of it; the next attempt gets another one")]
+    #[error(
+        "the cluster has no record of the new certificate; the next attempt requests another one"
+    )]
     Unknown,
     /// Whether it is claimed is not known.
-    #[error("its use cannot be recorded: {0}")]
+    #[error("cannot record that the new certificate is in use: {0}")]
     Store(#[from] StoreError),
 }
 
@@ -131,7 +135,10 @@ pub(crate) async fn claim(node: &Node, serial: &str) -> Result<(), ClaimError> {
             return Ok(());
         }
     }
-    Err(StoreError::NoQuorum { why: "its record is being changed by others".to_owned() }.into())
+    Err(StoreError::NoQuorum {
+        why: "the certificate's record is being changed concurrently".to_owned(),
+    }
+    .into())
 }
 
 /// Has the records say that this node shows one certificate, and no other of its own. Where nobody
@@ -144,7 +151,7 @@ pub(crate) async fn settle(node: &Node, own: &Certificate) -> Result<bool, Store
         let shown = known.serial == own.serial;
         found |= shown;
         if shown && known.record.revoked.is_some() {
-            let why = format!("certificate {}, which this node shows, was revoked", own.serial);
+            let why = format!("certificate {}, which this node uses, was revoked", own.serial);
             return Err(StoreError::Failed { why });
         }
         let its_own = known.record.holder == CertificateHolder::Node(node.id());

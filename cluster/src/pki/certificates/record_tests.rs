@@ -56,7 +56,7 @@ async fn a_name_is_revoked_with_however_many_certificates_it_has() -> Outcome {
         cluster.txn(part.iter().try_fold(Txn::new(), put)?).await?;
     }
     let full = cluster.issue_client("ann", &request()?.1, None).await.err().ok_or("no end")?;
-    assert!(full.to_string().contains("as many as a name may have"), "{full}");
+    assert!(full.to_string().contains("has reached the limit of"), "{full}");
     let revoked = cluster.revoke_certificates("ann", "root").await?;
     assert_eq!(revoked.len(), MANY);
     assert!(revoked.iter().all(|one| one.state == "revoked"), "one is left");

@@ -74,7 +74,8 @@ pub(crate) async fn revoke(
         node.txn(administration.compared(txn)?).await?;
     }
     Err(MembershipError::Invalid(format!(
-        "`{wanted}` has certificates left: others change them, or make new ones, all the time; try again"
+        "`{wanted}` still has certificates: other requests keep changing or creating them; try \
+         again"
     )))
 }
 
@@ -172,7 +173,8 @@ fn check_revocable(node: &Node, known: &Known) -> Result<(), MembershipError> {
     let member = node.members().into_iter().find(|member| member.node_id == id);
     match member {
         Some(member) if known.record.in_use => Err(MembershipError::Invalid(format!(
-            "node `{name}` works with this certificate; have it get another one first (`clusterctl cluster cert renew {name}`), or remove the node",
+            "node `{name}` is using this certificate; renew it first (`clusterctl cluster cert \
+             renew {name}`), or remove the node",
             name = member.name
         ))),
         _ => Ok(()),
@@ -219,7 +221,9 @@ mod tests {
         assert_eq!(judged(&["ann"], &[0]), Ok(()));
         assert_eq!(judged(&["ann", "bob"], &[0, 1]), Ok(()));
         let refused = judged(&["ann"], &[0, 1]).unwrap_err();
-        assert!(refused.contains("`ann` would be without") && refused.contains("create-admin"));
+        assert!(
+            refused.contains("`ann` would be left without") && refused.contains("create-admin")
+        );
         assert!(judged(&["ann", "bob"], &[0, 1, 2]).is_err(), "what is over lets nobody in");
         // Who never had a certificate is no help, and what is over is no loss.
         assert!(judged(&["ann", "zoe"], &[0, 1]).is_err());

@@ -37,7 +37,7 @@ pub(super) fn replacement(
         held.previous.clone().or_else(|| Some(held.pair.clone()))
     };
     let signed = Held::of(owner.id, &signed, previous);
-    signed.map_err(|why| format!("what it signed cannot be used: {why}"))
+    signed.map_err(|why| format!("the locally signed certificate cannot be used: {why}"))
 }
 
 /// The pair before, where it is good now, and was not revoked.
@@ -58,7 +58,7 @@ fn usable(
 fn sign(owner: &Owner<'_>, db: &Db, now_unix_s: u64) -> Result<Pair, String> {
     let ca = authority::own_ca(db, owner.folder, owner.cluster_id)?;
     if !owner.trusted.contains(&ca.certificate_pem) {
-        return Err("its copy of the CA's key is another CA's".to_owned());
+        return Err("this node's copy of the CA key belongs to another CA".to_owned());
     }
     let (cluster_id, id) = (owner.cluster_id, owner.id);
     let (key, csr) = renewal_request(cluster_id, id).map_err(|error| error.to_string())?;

@@ -213,14 +213,14 @@ async fn a_clock_that_was_ahead_leaves_a_certificate_that_is_good() -> Outcome {
     assert_eq!(before.previous.as_ref(), Some(&further.pair));
     let none = Held { previous: None, ..further.clone() };
     let refused = alone::replacement(&unable, &none, node.db(), now).err().ok_or("from nothing")?;
-    assert!(refused.contains("another CA's"), "{refused}");
+    assert!(refused.contains("belongs to another CA"), "{refused}");
     let key = keys::certificate(&own);
     let (kv, _) = cluster.get(&key, crate::types::Consistency::Linearizable).await?;
     let mut record: CertificateRecord = crate::json::from_json(&kv.ok_or("not there")?)?;
     record.revoked = Some(Revocation { at_unix_s: now, by: "root".to_owned() });
     cluster.txn(Txn::new().put(key.as_str(), to_json(&record)?)).await?;
     let refused = alone::replacement(&unable, &further, node.db(), now).err().ok_or("revoked")?;
-    assert!(refused.contains("another CA's"), "{refused}");
+    assert!(refused.contains("belongs to another CA"), "{refused}");
     // One that is shown and was revoked all the same is of no use, and says so.
     assert!(certificates::settle(&node, &held.certificate).await.is_err());
     until("its revocation is known", || async {

@@ -95,7 +95,8 @@ async fn heard(
         Reach::Silent => return Found::Nothing,
         Reach::Refused => return Found::Refusal,
         Reach::Unknown(error) => format!(
-            "it cannot be asked: {error}; where there is no route, this node may be the one that is cut off; where a name is not found, put it into /etc/hosts"
+            "cannot check it: {error}; if there is no route, this node may be the isolated one; if \
+             a name does not resolve, add it to /etc/hosts"
         ),
         Reach::Listens => match peers.shared(member.node_id.0, address) {
             Some(channel) => said(channel, removed).await,
@@ -109,8 +110,8 @@ async fn heard(
 async fn said(channel: tonic::transport::Channel, removed: &watch::Sender<bool>) -> String {
     match tokio::time::timeout(2 * ANSWER, hello(channel, removed)).await {
         Ok(Ok(())) => "it answers".to_owned(),
-        Ok(Err(why)) => format!("something listens there, and a greeting came to this: {why}"),
-        Err(_) => "something listens there and says nothing".to_owned(),
+        Ok(Err(why)) => format!("something listens there, but the handshake failed: {why}"),
+        Err(_) => "something listens there but does not answer".to_owned(),
     }
 }
 
@@ -145,7 +146,7 @@ async fn reach(host: &dyn Host, address: &str) -> Reach {
         match tokio::time::timeout(ANSWER, tokio::net::lookup_host(address)).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => return Reach::Unknown(error),
-            Err(_) => return Reach::Unknown(io::Error::other("its name is not resolved in time")),
+            Err(_) => return Reach::Unknown(io::Error::other("resolving its name timed out")),
         }
     }
     let (until, mut best) = (Instant::now() + ANSWER, Reach::Silent);
@@ -294,7 +295,7 @@ mod tests {
             assert!(heard[place].seen.contains(words), "{:?}", heard[place]);
         }
         let text = RecoverError::Answers(heard).to_string();
-        for words in ["n2 (127.0.0.1:", "Nothing was changed", "power their machines off"] {
+        for words in ["n2 (127.0.0.1:", "Nothing was changed", "power off their machines"] {
             assert!(text.contains(words), "{words}: {text}");
         }
         // This node's own certificate may be as old as it likes, too.
@@ -308,7 +309,7 @@ mod tests {
     async fn who_cannot_be_asked_is_not_gone() -> Outcome {
         let own = identity(&Ca::make(CLUSTER)?, 9, good())?;
         let heard = ask(&own, &[member(1, "no-port")]).await?;
-        assert!(heard[0].seen.contains("cannot be asked"), "{heard:?}");
+        assert!(heard[0].seen.contains("cannot check it"), "{heard:?}");
         assert!(heard[0].seen.contains("/etc/hosts"), "{heard:?}");
         Ok(())
     }

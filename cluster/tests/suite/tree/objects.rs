@@ -23,7 +23,7 @@ fn documents_are_not_moved_away_and_say_so() -> Outcome {
         assert_eq!(failure(fs::rename(&web, tree.path(backup))), Errno::EPERM, "{backup}");
         assert!(!tree.path(backup).exists() && fs::read(&web)? == b"name = 'web'\n");
         let reason = fs::read_to_string(&note)?;
-        assert!(reason.contains(backup) && reason.contains("would remove"), "{reason}");
+        assert!(reason.contains(backup) && reason.contains("would delete"), "{reason}");
     }
     // What copies the file because it could not be renamed does not remove it either; once.
     fs::copy(&web, tree.path("vms/web.toml~"))?;

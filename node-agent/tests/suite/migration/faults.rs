@@ -125,7 +125,8 @@ async fn memory_that_follows_its_vm_arrives_whatever_breaks_between_the_processe
         if fault == Fault::LinkIsCut {
             for node in [&pair.source, &pair.target] {
                 let log = node.supervisor.console_log(&pair.vm).with_file_name("process.log");
-                let noticed = || std::fs::read_to_string(&log).ok()?.find("connect again");
+                let noticed =
+                    || std::fs::read_to_string(&log).ok()?.find("lost the connection to the");
                 wait_for("both ends to notice", noticed).await;
             }
         }

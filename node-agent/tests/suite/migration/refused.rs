@@ -82,7 +82,7 @@ const REFUSED: [(&str, Change); 13] = [
         assert!(request.vcpu_sample.len() > 4096, "the source sends the state of a vCPU");
         request.vcpu_sample.truncate(100);
     }),
-    ("different makers", |request| {
+    ("different vendors", |request| {
         let [ebx, edx, ecx] = [b"Some", b"body", b"Else"].map(|part| u32::from_le_bytes(*part));
         let maker = json!({
             "function": 0, "index": 0, "flags": 0, "eax": 0, "ebx": ebx, "ecx": ecx, "edx": edx

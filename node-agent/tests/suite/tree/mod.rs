@@ -135,10 +135,10 @@ async fn what_is_refused_says_why_beside_the_file_and_changes_nothing() {
         ("sed 's/lan/wan/' vms/web.toml > x; cp x vms/web.toml", "Invalid argument", "`wan`"),
         ("sed 's/cpus = 1/cpus = [/' vms/web.toml > x; mv x vms/web.toml", "Bad message", "line "),
         ("mv vms/web.toml vms/db.toml", "Bad message", "cannot be renamed"),
-        ("mv vms/web.toml vms/web.toml.bak", "not permitted", "remove what the document stands"),
-        ("mv vms/web.toml web.old", "not permitted", "remove what the document stands for"),
-        ("sed -i.bak 's/cpus = 1/cpus = 2/' vms/web.toml", "not permitted", "a backup is a copy"),
-        ("echo 'x = 1' | tee ha/web.toml", "denied", "nothing would read this one"),
+        ("mv vms/web.toml vms/web.toml.bak", "not permitted", "delete the object that"),
+        ("mv vms/web.toml web.old", "not permitted", "delete the object that the document"),
+        ("sed -i.bak 's/cpus = 1/cpus = 2/' vms/web.toml", "not permitted", "`cp` for a backup"),
+        ("echo 'x = 1' | tee ha/web.toml", "denied", "this file would be ignored"),
         ("mkdir status; echo x > status", "not permitted", ""),
     ] {
         let said = node.shell(script).await.unwrap_err();

@@ -25,7 +25,11 @@ impl Control {
             Phase::AwaitingCommit { id: known, .. } if same(known) => {}
             Phase::Migrated { id: known, .. } if committed && same(known) => return Ok(()),
             Phase::Live if !committed => return Ok(()),
-            _ => return Err(Status::failed_precondition("it awaits no such commit")),
+            _ => {
+                return Err(Status::failed_precondition(
+                    "the VM is not waiting for this migration's commit",
+                ));
+            }
         }
         if !committed {
             return self.run_on(state);
@@ -44,7 +48,7 @@ impl Control {
         }
         drop(state);
         if let Err(error) = unlocked {
-            tracing::error!(%error, "the disks' locks go with this process instead");
+            tracing::error!(%error, "cannot release the disk locks; exiting to release them");
             self.end(&ExitRecord::Migrated);
         }
         Ok(())
@@ -60,7 +64,7 @@ impl Control {
         let (state, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
         drop(state);
         if timeout.timed_out() {
-            return Err(Status::deadline_exceeded("it does not run on yet"));
+            return Err(Status::deadline_exceeded("the VM has not resumed yet"));
         }
         Ok(())
     }
@@ -85,7 +89,7 @@ impl Control {
             Some(deadline_ns)
                 if ha && (deadline_ns <= boottime_ns() || !renew(&self.gate, deadline_ns)) =>
             {
-                return Err(Status::failed_precondition("the node's lease has run out"));
+                return Err(Status::failed_precondition("the node's lease has expired"));
             }
             None if ha => {
                 return Err(Status::failed_precondition("an HA VM needs its node's lease to run"));

@@ -87,7 +87,7 @@ impl State {
             Phase::Live | Phase::Incoming | Phase::IncomingComplete { .. } | Phase::Ending => false,
         };
         if committing {
-            return Err(Status::failed_precondition("its migration is being committed"));
+            return Err(Status::failed_precondition("the VM's migration is being committed"));
         }
         self.phase = Phase::Ending;
         Ok(())
@@ -106,12 +106,12 @@ impl State {
 
     /// Whoever copies its disks, or moves it, counts on those that it has.
     pub(crate) fn must_take_devices(&self) -> Result<(), Status> {
-        self.must_be_live("given or rid of a device")?;
+        self.must_be_live("changed by hot-plug")?;
         match self.copying {
             Copying::No => Ok(()),
-            Copying::Recorded | Copying::Frozen | Copying::Held => {
-                Err(Status::unavailable("its disks are being copied: try again when that is done"))
-            }
+            Copying::Recorded | Copying::Frozen | Copying::Held => Err(Status::unavailable(
+                "the VM's disks are being copied: try again when that is done",
+            )),
         }
     }
 
@@ -120,7 +120,7 @@ impl State {
         match self.copying {
             Copying::No | Copying::Recorded => Ok(()),
             Copying::Frozen | Copying::Held => Err(Status::unavailable(format!(
-                "it stands still for a moment, for a snapshot, and cannot be {what}: try again"
+                "the VM is briefly paused for a snapshot and cannot be {what}: try again"
             ))),
         }
     }
@@ -128,14 +128,16 @@ impl State {
     pub(crate) fn must_be_here(&self, what: &str) -> Result<(), Status> {
         match self.phase {
             Phase::Live => Ok(()),
-            Phase::MovingOut { .. } | Phase::AwaitingCommit { .. } => Err(
-                Status::failed_precondition(format!("it is being migrated and cannot be {what}")),
-            ),
+            Phase::MovingOut { .. } | Phase::AwaitingCommit { .. } => {
+                Err(Status::failed_precondition(format!(
+                    "the VM is being migrated and cannot be {what}"
+                )))
+            }
             Phase::Migrated { .. } | Phase::Ending => {
-                Err(Status::failed_precondition("it is ending"))
+                Err(Status::failed_precondition("the VM is stopping"))
             }
             Phase::Incoming | Phase::IncomingComplete { .. } => {
-                Err(Status::failed_precondition("it has not arrived here yet"))
+                Err(Status::failed_precondition("the VM's incoming migration has not finished"))
             }
         }
     }

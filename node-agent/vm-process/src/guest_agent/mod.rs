@@ -123,7 +123,9 @@ impl GuestAgent {
         if self.port.wait_open(Duration::ZERO)
             && let Err(error) = self.talk().set_time(LOOK)
         {
-            tracing::warn!("the guest may have the time of its snapshot: {error}");
+            tracing::warn!(
+                "cannot set the guest's clock, which may still show the snapshot's time: {error}"
+            );
         }
     }
 
@@ -136,10 +138,12 @@ impl GuestAgent {
             match done {
                 Ok(true) => return,
                 Ok(false) if begin.elapsed() < CPUS_LIMIT => std::thread::sleep(CPUS_AGAIN),
-                Ok(false) => return tracing::warn!("the guest does not use all of its vCPUs"),
+                Ok(false) => {
+                    return tracing::warn!("the guest did not bring all of its vCPUs online");
+                }
                 Err(error) => {
                     return tracing::warn!(
-                        "whether the guest uses its new vCPUs is not known: {error}"
+                        "cannot check whether the guest's new vCPUs are online: {error}"
                     );
                 }
             }
@@ -176,7 +180,7 @@ impl GuestAgent {
         match self.talk().freeze(FREEZE_LIMIT) {
             Ok(frozen) => frozen,
             Err(error) => {
-                tracing::warn!("the guest does not hold its file systems still: {error}");
+                tracing::warn!("cannot freeze the guest's file systems: {error}");
                 false
             }
         }
@@ -187,7 +191,7 @@ impl GuestAgent {
         if self.frozen.swap(false, Ordering::AcqRel)
             && let Err(error) = self.talk().thaw(LOOK)
         {
-            tracing::warn!("whether the guest has its file systems back is not known: {error}");
+            tracing::warn!("the guest's file systems may still be frozen: {error}");
             self.owes_thaw.store(true, Ordering::Release);
         }
     }

@@ -30,7 +30,7 @@ pub(super) enum Unanswered {
     #[error("it does not answer")]
     Silent,
     /// The agent cannot, or is not to.
-    #[error("it refuses: {0}")]
+    #[error("it refused the request: {0}")]
     Refused(String),
 }
 

@@ -37,7 +37,7 @@ pub enum JailError {
         errno: Errno,
     },
     /// The agent's mounted tree.
-    #[error("jail: cannot leave the mounted tree: {0}")]
+    #[error("jail: cannot detach the cluster filesystem: {0}")]
     Tree(#[source] io::Error),
     /// The filter.
     #[error("jail: seccomp: {0}")]
@@ -107,7 +107,7 @@ pub fn drop_privileges(root: &Path, uid: Option<u32>) -> Result<(), JailError> {
         // Taps and sockets that it has, or is given, stay in the node's network.
         if let Err(errno) = unshare(CloneFlags::CLONE_NEWNET) {
             // A container may forbid it; the filter lets no socket be made.
-            tracing::warn!(%errno, "without a network namespace of its own");
+            tracing::warn!(%errno, "cannot create a network namespace; running in the node's");
         }
         let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo").unwrap_or_default();
         chroot(root).map_err(step("chroot"))?;

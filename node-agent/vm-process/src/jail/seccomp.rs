@@ -176,7 +176,8 @@ pub fn install() -> Result<(), FilterError> {
 pub fn confine(kind: Kind) {
     let Some(program) = OF_KINDS.get().and_then(|all| all.get(kind as usize)) else { return };
     if let Err(error) = apply_filter(program) {
-        tracing::error!(%error, thread = std::thread::current().name(), "a thread cannot be confined: the VM ends");
+        tracing::error!(%error, thread = std::thread::current().name(), "cannot confine a thread: \
+            stopping the VM");
         std::process::abort();
     }
 }

@@ -117,7 +117,7 @@ fn an_image_without_the_entry_is_told_how_to_get_it() {
 
 #[test]
 fn images_for_others_are_refused() {
-    let others = "not one for 64-bit x86";
+    let others = "not for x86-64";
     assert_says(&[(4, &[1])], others);
     assert_says(&[(5, &[2])], others);
     assert_says(&[(E_MACHINE, &[183])], others);
@@ -155,8 +155,8 @@ fn segments_outside_memory_are_refused() {
     assert_says(&moved, "needs memory up to 0x400001");
     assert_says(&[(field(1, P_PADDR), &(1_u64 << 32).to_le_bytes())], "memory is too small");
     assert_says(&[(field(1, P_MEMSZ), &(1_u64 << 40).to_le_bytes())], "memory is too small");
-    assert_says(&[(field(1, P_PADDR), &HUGE)], "no address is so high");
-    assert_says(&[(field(1, P_MEMSZ), &HUGE)], "no address is so high");
+    assert_says(&[(field(1, P_PADDR), &HUGE)], "beyond the address space");
+    assert_says(&[(field(1, P_MEMSZ), &HUGE)], "beyond the address space");
     // There the boot structures are: what is loaded would be lost.
     assert_says(&[(field(1, P_PADDR), &0x6000_u64.to_le_bytes())], "0x6000, below 1 MiB");
     assert_says(&[(field(1, P_PADDR), &0xf_ffff_u64.to_le_bytes())], "below 1 MiB");

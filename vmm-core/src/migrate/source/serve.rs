@@ -68,7 +68,8 @@ impl Session<'_> {
         hooks: &mut dyn SourceHooks,
     ) -> Result<Migrated, SourceError> {
         let requests = self.requests.take();
-        let requests = requests.ok_or_else(|| StreamError::protocol("no way to ask for pages"))?;
+        let requests =
+            requests.ok_or_else(|| StreamError::protocol("no connection for page requests"))?;
         let (bitmap, patience) = (missing.encode(), self.patience());
         wire::send(self.control.as_mut(), Kind::Missing, &bitmap, patience)?;
         self.bytes += bitmap.len() as u64;
@@ -92,7 +93,7 @@ impl Session<'_> {
         let given_up = Migrated { unfetched_bytes: left.missing_bytes, ..migrated };
         while let Err(error) = &served {
             let missing_bytes = missing.bytes();
-            tracing::warn!(%error, missing_bytes, "the target is cut off; to connect again");
+            tracing::warn!(%error, missing_bytes, "lost the connection to the target; reconnecting");
             if sent_bytes != server.sent_bytes() {
                 (sent_bytes, heard) = (server.sent_bytes(), Instant::now());
             }
@@ -216,7 +217,7 @@ impl<'a> PageServer<'a> {
         }
         let mut requests = attach(connector, self.options, number, lanes)?;
         let patience = Patience::new(self.options.stall_limit, &self.options.cancel);
-        let (mut payload, doing) = (Vec::new(), "waiting for the target to say what it lacks");
+        let (mut payload, doing) = (Vec::new(), "waiting for the target to list its missing pages");
         wire::receive(requests.as_mut(), &mut payload, &[Kind::Missing], patience, doing)?;
         let missing = MissingPages::decode(self.memory, &payload)?;
         Ok((Link { lanes: opened, requests }, missing))
@@ -306,13 +307,13 @@ impl<'a> PageServer<'a> {
         let (mut payload, mut batch) = (Vec::new(), Batch::new());
         let kinds = [Kind::Request, Kind::Fetched];
         loop {
-            let doing = "waiting for the target to ask for memory";
+            let doing = "waiting for the target to request memory";
             if wire::receive(stream, &mut payload, &kinds, patience, doing)? == Kind::Fetched {
                 return wire::send(stream, Kind::Fetched, &[], patience);
             }
             let limit = self.options.stall_limit;
             if all_sent.get().is_some_and(|at| at.elapsed() > limit) {
-                let doing = "waiting for the target to say that it has all memory";
+                let doing = "waiting for the target to confirm that it has all memory";
                 return Err(StreamError::Stalled { doing, limit });
             }
             patience.limit = SILENCE;
@@ -322,7 +323,7 @@ impl<'a> PageServer<'a> {
                 batch.add_page(frame, |page| read_page(self.memory, frame, page))?;
             }
             self.faults.fetch_add(batch.pages(), Ordering::Relaxed);
-            let (answer, doing) = (batch.seal()?, "sending memory that was asked for");
+            let (answer, doing) = (batch.seal()?, "sending requested memory");
             write_all(stream, answer, patience, doing)?;
             flush(stream, patience, doing)?;
             self.sent_bytes.fetch_add(answer.len() as u64, Ordering::Relaxed);

@@ -91,7 +91,7 @@ impl MissingMemory {
         let failed = |source| TargetError::Faults { source };
         let missing = MissingPages::decode(memory, bitmap)?;
         let arriving = Arriving::begin(memory, faults, missing).map_err(failed)?;
-        tracing::info!(bytes = arriving.missing.bytes(), "memory is fetched when it is needed");
+        tracing::info!(bytes = arriving.missing.bytes(), "post-copy: fetching memory on demand");
         let shared = Arc::new(Shared {
             arriving: Arc::new(arriving),
             total: DirtyPages::all(memory).count(),
@@ -147,7 +147,8 @@ impl MissingMemory {
                 Ok(()) => break,
                 Err(TargetError::Stream(error)) => {
                     let missing_bytes = lacks.bytes();
-                    tracing::warn!(%error, missing_bytes, "the source is cut off, and is to connect again");
+                    tracing::warn!(%error, missing_bytes, "lost the connection to the source; \
+                        waiting for it to reconnect");
                 }
                 Err(error) => return Err(error),
             }
@@ -299,7 +300,7 @@ impl Shared {
             let batch = compression.pages(kind, &payload)?;
             pages = pages.saturating_add(self.put(batch)?);
             if batch.is_empty() || pages > self.total {
-                return Err(StreamError::protocol("pages that are none, or too many").into());
+                return Err(StreamError::protocol("a batch with no pages, or too many").into());
             }
         }
     }
@@ -312,20 +313,20 @@ impl Shared {
         stop: &CancelToken,
     ) -> Result<(), TargetError> {
         let patience = Patience::new(SILENCE, stop);
-        let (mut payload, doing) = (Vec::new(), "waiting for memory that was asked for");
+        let (mut payload, doing) = (Vec::new(), "waiting for requested memory");
         let missing = &self.arriving.missing;
         while missing.count() > 0 {
             let all_was_sent = receiving.load(Ordering::Acquire) == 0;
             let frames = self.next_wanted(receiving, stop);
             if all_was_sent && frames.is_empty() && missing.count() > 0 {
-                return Err(StreamError::protocol("not all missing pages have come").into());
+                return Err(StreamError::protocol("some missing pages were not received").into());
             }
             let request = wire::encode_request(&frames);
             wire::send(stream, Kind::Request, &request, patience)?;
             wire::receive(stream, &mut payload, &[Kind::Pages], patience, doing)?;
             self.put(&payload)?;
             if frames.iter().any(|frame| missing.contains(*frame)) {
-                return Err(StreamError::protocol("other pages than were asked for").into());
+                return Err(StreamError::protocol("pages that were not requested").into());
             }
         }
         wire::send(stream, Kind::Fetched, &[], patience)?;

@@ -87,7 +87,7 @@ impl TlsAcceptor {
                     }
                     self.guests.push_back(Guest { handshake, address, since: Instant::now() });
                 }
-                Err(error) => tracing::warn!(%address, %error, "a migration peer is not served"),
+                Err(error) => tracing::warn!(%address, %error, "cannot serve a migration peer"),
             }
         }
     }
@@ -108,7 +108,8 @@ impl TlsAcceptor {
                     match done.handshake.finish() {
                         Ok(stream) => return Some(stream),
                         Err(error) => {
-                            tracing::warn!(address = %done.address, %error, "a migration peer is not served");
+                            tracing::warn!(address = %done.address, %error, "cannot serve a \
+                                migration peer");
                         }
                     }
                 }
@@ -122,7 +123,7 @@ impl TlsAcceptor {
 
     fn turn_away(&mut self, index: usize, why: &str) {
         if let Some(Guest { address, .. }) = self.guests.remove(index) {
-            tracing::warn!(%address, why, "turned a migration peer away");
+            tracing::warn!(%address, why, "rejected a migration peer");
         }
     }
 

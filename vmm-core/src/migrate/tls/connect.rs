@@ -78,7 +78,7 @@ impl Connector for TlsConnector {
                 return Err(StreamError::Cancelled);
             }
             if begin.elapsed() > self.limit {
-                let (doing, limit) = ("agreeing on TLS", self.limit);
+                let (doing, limit) = ("negotiating TLS", self.limit);
                 return Err(StreamError::Stalled { doing, limit });
             }
         }

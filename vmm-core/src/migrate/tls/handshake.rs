@@ -19,7 +19,7 @@ use crate::migrate::StreamError;
 /// Most bytes that are held of a handshake: certificates here take less than one record.
 const INCOMING_MAX: usize = 2 * RECORD_MAX;
 const READ_BYTES: usize = 4096;
-const DOING: &str = "agreeing on TLS";
+const DOING: &str = "negotiating TLS";
 
 /// How far a handshake is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -178,7 +178,7 @@ impl Handshake {
 
     fn receive(&mut self) -> io::Result<()> {
         if self.incoming.len() >= INCOMING_MAX {
-            return Err(invalid("a handshake that does not end"));
+            return Err(invalid("the handshake is too long"));
         }
         let mut bytes = [0; READ_BYTES];
         match self.socket.read(&mut bytes)? {
@@ -213,7 +213,7 @@ fn handle<Data>(
         }
         ConnectionState::BlockedHandshake => Ok(Next::Receive),
         ConnectionState::WriteTraffic(_) => Ok(Next::Nothing),
-        _ => Err(rustls::Error::General("the peer has ended the connection".to_owned())),
+        _ => Err(rustls::Error::General("the peer closed the connection".to_owned())),
     });
     (status.discard, next)
 }

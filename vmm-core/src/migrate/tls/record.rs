@@ -38,7 +38,7 @@ impl RecordKey {
             ConnectionTrafficSecrets::Aes128Gcm { key, iv } => (&AES_128_GCM, key, iv),
             ConnectionTrafficSecrets::Aes256Gcm { key, iv } => (&AES_256_GCM, key, iv),
             ConnectionTrafficSecrets::Chacha20Poly1305 { key, iv } => (&CHACHA20_POLY1305, key, iv),
-            _ => return Err(invalid("a cipher that migrations do not use")),
+            _ => return Err(invalid("an unsupported cipher")),
         };
         let key = UnboundKey::new(algorithm, key.as_ref());
         let key = key.map_err(|_| invalid("a key of the wrong length"))?;
@@ -59,7 +59,7 @@ impl RecordKey {
             *byte ^= number;
         }
         let next = self.sequence.checked_add(1);
-        self.sequence = next.ok_or_else(|| invalid("a key that is used up"))?;
+        self.sequence = next.ok_or_else(|| invalid("the key's record limit is reached"))?;
         Ok(Nonce::assume_unique_for_key(nonce))
     }
 
@@ -90,10 +90,12 @@ impl RecordKey {
         let nonce = self.nonce()?;
         let (header, encrypted) = record.split_at_mut(HEADER_BYTES.min(record.len()));
         let plain = self.key.open_in_place(nonce, Aad::from(&*header), encrypted);
-        let plain = plain.map_err(|_| invalid("a record that the peer did not encrypt"))?;
+        let plain = plain.map_err(|_| invalid("a record failed authentication"))?;
         // The type stands behind the data, and before zeros that hide the length.
         let at = plain.iter().rposition(|byte| *byte != 0);
-        let at = at.filter(|at| *at <= DATA_MAX).ok_or_else(|| invalid("a record of no type"))?;
+        let at = at
+            .filter(|at| *at <= DATA_MAX)
+            .ok_or_else(|| invalid("a record without a content type"))?;
         Ok((ContentType::from(plain[at]), at))
     }
 }
@@ -106,7 +108,7 @@ pub(super) fn length(received: &[u8]) -> io::Result<Option<usize>> {
     let length = HEADER_BYTES + usize::from(u16::from_be_bytes([*high, *low]));
     let encrypted = ContentType::from(*kind) == ContentType::ApplicationData;
     if !encrypted || !(HEADER_BYTES + LEAST..=RECORD_MAX).contains(&length) {
-        return Err(invalid("something else than an encrypted record"));
+        return Err(invalid("expected an encrypted record"));
     }
     Ok(Some(length))
 }

@@ -77,7 +77,7 @@ impl TlsStream {
         let mut incoming = vec![0; INCOMING_BYTES].into_boxed_slice();
         let end = data.len() + received.len();
         let Some(room) = incoming.get_mut(..end) else {
-            return Err(invalid("more behind a handshake than is read at once"));
+            return Err(invalid("too much data follows the handshake"));
         };
         room[..data.len()].copy_from_slice(data);
         room[data.len()..].copy_from_slice(received);
@@ -122,7 +122,7 @@ impl TlsStream {
                 (self.data, self.silent_records) = (content, 0);
             }
             _ if self.silent_records > SILENT_RECORDS_MAX => {
-                return Err(invalid("one record without data after the other"));
+                return Err(invalid("too many consecutive empty records"));
             }
             ContentType::ApplicationData => {}
             ContentType::Handshake => self.renew_receiving(content)?,

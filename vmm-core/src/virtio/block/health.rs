@@ -78,7 +78,7 @@ impl DiskHealth {
     pub fn error(&self) -> Option<String> {
         let any = self.failed() > 0;
         any.then(|| match self.errno.load(Ordering::Acquire) {
-            CUT_OFF => "the image ends before its disk does".to_owned(),
+            CUT_OFF => "the image is shorter than the disk".to_owned(),
             errno => io::Error::from_raw_os_error(errno).to_string(),
         })
     }
@@ -158,6 +158,6 @@ mod tests {
         assert_eq!((health.full(), health.failed()), (2, 2));
         assert!(health.error().is_some_and(|error| error.contains("116")), "{:?}", health.error());
         health.note(&io::ErrorKind::UnexpectedEof.into());
-        assert_eq!(health.error().as_deref(), Some("the image ends before its disk does"));
+        assert_eq!(health.error().as_deref(), Some("the image is shorter than the disk"));
     }
 }

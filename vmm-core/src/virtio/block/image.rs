@@ -167,7 +167,9 @@ impl Image {
     pub fn with_uring(self) -> Self {
         let path = self.path.display();
         let urings = Urings::new(self.fd());
-        let urings = urings.inspect_err(|error| tracing::info!(%path, %error, "without io_uring"));
+        let urings = urings.inspect_err(
+            |error| tracing::info!(%path, %error, "io_uring is unavailable; using threads"),
+        );
         Self { urings: urings.ok().map(Arc::new), ..self }
     }
 

@@ -132,7 +132,7 @@ impl VirtioDevice for Console {
         let (state, _) = postcard::take_from_bytes::<ConsoleState>(state)
             .map_err(|error| refuse(error.to_string()))?;
         if state.waiting.0.len() > WAITING_MAX {
-            return Err(refuse(format!("{} control messages wait", state.waiting.0.len())));
+            return Err(refuse(format!("{} control messages are pending", state.waiting.0.len())));
         }
         self.waiting = state.waiting;
         for (port, open) in self.ports.iter().zip(state.open) {

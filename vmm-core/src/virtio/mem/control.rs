@@ -142,7 +142,9 @@ impl MemControl {
     /// The machine begins anew: nothing is plugged.
     pub(crate) fn reset(&self) {
         if self.unplug_all() != MemResponse::Ack {
-            tracing::error!("a guest that begins anew finds memory from before");
+            tracing::error!(
+                "cannot unplug hot-plugged memory at reset; the guest may see its old contents"
+            );
         }
     }
 
@@ -260,7 +262,7 @@ impl MemControl {
         let mut state = self.lock();
         let usable = state.wanted.next_multiple_of(self.region.slot_bytes());
         if let Err(error) = self.use_up_to(&mut state, usable) {
-            tracing::warn!(%error, "a guest keeps the addresses of memory that it has not");
+            tracing::warn!(%error, "cannot remove the memory slots of unplugged memory");
         }
         MemResponse::Ack
     }
@@ -276,7 +278,7 @@ impl MemControl {
             None => memory::release(&self.memory, run),
         };
         if let Err(error) = released {
-            tracing::warn!(%error, "memory that the guest gives back is not taken");
+            tracing::warn!(%error, "cannot release the memory that the guest unplugged");
             return MemResponse::Busy;
         }
         self.lock().blocks.set(blocks, false);
@@ -311,7 +313,7 @@ impl MemControl {
         };
         let fits = usable <= bytes && usable.is_multiple_of(self.region.slot_bytes());
         let Some(blocks) = blocks.filter(|blocks| fits && is_usable(blocks)) else {
-            return Err("blocks are plugged that cannot be".to_owned());
+            return Err("the map of plugged blocks is invalid".to_owned());
         };
         let mut state = self.lock();
         let usable = usable.max(state.usable);

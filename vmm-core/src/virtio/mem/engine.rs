@@ -29,7 +29,7 @@ impl Engine for MemEngine {
 fn answer(control: &MemControl, memory: &GuestMemory, mut request: Request) -> Result<u32, String> {
     let mut asked = [0; REQUEST_BYTES];
     request.readable.read(memory, &mut asked).map_err(|error| error.to_string())?;
-    let asked = MemRequest::parse(&asked).ok_or("there is no such request")?;
+    let asked = MemRequest::parse(&asked).ok_or("unknown request type")?;
     let response = control.answer(asked).bytes();
     request.writable.write(memory, &response).map_err(|error| error.to_string())?;
     u32::try_from(response.len()).map_err(|error| error.to_string())

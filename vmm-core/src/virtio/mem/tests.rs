@@ -244,7 +244,7 @@ fn a_state_that_cannot_be_is_refused() {
         |saved| saved.blocks[1] = 1 << 63,
     ];
     for change in changes {
-        assert!(refused(change).contains("cannot be"));
+        assert!(refused(change).contains("plugged blocks is invalid"));
     }
     assert!(Mem::new(control().0).restore(1, &[0xff; 3]).is_err());
 }

@@ -75,7 +75,7 @@ impl Engine for ControlEngine {
         if token == ERRORS {
             // How often does not matter.
             let _ = self.errors.read();
-            self.signal.needs_reset("the kernel (vhost-net) cannot go on with one of its rings");
+            self.signal.needs_reset("vhost-net reported an error on a queue");
             return;
         }
         let Some(queue) = &mut self.queue else { return };

@@ -284,7 +284,7 @@ impl VirtioDevice for Net {
         }
         if !lock(&self.pairs).set_used(state.pairs) {
             let (used, here) = (state.pairs, self.count);
-            return Err(refuse(format!("it uses {used} pairs of queues, here are {here}")));
+            return Err(refuse(format!("it uses {used} queue pairs, but this device has {here}")));
         }
         // The guest keeps what it was told at its start, whatever the MTU of this host's bridge.
         self.mtu = rest.first_chunk().copied().map(u16::from_le_bytes);

@@ -180,7 +180,7 @@ impl Pairs {
     pub(super) fn prepare(&mut self) {
         for pair in &mut self.pairs {
             if let Some(Err(error)) = pair.vhost.as_mut().map(Vhost::own) {
-                tracing::warn!(%error, "no vhost-net: this process moves the frames itself");
+                tracing::warn!(%error, "vhost-net is unavailable; processing frames in user space");
                 pair.vhost = None;
             }
         }
@@ -198,7 +198,7 @@ impl Pairs {
             && let Some(running) = &self.running
         {
             running.signal.backend_failed(&error.to_string());
-            running.signal.needs_reset("there is no thread for its queues");
+            running.signal.needs_reset("cannot start a thread for its queues");
         }
     }
 
@@ -244,7 +244,7 @@ impl Pair {
         }
         match self.tap.attach(attached) {
             Ok(()) => self.attached = attached,
-            Err(error) => tracing::warn!(%error, attached, "a tap's queue stays as it was"),
+            Err(error) => tracing::warn!(%error, attached, "cannot attach or detach a tap queue"),
         }
     }
 
@@ -290,7 +290,8 @@ impl Pair {
         let begun = vhost.begin([receive, transmit], &task);
         if let Err(error) = &begun {
             let device = running.signal.name();
-            tracing::warn!(device, %error, "vhost-net does not take its queues: this process does it all");
+            tracing::warn!(device, %error, "vhost-net rejected the queues; processing frames in \
+                user space");
             self.vhost = None;
         }
         begun.is_ok()

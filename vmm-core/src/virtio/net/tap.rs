@@ -34,7 +34,7 @@ pub enum TapError {
     #[error("cannot open /dev/net/tun: load the tun module, or run with CAP_NET_ADMIN")]
     Open(#[source] io::Error),
     /// A name that no interface can have.
-    #[error("{0:?} is no interface name: 1 to 15 bytes, no slash, no blank")]
+    #[error("{0:?} is not a valid interface name: use 1 to 15 bytes without slashes or spaces")]
     Name(String),
     /// The interface.
     #[error("cannot attach to tap interface {name}: it may be in use, or owned by another user")]

@@ -20,16 +20,16 @@ use crate::virtio::queue::doorbell;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum VsockError {
     /// No driver of the guest's runs.
-    #[error("no driver for its socket device (virtio-vsock) runs in the guest")]
+    #[error("the guest has no virtio-vsock driver running")]
     NoDriver,
     /// The guest has answered that.
     #[error("nothing in the guest listens on this vsock port")]
     Refused,
     /// No more at a time.
-    #[error("there are {CONNECTIONS_MAX} connections to the guest, as many as can be")]
+    #[error("the limit of {CONNECTIONS_MAX} connections to the guest is reached")]
     TooMany,
     /// By either side, or because the guest begins anew or has moved.
-    #[error("the connection to the guest broke off")]
+    #[error("the connection to the guest was lost")]
     Broken,
 }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
     /// What was written cannot be made durable.
-    #[error("cannot flush disk image {path}: what the guest wrote last may be lost")]
+    #[error("cannot flush disk image {path}: the guest's latest writes may be lost")]
     Flush {
         /// The image.
         path: PathBuf,

@@ -119,7 +119,7 @@ impl Qcow2 {
     fn with_map<T>(&self, work: impl FnOnce(&Map) -> io::Result<T>) -> io::Result<T> {
         let map = self.map.read().unwrap_or_else(PoisonError::into_inner);
         let map =
-            map.as_ref().ok_or_else(|| io::Error::other("the image's tables are not read"))?;
+            map.as_ref().ok_or_else(|| io::Error::other("the image's tables are not loaded"))?;
         work(map)
     }
 

@@ -79,7 +79,7 @@ fn a_ring_fills_all_buffers_and_marks_them_as_dirty() {
     rig.file.as_file().set_len(512).unwrap();
     assert_eq!(rig.read_beside(0, (DATA, 1024, DESC_WRITE)), (IOERR, 1));
     let error = rig.device.image.health().error();
-    assert_eq!(error.as_deref(), Some("the image ends before its disk does"));
+    assert_eq!(error.as_deref(), Some("the image is shorter than the disk"));
     assert_eq!(rig.request(0, 0, (DATA, 512, DESC_WRITE)).0, IOERR, "alone: by its thread");
     // Not while guest memory may be missing.
     for (allowed, status) in [(false, IOERR), (true, OK)] {

@@ -59,7 +59,9 @@ impl Qcow2Header {
         let clusters = disk_bytes.div_ceil(size);
         if clusters > CLUSTERS_MAX {
             let most = (CLUSTERS_MAX << bits) >> 40;
-            return Err(refused(format!("a qcow2 disk has {most} TiB at most: make it a raw one")));
+            return Err(refused(format!(
+                "a qcow2 disk can have at most {most} TiB: use a raw disk"
+            )));
         }
         let entries = u32::try_from(clusters.div_ceil(size / 8)).map_err(io::Error::other)?;
         let mut bytes = [0; BYTES];
@@ -86,7 +88,7 @@ impl Qcow2Header {
     /// If it is none, or one that is not used as a disk here: the error says why, and what to do. The system's.
     pub fn read(file: &File) -> io::Result<Self> {
         if !file.metadata()?.is_file() {
-            return Err(refused("it is no plain file: make the disk a raw one"));
+            return Err(refused("it is not a regular file: use a raw disk"));
         }
         let mut bytes = [0; BYTES];
         match file.read_exact_at(&mut bytes, 0) {
@@ -102,7 +104,7 @@ impl Qcow2Header {
         }
         if eight(8) != 0 {
             return Err(refused(
-                "a part of the disk is in another image, its backing file: make one of both with `clusterctl image \
+                "part of the disk is in its backing file: merge the two with `clusterctl image \
                  import FILE --kind qcow2 --backing POOL/NAME`",
             ));
         }
@@ -110,7 +112,7 @@ impl Qcow2Header {
         let features = if four(4) == VERSION { eight(72) } else { 0 };
         if features & DATA_FILE != 0 {
             return Err(refused(
-                "its data is in another file: make one of both with `qemu-img convert -O qcow2`",
+                "it has an external data file: merge the two with `qemu-img convert -O qcow2`",
             ));
         }
         if features & CORRUPT != 0 {
@@ -178,14 +180,14 @@ fn refused(reason: impl Into<String>) -> io::Error {
 }
 
 fn no_image() -> io::Error {
-    refused("it is no qcow2 image")
+    refused("the file contains no qcow2 image")
 }
 
 /// QEMU can read it, and this program only where it is imported.
 pub(super) fn foreign() -> io::Error {
     refused(
-        "it has features that disks do not have here, such as compression or snapshots of its own: make a new image of \
-         it with `clusterctl image import FILE --kind qcow2`",
+        "it uses unsupported features, such as compression or internal snapshots: convert it with \
+         `clusterctl image import FILE --kind qcow2`",
     )
 }
 
@@ -197,5 +199,5 @@ pub(super) fn damaged(what: &str) -> io::Error {
 
 /// It ends before what it has.
 pub(super) fn cut_off() -> io::Error {
-    refused("it is cut off: restore the disk from a snapshot or a backup")
+    refused("the file is cut off: restore the disk from a snapshot or a backup")
 }

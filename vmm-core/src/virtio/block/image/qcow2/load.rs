@@ -26,7 +26,9 @@ pub(super) fn read(file: &File, header: &Qcow2Header) -> io::Result<Map> {
     // First: what is behind the end that this machine knows cannot be read.
     let length = length(file)?;
     if Qcow2Header::read(file)? != *header {
-        return Err(io::Error::other("another program has changed it meanwhile: try again"));
+        return Err(io::Error::other(
+            "another program changed it while it was being read: try again",
+        ));
     }
     let size = header.cluster_bytes();
     let mut taken = Taken::new(length - rest(length), size)?;
@@ -119,7 +121,7 @@ impl Taken {
         let cluster = at / self.cluster_bytes;
         let (word, bit) = (&mut self.words[index(cluster / 64)], 1_u64 << (cluster % 64));
         if !at.is_multiple_of(self.cluster_bytes) || *word & bit != 0 {
-            return Err(damaged("a table of it"));
+            return Err(damaged("one of its tables"));
         }
         *word |= bit;
         self.end = self.end.max(cluster + 1);

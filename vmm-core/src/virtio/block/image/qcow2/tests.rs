@@ -404,7 +404,7 @@ fn what_needs_another_file_or_another_program_is_refused() {
         (35, &[1], Some("--kind qcow2")),
         (63, &[1], Some("--kind qcow2")),
         (79, &[1 << 1], Some("marked as damaged")),
-        (79, &[1 << 2], Some("in another file")),
+        (79, &[1 << 2], Some("external data file")),
         (79, &[1 << 3], Some("--kind qcow2")),
         // Its clusters are compressed, or shared with a snapshot.
         (second_table, &[0x40], Some("--kind qcow2")),
