@@ -1,5 +1,18 @@
 //! Compiles the .proto files with protox, so no system protoc is needed, and lists their methods.
 
+/// Methods that released server traits gained later. Their default body keeps older implementations
+/// compiling. Tonic's `generate_default_stubs` cannot do this: it applies to all methods, and removes
+/// the associated types of streaming ones.
+const ADDED_METHODS: [(&str, &str); 4] = [
+    ("Nodes", "check"),
+    ("Peer", "probe"),
+    ("VmProcess", "guest_shutdown"),
+    ("VmProcess", "sample_vcpu"),
+];
+
+/// Fields that released messages gained later. JSON without them stays valid.
+const ADDED_FIELDS: [&str; 3] = ["Task.reason", "HaNode.node_id", "CopyVmRequest.create"];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files =
         ["config", "raft", "membership", "node", "vm", "ha", "task", "storage", "vm_process"]
@@ -25,8 +38,32 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let optional = r#"#[serde(default, skip_serializing_if = "String::is_empty")]"#;
         builder.field_attribute(format!(".holdfast.v1.Pool.{field}"), optional)
     });
+    let builder = ADDED_FIELDS.iter().fold(builder, |builder, field| {
+        builder.field_attribute(format!(".holdfast.v1.{field}"), "#[serde(default)]")
+    });
     builder
         .type_attribute(".", "#[derive(serde::Serialize, serde::Deserialize)]")
         .compile_fds(descriptors)?;
+    let generated = out.join("holdfast.v1.rs");
+    let mut code = std::fs::read_to_string(&generated)?;
+    for (service, method) in ADDED_METHODS {
+        let end = declaration_end(&code, service, method).ok_or_else(|| {
+            format!("the generated trait {service} has no method {method} without a body")
+        })?;
+        let message = format!("this server does not implement {service}::{method}");
+        let body = format!(" {{ Err(tonic::Status::unimplemented({message:?})) }}");
+        code.replace_range(end..=end, &body);
+    }
+    std::fs::write(generated, code)?;
     Ok(())
+}
+
+/// The position of the semicolon that ends the declaration of a method in a server trait.
+fn declaration_end(code: &str, service: &str, method: &str) -> Option<usize> {
+    let start = code.find(&format!("pub trait {service}:"))?;
+    // The server's struct follows its trait.
+    let length = code[start..].find(&format!("pub struct {service}Server<"))?;
+    let declaration = start + code[start..start + length].find(&format!("async fn {method}("))?;
+    let end = declaration + code[declaration..].find([';', '{'])?;
+    code[end..].starts_with(';').then_some(end)
 }
