@@ -170,7 +170,7 @@ fn shortage_after(
     policy: &Policy,
     vms: &[(&Name, NodeId)],
 ) -> Option<String> {
-    let mut after = state.clone();
+    let mut after = active(state, observations, |name| vms.iter().any(|(vm, _)| *vm == name));
     for (name, to) in vms {
         let placement = &mut after.vms.get_mut(*name)?.placement;
         placement.ha = true;
@@ -179,6 +179,28 @@ fn shortage_after(
         placement.requested = Requested::Started;
     }
     shortage(&after, observations, policy)
+}
+
+/// A copy of the state for the reserve, which copies it again for each loss that it simulates. It
+/// leaves out events, and the VMs that cannot affect a start, unless they are `kept`.
+fn active(
+    state: &ClusterState,
+    observations: &Observations,
+    kept: impl Fn(&Name) -> bool,
+) -> ClusterState {
+    let mut vms = BTreeMap::new();
+    for (name, vm) in &state.vms {
+        let stays_stopped =
+            vm.placement.phase == Phase::Stopped && vm.placement.requested != Requested::Started;
+        let matters = state.rules.mention(name) || observations.disk_faults.contains_key(name);
+        if !stays_stopped || matters || kept(name) {
+            let mut vm = vm.clone();
+            vm.placement.events = Vec::new();
+            vms.insert(name.clone(), vm);
+        }
+    }
+    let (nodes, rules) = (state.nodes.clone(), state.rules.clone());
+    ClusterState { nodes, vms, rules, disarmed: state.disarmed }
 }
 
 /// What the reserve lacks, in words.
