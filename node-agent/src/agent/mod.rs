@@ -378,6 +378,7 @@ impl Agent {
             self.background(witness::stay_small(node.clone()));
         } else {
             // What runs VMs needs.
+            self.background(node.store.clone().keep_index_warm());
             self.background(arming::follow(node.clone()));
             self.background(nfs::keep_mounted(node.clone()));
             self.background(nfs::delegations::recall(node.clone()));

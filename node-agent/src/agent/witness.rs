@@ -27,6 +27,7 @@ pub(crate) async fn stay_small(node: Arc<Node>) {
     let mut pause = SETTLED;
     loop {
         tokio::time::sleep(pause).await;
+        node.store.drop_index().await;
         if let Err(error) = node.cluster().shrink().await {
             tracing::debug!("what is in memory only stays there: {error}");
         }

@@ -16,10 +16,11 @@ use tonic::{Request, Response, Status};
 use super::Api;
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::ha::status::{ha_status, resource};
-use crate::ha::{Snapshot, arming, ask_warm_leader, events, observe};
+use crate::ha::status::{leader_status, resource};
+use crate::ha::{Snapshot, arming, ask_warm_leader, events};
 use crate::maintenance::rehearsal;
 use crate::node::Node;
+use crate::peers::NODES_ONLY;
 use crate::vms::ignored;
 
 #[tonic::async_trait]
@@ -29,7 +30,8 @@ impl Ha for Api {
         request: Request<HaStatusRequest>,
     ) -> Result<Response<HaStatus>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
-        Ok(Response::new(ha_status(&node, &caller).await?))
+        let nodes_only = request.metadata().contains_key(NODES_ONLY);
+        Ok(Response::new(leader_status(&node, &caller, nodes_only).await?))
     }
 
     async fn explain(
@@ -117,7 +119,7 @@ async fn explanation_of(
 }
 
 async fn explain(node: &Node, name: &Name) -> Result<Explanation, Failure> {
-    let snapshot = observe(node).await?;
+    let snapshot = node.store.observe(node.lease.timing()).await?;
     let observations = node.leader.observations(&snapshot);
     let plan = node.leader.last_plan();
     let explainer = Explainer::new(&snapshot.state, &observations, &snapshot.policy, &plan);

@@ -21,6 +21,7 @@ use crate::access::Caller;
 use crate::documents::definitions;
 use crate::failure::Failure;
 use crate::node::Node;
+use crate::peers::ONLY_IMAGES;
 use crate::storage::{self, ImageInfo, ImageKind, Import, Pools, StorageError};
 use crate::store::Store;
 
@@ -125,6 +126,9 @@ impl Storage for Api {
         Caller::of(&request)?;
         let node = self.node()?;
         let records = pools(&node.store).await?;
+        let only = request.metadata().get(ONLY_IMAGES).and_then(|list| list.to_str().ok());
+        let only: Option<Vec<String>> =
+            only.map(|list| list.split(',').map(str::to_owned).collect());
         let wanted = request.into_inner().pool;
         let names: Vec<proto::Name> = if wanted.is_empty() {
             // One pool whose server hangs does not hide the others.
@@ -143,7 +147,10 @@ impl Storage for Api {
                     Err(_) if wanted.is_empty() => continue,
                     pool => pool?,
                 };
-                images.extend(pool.images()?.into_iter().map(|info| image(name.as_str(), info)));
+                let found = pool.images_where(|image| {
+                    only.as_ref().is_none_or(|only| only.contains(&format!("{name}/{image}")))
+                })?;
+                images.extend(found.into_iter().map(|info| image(name.as_str(), info)));
             }
             Ok(images)
         });

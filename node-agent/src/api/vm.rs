@@ -149,7 +149,7 @@ impl Vms for Api {
             async move { VmsClient::new(channel).start(request?).await }
         };
         match node.peers().run_on_leader(there).await? {
-            None => task(vms::start::start(&node, &caller, &vm).await),
+            None => task(vms::start::start(&vms::Vms::of(&node), &caller, &vm).await),
             Some(answer) => Ok(answer),
         }
     }

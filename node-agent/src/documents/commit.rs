@@ -1,26 +1,26 @@
 //! Reads what is there, has the changes judged, and commits what they come to; again, if others
 //! were faster.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cluster::{Consistency, FileChange, FileRefused, StoreError, TxnOutcome};
 use ha_manager::{ClusterState, admit_running};
-use proto::documents::{DocumentPath, classify};
+use proto::documents::DocumentPath;
 use proto::v1::config_client::ConfigClient;
 use proto::{Name, NodeId, Reason, Revision, VmId, keys, v1};
 use tonic::{Response, Status};
 
 use super::plan::{Largest, NewVm, Plan, Present, Refit, plan};
+use super::read::{has_documents, read};
 use super::refusal::{failure_refused, store_refused};
 use super::{Refusal, Rejection, memory, paths};
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::ha::{Leader, Snapshot, await_heartbeats, observe};
+use crate::ha::{Leader, Snapshot, await_heartbeats};
 use crate::node::Node;
 use crate::storage::{Pool, nfs};
+use crate::store::RecordError;
 use crate::store::events::stamped;
-use crate::store::{RecordError, Store, Versioned};
 use crate::vms::{Change, check_images, choose, more_room, refit_at};
 
 /// How often changes are judged anew when others were faster.
@@ -121,13 +121,23 @@ async fn try_commit(
         return Ok(plan(&Present::default(), changes, &mut |_| unreachable_choice())
             .map(|_| Done::default()));
     }
+    let timing = node.lease.timing();
     if need_leader(changes) {
-        await_heartbeats(node).await.map_err(Failed::Other)?;
+        await_heartbeats(&node.store, &node.leader, timing).await.map_err(Failed::Other)?;
     }
     for _ in 0..TRIES {
-        let documents = changes.iter().any(|change| DocumentPath::of(&change.path).is_some());
-        let snapshot = if documents { Some(observe(node).await?) } else { None };
-        let (present, revision) = read(&node.store, changes, snapshot.as_ref()).await?;
+        let (mut present, revision) = read(&node.store, changes).await?;
+        let snapshot = match has_documents(changes) {
+            // `read` has just asked the quorum.
+            true => Some(node.store.observe_at(timing, Consistency::Stale).await?),
+            false => None,
+        };
+        if let Some(snapshot) = &snapshot {
+            present.largest = largest(&snapshot.state);
+            let nodes = snapshot.state.nodes.values().map(|view| &view.record);
+            let nodes = nodes.filter(|record| !record.witness);
+            present.nodes = nodes.map(|record| record.name.clone()).collect();
+        }
         let planned = plan(&present, changes, &mut |spec| {
             let Some(snapshot) = &snapshot else { return unreachable_choice() };
             let observations = node.leader.observations(snapshot);
@@ -147,14 +157,13 @@ async fn try_commit(
             Ok(plan) => plan,
             Err(refusals) => return Ok(Err(refusals)),
         };
-        let mut refusals =
-            look(node, caller, snapshot.as_ref(), &present, changes, &plan, wanted).await;
-        let (effects, mut pending) = (std::mem::take(&mut plan.effects), Vec::new());
-        let snapshot = snapshot.as_ref();
         let judged = [
-            look_after(&node.leader, snapshot, &plan.refits),
-            memory::grow(&node.leader, snapshot, &plan.refits),
+            look_after(&node.leader, snapshot.as_deref(), &plan.refits),
+            memory::grow(&node.leader, snapshot.as_deref(), &plan.refits),
         ];
+        drop(snapshot);
+        let mut refusals = look(node, caller, &present, changes, &plan, wanted).await;
+        let (effects, mut pending) = (std::mem::take(&mut plan.effects), Vec::new());
         for told in judged {
             match told {
                 Ok(told) => pending.extend(told),
@@ -253,63 +262,6 @@ fn unreachable_choice() -> Result<NewVm, Failure> {
     Err(Failure::new(Reason::Internal, "a VM was to be placed without looking at the nodes"))
 }
 
-/// What the changes need to know, and the store's revision.
-async fn read(
-    store: &Store,
-    changes: &[FileChange],
-    snapshot: Option<&Snapshot>,
-) -> Result<(Present, Revision), Failed> {
-    let cluster = store.cluster();
-    // The one read that asks the quorum; those after it see at least as much.
-    let (_, revision) = cluster.get(keys::STORAGE_DOCUMENT, Consistency::Linearizable).await?;
-    let mut present = Present::default();
-    let mut wanted: BTreeSet<String> = BTreeSet::new();
-    for change in changes.iter().filter(|change| classify(&change.path).is_ok()) {
-        wanted.extend(paths::above(&change.path).map(str::to_owned));
-        wanted.insert(change.path.clone());
-        let within = format!("{}/", change.path.trim_end_matches('/'));
-        let found = cluster.range(&within, "", 2, Consistency::Stale).await?;
-        if found.kvs.iter().any(|kv| kv.key != change.path) {
-            present.folders.insert(change.path.clone());
-        }
-    }
-    let file =
-        |kv: cluster::KeyValue| (kv.key, Versioned { value: kv.value, revision: kv.mod_revision });
-    if let Some(snapshot) = snapshot {
-        let shared = [keys::STORAGE_DOCUMENT, keys::NETWORKS_DOCUMENT, keys::RULES_DOCUMENT];
-        wanted.extend(shared.map(str::to_owned));
-        for prefix in [keys::VMS, keys::ACCESS] {
-            let range = cluster.range(prefix, "", 0, Consistency::Stale).await?;
-            present.files.extend(range.kvs.into_iter().map(file));
-        }
-        present.placements = snapshot
-            .state
-            .vms
-            .iter()
-            .map(|(name, view)| {
-                let placement = view.placement.clone();
-                (name.clone(), Versioned { value: placement, revision: view.mod_revision })
-            })
-            .collect();
-        present.largest = largest(&snapshot.state);
-        let nodes = snapshot.state.nodes.values().map(|view| &view.record);
-        let nodes = nodes.filter(|record| !record.witness);
-        present.nodes = nodes.map(|record| record.name.clone()).collect();
-        present.claims = store.claims(Consistency::Stale).await?;
-        let (record, _) = cluster.get(keys::ADMINISTRATION, Consistency::Stale).await?;
-        present.administration = record.map(|kv| kv.mod_revision).unwrap_or_default();
-        if changes.iter().any(|change| change.path.starts_with(keys::ACCESS)) {
-            present.certified = cluster.certified_clients().await?;
-        }
-    }
-    for path in wanted {
-        if let (Some(kv), _) = cluster.get(&path, Consistency::Stale).await? {
-            present.files.extend([file(kv)]);
-        }
-    }
-    Ok((present, revision))
-}
-
 /// Of the nodes that run VMs.
 fn largest(state: &ClusterState) -> Option<Largest> {
     let records = state.nodes.values().map(|view| &view.record).filter(|record| !record.witness);
@@ -321,7 +273,6 @@ fn largest(state: &ClusterState) -> Option<Largest> {
 async fn look(
     node: &Arc<Node>,
     caller: &Caller,
-    snapshot: Option<&Snapshot>,
     present: &Present,
     changes: &[FileChange],
     plan: &Plan,
@@ -330,9 +281,7 @@ async fn look(
     let mut refusals = Vec::new();
     let pools = present.after_pools(changes);
     for (path, spec, owner) in &plan.look_at {
-        if snapshot.is_some()
-            && let Err(failure) = check_images(node, caller, &pools, spec, *owner).await
-        {
+        if let Err(failure) = check_images(node, caller, &pools, spec, *owner).await {
             refusals.push(Rejection::of(path, failure));
         }
     }

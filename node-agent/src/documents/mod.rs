@@ -18,6 +18,7 @@ mod entry;
 mod memory;
 mod paths;
 mod plan;
+mod read;
 mod refusal;
 pub mod renamed;
 mod rules;

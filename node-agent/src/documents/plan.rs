@@ -21,11 +21,13 @@ use crate::vms::Exchange;
 /// What is there, as far as the changes need it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Present {
-    /// People's files: those that are changed or lie above them, and all documents if one is.
+    /// People's files: those that are changed or lie above them, and the documents that they depend on.
     pub(super) files: BTreeMap<String, Versioned<Vec<u8>>>,
     /// Folders among the changed paths that have something in them.
     pub(super) folders: BTreeSet<String>,
+    /// Of the VMs that change.
     pub(super) placements: BTreeMap<Name, Versioned<Placement>>,
+    /// On the images of those VMs.
     pub(super) claims: BTreeMap<String, Versioned<DiskClaim>>,
     /// The node with the most memory for VMs; `None` where that is not known.
     pub(super) largest: Option<Largest>,
@@ -133,7 +135,7 @@ impl Present {
     pub(super) fn spec(&self, name: &Name) -> Option<ValidatedVmSpec> {
         VmSpec::parse(self.text(&keys::vm_document(name))?).ok()
     }
-    /// All VM documents that hold.
+    /// The valid VM documents among the files. See `read.rs` for which ones a change can rely on.
     pub(super) fn specs(&self) -> &BTreeMap<Name, ValidatedVmSpec> {
         self.read.get_or_init(|| {
             let names = self.files.keys().filter_map(|path| match DocumentPath::of(path) {

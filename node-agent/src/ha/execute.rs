@@ -15,10 +15,10 @@ use proto::{Name, NodeId, Reason, Revision, keys};
 use tokio::sync::oneshot;
 use tonic::Code;
 
+use super::Snapshot;
 use super::fencing::{Fenced, FencingClaim, carry_out};
 use super::journal::Journal;
 use super::leader::Epoch;
-use super::observe::Snapshot;
 use crate::failure::Failure;
 use crate::node::Node;
 use crate::store::events::{plain, stamped};

@@ -18,10 +18,10 @@ use super::agents::Devices;
 use super::checks::Checks;
 use super::fencing::FencingClaim;
 use super::holders::{Claims, Free, Held};
-use super::observe::Snapshot;
 use super::troubles::{disk_faults, note_heat};
 use crate::lease::boottime_ms;
 use crate::node::Node;
+use crate::store::Snapshot;
 
 /// The leader's knowledge; on a node that does not lead it is empty. Clones share it.
 #[derive(Debug, Clone)]

@@ -9,9 +9,9 @@ use proto::v1::ReleasedVm;
 use proto::{NodeId, Reason, keys};
 use tonic::Status;
 
+use super::Snapshot;
 use super::execute::{fence, txn_of};
 use super::fencing::Fenced;
-use super::observe::{Snapshot, observe};
 use crate::failure::Failure;
 use crate::node::Node;
 
@@ -35,9 +35,9 @@ pub(crate) async fn fence_manually(
 ) -> Result<Vec<ReleasedVm>, Failure> {
     let begin = Instant::now();
     loop {
-        let snapshot = observe(node).await?;
-        let observations = node.leader.observations(&snapshot);
         let timing = node.lease.timing();
+        let snapshot = node.store.observe(timing).await?;
+        let observations = node.leader.observations(&snapshot);
         let planned =
             plan_by_hand(&snapshot.state, &observations, timing, target, machine_is_off, user);
         let planned = planned.map_err(|denied| refused(&node.name_of(target), denied))?;

@@ -36,9 +36,11 @@ pub(crate) use execute::HA_USER;
 pub use leader::{Leader, NodeLook};
 pub use manual_fence::fence_by_hand;
 pub(crate) use manual_fence::fence_manually;
-pub use observe::{Snapshot, movable, observe};
+pub use observe::{movable, observe};
 pub use planning::run;
 pub(crate) use remote::leader_observations;
 pub use remote::observations;
 pub use warmup::hear_out;
 pub(crate) use warmup::{ask_warm_leader, await_heartbeats};
+
+pub use crate::store::Snapshot;

@@ -13,7 +13,6 @@ use tonic::{Code, Status};
 
 use super::execute::execute;
 use super::leader::{Epoch, confirm, confirm_in_time};
-use super::observe::Seen;
 use crate::host::clock::unix_ms;
 use crate::lease::boottime_ms;
 use crate::node::Node;
@@ -42,7 +41,6 @@ pub async fn run(node: Arc<Node>) {
             ticker.tick();
         }
     });
-    let mut seen = Seen::default();
     let mut told: Option<String> = None;
     let mut leadership = node.cluster().leadership();
     let mut board = node.board.subscribe();
@@ -50,7 +48,6 @@ pub async fn run(node: Arc<Node>) {
     loop {
         if !leadership.borrow_and_update().is_leader {
             node.leader.follow();
-            seen = Seen::default();
             if leadership.wait_for(|now| now.is_leader).await.is_err() {
                 return;
             }
@@ -78,7 +75,7 @@ pub async fn run(node: Arc<Node>) {
             Some(confirmed) => confirmed,
             None => confirm(&node).await,
         };
-        match lead_once(&node, &mut seen, confirmed).await {
+        match lead_once(&node, confirmed).await {
             Ok(soon) => {
                 told = None;
                 next = soon;
@@ -107,7 +104,6 @@ async fn due(node: &Node, next: Duration) -> Result<Confirmed, Status> {
 /// Plans, if this leadership was confirmed, and does what the plan says; gives the time to the next one.
 async fn lead_once(
     node: &Arc<Node>,
-    seen: &mut Seen,
     confirmed: Result<Confirmed, Status>,
 ) -> Result<Duration, Status> {
     let mut confirmed = confirmed?;
@@ -122,7 +118,8 @@ async fn lead_once(
         node.leader.open(epoch);
         tracing::info!(term, "this node leads the cluster and its HA");
     }
-    let snapshot = seen.observe(node, confirmed).await?;
+    let timing = node.lease.timing();
+    let snapshot = node.store.observe_at(timing, Consistency::Since(confirmed)).await?;
     node.leader.follow_bindings(&snapshot.state);
     let observations = node.leader.observations(&snapshot);
     let now = Now { boottime_ms: boottime_ms(), unix_ms: unix_ms() };
@@ -139,7 +136,7 @@ async fn lead_once(
         let some = actions.by_ref().take(TOGETHER);
         join_all(some.map(|action| execute(node, &snapshot, action))).await;
     }
-    Ok(until_next(observations.verdicts.values(), node.lease.timing()))
+    Ok(until_next(observations.verdicts.values(), timing))
 }
 
 /// What comes next for a node that falls silent, to be switched off or fenced, comes by the clock; and so does the moment

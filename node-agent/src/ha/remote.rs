@@ -12,7 +12,7 @@ use super::{Snapshot, ask_warm_leader};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::node::Node;
-use crate::peers::status_of;
+use crate::peers::node_states_of;
 
 /// What the leader observes of the nodes.
 pub(crate) async fn leader_observations(
@@ -20,7 +20,8 @@ pub(crate) async fn leader_observations(
     caller: &Caller,
     snapshot: &Snapshot,
 ) -> Result<Observations, Failure> {
-    let Some(status) = ask_warm_leader(node, |channel| status_of(channel, caller)).await? else {
+    let Some(status) = ask_warm_leader(node, |channel| node_states_of(channel, caller)).await?
+    else {
         return Ok(node.leader.observations(snapshot));
     };
     let status = status.into_inner();

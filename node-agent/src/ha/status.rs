@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use cluster::StoreError;
-use ha_manager::{Explainer, FencingCheck, NodeState, NodeView, Outages, VmView};
+use ha_manager::{Explainer, FencingCheck, NodeState, NodeView, Observations, Outages, VmView};
 use proto::Name;
 use proto::v1::{ClusterStatus, HaNode, HaResource, HaStatus, NodeFailure};
 use tonic::Code;
 
 use super::tolerance::{self, outlook, voices};
 use super::troubles::hot_sensor;
-use super::{ask_warm_leader, leader_observations, observe};
+use super::{Snapshot, ask_warm_leader, leader_observations};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::node::Node;
@@ -21,8 +21,21 @@ const REMOVAL_LIMIT: Duration = Duration::from_millis(500);
 
 /// The leader's view. Without a leader, a status without quorum that says why.
 pub(crate) async fn ha_status(node: &Node, caller: &Caller) -> Result<HaStatus, Failure> {
+    leader_status(node, caller, false).await
+}
+
+/// As [`ha_status`]. With `nodes_only` the answer may lack the VMs, so its cost does not grow with them.
+pub(crate) async fn leader_status(
+    node: &Node,
+    caller: &Caller,
+    nodes_only: bool,
+) -> Result<HaStatus, Failure> {
     let lease_ms = u32::try_from(node.config.timing.lease_ms).unwrap_or(u32::MAX);
     match ask_warm_leader(node, |channel| status_of(channel, caller)).await {
+        Ok(None) if nodes_only => {
+            let snapshot = node.store.observe(node.lease.timing()).await?;
+            Ok(without_vms(node, &snapshot, &node.leader.observations(&snapshot), lease_ms))
+        }
         Ok(None) => as_leader(node, lease_ms).await,
         Ok(Some(answer)) => Ok(answer.into_inner()),
         Err(none) if none.code() == Code::Unavailable => Ok(HaStatus {
@@ -57,7 +70,7 @@ async fn if_fails(
     caller: &Caller,
     status: &ClusterStatus,
 ) -> Result<Vec<NodeFailure>, Failure> {
-    let snapshot = observe(node).await?;
+    let snapshot = node.store.observe(node.lease.timing()).await?;
     let observations = leader_observations(node, caller, &snapshot).await?;
     let texts = |names: &[Name]| names.iter().map(ToString::to_string).collect();
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
@@ -116,14 +129,14 @@ fn strings(outages: Option<&Outages>) -> Vec<String> {
     outages.into_iter().flat_map(|lost| lost.keys()).map(ToString::to_string).collect()
 }
 
-async fn as_leader(node: &Node, lease_ms: u32) -> Result<HaStatus, Failure> {
-    let snapshot = observe(node).await?;
-    let members = voices(&node.cluster().status().await);
-    let observations = node.leader.observations(&snapshot);
-    let plan = node.leader.last_plan();
-    let explainer = Explainer::new(&snapshot.state, &observations, &snapshot.policy, &plan);
+fn without_vms(
+    node: &Node,
+    snapshot: &Snapshot,
+    observations: &Observations,
+    lease_ms: u32,
+) -> HaStatus {
     let nodes = snapshot.state.nodes.iter().map(|(id, view)| {
-        let state: NodeState = snapshot.state.node_state(&observations, *id);
+        let state: NodeState = snapshot.state.node_state(observations, *id);
         HaNode {
             name: view.record.name.to_string(),
             node_id: Some(id.0),
@@ -141,6 +154,24 @@ async fn as_leader(node: &Node, lease_ms: u32) -> Result<HaStatus, Failure> {
             hot: observations.hot.get(id).map(hot_sensor),
         }
     });
+    HaStatus {
+        quorum: true,
+        leader: node.name().to_string(),
+        lease_ms,
+        nodes: nodes.collect(),
+        disarmed: snapshot.disarmed.as_ref().map_or("", |record| record.mode.word()).to_owned(),
+        disarmed_by: snapshot.disarmed.as_ref().map(|record| record.by.clone()).unwrap_or_default(),
+        disarmed_unix_ms: snapshot.disarmed.as_ref().map_or(0, |record| record.since_unix_ms),
+        ..HaStatus::default()
+    }
+}
+
+async fn as_leader(node: &Node, lease_ms: u32) -> Result<HaStatus, Failure> {
+    let snapshot = node.store.observe(node.lease.timing()).await?;
+    let members = voices(&node.cluster().status().await);
+    let observations = node.leader.observations(&snapshot);
+    let plan = node.leader.last_plan();
+    let explainer = Explainer::new(&snapshot.state, &observations, &snapshot.policy, &plan);
     let managed = snapshot.state.vms.iter().filter(|(_, vm)| vm.placement.ha);
     let resources = managed.map(|(name, vm)| {
         let why = explainer.report(name).map(|report| report.why).unwrap_or_default();
@@ -148,15 +179,9 @@ async fn as_leader(node: &Node, lease_ms: u32) -> Result<HaStatus, Failure> {
     });
     let degraded = tolerance::no_reserve(&members).into_iter().chain(explainer.degraded());
     Ok(HaStatus {
-        quorum: true,
-        leader: node.name().to_string(),
-        lease_ms,
-        nodes: nodes.collect(),
         resources: resources.collect(),
         report: plan.report.iter().map(|(name, report)| format!("{name}: {report}")).collect(),
         degraded: degraded.collect(),
-        disarmed: snapshot.disarmed.as_ref().map_or("", |record| record.mode.word()).to_owned(),
-        disarmed_by: snapshot.disarmed.as_ref().map(|record| record.by.clone()).unwrap_or_default(),
-        disarmed_unix_ms: snapshot.disarmed.as_ref().map_or(0, |record| record.since_unix_ms),
+        ..without_vms(node, &snapshot, &observations, lease_ms)
     })
 }

@@ -2,13 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use ha_manager::Timing;
 use proto::{NodeId, Reason};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::observe;
+use super::Leader;
 use crate::failure::Failure;
 use crate::node::Node;
+use crate::store::Store;
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// Whoever asked has not much more patience, however long the lease is.
@@ -21,23 +23,29 @@ const LIMIT: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// `UNAVAILABLE` if another node took the lead meanwhile: this one knows nothing of the others then.
-pub(crate) async fn await_heartbeats(node: &Node) -> Result<(), Failure> {
-    let everyone = node.cluster().members().into_iter().map(|member| member.node_id);
-    if !node.leader.is_new_to(everyone) {
+pub(crate) async fn await_heartbeats(
+    store: &Store,
+    leader: &Leader,
+    timing: Timing,
+) -> Result<(), Failure> {
+    let cluster = store.cluster();
+    let everyone = cluster.members().into_iter().map(|member| member.node_id);
+    if !leader.is_new_to(everyone) {
         return Ok(());
     }
     // Whoever asked reads it, too, and is told why it cannot be read.
-    let Ok(snapshot) = observe(node).await else { return Ok(()) };
+    let Ok(snapshot) = store.observe(timing).await else { return Ok(()) };
     let is_down = |id: &NodeId| {
         snapshot.state.nodes.get(id).is_some_and(|view| {
             view.fenced.is_some() || view.record.absence.is_some_and(|absence| absence.clear)
         })
     };
     let up: Vec<NodeId> = snapshot.state.nodes.keys().copied().filter(|id| !is_down(id)).collect();
+    drop(snapshot);
     let until = Instant::now() + LIMIT;
-    while node.leader.is_new_to(up.iter().copied()) && Instant::now() < until {
+    while leader.is_new_to(up.iter().copied()) && Instant::now() < until {
         tokio::time::sleep(LOOK_AGAIN).await;
-        if node.cluster().leader() != Some(node.id) {
+        if cluster.leader() != Some(cluster.node_id()) {
             let cause = "the leader is changing; nothing was done";
             return Err(Failure::new(Reason::LeaderChanging, cause).with_remedy("try again"));
         }
@@ -50,7 +58,7 @@ pub(crate) async fn await_heartbeats(node: &Node) -> Result<(), Failure> {
 /// # Errors
 /// `UNAVAILABLE` if another node became the leader meanwhile.
 pub async fn hear_out(node: &Node) -> Result<(), Status> {
-    Ok(await_heartbeats(node).await?)
+    Ok(await_heartbeats(&node.store, &node.leader, node.lease.timing()).await?)
 }
 
 /// Asks the leader a question that depends on its view of the nodes. `None`: this node leads, and has
@@ -64,7 +72,9 @@ where
 {
     loop {
         let answer = node.peers().ask_leader(&call).await?;
-        if answer.is_some() || await_heartbeats(node).await.is_ok() {
+        if answer.is_some()
+            || await_heartbeats(&node.store, &node.leader, node.lease.timing()).await.is_ok()
+        {
             return Ok(answer);
         }
     }

@@ -13,7 +13,6 @@ use proto::{Name, NodeId, Reason, keys};
 use super::leader_transfer::leave_if_drained;
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::ha::observe;
 use crate::node::Node;
 use crate::peers::status_of;
 use crate::store::{BoardView, Store, json};
@@ -194,7 +193,7 @@ async fn only_bound(node: &Node, here: &Here) -> Option<Vec<Name>> {
     if down.is_empty() {
         return Some(down);
     }
-    let snapshot = observe(node).await.ok()?;
+    let snapshot = node.store.observe(node.lease.timing()).await.ok()?;
     let bound =
         |name: &Name| snapshot.state.vms.get(name).is_some_and(|vm| vm.mobility == Mobility::Bound);
     down.iter().all(bound).then_some(down)
@@ -206,7 +205,7 @@ async fn all_stay(node: &Node, here: &Here, told: &BTreeMap<Name, String>) -> bo
     if here.migrating || !here.names().all(|name| told.contains_key(name)) {
         return false;
     }
-    let Ok(snapshot) = observe(node).await else { return false };
+    let Ok(snapshot) = node.store.observe(node.lease.timing()).await else { return false };
     let vms = &snapshot.state.vms;
     here.names().all(|name| vms.get(name).is_some_and(|vm| vm.mobility == Mobility::Bound))
 }

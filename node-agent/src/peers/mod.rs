@@ -12,10 +12,17 @@ use futures::stream::BoxStream;
 use proto::v1::ha_client::HaClient;
 use proto::v1::{HaStatus, HaStatusRequest};
 use proto::{NodeId, Reason};
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
 use crate::access::Caller;
+
+/// Request metadata that asks `Ha.Status` to leave out the VMs. An older agent ignores it.
+pub(crate) const NODES_ONLY: &str = "holdfast-nodes-only";
+/// Request metadata that limits `Storage.ListImages` to a comma-separated list of `pool/name`. An
+/// older agent ignores it.
+pub(crate) const ONLY_IMAGES: &str = "holdfast-only-images";
 
 /// The other members, as this node reaches them. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -101,4 +108,14 @@ pub(crate) async fn status_of(
     caller: &Caller,
 ) -> Result<Response<HaStatus>, Status> {
     HaClient::new(channel).status(caller.request(HaStatusRequest {})?).await
+}
+
+/// As [`status_of`], for a caller that needs only the nodes.
+pub(crate) async fn node_states_of(
+    channel: Channel,
+    caller: &Caller,
+) -> Result<Response<HaStatus>, Status> {
+    let mut request = caller.request(HaStatusRequest {})?;
+    request.metadata_mut().insert(NODES_ONLY, MetadataValue::from_static("1"));
+    HaClient::new(channel).status(request).await
 }

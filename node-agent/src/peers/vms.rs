@@ -6,9 +6,10 @@ use proto::v1::storage_client::StorageClient;
 use proto::v1::vms_client::VmsClient;
 use proto::v1::{CreateVmRequest, CreateVmResponse, Image, ListImagesRequest, RefitRequest};
 use tonic::Response;
+use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 
-use super::Peers;
+use super::{ONLY_IMAGES, Peers};
 use crate::access::Caller;
 use crate::failure::Failure;
 
@@ -26,9 +27,17 @@ impl Peers {
         Ok(self.run_on_leader(call).await?.map(Response::into_inner))
     }
 
-    /// The images in the pools of another node.
-    pub(crate) async fn images(&self, of: NodeId, caller: &Caller) -> Result<Vec<Image>, Failure> {
-        let request = caller.request(ListImagesRequest::default())?;
+    /// Those of the `wanted` images (`pool/name`) that another node has, and possibly others.
+    pub(crate) async fn images(
+        &self,
+        of: NodeId,
+        caller: &Caller,
+        wanted: &[&str],
+    ) -> Result<Vec<Image>, Failure> {
+        let mut request = caller.request(ListImagesRequest::default())?;
+        if let Ok(list) = MetadataValue::<Ascii>::try_from(wanted.join(",")) {
+            request.metadata_mut().insert(ONLY_IMAGES, list);
+        }
         let mut client = StorageClient::new(self.channel(of)?);
         let answer = client.list_images(request).await;
         Ok(answer.map_err(|status| self.unreachable(of, &status))?.into_inner().images)

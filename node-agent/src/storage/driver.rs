@@ -74,8 +74,8 @@ pub(super) trait Volumes: Disks + Snapshots + Transfers + Debug + Send + Sync {
     /// Begins an upload. The volume appears only when the upload is committed.
     fn import(&self, name: &str, size_bytes: Option<u64>) -> Result<Import>;
 
-    /// Lists the volumes, sorted by name.
-    fn images(&self) -> Result<Vec<ImageInfo>>;
+    /// Lists the volumes whose names are `wanted`, sorted by name. Opens no other volume.
+    fn images(&self, wanted: &dyn Fn(&str) -> bool) -> Result<Vec<ImageInfo>>;
 
     /// Deletes a volume.
     fn delete(&self, name: &str) -> Result<()>;

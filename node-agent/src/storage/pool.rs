@@ -119,7 +119,15 @@ impl Pool {
     /// # Errors
     /// The system's.
     pub fn images(&self) -> Result<Vec<ImageInfo>, StorageError> {
-        self.volumes.images()
+        self.images_where(|_| true)
+    }
+
+    /// As [`Pool::images`], but opens only the images whose names are `wanted`.
+    pub(crate) fn images_where(
+        &self,
+        wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<ImageInfo>, StorageError> {
+        self.volumes.images(&wanted)
     }
 
     /// Deletes an image. Whether a VM still needs it is the caller's to know.

@@ -9,7 +9,12 @@ use proto::{Name, keys};
 
 use super::{RecordError, Store};
 
-fn parsed<T: Document>(kv: &KeyValue) -> Result<T, RecordError> {
+/// The name in a key of the form `FOLDER/NAME.toml`.
+pub(super) fn name_in(folder: &str, key: &str) -> Option<Name> {
+    key.strip_prefix(folder)?.strip_suffix(".toml")?.parse().ok()
+}
+
+pub(super) fn parsed<T: Document>(kv: &KeyValue) -> Result<T, RecordError> {
     let malformed = |why: String| RecordError::Malformed { key: kv.key.clone(), why };
     let text = std::str::from_utf8(&kv.value).map_err(|error| malformed(error.to_string()))?;
     parse(text).map_err(|error| malformed(error.to_string()))
@@ -25,8 +30,7 @@ impl Store {
         let range = self.cluster().range(folder, "", 0, consistency).await?;
         let mut documents = BTreeMap::new();
         for kv in &range.kvs {
-            let stem = kv.key[folder.len()..].strip_suffix(".toml");
-            if let Some(name) = stem.and_then(|stem| stem.parse().ok()) {
+            if let Some(name) = name_in(folder, &kv.key) {
                 documents.insert(name, parsed(kv)?);
             }
         }

@@ -1,16 +1,25 @@
 //! The replicated configuration as typed things: documents, placements, node, pool and network
 //! records. One thin layer over [`cluster::Cluster`], so that nobody else spells keys or JSON.
 //!
-//! Never: caches (the [`Board`] is a view kept by a watch, and says so), decides.
+//! Two views are kept in memory. The [`Board`] follows the placements and may lag. The index behind
+//! [`Snapshot`] catches up before each read. Never: decides.
 
 mod cache;
+mod catch_up;
 mod documents;
 mod error;
 pub mod events;
+mod index;
+#[cfg(test)]
+mod index_tests;
 mod records;
+mod snapshot;
+#[cfg(test)]
+pub(crate) mod test_store;
 
 pub use cache::{Board, BoardView};
 pub(crate) use error::unknown_vm;
 pub use error::{RecordError, UpdateError, store_status};
 pub(crate) use records::json;
 pub use records::{Store, Versioned, giving_to};
+pub use snapshot::Snapshot;

@@ -1,6 +1,7 @@
 //! Typed reads, and the compare-and-put loop that every change of a placement goes through.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use cluster::{Cluster, Consistency, KeyValue, StoreError, Txn, TxnOutcome};
 use proto::document::parse;
@@ -12,7 +13,9 @@ use proto::record::{
 use proto::{DocumentError, Name, NodeId, Revision, keys};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::Mutex;
 
+use super::catch_up::Replica;
 use super::{RecordError, UpdateError};
 
 /// How often a change is tried again when others were faster.
@@ -27,10 +30,11 @@ pub struct Versioned<T> {
     pub revision: Revision,
 }
 
-/// Typed access to the replicated configuration.
+/// Typed access to the replicated configuration. Clones share one index.
 #[derive(Debug, Clone)]
 pub struct Store {
     cluster: Cluster,
+    pub(super) replica: Arc<Mutex<Replica>>,
 }
 
 /// A record as JSON bytes. Records are plain structs with text keys: they always serialize.
@@ -51,7 +55,7 @@ pub(super) fn decode<T: DeserializeOwned>(kv: &KeyValue) -> Result<Versioned<T>,
     Ok(Versioned { value, revision: kv.mod_revision })
 }
 
-fn malformed(path: &str, error: &DocumentError) -> RecordError {
+pub(super) fn malformed(path: &str, error: &DocumentError) -> RecordError {
     RecordError::Malformed { key: path.to_owned(), why: error.to_string() }
 }
 
@@ -59,7 +63,7 @@ impl Store {
     /// Over a member's handle.
     #[must_use]
     pub fn new(cluster: Cluster) -> Self {
-        Self { cluster }
+        Self { cluster, replica: Arc::default() }
     }
 
     /// The untyped store below.

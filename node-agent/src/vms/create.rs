@@ -67,11 +67,12 @@ pub(super) async fn create(
         return Ok(CreateVmResponse { vm: Some(vm), task_id: String::new() });
     }
     tracing::info!(vm = %spec.name, user = %caller.user, "created");
+    let vms = Vms::of(node);
     let task_id = match request.start {
-        true => start(node, caller, &spec.name).await?,
+        true => start(&vms, caller, &spec.name).await?,
         false => String::new(),
     };
-    Ok(CreateVmResponse { vm: Some(show(&Vms::of(node), &spec.name).await?), task_id })
+    Ok(CreateVmResponse { vm: Some(show(&vms, &spec.name).await?), task_id })
 }
 
 /// What a VM that was only checked looks like.
@@ -177,7 +178,8 @@ pub(crate) async fn check_images(
         };
         return tokio::task::spawn_blocking(check).await?.map_err(Failure::from);
     }
-    let images = node.peers().images(owner, caller).await?;
+    let wanted: Vec<&str> = uses.iter().map(|(image, ..)| image.as_str()).collect();
+    let images = node.peers().images(owner, caller, &wanted).await?;
     for (image, kind, made) in uses {
         let found = images.iter().find(|found| format!("{}/{}", found.pool, found.name) == image);
         match found {

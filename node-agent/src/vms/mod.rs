@@ -4,7 +4,7 @@
 //! them; the owner's reconciler does what they say, except where a task holds the VM's job.
 //!
 //! Operations return a [`Failure`], and reach other nodes through `peers`. They take `Vms` or single
-//! handles. Those that call `ha`, `reconcile` or `documents` take the [`Node`] that these require.
+//! handles. Those that migrate, or call `reconcile` or `documents`, take the [`Node`] that these require.
 //!
 //! Never: chooses a node by itself (`ha-manager` does).
 
@@ -24,6 +24,7 @@ pub(crate) mod view;
 use std::collections::BTreeMap;
 
 use cluster::{Consistency, Txn};
+use ha_manager::Timing;
 use proto::record::{Phase, Placement};
 use proto::{Name, NodeId, Reason, VmSpec, keys};
 
@@ -43,7 +44,7 @@ use crate::ha::Leader;
 use crate::node::Node;
 use crate::peers::Peers;
 pub use crate::storage::{ImageShared, ImageUse, check_sharing, image_uses};
-use crate::store::{RecordError, Store, Versioned};
+use crate::store::{Board, RecordError, Store, Versioned};
 use crate::supervisor::Supervisor;
 pub use crate::task::Shutdowns;
 use crate::task::TaskStore;
@@ -54,7 +55,9 @@ use crate::task::vm_lock::Jobs;
 pub(crate) struct Vms {
     /// This node.
     node_id: NodeId,
+    timing: Timing,
     store: Store,
+    board: Board,
     supervisor: Supervisor,
     tasks: TaskStore,
     peers: Peers,
@@ -70,7 +73,9 @@ impl Vms {
     pub(crate) fn of(node: &Node) -> Self {
         Self {
             node_id: node.id,
+            timing: node.lease.timing(),
             store: node.store.clone(),
+            board: node.board.clone(),
             supervisor: node.supervisor.clone(),
             tasks: node.tasks.clone(),
             peers: node.peers(),

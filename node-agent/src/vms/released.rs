@@ -26,7 +26,7 @@ pub async fn create(
 
 /// Starts a VM. For the leader.
 pub async fn start(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<String, Status> {
-    super::start::start(node, caller, vm).await.map_err(Status::from)
+    super::start::start(&Vms::of(node), caller, vm).await.map_err(Status::from)
 }
 
 /// Stops a VM at once.

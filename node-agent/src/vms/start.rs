@@ -1,7 +1,6 @@
 //! `vm start`, on the leader: has `ha-manager` say whether the VM may start, and where, says "starting"
 //! in the placement, and waits for what the owner makes of it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Txn;
@@ -11,39 +10,39 @@ use proto::record::{Phase, Placement, WaitCause};
 use proto::{Name, NodeId, Reason, Revision, keys};
 
 use super::snapshots::restore_in_progress;
-use super::update_placement;
+use super::{Vms, update_placement};
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::ha::{await_heartbeats, observe};
+use crate::ha::await_heartbeats;
 use crate::host::telemetry::LastFailure;
-use crate::node::Node;
 use crate::store::events::stamped;
-use crate::store::{BoardView, Versioned, giving_to};
+use crate::store::{Board, BoardView, Versioned, giving_to};
 use crate::task::{TaskContext, TaskResult};
 
 /// Starts a VM that runs nowhere; gives the task's id.
 ///
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
-pub(crate) async fn start(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<String, Failure> {
-    await_heartbeats(node).await?;
-    let snapshot = observe(node).await?;
-    let observations = node.leader.observations(&snapshot);
+pub(crate) async fn start(vms: &Vms, caller: &Caller, vm: &Name) -> Result<String, Failure> {
+    await_heartbeats(&vms.store, &vms.leader, vms.timing).await?;
+    let snapshot = vms.store.observe(vms.timing).await?;
+    let observations = vms.leader.observations(&snapshot);
     let view = snapshot.state.vms.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?;
-    startable(vm, &view.placement, &node.name_of(view.placement.owner))?;
+    startable(vm, &view.placement, &vms.peers.name_of(view.placement.owner))?;
     let policy = &snapshot.policy;
     let Admitted { to, warning } = admit(&snapshot.state, &observations, policy, vm, view)
         .map_err(|denied| not_started(vm, &denied, policy))?;
-    let (asked, to_name) = request(node, caller, vm, to).await?;
+    drop(snapshot);
+    let (asked, to_name) = request(vms, caller, vm, to).await?;
     let generation = asked.value.generation;
-    let node_ = node.clone();
+    let vms_ = vms.clone();
     let vm_ = vm.clone();
-    node.tasks.start("vm.start", vm.as_str(), &caller.user, move |task| async move {
+    vms.tasks.start("vm.start", vm.as_str(), &caller.user, move |task| async move {
         task.log(format!("{to_name} is to start {vm_}, generation {generation}"));
         if let Some(warning) = warning {
             task.log(format!("warning: {warning}"));
         }
-        wait(&node_, &task, &vm_, asked.revision, &to_name).await
+        wait(&vms_, &task, &vm_, asked.revision, &to_name).await
     })
 }
 
@@ -85,19 +84,19 @@ fn startable(vm: &Name, placement: &Placement, owner: &str) -> Result<(), Failur
 }
 
 async fn request(
-    node: &Node,
+    vms: &Vms,
     caller: &Caller,
     vm: &Name,
     to: NodeId,
 ) -> Result<(Versioned<Placement>, String), Failure> {
-    let to_name = node.name_of(to);
+    let to_name = vms.peers.name_of(to);
     let change = |placement: &mut Placement| -> Result<(), Failure> {
-        startable(vm, placement, &node.name_of(placement.owner))?;
+        startable(vm, placement, &vms.peers.name_of(placement.owner))?;
         transition::start(placement, to);
         placement.note(stamped(&format!("start on {to_name} asked by {}", caller.user)));
         Ok(())
     };
-    let changed = update_placement(&node.store, vm, change, || giving_to(Txn::new(), to)).await?;
+    let changed = update_placement(&vms.store, vm, change, || giving_to(Txn::new(), to)).await?;
     Ok((changed, to_name))
 }
 
@@ -108,7 +107,7 @@ fn tried_again(placement: &Placement) -> Option<&str> {
 }
 
 /// Returns the VM's message once its start has waited for so long that nobody should watch it.
-async fn waits_for_long(node: &Node, vm: &Name, asked: Revision) -> String {
+async fn waits_for_long(board: &Board, vm: &Name, asked: Revision) -> String {
     const PATIENCE: Duration = Duration::from_secs(10);
     /// Long enough for HA to find that the node has lost a pool, and to choose another.
     const PATIENCE_WITH_HA: Duration = Duration::from_secs(45);
@@ -117,9 +116,9 @@ async fn waits_for_long(node: &Node, vm: &Name, asked: Revision) -> String {
         let may_move = placement.waits_for()? != WaitCause::Lock && placement.ha;
         Some((placement.message.clone()?, if may_move { PATIENCE_WITH_HA } else { PATIENCE }))
     };
-    while let Some((_, patience)) = node.board.wait_for(waiting).await {
+    while let Some((_, patience)) = board.wait_for(waiting).await {
         tokio::time::sleep(patience).await;
-        if let Some((message, _)) = waiting(&node.board.view()) {
+        if let Some((message, _)) = waiting(&board.view()) {
             return message;
         }
     }
@@ -127,10 +126,10 @@ async fn waits_for_long(node: &Node, vm: &Name, asked: Revision) -> String {
 }
 
 /// Waits for the owner's word on the start that was committed at revision `asked`.
-async fn wait(node: &Node, task: &TaskContext, vm: &Name, asked: Revision, to: &str) -> TaskResult {
+async fn wait(vms: &Vms, task: &TaskContext, vm: &Name, asked: Revision, to: &str) -> TaskResult {
     task.progress("starting", 0, 0);
     let mut failure = LastFailure::default();
-    let outcome = node.board.wait_for(|view| {
+    let outcome = vms.board.wait_for(|view| {
         if view.revision < asked {
             return None;
         }
@@ -164,11 +163,11 @@ async fn wait(node: &Node, task: &TaskContext, vm: &Name, asked: Revision, to: &
     tokio::select! {
         outcome = outcome => {
             let owner = outcome.unwrap_or_else(|| Err(Failure::new(Reason::Unavailable, "the agent is ending")))?;
-            let name = node.name_of(owner);
+            let name = vms.peers.name_of(owner);
             task.log(format!("{vm} runs on {name}"));
             Ok(Some(serde_json::json!({ "node": name })))
         }
-        waits = waits_for_long(node, vm, asked) => {
+        waits = waits_for_long(&vms.board, vm, asked) => {
             let cause = format!("VM `{vm}` is {waits}. It starts by itself when that is over");
             let remedy = format!("`clusterctl vm stop {vm}` cancels the start");
             Err(Failure::new(Reason::StartPending, cause).with_remedy_after("; ", remedy).into())

@@ -84,14 +84,14 @@ impl Volumes for Directory {
         Import::begin(self, image, size_bytes)
     }
 
-    fn images(&self) -> Result<Vec<ImageInfo>, StorageError> {
+    fn images(&self, wanted: &dyn Fn(&str) -> bool) -> Result<Vec<ImageInfo>, StorageError> {
         let mut images = Vec::new();
         let entries = fs::read_dir(&self.path).map_err(StorageError::io("listing", &self.path))?;
         for entry in entries {
             let entry = entry.map_err(StorageError::io("listing", &self.path))?;
             let Some(name) = entry.file_name().to_str().map(str::to_owned) else { continue };
-            let plain_file = entry.metadata().is_ok_and(|found| found.is_file());
-            if plain_file && self.image_path(&name).is_ok() {
+            let plain_file = || entry.metadata().is_ok_and(|found| found.is_file());
+            if wanted(&name) && plain_file() && self.image_path(&name).is_ok() {
                 images.extend(ImageInfo::look(&self.path, &name));
             }
         }

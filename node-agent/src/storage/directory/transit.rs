@@ -78,7 +78,7 @@ impl Transfers for Directory {
     }
 
     fn marked(&self) -> Vec<(String, Transit)> {
-        let images = self.images().unwrap_or_default();
+        let images = self.images(&|_| true).unwrap_or_default();
         let marked = |info: &ImageInfo| Some((self.reference(&info.name), self.transit(info)?));
         images.iter().filter_map(marked).collect()
     }

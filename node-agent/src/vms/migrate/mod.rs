@@ -21,7 +21,7 @@ use proto::{CpuModel, Name, NodeId, Reason, VmSpec, keys};
 use self::local_disks::LocalDisks;
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::ha::{HA_USER, Snapshot, leader_observations, observe};
+use crate::ha::{HA_USER, Snapshot, leader_observations};
 use crate::migration::{
     CommitOutcome, MigrationError, Moved, Rest, SourceOptions, ask_target, run_source,
 };
@@ -103,9 +103,12 @@ async fn find_target(
     vm: &Name,
     request: &MigrateVmRequest,
 ) -> Result<NodeId, Failure> {
-    let observations = leader_observations(node, caller, &observe(node).await?).await?;
+    let timing = node.lease.timing();
+    let earlier = node.store.observe(timing).await?;
+    let observations = leader_observations(node, caller, &earlier).await?;
+    drop(earlier);
     // Only now: a new leader may have taken seconds to hear all nodes, and others have decided meanwhile.
-    let snapshot = observe(node).await?;
+    let snapshot = node.store.observe(timing).await?;
     let mut view = snapshot.state.vms.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?.clone();
     check_phase(node, vm, view.placement.phase)?;
     let refuse = |target: &str, why: Denied| {

@@ -1,0 +1,159 @@
+//! Reads that the [`Index`] answers. Each first brings the index up to date from the store's history,
+//! so it is as fresh as a direct read, and costs only the changes since the last one.
+//!
+//! An index belongs to one [`Cluster`] handle. A restore, a recovery or joining another cluster opens
+//! a new handle, and so starts with an empty index.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::{Cluster, Consistency, StoreError, WatchError, WatchEvent};
+use futures::{FutureExt as _, StreamExt as _};
+use ha_manager::Timing;
+use proto::{Name, Revision, keys};
+use tokio::sync::MutexGuard;
+use tokio::task::coop::consume_budget;
+
+use super::index::{ImageAccess, Index};
+use super::{RecordError, Snapshot, Store};
+
+/// The prefixes of all keys that the index needs.
+const PREFIXES: [&str; 6] = [
+    keys::STORAGE_DOCUMENT,
+    keys::CLUSTER_DOCUMENT,
+    keys::RULES_DOCUMENT,
+    keys::NODE_DOCUMENTS,
+    keys::VMS,
+    keys::STATUS,
+];
+/// An index that lags by more revisions than this, plus one for each VM, is faster to load again.
+const REPLAY_MAX: u64 = 2_000;
+const CATCH_UP_EVERY: Duration = Duration::from_secs(1);
+
+/// An index and its position in the store's history.
+#[derive(Debug, Default)]
+pub(super) struct Replica {
+    index: Index,
+    /// The index has every change up to this revision. 0: it was not loaded.
+    revision: Revision,
+    /// The revision at which the records were loaded, after the documents. Earlier changes of records
+    /// are not replayed, so all records are always those of one revision.
+    records_revision: Revision,
+}
+
+impl Replica {
+    async fn load(cluster: &Cluster, consistency: Consistency) -> Result<Self, StoreError> {
+        let mut replica = Self::default();
+        for (position, prefix) in PREFIXES.into_iter().enumerate() {
+            let range = cluster.range(prefix, "", 0, consistency).await?;
+            if position == 0 {
+                replica.revision = range.revision;
+            }
+            replica.records_revision = range.revision;
+            for kv in &range.kvs {
+                replica.index.set(&kv.key, Some(kv));
+                consume_budget().await;
+            }
+        }
+        // Documents may have changed between the reads. They are fresh enough even if this fails.
+        if let Err(error) = replica.replay(cluster, replica.records_revision).await {
+            tracing::debug!("cannot replay the changes made while the index was loaded: {error}");
+        }
+        Ok(replica)
+    }
+
+    fn can_replay_to(&self, target: Revision) -> bool {
+        let limit = REPLAY_MAX + self.index.vm_count() as u64;
+        self.revision.0 > 0 && target.0.checked_sub(self.revision.0).is_some_and(|lag| lag <= limit)
+    }
+
+    /// Applies whole revisions, so the caller may be cancelled at any point.
+    async fn replay(&mut self, cluster: &Cluster, target: Revision) -> Result<(), WatchError> {
+        if self.revision >= target {
+            return Ok(());
+        }
+        let mut watch = cluster.watch("", Revision(self.revision.0 + 1))?;
+        while self.revision < target {
+            // A watch yields every applied revision without waiting. If it would wait, the rest up to
+            // `target` changed only private keys, or is still being applied and no read has waited for it.
+            let Some(Some(batch)) = watch.next().now_or_never() else { break };
+            let batch = batch?;
+            for event in &batch.events {
+                let (key, kv) = match event {
+                    WatchEvent::Put(kv) => (&kv.key, Some(kv)),
+                    WatchEvent::Deleted { key } => (key, None),
+                };
+                if batch.revision > self.records_revision || !key.starts_with(keys::STATUS) {
+                    self.index.set(key, kv);
+                }
+            }
+            self.revision = batch.revision;
+            consume_budget().await;
+        }
+        Ok(())
+    }
+}
+
+impl Store {
+    /// The configuration as the decisions see it, confirmed with a quorum. Drop it soon: a change that
+    /// arrives while it is held costs a copy of all VMs.
+    pub(crate) async fn observe(&self, timing: Timing) -> Result<Arc<Snapshot>, RecordError> {
+        self.observe_at(timing, Consistency::Linearizable).await
+    }
+
+    /// As [`Store::observe`], at any consistency.
+    pub(crate) async fn observe_at(
+        &self,
+        timing: Timing,
+        consistency: Consistency,
+    ) -> Result<Arc<Snapshot>, RecordError> {
+        let mut replica = self.catch_up(consistency).await?;
+        let members = self.cluster().members().iter().map(|member| member.node_id).collect();
+        replica.index.snapshot(members, timing)
+    }
+
+    /// The VMs whose documents have one of these accesses to an image.
+    pub(crate) async fn image_users(
+        &self,
+        accesses: &BTreeSet<ImageAccess>,
+        consistency: Consistency,
+    ) -> Result<BTreeSet<Name>, StoreError> {
+        Ok(self.catch_up(consistency).await?.index.users(accesses))
+    }
+
+    /// Keeps the index nearly current, so that no operation has to load it. Never returns.
+    pub(crate) async fn keep_index_warm(self) {
+        loop {
+            if let Err(error) = self.catch_up(Consistency::Stale).await.map(drop) {
+                tracing::debug!("cannot update the index: {error}");
+            }
+            tokio::time::sleep(CATCH_UP_EVERY).await;
+        }
+    }
+
+    /// Frees the index. The next read loads it again.
+    pub(crate) async fn drop_index(&self) {
+        *self.replica.lock().await = Replica::default();
+    }
+
+    async fn catch_up(
+        &self,
+        consistency: Consistency,
+    ) -> Result<MutexGuard<'_, Replica>, StoreError> {
+        let cluster = self.cluster();
+        // Waits, outside the lock, until this node has applied all that the read must see.
+        cluster.get(keys::HA_LEADER, consistency).await?;
+        let mut replica = self.replica.lock().await;
+        let Ok((_, target)) = cluster.get(keys::HA_LEADER, Consistency::Stale).await else {
+            // A member that is recovering from a crash answers neither stale reads nor watches.
+            *replica = Replica::load(cluster, consistency).await?;
+            return Ok(replica);
+        };
+        // A replay fails if the history was compacted.
+        if !replica.can_replay_to(target) || replica.replay(cluster, target).await.is_err() {
+            *replica = Replica::load(cluster, Consistency::Stale).await?;
+        }
+        Ok(replica)
+    }
+}

@@ -1,0 +1,183 @@
+//! The configuration as the decisions see it, and how its parts follow from documents and records.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cluster::KeyValue;
+use ha_manager::{ClusterState, Mobility, NodeView, Policy, Rules, Timing, Wishes};
+use proto::document::{Document, parse};
+use proto::documents::{ClusterDocument, NodeDocument, RulesDocument, StorageDocument};
+use proto::record::{DisarmedRecord, FailuresRecord, NodeRecord, PoolRecord, UnarmedRecord};
+use proto::{CpuModel, Name, NodeId, Revision, VmSpec, keys, parse_image};
+
+use super::RecordError;
+use super::documents::{name_in, parsed};
+use super::records::{decode, malformed};
+use crate::storage::{Pools, image_uses};
+
+/// The configuration as the decisions see it.
+#[derive(Debug, Clone)]
+pub struct Snapshot {
+    /// For `ha-manager`.
+    pub state: ClusterState,
+    /// The documents, by VM.
+    pub documents: BTreeMap<Name, String>,
+    /// Storage pools.
+    pub pools: Vec<PoolRecord>,
+    /// The HA settings of the cluster's document.
+    pub policy: Policy,
+    /// Who disarmed HA, if it is.
+    pub disarmed: Option<DisarmedRecord>,
+    /// The records of nodes whose lease is not enforced, with their revisions.
+    pub unarmed: BTreeMap<NodeId, (Revision, UnarmedRecord)>,
+}
+
+/// The keys of a snapshot that belong to no VM, as they are stored. They are few and rarely change.
+#[derive(Debug, Default)]
+pub(super) struct ClusterKeys(BTreeMap<String, KeyValue>);
+
+impl ClusterKeys {
+    pub(super) fn covers(key: &str) -> bool {
+        const KEYS: [&str; 4] = [
+            keys::STORAGE_DOCUMENT,
+            keys::CLUSTER_DOCUMENT,
+            keys::RULES_DOCUMENT,
+            keys::HA_DISARMED,
+        ];
+        const PREFIXES: [&str; 6] = [
+            keys::NODE_DOCUMENTS,
+            keys::NODES,
+            keys::FENCED,
+            keys::REMOVALS,
+            keys::HA_FAILURES,
+            keys::HA_UNARMED,
+        ];
+        KEYS.contains(&key) || PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    pub(super) fn set(&mut self, key: &str, kv: Option<&KeyValue>) {
+        match kv {
+            Some(kv) => drop(self.0.insert(key.to_owned(), kv.clone())),
+            None => drop(self.0.remove(key)),
+        }
+    }
+
+    pub(super) fn pools(&self) -> Result<Vec<PoolRecord>, RecordError> {
+        Ok(self.document::<StorageDocument>(keys::STORAGE_DOCUMENT)?.records())
+    }
+
+    /// A missing document counts as an empty one.
+    fn text(&self, key: &str) -> Cow<'_, str> {
+        String::from_utf8_lossy(self.0.get(key).map(|kv| kv.value.as_slice()).unwrap_or_default())
+    }
+
+    fn document<T: Document>(&self, key: &str) -> Result<T, RecordError> {
+        parse(&self.text(key)).map_err(|error| malformed(key, &error))
+    }
+
+    /// An invalid document, which an older agent may have accepted, disables the rules, not HA.
+    fn rules(&self) -> Rules {
+        let text = self.text(keys::RULES_DOCUMENT);
+        let document = parse::<RulesDocument>(&text).unwrap_or_else(|error| {
+            tracing::warn!("{} does not hold, and has no effect: {error}", keys::RULES_DOCUMENT);
+            RulesDocument::default()
+        });
+        Rules::unchecked(ha_manager::rules::of_document(&document))
+    }
+
+    /// A snapshot of all but the VMs.
+    pub(super) fn snapshot(
+        &self,
+        members: &[NodeId],
+        timing: Timing,
+        eligible: BTreeMap<Name, BTreeSet<NodeId>>,
+    ) -> Result<Snapshot, RecordError> {
+        let pools = self.pools()?;
+        let mut fenced: BTreeMap<NodeId, Revision> = BTreeMap::new();
+        let mut leaving: BTreeSet<NodeId> = BTreeSet::new();
+        let mut unarmed: BTreeMap<NodeId, (Revision, UnarmedRecord)> = BTreeMap::new();
+        let mut failures: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
+        let mut disarmed: Option<DisarmedRecord> = None;
+        let mut records: Vec<NodeRecord> = Vec::new();
+        let mut documents: BTreeMap<Name, NodeDocument> = BTreeMap::new();
+        for (key, kv) in &self.0 {
+            if key.starts_with(keys::NODES) {
+                records.push(decode(kv)?.value);
+            } else if let Some(id) = node_in(keys::FENCED, key) {
+                fenced.insert(id, kv.mod_revision);
+            } else if let Some(id) = node_in(keys::REMOVALS, key) {
+                leaving.insert(id);
+            } else if let Some(id) = node_in(keys::HA_FAILURES, key) {
+                failures.insert(id, decode::<FailuresRecord>(kv)?.value.at_unix_ms);
+            } else if let Some(id) = node_in(keys::HA_UNARMED, key) {
+                unarmed.insert(id, (kv.mod_revision, decode(kv)?.value));
+            } else if key == keys::HA_DISARMED {
+                disarmed = Some(decode(kv)?.value);
+            } else if let Some(name) = name_in(keys::NODE_DOCUMENTS, key) {
+                documents.insert(name, parsed(kv)?);
+            }
+        }
+        let nodes = records
+            .into_iter()
+            .filter(|record| members.contains(&record.node_id))
+            .map(|mut record| {
+                let id = record.node_id;
+                // A node that is being removed takes no VMs: no transaction would give it one.
+                record.maintenance |= leaving.contains(&id);
+                let document = documents.get(&record.name);
+                let reserved = document.and_then(|it| it.reserved_memory).unwrap_or_default();
+                record.memory_bytes = record.memory_bytes.saturating_sub(reserved.0);
+                let fenced = fenced.get(&id).copied();
+                let power_fencing = document.is_some_and(|it| !it.fencing.is_empty());
+                let unarmed = unarmed.contains_key(&id);
+                let failures = failures.remove(&id).unwrap_or_default();
+                (id, NodeView { record, fenced, power_fencing, failures, unarmed })
+            })
+            .collect();
+        let settings: ClusterDocument = self.document(keys::CLUSTER_DOCUMENT)?;
+        let state = ClusterState {
+            nodes,
+            vms: BTreeMap::new(),
+            rules: Arc::new(self.rules().with_eligible_nodes(eligible)),
+            disarmed: disarmed.as_ref().map(|record| record.mode),
+        };
+        let policy = Policy::of(&settings.ha, timing);
+        Ok(Snapshot { state, documents: BTreeMap::new(), pools, policy, disarmed, unarmed })
+    }
+}
+
+fn node_in(prefix: &str, key: &str) -> Option<NodeId> {
+    key.strip_prefix(prefix)?.parse().ok().map(NodeId)
+}
+
+/// How a VM can leave its owner, and the nodes that it can go to if these are not all. A bound VM
+/// gets no set: a migration that copies its disks may take it to any node.
+pub(super) fn mobility(
+    spec: &VmSpec,
+    owner: NodeId,
+    pools: &Pools,
+) -> (Mobility, Option<BTreeSet<NodeId>>) {
+    let eligible = pools.eligible_nodes(spec, owner);
+    if eligible.as_ref().is_some_and(|nodes| nodes.iter().all(|node| *node == owner)) {
+        return (Mobility::Bound, None);
+    }
+    match spec.cpu {
+        // Another processor may lack what the guest has found.
+        CpuModel::Host => (Mobility::Cold, eligible),
+        CpuModel::Baseline => (Mobility::Live, eligible),
+    }
+}
+
+pub(super) fn wishes(spec: &VmSpec) -> Wishes {
+    let ha = &spec.ha;
+    Wishes {
+        priority: ha.priority,
+        after: ha.after.clone(),
+        max_restarts: ha.max_restarts,
+        max_relocations: ha.max_relocations,
+        failback: ha.failback,
+        pools: image_uses(spec).filter_map(|used| Some(parse_image(&used.image).ok()?.0)).collect(),
+        networks: spec.nics.iter().map(|nic| nic.network.clone()).collect(),
+    }
+}
