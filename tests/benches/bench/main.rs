@@ -5,6 +5,7 @@
 //! HA manager's plan takes as the cluster grows. `failover`: how soon VMs run elsewhere. `recovery`: how
 //! soon many do. `migration`: VMs that move live, beside QEMU's. `vmm`: our VMM beside QEMU in all else.
 //! `tracking`, `ktls` and `prefault`: what the kernel has besides for what a migration does.
+//! `operations`: commands on one VM in a small and a large cluster.
 
 mod backed;
 mod etcd;
@@ -17,6 +18,7 @@ mod ktls;
 mod load;
 mod member;
 mod migration;
+mod operations;
 mod prefault;
 mod qemu;
 mod recovery;
@@ -44,7 +46,7 @@ use ways::Ways;
 #[derive(Parser)]
 #[command(
     bin_name = "tests/bench",
-    after_help = "Examples:\n  tests/bench store --vs etcd\n  tests/bench store --vs etcd --quick -o json\n  tests/bench idle --vms 1000 --seconds 600\n  tests/bench ha\n  tests/bench migration --vs qemu\n  tests/bench vmm --vs qemu\n  tests/bench tracking\n  tests/bench ktls --kernel debian\n  tests/bench prefault\n  tests/bench scale --voters 5 --learners 300"
+    after_help = "Examples:\n  tests/bench store --vs etcd\n  tests/bench store --vs etcd --quick -o json\n  tests/bench idle --vms 1000 --seconds 600\n  tests/bench ha\n  tests/bench operations\n  tests/bench migration --vs qemu\n  tests/bench vmm --vs qemu\n  tests/bench tracking\n  tests/bench ktls --kernel debian\n  tests/bench prefault\n  tests/bench scale --voters 5 --learners 300"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -85,6 +87,12 @@ enum What {
     },
     /// What the HA manager's plan takes for 10, 100 and 1,000 nodes with a hundred VMs each
     Ha,
+    /// Time of the commands on one VM in a cluster of 500 and of 5,000 VMs, on this machine's own KVM
+    Operations {
+        /// Runs of each command at each size
+        #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..))]
+        rounds: u32,
+    },
     /// How soon HA VMs run elsewhere after a power cut, on the lab's nodes
     Failover {
         /// Power cuts of the owner, and as many of the leader that is the owner
@@ -187,6 +195,13 @@ fn main() -> anyhow::Result<()> {
             let figures = failover::measure(runs, &only)?;
             match output {
                 Output::Table => print!("{}", failover::table(&figures)),
+                Output::Json => println!("{}", serde_json::to_string_pretty(&figures)?),
+            }
+        }
+        What::Operations { rounds } => {
+            let figures = operations::measure(rounds)?;
+            match output {
+                Output::Table => print!("{}", operations::table(&figures)),
                 Output::Json => println!("{}", serde_json::to_string_pretty(&figures)?),
             }
         }
