@@ -38,7 +38,7 @@ pub(crate) fn config(dir: &Path, uid_base: u32) -> node_agent::config::Config {
     }
 }
 
-/// With a long lease: two agents and a busy guest on one emulated CPU can stall for longer than the default allows.
+/// With a long lease: agents and a busy guest on one emulated CPU can stall for longer than the default allows.
 fn patient(dir: &Path, uid_base: u32) -> node_agent::config::Config {
     let mut config = config(dir, uid_base);
     config.timing.lease_ms = 60_000;
@@ -92,7 +92,7 @@ async fn a_vm_outlives_its_agent_and_is_adopted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let rig = first(dir.path()).await;
+    let rig = first_with(dir.path(), patient(dir.path(), 910_000)).await;
     start(&rig, "web", true, "").await;
     let name = "web".parse().unwrap();
     let before = rig.agent.node().unwrap().supervisor.get(&name).unwrap();
