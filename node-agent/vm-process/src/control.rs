@@ -50,6 +50,8 @@ const LOCK_LIMIT: Duration = Duration::from_secs(5);
 /// several calls to the server.
 const LOCK_AGAIN: Duration = Duration::from_millis(1);
 const LOCK_AGAIN_MAX: Duration = Duration::from_millis(100);
+/// No try begins this shortly before a fenced lock may be passed: on a slow server it would delay the one that succeeds.
+const LOCK_QUIET: Duration = Duration::from_secs(1);
 /// How long a status waits for a change that is under way.
 const STATUS_LIMIT: Duration = Duration::from_secs(1);
 const STATUS_AGAIN: Duration = Duration::from_millis(5);
@@ -252,6 +254,9 @@ impl Control {
 
     fn run(&self, state: &mut State) -> Result<(), Box<dyn Error + Send + Sync>> {
         self.lock_images()?;
+        if !self.writer.fenced.is_empty() {
+            tracing::info!("locked the disks");
+        }
         self.gate.check()?;
         self.machine.resume()?;
         state.started_ns = boottime_ns();
@@ -261,12 +266,16 @@ impl Control {
     fn lock_images(&self) -> Result<(), MachineError> {
         let begin = Instant::now();
         loop {
-            let until_pass = self.writer.passes_all_at_ns().checked_sub(boottime_ns());
-            let until_pass = until_pass.map_or(LOCK_AGAIN_MAX, Duration::from_nanos);
+            let tried_ns = boottime_ns();
             match self.machine.lock_images() {
                 Err(error) if error.is_in_use() && begin.elapsed() < LOCK_LIMIT => {
-                    let pause = (begin.elapsed() / 16).min(LOCK_AGAIN_MAX).min(until_pass);
-                    std::thread::sleep(pause.max(LOCK_AGAIN));
+                    let until_pass = self.writer.passes_all_at_ns().checked_sub(tried_ns);
+                    std::thread::sleep(match until_pass.map(Duration::from_nanos) {
+                        Some(left) if left <= LOCK_QUIET => {
+                            left.saturating_sub(Duration::from_nanos(boottime_ns() - tried_ns))
+                        }
+                        _ => (begin.elapsed() / 16).clamp(LOCK_AGAIN, LOCK_AGAIN_MAX),
+                    });
                 }
                 outcome => return outcome,
             }

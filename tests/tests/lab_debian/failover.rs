@@ -87,6 +87,7 @@ fn fail_owner(
         vm.name(),
         took.as_secs_f64()
     );
+    println!("{}", site.sh(node, &format!("tail -n 5 {log}"))?);
     Ok(Failure { owner, synced, took })
 }
 
