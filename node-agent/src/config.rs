@@ -503,7 +503,7 @@ impl Config {
             return Ok(());
         }
         Err(ConfigError::Value(format!(
-            "tree.mount = \"{}\" is refused: it would hide {key} = \"{}\"; give an empty folder, or \
+            "tree.mount = \"{}\" is refused: it would hide {key} = \"{}\"; give an empty directory, or \
              \"off\"",
             self.tree.mount.display(),
             path.display()

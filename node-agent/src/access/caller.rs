@@ -46,7 +46,7 @@ impl Caller {
     pub fn of<T>(request: &Request<T>) -> Result<Self, Status> {
         let granted = request.extensions().get::<Granted>();
         let role = granted.map(|granted| granted.role()).ok_or_else(|| {
-            Status::permission_denied("nobody has judged whether this call may be made")
+            Status::permission_denied("this call was not authorized")
         });
         let text = |key| request.metadata().get(key).and_then(|value| value.to_str().ok());
         Ok(match require_any(request)? {
@@ -71,7 +71,7 @@ impl Caller {
     /// # Errors
     /// `PERMISSION_DENIED`: nothing.
     pub fn with_role(&self, role: Option<Role>) -> Result<Self, Status> {
-        let none = || Status::permission_denied(format!("`{}` may do nothing any more", self.user));
+        let none = || Status::permission_denied(format!("`{}` no longer has a role: ask an administrator for one", self.user));
         Ok(Self { role: role.ok_or_else(none)?, ..self.clone() })
     }
 

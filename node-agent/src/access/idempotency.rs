@@ -30,7 +30,7 @@ impl Named {
     pub fn bind(&mut self, caller: &str, name: &str, now: Instant) -> Result<String, Status> {
         if name.len() > LENGTH_MAX {
             let text =
-                format!("`client` has at most {LENGTH_MAX} bytes, this one has {}", name.len());
+                format!("`client` is limited to {LENGTH_MAX} bytes, but has {}", name.len());
             return Err(Status::invalid_argument(text));
         }
         if !self.0.contains_key(caller) {
@@ -41,7 +41,7 @@ impl Named {
             names.retain(|_, last| now.saturating_duration_since(*last) < SILENT);
             if names.len() >= NAMES_MAX {
                 return Err(Status::resource_exhausted(format!(
-                    "`{caller}` has given its transactions {NAMES_MAX} names (`client`) of late, as many as it may: a program keeps one for as long as it runs"
+                    "`{caller}` has reached the limit of {NAMES_MAX} recently used transaction names (`client`): reuse one name for the lifetime of a program"
                 )));
             }
         }

@@ -2,30 +2,32 @@
 
 use std::path::Path;
 
+use proto::Reason;
 use proto::documents::{PathRefused, Role};
 use tonic::Status;
 
 use super::Has;
+use crate::failure::Failure;
 
 /// Why a call is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// It is not in the table.
-    #[error("the agent has no call {0} for others")]
+    #[error("the agent does not offer the call {0}")]
     Unknown(String),
     /// Nobody is at the other end.
     #[error("no identity on this connection")]
     Nobody,
     /// The documents were not read, or that there are none is not confirmed.
     #[error(
-        "this node does not know yet who may do what: no quorum has told it since it started whether \
-         access/ is empty; try again, ask another node, or work as root on the node"
+        "this node has not loaded the roles under access/: it has had no quorum since it \
+         started; try again, use another node, or run the command as root on the node"
     )]
     Unread,
     /// What a client may change is asked of a quorum, and none answers.
     #[error(
-        "{call} changes something, and that `{client}` may still do so cannot be confirmed: {why}; as root \
-         on the node no role is asked for"
+        "{call} makes a change, and the role of `{client}` cannot be confirmed: {why}; a command \
+         run as root on the node needs no role"
     )]
     Unconfirmed {
         /// The call.
@@ -60,7 +62,7 @@ pub enum Refused {
         who: String,
     },
     /// It is for root on the node.
-    #[error("{call} is for root on a node alone{}", because(why))]
+    #[error("{call} is only for root on the node{}", because(why))]
     NotRoot {
         /// The call.
         call: String,
@@ -75,7 +77,7 @@ pub enum Refused {
 fn held(has: Has, client: &str) -> String {
     match has {
         Has::Role(role) => format!("the role `{}`", role.word()),
-        Has::Broken => format!("none (access/{client}.toml does not hold)"),
+        Has::Broken => format!("none (access/{client}.toml is invalid)"),
         Has::Unread | Has::Everything | Has::Nothing => {
             format!("none (there is no access/{client}.toml)")
         }
@@ -90,21 +92,27 @@ impl Refused {
     /// For whoever asked. `socket`: where root is served on this node.
     #[must_use]
     pub fn status(&self, socket: Option<&Path>) -> Status {
-        let text = self.to_string();
-        match self {
-            Self::Unknown(_) => Status::unimplemented(text),
-            Self::Nobody => Status::unauthenticated(text),
-            Self::Unread | Self::Unconfirmed { .. } => Status::unavailable(text),
-            Self::Role { .. } | Self::NotANode { .. } => Status::permission_denied(text),
-            Self::NotRoot { .. } => Status::permission_denied(match socket {
-                Some(socket) => format!(
-                    "{text}: run it there, as root, over the agent's local socket (`clusterctl --socket {} …`)",
-                    socket.display()
-                ),
-                None => text,
-            }),
-            Self::Path(PathRefused::Denied(_)) => Status::permission_denied(text),
-            Self::Path(PathRefused::Invalid(_)) => Status::invalid_argument(text),
+        self.failure(socket).into()
+    }
+
+    fn failure(&self, socket: Option<&Path>) -> Failure {
+        let reason = match self {
+            Self::Unknown(_) => Reason::Unimplemented,
+            Self::Nobody => Reason::Unauthenticated,
+            Self::Unread | Self::Unconfirmed { .. } => Reason::NoQuorum,
+            Self::Role { .. }
+            | Self::NotANode { .. }
+            | Self::NotRoot { .. }
+            | Self::Path(PathRefused::Denied(_)) => Reason::PermissionDenied,
+            Self::Path(PathRefused::Invalid(_)) => Reason::InvalidArgument,
+        };
+        let failure = Failure::new(reason, self);
+        match (self, socket) {
+            (Self::NotRoot { .. }, Some(socket)) => failure.with_remedy(format!(
+                "run it there, as root, over the agent's local socket (`clusterctl --socket {} …`)",
+                socket.display()
+            )),
+            _ => failure,
         }
     }
 }

@@ -191,7 +191,7 @@ impl Access {
         loop {
             match self.catch_up(store).await {
                 Ok(()) => return,
-                Err(error) => tracing::debug!("who may do what is not confirmed yet: {error}"),
+                Err(error) => tracing::debug!("the roles are not confirmed yet: {error}"),
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -204,7 +204,7 @@ impl Access {
                 && failure.note(&error)
             {
                 tracing::warn!(
-                    "following the documents under access/: {error}; trying until it works"
+                    "cannot watch the documents under access/: {error}; retrying"
                 );
             }
             tokio::time::sleep(PAUSE).await;
@@ -215,7 +215,7 @@ impl Access {
         let revision = self.load(store).await?;
         let mut watch = store.cluster().watch(keys::ACCESS, Revision(revision.0 + 1))?;
         if failure.end() {
-            tracing::info!("the documents under access/ are followed again");
+            tracing::info!("watching the documents under access/ again");
         }
         while let Some(batch) = watch.next().await {
             batch?;

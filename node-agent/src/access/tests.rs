@@ -133,7 +133,7 @@ fn a_refusal_names_who_has_what_and_what_would_help() {
     for (name, has) in [
         ("vera", "the role `viewer`"),
         ("eve", "none (there is no access/eve.toml)"),
-        ("rex", "none (access/rex.toml does not hold)"),
+        ("rex", "none (access/rex.toml is invalid)"),
     ] {
         let refused = judge(start, &client(name), &given()).unwrap_err();
         let status = refused.status(None);

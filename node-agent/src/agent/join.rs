@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster::Consistency;
-use proto::Name;
 use proto::record::Phase;
 use proto::v1::{Brought, JoinResponse};
+use proto::{Name, Reason};
 use tokio::sync::mpsc::UnboundedSender;
-use tonic::Status;
 
 use super::Ended;
-use crate::api::{join_status, parse_name};
+use crate::api::parse_name;
+use crate::failure::Failure;
 use crate::node::Node;
 use crate::task::vm_lock::Job;
 
@@ -34,19 +34,22 @@ pub(crate) async fn join_another(
     node_name: &str,
     brings: Brought,
     ended: UnboundedSender<Ended>,
-) -> Result<JoinResponse, Status> {
+) -> Result<JoinResponse, Failure> {
     let members = node.cluster().members().len();
     if members > 1 {
         let name = node.name();
-        return Err(Status::failed_precondition(format!(
-            "this node is one of {members} members of the cluster `{}`, and only one that is alone brings its VMs along. To have it leave: `clusterctl node drain {name}`, then, on another member, `clusterctl cluster remove {name}`; empty its data folder, and join without --with-vms",
+        let cause = format!(
+            "this node is one of {members} members of the cluster `{}`, and --with-vms works only for a cluster's sole member",
             node.cluster().cluster_name()
-        )));
+        );
+        let remedy = format!(
+            "To move the node: run `clusterctl node drain {name}`, then `clusterctl cluster remove {name}` on another member; empty its data directory, and join without --with-vms"
+        );
+        return Err(Failure::new(Reason::FailedPrecondition, cause).with_remedy_after(". ", remedy));
     }
     let held = at_rest(node, &brings.vms).await?;
-    let joined = node.cluster().join_another(token, node_name, brings).await;
-    let (cluster_id, node_id) = joined.map_err(|error| join_status(&error))?;
-    tracing::warn!(%cluster_id, id = %node_id, "joined another cluster: the agent starts again as its member");
+    let (cluster_id, node_id) = node.cluster().join_another(token, node_name, brings).await?;
+    tracing::warn!(%cluster_id, id = %node_id, "joined another cluster: the agent restarts as its member");
     tokio::spawn(async move {
         tokio::time::sleep(ANSWER_TIME).await;
         // Nobody listens any more where the agent is ending already.
@@ -58,37 +61,38 @@ pub(crate) async fn join_another(
 }
 
 /// Makes sure that these are all VMs and that none runs. None does while their jobs are held.
-async fn at_rest(node: &Node, vms: &[String]) -> Result<BTreeMap<Name, Job>, Status> {
-    let refuse = |why: String| Err(Status::failed_precondition(why));
+async fn at_rest(node: &Node, vms: &[String]) -> Result<BTreeMap<Name, Job>, Failure> {
     let mut held = BTreeMap::new();
     for vm in vms {
         let vm = parse_name(vm)?;
         let Some(job) = node.jobs.try_begin(&vm) else {
-            return refuse(format!(
-                "something is being done with VM `{vm}`: see `clusterctl task list`, then try again"
-            ));
+            let cause = format!("another operation on VM `{vm}` is in progress");
+            return Err(Failure::new(Reason::VmBusy, cause)
+                .with_remedy("see `clusterctl task list`, then try again"));
         };
         held.insert(vm, job);
     }
     let placements = node.store.placements(Consistency::Linearizable).await?;
     if !placements.keys().eq(held.keys()) {
-        return refuse("VMs were made or deleted meanwhile: try again".to_owned());
+        let cause = "VMs were created or deleted during the join";
+        return Err(Failure::new(Reason::FailedPrecondition, cause).with_remedy("try again"));
     }
     for (vm, placement) in &placements {
         let phase = placement.value.phase;
         if !matches!(phase, Phase::Stopped | Phase::Error | Phase::Unplaceable)
             || node.supervisor.is_busy(vm)
         {
-            return refuse(format!(
-                "VM `{vm}` is {}: VMs come along stopped; stop it first (`clusterctl vm shutdown {vm}`)",
-                phase.word()
-            ));
+            let word = phase.word();
+            let cause =
+                format!("VM `{vm}` is {word}: only stopped VMs can move to another cluster");
+            let remedy = format!("stop it first (`clusterctl vm shutdown {vm}`)");
+            return Err(Failure::new(Reason::WrongState, cause).with_remedy_after("; ", remedy));
         }
         // So there is none either whose disks are only half put back to one.
         if !node.store.snapshots(vm).await?.is_empty() {
-            return refuse(format!(
-                "VM `{vm}` has snapshots, which do not come along: delete them first (`clusterctl vm snapshot list {vm}`)"
-            ));
+            let cause = format!("VM `{vm}` has snapshots, which cannot move to another cluster");
+            let remedy = format!("delete them first (`clusterctl vm snapshot list {vm}`)");
+            return Err(Failure::new(Reason::FailedPrecondition, cause).with_remedy(remedy));
         }
     }
     Ok(held)

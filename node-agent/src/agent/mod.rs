@@ -11,6 +11,7 @@
 //! Invariants: VM processes are adopted before anything is started; a graceful end leaves them
 //! running; a member that can take no part any more ends its HA VMs before the agent ends.
 
+mod error;
 mod join;
 pub mod mount;
 pub mod rebuild;
@@ -35,7 +36,7 @@ use proto::v1::{
     InitRequest, InitResponse, JoinRequest, JoinResponse, RestoreNames, RestoreRequest,
     RestoreResponse,
 };
-use proto::{Name, keys};
+use proto::{Name, Reason, keys};
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, Notify, mpsc};
 use tokio_util::sync::CancellationToken;
@@ -46,6 +47,7 @@ use crate::access::{Access, Guard};
 use crate::api::{self, Api, Former};
 use crate::config::Config;
 use crate::documents::Documents;
+use crate::failure::Failure;
 use crate::ha::{Leader, arming};
 use crate::health::Health;
 use crate::host::hardware::{self, Hardware};
@@ -353,7 +355,7 @@ impl Agent {
             config,
         });
         if let Err(error) = node.access.load(&node.store).await {
-            tracing::warn!("who may do what is not known yet: {error}");
+            tracing::warn!("the roles are not loaded yet: {error}");
         }
         let api = Api::new(self.slot.clone());
         self.slot.store(Some(node.clone()));
@@ -442,12 +444,12 @@ impl Agent {
         if let Some(tree) = tree
             && tokio::time::timeout(END_LIMIT, tree).await.is_err()
         {
-            tracing::warn!("the tree is still being mounted; ending all the same");
+            tracing::warn!("the configuration file system is still being mounted; exiting anyway");
         }
         if let Some(node) = self.slot.swap(None) {
             let shutdown = node.cluster().shutdown();
             if tokio::time::timeout(END_LIMIT, shutdown).await.is_err() {
-                tracing::warn!("the database is still busy; ending all the same");
+                tracing::warn!("the database is still busy; exiting anyway");
             }
         }
         let keeper = self.keeper.clone();
@@ -457,8 +459,8 @@ impl Agent {
         self.run_folder.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
     }
 
-    fn internal(error: &anyhow::Error) -> Status {
-        Status::failed_precondition(format!("{error:#}"))
+    fn internal(error: &anyhow::Error) -> Failure {
+        Failure::new(Reason::FailedPrecondition, format!("{error:#}"))
     }
 }
 
@@ -478,13 +480,15 @@ impl Former for Arc<Agent> {
 
     async fn restore(&self, chunks: Streaming<RestoreRequest>) -> Result<RestoreResponse, Status> {
         if self.fresh.lock().await.is_none() {
-            return Err(self.already());
+            return Err(self.already().into());
         }
         // It would own all of the VMs.
         if self.config.node.witness {
-            return Err(Status::failed_precondition(
-                "this node is a witness and runs no VMs, so it cannot be the first node of a restored cluster: restore on another one, or take `witness` out of this agent's configuration and start it again",
-            ));
+            let cause = "this node is a witness and runs no VMs, so it cannot be the first node of \
+                         a restored cluster";
+            let remedy = "restore on another node, or remove `witness` from this agent's \
+                          configuration and restart the agent";
+            return Err(Failure::new(Reason::FailedPrecondition, cause).with_remedy(remedy).into());
         }
         let (names, file) = restore::receive(&self.config.data_dir, chunks).await?;
         let agent = self.clone();
@@ -492,41 +496,41 @@ impl Former for Arc<Agent> {
     }
 }
 
-async fn formed<T>(task: tokio::task::JoinHandle<Result<T, Status>>) -> Result<T, Status> {
-    task.await.unwrap_or_else(|error| Err(Status::internal(format!("internal error: {error}"))))
+async fn formed<T>(task: tokio::task::JoinHandle<Result<T, Failure>>) -> Result<T, Status> {
+    task.await.map_err(Failure::internal)?.map_err(Status::from)
 }
 
 impl Agent {
-    fn already(&self) -> Status {
+    fn already(&self) -> Failure {
         let names = self
             .node()
             .map(|node| (node.cluster().cluster_name().to_owned(), node.name().to_string()));
         let (cluster, name) = names.unwrap_or_default();
-        Status::already_exists(format!(
-            "this node already belongs to the cluster `{cluster}`; to take it out: `clusterctl cluster remove {name}` on another member or, where that cluster is given up, shut down the VMs here and stop this agent; then empty {} and start the agent again",
+        let cause = format!("this node already belongs to the cluster `{cluster}`");
+        Failure::new(Reason::AlreadyExists, cause).with_remedy_after("; ", format!(
+            "to remove it, run `clusterctl cluster remove {name}` on another member or, if that cluster is abandoned, shut down the VMs here and stop this agent; then empty {} and start the agent again",
             self.config.data_dir.display()
         ))
     }
 
-    fn node_name(&self, wanted: &str) -> Result<String, Status> {
+    fn node_name(&self, wanted: &str) -> Result<String, Failure> {
         if !wanted.is_empty() {
             return Ok(wanted.to_owned());
         }
         let name = self.config.default_node_name();
-        Ok(name.map_err(|error| Status::invalid_argument(error.to_string()))?.to_string())
+        Ok(name.map_err(|error| Failure::new(Reason::InvalidArgument, error))?.to_string())
     }
 
     async fn form_init(
         &self,
         this: &Arc<Self>,
         request: InitRequest,
-    ) -> Result<InitResponse, Status> {
+    ) -> Result<InitResponse, Failure> {
         let mut fresh = self.fresh.lock().await;
         let Some(folder) = fresh.as_ref() else { return Err(self.already()) };
         let node_name = self.node_name(&request.node_name)?;
         let listeners = self.bind().await.map_err(|error| Self::internal(&error))?;
-        let made = folder.init(&request.cluster_name, &node_name).await;
-        let cluster = made.map_err(|error| api::init_status(&error))?;
+        let cluster = folder.init(&request.cluster_name, &node_name).await?;
         *fresh = None;
         let answer = InitResponse {
             cluster_id: cluster.cluster_id().to_string(),
@@ -543,13 +547,12 @@ impl Agent {
         this: &Arc<Self>,
         names: RestoreNames,
         file: File,
-    ) -> Result<RestoreResponse, Status> {
+    ) -> Result<RestoreResponse, Failure> {
         let mut fresh = self.fresh.lock().await;
         let Some(folder) = fresh.as_ref() else { return Err(self.already()) };
         let node_name = self.node_name(&names.node_name)?;
         let listeners = self.bind().await.map_err(|error| Self::internal(&error))?;
-        let made = folder.restore(file, &names.cluster_name, &node_name).await;
-        let (cluster, restored) = made.map_err(|error| api::restore_status(&error))?;
+        let (cluster, restored) = folder.restore(file, &names.cluster_name, &node_name).await?;
         *fresh = None;
         let answer = RestoreResponse {
             cluster_id: cluster.cluster_id().to_owned(),
@@ -571,23 +574,22 @@ impl Agent {
         &self,
         this: &Arc<Self>,
         request: JoinRequest,
-    ) -> Result<JoinResponse, Status> {
+    ) -> Result<JoinResponse, Failure> {
         let mut fresh = self.fresh.lock().await;
         let node_name = self.node_name(&request.node_name)?;
         let Some(folder) = fresh.as_ref() else {
             let (Some(node), Some(brings)) = (self.node(), request.brings) else {
-                let already = self.already();
-                return Err(Status::already_exists(format!(
-                    "{}. Where it is the only member, it joins another cluster as it is with `--with-vms`",
-                    already.message()
-                )));
+                let already = Failure::new(Reason::AlreadyExists, self.already());
+                return Err(already.with_remedy_after(
+                    ". ",
+                    "If it is the only member, it can join another cluster with `--with-vms`",
+                ));
             };
             let ended = self.failure.clone();
             return join_another(&node, &request.token, &node_name, brings, ended).await;
         };
         let listeners = self.bind().await.map_err(|error| Self::internal(&error))?;
-        let joined = folder.join(&request.token, &node_name).await;
-        let cluster = joined.map_err(|error| api::join_status(&error))?;
+        let cluster = folder.join(&request.token, &node_name).await?;
         *fresh = None;
         let member = this.become_member(cluster.clone(), listeners).await;
         member.map_err(|error| Self::internal(&error))?;
@@ -618,7 +620,7 @@ async fn has_caught_up(cluster: &Cluster) -> bool {
 pub(crate) fn lock_run_folder(folder: &Path) -> anyhow::Result<File> {
     use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
     let failed = |error: std::io::Error| {
-        anyhow::anyhow!("cannot use the run folder {}: {error}", folder.display())
+        anyhow::anyhow!("cannot use the run directory {}: {error}", folder.display())
     };
     std::fs::DirBuilder::new().recursive(true).mode(0o755).create(folder).map_err(failed)?;
     let mut options = File::options();
@@ -627,7 +629,7 @@ pub(crate) fn lock_run_folder(folder: &Path) -> anyhow::Result<File> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => anyhow::bail!(
-            "the run folder {} belongs to another node-agent that is running: give each agent a run folder of its own",
+            "the run directory {} belongs to another node-agent that is running: give each agent its own run directory",
             folder.display()
         ),
         Err(TryLockError::Error(error)) => Err(failed(error)),
@@ -730,7 +732,7 @@ async fn keep_record(node: Arc<Node>) {
                 Duration::from_secs(30)
             }
             Err(error) => {
-                tracing::debug!("this node's record: {error}");
+                tracing::debug!("cannot update this node's record: {error}");
                 Duration::from_millis(500)
             }
         };

@@ -23,14 +23,14 @@ pub async fn run(config: Tree, cluster: Cluster, writer: Arc<dyn FileWriter>) {
             Ok(mount) => {
                 failure.end();
                 mount.ended().await;
-                tracing::warn!(path = %path.display(), "somebody unmounted the tree");
+                tracing::warn!(path = %path.display(), "the configuration file system was unmounted");
             }
             Err(error @ MountError::NotRoot) => {
-                tracing::warn!("the tree is not mounted: {error}");
+                tracing::warn!("the configuration file system is not mounted: {error}");
                 return;
             }
             Err(error) if failure.note(&error) => {
-                tracing::warn!("the tree is not mounted: {error}; trying again now and then");
+                tracing::warn!("the configuration file system is not mounted: {error}; retrying periodically");
             }
             Err(_) => {}
         }

@@ -25,11 +25,11 @@ pub async fn rebuild(config: &Config, from: Option<&str>, force: bool) -> anyhow
         "this node's agent must be stopped first (`systemctl stop holdfast-node-agent`)",
     )?;
     eprintln!(
-        "This node is to give up its vote and begin with an empty database, which the others fill. It stays\nthe node that it is; its VMs and their disks are not touched."
+        "This node will give up its vote and start with an empty database, which it copies from the other\nmembers. It keeps its identity; its VMs and their disks are not touched."
     );
     let kept = cluster::rebuild(&cluster_config(config), from, force).await?;
     println!(
-        "old database {}: delete it once this node is well\nnext         start the agent; `clusterctl cluster status` shows how it catches up, and votes again",
+        "old database {}: delete it once this node is healthy\nnext         start the agent; `clusterctl cluster status` shows when it has caught up and votes again",
         kept.display()
     );
     Ok(())

@@ -62,12 +62,12 @@ fn described(survey: &Survey) -> String {
     );
     if survey.lost_tail {
         text.push_str(
-            "POWER LOSS   what this machine had not written to its disk is lost as well\n",
+            "POWER LOSS   changes that this machine had not written to its disk are lost as well\n",
         );
     }
     if survey.replaced {
         text.push_str(
-            "REBUILDING   the new copy of this node has not caught up: what it had before is taken\n",
+            "REBUILDING   this node's new database has not caught up: its previous database is used\n",
         );
     }
     let mut dropped = String::new();
@@ -85,19 +85,20 @@ fn described(survey: &Survey) -> String {
         dropped.push_str("  nobody: this node was alone\n");
     }
     let own = if survey.lost_tail || survey.replaced {
-        "so do this node's own VMs: what is lost may have given them away."
+        "so do this node's own VMs: the lost changes may have moved them to other nodes."
     } else {
-        "this node's own VMs without HA go on."
+        "this node's own VMs without HA keep running."
     };
     let _ = write!(
         text,
-        "dropped members:\n{dropped}\n\
+        "dropped members:\n\
+         {dropped}\n\
          LOST: everything that the others had committed and this node had not received; the history.\n\
          THE MACHINES OF THE DROPPED MEMBERS MUST BE OFF AND STAY OFF until they are emptied and join\n\
-         anew: the new cluster cannot see what runs there, and two VMs on one disk destroy it.\n\
+         again: the new cluster cannot see what runs there, and two VMs on one disk destroy it.\n\
          This node becomes the first of a new cluster, with a new id and a new CA. VMs of the dropped\n\
-         members, HA VMs and VMs that were migrating or changed hands last come back stopped, for a\n\
-         person to start; {own}"
+         members, HA VMs and VMs that were migrating or had just changed owner come back stopped, and\n\
+         must be started manually; {own}"
     );
     text
 }
@@ -113,7 +114,7 @@ fn ask(word: &str) -> Option<String> {
     if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
         return None;
     }
-    eprint!("\nType `{word}`, the cluster's and this node's name, to go on: ");
+    eprint!("\nType `{word}`, the cluster's and this node's name, to continue: ");
     let _ = std::io::stderr().flush();
     let mut line = String::new();
     std::io::stdin().read_line(&mut line).ok()?;
@@ -122,7 +123,7 @@ fn ask(word: &str) -> Option<String> {
 
 fn done(recovered: &Recovered) -> String {
     let mut text = format!(
-        "cluster      {} ({})\nCA SHA-256   {} (new)\nkeys         {}\nVMs          {}\nold files    {}\nnext         start the agent; `clusterctl vm list`; `clusterctl cluster token create` for each node that joins anew; `clusterctl context create-admin` for each context",
+        "cluster      {} ({})\nCA SHA-256   {} (new)\nkeys         {}\nVMs          {}\nold files    {}\nnext         start the agent; `clusterctl vm list`; `clusterctl cluster token create` for each node that joins again; `clusterctl context create-admin` for each context",
         recovered.cluster_name,
         recovered.cluster_id,
         recovered.ca_fingerprint,
@@ -175,7 +176,7 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }
-        assert!(!text.contains("POWER LOSS") && text.contains("without HA go on"), "{text}");
+        assert!(!text.contains("POWER LOSS") && text.contains("without HA keep running"), "{text}");
         assert_eq!(word(&survey), "prod/n3");
         let text = described(&Survey { replaced: true, ..survey.clone() });
         assert!(

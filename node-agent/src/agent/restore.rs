@@ -6,21 +6,26 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use proto::Reason;
 use proto::v1::{RestoreNames, RestoreRequest};
-use tonic::{Status, Streaming};
+use tonic::Streaming;
+
+use crate::failure::Failure;
 
 /// Takes a backup in; it is gone with the file's last handle, whatever happens.
 pub(crate) async fn receive(
     folder: &Path,
     mut chunks: Streaming<RestoreRequest>,
-) -> Result<(RestoreNames, File), Status> {
+) -> Result<(RestoreNames, File), Failure> {
     let first = chunks.message().await?.and_then(|first| first.names);
-    let names = first.ok_or_else(|| Status::invalid_argument("the names must come first"))?;
+    let names = first.ok_or_else(|| Failure::new(Reason::InvalidArgument, "the names must come first"))?;
     let disk = |error: std::io::Error| {
-        Status::resource_exhausted(format!(
-            "the backup cannot be kept in {} while it is checked: {error}; nothing was changed: free some room there and try again",
+        let cause = format!(
+            "cannot store the backup in {} to check it: {error}; nothing was changed",
             folder.display()
-        ))
+        );
+        Failure::new(Reason::ResourceExhausted, cause)
+            .with_remedy("free some space there and try again")
     };
     let mut file = nameless(folder).map_err(disk)?;
     while let Some(chunk) = chunks.message().await? {
@@ -28,7 +33,7 @@ pub(crate) async fn receive(
             file.write_all(&chunk.data)?;
             Ok(file)
         });
-        let written = written.await.map_err(|error| Status::internal(error.to_string()))?;
+        let written = written.await.map_err(Failure::internal)?;
         file = written.map_err(disk)?;
     }
     Ok((names, file))

@@ -29,7 +29,7 @@ pub(crate) async fn stay_small(node: Arc<Node>) {
         tokio::time::sleep(pause).await;
         node.store.drop_index().await;
         if let Err(error) = node.cluster().shrink().await {
-            tracing::debug!("what is in memory only stays there: {error}");
+            tracing::debug!("cannot shrink the memory of the database: {error}");
         }
         tokio::time::sleep(WRITTEN).await;
         if let Some(give_back) = ALLOCATOR.get() {

@@ -40,16 +40,17 @@ pub(super) fn keep_one(
     let refused = |why: &str| Err(Rejection::new(&changed, Reason::LastAdministrator, why));
     if now.is_empty() && before.len() > 1 {
         return refused(
-            "without any document under access/ every client certificate is an administrator's: \
-             remove the others first, an administrator's last, in a change of its own",
+            "without any document under access/ every client certificate has the admin role: \
+             remove the others first, then remove the last administrator's document in a \
+             separate change",
         );
     }
     if administrators.is_empty() && !now.is_empty() {
         return refused(match before.is_empty() {
             true => {
-                "the first documents under access/ name no administrator, and whoever has no \
-                 document may do nothing from then on: make one with `role = \"admin\"` first, or \
-                 in the same commit"
+                "the first documents under access/ name no administrator, and clients without a \
+                 document would lose all access: create one with `role = \"admin\"` first, or in \
+                 the same commit"
             }
             false => {
                 "no administrator would be left: give somebody else `role = \"admin\"` first \
@@ -61,8 +62,8 @@ pub(super) fn keep_one(
     let could_come = before.iter().any(|(name, role)| *role == Some(Role::Admin) && can_come(name));
     if !now.is_empty() && could_come && !administrators.iter().any(can_come) {
         return refused(
-            "no administrator would be left who has a certificate that lets him in: make one for \
-             another administrator first (`clusterctl context create-admin NAME --client-name NAME`)",
+            "no administrator who has a certificate would be left: create one for another \
+             administrator first (`clusterctl context create-admin NAME --client-name NAME`)",
         );
     }
     let record = AdministrationRecord { administrators };

@@ -191,7 +191,7 @@ async fn try_commit(
             TxnOutcome::Conflict { .. } => {}
         }
     }
-    let busy = Failure::new(Reason::Conflict, "others keep changing the same documents");
+    let busy = Failure::new(Reason::Conflict, "the same documents keep being changed concurrently: try again");
     Err(Failed::Other(busy.with_remedy_after("; ", "try again")))
 }
 
@@ -208,12 +208,12 @@ fn look_after(
     let observations = leader.observations(snapshot);
     let short = admit_running(&snapshot.state, &observations, policy, &vms).map_err(|short| {
         let reason =
-            format!("HA does not look after VM `{first}`: then {short}. {}", more_room(policy));
+            format!("cannot enable HA for VM `{first}`: then {short}. {}", more_room(policy));
         Rejection::new(&keys::vm_document(first), Reason::HaReserve, reason)
     })?;
     let disarmed = snapshot.disarmed.is_some().then(|| {
         format!(
-            "HA is disarmed: it looks after VM `{first}` once it is armed (`clusterctl ha arm`)"
+            "HA is disarmed: it manages VM `{first}` once it is armed (`clusterctl ha arm`)"
         )
     });
     Ok(short.into_iter().chain(disarmed).collect())
@@ -243,13 +243,13 @@ async fn follow(node: &Arc<Node>, mut refits: Vec<Refit>) -> Vec<String> {
             let (vm, more_memory) = (&refit.spec.name, refit.grows());
             let change = Change::Committed { more_memory };
             if let Err(why) = refit_at(&node, refit.owner, vm, change).await {
-                tracing::warn!(%vm, %why, "it is not yet as its document says");
+                tracing::warn!(%vm, %why, "the VM does not match its document yet");
                 pending.push(if refit.exchange.gives() || refit.exchange.limits() {
-                    format!("VM `{vm}` has what is new when it is started anew: {why}")
+                    format!("VM `{vm}` gets the change at its next start: {why}")
                 } else if more_memory {
                     format!("VM `{vm}` does not have all of its memory yet: {why}")
                 } else {
-                    format!("the node lease lets go of VM `{vm}` soon, not yet: {why}")
+                    format!("VM `{vm}` is still bound to the node lease and will be released shortly: {why}")
                 });
             }
         }
@@ -259,7 +259,7 @@ async fn follow(node: &Arc<Node>, mut refits: Vec<Refit>) -> Vec<String> {
 }
 
 fn unreachable_choice() -> Result<NewVm, Failure> {
-    Err(Failure::new(Reason::Internal, "a VM was to be placed without looking at the nodes"))
+    Err(Failure::new(Reason::Internal, "cannot place a VM: the state of the nodes was not read"))
 }
 
 /// Of the nodes that run VMs.
@@ -289,8 +289,8 @@ async fn look(
     for (path, record) in plan.new_pools.clone() {
         if node.config.tree.holds(record.path.as_ref()) {
             let reason = format!(
-                "pool `{}`: {} is in the mounted tree of the configuration itself; choose a folder \
-                 of a disk",
+                "pool `{}`: {} is inside the mounted configuration file system; choose a \
+                 directory on a disk",
                 record.name, record.path
             );
             refusals.push(Rejection::new(&path, Reason::InvalidDocument, reason));

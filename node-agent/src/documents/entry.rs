@@ -81,7 +81,7 @@ impl Entry<'_> {
                 }
             }
         }
-        let cause = format!("others keep changing {}", self.document);
+        let cause = format!("{} keeps being changed concurrently: try again", self.document);
         Err(Failure::new(Reason::Conflict, cause).with_remedy_after("; ", "try again"))
     }
 

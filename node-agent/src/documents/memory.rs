@@ -29,7 +29,7 @@ pub(super) fn grow(
             ),
             GrowthDenied::Reserve(_) => (Reason::HaReserve, more_room(policy)),
         };
-        let reason = format!("VM `{first}` gets no more memory: {denied}. {remedy}");
+        let reason = format!("cannot increase the memory of VM `{first}`: {denied}. {remedy}");
         Rejection::new(&keys::vm_document(first), code, reason)
     })?;
     Ok(short.into_iter().collect())

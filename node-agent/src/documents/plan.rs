@@ -250,16 +250,16 @@ fn form(present: &Present, change: &FileChange) -> Result<(), Rejection> {
         return Err(Rejection::new(path, Reason::ResourceExhausted, reason));
     }
     if let Some(file) = paths::above(path).find(|above| present.files.contains_key(*above)) {
-        return Err(wrong(path, &format!("`{file}` is a file, not a folder")));
+        return Err(wrong(path, &format!("`{file}` is a file, not a directory")));
     }
     match kind {
-        PathKind::Folder if !content.is_empty() => Err(wrong(path, "a folder has no content")),
+        PathKind::Folder if !content.is_empty() => Err(wrong(path, "a directory has no content")),
         PathKind::Folder if present.files.contains_key(path.trim_end_matches('/')) => {
             Err(wrong(path, "there is a file of this name"))
         }
         PathKind::Folder => Ok(()),
         PathKind::Plain | PathKind::Document(_) if present.folders.contains(path) => {
-            Err(wrong(path, "there is a folder of this name"))
+            Err(wrong(path, "there is a directory of this name"))
         }
         PathKind::Document(_) if std::str::from_utf8(content).is_err() => {
             Err(wrong(path, "a document is UTF-8 text"))

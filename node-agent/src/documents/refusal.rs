@@ -55,11 +55,11 @@ impl Rejection {
     /// Not what was expected.
     pub(super) fn conflict(path: &str, present: Revision) -> Self {
         let now = if present.0 == 0 {
-            "it is gone".to_owned()
+            "it was deleted".to_owned()
         } else {
             format!("its last change is revision {present}")
         };
-        let reason = format!("changed in the meantime ({now}); look at it again, then repeat");
+        let reason = format!("changed in the meantime ({now}); read it again, then retry");
         Self { present: Some(present), ..Self::new(path, Reason::RevisionMismatch, reason) }
     }
 

@@ -88,7 +88,7 @@ async fn change(
             return Ok(());
         }
     }
-    let busy = Failure::new(Reason::Conflict, format!("others keep changing {key}"));
+    let busy = Failure::new(Reason::Conflict, format!("{key} keeps being changed concurrently: try again"));
     Err(busy.with_remedy_after("; ", "try again"))
 }
 

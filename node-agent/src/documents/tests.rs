@@ -616,7 +616,7 @@ fn power_fencing_names_agents_that_can_switch_off() {
                 secrets = { password = \"bmc\" }";
     assert!(judge(&present, &[with(good)]).is_ok());
     let cases = [
-        ("program = \"/bin/sh\"", "line 3, column 1: ", "no fence agent's name"),
+        ("program = \"/bin/sh\"", "line 3, column 1: ", "not a valid fence agent name"),
         ("program = \"fence_scsi\"", "line 3, column 1: ", "leaves the machine running"),
         (
             "program = \"fence_apc\"\noptions = { action = \"on\" }",

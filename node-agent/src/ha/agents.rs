@@ -117,7 +117,7 @@ pub(super) async fn ask_each(
     }
     if tested.answers.iter().any(is_off) && is_heard_again(node, target).await {
         // Some other machine has this plug, and would be switched off in its place.
-        let error = format!("{} is on: this is another machine's plug", node.name_of(target));
+        let error = format!("{} is on: this plug belongs to another machine", node.name_of(target));
         for answer in tested.answers.iter_mut().filter(|answer| is_off(answer)) {
             (answer.error, answer.brief) = (error.clone(), error.clone());
         }

@@ -81,7 +81,7 @@ pub async fn follow(node: Arc<Node>) {
             Ok(Settled::Lifted | Settled::Waits) => AGAIN,
             Ok(Settled::AtOnce) => continue,
             Err(error) => {
-                tracing::debug!("whether HA is armed is not known: {error}");
+                tracing::debug!("cannot read whether HA is armed: {error}");
                 AGAIN
             }
         };
@@ -192,15 +192,15 @@ impl Arming {
         let node = &self.node;
         if let Err(error) = node.lease_note.lift() {
             tracing::warn!(
-                "HA is disarmed, and the node lease binds here all the same: it cannot be noted for the \
-                 next agent: {error}"
+                "HA is disarmed, but the node lease is still enforced on this node: cannot save \
+                 the disarmed state for an agent restart: {error}"
             );
             return false;
         }
         if node.lease.lift() || self.sequence == 0 {
             self.sequence = boottime_ns();
             tracing::warn!(
-                "HA is disarmed: the node lease ends no VM here until it is armed again"
+                "HA is disarmed: lease expiry stops no VM on this node until HA is armed again"
             );
         }
         let untold = node.supervisor.lift_deadlines(self.sequence).await;
@@ -230,7 +230,7 @@ impl Arming {
         }
         if node.lease.bind() || self.sequence == 0 {
             self.sequence = boottime_ns();
-            tracing::info!("HA is armed: the node lease binds the HA VMs here again");
+            tracing::info!("HA is armed: the node lease is enforced for the HA VMs on this node again");
         }
         let untold = node.supervisor.bind_deadlines(self.sequence, deadline_ns).await;
         self.tell("run without a deadline still", &untold);
@@ -239,7 +239,7 @@ impl Arming {
         }
         let noted = node.lease_note.bind(node.lease.deadline_ns().unwrap_or(0));
         if let Err(error) = noted {
-            tracing::warn!("cannot note for the next agent that the node lease binds: {error}");
+            tracing::warn!("cannot save for an agent restart that the node lease is enforced: {error}");
             return Ok(Settled::Waits);
         }
         self.lifted = None;

@@ -150,7 +150,7 @@ pub(crate) async fn check(
     let tested = node.leader.devices.ask(ask_each(node, caller, target, which)).await;
     let tested = tested.ok_or_else(|| {
         let cause =
-            "a node is being switched off or on from outside, and the devices are left to that";
+            "a node is being powered off or on, so the fence devices are busy";
         Failure::new(Reason::Conflict, cause).with_remedy("try again in a moment")
     })?;
     if let (Some(epoch), Some(given)) = (epoch, given) {

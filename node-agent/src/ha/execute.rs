@@ -139,7 +139,7 @@ async fn commit(node: &Node, vm: &Name, reason: &str, txn: Txn) {
     match node.cluster().txn(txn).await {
         Ok(TxnOutcome::Committed { .. }) => tracing::info!(%vm, "HA: {reason}"),
         Ok(TxnOutcome::Conflict { .. }) => {
-            tracing::debug!(%vm, "HA: decided on old knowledge, planning again");
+            tracing::debug!(%vm, "HA: the plan was based on stale state; planning again");
         }
         Err(error) => tracing::warn!(%vm, "HA: {error}"),
     }

@@ -62,13 +62,14 @@ impl Free {
             _ if ended => Ok(()),
             Self::AfterBoot if !held.beside && held.silent => Ok(()),
             Self::AfterBoot if !held.beside => Err(Status::unavailable(
-                "this node has just booted: it has a lease when the one from before the boot is over",
+                "this node has just booted: it gets a lease when the lease from before the boot has expired",
             )),
             Self::AfterBoot | Self::ForAnother => Err(Status::failed_precondition(
-                "another machine holds the lease of this node, or did a moment ago. If this one has a copy \
-                 of its disk: empty the data folder here, and join as a node of its own. If this one is \
-                 to be the node (it replaces the other, or has new network cards): make sure that the other \
-                 is off, then `clusterctl node fence NODE --yes-it-is-off`",
+                "another machine holds the lease of this node, or did a moment ago. If this \
+                 machine has a copy of its disk: empty the data directory here, and join as a \
+                 new node. If this machine is to be the node (it replaces the other, or has new \
+                 NICs): make sure that the other is off, then run `clusterctl node fence NODE \
+                 --yes-it-is-off`",
             )),
         }
     }
@@ -129,14 +130,14 @@ impl Leader {
             let txn = txn.named(format!("holder-{}-{}", node.id, uuid::Uuid::new_v4()), 1);
             let cluster = node.cluster().clone();
             let told =
-                move || tracing::info!(node = %from, "HA: its lease is that of another boot now");
+                move || tracing::info!(node = %from, "HA: the node's lease now belongs to a new boot");
             let outcome = carry_out(claim, told, move || {
                 let (cluster, txn) = (cluster.clone(), txn.clone());
                 async move { cluster.txn(txn).await }
             });
             if outcome.await != Ok(Fenced::Committed) {
                 return Err(Status::unavailable(
-                    "who holds this node's lease is not known; ask again",
+                    "the holder of this node's lease is unknown; try again",
                 ));
             }
         }

@@ -50,6 +50,6 @@ async fn keep(node: &Node, target: NodeId, event: &str) {
     // The records of a node that has left the cluster are gone, and none comes after them.
     let txn = Txn::new().if_absent(keys::removal(target)).put(keys::power(target), json(&record));
     if let Err(error) = node.cluster().txn(txn).await {
-        tracing::warn!(node = %target, "what was done to its power is in this log alone: {error}");
+        tracing::warn!(node = %target, "cannot record the power action in the cluster; it appears only in this log: {error}");
     }
 }

@@ -141,8 +141,8 @@ impl Leader {
         let lease_ms = node.lease.timing().lease_ms();
         if u64::from(request.lease_ms) != lease_ms {
             return Err(Status::failed_precondition(format!(
-                "the cluster counts by a lease of {lease_ms} ms, this node by {} ms: set \
-                 `[timing] lease_ms` to the same on all nodes",
+                "the cluster uses a lease of {lease_ms} ms, this node {} ms: set `[timing] \
+                 lease_ms` to the same on all nodes",
                 request.lease_ms
             )));
         }
@@ -668,11 +668,11 @@ fn confirmed(node: &Node, answer: Result<Confirmed, NotLeader>) -> Result<Confir
 }
 
 pub(super) fn only_just() -> Status {
-    Status::unavailable("this leader was only just elected; ask again")
+    Status::unavailable("this leader was only just elected; try again")
 }
 
 fn being_fenced() -> Status {
-    Status::unavailable("this node is being fenced, or its lease changes hands")
+    Status::unavailable("this node is being fenced, or its lease is passing to another machine or boot")
 }
 
 #[cfg(test)]

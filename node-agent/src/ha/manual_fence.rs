@@ -100,7 +100,7 @@ async fn carry_out(
     let txn = txn_of(epoch).delete(keys::lease_holder(*dead));
     let outcome = fence(node, snapshot, claim, epoch, txn, *dead, *fenced, vms, reason, true);
     let outcome = outcome.await;
-    outcome.map(Some).map_err(|_| Failure::new(Reason::Unavailable, "the agent is ending"))
+    outcome.map(Some).map_err(|_| Failure::new(Reason::Unavailable, "the agent is stopping"))
 }
 
 fn refused(name: &str, denied: FenceDenied) -> Failure {

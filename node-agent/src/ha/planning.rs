@@ -158,7 +158,7 @@ pub(super) fn falls_silent(verdict: &Verdict, lease_ms: u64) -> bool {
 }
 
 fn overtaken() -> Status {
-    Status::unavailable("another node leads by now")
+    Status::unavailable("another node is the leader now")
 }
 
 /// Writes that this leadership is the one that acts, unless that of a later term is written already.
@@ -180,9 +180,9 @@ async fn open_epoch(node: &Node, term: u64) -> Result<Epoch, Status> {
                 drop(node.cluster().transfer_leader(None).await);
             }
             return Err(Status::failed_precondition(format!(
-                "the cluster counts by a lease of {counted_ms} ms, this node by {lease_ms} ms: set \
-                 `[timing] lease_ms` to the same on all nodes. To change it for all: `clusterctl ha \
-                 disarm`, set it and restart the agents, `clusterctl ha arm`"
+                "the cluster uses a lease of {counted_ms} ms, this node {lease_ms} ms: set \
+                 `[timing] lease_ms` to the same on all nodes. To change it for all: `clusterctl \
+                 ha disarm`, set it and restart the agents, `clusterctl ha arm`"
             )));
         }
         let revision = present.map_or(Revision(0), |present| present.revision);

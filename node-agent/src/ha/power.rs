@@ -176,8 +176,8 @@ async fn undo(node: &Node, target: NodeId, epoch: Epoch, journal: &Journal) {
     tokio::select! {
         biased;
         () = deposed(node, epoch) => journal.tell(format!(
-            "not switched off from outside by {}, which leads no more: if it has several power supplies, \
-             see that all are on",
+            "not switched off from outside by {}, which is no longer the leader: if the node has \
+             several power supplies, check that all are on",
             node.name()
         )),
         () = give => {}

@@ -54,7 +54,7 @@ pub(crate) async fn cluster_status(node: &Node, caller: &Caller) -> Result<Clust
     if status.quorum {
         match if_fails(node, caller, &status).await {
             Ok(outlook) => status.if_fails = outlook,
-            Err(failure) => tracing::debug!("what a failure would mean: {failure}"),
+            Err(failure) => tracing::debug!("cannot compute the failure tolerance: {failure}"),
         }
     } else if let Ok(removed @ StoreError::Removed) =
         tokio::time::timeout(REMOVAL_LIMIT, node.cluster().failed()).await

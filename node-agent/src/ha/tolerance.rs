@@ -51,7 +51,7 @@ pub fn no_reserve(members: &[Voice]) -> Option<String> {
     let remedy = match (silent.as_slice(), rebuilt) {
         ([], Some(member)) => format!("{} votes again once it is rebuilt", member.name),
         ([], None) if members.len() == 2 => {
-            "Let a third node join; a witness is enough (`[node] witness = true`)".to_owned()
+            "Add a third node; a witness is enough (`[node] witness = true`)".to_owned()
         }
         // Who has joined gets a vote in a moment.
         ([], None) => return None,
@@ -288,7 +288,7 @@ mod tests {
             (vec![up(1), down(2), up(3)], "Bring back node2"),
             (
                 vec![up(1), up(2)],
-                "Let a third node join; a witness is enough (`[node] witness = true`)",
+                "Add a third node; a witness is enough (`[node] witness = true`)",
             ),
             (vec![up(1), up(2), (3, false, true)], "node3 votes again once it is rebuilt"),
         ] {

@@ -82,7 +82,7 @@ pub(crate) fn in_words(report: &NodeReport) -> Vec<String> {
     let mut hot = BTreeMap::new();
     note_heat(&mut hot, NodeId(0), report.hot.as_ref(), 0);
     let heat = hot.values().map(|heat| {
-        let is = if heat.cools { "was too hot, and cools" } else { "overheats" };
+        let is = if heat.cools { "overheated and is cooling down" } else { "overheats" };
         format!("it {is}: {heat}")
     });
     pools.chain(uplinks).chain(heat).collect()

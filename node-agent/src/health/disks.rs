@@ -136,7 +136,7 @@ fn fault(
     } else if let Some(errors) = seen.errors {
         (false, errors.lasts(), disk.error.clone())
     } else {
-        (true, seen.no_room?.lasts(), "no room is left".to_owned())
+        (true, seen.no_room?.lasts(), "no space is left".to_owned())
     };
     let lasts_ms = u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX);
     Some(DiskFault { pool: pool.to_string(), image, full, error, lasts_ms })

@@ -63,7 +63,7 @@ impl Probes {
             }
         });
         if let Err(error) = asked {
-            tracing::warn!(pool = %name, %error, "cannot look whether it answers");
+            tracing::warn!(pool = %name, %error, "cannot check whether the storage pool responds");
         }
     }
 }

@@ -153,7 +153,7 @@ impl Beat {
             let answer = tokio::time::timeout(limit, ask_leader(&node, &link, sequence)).await;
             match answer {
                 Ok(Ok(answer)) if answer.sequence != sequence => {
-                    tracing::warn!("the leader answered another heartbeat than was sent");
+                    tracing::warn!("the leader's response does not match the heartbeat that was sent");
                 }
                 Ok(Ok(answer)) if answer.fenced => {
                     if node.lease.revoke(sequence) && !cleaning.swap(true, Ordering::AcqRel) {
@@ -195,7 +195,7 @@ pub async fn take_leave(node: &Node) {
         }
     };
     if tokio::time::timeout(LIMIT, say).await.is_err() {
-        tracing::debug!("no leader heard that this agent ends");
+        tracing::debug!("no leader acknowledged that this agent is stopping");
     }
 }
 
@@ -203,7 +203,7 @@ pub async fn take_leave(node: &Node) {
 /// and only when all of it is gone deletes the record, which makes the node online again. The same
 /// goes for VMs without HA that were taken from it by hand.
 async fn come_back(node: &Node) {
-    tracing::warn!("this node was declared dead and fenced; ending what it still runs for HA");
+    tracing::warn!("this node was declared dead and fenced; stopping its remaining HA VMs");
     node.supervisor.end_all_ha().await;
     loop {
         match strangers(node).await {

@@ -56,7 +56,7 @@ impl LeaseMemory {
             return;
         }
         if let Err(error) = self.write(deadline_ns) {
-            tracing::warn!(%error, "cannot note the lease: an agent after this one cannot go on from it");
+            tracing::warn!(%error, "cannot save the lease: a restarted agent will not be able to resume it");
         }
     }
 

@@ -16,8 +16,8 @@ const PRIORITY: libc::c_int = 10;
 pub(super) fn make_urgent() {
     if let Err(error) = run_first() {
         tracing::warn!(
-            "the lease's thread gets no real-time priority ({error}): a machine whose CPUs are busy \
-             for seconds may lose its lease or be reset; let the agent run as root, or with \
+            "cannot give the lease thread real-time priority ({error}): a machine whose CPUs are \
+             busy for seconds may lose its lease or be reset; run the agent as root, or with \
              CAP_SYS_NICE"
         );
     }
@@ -28,8 +28,8 @@ pub(super) fn make_urgent() {
 pub(super) fn keep_in_memory() {
     if let Err(error) = stay_in_memory() {
         tracing::warn!(
-            "the agent's memory may be swapped out ({error}): let it run as root, or \
-             without a limit of locked memory"
+            "the agent's memory may be swapped out ({error}): run it as root, or without a \
+             locked-memory limit"
         );
     }
 }

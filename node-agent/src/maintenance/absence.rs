@@ -146,7 +146,7 @@ pub(crate) async fn start(
     let settings = node.store.settings(Consistency::Linearizable).await?.ha;
     let name = node.name();
     if !node.absence.begin(kind) {
-        return Err(Failure::new(Reason::WrongState, format!("node {name} goes down already"))
+        return Err(Failure::new(Reason::WrongState, format!("node {name} is already shutting down"))
             .with_remedy("see `clusterctl task list`"));
     }
     let limit_ms = limit_ms.unwrap_or(settings.shutdown_limit.as_ms());
@@ -239,7 +239,7 @@ async fn stay(node: &Node, shut_down: &[Name]) {
     // First the record: while that says that no HA VM is here, none is started.
     while let Err(error) = node.store.update_node(node.id, here).await {
         if failure.note(&error) {
-            tracing::warn!("this node's record still says that it goes down: {error}");
+            tracing::warn!("this node's record still says that it is shutting down: {error}");
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -264,6 +264,6 @@ async fn go_down(kind: AbsenceKind) -> Result<(), Failure> {
         Ok(status) => status.to_string(),
         Err(error) => error.to_string(),
     };
-    let cause = format!("the machine does not go down: `{word}`: {why}");
+    let cause = format!("cannot shut down or reboot the machine: `{word}`: {why}");
     Err(Failure::new(Reason::NodeShutdownFailed, cause))
 }

@@ -33,18 +33,18 @@ fn soon(node: &Node, user: &str) -> Result<(), Failure> {
     if node.watchdog.borrow().is_empty() {
         let name = node.name();
         let cause = format!(
-            "no watchdog guards node {name}: its agent may be one of several on a machine, which is \
-             not reset for it"
+            "no watchdog guards node {name}: its agent may share the machine with other agents, \
+             so the machine is not reset"
         );
         let failure = Failure::new(Reason::NoWatchdog, cause);
         return Err(failure.with_remedy_after(". ", "Cut its power by hand instead"));
     }
-    tracing::warn!(user, "this machine is reset, for a rehearsal");
+    tracing::warn!(user, "resetting this machine for a failover rehearsal");
     tokio::spawn(async {
         tokio::time::sleep(FAREWELL).await;
         // Documentation/admin-guide/sysrq.rst: reboots at once, without syncing or unmounting.
         if let Err(error) = std::fs::write("/proc/sysrq-trigger", "b") {
-            tracing::error!("this machine is not reset: /proc/sysrq-trigger: {error}");
+            tracing::error!("cannot reset this machine: /proc/sysrq-trigger: {error}");
         }
     });
     Ok(())

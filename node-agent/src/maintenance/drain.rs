@@ -217,9 +217,10 @@ fn ended(task: &TaskContext, name: &str, stay: &[Name], all: u64) -> Option<serd
     }
     let names: Vec<&str> = stay.iter().map(Name::as_str).collect();
     task.log(format!(
-        "nothing runs on {name} any more. Stopped VMs with files in a pool of its own stay: {}. \
-         Only if the node is to leave for good: before `clusterctl cluster remove {name}`, copy any \
-         disks that you need out of the pool's directory, then delete the VMs (`clusterctl vm delete`)",
+        "nothing runs on {name} any more. Stopped VMs with files in a local pool stay: {}. Only \
+         if you remove the node permanently: before `clusterctl cluster remove {name}`, copy any \
+         disks that you need out of the pool's directory, then delete the VMs (`clusterctl vm \
+         delete`)",
         names.join(", ")
     ));
     Some(serde_json::json!({ "stay": names }))
@@ -228,8 +229,8 @@ fn ended(task: &TaskContext, name: &str, stay: &[Name], all: u64) -> Option<serd
 fn disarmed(here: &Here) -> Failure {
     let names: Vec<&str> = here.names().map(Name::as_str).collect();
     let cause = format!("HA is disarmed, so nothing moves {}", names.join(", "));
-    let remedy = "The node stays drained and gives them away after `clusterctl ha arm`; \
-                  `clusterctl vm migrate` moves one now";
+    let remedy = "The node stays drained, and its VMs move after `clusterctl ha arm`; `clusterctl vm \
+        migrate` moves one now";
     Failure::new(Reason::HaDisarmed, cause).with_remedy_after(". ", remedy)
 }
 
@@ -241,11 +242,11 @@ fn stuck(here: &Here, told: &BTreeMap<Name, String>) -> Failure {
         })
         .collect();
     let cause = format!(
-        "not all VMs can leave: {}. The node stays drained and gives them away when that changes",
+        "not all VMs can leave: {}. The node stays drained, and they move as soon as they can",
         why.join(" | ")
     );
     Failure::new(Reason::DrainIncomplete, cause)
-        .with_remedy_after("; ", "`clusterctl node resume` ends it")
+        .with_remedy_after("; ", "`clusterctl node resume` ends the drain")
 }
 
 /// What the leader's last plan says about each VM.
@@ -258,7 +259,8 @@ async fn reasons(node: &Node, caller: &Caller) -> Result<BTreeMap<Name, String>,
             .map(|(vm, report)| (vm.clone(), report.to_string()))
             .collect());
     };
-    // `HaStatus.report` is specified as lines of `VM: why`.
+    // `HaStatus.report` is specified as lines of `VM: why`, and a name has no colon. The structured
+    // `resources` cannot replace it: they omit VMs without HA, and why each other node refuses a VM.
     let split = |line: &String| {
         let (name, reason) = line.split_once(": ")?;
         Some((name.parse().ok()?, reason.to_owned()))

@@ -49,7 +49,7 @@ pub(crate) async fn shut_down(node: &Node, guests: Guests, log: impl Fn(String))
         }
         if Instant::now() >= until + STOP_LIMIT {
             for vm in running {
-                log(format!("the process of {} does not end: check its storage", vm.name));
+                log(format!("the process of {} does not exit: check its storage", vm.name));
             }
             break;
         }

@@ -26,7 +26,7 @@ pub async fn leave_if_drained(node: &Node, from: NodeId) {
     }
     let records = match node.store.nodes(Consistency::Linearizable).await {
         Ok(records) => records,
-        Err(error) => return tracing::debug!("who is drained: {error}"),
+        Err(error) => return tracing::debug!("cannot read which nodes are drained: {error}"),
     };
     let drained = records.iter().filter(|(_, record)| goes(&record.value));
     let drained: BTreeSet<NodeId> = drained.map(|(id, _)| *id).collect();
@@ -35,8 +35,8 @@ pub async fn leave_if_drained(node: &Node, from: NodeId) {
     }
     for heir in heirs(&node.cluster().members(), &drained) {
         match node.cluster().transfer_leader(Some(heir)).await {
-            Ok(_) => return tracing::info!(node = %heir, "leads, as {from} is drained"),
-            Err(error) => tracing::debug!(node = %heir, "does not lead instead: {error}"),
+            Ok(_) => return tracing::info!(node = %heir, "took over leadership, because {from} is drained"),
+            Err(error) => tracing::debug!(node = %heir, "cannot transfer leadership: {error}"),
         }
     }
 }

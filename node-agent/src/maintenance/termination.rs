@@ -50,7 +50,7 @@ pub(crate) async fn prepare(node: &Arc<Node>, signal: &str) {
             }
         }
         StopReason::Stop | StopReason::Restart => {
-            tracing::info!("{signal}: ending; the VMs run on");
+            tracing::info!("{signal}: exiting; the VMs keep running");
         }
     }
 }
@@ -64,7 +64,7 @@ async fn transfer_leadership(node: &Node) {
     let has_successor = cluster.members().iter().any(|it| it.voter && it.node_id != node.id);
     let leads = || has_successor && cluster.leader() == Some(node.id);
     if leads() {
-        tracing::info!("transferring leadership before the agent ends");
+        tracing::info!("transferring leadership before the agent exits");
     }
     for _ in 0..TRANSFER_ATTEMPTS {
         if leads() {

@@ -26,7 +26,7 @@ const SHOWN_BYTES: usize = 400;
 
 /// Programs named like agents that cannot prove that a machine is off.
 const NOT_POWER: [(&str, &str); 11] = [
-    ("fence_ack_manual", "it asks a person; use `clusterctl node fence` for that"),
+    ("fence_ack_manual", "it prompts an operator; use `clusterctl node fence` instead"),
     ("fence_heuristics_ping", "it only pings"),
     ("fence_kdump", "it only waits for a crash dump's message"),
     ("fence_evacuate", "it moves OpenStack's instances and switches nothing off"),
@@ -43,12 +43,12 @@ const NOT_POWER: [(&str, &str); 11] = [
 const RESERVED: [(&str, &str); 9] = [
     ("action", "the action is chosen with each call"),
     ("option", "it is the old name of action"),
-    ("method", "only a reboot has one; here a node is switched off and asked about it"),
+    ("method", "it applies only to reboots; Holdfast powers a node off and then queries its status"),
     ("missing_as_off", "a plug that is not there would count as switched off"),
     ("fabric_fencing", "a closed port does not switch a machine off"),
-    ("debug", "it writes everything, passwords too, to a file of one's choice"),
-    ("debug_file", "it writes everything, passwords too, to a file of one's choice"),
-    ("logfile", "it writes to a file of one's choice as root"),
+    ("debug", "it writes everything, including passwords, to an arbitrary file"),
+    ("debug_file", "it writes everything, including passwords, to an arbitrary file"),
+    ("logfile", "it writes to an arbitrary file as root"),
     ("ssh_options", "they can run any program as root"),
 ];
 
@@ -119,8 +119,8 @@ impl fmt::Debug for OptionValue {
 pub enum Denied {
     /// It could be a path, or any program.
     #[error(
-        "{program:?} is no fence agent's name: give a name like fence_ipmilan (fence_, then small \
-         letters, digits and _), without a path"
+        "{program:?} is not a valid fence agent name: give a name like fence_ipmilan (fence_, \
+         then lowercase letters, digits and _), without a path"
     )]
     Program {
         /// What was given.
@@ -135,7 +135,7 @@ pub enum Denied {
         why: &'static str,
     },
     /// The agent would not read it as one word.
-    #[error("{program}: {key:?} is no option's name: use letters, digits, _ and -")]
+    #[error("{program}: {key:?} is not a valid option name: use letters, digits, _ and -")]
     Key {
         /// The agent.
         program: String,
@@ -164,7 +164,7 @@ pub enum Denied {
     },
     /// They would not fit in a pipe.
     #[error(
-        "{program}: its options take {size_bytes} bytes; at most {INPUT_LIMIT_BYTES} are given"
+        "{program}: its options take {size_bytes} bytes; the limit is {INPUT_LIMIT_BYTES}"
     )]
     TooLong {
         /// The agent.
@@ -181,7 +181,7 @@ pub enum AgentError {
     /// The program is nowhere.
     #[error(
         "{program} is not installed on this node (looked in {folders}): install the package \
-         fence-agents (on Fedora and its kin fence-agents-all)"
+         fence-agents (on Fedora and RHEL: fence-agents-all)"
     )]
     NotInstalled {
         /// The agent.
@@ -252,8 +252,8 @@ pub enum AgentError {
     /// Whatever it answered, it was to another question: so ends, with code 2, a script that its
     /// interpreter cannot read.
     #[error(
-        "{program} ended with exit code {code} and did not read what it was asked (`{action}`){}; \
-         reinstall the package fence-agents",
+        "{program} exited with code {code} without reading its request (`{action}`){}; reinstall \
+         the package fence-agents",
         shown(said)
     )]
     Unread {
@@ -283,7 +283,7 @@ pub enum AgentError {
 
 fn shown(said: &str) -> String {
     if said.is_empty() {
-        return ", without a word".to_owned();
+        return ", with no output".to_owned();
     }
     let shown = last_bytes(said, SHOWN_BYTES);
     let more = if shown.len() < said.len() { "…" } else { "" };

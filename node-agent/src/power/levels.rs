@@ -57,7 +57,7 @@ pub enum LevelsError {
         level: usize,
     },
     /// Nothing can be done in it.
-    #[error("fencing level {level} has no time; give it some tens of seconds")]
+    #[error("fencing level {level} has a timeout of zero; set it to some tens of seconds")]
     NoTime {
         /// Counted from 1.
         level: usize,
@@ -111,7 +111,7 @@ pub enum NotOff {
     #[error(transparent)]
     NotAccepted(AgentError),
     /// Nothing was tried.
-    #[error("the level's time was over before its turn came; give the level more time")]
+    #[error("the level timed out before this agent ran; give the level more time")]
     NoTime,
     /// It accepted the `off` and says on all the same.
     #[error(

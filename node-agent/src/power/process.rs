@@ -124,7 +124,7 @@ impl Running {
             .kill_on_drop(true)
             .spawn()?;
         let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
-        let pid = pid.ok_or_else(|| io::Error::other("it has no process number"))?;
+        let pid = pid.ok_or_else(|| io::Error::other("it has no process ID"))?;
         Ok(Self { child, pid: Pid::from_raw(pid), reaped: false })
     }
 

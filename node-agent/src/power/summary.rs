@@ -68,8 +68,8 @@ impl AgentError {
                 format!("failed at `{action}` (exit code {code}); {}", remedy(said, program))
             }
             Self::Unread { action, code, .. } => format!(
-                "did not read what it was asked (`{action}`, exit code {code}); reinstall the package \
-                 fence-agents"
+                "exited without reading its request (`{action}`, exit code {code}); reinstall \
+                 the package fence-agents"
             ),
             Self::Contradiction { code, .. } => {
                 format!("contradicts itself (exit code {code}); do not use it for fencing")

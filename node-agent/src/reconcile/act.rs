@@ -137,7 +137,7 @@ impl Acting<'_> {
     ) -> Result<Versioned<Placement>, ActError> {
         let mut placement = present.value.clone();
         placement.resume = None;
-        placement.note(stamped(&format!("is to go on from the memory of snapshot {snapshot}")));
+        placement.note(stamped(&format!("will resume from the memory of snapshot {snapshot}")));
         if !self.node.store.put_placement_at(self.vm, present.revision, &placement).await? {
             return Err(ActError::Changed);
         }
@@ -302,7 +302,7 @@ impl Acting<'_> {
                 )
             },
         );
-        tracing::warn!(vm = %self.vm, "ending its process here: {now}");
+        tracing::warn!(vm = %self.vm, "stopping its process on this node: {now}");
         self.node.supervisor.stop(self.vm, Stop::Kill).await?;
         if self.placement.is_none() {
             self.node.supervisor.forget(self.vm)?;

@@ -35,10 +35,10 @@ pub(crate) async fn begin(node: &Node, vm: &Name) -> Result<(), Status> {
         process.vm_id == placement.vm_id && process.generation == placement.generation
     });
     if !current || placement.owner != node.id || placement.phase != Phase::Started {
-        return refuse("does not run here by now: try again");
+        return refuse("no longer runs on this node: try again");
     }
     let Some(_permit) = node.absence.permit() else {
-        return refuse("is on a node that goes down: try again when it is elsewhere");
+        return refuse("is on a node that is shutting down: try again when the VM has moved");
     };
     may_run(node, &Placement { ha: true, ..placement }).await.map_err(|error| {
         let remedy = format!("or move the VM to another one first (`clusterctl vm migrate {vm}`)");
@@ -47,7 +47,7 @@ pub(crate) async fn begin(node: &Node, vm: &Name) -> Result<(), Status> {
     let lease = || node.lease.deadline_ns().filter(|_| node.lease.may_start());
     let bound = node.supervisor.begin_ha(vm, lease).await;
     bound.map_err(|error| Status::failed_precondition(error.to_string()))?;
-    tracing::info!(%vm, "the node lease binds it from now on: it becomes highly available");
+    tracing::info!(%vm, "the VM becomes highly available: the node lease is now enforced for it");
     Ok(())
 }
 
@@ -68,6 +68,6 @@ pub(crate) async fn end(node: &Node, vm: &Name) -> Result<(), Status> {
     }
     let let_go = node.supervisor.end_ha(vm).await;
     let_go.map_err(|error| Status::unavailable(error.to_string()))?;
-    tracing::info!(%vm, "it is not highly available: no lease ends it any more");
+    tracing::info!(%vm, "the VM is not highly available: lease expiry no longer stops it");
     Ok(())
 }

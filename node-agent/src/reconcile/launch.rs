@@ -42,7 +42,7 @@ pub enum LaunchError {
     Witness(Name),
     /// The memory that it was to go on from.
     #[error(
-        "it cannot go on from the memory of snapshot `{snapshot}`: {reason}; its next start boots it anew from its disks"
+        "it cannot resume from the memory of snapshot `{snapshot}`: {reason}; its next start boots it from its disks"
     )]
     Resume {
         /// The snapshot.
@@ -51,7 +51,7 @@ pub enum LaunchError {
         reason: String,
     },
     /// Another node may have better luck.
-    #[error("the storage of its files has not answered here for {} s: see that it is reached and mounted", .0.as_secs())]
+    #[error("the storage of its files has not responded on this node for {} s: check that it is reachable and mounted", .0.as_secs())]
     Hangs(Duration),
     /// A bug or a panic in a blocking thread.
     #[error("internal error: {0}")]

@@ -33,7 +33,7 @@ pub async fn follow(node: Arc<Node>) {
         wanted.retain(|name, _| ha.contains(name));
         for name in &ha {
             if let Err(error) = read(&node, name, &mut wanted).await {
-                tracing::debug!(vm = %name, "its heartbeat is not known: {error}");
+                tracing::debug!(vm = %name, "cannot read the guest's heartbeat: {error}");
             }
         }
         let told = wanted

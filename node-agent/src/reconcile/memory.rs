@@ -51,7 +51,7 @@ async fn tell(node: &Node, Change { vm, bytes, revision }: Change) {
     let Some(_job) = node.jobs.try_begin(&vm) else { return };
     match node.supervisor.set_memory(&vm, bytes, revision).await {
         Ok(lacks) => {
-            tracing::info!(%vm, mib = bytes >> 20, lacks, "what memory its guest is to have")
+            tracing::info!(%vm, mib = bytes >> 20, lacks, "changed the guest's memory target")
         }
         Err(error) => tracing::warn!(%vm, "{error}"),
     }

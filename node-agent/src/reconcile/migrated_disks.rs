@@ -25,7 +25,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub async fn follow(node: Arc<Node>) {
     loop {
         let is_done = look(&node).await.unwrap_or_else(|error| {
-            tracing::debug!("looking at disks that moved: {error}");
+            tracing::debug!("cannot check migrated disks: {error}");
             false
         });
         tokio::select! {
@@ -108,10 +108,10 @@ async fn look(node: &Node) -> anyhow::Result<bool> {
         drop(job);
         let vm = vm.as_ref().map(tracing::field::display);
         match done {
-            Ok(()) => tracing::info!(%image, vm, %fate, "a disk that moved, or was to"),
+            Ok(()) => tracing::info!(%image, vm, %fate, "cleaned up after a disk migration"),
             Err(error) => {
                 is_done = false;
-                tracing::warn!(%image, vm, %fate, %error, "a disk that moved, or was to");
+                tracing::warn!(%image, vm, %fate, %error, "cannot clean up after a disk migration");
             }
         }
     }

@@ -82,7 +82,7 @@ async fn ask(node: &Node, name: Name, placement: Versioned<Placement>, waits: Du
             match answers(node, &name, sign).await {
                 true => format!("answers {by}"),
                 false if waits >= LIMIT => format!(
-                    "has not answered {by} for {} s: what waits for it is started all the same",
+                    "has not answered {by} for {} s: the VMs that wait for it are started anyway",
                     waits.as_secs()
                 ),
                 false => return,
@@ -94,7 +94,7 @@ async fn ask(node: &Node, name: Name, placement: Versioned<Placement>, waits: Du
     answered.note(stamped(&event));
     // Where it has changed meanwhile, it is asked again.
     if let Err(error) = node.store.put_placement_at(&name, placement.revision, &answered).await {
-        tracing::debug!(vm = %name, "that it answers is not written: {error}");
+        tracing::debug!(vm = %name, "cannot record that the VM is ready: {error}");
     }
 }
 

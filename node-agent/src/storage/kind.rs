@@ -70,7 +70,7 @@ impl ImageKind {
     pub fn differs_from(self, used_as: Self) -> String {
         match (self, used_as) {
             (Self::Qcow2, Self::Disk) => {
-                "it is a qcow2 image: say `format = \"qcow2\"` of the disk in the VM's document"
+                "it is a qcow2 image: set `format = \"qcow2\"` for the disk in the VM's document"
                     .to_owned()
             }
             (Self::Disk, Self::Qcow2) => {

@@ -40,12 +40,12 @@ pub enum StorageError {
     #[error("storage pool `{0}` does not exist: see `clusterctl storage list`")]
     UnknownPool(Name),
     /// The record's path cannot be a pool.
-    #[error("`{0}` cannot be a pool's folder: give an absolute path without `..`")]
+    #[error("`{0}` cannot be a pool's directory: give an absolute path without `..`")]
     BadPath(PathBuf),
     /// The folder is not this pool's: most likely a share that is not mounted.
     #[error(
-        "pool `{pool}`: {} on this node is not the pool's folder (its marker file is missing): \
-         mount the share there", path.display()
+        "pool `{pool}`: {} on this node is not the pool's directory (its marker file is \
+         missing): mount the share there", path.display()
     )]
     NotMounted {
         /// The pool.
@@ -54,7 +54,7 @@ pub enum StorageError {
         path: PathBuf,
     },
     /// The folder belongs to another pool.
-    #[error("{} already belongs to pool `{other}`: choose another folder", path.display())]
+    #[error("{} already belongs to pool `{other}`: choose another directory", path.display())]
     OtherPool {
         /// The folder.
         path: PathBuf,
@@ -63,8 +63,8 @@ pub enum StorageError {
     },
     /// No such image here.
     #[error(
-        "image `{image}` is missing on this node: looked for {}; import it with \
-         `clusterctl image import`, or give a disk that is to be made its `size` in the VM's document",
+        "image `{image}` is missing on this node: looked for {}; import it with `clusterctl \
+         image import`, or set the disk's `size` in the VM's document to create it",
         path.display()
     )]
     MissingImage {
@@ -75,9 +75,9 @@ pub enum StorageError {
     },
     /// A disk whose length cannot be right: it was cut off, or grew by a part of a sector.
     #[error(
-        "disk `{image}` is damaged: {} has {found_bytes} bytes, which is no whole number of \
-         512-byte sectors or less than the {size_bytes} bytes of its document (a migration that was cut off leaves \
-         one such); restore it from a backup, or correct the document's size", path.display()
+        "disk `{image}` is damaged: {} has {found_bytes} bytes, which is not a whole number of \
+         512-byte sectors or is less than the {size_bytes} bytes of its document (an interrupted \
+         migration can cause this); restore it from a backup, or correct the document's size", path.display()
     )]
     DiskLength {
         /// `pool/name`.
@@ -91,8 +91,9 @@ pub enum StorageError {
     },
     /// UEFI variables that the node's firmware cannot use.
     #[error(
-        "the UEFI variables `{image}` are damaged, or of another build of the firmware than this node has: {} has \
-         {found_bytes} bytes instead of {wanted_bytes}; move it away there, and the VM begins with new ones", path.display()
+        "the UEFI variables `{image}` are damaged, or belong to a different firmware build than \
+         this node's: {} has {found_bytes} bytes instead of {wanted_bytes}; rename that file, \
+         and the VM starts with new variables", path.display()
     )]
     OtherVariables {
         /// `pool/name`.
@@ -109,8 +110,8 @@ pub enum StorageError {
     Exists(String),
     /// A disk that was to come with its VM finds its name taken.
     #[error(
-        "disk `{image}` cannot be copied to this node: {} is there already, and may be all that is left of \
-         another copy; move it away there", path.display()
+        "disk `{image}` cannot be copied to this node: {} already exists and may be the only \
+         copy of its data; rename that file, then try again", path.display()
     )]
     InTheWay {
         /// `pool/name`.
@@ -120,8 +121,8 @@ pub enum StorageError {
     },
     /// A VM that was to come boots from something else by that name.
     #[error(
-        "image `{0}` on this node is another one than where the VM runs: import the same into both nodes' pools, or \
-         into a shared one"
+        "image `{0}` on this node differs from the image on the VM's node: import the same image \
+         into both nodes' pools, or into a shared pool"
     )]
     OtherContent(String),
     /// A disk that was to come with its VM is too large.
@@ -157,8 +158,8 @@ pub enum StorageError {
     },
     /// The folder of a new pool is not there.
     #[error(
-        "{} does not exist on this node: mount the share or make the folder there first, or let it \
-         be made with --create", path.display()
+        "{} does not exist on this node: mount the share or create the directory first, or pass \
+         --create", path.display()
     )]
     NoFolder {
         /// The folder.

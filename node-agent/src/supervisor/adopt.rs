@@ -107,7 +107,7 @@ impl Supervisor {
             super::cgroup::remove(cgroup);
         }
         if let Err(error) = files.forget_process() {
-            tracing::warn!(vm = %state.name, %error, "its run folder is not clean");
+            tracing::warn!(vm = %state.name, %error, "cannot clean up the VM's run directory");
         }
     }
 }

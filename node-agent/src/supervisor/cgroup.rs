@@ -71,7 +71,7 @@ fn memory_max(memory_bytes: u64) -> String {
 /// Has a VM take so much memory at most from now on. One that has more is ended, if it is not caches.
 pub(super) fn limit(cgroup: &Path, memory_bytes: u64) {
     if let Err(error) = fs::write(cgroup.join("memory.max"), memory_max(memory_bytes)) {
-        tracing::warn!(cgroup = %cgroup.display(), %error, "the limit of its memory stays as it was");
+        tracing::warn!(cgroup = %cgroup.display(), %error, "cannot change the VM's memory limit");
     }
 }
 
@@ -83,7 +83,7 @@ fn weight(cpus: u32) -> String {
 /// Gives a VM that has so many vCPUs from now on its share of the CPUs.
 pub(super) fn share(cgroup: &Path, cpus: u32) {
     if let Err(error) = fs::write(cgroup.join("cpu.weight"), weight(cpus)) {
-        tracing::debug!(cgroup = %cgroup.display(), %error, "its share of the CPUs stays as it was");
+        tracing::debug!(cgroup = %cgroup.display(), %error, "cannot change the VM's CPU weight");
     }
 }
 

@@ -230,7 +230,7 @@ impl Live {
             tracing::debug!(vm = %self.state.name, %error, "the process did not confirm its stop");
         }
         if tokio::time::timeout(STOP_GRACE, self.wait_gone()).await.is_err() {
-            tracing::warn!(vm = %self.state.name, "did not end when asked to: killing it");
+            tracing::warn!(vm = %self.state.name, "the VM process did not exit on request: killing it");
             self.kill()?;
             self.wait_gone().await;
         }

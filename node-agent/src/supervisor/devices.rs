@@ -135,14 +135,14 @@ impl Supervisor {
         live.must_know_devices().await?;
         let mut client = live.client.clone();
         let request = client.unplug(UnplugRequest { device: text(device) });
-        live.ask("taking a device out", UNPLUG_LIMIT, request).await
+        live.ask("hot-unplugging a device", UNPLUG_LIMIT, request).await
     }
 }
 
 impl Live {
     /// The devices and the vCPUs that its process has. `None`: an agent started it that knew nothing of this.
     async fn devices(&self) -> Result<Option<(Vec<Backing>, Option<u32>)>, VmError> {
-        let refused = |status: Status| self.refused("looking at its devices", status);
+        let refused = |status: Status| self.refused("listing its devices", status);
         let mut client = self.client.clone();
         let asked = tokio::time::timeout(LIMIT, client.devices(VmProcessEmpty {})).await;
         let asked = asked.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
@@ -169,7 +169,7 @@ impl Live {
     }
 
     async fn must_know_devices(&self) -> Result<(), VmError> {
-        let older = "an older version of the agent started the VM: stop it, and start it anew";
+        let older = "an older version of the agent started the VM: stop the VM and start it again";
         let known = self.devices().await?.map(drop);
         known
             .ok_or_else(|| self.refused("changing its devices", Status::failed_precondition(older)))

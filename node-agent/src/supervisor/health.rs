@@ -41,7 +41,7 @@ impl Live {
             }
             return false;
         }
-        tracing::error!(%vm, "its process hangs: {why}; killing it, to be started again");
+        tracing::error!(%vm, "its process hangs: {why}; killing it so that it can be restarted");
         match self.kill_as(ExitReason::Hung(why.to_owned())) {
             Ok(()) => true,
             Err(error) => {
@@ -92,7 +92,7 @@ impl Misses {
                 self.count = 0;
                 let seconds = silent.as_secs();
                 (silent >= self.hang_limit)
-                    .then(|| format!("a vCPU gave no sign of life for {seconds} s"))
+                    .then(|| format!("a vCPU did not respond for {seconds} s"))
             }
         }
     }
@@ -117,6 +117,6 @@ mod tests {
         assert_eq!(misses.note(lives), None);
         assert_eq!(misses.note(Some(Duration::from_secs(29))), None);
         let silent = misses.note(Some(Duration::from_secs(30)));
-        assert_eq!(silent.as_deref(), Some("a vCPU gave no sign of life for 30 s"));
+        assert_eq!(silent.as_deref(), Some("a vCPU did not respond for 30 s"));
     }
 }

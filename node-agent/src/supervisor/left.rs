@@ -45,7 +45,7 @@ impl LeftRunning {
     }
 
     fn note_unknown(&mut self, error: &super::VmError) {
-        tracing::error!("an HA VM may run here that is not known: {error}");
+        tracing::error!("an unknown HA VM may be running on this node: {error}");
         self.unknown += 1;
     }
 

@@ -273,7 +273,7 @@ impl Supervisor {
             cgroup::remove(cgroup);
         }
         if let Err(error) = self.files(name).forget_process() {
-            tracing::warn!(vm = %name, %error, "its run folder is not clean");
+            tracing::warn!(vm = %name, %error, "cannot clean up the VM's run directory");
         }
         let mut vms = self.vms();
         if matches!(vms.get(name), Some(Entry::Starting { .. })) {
@@ -379,7 +379,7 @@ impl Attempt {
             tell(told);
         });
         if let Err(error) = spawned {
-            tracing::error!(vm = %self.name, %error, "its name stays taken: the end of its process cannot be seen");
+            tracing::error!(vm = %self.name, %error, "the VM's name stays reserved: cannot confirm that its process exited");
         }
     }
 }
@@ -458,7 +458,7 @@ async fn converse(
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line).await?;
     if line.is_empty() {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it said nothing"));
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it produced no output"));
     }
     serde_json::from_str(&line).map_err(io::Error::other)
 }

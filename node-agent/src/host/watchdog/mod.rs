@@ -136,7 +136,7 @@ fn agree(
     };
     let granted = granted.map_err(|errno| {
         let source = errno.into();
-        WatchdogError::Io { path: path.to_owned(), action: "agreeing on its timeout", source }
+        WatchdogError::Io { path: path.to_owned(), action: "setting its timeout", source }
     })?;
     let granted_s = u64::try_from(granted).unwrap_or(u64::MAX).saturating_mul(expiries);
     let unfit = |unfit| {
@@ -204,7 +204,7 @@ impl Watchdog {
         let mut info = Info { options: 0, firmware_version: 0, identity: [0; 32] };
         // SAFETY: the descriptor is open and `info` has the layout of struct watchdog_info.
         unsafe { get_support(file.as_raw_fd(), &raw mut info) }
-            .map_err(|errno| io("asking what it is", errno.into()))?;
+            .map_err(|errno| io("querying its identity", errno.into()))?;
         let mut watchdog = Self { file, path: path.to_owned(), info, timeout: Duration::ZERO };
         match watchdog.configure(timing) {
             Ok(()) => Ok(watchdog),
@@ -301,7 +301,7 @@ mod tests {
     fn a_file_that_is_no_watchdog_is_refused() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let error = Watchdog::open(Some(file.path()), Timing::default()).unwrap_err();
-        assert!(error.to_string().contains("asking what it is"), "{error}");
+        assert!(error.to_string().contains("querying its identity"), "{error}");
         let none = Path::new("/dev/no-such-watchdog");
         assert!(!Watchdog::may_be_armed(Some(none)));
         assert!(Watchdog::may_be_armed(Some(file.path())), "nobody says that it is not");

@@ -167,7 +167,7 @@ impl Import {
     pub fn write(&mut self, data: &[u8]) -> Result<(), StorageError> {
         let after = self.written_bytes.saturating_add(data.len() as u64);
         if let Some(expected) = self.expected_bytes.filter(|expected| after > *expected) {
-            return Err(self.refuse(format!("more than the announced {expected} bytes came")));
+            return Err(self.refuse(format!("received more than the announced {expected} bytes")));
         }
         sparse::write_to_blank(&self.file, data, self.written_bytes)
             .map_err(StorageError::io("writing", &self.temporary))?;
@@ -191,7 +191,7 @@ impl Import {
     ) -> Result<ImageInfo, StorageError> {
         if let Some(expected) = self.expected_bytes.filter(|bytes| *bytes != self.written_bytes) {
             let came = self.written_bytes;
-            return Err(self.refuse(format!("{came} of the announced {expected} bytes came")));
+            return Err(self.refuse(format!("received only {came} of the announced {expected} bytes")));
         }
         let mut digest = hex(self.digest.0.clone().finish().as_ref());
         if !sha256.is_empty() && !sha256.eq_ignore_ascii_case(&digest) {
@@ -252,7 +252,7 @@ impl Import {
             let what = if is_packed {
                 "the qcow2 image cannot be unpacked"
             } else {
-                "no qcow2 image can be made of it"
+                "it cannot be converted to qcow2"
             };
             self.refuse(format!("{what}: {error}"))
         })?;
@@ -264,8 +264,8 @@ impl Import {
     fn kind(&self, said: Option<ImageKind>) -> Result<ImageKind, StorageError> {
         let content = self.content()?;
         let kind = said.or_else(|| content.kind()).ok_or_else(|| {
-            let why = "its content does not tell what it is: say it with --kind kernel, initrd, \
-                       firmware, disk or qcow2";
+            let why = "its kind cannot be detected: specify it with --kind kernel, initrd, firmware, \
+                disk or qcow2";
             self.refuse(why.to_owned())
         })?;
         content.check(kind, self.written_bytes).map_err(|reason| self.refuse(reason))?;

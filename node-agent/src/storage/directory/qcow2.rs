@@ -240,7 +240,7 @@ fn damaged() -> io::Error {
 }
 
 fn cut_off() -> io::Error {
-    invalid("it is cut off: get it anew".to_owned())
+    invalid("it is truncated: download or copy it again".to_owned())
 }
 
 /// Gives the bytes that were written: pieces of zeros are not.
@@ -398,7 +398,7 @@ mod tests {
                 .to_string()
         };
         refused(&bytes[..60]);
-        assert!(refused(&bytes[..bytes.len() - (64 << 10)]).contains("cut off"));
+        assert!(refused(&bytes[..bytes.len() - (64 << 10)]).contains("truncated"));
         let mut encrypted = bytes.clone();
         encrypted[35] = 1;
         assert!(refused(&encrypted).contains("encrypted"));
