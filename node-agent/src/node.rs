@@ -94,6 +94,12 @@ impl Node {
         Peers::new(self.cluster().clone(), self.id, quorum_wait)
     }
 
+    /// A function that wakes the cleanup of migrated disks, for a task that does not hold the node.
+    pub(crate) fn disk_cleanup_waker(self: &Arc<Self>) -> impl FnOnce() + Send + use<> {
+        let node = Arc::clone(self);
+        move || node.transit.notify_one()
+    }
+
     /// The hardware as probed last.
     #[must_use]
     pub fn current_hardware(&self) -> Hardware {
@@ -200,11 +206,6 @@ impl Node {
     /// The id of a member by name or id.
     #[must_use]
     pub fn find(&self, text: &str) -> Option<NodeId> {
-        let members = self.cluster().members();
-        members
-            .iter()
-            .find(|member| member.name == text)
-            .or_else(|| members.iter().find(|member| member.node_id.to_string() == text))
-            .map(|member| member.node_id)
+        self.peers().find(text)
     }
 }

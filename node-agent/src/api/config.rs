@@ -36,7 +36,7 @@ fn consistency(wanted: i32) -> Consistency {
 fn check_read(key: &str) -> Result<(), Status> {
     // A prefix that is shorter than `priv/` would cover it: the store leaves those keys out.
     if key.starts_with(keys::PRIV) {
-        return Err(Status::permission_denied(format!("`{key}` is for the agents alone")));
+        return Err(Status::permission_denied(format!("`{key}` is reserved for the agents")));
     }
     Ok(())
 }
@@ -86,7 +86,7 @@ fn txn(request: v1::TxnRequest) -> Result<Txn, Status> {
                 check_write(&delete.key)?;
                 txn.delete(delete.key)
             }
-            None => return Err(Status::invalid_argument("a write without an operation")),
+            None => return Err(Status::invalid_argument("the request contains a write without an operation")),
         };
     }
     if !request.client.is_empty() {

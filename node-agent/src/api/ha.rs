@@ -55,7 +55,7 @@ impl Ha for Api {
             "freeze" => Disarm::Freeze,
             "ignore" => Disarm::Ignore,
             other => {
-                let text = format!("no way to disarm HA is called `{other}`: freeze or ignore");
+                let text = format!("unknown HA disarm mode `{other}`: use freeze or ignore");
                 return Err(Status::invalid_argument(text));
             }
         };

@@ -93,7 +93,8 @@ impl MembershipService {
         match (&self.former, peer(request)) {
             (Some(former), Some(PeerIdentity::LocalRoot)) => Ok(former.clone()),
             _ => Err(Status::permission_denied(
-                "a cluster is formed, joined or restored by root on the node itself: run clusterctl there as root, over the agent's local socket (`--socket`)",
+                "only root on the node itself can create, join or restore a cluster: run \
+                 clusterctl there as root, over the agent's local socket (`--socket`)",
             )),
         }
     }
@@ -127,15 +128,15 @@ async fn renew_one(node: &Node, caller: &Caller, id: NodeId) -> RenewedCertifica
         let request = caller.request(RenewCertificatesRequest { node: id.to_string() })?;
         let mut client = MembershipClient::new(node.peers().channel(id)?);
         let renewed = tokio::time::timeout(RENEWAL_LIMIT, client.renew_certificates(request));
-        let late = |_| Status::deadline_exceeded("it did not answer in time");
+        let late = |_| Status::deadline_exceeded("the request timed out");
         Ok::<_, Status>(renewed.await.map_err(late)??.into_inner().renewed)
     };
     match asked.await {
         Ok(renewed) => renewed
             .into_iter()
             .find(|of| of.node_id == id.0)
-            .unwrap_or_else(|| answer(None, "it gave no answer for itself".to_owned())),
-        Err(status) => answer(None, format!("it cannot be asked: {}", status.message())),
+            .unwrap_or_else(|| answer(None, "the node's response has no result for that node".to_owned())),
+        Err(status) => answer(None, format!("the request to the node failed: {}", status.message())),
     }
 }
 
@@ -158,7 +159,7 @@ impl Membership for MembershipService {
         let (node, caller) = (self.api.node()?, Caller::of(&request)?);
         let created = node.cluster().create_token(request.into_inner().ttl_s).await;
         let token = created?;
-        tracing::info!(user = %caller.user, expires = token.expires_unix_s, "join token made");
+        tracing::info!(user = %caller.user, expires = token.expires_unix_s, "join token created");
         Ok(Response::new(token))
     }
 
@@ -216,7 +217,7 @@ impl Membership for MembershipService {
             name => Some(node.find(name).ok_or_else(|| unknown(name))?),
         };
         let leader = node.cluster().transfer_leader(to).await?;
-        tracing::info!(leader = %node.name_of(leader), user = %caller.user, "leadership moved");
+        tracing::info!(leader = %node.name_of(leader), user = %caller.user, "leadership transferred");
         Ok(Response::new(TransferLeaderResponse { leader: node.name_of(leader) }))
     }
 
@@ -250,7 +251,7 @@ impl Membership for MembershipService {
             false => Consistency::Linearizable,
         };
         let pieces = node.cluster().backup(consistency).await?;
-        tracing::warn!(user = %caller.user, "a backup of the configuration, secrets included, is taken");
+        tracing::warn!(user = %caller.user, "configuration backup taken, including secrets");
         let chunks = pieces.map(|piece| match piece {
             Ok(data) => Ok(BackupChunk { data }),
             Err(error) => Err(Status::from(error)),

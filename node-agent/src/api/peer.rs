@@ -24,7 +24,7 @@ impl Peer for Api {
         let from = node.cluster().require_member(&request)?;
         let message = request.into_inner();
         if message.node_id != from.0 {
-            return Err(Status::permission_denied("a node sends heartbeats for itself only"));
+            return Err(Status::permission_denied("a node may send heartbeats only for itself"));
         }
         Ok(Response::new(node.leader.heartbeat(&node, from, message).await?))
     }

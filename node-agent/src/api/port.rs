@@ -25,7 +25,7 @@ pub(super) async fn connect(
     mut input: Streaming<PortInput>,
 ) -> Result<Answers<PortOutput>, Status> {
     let first = input.message().await?;
-    let first = first.ok_or_else(|| Status::invalid_argument("no VM is named"))?;
+    let first = first.ok_or_else(|| Status::invalid_argument("the request names no VM"))?;
     let vm = parse_name(&first.vm)?;
     // Where the way to the client breaks, the answers break too, and close the connection.
     let rest = input.scan((), |_, message| ready(message.ok()));
@@ -38,7 +38,7 @@ pub(super) async fn connect(
     let process = node.supervisor.own_client(&vm);
     let mut process = process.map_err(|_| {
         Reason::WrongState
-            .status(format!("VM `{vm}` does not run: start it with `clusterctl vm start {vm}`"))
+            .status(format!("VM `{vm}` is not running: start it with `clusterctl vm start {vm}`"))
     })?;
     let answer = process
         .connect_port(messages)
@@ -49,7 +49,7 @@ pub(super) async fn connect(
 
 fn broke_off(vm: &Name) -> Status {
     Status::cancelled(format!(
-        "the connection to VM `{vm}` broke off: its guest has dropped it or begins anew, or the VM has stopped or \
-         moved to another node; connect again"
+        "the connection to VM `{vm}` was lost: the guest closed it or rebooted, or the VM stopped \
+         or moved to another node; connect again"
     ))
 }

@@ -116,10 +116,10 @@ pub async fn serve_enrolment(
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
     /// Another agent serves there.
-    #[error("{0} is served by another node-agent: give each agent a run folder of its own")]
+    #[error("{0} is served by another node-agent: give each agent its own run directory")]
     InUse(std::path::PathBuf),
     /// The system refused.
-    #[error("cannot make the local socket {path}: {source}")]
+    #[error("cannot create the local socket {path}: {source}")]
     Io {
         /// Where.
         path: std::path::PathBuf,

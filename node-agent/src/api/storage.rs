@@ -115,7 +115,7 @@ impl Storage for Api {
     ) -> Result<Response<proto::v1::Pool>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let CreatePoolRequest { pool: wanted, create_folder } = request.into_inner();
-        let wanted = wanted.ok_or_else(|| Status::invalid_argument("no pool is given"))?;
+        let wanted = wanted.ok_or_else(|| Status::invalid_argument("the request names no pool"))?;
         Ok(Response::new(definitions::create_pool(&node, &caller, wanted, create_folder).await?))
     }
 
@@ -240,7 +240,7 @@ impl Storage for Api {
     ) -> Result<Response<Network>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let CreateNetworkRequest { network: wanted, force } = request.into_inner();
-        let wanted = wanted.ok_or_else(|| Status::invalid_argument("no network is given"))?;
+        let wanted = wanted.ok_or_else(|| Status::invalid_argument("the request names no network"))?;
         let name = parse_name(&wanted.name)?;
         if !force {
             uplink::check(node.cluster(), &wanted.uplink).await?;

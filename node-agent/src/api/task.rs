@@ -21,15 +21,15 @@ const LIST_LIMIT: Duration = Duration::from_secs(2);
 
 fn unknown(id: &str) -> Status {
     Reason::TaskNotFound.status(format!(
-        "no task `{id}`: tasks are kept by the node that ran them, the newest ones, until its agent \
-         restarts; see `clusterctl task list`"
+        "no task `{id}`: each node keeps only its newest tasks, until its agent restarts; see \
+         `clusterctl task list`"
     ))
 }
 
 /// Where a task is: `None` if here.
 fn home(node: &Node, id: &str) -> Result<Option<(NodeId, Channel)>, Status> {
     let (of, _) = parse_id(id).ok_or_else(|| {
-        Status::invalid_argument(format!("`{id}` is not a task id: it looks like 1-42"))
+        Status::invalid_argument(format!("`{id}` is not a task id, such as 1-42"))
     })?;
     if of == node.id {
         return Ok(None);

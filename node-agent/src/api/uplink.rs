@@ -32,11 +32,11 @@ pub(super) async fn check(cluster: &Cluster, uplink: &str) -> Result<(), Failure
         return Ok(());
     }
     let cause = format!(
-        "there is no network interface `{uplink}` on {}, where no VM of this network could start",
+        "there is no network interface `{uplink}` on {}, so VMs on this network could not start \
+         there",
         lacking.join(", ")
     );
-    let remedy = "Name one that each node has (`ip link` lists them); or make the network all the same, \
-                  with --force";
+    let remedy = "Name an interface that every node has (see `ip link`), or create the network anyway with --force";
     Err(Failure::new(Reason::UplinkMissing, cause).with_remedy_after(". ", remedy))
 }
 

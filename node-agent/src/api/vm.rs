@@ -207,7 +207,10 @@ impl Vms for Api {
         let message = request.into_inner();
         let vm = parse_name(&message.vm)?;
         match owner(&node, &vm).await? {
-            None => task(vms::migrate::migrate(&node, &caller, &vm, message).await),
+            None => {
+                let (handles, wake_cleanup) = (vms::Vms::of(&node), node.disk_cleanup_waker());
+                task(vms::migrate::migrate(&handles, &caller, &vm, message, wake_cleanup).await)
+            }
             Some((to, channel)) => {
                 let answer = VmsClient::new(channel).migrate(caller.request(message)?).await;
                 answer.map_err(|status| node.peers().unreachable(to, &status))
@@ -224,7 +227,7 @@ impl Vms for Api {
         let vm = parse_name(&message.vm)?;
         match owner(&node, &vm).await? {
             None => Ok(Response::new(
-                vms::migrate::check_migration(&node, &caller, &vm, &message).await?,
+                vms::migrate::check_migration(&vms::Vms::of(&node), &caller, &vm, &message).await?,
             )),
             Some((to, channel)) => {
                 let answer =
@@ -305,7 +308,7 @@ impl Vms for Api {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let mut input = request.into_inner();
         let first = input.message().await?;
-        let first = first.ok_or_else(|| Status::invalid_argument("no VM is named"))?;
+        let first = first.ok_or_else(|| Status::invalid_argument("the request names no VM"))?;
         let vm = parse_name(&first.vm)?;
         // A broken input ends the session as a closed one does.
         let rest = input.take_while(|message| futures::future::ready(message.is_ok()));

@@ -43,12 +43,13 @@ fn reason(peer: &PeerIdentity, has: Has) -> String {
     let ask = format!("ask an administrator for `clusterctl config set access/{name} role=viewer`");
     match has {
         Has::Everything => {
-            "there is no document under access/: every client certificate is an administrator's"
+            "there is no document under access/, so every client certificate has administrator \
+             rights"
                 .to_owned()
         }
         Has::Role(_) => format!("access/{name}.toml"),
         Has::Nothing => format!("there is no access/{name}.toml; {ask}"),
-        Has::Broken => format!("access/{name}.toml does not hold; {ask}"),
+        Has::Broken => format!("access/{name}.toml is invalid; {ask}"),
         Has::Unread => "this node does not know yet whether access/ is empty; try again".to_owned(),
     }
 }

@@ -79,7 +79,7 @@ impl Incoming {
         let started = self.supervisor.start(launch).await?;
         let (Some(listen), Some(target_fingerprint)) = (started.listen, started.fingerprint) else {
             self.supervisor.stop(&name, Stop::Kill).await?;
-            return Err(MigrationError::Request("the receiving process does not listen".into()));
+            return Err(MigrationError::Request("the receiving process is not listening".into()));
         };
         let address = host_port(&self.advertise, listen.port());
         Ok(PrepareMigrationResponse { address, target_fingerprint, protocol })
@@ -121,18 +121,18 @@ impl Incoming {
     ) -> Result<Resolved, MigrationError> {
         let manifest = manifest(request)?;
         if manifest.spec.name.as_str() != request.vm {
-            return Err(MigrationError::Request("it names two different VMs".into()));
+            return Err(MigrationError::Request("the request names two different VMs".into()));
         }
         let spec =
             manifest.spec.clone().validate().map_err(|error| {
-                MigrationError::Request(format!("the VM's description: {error}"))
+                MigrationError::Request(format!("invalid VM description: {error}"))
             })?;
         // Its guest knows of so many, there or not.
         let cpus_max = manifest.cpus_room();
         if cpus_max > CPUS_MAX {
             return Err(MigrationError::Request(format!(
-                "the VM was started with room for {cpus_max} vCPUs, and this node gives one at most {CPUS_MAX}: \
-                 upgrade the older node"
+                "the VM was started with room for {cpus_max} vCPUs, but this node supports at \
+                 most {CPUS_MAX}: upgrade the older node"
             )));
         }
         let memory_start = manifest.memory_start;
@@ -145,15 +145,15 @@ impl Incoming {
         let mut queues = manifest.queues.iter().copied().map(u32::from);
         if let Some(queues) = queues.find(|it| !(1..=NIC_QUEUES_MAX).contains(it)) {
             return Err(MigrationError::Request(format!(
-                "a network card of the VM has {queues} pairs of queues, and this node gives one 1 to {NIC_QUEUES_MAX}: \
-                 upgrade the older node"
+                "a NIC of the VM has {queues} queue pairs, but this node supports 1 to \
+                 {NIC_QUEUES_MAX}: upgrade the older node"
             )));
         }
         let protocol = request.protocol_max.min(*PROTOCOL.end());
         if protocol < request.protocol_min.max(*PROTOCOL.start()) {
             return Err(MigrationError::Request(format!(
-                "the source speaks versions {} to {} of the migration stream, this node {} to {}: \
-                 upgrade the older node",
+                "the source supports versions {} to {} of the migration stream, this node {} to \
+                 {}: upgrade the older node",
                 request.protocol_min,
                 request.protocol_max,
                 PROTOCOL.start(),
@@ -231,7 +231,7 @@ impl Incoming {
     ) -> Result<(), MigrationError> {
         let Ok(vm) = self.supervisor.status(name).await else { return Ok(()) };
         if vm.migration_id.as_deref() == Some(migration_id) {
-            tracing::info!(vm = %name, migration_id, reason, "incoming migration given up");
+            tracing::info!(vm = %name, migration_id, reason, "incoming migration aborted");
             self.supervisor.stop(name, Stop::Kill).await?;
         }
         Ok(())
@@ -249,14 +249,14 @@ impl Incoming {
 fn found(launch: &Launch, protocol: u32) -> Vec<String> {
     let spec = &launch.spec;
     let mut found = vec![
-        "the processor has all features that its guest sees".to_owned(),
+        "the CPU has all features that the guest uses".to_owned(),
         format!("there is room for {} of memory", spec.memory),
     ];
     let files = [&spec.boot.kernel, &spec.boot.initrd, &spec.boot.firmware].into_iter().flatten();
     let disks = spec.disks.iter().map(|disk| &disk.image);
     let images: Vec<&str> = disks.chain(&spec.cdroms).chain(files).map(String::as_str).collect();
     if !images.is_empty() {
-        found.push(format!("its images are there, or have room: {}", images.join(", ")));
+        found.push(format!("the images exist, or there is space for them: {}", images.join(", ")));
     }
     let networks: Vec<String> = spec
         .nics
@@ -265,9 +265,9 @@ fn found(launch: &Launch, protocol: u32) -> Vec<String> {
         .map(|(said, nic)| format!("{} (bridge {})", said.network, nic.bridge))
         .collect();
     if !networks.is_empty() {
-        found.push(format!("its networks are there: {}", networks.join(", ")));
+        found.push(format!("the networks exist: {}", networks.join(", ")));
     }
-    found.push(format!("both nodes speak version {protocol} of the migration stream"));
+    found.push(format!("both nodes support version {protocol} of the migration stream"));
     found
 }
 
@@ -281,7 +281,7 @@ pub fn vm_of(request: &PrepareMigrationRequest) -> Result<VmId, MigrationError> 
 
 fn manifest(request: &PrepareMigrationRequest) -> Result<Manifest, MigrationError> {
     serde_json::from_slice(&request.launch)
-        .map_err(|error| MigrationError::Request(format!("the VM's description: {error}")))
+        .map_err(|error| MigrationError::Request(format!("invalid VM description: {error}")))
 }
 
 /// What a request means on this node.

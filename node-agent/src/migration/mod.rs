@@ -169,7 +169,7 @@ pub enum MigrationError {
         status: Status,
     },
     /// Before the commit; the VM runs on at the source.
-    #[error("migration of VM `{name}` failed, it runs on here: {reason}")]
+    #[error("migration of VM `{name}` failed; the VM is still running on the source: {reason}")]
     Failed {
         /// The VM.
         name: Name,
@@ -177,10 +177,10 @@ pub enum MigrationError {
         reason: String,
     },
     /// Asked for; the VM runs on at the source.
-    #[error("migration of VM `{0}` was cancelled, it runs on here")]
+    #[error("migration of VM `{0}` was cancelled; the VM is still running on the source")]
     Cancelled(Name),
     /// The placement changed meanwhile; the VM runs on at the source as far as it may.
-    #[error("migration of VM `{name}` was not committed, it runs on here: {reason}")]
+    #[error("migration of VM `{name}` was not committed; the VM is still running on the source: {reason}")]
     Refused {
         /// The VM.
         name: Name,
@@ -197,8 +197,8 @@ pub enum MigrationError {
     },
     /// Target side: it cannot fetch memory for a VM that runs.
     #[error(
-        "no post-copy to this node: its agent is refused userfaultfd for faults of the kernel ({0}); run it as root, or \
-         migrate without post-copy"
+        "this node cannot receive a post-copy migration: its agent may not use userfaultfd for \
+         kernel faults ({0}); run the agent as root, or migrate without post-copy"
     )]
     NoPostCopy(std::io::Error),
     /// Target side: the request makes no sense.
@@ -208,7 +208,7 @@ pub enum MigrationError {
     #[error(transparent)]
     Processor(#[from] CpuidError),
     /// Target side: its storage hangs.
-    #[error("the storage of its files has not answered there for {} s: see that it is reached and mounted", .0.as_secs())]
+    #[error("the VM's storage did not respond within {} s on the target: check that it is reachable and mounted", .0.as_secs())]
     StorageHangs(Duration),
     /// Target side: disks, networks.
     #[error(transparent)]
@@ -217,7 +217,7 @@ pub enum MigrationError {
     #[error(transparent)]
     Start(#[from] StartError),
     /// Target side: there is no such incoming VM.
-    #[error("no incoming migration `{migration_id}` of VM `{name}` here")]
+    #[error("no incoming migration `{migration_id}` of VM `{name}` on this node")]
     UnknownIncoming {
         /// The VM.
         name: Name,

@@ -58,13 +58,14 @@ impl Rest {
                 Some(Event::Done(done)) => {
                     let missing_mib = done.missing_bytes.div_ceil(1 << 20);
                     return Err(format!(
-                        "{missing_mib} MiB of its memory were not fetched before it could no longer be reached"
+                        "the connection to the target was lost with {missing_mib} MiB of memory \
+                         not yet fetched"
                     ));
                 }
                 Some(Event::CommitWanted(_) | Event::Failed(_)) => {}
                 None => {
                     return Err(
-                        "it has ended, or its process here, before all memory was there".into()
+                        "the VM or its source process ended before all memory was transferred".into()
                     );
                 }
             }
@@ -204,7 +205,7 @@ impl Source<'_> {
     {
         let address = self.look_up(&prepared.address).await?;
         let Ok(mut client) = self.supervisor.client(self.name) else {
-            return Err(self.lost(&Status::not_found("its process is gone")).await);
+            return Err(self.lost(&Status::not_found("the VM process has exited")).await);
         };
         self.supervisor.give_sockets(self.name, address)?;
         let request = MigrateOutRequest {
@@ -243,7 +244,7 @@ impl Source<'_> {
             match self.event(event).await? {
                 Event::Progress(now) => progress(now),
                 Event::CommitWanted(wanted) => break wanted,
-                Event::Done(_) => return Err(self.failed("it ended without a commit".into())),
+                Event::Done(_) => return Err(self.failed("the migration ended without a commit".into())),
                 Event::Failed(_) if cancelled => {
                     return Err(MigrationError::Cancelled(self.name.clone()));
                 }
@@ -251,7 +252,7 @@ impl Source<'_> {
             }
         };
         let outcome = if cancelled {
-            CommitOutcome::Refused("it was cancelled".into())
+            CommitOutcome::Refused("the migration was cancelled".into())
         } else {
             commit().await
         };
@@ -282,9 +283,9 @@ impl Source<'_> {
         let Err(error) = self.supervisor.resolve_commit(self.name, id, true).await else { return };
         if is_needed {
             // It stands still until it hears of the commit: the reconciler tells it, until it does.
-            tracing::warn!(vm = %self.name, %error, "the source process has not taken the commit yet");
+            tracing::warn!(vm = %self.name, %error, "the source process has not acknowledged the commit yet");
         } else {
-            tracing::warn!(vm = %self.name, %error, "the source process is killed: the VM is not this node's");
+            tracing::warn!(vm = %self.name, %error, "killing the source process: this node no longer owns the VM");
             if let Err(error) = self.supervisor.stop(self.name, Stop::Kill).await {
                 tracing::error!(vm = %self.name, %error, "the source process cannot be killed");
             }
@@ -314,7 +315,7 @@ impl Source<'_> {
             let status = self.supervisor.status(self.name);
             let (is_confirmed, vm) = tokio::join!(self.finish_target(generation), status);
             let error = vm.err().map(tracing::field::display);
-            tracing::info!(vm = %self.name, error, "the target fetches the rest of its memory");
+            tracing::info!(vm = %self.name, error, "the target is fetching the remaining memory");
             return Moved { figures: wanted, is_confirmed, rest: Some(Rest(events)) };
         }
         let is_confirmed = self.finish_target(generation).await;
@@ -336,11 +337,11 @@ impl Source<'_> {
             match asked {
                 Ok(Ok(_)) => return true,
                 Ok(Err(status)) if !left.is_zero() => {
-                    tracing::debug!(vm = %self.name, %status, "the target does not run it yet");
+                    tracing::debug!(vm = %self.name, %status, "the target is not running the VM yet");
                     tokio::time::sleep(Duration::from_millis(100).min(left)).await;
                 }
                 _ => {
-                    tracing::warn!(vm = %self.name, "the target did not confirm in time; it acts on the placement");
+                    tracing::warn!(vm = %self.name, "the target did not confirm in time; it will follow the placement");
                     return false;
                 }
             }
@@ -354,7 +355,7 @@ impl Source<'_> {
             reason: reason.to_string(),
         };
         if let Err(status) = self.target.abort(request).await {
-            tracing::debug!(vm = %self.name, %status, "the target was not told to forget the VM");
+            tracing::debug!(vm = %self.name, %status, "cannot abort the migration on the target");
         }
     }
 
@@ -364,7 +365,7 @@ impl Source<'_> {
     ) -> Result<Event, MigrationError> {
         match event {
             Ok(Some(MigrateOutEvent { event: Some(event) })) => Ok(event),
-            Ok(_) => Err(self.lost(&Status::internal("its process said nothing more")).await),
+            Ok(_) => Err(self.lost(&Status::internal("the VM process closed its event stream")).await),
             Err(status) => Err(self.lost(&status).await),
         }
     }
@@ -375,7 +376,7 @@ impl Source<'_> {
         let reason = match tokio::time::timeout(Duration::from_secs(2), gone).await {
             Ok(Some(reason)) => reason.to_string(),
             // Its end was seen before it was waited for.
-            Ok(None) => "its process is gone".to_owned(),
+            Ok(None) => "the VM process has exited".to_owned(),
             Err(_) => return self.failed(status.message().to_owned()),
         };
         MigrationError::Lost { name: self.name.clone(), reason }

@@ -32,7 +32,7 @@ impl NetworkDriver for Bridge<'_> {
         let bridge = self.name.to_owned();
         let create = move || Tap::open(&bridge, queues).map(TapFiles::from);
         let created = tokio::task::spawn_blocking(create).await.map_err(std::io::Error::other);
-        created.map_err(NetworkError::io("making a tap for", self.name))?.map_err(|error| {
+        created.map_err(NetworkError::io("creating a tap for", self.name))?.map_err(|error| {
             let (action, interface, source) = error.into_parts();
             NetworkError::Io { action, interface, source }
         })
@@ -101,7 +101,7 @@ async fn ensure(handle: &Handle, bridge: &str, uplink: &str) -> Result<(), Netwo
         }
         // Another start may have made it in between: what counts is that it is there.
         if !interface(bridge).exists() {
-            made.map_err(NetworkError::netlink("making bridge", bridge))?;
+            made.map_err(NetworkError::netlink("creating bridge", bridge))?;
         }
     }
     if !interface(bridge).join("bridge").exists() {

@@ -16,7 +16,7 @@ pub use problems::{BridgeProblem, bridge_problems};
 pub enum NetworkError {
     /// Linux' limit and characters.
     #[error(
-        "`{0}` cannot be an interface's name: use 1 to 15 characters without space, `/` and `:`"
+        "`{0}` is not a valid interface name: use 1 to 15 characters, without spaces, `/` or `:`"
     )]
     BadName(String),
     /// Something else has the bridge's name.
@@ -26,7 +26,7 @@ pub enum NetworkError {
     #[error("uplink `{0}` does not exist on this node: correct the network's uplink")]
     NoUplink(String),
     /// The NIC serves another bridge.
-    #[error("uplink `{uplink}` already belongs to another bridge, so `{bridge}` cannot have it")]
+    #[error("uplink `{uplink}` already belongs to another bridge, so it cannot be added to `{bridge}`")]
     UplinkTaken {
         /// The NIC.
         uplink: String,

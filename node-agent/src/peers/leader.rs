@@ -119,8 +119,8 @@ impl Peers {
 
     fn silent(&self, leader: NodeId) -> Status {
         Reason::NoQuorum.status(format!(
-            "the leader, {}, does not answer {}, and in {} ms no other was elected: {1} is cut off, or no \
-         majority of the voters is up",
+            "the leader, {}, does not answer {}, and no new leader was elected within {} ms: {1} \
+             is cut off, or a majority of the voters is down",
             self.name_of(leader),
             self.own_name(),
             self.quorum_wait.as_millis(),
@@ -129,8 +129,8 @@ impl Peers {
 
     fn unknown(&self, leader: NodeId) -> Status {
         Reason::OutcomeUnknown.status(format!(
-            "the leader, {}, stopped answering while it was at it: whether it was done is not known; look \
-         before repeating it",
+            "the leader, {}, stopped answering during the request, so the outcome is unknown; \
+             check whether the request took effect before you retry",
             self.name_of(leader)
         ))
     }

@@ -45,6 +45,16 @@ impl Peers {
         member.map_or_else(|| format!("node id {node}"), |member| member.name)
     }
 
+    /// The ID of the member with this name or ID.
+    pub(crate) fn find(&self, text: &str) -> Option<NodeId> {
+        let members = self.cluster.members();
+        members
+            .iter()
+            .find(|member| member.name == text)
+            .or_else(|| members.iter().find(|member| member.node_id.to_string() == text))
+            .map(|member| member.node_id)
+    }
+
     /// The name of this node.
     pub(crate) fn own_name(&self) -> String {
         self.cluster.node_name().borrow().clone()
@@ -79,7 +89,7 @@ impl Peers {
     pub(crate) fn unreachable(&self, to: NodeId, status: &Status) -> Status {
         if is_transport_error(status) {
             return Reason::NodeUnreachable.status(format!(
-                "node {} does not answer; look at `clusterctl node list`",
+                "node {} does not answer; see `clusterctl node list`",
                 self.name_of(to)
             ));
         }

@@ -76,7 +76,7 @@ impl Board {
             if let Err(error) = self.follow_once(store, &mut failure).await
                 && failure.note(&error)
             {
-                tracing::warn!("following the placements: {error}; trying until it works");
+                tracing::warn!("cannot watch the placements: {error}; retrying");
             }
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
@@ -94,7 +94,7 @@ impl Board {
         self.view.send_replace(BoardView { revision, placements });
         let mut watch = store.cluster().watch(keys::PLACEMENTS, Revision(revision.0 + 1))?;
         if failure.end() {
-            tracing::info!("the placements are followed again");
+            tracing::info!("watching the placements again");
         }
         while let Some(batch) = watch.next().await {
             let batch = batch?;

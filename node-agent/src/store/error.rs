@@ -12,7 +12,8 @@ pub enum RecordError {
     Store(#[from] StoreError),
     /// Not what a record of this version looks like.
     #[error(
-        "the record `{key}` cannot be read: {why}; it may be written by a newer version: upgrade this node"
+        "the record `{key}` cannot be read: {why}; a newer version may have written it: upgrade \
+         this node"
     )]
     Malformed {
         /// Its key.
@@ -35,7 +36,7 @@ pub enum UpdateError {
     #[error("{0}")]
     Refused(String),
     /// Others kept changing it.
-    #[error("VM `{0}` is being changed by others all the time; try again")]
+    #[error("VM `{0}` keeps being changed by other requests; try again")]
     Contended(Name),
 }
 

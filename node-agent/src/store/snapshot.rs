@@ -80,7 +80,7 @@ impl ClusterKeys {
     fn rules(&self) -> Rules {
         let text = self.text(keys::RULES_DOCUMENT);
         let document = parse::<RulesDocument>(&text).unwrap_or_else(|error| {
-            tracing::warn!("{} does not hold, and has no effect: {error}", keys::RULES_DOCUMENT);
+            tracing::warn!("{} is invalid and has no effect: {error}", keys::RULES_DOCUMENT);
             RulesDocument::default()
         });
         Rules::unchecked(ha_manager::rules::of_document(&document))

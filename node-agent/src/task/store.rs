@@ -114,7 +114,7 @@ impl TaskStore {
         Fut: Future<Output = TaskResult> + Send + 'static,
     {
         let context = self.begin(kind, subject, user).map_err(|error| {
-            let cause = format!("cannot write the task counter in the data folder: {error}");
+            let cause = format!("cannot write the task counter in the data directory: {error}");
             Failure::new(Reason::Internal, cause)
         })?;
         Ok(self.run(context.clone(), [kind, subject, user], work(context)))

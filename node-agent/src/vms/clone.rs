@@ -11,11 +11,12 @@ use vmm_core::machine::VARIABLES_IMAGE;
 
 use super::copying::{Source, blocking, parse};
 use super::create::create_on_leader;
-use super::{Vms, image_uses, specs};
+use super::{Vms, image_uses, read_specs};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::node::Node;
 use crate::storage::{DiskCopy, ImageKind, Pools, StorageError};
+use crate::store::Store;
 use crate::task::{TaskContext, TaskResult};
 
 /// What a clone task does.
@@ -73,10 +74,10 @@ async fn run(node: &Arc<Node>, caller: &Caller, task: Arc<TaskContext>, plan: Pl
     let (published, outcome) = blocking(move || publish(copies)).await?;
     if let Err(error) = outcome {
         // An image of the name that failed may be somebody else's.
-        discard(node, &task, &pools, &images[..published]).await;
+        discard(&node.store, &task, &pools, &images[..published]).await;
         return Err(error.into());
     }
-    task.log(format!("the disks of {vm} are copied for {name}"));
+    task.log(format!("copied the disks of {vm} for {name}"));
     let at = if shared { String::new() } else { node.name().to_string() };
     if create {
         let (document, at) = (document.clone(), at.clone());
@@ -85,7 +86,7 @@ async fn run(node: &Arc<Node>, caller: &Caller, task: Arc<TaskContext>, plan: Pl
             if may_still_commit(failure.reason()) {
                 task.log(format!("kept {}: VM {name} may have been created", images.join(", ")));
             } else {
-                discard(node, &task, &pools, &images).await;
+                discard(&node.store, &task, &pools, &images).await;
             }
             return Err(failure.into());
         }
@@ -112,17 +113,17 @@ fn may_still_commit(reason: Reason) -> bool {
 }
 
 /// Deletes the images that this task made, and logs what became of each.
-async fn discard(node: &Node, task: &TaskContext, pools: &Pools, images: &[String]) {
+async fn discard(store: &Store, task: &TaskContext, pools: &Pools, images: &[String]) {
     for image in images {
-        match delete_unused(node, pools, image).await {
+        match delete_unused(store, pools, image).await {
             Ok(()) => task.log(format!("deleted the copy {image}")),
             Err(failure) => task.log(format!("kept the copy {image}: {failure}")),
         }
     }
 }
 
-async fn delete_unused(node: &Node, pools: &Pools, image: &str) -> Result<(), Failure> {
-    for (vm, spec) in specs(node).await? {
+async fn delete_unused(store: &Store, pools: &Pools, image: &str) -> Result<(), Failure> {
+    for (vm, spec) in read_specs(store).await? {
         if image_uses(&spec).any(|used| used.image == image) {
             return Err(Failure::new(Reason::FailedPrecondition, format!("VM `{vm}` uses it")));
         }
@@ -151,8 +152,10 @@ fn document_of(
     name: &Name,
     renamed: impl Fn(&str) -> String,
 ) -> Result<String, Failure> {
-    let broken =
-        |error: String| Failure::new(Reason::UnreadableDocument, format!("its document: {error}"));
+    let broken = |error: String| {
+        let cause = format!("cannot build the document of clone `{name}`: {error}");
+        Failure::new(Reason::UnreadableDocument, cause)
+    };
     let mut document: DocumentMut = source
         .document
         .value

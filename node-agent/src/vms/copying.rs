@@ -105,11 +105,11 @@ impl Source {
             Phase::Stopped | Phase::Error | Phase::Unplaceable => false,
             phase => {
                 let cause = format!(
-                    "VM `{vm}` is {}: its disks are copied while it runs or is stopped",
+                    "VM `{vm}` is {}: its disks can be copied only while it is running or stopped",
                     phase.word()
                 );
                 return Err(Failure::new(Reason::WrongState, cause)
-                    .with_remedy_after("; ", "try again then"));
+                    .with_remedy_after("; ", "try again later"));
             }
         };
         let document = vms.store.document(vm, Consistency::Linearizable).await?;
@@ -119,7 +119,7 @@ impl Source {
         let written = (0..).zip(spec.disks).filter(|(_, disk)| !disk.readonly);
         let mut disks: Vec<_> = written.map(|(index, disk)| (index, disk.image)).collect();
         if disks.is_empty() {
-            let cause = format!("VM `{vm}` has no disks that it writes");
+            let cause = format!("VM `{vm}` has no writable disks");
             return Err(Failure::new(Reason::FailedPrecondition, cause));
         }
         disks.extend(variables.map(|image| (u32::from(VARIABLES_IMAGE), image)));
@@ -169,7 +169,7 @@ impl Source {
             has.images().any(|(index, disk)| u32::from(index) == *number && disk.image == *image)
         };
         if !self.disks.iter().all(is_there) {
-            let cause = "the VM has other disks than its document says";
+            let cause = "the running VM's disks differ from its document";
             let failure = Failure::new(Reason::RestartRequired, cause);
             return Err(failure.with_remedy("try again, or stop it first").into());
         }
@@ -187,7 +187,7 @@ impl Source {
             let cause = "the guest writes faster than its disks are copied";
             let failure = Failure::new(Reason::CopyFailed, cause);
             return Err(failure
-                .with_remedy("try again when it does less, or stop it first")
+                .with_remedy("try again when the guest is less busy, or stop the VM first")
                 .into());
         }
         if let Some(memory) = memory {
@@ -225,7 +225,7 @@ impl Source {
         copy_all(task, copies).await?;
         let placement = vms.store.placement(&self.vm).await?;
         if placement.is_none_or(|now| now.value.generation != self.generation) {
-            let failure = Failure::new(Reason::Conflict, "the VM was started meanwhile");
+            let failure = Failure::new(Reason::Conflict, "the VM was started during the copy");
             return Err(failure.with_remedy("try again").into());
         }
         Ok(at_unix_ms)
@@ -245,7 +245,7 @@ async fn variables(vms: &Vms, spec: &VmSpec) -> Result<Option<String>, Failure> 
 
 /// Its disks are being copied, or put back.
 pub(super) fn busy(vm: &Name) -> Failure {
-    Failure::new(Reason::VmBusy, format!("the disks of VM `{vm}` are being copied already"))
+    Failure::new(Reason::VmBusy, format!("the disks of VM `{vm}` are already being copied"))
         .with_remedy("wait for that task, or cancel it (`clusterctl task list`)")
 }
 
@@ -257,7 +257,7 @@ pub(super) fn parse(vm: &Name, document: &str) -> Result<VmSpec, Failure> {
     let spec = VmSpec::parse(document).map_err(|error| {
         Failure::new(
             Reason::UnreadableDocument,
-            format!("the document of VM `{vm}` does not hold: {error}"),
+            format!("the document of VM `{vm}` is invalid: {error}"),
         )
     })?;
     Ok(spec.get().clone())
@@ -304,7 +304,7 @@ async fn copy_memory(
         };
         copy_ranges(task, copies, ranges).await?;
         let mib = writes.memory_bytes() >> 20;
-        task.log(format!("{mib} MiB of its memory are copied, round {}", round + 1));
+        task.log(format!("copied {mib} MiB of memory, round {}", round + 1));
         // The first has copied all that there is.
         if round > 0 && writes.memory_bytes() <= LAST_BYTES {
             return Ok(());
@@ -313,8 +313,8 @@ async fn copy_memory(
     if writes.memory_bytes() <= HELD_BYTES {
         return Ok(());
     }
-    let cause = "the guest writes to its memory faster than that is copied";
-    let remedy = "try again when it does less, or take a snapshot without memory";
+    let cause = "the guest writes to its memory faster than it can be copied";
+    let remedy = "try again when the guest is less busy, or take a snapshot without memory";
     Err(Failure::new(Reason::CopyFailed, cause).with_remedy(remedy).into())
 }
 

@@ -44,7 +44,7 @@ pub(super) async fn create(
     let spec = VmSpec::parse(&request.document).map_err(invalid)?;
     let path = keys::vm_document(&spec.name);
     let change = FileChange::write(path, request.document.clone()).if_revision(Revision(0));
-    let no_id = || Failure::new(Reason::InvalidArgument, "`id` is no VM's id");
+    let no_id = || Failure::new(Reason::InvalidArgument, "`id` is not a valid VM ID (a UUID)");
     let id = match request.id.as_str() {
         "" => None,
         id => Some(VmId(id.parse().map_err(|_| no_id())?)),

@@ -261,15 +261,16 @@ pub(crate) async fn refit(node: &Node, vm: &Name, change: Change<'_>) -> Result<
 }
 
 fn no_room(vm: &Name, cpus: u32, room: u32) -> Failure {
-    let cause = format!("VM `{vm}` was started with room for {room} vCPUs, not for {cpus}");
+    let cause = format!("VM `{vm}` was started with room for {room} vCPUs and cannot have {cpus}");
     Failure::new(Reason::RestartRequired, cause).with_remedy(format!(
-        "stop it first (`clusterctl vm shutdown {vm}`), then change it. `cpus_max` says how many it is to have room for"
+        "stop it first (`clusterctl vm shutdown {vm}`), then change it. `cpus_max` sets the \
+         maximum"
     ))
 }
 
 fn differs(vm: &Name) -> Failure {
-    let cause = format!("VM `{vm}` lacks something that its document had before");
-    Failure::new(Reason::RestartRequired, cause).with_remedy("stop it, and start it anew")
+    let cause = format!("running VM `{vm}` does not match its previous document");
+    Failure::new(Reason::RestartRequired, cause).with_remedy("stop the VM and start it again")
 }
 
 async fn give(node: &Node, has: &Launch) -> Result<(), Failure> {
@@ -278,7 +279,7 @@ async fn give(node: &Node, has: &Launch) -> Result<(), Failure> {
         let placement = node.store.placement(vm).await?.ok_or_else(|| Failure::vm_not_found(vm))?;
         if placement.value.owner != node.id || placement.value.phase != Phase::Started {
             let phase = placement.value.phase.word();
-            return Err(Failure::new(Reason::WrongState, format!("VM `{vm}` is {phase} by now")));
+            return Err(Failure::new(Reason::WrongState, format!("VM `{vm}` is now {phase}")));
         }
         // No older than the placement.
         let document = node.store.document(vm, Consistency::Stale).await?;
@@ -297,7 +298,7 @@ async fn give(node: &Node, has: &Launch) -> Result<(), Failure> {
         let wanted = wanted.map_err(|error| Failure::new(Reason::FailedPrecondition, error))?;
         let (launch, names) = with_more(has, &wanted);
         let mut noted = placement.value;
-        noted.note(stamped(&format!("given {}", names.join(", "))));
+        noted.note(stamped(&format!("hot-plugging {}", names.join(", "))));
         // Who is taking one of them out of the document again has asked this node before, and then compares the
         // placement: that comes to nothing from here on, and is asked anew.
         let key = keys::placement(vm);
@@ -309,7 +310,7 @@ async fn give(node: &Node, has: &Launch) -> Result<(), Failure> {
         if done.committed() {
             let Err(error) = node.supervisor.plug(has, &launch).await else { return Ok(()) };
             // For whoever is not told by an answer.
-            let event = stamped(&format!("it has all of that when it is started anew: {error}"));
+            let event = stamped(&format!("hot-plug failed; the change takes effect at the next start: {error}"));
             let note = |placement: &mut Placement| {
                 placement.note(event.clone());
                 Ok(())
@@ -318,7 +319,7 @@ async fn give(node: &Node, has: &Launch) -> Result<(), Failure> {
             return Err(error.into());
         }
     }
-    Err(Failure::new(Reason::Conflict, format!("others keep changing VM `{vm}`")))
+    Err(Failure::new(Reason::Conflict, format!("VM `{vm}` keeps being changed by other requests; try again")))
 }
 
 /// What the VM has, with what `wanted` has more behind it; and what that is called.
@@ -338,9 +339,9 @@ fn with_more(has: &Launch, wanted: &Launch) -> (Launch, Vec<String>) {
     let disks = spec.disks.iter().skip(has.disks.len()).map(|disk| disk.image.clone());
     let cdroms = spec.cdroms.iter().skip(has.cdroms.len()).cloned();
     let nics = spec.nics.iter().skip(has.nics.len());
-    let nics = nics.map(|nic| format!("a network card in {}", nic.network));
+    let nics = nics.map(|nic| format!("a NIC on network {}", nic.network));
     let (before, after) = (has.spec.cpus, wanted.spec.cpus);
-    let cpus = (after > before).then(|| format!("{after} vCPUs in place of {before}"));
+    let cpus = (after > before).then(|| format!("{after} vCPUs instead of {before}"));
     let names = disks.chain(cdroms).chain(nics).chain(cpus).collect();
     (launch, names)
 }
@@ -484,6 +485,6 @@ mod tests {
         let (launch, names) = with_more(&has, &wanted);
         let macs: Vec<_> = launch.nics.iter().map(|nic| nic.mac).collect();
         assert_eq!(macs, [1, 2].map(|number| mac_of(has.vm_id, number)));
-        assert_eq!(names, ["a network card in lan"]);
+        assert_eq!(names, ["a NIC on network lan"]);
     }
 }

@@ -18,7 +18,7 @@ use crate::store::events::stamped;
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
 pub(crate) async fn ignore(store: &Store, caller: &Caller, vm: &Name) -> Result<(), Failure> {
     let asked = Ignored { by: caller.user.clone(), since_unix_ms: unix_ms() };
-    let event = stamped(&format!("HA leaves it alone, as {} asked", caller.user));
+    let event = stamped(&format!("ignored by HA, as {} asked", caller.user));
     let change = |placement: &mut Placement| {
         let known = placement.requested == Requested::Ignored;
         leave_alone(placement, asked.clone())
@@ -41,12 +41,12 @@ pub(crate) async fn manage(
     caller: &Caller,
     vm: &Name,
 ) -> Result<Requested, Failure> {
-    let event = stamped(&format!("HA looks after it again, as {} asked", caller.user));
+    let event = stamped(&format!("managed by HA again, as {} asked", caller.user));
     let change = |placement: &mut Placement| {
         if !placement.ha {
             let cause = format!("VM `{vm}` is not highly available");
             return Err(Failure::new(Reason::HaNotEnabled, cause)
-                .with_remedy(format!("`clusterctl config set vms/{vm} ha.enabled=true`")));
+                .with_remedy(format!("enable HA with `clusterctl config set vms/{vm} ha.enabled=true`")));
         }
         if placement.requested == Requested::Ignored {
             look_after(placement);

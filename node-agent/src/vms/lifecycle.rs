@@ -28,7 +28,7 @@ fn refuse_migrating(vm: &Name, phase: Phase) -> Result<(), Failure> {
     match phase {
         Phase::Migrating { .. } => {
             Err(Failure::new(Reason::VmBusy, format!("VM `{vm}` is being migrated"))
-                .with_remedy("cancel that task or wait for its end"))
+                .with_remedy("cancel the migration task or wait for it to finish"))
         }
         _ => Ok(()),
     }
@@ -82,7 +82,7 @@ pub(crate) async fn shutdown(
 fn overrule_shutdowns(vms: &Vms, task: &TaskContext, vm: &Name, overrule: &Overrule) {
     let count = vms.shutdowns.overrule(vm, overrule);
     if count > 0 {
-        task.log(format!("{count} shutdown of {vm} under way: cancelled for this"));
+        task.log(format!("cancelled {count} pending shutdown of {vm}"));
     }
 }
 
@@ -170,13 +170,13 @@ async fn end<E: Into<Ended>>(
     };
     let changed = update_placement(&vms.store, vm, begin_stop, Txn::new).await?;
     if changed.value.phase == Phase::Stopped {
-        task.log(format!("{vm} was not running; it is not started again"));
+        task.log(format!("{vm} was not running; it will stay stopped"));
         return Ok(None);
     }
     if changed.value.owner != vms.node_id {
         drop(job);
         let owner = vms.peers.name_of(changed.value.owner);
-        let cause = format!("VM `{vm}` moved to {owner} meanwhile, which stops it");
+        let cause = format!("VM `{vm}` moved to {owner} during the request; that node will stop it");
         return Err(Failure::new(Reason::Conflict, cause).into());
     }
     task.progress("stopping", 0, 0);
@@ -196,7 +196,7 @@ async fn end<E: Into<Ended>>(
             }
             if still_runs {
                 transition::abort_stop(placement);
-                placement.note(stamped("it runs on"));
+                placement.note(stamped("not stopped; still running"));
             } else {
                 transition::finish_stop(placement);
                 placement.note(stamped("stopped"));
@@ -299,7 +299,7 @@ pub(crate) async fn delete(
             "{vm_} is deleted; its disk images are kept, see `clusterctl image list`"
         ));
         if !node_.store.snapshots(&vm_).await?.is_empty() {
-            task.log(format!("its snapshots, too: see `clusterctl vm snapshot list {vm_}`"));
+            task.log(format!("its snapshots are also kept, see `clusterctl vm snapshot list {vm_}`"));
         }
         Ok(None)
     })

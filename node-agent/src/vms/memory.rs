@@ -18,7 +18,7 @@ pub(super) async fn take(
     let vm = &has.name;
     if wanted < has.memory_start {
         let cause = format!(
-            "VM `{vm}` was started with {}, and keeps that while it runs",
+            "VM `{vm}` was started with {} of memory, and cannot have less while it runs",
             has.memory_start
         );
         return Err(Failure::new(Reason::RestartRequired, cause).with_remedy(format!(

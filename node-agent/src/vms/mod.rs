@@ -4,7 +4,8 @@
 //! them; the owner's reconciler does what they say, except where a task holds the VM's job.
 //!
 //! Operations return a [`Failure`], and reach other nodes through `peers`. They take `Vms` or single
-//! handles. Those that migrate, or call `reconcile` or `documents`, take the [`Node`] that these require.
+//! handles. Those that call `reconcile` or `documents` take the [`Node`] that these require: create,
+//! delete, clone, hot-plug and the target's side of a migration.
 //!
 //! Never: chooses a node by itself (`ha-manager` does).
 
@@ -41,6 +42,7 @@ pub(crate) use start::more_room;
 
 use crate::failure::Failure;
 use crate::ha::Leader;
+use crate::lease::Lease;
 use crate::node::Node;
 use crate::peers::Peers;
 pub use crate::storage::{ImageShared, ImageUse, check_sharing, image_uses};
@@ -62,6 +64,7 @@ pub(crate) struct Vms {
     tasks: TaskStore,
     peers: Peers,
     leader: Leader,
+    lease: Lease,
     /// Held while a VM's process or placement is changed.
     jobs: Jobs,
     /// Held while a VM's disks are copied or restored.
@@ -80,6 +83,7 @@ impl Vms {
             tasks: node.tasks.clone(),
             peers: node.peers(),
             leader: node.leader.clone(),
+            lease: node.lease.clone(),
             jobs: node.jobs.clone(),
             copies: node.copies.clone(),
             shutdowns: node.shutdowns.clone(),
@@ -92,7 +96,11 @@ impl Vms {
 /// # Errors
 /// [`RecordError`].
 pub async fn specs(node: &Node) -> Result<BTreeMap<Name, VmSpec>, RecordError> {
-    let range = node.cluster().range(keys::VMS, "", 0, Consistency::Linearizable).await?;
+    read_specs(&node.store).await
+}
+
+async fn read_specs(store: &Store) -> Result<BTreeMap<Name, VmSpec>, RecordError> {
+    let range = store.cluster().range(keys::VMS, "", 0, Consistency::Linearizable).await?;
     let spec = |kv: &cluster::KeyValue| {
         let spec = VmSpec::parse(&String::from_utf8_lossy(&kv.value)).ok()?;
         Some((spec.name.clone(), spec.get().clone()))

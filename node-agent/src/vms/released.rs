@@ -74,7 +74,9 @@ pub async fn migrate(
     vm: &Name,
     request: MigrateVmRequest,
 ) -> Result<String, Status> {
-    super::migrate::migrate(node, caller, vm, request).await.map_err(Status::from)
+    super::migrate::migrate(&Vms::of(node), caller, vm, request, node.disk_cleanup_waker())
+        .await
+        .map_err(Status::from)
 }
 
 /// Checks whether a VM can migrate.
@@ -84,7 +86,7 @@ pub async fn check_migration(
     vm: &Name,
     request: &MigrateVmRequest,
 ) -> Result<MigrationCheck, Status> {
-    super::migrate::check_migration(node, caller, vm, request).await.map_err(Status::from)
+    super::migrate::check_migration(&Vms::of(node), caller, vm, request).await.map_err(Status::from)
 }
 
 /// Copies a VM's disks for the VM `name`, without creating that VM.

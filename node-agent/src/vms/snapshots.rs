@@ -33,7 +33,8 @@ pub(super) fn restore_in_progress(vm: &Name, snapshot: &str) -> Failure {
     let cause =
         format!("the disks of VM `{vm}` are being replaced by those of snapshot `{snapshot}`");
     Failure::new(Reason::VmBusy, cause).with_remedy(format!(
-        "wait for that task; if it was cut off, do it again: `clusterctl vm snapshot restore {vm} {snapshot}`"
+        "wait for that task; if it was interrupted, run it again: `clusterctl vm snapshot restore \
+         {vm} {snapshot}`"
     ))
 }
 
@@ -50,16 +51,16 @@ pub(crate) async fn create_snapshot(
 ) -> Result<String, Failure> {
     let source = Source::find(vms, vm).await?;
     if with_memory && !source.running {
-        let cause = format!("VM `{vm}` does not run, and has no memory to copy");
+        let cause = format!("VM `{vm}` is not running, so it has no memory to copy");
         return Err(Failure::new(Reason::WrongState, cause)
             .with_remedy("take a snapshot without `--memory`"));
     }
     let spec = parse(vm, &source.document.value)?;
     let memory = SnapshotMemory { size_bytes: spec.memory.0, machine: String::new() };
     if record(vms, vm, snapshot).await?.is_some() {
-        let cause = format!("VM `{vm}` has a snapshot `{snapshot}`");
+        let cause = format!("VM `{vm}` already has a snapshot `{snapshot}`");
         return Err(Failure::new(Reason::SnapshotExists, cause)
-            .with_remedy("choose another name, or delete it first"));
+            .with_remedy("choose another name, or delete that snapshot first"));
     }
     let disk = |(_, image): &(u32, String)| SnapshotDisk { image: image.clone(), size_bytes: 0 };
     let record = SnapshotRecord {
@@ -122,7 +123,7 @@ async fn take(
     taken?;
     if !ended?.committed() {
         delete_copies(&pools, vm, snapshot, &record).await?;
-        let cause = "the snapshot was deleted while it was taken";
+        let cause = "the snapshot was deleted while it was being taken";
         return Err(Failure::new(Reason::Conflict, cause).into());
     }
     task.log(format!("{vm}: snapshot {snapshot} is taken"));
@@ -219,7 +220,8 @@ pub(crate) async fn restore_snapshot(
     let record = existing(vms, vm, snapshot).await?;
     if !record.complete {
         let cause = format!(
-            "snapshot `{snapshot}` of VM `{vm}` is not complete: it is being taken, or that was cut off"
+            "snapshot `{snapshot}` of VM `{vm}` is not complete: it is still being taken, or was \
+             interrupted"
         );
         return Err(Failure::new(Reason::SnapshotUnusable, cause));
     }
@@ -228,9 +230,10 @@ pub(crate) async fn restore_snapshot(
     let spec = parse(vm, &document.value)?;
     let own = |image: &str| image_uses(&spec).any(|used| used.written && used.image == image);
     if let Some(lost) = record.disks.iter().find(|disk| !own(&disk.image)) {
-        let cause = format!("disk `{}` is not the VM's any more", lost.image);
+        let cause = format!("disk `{}` is no longer attached to VM `{vm}`", lost.image);
         return Err(Failure::new(Reason::SnapshotUnusable, cause).with_remedy(format!(
-            "first give it back by its document (as it was: `clusterctl config rollback vms/{vm} --to {}`)",
+            "add it to the VM's document first, or restore the snapshot's document with \
+             `clusterctl config rollback vms/{vm} --to {}`",
             record.document_revision
         )));
     }
@@ -239,11 +242,12 @@ pub(crate) async fn restore_snapshot(
         && !serde_json::from_str(&memory.machine).is_ok_and(|then: Manifest| then.is_of(&spec))
     {
         let cause = format!(
-            "with its memory VM `{vm}` goes on as the machine that it was, and its document says another one by now"
+            "cannot restore the memory of VM `{vm}`, because its hardware has changed since the \
+             snapshot"
         );
         return Err(Failure::new(Reason::SnapshotUnusable, cause).with_remedy(format!(
-            "first put that back (`clusterctl config rollback vms/{vm} --to {}`), or restore its disks alone \
-             (`--disks-only`)",
+            "restore its document first (`clusterctl config rollback vms/{vm} --to {}`), or \
+             restore only the disks (`--disks-only`)",
             record.document_revision
         )));
     }
@@ -260,7 +264,7 @@ pub(crate) async fn restore_snapshot(
 
 fn stopped(vms: &Vms, vm: &Name, placement: &Placement) -> Result<(), Failure> {
     if placement.owner != vms.node_id {
-        let cause = format!("VM `{vm}` belongs to another node by now");
+        let cause = format!("VM `{vm}` has moved to another node");
         return Err(Failure::new(Reason::WrongState, cause).with_remedy("try again"));
     }
     match placement.phase {
@@ -296,7 +300,7 @@ async fn restore(
     let begin_restore = |placement: &mut Placement| -> Result<(), Failure> {
         stopped(vms, vm, placement)?;
         transition::begin_restore(placement, &lock);
-        placement.note(stamped(&format!("back to snapshot {snapshot}, asked by {user}")));
+        placement.note(stamped(&format!("restore of snapshot {snapshot} asked by {user}")));
         Ok(())
     };
     update_placement(&vms.store, vm, begin_restore, Txn::new).await?;
@@ -309,7 +313,7 @@ async fn restore(
             restores.iter().try_for_each(|restore| {
                 restore.run(&mut |bytes| {
                     done += bytes;
-                    task.progress("copying back", done, total.max(done));
+                    task.progress("restoring", done, total.max(done));
                     Ok(())
                 })
             })
@@ -317,7 +321,7 @@ async fn restore(
     };
     blocking(work).await?.map_err(|error| {
         let remedy =
-            format!("VM `{vm}` does not start before one of its snapshots is restored as a whole");
+            format!("The disks of VM `{vm}` may be partly overwritten. It cannot start until a snapshot restore succeeds");
         Failure::from(error).with_remedy_after(". ", remedy)
     })?;
     vms.store
@@ -327,10 +331,10 @@ async fn restore(
         })
         .await?;
     drop(restores);
-    task.log(format!("{vm}: its disks are those of snapshot {snapshot}"));
+    task.log(format!("{vm}: disks restored from snapshot {snapshot}"));
     if has_memory {
         task.log(format!(
-            "{vm}: it goes on where it was when it is started: `clusterctl vm start {vm}`"
+            "{vm}: the next start resumes from the snapshot's memory: `clusterctl vm start {vm}`"
         ));
     }
     Ok(None)
@@ -356,7 +360,7 @@ pub(crate) async fn delete_snapshot(
     let resumes = |resume: &Resume| resume.snapshot == *snapshot;
     if placement.is_some_and(|placement| placement.value.resume.as_ref().is_some_and(resumes)) {
         let cause = format!(
-            "VM `{vm}` goes on from the memory of snapshot `{snapshot}` when it is started"
+            "VM `{vm}` needs the memory of snapshot `{snapshot}` for its next start"
         );
         return Err(Failure::new(Reason::WrongState, cause).with_remedy("start it first"));
     }
@@ -387,7 +391,8 @@ async fn delete_copies(
     };
     blocking(delete).await?.map_err(|error| {
         let remedy = format!(
-            "What is left of snapshot `{snapshot}` goes with `clusterctl vm snapshot delete {vm} {snapshot}`"
+            "Delete the rest of snapshot `{snapshot}` with `clusterctl vm snapshot delete {vm} \
+             {snapshot}`"
         );
         Failure::from(error).with_remedy_after(". ", remedy).into()
     })

@@ -38,7 +38,7 @@ pub(crate) async fn start(vms: &Vms, caller: &Caller, vm: &Name) -> Result<Strin
     let vms_ = vms.clone();
     let vm_ = vm.clone();
     vms.tasks.start("vm.start", vm.as_str(), &caller.user, move |task| async move {
-        task.log(format!("{to_name} is to start {vm_}, generation {generation}"));
+        task.log(format!("starting {vm_} on {to_name}, generation {generation}"));
         if let Some(warning) = warning {
             task.log(format!("warning: {warning}"));
         }
@@ -74,12 +74,12 @@ fn startable(vm: &Name, placement: &Placement, owner: &str) -> Result<(), Failur
     let refuse = |why: String| Failure::new(Reason::WrongState, format!("VM `{vm}` {why}"));
     transition::check_startable(placement.phase).map_err(|why| match why {
         NotStartable::Frozen => refuse(format!(
-            "is frozen while {owner} is down as planned: it starts when that is back"
+            "is frozen during the planned shutdown of {owner}: it starts when that node is back"
         )),
         NotStartable::Running => refuse(format!("already runs on {owner}")),
         NotStartable::Starting => refuse(format!("is being started on {owner}")),
         NotStartable::Stopping => refuse(format!("is being stopped on {owner}"))
-            .with_remedy_after("; ", "start it when it is stopped"),
+            .with_remedy_after("; ", "start it after it has stopped"),
     })
 }
 
@@ -134,13 +134,13 @@ async fn wait(vms: &Vms, task: &TaskContext, vm: &Name, asked: Revision, to: &st
             return None;
         }
         let Some(placement) = view.placements.get(vm).map(|placement| &placement.value) else {
-            let deleted = format!("VM `{vm}` was deleted while it started");
+            let deleted = format!("VM `{vm}` was deleted while it was starting");
             return Some(Err(Failure::new(Reason::VmNotFound, deleted)));
         };
         if let Some(why) = tried_again(placement)
             && failure.note(&why)
         {
-            task.log(format!("warning: a start failed, and HA tries again: {why}"));
+            task.log(format!("warning: a start failed, and HA will retry: {why}"));
         }
         let message = placement.message.clone();
         match placement.phase {
@@ -152,28 +152,28 @@ async fn wait(vms: &Vms, task: &TaskContext, vm: &Name, asked: Revision, to: &st
             | Phase::Relocating { .. }
             | Phase::Frozen => None,
             Phase::Stopped => {
-                Some(Err(Failure::new(Reason::Conflict, format!("VM `{vm}` was stopped again"))))
+                Some(Err(Failure::new(Reason::Conflict, format!("VM `{vm}` was stopped while it was starting"))))
             }
             Phase::Error | Phase::Unplaceable => Some(Err(Failure::new(
                 Reason::StartFailed,
-                message.as_deref().unwrap_or("it failed"),
+                message.as_deref().unwrap_or("the VM failed to start"),
             ))),
         }
     });
     tokio::select! {
         outcome = outcome => {
-            let owner = outcome.unwrap_or_else(|| Err(Failure::new(Reason::Unavailable, "the agent is ending")))?;
+            let owner = outcome.unwrap_or_else(|| Err(Failure::new(Reason::Unavailable, "the agent is shutting down")))?;
             let name = vms.peers.name_of(owner);
             task.log(format!("{vm} runs on {name}"));
             Ok(Some(serde_json::json!({ "node": name })))
         }
         waits = waits_for_long(&vms.board, vm, asked) => {
-            let cause = format!("VM `{vm}` is {waits}. It starts by itself when that is over");
+            let cause = format!("VM `{vm}` is {waits}. It starts automatically when the wait ends");
             let remedy = format!("`clusterctl vm stop {vm}` cancels the start");
             Err(Failure::new(Reason::StartPending, cause).with_remedy_after("; ", remedy).into())
         }
         () = task.cancel().cancelled() => {
-            let cause = format!("no longer waiting; {to} goes on starting `{vm}`");
+            let cause = format!("no longer waiting; {to} is still starting `{vm}`");
             let remedy = format!("use `clusterctl vm stop {vm}`");
             Err(Failure::new(Reason::StartPending, cause).with_remedy(remedy).into())
         }

@@ -73,7 +73,7 @@ fn message(placement: &Placement, now_unix_ms: u64) -> String {
                 failures => format!("{failures} starts failed"),
             };
             let left_s = left_ms.div_ceil(1_000);
-            format!("{message}; {failed}, tried again in {left_s} s")
+            format!("{message}; {failed}, retrying in {left_s} s")
         }
         _ => message,
     }

@@ -62,7 +62,7 @@ pub(super) async fn commit(
             }
         };
         if failure.note(&why) {
-            tracing::warn!(%vm, "committing the migration: {why}; asking until the outcome is known");
+            tracing::warn!(%vm, "committing the migration: {why}; retrying until the outcome is known");
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -72,19 +72,19 @@ pub(super) async fn commit(
 /// Anything but this node's VM at the old generation must not run on here.
 fn settled(present: Option<&Placement>, committed: &Placement, me: NodeId) -> CommitOutcome {
     let Some(present) = present.filter(|present| present.vm_id == committed.vm_id) else {
-        return CommitOutcome::Gone("the VM was deleted meanwhile".to_owned());
+        return CommitOutcome::Gone("the VM was deleted during the migration".to_owned());
     };
     if present.owner == committed.owner && present.generation == committed.generation {
         return CommitOutcome::Committed(committed.generation);
     }
     if present.owner == me && present.generation.next() == committed.generation {
         return CommitOutcome::Refused(
-            "its placement or its document was changed meanwhile, or the target was fenced"
+            "its placement or document changed during the migration, or the target was fenced"
                 .to_owned(),
         );
     }
     CommitOutcome::Gone(format!(
-        "it was taken from this node meanwhile (it is {}, generation {})",
+        "this node no longer owns the VM (it is {}, generation {})",
         present.phase.word(),
         present.generation
     ))

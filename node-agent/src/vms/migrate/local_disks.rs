@@ -56,7 +56,7 @@ impl LocalDisks {
         if known.is_none() && !format.is_empty() {
             return Err(Failure::new(
                 Reason::InvalidArgument,
-                "a disk's format is `raw` or `qcow2`",
+                "the disk format must be `raw` or `qcow2`",
             ));
         }
         let launch = supervisor.launch_of(vm).await?;
@@ -87,9 +87,9 @@ impl LocalDisks {
             return Ok(None);
         };
         if !store.snapshots(vm).await?.is_empty() {
-            let failure = refuse("has snapshots, of its disks in their present format".to_owned());
+            let failure = refuse("has snapshots in the current disk format".to_owned());
             return Err(failure.with_remedy(format!(
-                "delete them first (`clusterctl vm snapshot list {vm}`), or move it without --disk-format"
+                "delete them first (`clusterctl vm snapshot list {vm}`), or migrate it without --disk-format"
             )));
         }
         Ok(Some(Versioned { value, ..present }))
@@ -112,10 +112,10 @@ impl LocalDisks {
                 return Err(refuse(why).with_remedy_after("; ", "import it into a shared pool"));
             }
             if !file.is_file() {
-                return Err(refuse("it is no plain file, and in a local pool"));
+                return Err(refuse("it is in a local pool and is not a regular file"));
             }
             if !has_open(pid, &disk.path)? {
-                let why = "another file has taken its place since the VM was started";
+                let why = "its file was replaced after the VM started";
                 return Err(refuse(why).with_remedy_after("; ", "stop the VM first"));
             }
             let size_bytes = match launch.format(disk) {
@@ -128,11 +128,11 @@ impl LocalDisks {
         }
         if found.iter().map(|disk| disk.moved.size_bytes).sum::<u64>() > BYTES_MAX {
             let cause = format!(
-                "VM `{}` cannot move while it runs: its disks in local pools have more than 1 TiB",
+                "VM `{}` cannot migrate live: its disks in local pools exceed 1 TiB",
                 launch.name
             );
             return Err(Failure::new(Reason::NotMigratable, cause)
-                .with_remedy_after("; ", "stop it, and copy them to a shared pool"));
+                .with_remedy_after("; ", "stop the VM and copy the disks to a shared pool"));
         }
         let files = &launch.spec.boot;
         let files = [&files.kernel, &files.initrd, &files.firmware].into_iter().flatten();
@@ -163,14 +163,14 @@ impl LocalDisks {
             let left = if runs_there {
                 mark(store, disk.clone(), transit).await
             } else {
-                Err(anyhow::anyhow!("the other node has not said that the VM runs"))
+                Err(anyhow::anyhow!("the target has not confirmed that the VM is running"))
             };
             match left {
                 Ok(()) => {
-                    task.log(format!("disk {image} moved too: its image here is deleted next"))
+                    task.log(format!("disk {image} migrated; the source image will be deleted"))
                 }
                 Err(why) => {
-                    task.log(format!("disk {image} moved too, and its image is left here: {why:#}"))
+                    task.log(format!("disk {image} migrated; the source image is kept: {why:#}"))
                 }
             }
         }
@@ -191,8 +191,7 @@ fn with_format(
     let disks = spec.disks.iter().enumerate();
     let moved: Vec<_> = disks.filter(|(_, disk)| images.contains(&disk.image.as_str())).collect();
     if moved.is_empty() {
-        return Err("has no disk in a local pool, and only those that are copied get another format: move it without \
-                    --disk-format"
+        return Err("has no disk in a local pool, and only copied disks can change format: migrate it without --disk-format"
             .to_owned());
     }
     for (index, _) in moved.iter().filter(|(_, disk)| disk.format != format) {
@@ -206,7 +205,7 @@ async fn mark(store: &Store, disk: LocalDisk, transit: Transit) -> anyhow::Resul
     let pools = Pools::new(store.pools(Consistency::Stale).await?);
     let marked = tokio::task::spawn_blocking(move || {
         let inode = std::fs::metadata(pools.existing(&disk.image)?)?.ino();
-        anyhow::ensure!(inode == disk.inode, "another file has taken its place");
+        anyhow::ensure!(inode == disk.inode, "the file was replaced");
         Ok(pools.mark(&disk.image, Some(transit))?)
     });
     marked.await?

@@ -8,7 +8,6 @@ mod commit;
 mod local_disks;
 pub(crate) mod target;
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
@@ -19,17 +18,18 @@ use proto::v1::{MigrateVmRequest, MigrationCheck, MigrationDone, MigrationProgre
 use proto::{CpuModel, Name, NodeId, Reason, VmSpec, keys};
 
 use self::local_disks::LocalDisks;
+use super::Vms;
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::ha::{HA_USER, Snapshot, leader_observations};
+use crate::ha::{HA_USER, Snapshot, leader_observations_via};
 use crate::migration::{
     CommitOutcome, MigrationError, Moved, Rest, SourceOptions, ask_target, run_source,
 };
-use crate::node::Node;
+use crate::peers::Peers;
 use crate::storage::Transit;
 use crate::store::events::{plain, stamped};
-use crate::store::{Versioned, giving_to, json};
-use crate::supervisor::VmState;
+use crate::store::{Store, Versioned, giving_to, json};
+use crate::supervisor::{Supervisor, VmState};
 use crate::task::{TaskContext, TaskError, TaskResult};
 
 /// More than any pause takes, milliseconds: a day.
@@ -39,21 +39,23 @@ const THROTTLE_BEFORE_POST_COPY: u8 = 80;
 /// What is kept of why somebody asks for a migration.
 const REASON_BYTES_MAX: usize = 200;
 
-/// Moves a running VM to another node; gives the task's id.
+/// Moves a running VM to another node; gives the task's id. The task calls `wake_cleanup` once the
+/// VM has moved, so that the local disks that it left behind are deleted.
 ///
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed, not a byte was moved.
 pub(crate) async fn migrate(
-    node: &Arc<Node>,
+    vms: &Vms,
     caller: &Caller,
     vm: &Name,
     request: MigrateVmRequest,
+    wake_cleanup: impl FnOnce() + Send + 'static,
 ) -> Result<String, Failure> {
-    let target = find_target(node, caller, vm, &request).await?;
-    LocalDisks::of(&node.store, &node.supervisor, vm, &request.disk_format).await?;
-    let (node_, vm_, user) = (node.clone(), vm.clone(), caller.user.clone());
-    node.tasks.start("vm.migrate", vm.as_str(), &caller.user, move |task| async move {
-        run(&node_, &task, &vm_, target, &user, &request).await
+    let target = find_target(vms, caller, vm, &request).await?;
+    LocalDisks::of(&vms.store, &vms.supervisor, vm, &request.disk_format).await?;
+    let (vms_, vm_, user) = (vms.clone(), vm.clone(), caller.user.clone());
+    vms.tasks.start("vm.migrate", vm.as_str(), &caller.user, move |task| async move {
+        run(&vms_, &task, &vm_, target, &user, &request, wake_cleanup).await
     })
 }
 
@@ -63,23 +65,23 @@ pub(crate) async fn migrate(
 /// # Errors
 /// Those of [`migrate`], and what the target lacks.
 pub(crate) async fn check_migration(
-    node: &Arc<Node>,
+    vms: &Vms,
     caller: &Caller,
     vm: &Name,
     request: &MigrateVmRequest,
 ) -> Result<MigrationCheck, Failure> {
-    let target = find_target(node, caller, vm, request).await?;
+    let target = find_target(vms, caller, vm, request).await?;
     let disks =
-        LocalDisks::of(&node.store, &node.supervisor, vm, &request.disk_format).await?.files();
-    let mut peer = node.peers().client(target)?;
+        LocalDisks::of(&vms.store, &vms.supervisor, vm, &request.disk_format).await?.files();
+    let mut peer = vms.peers.client(target)?;
     let (post_copy, _) = post_copy(request);
-    let checked = ask_target(&node.supervisor, vm, &mut peer, node.id, &disks, post_copy).await;
-    let checks = checked.map_err(|error| reached(node, target, error))?;
-    let process = node.supervisor.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?;
-    let (_, bandwidth_limit_mib_s, _) = wanted(node, request).await;
+    let checked = ask_target(&vms.supervisor, vm, &mut peer, vms.node_id, &disks, post_copy).await;
+    let checks = checked.map_err(|error| reached(&vms.peers, target, error))?;
+    let process = vms.supervisor.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?;
+    let (_, bandwidth_limit_mib_s, _) = wanted(&vms.store, request).await;
     Ok(MigrationCheck {
-        source: node.name().to_string(),
-        target: node.name_of(target),
+        source: vms.peers.own_name(),
+        target: vms.peers.name_of(target),
         memory_bytes: process.memory_bytes,
         used_bytes: resident_bytes(process.pid).unwrap_or(u64::MAX).min(process.memory_bytes),
         bandwidth_limit_mib_s,
@@ -98,19 +100,20 @@ pub(super) fn resident_bytes(pid: u32) -> Option<u64> {
 
 /// Where the VM is to go, if it can move at all.
 async fn find_target(
-    node: &Arc<Node>,
+    vms: &Vms,
     caller: &Caller,
     vm: &Name,
     request: &MigrateVmRequest,
 ) -> Result<NodeId, Failure> {
-    let timing = node.lease.timing();
-    let earlier = node.store.observe(timing).await?;
-    let observations = leader_observations(node, caller, &earlier).await?;
+    let Vms { peers, store, leader, timing, .. } = vms;
+    let earlier = store.observe(*timing).await?;
+    let observations =
+        leader_observations_via(peers, store, leader, *timing, caller, &earlier).await?;
     drop(earlier);
     // Only now: a new leader may have taken seconds to hear all nodes, and others have decided meanwhile.
-    let snapshot = node.store.observe(timing).await?;
+    let snapshot = store.observe(*timing).await?;
     let mut view = snapshot.state.vms.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?.clone();
-    check_phase(node, vm, view.placement.phase)?;
+    check_phase(peers, vm, view.placement.phase)?;
     let refuse = |target: &str, why: Denied| {
         Failure::new(Reason::NoPlacement, format!("VM `{vm}` cannot move to {target}: {why}"))
     };
@@ -118,10 +121,10 @@ async fn find_target(
         if request.target.is_empty() && !request.with_disks {
             let cause = format!(
                 "VM `{vm}` has files in a local pool of {}, and its disks would be copied",
-                node.name()
+                peers.own_name()
             );
             return Err(Failure::new(Reason::NotMigratable, cause)
-                .with_remedy("name the node that it is to move to, or say --with-disks"));
+                .with_remedy("name the node to migrate it to, or pass --with-disks"));
         }
         // Its disks move with it; whatever else is missing there, the target says.
         view.mobility = Mobility::Live;
@@ -131,39 +134,43 @@ async fn find_target(
             .map_err(|nowhere| Failure::new(Reason::NoPlacement, nowhere))?
     } else {
         let target =
-            node.find(&request.target).ok_or_else(|| Failure::node_not_found(&request.target))?;
+            peers.find(&request.target).ok_or_else(|| Failure::node_not_found(&request.target))?;
         check_target(&snapshot.state, &observations, &snapshot.policy, vm, &view, target)
             .map_err(|denied| refuse(&request.target, denied))?;
         target
     };
-    check_process(node, vm, &snapshot).await?;
+    check_process(&vms.supervisor, vm, &snapshot).await?;
     Ok(target)
 }
 
-fn check_phase(node: &Node, vm: &Name, phase: Phase) -> Result<(), Failure> {
+fn check_phase(peers: &Peers, vm: &Name, phase: Phase) -> Result<(), Failure> {
     match phase {
         Phase::Started => Ok(()),
         Phase::Migrating { target } => {
-            let cause = format!("VM `{vm}` is being migrated to {} already", node.name_of(target));
+            let cause = format!("VM `{vm}` is already being migrated to {}", peers.name_of(target));
             Err(Failure::new(Reason::VmBusy, cause))
         }
         phase => {
-            let cause = format!("VM `{vm}` is {}: only a running VM is migrated", phase.word());
+            let cause = format!("VM `{vm}` is {}: only a running VM can be migrated", phase.word());
             Err(Failure::new(Reason::WrongState, cause).with_remedy_after("; ", "start it first"))
         }
     }
 }
 
 /// Whether the VM's process is in a state to be moved.
-async fn check_process(node: &Node, vm: &Name, snapshot: &Snapshot) -> Result<(), Failure> {
+async fn check_process(
+    supervisor: &Supervisor,
+    vm: &Name,
+    snapshot: &Snapshot,
+) -> Result<(), Failure> {
     let spec = snapshot.documents.get(vm).and_then(|text| VmSpec::parse(text).ok());
     if spec.is_some_and(|spec| spec.cpu == CpuModel::Host) {
         let cause = format!("VM `{vm}` has cpu = \"host\", which ties it to this node's processor");
-        return Err(Failure::new(Reason::NotMigratable, cause)
-            .with_remedy_after("; ", "set cpu = \"baseline\" in its document and start it anew"));
+        let remedy = "set cpu = \"baseline\" in its document, then stop and start the VM";
+        return Err(Failure::new(Reason::NotMigratable, cause).with_remedy_after("; ", remedy));
     }
     let refuse = |why: &str| Failure::new(Reason::WrongState, format!("VM `{vm}` {why}"));
-    match node.supervisor.status(vm).await?.state {
+    match supervisor.status(vm).await?.state {
         VmState::Running => Ok(()),
         VmState::Paused => Err(refuse("is paused").with_remedy("resume it first")),
         state => Err(refuse(&format!("is not ready to move (its process is {})", state.word()))),
@@ -188,27 +195,28 @@ struct Told {
 }
 
 async fn run(
-    node: &Arc<Node>,
+    vms: &Vms,
     task: &TaskContext,
     vm: &Name,
     target: NodeId,
     user: &str,
     request: &MigrateVmRequest,
+    wake_cleanup: impl FnOnce() + Send,
 ) -> TaskResult {
-    let job = node.jobs.begin(vm).await;
+    let job = vms.jobs.begin(vm).await;
     // Once more: from now on none comes or goes.
-    let disks = LocalDisks::of(&node.store, &node.supervisor, vm, &request.disk_format).await?;
+    let disks = LocalDisks::of(&vms.store, &vms.supervisor, vm, &request.disk_format).await?;
     let by = asked_by(user, &request.reason);
-    let told = Told { from: node.name().to_string(), to: node.name_of(target), by };
+    let told = Told { from: vms.peers.own_name(), to: vms.peers.name_of(target), by };
     let Told { from, to, by } = &told;
     let begin = Instant::now();
-    let migrating = node
+    let migrating = vms
         .store
         .update_placement_if(
             vm,
             |placement| {
-                if placement.owner != node.id || placement.phase != Phase::Started {
-                    return Err(format!("VM `{vm}` is {} now", placement.phase.word()));
+                if placement.owner != vms.node_id || placement.phase != Phase::Started {
+                    return Err(format!("VM `{vm}` is now {}", placement.phase.word()));
                 }
                 let moved_by = if user == HA_USER { MovedBy::Ha } else { MovedBy::User };
                 transition::begin_migration(placement, target, moved_by);
@@ -222,7 +230,7 @@ async fn run(
     let commit_takes = begin.elapsed();
     task.log(format!("moving {vm} from {from} to {to}, asked by {by}"));
     let placement = (&migrating, commit_takes);
-    let done = copy(node, task, vm, (target, &told), placement, (user, request), &disks).await;
+    let done = copy(vms, task, vm, (target, &told), placement, (user, request), &disks).await;
     match done {
         Ok(Moved { figures, is_confirmed, rest }) => {
             if rest.is_none() {
@@ -230,10 +238,10 @@ async fn run(
             }
             let Placement { vm_id, generation, .. } = migrating.value;
             let transit = Transit { vm_id, generation: generation.next() };
-            disks.leave(&node.store, task, transit, is_confirmed).await;
+            disks.leave(&vms.store, task, transit, is_confirmed).await;
             // Whatever the target still fetches, the placement alone says from here on what is done about the VM.
             drop(job);
-            node.transit.notify_one();
+            wake_cleanup();
             let done = match rest {
                 Some(rest) => follow(task, vm, to, &figures, rest).await?,
                 None => figures,
@@ -246,7 +254,7 @@ async fn run(
             })))
         }
         Err(error) => {
-            settle(node, task, vm, &migrating, &error.to_string()).await;
+            settle(&vms.store, task, vm, &migrating, &error.to_string()).await;
             drop(job);
             Err(error.into())
         }
@@ -269,8 +277,9 @@ async fn follow(
     rest: Rest,
 ) -> Result<MigrationDone, TaskError> {
     task.log(format!(
-        "{vm} runs on {target_name}, and fetches {} MiB of its memory from here: this cannot be cancelled, and if this \
-         node fails meanwhile the VM has to be started anew",
+        "{vm} loses its memory and must restart if the source node fails now: it runs on \
+         {target_name}, and is fetching {} MiB of its memory from the source. This cannot be \
+         cancelled",
         so_far.missing_bytes.div_ceil(1 << 20)
     ));
     let done = rest.follow(reporter(task)).await.map_err(|why| {
@@ -314,8 +323,8 @@ fn post_copy(request: &MigrateVmRequest) -> (bool, Option<u8>) {
 
 /// The longest downtime (ms), the most bandwidth (MiB/s) and whether to compress: as the request wants, or else the cluster's
 /// settings.
-async fn wanted(node: &Node, request: &MigrateVmRequest) -> (u32, u32, bool) {
-    let settings = node.store.settings(Consistency::Stale).await.unwrap_or_default().migration;
+async fn wanted(store: &Store, request: &MigrateVmRequest) -> (u32, u32, bool) {
+    let settings = store.settings(Consistency::Stale).await.unwrap_or_default().migration;
     let or = |wanted: u32, setting: u64| match wanted {
         0 => u32::try_from(setting).unwrap_or(u32::MAX),
         wanted => wanted,
@@ -329,7 +338,7 @@ async fn wanted(node: &Node, request: &MigrateVmRequest) -> (u32, u32, bool) {
 }
 
 async fn copy(
-    node: &Arc<Node>,
+    vms: &Vms,
     task: &TaskContext,
     vm: &Name,
     (target, told): (NodeId, &Told),
@@ -337,15 +346,15 @@ async fn copy(
     (user, request): (&str, &MigrateVmRequest),
     disks: &LocalDisks,
 ) -> Result<Moved, MigrationError> {
-    let peer = node
-        .peers()
+    let peer = vms
+        .peers
         .client(target)
         .map_err(|failure| MigrationError::Target { name: vm.clone(), status: failure.into() })?;
-    let (downtime_limit_ms, bandwidth_limit_mib_s, compress) = wanted(node, request).await;
+    let (downtime_limit_ms, bandwidth_limit_mib_s, compress) = wanted(&vms.store, request).await;
     let (post_copy, throttle_limit_percent) = post_copy(request);
     let options = SourceOptions {
         migration_id: uuid::Uuid::new_v4().to_string(),
-        source_node: node.id,
+        source_node: vms.node_id,
         downtime_limit_ms,
         bandwidth_limit_mib_s,
         compress,
@@ -362,14 +371,14 @@ async fn copy(
     let mut committed = migrating.value.clone();
     let event = owner::committed(&mut committed, target, &told.from, &told.to, &told.by);
     let commit = {
-        let (node, revision) = (node.clone(), migrating.revision);
+        let (vms, revision) = (vms.clone(), migrating.revision);
         let (vm, task, id) = (vm.clone(), task.clone(), options.migration_id.clone());
         move || async move {
-            task.log("all of it is over there; committing".to_owned());
+            task.log("the target has the VM's state; committing".to_owned());
             committed.note(stamped(&event));
             let mut txn = giving_to(Txn::new(), target);
             // Only now: what it does not say of the machine may have been changed meanwhile.
-            match disks.document(&node.store, &vm).await {
+            match disks.document(&vms.store, &vm).await {
                 Ok(None) => {}
                 Ok(Some(Versioned { value, revision })) => {
                     let key = keys::vm_document(&vm);
@@ -385,21 +394,21 @@ async fn copy(
                 .if_revision(key.clone(), revision)
                 .put(key, json(&committed))
                 .named(format!("migrate-{id}"), 1);
-            commit::commit(&node.store, &node.lease, node.id, &vm, txn, &committed).await
+            commit::commit(&vms.store, &vms.lease, vms.node_id, &vm, txn, &committed).await
         }
     };
     let mut report = reporter(task);
     let progress = move |now| report(with_commit(now, commit_takes));
     let cancel = task.cancel().clone();
-    let moved = run_source(&node.supervisor, vm, &peer, options, commit, progress, cancel).await;
-    moved.map_err(|error| reached(node, target, error))
+    let moved = run_source(&vms.supervisor, vm, &peer, options, commit, progress, cancel).await;
+    moved.map_err(|error| reached(&vms.peers, target, error))
 }
 
 /// The error, with the words for a target that cannot be reached.
-fn reached(node: &Node, target: NodeId, error: MigrationError) -> MigrationError {
+fn reached(peers: &Peers, target: NodeId, error: MigrationError) -> MigrationError {
     match error {
         MigrationError::Target { name, status } => {
-            MigrationError::Target { name, status: node.peers().unreachable(target, &status) }
+            MigrationError::Target { name, status: peers.unreachable(target, &status) }
         }
         error => error,
     }
@@ -440,7 +449,7 @@ fn line(now: &MigrationProgress) -> String {
 /// After a failure before the commit: the phase goes back to started, with what happened. If that
 /// cannot be written now, the reconciler does it.
 async fn settle(
-    node: &Node,
+    store: &Store,
     task: &TaskContext,
     vm: &Name,
     migrating: &Versioned<Placement>,
@@ -449,19 +458,18 @@ async fn settle(
     let mut placement = migrating.value.clone();
     transition::abort_migration(&mut placement);
     placement.note(stamped(&format!("migration failed: {why}")));
-    match node.store.put_placement_at(vm, migrating.revision, &placement).await {
+    match store.put_placement_at(vm, migrating.revision, &placement).await {
         Ok(true) => {}
         Ok(false) => {
-            let now = node
-                .store
+            let now = store
                 .record::<Placement>(&keys::placement(vm), Consistency::Stale)
                 .await
                 .ok()
                 .flatten();
             let now = now.map_or("gone", |now| now.value.phase.word());
-            task.log(format!("the placement was changed meanwhile: {vm} is {now}"));
+            task.log(format!("the placement changed during the migration: {vm} is {now}"));
         }
-        Err(error) => task.log(format!("the end of the migration is not written yet: {error}")),
+        Err(error) => task.log(format!("cannot record the end of the migration yet: {error}")),
     }
 }
 

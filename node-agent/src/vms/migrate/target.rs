@@ -89,7 +89,7 @@ pub(crate) async fn finish(
     let (id, generation) = (&message.migration_id, committed.value.generation);
     let done = incoming(node).run(vm, id, generation, deadline_ns).await?;
     node.transit.notify_one();
-    tracing::info!(%vm, %generation, "runs here after a live migration");
+    tracing::info!(%vm, %generation, "running on this node after a live migration");
     Ok(done)
 }
 
@@ -120,7 +120,7 @@ fn incoming(node: &Node) -> Incoming {
 
 fn takes_vms(node: &Node) -> Result<(), Failure> {
     if node.absence.is_leaving() {
-        let cause = format!("node {} goes down: it takes no VMs", node.name());
+        let cause = format!("node {} is shutting down and accepts no VMs", node.name());
         return Err(Failure::new(Reason::NoPlacement, cause));
     }
     Ok(())
