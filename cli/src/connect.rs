@@ -97,7 +97,7 @@ impl Session {
         let Some(limit) = self.global.timeout else { return reading.await };
         tokio::time::timeout(limit, reading).await.unwrap_or_else(|_| {
             Err(Failure::new(Exit::Timeout, format!("stopped: {what}"))
-                .why("the time limit passed; whatever goes on there goes on"))
+                .why("timed out; any operation in progress on the node continues"))
         })
     }
 
@@ -134,12 +134,13 @@ async fn connect_socket(path: &Path) -> Result<Channel, Failure> {
         let failure = Failure::new(Exit::Unreachable, what());
         match error.kind() {
             std::io::ErrorKind::PermissionDenied => failure
-                .why("the socket is for root only")
+                .why("only root can use the socket")
                 .remedy("run it as root, or use a context: `clusterctl context list`"),
             std::io::ErrorKind::NotFound | std::io::ErrorKind::ConnectionRefused => failure
-                .why("no agent runs there")
+                .why("no agent is listening on the socket")
                 .remedy(
-                    "start it (`systemctl start holdfast-node-agent`), name its socket with --socket, or use a context (`clusterctl context list`)",
+                    "start the agent (`systemctl start holdfast-node-agent`), specify its socket \
+                     with --socket, or use a context (`clusterctl context list`)",
                 ),
             _ => failure.why(error.to_string()),
         }
@@ -184,7 +185,8 @@ async fn connect_context(context: &Context, folder: &Path, name: &str) -> Result
             Some(alert) => Failure::alert(&what, alert),
             None => Failure::new(Exit::Unreachable, format!("cannot {what}"))
                 .why(no_node.to_string())
-                .remedy(format!("is a node up, and its API port open? Change the addresses with `clusterctl context add {name} --force`")),
+                .remedy(format!("check that a node is up and its API port is open. To change the addresses, run \
+                    `clusterctl context add {name} --force`")),
         }
     })?;
     let connector = tower::service_fn(move |_: tonic::codegen::http::Uri| {
@@ -202,7 +204,7 @@ impl Identity {
         let bad = |path: &Path, why: String| {
             Failure::new(Exit::Usage, format!("context `{name}`: cannot use {}", path.display()))
                 .why(why)
-                .remedy("make the context again on one of the cluster's nodes, as root: `clusterctl context create-admin NAME`")
+                .remedy("recreate the context as root on a cluster node: `clusterctl context create-admin NAME`")
         };
         let (ca_path, key_path) = (folder.join(&context.ca), folder.join(&context.key));
         let certificate_path = folder.join(&context.certificate);
@@ -211,7 +213,7 @@ impl Identity {
             .and_then(Iterator::collect)
             .map_err(|error| bad(&ca_path, error.to_string()))?;
         if cas.is_empty() {
-            return Err(bad(&ca_path, "it holds no certificate".to_owned()));
+            return Err(bad(&ca_path, "the file contains no certificate".to_owned()));
         }
         let chain: Vec<_> = CertificateDer::pem_file_iter(&certificate_path)
             .and_then(Iterator::collect)
@@ -221,7 +223,7 @@ impl Identity {
         let cluster_id =
             chain.first().and_then(|own| holder(own)).map(|(cluster_id, _)| cluster_id);
         let cluster_id = cluster_id
-            .ok_or_else(|| bad(&certificate_path, "it names no Holdfast cluster".to_owned()))?;
+            .ok_or_else(|| bad(&certificate_path, "the certificate does not identify a Holdfast cluster".to_owned()))?;
         let server_name = ServerName::try_from(format!("{cluster_id}.holdfast"))
             .map_err(|error| bad(&certificate_path, error.to_string()))?;
         let mut roots = RootCertStore::empty();

@@ -47,7 +47,7 @@ pub(crate) fn folder() -> Result<PathBuf, Failure> {
     }
     match from("HOME") {
         Some(home) => Ok(PathBuf::from(home).join(".config/holdfast")),
-        None => Err(Failure::new(Exit::Usage, "cannot find the folder for contexts")
+        None => Err(Failure::new(Exit::Usage, "cannot find the directory for contexts")
             .why("neither HOLDFAST_CONFIG_DIR, XDG_CONFIG_HOME nor HOME is set")),
     }
 }
@@ -66,7 +66,7 @@ impl Contexts {
         toml::from_str(&text).map_err(|error| {
             Failure::new(Exit::Usage, format!("cannot read {}", path.display()))
                 .why(error.to_string())
-                .remedy("mend the file, or remove it and make the contexts again")
+                .remedy("fix the file, or remove it and recreate the contexts")
         })
     }
 
@@ -85,11 +85,11 @@ impl Contexts {
             let why = if known.is_empty() {
                 "there are no contexts".to_owned()
             } else {
-                format!("there are: {}", known.join(", "))
+                format!("available contexts: {}", known.join(", "))
             };
             Failure::new(Exit::NotFound, format!("there is no context `{name}`"))
                 .why(why)
-                .remedy("make one with `clusterctl context create-admin` on a node, or `clusterctl context add`")
+                .remedy("create one with `clusterctl context create-admin` on a node, or `clusterctl context add`")
         })
     }
 }
@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(mode & 0o777, 0o600);
         let missing = read.get("prod").unwrap_err();
         assert_eq!(missing.exit, Exit::NotFound);
-        assert!(missing.to_string().contains("there are: lab"));
+        assert!(missing.to_string().contains("available contexts: lab"));
     }
 
     #[test]

@@ -84,7 +84,7 @@ pub(crate) fn merge(base: &str, mine: &str, theirs: &str) -> Merged {
         Err(marked) => Merged::Marked(
             marked
                 .replace("<<<<<<< ours", "<<<<<<< yours")
-                .replace("||||||| original", "||||||| before both")
+                .replace("||||||| original", "||||||| common ancestor")
                 .replace(">>>>>>> theirs", ">>>>>>> in the cluster"),
         ),
     }

@@ -125,7 +125,7 @@ impl Failure {
     pub(crate) fn alert(what: &str, alert: AlertDescription) -> Self {
         let why = match alert {
             AlertDescription::CertificateRequired => {
-                "the cluster asks for a client certificate and got none"
+                "the cluster requires a client certificate, but none was sent"
             }
             AlertDescription::UnknownCA
             | AlertDescription::BadCertificate
@@ -141,7 +141,7 @@ impl Failure {
         Self::new(Exit::Refused, format!("cannot {what}"))
             .reason(Reason::Unauthenticated)
             .why(format!("{why} (TLS alert {})", u8::from(alert)))
-            .remedy("make a new context on one of the cluster's nodes, as root: `clusterctl context create-admin NAME`")
+            .remedy("create a new context as root on a cluster node: `clusterctl context create-admin NAME`")
     }
 }
 
@@ -195,13 +195,13 @@ fn remedy_of(code: Code) -> Option<&'static str> {
             Some("see `clusterctl cluster status`; try again when a majority of the voters is up")
         }
         Code::DeadlineExceeded => {
-            Some("see `clusterctl task list` for what became of it, then try again")
+            Some("check the outcome with `clusterctl task list`, then try again")
         }
         Code::Aborted => {
-            Some("somebody else changed it at the same time: look again, then try again")
+            Some("someone else changed it at the same time: check its current state, then try again")
         }
         Code::Unauthenticated => {
-            Some("use a context with the rights for this: `clusterctl context list`")
+            Some("use a context that has the required role: `clusterctl context list`")
         }
         Code::Unimplemented => Some(
             "the node runs an older version: compare `clusterctl node list` with `clusterctl version`",
@@ -236,7 +236,7 @@ fn explain(status: &Status) -> String {
         "" => format!("the node gave no reason: {}", status.code().description()),
         // The protocol's own words name no cause.
         words if status.source().is_some() && words.contains("http2 error") => {
-            format!("the node stopped answering, or the way to it broke ({words})")
+            format!("the node stopped responding, or the connection was lost ({words})")
         }
         _ => text,
     }
@@ -312,7 +312,7 @@ mod tests {
         assert!(failure.to_string().contains("pulled out"));
         let h2 = std::io::Error::other("http2 error");
         let failure = Failure::status("list nodes", &Status::from_error(Box::new(h2)));
-        assert!(failure.to_string().contains("stopped answering"), "{failure}");
+        assert!(failure.to_string().contains("stopped responding"), "{failure}");
         assert_eq!(Failure::status("x", &Status::unknown("y")).exit, Exit::Failed);
     }
 
@@ -323,7 +323,7 @@ mod tests {
         let status = Status::from_error(Box::new(io));
         let failure = Failure::status("list nodes", &status);
         assert_eq!(failure.exit, Exit::Refused);
-        assert!(failure.to_string().contains("got none"), "{failure}");
+        assert!(failure.to_string().contains("none was sent"), "{failure}");
         assert!(tls_alert(&Status::internal("x")).is_none());
     }
 

@@ -202,7 +202,7 @@ impl<'a> Files<'a> {
         let mut in_doubt = false;
         loop {
             let attempt = tokio::time::timeout_at(deadline, self.client.commit(request.clone()));
-            let no_answer = || Status::deadline_exceeded("no answer in time");
+            let no_answer = || Status::deadline_exceeded("timed out");
             let answer = attempt.await.unwrap_or_else(|_| Err(no_answer()));
             match answer.map(Response::into_inner) {
                 Ok(answer) if answer.refusals.is_empty() => {
@@ -242,7 +242,7 @@ impl<'a> Files<'a> {
         for change in &request.changes {
             let (file, at) = self.get(&change.path, Read::Linearizable).await?;
             if file.as_ref().map(|file| &file.content) != change.content.as_ref() {
-                let others = Status::aborted("somebody else changed the same files meanwhile");
+                let others = Status::aborted("someone else changed the same files at the same time");
                 return Err(unknown(what, &others));
             }
             revision = revision.max(file.map_or(at, |file| file.revision));
@@ -265,8 +265,7 @@ fn unknown(what: &str, status: &Status) -> Failure {
     Failure::new(failure.exit, format!("the outcome is unknown: {what}"))
         .why(format!("it may or may not have been written: {why}"))
         .remedy(
-            "when the cluster answers again, see `clusterctl config history` for whether it was, \
-             before you repeat it",
+            "when the cluster responds again, check `clusterctl config history` before you retry",
         )
 }
 
@@ -278,7 +277,7 @@ fn compacted(failure: Failure, read: Read, path: Option<&str>) -> Failure {
             let of = path.map(|path| format!(" {path}")).unwrap_or_default();
             Failure::new(Exit::NotFound, format!("cannot read {what} as of revision {revision}"))
                 .why(why)
-                .remedy(format!("see `clusterctl config history{of}` for what is kept"))
+                .remedy(format!("see `clusterctl config history{of}` for the available revisions"))
         }
         _ => failure,
     }

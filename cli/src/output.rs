@@ -36,7 +36,7 @@ pub(crate) fn print<T: Serialize>(
 ) -> Result<(), Failure> {
     let text = render(format, value, table);
     let text =
-        text.map_err(|why| Failure::new(Exit::Failed, "cannot print the answer").why(why))?;
+        text.map_err(|why| Failure::new(Exit::Failed, "cannot print the response").why(why))?;
     line(text.trim_end())
 }
 

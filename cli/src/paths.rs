@@ -116,7 +116,7 @@ fn is_number(text: &str) -> bool {
 
 fn number(text: &str) -> Result<u64, String> {
     match text.parse() {
-        Ok(0) | Err(_) => Err(format!("`{text}` is not a revision: they begin with 1")),
+        Ok(0) | Err(_) => Err(format!("`{text}` is not a revision: revisions start at 1")),
         Ok(number) => Ok(number),
     }
 }

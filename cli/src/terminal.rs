@@ -10,10 +10,10 @@ use crate::wait::interrupt;
 /// Refused where a person does not type the word.
 pub(crate) async fn confirmed(text: &str, word: &str) -> Result<(), Failure> {
     if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
-        return Err(Failure::new(Exit::Usage, "nobody can be asked: there is no terminal")
+        return Err(Failure::new(Exit::Usage, "cannot ask for confirmation: there is no terminal")
             .remedy("confirm it with --yes"));
     }
-    eprint!("{text}\n\nType `{word}` to go on: ");
+    eprint!("{text}\n\nType `{word}` to continue: ");
     let answer = tokio::task::spawn_blocking(|| {
         let mut line = String::new();
         std::io::stdin().read_line(&mut line).map(|_| line).unwrap_or_default()

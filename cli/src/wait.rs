@@ -71,7 +71,7 @@ impl Session {
         loop {
             let outcome = tokio::select! {
                 ended = follower.reach_end() => ended.and_then(|task| judge(what, task)),
-                () = &mut limit => Err(goes_on(Exit::Timeout, what, task_id, "the time limit passed")),
+                () = &mut limit => Err(goes_on(Exit::Timeout, what, task_id, "timed out")),
                 () = interrupt() => {
                     if on_interrupt == OnInterrupt::OfferCancel && view.suspend(ask_to_cancel).await {
                         view.say("cancelling …");
@@ -139,9 +139,10 @@ fn judge(what: &str, task: v1::Task) -> Result<v1::Task, Failure> {
 
 fn goes_on(exit: Exit, what: &str, task_id: &str, why: &str) -> Failure {
     Failure::new(exit, format!("stopped waiting for: {what}"))
-        .why(format!("{why}; task {task_id} goes on"))
+        .why(format!("{why}; task {task_id} is still running"))
         .remedy(format!(
-            "follow it with `clusterctl task wait {task_id}`, end it with `clusterctl task cancel {task_id}`"
+            "follow it with `clusterctl task wait {task_id}`, or cancel it with `clusterctl task \
+             cancel {task_id}`"
         ))
 }
 
@@ -160,7 +161,7 @@ async fn ask_to_cancel() -> bool {
     if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
         return false;
     }
-    eprint!("\nCancel the task? It goes on otherwise. [y/N] ");
+    eprint!("\nCancel the task? Otherwise it keeps running. [y/N] ");
     let answer = tokio::task::spawn_blocking(|| {
         let mut line = String::new();
         std::io::stdin().read_line(&mut line).map(|_| line).unwrap_or_default()
@@ -194,10 +195,10 @@ impl Follower<'_> {
             };
             let since = *lost_since.get_or_insert_with(Instant::now);
             if since.elapsed() > RECONNECT_LIMIT {
-                let mut failure = Failure::status(&format!("see the end of: {}", self.what), &lost);
+                let mut failure = Failure::status(&format!("get the result of: {}", self.what), &lost);
                 failure.exit = Exit::Unreachable;
                 return Err(failure.remedy(format!(
-                    "the task may go on; look again with `clusterctl task wait {}`",
+                    "the task may still be running; check with `clusterctl task wait {}`",
                     self.task_id
                 )));
             }
@@ -348,7 +349,7 @@ mod tests {
     #[test]
     fn who_stops_waiting_learns_how_to_go_on() {
         let text = goes_on(Exit::Interrupted, "migrate vm web", "3-17", "interrupted").to_string();
-        assert!(text.contains("task 3-17 goes on"), "{text}");
+        assert!(text.contains("task 3-17 is still running"), "{text}");
         assert!(text.contains("task wait 3-17") && text.contains("task cancel 3-17"), "{text}");
     }
 }

@@ -39,7 +39,7 @@ pub enum StartDenied {
         denied: Denied,
     },
     /// [`Policy::reserve`] would not hold any more; what would be lacking.
-    #[error("is not started: then {0}")]
+    #[error("is not started: afterwards, {0}")]
     Reserve(String),
 }
 
@@ -57,7 +57,7 @@ pub enum GrowthDenied {
         free_mib: u64,
     },
     /// [`Policy::reserve`] would not hold any more; what would be lacking.
-    #[error("then {0}")]
+    #[error("afterwards, {0}")]
     Reserve(String),
 }
 

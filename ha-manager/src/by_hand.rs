@@ -21,14 +21,15 @@ use crate::{NodeState, Timing};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FenceDenied {
     /// No such member, or it has never come up.
-    #[error("no such node in the cluster, or it has never come up")]
+    #[error("no such node in the cluster, or it has never been online")]
     NoSuchNode,
     /// Asked where it is not known.
-    #[error("this node does not lead the cluster; ask again")]
+    #[error("this node is not the cluster leader; try again")]
     NotLeading,
     /// Its heartbeats come in.
     #[error(
-        "the node is alive: its last heartbeat came in {age_ms} ms ago; shut its VMs down there, or `clusterctl node drain` it"
+        "the node is alive: its last heartbeat arrived {age_ms} ms ago; shut down its VMs, or \
+         run `clusterctl node drain`"
     )]
     Heard {
         /// Since its last heartbeat.
@@ -36,7 +37,8 @@ pub enum FenceDenied {
     },
     /// Its lease may still run.
     #[error(
-        "its lease may still run: it has not been heard for {age_ms} ms, and must be silent to this leader for {lease_ms} ms; try again then"
+        "its lease may still be valid: the node was last seen {age_ms} ms ago, and this leader \
+         must see no heartbeat for {lease_ms} ms; try again then"
     )]
     LeaseMayRun {
         /// Since its last heartbeat, or since this leader began to count.
@@ -46,7 +48,8 @@ pub enum FenceDenied {
     },
     /// The person did not say that the machine is off.
     #[error(
-        "VMs that are not highly available have no deadline and run on while their machine does: make sure that the machine is off, then say so (--yes-it-is-off)"
+        "non-HA VMs keep running as long as the machine is on, and starting them twice corrupts \
+         their disks: make sure that the machine is off, then confirm with --yes-it-is-off"
     )]
     Unconfirmed,
 }
@@ -99,7 +102,7 @@ pub fn plan_by_hand(
             bound.insert(name.clone());
         }
     }
-    let reason = format!("{user} says that {} is off", view.record.name);
+    let reason = format!("{user} confirmed that {} is off", view.record.name);
     let fenced = view.fenced.unwrap_or(Revision(0));
     Ok(ByHand {
         action: Action::Fence { node, fenced, vms, failures: view.failures.clone(), reason },

@@ -95,7 +95,7 @@ pub fn edits_confirmed_off(state: &ClusterState, action: &Action) -> Vec<Edit> {
         if locks::needs_confirmation(&vm.placement, *node)
             && !vms.iter().any(|fenced| fenced.vm.name == *name)
         {
-            let note = format!("{reason}: its disk locks there no longer count");
+            let note = format!("{reason}: its disk locks on that node are no longer valid");
             let (at, placement) = (vm.mod_revision, vm.placement.clone());
             all.push(Edit { vm: name.clone(), at, placement, gives_to: None, note });
         }

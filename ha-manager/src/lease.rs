@@ -28,8 +28,9 @@ pub struct Timing {
 /// A lease time that the parts of the system cannot keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a lease of {0} ms is refused: it has {min} ms at least, so that a watchdog has a whole second (0.4 of \
-     it), and {max} ms at most, as VMs of a dead node are down for so long",
+    "a lease of {0} ms is out of range: the minimum is {min} ms, so that the watchdog timeout \
+     (0.4 of the lease) is at least one second, and the maximum is {max} ms, because the VMs of \
+     a failed node stay down that long",
     min = Timing::LEASE_MIN_MS,
     max = Timing::LEASE_MAX_MS
 )]
@@ -40,9 +41,9 @@ pub struct InvalidLease(pub u64);
 pub enum UnfitWatchdog {
     /// A machine that hangs could still write when its VMs are started elsewhere.
     #[error(
-        "it cannot fire in time: it resets the machine {granted_s} s after the last sign of life, which \
-         comes up to {} ms after the last heartbeat that was answered: {} ms in all, where a lease of {} ms \
-         allows {} ms (0.8 of it); {}",
+        "it cannot fire in time: it resets the machine {granted_s} s after the last keepalive, \
+         which can be up to {} ms after the last acknowledged heartbeat: {} ms in total, but a \
+         lease of {} ms allows {} ms (0.8 of the lease); {}",
         timing.pet_limit_ms(),
         timing.pet_limit_ms().saturating_add(granted_s.saturating_mul(1_000)),
         timing.lease_ms(),
@@ -57,9 +58,9 @@ pub enum UnfitWatchdog {
     },
     /// It would reset machines that are well.
     #[error(
-        "it would fire too soon: it resets the machine {granted_s} s after the last sign of life, and with a \
-         lease of {} ms one that stands still for {} s is to go on; name another one (`watchdog`), or shorten \
-         `[timing] lease_ms` on all nodes",
+        "it would fire too soon: it resets the machine {granted_s} s after the last keepalive, \
+         but with a lease of {} ms a node must survive a stall of {} s; configure another device \
+         (`watchdog`), or shorten `[timing] lease_ms` on all nodes",
         timing.lease_ms(),
         timing.watchdog_timeout_s() / 2
     )]
@@ -73,7 +74,7 @@ pub enum UnfitWatchdog {
 
 /// What to do about a watchdog that takes so long at least.
 fn remedy(granted_s: u64) -> String {
-    let another = "name another one (`watchdog`; `modprobe softdog` makes one)";
+    let another = "configure another device (`watchdog`; `modprobe softdog` provides one)";
     // 0.4 L must hold it.
     match granted_s.saturating_mul(2_500) {
         lease_ms @ ..=Timing::LEASE_MAX_MS => {
@@ -415,7 +416,7 @@ mod tests {
         let never = timing.check_watchdog(u64::MAX).unwrap_err().to_string();
         assert!(!never.contains("lease_ms"), "{never}");
         let soon = timing.check_watchdog(1).unwrap_err().to_string();
-        assert!(soon.contains("stands still for 2 s"), "{soon}");
+        assert!(soon.contains("a stall of 2 s"), "{soon}");
         // Each lease has a whole second, with four pets in it at the least.
         assert_eq!(Timing::new(Timing::LEASE_MIN_MS).unwrap().check_watchdog(1), Ok(()));
     }

@@ -365,7 +365,7 @@ pub fn lost(placement: &mut Placement, how: Ended, here: &str, disarmed: Option<
                     placement.generation = placement.generation.next();
                 }
             }
-            format!("{why} on {here}; it is started again")
+            format!("{why} on {here}; restarting it")
         }
     }
 }
@@ -375,7 +375,7 @@ pub fn stopped(placement: &mut Placement) -> String {
     placement.message = None;
     if placement.ha && placement.requested == Requested::Started {
         placement.phase = Phase::Recovering;
-        "stopped; it is started again".to_owned()
+        "stopped; restarting it".to_owned()
     } else {
         placement.phase = Phase::Stopped;
         "stopped".to_owned()
@@ -390,13 +390,13 @@ pub fn handed_over(placement: &mut Placement, to: &str) -> String {
         placement.phase = Phase::Starting;
         placement.start_failures = 0;
     }
-    format!("stopped, and given to {to}, generation {}", placement.generation)
+    format!("stopped, and reassigned to {to}, generation {}", placement.generation)
 }
 
 /// The target could not be given the VM (it is fenced by now): it looks for another place.
 pub fn not_handed_over(placement: &mut Placement, to: &str) -> String {
     placement.phase = Phase::Recovering;
-    format!("stopped; {to} cannot be given it any more")
+    format!("stopped; it can no longer be reassigned to {to}")
 }
 
 /// Puts that the migration is committed: the target's from now on; gives the event. `by`: who asked for it,
@@ -429,8 +429,8 @@ pub fn unkillable(here: &str, since_ms: u64) -> String {
         since_s => format!("{} min", since_s / 60),
     };
     format!(
-        "its process on {here} was killed {since} ago and does not end: until it does, nothing can run the \
-         VM elsewhere"
+        "its process on {here} was killed {since} ago but has not exited: the VM cannot run \
+         elsewhere until it does"
     )
 }
 
@@ -438,8 +438,9 @@ pub fn unkillable(here: &str, since_ms: u64) -> String {
 #[must_use]
 pub fn unkillable_remedy(here: &str) -> String {
     format!(
-        "It hangs in the kernel, most likely in a write to storage that does not answer: mend that, or move \
-         the other VMs away (`clusterctl node drain {here}`) and reset the machine"
+        "The process is blocked in the kernel, most likely writing to unresponsive storage: fix \
+         the storage, or move the other VMs away (`clusterctl node drain {here}`) and reset the \
+         machine"
     )
 }
 

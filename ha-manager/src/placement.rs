@@ -41,7 +41,7 @@ pub enum Denied {
     #[error("the node does not answer")]
     Unknown,
     /// `node drain` is in force.
-    #[error("the node is draining or in maintenance; `clusterctl node resume` ends that")]
+    #[error("the node is draining or in maintenance; `clusterctl node resume` returns it to service")]
     Draining,
     /// It goes down as planned, or has.
     #[error("the node is shut down")]
@@ -50,7 +50,7 @@ pub enum Denied {
     #[error("the node is a witness and runs no VMs")]
     Witness,
     /// Its disks could not be read there: a pool is lost, or the node is not eligible for the VM.
-    #[error("a storage pool that the VM uses does not answer on the node")]
+    #[error("a storage pool that the VM uses is unavailable on the node")]
     StorageLost,
     /// It could not reach anybody there.
     #[error("the uplink of a network that the VM uses is down on the node")]
@@ -60,7 +60,7 @@ pub enum Denied {
     Unprotected,
     /// Not enough memory is left.
     #[error(
-        "the node has not enough free memory: {needed_mib} MiB are needed, {free_mib} MiB free"
+        "the node does not have enough free memory: {needed_mib} MiB are needed, {free_mib} MiB free"
     )]
     Full {
         /// By the VM, and those that must come with it.
@@ -69,16 +69,16 @@ pub enum Denied {
         free_mib: u64,
     },
     /// Some disk or boot file is in a local pool.
-    #[error("the VM uses a local storage pool: only `clusterctl vm migrate` takes its disks along")]
+    #[error("the VM uses a local storage pool: only `clusterctl vm migrate` can move its disks")]
     NotShared,
     /// A strict rule names other nodes.
-    #[error("a strict node-affinity rule names other nodes")]
+    #[error("a strict node-affinity rule excludes the node")]
     NodeAffinity,
     /// VMs it must be with are elsewhere.
-    #[error("a strict affinity rule keeps the VM with others, which are elsewhere")]
+    #[error("a strict affinity rule keeps the VM with VMs on another node")]
     Affinity,
     /// A VM it must not be with is there.
-    #[error("a strict anti-affinity rule keeps the VM apart from one that is there")]
+    #[error("a strict anti-affinity rule keeps the VM apart from a VM on the node")]
     AntiAffinity,
     /// It has no usable `/dev/kvm`.
     #[error("the node has no usable KVM; `clusterctl node check` says why")]
@@ -99,7 +99,7 @@ impl fmt::Display for NoPlace {
             write!(f, "{} {node}: ", if index == 0 { ":" } else { ";" })?;
             // Without the numbers: this is written down, and not anew with each VM that comes or goes.
             match denied {
-                Denied::Full { .. } => f.write_str("the node has not enough free memory")?,
+                Denied::Full { .. } => f.write_str("the node does not have enough free memory")?,
                 denied => denied.fmt(f)?,
             }
         }

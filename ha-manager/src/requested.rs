@@ -12,13 +12,13 @@ use crate::owner::forget_failures;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// HA has nothing to do with it.
-    #[error("it is not highly available: HA leaves it alone anyway")]
+    #[error("it is not highly available, so HA does not manage it")]
     NotHa,
     /// It is about to be another node's.
-    #[error("it is being moved to another node: ask again when it is there")]
+    #[error("it is being moved to another node: try again when the move is complete")]
     Moving,
     /// Its node is to start it again.
-    #[error("it is frozen while its node is down as planned: ask again when that is back")]
+    #[error("it is frozen during a planned shutdown of its node: try again when the node is back")]
     Frozen,
 }
 

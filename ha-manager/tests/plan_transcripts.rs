@@ -22,9 +22,9 @@ fn a_quiet_cluster_needs_nothing() {
     assert!(cluster.plan().report.is_empty(), "nothing is done, and nothing waits");
     let why = |vm: &str| cluster.explain(vm).to_string();
     assert_eq!(why("web"), "runs on node1");
-    assert_eq!(why("db"), "stopped, as asked");
+    assert_eq!(why("db"), "stopped on request");
     let own = cluster.explain("own").why;
-    assert_eq!(own, "stopped, as asked; node2 alone has all of its files");
+    assert_eq!(own, "stopped on request; only node2 has all of its files");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn nodes_that_can_be_paused_are_named_until_they_can_be_switched_off() {
     let degraded = |flags: &str| {
         let cluster = Cluster::new(&format!("node1 alive {flags}\nnode2 alive"));
         let said = cluster.degraded();
-        said.iter().any(|said| said.contains("without power fencing: node1. "))
+        said.iter().any(|said| said.contains("no power fencing: node1. "))
     };
     assert!(degraded("virtual"));
     assert!(!degraded("virtual power"));
@@ -390,7 +390,7 @@ fn a_process_that_cannot_be_killed_is_told_and_holds_up_only_its_own_vm() {
     cluster.observations.unkillable.insert(name("c"), 90_000);
     assert_eq!(cluster.actions(), ["migrate d g3 r40 node1 -> node2"]);
     let why = cluster.explain("a").why;
-    assert!(why.starts_with("its process on node1 was killed 5 min ago and does not end"), "{why}");
+    assert!(why.starts_with("its process on node1 was killed 5 min ago but has not exited"), "{why}");
     let degraded = cluster.degraded();
     let told = |said: &String| said.starts_with("c: ") && said.contains("reset the machine");
     assert!(degraded.iter().any(told), "{degraded:?}");
@@ -420,7 +420,7 @@ fn what_no_node_has_is_said_once_for_each_vm_and_looked_for_once_for_all() {
     }
     let plan = cluster.plan();
     let why =
-        "storage pool shared does not answer on node1, but no node that could take it has shared";
+        "storage pool shared is unavailable on node1, but no node that could take it has shared";
     assert_eq!(plan.report[&name("a")].why, why);
     assert!(plan.report[&name("a")].not_elsewhere.is_empty());
     let said = |action: &String| action.split_once(": ").unwrap().1.to_owned();
@@ -500,7 +500,7 @@ fn unplaceable_until_a_node_has_room() {
          vm big on node1 recovering ha 512MiB",
     );
     let message = "no node can take the VM: node1: the node is dead; \
-                   node2: the node has not enough free memory; node3: the node does not answer";
+                   node2: the node does not have enough free memory; node3: the node does not answer";
     assert_eq!(cluster.actions(), [format!("unplaceable big g3 r40: {message}")]);
     // Once said, it is not said again, but it is tried again.
     let vm = cluster.state.vms.get_mut(&name("big")).unwrap();
@@ -543,8 +543,8 @@ fn a_failed_start_is_tried_again_there_then_elsewhere_then_given_up() {
     assert_eq!(cluster(""), ["start a g3 r40 on node1"]);
     assert_eq!(cluster("failed=1"), ["start a g3 r40 on node1"]);
     assert_eq!(cluster("failed=2"), ["start a g3 r40 on node2"]);
-    let error = "error a g3 r40: it could not be started on 2 node(s), the last time: no such \
-                 kernel. Mend that, then `clusterctl vm start a`";
+    let error = "error a g3 r40: it could not be started on 2 node(s); last error: no such \
+                 kernel. Fix the cause, then run `clusterctl vm start a`";
     assert_eq!(cluster("failed=2 tried=1"), [error]);
     assert_eq!(cluster("failed=2 tried=1 relocations=2"), ["start a g3 r40 on node2"]);
     assert_eq!(cluster("failed=1 restarts=0"), ["start a g3 r40 on node2"]);
@@ -573,7 +573,7 @@ fn a_failed_start_backs_off_longer_each_time_and_every_leader_knows() {
     assert!(waiting.actions().is_empty());
     assert_eq!(
         waiting.plan().report[&name("a")].why,
-        "failed to start (no such kernel), tried again in 4 s, try 3"
+        "failed to start (no such kernel), retrying in 4 s, try 3"
     );
     assert_eq!(actions(1_003_999, "failed=2 retry=1004000"), Vec::<String>::new());
     assert_eq!(actions(1_004_000, "failed=2 retry=1004000"), ["start a g3 r40 on node2"]);
@@ -599,7 +599,7 @@ fn back_offs_are_bounded() {
 fn a_vm_on_local_storage_waits_for_its_node() {
     let named = |flags: &str| {
         let cluster = Cluster::new(&format!("node1 alive\nnode2 alive\nvm a on node1 {flags}"));
-        cluster.degraded().iter().any(|said| said.contains("on their node alone: a. "))
+        cluster.degraded().iter().any(|said| said.contains("on node-local storage: a. "))
     };
     assert!(named("started ha local"), "before that node dies");
     assert!(!named("started ha") && !named("started local"));
@@ -607,7 +607,7 @@ fn a_vm_on_local_storage_waits_for_its_node() {
     assert_eq!(
         cluster.actions(),
         ["unplaceable a g3 r40: no node can take the VM: node1: the node is dead; node2: the VM \
-          uses a local storage pool: only `clusterctl vm migrate` takes its disks along"]
+          uses a local storage pool: only `clusterctl vm migrate` can move its disks"]
     );
 }
 
@@ -657,7 +657,7 @@ fn a_drain_moves_so_many_at_once() {
         ]
     );
     let why = |vm: &str| cluster.explain(vm).why;
-    assert_eq!(why("c"), "node1 is drained: moves when fewer migrations are under way");
+    assert_eq!(why("c"), "node1 is drained: queued, too many migrations are in progress");
     assert_eq!(why("soon"), "node1 is starting it");
     let local = cluster.explain("local").not_elsewhere;
     assert_eq!(local[&name("node2")], Denied::NotShared);
@@ -688,7 +688,7 @@ fn what_cannot_move_while_it_runs_is_stopped_for_it_only_by_ha() {
     assert_eq!(cluster.actions(), ["relocate a g3 r40 node1 -> node2"]);
     assert_eq!(
         cluster.explain("b").why,
-        "node1 is drained, but it cannot move while it runs: stop it, or move it by hand"
+        "node1 is drained, but it cannot migrate live: stop it, or move it manually"
     );
 }
 
@@ -718,7 +718,7 @@ fn a_witness_runs_no_vms() {
         "node1 dead fenced\nnode2 alive 255MiB\nnode3 alive witness
          vm a on node1 recovering ha",
     );
-    let full = "node2: the node has not enough free memory";
+    let full = "node2: the node does not have enough free memory";
     let witness = "node3: the node is a witness and runs no VMs";
     let action = cluster.actions().remove(0);
     assert!(action.starts_with("unplaceable a"), "{action}");
@@ -826,6 +826,6 @@ fn new_vms_go_to_the_least_loaded_then_by_name() {
         "half of its CPUs, and less than half its memory"
     );
     let full = place(&cluster, 4096, None).unwrap_err();
-    assert!(full.contains("node3: the node has not enough free memory"), "{full}");
+    assert!(full.contains("node3: the node does not have enough free memory"), "{full}");
     assert!(place(&cluster, u64::MAX / common::MIB, None).is_err());
 }

@@ -42,7 +42,7 @@ fn what_moves_while_it_runs_leaves_a_node_that_overheats_for_a_cooler_one() {
     assert_eq!(cluster.actions(), moves);
     overheats(&mut cluster, "node3", false);
     assert!(cluster.actions().is_empty(), "nowhere is it better");
-    assert_eq!(told(&cluster, "nothing moves").len(), 3);
+    assert_eq!(told(&cluster, "no VM is moved").len(), 3);
     cluster.observations.hot.clear();
     overheats(&mut cluster, "node1", true);
     assert!(cluster.actions().is_empty(), "enough has left it");
@@ -89,7 +89,7 @@ fn a_vm_whose_disk_fails_leaves_its_node_once() {
     disk_fails(&mut cluster, "a", false, 29_999);
     assert!(cluster.actions().is_empty());
     let why = cluster.explain("a").why;
-    assert_eq!(why, "its disk shared/a.raw fails on node1 (EIO): leaves if that lasts");
+    assert_eq!(why, "its disk shared/a.raw fails on node1 (EIO): the VM will be moved if this persists");
     disk_fails(&mut cluster, "a", false, 30_000);
     assert_eq!(cluster.actions(), ["disks of a g3 r40 failed on node1"]);
     cluster.add("vm a on node1 started ha disks-failed=node1");
@@ -133,7 +133,7 @@ fn whoever_ha_does_not_move_is_not_said_to_leave_its_failing_disk() {
         disk_fails(&mut cluster, "a", false, 60_000);
         assert!(cluster.actions().is_empty());
         assert_eq!(told(&cluster, "a: its disk").len(), 1);
-        assert_eq!(told(&cluster, "HA does not move it").len(), 1, "{:?}", cluster.degraded());
+        assert_eq!(told(&cluster, "HA does not move this VM").len(), 1, "{:?}", cluster.degraded());
     }
 }
 
@@ -144,13 +144,13 @@ fn a_vm_stays_where_its_disk_fails_if_no_node_is_to_blame() {
     disk_fails(&mut full, "a", true, 60_000);
     disk_fails(&mut full, "b", true, 0);
     assert!(full.actions().is_empty());
-    let said = told(&full, "a, b: storage pool shared has no room");
+    let said = told(&full, "a, b: storage pool shared is full");
     assert_eq!(said.len(), 1, "{:?}", full.degraded());
 
     let mut local = Cluster::new("node1 alive\nnode2 alive\nvm a on node1 started ha local");
     disk_fails(&mut local, "a", false, 60_000);
     assert!(local.actions().is_empty());
-    assert_eq!(told(&local, "no other node has it").len(), 1);
+    assert_eq!(told(&local, "no other node has the disk").len(), 1);
 
     let mut everywhere = Cluster::new(&format!("{text} node2 started ha"));
     disk_fails(&mut everywhere, "a", false, 60_000);
@@ -192,10 +192,10 @@ fn power_fencing_that_would_fail_is_told_with_what_follows_from_it() {
         found.into_iter().map(|(node, check)| (id(node), check)).collect();
     let said = told(&cluster, "power fencing of");
     let expected = [
-        "node1 would fail: fence_x at pdu1: no; fence_x at pdu2: no; fence_x at pdu3: no; and 2 more. If it \
-         falls silent, its HA VMs wait for",
-        "node2 would fail: fence_x at pdu1: no. It has no watchdog: if it falls silent, its HA VMs start nowhere",
-        "node3 would fail in part: fence_x at pdu1: no; fence_x at pdu2: no; fence_x at pdu3: no. Another level",
+        "node1 would fail: fence_x at pdu1: no; fence_x at pdu2: no; fence_x at pdu3: no; and 2 more. If the \
+         node stops responding, its HA VMs wait until",
+        "node2 would fail: fence_x at pdu1: no. The node has no watchdog: if it stops responding, its HA VMs are not restarted",
+        "node3 would partly fail: fence_x at pdu1: no; fence_x at pdu2: no; fence_x at pdu3: no. Another fencing level",
     ];
     assert_eq!(said.len(), expected.len(), "{said:?}");
     for (said, expected) in said.iter().zip(expected) {

@@ -22,10 +22,10 @@ use crate::failure::{Exit, Failure};
 use crate::output::{self, or_dash};
 
 /// What to do where a node is in a cluster and should be in another one.
-const TO_LEAVE: &str = "\
-to have this node leave its cluster: `clusterctl node drain NODE`, then `clusterctl cluster remove NODE` on
-another member. Where that cluster is no more: `systemctl stop holdfast-node-agent`, with all VMs off.
-Then empty the data folder (/var/lib/holdfast), start the agent, and try again";
+const TO_LEAVE: &str = "to remove this node from its cluster, run `clusterctl node drain NODE`, then `clusterctl \
+    cluster remove NODE` on\nanother member. If that cluster no longer exists, stop all VMs and run \
+    `systemctl stop holdfast-node-agent`.\nThen empty the data directory (/var/lib/holdfast), start \
+    the agent, and try again";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -172,7 +172,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
     match command {
         Command::Init { name, node_name } => {
             let request = v1::InitRequest { cluster_name: name, node_name };
-            let made = session.call("form a cluster", client.init(request)).await?;
+            let made = session.call("create a cluster", client.init(request)).await?;
             output::print(format, &made, |made| {
                 output::fields([
                     ("cluster", made.cluster_id.clone()),
@@ -191,13 +191,13 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         Command::Token(Token::Create { ttl }) => {
             let ttl_s = u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX).max(1);
             let request = v1::CreateTokenRequest { ttl_s };
-            let made = session.call("make a join token", client.create_token(request)).await?;
+            let made = session.call("create a join token", client.create_token(request)).await?;
             // The token alone, so that it can be piped into `cluster join -`.
             output::print(format, &made, |made| made.token.clone())
         }
         Command::Status => {
             let status = client.status(v1::ClusterStatusRequest {});
-            let status = session.call("see the cluster's status", status).await?;
+            let status = session.call("get the cluster status", status).await?;
             match (status.initialized, format) {
                 (true, _) => output::print(format, &status, status_table),
                 (false, Format::Table) => Err(no_cluster()),
@@ -220,8 +220,8 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         Command::Rebuild(command) => command.run(),
         Command::TransferLeader { node } => {
             let moved = client.transfer_leader(v1::TransferLeaderRequest { node });
-            let moved = session.call("move leadership", moved).await?;
-            output::print(format, &moved, |moved| format!("{} leads", moved.leader))
+            let moved = session.call("transfer leadership", moved).await?;
+            output::print(format, &moved, |moved| format!("{} is the leader", moved.leader))
         }
         Command::Ca(command) => ca::run(session, command).await,
         Command::Cert(command) => certificates::run(session, command).await,
@@ -241,7 +241,7 @@ fn read_token(token: String) -> Result<String, Failure> {
     let mut line = String::new();
     match std::io::stdin().read_line(&mut line) {
         Ok(_) if !line.trim().is_empty() => Ok(line.trim().to_owned()),
-        Ok(_) => Err(Failure::new(Exit::Usage, "there is no token on the standard input")),
+        Ok(_) => Err(Failure::new(Exit::Usage, "there is no token on standard input")),
         Err(error) => {
             Err(Failure::new(Exit::Failed, "cannot read the token").why(error.to_string()))
         }
@@ -249,9 +249,10 @@ fn read_token(token: String) -> Result<String, Failure> {
 }
 
 fn no_cluster() -> Failure {
-    Failure::new(Exit::Refused, "there is no cluster to see the status of")
-        .why("the agent works, but this node belongs to no cluster yet")
-        .remedy("`clusterctl cluster init` makes a new one; `clusterctl cluster join TOKEN` joins one, with what `clusterctl cluster token create` printed there")
+    Failure::new(Exit::Refused, "cannot get the cluster status")
+        .why("the agent is running, but this node is not in a cluster yet")
+        .remedy("create a cluster with `clusterctl cluster init`, or run `clusterctl cluster token \
+            create` on an existing member and `clusterctl cluster join TOKEN` here")
 }
 
 fn status_table(status: &v1::ClusterStatus) -> String {
@@ -263,8 +264,8 @@ fn status_table(status: &v1::ClusterStatus) -> String {
     let quorum = if status.quorum {
         format!("yes, {} more failure(s) tolerated", status.failures_tolerated)
     } else {
-        "NO: the configuration cannot be changed, HA VMs stop; bring voters back \
-         (lost for good: `clusterctl cluster recover --help`)"
+        "NO: the configuration cannot be changed and HA VMs stop; bring voters back online (if \
+         they are permanently lost, see `clusterctl cluster recover --help`)"
             .to_owned()
     };
     let head = output::fields([
@@ -292,7 +293,7 @@ fn status_table(status: &v1::ClusterStatus) -> String {
             health(status_of),
         ]
     });
-    let headings = ["NODE", "ID", "VOTE", "ZONE", "ADDRESS", "LAG", "HEARD", "HEALTH"];
+    let headings = ["NODE", "ID", "VOTE", "ZONE", "ADDRESS", "LAG", "LAST SEEN", "HEALTH"];
     let members = output::columns(headings, rows);
     let outlook: Vec<&str> = status.if_fails.iter().map(|fails| fails.summary.as_str()).collect();
     let gap = if outlook.is_empty() { "" } else { "\n\n" };

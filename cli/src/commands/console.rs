@@ -28,7 +28,7 @@ pub(crate) async fn attach(client: &mut VmsClient<Channel>, vm: String) -> Resul
         Failure::new(Exit::Failed, "cannot set the terminal to raw mode").why(error.to_string())
     })?;
     if raw.is_some() {
-        eprint!("attached; Ctrl-] leaves\r\n");
+        eprint!("attached; press Ctrl-] to detach\r\n");
     }
     let mut terminated = terminate_signal()?;
     let outcome = tokio::select! {

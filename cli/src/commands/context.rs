@@ -134,7 +134,8 @@ pub(crate) async fn run(global: &Global, command: Command) -> Result<(), Failure
             finish(global, &folder, known, name, use_it)?;
             if issued.role.is_empty() {
                 eprintln!(
-                    "`{client}` may do nothing yet: give it a role with `clusterctl config set access/{client} role=viewer` (or operator, admin)"
+                    "`{client}` has no permissions yet: assign a role with `clusterctl config \
+                     set access/{client} role=viewer` (or operator, admin)"
                 );
             }
             Ok(())
@@ -143,7 +144,7 @@ pub(crate) async fn run(global: &Global, command: Command) -> Result<(), Failure
             let Some(name) = name.or_else(|| in_use(global, &known)) else {
                 return Err(Failure::new(Exit::NotFound, "no context is in use")
                     .why("commands go to the local agent, which needs no certificate")
-                    .remedy("name one: see `clusterctl context list`"));
+                    .remedy("specify a context: see `clusterctl context list`"));
             };
             let known = renew(global, &folder, known, &name).await?;
             match show(&folder, &known, &name) {
@@ -200,10 +201,10 @@ fn in_use(global: &Global, known: &Contexts) -> Option<String> {
 /// A name becomes a folder's name too.
 fn check_new(known: &Contexts, name: &str, force: bool) -> Result<(), Failure> {
     if let Err(error) = name.parse::<proto::Name>() {
-        return Err(Failure::new(Exit::Usage, "cannot name a context so").why(error.to_string()));
+        return Err(Failure::new(Exit::Usage, "invalid context name").why(error.to_string()));
     }
     if known.contexts.contains_key(name) && !force {
-        return Err(Failure::new(Exit::Refused, format!("there is a context `{name}` already"))
+        return Err(Failure::new(Exit::Refused, format!("context `{name}` already exists"))
             .remedy("choose another name, or replace it with --force"));
     }
     Ok(())
@@ -214,7 +215,7 @@ async fn issue(
     name: String,
 ) -> Result<(String, v1::IssueClientResponse), Failure> {
     let failed = |error: rcgen::Error| {
-        Failure::new(Exit::Failed, "cannot make a key").why(error.to_string())
+        Failure::new(Exit::Failed, "cannot generate a key").why(error.to_string())
     };
     let key = rcgen::KeyPair::generate().map_err(failed)?;
     let request = rcgen::CertificateParams::default().serialize_request(&key).map_err(failed)?;
@@ -254,7 +255,7 @@ async fn renew(
         .and_then(|(_, holder)| holder.strip_prefix("client/").map(str::to_owned));
     let client = holder.ok_or_else(|| {
         Failure::new(Exit::Usage, format!("cannot {what}"))
-            .why(format!("{} is no client's certificate", path.display()))
+            .why(format!("{} is not a client certificate", path.display()))
     })?;
     let global = Global { context: Some(name.to_owned()), socket: None, ..global.clone() };
     let session = Session::open(&global).await?;
@@ -263,11 +264,11 @@ async fn renew(
     if matches!(ca.phase.as_str(), "trusting" | "renewing") {
         return Err(Failure::new(Exit::Refused, format!("cannot {what} now"))
             .why(format!("the cluster's CA is being rotated, in phase `{}`", ca.phase))
-            .remedy("do it once `clusterctl cluster ca status` says `renewed`"));
+            .remedy("try again when `clusterctl cluster ca status` shows `renewed`"));
     }
     let (key, issued) = issue(&global, client).await?;
     let serial = serial(&issued.certificate_pem).ok_or_else(|| {
-        Failure::new(Exit::Failed, format!("cannot {what}")).why("the answer is no certificate")
+        Failure::new(Exit::Failed, format!("cannot {what}")).why("the response is not a valid certificate")
     })?;
     let own = |file: &str| PathBuf::from(name).join(format!("{file}-{serial}.pem"));
     let context = Context {

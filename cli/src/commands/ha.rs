@@ -127,14 +127,14 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         Command::Simulate(command) => simulate::simulate(session.global.output, &command),
         Command::Status => {
             let status = client.status(v1::HaStatusRequest {});
-            let status = session.call("see the HA status", status).await?;
+            let status = session.call("get the HA status", status).await?;
             output::print(session.global.output, &status, table)
         }
     }
 }
 
 fn table(status: &v1::HaStatus) -> String {
-    let quorum = if status.quorum { "yes" } else { "NO: HA VMs stop when their leases end" };
+    let quorum = if status.quorum { "yes" } else { "NO: HA VMs stop when their leases expire" };
     let mut head = vec![
         ("quorum", quorum.to_owned()),
         ("leader", or_dash(&status.leader)),
@@ -152,7 +152,7 @@ fn table(status: &v1::HaStatus) -> String {
         let heard = heard.unwrap_or_else(|| "-".to_owned());
         [node.name.clone(), node.state.clone(), heard, or_dash(&node.protection)]
     });
-    let nodes = output::columns(["NODE", "STATE", "HEARD", "PROTECTION"], nodes);
+    let nodes = output::columns(["NODE", "STATE", "LAST SEEN", "PROTECTION"], nodes);
     let resources = status.resources.iter().map(|resource| {
         [
             resource.vm.clone(),

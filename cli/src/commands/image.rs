@@ -144,10 +144,10 @@ fn own_name(file: &Path, kind: Option<Kind>) -> Result<String, Failure> {
         Ok(_) => Ok(name),
         Err(_) => Err(Failure::new(
             Exit::Usage,
-            format!("{} cannot be an image's name in a pool", file.display()),
+            format!("{} is not a valid image name", file.display()),
         )
-        .why("it has other characters than a-z, A-Z, 0-9, ., _ and -, or begins with a dot")
-        .remedy("give one with --name")),
+        .why("a name may contain only a-z, A-Z, 0-9, ., _ and -, and must not begin with a dot")
+        .remedy("specify a name with --name")),
     }
 }
 

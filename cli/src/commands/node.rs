@@ -120,7 +120,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let what = format!("show node {node}");
             let node = session.call(&what, client.show(v1::ShowNodeRequest { node })).await?;
             let events = events::of_node(session, &node).await.unwrap_or_else(|failure| {
-                eprintln!("note: what happened to the node is not known here: {failure}");
+                eprintln!("note: cannot read the node's events: {failure}");
                 Vec::new()
             });
             output::print(format, &Shown { node, events }, |Shown { node, events }| {
@@ -184,19 +184,19 @@ fn list_table(nodes: &[v1::Node]) -> String {
         ]
     });
     let headings =
-        ["NODE", "STATE", "LEADER", "VMS", "CPUS", "MEMORY", "HEARD", "KVM", "WATCHDOG", "VERSION"];
+        ["NODE", "STATE", "LEADER", "VMS", "CPUS", "MEMORY", "LAST SEEN", "KVM", "WATCHDOG", "VERSION"];
     output::columns(headings, rows)
 }
 
 fn released_table(vms: &[v1::ReleasedVm]) -> String {
     if vms.is_empty() {
-        return "fenced; no VM was bound to it".to_owned();
+        return "fenced; the node owned no VMs".to_owned();
     }
     let rows = vms.iter().map(|vm| {
         let next = match (vm.ha, vm.bound) {
-            (_, true) => "its files are on that node: it can start nowhere else".to_owned(),
-            (true, false) if vm.phase == "recovering" => "starts elsewhere by itself".to_owned(),
-            (true, false) => "stays as it is".to_owned(),
+            (_, true) => "its files are on that node: it cannot start elsewhere".to_owned(),
+            (true, false) if vm.phase == "recovering" => "restarts on another node automatically".to_owned(),
+            (true, false) => "unchanged".to_owned(),
             (false, false) => format!("clusterctl vm start {}", vm.vm),
         };
         [vm.vm.clone(), yes(vm.ha), vm.phase.clone(), next]
@@ -222,7 +222,7 @@ fn node_table(node: &v1::Node, events: &[String]) -> String {
         ("address", node.api_address.clone()),
         ("cpus", node.cpus.to_string()),
         ("memory", format!("{} reserved", memory(node))),
-        ("heard", heard(node)),
+        ("last seen", heard(node)),
         (
             "watchdog",
             if node.watchdog.is_empty() { "none".to_owned() } else { node.watchdog.clone() },
@@ -272,12 +272,12 @@ async fn test_fencing(
     })?;
     if !tested.silent.is_empty() {
         let silent = tested.silent.join(", ");
-        eprintln!("note: not tried from {silent}: silent now, and may have to do it some day");
+        eprintln!("note: not tested from {silent}: not responding now, but may need to fence this node later");
     }
     match tested.answers.iter().filter(|answer| !answer.error.is_empty()).count() {
         0 => Ok(()),
         failed => {
-            Err(Failure::new(Exit::Failed, format!("{failed} agent(s) would not switch it off")))
+            Err(Failure::new(Exit::Failed, format!("{failed} fence agent(s) would fail to power off the node")))
         }
     }
 }

@@ -74,7 +74,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
                 [path, server, export, nfs_version].map(Option::unwrap_or_default);
             let what = format!("create storage pool {name}");
             if matches!(kind, Kind::LocalDir) {
-                eprintln!("note: each node makes {path} when it first uses the pool");
+                eprintln!("note: each node creates {path} when it first uses the pool");
             }
             let kind = match kind {
                 Kind::LocalDir => "local-dir",

@@ -407,7 +407,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
 fn document_path(vm: &str) -> Result<String, Failure> {
     match vm.parse() {
         Ok(name) => Ok(proto::keys::vm_document(&name)),
-        Err(error) => Err(Failure::new(Exit::Usage, format!("cannot be a VM: {vm}"))
+        Err(error) => Err(Failure::new(Exit::Usage, format!("invalid VM name: {vm}"))
             .why(proto::InvalidName::to_string(&error))),
     }
 }
@@ -422,7 +422,7 @@ fn read_document(file: &Path) -> Result<String, Failure> {
         return match std::io::stdin().read_to_string(&mut document) {
             Ok(_) => Ok(document),
             Err(error) => {
-                Err(Failure::new(Exit::Failed, "cannot read the standard input")
+                Err(Failure::new(Exit::Failed, "cannot read standard input")
                     .why(error.to_string()))
             }
         };
@@ -508,7 +508,7 @@ async fn check_migration(
             ("could move", format!("from {} to {}", check.source, check.target)),
             ("checked", check.checks.join("\n")),
             ("memory", output::size(check.memory_bytes)),
-            ("in use", format!("{}: about that is sent", output::size(check.used_bytes))),
+            ("in use", format!("{}: approximate amount to transfer", output::size(check.used_bytes))),
             ("disks", disks_to_move(check)),
             ("takes about", sending_time(check)),
         ])
@@ -518,7 +518,7 @@ async fn check_migration(
 fn disks_to_move(check: &v1::MigrationCheck) -> String {
     match check.disk_bytes {
         0 => String::new(),
-        bytes => format!("{} that only {} has: sent too", output::size(bytes), check.source),
+        bytes => format!("{} stored only on {}: also transferred", output::size(bytes), check.source),
     }
 }
 
@@ -530,13 +530,13 @@ fn sending_time(check: &v1::MigrationCheck) -> String {
     let at = |mib_s: u64| output::duration_ms((bytes >> 10) * 1000 / (mib_s << 10));
     match check.bandwidth_limit_mib_s {
         0 => format!("{} at 1 Gbit/s, {} at 10", at(GIGABIT_MIB_S), at(10 * GIGABIT_MIB_S)),
-        limit => format!("{} at {limit} MiB/s, its limit", at(u64::from(limit))),
+        limit => format!("{} at the limit of {limit} MiB/s", at(u64::from(limit))),
     }
 }
 
 fn migration_result(task: &v1::Task) -> Result<MigrationResult, Failure> {
     serde_json::from_str(&task.result).map_err(|error| {
-        Failure::new(Exit::Failed, "the migration is done, but its figures cannot be read")
+        Failure::new(Exit::Failed, "the migration completed, but its statistics cannot be read")
             .why(error.to_string())
             .remedy(format!("see `clusterctl task show {}`", task.task_id))
     })
@@ -610,7 +610,7 @@ fn network_card(card: &v1::NetworkCard) -> String {
 fn agent_state(agent: &v1::GuestAgent) -> String {
     match (agent.answers, agent.silent_ms) {
         (true, _) => "answers".to_owned(),
-        (false, Some(silent_ms)) => format!("silent for {}", output::duration_ms(silent_ms)),
+        (false, Some(silent_ms)) => format!("no response for {}", output::duration_ms(silent_ms)),
         (false, None) => "-".to_owned(),
     }
 }
@@ -653,7 +653,7 @@ mod tests {
         let answers = shown(true, Some(0));
         assert!(answers.contains("guest agent  answers\n"), "{answers}");
         assert!(answers.contains("addresses    10.0.0.5\n             fd00::5\n"), "{answers}");
-        assert!(shown(false, Some(15_000)).contains("guest agent  silent for 15.0 s"));
+        assert!(shown(false, Some(15_000)).contains("guest agent  no response for 15.0 s"));
         assert!(shown(false, None).contains("guest agent  -"));
         assert!(!vm_table(&v1::Vm::default()).contains("guest agent"));
     }

@@ -66,7 +66,7 @@ fn the_file_is_what_was_sent_and_for_its_owner_alone() {
     let ran = run(&mock, &["none/prod.hfb"]);
     assert_eq!(ran.exit, Some(3), "{ran:?}");
     assert!(
-        ran.stderr.contains("no folder none") && ran.stderr.contains("mkdir -p none"),
+        ran.stderr.contains("directory none does not exist") && ran.stderr.contains("mkdir -p none"),
         "{ran:?}"
     );
     *mock.agent.0.backup.lock().unwrap() = (backup(1), BackupEnd::Ends);
@@ -125,7 +125,7 @@ fn ctrl_c_and_the_time_limit_leave_no_half_file() {
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGINT).unwrap();
     let ran = Ran::of(child.wait_with_output().unwrap());
     assert_eq!(ran.exit, Some(130), "{ran:?}");
-    assert!(ran.stderr.contains("no file was left"), "{ran:?}");
+    assert!(ran.stderr.contains("no backup file was written"), "{ran:?}");
     assert_eq!(files(mock.folder.path()), [""; 0]);
 }
 

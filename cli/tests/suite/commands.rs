@@ -35,7 +35,7 @@ fn a_list_as_table_json_and_yaml() {
 fn refusals_have_their_exit_codes_reasons_and_remedies() {
     let mock = Mock::start();
     let cases: [(&[&str], i32, &str); 7] = [
-        (&["cluster", "status"], 4, "belongs to no cluster yet"),
+        (&["cluster", "status"], 4, "is not in a cluster yet"),
         (&["vm", "show", "nope"], 3, "there is no VM `nope`"),
         (&["vm", "migrate", "web", "node1"], 4, "is on node1 already"),
         (&["vm", "start", "no-quorum"], 5, "no quorum: 1 of 3 voters answers"),
@@ -80,7 +80,7 @@ fn a_node_without_a_cluster_fails_its_status_in_every_format() {
     let ran = mock.run(&["cluster", "status", "-o", "json"]);
     let json: serde_json::Value = serde_json::from_str(&ran.stdout).unwrap();
     assert_eq!((ran.exit, &json["initialized"]), (Some(4), &false.into()), "{ran:?}");
-    assert!(ran.stderr.contains("do: `clusterctl cluster init`"), "{ran:?}");
+    assert!(ran.stderr.contains("do: create a cluster with `clusterctl cluster init`"), "{ran:?}");
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn a_time_limit_ends_the_waiting_not_the_task() {
     let mock = Mock::start();
     let ran = mock.run(&["vm", "start", "slow", "--timeout", "300ms"]);
     assert_eq!(ran.exit, Some(6), "{ran:?}");
-    assert!(ran.stderr.contains("task 1-4 goes on"), "{ran:?}");
+    assert!(ran.stderr.contains("task 1-4 is still running"), "{ran:?}");
     assert_eq!(mock.agent.0.cancels.load(Ordering::SeqCst), 0);
 }
 
@@ -294,7 +294,7 @@ fn the_log_of_a_task_is_read_no_longer_than_asked() {
     let mock = Mock::start();
     let ran = mock.run(&["task", "log", "1-4", "--timeout", "300ms"]);
     assert_eq!((ran.exit, ran.stdout.as_str()), (Some(6), "first\n"), "{ran:?}");
-    assert!(ran.stderr.contains("the time limit passed"), "{ran:?}");
+    assert!(ran.stderr.contains("timed out"), "{ran:?}");
     let ran = mock.run(&["task", "log", "1-1", "--timeout", "60s"]);
     assert_eq!((ran.exit, ran.stdout.as_str()), (Some(0), "first\n"), "{ran:?}");
 }
@@ -319,7 +319,7 @@ fn a_pools_folder_is_made_only_where_asked() {
     assert!(ran.stderr.contains("--create"), "{ran:?}");
     assert_eq!(create(&["--kind", "shared-dir", "--create"]).exit, Some(0));
     let ran = create(&["--kind", "local-dir", "--create"]);
-    assert!(ran.stderr.contains("each node makes /missing"), "{ran:?}");
+    assert!(ran.stderr.contains("each node creates /missing"), "{ran:?}");
 }
 
 #[test]
@@ -359,7 +359,7 @@ fn no_agent_is_a_clear_refusal() {
     let ran = run(&["--socket", nowhere.to_str().unwrap(), "vm", "list"]);
     assert_eq!(ran.exit, Some(5), "{ran:?}");
     assert!(
-        ran.stderr.contains("no agent runs there") && ran.stderr.contains("--socket"),
+        ran.stderr.contains("no agent is listening") && ran.stderr.contains("--socket"),
         "{ran:?}"
     );
     let ran = run(&["--context", "prod", "vm", "list"]);
@@ -447,12 +447,12 @@ fn ha_leaves_a_vm_alone_and_looks_after_it_again() {
         assert_eq!(ran.exit, Some(0), "{ran:?}");
         assert!(words.iter().all(|word| ran.stdout.contains(word)), "{words:?}: {ran:?}");
     };
-    says(&["ha", "ignore", "web"], &["HA leaves web alone, until `clusterctl ha manage web`"]);
-    says(&["ha", "status"], &["ignored", "left alone: runs on node1 (as ann asked, "]);
-    says(&["ha", "explain", "web"], &["yes, but HA leaves it alone, as ann asked, "]);
-    says(&["ha", "manage", "web"], &["HA looks after web again, and keeps it running"]);
+    says(&["ha", "ignore", "web"], &["HA ignores web until you run `clusterctl ha manage web`"]);
+    says(&["ha", "status"], &["ignored", "ignored by HA: runs on node1 (requested by ann, "]);
+    says(&["ha", "explain", "web"], &["yes, but ignored by HA (requested by ann, "]);
+    says(&["ha", "manage", "web"], &["HA manages web again and keeps it running"]);
     let explained = mock.run(&["ha", "explain", "web"]);
-    assert!(!explained.stdout.contains("asked"), "{explained:?}");
+    assert!(!explained.stdout.contains("requested by"), "{explained:?}");
     for verb in ["ignore", "manage"] {
         let unknown = mock.run(&["ha", verb, "wbe"]);
         assert_eq!(unknown.exit, Some(3), "{unknown:?}");

@@ -119,7 +119,7 @@ fn a_file_is_put_and_removed() {
     good(mock.run(&["config", "put", "notes/new", "-f", file]));
     assert_eq!(store(&mock).get("notes/new").as_deref(), Some("text\n"));
     let late = mock.run(&["config", "put", "notes/new", "-f", file, "--expect", "1"]);
-    refused(&late, 4, &["changed in the meantime", "look again"]);
+    refused(&late, 4, &["changed in the meantime", "check its current state"]);
     good(mock.run(&["config", "put", "notes/new", "-f", file, "--expect", "7"]));
     good(mock.run(&["config", "rm", "notes/new"]));
     assert_eq!(store(&mock).get("notes/new"), None);
@@ -230,7 +230,7 @@ fn nothing_is_written_where_nothing_changed() {
     assert_eq!(kept(&ran), "hello\nmore\n");
     assert_eq!((store(&mock).commits(), store(&mock).revision()), (0, 4));
     store(&mock).put_bytes("notes/raw", b"\xff");
-    refused(&edit(&mock, "true", &["config", "edit", "notes/raw"]), 2, &["it is no text"]);
+    refused(&edit(&mock, "true", &["config", "edit", "notes/raw"]), 2, &["it is not a text file"]);
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn an_edit_that_meets_another_is_merged() {
     let script = "if grep -q '^#~' \"$1\"; then grep -q '^#~ +kernel = \"shared/vmlinuz-2\"' \"$1\" || exit 9\n\
                   else sed -i 's/cpus = 2/cpus = 4/' \"$1\"; fi";
     let ran = edit(&mock, script, &["config", "edit", "vms/web"]);
-    assert!(ran.stderr.contains("changed by somebody else"), "{ran:?}");
+    assert!(ran.stderr.contains("changed by someone else"), "{ran:?}");
     good(ran);
     let both = theirs.replace("cpus = 2", "cpus = 4");
     assert_eq!(store(&mock).get("vms/web.toml"), Some(both));
@@ -350,7 +350,7 @@ fn all_of_an_apply_is_written_or_nothing() {
     store(&mock).set_fault(Fault::NoQuorum);
     refused(&apply(), 5, &["no quorum", "clusterctl cluster status"]);
     write(&conf, "status/x", "");
-    refused(&apply(), 2, &["written by the system"]);
+    refused(&apply(), 2, &["only the system writes it"]);
 }
 
 #[test]
@@ -361,7 +361,7 @@ fn a_single_file_finds_its_place() {
     assert!(good(mock.run(&["config", "apply", "-f", file])).starts_with("vms/web.toml changed"));
     let other = write(mock.folder.path(), "x.txt", "hi\n");
     let other = other.to_str().unwrap();
-    refused(&mock.run(&["config", "apply", "-f", other]), 2, &["where does", "name the path"]);
+    refused(&mock.run(&["config", "apply", "-f", other]), 2, &["cannot determine the cluster path", "specify the path"]);
     good(mock.run(&["config", "apply", "notes/x", "-f", other]));
     assert_eq!(store(&mock).get("notes/x").as_deref(), Some("hi\n"));
     refused(&mock.run(&["config", "apply", "-f", other, "--prune"]), 2, &["--prune"]);
@@ -374,7 +374,7 @@ fn what_is_exported_is_applied_without_a_change() {
     store(&mock).put("empty/", "");
     let conf = mock.folder.path().join("conf");
     let folder = conf.to_str().unwrap();
-    assert!(good(mock.run(&["config", "export", folder])).starts_with("5 files of revision 6"));
+    assert!(good(mock.run(&["config", "export", folder])).starts_with("5 files at revision 6"));
     assert_eq!(std::fs::read(conf.join("notes/raw")).unwrap(), b"\xff\0\n");
     assert!(conf.join("empty").is_dir() && !conf.join("status").exists());
     let apply = good(mock.run(&["config", "apply", "-f", folder, "--prune"]));
@@ -416,7 +416,7 @@ fn a_folders_difference_is_what_apply_would_change() {
     assert!(ran.exit == Some(1) && ran.stdout.contains("-hello"), "{ran:?}");
     let file = conf.join("storage.toml");
     let one = ["config", "diff", "--prune", "-f", file.to_str().unwrap()];
-    refused(&mock.run(&one), 2, &["--prune goes with a folder"]);
+    refused(&mock.run(&one), 2, &["--prune requires a directory"]);
 }
 
 #[test]
@@ -448,7 +448,7 @@ fn the_past_is_told_shown_and_brought_back() {
     assert_eq!(store(&mock).get("vms/web.toml").as_deref(), Some(WEB));
     let again = good(mock.run(&["config", "rollback", "vms/web", "--to", "4"]));
     assert_eq!(again, "nothing to change\n");
-    refused(&mock.run(&["config", "history", "vms/never"]), 3, &["was none"]);
+    refused(&mock.run(&["config", "history", "vms/never"]), 3, &["no recorded changes"]);
     let ahead = mock.run(&["config", "rollback", "vms/web", "--to", "99"]);
     refused(&ahead, 2, &["is at revision 7", "clusterctl config history vms/web"]);
 }
@@ -480,7 +480,7 @@ fn a_compacted_past_is_a_clear_refusal() {
     }
     let ran = mock.run(&["config", "history", "vms/web", "--patch"]);
     assert!(ran.stderr.contains("before revision 5 may be missing"), "{ran:?}");
-    assert!(good(ran).contains("was before is compacted"));
+    assert!(good(ran).contains("was compacted)"));
 }
 
 #[test]
@@ -495,7 +495,7 @@ fn a_lost_answer_is_asked_for_again_and_written_once() {
     store(&mock).set_rival("notes/readme", "theirs");
     let file = write(mock.folder.path(), "new", "ours");
     let ran = mock.run(&["config", "put", "notes/readme", "-f", file.to_str().unwrap()]);
-    refused(&ran, 4, &["the outcome is unknown", "somebody else"]);
+    refused(&ran, 4, &["the outcome is unknown", "someone else"]);
     assert_eq!(store(&mock).get("notes/readme").as_deref(), Some("theirs"));
 }
 

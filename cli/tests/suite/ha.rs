@@ -48,12 +48,12 @@ fn a_rehearsal_prints_the_log_and_the_report_of_its_task() {
     let passed = rehearse(&["--with-others"]);
     assert_eq!(passed.exit, Some(0), "{passed:?}");
     assert!(passed.stderr.contains("node1 is reset\n"), "{passed:?}");
-    let last_line = "node1: held for dead after 10.0 s, online again after 61.5 s\n";
+    let last_line = "node1: declared dead after 10.0 s, online again after 61.5 s\n";
     assert!(passed.stdout.contains("12.3 s") && passed.stdout.ends_with(last_line), "{passed:?}");
 
     let late = rehearse(&["--with-others", "--timeout", "1ms", "-o", "json"]);
     assert_eq!(late.exit, Some(6), "{late:?}");
-    assert!(late.stderr.contains("not back in time: node1"), "{late:?}");
+    assert!(late.stderr.contains("not recovered in time: node1"), "{late:?}");
     let report: Value = serde_json::from_str(&late.stdout).unwrap();
     assert!(report["back_ms"].is_null() && report["vms"][0]["node"] == "node2", "{report}");
 }

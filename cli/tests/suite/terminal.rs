@@ -57,7 +57,7 @@ impl OnTerminal {
 fn a_console_is_raw_and_ctrl_bracket_puts_the_terminal_back() {
     let mock = Mock::start();
     let mut terminal = OnTerminal::run(&mock, &["vm", "console", "web"]);
-    terminal.see("Ctrl-] leaves");
+    terminal.see("Ctrl-] to detach");
     assert!(terminal.is_raw());
     // Ctrl-C is the guest's.
     terminal.type_keys(b"\x03hello\r");
@@ -72,7 +72,7 @@ fn a_console_is_raw_and_ctrl_bracket_puts_the_terminal_back() {
 fn a_guest_that_hangs_up_puts_the_terminal_back_too() {
     let mock = Mock::start();
     let mut terminal = OnTerminal::run(&mock, &["vm", "console", "web"]);
-    terminal.see("Ctrl-] leaves");
+    terminal.see("Ctrl-] to detach");
     terminal.type_keys(b"q");
     assert_eq!(terminal.child.wait().unwrap().code(), Some(0));
     assert!(!terminal.is_raw());
@@ -81,7 +81,7 @@ fn a_guest_that_hangs_up_puts_the_terminal_back_too() {
 #[test]
 fn ctrl_c_in_a_migration_offers_to_cancel_it() {
     for (answer, exit, cancels, last) in
-        [("y\n", 1, 1, "the task was cancelled"), ("n\n", 130, 0, "task 1-4 goes on")]
+        [("y\n", 1, 1, "the task was cancelled"), ("n\n", 130, 0, "task 1-4 is still running")]
     {
         let mock = Mock::start();
         let mut terminal = OnTerminal::run(&mock, &["vm", "migrate", "web", "slow"]);

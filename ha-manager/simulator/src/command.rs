@@ -112,7 +112,7 @@ pub enum CommandError {
     #[error("unknown command `{0}`; there are: {all}", all = USAGE.join(", "))]
     Unknown(String),
     /// Other words than it needs.
-    #[error("`{command}`: it is written `{usage}`")]
+    #[error("invalid command `{command}`: usage is `{usage}`")]
     Usage {
         /// As it was written.
         command: String,

@@ -119,7 +119,7 @@ impl Kind {
             Self::Live => "moved live",
             Self::Relocate => "relocated",
             Self::Failback => "moved back",
-            Self::Rebalance => "moved to even out the load",
+            Self::Rebalance => "moved to balance the load",
         }
     }
 }

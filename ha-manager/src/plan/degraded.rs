@@ -59,8 +59,8 @@ impl Explainer<'_> {
         let names: Vec<&str> = bound.map(|(name, _)| name.as_str()).collect();
         (!names.is_empty()).then(|| {
             format!(
-                "highly available, but with files on their node alone: {}. They are started again there, \
-                 never elsewhere: keep their images in shared pools",
+                "highly available VMs with files on node-local storage: {}. They can restart \
+                 only on their own node: move their images to shared pools",
                 names.join(", ")
             )
         })
@@ -76,9 +76,10 @@ impl Explainer<'_> {
             .collect();
         (!names.is_empty()).then(|| {
             format!(
-                "nodes that are virtual machines themselves, without power fencing: {}. A node that is paused for \
-                 longer than a lease, and then goes on, writes to disks that others have taken over: do not \
-                 pause them, or name their fence agents (`clusterctl config explain node.fencing`)",
+                "nodes that are virtual machines and have no power fencing: {}. RISK OF DATA \
+                 CORRUPTION: a node that resumes after a pause longer than the lease writes to \
+                 disks that other nodes have taken over. Do not pause these nodes, or configure \
+                 their fence agents (`clusterctl config explain node.fencing`)",
                 names.join(", ")
             )
         })
@@ -94,9 +95,9 @@ impl Explainer<'_> {
             let observations = self.placer.observations;
             if observations.claimed_twice.contains(node) {
                 degraded.push(format!(
-                    "two machines claim to be {name}: one has a copy of the other's disk. The one that was \
-                     there first keeps the lease. Switch the other off, empty its data folder, and let it \
-                     join as a node of its own"
+                    "two machines claim to be {name}: one has a copy of the other's disk. The \
+                     first machine keeps the lease. Power off the second, empty its data \
+                     directory, and join it as a new node"
                 ));
             }
             if view.record.witness {
@@ -109,14 +110,14 @@ impl Explainer<'_> {
             }
             for pool in observations.pools_lost.get(node).into_iter().flat_map(|lost| lost.keys()) {
                 degraded.push(format!(
-                    "storage pool {pool} does not answer on {name}: VMs that use it leave"
+                    "storage pool {pool} is unavailable on {name}: VMs that use it are moved away"
                 ));
             }
             for network in
                 observations.uplinks_down.get(node).into_iter().flat_map(|down| down.keys())
             {
                 degraded.push(format!(
-                    "the uplink of network {network} is down on {name}: HA VMs that use it leave"
+                    "the uplink of network {network} is down on {name}: HA VMs that use it are moved away"
                 ));
             }
             if let Some(hot) = observations.hot.get(node) {
@@ -124,9 +125,10 @@ impl Explainer<'_> {
             }
             if view.is_quarantined(self.placer.policy) {
                 degraded.push(format!(
-                    "{name} was fenced {} times within a short while, and is in quarantine: HA VMs go \
-                     there only where no other node can take them. Find out why (`journalctl -u \
-                     holdfast-node-agent` there), then `clusterctl node resume {name}`",
+                    "{name} was fenced {} times within a short period and is in quarantine: HA \
+                     VMs are placed there only if no other node can take them. Find the cause \
+                     (`journalctl -u holdfast-node-agent` on that node), then run `clusterctl \
+                     node resume {name}`",
                     view.failures.len()
                 ));
             }
@@ -134,8 +136,8 @@ impl Explainer<'_> {
                 let why = "has neither a watchdog nor power fencing: no HA VM runs there";
                 degraded.push(format!("{name} {why}"));
             } else if view.record.watchdog.is_empty() && !view.power_fencing {
-                let why = "has no watchdog: that a hung VM process there writes nothing is relied \
-                           on (`allow_ha_without_watchdog`)";
+                let why = "has no watchdog: nothing stops a hung VM process there from writing to its \
+                    disks after a failover (`allow_ha_without_watchdog`)";
                 degraded.push(format!("{name} {why}"));
             }
             if let Some(check) = observations.fencing.get(node).filter(|_| view.power_fencing) {
@@ -150,7 +152,7 @@ impl Explainer<'_> {
         let is_node = |name: &Name| state.nodes.values().any(|view| view.record.name == *name);
         let nodes = rule.nodes.keys().filter(|name| !is_node(name));
         let gone: Vec<&str> = vms.chain(nodes).map(Name::as_str).collect();
-        (!gone.is_empty()).then(|| format!("what it names has gone: {}", gone.join(", ")))
+        (!gone.is_empty()).then(|| format!("refers to VMs or nodes that no longer exist: {}", gone.join(", ")))
     }
 
     /// Where the VMs of a rule run, against it.
@@ -199,14 +201,14 @@ fn power_fencing(view: &NodeView, check: &FencingCheck) -> Option<String> {
     let name = &view.record.name;
     let (fails, follows) = match check {
         FencingCheck::Works => return None,
-        FencingCheck::InPart(_) => ("would fail in part", "Another level would do it"),
+        FencingCheck::InPart(_) => ("would partly fail", "Another fencing level would succeed"),
         FencingCheck::Fails(_) if view.silence_is_enough() => {
-            ("would fail", "If it falls silent, its HA VMs wait for the end of its lease")
+            ("would fail", "If the node stops responding, its HA VMs wait until its lease expires")
         }
         FencingCheck::Fails(_) => (
             "would fail",
-            "It has no watchdog: if it falls silent, its HA VMs start nowhere until a person says \
-             that it is off",
+            "The node has no watchdog: if it stops responding, its HA VMs are not restarted \
+             until an operator confirms that it is off",
         ),
     };
     let faults = check.faults();
@@ -217,7 +219,7 @@ fn power_fencing(view: &NodeView, check: &FencingCheck) -> Option<String> {
     };
     let named = named.join("; ");
     Some(format!(
-        "power fencing of {name} {fails}: {named}{more}. {follows}. Mend it, then ask again: `clusterctl \
-         node fence {name} --test`"
+        "power fencing of {name} {fails}: {named}{more}. {follows}. Fix the cause, then test \
+         again: `clusterctl node fence {name} --test`"
     ))
 }

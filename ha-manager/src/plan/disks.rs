@@ -52,29 +52,31 @@ impl Fate {
         let (pool, fails) = (&fault.pool, fails(fault, owner));
         match self {
             Self::NoRoom => format!(
-                "storage pool {pool} has no room, and writes fail on {owner}: delete images or snapshots there \
-                 that nobody needs, or make it larger"
+                "storage pool {pool} is full, and writes fail on {owner}: delete unused images \
+                 or snapshots, or enlarge the pool"
             ),
             Self::Bound => {
                 format!(
-                    "{fails}, and no other node has it: see what `dmesg` says there of the storage"
+                    "{fails}, and no other node has the disk: check `dmesg` on that node for \
+                     storage errors"
                 )
             }
             Self::Followed(node) => format!(
-                "{fails}, as it did on {}, which it left for that. It stays: the image or pool {pool} is damaged, not \
-                 a node",
+                "{fails}, as it did on {} before it was moved. The VM is not moved again: the \
+                 fault is in the image or in pool {pool}, not in a node",
                 name_of(node)
             ),
             Self::Everywhere => {
                 format!(
-                    "storage pool {pool} fails on several nodes. Nothing moves: see to the storage itself"
+                    "storage pool {pool} fails on several nodes. No VM is moved: check the storage itself"
                 )
             }
             Self::ByHand => format!(
-                "{fails}. HA does not move it: move it, or stop it, by hand, if it is well on another node"
+                "{fails}. HA does not move this VM: if the disk works on another node, migrate \
+                 or stop the VM manually"
             ),
-            Self::Waits => format!("{fails}: leaves if that lasts"),
-            Self::Leaves => format!("{fails}: leaves, if another node can take it"),
+            Self::Waits => format!("{fails}: the VM will be moved if this persists"),
+            Self::Leaves => format!("{fails}: the VM will be moved if another node can take it"),
         }
     }
 }
@@ -132,7 +134,7 @@ impl<'a> Planner<'a> {
             return false;
         }
         let failed = Some(DisksFailed { node: vm.placement.owner, at_unix_ms: self.now.unix_ms });
-        let reason = format!("{}: leaves that node", fails(fault, view.record.name.as_str()));
+        let reason = format!("{}: moving the VM off that node", fails(fault, view.record.name.as_str()));
         let action = Action::NoteDisks { vm: vm_ref(name, vm), failed, reason: reason.clone() };
         self.act(name, because(reason), action);
         true
@@ -146,7 +148,7 @@ impl<'a> Planner<'a> {
         }
         let minutes = self.policy.quarantine_ms / 60_000;
         let on = self.name_of(failed.node);
-        let reason = format!("that its disks failed on {on} was {minutes} min ago: forgotten");
+        let reason = format!("cleared the disk failure recorded on {on} {minutes} min ago");
         let action =
             Action::NoteDisks { vm: vm_ref(name, vm), failed: None, reason: reason.clone() };
         self.act(name, because(reason), action);

@@ -20,7 +20,7 @@ impl<'a> Planner<'a> {
         self.places_ahead = self.policy.parallel_starts.saturating_mul(LOOK_AHEAD);
         for (name, vm) in self.line_up() {
             if self.placer.load.starting() >= self.policy.parallel_starts && !self.looks_ahead() {
-                self.wait(name, "starts when fewer starts are under way".to_owned());
+                self.wait(name, "queued: too many starts are in progress".to_owned());
                 continue;
             }
             self.plan_start(name, vm);
@@ -102,13 +102,13 @@ impl<'a> Planner<'a> {
         self.placer.load.place(name, |places| places.at = Some(to));
         let to_name = self.name_of(to);
         if !self.placer.load.may_start(self.policy, to) {
-            let why = format!("starts on {to_name} when fewer starts are under way");
+            let why = format!("queued to start on {to_name}: too many starts are in progress");
             return self.wait(name, why);
         }
         self.placer.load.begin_start(to);
         let how = match (self.again(vm) == Some(to), to == placement.owner) {
             (true, _) => format!("again on {to_name}{}", tries(vm)),
-            (false, true) => format!("on {to_name}, where it was{}", tries(vm)),
+            (false, true) => format!("on {to_name}, its previous node{}", tries(vm)),
             (false, false) => format!("on {to_name}, the best node for it{}", tries(vm)),
         };
         let reason = format!("{}: starting {how}", placement.phase.word());
@@ -138,7 +138,7 @@ impl<'a> Planner<'a> {
                 let here = self.placer.check(Wanted::start(name, vm), owner).is_ok();
                 if !here {
                     let reason =
-                        format!("{owner_name} is back, and cannot take it: not frozen any more");
+                        format!("{owner_name} is back but cannot take the VM: no longer frozen");
                     let action = Action::Stop { vm: vm_ref(name, vm), reason: reason.clone() };
                     self.act(name, because(reason), action);
                 }
@@ -152,7 +152,8 @@ impl<'a> Planner<'a> {
             _ => {
                 let limit_s = self.policy.frozen_limit_ms / 1000;
                 let why = format!(
-                    "frozen: starts when {owner_name} is back, or elsewhere when that has been away for {limit_s} s"
+                    "frozen: starts when {owner_name} is back, or elsewhere once that node has \
+                     been down for {limit_s} s"
                 );
                 self.note(name, why, BTreeMap::new());
                 false
@@ -223,14 +224,14 @@ impl<'a> Planner<'a> {
             Some(left_ms) if left_ms <= backoff_ms => {
                 let left_s = left_ms.div_ceil(1_000);
                 let why =
-                    format!("failed to start ({cause}), tried again in {left_s} s{}", tries(vm));
+                    format!("failed to start ({cause}), retrying in {left_s} s{}", tries(vm));
                 self.wait(name, why);
                 true
             }
             // Not written yet, or by a leader whose clock is ahead: of this one's, it is right.
             None | Some(_) => {
                 let wait_s = backoff_ms.div_ceil(1_000);
-                let reason = format!("tried again in {wait_s} s{}", tries(vm));
+                let reason = format!("retrying in {wait_s} s{}", tries(vm));
                 let until_unix_ms = self.now.unix_ms.saturating_add(backoff_ms);
                 let vm = vm_ref(name, vm);
                 self.plan.waits += 1;
@@ -253,7 +254,8 @@ impl<'a> Planner<'a> {
         }
         let cause = placement.message.as_deref().unwrap_or("see its log");
         let message = format!(
-            "it could not be started on {} node(s), the last time: {cause}. Mend that, then `clusterctl vm start {name}`",
+            "it could not be started on {} node(s); last error: {cause}. Fix the cause, then run \
+             `clusterctl vm start {name}`",
             relocations + 1
         );
         let action = Action::MarkError { vm: vm_ref(name, vm), message: message.clone() };
@@ -263,7 +265,7 @@ impl<'a> Planner<'a> {
 
     fn waits_for_another(&mut self, name: &'a Name, vm: &'a VmView) -> bool {
         let Some(before) = self.first(vm) else { return false };
-        self.wait(name, format!("waits for {before}, which is started before it"));
+        self.wait(name, format!("waits for {before}, which must start first"));
         true
     }
 

@@ -143,17 +143,17 @@ fn why(placer: &Placer<'_>, vm: &VmView) -> String {
     let is_down = is_down_as_planned(placer, placement.owner);
     let lost = is_down || !matches!(owner_state, NodeState::Online | NodeState::Maintenance);
     let files = match vm.mobility {
-        Mobility::Bound => format!("; {owner} alone has all of its files"),
+        Mobility::Bound => format!("; only {owner} has all of its files"),
         Mobility::Live | Mobility::Cold => String::new(),
     };
-    let left_alone = if placement.requested == Requested::Ignored { "left alone: " } else { "" };
+    let left_alone = if placement.requested == Requested::Ignored { "ignored by HA: " } else { "" };
     let is_disarmed = placer.state.disarmed.is_some();
     let why = match placement.phase {
         Phase::Stopped if !left_alone.is_empty() => {
-            let why = placement.message.as_deref().unwrap_or("no process of it runs");
+            let why = placement.message.as_deref().unwrap_or("no process is running");
             format!("off: {why}{files}")
         }
-        Phase::Stopped => format!("stopped, as asked{files}"),
+        Phase::Stopped => format!("stopped on request{files}"),
         Phase::Error => format!("in error: {}", placement.message.as_deref().unwrap_or("?")),
         Phase::Starting if !lost => match (placement.waits_for(), &placement.message) {
             (Some(_), Some(waits)) => format!("on {owner}, {waits}"),
@@ -174,19 +174,22 @@ fn why(placer: &Placer<'_>, vm: &VmView) -> String {
         | Phase::Relocating { .. } => {
             let then = match (placement.ha, owner_state) {
                 (true, _) if !vm.managed() => {
-                    "its lease ends it there, and HA brings it back once it may look after it (`clusterctl ha manage`)"
+                    "it stops when the node's lease expires, and HA restarts it only after \
+                     `clusterctl ha manage`"
                 }
                 (true, NodeState::Unknown) if is_disarmed => {
-                    "HA is disarmed, and starts it nowhere else (`clusterctl node fence` if that node is off)"
+                    "HA is disarmed and does not restart it elsewhere (run `clusterctl node \
+                     fence` if that node is off)"
                 }
                 (true, NodeState::Unknown) => "starts elsewhere once that node is fenced",
                 (true, NodeState::Fencing | NodeState::Fenced) => {
-                    "starts elsewhere when that is done"
+                    "starts elsewhere when fencing is complete"
                 }
-                (true, NodeState::Online | NodeState::Maintenance) => "starts when that is back",
-                (true, NodeState::Gone) => "its owner is no member: move it by hand",
+                (true, NodeState::Online | NodeState::Maintenance) => "starts when that node is back",
+                (true, NodeState::Gone) => "its owner is no longer a cluster member: move the VM manually",
                 (false, _) => {
-                    "not highly available: waits for that node (`clusterctl node fence` if it is lost for good)"
+                    "not highly available: waits for that node (run `clusterctl node fence` if \
+                     it is permanently lost)"
                 }
             };
             let is = if is_down { "down as planned" } else { owner_state.word() };
@@ -194,7 +197,7 @@ fn why(placer: &Placer<'_>, vm: &VmView) -> String {
         }
         Phase::Frozen => format!("frozen: starts when {owner} is back"),
         Phase::Recovering | Phase::Unplaceable if is_disarmed => {
-            "off while HA is disarmed: `clusterctl ha arm`, or start it by hand".to_owned()
+            "off while HA is disarmed: run `clusterctl ha arm`, or start it manually".to_owned()
         }
         Phase::Recovering | Phase::Unplaceable => "waits for a node".to_owned(),
     };

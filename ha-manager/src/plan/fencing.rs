@@ -51,7 +51,7 @@ impl<'a> Planner<'a> {
             Some(Verdict::Alive { .. } | Verdict::NotLeading) | None => 0,
         };
         let mut reason = match state {
-            NodeState::Fenced => format!("{name} has not come back clean"),
+            NodeState::Fenced => format!("{name} has not rejoined cleanly since it was fenced"),
             NodeState::Unknown => {
                 // While nothing follows from its silence, nothing is waited for.
                 self.plan.waits += usize::from(!view.unarmed);
@@ -62,14 +62,14 @@ impl<'a> Planner<'a> {
                     }
                     return;
                 }
-                format!("{name} was switched off, and that is confirmed")
+                format!("{name} is confirmed powered off")
             }
             NodeState::Fencing => {
                 let off = self.switched_off(node, view, owned, age_ms);
                 if !off && self.may_hang_with_vms(view, owned) {
                     return;
                 }
-                format!("{name} was not heard for {age_ms} ms")
+                format!("{name} sent no heartbeat for {age_ms} ms")
             }
             NodeState::Online | NodeState::Maintenance | NodeState::Gone => return,
         };
@@ -86,7 +86,7 @@ impl<'a> Planner<'a> {
             if !self.is_confirmed_late(node) {
                 return;
             }
-            reason = format!("{name} was switched off, and that is confirmed");
+            reason = format!("{name} is confirmed powered off");
         }
         let fenced = view.fenced.unwrap_or_default();
         let mut failures = view.failures.clone();
@@ -138,7 +138,7 @@ impl Planner<'_> {
             None => {
                 let name = &view.record.name;
                 let reason =
-                    format!("{name} was not heard for {age_ms} ms: switching it off from outside");
+                    format!("{name} sent no heartbeat for {age_ms} ms: powering it off");
                 self.plan.actions.push(Action::PowerOff { node, reason });
                 false
             }
@@ -154,12 +154,13 @@ impl Planner<'_> {
         let name = &view.record.name;
         let why = match (view.unarmed, view.power_fencing) {
             (true, _) => "has not answered since HA was disarmed",
-            (false, true) => "has no watchdog, and is not known to be switched off",
+            (false, true) => "has no watchdog and is not confirmed powered off",
             (false, false) => "has neither a watchdog nor power fencing",
         };
         self.plan.degraded.insert(format!(
-            "{name} is silent, and {why}: whether its VMs run cannot be known, so they are not started \
-             elsewhere. Make sure that it is off, then `clusterctl node fence {name} --yes-it-is-off`"
+            "{name} is not responding and {why}: its VMs may still be running, so they are not \
+             started elsewhere. Make sure that it is off, then run `clusterctl node fence {name} \
+             --yes-it-is-off`"
         ));
         true
     }

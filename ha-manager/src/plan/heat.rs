@@ -31,7 +31,7 @@ impl<'a> Planner<'a> {
         }
         let why = format!("{} overheats ({heat})", view.record.name);
         if self.now.boottime_ms.saturating_sub(heat.since_ms) < self.policy.outage_hold_ms {
-            self.wait(name, format!("{why}: leaves if that lasts"));
+            self.wait(name, format!("{why}: the VM will be moved if this persists"));
             return None;
         }
         Some(Move { name, vm, cause: Cause::Heat, why, to: None })
@@ -41,12 +41,13 @@ impl<'a> Planner<'a> {
 /// What an operator should know of it. `all`: there is no cooler node.
 pub(super) fn degraded(node: &Name, heat: &Heat, all: bool) -> String {
     let (is, follows) = match (heat.cools, all) {
-        (true, _) => ("was too hot, and cools", "Nothing returns there yet"),
-        (false, true) => ("overheats", "All nodes do, so nothing moves"),
+        (true, _) => ("is cooling down after overheating", "No VMs return to it yet"),
+        (false, true) => ("overheats", "All nodes are overheating, so no VM is moved"),
         (false, false) => (
             "overheats",
-            "VMs that can move while they run leave it, and it is given only what no other node can take",
+            "VMs that can migrate live are moved away, and it receives only VMs that no other \
+             node can take",
         ),
     };
-    format!("{node} {is}: {heat}. {follows}. See to its fans, its filters and the air around it")
+    format!("{node} {is}: {heat}. {follows}. Check its fans, filters and airflow")
 }

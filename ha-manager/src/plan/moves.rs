@@ -44,7 +44,7 @@ impl<'a> Planner<'a> {
             }
             if self.placer.observations.unkillable.contains_key(name) {
                 let owner = self.name_of(vm.placement.owner);
-                let why = format!("stays: its process on {owner} was killed and does not end");
+                let why = format!("not moved: its process on {owner} was killed but has not exited");
                 self.note(name, why, BTreeMap::new());
                 continue;
             }
@@ -84,7 +84,8 @@ impl<'a> Planner<'a> {
         let view = self.state().nodes.get(&vm.placement.owner);
         if let Some(view) = view.filter(|view| view.record.maintenance) {
             let why = format!(
-                "stays on {}, which is drained: HA leaves it alone. Move it by hand, or `clusterctl ha manage {name}`",
+                "stays on {}, which is drained, because HA ignores it. Move it manually, or run \
+                 `clusterctl ha manage {name}`",
                 view.record.name
             );
             self.note(name, why, BTreeMap::new());
@@ -105,7 +106,7 @@ impl<'a> Planner<'a> {
             return self.leave_for_absence(name, vm, view, absence);
         }
         if let Some(what) = self.young_outage(vm, owner) {
-            let why = format!("{what} on {}: leaves if that lasts", view.record.name);
+            let why = format!("{what} on {}: the VM will be moved if this persists", view.record.name);
             self.wait(name, why);
             return None;
         }
@@ -134,7 +135,7 @@ impl<'a> Planner<'a> {
         }
         match vm.placement.home {
             Some(home) if !self.state().nodes.contains_key(&home) => {
-                let reason = "the node that it left has been removed".to_owned();
+                let reason = "its original node has been removed".to_owned();
                 let action = Action::Remember { vm: vm_ref(name, vm), home: None, reason };
                 self.act(name, because(format!("runs on {}", view.record.name)), action);
                 return None;
@@ -146,7 +147,7 @@ impl<'a> Planner<'a> {
                 return None;
             }
             Some(home) if self.node_state(home) == NodeState::Online && !self.avoids(vm, home) => {
-                let why = format!("{}, which it left, is back", self.name_of(home));
+                let why = format!("{}, its original node, is back", self.name_of(home));
                 return make(Cause::Failback, why, Some(home));
             }
             Some(_) | None => {}
@@ -166,7 +167,7 @@ impl<'a> Planner<'a> {
         };
         let young = |since_ms, hold_ms| self.now.boottime_ms.saturating_sub(since_ms) < hold_ms;
         if let Some((pool, _)) = pool.filter(|(_, since_ms)| young(*since_ms, pool_hold_ms)) {
-            return Some(format!("storage pool {pool} does not answer"));
+            return Some(format!("storage pool {pool} is unavailable"));
         }
         let network = observations.cut_off(owner, vm).filter(|_| vm.managed());
         let network = network.filter(|(_, since_ms)| young(*since_ms, self.policy.outage_hold_ms));
@@ -182,7 +183,7 @@ impl<'a> Planner<'a> {
             return Some(format!("{name} is a witness"));
         }
         if let Some((pool, _)) = self.placer.observations.pool_lost(owner, vm) {
-            return Some(format!("storage pool {pool} does not answer on {name}"));
+            return Some(format!("storage pool {pool} is unavailable on {name}"));
         }
         if vm.managed()
             && let Some((network, _)) = self.placer.observations.cut_off(owner, vm)
@@ -199,7 +200,7 @@ impl<'a> Planner<'a> {
             return false;
         }
         let home = vm.placement.owner;
-        let why = format!("leaves {}, and returns", self.name_of(home));
+        let why = format!("leaves {} and will return later", self.name_of(home));
         let action =
             Action::Remember { vm: vm_ref(name, vm), home: Some(home), reason: why.clone() };
         self.act(name, because(why), action);
@@ -218,7 +219,7 @@ impl<'a> Planner<'a> {
             return None;
         }
         if let Some(lock) = &vm.placement.lock {
-            self.wait(name, format!("stays while {lock} holds it"));
+            self.wait(name, format!("not moved while locked by {lock}"));
             return None;
         }
         let node = &view.record.name;
@@ -241,7 +242,7 @@ impl<'a> Planner<'a> {
             Err(NoPlace(denied)) if denied.values().any(|denied| *denied == Denied::Unknown) => {
                 self.wait(
                     name,
-                    format!("{node} {doing}: waits to hear of a node that can take it"),
+                    format!("{node} {doing}: waiting for a node that can take it"),
                 );
                 return None;
             }
@@ -285,8 +286,8 @@ impl<'a> Planner<'a> {
             return self.freeze(name, vm, &format!("{node} {doing}"));
         }
         let why = format!(
-            "{node} {doing}, and no lease bound its VMs then: starts when it is back, or elsewhere after \
-             `clusterctl node fence {node} --yes-it-is-off`"
+            "{node} {doing}, and its lease was not enforced at the time: starts when the node is \
+             back, or elsewhere after `clusterctl node fence {node} --yes-it-is-off`"
         );
         self.note(name, why, BTreeMap::new());
     }
@@ -323,7 +324,7 @@ impl<'a> Planner<'a> {
         }
         let gather = self.placer.gathering(rules.bundle(name))?;
         (gather != owner).then(|| {
-            let why = "a strict rule keeps it with others, which are elsewhere".to_owned();
+            let why = "a strict rule keeps it with VMs on another node".to_owned();
             (why, Some(gather))
         })
     }
@@ -379,12 +380,12 @@ impl<'a> Planner<'a> {
         let Move { name, vm, cause, why, to } = wanted;
         let from = vm.placement.owner;
         if let Some(lock) = &vm.placement.lock {
-            return self.wait(name, format!("{why}: moves when {lock} lets go of it"));
+            return self.wait(name, format!("{why}: moves when {lock} releases its lock"));
         }
         if vm.mobility == Mobility::Cold && !vm.managed() {
             // Nobody has asked for it to be stopped.
             let why =
-                format!("{why}, but it cannot move while it runs: stop it, or move it by hand");
+                format!("{why}, but it cannot migrate live: stop it, or move it manually");
             return self.note(name, why, BTreeMap::new());
         }
         let moving = match cause {
@@ -406,7 +407,7 @@ impl<'a> Planner<'a> {
         };
         let Choice { node: to, not_elsewhere } = match choice {
             Ok(choice) if cause == Cause::Heat && self.avoids(vm, choice.node) => {
-                let why = format!("{why}, but no node that could take it is better off");
+                let why = format!("{why}, but no node that could take it is in better condition");
                 return self.note(name, why, choice.not_elsewhere);
             }
             Ok(choice) => choice,
@@ -417,10 +418,10 @@ impl<'a> Planner<'a> {
         };
         if let Some(wait_ms) = self.backoff_ms(name) {
             let wait_s = wait_ms.div_ceil(1000);
-            return self.wait(name, format!("{why}: the last try failed, again in {wait_s} s"));
+            return self.wait(name, format!("{why}: the last attempt failed, retrying in {wait_s} s"));
         }
         if !self.placer.load.may_move(self.policy, from, to) {
-            return self.wait(name, format!("{why}: moves when fewer migrations are under way"));
+            return self.wait(name, format!("{why}: queued, too many migrations are in progress"));
         }
         self.begin_move(name, vm, cause, &why, to, not_elsewhere);
     }
@@ -487,7 +488,7 @@ impl<'a> Planner<'a> {
             (false, false) => return,
         };
         if let Some(lock) = vm.placement.lock.as_ref().filter(|_| view.fenced.is_none()) {
-            return self.wait(name, format!("stays while {lock} holds it"));
+            return self.wait(name, format!("not moved while locked by {lock}"));
         }
         let from_name = view.record.name.clone();
         match self.placer.choose(Wanted::moving(name, vm)) {

@@ -76,7 +76,7 @@ pub enum Conflict {
     },
     /// Two rules about the nodes of one VM.
     #[error(
-        "rules {other} and {rule}: both say which nodes `{resource}` belongs on; make one rule of them"
+        "rules {other} and {rule}: both set the node affinity of `{resource}`; merge them into one rule"
     )]
     TwoNodeAffinities {
         /// Which.
@@ -394,7 +394,7 @@ mod tests {
             ),
             (
                 &["nodes a @n1", "nodes b a @n2"],
-                "rules 1 and 2: both say which nodes `a` belongs on; make one rule of them",
+                "rules 1 and 2: both set the node affinity of `a`; merge them into one rule",
             ),
             (
                 &["together! a b", "together! b c", "apart! a d c"],

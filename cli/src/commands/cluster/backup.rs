@@ -56,7 +56,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     if !force && file.exists() {
         return Err(Failure::new(Exit::Refused, format!("cannot write {}", file.display()))
-            .why("it is there already")
+            .why("the file already exists")
             .remedy("choose another name, or replace it with --force"));
     }
     let folder = match file.parent() {
@@ -65,9 +65,9 @@ pub(super) async fn run(
     };
     if !folder.is_dir() {
         return Err(Failure::new(Exit::NotFound, format!("cannot write {}", file.display()))
-            .why(format!("there is no folder {}", folder.display()))
+            .why(format!("directory {} does not exist", folder.display()))
             .remedy(format!(
-                "make it (`mkdir -p {}`), or mount what belongs there, then try again",
+                "create it (`mkdir -p {}`) or mount its filesystem, then try again",
                 folder.display()
             )));
     }
@@ -82,11 +82,11 @@ pub(super) async fn run(
         }
     };
     let nothing = |exit, why: &str| {
-        Err(Failure::new(exit, format!("cannot {what}")).why(format!("{why}; no file was left")))
+        Err(Failure::new(exit, format!("cannot {what}")).why(format!("{why}; no backup file was written")))
     };
     let (header, summary) = tokio::select! {
         received = receive(client, stale, &what, &mut partial, file) => received?,
-        () = limit => return nothing(Exit::Timeout, "the time limit passed"),
+        () = limit => return nothing(Exit::Timeout, "timed out"),
         () = interrupt() => return nothing(Exit::Interrupted, "interrupted"),
     };
     partial.as_file().sync_all().map_err(failed)?;
@@ -102,7 +102,8 @@ pub(super) async fn run(
             ("revision", written.header.revision.to_string()),
             ("keys", written.keys.to_string()),
             ("size", output::size(written.bytes)),
-            ("note", "keep it for root alone; a restore only names the secrets in it, so keep those elsewhere, too".to_owned()),
+            ("note", "keep the file readable only by root; secrets cannot be restored from it, so keep a \
+                separate copy of them".to_owned()),
         ])
     })
 }
@@ -118,11 +119,11 @@ async fn receive(
     let refused = |status: tonic::Status| Failure::status(what, &status);
     let damaged = |error: proto::backup::BackupError| {
         Failure::new(Exit::Failed, format!("cannot {what}"))
-            .why(format!("what the node sent is not whole: {error}; no file was left"))
+            .why(format!("the backup from the node is incomplete or corrupt: {error}; no backup file was written"))
     };
     let silent = |_| {
         Failure::new(Exit::Unreachable, format!("cannot {what}"))
-            .why(format!("nothing came for {} s; no file was left", SILENCE.as_secs()))
+            .why(format!("no data received for {} s; no backup file was written", SILENCE.as_secs()))
     };
     let asked = client.backup(v1::BackupRequest { stale });
     let answer = tokio::time::timeout(SILENCE, asked).await.map_err(silent)?;

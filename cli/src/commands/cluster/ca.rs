@@ -83,7 +83,7 @@ async fn look(
     client: &mut MembershipClient<Channel>,
 ) -> Result<v1::CaStatus, Failure> {
     let status = client.get_ca_status(v1::CaStatusRequest {});
-    session.call("see which CA signs", status).await
+    session.call("get the CA status", status).await
 }
 
 async fn rotate(
@@ -93,7 +93,9 @@ async fn rotate(
     yes: bool,
 ) -> Result<(), Failure> {
     if before.phase == "stable" && !yes {
-        let text = "The cluster gets a new CA, and all nodes certificates of it. Clients keep working, and need a\nnew certificate (`clusterctl context renew`) before you end it with --finish.";
+        let text = "The cluster gets a new CA, which issues new certificates to all nodes. Clients keep \
+            working, but each\nneeds a new certificate (`clusterctl context renew`) before you end \
+            the rotation with --finish.";
         confirmed(text, "rotate").await?;
     }
     let begun = client.rotate_ca(v1::RotateCaRequest::default());
@@ -113,7 +115,7 @@ async fn rotate(
                 () = tokio::time::sleep(LOOK) => {}
                 () = interrupt() => {
                     return Err(Failure::new(Exit::Interrupted, "stopped watching")
-                        .why("the rotation goes on by itself")
+                        .why("the rotation continues in the background")
                         .remedy("see `clusterctl cluster ca status`"));
                 }
             }
@@ -124,7 +126,7 @@ async fn rotate(
         }
         Ok(())
     };
-    session.within("watching the rotation of the CA", waiting).await?;
+    session.within("watching the CA rotation", waiting).await?;
     context::renew_in_use(&session.global).await?;
     let status = look(session, &mut client).await?;
     print(session, &status)
@@ -143,10 +145,10 @@ async fn finish(
     how: Finish,
 ) -> Result<(), Failure> {
     match before.phase.as_str() {
-        "stable" => eprintln!("no rotation of the CA is under way: there is nothing to finish"),
+        "stable" => eprintln!("no CA rotation is in progress: there is nothing to finish"),
         "renewed" => {
             let text =
-                format!("The old CA will be trusted no more.\n{}", locked_out(&before.clients));
+                format!("The old CA will no longer be trusted.\n{}", locked_out(&before.clients));
             if how.yes {
                 eprintln!("{text}");
             } else {
@@ -157,16 +159,16 @@ async fn finish(
         _ => {}
     }
     let ended = client.rotate_ca(v1::RotateCaRequest { finish: true, force: how.force });
-    let ended = session.call("end the rotation of the CA", ended).await?;
+    let ended = session.call("finish the CA rotation", ended).await?;
     print(session, &ended)
 }
 
 /// Whom the end of a rotation locks out.
 fn locked_out(clients: &[String]) -> String {
     match clients {
-        [] => "No client needs it any more, as far as the cluster knows.".to_owned(),
+        [] => "No known client still depends on it.".to_owned(),
         clients => format!(
-            "These clients have no certificate of the new one, and WILL BE LOCKED OUT: {}.",
+            "These clients have no certificate from the new CA and WILL BE LOCKED OUT: {}.",
             clients.join(", ")
         ),
     }
@@ -179,12 +181,13 @@ fn print(session: &Session, status: &v1::CaStatus) -> Result<(), Failure> {
 /// In one line, how far it is.
 pub(super) fn progress(status: &v1::CaStatus) -> String {
     let what = match status.phase.as_str() {
-        "trusting" => "the nodes learn to trust the new CA",
-        "renewing" => "the nodes get certificates of the new CA",
+        "trusting" => "the nodes are adding the new CA to their trusted CAs",
+        "renewing" => "the nodes are getting certificates from the new CA",
         "renewed" => {
-            "the nodes have certificates of the new CA; the old one is trusted until `clusterctl cluster ca rotate --finish`"
+            "the nodes have certificates from the new CA; the old CA is trusted until \
+             `clusterctl cluster ca rotate --finish`"
         }
-        _ => "one CA, which signs",
+        _ => "no rotation in progress",
     };
     match status.waiting_for.as_slice() {
         [] => format!("{}: {what}", status.phase),

@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let names: Vec<_> = failed.iter().map(|of| of.node.as_str()).collect();
             let what = format!("no new certificate for {}", names.join(", "));
             Err(Failure::new(Exit::Failed, what)
-                .why("it goes on with the one that it has, and tries again by itself")
+                .why("the node keeps its current certificate and retries automatically")
                 .remedy("see `clusterctl cluster status` and the node's log"))
         }
         Command::Revoke { what } => {
@@ -100,7 +100,7 @@ fn table(certificates: &[v1::Certificate]) -> String {
             "expiring" => "expiring soon",
             "future" => "not valid yet",
             "replaced-ca" => "valid until the old CA is dropped",
-            "next-ca" => "signs soon",
+            "next-ca" => "not signing yet",
             "untrusted" => "its CA was replaced",
             state => state,
         };

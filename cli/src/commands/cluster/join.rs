@@ -79,7 +79,7 @@ pub(super) async fn join(
             let rest = match joined.caught_up {
                 true => "",
                 false => {
-                    "; its copy of the configuration is still on its way: see `clusterctl cluster status`"
+                    "; it is still receiving the configuration: see `clusterctl cluster status`"
                 }
             };
             format!("joined cluster {cluster} as node id {id}{rest}")
@@ -98,7 +98,7 @@ pub(super) async fn join(
 pub(super) async fn bring(session: &Session, folder: &Path) -> Result<(), Failure> {
     let vms = make(session, folder).await?;
     output::print(session.global.output, &vms, |vms| {
-        format!("all of them are in the cluster: {}", vms.join(", "))
+        format!("all VMs are in the cluster: {}", vms.join(", "))
     })
 }
 
@@ -109,7 +109,7 @@ async fn keep(
     request: &mut v1::JoinRequest,
 ) -> Result<Option<PathBuf>, Failure> {
     let status = client.status(v1::ClusterStatusRequest {});
-    let status = session.call("see this node's cluster", status).await?;
+    let status = session.call("get the status of this node's cluster", status).await?;
     if !status.initialized {
         return Ok(None);
     }
@@ -140,7 +140,9 @@ async fn keep(
     fs::write(folder.join(KEPT), text).map_err(failed)?;
     File::open(&folder).and_then(|it| Ok(nix::unistd::syncfs(&it)?)).map_err(failed)?;
     eprintln!(
-        "note: this cluster's documents are in {0}; if this is interrupted, and `clusterctl cluster status` shows the other cluster, go on with `clusterctl cluster bring {0}`",
+        "note: this cluster's documents are saved in {0}; if the join is interrupted and \
+         `clusterctl cluster status` shows the new cluster, resume with `clusterctl cluster \
+         bring {0}`",
         folder.display()
     );
     request.brings = Some(kept.brings);
@@ -169,8 +171,9 @@ async fn arrived(
         }
     };
     tokio::time::timeout(ARRIVAL_LIMIT, looking).await.map_err(|_| {
-        Failure::new(Exit::Timeout, "the VMs are not in the other cluster yet").why(format!(
-            "this node joined it, and was not online there within {} s: see `clusterctl cluster status`",
+        Failure::new(Exit::Timeout, "the VMs are not in the new cluster yet").why(format!(
+            "this node joined the cluster but did not come online within {} s: see `clusterctl \
+             cluster status`",
             ARRIVAL_LIMIT.as_secs()
         ))
     })
@@ -180,7 +183,8 @@ async fn arrived(
 fn later(failure: Failure, folder: &Path) -> Failure {
     let folder = folder.display();
     failure.remedy(format!(
-        "nothing is lost: disks are where they were, documents in {folder}/vms. Remove the cause, in the cluster or in a document there, then `clusterctl cluster bring {folder}`"
+        "no data is lost: the disks are unchanged and the documents are in {folder}/vms. Fix the \
+         cause in the cluster or in those documents, then run `clusterctl cluster bring {folder}`"
     ))
 }
 

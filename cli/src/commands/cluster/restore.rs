@@ -70,7 +70,7 @@ pub(super) async fn run(
         restored = send(client, file, names, summary, &what) => restored?,
         () = interrupt() => {
             return Err(Failure::new(Exit::Interrupted, format!("stopped waiting: {what}"))
-                .why("a file that was not sent whole changes nothing; one that was is being restored")
+                .why("if the upload was incomplete, nothing changed; otherwise the restore continues")
                 .remedy("see `clusterctl cluster status` on this node"));
         }
     };
@@ -84,7 +84,9 @@ pub(super) async fn run(
             ("keys", restored.keys.to_string()),
             ("VMs", format!("{}, all stopped", restored.vms)),
             ("lost secrets", lost.collect::<Vec<_>>().join("\n")),
-            ("next", "make sure that no machine of the old cluster runs a VM; `clusterctl cluster token create` and `cluster join` for each other node; then `clusterctl vm start NAME`; `clusterctl context create-admin` for each context".to_owned()),
+            ("next", "make sure that no machine of the old cluster runs a VM; join each other node with \
+                `clusterctl cluster token create` and `cluster join`; then run `clusterctl vm start \
+                NAME` for each VM and `clusterctl context create-admin` for each context".to_owned()),
         ])
     })
 }
@@ -117,7 +119,9 @@ fn described(header: &Header, summary: Summary) -> String {
         ("keys", summary.rows.to_string()),
     ]);
     format!(
-        "{fields}\n\nALL VMS OF THE OLD CLUSTER MUST BE OFF, on every machine, and stay off: two VMs on one disk destroy it.\nThis node becomes the first of a new cluster with a CA of its own; all VMs come back stopped."
+        "{fields}\n\nALL VMS OF THE OLD CLUSTER MUST BE OFF, on every machine, and stay off: two \
+         VMs writing to one disk destroy its data.\nThis node becomes the first member of a new \
+         cluster with a new CA. All VMs are restored as stopped."
     )
 }
 

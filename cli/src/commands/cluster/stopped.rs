@@ -87,5 +87,5 @@ fn go_on_as(
     let error = agent.exec();
     Err(Failure::new(Exit::NotFound, format!("cannot run `node-agent {command}`"))
         .why(error.to_string())
-        .remedy("run it on the node itself, where its agent is installed"))
+        .remedy("run this command on the node itself, where node-agent is installed"))
 }

@@ -22,7 +22,7 @@ pub(super) async fn run(
     calls: bool,
 ) -> Result<(), Failure> {
     let told = client.who_am_i(v1::WhoAmIRequest {});
-    let told = session.call("see who you are", told).await?;
+    let told = session.call("get your identity", told).await?;
     output::print(session.global.output, &told, |told| table(told, calls))
 }
 
@@ -31,7 +31,7 @@ fn table(told: &v1::WhoAmIResponse, calls: bool) -> String {
         "root" => "root on the node".to_owned(),
         kind => format!("{kind} {}", told.name),
     };
-    let role = if told.role.is_empty() { "none: you may do nothing" } else { &told.role };
+    let role = if told.role.is_empty() { "none: no permissions" } else { &told.role };
     let head = output::fields([
         ("you are", who),
         ("role", role.to_owned()),
@@ -66,7 +66,7 @@ mod tests {
             ..v1::WhoAmIResponse::default()
         };
         let text = table(&told, false);
-        assert!(text.contains("client eve") && text.contains("may do nothing"), "{text}");
+        assert!(text.contains("client eve") && text.contains("no permissions"), "{text}");
         assert!(text.contains("no access/eve.toml; ask") && !text.contains("Vms.Start"), "{text}");
         let text = table(&told, true);
         let row = text.lines().last().unwrap_or_default();

@@ -31,9 +31,9 @@ fn given(path: Option<&str>, file: &Path) -> Result<Given, Failure> {
     let origin = file.to_owned();
     if file.is_dir() {
         if path.is_some() {
-            return Err(Failure::new(Exit::Usage, "a folder is applied as a whole")
-                .why("a path is given together with a folder")
-                .remedy("leave the path out, or name a single file"));
+            return Err(Failure::new(Exit::Usage, "PATH cannot be used with a directory")
+                .why("a directory is applied as a whole")
+                .remedy("omit the path, or specify a single file"));
         }
         return Ok(Given { wanted: read_folder(file)?, origin, is_folder: true });
     }
@@ -41,9 +41,9 @@ fn given(path: Option<&str>, file: &Path) -> Result<Given, Failure> {
     let key = match path {
         Some(path) => paths::key(path),
         None => paths::guess(file, &content).ok_or_else(|| {
-            Failure::new(Exit::Usage, format!("where does {} belong?", output::source(file)))
-                .why("neither its name nor its content tells its path in the cluster")
-                .remedy("name the path, as in: vms/web -f web.toml")
+            Failure::new(Exit::Usage, format!("cannot determine the cluster path of {}", output::source(file)))
+                .why("neither the file name nor the content identifies the document")
+                .remedy("specify the path, for example: vms/web -f web.toml")
         })?,
     };
     let files = [(key, content)].into_iter().collect();
@@ -64,8 +64,8 @@ async fn present(files: &mut Files<'_>, given: &Given) -> Result<(Vec<File>, u64
 
 fn prunable(prune: bool, file: &Path) -> Result<(), Failure> {
     if prune && !file.is_dir() {
-        return Err(Failure::new(Exit::Usage, "--prune goes with a folder")
-            .why("a single file says nothing about what else there should be"));
+        return Err(Failure::new(Exit::Usage, "--prune requires a directory")
+            .why("a single file does not say which other files to keep"));
     }
     Ok(())
 }
@@ -98,7 +98,7 @@ pub(super) async fn diff(
         Some(Span { key, revisions: None }) => Some(key),
         Some(Span { key, revisions: Some(_) }) => {
             return Err(Failure::new(Exit::Usage, format!("cannot compare {key}"))
-                .why("revisions and a file are given; one of them is enough"));
+                .why("specify either revisions or a file, not both"));
         }
         None => None,
     };
@@ -113,7 +113,8 @@ pub(super) async fn diff(
     let shown = show(files, &change::plan(&given.wanted, present, prune), exit_code);
     if left > 0 {
         eprintln!(
-            "note: {left} of the cluster's files are not in {}: only --prune shows them here, and has `apply` remove them",
+            "note: {left} of the cluster's files are not in {}: use --prune to list them here, \
+             or to remove them with `apply`",
             file.display()
         );
     }

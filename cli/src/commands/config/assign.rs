@@ -21,7 +21,7 @@ pub(super) enum AssignError {
     Shape(String),
     #[error("`{0}` is not a key: write it as in boot.kernel or disks[0].size")]
     Key(String),
-    #[error("`{0}` is no TOML value: close its quotes and brackets")]
+    #[error("`{0}` is not a valid TOML value: check its quotes and brackets")]
     Value(String),
     #[error("`{key}`: {reason}")]
     Place { key: String, reason: String },
@@ -97,7 +97,7 @@ type Outcome = Result<(), String>;
 
 fn set_in_table(table: &mut Table, steps: &[Step], text: &str) -> Outcome {
     let (Some(Step::Key(name)), rest) = (steps.first(), &steps[1..]) else {
-        return Err("a list is not meant here".to_owned());
+        return Err("expected a key, not a list index".to_owned());
     };
     if let Some(item) = table.get_mut(name) {
         return set_in_item(item, rest, text);
@@ -118,7 +118,7 @@ fn set_in_table(table: &mut Table, steps: &[Step], text: &str) -> Outcome {
 
 fn set_in_item(item: &mut Item, steps: &[Step], text: &str) -> Outcome {
     match item {
-        Item::None => Err("it is not there".to_owned()),
+        Item::None => Err("the key does not exist".to_owned()),
         Item::Value(value) => set_in_value(value, steps, text),
         Item::Table(table) if steps.is_empty() => {
             Err(format!("it is a table of {} keys; set one of them", table.len()))
@@ -127,9 +127,9 @@ fn set_in_item(item: &mut Item, steps: &[Step], text: &str) -> Outcome {
         Item::ArrayOfTables(tables) => {
             let count = tables.len();
             match (index(steps.first(), count)?, &steps[1..]) {
-                (_, []) => Err("each of the list is a table; set one of its keys".to_owned()),
+                (_, []) => Err("each list entry is a table; set one of its keys".to_owned()),
                 (at, rest) if at < count => {
-                    let table = tables.get_mut(at).ok_or("it is not there")?;
+                    let table = tables.get_mut(at).ok_or("the key does not exist")?;
                     set_in_table(table, rest, text)
                 }
                 (_, rest) => {
@@ -166,14 +166,14 @@ fn set_in_value(value: &mut Value, steps: &[Step], text: &str) -> Outcome {
             Ok(())
         }
         (value, Some(_)) => {
-            Err(format!("it is a {}, and has no keys of its own", value.type_name()))
+            Err(format!("it is a {}, not a table", value.type_name()))
         }
     }
 }
 
 fn set_in_inline(table: &mut InlineTable, steps: &[Step], text: &str) -> Outcome {
     let (Some(Step::Key(name)), rest) = (steps.first(), &steps[1..]) else {
-        return Err("a list is not meant here".to_owned());
+        return Err("expected a key, not a list index".to_owned());
     };
     if let Some(value) = table.get_mut(name) {
         return set_in_value(value, rest, text);
@@ -195,18 +195,18 @@ fn index(step: Option<&Step>, count: usize) -> Result<usize, String> {
     match step {
         Some(Step::Append) => Ok(count),
         Some(Step::Index(at)) if *at <= count => Ok(*at),
-        Some(Step::Index(at)) => Err(format!("there is no [{at}]: the list has {count}")),
+        Some(Step::Index(at)) => Err(format!("index [{at}] is out of range: the list has length {count}")),
         Some(Step::Key(_)) | None => Err(format!(
-            "it is a list of {count}: say which is meant, as in [0], or [+] for a new one"
+            "it is a list of length {count}: specify an index such as [0], or [+] to append"
         )),
     }
 }
 
 fn remove_from_table(table: &mut dyn TableLike, steps: &[Step]) -> Outcome {
     let (Some(Step::Key(name)), rest) = (steps.first(), &steps[1..]) else {
-        return Err("a list is not meant here".to_owned());
+        return Err("expected a key, not a list index".to_owned());
     };
-    let item = table.get_mut(name).ok_or("it is not there")?;
+    let item = table.get_mut(name).ok_or("the key does not exist")?;
     if rest.is_empty() {
         table.remove(name);
         return Ok(());
@@ -224,7 +224,7 @@ fn remove_from_table(table: &mut dyn TableLike, steps: &[Step]) -> Outcome {
 
 fn remove_from_item(item: &mut Item, steps: &[Step]) -> Outcome {
     match item {
-        Item::None => Err("it is not there".to_owned()),
+        Item::None => Err("the key does not exist".to_owned()),
         Item::Table(table) => remove_from_table(table, steps),
         Item::Value(Value::InlineTable(table)) => remove_from_table(table, steps),
         Item::Value(Value::Array(array)) => {
@@ -236,12 +236,12 @@ fn remove_from_item(item: &mut Item, steps: &[Step]) -> Outcome {
                 }
                 rest => match array.get_mut(at) {
                     Some(Value::InlineTable(table)) => remove_from_table(table, rest),
-                    _ => Err("it has no keys of its own".to_owned()),
+                    _ => Err("it is not a table".to_owned()),
                 },
             }
         }
         Item::Value(value) => {
-            Err(format!("it is a {}, and has no keys of its own", value.type_name()))
+            Err(format!("it is a {}, not a table", value.type_name()))
         }
         Item::ArrayOfTables(tables) => {
             let at = existing(steps.first(), tables.len())?;
@@ -250,7 +250,7 @@ fn remove_from_item(item: &mut Item, steps: &[Step]) -> Outcome {
                     tables.remove(at);
                     Ok(())
                 }
-                rest => remove_from_table(tables.get_mut(at).ok_or("it is not there")?, rest),
+                rest => remove_from_table(tables.get_mut(at).ok_or("the key does not exist")?, rest),
             }
         }
     }
@@ -259,7 +259,7 @@ fn remove_from_item(item: &mut Item, steps: &[Step]) -> Outcome {
 fn existing(step: Option<&Step>, count: usize) -> Result<usize, String> {
     match index(step, count)? {
         at if at < count => Ok(at),
-        _ => Err(format!("there is nothing to remove behind the last: the list has {count}")),
+        _ => Err(format!("cannot remove past the end of the list: the list has length {count}")),
     }
 }
 
@@ -373,10 +373,10 @@ mod tests {
             assert!(set(WEB, &[text]).is_err(), "{text}");
         }
         for (text, reason) in [
-            ("disks[3].image=a/b", "the list has 2"),
-            ("disks.image=a/b", "say which is meant"),
+            ("disks[3].image=a/b", "the list has length 2"),
+            ("disks.image=a/b", "specify an index"),
             ("boot=x", "set one of them"),
-            ("cpus.x=1", "has no keys"),
+            ("cpus.x=1", "not a table"),
             ("disks[0]=x", "one of its keys"),
         ] {
             let error = set(WEB, &[text]).unwrap_err().to_string();

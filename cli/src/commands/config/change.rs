@@ -174,7 +174,7 @@ fn partly(failure: Failure, done: usize, all: usize) -> Failure {
         return failure;
     }
     let what = format!("{} ({done} of {all} commits are done)", failure.what);
-    Failure { what, ..failure }.remedy("when that is resolved, run it again: it goes on from there")
+    Failure { what, ..failure }.remedy("fix the cause and run the command again; it resumes where it stopped")
 }
 
 /// Splits what does not fit in one commit: what others refer to first, removals last.
@@ -223,11 +223,11 @@ fn ask_for_removals(plan: &[Planned]) -> Result<(), Failure> {
     }
     let list = removed.join("\n");
     if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
-        return Err(Failure::new(Exit::Usage, "files would be removed, and nobody can be asked")
+        return Err(Failure::new(Exit::Usage, "files would be removed, and there is no terminal to confirm on")
             .why(list)
-            .remedy("look at it with --dry-run, then give --yes"));
+            .remedy("review the changes with --dry-run, then pass --yes"));
     }
-    eprint!("These files will be removed:\n  {}\nGo on? [y/N] ", list.replace('\n', "\n  "));
+    eprint!("These files will be removed:\n  {}\nContinue? [y/N] ", list.replace('\n', "\n  "));
     let mut answer = String::new();
     let _ = std::io::stdin().read_line(&mut answer);
     match answer.trim() {

@@ -44,7 +44,7 @@ pub(crate) async fn edit(session: &Session, path: &str) -> Result<(), Failure> {
     let content = base.as_ref().map(|file| file.content.clone()).unwrap_or_default();
     let text = String::from_utf8(content).map_err(|_| {
         Failure::new(Exit::Usage, format!("cannot edit {key}"))
-            .why("it is no text")
+            .why("it is not a text file")
             .remedy(format!("use `clusterctl config get {key}` and `clusterctl config put {key}`"))
     })?;
     let file = scratch(&key)?;
@@ -62,7 +62,7 @@ fn scratch(key: &str) -> Result<NamedTempFile, Failure> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let name: String = name.chars().filter(|c| plain(*c)).take(64).collect();
     tempfile::Builder::new().prefix("clusterctl-").suffix(&format!("-{name}")).tempfile().map_err(
-        |error| Failure::file("make a file for the editor in", &std::env::temp_dir(), &error),
+        |error| Failure::file("create a temporary file in", &std::env::temp_dir(), &error),
     )
 }
 
@@ -82,7 +82,7 @@ async fn until_taken(files: &mut Files<'_>, draft: &mut Draft) -> Result<(), Fai
         if diffs::is_marked(&draft.text)
             && !before.is_some_and(|before| std::str::from_utf8(before).is_ok_and(diffs::is_marked))
         {
-            let why = "the marks of the merge (<<<<<<<, =======, >>>>>>>) are still there";
+            let why = "the text still contains merge conflict markers (<<<<<<<, =======, >>>>>>>)";
             refuse(
                 draft,
                 Failure::new(Exit::Refused, format!("cannot write {}", draft.key)).why(why),
@@ -128,8 +128,8 @@ async fn commit(files: &mut Files<'_>, draft: &mut Draft) -> Result<bool, Failur
 fn refuse(draft: &mut Draft, failure: Failure) {
     eprintln!("{failure}");
     draft.notes = format!(
-        "{failure}\n\nCorrect it and save. Saved as it is, nothing is written and the text is kept.\n\
-         These lines are taken away."
+        "{failure}\n\nFix the error and save. If you save without changes, nothing is written \
+         and your text is kept.\nThese comment lines are removed automatically."
     );
     draft.refused = Some(failure);
 }
@@ -147,19 +147,19 @@ fn rebase(draft: &mut Draft, present: Option<File>) {
     let outcome = match diffs::merge(&before, &draft.text, &theirs) {
         Merged::Clean(merged) => {
             draft.text = merged;
-            "Both changes are put together below: look at them, and save."
+            "Both changes are merged below: review them and save."
         }
         Merged::Marked(marked) => {
             draft.text = marked;
-            "They touch the same lines: resolve the marked places, and save."
+            "The changes conflict: resolve the marked conflicts and save."
         }
     };
     draft.notes = format!(
-        "{} was changed by somebody else meanwhile:\n\n{diff}\n{outcome}\n\
-         These lines are taken away.",
+        "{} was changed by someone else while you were editing:\n\n{diff}\n{outcome}\nThese \
+         comment lines are removed automatically.",
         draft.key
     );
-    eprintln!("{} was changed by somebody else meanwhile", draft.key);
+    eprintln!("{} was changed by someone else while you were editing", draft.key);
     draft.base = present;
     draft.refused = None;
 }
@@ -185,7 +185,7 @@ async fn in_editor(draft: &mut Draft) -> Result<String, Failure> {
 fn read(path: &Path) -> Result<String, Failure> {
     let bytes = std::fs::read(path).map_err(|error| Failure::file("read", path, &error))?;
     let text = String::from_utf8(bytes).map_err(|_| {
-        Failure::new(Exit::Usage, format!("{} is no text any more", path.display()))
+        Failure::new(Exit::Usage, format!("{} is no longer a text file", path.display()))
     })?;
     Ok(without_notes(&text))
 }
@@ -201,7 +201,7 @@ async fn run(editor: &str, path: &Path) -> Result<ExitStatus, Failure> {
     let failed = |error: std::io::Error| {
         Failure::new(Exit::Failed, format!("cannot run the editor `{editor}`"))
             .why(error.to_string())
-            .remedy("name one in $VISUAL or $EDITOR")
+            .remedy("set $VISUAL or $EDITOR")
     };
     let _ctrl_c = signal(SignalKind::interrupt()).map_err(failed)?;
     let mut command = tokio::process::Command::new("sh");
@@ -235,13 +235,13 @@ fn keep(draft: Draft, failure: Failure) -> Failure {
     let path = match kept(file, Some(&text).filter(|_| !unread)) {
         Ok(path) => path,
         Err((path, error)) => {
-            eprintln!("cannot tidy {}: {error}", path.display());
+            eprintln!("cannot clean up {}: {error}", path.display());
             path
         }
     };
     let kept = format!("your text is kept in {}", path.display());
     let remedy =
-        format!("{kept}\ngo on from it with `clusterctl config put {key} -f {}`", path.display());
+        format!("{kept}\napply it with `clusterctl config put {key} -f {}`", path.display());
     let remedy = match failure.remedy.as_ref() {
         Some(remedy_before) => format!("{remedy_before}\n{remedy}"),
         None => remedy,
@@ -292,7 +292,7 @@ mod tests {
         rebase(&mut draft, Some(theirs));
         assert_eq!(draft.text, "a = 2\n\n\n\n\nb = 2\n");
         assert_eq!(draft.base.as_ref().unwrap().revision, 9);
-        assert!(draft.notes.contains("+b = 2") && draft.notes.contains("put together"));
+        assert!(draft.notes.contains("+b = 2") && draft.notes.contains("are merged below"));
     }
 
     #[test]

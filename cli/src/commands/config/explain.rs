@@ -49,8 +49,8 @@ fn unknown(above: &str, word: &str) -> Failure {
     let known = look_up(above).map(|above| above.children).unwrap_or_default();
     let names: Vec<&str> = known.iter().map(|child| last(&child.path)).collect();
     match names.is_empty() {
-        true => failure.why("it has no keys of its own"),
-        false => failure.why(format!("known are {}", names.join(", "))),
+        true => failure.why("it has no subkeys"),
+        false => failure.why(format!("valid names: {}", names.join(", "))),
     }
 }
 
@@ -155,7 +155,7 @@ mod tests {
             ("vm.memry", "memory"),
             ("vm.disks.imag", "readonly"),
             ("house", "vm"),
-            ("vm.memory.x", "no keys of its own"),
+            ("vm.memory.x", "no subkeys"),
         ] {
             let failure = find(key).unwrap_err();
             assert_eq!(failure.exit, Exit::NotFound);

@@ -51,7 +51,7 @@ pub(super) async fn history(
     let compacted = if compacted > 1 { compacted } else { 0 };
     if changes.is_empty() && compacted == 0 && !is_prefix {
         return Err(Failure::new(Exit::NotFound, format!("{prefix} has no history"))
-            .why("there is no such file, and was none")
+            .why("the file does not exist and has no recorded changes")
             .remedy("see `clusterctl config ls`"));
     }
     let mut shown = Vec::with_capacity(changes.len());
@@ -113,7 +113,7 @@ async fn patch(files: &mut Files<'_>, change: &v1::Change) -> Result<String, Fai
         previous => match files.get(&change.path, Read::At(previous)).await {
             Ok((file, _)) => file,
             Err(failure) if failure.exit == Exit::NotFound => {
-                return Ok(format!("(what {} was before is compacted)\n", change.path));
+                return Ok(format!("(the previous version of {} was compacted)\n", change.path));
             }
             Err(failure) => return Err(failure),
         },
@@ -160,7 +160,7 @@ pub(super) async fn diff(
     let (after, _) = files.get(&key, to.map_or(Read::Linearizable, Read::At)).await?;
     if before.is_none() && after.is_none() {
         return Err(Failure::new(Exit::NotFound, format!("there is no {key}"))
-            .why("neither then nor then")
+            .why("it does not exist at either revision")
             .remedy(format!("see `clusterctl config history {key}`")));
     }
     let plan = Planned { key, before, after: after.map(|file| file.content) };
@@ -189,12 +189,12 @@ pub(super) async fn rollback(
     if to > revision {
         return Err(Failure::new(Exit::Usage, format!("there is no revision {to} yet"))
             .why(format!("the cluster is at revision {revision}"))
-            .remedy(format!("see `clusterctl config history {key}` for those that changed it")));
+            .remedy(format!("see `clusterctl config history {key}` for the revisions that changed it")));
     }
     let (past, _) = state(files, &key, is_folder, Read::At(to)).await?;
     if past.is_empty() && present.is_empty() {
         return Err(Failure::new(Exit::NotFound, format!("there is no {key}"))
-            .why(format!("neither now nor at revision {to}"))
+            .why(format!("it does not exist now or at revision {to}"))
             .remedy(format!("see `clusterctl config history {key}`")));
     }
     let wanted = change::Wanted {

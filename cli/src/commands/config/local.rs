@@ -34,19 +34,19 @@ fn read_into(folder: &Path, prefix: &str, wanted: &mut Wanted) -> Result<(), Fai
         let key = format!("{prefix}{name}");
         let found = entry.file_type().map_err(unreadable)?;
         if paths::is_scratch(&key) {
-            eprintln!("note: {} is left out", path.display());
+            eprintln!("note: skipping {}", path.display());
         } else if found.is_dir() {
             let key = format!("{key}/");
             if !paths::is_peoples(&key) {
                 return Err(Failure::new(Exit::Usage, format!("cannot apply {}", path.display()))
-                    .why(format!("{key} is written by the system, nobody else")));
+                    .why(format!("{key} is read-only: only the system writes it")));
             }
             wanted.folders.insert(key.clone());
             read_into(&path, &key, wanted)?;
         } else if found.is_file() {
             wanted.files.insert(key, read_file(&path)?);
         } else {
-            eprintln!("note: {} is left out: it is no plain file", path.display());
+            eprintln!("note: skipping {}: not a regular file", path.display());
         }
     }
     Ok(())
@@ -70,11 +70,11 @@ pub(super) fn read_input(file: &Path) -> Result<Vec<u8>, Failure> {
     let mut content = Vec::new();
     let read = std::io::stdin().take(FILE_MAX + 1).read_to_end(&mut content);
     read.map_err(|error| {
-        Failure::new(Exit::Failed, "cannot read the standard input").why(error.to_string())
+        Failure::new(Exit::Failed, "cannot read standard input").why(error.to_string())
     })?;
     if content.len() as u64 > FILE_MAX {
         return Err(too_large(
-            "what comes from the standard input",
+            "standard input",
             &format!("more than {FILE_MAX} bytes"),
         ));
     }
@@ -82,8 +82,8 @@ pub(super) fn read_input(file: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 fn too_large(what: &str, size: &str) -> Failure {
-    Failure::new(Exit::Usage, format!("cannot take {what}"))
-        .why(format!("it has {size}; the cluster keeps files up to 1 MiB ({FILE_MAX} bytes)"))
+    Failure::new(Exit::Usage, format!("cannot upload {what}"))
+        .why(format!("its size is {size}; the limit for a file is 1 MiB ({FILE_MAX} bytes)"))
 }
 
 /// `config export`: all of people's files at one revision.
@@ -97,12 +97,12 @@ pub(super) async fn export(
     let empty = fs::read_dir(folder).map_err(failed)?.next().is_none();
     if !empty && !force {
         return Err(Failure::new(Exit::Refused, format!("{} is not empty", folder.display()))
-            .remedy("name another folder, or give --force: files of the same names are replaced"));
+            .remedy("choose another directory, or pass --force to overwrite files with the same names"));
     }
     let exported = save(files, folder).await?;
     output::print(files.session.global.output, &exported, |exported| {
         let (count, revision) = (exported.files.len(), exported.revision);
-        format!("{count} files of revision {revision} are in {}", folder.display())
+        format!("exported {count} files at revision {revision} to {}", folder.display())
     })
 }
 
@@ -147,7 +147,7 @@ fn place(root: &Path, key: &str) -> Result<PathBuf, Failure> {
         return Ok(parts.iter().fold(root.to_owned(), |path, part| path.join(part)));
     }
     Err(Failure::new(Exit::Failed, format!("cannot export `{}`", key.escape_debug()))
-        .why("it is no path inside a folder"))
+        .why("the path would be outside the export directory"))
 }
 
 #[cfg(test)]

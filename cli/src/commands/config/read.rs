@@ -41,7 +41,7 @@ fn or_stale(failure: Failure, stale: bool) -> Failure {
         return failure;
     }
     failure.remedy(
-        "`--stale` reads what the asked node has, without a quorum; see also `clusterctl cluster status`",
+        "`--stale` reads the node's local copy without quorum; see also `clusterctl cluster status`",
     )
 }
 

@@ -61,7 +61,8 @@ fn begins_empty(key: &str) -> bool {
 fn absent(key: &str, failure: Failure) -> Failure {
     match DocumentPath::of(key) {
         Some(DocumentPath::Vm(_)) if failure.exit == Exit::NotFound => failure.remedy(
-            "`clusterctl vm create FILE` makes a VM, of a whole document; `clusterctl vm list` names those that there are",
+            "create the VM with `clusterctl vm create FILE`, or list existing VMs with \
+             `clusterctl vm list`",
         ),
         _ => failure,
     }

@@ -85,7 +85,7 @@ fn refused(what: &str, status: &Status) -> Failure {
     let failure = Failure::status(what, status);
     match status.code() {
         Code::OutOfRange => Failure { exit: Exit::NotFound, ..failure }
-            .remedy("begin with a later revision, or with none: see `clusterctl config history`"),
+            .remedy("start from a later revision, or omit --from-revision: see `clusterctl config history`"),
         _ => failure,
     }
 }
@@ -153,8 +153,8 @@ impl Position {
 /// The changes in between are gone: catches up with the differences.
 async fn resync(files: &mut Files<'_>, position: &mut Position) -> Result<(), Failure> {
     eprintln!(
-        "the history from revision {} on was compacted before it was seen; what follows are the \
-         differences, not each change",
+        "the history from revision {} was compacted before it could be read; showing the net \
+         differences instead of each change",
         position.next
     );
     let (present, revision) = files.list(&position.prefix, Read::Linearizable).await?;
@@ -178,7 +178,7 @@ fn print(format: Format, line: &Line, all: bool) -> Result<(), Failure> {
         (Format::Table, Line::Put(shown)) => {
             let value = match &shown.value {
                 crate::files::Value::Value(text) => text.trim_end().replace('\n', "\n    "),
-                crate::files::Value::ValueBase64(_) => "(no text)".to_owned(),
+                crate::files::Value::ValueBase64(_) => "(binary)".to_owned(),
             };
             output::line(&format!("{:>8} put     {}\n    {value}", shown.mod_revision, shown.key))
         }

@@ -16,13 +16,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 pub(super) async fn disarm(session: &Session, mode: String) -> Result<(), Failure> {
     let mut client = HaClient::new(session.channel.clone());
     session.call("disarm HA", client.disarm(v1::DisarmRequest { mode })).await?;
-    finish(session, "disarm HA", "its lease is not lifted yet", |node| node.lifted).await
+    finish(session, "disarm HA", "its lease may still be enforced", |node| node.lifted).await
 }
 
 pub(super) async fn arm(session: &Session) -> Result<(), Failure> {
     let mut client = HaClient::new(session.channel.clone());
     session.call("arm HA", client.arm(v1::ArmRequest {})).await?;
-    finish(session, "arm HA", "its lease does not bind its VMs yet", |node| !node.unarmed).await
+    finish(session, "arm HA", "its lease may not be enforced yet", |node| !node.unarmed).await
 }
 
 /// Waits until all nodes that are up have done it, and prints the status.
@@ -53,19 +53,19 @@ async fn finish(
         waited = session.within(what, waiting) => waited?,
         () = interrupt() => {
             return Err(Failure::new(Exit::Interrupted, "stopped waiting")
-                .why(format!("not all nodes have done it; to {what} goes on"))
+                .why(format!("not all nodes have confirmed yet; the request to {what} stays in effect"))
                 .remedy("see `clusterctl ha status`"));
         }
     }
     for node in last.nodes.iter().filter(|node| !done(node)) {
-        eprintln!("warning: {} is {}, and has not said it: {missing}", node.name, node.state);
+        eprintln!("warning: {} is {} and has not confirmed the change: {missing}", node.name, node.state);
     }
     output::print(session.global.output, &last, super::table)
 }
 
 async fn status(session: &Session) -> Result<v1::HaStatus, Failure> {
     let mut client = HaClient::new(session.channel.clone());
-    session.call("see the HA status", client.status(v1::HaStatusRequest {})).await
+    session.call("get the HA status", client.status(v1::HaStatusRequest {})).await
 }
 
 /// The nodes that are waited for: those that are not up say nothing.
@@ -82,11 +82,11 @@ fn left(status: &v1::HaStatus, done: fn(&v1::HaNode) -> bool) -> Vec<&str> {
 /// For the head of `ha status`.
 pub(super) fn disarmed_line(status: &v1::HaStatus) -> String {
     let what = match status.disarmed.as_str() {
-        "ignore" => "ignore: HA VMs are treated like all others",
-        _ => "freeze: HA VMs stay as they are",
+        "ignore" => "ignore: HA VMs are treated as non-HA VMs",
+        _ => "freeze: HA VMs keep their current state",
     };
     format!(
-        "DISARMED ({what}) by {}, {}; `clusterctl ha arm` when the work is done",
+        "DISARMED ({what}) by {}, {}; run `clusterctl ha arm` when maintenance is done",
         status.disarmed_by,
         output::ago(status.disarmed_unix_ms)
     )

@@ -68,9 +68,9 @@ pub(super) async fn run(session: &Session, asked: Events) -> Result<(), Failure>
         found => found?,
     };
     if let Some(name) = asked.name.filter(|_| found.events.is_empty()) {
-        let what = format!("nothing is known to have happened to {name}");
+        let what = format!("no events found for {name}");
         return Err(Failure::new(Exit::NotFound, what)
-            .why("no VM or node of this name has changed of late")
+            .why("no VM or node with this name has changed recently")
             .remedy("see `clusterctl vm ls` and `clusterctl node ls`"));
     }
     output::print(session.global.output, &found.events, |events| {
@@ -82,7 +82,7 @@ pub(super) async fn run(session: &Session, asked: Events) -> Result<(), Failure>
     })?;
     let compacted = found.compacted_revision;
     if compacted != 0 {
-        eprintln!("note: what happened before revision {compacted} may be missing");
+        eprintln!("note: events before revision {compacted} may be missing");
     }
     Ok(())
 }

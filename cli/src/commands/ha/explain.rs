@@ -18,15 +18,15 @@ fn table(explanation: &v1::Explanation) -> String {
     let resource = explanation.resource.clone().unwrap_or_default();
     let retry = explanation.retry_at_unix_ms.map(output::from_now).unwrap_or_default();
     let moves = match explanation.mobility.as_str() {
-        "live" => "while it runs",
-        "cold" => "when it is stopped: it sees its node's own processor",
-        _ => "not at all: some of its files are on its node alone",
+        "live" => "live",
+        "cold" => "only while stopped: it uses the host's CPU model",
+        _ => "never: some of its files are on node-local storage",
     };
     let managed = match (explanation.ha, super::ignored::asked(&resource)) {
-        (false, _) => "no: HA leaves it alone".to_owned(),
+        (false, _) => "no: not managed by HA".to_owned(),
         (true, None) => "yes".to_owned(),
         (true, Some(asked)) => {
-            format!("yes, but HA leaves it alone, {asked}: `clusterctl ha manage {}`", resource.vm)
+            format!("yes, but ignored by HA ({asked}); undo with `clusterctl ha manage {}`", resource.vm)
         }
     };
     let mut fields = vec![
@@ -43,7 +43,7 @@ fn table(explanation: &v1::Explanation) -> String {
     for (name, text) in [
         ("started after", explanation.after.join(", ")),
         ("returns to", explanation.home.clone()),
-        ("tried again", retry),
+        ("next retry", retry),
         ("rules", explanation.rules.join("\n")),
     ] {
         if !text.is_empty() {
@@ -52,9 +52,9 @@ fn table(explanation: &v1::Explanation) -> String {
     }
     let rows = explanation.places.iter().map(|place| {
         let verdict = match (place.here, place.denied.as_str()) {
-            (true, "") => "it is here".to_owned(),
-            (true, denied) => format!("it is here, but {denied}"),
-            (false, "") => "could take it".to_owned(),
+            (true, "") => "current node".to_owned(),
+            (true, denied) => format!("current node, but {denied}"),
+            (false, "") => "eligible".to_owned(),
             (false, denied) => denied.to_owned(),
         };
         let of =
@@ -103,10 +103,10 @@ fn failed_starts(explanation: &v1::Explanation) -> String {
         count => Some(format!("on {count} other nodes")),
     };
     match here.into_iter().chain(elsewhere).collect::<Vec<_>>().as_slice() {
-        [] => format!("{failed}; one that fails is not tried again"),
+        [] => format!("{failed}; a failed start is not retried"),
         again => {
             format!(
-                "{failed}; one that fails is tried again {}, then given up",
+                "{failed}; a failed start is retried {}, then HA gives up",
                 again.join(", then ")
             )
         }
@@ -130,13 +130,13 @@ mod tests {
         };
         assert_eq!(
             said(0, 1, 1),
-            "none; one that fails is tried again once on its node, then on another node, then given up"
+            "none; a failed start is retried once on its node, then on another node, then HA gives up"
         );
         assert_eq!(
             said(2, 3, 0),
-            "the last 2; one that fails is tried again 3 times on its node, then given up"
+            "the last 2; a failed start is retried 3 times on its node, then HA gives up"
         );
-        assert_eq!(said(1, 0, 0), "the last one; one that fails is not tried again");
+        assert_eq!(said(1, 0, 0), "the last one; a failed start is not retried");
         assert_eq!(failed_starts(&v1::Explanation::default()), "none");
     }
 }

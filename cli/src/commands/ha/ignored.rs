@@ -10,19 +10,19 @@ use crate::output::{self, or_dash};
 pub(super) async fn ignore(session: &Session, vm: String) -> Result<(), Failure> {
     let mut client = HaClient::new(session.channel.clone());
     let request = client.ignore(v1::IgnoreRequest { vm: vm.clone() });
-    let answer = session.call(&format!("have HA leave VM {vm} alone"), request).await?;
+    let answer = session.call(&format!("make HA ignore VM {vm}"), request).await?;
     output::print(session.global.output, &answer, |_| {
-        format!("HA leaves {vm} alone, until `clusterctl ha manage {vm}`")
+        format!("HA ignores {vm} until you run `clusterctl ha manage {vm}`")
     })
 }
 
 pub(super) async fn manage(session: &Session, vm: String) -> Result<(), Failure> {
     let mut client = HaClient::new(session.channel.clone());
     let request = client.manage(v1::ManageRequest { vm: vm.clone() });
-    let answer = session.call(&format!("have HA look after VM {vm}"), request).await?;
+    let answer = session.call(&format!("make HA manage VM {vm}"), request).await?;
     output::print(session.global.output, &answer, |answer| match answer.requested.as_str() {
-        "started" => format!("HA looks after {vm} again, and keeps it running"),
-        _ => format!("HA looks after {vm} again; it is off until `clusterctl vm start {vm}`"),
+        "started" => format!("HA manages {vm} again and keeps it running"),
+        _ => format!("HA manages {vm} again; it stays stopped until you run `clusterctl vm start {vm}`"),
     })
 }
 
@@ -38,5 +38,5 @@ pub(super) fn reason(resource: &v1::HaResource) -> String {
 pub(super) fn asked(resource: &v1::HaResource) -> Option<String> {
     let since = || output::ago(resource.ignored_unix_ms);
     (!resource.ignored_by.is_empty())
-        .then(|| format!("as {} asked, {}", resource.ignored_by, since()))
+        .then(|| format!("requested by {}, {}", resource.ignored_by, since()))
 }

@@ -99,7 +99,7 @@ fn added(node: &str, (cpus, memory_mib): (u32, u64)) -> Result<String, Failure> 
     };
     match size.split_once(':') {
         Some((cpus, memory_mib)) => Ok(format!("add-node {name} {cpus} {memory_mib}")),
-        None => Err(Failure::new(Exit::Usage, format!("`{node}` is no node to add"))
+        None => Err(Failure::new(Exit::Usage, format!("invalid node to add: `{node}`"))
             .remedy("write NAME, or NAME=CPUS:MEMORY_MIB as in node4=16:65536")),
     }
 }
@@ -166,8 +166,9 @@ pub(crate) async fn simulate(
     seed: Option<u64>,
 ) -> Result<(), Failure> {
     if suppose.is_empty() {
-        return Err(Failure::new(Exit::Usage, "nothing is supposed to happen").remedy(
-            "say what: --fail NODE, --hang NODE, --isolate NODE, --drain NODE, --add-node NAME",
+        return Err(Failure::new(Exit::Usage, "no event to simulate").remedy(
+            "specify at least one of --fail NODE, --hang NODE, --isolate NODE, --drain NODE, \
+             --add-node NAME",
         ));
     }
     let mut present = present::read(session).await?;
@@ -180,7 +181,7 @@ pub(crate) async fn simulate(
     scenario.seed = seed.unwrap_or(scenario.seed);
     set_move_times(scenario, speed);
     let checked = scenario.clone().check_present().map_err(|error| {
-        let what = "cannot tell what would happen";
+        let what = "cannot run the simulation";
         Failure::new(Exit::Usage, what)
             .why(error.to_string())
             .remedy("see `clusterctl node list` and `clusterctl vm list`")
@@ -190,7 +191,7 @@ pub(crate) async fn simulate(
     output::print(session.global.output, &forecast, table)?;
     match forecast.violations.as_slice() {
         [] => Ok(()),
-        violations => Err(Failure::new(Exit::Failed, "a promise of HA would be broken")
+        violations => Err(Failure::new(Exit::Failed, "an HA safety invariant would be violated")
             .why(violations.join("; "))),
     }
 }
@@ -238,10 +239,10 @@ fn forecast(
         resource.owner.as_ref().and_then(|owner| outcome.nodes.get(owner)).is_some_and(is_up)
     };
     let waits = |id: &str| match scenario.resources.get(id).is_none_or(|resource| resource.ha) {
-        false => "it is not highly available: it waits for its node",
+        false => "not an HA VM: waiting for its node",
         true if !disarmed.is_empty() => "HA is disarmed",
-        true if has_quorum => "it waits",
-        true => "no majority of the nodes is left, and no HA VM runs without a quorum",
+        true if has_quorum => "waiting",
+        true => "quorum is lost, and HA VMs do not run without quorum",
     };
     let down = outcome.resources.iter().filter(|(_, resource)| {
         let wanted = resource.requested == proto::record::Requested::Started;
@@ -250,8 +251,8 @@ fn forecast(
     let down = down.map(|(id, resource)| Down {
         vm: plain(id),
         state: match resource.state.as_str() {
-            "running" if owner_is_up(resource) => "ended by its node".to_owned(),
-            "running" => "gone with its node".to_owned(),
+            "running" if owner_is_up(resource) => "stopped by its node".to_owned(),
+            "running" => "lost with its node".to_owned(),
             state => state.to_owned(),
         },
         why: resource.message.clone().unwrap_or_else(|| waits(id).to_owned()),
@@ -278,8 +279,8 @@ fn stays((id, resource): (&String, &ResourceOutcome), drained: &[String]) -> Opt
     let mut on = resource.running_on.iter();
     let node = on.find(|node| drained.iter().any(|drained| drained == node.as_str()))?;
     let why = match resource.requested {
-        proto::record::Requested::Ignored => "HA leaves it alone, as it was asked to",
-        _ => "it cannot leave",
+        proto::record::Requested::Ignored => "ignored by HA on request",
+        _ => "it cannot be moved",
     };
     let why = resource.message.clone().unwrap_or_else(|| why.to_owned());
     Some(Stay { vm: plain(id), node: node.to_string(), why })
@@ -290,8 +291,8 @@ fn table(forecast: &Forecast) -> String {
     let mut parts = Vec::new();
     if !forecast.disarmed.is_empty() {
         parts.push(format!(
-            "HA is DISARMED ({}): until `clusterctl ha arm` nothing is fenced, started or moved by itself, \
-             and that is what this shows",
+            "HA is DISARMED ({}): nothing is fenced, started or moved automatically until \
+             `clusterctl ha arm`. The simulation reflects this",
             forecast.disarmed
         ));
     }
@@ -320,7 +321,7 @@ fn table(forecast: &Forecast) -> String {
         parts.push(output::columns(["STAYS", "ON", "WHY"], rows));
     }
     let mut end = format!(
-        "{} VM(s) change their node, {} do(es) not run; at rest after {}",
+        "{} VM(s) moved, {} not running; stable after {}",
         forecast.moves.len(),
         forecast.down.len(),
         seconds(forecast.settled_after_ms)
@@ -331,11 +332,12 @@ fn table(forecast: &Forecast) -> String {
     parts.push(end);
     if forecast.moves.iter().any(|moved| !matches!(moved.kind, Kind::Recover | Kind::Relocate)) {
         parts.push(format!(
-            "Live migrations are taken to copy {} a second each (--migration-speed), all of a VM's memory once",
+            "The simulation assumes that each live migration copies the VM's memory once, at {} \
+             per second (--migration-speed)",
             output::size(forecast.migration_bytes_s)
         ));
     }
-    parts.extend(forecast.left_out.iter().map(|what| format!("left out: {what}")));
+    parts.extend(forecast.left_out.iter().map(|what| format!("not simulated: {what}")));
     parts.join("\n\n")
 }
 
@@ -397,7 +399,7 @@ mod tests {
         let fail = vec!["n2".to_owned(), "n3".to_owned()];
         let forecast = forecast_if(&Suppose { fail, ..Suppose::default() });
         let web = forecast.down.iter().find(|down| down.vm == "web").unwrap();
-        assert!(web.state == "ended by its node" && web.why.contains("quorum"), "{forecast:?}");
+        assert!(web.state == "stopped by its node" && web.why.contains("quorum"), "{forecast:?}");
     }
 
     #[test]
@@ -423,7 +425,7 @@ mod tests {
         assert_eq!(moved(&forecast), ["web"]);
         let down: Vec<(&str, &str)> =
             forecast.down.iter().map(|down| (down.vm.as_str(), down.state.as_str())).collect();
-        assert_eq!(down, [("build", "gone with its node"), ("files", "unplaceable")]);
-        assert!(forecast.down[0].why.contains("not highly available"), "{forecast:?}");
+        assert_eq!(down, [("build", "lost with its node"), ("files", "unplaceable")]);
+        assert!(forecast.down[0].why.contains("not an HA VM"), "{forecast:?}");
     }
 }

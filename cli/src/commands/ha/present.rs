@@ -41,9 +41,9 @@ pub(super) struct Present {
 /// The cluster's; no quorum.
 pub(super) async fn read(session: &Session) -> Result<Present, Failure> {
     let mut client = HaClient::new(session.channel.clone());
-    let status = session.call("see the HA status", client.status(v1::HaStatusRequest {})).await?;
+    let status = session.call("get the HA status", client.status(v1::HaStatusRequest {})).await?;
     if !status.quorum {
-        let what = "cannot tell what would happen: the cluster has no quorum";
+        let what = "cannot run the simulation: the cluster has no quorum";
         return Err(Failure::new(Exit::Unreachable, what).why(status.report.join("; ")));
     }
     let (files, revision) = Files::new(session).list("", Read::Linearizable).await?;
@@ -106,22 +106,22 @@ impl Cluster {
             match self.nodes.get(&placement.owner) {
                 Some(owner) => {
                     if placement.phase == Phase::Frozen {
-                        let why = "frozen until its node is back; here it starts as soon as it can";
+                        let why = "frozen until its node returns; the simulation starts it as soon as possible";
                         left_out.push(format!("{name}: {why}"));
                     }
                     resources.insert(id(name), self.resource(name, placement, owner));
                 }
-                None => left_out.push(format!("{name}: its node is no member any more")),
+                None => left_out.push(format!("{name}: its node is no longer a cluster member")),
             }
         }
         for (name, _) in self.specs.iter().filter(|(_, spec)| spec.ha.ready.is_some()) {
             if self.specs.values().any(|other| other.ha.after.contains(name)) {
-                let why = "how long it takes to answer is not known; here it does once it runs";
+                let why = "its time to become ready is unknown; the simulation assumes it is ready once it runs";
                 left_out.push(format!("{name}: {why}"));
             }
         }
         for node in status.nodes.iter().filter(|node| node.unarmed && status.disarmed.is_empty()) {
-            let why = "its lease does not bind its VMs again yet; here it does";
+            let why = "its lease is not enforced again yet; the simulation assumes it is";
             left_out.push(format!("{}: {why}", node.name));
         }
         let mut commands = Vec::new();
@@ -235,7 +235,7 @@ impl Cluster {
                 named.map(|(node, weight)| (node.clone(), *weight)).collect();
             let alone = rule.nodes.is_empty() && resources.len() < 2;
             if resources.is_empty() || alone || (named.is_empty() && !rule.nodes.is_empty()) {
-                left_out.push(format!("rule {name}: what it names has gone"));
+                left_out.push(format!("rule {name}: its VMs or nodes no longer exist"));
                 continue;
             }
             let (kind, strict) = (rule.kind, rule.strict);

@@ -38,7 +38,7 @@ pub(crate) async fn run(session: &Session, rehearse: Rehearse) -> Result<(), Fai
         limit_ms: limit.map(|limit| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX)),
     };
     let (mut before, summary) = check(session, &request).await?;
-    let text = format!("{summary}\nIts machine is reset now, as by its reset button.");
+    let text = format!("{summary}\nThe node will now be hard-reset, without a clean shutdown.");
     if rehearse.yes {
         eprintln!("{text}");
     } else {
@@ -60,7 +60,7 @@ pub(crate) async fn run(session: &Session, rehearse: Rehearse) -> Result<(), Fai
         return Ok(());
     }
     Err(Failure::new(Exit::Timeout, "the rehearsal failed")
-        .why(format!("not back in time: {}", late.join(", ")))
+        .why(format!("not recovered in time: {}", late.join(", ")))
         .remedy("see `clusterctl ha status`, and `clusterctl ha explain VM` for each of them"))
 }
 
@@ -72,7 +72,7 @@ async fn check(
     let status = ha_status(session).await?;
     let mut client = MembershipClient::new(session.channel.clone());
     let cluster = client.status(v1::ClusterStatusRequest {});
-    let cluster = session.call("see the cluster's status", cluster).await?;
+    let cluster = session.call("get the cluster status", cluster).await?;
     let forecast = rehearsal::check(request, &status, &cluster);
     let summary = forecast.map_err(refused)?.summary.clone();
     Ok((status, summary))
@@ -90,7 +90,7 @@ fn refused(denied: Denied) -> Failure {
 
 async fn ha_status(session: &Session) -> Result<v1::HaStatus, Failure> {
     let mut client = HaClient::new(session.channel.clone());
-    session.call("see the HA status", client.status(v1::HaStatusRequest {})).await
+    session.call("get the HA status", client.status(v1::HaStatusRequest {})).await
 }
 
 /// Prints the task's log and returns its result.
@@ -118,7 +118,7 @@ async fn rehearse_here(
 ) -> Result<Report, Failure> {
     let mut nodes = NodesClient::new(session.channel.clone());
     session.call(what, nodes.reset(v1::ResetNodeRequest { node: node.to_owned() })).await?;
-    eprintln!("{node} is reset");
+    eprintln!("{node} has been reset");
     let (mut progress, begin) = (Progress::new(node, before), Instant::now());
     let watch = async {
         while !progress.is_complete() {
@@ -138,7 +138,7 @@ async fn rehearse_here(
 
 fn interrupted(node: &str) -> Failure {
     Failure::new(Exit::Interrupted, "stopped watching")
-        .why(format!("{node} has been reset; the cluster goes on without this program"))
+        .why(format!("{node} has been reset; the cluster continues the recovery"))
         .remedy("see `clusterctl ha status`")
 }
 
@@ -146,12 +146,12 @@ fn table(report: &Report) -> String {
     let rows = report.vms.iter().map(|vm| [vm.vm.clone(), vm.node.clone(), seconds(vm.started_ms)]);
     let missing = report.missing.iter().map(|vm| [vm.clone(), "-".to_owned(), "-".to_owned()]);
     let vms = match (report.vms.as_slice(), report.missing.as_slice()) {
-        ([], []) => "no HA VM was there".to_owned(),
+        ([], []) => "the node had no HA VMs".to_owned(),
         _ => output::columns(["VM", "RUNS ON", "AFTER"], rows.chain(missing)),
     };
     let dead = match report.dead_ms {
-        Some(ms) => format!("held for dead after {}", seconds(ms)),
-        None => "not held for dead".to_owned(),
+        Some(ms) => format!("declared dead after {}", seconds(ms)),
+        None => "not declared dead".to_owned(),
     };
     let back = match report.back_ms {
         Some(ms) => format!("online again after {}", seconds(ms)),

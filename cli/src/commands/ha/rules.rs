@@ -138,7 +138,7 @@ fn table_of(
         for node in nodes {
             let (node, weight) = node.split_once('=').unwrap_or((node, "1"));
             let weight: i64 = weight.parse().map_err(|_| {
-                Failure::new(Exit::Usage, format!("`{weight}` is no weight: 0 to 1000"))
+                Failure::new(Exit::Usage, format!("invalid weight `{weight}`: expected 0 to 1000"))
             })?;
             weights.insert(node, weight.into());
         }
@@ -176,7 +176,7 @@ async fn change(
             Item::Table(table)
         });
         let rules = rules.as_table_mut();
-        edit(rules.ok_or_else(|| unreadable(format!("`rules` in {key} is no table")))?)?;
+        edit(rules.ok_or_else(|| unreadable(format!("`rules` in {key} is not a table")))?)?;
         let text = document.to_string();
         let expected = before.as_ref().map_or(0, |file| file.revision);
         let content = Some(text.clone().into_bytes());

@@ -67,9 +67,9 @@ fn read(path: &Path) -> Result<Checked, Failure> {
     let json = path.extension().is_some_and(|extension| extension == "json");
     let read = if json { Scenario::from_json(&text) } else { Scenario::from_toml(&text) };
     read.map_err(|error: ScenarioError| {
-        Failure::new(Exit::Usage, format!("{} is no scenario", output::source(path)))
+        Failure::new(Exit::Usage, format!("{} is not a valid scenario", output::source(path)))
             .why(error.to_string())
-            .remedy("`clusterctl ha simulate --explain` prints one that explains the format")
+            .remedy("`clusterctl ha simulate --explain` prints an annotated example")
     })
 }
 
@@ -104,7 +104,7 @@ fn table(outcome: &Outcome) -> String {
         degraded => format!("degraded in the end:\n  {}", degraded.join("\n  ")),
     };
     let verdict = match outcome.violations.as_slice() {
-        [] => "ok: no promise is broken, and what was expected came out".to_owned(),
+        [] => "ok: no safety invariant was violated, and all expectations were met".to_owned(),
         violations => format!("NOT OK\n{}", violations.join("\n")),
     };
     let name = if outcome.name.is_empty() { "scenario" } else { &outcome.name };

@@ -27,7 +27,7 @@ pub(super) async fn run(
     let connected = client.connect_port(ReceiverStream::new(messages));
     let mut said = session.call(&format!("connect to {place}"), connected).await?;
     tokio::spawn(send(sender));
-    let what = format!("go on with {place}");
+    let what = format!("stay connected to {place}");
     session
         .within(&what, async {
             loop {

@@ -87,7 +87,7 @@ pub(super) async fn run(
             output::print(session.global.output, &found, |found| table(&found.snapshots))
         }
         Command::Restore { vm, snapshot, disks_only } => {
-            let what = format!("put vm {vm} back to snapshot {snapshot}");
+            let what = format!("restore vm {vm} to snapshot {snapshot}");
             let request = v1::SnapshotRequest { vm, snapshot, memory: !disks_only };
             let task = session.call(&what, client.restore_snapshot(request)).await?;
             session.finish(&what, &task.task_id).await

@@ -46,8 +46,8 @@ pub(super) async fn run(
     }
     let error = ssh.exec();
     Err(Failure::new(Exit::Failed, format!("cannot {what}"))
-        .why(format!("ssh does not start: {error}"))
-        .remedy("install it: the package openssh-client"))
+        .why(format!("cannot run ssh: {error}"))
+        .remedy("install the openssh-client package"))
 }
 
 /// This program, connected to the same cluster, as ssh has a shell run it. A `%` is ssh's, two stand for one.

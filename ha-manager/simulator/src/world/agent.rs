@@ -162,8 +162,8 @@ impl World {
             self.judge_self_stop(node, &name);
             let id = self.id_of(&name);
             let node_name = self.machines[node].name.clone();
-            self.tell(format!("{id}: ends on {node_name}, whose lease has run out"));
-            let how = Ended::FromOutside("ended by its lease".to_owned());
+            self.tell(format!("{id}: stopped on {node_name}, whose lease has expired"));
+            let how = Ended::FromOutside("stopped when the lease expired".to_owned());
             self.end_process(node, &name, Some(how));
         }
     }
@@ -334,7 +334,7 @@ impl World {
             Step::RunIncoming => self.run_incoming(node, name, &vm),
             Step::SettleMigration => self.put(node, name, &vm, |placement| {
                 transition::abort_migration(placement);
-                "the migration was interrupted; the VM runs on here".to_owned()
+                "the migration was interrupted; the VM keeps running here".to_owned()
             }),
             Step::HandOver => self.hand_over(node, name, &vm),
         }
@@ -351,7 +351,7 @@ impl World {
         {
             self.put(node, name, vm, |placement| {
                 owner::forget_failures(placement);
-                "its failed starts are forgotten".to_owned()
+                "its count of failed starts is reset".to_owned()
             });
         }
     }
@@ -468,7 +468,7 @@ impl World {
         if body.fail_stop > 0 {
             body.fail_stop -= 1;
             let id = body.id.clone();
-            return self.tell(format!("{id}: stopping it failed; again"));
+            return self.tell(format!("{id}: stopping it failed; retrying"));
         }
         self.end_process(node, name, None);
         self.wake(node);

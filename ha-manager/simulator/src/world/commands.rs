@@ -50,7 +50,7 @@ impl World {
                 w.machines[n].uplink = to == Switch::On;
             }),
             Command::Hot(node, to) => self.at(&node, |w, n| {
-                let word = if to == Switch::On { "overheats" } else { "is cool again" };
+                let word = if to == Switch::On { "overheats" } else { "has cooled down" };
                 w.tell(format!("{node}: {word}"));
                 w.machines[n].hot = to == Switch::On;
             }),
@@ -67,7 +67,7 @@ impl World {
             Command::Disarm(disarm) => self.wish(Wish::Disarm(Some(disarm))),
             Command::Arm => self.wish(Wish::Disarm(None)),
             Command::AddNode(name, size) => {
-                self.tell(format!("{name}: is a new node"));
+                self.tell(format!("{name}: added to the cluster"));
                 let default = NodeSpec::default();
                 let (cpus, memory_mib) = size.unwrap_or((default.cpus, default.memory_mib));
                 self.add_machine(&name, &NodeSpec { cpus, memory_mib, ..default });
@@ -95,7 +95,7 @@ impl World {
             Command::Crash(id) => self.of(&id, |w, name| {
                 let on: Vec<Index> = w.running_on(&name).collect();
                 for node in on {
-                    w.tell(format!("{id}: its process ends"));
+                    w.tell(format!("{id}: its process exits"));
                     let how = Ended::Failed("ended: signal 11".to_owned());
                     w.end_process(node, &name, Some(how));
                     w.wake(node);
@@ -170,7 +170,7 @@ impl World {
     fn add(&mut self, id: &str, node: &Name, request: Request) {
         let Some(name) = self.ids.get(id).cloned() else { return };
         let Some(owner) = self.machine_named(node) else { return };
-        self.tell(format!("{id}: is new, on {node}"));
+        self.tell(format!("{id}: created on {node}"));
         let spec = ResourceSpec::plain(node.clone(), request);
         self.add_body(id, &name, owner, &spec);
         self.wish(Wish::Add(name, node_id(owner), request));
@@ -196,7 +196,7 @@ impl World {
         }
         if view.placement.phase != Phase::Started {
             let word = view.placement.phase.word();
-            return self.refuse(id, format!("is {word}; only what runs is moved"));
+            return self.refuse(id, format!("is {word}; only a running VM can be moved"));
         }
         let from = index(view.placement.owner);
         if live && self.bodies.get(&name).is_some_and(|body| body.live) {

@@ -31,10 +31,10 @@ impl World {
         let owner = self.store.vms.get(name).map(|vm| index(vm.placement.owner));
         let now_ms = self.now_ms;
         let (on, what) = match errors {
-            IoErrors::Off => (None, "are well"),
+            IoErrors::Off => (None, "are healthy"),
             IoErrors::Here => (owner, "fail where it runs"),
             IoErrors::On => (None, "fail wherever it runs"),
-            IoErrors::Full => (None, "have no room any more"),
+            IoErrors::Full => (None, "are out of space"),
         };
         let Some(body) = self.bodies.get_mut(name) else { return };
         let failing = Failing { errors, on, since_ms: now_ms };

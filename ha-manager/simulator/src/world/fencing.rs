@@ -33,11 +33,11 @@ impl World {
         let name = machine.name.clone();
         let outcome = match (machine.contact_ms > asked_ms, machine.fencing_fails_since_ms) {
             (true, _) => {
-                self.tell(format!("{name}: is up, and not switched off from outside"));
+                self.tell(format!("{name}: is up and was not powered off by fencing"));
                 None
             }
             (false, Some(_)) => {
-                self.tell(format!("{name}: could not be switched off from outside"));
+                self.tell(format!("{name}: power fencing failed"));
                 Some(PowerFencing::Failed)
             }
             (false, None) => {

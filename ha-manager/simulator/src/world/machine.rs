@@ -272,14 +272,14 @@ impl World {
             self.machines[node].power = true;
             self.machines[node].network = true;
             self.machines[node].boots = true;
-            self.tell(format!("{name}: switched on"));
+            self.tell(format!("{name}: powered on"));
             let boot_ms = self.random.between(20_000, 40_000);
             self.push(boot_ms, Event::Boot(node));
         } else {
             self.lose_power(node);
             self.machines[node].power = false;
             self.machines[node].network = false;
-            self.tell(format!("{name}: the power is gone"));
+            self.tell(format!("{name}: lost power"));
         }
         self.changed();
     }
@@ -313,7 +313,7 @@ impl World {
     pub(super) fn kill_agent(&mut self, node: Index) {
         if self.end_agent(node) {
             self.machines[node].agent_is_lost = true;
-            self.tell(format!("{}: its agent has ended for good", self.machines[node].name));
+            self.tell(format!("{}: its agent has stopped permanently", self.machines[node].name));
         }
     }
 

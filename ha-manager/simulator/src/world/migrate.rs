@@ -146,7 +146,7 @@ impl World {
         let mut placement = vm.placement.clone();
         let [from_name, to_name] =
             [from, target].map(|machine| self.machines[machine].name.to_string());
-        let by = if self.asked.contains_key(name) { "HA" } else { "a person" };
+        let by = if self.asked.contains_key(name) { "HA" } else { "an operator" };
         let note = owner::committed(&mut placement, node_id(target), &from_name, &to_name, by);
         let edit = Edit {
             vm: name.clone(),

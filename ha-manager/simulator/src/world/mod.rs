@@ -458,7 +458,7 @@ impl World {
             return;
         }
         if restless {
-            self.tell("still not at rest; going on".to_owned());
+            self.tell("not stable yet; continuing".to_owned());
         }
         match self.next {
             Some(_) => self.take_step(),

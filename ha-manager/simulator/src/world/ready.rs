@@ -32,7 +32,7 @@ impl World {
             "serves".to_owned()
         } else if now_ms >= since_ms + READY_LIMIT_MS {
             let limit_s = READY_LIMIT_MS / 1000;
-            format!("does not serve after {limit_s} s: what waits for it is started all the same")
+            format!("is not ready after {limit_s} s: the VMs that wait for it are started anyway")
         } else {
             return;
         };

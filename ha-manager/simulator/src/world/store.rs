@@ -415,7 +415,7 @@ impl World {
                 machine.cleaning = false;
                 if done {
                     let name = machine.name.clone();
-                    self.tell(format!("{name}: has ended what it ran, and takes part again"));
+                    self.tell(format!("{name}: has stopped its VMs and rejoined the cluster"));
                 }
             }
             What::Node { node, change } => {
@@ -423,7 +423,7 @@ impl World {
                     && watchdog.is_empty()
                 {
                     let name = self.machines[index(*node)].name.clone();
-                    self.tell(format!("{name}: says that its watchdog does not work"));
+                    self.tell(format!("{name}: reports that its watchdog does not work"));
                 }
             }
             What::Rearmed { .. } => {}

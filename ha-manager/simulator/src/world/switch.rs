@@ -44,7 +44,7 @@ impl World {
             true => placement.ha = true,
             false => end_ha(&mut placement),
         }
-        let note = if on { "HA looks after it" } else { "HA looks after it no more" }.to_owned();
+        let note = if on { "managed by HA" } else { "no longer managed by HA" }.to_owned();
         let edit = Edit { vm: name.clone(), at: vm.revision, placement, gives_to, note };
         self.propose(Proposal { by: None, what: What::SwitchHa(edit) }, false);
     }
@@ -88,7 +88,7 @@ impl World {
         if !owner::is_bound_for_nothing(machine.id, &vm.placement, bound) {
             return;
         }
-        let (placement, note) = (vm.placement.clone(), "no lease ends it any more".to_owned());
+        let (placement, note) = (vm.placement.clone(), "no longer stopped when the lease expires".to_owned());
         let edit = Edit { vm: name.clone(), at: vm.revision, placement, gives_to: None, note };
         self.put_edit(node, name, edit, Then::LetGo);
     }

@@ -88,7 +88,8 @@ impl World {
             let id = self.id_of(name);
             let [here, there] = [node, there].map(|at| self.machines[at].name.clone());
             self.violated(format!(
-                "I5: {id}, which HA leaves alone, starts on {here}: it ended with {there}, and waits for that"
+                "I5: {id}, which HA ignores, starts on {here}: it stopped with {there} and must \
+                 wait for that node"
             ));
         }
     }
