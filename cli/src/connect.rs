@@ -136,12 +136,12 @@ async fn connect_socket(path: &Path) -> Result<Channel, Failure> {
             std::io::ErrorKind::PermissionDenied => failure
                 .why("only root can use the socket")
                 .remedy("run it as root, or use a context: `clusterctl context list`"),
-            std::io::ErrorKind::NotFound | std::io::ErrorKind::ConnectionRefused => failure
-                .why("no agent is listening on the socket")
-                .remedy(
+            std::io::ErrorKind::NotFound | std::io::ErrorKind::ConnectionRefused => {
+                failure.why("no agent is listening on the socket").remedy(
                     "start the agent (`systemctl start holdfast-node-agent`), specify its socket \
                      with --socket, or use a context (`clusterctl context list`)",
-                ),
+                )
+            }
             _ => failure.why(error.to_string()),
         }
     })?;
@@ -222,8 +222,12 @@ impl Identity {
             PrivateKeyDer::from_pem_file(&key_path).map_err(|e| bad(&key_path, e.to_string()))?;
         let cluster_id =
             chain.first().and_then(|own| holder(own)).map(|(cluster_id, _)| cluster_id);
-        let cluster_id = cluster_id
-            .ok_or_else(|| bad(&certificate_path, "the certificate does not identify a Holdfast cluster".to_owned()))?;
+        let cluster_id = cluster_id.ok_or_else(|| {
+            bad(
+                &certificate_path,
+                "the certificate does not identify a Holdfast cluster".to_owned(),
+            )
+        })?;
         let server_name = ServerName::try_from(format!("{cluster_id}.holdfast"))
             .map_err(|error| bad(&certificate_path, error.to_string()))?;
         let mut roots = RootCertStore::empty();

@@ -197,9 +197,9 @@ fn remedy_of(code: Code) -> Option<&'static str> {
         Code::DeadlineExceeded => {
             Some("check the outcome with `clusterctl task list`, then try again")
         }
-        Code::Aborted => {
-            Some("someone else changed it at the same time: check its current state, then try again")
-        }
+        Code::Aborted => Some(
+            "someone else changed it at the same time: check its current state, then try again",
+        ),
         Code::Unauthenticated => {
             Some("use a context that has the required role: `clusterctl context list`")
         }

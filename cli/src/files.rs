@@ -242,7 +242,8 @@ impl<'a> Files<'a> {
         for change in &request.changes {
             let (file, at) = self.get(&change.path, Read::Linearizable).await?;
             if file.as_ref().map(|file| &file.content) != change.content.as_ref() {
-                let others = Status::aborted("someone else changed the same files at the same time");
+                let others =
+                    Status::aborted("someone else changed the same files at the same time");
                 return Err(unknown(what, &others));
             }
             revision = revision.max(file.map_or(at, |file| file.revision));

@@ -79,7 +79,9 @@ pub(crate) fn failure<'a>(
         return Failure::new(Exit::Refused, format!("cannot {what}"))
             .reason(Reason::Conflict)
             .why(why)
-            .remedy("someone else changed it at the same time: check its current state, then try again");
+            .remedy(
+                "someone else changed it at the same time: check its current state, then try again",
+            );
     }
     let exit = if refusals.iter().all(is_of_the_moment) { Exit::Refused } else { Exit::Usage };
     let reason = match refusals.first().map_or(Code::Unknown, code_of) {

@@ -195,7 +195,8 @@ impl Follower<'_> {
             };
             let since = *lost_since.get_or_insert_with(Instant::now);
             if since.elapsed() > RECONNECT_LIMIT {
-                let mut failure = Failure::status(&format!("get the result of: {}", self.what), &lost);
+                let mut failure =
+                    Failure::status(&format!("get the result of: {}", self.what), &lost);
                 failure.exit = Exit::Unreachable;
                 return Err(failure.remedy(format!(
                     "the task may still be running; check with `clusterctl task wait {}`",

@@ -41,7 +41,9 @@ pub enum Denied {
     #[error("the node does not answer")]
     Unknown,
     /// `node drain` is in force.
-    #[error("the node is draining or in maintenance; `clusterctl node resume` returns it to service")]
+    #[error(
+        "the node is draining or in maintenance; `clusterctl node resume` returns it to service"
+    )]
     Draining,
     /// It goes down as planned, or has.
     #[error("the node is shut down")]

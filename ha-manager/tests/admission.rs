@@ -29,7 +29,10 @@ fn a_start_that_takes_the_reserve_is_told_or_refused() {
     let short = "the loss of node1 would leave no place for a";
     assert_eq!(start(&cluster, "c"), ("node3".to_owned(), short.to_owned()));
     cluster.policy.admission = Admission::Refuse;
-    assert_eq!(start(&cluster, "c"), (String::new(), format!("is not started: afterwards, {short}")));
+    assert_eq!(
+        start(&cluster, "c"),
+        (String::new(), format!("is not started: afterwards, {short}"))
+    );
     // Neither does a VM without HA count, nor one that HA would not recover.
     assert_eq!(start(&cluster, "plain"), on("node3"));
     cluster.state.disarmed = Some(Disarm::Freeze);

@@ -390,7 +390,10 @@ fn a_process_that_cannot_be_killed_is_told_and_holds_up_only_its_own_vm() {
     cluster.observations.unkillable.insert(name("c"), 90_000);
     assert_eq!(cluster.actions(), ["migrate d g3 r40 node1 -> node2"]);
     let why = cluster.explain("a").why;
-    assert!(why.starts_with("its process on node1 was killed 5 min ago but has not exited"), "{why}");
+    assert!(
+        why.starts_with("its process on node1 was killed 5 min ago but has not exited"),
+        "{why}"
+    );
     let degraded = cluster.degraded();
     let told = |said: &String| said.starts_with("c: ") && said.contains("reset the machine");
     assert!(degraded.iter().any(told), "{degraded:?}");

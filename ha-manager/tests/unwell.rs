@@ -89,7 +89,10 @@ fn a_vm_whose_disk_fails_leaves_its_node_once() {
     disk_fails(&mut cluster, "a", false, 29_999);
     assert!(cluster.actions().is_empty());
     let why = cluster.explain("a").why;
-    assert_eq!(why, "its disk shared/a.raw fails on node1 (EIO): the VM will be moved if this persists");
+    assert_eq!(
+        why,
+        "its disk shared/a.raw fails on node1 (EIO): the VM will be moved if this persists"
+    );
     disk_fails(&mut cluster, "a", false, 30_000);
     assert_eq!(cluster.actions(), ["disks of a g3 r40 failed on node1"]);
     cluster.add("vm a on node1 started ha disks-failed=node1");

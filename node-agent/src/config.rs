@@ -642,7 +642,7 @@ mod tests {
             ("[timing]\nlease_ms = 10", "give 5000 to 300000"),
             ("[timing]\nlease_ms = 4998", "2 × 1000 (election_max_ms) + 500 = 2500 ms"),
             ("[timing]\nlease_ms = 4998", "0.5 × 4998 = 2499 ms only"),
-            ("[timing]\nlease_ms = 300001", "300000 ms at most"),
+            ("[timing]\nlease_ms = 300001", "the maximum is 300000 ms"),
             ("[timing]\nelection_max_ms = 74751", "give 74750 or less"),
             ("[timing]\nelection_max_ms = 100", "election"),
             ("node_name = \"Node_1\"", "not a valid name"),
@@ -676,7 +676,7 @@ mod tests {
             Timing { lease_ms, election_max_ms, ..timing }.check()
         };
         assert_eq!(quick(3_000), Ok(()));
-        assert!(quick(2_999).unwrap_err().contains("3000 ms at least"));
+        assert!(quick(2_999).unwrap_err().contains("the minimum is 3000 ms"));
     }
 
     #[test]

@@ -286,7 +286,7 @@ fn power_fencing(stage: &mut Failover) -> anyhow::Result<()> {
     let roles = stage.roles(false)?;
     let names_the_gap = |lab: &Lab| -> anyhow::Result<bool> {
         let ha: HaStatus = lab.ctl_json(roles.watcher, &["ha", "status"])?;
-        Ok(ha.degraded.iter().any(|said| said.contains("paused for longer than a lease")))
+        Ok(ha.degraded.iter().any(|said| said.contains("a pause longer than the lease")))
     };
     wait_until(BOOT, "it is said that nothing can switch the nodes off", || {
         names_the_gap(&stage.lab)
@@ -315,7 +315,7 @@ fn power_fencing(stage: &mut Failover) -> anyhow::Result<()> {
     let took = begin.elapsed();
     println!("node{} paused: off after {off:?}, started elsewhere after {took:?}", roles.owner);
     // For that, not for the end of its lease.
-    let why = "was switched off, and that is confirmed";
+    let why = "is confirmed powered off";
     stage.lab.wait_log(roles.watcher, since, why)?;
     stage.lab.power_off(roles.owner)?;
     stage.wait_recovered(roles)?;
@@ -323,7 +323,7 @@ fn power_fencing(stage: &mut Failover) -> anyhow::Result<()> {
     wait_until(BOOT, "`node show` tells what was done to it", || {
         let shown = stage.lab.ctl(roles.watcher, &["node", "show", &owner])?;
         let told = [
-            "switching it off from outside",
+            "ms: powering it off",
             "switched off from outside: confirmed by level 1 (fence_lab, plug node",
             "fenced: ",
             "stays off, as its document says",

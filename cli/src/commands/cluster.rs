@@ -251,8 +251,10 @@ fn read_token(token: String) -> Result<String, Failure> {
 fn no_cluster() -> Failure {
     Failure::new(Exit::Refused, "cannot get the cluster status")
         .why("the agent is running, but this node is not in a cluster yet")
-        .remedy("create a cluster with `clusterctl cluster init`, or run `clusterctl cluster token \
-            create` on an existing member and `clusterctl cluster join TOKEN` here")
+        .remedy(
+            "create a cluster with `clusterctl cluster init`, or run `clusterctl cluster token \
+            create` on an existing member and `clusterctl cluster join TOKEN` here",
+        )
 }
 
 fn status_table(status: &v1::ClusterStatus) -> String {

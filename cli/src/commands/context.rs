@@ -268,7 +268,8 @@ async fn renew(
     }
     let (key, issued) = issue(&global, client).await?;
     let serial = serial(&issued.certificate_pem).ok_or_else(|| {
-        Failure::new(Exit::Failed, format!("cannot {what}")).why("the response is not a valid certificate")
+        Failure::new(Exit::Failed, format!("cannot {what}"))
+            .why("the response is not a valid certificate")
     })?;
     let own = |file: &str| PathBuf::from(name).join(format!("{file}-{serial}.pem"));
     let context = Context {

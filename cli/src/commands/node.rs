@@ -183,8 +183,18 @@ fn list_table(nodes: &[v1::Node]) -> String {
             or_dash(&node.version),
         ]
     });
-    let headings =
-        ["NODE", "STATE", "LEADER", "VMS", "CPUS", "MEMORY", "LAST SEEN", "KVM", "WATCHDOG", "VERSION"];
+    let headings = [
+        "NODE",
+        "STATE",
+        "LEADER",
+        "VMS",
+        "CPUS",
+        "MEMORY",
+        "LAST SEEN",
+        "KVM",
+        "WATCHDOG",
+        "VERSION",
+    ];
     output::columns(headings, rows)
 }
 
@@ -195,7 +205,9 @@ fn released_table(vms: &[v1::ReleasedVm]) -> String {
     let rows = vms.iter().map(|vm| {
         let next = match (vm.ha, vm.bound) {
             (_, true) => "its files are on that node: it cannot start elsewhere".to_owned(),
-            (true, false) if vm.phase == "recovering" => "restarts on another node automatically".to_owned(),
+            (true, false) if vm.phase == "recovering" => {
+                "restarts on another node automatically".to_owned()
+            }
             (true, false) => "unchanged".to_owned(),
             (false, false) => format!("clusterctl vm start {}", vm.vm),
         };
@@ -272,12 +284,15 @@ async fn test_fencing(
     })?;
     if !tested.silent.is_empty() {
         let silent = tested.silent.join(", ");
-        eprintln!("note: not tested from {silent}: not responding now, but may need to fence this node later");
+        eprintln!(
+            "note: not tested from {silent}: not responding now, but may need to fence this node later"
+        );
     }
     match tested.answers.iter().filter(|answer| !answer.error.is_empty()).count() {
         0 => Ok(()),
-        failed => {
-            Err(Failure::new(Exit::Failed, format!("{failed} fence agent(s) would fail to power off the node")))
-        }
+        failed => Err(Failure::new(
+            Exit::Failed,
+            format!("{failed} fence agent(s) would fail to power off the node"),
+        )),
     }
 }

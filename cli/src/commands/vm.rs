@@ -422,8 +422,7 @@ fn read_document(file: &Path) -> Result<String, Failure> {
         return match std::io::stdin().read_to_string(&mut document) {
             Ok(_) => Ok(document),
             Err(error) => {
-                Err(Failure::new(Exit::Failed, "cannot read standard input")
-                    .why(error.to_string()))
+                Err(Failure::new(Exit::Failed, "cannot read standard input").why(error.to_string()))
             }
         };
     }
@@ -508,7 +507,10 @@ async fn check_migration(
             ("could move", format!("from {} to {}", check.source, check.target)),
             ("checked", check.checks.join("\n")),
             ("memory", output::size(check.memory_bytes)),
-            ("in use", format!("{}: approximate amount to transfer", output::size(check.used_bytes))),
+            (
+                "in use",
+                format!("{}: approximate amount to transfer", output::size(check.used_bytes)),
+            ),
             ("disks", disks_to_move(check)),
             ("takes about", sending_time(check)),
         ])
@@ -518,7 +520,9 @@ async fn check_migration(
 fn disks_to_move(check: &v1::MigrationCheck) -> String {
     match check.disk_bytes {
         0 => String::new(),
-        bytes => format!("{} stored only on {}: also transferred", output::size(bytes), check.source),
+        bytes => {
+            format!("{} stored only on {}: also transferred", output::size(bytes), check.source)
+        }
     }
 }
 

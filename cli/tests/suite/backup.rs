@@ -66,7 +66,8 @@ fn the_file_is_what_was_sent_and_for_its_owner_alone() {
     let ran = run(&mock, &["none/prod.hfb"]);
     assert_eq!(ran.exit, Some(3), "{ran:?}");
     assert!(
-        ran.stderr.contains("directory none does not exist") && ran.stderr.contains("mkdir -p none"),
+        ran.stderr.contains("directory none does not exist")
+            && ran.stderr.contains("mkdir -p none"),
         "{ran:?}"
     );
     *mock.agent.0.backup.lock().unwrap() = (backup(1), BackupEnd::Ends);

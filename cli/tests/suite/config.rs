@@ -361,7 +361,11 @@ fn a_single_file_finds_its_place() {
     assert!(good(mock.run(&["config", "apply", "-f", file])).starts_with("vms/web.toml changed"));
     let other = write(mock.folder.path(), "x.txt", "hi\n");
     let other = other.to_str().unwrap();
-    refused(&mock.run(&["config", "apply", "-f", other]), 2, &["cannot determine the cluster path", "specify the path"]);
+    refused(
+        &mock.run(&["config", "apply", "-f", other]),
+        2,
+        &["cannot determine the cluster path", "specify the path"],
+    );
     good(mock.run(&["config", "apply", "notes/x", "-f", other]));
     assert_eq!(store(&mock).get("notes/x").as_deref(), Some("hi\n"));
     refused(&mock.run(&["config", "apply", "-f", other, "--prune"]), 2, &["--prune"]);

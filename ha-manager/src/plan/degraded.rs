@@ -152,7 +152,8 @@ impl Explainer<'_> {
         let is_node = |name: &Name| state.nodes.values().any(|view| view.record.name == *name);
         let nodes = rule.nodes.keys().filter(|name| !is_node(name));
         let gone: Vec<&str> = vms.chain(nodes).map(Name::as_str).collect();
-        (!gone.is_empty()).then(|| format!("refers to VMs or nodes that no longer exist: {}", gone.join(", ")))
+        (!gone.is_empty())
+            .then(|| format!("refers to VMs or nodes that no longer exist: {}", gone.join(", ")))
     }
 
     /// Where the VMs of a rule run, against it.

@@ -134,7 +134,8 @@ impl<'a> Planner<'a> {
             return false;
         }
         let failed = Some(DisksFailed { node: vm.placement.owner, at_unix_ms: self.now.unix_ms });
-        let reason = format!("{}: moving the VM off that node", fails(fault, view.record.name.as_str()));
+        let reason =
+            format!("{}: moving the VM off that node", fails(fault, view.record.name.as_str()));
         let action = Action::NoteDisks { vm: vm_ref(name, vm), failed, reason: reason.clone() };
         self.act(name, because(reason), action);
         true

@@ -223,8 +223,7 @@ impl<'a> Planner<'a> {
             Some(0) => false,
             Some(left_ms) if left_ms <= backoff_ms => {
                 let left_s = left_ms.div_ceil(1_000);
-                let why =
-                    format!("failed to start ({cause}), retrying in {left_s} s{}", tries(vm));
+                let why = format!("failed to start ({cause}), retrying in {left_s} s{}", tries(vm));
                 self.wait(name, why);
                 true
             }

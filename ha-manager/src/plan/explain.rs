@@ -185,8 +185,12 @@ fn why(placer: &Placer<'_>, vm: &VmView) -> String {
                 (true, NodeState::Fencing | NodeState::Fenced) => {
                     "starts elsewhere when fencing is complete"
                 }
-                (true, NodeState::Online | NodeState::Maintenance) => "starts when that node is back",
-                (true, NodeState::Gone) => "its owner is no longer a cluster member: move the VM manually",
+                (true, NodeState::Online | NodeState::Maintenance) => {
+                    "starts when that node is back"
+                }
+                (true, NodeState::Gone) => {
+                    "its owner is no longer a cluster member: move the VM manually"
+                }
                 (false, _) => {
                     "not highly available: waits for that node (run `clusterctl node fence` if \
                      it is permanently lost)"

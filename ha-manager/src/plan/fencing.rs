@@ -137,8 +137,7 @@ impl Planner<'_> {
             None if !may_run_any(owned) => false,
             None => {
                 let name = &view.record.name;
-                let reason =
-                    format!("{name} sent no heartbeat for {age_ms} ms: powering it off");
+                let reason = format!("{name} sent no heartbeat for {age_ms} ms: powering it off");
                 self.plan.actions.push(Action::PowerOff { node, reason });
                 false
             }

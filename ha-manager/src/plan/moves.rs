@@ -44,7 +44,8 @@ impl<'a> Planner<'a> {
             }
             if self.placer.observations.unkillable.contains_key(name) {
                 let owner = self.name_of(vm.placement.owner);
-                let why = format!("not moved: its process on {owner} was killed but has not exited");
+                let why =
+                    format!("not moved: its process on {owner} was killed but has not exited");
                 self.note(name, why, BTreeMap::new());
                 continue;
             }
@@ -106,7 +107,8 @@ impl<'a> Planner<'a> {
             return self.leave_for_absence(name, vm, view, absence);
         }
         if let Some(what) = self.young_outage(vm, owner) {
-            let why = format!("{what} on {}: the VM will be moved if this persists", view.record.name);
+            let why =
+                format!("{what} on {}: the VM will be moved if this persists", view.record.name);
             self.wait(name, why);
             return None;
         }
@@ -240,10 +242,7 @@ impl<'a> Planner<'a> {
             Ok(_) => true,
             // A leader that was just elected has not heard all of them yet.
             Err(NoPlace(denied)) if denied.values().any(|denied| *denied == Denied::Unknown) => {
-                self.wait(
-                    name,
-                    format!("{node} {doing}: waiting for a node that can take it"),
-                );
+                self.wait(name, format!("{node} {doing}: waiting for a node that can take it"));
                 return None;
             }
             Err(NoPlace(_)) => false,
@@ -384,8 +383,7 @@ impl<'a> Planner<'a> {
         }
         if vm.mobility == Mobility::Cold && !vm.managed() {
             // Nobody has asked for it to be stopped.
-            let why =
-                format!("{why}, but it cannot migrate live: stop it, or move it manually");
+            let why = format!("{why}, but it cannot migrate live: stop it, or move it manually");
             return self.note(name, why, BTreeMap::new());
         }
         let moving = match cause {
@@ -418,7 +416,8 @@ impl<'a> Planner<'a> {
         };
         if let Some(wait_ms) = self.backoff_ms(name) {
             let wait_s = wait_ms.div_ceil(1000);
-            return self.wait(name, format!("{why}: the last attempt failed, retrying in {wait_s} s"));
+            return self
+                .wait(name, format!("{why}: the last attempt failed, retrying in {wait_s} s"));
         }
         if !self.placer.load.may_move(self.policy, from, to) {
             return self.wait(name, format!("{why}: queued, too many migrations are in progress"));

@@ -45,9 +45,9 @@ impl Caller {
     /// let the request through.
     pub fn of<T>(request: &Request<T>) -> Result<Self, Status> {
         let granted = request.extensions().get::<Granted>();
-        let role = granted.map(|granted| granted.role()).ok_or_else(|| {
-            Status::permission_denied("this call was not authorized")
-        });
+        let role = granted
+            .map(|granted| granted.role())
+            .ok_or_else(|| Status::permission_denied("this call was not authorized"));
         let text = |key| request.metadata().get(key).and_then(|value| value.to_str().ok());
         Ok(match require_any(request)? {
             PeerIdentity::Node(id) => Self {
@@ -71,7 +71,12 @@ impl Caller {
     /// # Errors
     /// `PERMISSION_DENIED`: nothing.
     pub fn with_role(&self, role: Option<Role>) -> Result<Self, Status> {
-        let none = || Status::permission_denied(format!("`{}` no longer has a role: ask an administrator for one", self.user));
+        let none = || {
+            Status::permission_denied(format!(
+                "`{}` no longer has a role: ask an administrator for one",
+                self.user
+            ))
+        };
         Ok(Self { role: role.ok_or_else(none)?, ..self.clone() })
     }
 

@@ -29,8 +29,7 @@ impl Named {
     /// It is too long, or the caller has too many.
     pub fn bind(&mut self, caller: &str, name: &str, now: Instant) -> Result<String, Status> {
         if name.len() > LENGTH_MAX {
-            let text =
-                format!("`client` is limited to {LENGTH_MAX} bytes, but has {}", name.len());
+            let text = format!("`client` is limited to {LENGTH_MAX} bytes, but has {}", name.len());
             return Err(Status::invalid_argument(text));
         }
         if !self.0.contains_key(caller) {

@@ -203,9 +203,7 @@ impl Access {
             if let Err(error) = self.follow_once(store, &mut failure).await
                 && failure.note(&error)
             {
-                tracing::warn!(
-                    "cannot watch the documents under access/: {error}; retrying"
-                );
+                tracing::warn!("cannot watch the documents under access/: {error}; retrying");
             }
             tokio::time::sleep(PAUSE).await;
         }

@@ -30,7 +30,9 @@ pub async fn run(config: Tree, cluster: Cluster, writer: Arc<dyn FileWriter>) {
                 return;
             }
             Err(error) if failure.note(&error) => {
-                tracing::warn!("the configuration file system is not mounted: {error}; retrying periodically");
+                tracing::warn!(
+                    "the configuration file system is not mounted: {error}; retrying periodically"
+                );
             }
             Err(_) => {}
         }

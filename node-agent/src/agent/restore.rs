@@ -18,7 +18,8 @@ pub(crate) async fn receive(
     mut chunks: Streaming<RestoreRequest>,
 ) -> Result<(RestoreNames, File), Failure> {
     let first = chunks.message().await?.and_then(|first| first.names);
-    let names = first.ok_or_else(|| Failure::new(Reason::InvalidArgument, "the names must come first"))?;
+    let names =
+        first.ok_or_else(|| Failure::new(Reason::InvalidArgument, "the names must come first"))?;
     let disk = |error: std::io::Error| {
         let cause = format!(
             "cannot store the backup in {} to check it: {error}; nothing was changed",

@@ -86,7 +86,11 @@ fn txn(request: v1::TxnRequest) -> Result<Txn, Status> {
                 check_write(&delete.key)?;
                 txn.delete(delete.key)
             }
-            None => return Err(Status::invalid_argument("the request contains a write without an operation")),
+            None => {
+                return Err(Status::invalid_argument(
+                    "the request contains a write without an operation",
+                ));
+            }
         };
     }
     if !request.client.is_empty() {

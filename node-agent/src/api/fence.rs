@@ -62,7 +62,8 @@ pub(super) async fn set_secret(
 ) -> Result<Response<SecretRef>, Status> {
     let parsed = super::parse_name(&name)?;
     if value.is_empty() || value.len() > SECRET_MAX {
-        let reason = format!("a secret must have 1 to {SECRET_MAX} bytes, but this one has {}", value.len());
+        let reason =
+            format!("a secret must have 1 to {SECRET_MAX} bytes, but this one has {}", value.len());
         return Err(Status::invalid_argument(reason));
     }
     let value = zeroize::Zeroizing::new(value);

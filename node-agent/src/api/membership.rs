@@ -4,11 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::Consistency;
 use cluster::tls::{PeerIdentity, client_serial, peer};
-use cluster::{Consistency, InitError, JoinError, RestoreError};
 use futures::StreamExt as _;
 use proto::NodeId;
-use proto::backup::BackupError;
 use proto::v1::membership_client::MembershipClient;
 use proto::v1::membership_server::Membership;
 use proto::v1::{
@@ -30,7 +29,6 @@ use crate::access::may_issue;
 use crate::failure::Failure;
 use crate::ha::status::cluster_status;
 use crate::node::Node;
-use crate::store::store_status;
 
 /// Makes this node a member: implemented by the agent, which owns the data folder.
 #[tonic::async_trait]
@@ -51,41 +49,6 @@ const RENEWAL_LIMIT: Duration = Duration::from_secs(15);
 pub(super) struct MembershipService {
     pub(super) api: Api,
     pub(super) former: Option<Arc<dyn Former>>,
-}
-
-/// The status of a failed `cluster init`.
-#[must_use]
-pub(crate) fn init_status(error: &InitError) -> Status {
-    let text = error.to_string();
-    match error {
-        InitError::Name(_) => Status::invalid_argument(text),
-        InitError::Identity(_) | InitError::Open(_) => Status::internal(text),
-        InitError::Store(error) => store_status(error),
-    }
-}
-
-/// The status of a failed `cluster restore`.
-#[must_use]
-pub(crate) fn restore_status(error: &RestoreError) -> Status {
-    let text = error.to_string();
-    match error {
-        RestoreError::Backup(BackupError::Version(_)) => Status::failed_precondition(text),
-        RestoreError::Backup(_) | RestoreError::Content { .. } => Status::invalid_argument(text),
-        RestoreError::Read(_) => Status::internal(text),
-        RestoreError::Init(error) => init_status(error),
-    }
-}
-
-/// The status of a failed `cluster join`.
-#[must_use]
-pub(crate) fn join_status(error: &JoinError) -> Status {
-    let text = error.to_string();
-    match error {
-        JoinError::Name(_) | JoinError::Malformed(_) => Status::invalid_argument(text),
-        JoinError::Refused(_) | JoinError::WrongCluster { .. } => Status::permission_denied(text),
-        JoinError::Unreachable(_) => Status::unavailable(text),
-        JoinError::Identity(_) | JoinError::Open(_) => Status::internal(text),
-    }
 }
 
 impl MembershipService {
@@ -132,11 +95,12 @@ async fn renew_one(node: &Node, caller: &Caller, id: NodeId) -> RenewedCertifica
         Ok::<_, Status>(renewed.await.map_err(late)??.into_inner().renewed)
     };
     match asked.await {
-        Ok(renewed) => renewed
-            .into_iter()
-            .find(|of| of.node_id == id.0)
-            .unwrap_or_else(|| answer(None, "the node's response has no result for that node".to_owned())),
-        Err(status) => answer(None, format!("the request to the node failed: {}", status.message())),
+        Ok(renewed) => renewed.into_iter().find(|of| of.node_id == id.0).unwrap_or_else(|| {
+            answer(None, "the node's response has no result for that node".to_owned())
+        }),
+        Err(status) => {
+            answer(None, format!("the request to the node failed: {}", status.message()))
+        }
     }
 }
 

@@ -24,7 +24,6 @@ use std::sync::Arc;
 use tonic::Status;
 
 pub use membership::Former;
-pub(crate) use membership::{init_status, join_status, restore_status};
 #[doc(hidden)]
 pub use released::{forward, leader};
 pub use server::{SocketError, bind_local, serve_enrolment, serve_local, serve_members};

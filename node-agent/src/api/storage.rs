@@ -240,7 +240,8 @@ impl Storage for Api {
     ) -> Result<Response<Network>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let CreateNetworkRequest { network: wanted, force } = request.into_inner();
-        let wanted = wanted.ok_or_else(|| Status::invalid_argument("the request names no network"))?;
+        let wanted =
+            wanted.ok_or_else(|| Status::invalid_argument("the request names no network"))?;
         let name = parse_name(&wanted.name)?;
         if !force {
             uplink::check(node.cluster(), &wanted.uplink).await?;

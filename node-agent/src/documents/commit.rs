@@ -191,7 +191,10 @@ async fn try_commit(
             TxnOutcome::Conflict { .. } => {}
         }
     }
-    let busy = Failure::new(Reason::Conflict, "the same documents keep being changed concurrently: try again");
+    let busy = Failure::new(
+        Reason::Conflict,
+        "the same documents keep being changed concurrently: try again",
+    );
     Err(Failed::Other(busy.with_remedy_after("; ", "try again")))
 }
 
@@ -212,9 +215,7 @@ fn look_after(
         Rejection::new(&keys::vm_document(first), Reason::HaReserve, reason)
     })?;
     let disarmed = snapshot.disarmed.is_some().then(|| {
-        format!(
-            "HA is disarmed: it manages VM `{first}` once it is armed (`clusterctl ha arm`)"
-        )
+        format!("HA is disarmed: it manages VM `{first}` once it is armed (`clusterctl ha arm`)")
     });
     Ok(short.into_iter().chain(disarmed).collect())
 }

@@ -88,7 +88,10 @@ async fn change(
             return Ok(());
         }
     }
-    let busy = Failure::new(Reason::Conflict, format!("{key} keeps being changed concurrently: try again"));
+    let busy = Failure::new(
+        Reason::Conflict,
+        format!("{key} keeps being changed concurrently: try again"),
+    );
     Err(busy.with_remedy_after("; ", "try again"))
 }
 

@@ -230,7 +230,9 @@ impl Arming {
         }
         if node.lease.bind() || self.sequence == 0 {
             self.sequence = boottime_ns();
-            tracing::info!("HA is armed: the node lease is enforced for the HA VMs on this node again");
+            tracing::info!(
+                "HA is armed: the node lease is enforced for the HA VMs on this node again"
+            );
         }
         let untold = node.supervisor.bind_deadlines(self.sequence, deadline_ns).await;
         self.tell("run without a deadline still", &untold);
@@ -239,7 +241,9 @@ impl Arming {
         }
         let noted = node.lease_note.bind(node.lease.deadline_ns().unwrap_or(0));
         if let Err(error) = noted {
-            tracing::warn!("cannot save for an agent restart that the node lease is enforced: {error}");
+            tracing::warn!(
+                "cannot save for an agent restart that the node lease is enforced: {error}"
+            );
             return Ok(Settled::Waits);
         }
         self.lifted = None;

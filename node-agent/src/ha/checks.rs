@@ -149,8 +149,7 @@ pub(crate) async fn check(
     let given = given(&node.store).await?.remove(&target);
     let tested = node.leader.devices.ask(ask_each(node, caller, target, which)).await;
     let tested = tested.ok_or_else(|| {
-        let cause =
-            "a node is being powered off or on, so the fence devices are busy";
+        let cause = "a node is being powered off or on, so the fence devices are busy";
         Failure::new(Reason::Conflict, cause).with_remedy("try again in a moment")
     })?;
     if let (Some(epoch), Some(given)) = (epoch, given) {

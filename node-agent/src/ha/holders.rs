@@ -129,8 +129,7 @@ impl Leader {
             // Named, so that asking again tells the outcome instead of doing it twice.
             let txn = txn.named(format!("holder-{}-{}", node.id, uuid::Uuid::new_v4()), 1);
             let cluster = node.cluster().clone();
-            let told =
-                move || tracing::info!(node = %from, "HA: the node's lease now belongs to a new boot");
+            let told = move || tracing::info!(node = %from, "HA: the node's lease now belongs to a new boot");
             let outcome = carry_out(claim, told, move || {
                 let (cluster, txn) = (cluster.clone(), txn.clone());
                 async move { cluster.txn(txn).await }

@@ -672,7 +672,9 @@ pub(super) fn only_just() -> Status {
 }
 
 fn being_fenced() -> Status {
-    Status::unavailable("this node is being fenced, or its lease is passing to another machine or boot")
+    Status::unavailable(
+        "this node is being fenced, or its lease is passing to another machine or boot",
+    )
 }
 
 #[cfg(test)]

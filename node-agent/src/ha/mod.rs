@@ -38,8 +38,8 @@ pub use manual_fence::fence_by_hand;
 pub(crate) use manual_fence::fence_manually;
 pub use observe::{movable, observe};
 pub use planning::run;
-pub(crate) use remote::leader_observations;
 pub use remote::observations;
+pub(crate) use remote::{leader_observations, leader_observations_via};
 pub use warmup::hear_out;
 pub(crate) use warmup::{ask_warm_leader, await_heartbeats};
 

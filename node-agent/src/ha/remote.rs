@@ -1,6 +1,6 @@
 //! The leader's verdicts, for decisions that another node takes (the owner, about a migration).
 
-use ha_manager::{Observations, Verdict};
+use ha_manager::{Observations, Timing, Verdict};
 use proto::ha::NodeState;
 use proto::v1::HaNode;
 use proto::{Name, NodeId, Reason};
@@ -8,11 +8,13 @@ use tonic::Status;
 
 use super::leader::note_outages;
 use super::troubles::note_heat;
-use super::{Snapshot, ask_warm_leader};
+use super::warmup::ask_warm_leader_via;
+use super::{Leader, Snapshot};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::node::Node;
-use crate::peers::node_states_of;
+use crate::peers::{Peers, node_states_of};
+use crate::store::Store;
 
 /// What the leader observes of the nodes.
 pub(crate) async fn leader_observations(
@@ -20,9 +22,25 @@ pub(crate) async fn leader_observations(
     caller: &Caller,
     snapshot: &Snapshot,
 ) -> Result<Observations, Failure> {
-    let Some(status) = ask_warm_leader(node, |channel| node_states_of(channel, caller)).await?
+    let (peers, timing) = (node.peers(), node.lease.timing());
+    leader_observations_via(&peers, &node.store, &node.leader, timing, caller, snapshot).await
+}
+
+/// [`leader_observations`] for a caller that has handles instead of the node.
+pub(crate) async fn leader_observations_via(
+    peers: &Peers,
+    store: &Store,
+    leader: &Leader,
+    timing: Timing,
+    caller: &Caller,
+    snapshot: &Snapshot,
+) -> Result<Observations, Failure> {
+    let Some(status) = ask_warm_leader_via(peers, store, leader, timing, |channel| {
+        node_states_of(channel, caller)
+    })
+    .await?
     else {
-        return Ok(node.leader.observations(snapshot));
+        return Ok(leader.observations(snapshot));
     };
     let status = status.into_inner();
     if !status.quorum {

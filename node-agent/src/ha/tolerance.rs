@@ -286,10 +286,7 @@ mod tests {
         for (votes, remedy) in [
             (vec![up(1), down(2), up(3)], "(2 of 3 voters answer)"),
             (vec![up(1), down(2), up(3)], "Bring back node2"),
-            (
-                vec![up(1), up(2)],
-                "Add a third node; a witness is enough (`[node] witness = true`)",
-            ),
+            (vec![up(1), up(2)], "Add a third node; a witness is enough (`[node] witness = true`)"),
             (vec![up(1), up(2), (3, false, true)], "node3 votes again once it is rebuilt"),
         ] {
             let said = said(&votes).unwrap_or_default();

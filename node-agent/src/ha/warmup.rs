@@ -10,6 +10,7 @@ use tonic::{Response, Status};
 use super::Leader;
 use crate::failure::Failure;
 use crate::node::Node;
+use crate::peers::Peers;
 use crate::store::Store;
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
@@ -70,11 +71,24 @@ pub(crate) async fn ask_warm_leader<T, F>(
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
+    let peers = node.peers();
+    ask_warm_leader_via(&peers, &node.store, &node.leader, node.lease.timing(), call).await
+}
+
+/// [`ask_warm_leader`] for a caller that has handles instead of the node.
+pub(super) async fn ask_warm_leader_via<T, F>(
+    peers: &Peers,
+    store: &Store,
+    leader: &Leader,
+    timing: Timing,
+    call: impl Fn(Channel) -> F,
+) -> Result<Option<Response<T>>, Status>
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
     loop {
-        let answer = node.peers().ask_leader(&call).await?;
-        if answer.is_some()
-            || await_heartbeats(&node.store, &node.leader, node.lease.timing()).await.is_ok()
-        {
+        let answer = peers.ask_leader(&call).await?;
+        if answer.is_some() || await_heartbeats(store, leader, timing).await.is_ok() {
             return Ok(answer);
         }
     }

@@ -153,7 +153,9 @@ impl Beat {
             let answer = tokio::time::timeout(limit, ask_leader(&node, &link, sequence)).await;
             match answer {
                 Ok(Ok(answer)) if answer.sequence != sequence => {
-                    tracing::warn!("the leader's response does not match the heartbeat that was sent");
+                    tracing::warn!(
+                        "the leader's response does not match the heartbeat that was sent"
+                    );
                 }
                 Ok(Ok(answer)) if answer.fenced => {
                     if node.lease.revoke(sequence) && !cleaning.swap(true, Ordering::AcqRel) {

@@ -146,8 +146,11 @@ pub(crate) async fn start(
     let settings = node.store.settings(Consistency::Linearizable).await?.ha;
     let name = node.name();
     if !node.absence.begin(kind) {
-        return Err(Failure::new(Reason::WrongState, format!("node {name} is already shutting down"))
-            .with_remedy("see `clusterctl task list`"));
+        return Err(Failure::new(
+            Reason::WrongState,
+            format!("node {name} is already shutting down"),
+        )
+        .with_remedy("see `clusterctl task list`"));
     }
     let limit_ms = limit_ms.unwrap_or(settings.shutdown_limit.as_ms());
     let limit = Duration::from_millis(limit_ms.min(86_400_000));

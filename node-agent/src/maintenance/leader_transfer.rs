@@ -35,7 +35,9 @@ pub async fn leave_if_drained(node: &Node, from: NodeId) {
     }
     for heir in heirs(&node.cluster().members(), &drained) {
         match node.cluster().transfer_leader(Some(heir)).await {
-            Ok(_) => return tracing::info!(node = %heir, "took over leadership, because {from} is drained"),
+            Ok(_) => {
+                return tracing::info!(node = %heir, "took over leadership, because {from} is drained");
+            }
             Err(error) => tracing::debug!(node = %heir, "cannot transfer leadership: {error}"),
         }
     }

@@ -180,7 +180,9 @@ pub enum MigrationError {
     #[error("migration of VM `{0}` was cancelled; the VM is still running on the source")]
     Cancelled(Name),
     /// The placement changed meanwhile; the VM runs on at the source as far as it may.
-    #[error("migration of VM `{name}` was not committed; the VM is still running on the source: {reason}")]
+    #[error(
+        "migration of VM `{name}` was not committed; the VM is still running on the source: {reason}"
+    )]
     Refused {
         /// The VM.
         name: Name,

@@ -65,7 +65,8 @@ impl Rest {
                 Some(Event::CommitWanted(_) | Event::Failed(_)) => {}
                 None => {
                     return Err(
-                        "the VM or its source process ended before all memory was transferred".into()
+                        "the VM or its source process ended before all memory was transferred"
+                            .into(),
                     );
                 }
             }
@@ -244,7 +245,9 @@ impl Source<'_> {
             match self.event(event).await? {
                 Event::Progress(now) => progress(now),
                 Event::CommitWanted(wanted) => break wanted,
-                Event::Done(_) => return Err(self.failed("the migration ended without a commit".into())),
+                Event::Done(_) => {
+                    return Err(self.failed("the migration ended without a commit".into()));
+                }
                 Event::Failed(_) if cancelled => {
                     return Err(MigrationError::Cancelled(self.name.clone()));
                 }
@@ -365,7 +368,9 @@ impl Source<'_> {
     ) -> Result<Event, MigrationError> {
         match event {
             Ok(Some(MigrateOutEvent { event: Some(event) })) => Ok(event),
-            Ok(_) => Err(self.lost(&Status::internal("the VM process closed its event stream")).await),
+            Ok(_) => {
+                Err(self.lost(&Status::internal("the VM process closed its event stream")).await)
+            }
             Err(status) => Err(self.lost(&status).await),
         }
     }

@@ -26,7 +26,9 @@ pub enum NetworkError {
     #[error("uplink `{0}` does not exist on this node: correct the network's uplink")]
     NoUplink(String),
     /// The NIC serves another bridge.
-    #[error("uplink `{uplink}` already belongs to another bridge, so it cannot be added to `{bridge}`")]
+    #[error(
+        "uplink `{uplink}` already belongs to another bridge, so it cannot be added to `{bridge}`"
+    )]
     UplinkTaken {
         /// The NIC.
         uplink: String,

@@ -43,7 +43,10 @@ const NOT_POWER: [(&str, &str); 11] = [
 const RESERVED: [(&str, &str); 9] = [
     ("action", "the action is chosen with each call"),
     ("option", "it is the old name of action"),
-    ("method", "it applies only to reboots; Holdfast powers a node off and then queries its status"),
+    (
+        "method",
+        "it applies only to reboots; Holdfast powers a node off and then queries its status",
+    ),
     ("missing_as_off", "a plug that is not there would count as switched off"),
     ("fabric_fencing", "a closed port does not switch a machine off"),
     ("debug", "it writes everything, including passwords, to an arbitrary file"),
@@ -163,9 +166,7 @@ pub enum Denied {
         why: &'static str,
     },
     /// They would not fit in a pipe.
-    #[error(
-        "{program}: its options take {size_bytes} bytes; the limit is {INPUT_LIMIT_BYTES}"
-    )]
+    #[error("{program}: its options take {size_bytes} bytes; the limit is {INPUT_LIMIT_BYTES}")]
     TooLong {
         /// The agent.
         program: String,

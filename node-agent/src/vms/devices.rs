@@ -310,7 +310,9 @@ async fn give(node: &Node, has: &Launch) -> Result<(), Failure> {
         if done.committed() {
             let Err(error) = node.supervisor.plug(has, &launch).await else { return Ok(()) };
             // For whoever is not told by an answer.
-            let event = stamped(&format!("hot-plug failed; the change takes effect at the next start: {error}"));
+            let event = stamped(&format!(
+                "hot-plug failed; the change takes effect at the next start: {error}"
+            ));
             let note = |placement: &mut Placement| {
                 placement.note(event.clone());
                 Ok(())
@@ -319,7 +321,10 @@ async fn give(node: &Node, has: &Launch) -> Result<(), Failure> {
             return Err(error.into());
         }
     }
-    Err(Failure::new(Reason::Conflict, format!("VM `{vm}` keeps being changed by other requests; try again")))
+    Err(Failure::new(
+        Reason::Conflict,
+        format!("VM `{vm}` keeps being changed by other requests; try again"),
+    ))
 }
 
 /// What the VM has, with what `wanted` has more behind it; and what that is called.

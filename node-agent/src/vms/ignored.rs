@@ -45,8 +45,9 @@ pub(crate) async fn manage(
     let change = |placement: &mut Placement| {
         if !placement.ha {
             let cause = format!("VM `{vm}` is not highly available");
-            return Err(Failure::new(Reason::HaNotEnabled, cause)
-                .with_remedy(format!("enable HA with `clusterctl config set vms/{vm} ha.enabled=true`")));
+            return Err(Failure::new(Reason::HaNotEnabled, cause).with_remedy(format!(
+                "enable HA with `clusterctl config set vms/{vm} ha.enabled=true`"
+            )));
         }
         if placement.requested == Requested::Ignored {
             look_after(placement);

@@ -176,7 +176,8 @@ async fn end<E: Into<Ended>>(
     if changed.value.owner != vms.node_id {
         drop(job);
         let owner = vms.peers.name_of(changed.value.owner);
-        let cause = format!("VM `{vm}` moved to {owner} during the request; that node will stop it");
+        let cause =
+            format!("VM `{vm}` moved to {owner} during the request; that node will stop it");
         return Err(Failure::new(Reason::Conflict, cause).into());
     }
     task.progress("stopping", 0, 0);
@@ -299,7 +300,9 @@ pub(crate) async fn delete(
             "{vm_} is deleted; its disk images are kept, see `clusterctl image list`"
         ));
         if !node_.store.snapshots(&vm_).await?.is_empty() {
-            task.log(format!("its snapshots are also kept, see `clusterctl vm snapshot list {vm_}`"));
+            task.log(format!(
+                "its snapshots are also kept, see `clusterctl vm snapshot list {vm_}`"
+            ));
         }
         Ok(None)
     })

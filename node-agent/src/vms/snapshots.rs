@@ -359,9 +359,8 @@ pub(crate) async fn delete_snapshot(
     }
     let resumes = |resume: &Resume| resume.snapshot == *snapshot;
     if placement.is_some_and(|placement| placement.value.resume.as_ref().is_some_and(resumes)) {
-        let cause = format!(
-            "VM `{vm}` needs the memory of snapshot `{snapshot}` for its next start"
-        );
+        let cause =
+            format!("VM `{vm}` needs the memory of snapshot `{snapshot}` for its next start");
         return Err(Failure::new(Reason::WrongState, cause).with_remedy("start it first"));
     }
     let (vms_, vm_, snapshot_) = (vms.clone(), vm.clone(), snapshot.clone());

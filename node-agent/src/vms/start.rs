@@ -151,9 +151,10 @@ async fn wait(vms: &Vms, task: &TaskContext, vm: &Name, asked: Revision, to: &st
             | Phase::Stopping
             | Phase::Relocating { .. }
             | Phase::Frozen => None,
-            Phase::Stopped => {
-                Some(Err(Failure::new(Reason::Conflict, format!("VM `{vm}` was stopped while it was starting"))))
-            }
+            Phase::Stopped => Some(Err(Failure::new(
+                Reason::Conflict,
+                format!("VM `{vm}` was stopped while it was starting"),
+            ))),
             Phase::Error | Phase::Unplaceable => Some(Err(Failure::new(
                 Reason::StartFailed,
                 message.as_deref().unwrap_or("the VM failed to start"),

@@ -221,9 +221,12 @@ async fn ha_leaves_a_vm_alone_until_it_is_asked_again() {
     let explain = || ExplainRequest { vm: "web".into() };
     let resource = ha.explain(explain()).await.unwrap().into_inner().resource.unwrap();
     assert_eq!((&*resource.requested, &*resource.ignored_by), ("ignored", "root"));
-    assert!(resource.ignored_unix_ms > 0 && resource.reason.contains("left alone"), "{resource:?}");
+    assert!(
+        resource.ignored_unix_ms > 0 && resource.reason.contains("ignored by HA"),
+        "{resource:?}"
+    );
     let events = rig.vm("web").await.events;
-    let told = events.iter().filter(|event| event.contains("HA leaves it alone, as root asked"));
+    let told = events.iter().filter(|event| event.contains("ignored by HA, as root asked"));
     assert_eq!(told.count(), 1, "{events:?}");
 
     for _ in 0..2 {

@@ -338,7 +338,7 @@ async fn a_vm_that_outruns_its_migration_is_slowed_down_and_then_stays_or_is_for
     let moved = run_source(&source, &pair.vm, &pair.peer, limited(0), never, progress, cancel());
     let stays = moved.await.unwrap_err().to_string();
     assert!(
-        stays.contains("it runs on here") && stays.contains("the downtime would be"),
+        stays.contains("still running on the source") && stays.contains("the downtime would be"),
         "{stays}"
     );
     assert!((20..=99).contains(&slowest), "slowed down by {slowest} %");

@@ -82,7 +82,7 @@ async fn a_machine_that_is_not_the_holder_gets_no_lease_until_that_is_gone() {
     assert!(!node.lease.is_fresh(), "the former lease binds VMs");
     let other_lease = HeartbeatRequest { lease_ms: 2 * LEASE_MS, ..stranger };
     let refused = leader.leader.heartbeat(&leader, id, other_lease).await.unwrap_err();
-    assert!(refused.message().contains("3000 ms, this node by 6000 ms"), "{refused}");
+    assert!(refused.message().contains("3000 ms, this node 6000 ms"), "{refused}");
     for rig in rigs {
         rig.agent.end().await;
     }

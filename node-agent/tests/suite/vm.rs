@@ -195,7 +195,7 @@ async fn a_vm_whose_process_hangs_is_started_again() {
     };
     let told = |words: &str| after.events.iter().any(|event| event.contains(words));
     assert!(told("hung and was killed: it does not answer for 3 s"), "{:?}", after.events);
-    assert!(told("tried again in 2 s, try 2"), "{:?}", after.events);
+    assert!(told("retrying in 2 s, try 2"), "{:?}", after.events);
     let stop = rig.vm_client().stop(request("web")).await.unwrap().into_inner();
     rig.done(stop).await;
     rig.agent.end().await;
@@ -324,7 +324,7 @@ async fn a_running_vm_is_given_a_disk_and_vcpus_and_moves_with_them() {
     assert!(given.refusals.is_empty() && given.pending.is_empty(), "{given:?}");
     assert_eq!(given.effects, ["VM `web` runs. At once: cpus, disks."]);
     let vm = rig.vm("web").await;
-    let words = "given shared/more.raw, 3 vCPUs in place of 1";
+    let words = "hot-plugging shared/more.raw, 3 vCPUs instead of 1";
     assert!(vm.cpus == 3 && vm.events.iter().any(|event| event.contains(words)), "{vm:?}");
     let refused = write(&rig, &with_cpus(9)).await.refusals;
     assert!(refused.iter().any(|it| it.reason.contains("room for 8 vCPUs")), "{refused:?}");
@@ -472,7 +472,7 @@ async fn fence_silent(
     loop {
         let answer = fence(rig, node, machine_is_off).await;
         let early = |status: &Status| {
-            ["the node is alive", "lease may still run"]
+            ["the node is alive", "lease may still be valid"]
                 .into_iter()
                 .any(|why| status.message().contains(why))
         };

@@ -53,7 +53,7 @@ fn an_edit_that_meets_another_is_shown_all_three_and_merged() {
                   grep -q '^#~ -memory = \"64MiB\"' \"$1\" && grep -q '^#~ +memory = \"96MiB\"' \"$1\" || exit 9\n\
                   else sed -i 's/^# the shop/# my shop/' \"$1\"; \"$ctl\" config set vms/web memory=96MiB >&2; fi";
     let ran = node.edit(script, "vms/web");
-    assert!(ran.stderr.contains("changed by somebody else"), "{ran:?}");
+    assert!(ran.stderr.contains("changed by someone else"), "{ran:?}");
     ran.good();
     let both = WEB.replace("# the shop", "# my shop").replace("64MiB", "96MiB");
     assert_eq!(node.get("vms/web"), both);

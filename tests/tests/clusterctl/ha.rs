@@ -48,7 +48,7 @@ fn rules_are_set_refused_explained_and_follow_a_renamed_node() {
     // Both nodes, with the numbers.
     let explained = other.ctl(&["ha", "explain", "web"]).good();
     let has_kvm = std::fs::File::open("/dev/kvm").is_ok();
-    let verdict = if has_kvm { "could" } else { "no usable KVM" };
+    let verdict = if has_kvm { "eligible" } else { "no usable KVM" };
     for words in
         ["apart: ", "must run on different nodes", "started after", "db", "n1", "n2", verdict]
     {

@@ -118,7 +118,10 @@ fn a_move_that_no_majority_can_commit_leaves_the_vm_where_it_is() {
         machines.cut_power("n3");
     });
     assert_ne!(said.exit, Some(0), "{said:?}");
-    assert!(said.stderr.contains("runs on here") && said.stderr.contains("quorum"), "{said:?}");
+    assert!(
+        said.stderr.contains("still running on the source") && said.stderr.contains("quorum"),
+        "{said:?}"
+    );
     kill(agent.unwrap(), Signal::SIGCONT).unwrap();
     machines.wait_runs("web", |node| node == "n1");
     assert_eq!(machines.processes("web"), before);
@@ -137,7 +140,10 @@ fn a_move_that_no_disk_has_room_to_commit_leaves_the_vm_where_it_is() {
         nodes.iter().for_each(|node| machines.leave_room(node, little_mib));
     });
     assert_ne!(said.exit, Some(0), "{said:?}");
-    assert!(said.stderr.contains("runs on here") && said.stderr.contains("full"), "{said:?}");
+    assert!(
+        said.stderr.contains("still running on the source") && said.stderr.contains("full"),
+        "{said:?}"
+    );
     wait("it has its one process", || machines.processes("web") == before);
     // Nor does it end with the leader's agent: the next one renews its lease.
     let agent = machines.node("n3").pid();

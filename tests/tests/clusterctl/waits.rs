@@ -79,7 +79,9 @@ fn another_programs_lock_is_waited_for_whatever_is_fenced() {
     wait_until_it_waits(&machines, "web", "another program");
     machines.ctl("node fence n3 --yes-it-is-off").good();
     machines.ctl("vm stop web").good();
-    machines.ctl("vm start web").refused(1, &["is locked by another program", "starts by itself"]);
+    machines
+        .ctl("vm start web")
+        .refused(1, &["is locked by another program", "starts automatically"]);
     drop(other);
     machines.wait_runs("web", |node| node != "n3");
 }
@@ -113,7 +115,7 @@ fn a_vm_without_ha_returns_after_a_power_cut_when_its_pool_and_kvm_do() {
     machines.create("stopped", "n3", "64MiB", "");
     // The pool was away on every node, and each notices its return at its next probe.
     wait("the other nodes could run it", || {
-        machines.ctl("ha explain stopped").good().matches("could take it").count() == 2
+        machines.ctl("ha explain stopped").good().matches("eligible").count() == 2
     });
     machines.ctl("vm start stopped").good();
     machines.wait_runs("stopped", |node| node != "n3");

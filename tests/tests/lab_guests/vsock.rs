@@ -43,6 +43,6 @@ pub(super) fn check_and_delete(lab: &Lab, guest: &Guest) -> anyhow::Result<()> {
     refused("9", "nothing in the guest listens on vsock port 9")?;
     refused("22", "no SSH server")?;
     lab.ctl(1, &["vm", "stop", name])?;
-    refused("9", "does not run")?;
+    refused("9", "is not running")?;
     lab.ctl(1, &["vm", "delete", name]).map(drop)
 }

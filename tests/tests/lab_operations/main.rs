@@ -579,10 +579,10 @@ fn lost_storage(stage: &mut Operations) -> anyhow::Result<()> {
     let after = lab.await_guest(1, web, BOOT)?;
     ensure!(after.boot_id == before.boot_id, "the guest was restarted");
     let ha: HaStatus = lab.ctl_json(1, &["ha", "status"])?;
-    let said = format!("storage pool shared does not answer on node{owner}");
+    let said = format!("storage pool shared is unavailable on node{owner}");
     ensure!(ha.degraded.iter().any(|what| what.contains(&said)), "it is not said: {ha:?}");
     let name = format!("node{owner}");
-    refused(lab, 1, &["vm", "migrate", &web.name, &name], &["storage pool", "does not answer"])?;
+    refused(lab, 1, &["vm", "migrate", &web.name, &name], &["storage pool", "is unavailable"])?;
     lab.sh(owner, "umount /shared/pool")?;
     wait_until(BOOT, "the storage is there again", || {
         let ha: HaStatus = lab.ctl_json(1, &["ha", "status"])?;

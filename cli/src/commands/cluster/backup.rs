@@ -82,7 +82,8 @@ pub(super) async fn run(
         }
     };
     let nothing = |exit, why: &str| {
-        Err(Failure::new(exit, format!("cannot {what}")).why(format!("{why}; no backup file was written")))
+        Err(Failure::new(exit, format!("cannot {what}"))
+            .why(format!("{why}; no backup file was written")))
     };
     let (header, summary) = tokio::select! {
         received = receive(client, stale, &what, &mut partial, file) => received?,
@@ -118,12 +119,15 @@ async fn receive(
 ) -> Result<(Header, Summary), Failure> {
     let refused = |status: tonic::Status| Failure::status(what, &status);
     let damaged = |error: proto::backup::BackupError| {
-        Failure::new(Exit::Failed, format!("cannot {what}"))
-            .why(format!("the backup from the node is incomplete or corrupt: {error}; no backup file was written"))
+        Failure::new(Exit::Failed, format!("cannot {what}")).why(format!(
+            "the backup from the node is incomplete or corrupt: {error}; no backup file was written"
+        ))
     };
     let silent = |_| {
-        Failure::new(Exit::Unreachable, format!("cannot {what}"))
-            .why(format!("no data received for {} s; no backup file was written", SILENCE.as_secs()))
+        Failure::new(Exit::Unreachable, format!("cannot {what}")).why(format!(
+            "no data received for {} s; no backup file was written",
+            SILENCE.as_secs()
+        ))
     };
     let asked = client.backup(v1::BackupRequest { stale });
     let answer = tokio::time::timeout(SILENCE, asked).await.map_err(silent)?;

@@ -41,9 +41,12 @@ fn given(path: Option<&str>, file: &Path) -> Result<Given, Failure> {
     let key = match path {
         Some(path) => paths::key(path),
         None => paths::guess(file, &content).ok_or_else(|| {
-            Failure::new(Exit::Usage, format!("cannot determine the cluster path of {}", output::source(file)))
-                .why("neither the file name nor the content identifies the document")
-                .remedy("specify the path, for example: vms/web -f web.toml")
+            Failure::new(
+                Exit::Usage,
+                format!("cannot determine the cluster path of {}", output::source(file)),
+            )
+            .why("neither the file name nor the content identifies the document")
+            .remedy("specify the path, for example: vms/web -f web.toml")
         })?,
     };
     let files = [(key, content)].into_iter().collect();

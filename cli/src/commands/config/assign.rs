@@ -165,9 +165,7 @@ fn set_in_value(value: &mut Value, steps: &[Step], text: &str) -> Outcome {
             array.push(table);
             Ok(())
         }
-        (value, Some(_)) => {
-            Err(format!("it is a {}, not a table", value.type_name()))
-        }
+        (value, Some(_)) => Err(format!("it is a {}, not a table", value.type_name())),
     }
 }
 
@@ -195,7 +193,9 @@ fn index(step: Option<&Step>, count: usize) -> Result<usize, String> {
     match step {
         Some(Step::Append) => Ok(count),
         Some(Step::Index(at)) if *at <= count => Ok(*at),
-        Some(Step::Index(at)) => Err(format!("index [{at}] is out of range: the list has length {count}")),
+        Some(Step::Index(at)) => {
+            Err(format!("index [{at}] is out of range: the list has length {count}"))
+        }
         Some(Step::Key(_)) | None => Err(format!(
             "it is a list of length {count}: specify an index such as [0], or [+] to append"
         )),
@@ -240,9 +240,7 @@ fn remove_from_item(item: &mut Item, steps: &[Step]) -> Outcome {
                 },
             }
         }
-        Item::Value(value) => {
-            Err(format!("it is a {}, not a table", value.type_name()))
-        }
+        Item::Value(value) => Err(format!("it is a {}, not a table", value.type_name())),
         Item::ArrayOfTables(tables) => {
             let at = existing(steps.first(), tables.len())?;
             match &steps[1..] {
@@ -250,7 +248,9 @@ fn remove_from_item(item: &mut Item, steps: &[Step]) -> Outcome {
                     tables.remove(at);
                     Ok(())
                 }
-                rest => remove_from_table(tables.get_mut(at).ok_or("the key does not exist")?, rest),
+                rest => {
+                    remove_from_table(tables.get_mut(at).ok_or("the key does not exist")?, rest)
+                }
             }
         }
     }

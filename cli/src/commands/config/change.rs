@@ -174,7 +174,8 @@ fn partly(failure: Failure, done: usize, all: usize) -> Failure {
         return failure;
     }
     let what = format!("{} ({done} of {all} commits are done)", failure.what);
-    Failure { what, ..failure }.remedy("fix the cause and run the command again; it resumes where it stopped")
+    Failure { what, ..failure }
+        .remedy("fix the cause and run the command again; it resumes where it stopped")
 }
 
 /// Splits what does not fit in one commit: what others refer to first, removals last.
@@ -223,9 +224,12 @@ fn ask_for_removals(plan: &[Planned]) -> Result<(), Failure> {
     }
     let list = removed.join("\n");
     if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
-        return Err(Failure::new(Exit::Usage, "files would be removed, and there is no terminal to confirm on")
-            .why(list)
-            .remedy("review the changes with --dry-run, then pass --yes"));
+        return Err(Failure::new(
+            Exit::Usage,
+            "files would be removed, and there is no terminal to confirm on",
+        )
+        .why(list)
+        .remedy("review the changes with --dry-run, then pass --yes"));
     }
     eprint!("These files will be removed:\n  {}\nContinue? [y/N] ", list.replace('\n', "\n  "));
     let mut answer = String::new();

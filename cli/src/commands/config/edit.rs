@@ -61,9 +61,11 @@ fn scratch(key: &str) -> Result<NamedTempFile, Failure> {
     let name = key.rsplit('/').next().unwrap_or(key);
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let name: String = name.chars().filter(|c| plain(*c)).take(64).collect();
-    tempfile::Builder::new().prefix("clusterctl-").suffix(&format!("-{name}")).tempfile().map_err(
-        |error| Failure::file("create a temporary file in", &std::env::temp_dir(), &error),
-    )
+    tempfile::Builder::new()
+        .prefix("clusterctl-")
+        .suffix(&format!("-{name}"))
+        .tempfile()
+        .map_err(|error| Failure::file("create a temporary file in", &std::env::temp_dir(), &error))
 }
 
 async fn until_taken(files: &mut Files<'_>, draft: &mut Draft) -> Result<(), Failure> {

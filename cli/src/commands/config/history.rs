@@ -189,7 +189,9 @@ pub(super) async fn rollback(
     if to > revision {
         return Err(Failure::new(Exit::Usage, format!("there is no revision {to} yet"))
             .why(format!("the cluster is at revision {revision}"))
-            .remedy(format!("see `clusterctl config history {key}` for the revisions that changed it")));
+            .remedy(format!(
+                "see `clusterctl config history {key}` for the revisions that changed it"
+            )));
     }
     let (past, _) = state(files, &key, is_folder, Read::At(to)).await?;
     if past.is_empty() && present.is_empty() {

@@ -73,10 +73,7 @@ pub(super) fn read_input(file: &Path) -> Result<Vec<u8>, Failure> {
         Failure::new(Exit::Failed, "cannot read standard input").why(error.to_string())
     })?;
     if content.len() as u64 > FILE_MAX {
-        return Err(too_large(
-            "standard input",
-            &format!("more than {FILE_MAX} bytes"),
-        ));
+        return Err(too_large("standard input", &format!("more than {FILE_MAX} bytes")));
     }
     Ok(content)
 }
@@ -97,7 +94,9 @@ pub(super) async fn export(
     let empty = fs::read_dir(folder).map_err(failed)?.next().is_none();
     if !empty && !force {
         return Err(Failure::new(Exit::Refused, format!("{} is not empty", folder.display()))
-            .remedy("choose another directory, or pass --force to overwrite files with the same names"));
+            .remedy(
+                "choose another directory, or pass --force to overwrite files with the same names",
+            ));
     }
     let exported = save(files, folder).await?;
     output::print(files.session.global.output, &exported, |exported| {

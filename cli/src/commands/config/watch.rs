@@ -84,8 +84,9 @@ pub(super) async fn watch(
 fn refused(what: &str, status: &Status) -> Failure {
     let failure = Failure::status(what, status);
     match status.code() {
-        Code::OutOfRange => Failure { exit: Exit::NotFound, ..failure }
-            .remedy("start from a later revision, or omit --from-revision: see `clusterctl config history`"),
+        Code::OutOfRange => Failure { exit: Exit::NotFound, ..failure }.remedy(
+            "start from a later revision, or omit --from-revision: see `clusterctl config history`",
+        ),
         _ => failure,
     }
 }

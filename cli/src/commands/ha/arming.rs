@@ -58,7 +58,10 @@ async fn finish(
         }
     }
     for node in last.nodes.iter().filter(|node| !done(node)) {
-        eprintln!("warning: {} is {} and has not confirmed the change: {missing}", node.name, node.state);
+        eprintln!(
+            "warning: {} is {} and has not confirmed the change: {missing}",
+            node.name, node.state
+        );
     }
     output::print(session.global.output, &last, super::table)
 }

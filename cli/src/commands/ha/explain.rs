@@ -26,7 +26,10 @@ fn table(explanation: &v1::Explanation) -> String {
         (false, _) => "no: not managed by HA".to_owned(),
         (true, None) => "yes".to_owned(),
         (true, Some(asked)) => {
-            format!("yes, but ignored by HA ({asked}); undo with `clusterctl ha manage {}`", resource.vm)
+            format!(
+                "yes, but ignored by HA ({asked}); undo with `clusterctl ha manage {}`",
+                resource.vm
+            )
         }
     };
     let mut fields = vec![

@@ -22,7 +22,9 @@ pub(super) async fn manage(session: &Session, vm: String) -> Result<(), Failure>
     let answer = session.call(&format!("make HA manage VM {vm}"), request).await?;
     output::print(session.global.output, &answer, |answer| match answer.requested.as_str() {
         "started" => format!("HA manages {vm} again and keeps it running"),
-        _ => format!("HA manages {vm} again; it stays stopped until you run `clusterctl vm start {vm}`"),
+        _ => format!(
+            "HA manages {vm} again; it stays stopped until you run `clusterctl vm start {vm}`"
+        ),
     })
 }
 

@@ -18,7 +18,8 @@ impl Agent {
             state: "started".to_owned(),
             requested: if ignored { "ignored" } else { "started" }.to_owned(),
             node: "node1".to_owned(),
-            reason: if ignored { "ignored by HA: runs on node1" } else { "runs on node1" }.to_owned(),
+            reason: if ignored { "ignored by HA: runs on node1" } else { "runs on node1" }
+                .to_owned(),
             ignored_by: if ignored { "ann" } else { "" }.to_owned(),
             ..v1::HaResource::default()
         })

@@ -88,7 +88,8 @@ impl World {
         if !owner::is_bound_for_nothing(machine.id, &vm.placement, bound) {
             return;
         }
-        let (placement, note) = (vm.placement.clone(), "no longer stopped when the lease expires".to_owned());
+        let (placement, note) =
+            (vm.placement.clone(), "no longer stopped when the lease expires".to_owned());
         let edit = Edit { vm: name.clone(), at: vm.revision, placement, gives_to: None, note };
         self.put_edit(node, name, edit, Then::LetGo);
     }

@@ -191,7 +191,9 @@ impl Import {
     ) -> Result<ImageInfo, StorageError> {
         if let Some(expected) = self.expected_bytes.filter(|bytes| *bytes != self.written_bytes) {
             let came = self.written_bytes;
-            return Err(self.refuse(format!("received only {came} of the announced {expected} bytes")));
+            return Err(
+                self.refuse(format!("received only {came} of the announced {expected} bytes"))
+            );
         }
         let mut digest = hex(self.digest.0.clone().finish().as_ref());
         if !sha256.is_empty() && !sha256.eq_ignore_ascii_case(&digest) {

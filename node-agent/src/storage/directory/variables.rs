@@ -59,7 +59,10 @@ mod tests {
         for bytes in [8192, 4097] {
             fs::write(&path, vec![8; bytes]).unwrap();
             let error = ensure().unwrap_err().to_string();
-            assert!(error.contains("p/web.efivars") && error.contains("rename that file"), "{error}");
+            assert!(
+                error.contains("p/web.efivars") && error.contains("rename that file"),
+                "{error}"
+            );
         }
     }
 }

@@ -324,8 +324,8 @@ fn check_report(fault: Fault, place: Place, outcome: Option<Result<Moved, Migrat
             assert!(outcome.unwrap().is_confirmed);
             return;
         }
-        (Place::Source, Fault::Cancelled) => "was cancelled, it runs on here",
-        (Place::Source, _) => "failed, it runs on here: ",
+        (Place::Source, Fault::Cancelled) => "was cancelled; the VM is still running on the source",
+        (Place::Source, _) => "failed; the VM is still running on the source: ",
         (Place::Nowhere, _) => "ended during its migration: ",
     };
     let said = outcome.unwrap_err().to_string();

@@ -114,11 +114,11 @@ const REFUSED: [(&str, Change); 13] = [
     ("started with 65MiB of memory", |request| {
         say(request, |said| said["memory_start"] = json!("65MiB"));
     }),
-    ("9 pairs of queues", |request| say(request, |said| said["queues"] = json!([9]))),
-    ("speaks versions 98 to 99", |request| {
+    ("9 queue pairs", |request| say(request, |said| said["queues"] = json!([9]))),
+    ("supports versions 98 to 99", |request| {
         (request.protocol_min, request.protocol_max) = (98, 99);
     }),
-    ("the VM's description", |request| request.launch.truncate(100)),
+    ("invalid VM description", |request| request.launch.truncate(100)),
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -186,7 +186,7 @@ async fn a_disk_that_fills_up_while_the_vms_disk_comes_is_said_to() {
 
     let never = || async { panic!("a migration without its disk asked for its commit") };
     let failed = pair.migrate(never, CancellationToken::new()).await.unwrap_err().to_string();
-    let words = ["it runs on here", "web.raw", "No space left on device"];
+    let words = ["still running on the source", "web.raw", "No space left on device"];
     assert!(words.iter().all(|words| failed.contains(words)), "{failed}");
     pair.still_at_the_source().await;
 

@@ -161,7 +161,7 @@ async fn what_is_refused_says_why_beside_the_file_and_changes_nothing() {
         node.top().display()
     );
     let reason = node.shell(&pool).await.unwrap();
-    assert!(reason.contains("is in the mounted tree"), "{reason}");
+    assert!(reason.contains("is inside the mounted configuration file system"), "{reason}");
     node.end().await;
 }
 
@@ -245,7 +245,7 @@ async fn without_fuse_the_agent_says_so_once_and_goes_on() {
         return;
     }
     let agent = harness::Process::start("mount -t tmpfs none /dev && mknod /dev/null c 1 3").await;
-    let said = agent.log_line("the tree is not mounted").await;
+    let said = agent.log_line("the configuration file system is not mounted").await;
     assert!(said.contains("/dev/fuse cannot be used") && said.contains("module `fuse`"), "{said}");
     // It answers.
     agent.init_is_known().await;
