@@ -169,7 +169,7 @@ fn indent(text: &str) -> String {
     text.trim_end().replace('\n', "\n       ")
 }
 
-fn exit_of(code: Code) -> Exit {
+pub(crate) fn exit_of(code: Code) -> Exit {
     match code {
         Code::Ok => Exit::Ok,
         Code::InvalidArgument | Code::OutOfRange => Exit::Usage,

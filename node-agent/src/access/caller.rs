@@ -92,6 +92,11 @@ impl Caller {
         }
     }
 
+    /// The same caller, for a further request that may be forwarded as often as a new one.
+    pub(crate) fn for_new_request(&self) -> Self {
+        Self { hops: 0, ..self.clone() }
+    }
+
     /// Whether another node passed this on.
     #[must_use]
     pub fn is_forwarded(&self) -> bool {

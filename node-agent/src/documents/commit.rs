@@ -191,10 +191,7 @@ async fn try_commit(
             TxnOutcome::Conflict { .. } => {}
         }
     }
-    let busy = Failure::new(
-        Reason::Conflict,
-        "the same documents keep being changed concurrently: try again",
-    );
+    let busy = Failure::new(Reason::Conflict, "the same documents keep being changed concurrently");
     Err(Failed::Other(busy.with_remedy_after("; ", "try again")))
 }
 

@@ -82,7 +82,7 @@ async fn run(node: &Arc<Node>, caller: &Caller, task: Arc<TaskContext>, plan: Pl
     if create {
         let (document, at) = (document.clone(), at.clone());
         let request = CreateVmRequest { document, node: at, ..CreateVmRequest::default() };
-        if let Err(failure) = create_on_leader(node, caller, request).await {
+        if let Err(failure) = create_on_leader(node, &caller.for_new_request(), request).await {
             if may_still_commit(failure.reason()) {
                 task.log(format!("kept {}: VM {name} may have been created", images.join(", ")));
             } else {

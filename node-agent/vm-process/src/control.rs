@@ -50,7 +50,8 @@ const LOCK_LIMIT: Duration = Duration::from_secs(5);
 /// several calls to the server.
 const LOCK_AGAIN: Duration = Duration::from_millis(1);
 const LOCK_AGAIN_MAX: Duration = Duration::from_millis(100);
-/// No try begins this shortly before a fenced lock may be passed: on a slow server it would delay the one that succeeds.
+/// At a boot, no try begins this shortly before a fenced lock may be passed: on a slow server it would delay the one
+/// that succeeds. A migration has no such pause, because it waits for its source's lock.
 const LOCK_QUIET: Duration = Duration::from_secs(1);
 /// How long a status waits for a change that is under way.
 const STATUS_LIMIT: Duration = Duration::from_secs(1);
@@ -247,13 +248,13 @@ impl Control {
 
     /// Locks the disks and lets the VM run from its beginning.
     pub(super) fn boot(&self) -> Result<(), Box<dyn Error + Send + Sync>> {
-        self.run(&mut self.state())?;
+        self.run(&mut self.state(), LOCK_QUIET)?;
         tracing::info!("the guest is running");
         Ok(())
     }
 
-    fn run(&self, state: &mut State) -> Result<(), Box<dyn Error + Send + Sync>> {
-        self.lock_images()?;
+    fn run(&self, state: &mut State, quiet: Duration) -> Result<(), Box<dyn Error + Send + Sync>> {
+        self.lock_images(quiet)?;
         if !self.writer.fenced.is_empty() {
             tracing::info!("locked the disks");
         }
@@ -263,7 +264,8 @@ impl Control {
         Ok(())
     }
 
-    fn lock_images(&self) -> Result<(), MachineError> {
+    /// `quiet`: see [`LOCK_QUIET`].
+    fn lock_images(&self, quiet: Duration) -> Result<(), MachineError> {
         let begin = Instant::now();
         loop {
             let tried_ns = boottime_ns();
@@ -271,7 +273,7 @@ impl Control {
                 Err(error) if error.is_in_use() && begin.elapsed() < LOCK_LIMIT => {
                     let until_pass = self.writer.passes_all_at_ns().checked_sub(tried_ns);
                     std::thread::sleep(match until_pass.map(Duration::from_nanos) {
-                        Some(left) if left <= LOCK_QUIET => {
+                        Some(left) if left < quiet => {
                             left.saturating_sub(Duration::from_nanos(boottime_ns() - tried_ns))
                         }
                         _ => (begin.elapsed() / 16).clamp(LOCK_AGAIN, LOCK_AGAIN_MAX),

@@ -62,7 +62,9 @@ pub(super) async fn run(session: &Session, asked: Events) -> Result<(), Failure>
     let client = HaOperationsClient::new(session.channel.clone());
     let mut client = client.max_decoding_message_size(usize::MAX);
     let found = match session.call("list HA events", client.list_events(request.clone())).await {
-        Err(failure) if failure.code == Some(Code::Unimplemented) => {
+        Err(failure)
+            if failure.code == Some(Code::Unimplemented) || failure.exit == Exit::Timeout =>
+        {
             search_here(session, request).await?
         }
         found => found?,
@@ -87,7 +89,7 @@ pub(super) async fn run(session: &Session, asked: Events) -> Result<(), Failure>
     Ok(())
 }
 
-/// For an agent without `HaOperations`.
+/// For an agent without `HaOperations`, and for a history that is too long for one answer.
 async fn search_here(
     session: &Session,
     request: v1::ListHaEventsRequest,

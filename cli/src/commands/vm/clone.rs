@@ -3,15 +3,15 @@
 
 use std::path::Path;
 
-use proto::v1;
 use proto::v1::storage_client::StorageClient;
 use proto::v1::vms_client::VmsClient;
+use proto::{Reason, v1};
 use serde::Deserialize;
 use tonic::transport::Channel;
 
 use super::{create, print_created};
 use crate::connect::Session;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, exit_of};
 use crate::wait::OnInterrupt;
 
 /// The result of the task.
@@ -35,7 +35,10 @@ pub(super) async fn run(
     let what = format!("clone vm {vm}");
     let request = v1::CopyVmRequest { vm, name: name.clone(), create: true };
     let task = session.call(&what, client.copy(request)).await?;
-    let task = session.wait(&what, &task.task_id, OnInterrupt::OfferCancel).await?;
+    let task = session
+        .wait(&what, &task.task_id, OnInterrupt::OfferCancel)
+        .await
+        .map_err(with_exit_of_create)?;
     let copied: Copied = serde_json::from_str(&task.result).map_err(|error| {
         Failure::new(Exit::Failed, format!("cannot {what}")).why(error.to_string())
     })?;
@@ -50,6 +53,24 @@ pub(super) async fn run(
     };
     let vm = session.call("show the VM", client.show(v1::ShowVmRequest { vm: name })).await?;
     print_created(session, client, v1::CreateVmResponse { vm: Some(vm), task_id }, false).await
+}
+
+/// A refusal to create the VM has the exit status that `vm create` gives it, not that of a failed task.
+fn with_exit_of_create(failure: Failure) -> Failure {
+    const OF_CREATE: [Reason; 10] = [
+        Reason::Conflict,
+        Reason::InvalidDocument,
+        Reason::NetworkNotFound,
+        Reason::NoPlacement,
+        Reason::NoQuorum,
+        Reason::OutcomeUnknown,
+        Reason::RuleConflict,
+        Reason::SharedStorageRequired,
+        Reason::StoreFull,
+        Reason::VmExists,
+    ];
+    let reason = OF_CREATE.iter().find(|it| failure.reason.as_deref() == Some(it.as_str()));
+    Failure { exit: reason.map_or(failure.exit, |it| exit_of(it.code())), ..failure }
 }
 
 async fn create_from_copies(

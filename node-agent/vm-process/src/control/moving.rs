@@ -96,7 +96,8 @@ impl Control {
             }
             _ => {}
         }
-        self.run(&mut state).map_err(|error| internal(error.as_ref()))?;
+        self.run(&mut state, std::time::Duration::ZERO)
+            .map_err(|error| internal(error.as_ref()))?;
         state.generation = generation;
         let phase = std::mem::replace(&mut state.phase, Phase::Live);
         drop(state);
