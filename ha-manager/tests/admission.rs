@@ -87,7 +87,7 @@ fn a_running_vm_grows_into_what_is_free_and_not_into_the_reserve() {
     let short = "the loss of node2 would leave no place for b";
     assert_eq!(grow(&cluster, "b", 900), Ok(short.to_owned()));
     cluster.policy.admission = Admission::Refuse;
-    assert_eq!(grow(&cluster, "b", 900), Err(format!("then {short}")));
+    assert_eq!(grow(&cluster, "b", 900), Err(format!("afterwards, {short}")));
     assert_eq!(grow(&cluster, "b", 200), Ok(String::new()));
     assert_eq!(grow(&cluster, "plain", 600), Ok(String::new()), "nobody starts it elsewhere");
 }

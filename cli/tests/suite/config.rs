@@ -288,7 +288,7 @@ fn changes_of_the_same_line_are_left_to_the_person() {
             "n=$(cat \"$0.n\" 2>/dev/null || echo 0); echo $((n+1)) >\"$0.n\"\n\
              case $n in\n0) sed -i 's/cpus = 2/cpus = 4/' \"$1\";;\n\
              1) grep -q '^<<<<<<< yours' \"$1\" || exit 9;;\n\
-             *) grep -q 'marks of the merge' \"$1\" || exit 9\n{last};; esac"
+             *) grep -q 'conflict markers' \"$1\" || exit 9\n{last};; esac"
         );
         let ran = edit(&mock, &script, &["config", "edit", "vms/web"]);
         assert_eq!(ran.exit, Some(exit), "{ran:?}");
@@ -378,7 +378,7 @@ fn what_is_exported_is_applied_without_a_change() {
     store(&mock).put("empty/", "");
     let conf = mock.folder.path().join("conf");
     let folder = conf.to_str().unwrap();
-    assert!(good(mock.run(&["config", "export", folder])).starts_with("5 files at revision 6"));
+    assert!(good(mock.run(&["config", "export", folder])).starts_with("exported 5 files at revision 6"));
     assert_eq!(std::fs::read(conf.join("notes/raw")).unwrap(), b"\xff\0\n");
     assert!(conf.join("empty").is_dir() && !conf.join("status").exists());
     let apply = good(mock.run(&["config", "apply", "-f", folder, "--prune"]));

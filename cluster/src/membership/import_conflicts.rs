@@ -109,7 +109,7 @@ mod tests {
             ("b", "local-dir", "/srv/a"),
         ] {
             let clashes = pool(name, kind, path);
-            assert!(clashes.len() == 1 && clashes[0].contains("pool `a` is local-dir /srv/a"));
+            assert!(clashes.len() == 1 && clashes[0].contains("pool `a` (local-dir /srv/a)"));
         }
         let network = |name: &str, bridge: &str, uplink: &str| {
             let (name, bridge, uplink) = (name.to_owned(), bridge.to_owned(), uplink.to_owned());

@@ -87,7 +87,7 @@ fn names_that_no_file_may_have_are_refused() {
         assert!(!ran.stderr.chars().any(control), "{name:?} is repeated raw: {ran:?}");
         assert_eq!(node.files(), before, "{name:?}");
     }
-    node.ctl(&["config", "get", "priv/ca"]).refused(4, &["private to the agents"]);
+    node.ctl(&["config", "get", "priv/ca"]).refused(4, &["reserved for the agents"]);
     // In a folder that is applied, too.
     node.write("conf/notes/ok", b"x");
     node.write(&format!("conf/notes/{}", "x".repeat(250)), b"x");

@@ -53,13 +53,16 @@ impl Ran {
         serde_json::from_str(&self.good()).unwrap()
     }
 
-    /// Refused with this exit code and these words, and nothing on stdout.
+    /// Refused with this exit code and these words, and nothing on stdout but the error object of `-o json`.
     pub(crate) fn refused(&self, exit: i32, words: &[&str]) {
         assert_eq!(self.exit, Some(exit), "{self:?}");
         for word in words {
             assert!(self.stderr.contains(word), "no `{word}`: {self:?}");
         }
-        assert_eq!(self.stdout, "", "{self:?}");
+        if !self.stdout.is_empty() {
+            let printed: serde_json::Value = serde_json::from_str(&self.stdout).unwrap();
+            assert!(printed["error"]["reason"].is_string(), "{self:?}");
+        }
     }
 }
 

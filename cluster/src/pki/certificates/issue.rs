@@ -197,7 +197,7 @@ mod tests {
         check_number(&all, "ann", NOW).unwrap();
         all.push(of("ann"));
         let refused = check_number(&all, "ann", NOW).unwrap_err().to_string();
-        assert!(refused.contains("`ann` has 256") && refused.contains("cert revoke"), "{refused}");
+        assert!(refused.contains("limit of 256") && refused.contains("cert revoke"), "{refused}");
         check_number(&all, "eve", NOW).unwrap();
         // What is over, or revoked, is none of them.
         check_number(&all, "ann", NOW + 1200).unwrap();

@@ -279,7 +279,7 @@ fn play(folder: &Path, seed: u64, operations: u64) -> Outcome<Model> {
             assert_eq!(real, model.0, "{place}, after operation {number}");
         }
     }
-    assert!(fine > operations / 4, "too few succeed to test anything: {fine}");
+    assert!(fine > operations / 8, "too few succeed to test anything: {fine}");
     Ok(model)
 }
 

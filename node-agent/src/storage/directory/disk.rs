@@ -187,7 +187,7 @@ mod tests {
         // A migration was cut off.
         let length = file.metadata().unwrap().len();
         file.set_len(length + 1).unwrap();
-        assert!(refused("format = \"qcow2\"").contains("a migration that was cut off"));
+        assert!(refused("format = \"qcow2\"").contains("an interrupted migration"));
         file.set_len(length).unwrap();
         file.write_all_at(b"raw", 0).unwrap();
         assert!(refused("format = \"qcow2\"").contains("no qcow2 image"));
