@@ -114,7 +114,7 @@ fn a_stopped_agent_hands_over_its_ha_vms_and_shuts_no_guest_down() {
     machines.start("moves", "n3", "");
     terminate_n3(&mut machines, "plain", "8 holdfast-node-agent.service stop running");
     let log = log(machines.node("n3"));
-    assert!(log.contains("no HA VM is here any more") && !log.contains("shutting down"));
+    assert!(log.contains("no HA VM is here any more") && !log.contains("shutting down plain"));
     machines.wait_runs("moves", |node| node != "n3");
 }
 

@@ -77,7 +77,7 @@ fn fail_owner(
     // The agent's line comes through the journal, which competes with the booting guest for the node's one CPU.
     let node = site.lab.owner(next(owner), vm.name())?;
     let log = format!("/run/holdfast/vms/{}/process.log", vm.name());
-    let stamp = format!("$(grep 'the guest runs' {log} | tail -n 1 | cut -d ' ' -f 1)");
+    let stamp = format!("$(grep 'the guest is running' {log} | tail -n 1 | cut -d ' ' -f 1)");
     let ran =
         site.sh(node, &format!("stamp={stamp} && test \"$stamp\" && date -d $stamp +%s.%N"))?;
     let clock = clocks.get(&node).context("the VM did not leave its node")?;

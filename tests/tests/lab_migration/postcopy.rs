@@ -47,7 +47,8 @@ fn run_ahead(stage: &mut Moves) -> anyhow::Result<()> {
 /// Until both sides have noticed. Some of the guest's memory is missing meanwhile.
 fn cut_apart(lab: &Lab, roles: Roles, vm: &str) -> anyhow::Result<()> {
     let Roles { source, target, watcher } = roles;
-    let command = format!("grep -c 'connect again' /run/holdfast/vms/{vm}/process.log; true");
+    let command =
+        format!("grep -c 'lost the connection to' /run/holdfast/vms/{vm}/process.log; true");
     let noticed = |node| Ok::<u32, anyhow::Error>(lab.sh(node, &command)?.trim().parse()?);
     let before = [noticed(source)?, noticed(target)?];
     lab.partition(source, target)?;
