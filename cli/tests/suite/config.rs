@@ -378,7 +378,9 @@ fn what_is_exported_is_applied_without_a_change() {
     store(&mock).put("empty/", "");
     let conf = mock.folder.path().join("conf");
     let folder = conf.to_str().unwrap();
-    assert!(good(mock.run(&["config", "export", folder])).starts_with("exported 5 files at revision 6"));
+    assert!(
+        good(mock.run(&["config", "export", folder])).starts_with("exported 5 files at revision 6")
+    );
     assert_eq!(std::fs::read(conf.join("notes/raw")).unwrap(), b"\xff\0\n");
     assert!(conf.join("empty").is_dir() && !conf.join("status").exists());
     let apply = good(mock.run(&["config", "apply", "-f", folder, "--prune"]));

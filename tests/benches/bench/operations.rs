@@ -16,7 +16,14 @@ const LARGE: u32 = 5_000;
 const RATIO_MAX: f64 = 2.0;
 /// Documents in one `config apply`.
 const BATCH: u32 = 500;
-const COMMANDS: [&str; 6] = ["create", "start", "show", "migrate", "stop", "delete"];
+
+/// Without KVM, only the commands that need no running VM.
+fn commands() -> &'static [&'static str] {
+    match std::path::Path::new("/dev/kvm").exists() {
+        true => &["create", "start", "show", "migrate", "stop", "delete"],
+        false => &["create", "show", "delete"],
+    }
+}
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Figures {
@@ -63,15 +70,15 @@ fn grow_and_measure(lab: &Lab, vms: Range<u32>, rounds: u32) -> anyhow::Result<V
     let followers = [leader % 3 + 1, (leader + 1) % 3 + 1].map(|number| format!("node{number}"));
     let mut medians = Vec::new();
     for (ha, suffix) in [(false, ""), (true, ", HA")] {
-        let mut times: [Vec<f64>; COMMANDS.len()] = Default::default();
+        let mut times = vec![Vec::new(); commands().len()];
         for round in 0..rounds {
             let name = format!("timed-{}-{ha}-{round}", vms.end);
             for (all, time_ms) in times.iter_mut().zip(life_cycle(lab, &name, ha, &followers)?) {
                 all.push(time_ms);
             }
         }
-        let labels = COMMANDS.map(|command| format!("vm {command}{suffix}"));
-        medians.extend(labels.into_iter().zip(times.map(middle)));
+        let labels = commands().iter().map(|command| format!("vm {command}{suffix}"));
+        medians.extend(labels.zip(times.into_iter().map(middle)));
     }
     Ok(medians)
 }
@@ -93,14 +100,14 @@ fn define(lab: &Lab, numbers: Range<u32>) -> anyhow::Result<()> {
     lab.ctl(1, &["config", "apply", "-f", &directory.display().to_string()]).map(drop)
 }
 
-/// The times of [`COMMANDS`] for one new VM, milliseconds.
+/// The times of [`commands`] for one new VM, milliseconds.
 fn life_cycle(lab: &Lab, vm: &str, ha: bool, nodes: &[String; 2]) -> anyhow::Result<Vec<f64>> {
     let file = lab.shared().join("import/timed.toml");
     std::fs::write(&file, document(vm, ha))?;
     let file = file.display().to_string();
     let [source, target] = [nodes[0].as_str(), nodes[1].as_str()];
     let mut times = Vec::new();
-    for command in COMMANDS {
+    for &command in commands() {
         let arguments = match command {
             "create" => vec!["vm", command, "-f", file.as_str(), "--node", source],
             "migrate" => vec!["vm", command, vm, target],
