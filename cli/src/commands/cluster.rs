@@ -264,7 +264,7 @@ fn status_table(status: &v1::ClusterStatus) -> String {
         found.map_or_else(|| format!("node id {id}"), |member| member.name.clone())
     };
     let quorum = if status.quorum {
-        format!("yes, {} more failure(s) tolerated", status.failures_tolerated)
+        format!("yes; voter failures tolerated: {}", status.failures_tolerated)
     } else {
         "NO: the configuration cannot be changed and HA VMs stop; bring voters back online (if \
          they are permanently lost, see `clusterctl cluster recover --help`)"

@@ -58,8 +58,8 @@ pub fn no_reserve(members: &[Voice]) -> Option<String> {
         (silent, _) => format!("Bring back {}", silent.join(", ")),
     };
     Some(format!(
-        "the quorum has no reserve ({up} of {voters} voters answer): if one more fails, nothing can be changed, \
-         and HA VMs stop everywhere. {remedy}"
+        "no further failure is tolerated ({up} of {voters} voters answer): if one more fails, the \
+         configuration becomes read-only and all HA VMs stop. {remedy}"
     ))
 }
 
@@ -101,8 +101,8 @@ impl Outlook {
         let (left, voters) = (self.voters_left, self.voters);
         if !self.quorum() {
             let mut text = format!(
-                "if {} fails: quorum is lost ({left} of {voters} voters left): nothing can be \
-                 changed, HA VMs stop everywhere and start nowhere; VMs without HA run on",
+                "if {} fails: quorum is lost ({left} of {voters} voters left): the configuration \
+                 becomes read-only and all HA VMs stop; VMs without HA keep running",
                 self.node
             );
             if let Some(name) = &self.rebuilding {
@@ -110,7 +110,7 @@ impl Outlook {
             }
             return text;
         }
-        let mut text = format!("if {} fails: quorum stays ({left} of {voters})", self.node);
+        let mut text = format!("if {} fails: quorum is kept ({left} of {voters})", self.node);
         let fates = [
             (&self.restart, "HA VMs that restart elsewhere"),
             (&self.unplaceable, "HA VMs that no other node can take"),
@@ -243,10 +243,10 @@ mod tests {
         assert_eq!(
             summaries(&[(1, true, true), (2, true, true), (3, true, true)], vms),
             [
-                "if node1 fails: quorum stays (2 of 3); HA VMs that no other node can take: 1",
-                "if node2 fails: quorum stays (2 of 3); HA VMs that restart elsewhere: 1; HA VMs \
+                "if node1 fails: quorum is kept (2 of 3); HA VMs that no other node can take: 1",
+                "if node2 fails: quorum is kept (2 of 3); HA VMs that restart elsewhere: 1; HA VMs \
                  that no other node can take: 1; other VMs that go down with it: 1",
-                "if node3 fails: quorum stays (2 of 3); HA VMs that restart elsewhere: 1; HA VMs \
+                "if node3 fails: quorum is kept (2 of 3); HA VMs that restart elsewhere: 1; HA VMs \
                  that no other node can take: 1",
             ]
         );
@@ -262,7 +262,7 @@ mod tests {
         assert!(told[0].starts_with("if node1 fails: quorum is lost (1 of 3"), "{told:?}");
         assert_eq!(
             told[2],
-            "if node4 fails: quorum stays (2 of 3); HA VMs that restart elsewhere: 1"
+            "if node4 fails: quorum is kept (2 of 3); HA VMs that restart elsewhere: 1"
         );
     }
 
@@ -271,7 +271,7 @@ mod tests {
         let told = summaries(&[(1, true, true), (2, true, true), (3, false, true)], Vec::new());
         assert!(told[0].contains("quorum is lost (1 of 2"), "{told:?}");
         assert!(told[0].ends_with("; node3 votes again once it is rebuilt"), "{told:?}");
-        assert_eq!(told[2], "if node3 fails: quorum stays (2 of 2)");
+        assert_eq!(told[2], "if node3 fails: quorum is kept (2 of 2)");
     }
 
     #[test]

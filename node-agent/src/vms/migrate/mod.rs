@@ -263,7 +263,7 @@ async fn run(
 
 fn summary(vm: &Name, target_name: &str, done: &MigrationDone) -> String {
     format!(
-        "{vm} runs on {target_name}: {} ms in all, {} ms down, {} bytes, {} rounds",
+        "{vm} runs on {target_name}: transfer {} ms, downtime {} ms, {} bytes in {} rounds",
         done.total_ms, done.downtime_ms, done.bytes, done.rounds
     )
 }

@@ -79,7 +79,7 @@ fn tell(lab: &mut Lab, say: &mut dyn FnMut(&str)) -> anyhow::Result<Figures> {
     let first = lab.await_guest(1, &web, BOOT_LIMIT)?;
     let boot_ms = ms(created.elapsed());
     let source = lab.owner(1, "web")?;
-    say(&format!("`web` serves, on node{source} ({boot_ms} ms)"));
+    say(&format!("`web` answers on node{source} ({boot_ms} ms)"));
 
     let others: Vec<u32> = lab.numbers().into_iter().filter(|number| *number != source).collect();
     let [target, watcher] = others[..] else { anyhow::bail!("the story needs three nodes") };
@@ -96,7 +96,7 @@ fn tell(lab: &mut Lab, say: &mut dyn FnMut(&str)) -> anyhow::Result<Figures> {
     );
     ensure!(after.memory_errors == 0, "the guest lost memory: {after:?}");
     say(&format!(
-        "moved in {} ms, {} ms of them standing still; {} answers to the client, the longest silence {} ms",
+        "migrated in {} ms with {} ms of downtime; the client got {} answers, at most {} ms apart",
         migration.total_ms, migration.downtime_ms, report.answers, report.longest_silence_ms
     ));
 
@@ -110,7 +110,7 @@ fn tell(lab: &mut Lab, say: &mut dyn FnMut(&str)) -> anyhow::Result<Figures> {
     lab.ctl(watcher, &["vm", "stop", "web"])?;
     let records = lab.records(&web)?;
     say(&format!(
-        "`web` is on {} now (generation {}); its {} disk records are in order, none lost or doubled",
+        "`web` is on {} now (generation {}); its {} disk records are in order, none lost or duplicated",
         end.node,
         end.generation,
         records.len()
@@ -170,7 +170,7 @@ fn watch_failover(
             })?;
         say(&format!("`{}` is started on {} ({} ms)", guest.name, vm.node, since(started_at)));
         let serving_at = serving.join().map_err(|_| anyhow::anyhow!("the watcher broke"))??;
-        say(&format!("`{}` serves again ({} ms)", guest.name, since(serving_at)));
+        say(&format!("`{}` answers again ({} ms)", guest.name, since(serving_at)));
         Ok(Failover { dead_ms, started_ms: since(started_at), serving_ms: since(serving_at) })
     })
 }
@@ -180,16 +180,16 @@ fn print_table(figures: &Figures) {
     let line = |what: &str, ms: u64, meaning: &str| println!("{what:18}{ms:>8} ms  {meaning}");
     line("boot", *boot_ms, "from `vm create` to the guest's first answer");
     line("live migration", migration.total_ms, "from the command to its end");
-    line("  downtime", migration.downtime_ms, "of these the guest stood still");
+    line("  downtime", migration.downtime_ms, "the guest was paused");
     let (mib, rounds) = (migration.bytes >> 20, migration.rounds);
     println!("{:18}{mib:>7} MiB  sent, in {rounds} rounds", "  moved");
-    println!("power cut, after which");
+    println!("after the power cut");
     line("  declared dead", failover.dead_ms, "the node's lease (10 s) had run out");
     line("  process started", failover.started_ms, "the VM was started on another node");
     line("  serving", failover.serving_ms, "its guest answered again");
     println!(
-        "\nAll on this one machine: emulated nodes (see the first line) take many times as long \
-         as hardware.\nNext: `deploy/lab up` starts three nodes to play with; `deploy/lab --help` \
+        "\nAll nodes ran on this machine. Emulated nodes take many times as long as \
+         hardware.\nNext: `deploy/lab up` starts three nodes to play with; `deploy/lab --help` \
          shows what to do with them."
     );
 }

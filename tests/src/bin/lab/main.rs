@@ -193,8 +193,8 @@ fn run(arguments: Arguments) -> anyhow::Result<std::process::ExitCode> {
                 (None, Backend::Process) => Lab::up_processes(&options, &mut say)?,
             };
             println!(
-                "The lab is up, in no cluster yet: `deploy/lab --help` shows how to form one. \
-                 `deploy/lab ssh 1` is a shell in node 1, `deploy/lab down` ends it."
+                "The nodes are running but form no cluster yet: see `deploy/lab --help`. \
+                 `deploy/lab ssh 1` opens a shell on node 1, and `deploy/lab down` stops the lab."
             );
         }
         Command::Down => down(&folder)?,
@@ -231,7 +231,7 @@ fn down(folder: &Path) -> anyhow::Result<()> {
     let on = lab.state().nodes.iter().filter_map(|node| node.process);
     let on = on.filter(process::ProcessId::is_alive).count();
     lab.down()?;
-    println!("ended: {on} of {all} nodes were on; {} is removed", folder.display());
+    println!("stopped {on} of {all} nodes and removed {}", folder.display());
     Ok(())
 }
 
