@@ -189,6 +189,7 @@ impl Node {
             in_vm: self.hardware.in_vm,
             kvm: hardware.kvm,
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            max_level: proto::Level::MAX,
             zone: self.config.node.zone.clone(),
             witness: self.config.node.witness,
             absence: present

@@ -35,6 +35,8 @@ pub const HA_HOLDERS: &str = "status/ha/holders/";
 pub const HA_CLOSED: &str = "status/ha/closed/";
 /// All records of the system.
 pub const STATUS: &str = "status/";
+/// The cluster's feature level; absent at level 0.
+pub const LEVEL: &str = "status/level";
 /// All placement records.
 pub const PLACEMENTS: &str = "status/vms/";
 /// All node records.

@@ -9,6 +9,7 @@
 //! | `record/` | [`record`] | the JSON records that the system writes, by topic |
 //! | `ha/` | [`ha`] | HA states, events and rehearsal checks that the agent and the CLI share |
 //! | `keys.rs` | [`keys`] | the store keys of documents and records |
+//! | `level.rs` | [`Level`] | the cluster's feature level |
 //! | `formats/` | [`backup`] | the file format of configuration backups |
 //! | `mounts.rs` | crate root | a parser for the kernel's mount table |
 //!
@@ -18,6 +19,7 @@ pub mod documents;
 mod formats;
 pub mod ha;
 pub mod keys;
+mod level;
 mod mounts;
 pub mod record;
 mod rpc;
@@ -32,6 +34,7 @@ pub use documents::{
     HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, ValidatedVmSpec, VmSpec, parse_mac,
 };
 pub use formats::config_backup as backup;
+pub use level::Level;
 pub use mounts::{NfsMount, TREE_TYPE, nfs_mounts, tree_mounts};
 pub use rpc::{Reason, methods, v1};
 pub use values::{

@@ -26,3 +26,4 @@ pub use self::store::{
     AgeMark, AgeRecord, MemberVerification, VerificationOutcome, VerificationRecord,
 };
 pub use crate::documents::PoolKind;
+pub use crate::level::LevelRecord;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, NodeId};
+use crate::{Level, Name, NodeId};
 
 /// A node as the cluster knows it. Written by the node when it comes up, and for maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +46,9 @@ pub struct NodeRecord {
     /// The agent's version.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub version: String,
+    /// The highest feature level that the agent supports.
+    #[serde(default, skip_serializing_if = "Level::is_first_release")]
+    pub max_level: Level,
     /// What fails together with it; empty: nothing else.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
