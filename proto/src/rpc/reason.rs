@@ -181,6 +181,11 @@ reasons! {
     NoWatchdog = "no-watchdog", FailedPrecondition;
     /// The machine refused to reboot or power off.
     NodeShutdownFailed = "node-shutdown-failed", FailedPrecondition;
+
+    /// The feature needs a higher feature level than the cluster has.
+    FeatureLevelTooLow = "feature-level-too-low", FailedPrecondition;
+    /// A node runs a release that does not support the required feature level.
+    NodeTooOld = "node-too-old", FailedPrecondition;
 }
 
 impl Reason {
