@@ -98,7 +98,7 @@ mod tests {
     }
 
     fn asked(by: &str) -> Ignored {
-        Ignored { by: by.to_owned(), since_unix_ms: 7 }
+        Ignored { by: by.to_owned(), since_unix_ms: 7, ..Ignored::default() }
     }
 
     #[test]

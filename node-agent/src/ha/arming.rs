@@ -156,7 +156,7 @@ impl Arming {
     /// was fenced and is not clean yet.
     async fn put_record(&mut self, disarmed: Revision) -> Result<bool, RecordError> {
         let id = self.node.id;
-        let record = UnarmedRecord { since_unix_ms: unix_ms(), done: false };
+        let record = UnarmedRecord { since_unix_ms: unix_ms(), done: false, unknown: Default::default() };
         let txn = Txn::new()
             .if_revision(keys::HA_DISARMED, disarmed)
             .if_absent(keys::removal(id))
@@ -175,7 +175,7 @@ impl Arming {
             return Ok(());
         };
         let key = keys::unarmed(self.node.id);
-        let record = UnarmedRecord { since_unix_ms: unix_ms(), done: true };
+        let record = UnarmedRecord { since_unix_ms: unix_ms(), done: true, unknown: Default::default() };
         let txn = Txn::new().if_revision(key.clone(), lifted).put(key, json(&record));
         match self.node.cluster().txn(txn).await? {
             TxnOutcome::Committed { revision } => {

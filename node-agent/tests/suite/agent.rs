@@ -332,7 +332,7 @@ async fn failures_that_count_no_more_say_why() {
     let key = keys::failures(node.id);
     let fail = async |at_unix_ms: u64| {
         let at_unix_ms = vec![at_unix_ms];
-        let record = FailuresRecord { at_unix_ms, quarantine: false, forgiven: None };
+        let record = FailuresRecord { at_unix_ms, ..FailuresRecord::default() };
         let txn = Txn::new().put(key.clone(), serde_json::to_vec(&record).unwrap());
         node.cluster().txn(txn).await.unwrap();
     };

@@ -131,7 +131,7 @@ impl Change<'_> {
         }
         if let Some(id) = path.strip_prefix(keys::HA_FAILURES) {
             let (_, failures) = self.records::<FailuresRecord>();
-            let FailuresRecord { at_unix_ms, quarantine, forgiven } = failures?;
+            let FailuresRecord { at_unix_ms, quarantine, forgiven, .. } = failures?;
             let quarantined = || {
                 format!("in quarantine: fenced {} times within a short period", at_unix_ms.len())
             };

@@ -2,6 +2,7 @@
 //! `ha rehearse`; `clusterctl` needs the same logic for an agent that predates those RPCs.
 
 pub mod events;
+mod pending;
 pub mod rehearsal;
 mod states;
 

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Unknown;
 use crate::{Name, NodeId};
 
 /// Who administers the cluster. Changes that may each leave one administrator, and together none,
@@ -36,6 +37,9 @@ pub struct CertificateRecord {
     pub trouble: Option<String>,
     /// Which CA signed it: the identifier of that one's key, lower-case hexadecimal.
     pub authority: String,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }
 
 /// Whom a certificate names.
@@ -55,4 +59,7 @@ pub struct Revocation {
     pub at_unix_s: u64,
     /// Who asked for it.
     pub by: String,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }

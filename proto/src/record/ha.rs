@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Unknown;
 use crate::NodeId;
 
 /// Which leader may act for HA, and acknowledge heartbeats. Each new leader writes it before it
@@ -66,7 +67,7 @@ pub struct PowerRecord {
 }
 
 /// When a node was fenced for its silence, as long as that counts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailuresRecord {
     /// Unix milliseconds of the leaders that fenced it, the latest last.
     pub at_unix_ms: Vec<u64>,
@@ -76,13 +77,16 @@ pub struct FailuresRecord {
     /// Why those before count no more, for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forgiven: Option<String>,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }
 
 impl FailuresRecord {
     /// None counts any more, and why.
     #[must_use]
     pub fn forgiven(reason: String) -> Self {
-        Self { at_unix_ms: Vec::new(), quarantine: false, forgiven: Some(reason) }
+        Self { forgiven: Some(reason), ..Self::default() }
     }
 }
 
@@ -126,4 +130,7 @@ pub struct UnarmedRecord {
     /// Each VM process there has been told: no lease ends one any more.
     #[serde(default)]
     pub done: bool,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }

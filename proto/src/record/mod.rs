@@ -1,5 +1,5 @@
 //! The records that the system keeps in the replicated configuration, as JSON. Additive only: a
-//! new field has a default, an unknown one is kept out of the way.
+//! new field has a default, and a record that is changed in place keeps [`Unknown`] fields.
 
 mod access;
 mod ha;
@@ -10,6 +10,7 @@ mod snapshot;
 mod start;
 mod storage;
 mod store;
+mod unknown;
 
 pub use self::access::{AdministrationRecord, CertificateHolder, CertificateRecord, Revocation};
 pub use self::ha::{
@@ -25,5 +26,6 @@ pub use self::storage::{DiskClaim, PoolRecord};
 pub use self::store::{
     AgeMark, AgeRecord, MemberVerification, VerificationOutcome, VerificationRecord,
 };
+pub use self::unknown::Unknown;
 pub use crate::documents::PoolKind;
 pub use crate::level::LevelRecord;

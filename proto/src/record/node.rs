@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Unknown;
 use crate::{Level, Name, NodeId};
 
 /// A node as the cluster knows it. Written by the node when it comes up, and for maintenance.
@@ -58,9 +59,20 @@ pub struct NodeRecord {
     /// Its machine goes down as planned, or has; the node takes it back when it is up again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub absence: Option<Absence>,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }
 
 impl NodeRecord {
+    /// The unknown fields that the node's own agent keeps when it writes this record again. It keeps
+    /// none after a rollback: they may claim abilities of the newer agent. Nothing else is lost,
+    /// because a rollback is possible only while the cluster does not use that agent's level.
+    #[must_use]
+    pub fn inherited_unknown(&self) -> Unknown {
+        if self.max_level > Level::MAX { Unknown::default() } else { self.unknown.clone() }
+    }
+
     /// Whether the node has said that it has no usable KVM.
     #[must_use]
     pub fn lacks_kvm(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{FencedWriter, WaitCause, Waiting};
+use super::{FencedWriter, Unknown, WaitCause, Waiting};
 use crate::{Generation, Name, NodeId, Revision, VmId};
 
 /// Who runs a VM, at which generation, and what is being done with it.
@@ -72,6 +72,9 @@ pub struct Placement {
     /// What happened to it, newest last, at most [`Placement::EVENTS_MAX`].
     #[serde(default)]
     pub events: Vec<String>,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }
 
 impl Placement {
@@ -100,6 +103,7 @@ impl Placement {
             fenced_writers: Vec::new(),
             message: None,
             events: Vec::new(),
+            unknown: Unknown::default(),
         }
     }
 
@@ -138,6 +142,9 @@ pub struct Resume {
     pub snapshot: Name,
     /// The VM's document then. With another one it boots: its disks may have been somebody else's meanwhile.
     pub document_revision: Revision,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }
 
 /// The storage of a VM's disks gave errors or no answer on one node, and answers others.
@@ -232,4 +239,7 @@ pub struct Ignored {
     pub by: String,
     /// Since when, by the clock of the node that was asked.
     pub since_unix_ms: u64,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Unknown;
 use crate::{NodeId, Revision};
 
 /// The disks of a VM as they were at one moment. Its copies of them lie in the disks' pools.
@@ -29,6 +30,9 @@ pub struct SnapshotRecord {
     /// Its memory, in files beside the copy of the first disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<SnapshotMemory>,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }
 
 /// The memory of a snapshot.
@@ -38,6 +42,9 @@ pub struct SnapshotMemory {
     pub size_bytes: u64,
     /// The machine, as nodes tell each other of it when a VM moves (JSON).
     pub machine: String,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }
 
 /// A disk of a snapshot.
@@ -47,4 +54,7 @@ pub struct SnapshotDisk {
     pub image: String,
     /// Its size.
     pub size_bytes: u64,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }

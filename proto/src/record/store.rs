@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Unknown;
 use crate::{NodeId, Revision};
 
 /// How much time the cluster's leaders have seen pass, and which revision the store had when. By this
@@ -12,6 +13,9 @@ pub struct AgeRecord {
     pub passed_ms: u64,
     /// The oldest first.
     pub marks: Vec<AgeMark>,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }
 
 /// One revision of an [`AgeRecord`].

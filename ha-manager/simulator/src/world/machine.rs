@@ -169,6 +169,8 @@ impl World {
             zone: String::new(),
             witness: spec.witness,
             absence: None,
+            max_level: proto::Level::MAX,
+            unknown: proto::record::Unknown::default(),
         };
         self.store.nodes.insert(id, record);
         if on {

@@ -35,7 +35,7 @@ impl World {
     pub(super) fn ignore(&mut self, name: &Name) {
         let Some(vm) = self.store.vms.get(name) else { return };
         let mut placement = vm.placement.clone();
-        let asked = Ignored { by: "an operator".to_owned(), since_unix_ms: 0 };
+        let asked = Ignored { by: "an operator".to_owned(), ..Ignored::default() };
         match leave_alone(&mut placement, asked) {
             Ok(()) => self.change_vm(name, |present| *present = placement),
             Err(denied) => {
