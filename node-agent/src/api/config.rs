@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use super::{Answers, Api};
 use crate::access::Caller;
 use crate::access::{again, may_write, resting};
-use crate::documents::{self, Done, Refusal, Wanted};
+use crate::documents::{self, Documents, Done, Refusal, Wanted};
 use crate::failure::Failure;
 use crate::node::Node;
 
@@ -238,7 +238,8 @@ impl Config for Api {
             return Ok(answer);
         }
         let wanted = Wanted { dry_run, ..Wanted::default() };
-        let response = match documents::apply(&node, &caller, &changes, &wanted).await? {
+        let handles = Documents::of(&node);
+        let response = match documents::apply(&handles, &caller, &changes, &wanted).await? {
             Ok(Done { revision, pending, effects, .. }) => {
                 v1::CommitResponse { revision: revision.0, refusals: Vec::new(), pending, effects }
             }

@@ -17,10 +17,11 @@ use tonic::{Request, Response, Status};
 
 use super::Api;
 use crate::access::Caller;
+use crate::check::LocalNode;
 use crate::documents::renamed;
 use crate::failure::Failure;
 use crate::ha::troubles;
-use crate::maintenance::{absence, crash, drain};
+use crate::maintenance::{Drain, Machine, Reset, absence, crash, drain};
 use crate::node::Node;
 
 pub(super) fn unknown(name: &str) -> Status {
@@ -88,13 +89,13 @@ impl Nodes for Api {
             let answer = NodesClient::new(there).check(request).await;
             return answer.map_err(|status| node.peers().unreachable(id, &status));
         }
-        let checks = crate::check::run(&node.config, Some(&node)).await?;
+        let checks = crate::check::run(&node.config, Some(&LocalNode::of(&node))).await?;
         Ok(Response::new(CheckNodeResponse { node: node.name().to_string(), checks }))
     }
 
     async fn drain(&self, request: Request<DrainNodeRequest>) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
-        let task_id = drain::start(&node, &caller, &request.into_inner().node).await?;
+        let task_id = drain::start(&Drain::of(&node), &caller, &request.into_inner().node).await?;
         Ok(Response::new(TaskRef { task_id }))
     }
 
@@ -127,7 +128,8 @@ impl Nodes for Api {
             let answer = NodesClient::new(there).shutdown(request).await;
             return answer.map_err(|status| node.peers().unreachable(id, &status));
         }
-        let task_id = absence::start(&node, &caller, request.reboot, request.limit_ms).await?;
+        let machine = Machine::of(&node);
+        let task_id = absence::start(&machine, &caller, request.reboot, request.limit_ms).await?;
         Ok(Response::new(TaskRef { task_id }))
     }
 
@@ -138,7 +140,7 @@ impl Nodes for Api {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let wanted = request.into_inner().node;
         let id = node.find(&wanted).ok_or_else(|| unknown(&wanted))?;
-        crash::reset(&node, &caller, id).await?;
+        crash::reset(&Reset::of(&node), &caller, id).await?;
         Ok(Response::new(ResetNodeResponse {}))
     }
 
@@ -153,7 +155,7 @@ impl Nodes for Api {
         let RenameNodeRequest { node: wanted, name } = request.into_inner();
         let id = node.find(&wanted).ok_or_else(|| unknown(&wanted))?;
         let name = super::parse_name(&name)?;
-        renamed::rename_node(&node, id, &name, &caller.user).await?;
+        renamed::rename_node(&node.store, &node.peers(), id, &name, &caller.user).await?;
         tracing::info!(from = %wanted, to = %name, user = %caller.user, "renamed");
         // By id: the node that answers may not have applied the new name yet.
         show.get_mut().node = id.to_string();

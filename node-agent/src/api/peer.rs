@@ -12,7 +12,7 @@ use proto::v1::{
 use tonic::{Request, Response, Status};
 
 use super::{Api, parse_name};
-use crate::vms::{Change, migration_target, refit};
+use crate::vms::{Change, HotPlug, MigrationTarget, migration_target, refit};
 
 #[tonic::async_trait]
 impl Peer for Api {
@@ -37,7 +37,8 @@ impl Peer for Api {
         let from = node.cluster().require_member(&request)?;
         let message = request.into_inner();
         let vm = parse_name(&message.vm)?;
-        Ok(Response::new(migration_target::prepare(&node, from, &vm, &message).await?))
+        let target = MigrationTarget::of(&node);
+        Ok(Response::new(migration_target::prepare(&target, from, &vm, &message).await?))
     }
 
     async fn check_migration(
@@ -47,7 +48,8 @@ impl Peer for Api {
         let node = self.node()?;
         node.cluster().require_member(&request)?;
         let vm = parse_name(&request.get_ref().vm)?;
-        let checks = migration_target::check(&node, &vm, request.get_ref()).await?;
+        let target = MigrationTarget::of(&node);
+        let checks = migration_target::check(&target, &vm, request.get_ref()).await?;
         Ok(Response::new(CheckMigrationResponse { checks }))
     }
 
@@ -59,7 +61,8 @@ impl Peer for Api {
         node.cluster().require_member(&request)?;
         let message = request.into_inner();
         let vm = parse_name(&message.vm)?;
-        Ok(Response::new(migration_target::finish(&node, &vm, &message).await?))
+        let target = MigrationTarget::of(&node);
+        Ok(Response::new(migration_target::finish(&target, &vm, &message).await?))
     }
 
     async fn abort_migration(
@@ -70,7 +73,8 @@ impl Peer for Api {
         node.cluster().require_member(&request)?;
         let message = request.into_inner();
         let vm = parse_name(&message.vm)?;
-        migration_target::abort(&node, &vm, &message).await?;
+        let target = MigrationTarget::of(&node);
+        migration_target::abort(&target, &vm, &message).await?;
         Ok(Response::new(AbortMigrationResponse {}))
     }
 
@@ -84,7 +88,7 @@ impl Peer for Api {
         let document = document.map(|json| serde_json::from_slice::<VmSpec>(&json)).transpose();
         let document = document.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let change = document.as_ref().map_or(Change::Committed { more_memory }, Change::Comes);
-        refit(&node, &parse_name(&vm)?, change).await?;
+        refit(&HotPlug::of(&node), &parse_name(&vm)?, change).await?;
         Ok(Response::new(RefitResponse {}))
     }
 
@@ -94,7 +98,10 @@ impl Peer for Api {
     ) -> Result<Response<proto::v1::ProbeResponse>, Status> {
         let node = self.node()?;
         let from = node.cluster().require_member(&request)?;
-        Ok(Response::new(crate::check::answer_probe(&node, from, request.into_inner()).await?))
+        let message = request.into_inner();
+        let answer =
+            crate::check::answer_probe(&node.config, node.cluster(), from, message).await?;
+        Ok(Response::new(answer))
     }
 
     async fn has_interface(

@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Answers, Api, parse_name, port};
 use crate::access::Caller;
+use crate::documents::Documents;
 use crate::failure::Failure;
 use crate::node::Node;
 use crate::vms::{self, lifecycle, snapshots, view};
@@ -101,7 +102,9 @@ impl Vms for Api {
         request: Request<CreateVmRequest>,
     ) -> Result<Response<CreateVmResponse>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
-        let created = vms::create::create_on_leader(&node, &caller, request.into_inner()).await?;
+        let (handles, documents) = (vms::Vms::of(&node), Documents::of(&node));
+        let message = request.into_inner();
+        let created = vms::create::create_on_leader(&handles, &documents, &caller, message).await?;
         Ok(Response::new(created))
     }
 
@@ -240,7 +243,7 @@ impl Vms for Api {
     async fn delete(&self, request: Request<VmRequest>) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let vm = parse_name(&request.into_inner().vm)?;
-        task(lifecycle::delete(&node, &caller, &vm).await)
+        task(lifecycle::delete(&vms::Vms::of(&node), &Documents::of(&node), &caller, &vm).await)
     }
 
     async fn copy(&self, request: Request<CopyVmRequest>) -> Result<Response<TaskRef>, Status> {
@@ -248,7 +251,11 @@ impl Vms for Api {
         let message = request.into_inner();
         let (vm, name) = (parse_name(&message.vm)?, parse_name(&message.name)?);
         match owner(&node, &vm).await? {
-            None => task(vms::clone::copy(&node, &caller, &vm, &name, message.create).await),
+            None => {
+                let (handles, documents) = (vms::Vms::of(&node), Documents::of(&node));
+                let create = message.create;
+                task(vms::clone::copy(&handles, &documents, &caller, &vm, &name, create).await)
+            }
             Some((to, channel)) => {
                 let answer = VmsClient::new(channel).copy(caller.request(message)?).await;
                 answer.map_err(|status| node.peers().unreachable(to, &status))

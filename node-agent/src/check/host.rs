@@ -1,15 +1,14 @@
 //! Checks of the machine itself: KVM, firmware and the watchdog.
 
-use super::Finding;
+use super::{Finding, LocalNode};
 use crate::config::{Config, Watchdog};
 use crate::host::watchdog::{SOFTDOG, check_shortest_timeout};
 use crate::host::{hardware, kvm};
-use crate::node::Node;
 
 /// The identity that the softdog driver reports.
 const POWER_FENCING: &str = "configure power fencing (`clusterctl config explain node.fencing`)";
 
-pub(super) fn kvm(config: &Config, node: Option<&Node>) -> Vec<Finding> {
+pub(super) fn kvm(config: &Config, node: Option<&LocalNode>) -> Vec<Finding> {
     let mut findings = vec![match (kvm::probe(), kvm::module()) {
         (Ok(()), _) => Finding::ok(format!("/dev/kvm can create VMs ({})", hardware::kvm())),
         (Err(error), Some(module)) => Finding::failed(
@@ -63,7 +62,7 @@ pub(super) struct Protection {
 }
 
 impl Protection {
-    pub(super) fn of(config: &Config, node: Option<&Node>, power_fencing: bool) -> Self {
+    pub(super) fn of(config: &Config, node: Option<&LocalNode>, power_fencing: bool) -> Self {
         let watchdog = match node {
             Some(node) => Some(node.watchdog.borrow().clone()).filter(|name| !name.is_empty()),
             None => expected_watchdog(config),

@@ -5,6 +5,7 @@
 
 mod cpu;
 mod failover;
+mod handles;
 mod host;
 mod mounts;
 mod peers;
@@ -16,11 +17,11 @@ use cluster::Consistency;
 use proto::record::NodeRecord;
 use proto::v1::NodeCheck;
 
+pub(crate) use handles::LocalNode;
 pub(crate) use peers::answer_probe;
 
 use crate::config::Config;
 use crate::failure::Failure;
-use crate::node::Node;
 
 /// How a check went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,13 +87,13 @@ async fn bridge(name: String) -> Vec<Finding> {
 /// Runs all checks. `node` is `None` before the node belongs to a cluster. Needs no quorum.
 pub(crate) async fn run(
     config: &Arc<Config>,
-    node: Option<&Arc<Node>>,
+    node: Option<&LocalNode>,
 ) -> Result<Vec<NodeCheck>, Failure> {
     let (mut others, mut pools, mut power_fencing) = (Vec::<NodeRecord>::new(), Vec::new(), false);
     if let Some(node) = node {
         let records = node.store.nodes(Consistency::Stale).await?.into_values();
         others.extend(records.map(|record| record.value).filter(|it| it.node_id != node.id));
-        let document = node.store.node_document(&node.name(), Consistency::Stale).await?;
+        let document = node.store.node_document(&node.name, Consistency::Stale).await?;
         power_fencing = !document.fencing.is_empty();
         if !config.node.witness {
             pools = node.store.pools(Consistency::Stale).await?;
@@ -108,8 +109,8 @@ pub(crate) async fn run(
         report.add("kvm", [Finding::skipped("a witness runs no VMs")]);
         return Ok(report.0);
     }
-    let protection = host::Protection::of(config, node.map(Arc::as_ref), power_fencing);
-    report.add("kvm", host::kvm(config, node.map(Arc::as_ref)));
+    let protection = host::Protection::of(config, node, power_fencing);
+    report.add("kvm", host::kvm(config, node));
     report.add("cpu", cpu::check(&crate::host::hardware::cpuid(), &others));
     report.add("firmware", host::firmware(config));
     report.add("watchdog", host::watchdog(&protection));
@@ -121,7 +122,7 @@ pub(crate) async fn run(
     for pool in &pools {
         report.add(&format!("pool {}", pool.name), pool.findings.clone());
     }
-    let cluster = node.map(|node| failover::Cluster::of(node.cluster(), &others));
+    let cluster = node.map(|node| failover::Cluster::of(node.store.cluster(), &others));
     report.add("failover", failover::check(&config.timing, &protection, cluster, &pools));
     Ok(report.0)
 }

@@ -5,10 +5,9 @@
 //! migrations use.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use cluster::Member;
+use cluster::{Cluster, Member};
 use futures::future::join_all;
 use proto::record::NodeRecord;
 use proto::v1::peer_client::PeerClient;
@@ -16,10 +15,9 @@ use proto::v1::{ProbeRequest, ProbeResponse};
 use proto::{NodeId, Reason};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::Finding;
+use super::{Finding, LocalNode};
 use crate::config::Config;
 use crate::failure::Failure;
-use crate::node::Node;
 use crate::peers::Peers;
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -68,16 +66,17 @@ fn unix_us() -> i64 {
 
 /// The other side of the check, for the member `from`.
 pub(crate) async fn answer_probe(
-    node: &Node,
+    config: &Config,
+    cluster: &Cluster,
     from: NodeId,
     request: ProbeRequest,
 ) -> Result<ProbeResponse, Failure> {
     let received_unix_us = unix_us();
-    let member = node.cluster().members().into_iter().find(|member| member.node_id == from);
+    let member = cluster.members().into_iter().find(|member| member.node_id == from);
     let member = member
         .ok_or_else(|| Failure::new(Reason::Unavailable, "the caller is not known as a member"))?;
     // A witness is never the source of a migration.
-    let migration = if node.config.node.witness { "" } else { &request.migration_address };
+    let migration = if config.node.witness { "" } else { &request.migration_address };
     let (api_error, join_error, migration_error) = tokio::join!(
         connect_error(&member.api_address),
         connect_error(&member.enrol_address),
@@ -101,10 +100,10 @@ async fn connect_error(address: &str) -> String {
 
 pub(super) async fn check(
     config: &Config,
-    node: Option<&Arc<Node>>,
+    node: Option<&LocalNode>,
     records: &[NodeRecord],
 ) -> Checked {
-    let mut peers = node.map(|node| node.cluster().members()).unwrap_or_default();
+    let mut peers = node.map(|node| node.store.cluster().members()).unwrap_or_default();
     peers.retain(|peer| node.is_some_and(|node| peer.node_id != node.id));
     let Some(node) = node.filter(|_| !peers.is_empty()) else {
         return Checked { clock: vec![kernel_clock()], ports: alone(config, node.is_some()).await };
@@ -116,8 +115,7 @@ pub(super) async fn check(
         checked.ports.push(Finding::failed(found, "correct `migration_address`"));
     }
     let address = listener.as_ref().map_or("", |(_, address)| address.as_str());
-    let channels = node.peers();
-    let probes = join_all(peers.iter().map(|peer| probe(&channels, peer, address))).await;
+    let probes = join_all(peers.iter().map(|peer| probe(&node.peers, peer, address))).await;
     let mut offsets = Vec::new();
     for (peer, probed) in peers.iter().zip(probes) {
         match probed {

@@ -1,27 +1,25 @@
 //! Reads what is there, has the changes judged, and commits what they come to; again, if others
 //! were faster.
 
-use std::sync::Arc;
-
 use cluster::{Consistency, FileChange, FileRefused, StoreError, TxnOutcome};
 use ha_manager::{ClusterState, admit_running};
 use proto::documents::DocumentPath;
 use proto::v1::config_client::ConfigClient;
 use proto::{Name, NodeId, Reason, Revision, VmId, keys, v1};
-use tonic::{Response, Status};
+use tonic::Response;
 
 use super::plan::{Largest, NewVm, Plan, Present, Refit, plan};
 use super::read::{has_documents, read};
 use super::refusal::{failure_refused, store_refused};
-use super::{Refusal, Rejection, memory, paths};
+use super::{Documents, Refusal, Rejection, memory, paths};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::ha::{Leader, Snapshot, await_heartbeats};
-use crate::node::Node;
+use crate::peers::Peers;
 use crate::storage::{Pool, nfs};
 use crate::store::RecordError;
 use crate::store::events::stamped;
-use crate::vms::{Change, check_images, choose, more_room, refit_at};
+use crate::vms::{Change, HotPlug, check_images, choose, more_room, refit_at};
 
 /// How often changes are judged anew when others were faster.
 const TRIES: usize = 8;
@@ -64,29 +62,15 @@ pub fn need_leader(changes: &[FileChange]) -> bool {
 
 /// Validates and commits changes on this node. The inner error lists each rejected change.
 pub(crate) async fn apply(
-    node: &Arc<Node>,
+    documents: &Documents,
     caller: &Caller,
     changes: &[FileChange],
     wanted: &Wanted,
 ) -> Result<Result<Done, Vec<Rejection>>, Failure> {
-    try_commit(node, caller, changes, wanted).await.map_err(|failed| match failed {
+    try_commit(documents, caller, changes, wanted).await.map_err(|failed| match failed {
         Failed::Store(error) => error.into(),
         Failed::Other(failure) => failure,
     })
-}
-
-/// The released form of `apply`.
-///
-/// # Errors
-/// The store's, as a status.
-pub async fn commit(
-    node: &Arc<Node>,
-    caller: &Caller,
-    changes: &[FileChange],
-    wanted: &Wanted,
-) -> Result<Result<Done, Vec<Refusal>>, Status> {
-    let applied = apply(node, caller, changes, wanted).await?;
-    Ok(applied.map_err(|rejections| rejections.into_iter().map(Refusal::from).collect()))
 }
 
 /// Why nothing was judged, or not committed.
@@ -111,7 +95,7 @@ impl From<RecordError> for Failed {
 }
 
 async fn try_commit(
-    node: &Arc<Node>,
+    documents: &Documents,
     caller: &Caller,
     changes: &[FileChange],
     wanted: &Wanted,
@@ -121,15 +105,17 @@ async fn try_commit(
         return Ok(plan(&Present::default(), changes, &mut |_| unreachable_choice())
             .map(|_| Done::default()));
     }
-    let timing = node.lease.timing();
+    let timing = documents.timing;
     if need_leader(changes) {
-        await_heartbeats(&node.store, &node.leader, timing).await.map_err(Failed::Other)?;
+        await_heartbeats(&documents.store, &documents.leader, timing)
+            .await
+            .map_err(Failed::Other)?;
     }
     for _ in 0..TRIES {
-        let (mut present, revision) = read(&node.store, changes).await?;
+        let (mut present, revision) = read(&documents.store, changes).await?;
         let snapshot = match has_documents(changes) {
             // `read` has just asked the quorum.
-            true => Some(node.store.observe_at(timing, Consistency::Stale).await?),
+            true => Some(documents.store.observe_at(timing, Consistency::Stale).await?),
             false => None,
         };
         if let Some(snapshot) = &snapshot {
@@ -140,8 +126,8 @@ async fn try_commit(
         }
         let planned = plan(&present, changes, &mut |spec| {
             let Some(snapshot) = &snapshot else { return unreachable_choice() };
-            let observations = node.leader.observations(snapshot);
-            let owner = choose(node, snapshot, &observations, spec, &wanted.node)?;
+            let observations = documents.leader.observations(snapshot);
+            let owner = choose(&documents.peers, snapshot, &observations, spec, &wanted.node)?;
             let taken = |id: &VmId| snapshot.state.vms.values().any(|vm| vm.placement.vm_id == *id);
             if let Some(id) = wanted.id.filter(taken) {
                 return Err(Failure::new(
@@ -150,7 +136,7 @@ async fn try_commit(
                 ));
             }
             let id = wanted.id.unwrap_or_else(|| VmId(uuid::Uuid::new_v4()));
-            let event = format!("created by {} on {}", caller.user, node.name_of(owner));
+            let event = format!("created by {} on {}", caller.user, documents.peers.name_of(owner));
             Ok(NewVm { id, owner, event: stamped(&event) })
         });
         let mut plan = match planned {
@@ -158,11 +144,11 @@ async fn try_commit(
             Err(refusals) => return Ok(Err(refusals)),
         };
         let judged = [
-            look_after(&node.leader, snapshot.as_deref(), &plan.refits),
-            memory::grow(&node.leader, snapshot.as_deref(), &plan.refits),
+            look_after(&documents.leader, snapshot.as_deref(), &plan.refits),
+            memory::grow(&documents.leader, snapshot.as_deref(), &plan.refits),
         ];
         drop(snapshot);
-        let mut refusals = look(node, caller, &present, changes, &plan, wanted).await;
+        let mut refusals = look(documents, caller, &present, changes, &plan, wanted).await;
         let (effects, mut pending) = (std::mem::take(&mut plan.effects), Vec::new());
         for told in judged {
             match told {
@@ -177,13 +163,13 @@ async fn try_commit(
         if wanted.dry_run || plan.unchanged {
             return Ok(Ok(Done { revision, owner, pending: String::new(), effects }));
         }
-        if let Err(refusal) = prepare(node, &plan.refits).await {
+        if let Err(refusal) = prepare(&documents.hot_plug, &plan.refits).await {
             return Ok(Err(vec![refusal]));
         }
-        match node.cluster().txn(plan.txn.by(&caller.user)).await? {
+        match documents.store.cluster().txn(plan.txn.by(&caller.user)).await? {
             TxnOutcome::Committed { revision } => {
                 tracing::info!(files = changes.len(), %revision, author = %caller.user, "files changed");
-                let failed = follow(node, plan.refits).await;
+                let failed = follow(&documents.hot_plug, plan.refits).await;
                 let effects = if failed.is_empty() { effects } else { Vec::new() };
                 pending.extend(failed);
                 return Ok(Ok(Done { revision, owner, pending: pending.join("; "), effects }));
@@ -219,9 +205,9 @@ fn look_after(
 
 /// Has running VMs lose what their documents have no more, and the lease of their nodes bind those that HA begins to
 /// look after. A VM that has no room for more vCPUs, or whose guest cannot do with less memory, keeps its document.
-async fn prepare(node: &Arc<Node>, refits: &[Refit]) -> Result<(), Rejection> {
+async fn prepare(hot_plug: &HotPlug, refits: &[Refit]) -> Result<(), Rejection> {
     for Refit { path, owner, spec, .. } in refits.iter().filter(|refit| refit.precedes()) {
-        let ready = refit_at(node, *owner, &spec.name, Change::Comes(spec.get())).await;
+        let ready = refit_at(hot_plug, *owner, &spec.name, Change::Comes(spec.get())).await;
         ready.map_err(|failure| Rejection::of(path, failure))?;
     }
     Ok(())
@@ -229,18 +215,18 @@ async fn prepare(node: &Arc<Node>, refits: &[Refit]) -> Result<(), Rejection> {
 
 /// Gives running VMs what their documents have more, and other limits, and lifts the deadlines of those that HA does not
 /// look after any more, whatever becomes of who has asked. What is not done yet, in words.
-async fn follow(node: &Arc<Node>, mut refits: Vec<Refit>) -> Vec<String> {
+async fn follow(hot_plug: &HotPlug, mut refits: Vec<Refit>) -> Vec<String> {
     refits.retain(Refit::follows);
     if refits.is_empty() {
         return Vec::new();
     }
-    let node = node.clone();
+    let hot_plug = hot_plug.clone();
     let following = tokio::spawn(async move {
         let mut pending = Vec::new();
         for refit in &refits {
             let (vm, more_memory) = (&refit.spec.name, refit.grows());
             let change = Change::Committed { more_memory };
-            if let Err(why) = refit_at(&node, refit.owner, vm, change).await {
+            if let Err(why) = refit_at(&hot_plug, refit.owner, vm, change).await {
                 tracing::warn!(%vm, %why, "the VM does not match its document yet");
                 pending.push(if refit.exchange.gives() || refit.exchange.limits() {
                     format!("VM `{vm}` gets the change at its next start: {why}")
@@ -269,7 +255,7 @@ fn largest(state: &ClusterState) -> Option<Largest> {
 
 /// Looks at what is outside the configuration: images, and folders of new pools.
 async fn look(
-    node: &Arc<Node>,
+    documents: &Documents,
     caller: &Caller,
     present: &Present,
     changes: &[FileChange],
@@ -278,14 +264,15 @@ async fn look(
 ) -> Vec<Rejection> {
     let mut refusals = Vec::new();
     let pools = present.after_pools(changes);
+    let (peers, node_id) = (&documents.peers, documents.node_id);
     for (path, spec, owner) in &plan.look_at {
-        if let Err(failure) = check_images(node, caller, &pools, spec, *owner).await {
+        if let Err(failure) = check_images(peers, node_id, caller, &pools, spec, *owner).await {
             refusals.push(Rejection::of(path, failure));
         }
     }
     let (make, dry_run) = (wanted.make_folders, wanted.dry_run);
     for (path, record) in plan.new_pools.clone() {
-        if node.config.tree.holds(record.path.as_ref()) {
+        if documents.config.tree.holds(record.path.as_ref()) {
             let reason = format!(
                 "pool `{}`: {} is inside the mounted configuration file system; choose a \
                  directory on a disk",
@@ -296,7 +283,7 @@ async fn look(
         }
         if let Some(share) = present.after_share(changes, &record.name) {
             if let Err(reason) =
-                crate::reconcile::nfs::check_mount_point(record.path.as_ref(), &node.config)
+                crate::reconcile::nfs::check_mount_point(record.path.as_ref(), &documents.config)
             {
                 refusals.push(Rejection::new(&path, Reason::InvalidDocument, reason));
             } else if !dry_run && let Err(error) = nfs::create_pool(record, share).await {
@@ -321,17 +308,17 @@ async fn look(
 
 /// For the mounted tree: here, or at the leader where only it can judge.
 pub(super) async fn route(
-    node: &Arc<Node>,
+    documents: &Documents,
     changes: Vec<FileChange>,
     author: &str,
 ) -> Result<Revision, FileRefused> {
     let caller = Caller::local(author);
     let answer = match need_leader(&changes) {
-        true => at_leader(node, &caller, &changes).await?,
+        true => at_leader(&documents.peers, &caller, &changes).await?,
         false => None,
     };
     let Some(answer) = answer else {
-        return match try_commit(node, &caller, &changes, &Wanted::default()).await {
+        return match try_commit(documents, &caller, &changes, &Wanted::default()).await {
             Ok(Ok(done)) => Ok(done.revision),
             Ok(Err(refusals)) => {
                 Err(first(refusals.into_iter().map(Refusal::from).map(Into::into)))
@@ -348,7 +335,7 @@ pub(super) async fn route(
 
 /// What the leader makes of changes; `None` if this node leads.
 async fn at_leader(
-    node: &Node,
+    peers: &Peers,
     caller: &Caller,
     changes: &[FileChange],
 ) -> Result<Option<v1::CommitResponse>, FileRefused> {
@@ -357,7 +344,7 @@ async fn at_leader(
         let request = caller.request(v1::CommitRequest { changes, dry_run: false });
         async move { ConfigClient::new(channel).commit(request?).await }
     };
-    let answer = node.peers().run_on_leader(there).await;
+    let answer = peers.run_on_leader(there).await;
     Ok(answer.map_err(failure_refused)?.map(Response::into_inner))
 }
 

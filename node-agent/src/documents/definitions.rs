@@ -1,21 +1,19 @@
 //! Creates and deletes pools and networks, which are entries of `storage.toml` and `networks.toml`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use proto::record::{PoolKind, PoolRecord};
 use proto::{Name, Reason, keys, v1};
 
 use super::entry::Change;
-use super::{Entry, Wanted};
+use super::{Documents, Entry, Wanted};
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::node::Node;
 use crate::storage;
 
 /// Returns the pool, with the default path if it was given none.
 pub(crate) async fn create_pool(
-    node: &Arc<Node>,
+    documents: &Documents,
     caller: &Caller,
     mut pool: v1::Pool,
     make_folders: bool,
@@ -47,9 +45,9 @@ pub(crate) async fn create_pool(
         ("export", pool.export.as_str()),
         ("nfs_version", pool.nfs_version.as_str()),
     ];
-    pool_entry(&record.name).change(node, caller, &Change::Add(&fields), &wanted).await?;
+    pool_entry(&record.name).change(documents, caller, &Change::Add(&fields), &wanted).await?;
     tracing::info!(pool = %record.name, path = %record.path, user = %caller.user, "pool created");
-    if managed_mount && !node.config.node.witness {
+    if managed_mount && !documents.config.node.witness {
         await_mount(&record).await;
     }
     Ok(pool)
@@ -66,31 +64,33 @@ async fn await_mount(record: &PoolRecord) {
 }
 
 pub(crate) async fn delete_pool(
-    node: &Arc<Node>,
+    documents: &Documents,
     caller: &Caller,
     name: &Name,
 ) -> Result<(), Failure> {
-    pool_entry(name).change(node, caller, &Change::Remove, &Wanted::default()).await
+    pool_entry(name).change(documents, caller, &Change::Remove, &Wanted::default()).await
 }
 
 pub(crate) async fn create_network(
-    node: &Arc<Node>,
+    documents: &Documents,
     caller: &Caller,
     name: &Name,
     network: &v1::Network,
 ) -> Result<(), Failure> {
     let fields = [("bridge", network.bridge.as_str()), ("uplink", network.uplink.as_str())];
-    network_entry(name).change(node, caller, &Change::Add(&fields), &Wanted::default()).await?;
+    network_entry(name)
+        .change(documents, caller, &Change::Add(&fields), &Wanted::default())
+        .await?;
     tracing::info!(network = %name, bridge = %network.bridge, user = %caller.user, "network created");
     Ok(())
 }
 
 pub(crate) async fn delete_network(
-    node: &Arc<Node>,
+    documents: &Documents,
     caller: &Caller,
     name: &Name,
 ) -> Result<(), Failure> {
-    network_entry(name).change(node, caller, &Change::Remove, &Wanted::default()).await
+    network_entry(name).change(documents, caller, &Change::Remove, &Wanted::default()).await
 }
 
 fn pool_entry(name: &Name) -> Entry<'_> {

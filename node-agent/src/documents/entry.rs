@@ -1,17 +1,13 @@
 //! One table of a document that holds several (`storage.toml`, `networks.toml`): added or removed
 //! with everything else in the document kept as people wrote it.
 
-use std::sync::Arc;
-
 use cluster::{Consistency, FileChange};
 use proto::{Name, Reason, Revision};
 use toml_edit::{DocumentMut, Item, Table, value};
-use tonic::Status;
 
-use super::{Rejection, Wanted, apply};
+use super::{Documents, Rejection, Wanted, apply};
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::node::Node;
 
 /// How often an entry is tried again when others write the same document.
 const TRIES: usize = 8;
@@ -36,43 +32,21 @@ pub(super) enum Change<'a> {
 }
 
 impl Entry<'_> {
-    /// Adds it, with these keys and texts.
-    ///
-    /// # Errors
-    /// `ALREADY_EXISTS`, or the document's refusal.
-    pub async fn add(
-        self,
-        node: &Arc<Node>,
-        caller: &Caller,
-        fields: &[(&str, &str)],
-        wanted: &Wanted,
-    ) -> Result<(), Status> {
-        Ok(self.change(node, caller, &Change::Add(fields), wanted).await?)
-    }
-
-    /// Removes it.
-    ///
-    /// # Errors
-    /// `NOT_FOUND`, or the document's refusal.
-    pub async fn remove(self, node: &Arc<Node>, caller: &Caller) -> Result<(), Status> {
-        Ok(self.change(node, caller, &Change::Remove, &Wanted::default()).await?)
-    }
-
-    /// The typed form of the released `add` and `remove`.
+    /// Adds or removes the entry, and retries if the document changes meanwhile.
     pub(super) async fn change(
         self,
-        node: &Arc<Node>,
+        documents: &Documents,
         caller: &Caller,
         change: &Change<'_>,
         wanted: &Wanted,
     ) -> Result<(), Failure> {
         for _ in 0..TRIES {
-            let present = node.store.text(self.document, Consistency::Linearizable).await?;
+            let present = documents.store.text(self.document, Consistency::Linearizable).await?;
             let (text, revision) =
                 present.map_or((String::new(), Revision(0)), |file| (file.value, file.revision));
             let text = self.edit(&text, change)?;
             let file = FileChange::write(self.document, text).if_revision(revision);
-            match apply(node, caller, &[file], wanted).await? {
+            match apply(documents, caller, &[file], wanted).await? {
                 Ok(_) => return Ok(()),
                 Err(refusals) if refusals.iter().any(|refusal| refusal.present.is_some()) => {}
                 Err(refusals) => {

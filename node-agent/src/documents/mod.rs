@@ -15,11 +15,13 @@ mod access;
 mod commit;
 pub(crate) mod definitions;
 mod entry;
+mod handles;
 mod memory;
 mod paths;
 mod plan;
 mod read;
 mod refusal;
+mod released;
 pub mod renamed;
 mod rules;
 mod shared;
@@ -27,33 +29,17 @@ mod shared;
 mod tests;
 mod vm;
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use cluster::{FileChange, FileRefused, FileWriter};
 use proto::Revision;
 
 pub(crate) use commit::apply;
-pub use commit::{Done, Wanted, commit, need_leader};
+pub use commit::{Done, Wanted, need_leader};
 pub use entry::Entry;
+pub use handles::Documents;
 pub use refusal::Refusal;
 pub(crate) use refusal::Rejection;
-
-use crate::node::Node;
-
-/// Writes people's files for the mounted tree.
-#[derive(Debug, Clone)]
-pub struct Documents {
-    node: Arc<Node>,
-}
-
-impl Documents {
-    /// Over a member.
-    #[must_use]
-    pub fn new(node: Arc<Node>) -> Self {
-        Self { node }
-    }
-}
+pub use released::commit;
 
 #[async_trait]
 impl FileWriter for Documents {
@@ -62,6 +48,6 @@ impl FileWriter for Documents {
         changes: Vec<FileChange>,
         author: &str,
     ) -> Result<Revision, FileRefused> {
-        commit::route(&self.node, changes, author).await
+        commit::route(self, changes, author).await
     }
 }

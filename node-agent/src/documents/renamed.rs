@@ -9,8 +9,9 @@ use proto::{Name, NodeId, Reason, keys};
 use toml_edit::{DocumentMut, Item, TableLike};
 use tonic::Status;
 
+pub use super::released::{drop_old, name_both};
 use crate::failure::Failure;
-use crate::node::Node;
+use crate::peers::Peers;
 use crate::store::Store;
 
 /// How often it is tried again when others write the same document.
@@ -18,46 +19,31 @@ const TRIES: usize = 8;
 
 /// Renames a member, in the membership, its record and the HA rules.
 pub(crate) async fn rename_node(
-    node: &Node,
+    store: &Store,
+    peers: &Peers,
     id: NodeId,
     name: &Name,
     author: &str,
 ) -> Result<(), Failure> {
-    let old = node.name_of(id).parse::<Name>().ok().filter(|old| old != name);
+    let old = peers.name_of(id).parse::<Name>().ok().filter(|old| old != name);
     // The rename is refused then: no rule is to name the other node.
-    let old = old.filter(|_| node.find(name.as_str()).is_none());
+    let old = old.filter(|_| peers.find(name.as_str()).is_none());
     if let Some(old) = &old {
-        change(&node.store, author, |nodes| add_new(nodes, old, name)).await?;
+        change(store, author, |nodes| add_new(nodes, old, name)).await?;
     }
-    node.cluster().rename_node(id, name, author).await.map_err(Status::from)?;
+    store.cluster().rename_node(id, name, author).await.map_err(Status::from)?;
     // The node does it too; one that is down does not.
     let renamed = |record: Option<NodeRecord>| {
         record.map(|record| NodeRecord { name: name.clone(), ..record })
     };
-    node.store.update_node(id, renamed).await?;
+    store.update_node(id, renamed).await?;
     if let Some(old) = &old {
-        change(&node.store, author, |nodes| remove_old(nodes, old, name)).await?;
+        change(store, author, |nodes| remove_old(nodes, old, name)).await?;
     }
     Ok(())
 }
 
-/// Names `new` beside `old` in every rule, with the same weight.
-///
-/// # Errors
-/// The store's.
-pub async fn name_both(node: &Node, old: &Name, new: &Name, author: &str) -> Result<(), Status> {
-    Ok(change(&node.store, author, |nodes| add_new(nodes, old, new)).await?)
-}
-
-/// Removes `old` from every rule that names `new` as well.
-///
-/// # Errors
-/// The store's.
-pub async fn drop_old(node: &Node, old: &Name, new: &Name, author: &str) -> Result<(), Status> {
-    Ok(change(&node.store, author, |nodes| remove_old(nodes, old, new)).await?)
-}
-
-fn add_new(nodes: &mut dyn TableLike, old: &Name, new: &Name) -> bool {
+pub(super) fn add_new(nodes: &mut dyn TableLike, old: &Name, new: &Name) -> bool {
     match nodes.get(old.as_str()).cloned() {
         Some(weight) if !nodes.contains_key(new.as_str()) => {
             nodes.insert(new.as_str(), weight);
@@ -67,11 +53,11 @@ fn add_new(nodes: &mut dyn TableLike, old: &Name, new: &Name) -> bool {
     }
 }
 
-fn remove_old(nodes: &mut dyn TableLike, old: &Name, new: &Name) -> bool {
+pub(super) fn remove_old(nodes: &mut dyn TableLike, old: &Name, new: &Name) -> bool {
     nodes.contains_key(new.as_str()) && nodes.remove(old.as_str()).is_some()
 }
 
-async fn change(
+pub(super) async fn change(
     store: &Store,
     author: &str,
     edit: impl Fn(&mut dyn TableLike) -> bool,

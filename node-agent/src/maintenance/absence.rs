@@ -12,24 +12,23 @@
 //! without being clear is fenced like any other that falls silent.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::Consistency;
 use proto::record::{Absence, AbsenceKind, NodeRecord, Phase, Placement, Requested};
 use proto::{Name, Reason};
 
-use super::{guests, leader_transfer};
+pub use super::released::{leave, run_departure as run};
+use super::{Machine, guests, leader_transfer};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::host::systemd::{self, StopReason};
 use crate::host::telemetry::{self, LastFailure};
-use crate::node::Node;
 use crate::reconcile::departure::Guests;
 pub use crate::reconcile::departure::{Departure, Permit};
 use crate::store::{RecordError, Versioned};
 use crate::supervisor::{RunningVm, VmState};
-use crate::task::{TaskContext, TaskError, TaskFailure, TaskResult};
+use crate::task::{TaskContext, TaskError, TaskResult};
 
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 /// What systemd is asked to wait longer, each time that there is still something to wait for.
@@ -51,21 +50,21 @@ pub enum Left {
 ///
 /// # Errors
 /// The configuration cannot be written.
-pub async fn leave(
-    node: &Arc<Node>,
+pub(super) async fn clear_node(
+    machine: &Machine,
     kind: AbsenceKind,
     limit: Duration,
     report: impl Fn(&BTreeSet<Name>),
 ) -> Result<Left, RecordError> {
     let until = Instant::now() + limit;
-    node.store.update_node(node.id, |record| with(record, kind, false)).await?;
+    machine.store.update_node(machine.node_id, |record| with(record, kind, false)).await?;
     let mut told = None;
     loop {
-        node.absence.reopen();
-        leader_transfer::leave_if_drained(node, node.id).await;
-        let here = here(node, &node.board.view().placements);
+        machine.departure.reopen();
+        leader_transfer::transfer_if_drained(&machine.store, machine.node_id).await;
+        let here = here(machine, &machine.board.view().placements);
         // Nothing moves them, or stops them: what becomes of them is what HA was disarmed for.
-        if !here.is_empty() && node.store.disarmed().await?.is_some() {
+        if !here.is_empty() && machine.store.disarmed().await?.is_some() {
             return Ok(Left::Disarmed(here.into_iter().collect()));
         }
         if told.as_ref() != Some(&here) {
@@ -74,14 +73,14 @@ pub async fn leave(
         }
         if here.is_empty() {
             // From here on none is started; one whose start was under way is waited for, and seen.
-            node.absence.close();
-            while node.absence.is_starting() && Instant::now() < until {
+            machine.departure.close();
+            while machine.departure.is_starting() && Instant::now() < until {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
             // Nor is one given to it. One that was, a moment ago, is in what is read after that.
-            node.store.close_node(node.id).await?;
-            let placements = node.store.placements(Consistency::Linearizable).await?;
-            if !node.absence.is_starting() && self::here(node, &placements).is_empty() {
+            machine.store.close_node(machine.node_id).await?;
+            let placements = machine.store.placements(Consistency::Linearizable).await?;
+            if !machine.departure.is_starting() && self::here(machine, &placements).is_empty() {
                 break;
             }
         }
@@ -91,7 +90,7 @@ pub async fn leave(
         telemetry::notify_longer(EXTENSION);
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    node.store.update_node(node.id, |record| with(record, kind, true)).await?;
+    machine.store.update_node(machine.node_id, |record| with(record, kind, true)).await?;
     Ok(Left::Clear)
 }
 
@@ -101,7 +100,7 @@ fn with(record: Option<NodeRecord>, kind: AbsenceKind, clear: bool) -> Option<No
 }
 
 /// The HA VMs that run here, are to, or are on their way here; and all that still fetch memory from here.
-fn here(node: &Node, placements: &BTreeMap<Name, Versioned<Placement>>) -> BTreeSet<Name> {
+fn here(machine: &Machine, placements: &BTreeMap<Name, Versioned<Placement>>) -> BTreeSet<Name> {
     let up = |phase| match phase {
         Phase::Starting | Phase::Started | Phase::Stopping => true,
         Phase::Migrating { .. } | Phase::Relocating { .. } => true,
@@ -110,19 +109,19 @@ fn here(node: &Node, placements: &BTreeMap<Name, Versioned<Placement>>) -> BTree
         }
     };
     let coming = |phase| match phase {
-        Phase::Migrating { target } | Phase::Relocating { target } => target == node.id,
+        Phase::Migrating { target } | Phase::Relocating { target } => target == machine.node_id,
         _ => false,
     };
     let all = placements.iter().map(|(name, placement)| (name, &placement.value));
     let managed = all.filter(|(_, p)| p.ha && p.requested != Requested::Ignored);
     let mut here: BTreeSet<Name> = managed
-        .filter(|(_, p)| p.owner == node.id && up(p.phase) || coming(p.phase))
+        .filter(|(_, p)| p.owner == machine.node_id && up(p.phase) || coming(p.phase))
         .map(|(name, _)| name.clone())
         .collect();
     let ignored =
         |name: &Name| placements.get(name).is_some_and(|p| p.value.requested == Requested::Ignored);
     let needed = |process: &RunningVm| process.ha || process.state == VmState::Serving;
-    let processes = node.supervisor.running().into_iter().filter(needed);
+    let processes = machine.supervisor.running().into_iter().filter(needed);
     here.extend(processes.map(|process| process.name).filter(|name| !ignored(name)));
     here
 }
@@ -137,15 +136,15 @@ pub async fn machine_goes_down() -> Option<AbsenceKind> {
 
 /// Begins `node reboot` or `node shutdown` on this node, and returns the task's ID.
 pub(crate) async fn start(
-    node: &Arc<Node>,
+    machine: &Machine,
     caller: &Caller,
     reboot: bool,
     limit_ms: Option<u64>,
 ) -> Result<String, Failure> {
     let kind = if reboot { AbsenceKind::Reboot } else { AbsenceKind::Shutdown };
-    let settings = node.store.settings(Consistency::Linearizable).await?.ha;
-    let name = node.name();
-    if !node.absence.begin(kind) {
+    let settings = machine.store.settings(Consistency::Linearizable).await?.ha;
+    let name = machine.peers.own_name();
+    if !machine.departure.begin(kind) {
         return Err(Failure::new(
             Reason::WrongState,
             format!("node {name} is already shutting down"),
@@ -156,29 +155,16 @@ pub(crate) async fn start(
     let limit = Duration::from_millis(limit_ms.min(86_400_000));
     let word = if reboot { "node.reboot" } else { "node.shutdown" };
     tracing::info!(user = %caller.user, reboot, "this machine goes down");
-    let started = node.tasks.start(word, name.as_str(), &caller.user, |task| {
-        let node = node.clone();
-        async move { depart(&node, &task, kind, limit).await }
+    let started = machine.tasks.start(word, name.as_str(), &caller.user, |task| {
+        let machine = machine.clone();
+        async move { depart(&machine, &task, kind, limit).await }
     });
-    started.inspect_err(|_| node.absence.end())
-}
-
-/// The released form of the task of `node reboot` and `node shutdown`.
-///
-/// # Errors
-/// HA VMs that are still here when the time is over: the machine stays up, and takes VMs again.
-pub async fn run(
-    node: &Arc<Node>,
-    task: &TaskContext,
-    kind: AbsenceKind,
-    limit: Duration,
-) -> Result<Option<serde_json::Value>, TaskFailure> {
-    depart(node, task, kind, limit).await.map_err(super::released)
+    started.inspect_err(|_| machine.departure.end())
 }
 
 /// The VMs leave, then the machine goes down.
-async fn depart(
-    node: &Arc<Node>,
+pub(super) async fn depart(
+    machine: &Machine,
     task: &TaskContext,
     kind: AbsenceKind,
     limit: Duration,
@@ -190,7 +176,7 @@ async fn depart(
             task.log(format!("still here: {}", names(here.iter())));
         }
     };
-    let leaving = leave(node, kind, limit, report);
+    let leaving = clear_node(machine, kind, limit, report);
     let failed: Option<TaskError> = tokio::select! {
         left = leaving => match left {
             Ok(Left::Clear) => None,
@@ -201,13 +187,13 @@ async fn depart(
         () = task.cancel().cancelled() => Some(TaskError::Cancelled),
     };
     if let Some(failed) = failed {
-        stay(node, &[]).await;
+        stay(machine, &[]).await;
         return Err(failed);
     }
-    let shut_down = guests::shut_down(node, Guests::WithoutHa, |line| task.log(line)).await;
+    let shut_down = guests::shut_down(machine, Guests::WithoutHa, |line| task.log(line)).await;
     task.log("no HA VM is here any more: the machine goes down".to_owned());
     if let Err(failure) = go_down(kind).await {
-        stay(node, &shut_down).await;
+        stay(machine, &shut_down).await;
         return Err(failure.into());
     }
     Ok(None)
@@ -232,22 +218,22 @@ fn names<'a>(names: impl Iterator<Item = &'a Name>) -> String {
 }
 
 /// The machine does not go down after all. The guests that were `shut_down` for it start again.
-async fn stay(node: &Node, shut_down: &[Name]) {
-    if node.absence.is_final() {
+async fn stay(machine: &Machine, shut_down: &[Name]) {
+    if machine.departure.is_final() {
         return;
     }
     let here =
         |record: Option<NodeRecord>| record.map(|record| NodeRecord { absence: None, ..record });
     let mut failure = LastFailure::default();
     // First the record: while that says that no HA VM is here, none is started.
-    while let Err(error) = node.store.update_node(node.id, here).await {
+    while let Err(error) = machine.store.update_node(machine.node_id, here).await {
         if failure.note(&error) {
             tracing::warn!("this node's record still says that it is shutting down: {error}");
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    guests::restart(node, shut_down).await;
-    node.absence.end();
+    guests::restart(machine, shut_down).await;
+    machine.departure.end();
 }
 
 async fn go_down(kind: AbsenceKind) -> Result<(), Failure> {

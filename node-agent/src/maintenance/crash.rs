@@ -6,19 +6,19 @@ use proto::v1::ResetNodeRequest;
 use proto::v1::nodes_client::NodesClient;
 use proto::{NodeId, Reason};
 
+use super::Reset;
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::node::Node;
 
 /// The answer to whoever asked gets out in this time.
 const FAREWELL: Duration = Duration::from_millis(300);
 
 /// Has `target`, which may be this node, reset its machine.
-pub(crate) async fn reset(node: &Node, caller: &Caller, target: NodeId) -> Result<(), Failure> {
-    if target == node.id {
-        return soon(node, &caller.user);
+pub(crate) async fn reset(handles: &Reset, caller: &Caller, target: NodeId) -> Result<(), Failure> {
+    if target == handles.node_id {
+        return soon(handles, &caller.user);
     }
-    let peers = node.peers();
+    let peers = &handles.peers;
     let mut client = NodesClient::new(peers.channel(target)?);
     let request = caller.request(ResetNodeRequest { node: target.to_string() })?;
     client.reset(request).await.map_err(|status| peers.unreachable(target, &status))?;
@@ -29,9 +29,9 @@ pub(crate) async fn reset(node: &Node, caller: &Caller, target: NodeId) -> Resul
 ///
 /// # Errors
 /// Why it is not: this agent guards no machine of its own, as one of several on a host does not.
-fn soon(node: &Node, user: &str) -> Result<(), Failure> {
-    if node.watchdog.borrow().is_empty() {
-        let name = node.name();
+fn soon(handles: &Reset, user: &str) -> Result<(), Failure> {
+    if handles.watchdog.borrow().is_empty() {
+        let name = handles.peers.own_name();
         let cause = format!(
             "no watchdog guards node {name}: its agent may share the machine with other agents, \
              so the machine is not reset"

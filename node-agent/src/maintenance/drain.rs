@@ -2,7 +2,6 @@
 //! watches until none is left, and says what stays, why, and what to do about it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
@@ -10,13 +9,14 @@ use ha_manager::Mobility;
 use proto::record::{FailuresRecord, NodeRecord, Phase};
 use proto::{Name, NodeId, Reason, keys};
 
-use super::leader_transfer::leave_if_drained;
+use super::Drain;
+use super::leader_transfer::transfer_if_drained;
+pub use super::released::run_drain as run;
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::node::Node;
 use crate::peers::status_of;
 use crate::store::{BoardView, Store, json};
-use crate::task::{TaskContext, TaskError, TaskFailure, TaskResult};
+use crate::task::{TaskContext, TaskError, TaskResult};
 
 /// A drain that gets nowhere for so long is given up waiting for; the node stays drained.
 const STUCK: Duration = Duration::from_secs(30);
@@ -65,18 +65,14 @@ impl Here {
 }
 
 /// Marks the node as drained, and returns the ID of the task that watches its VMs leave.
-pub(crate) async fn start(
-    node: &Arc<Node>,
-    caller: &Caller,
-    name: &str,
-) -> Result<String, Failure> {
-    let id = node.find(name).ok_or_else(|| Failure::node_not_found(name))?;
-    set_maintenance(&node.store, id, name, true).await?;
+pub(crate) async fn start(drain: &Drain, caller: &Caller, name: &str) -> Result<String, Failure> {
+    let id = drain.peers.find(name).ok_or_else(|| Failure::node_not_found(name))?;
+    set_maintenance(&drain.store, id, name, true).await?;
     tracing::info!(node = %name, user = %caller.user, "draining");
-    leave_if_drained(node, id).await;
-    node.tasks.start("node.drain", name, &caller.user, |task| {
-        let (node, caller) = (node.clone(), caller.clone());
-        async move { watch(&node, &caller, &task, id).await }
+    transfer_if_drained(&drain.store, id).await;
+    drain.tasks.start("node.drain", name, &caller.user, |task| {
+        let (drain, caller) = (drain.clone(), caller.clone());
+        async move { watch(&drain, &caller, &task, id).await }
     })
 }
 
@@ -113,32 +109,27 @@ async fn set_maintenance(
     })
 }
 
-/// The released form of the task of `node drain`.
-///
-/// # Errors
-/// VMs that should leave and cannot: each with the plan's reason.
-pub async fn run(
-    node: &Arc<Node>,
+/// Watches a drain to its end. VMs that run nowhere and whose files are in a local pool stay with
+/// the node; that is no failure.
+pub(super) async fn watch(
+    drain: &Drain,
     caller: &Caller,
     task: &TaskContext,
     id: NodeId,
-) -> Result<Option<serde_json::Value>, TaskFailure> {
-    watch(node, caller, task, id).await.map_err(super::released)
-}
-
-/// Watches a drain to its end. VMs that run nowhere and whose files are in a local pool stay with
-/// the node; that is no failure.
-async fn watch(node: &Node, caller: &Caller, task: &TaskContext, id: NodeId) -> TaskResult {
+) -> TaskResult {
     let mut before = Here::default();
     let mut told: BTreeMap<Name, String> = BTreeMap::new();
     let mut stuck_since = None;
     let mut total = 0;
     loop {
-        let view = node.board.view();
+        let view = drain.board.view();
         let here = Here::of(&view, id);
         for name in before.names().filter(|name| !here.names().any(|left| left == *name)) {
             if let Some(placement) = view.placements.get(name) {
-                task.log(format!("{name} is on {} now", node.name_of(placement.value.owner)));
+                task.log(format!(
+                    "{name} is on {} now",
+                    drain.peers.name_of(placement.value.owner)
+                ));
             }
         }
         total = total.max(here.len());
@@ -146,17 +137,17 @@ async fn watch(node: &Node, caller: &Caller, task: &TaskContext, id: NodeId) -> 
         let away = all.saturating_sub(u64::try_from(here.len()).unwrap_or(u64::MAX));
         task.progress(drained(away, all), away, all);
         if here.up.is_empty()
-            && let Some(stay) = only_bound(node, &here).await
+            && let Some(stay) = only_bound(drain, &here).await
         {
-            return Ok(ended(task, &node.name_of(id), &stay, all));
+            return Ok(ended(task, &drain.peers.name_of(id), &stay, all));
         }
-        if !here.migrating && node.store.disarmed().await.is_ok_and(|mode| mode.is_some()) {
+        if !here.migrating && drain.store.disarmed().await.is_ok_and(|mode| mode.is_some()) {
             return Err(disarmed(&here).into());
         }
         if here != before || here.migrating {
             stuck_since = None;
         }
-        for (name, reason) in reasons(node, caller).await.unwrap_or_default() {
+        for (name, reason) in reasons(drain, caller).await.unwrap_or_default() {
             if here.names().any(|left| *left == name) && told.get(&name) != Some(&reason) {
                 task.log(format!("{name}: {reason}"));
                 told.insert(name, reason);
@@ -164,7 +155,7 @@ async fn watch(node: &Node, caller: &Caller, task: &TaskContext, id: NodeId) -> 
         }
         // VMs that cannot leave now may later: the node stays drained, the task ends with why.
         let stuck_for = stuck_since.get_or_insert_with(Instant::now).elapsed();
-        if stuck_for > STUCK || all_stay(node, &here, &told).await {
+        if stuck_for > STUCK || all_stay(drain, &here, &told).await {
             return Err(stuck(&here, &told).into());
         }
         before = here;
@@ -188,12 +179,12 @@ fn drained(away: u64, all: u64) -> String {
 }
 
 /// The VMs that are left, if all of them are bound to the node by files in a local pool.
-async fn only_bound(node: &Node, here: &Here) -> Option<Vec<Name>> {
+async fn only_bound(drain: &Drain, here: &Here) -> Option<Vec<Name>> {
     let down: Vec<Name> = here.down.iter().cloned().collect();
     if down.is_empty() {
         return Some(down);
     }
-    let snapshot = node.store.observe(node.lease.timing()).await.ok()?;
+    let snapshot = drain.store.observe(drain.timing).await.ok()?;
     let bound =
         |name: &Name| snapshot.state.vms.get(name).is_some_and(|vm| vm.mobility == Mobility::Bound);
     down.iter().all(bound).then_some(down)
@@ -201,11 +192,11 @@ async fn only_bound(node: &Node, here: &Here) -> Option<Vec<Name>> {
 
 /// Whether there is nothing to wait for: all that are left have files in a local pool, which was told of each.
 /// Only a person moves those.
-async fn all_stay(node: &Node, here: &Here, told: &BTreeMap<Name, String>) -> bool {
+async fn all_stay(drain: &Drain, here: &Here, told: &BTreeMap<Name, String>) -> bool {
     if here.migrating || !here.names().all(|name| told.contains_key(name)) {
         return false;
     }
-    let Ok(snapshot) = node.store.observe(node.lease.timing()).await else { return false };
+    let Ok(snapshot) = drain.store.observe(drain.timing).await else { return false };
     let vms = &snapshot.state.vms;
     here.names().all(|name| vms.get(name).is_some_and(|vm| vm.mobility == Mobility::Bound))
 }
@@ -250,9 +241,9 @@ fn stuck(here: &Here, told: &BTreeMap<Name, String>) -> Failure {
 }
 
 /// What the leader's last plan says about each VM.
-async fn reasons(node: &Node, caller: &Caller) -> Result<BTreeMap<Name, String>, Failure> {
-    let Some(answer) = node.peers().ask_leader(|channel| status_of(channel, caller)).await? else {
-        let plan = node.leader.last_plan();
+async fn reasons(drain: &Drain, caller: &Caller) -> Result<BTreeMap<Name, String>, Failure> {
+    let Some(answer) = drain.peers.ask_leader(|channel| status_of(channel, caller)).await? else {
+        let plan = drain.leader.last_plan();
         return Ok(plan
             .report
             .iter()

@@ -15,7 +15,7 @@ use proto::Name;
 use proto::record::{Phase, Placement};
 use proto::v1::VmProcessEmpty;
 
-use crate::node::Node;
+use super::Machine;
 use crate::reconcile::departure::Guests;
 use crate::store::events::stamped;
 use crate::supervisor::{ExitReason, RunningVm, Stop, VmError, VmState};
@@ -28,20 +28,24 @@ const STOP_LIMIT: Duration = Duration::from_secs(30);
 
 /// Shuts all such guests down in parallel, including those whose start or arrival is under way, and
 /// returns their names. Takes at most `timing.guest_shutdown_ms` plus [`STOP_LIMIT`].
-pub(crate) async fn shut_down(node: &Node, guests: Guests, log: impl Fn(String)) -> Vec<Name> {
-    node.absence.suspend(guests);
-    let limit = Duration::from_millis(node.config.timing.guest_shutdown_ms);
+pub(crate) async fn shut_down(
+    machine: &Machine,
+    guests: Guests,
+    log: impl Fn(String),
+) -> Vec<Name> {
+    machine.departure.suspend(guests);
+    let limit = machine.guest_shutdown;
     let until = Instant::now() + limit;
     let (mut begun, mut pending) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
         // Before the processes are listed: a start that ends in between is seen in one of the two.
-        let starting = is_starting(node, guests);
-        let mut running = node.supervisor.running();
+        let starting = is_starting(machine, guests);
+        let mut running = machine.supervisor.running();
         running.retain(|vm| guests.includes(vm.ha));
         for vm in &running {
             if (runs_guest(vm) || Instant::now() >= until) && begun.insert(vm.name.clone()) {
                 log(format!("shutting down {}, for at most {} s", vm.name, limit.as_secs()));
-                pending.push(shut_down_one(node, vm.clone(), until));
+                pending.push(shut_down_one(machine, vm.clone(), until));
             }
         }
         if running.is_empty() && pending.is_empty() && !starting {
@@ -68,20 +72,21 @@ fn runs_guest(vm: &RunningVm) -> bool {
 }
 
 /// Whether the reconciler has begun a start that has no process yet.
-fn is_starting(node: &Node, guests: Guests) -> bool {
-    node.board.view().placements.iter().any(|(name, placement)| {
+fn is_starting(machine: &Machine, guests: Guests) -> bool {
+    machine.board.view().placements.iter().any(|(name, placement)| {
         let placement = &placement.value;
-        placement.owner == node.id
+        placement.owner == machine.node_id
             && placement.phase == Phase::Starting
             && guests.includes(placement.ha)
-            && node.jobs.try_begin(name).is_none()
+            && machine.jobs.try_begin(name).is_none()
     })
 }
 
 /// Returns a line for the log.
-async fn shut_down_one(node: &Node, vm: RunningVm, until: Instant) -> String {
+async fn shut_down_one(machine: &Machine, vm: RunningVm, until: Instant) -> String {
     let name = &vm.name;
-    let (reason, stopped) = tokio::join!(node.supervisor.wait_gone(name), stop(node, &vm, until));
+    let (reason, stopped) =
+        tokio::join!(machine.supervisor.wait_gone(name), stop(machine, &vm, until));
     let outcome = match (reason, stopped) {
         (_, Err(error)) => return error.to_string(),
         (Some(ExitReason::GuestShutdown), _) => "was shut down",
@@ -89,29 +94,29 @@ async fn shut_down_one(node: &Node, vm: RunningVm, until: Instant) -> String {
         (Some(reason), _) => return format!("{name} has ended: {reason}"),
         (None, _) => return format!("{name} has ended"),
     };
-    let event = format!("{outcome}, because {} goes down", node.name());
-    update(node, name, |placement| placement.note(stamped(&event))).await;
+    let event = format!("{outcome}, because {} goes down", machine.peers.own_name());
+    update(machine, name, |placement| placement.note(stamped(&event))).await;
     format!("{name} {outcome}")
 }
 
-async fn stop(node: &Node, vm: &RunningVm, until: Instant) -> Result<(), VmError> {
+async fn stop(machine: &Machine, vm: &RunningVm, until: Instant) -> Result<(), VmError> {
     if vm.state == VmState::Paused
-        && let Err(error) = node.supervisor.resume(&vm.name).await
+        && let Err(error) = machine.supervisor.resume(&vm.name).await
     {
         tracing::warn!("{error}");
     }
     let timeout = until.saturating_duration_since(Instant::now());
     tokio::select! {
-        stopped = node.supervisor.stop(&vm.name, Stop::PowerButton { timeout, force: true }) => stopped,
-        never = ask_guest_agent(node, &vm.name) => match never {},
+        stopped = machine.supervisor.stop(&vm.name, Stop::PowerButton { timeout, force: true }) => stopped,
+        never = ask_guest_agent(machine, &vm.name) => match never {},
     }
 }
 
 /// For guests that ignore the power button.
-async fn ask_guest_agent(node: &Node, vm: &Name) -> Infallible {
+async fn ask_guest_agent(machine: &Machine, vm: &Name) -> Infallible {
     loop {
         tokio::time::sleep(GUEST_AGENT_AFTER).await;
-        if let Ok(mut process) = node.supervisor.client(vm)
+        if let Ok(mut process) = machine.supervisor.client(vm)
             && let Err(status) = process.guest_shutdown(VmProcessEmpty {}).await
         {
             tracing::debug!(%vm, "no shutdown by the guest agent: {}", status.message());
@@ -120,19 +125,19 @@ async fn ask_guest_agent(node: &Node, vm: &Name) -> Infallible {
 }
 
 /// Has guests start again that were shut down for a reboot that then failed.
-pub(crate) async fn restart(node: &Node, vms: &[Name]) {
+pub(crate) async fn restart(machine: &Machine, vms: &[Name]) {
     let restart = |placement: &mut Placement| {
         let ended = Ended::FromOutside("shut down".to_owned());
-        let event = owner::lost(placement, ended, node.name().as_str(), None);
+        let event = owner::lost(placement, ended, machine.peers.own_name().as_str(), None);
         placement.note(stamped(&event));
     };
-    join_all(vms.iter().map(|vm| update(node, vm, restart))).await;
+    join_all(vms.iter().map(|vm| update(machine, vm, restart))).await;
 }
 
 /// Changes the placement of a VM that should run here, if there is a quorum.
-async fn update(node: &Node, vm: &Name, change: impl Fn(&mut Placement)) {
-    let updated = node.store.update_placement(vm, |placement| {
-        if placement.owner != node.id || placement.phase != Phase::Started {
+async fn update(machine: &Machine, vm: &Name, change: impl Fn(&mut Placement)) {
+    let updated = machine.store.update_placement(vm, |placement| {
+        if placement.owner != machine.node_id || placement.phase != Phase::Started {
             return Err("it is no longer started on this node".to_owned());
         }
         change(placement);

@@ -1,14 +1,16 @@
 //! Where the lead goes when its node is drained or goes down as planned.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::{Consistency, Member};
 use proto::record::NodeRecord;
 use proto::{NodeId, keys};
 
-use crate::node::Node;
+pub(crate) use super::handles::leave_while_drained;
+pub use super::released::leave_if_drained;
+use crate::reconcile::departure::Departure;
+use crate::store::Store;
 
 /// Who may lead instead of a drained node: voters that are neither drained themselves nor
 /// witnesses. With nobody of that kind the drained node leads on: two that pass the lead to and fro
@@ -20,11 +22,11 @@ fn heirs(members: &[Member], drained: &BTreeSet<NodeId>) -> Vec<NodeId> {
 }
 
 /// Has another node lead, where `from` leads and is drained.
-pub async fn leave_if_drained(node: &Node, from: NodeId) {
-    if node.cluster().leader() != Some(from) {
+pub(super) async fn transfer_if_drained(store: &Store, from: NodeId) {
+    if store.cluster().leader() != Some(from) {
         return;
     }
-    let records = match node.store.nodes(Consistency::Linearizable).await {
+    let records = match store.nodes(Consistency::Linearizable).await {
         Ok(records) => records,
         Err(error) => return tracing::debug!("cannot read which nodes are drained: {error}"),
     };
@@ -33,8 +35,8 @@ pub async fn leave_if_drained(node: &Node, from: NodeId) {
     if !drained.contains(&from) {
         return;
     }
-    for heir in heirs(&node.cluster().members(), &drained) {
-        match node.cluster().transfer_leader(Some(heir)).await {
+    for heir in heirs(&store.cluster().members(), &drained) {
+        match store.cluster().transfer_leader(Some(heir)).await {
             Ok(_) => {
                 return tracing::info!(node = %heir, "took over leadership, because {from} is drained");
             }
@@ -44,15 +46,15 @@ pub async fn leave_if_drained(node: &Node, from: NodeId) {
 }
 
 /// Looks for the agent's life, while this node leads. A quorum is asked only if it is drained, for all it knows.
-pub(crate) async fn leave_while_drained(node: Arc<Node>) {
-    let (key, mut leadership) = (keys::node(node.id), node.cluster().leadership());
+pub(super) async fn transfer_while_drained(store: &Store, departure: &Departure, id: NodeId) {
+    let (key, mut leadership) = (keys::node(id), store.cluster().leadership());
     while leadership.wait_for(|now| now.is_leader).await.is_ok() {
         tokio::time::sleep(Duration::from_secs(2)).await;
-        let own = node.store.record::<NodeRecord>(&key, Consistency::Stale).await;
+        let own = store.record::<NodeRecord>(&key, Consistency::Stale).await;
         // Not one that is still absent after its reboot: the next leader would have it wait for its lease once more.
         let is_drained = own.is_ok_and(|own| own.is_some_and(|own| own.value.maintenance));
-        if is_drained || node.absence.is_leaving() {
-            leave_if_drained(&node, node.id).await;
+        if is_drained || departure.is_leaving() {
+            transfer_if_drained(store, id).await;
         }
     }
 }

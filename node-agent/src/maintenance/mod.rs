@@ -5,17 +5,10 @@ pub mod absence;
 pub(crate) mod crash;
 pub mod drain;
 mod guests;
+mod handles;
 pub mod leader_transfer;
 pub(crate) mod rehearsal;
+mod released;
 pub(crate) mod termination;
 
-use crate::task::{TaskError, TaskFailure};
-
-/// For the released signatures, which have no reason code.
-fn released(error: TaskError) -> TaskFailure {
-    match error {
-        TaskError::Failed(failure) => failure.into(),
-        TaskError::Cancelled => TaskFailure::Cancelled,
-        TaskError::Overruled(why) => TaskFailure::Overruled(why),
-    }
-}
+pub(crate) use handles::{Drain, Machine, Rehearsal, Reset};

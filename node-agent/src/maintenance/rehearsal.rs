@@ -3,42 +3,39 @@
 //! [`proto::ha::rehearsal`] decides. The reset and the wait are one task, so a client that disconnects
 //! loses nothing.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use proto::ha::rehearsal::{DEFAULT_LIMIT, Denied, POLL_INTERVAL, Progress, check};
 use proto::v1::RehearseRequest;
 use tokio::sync::oneshot;
 
-use super::crash;
+use super::{Rehearsal, crash};
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::ha::status::{cluster_status, ha_status};
-use crate::node::Node;
 use crate::task::{TaskContext, TaskError, TaskResult};
 
 /// Returns the task's ID once the node has accepted the reset.
 pub(crate) async fn start(
-    node: &Arc<Node>,
+    rehearsal: &Rehearsal,
     caller: &Caller,
     request: &RehearseRequest,
 ) -> Result<String, Failure> {
     let name = request.node.as_str();
-    let before = ha_status(node, caller).await?;
-    let cluster = cluster_status(node, caller).await?;
+    let before = rehearsal.status.ha(caller).await?;
+    let cluster = rehearsal.status.cluster(caller).await?;
     check(request, &before, &cluster).map_err(refused)?;
-    let target = node.find(name).ok_or_else(|| Failure::node_not_found(name))?;
+    let target = rehearsal.peers.find(name).ok_or_else(|| Failure::node_not_found(name))?;
     let limit = request.limit_ms.map_or(DEFAULT_LIMIT, Duration::from_millis);
     let progress = Progress::new(name, &before);
     let (report_reset, reset) = oneshot::channel();
-    let task_id = node.tasks.start("ha.rehearse", name, &caller.user, |task| {
-        let (node, caller, name) = (node.clone(), caller.clone(), name.to_owned());
+    let task_id = rehearsal.tasks.start("ha.rehearse", name, &caller.user, |task| {
+        let (rehearsal, caller, name) = (rehearsal.clone(), caller.clone(), name.to_owned());
         async move {
-            let outcome = crash::reset(&node, &caller, target).await;
+            let outcome = crash::reset(&rehearsal.reset, &caller, target).await;
             drop(report_reset.send(outcome.clone()));
             outcome?;
             task.log(format!("{name} is reset"));
-            watch(&node, &caller, &task, progress, limit).await
+            watch(&rehearsal, &caller, &task, progress, limit).await
         }
     })?;
     reset.await.map_err(Failure::internal)??;
@@ -47,7 +44,7 @@ pub(crate) async fn start(
 
 /// Ends with the report even if the limit passes, because a failed task has no result.
 async fn watch(
-    node: &Node,
+    rehearsal: &Rehearsal,
     caller: &Caller,
     task: &TaskContext,
     mut progress: Progress,
@@ -58,7 +55,7 @@ async fn watch(
         while !progress.is_complete() {
             tokio::time::sleep(POLL_INTERVAL).await;
             // If the reset node was the leader, there is no answer until the next election.
-            let Ok(status) = ha_status(node, caller).await else { continue };
+            let Ok(status) = rehearsal.status.ha(caller).await else { continue };
             for line in progress.observe(&status, begin.elapsed()) {
                 task.log(line);
             }

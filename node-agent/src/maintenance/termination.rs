@@ -10,7 +10,6 @@
 //! short of CPU time. Raft, the lease and the API keep running until all of this is done.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::Consistency;
@@ -19,10 +18,10 @@ use proto::documents::ClusterDocument;
 use proto::record::AbsenceKind;
 
 use super::absence::{self, Left};
-use super::guests;
+pub(crate) use super::handles::prepare_exit as prepare;
+use super::{Machine, guests};
 use crate::host::systemd::{self, StopReason};
 use crate::host::telemetry::LastFailure;
-use crate::node::Node;
 use crate::reconcile::departure::Guests;
 
 const TRANSFER_ATTEMPTS: usize = 5;
@@ -31,22 +30,25 @@ const RETRY_PAUSE: Duration = Duration::from_millis(300);
 const ANNOUNCE_LIMIT: Duration = Duration::from_secs(15);
 
 /// Returns when the agent may end.
-pub(crate) async fn prepare(node: &Arc<Node>, signal: &str) {
-    node.absence.make_final();
-    let (reason, ()) = tokio::join!(systemd::stop_reason(), transfer_leadership(node));
+pub(super) async fn run(machine: &Machine, signal: &str) {
+    machine.departure.make_final();
+    let (reason, ()) = tokio::join!(systemd::stop_reason(), transfer_leadership(machine));
     match reason {
         StopReason::Machine(kind) => {
             tracing::info!("this machine goes down: HA VMs leave, other guests are shut down");
-            tokio::join!(evacuate(node, kind), guests::shut_down(node, Guests::WithoutHa, log));
+            tokio::join!(
+                evacuate(machine, kind),
+                guests::shut_down(machine, Guests::WithoutHa, log)
+            );
             // A remaining HA VM would keep the watchdog armed, which would cut the shutdown short.
-            guests::shut_down(node, Guests::Ha, log).await;
+            guests::shut_down(machine, Guests::Ha, log).await;
         }
         // Nobody would renew their lease: they would end, and the watchdog would reset the machine.
-        StopReason::Stop if node.supervisor.ha_count() > 0 && !node.lease.is_lifted() => {
+        StopReason::Stop if machine.supervisor.ha_count() > 0 && !machine.lease.is_lifted() => {
             tracing::info!("the agent is stopped: HA VMs leave, other VMs keep running");
-            evacuate(node, AbsenceKind::Shutdown).await;
-            if !node.lease.is_lifted() {
-                guests::shut_down(node, Guests::Ha, log).await;
+            evacuate(machine, AbsenceKind::Shutdown).await;
+            if !machine.lease.is_lifted() {
+                guests::shut_down(machine, Guests::Ha, log).await;
             }
         }
         StopReason::Stop | StopReason::Restart => {
@@ -59,10 +61,11 @@ fn log(line: String) {
     tracing::info!("{line}");
 }
 
-async fn transfer_leadership(node: &Node) {
-    let cluster = node.cluster();
-    let has_successor = cluster.members().iter().any(|it| it.voter && it.node_id != node.id);
-    let leads = || has_successor && cluster.leader() == Some(node.id);
+async fn transfer_leadership(machine: &Machine) {
+    let cluster = machine.store.cluster();
+    let has_successor =
+        cluster.members().iter().any(|it| it.voter && it.node_id != machine.node_id);
+    let leads = || has_successor && cluster.leader() == Some(machine.node_id);
     if leads() {
         tracing::info!("transferring leadership before the agent exits");
     }
@@ -80,22 +83,22 @@ async fn transfer_leadership(node: &Node) {
 
 /// Announces the absence and waits for the HA VMs to leave. A lost quorum is waited out: the election
 /// after the transfer can take a while.
-async fn evacuate(node: &Arc<Node>, kind: AbsenceKind) {
-    let settings = node.store.settings(Consistency::Stale).await;
+async fn evacuate(machine: &Machine, kind: AbsenceKind) {
+    let settings = machine.store.settings(Consistency::Stale).await;
     let settings: ClusterDocument = settings.unwrap_or_default();
     let begin = Instant::now();
     let until = begin + Duration::from_millis(settings.ha.shutdown_limit.as_ms());
     // `node reboot` may have begun it.
-    let _ = node.absence.begin(kind);
+    let _ = machine.departure.begin(kind);
     let report = |here: &BTreeSet<Name>| tracing::info!("{} HA VM(s) are still here", here.len());
     let mut failure = LastFailure::default();
     let left = loop {
         let limit = until.saturating_duration_since(Instant::now());
-        let error = match absence::leave(node, kind, limit, report).await {
+        let error = match absence::clear_node(machine, kind, limit, report).await {
             Ok(left) => break left,
             Err(error) => error,
         };
-        let has_vms_to_move = node.supervisor.ha_count() > 0 && !node.lease.is_lifted();
+        let has_vms_to_move = machine.supervisor.ha_count() > 0 && !machine.lease.is_lifted();
         if begin.elapsed() >= ANNOUNCE_LIMIT && (!has_vms_to_move || Instant::now() >= until) {
             return tracing::warn!("the cluster will treat this node as failed: {error}");
         }

@@ -13,8 +13,8 @@ use super::copying::{Source, blocking, parse};
 use super::create::create_on_leader;
 use super::{Vms, image_uses, read_specs};
 use crate::access::Caller;
+use crate::documents::Documents;
 use crate::failure::Failure;
-use crate::node::Node;
 use crate::storage::{DiskCopy, ImageKind, Pools, StorageError};
 use crate::store::Store;
 use crate::task::{TaskContext, TaskResult};
@@ -35,32 +35,39 @@ struct Plan {
 /// Starts a task that copies a VM's disks for the VM `name` and, with `create`, creates that VM.
 /// Returns the task's ID; `vm.proto` describes its result. For the owner.
 pub(crate) async fn copy(
-    node: &Arc<Node>,
+    vms: &Vms,
+    documents: &Documents,
     caller: &Caller,
     vm: &Name,
     name: &Name,
     create: bool,
 ) -> Result<String, Failure> {
-    let source = Source::find(&Vms::of(node), vm).await?;
-    if node.store.placement(name).await?.is_some() {
+    let source = Source::find(vms, vm).await?;
+    if vms.store.placement(name).await?.is_some() {
         return Err(Failure::new(Reason::VmExists, format!("VM `{name}` already exists")));
     }
     let document = document_of(&source, name, |image| image_of(image, vm, name))?;
     let spec = parse(vm, &source.document.value)?;
     let uses = image_uses(&spec).map(|used| (used.image.into_owned(), used.kind)).collect();
     let plan = Plan { source, name: name.clone(), document, uses, create };
-    let (node_, caller_) = (node.clone(), caller.clone());
-    node.tasks.start("vm.copy", vm.as_str(), &caller.user, move |task| async move {
-        run(&node_, &caller_, Arc::new(task), plan).await
+    let (vms_, documents, caller_) = (vms.clone(), documents.clone(), caller.clone());
+    vms.tasks.start("vm.copy", vm.as_str(), &caller.user, move |task| async move {
+        run(&vms_, &documents, &caller_, Arc::new(task), plan).await
     })
 }
 
-async fn run(node: &Arc<Node>, caller: &Caller, task: Arc<TaskContext>, plan: Plan) -> TaskResult {
+async fn run(
+    vms: &Vms,
+    documents: &Documents,
+    caller: &Caller,
+    task: Arc<TaskContext>,
+    plan: Plan,
+) -> TaskResult {
     let Plan { source, name, document, uses, create } = plan;
     let vm = &source.vm;
     let images: Vec<String> =
         source.disks.iter().map(|(_, image)| image_of(image, vm, &name)).collect();
-    let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
+    let pools = Pools::new(vms.store.pools(Consistency::Stale).await?);
     let shared = uses.iter().all(|(image, _)| pools.is_shared(image).unwrap_or(true));
     let begin = {
         let (pools, vm, name) = (pools.clone(), vm.clone(), name.clone());
@@ -70,23 +77,25 @@ async fn run(node: &Arc<Node>, caller: &Caller, task: Arc<TaskContext>, plan: Pl
             pools.begin_clone(image, &image_of(image, &vm, &name), kind)
         }
     };
-    let copies = source.copy(&Vms::of(node), &task, begin, None).await?.disks;
+    let copies = source.copy(vms, &task, begin, None).await?.disks;
     let (published, outcome) = blocking(move || publish(copies)).await?;
     if let Err(error) = outcome {
         // An image of the name that failed may be somebody else's.
-        discard(&node.store, &task, &pools, &images[..published]).await;
+        discard(&vms.store, &task, &pools, &images[..published]).await;
         return Err(error.into());
     }
     task.log(format!("copied the disks of {vm} for {name}"));
-    let at = if shared { String::new() } else { node.name().to_string() };
+    let at = if shared { String::new() } else { vms.peers.own_name() };
     if create {
         let (document, at) = (document.clone(), at.clone());
         let request = CreateVmRequest { document, node: at, ..CreateVmRequest::default() };
-        if let Err(failure) = create_on_leader(node, &caller.for_new_request(), request).await {
+        if let Err(failure) =
+            create_on_leader(vms, documents, &caller.for_new_request(), request).await
+        {
             if may_still_commit(failure.reason()) {
                 task.log(format!("kept {}: VM {name} may have been created", images.join(", ")));
             } else {
-                discard(&node.store, &task, &pools, &images).await;
+                discard(&vms.store, &task, &pools, &images).await;
             }
             return Err(failure.into());
         }

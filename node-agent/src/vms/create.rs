@@ -12,22 +12,23 @@ use super::start::start;
 use super::view::show;
 use super::{ImageUse, Vms, image_uses};
 use crate::access::Caller;
-use crate::documents::{self, Rejection, Wanted};
+use crate::documents::{self, Documents, Rejection, Wanted};
 use crate::failure::Failure;
 use crate::ha::{Snapshot, movable};
-use crate::node::Node;
+use crate::peers::Peers;
 use crate::storage::{ImageKind, Pools, StorageError};
 
 /// Runs [`create`] on the leader, which may be this node.
 pub(crate) async fn create_on_leader(
-    node: &Arc<Node>,
+    vms: &Vms,
+    documents: &Documents,
     caller: &Caller,
     request: CreateVmRequest,
 ) -> Result<CreateVmResponse, Failure> {
-    let forwarded = node.peers().create_vm(caller, &request).await?;
+    let forwarded = vms.peers.create_vm(caller, &request).await?;
     match forwarded {
         Some(created) => Ok(created),
-        None => create(node, caller, request).await,
+        None => create(vms, documents, caller, request).await,
     }
 }
 
@@ -36,7 +37,8 @@ pub(crate) async fn create_on_leader(
 /// # Errors
 /// `INVALID_ARGUMENT`, `ALREADY_EXISTS`, `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
 pub(super) async fn create(
-    node: &Arc<Node>,
+    vms: &Vms,
+    documents: &Documents,
     caller: &Caller,
     request: CreateVmRequest,
 ) -> Result<CreateVmResponse, Failure> {
@@ -51,7 +53,7 @@ pub(super) async fn create(
     };
     let (node_name, dry_run) = (request.node.clone(), request.dry_run);
     let wanted = Wanted { node: node_name, id, dry_run, make_folders: false };
-    let done = match documents::apply(node, caller, &[change], &wanted).await? {
+    let done = match documents::apply(documents, caller, &[change], &wanted).await? {
         Ok(done) => done,
         Err(refusals) => {
             let taken = |refusal: &&Rejection| refusal.present.is_some();
@@ -62,17 +64,16 @@ pub(super) async fn create(
         }
     };
     if request.dry_run {
-        let owner = done.owner.map(|owner| node.name_of(owner)).unwrap_or_default();
+        let owner = done.owner.map(|owner| vms.peers.name_of(owner)).unwrap_or_default();
         let vm = checked(&spec, owner, request.document);
         return Ok(CreateVmResponse { vm: Some(vm), task_id: String::new() });
     }
     tracing::info!(vm = %spec.name, user = %caller.user, "created");
-    let vms = Vms::of(node);
     let task_id = match request.start {
-        true => start(&vms, caller, &spec.name).await?,
+        true => start(vms, caller, &spec.name).await?,
         false => String::new(),
     };
-    Ok(CreateVmResponse { vm: Some(show(&vms, &spec.name).await?), task_id })
+    Ok(CreateVmResponse { vm: Some(show(vms, &spec.name).await?), task_id })
 }
 
 /// What a VM that was only checked looks like.
@@ -98,7 +99,7 @@ fn name_taken(name: &Name) -> Failure {
 
 /// The node that will own the VM: the wanted one if it can, else the one that `ha-manager` picks.
 pub(crate) fn choose(
-    node: &Node,
+    peers: &Peers,
     snapshot: &Snapshot,
     observations: &Observations,
     spec: &VmSpec,
@@ -115,7 +116,7 @@ pub(crate) fn choose(
         )
         .map_err(|none| Failure::new(Reason::NoPlacement, none));
     }
-    let id = node.find(wanted).ok_or_else(|| Failure::node_not_found(wanted))?;
+    let id = peers.find(wanted).ok_or_else(|| Failure::node_not_found(wanted))?;
     fits(snapshot, observations, spec, id).map_err(|denied| {
         Failure::new(Reason::NoPlacement, format!("node `{wanted}` cannot take the VM: {denied}"))
     })?;
@@ -152,7 +153,8 @@ fn nowhere(spec: &VmSpec) -> VmView {
 /// Boot files, and disks that are not to be made, must be there and be what they are used as: in a
 /// shared pool for this node, in a local one at the owner.
 pub(crate) async fn check_images(
-    node: &Node,
+    peers: &Peers,
+    this_node: NodeId,
     caller: &Caller,
     pools: &[PoolRecord],
     spec: &ValidatedVmSpec,
@@ -168,7 +170,7 @@ pub(crate) async fn check_images(
         (image.into_owned(), kind, is_made)
     });
     let uses: Vec<(String, ImageKind, bool)> = uses.collect();
-    if owner == node.id || movable(spec, pools) {
+    if owner == this_node || movable(spec, pools) {
         let pools = Pools::new(pools.to_vec());
         let check = move || {
             uses.iter().try_for_each(|(image, kind, made)| match pools.existing_as(image, *kind) {
@@ -179,18 +181,18 @@ pub(crate) async fn check_images(
         return tokio::task::spawn_blocking(check).await?.map_err(Failure::from);
     }
     let wanted: Vec<&str> = uses.iter().map(|(image, ..)| image.as_str()).collect();
-    let images = node.peers().images(owner, caller, &wanted).await?;
+    let images = peers.images(owner, caller, &wanted).await?;
     for (image, kind, made) in uses {
         let found = images.iter().find(|found| format!("{}/{}", found.pool, found.name) == image);
         match found {
             Some(found) if found.kind.is_empty() || found.kind == kind.word() => {}
             Some(found) => {
-                let reason = format!("it is {} on node {}", found.kind, node.name_of(owner));
+                let reason = format!("it is {} on node {}", found.kind, peers.name_of(owner));
                 return Err(StorageError::WrongKind { image, used_as: kind, reason }.into());
             }
             None if made => {}
             None => {
-                let cause = format!("image `{image}` is missing on node {}", node.name_of(owner));
+                let cause = format!("image `{image}` is missing on node {}", peers.name_of(owner));
                 return Err(Failure::new(Reason::ImageNotFound, cause)
                     .with_remedy_after("; ", "import it there with `clusterctl image import`"));
             }

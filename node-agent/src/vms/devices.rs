@@ -9,18 +9,14 @@
 //! Invariant: a VM has no disk that it has no claim on. Where a step fails, or an agent ends between two, the VM has
 //! less than its document says, until it is started anew. But memory it is given again: see `crate::reconcile::memory`.
 
-use std::sync::Arc;
-
 use cluster::{Consistency, Txn};
 use proto::record::{Phase, Placement};
 use proto::v1::RefitRequest;
 use proto::{DiskSpec, Name, NicSpec, NodeId, Reason, VmSpec, keys};
 use vmm_core::virtio::Backing;
 
-use super::memory;
+use super::{HotPlug, memory};
 use crate::failure::Failure;
-use crate::node::Node;
-use crate::reconcile::{ha_binding, make_launch};
 use crate::store::events::stamped;
 use crate::store::json;
 use crate::supervisor::{Launch, Nic, mac_of};
@@ -187,20 +183,20 @@ fn moves_where<T: Device>(before: &[T], after: &[T], stays: fn(&T, &T) -> bool) 
 /// # Errors
 /// Those of [`refit`], or that the owner does not answer.
 pub(crate) async fn refit_at(
-    node: &Arc<Node>,
+    hot_plug: &HotPlug,
     owner: NodeId,
     vm: &Name,
     change: Change<'_>,
 ) -> Result<(), Failure> {
-    if owner == node.id {
-        return refit(node, vm, change).await;
+    if owner == hot_plug.node_id {
+        return refit(hot_plug, vm, change).await;
     }
     let (document, more_memory) = match change {
         Change::Comes(document) => (Some(json(document)), false),
         Change::Committed { more_memory } => (None, more_memory),
     };
     let request = RefitRequest { vm: vm.to_string(), document, more_memory };
-    node.peers().refit(owner, request).await
+    hot_plug.peers.refit(owner, request).await
 }
 
 /// A change of a running VM's document.
@@ -221,16 +217,20 @@ pub(crate) enum Change<'a> {
 ///
 /// # Errors
 /// `FAILED_PRECONDITION`: what is in the way.
-pub(crate) async fn refit(node: &Node, vm: &Name, change: Change<'_>) -> Result<(), Failure> {
-    let _job = node.jobs.begin(vm).await;
-    let has = node.supervisor.launch_of(vm).await?;
+pub(crate) async fn refit(
+    hot_plug: &HotPlug,
+    vm: &Name,
+    change: Change<'_>,
+) -> Result<(), Failure> {
+    let _job = hot_plug.jobs.begin(vm).await;
+    let has = hot_plug.supervisor.launch_of(vm).await?;
     let document = match change {
         Change::Comes(document) => document,
         Change::Committed { more_memory } => {
-            let let_go = ha_binding::end(node, vm).await;
-            let given = give(node, &has).await;
+            let let_go = hot_plug.reconciler.release_lease(vm).await;
+            let given = give(hot_plug, &has).await;
             let has_memory = if more_memory {
-                memory::give(&node.store, &node.supervisor, vm).await
+                memory::give(&hot_plug.store, &hot_plug.supervisor, vm).await
             } else {
                 Ok(())
             };
@@ -246,16 +246,16 @@ pub(crate) async fn refit(node: &Node, vm: &Name, change: Change<'_>) -> Result<
     }
     // First: it is what a guest refuses most.
     if document.memory < has.spec.memory {
-        memory::take(&node.supervisor, &has, document.memory).await?;
+        memory::take(&hot_plug.supervisor, &has, document.memory).await?;
     }
     if document.ha.enabled {
-        ha_binding::begin(node, vm).await?;
+        hot_plug.reconciler.enforce_lease(vm).await?;
     }
     for device in exchange.lost(&has) {
-        node.supervisor.unplug(vm, &device).await?;
+        hot_plug.supervisor.unplug(vm, &device).await?;
     }
     if document.cpus < has.spec.cpus {
-        node.supervisor.take_cpus_out(vm, document.cpus).await?;
+        hot_plug.supervisor.take_cpus_out(vm, document.cpus).await?;
     }
     Ok(())
 }
@@ -273,28 +273,29 @@ fn differs(vm: &Name) -> Failure {
     Failure::new(Reason::RestartRequired, cause).with_remedy("stop the VM and start it again")
 }
 
-async fn give(node: &Node, has: &Launch) -> Result<(), Failure> {
+async fn give(hot_plug: &HotPlug, has: &Launch) -> Result<(), Failure> {
     let vm = &has.name;
     for _ in 0..TRIES {
-        let placement = node.store.placement(vm).await?.ok_or_else(|| Failure::vm_not_found(vm))?;
-        if placement.value.owner != node.id || placement.value.phase != Phase::Started {
+        let placement =
+            hot_plug.store.placement(vm).await?.ok_or_else(|| Failure::vm_not_found(vm))?;
+        if placement.value.owner != hot_plug.node_id || placement.value.phase != Phase::Started {
             let phase = placement.value.phase.word();
             return Err(Failure::new(Reason::WrongState, format!("VM `{vm}` is now {phase}")));
         }
         // No older than the placement.
-        let document = node.store.document(vm, Consistency::Stale).await?;
+        let document = hot_plug.store.document(vm, Consistency::Stale).await?;
         let document = document.ok_or_else(|| Failure::vm_not_found(vm))?;
         let spec = VmSpec::parse(&document.value)
             .map_err(|error| Failure::new(Reason::UnreadableDocument, error))?;
         let exchange = Exchange::between(&has.spec, &spec);
         let exchange = exchange.filter(|it| !it.loses()).ok_or_else(|| differs(vm))?;
         if exchange.limits() {
-            node.supervisor.limit(has, &spec).await?;
+            hot_plug.supervisor.limit(has, &spec).await?;
         }
         if !exchange.gives() {
             return Ok(());
         }
-        let wanted = make_launch(node, vm, &placement.value).await;
+        let wanted = hot_plug.reconciler.make_launch(vm, &placement.value).await;
         let wanted = wanted.map_err(|error| Failure::new(Reason::FailedPrecondition, error))?;
         let (launch, names) = with_more(has, &wanted);
         let mut noted = placement.value;
@@ -306,9 +307,9 @@ async fn give(node: &Node, has: &Launch) -> Result<(), Failure> {
             .if_revision(keys::vm_document(vm), document.revision)
             .if_revision(key.clone(), placement.revision)
             .put(key, json(&noted));
-        let done = node.cluster().txn(txn).await?;
+        let done = hot_plug.store.cluster().txn(txn).await?;
         if done.committed() {
-            let Err(error) = node.supervisor.plug(has, &launch).await else { return Ok(()) };
+            let Err(error) = hot_plug.supervisor.plug(has, &launch).await else { return Ok(()) };
             // For whoever is not told by an answer.
             let event = stamped(&format!(
                 "hot-plug failed; the change takes effect at the next start: {error}"
@@ -317,7 +318,7 @@ async fn give(node: &Node, has: &Launch) -> Result<(), Failure> {
                 placement.note(event.clone());
                 Ok(())
             };
-            drop(node.store.update_placement(vm, note).await);
+            drop(hot_plug.store.update_placement(vm, note).await);
             return Err(error.into());
         }
     }

@@ -1,6 +1,5 @@
 //! What the owner does to a VM on request: stop, shutdown, reset, pause, resume; and deletion.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::{FileChange, Txn};
@@ -10,9 +9,8 @@ use proto::{Name, Reason, keys};
 
 use super::{Vms, not_stopped, update_placement};
 use crate::access::Caller;
-use crate::documents::{self, Rejection, Wanted};
+use crate::documents::{self, Documents, Rejection, Wanted};
 use crate::failure::Failure;
-use crate::node::Node;
 use crate::store::Store;
 use crate::store::events::stamped;
 use crate::supervisor::{Stop, VmError};
@@ -287,19 +285,21 @@ pub(crate) async fn resume(vms: &Vms, caller: &Caller, vm: &Name) -> Result<Stri
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
 pub(crate) async fn delete(
-    node: &Arc<Node>,
+    vms: &Vms,
+    documents: &Documents,
     caller: &Caller,
     vm: &Name,
 ) -> Result<String, Failure> {
-    let present = placement(&node.store, vm).await?;
+    let present = placement(&vms.store, vm).await?;
     deletable(vm, &present)?;
-    let (node_, vm_, caller_) = (node.clone(), vm.clone(), caller.clone());
-    node.tasks.start("vm.delete", vm.as_str(), &caller.user, move |task| async move {
-        remove(&node_, &caller_, &vm_).await?;
+    let (store, documents) = (vms.store.clone(), documents.clone());
+    let (vm_, caller_) = (vm.clone(), caller.clone());
+    vms.tasks.start("vm.delete", vm.as_str(), &caller.user, move |task| async move {
+        remove(&documents, &caller_, &vm_).await?;
         task.log(format!(
             "{vm_} is deleted; its disk images are kept, see `clusterctl image list`"
         ));
-        if !node_.store.snapshots(&vm_).await?.is_empty() {
+        if !store.snapshots(&vm_).await?.is_empty() {
             task.log(format!(
                 "its snapshots are also kept, see `clusterctl vm snapshot list {vm_}`"
             ));
@@ -315,9 +315,9 @@ fn deletable(vm: &Name, placement: &Placement) -> Result<(), Failure> {
     }
 }
 
-async fn remove(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<(), Failure> {
+async fn remove(documents: &Documents, caller: &Caller, vm: &Name) -> Result<(), Failure> {
     let change = [FileChange::remove(keys::vm_document(vm))];
-    match documents::apply(node, caller, &change, &Wanted::default()).await? {
+    match documents::apply(documents, caller, &change, &Wanted::default()).await? {
         Ok(_) => Ok(()),
         Err(refusals) => {
             Err(refusals.first().map_or_else(|| Failure::vm_not_found(vm), Rejection::failure))

@@ -1,17 +1,19 @@
 //! The released signatures of the VM operations, which take a [`Node`] and fail with a gRPC status.
 //! Each calls the operation of the same name. A `String` result is the ID of a task.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::record::Requested;
 use proto::v1::{
     CreateVmRequest, CreateVmResponse, MigrateVmRequest, MigrationCheck, Vm, VmSnapshot,
 };
-use proto::{Name, NodeId};
+use proto::{Name, NodeId, VmSpec};
 use tonic::Status;
 
 use super::Vms;
 use crate::access::Caller;
+use crate::documents::Documents;
 use crate::node::Node;
 use crate::store::RecordError;
 
@@ -21,7 +23,9 @@ pub async fn create(
     caller: &Caller,
     request: CreateVmRequest,
 ) -> Result<CreateVmResponse, Status> {
-    super::create::create(node, caller, request).await.map_err(Status::from)
+    super::create::create(&Vms::of(node), &Documents::of(node), caller, request)
+        .await
+        .map_err(Status::from)
 }
 
 /// Starts a VM. For the leader.
@@ -64,7 +68,9 @@ pub async fn resume(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<Stri
 
 /// Deletes a stopped VM.
 pub async fn delete(node: &Arc<Node>, caller: &Caller, vm: &Name) -> Result<String, Status> {
-    super::lifecycle::delete(node, caller, vm).await.map_err(Status::from)
+    super::lifecycle::delete(&Vms::of(node), &Documents::of(node), caller, vm)
+        .await
+        .map_err(Status::from)
 }
 
 /// Migrates a running VM.
@@ -96,7 +102,9 @@ pub async fn copy(
     vm: &Name,
     name: &Name,
 ) -> Result<String, Status> {
-    super::clone::copy(node, caller, vm, name, false).await.map_err(Status::from)
+    super::clone::copy(&Vms::of(node), &Documents::of(node), caller, vm, name, false)
+        .await
+        .map_err(Status::from)
 }
 
 /// Takes a snapshot.
@@ -169,4 +177,12 @@ pub async fn show(node: &Node, name: &Name) -> Result<Vm, Status> {
 /// A VM's snapshots, oldest first.
 pub async fn list_snapshots(node: &Node, vm: &Name) -> Result<Vec<VmSnapshot>, RecordError> {
     super::snapshots::list_snapshots(&Vms::of(node), vm).await
+}
+
+/// All VMs' documents.
+///
+/// # Errors
+/// [`RecordError`].
+pub async fn specs(node: &Node) -> Result<BTreeMap<Name, VmSpec>, RecordError> {
+    super::read_specs(&node.store).await
 }
