@@ -86,8 +86,9 @@ pub(crate) async fn resume(
     set_maintenance(store, id, name, false).await?;
     let key = keys::failures(id);
     let failures = store.record::<FailuresRecord>(&key, Consistency::Linearizable).await?;
-    if failures.is_some_and(|failures| !failures.value.at_unix_ms.is_empty()) {
-        let record = FailuresRecord::forgiven(format!("resumed by {user}"));
+    if let Some(old) = failures.filter(|failures| !failures.value.at_unix_ms.is_empty()) {
+        let forgiven = FailuresRecord::forgiven(format!("resumed by {user}"));
+        let record = FailuresRecord { unknown: old.value.unknown, ..forgiven };
         store.cluster().txn(Txn::new().put(key, json(&record)).by(user)).await?;
     }
     tracing::info!(node = %name, %user, "resumed");
@@ -250,13 +251,8 @@ async fn reasons(drain: &Drain, caller: &Caller) -> Result<BTreeMap<Name, String
             .map(|(vm, report)| (vm.clone(), report.to_string()))
             .collect());
     };
-    // `HaStatus.report` is specified as lines of `VM: why`, and a name has no colon. The structured
-    // `resources` cannot replace it: they omit VMs without HA, and why each other node refuses a VM.
-    let split = |line: &String| {
-        let (name, reason) = line.split_once(": ")?;
-        Some((name.parse().ok()?, reason.to_owned()))
-    };
-    Ok(answer.get_ref().report.iter().filter_map(split).collect())
+    let pending = answer.get_ref().pending_vms();
+    Ok(pending.iter().filter_map(|it| Some((it.vm.parse().ok()?, it.explanation()))).collect())
 }
 
 #[cfg(test)]

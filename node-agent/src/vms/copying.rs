@@ -322,7 +322,7 @@ async fn copy_memory(
 fn described(launch: Launch) -> Result<SnapshotMemory, TaskError> {
     let size_bytes = launch.spec.memory.0;
     let machine = serde_json::to_string(&Manifest::of(launch)).map_err(Failure::internal)?;
-    Ok(SnapshotMemory { size_bytes, machine })
+    Ok(SnapshotMemory { size_bytes, machine, unknown: Default::default() })
 }
 
 async fn copy_ranges(

@@ -17,7 +17,8 @@ use crate::store::events::stamped;
 /// # Errors
 /// `NOT_FOUND`, `FAILED_PRECONDITION`: nothing was changed.
 pub(crate) async fn ignore(store: &Store, caller: &Caller, vm: &Name) -> Result<(), Failure> {
-    let asked = Ignored { by: caller.user.clone(), since_unix_ms: unix_ms() };
+    let asked =
+        Ignored { by: caller.user.clone(), since_unix_ms: unix_ms(), unknown: Default::default() };
     let event = stamped(&format!("ignored by HA, as {} asked", caller.user));
     let change = |placement: &mut Placement| {
         let known = placement.requested == Requested::Ignored;
