@@ -24,7 +24,7 @@ use crate::access::Caller;
 use crate::documents::Documents;
 use crate::failure::Failure;
 use crate::node::Node;
-use crate::vms::{self, lifecycle, snapshots, view};
+use crate::vms::{self, lifecycle, old_vmm, snapshots, view};
 
 /// How long a VM's owner, or for all VMs the leader, has to say what only it knows. Then this node answers by itself.
 const SHOW_LIMIT: Duration = Duration::from_secs(2);
@@ -113,6 +113,7 @@ impl Vms for Api {
         request: Request<ListVmsRequest>,
     ) -> Result<Response<ListVmsResponse>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
+        let handles = vms::Vms::of(&node);
         // The leader hears what VMs use of their nodes.
         if !caller.is_forwarded()
             && let Some(leader) = node.cluster().leader().filter(|leader| *leader != node.id)
@@ -121,26 +122,30 @@ impl Vms for Api {
             let mut client = VmsClient::new(channel);
             let asked = client.list(caller.request(ListVmsRequest {})?);
             if let Ok(Ok(answer)) = tokio::time::timeout(SHOW_LIMIT, asked).await {
-                return Ok(answer);
+                let list = answer.into_inner();
+                return Ok(Response::new(old_vmm::complete_list(&handles, &caller, list).await));
             }
         }
-        Ok(Response::new(ListVmsResponse { vms: view::list(&vms::Vms::of(&node)).await? }))
+        let list = ListVmsResponse { vms: view::list(&handles).await? };
+        Ok(Response::new(old_vmm::complete_list(&handles, &caller, list).await))
     }
 
     async fn show(&self, request: Request<ShowVmRequest>) -> Result<Response<Vm>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
         let vm = parse_name(&message.vm)?;
+        let handles = vms::Vms::of(&node);
         if !caller.is_forwarded()
             && let Ok(Some((_, channel))) = owner(&node, &vm).await
         {
             let mut client = VmsClient::new(channel);
             let asked = client.show(caller.request(message)?);
             if let Ok(Ok(answer)) = tokio::time::timeout(SHOW_LIMIT, asked).await {
-                return Ok(answer);
+                return Ok(Response::new(old_vmm::complete(&handles, answer.into_inner()).await));
             }
         }
-        Ok(Response::new(view::show(&vms::Vms::of(&node), &vm).await?))
+        let shown = view::show(&handles, &vm).await?;
+        Ok(Response::new(old_vmm::complete(&handles, shown).await))
     }
 
     async fn start(&self, request: Request<VmRequest>) -> Result<Response<TaskRef>, Status> {

@@ -17,6 +17,7 @@ pub(crate) mod ignored;
 pub(crate) mod lifecycle;
 mod memory;
 pub(crate) mod migrate;
+pub(crate) mod old_vmm;
 mod released;
 pub(crate) mod snapshots;
 pub(crate) mod start;
