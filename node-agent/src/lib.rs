@@ -7,7 +7,7 @@
 //! | Layer | Modules |
 //! | --- | --- |
 //! | Entry points | [`agent`], [`api`] |
-//! | Operations | [`vms`], [`documents`], `maintenance`, `check` |
+//! | Operations | [`vms`], [`documents`], `maintenance`, `check`, `upgrade` |
 //! | Control loops | [`reconcile`], [`ha`], [`lease`], [`health`], and [`node`], their shared state |
 //! | Services | [`migration`], [`supervisor`], `peers`, [`access`], [`task`], [`store`] |
 //! | Drivers | [`storage`], [`network`], [`power`], `host`, [`config`], and [`failure`], the error of operations |
@@ -41,6 +41,7 @@ pub mod storage;
 pub mod store;
 pub mod supervisor;
 pub mod task;
+mod upgrade;
 pub mod vms;
 
 // Released paths. Code in this crate uses the paths on the left.

@@ -195,6 +195,7 @@ impl Node {
             absence: present
                 .and_then(|record| record.absence)
                 .filter(|absence| self.absence.is_leaving() || absence.clear && !is_back),
+            unknown: present.map(NodeRecord::inherited_unknown).unwrap_or_default(),
         }
     }
 

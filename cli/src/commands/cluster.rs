@@ -6,6 +6,7 @@ mod certificates;
 mod join;
 mod restore;
 mod stopped;
+mod upgrade;
 mod verify;
 mod whoami;
 
@@ -141,6 +142,9 @@ pub(crate) enum Command {
     /// Manage node and client certificates
     #[command(subcommand)]
     Cert(certificates::Command),
+    /// Show and finish a rolling upgrade
+    #[command(subcommand)]
+    Upgrade(upgrade::Command),
     /// Remove a node from the cluster
     ///
     /// The node must own no VMs. Drain it first.
@@ -225,6 +229,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         }
         Command::Ca(command) => ca::run(session, command).await,
         Command::Cert(command) => certificates::run(session, command).await,
+        Command::Upgrade(command) => upgrade::run(session, command).await,
         Command::Remove { node } => {
             let request = v1::RemoveNodeRequest { node: node.clone() };
             let what = format!("remove node {node}");

@@ -164,6 +164,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("WhoAmI", IDENTITY, ""),
         ],
     ),
+    ("Upgrades", &[("Status", VIEWER, ""), ("Finish", ADMIN, ""), ("GetRelease", VIEWER, "")]),
     (
         "Peer",
         &[

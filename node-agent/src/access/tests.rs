@@ -79,7 +79,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
                 Membership.GetCaStatus Membership.IssueClient Membership.ListCertificates \
                 Membership.Status Membership.WhoAmI Nodes.List \
                 Nodes.Show Storage.ListImages Storage.ListNetworks Storage.ListPools Tasks.Follow \
-                Tasks.Get Tasks.List Vms.List Vms.ListSnapshots Vms.Log Vms.Show";
+                Tasks.Get Tasks.List Upgrades.GetRelease Upgrades.Status \
+                Vms.List Vms.ListSnapshots Vms.Log Vms.Show";
     assert_eq!(viewer.iter().cloned().collect::<Vec<_>>().join(" "), sees);
     let works = "Config.Commit Config.Txn Ha.Ignore Ha.Manage \
                  Storage.DeleteImage Storage.ImportImage Tasks.Cancel \
@@ -96,7 +97,7 @@ fn each_role_may_do_what_it_may_and_no_more() {
                        Nodes.DeleteSecret Nodes.Drain Nodes.Fence Nodes.Rename Nodes.Reset Nodes.Resume \
                        Nodes.SetSecret Nodes.Shutdown Nodes.TestFencing \
                        Storage.CreateNetwork Storage.CreatePool \
-                       Storage.DeleteNetwork Storage.DeletePool";
+                       Storage.DeleteNetwork Storage.DeletePool Upgrades.Finish";
     assert_eq!(more(&admin, &operator).join(" "), administers);
     // Without a document, with one that does not hold, and before anything is known.
     let asks = BTreeSet::from(["Membership.WhoAmI".to_owned()]);

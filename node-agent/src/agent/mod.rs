@@ -61,7 +61,7 @@ use crate::store::{Board, Store};
 use crate::supervisor::{NodeFirmware, Supervisor, SupervisorConfig};
 use crate::task::vm_lock::Jobs;
 use crate::task::{Shutdowns, TaskStore};
-use crate::{ha, health, reconcile};
+use crate::{ha, health, reconcile, upgrade};
 
 /// The exit status of [`Ended::Removed`]. The systemd unit does not start the agent again after it.
 pub const EXIT_REMOVED: u8 = 3;
@@ -714,6 +714,7 @@ async fn keep_record(node: Arc<Node>) {
     loop {
         watchdog.mark_unchanged();
         hardware.mark_unchanged();
+        let level_dropped = upgrade::max_level_dropped(node.cluster());
         node.tasks.rename(node.name());
         // Each leader counts anew.
         if node.cluster().term() != term {
@@ -742,6 +743,7 @@ async fn keep_record(node: Arc<Node>) {
             // Nothing changes it any more once the agent is ending, which ends this too.
             Ok(()) = watchdog.changed() => {}
             Ok(()) = hardware.changed() => {}
+            () = level_dropped => {}
         }
     }
 }

@@ -15,6 +15,7 @@ mod released;
 mod server;
 mod storage;
 mod task;
+mod upgrade;
 mod uplink;
 mod vm;
 mod whoami;

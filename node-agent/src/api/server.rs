@@ -13,6 +13,7 @@ use proto::v1::nodes_server::NodesServer;
 use proto::v1::peer_server::PeerServer;
 use proto::v1::storage_server::StorageServer;
 use proto::v1::tasks_server::TasksServer;
+use proto::v1::upgrades_server::UpgradesServer;
 use proto::v1::vms_server::VmsServer;
 use tokio::net::{TcpListener, UnixListener};
 use tokio_stream::wrappers::UnixListenerStream;
@@ -50,6 +51,7 @@ fn client_routes(api: &Api, former: Option<Arc<dyn Former>>) -> Routes {
         .add_service(VmsServer::new(api.clone()))
         .add_service(HaServer::new(api.clone()))
         .add_service(HaOperationsServer::new(api.clone()))
+        .add_service(UpgradesServer::new(api.clone()))
         .add_service(TasksServer::new(api.clone()))
         .add_service(StorageServer::new(api.clone()))
 }

@@ -10,7 +10,7 @@ type Layers = &'static [&'static [&'static str]];
 
 const AGENT: Layers = &[
     &["agent", "api"],
-    &["vms", "documents", "maintenance", "check"],
+    &["vms", "documents", "maintenance", "check", "upgrade"],
     &["reconcile", "ha", "lease", "health", "node"],
     &["migration", "supervisor", "peers", "access", "task", "store"],
     &["storage", "network", "power", "host", "config", "failure"],
@@ -117,6 +117,26 @@ fn the_agent_does_not_use_its_own_aliases() {
         problems.extend(aliases.map(|path| format!("{}: crate::{path}", file.display())));
     }
     assert_none(&problems, "paths that do not begin with a module of a layer");
+}
+
+/// An operation takes the handles that it needs, so its signature shows what it can touch. Only
+/// `handles.rs`, which builds them, and `released.rs`, which keeps old signatures, see the node.
+#[test]
+fn operations_do_not_take_the_node() {
+    let sources = root().join("node-agent/src");
+    let mut problems = Vec::new();
+    for file in rust_files(&sources) {
+        let path = file.strip_prefix(&sources).expect("it was found there").with_extension("");
+        let parts: Vec<&str> = path.iter().filter_map(|part| part.to_str()).collect();
+        if !AGENT[1].contains(&parts[0]) || matches!(parts[..], [_, "handles" | "released"]) {
+            continue;
+        }
+        let depth = parts.iter().filter(|part| **part != "mod").count();
+        if imports(&read(&file), depth).contains("node") {
+            problems.push(path.display().to_string());
+        }
+    }
+    assert_none(&problems, "operations that import `node` instead of taking handles");
 }
 
 #[test]
