@@ -88,6 +88,8 @@ pub(crate) fn failure<'a>(
         Code::InvalidArgument => Reason::InvalidDocument,
         code => Reason::general(code),
     };
+    let sent = refusals.first().map(|refusal| refusal.reason_code.as_str());
+    let reason = sent.filter(|code| !code.is_empty()).unwrap_or(reason.as_str());
     Failure::new(exit, format!("cannot {what}")).reason(reason).why(why)
 }
 
@@ -107,6 +109,16 @@ mod tests {
         let expected =
             " --> web.toml:2:10\n  |\n2 | memory = \"2GB\"\n  |          ^ `2GB` is not a size";
         assert_eq!(shown, expected);
+    }
+
+    #[test]
+    fn the_agents_reason_code_replaces_the_general_one() {
+        let reason_of = |reason_code: &str| {
+            let refused = Refusal { code: 9, reason_code: reason_code.into(), ..refusal(0, 0, "") };
+            failure("write", &[refused], |key| (key.to_owned(), None)).reason.unwrap()
+        };
+        assert_eq!(reason_of("feature-level-too-low"), "feature-level-too-low");
+        assert_eq!(reason_of(""), "failed-precondition");
     }
 
     #[test]

@@ -3,6 +3,8 @@
 
 #[path = "tidy/layers.rs"]
 mod layers;
+#[path = "tidy/levels.rs"]
+mod levels;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

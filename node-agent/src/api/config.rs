@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use super::{Answers, Api};
 use crate::access::Caller;
 use crate::access::{again, may_write, resting};
-use crate::documents::{self, Documents, Done, Refusal, Wanted};
+use crate::documents::{self, Documents, Done, Wanted};
 use crate::failure::Failure;
 use crate::node::Node;
 
@@ -244,7 +244,7 @@ impl Config for Api {
                 v1::CommitResponse { revision: revision.0, refusals: Vec::new(), pending, effects }
             }
             Err(refusals) => {
-                let refusals = refusals.into_iter().map(|it| Refusal::from(it).message()).collect();
+                let refusals = refusals.into_iter().map(|it| it.into_message()).collect();
                 v1::CommitResponse { refusals, ..v1::CommitResponse::default() }
             }
         };

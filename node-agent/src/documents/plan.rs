@@ -5,17 +5,18 @@ use std::sync::OnceLock;
 
 use cluster::{FileChange, Txn};
 use proto::document::{Fault, locate, parse};
-use proto::documents::NfsShare;
+use proto::documents::{DocumentKind, NfsShare, features_above};
 use proto::documents::{
     AnyDocument, DocumentPath, NetworksDocument, NodeDocument, PathKind, PathRefused, RolesByName,
     RulesDocument, StorageDocument, classify, roles,
 };
 use proto::record::{DiskClaim, Placement, PoolRecord};
-use proto::{Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, VmSpec, keys};
+use proto::{Level, Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, VmSpec, keys};
 
 use super::{Rejection, access, paths, rules, shared, vm};
 use crate::failure::Failure;
 use crate::store::Versioned;
+use crate::upgrade::{self, Published};
 use crate::vms::Exchange;
 
 /// What is there, as far as the changes need it.
@@ -35,6 +36,12 @@ pub(super) struct Present {
     pub(super) nodes: BTreeSet<Name>,
     /// Of the record of who administers.
     pub(super) administration: Revision,
+    /// The cluster's feature level.
+    pub(super) level: Level,
+    /// Of the level's record.
+    pub(super) level_revision: Revision,
+    /// The level that each member supports. Read only while the cluster's is not the highest.
+    pub(super) members: Vec<Published>,
     /// Clients that a certificate lets in, where roles change.
     pub(super) certified: BTreeSet<String>,
     /// What [`Self::specs`] has read: there may be thousands, and each change is held against all.
@@ -299,6 +306,9 @@ fn follow(
                 .map_err(|error| Rejection::document(path, &error))?,
         ),
     };
+    if parsed.is_some() {
+        check_level(plan, present, after, document.kind(), path).map_err(|refusal| vec![refusal])?;
+    }
     let followed = match (document, parsed) {
         (DocumentPath::Vm(name), Some(AnyDocument::Vm(spec))) => {
             vm::write(plan, present, after, (path, &name), *spec, choose)
@@ -312,6 +322,36 @@ fn follow(
         (DocumentPath::Access(_) | DocumentPath::Node(_) | DocumentPath::Cluster, _) => Ok(()),
     };
     followed.map_err(|refusal| vec![refusal])
+}
+
+/// Refuses a key or word above the cluster's level, unless the stored document has it in that place.
+fn check_level(
+    plan: &mut Plan,
+    present: &Present,
+    after: &Present,
+    kind: DocumentKind,
+    path: &str,
+) -> Result<(), Rejection> {
+    let text = after.text(path).unwrap_or_default();
+    let mut added = features_above(Level::FIRST_RELEASE, kind, text);
+    if added.is_empty() {
+        return Ok(());
+    }
+    let stored = features_above(Level::FIRST_RELEASE, kind, present.text(path).unwrap_or_default());
+    added.retain(|used| !stored.contains(used));
+    if let Some(used) = added.iter().find(|used| used.feature.since > present.level) {
+        let (needed, level) = (used.feature.since, present.level);
+        let reason = format!(
+            "`{used}` needs feature level {needed}, but the cluster is at level {level}: {}",
+            upgrade::remedy(needed, &present.members)
+        );
+        let fault = Fault::new(locate(text, &used.place), &reason);
+        return Err(Rejection { fault, ..Rejection::new(path, Reason::FeatureLevelTooLow, "") });
+    }
+    if !added.is_empty() && !plan.txn.names(keys::LEVEL) {
+        extend(plan, |txn| txn.if_revision(keys::LEVEL, present.level_revision));
+    }
+    Ok(())
 }
 
 /// Agents that may be run, with options that may be set.

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 
 use cluster::{Consistency, FileChange, KeyValue, StoreError};
 use proto::documents::{DocumentPath, classify};
-use proto::{Name, Revision, VmSpec, keys};
+use proto::{Level, Name, Revision, VmSpec, keys};
 
 use super::paths;
 use super::plan::Present;
 use crate::storage::image_uses;
 use crate::store::{RecordError, Store, Versioned};
+use crate::upgrade;
 
 pub(super) fn has_documents(changes: &[FileChange]) -> bool {
     changes.iter().any(|change| DocumentPath::of(&change.path).is_some())
@@ -50,6 +51,7 @@ pub(super) async fn read(
         }
         let (record, _) = cluster.get(keys::ADMINISTRATION, Consistency::Stale).await?;
         present.administration = record.map(|kv| kv.mod_revision).unwrap_or_default();
+        read_level(store, &mut present).await?;
         if changes.iter().any(|change| change.path.starts_with(keys::ACCESS)) {
             present.certified = cluster.certified_clients().await?;
         }
@@ -59,6 +61,19 @@ pub(super) async fn read(
     }
     read_related(store, changes, &mut present).await?;
     Ok((present, revision))
+}
+
+/// An unreadable level record counts as level 0, so that it blocks new features and no other change.
+async fn read_level(store: &Store, present: &mut Present) -> Result<(), StoreError> {
+    match upgrade::level(store, Consistency::Stale).await {
+        Ok(level) => (present.level, present.level_revision) = (level.value, level.revision),
+        Err(RecordError::Store(error)) => return Err(error),
+        Err(error) => tracing::warn!("{error}"),
+    }
+    if present.level < Level::MAX {
+        present.members = upgrade::published(store.cluster()).await?;
+    }
+    Ok(())
 }
 
 /// Adds the placements and disk claims of the VMs that change, and the documents of related VMs.

@@ -67,6 +67,12 @@ impl Rejection {
         self.reason.code()
     }
 
+    /// For the API's answer.
+    pub(crate) fn into_message(self) -> v1::Refusal {
+        let reason_code = self.reason.as_str().to_owned();
+        v1::Refusal { reason_code, ..Refusal::from(self).message() }
+    }
+
     /// For a request that writes this document alone.
     pub(crate) fn failure(&self) -> Failure {
         Failure::new(self.reason, &self.fault)
@@ -91,6 +97,7 @@ impl Refusal {
             column: self.fault.at.map_or(0, |at| at.column),
             present_revision: self.present.map(|revision| revision.0),
             code: u32::try_from(i32::from(self.code)).unwrap_or(0),
+            reason_code: String::new(),
         }
     }
     /// For a request that writes this document alone.

@@ -2,7 +2,7 @@
 
 use cluster::{FileChange, Txn};
 use proto::record::{DiskClaim, Phase, Placement, Requested};
-use proto::{NodeId, Revision, VmId, VmSpec, keys};
+use proto::{Level, NodeId, Reason, Revision, VmId, VmSpec, keys};
 use tonic::Code;
 
 use super::Rejection;
@@ -78,6 +78,39 @@ fn a_new_document_makes_a_vm_in_one_transaction() {
     // What it was judged by is compared.
     assert!(made.txn.names(keys::STORAGE_DOCUMENT) && made.txn.names(keys::NETWORKS_DOCUMENT));
     assert_eq!(made.look_at[0].2, NodeId(1));
+}
+
+#[test]
+fn a_feature_above_the_level_is_refused_only_where_it_is_new() {
+    let nfs = |name: &str| {
+        format!("[pools.{name}]\nkind = 'nfs'\npath = '/mnt/{name}'\nserver = 'a'\nexport = '/a'\n")
+    };
+    let write = |text: String| FileChange::write(keys::STORAGE_DOCUMENT, text);
+    let member = |name: &str, level| crate::upgrade::Published {
+        id: NodeId(1),
+        name: name.to_owned(),
+        version: String::new(),
+        max_level: Level(level),
+        revision: Revision(1),
+    };
+    let members = vec![member("n1", 0), member("n2", 1), member("n3", 0)];
+    let mut present = Present { members, ..empty() };
+    let refused = refusal(&present, write(nfs("nas")));
+    assert_eq!(refused.reason, Reason::FeatureLevelTooLow);
+    assert_eq!(
+        refused.fault.to_string(),
+        "line 2, column 8: `pools.nas.kind = \"nfs\"` needs feature level 1, but the cluster is at \
+         level 0: upgrade nodes n1, n3, then run `clusterctl cluster upgrade finish`"
+    );
+
+    let raised = Present { level: Level(1), ..empty() };
+    assert!(judge(&raised, &[write(nfs("nas"))]).unwrap().txn.names(keys::LEVEL));
+
+    let stored = Versioned { value: nfs("nas").into_bytes(), revision: Revision(3) };
+    present.files.insert(keys::STORAGE_DOCUMENT.to_owned(), stored);
+    judge(&present, &[write(nfs("nas") + STORAGE)]).unwrap();
+    let second = refusal(&present, write(nfs("nas") + &nfs("other")));
+    assert!(second.fault.reason.starts_with("`pools.other.kind"), "{second:?}");
 }
 
 #[test]

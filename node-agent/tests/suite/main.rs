@@ -25,6 +25,7 @@ mod released;
 mod tree;
 mod twins;
 mod uefi;
+mod upgrade;
 mod upkeep;
 mod vm;
 mod vm_operations;

@@ -2,6 +2,7 @@
 
 mod access;
 mod cluster;
+mod features;
 mod networks;
 mod nfs;
 mod node;
@@ -16,6 +17,7 @@ pub use cluster::{
     Admission, BalanceBy, ClusterDocument, HaSettings, HistorySettings, LimitSettings,
     MigrationSettings, ShutdownPolicy,
 };
+pub use features::{FEATURES, Feature, FeatureUse, features_above, word_level};
 pub use networks::{NetworkSpec, NetworksDocument};
 pub use nfs::{NfsShare, NfsVersion};
 pub use node::{FencingAgent, FencingLevel, NodeDocument};

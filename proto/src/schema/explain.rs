@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::{Default, Field, Shape};
-use crate::documents::DocumentKind;
+use crate::documents::{DocumentKind, FEATURES};
 
 /// A document, a table or a key, explained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -107,10 +107,19 @@ fn explain_field(parent: &str, field: &Field) -> Explanation {
             Default::Otherwise(words) => words.to_owned(),
         },
         constraint: field.constraint.to_owned(),
-        documentation: prose(field.documentation),
+        documentation: with_levels(prose(field.documentation), &path),
         children: children(&path, &field.shape),
         path,
     }
+}
+
+/// Adds the feature level that a key, or one of its words, needs.
+fn with_levels(documentation: String, key: &str) -> String {
+    let features = FEATURES.iter().filter(|feature| feature.key == key);
+    features.fold(documentation, |text, feature| match feature.word {
+        Some(word) => format!("{text} `{word}` needs feature level {}.", feature.since),
+        None => format!("{text} Needs feature level {}.", feature.since),
+    })
 }
 
 fn type_words(shape: &Shape) -> String {

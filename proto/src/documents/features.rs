@@ -1,0 +1,158 @@
+//! The document keys and words that need a feature level, and where a document uses them.
+//!
+//! An older node cannot parse a document with a key or a word that it does not know. The same holds
+//! for a value outside the range that it accepts, so a wider range needs a new key.
+
+use std::fmt;
+
+use toml::Value;
+
+use super::DocumentKind;
+use crate::Level;
+use crate::schema::Shape;
+
+/// A key, or one word of a key's value, that was added after the first release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Feature {
+    /// The key as `config explain` names it, such as `storage.pools.kind`.
+    pub key: &'static str,
+    /// The new word. `None`: the key itself is new, with everything below it.
+    pub word: Option<&'static str>,
+    /// The lowest level at which a document may use it.
+    pub since: Level,
+}
+
+/// Everything that documents gained after the first release. `tests/tests/tidy/levels.rs` fails if
+/// an entry is missing.
+pub const FEATURES: &[Feature] = &[
+    Feature { key: "storage.pools.kind", word: Some("nfs"), since: Level(1) },
+    Feature { key: "storage.pools.server", word: None, since: Level(1) },
+    Feature { key: "storage.pools.export", word: None, since: Level(1) },
+    Feature { key: "storage.pools.nfs_version", word: None, since: Level(1) },
+];
+
+/// The level that one word of a key's value needs.
+#[must_use]
+pub fn word_level(key: &str, word: &str) -> Level {
+    let found = FEATURES.iter().find(|feature| feature.key == key && feature.word == Some(word));
+    found.map_or(Level::FIRST_RELEASE, |feature| feature.since)
+}
+
+/// One use of a [`Feature`]. Displays as `pools.nas.kind = "nfs"` or `pools.nas.server`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FeatureUse {
+    /// The feature.
+    pub feature: Feature,
+    /// The keys and indices that lead to the value, outermost first.
+    pub place: Vec<String>,
+}
+
+impl fmt::Display for FeatureUse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.place.join("."))?;
+        self.feature.word.map_or(Ok(()), |word| write!(f, " = \"{word}\""))
+    }
+}
+
+/// The features above `level` that a document uses. Empty if the text is not TOML.
+#[must_use]
+pub fn features_above(level: Level, kind: DocumentKind, text: &str) -> Vec<FeatureUse> {
+    let mut search = Search { level, place: Vec::new(), found: Vec::new() };
+    if FEATURES.iter().any(|feature| feature.since > level)
+        && let Ok(table) = text.parse::<toml::Table>()
+    {
+        search.value(kind.word(), kind.shape(), &Value::Table(table));
+    }
+    search.found
+}
+
+struct Search {
+    level: Level,
+    place: Vec<String>,
+    found: Vec<FeatureUse>,
+}
+
+impl Search {
+    fn value(&mut self, key: &str, shape: &Shape, value: &Value) {
+        match (shape, value) {
+            (Shape::Words(_), Value::String(word)) => self.note(key, Some(word.as_str())),
+            // The parser also accepts a word in the form `{ word = {} }`.
+            (Shape::Words(_), Value::Table(table)) => {
+                for word in table.keys() {
+                    self.note(key, Some(word.as_str()));
+                }
+            }
+            (Shape::List(item), Value::Array(items)) => {
+                for (index, value) in items.iter().enumerate() {
+                    self.within(index.to_string(), |search| search.value(key, item, value));
+                }
+            }
+            (Shape::Map(item), Value::Table(items)) => {
+                for (name, value) in items {
+                    self.within(name.clone(), |search| search.value(key, item, value));
+                }
+            }
+            (Shape::Table(known), Value::Table(table)) => {
+                for field in known.fields {
+                    let Some(value) = table.get(field.name) else { continue };
+                    let key = format!("{key}.{}", field.name);
+                    self.within(field.name.to_owned(), |search| {
+                        search.note(&key, None);
+                        search.value(&key, &field.shape, value);
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn within(&mut self, step: String, search: impl FnOnce(&mut Self)) {
+        self.place.push(step);
+        search(self);
+        self.place.pop();
+    }
+
+    fn note(&mut self, key: &str, word: Option<&str>) {
+        for feature in FEATURES {
+            if feature.key == key && feature.word == word && feature.since > self.level {
+                self.found.push(FeatureUse { feature: *feature, place: self.place.clone() });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(level: u32, text: &str) -> Vec<String> {
+        let uses = features_above(Level(level), DocumentKind::Storage, text);
+        uses.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn uses_are_found_in_every_spelling_and_only_above_the_level() {
+        for text in [
+            "[pools.nas]\nserver = 'a'\nkind = 'nfs'\n",
+            "pools.nas = { kind = \"\\u006efs\", \"server\" = 'a' }\n",
+            "[pools.nas]\nserver = 'a'\n[pools.nas.kind.nfs]\n",
+        ] {
+            assert_eq!(found(0, text), ["pools.nas.kind = \"nfs\"", "pools.nas.server"], "{text}");
+            assert!(found(1, text).is_empty(), "{text}");
+        }
+    }
+
+    #[test]
+    fn names_and_comments_are_not_features() {
+        let text = "# kind = 'nfs'\n[pools.server]\nkind = 'shared-dir'\npath = 'nfs'\n";
+        assert!(found(0, text).is_empty());
+    }
+
+    #[test]
+    fn explanations_name_the_level() {
+        let explained = |key| crate::schema::explain(key).unwrap().documentation;
+        assert!(explained("storage.pools.kind").ends_with(" `nfs` needs feature level 1."));
+        assert!(explained("storage.pools.server").ends_with(" Needs feature level 1."));
+        assert!(!explained("storage.pools.path").contains("feature level"));
+    }
+}

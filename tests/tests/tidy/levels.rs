@@ -1,0 +1,180 @@
+//! Every document key, document word, record field and record variant either existed in the first
+//! release or has a feature level. `first_release.txt` is frozen: never add to it.
+
+use std::collections::BTreeSet;
+
+use proto::Level;
+use proto::documents::{DocumentKind, FEATURES};
+use proto::schema::Shape;
+
+use super::{assert_none, code, read, root, rust_files};
+
+/// What stored types gained since, with the level from which it may be written. Level 0 is
+/// only for a field that is safe to lose, because the first release drops it.
+const ADDED: &[(&str, u32)] = &[
+    // If it is lost, the node counts as not upgraded until it has published it again.
+    ("NodeRecord.max_level", 0),
+    // If they are lost, they count as not reported until the node has published them again.
+    ("NodeRecord.arch_capabilities", 0),
+    ("NodeRecord.watchdog_reset_ms", 0),
+    // If it is lost, a start shows no cause while it waits.
+    ("Placement.waiting", 0),
+    ("Waiting.generation", 0),
+    ("Waiting.cause", 0),
+    ("WaitCause::Lock", 0),
+    ("WaitCause::Storage", 0),
+    ("WaitCause::Kvm", 0),
+    ("WaitCause::Network", 0),
+    // If it is lost, a start waits for the disk lock instead of passing it.
+    ("Placement.fenced_writers", 0),
+    ("FencedWriter.node", 0),
+    ("FencedWriter.generation", 0),
+    ("FencedWriter.proof", 0),
+    ("EndProof::Unproven", 0),
+    ("EndProof::Watchdog", 0),
+    ("EndProof::Ended", 0),
+    ("LevelRecord.level", 1),
+    ("PoolKind::Nfs", 1),
+    ("NfsVersion::V4_2", 1),
+    ("NfsVersion::V4_1", 1),
+    ("NfsVersion::V3", 1),
+    ("NfsShare.server", 1),
+    ("NfsShare.export", 1),
+    ("NfsShare.version", 1),
+];
+
+/// The lines of one section of `first_release.txt`.
+fn first_release(section: &str) -> BTreeSet<String> {
+    let text = read(&root().join("tests/tests/tidy/first_release.txt"));
+    let lines = text.lines().skip_while(|line| *line != section).skip(1);
+    lines.take_while(|line| !line.is_empty()).map(str::to_owned).collect()
+}
+
+/// Collects `KEY` for each key and `KEY=WORD` for each word.
+fn document_items(key: &str, shape: &Shape, items: &mut BTreeSet<String>) {
+    match shape {
+        Shape::Value(_) => {}
+        Shape::Words(words) => items.extend(words.iter().map(|word| format!("{key}={word}"))),
+        Shape::List(item) | Shape::Map(item) => document_items(key, item, items),
+        Shape::Table(table) => {
+            for field in table.fields {
+                let key = format!("{key}.{}", field.name);
+                document_items(&key, &field.shape, items);
+                items.insert(key);
+            }
+        }
+    }
+}
+
+/// `Type.field`, `Type::Variant` and `Type::Variant.field` of the top-level types in a formatted
+/// source file that derive `Deserialize`. A flattened map of unknown fields does not count.
+fn stored_items(source: &str) -> Vec<String> {
+    let word = |text: &str| -> String {
+        text.chars().take_while(|letter| letter.is_alphanumeric() || *letter == '_').collect()
+    };
+    let mut items = Vec::new();
+    let mut lines = source.lines().map(|line| code(line).trim_end());
+    let mut derives = false;
+    while let Some(line) = lines.next() {
+        let declared = line.strip_prefix("pub struct ").or(line.strip_prefix("pub enum "));
+        let Some(declared) = declared else {
+            derives |= line.contains("Deserialize") && !line.starts_with("use ");
+            continue;
+        };
+        if !std::mem::take(&mut derives) || !line.ends_with('{') {
+            continue;
+        }
+        let name = word(declared);
+        let mut owner = name.clone();
+        for member in lines.by_ref().take_while(|line| *line != "}").map(str::trim) {
+            let member = member.trim_start_matches("pub(crate) ").trim_start_matches("pub ");
+            let first = word(member);
+            if first.starts_with(char::is_uppercase) {
+                owner = format!("{name}::{first}");
+                items.push(owner.clone());
+            } else if member[first.len()..].starts_with(": ") && !member.ends_with("Unknown,") {
+                items.push(format!("{owner}.{first}"));
+            }
+        }
+    }
+    items
+}
+
+/// The items that are neither old nor covered, and the old and listed ones that no longer exist.
+fn differences(
+    present: &BTreeSet<String>,
+    old: &BTreeSet<String>,
+    added: &[String],
+    separators: &[char],
+) -> Vec<String> {
+    let covers = |entry: &str, item: &str| {
+        item.strip_prefix(entry).is_some_and(|rest| rest.is_empty() || rest.starts_with(separators))
+    };
+    let mut problems = Vec::new();
+    for item in present.difference(old) {
+        if !added.iter().any(|entry| covers(entry, item)) {
+            problems.push(format!("{item} has no level"));
+        }
+    }
+    problems.extend(old.difference(present).map(|item| format!("{item} was removed or renamed")));
+    for entry in added {
+        if old.iter().any(|item| covers(entry, item)) {
+            problems.push(format!("{entry} has a level, but the first release has it"));
+        } else if !present.iter().any(|item| covers(entry, item)) {
+            problems.push(format!("{entry} has a level, but does not exist"));
+        }
+    }
+    problems
+}
+
+#[test]
+fn every_document_key_and_word_has_a_level() {
+    let mut present = BTreeSet::new();
+    for kind in DocumentKind::ALL {
+        document_items(kind.word(), kind.shape(), &mut present);
+    }
+    let mut added = Vec::new();
+    for feature in FEATURES {
+        assert!(Level::FIRST_RELEASE < feature.since && feature.since <= Level::MAX, "{feature:?}");
+        let word = feature.word.map(|word| format!("={word}")).unwrap_or_default();
+        added.push(format!("{}{word}", feature.key));
+    }
+    let problems = differences(&present, &first_release("[documents]"), &added, &['.', '=']);
+    assert_none(&problems, "list each new key and word in proto/src/documents/features.rs");
+}
+
+#[test]
+fn every_record_field_and_variant_has_a_level() {
+    let mut present = BTreeSet::new();
+    for path in ["record", "documents", "level.rs"] {
+        for file in rust_files(&root().join("proto/src").join(path)) {
+            present.extend(stored_items(&read(&file)));
+        }
+    }
+    let old = first_release("[types]");
+    for (item, level) in ADDED {
+        assert!(Level(*level) <= Level::MAX, "{item}");
+        let (name, variant) = item.split_once("::").unwrap_or((*item, ""));
+        let extends_old_enum = !variant.is_empty()
+            && !variant.contains('.')
+            && old.iter().any(|known| known.starts_with(&format!("{name}::")));
+        assert!(*level > 0 || !extends_old_enum, "the first release cannot read {item}");
+    }
+    let added: Vec<String> = ADDED.iter().map(|(item, _)| (*item).to_owned()).collect();
+    let problems = differences(&present, &old, &added, &[]);
+    assert_none(&problems, "list each new field and variant in ADDED, and gate its writer");
+}
+
+#[test]
+fn an_addition_without_a_level_is_found() {
+    let source = "use serde::Deserialize;\npub struct Plain {\n    pub a: u8,\n}\n\
+                  #[derive(Deserialize)]\npub struct R {\n    /// Text: more.\n    #[serde(default)]\n    \
+                  pub old: u8,\n    pub new: u8,\n    pub unknown: Unknown,\n}\n\
+                  #[derive(Deserialize)]\npub enum E {\n    A,\n    B {\n        to: u8,\n    },\n}\n";
+    let items = stored_items(source);
+    assert_eq!(items, ["R.old", "R.new", "E::A", "E::B", "E::B.to"]);
+    let old = BTreeSet::from(["R.old", "E::A"].map(str::to_owned));
+    let present: BTreeSet<String> = items.into_iter().collect();
+    let problems = differences(&present, &old, &["E::B".to_owned()], &['.']);
+    assert_eq!(problems, ["R.new has no level"]);
+}
