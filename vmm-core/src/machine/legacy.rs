@@ -58,7 +58,7 @@ fn with<T, R>(device: &Mutex<T>, f: impl FnOnce(&mut T) -> R) -> R {
 fn later<T: DeserializeOwned + Default>(sections: &[Section], kind: u16) -> Result<T, StateError> {
     match find_section(sections, kind, 0) {
         Err(StateError::Missing { .. }) => Ok(T::default()),
-        section => section?.decode(VERSION),
+        section => section?.decode_exact(VERSION),
     }
 }
 
@@ -154,13 +154,13 @@ impl LegacyDevices {
 
     pub(super) fn restore(&self, sections: &[Section]) -> Result<(), MachineError> {
         let find = |kind| find_section(sections, kind, 0);
-        let serial: SavedSerial = find(SECTION_SERIAL)?.decode(VERSION)?;
-        let rtc: Rtc = find(SECTION_RTC)?.decode(VERSION)?;
-        let i8042 = find(SECTION_I8042)?.decode(VERSION)?;
-        let power = find(SECTION_POWER)?.decode(VERSION)?;
+        let serial: SavedSerial = find(SECTION_SERIAL)?.decode_exact(VERSION)?;
+        let rtc: Rtc = find(SECTION_RTC)?.decode_exact(VERSION)?;
+        let i8042 = find(SECTION_I8042)?.decode_exact(VERSION)?;
+        let power = find(SECTION_POWER)?.decode_exact(VERSION)?;
         let watchdog: Watchdog = later(sections, SECTION_WATCHDOG)?;
         let slots: Slots = later(sections, SECTION_SLOTS)?;
-        let processors: Processors = find(SECTION_PROCESSORS)?.decode(VERSION)?;
+        let processors: Processors = find(SECTION_PROCESSORS)?.decode_exact(VERSION)?;
         self.serial.restore(&serial).map_err(os("restore the serial port"))?;
         with(&self.rtc, |it| *it = rtc);
         with(&self.i8042, |it| it.restore(i8042));

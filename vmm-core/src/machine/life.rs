@@ -211,7 +211,7 @@ impl Machine {
 
     /// Whether a saved state is of a machine with as many vCPUs, and as much memory.
     pub(super) fn check_shape(&self, sections: &[Section]) -> Result<(), MachineError> {
-        let saved: Shape = find_section(sections, SECTION_SHAPE, 0)?.decode(SHAPE_VERSION)?;
+        let saved: Shape = find_section(sections, SECTION_SHAPE, 0)?.decode_exact(SHAPE_VERSION)?;
         let shape = self.shape();
         if saved == shape {
             return Ok(());
@@ -236,9 +236,9 @@ impl Machine {
         }
         let sections = read_sections(bytes)?;
         self.check_shape(&sections)?;
-        let chips: ChipState = find_section(&sections, SECTION_CHIPS, 0)?.decode(VERSION)?;
+        let chips: ChipState = find_section(&sections, SECTION_CHIPS, 0)?.decode_exact(VERSION)?;
         let vcpus = (0..u16::from(self.vcpus().present())).map(|index| {
-            find_section(&sections, SECTION_VCPU, index)?.decode::<VcpuState>(VERSION)
+            find_section(&sections, SECTION_VCPU, index)?.decode_exact::<VcpuState>(VERSION)
         });
         let vcpus = vcpus.collect::<Result<Vec<_>, _>>()?;
 

@@ -60,7 +60,7 @@ pub fn sample_new_vcpu(
 /// What [`Machine::restore_state`] would refuse of that vCPU.
 pub fn try_vcpu_sample(kvm: &Kvm, vcpus_max: u8, sample: &[u8]) -> Result<(), MachineError> {
     let sections = read_sections(sample)?;
-    let saved: VcpuState = find_section(&sections, SECTION_VCPU, 0)?.decode(VERSION)?;
+    let saved: VcpuState = find_section(&sections, SECTION_VCPU, 0)?.decode_exact(VERSION)?;
     let (mut vcpus, xsave_size) = temporary(kvm, vcpus_max, &CpuidPolicy::Host)?;
     vcpus.present_mut()[0].restore(0, &saved, xsave_size)
 }
@@ -71,7 +71,7 @@ pub fn try_vcpu_sample(kvm: &Kvm, vcpus_max: u8, sample: &[u8]) -> Result<(), Ma
 /// [`MachineError`] with both rates.
 pub fn try_tsc_rate(kvm: &Kvm, sample: &[u8]) -> Result<(), MachineError> {
     let sections = read_sections(sample)?;
-    let saved: VcpuState = find_section(&sections, SECTION_VCPU, 0)?.decode(VERSION)?;
+    let saved: VcpuState = find_section(&sections, SECTION_VCPU, 0)?.decode_exact(VERSION)?;
     let vcpu = create_vm(kvm)?.create_vcpu(0).map_err(kvm_error("create a vCPU"))?;
     saved.try_tsc_rate(&vcpu).map_err(|source| MachineError::Vcpu { index: 0, source })
 }

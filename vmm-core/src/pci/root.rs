@@ -495,14 +495,14 @@ impl PciRoot {
     pub fn restore(&self, sections: &[Section]) -> Result<(), PciError> {
         let mut functions = self.lock();
         check_quiet(&functions)?;
-        let root: RootState = find_section(sections, SECTION_ROOT, 0)?.decode(VERSION)?;
+        let root: RootState = find_section(sections, SECTION_ROOT, 0)?.decode_exact(VERSION)?;
         let chips = sections.iter().filter(|section| section.kind == SECTION_CHIP).count();
         if chips != functions.chipset.others.len() {
             return Err(PciError::OtherChipset);
         }
         let transports = root.slots.iter().map(|slot| {
             let section = find_section(sections, SECTION_TRANSPORT, u16::from(*slot))?;
-            Ok((*slot, section.decode::<TransportState>(VERSION)?))
+            Ok((*slot, section.decode_exact::<TransportState>(VERSION)?))
         });
         let transports = transports.collect::<Result<Vec<_>, StateError>>()?;
         self.arrange(&mut functions, &transports)?;
@@ -511,7 +511,7 @@ impl PciRoot {
         functions.chipset.bridge.restore(&root.bridge);
         for (place, chip) in &mut functions.chipset.others {
             let saved = find_section(sections, SECTION_CHIP, chip_instance(*place))?;
-            chip.restore(&saved.decode(VERSION)?);
+            chip.restore(&saved.decode_exact(VERSION)?);
         }
         for (slot, transport) in &transports {
             let device = find_section(sections, SECTION_DEVICE, u16::from(*slot))?;

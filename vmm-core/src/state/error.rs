@@ -76,7 +76,7 @@ pub enum StateError {
     },
     /// A section's version is not one that can be decoded as asked.
     #[error(
-        "section {kind}/{instance} has version {version}, this build reads from {known}; use a build that is at least as new as the one that saved it"
+        "section {kind}/{instance} has version {version}, but this release reads version {known}; use a node with the release that saved it"
     )]
     Version {
         /// The section's kind.

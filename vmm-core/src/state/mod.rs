@@ -14,6 +14,8 @@
 //! Invariants
 //! - The format is additive only: a kind, once given, keeps its number; a version, once released,
 //!   keeps its meaning, and a newer version only appends fields.
+//! - A machine refuses a section of a newer version. A release therefore writes a new version only
+//!   at a feature level that every reader supports.
 //! - Whatever the bytes are, reading them ends in sections or in a [`StateError`]: no panic, and no
 //!   allocation beyond the bytes at hand.
 

@@ -79,6 +79,18 @@ impl Section {
         }
         Ok(value)
     }
+
+    /// As [`Self::decode`], but refuses a newer version: a guest must not run on part of its state.
+    ///
+    /// # Errors
+    /// [`StateError::Version`] for any other version than `known`, [`StateError::Undecodable`].
+    pub fn decode_exact<T: DeserializeOwned>(&self, known: u16) -> Result<T, StateError> {
+        let Self { kind, instance, version, .. } = *self;
+        if version > known {
+            return Err(StateError::Version { kind, instance, version, known });
+        }
+        self.decode(known)
+    }
 }
 
 /// The section of a kind and instance.

@@ -504,6 +504,14 @@ impl VirtioPci {
         device: &[u8],
     ) -> Result<(), DeviceError> {
         self.reset();
+        let known = self.device.state_version();
+        if device_version > known {
+            let reason = format!(
+                "it has version {device_version}, but this release reads version {known}; use a \
+                 node with the release that saved it"
+            );
+            return Err(DeviceError::State { device: self.signal.name().to_owned(), reason });
+        }
         self.restore_checked(state)?;
         if !device.is_empty() {
             self.device.restore(device_version, device)?;

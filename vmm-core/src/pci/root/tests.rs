@@ -319,6 +319,23 @@ fn a_saved_bus_goes_on_elsewhere() {
     assert!(matches!(console.root.restore(&sections), Err(PciError::OtherDevices { .. })));
 }
 
+#[test]
+fn a_newer_version_of_any_section_is_refused() {
+    let board = Board::with_rng(memory());
+    board.root.pause().unwrap();
+    let sections = board.root.save().unwrap();
+    Board::with_rng(memory()).root.restore(&sections).unwrap();
+    for index in 0..sections.len() {
+        let mut newer = sections.clone();
+        newer[index].version += 1;
+        newer[index].bytes.push(7);
+        let error = Board::with_rng(memory()).root.restore(&newer).unwrap_err();
+        let first: &dyn std::error::Error = &error;
+        let mut causes = std::iter::successors(Some(first), |&cause| cause.source());
+        assert!(causes.any(|cause| cause.to_string().contains("has version 2")), "{error:?}");
+    }
+}
+
 /// Does all requests that there are when it is started, which fails the second time.
 #[derive(Debug, Default)]
 struct Hasty {
