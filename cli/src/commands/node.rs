@@ -39,7 +39,7 @@ pub(crate) enum Command {
     /// Drain a node for maintenance
     ///
     /// Live-migrates the node's VMs to other nodes. No VMs are placed on the node until you run
-    /// `clusterctl node resume`.
+    /// `clusterctl node resume`. Each migrated VM gets a new process, which replaces an old VMM.
     #[command(after_help = "Examples:\n  clusterctl node drain node1")]
     Drain {
         /// Name of the node

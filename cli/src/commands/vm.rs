@@ -546,9 +546,13 @@ fn migration_result(task: &v1::Task) -> Result<MigrationResult, Failure> {
     })
 }
 
+fn state(vm: &v1::Vm) -> String {
+    if vm.paused { format!("{} (paused)", vm.phase) } else { vm.phase.clone() }
+}
+
 fn list_table(vms: &[v1::Vm]) -> String {
     let rows = vms.iter().map(|vm| {
-        let state = if vm.paused { format!("{} (paused)", vm.phase) } else { vm.phase.clone() };
+        let state = if vm.old_vmm { format!("{} (old VMM)", state(vm)) } else { state(vm) };
         [
             vm.name.clone(),
             state,
@@ -564,11 +568,12 @@ fn list_table(vms: &[v1::Vm]) -> String {
 }
 
 fn vm_table(vm: &v1::Vm) -> String {
-    let state = if vm.paused { format!("{} (paused)", vm.phase) } else { vm.phase.clone() };
+    let old_vmm = "old; to renew it, migrate the VM to an upgraded node";
     output::fields([
         ("name", vm.name.clone()),
         ("id", vm.id.clone()),
-        ("state", state),
+        ("state", state(vm)),
+        ("vmm", if vm.old_vmm { old_vmm.to_owned() } else { String::new() }),
         ("requested", vm.requested.clone()),
         ("node", or_dash(&vm.node)),
         ("message", vm.message.clone()),
@@ -633,6 +638,15 @@ mod tests {
         let parsed = migration_result(&task).unwrap();
         assert_eq!(serde_json::to_string(&parsed).unwrap(), result);
         assert!(migration_result(&v1::Task::default()).is_err());
+    }
+
+    #[test]
+    fn an_old_vmm_is_marked() {
+        for old_vmm in [true, false] {
+            let vm = v1::Vm { phase: "started".to_owned(), old_vmm, ..v1::Vm::default() };
+            assert_eq!(vm_table(&vm).contains("old; to renew it"), old_vmm);
+            assert_eq!(list_table(&[vm]).contains("started (old VMM)"), old_vmm);
+        }
     }
 
     #[test]

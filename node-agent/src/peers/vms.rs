@@ -4,7 +4,9 @@ use proto::NodeId;
 use proto::v1::peer_client::PeerClient;
 use proto::v1::storage_client::StorageClient;
 use proto::v1::vms_client::VmsClient;
-use proto::v1::{CreateVmRequest, CreateVmResponse, Image, ListImagesRequest, RefitRequest};
+use proto::v1::{
+    CreateVmRequest, CreateVmResponse, Image, ListImagesRequest, ListVmsRequest, RefitRequest, Vm,
+};
 use tonic::Response;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
@@ -41,6 +43,13 @@ impl Peers {
         let mut client = StorageClient::new(self.channel(of)?);
         let answer = client.list_images(request).await;
         Ok(answer.map_err(|status| self.unreachable(of, &status))?.into_inner().images)
+    }
+
+    /// All VMs as another node sees them.
+    pub(crate) async fn vms(&self, of: NodeId, caller: &Caller) -> Result<Vec<Vm>, Failure> {
+        let request = caller.request(ListVmsRequest {})?;
+        let answer = VmsClient::new(self.channel(of)?).list(request).await;
+        Ok(answer.map_err(|status| self.unreachable(of, &status))?.into_inner().vms)
     }
 
     /// Has a VM's owner apply a change of the VM's document.

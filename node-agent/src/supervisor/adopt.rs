@@ -1,14 +1,19 @@
 //! Finding the VM processes of an agent before this one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use proto::Name;
 
 use super::process::ProcessHandle;
 use super::{
     Entry, ExitReason, Files, Live, RunningVm, StateFile, Supervisor, VmError, VmState, client,
+    rebuild,
 };
 use crate::host::clock;
+
+/// The pause between two tries to adopt a process.
+const ADOPT_AGAIN: Duration = Duration::from_millis(500);
 
 impl Supervisor {
     /// Adopts every VM process that an earlier agent left: the state file's pid must have the
@@ -17,17 +22,61 @@ impl Supervisor {
     /// Waits for none of them: from here on each is renewed, counted and killed as any other. What
     /// it is doing is [`VmState::Unknown`] until it has answered, and one that never does hangs.
     ///
+    /// A VM that cannot be adopted does not affect the others. Its name stays reserved until it can.
+    ///
     /// # Errors
-    /// [`VmError::Io`] if the run folder, or what is written in it, cannot be read: a VM that runs
-    /// unknown to its agent would be started once more.
+    /// [`VmError::Io`] if the run directory cannot be listed: a VM that runs unknown to its agent
+    /// would be started once more.
     pub fn adopt_all(&self) -> Result<Vec<RunningVm>, VmError> {
-        let found = Files::all(&self.shared.config.run_dir)?;
-        found.into_iter().try_for_each(|(name, files)| self.adopt(&name, files))?;
+        for (name, files) in Files::all(&self.shared.config.run_dir)? {
+            if let Err(error) = self.adopt(&name, files.clone()) {
+                tracing::error!(
+                    vm = %name,
+                    "cannot adopt the VM, so it cannot be started or stopped: {error}; if this \
+                     lasts, end its holdfast-vm process, then delete {}",
+                    files.state().display()
+                );
+                self.adopt_later(name, files);
+            }
+        }
         Ok(self.running())
     }
 
+    /// Keeps trying. Meanwhile the VM counts as an HA VM that is starting, so it is started nowhere else.
+    fn adopt_later(&self, name: Name, files: Files) {
+        let reserved = Entry::Starting { memory_bytes: 0, uid: None, ha: true, killed_at: None };
+        self.vms().insert(name.clone(), reserved);
+        let supervisor = self.clone();
+        tokio::spawn(async move {
+            while supervisor.adopt(&name, files.clone()).is_err() {
+                tokio::time::sleep(ADOPT_AGAIN).await;
+            }
+            let mut vms = supervisor.vms();
+            if matches!(vms.get(&name), Some(Entry::Starting { memory_bytes: 0, .. })) {
+                vms.remove(&name);
+            }
+        });
+    }
+
+    /// The VM's state file, rebuilt if it is unreadable. `None`: the VM has no process.
+    fn state_of(&self, name: &Name, files: &Files) -> Result<Option<StateFile>, VmError> {
+        let error = match files.read_state_if_any() {
+            Ok(state) => return Ok(state),
+            Err(error) => error,
+        };
+        let state = rebuild::state_file(files)?;
+        if state.is_some() {
+            tracing::warn!(vm = %name, "rebuilt the VM's state file: {error}");
+        } else {
+            tracing::warn!(vm = %name, "the VM's process has ended; deleting its state file: {error}");
+            files.forget_process()?;
+            self.shared.in_flight.after_end(files);
+        }
+        Ok(state)
+    }
+
     fn adopt(&self, name: &Name, files: Files) -> Result<(), VmError> {
-        let Some(state) = files.read_state_if_any()? else {
+        let Some(state) = self.state_of(name, &files)? else {
             self.shared.in_flight.after_restart(&files);
             return Ok(());
         };
@@ -165,7 +214,7 @@ impl Live {
 #[cfg(test)]
 mod tests {
     use std::os::unix::net::{UnixDatagram, UnixListener};
-    use std::time::{Duration, Instant};
+    use std::time::Instant;
 
     use proto::v1::VmProcessStatus;
 
@@ -190,17 +239,50 @@ mod tests {
     async fn a_state_file_that_cannot_be_read_is_no_sign_that_nothing_runs() {
         let folder = tempfile::tempdir().unwrap();
         let (supervisor, _exits) = Supervisor::new(SupervisorConfig::new(folder.path())).unwrap();
-        let stranger = Stranger::leave(folder.path(), "web", true);
-        let files = &stranger.files;
-        std::fs::write(files.state(), b"{").unwrap();
-        let refused = supervisor.adopt_all().unwrap_err();
-        assert!(refused.to_string().contains("state.json"), "{refused}");
-        std::fs::remove_file(files.state()).unwrap();
-        assert_eq!(
-            supervisor.adopt_all().unwrap(),
-            Vec::new(),
-            "a VM that has ended left its logs"
-        );
+        let [damaged, other] = ["web", "db"].map(|vm| Stranger::leave(folder.path(), vm, false));
+        damaged.damage();
+        let adopted: Vec<_> = supervisor.adopt_all().unwrap().into_iter().map(|vm| vm.name).collect();
+        assert_eq!(adopted, std::slice::from_ref(&other.state.name));
+        assert!(supervisor.is_busy(&damaged.state.name), "it could be started a second time");
+        assert_eq!(supervisor.ha_count(), 1, "it may be an HA VM");
+
+        // A socket without a listener proves that the process has ended.
+        drop(UnixListener::bind(damaged.files.control_socket()).unwrap());
+        let begin = Instant::now();
+        while supervisor.is_busy(&damaged.state.name) {
+            assert!(begin.elapsed() < Duration::from_secs(30), "the name stays reserved");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        assert!(!damaged.files.state().exists());
+    }
+
+    #[test]
+    fn an_unreadable_state_file_is_rebuilt_from_the_process() {
+        let folder = tempfile::tempdir().unwrap();
+        let damaged = Stranger::leave(folder.path(), "web", false);
+        let files = &damaged.files;
+        let launch = crate::supervisor::start_tests::launch(&damaged.state.name, false);
+        let (vm_id, folder) = (launch.vm_id, vm_process::Folder::clone(files));
+        let started = vm_process::ProcessLaunch { launch, folder, uid: Some(7), cgroup: None };
+        files.write_launch(&started).unwrap();
+        let _control = UnixListener::bind(files.control_socket()).unwrap();
+        damaged.damage();
+        let state = rebuild::state_file(files).unwrap().unwrap();
+        assert_eq!((state.pid, state.vm_id, state.uid), (std::process::id(), vm_id, Some(7)));
+        assert!(state.ha && reopen(files, &state).unwrap().is_some());
+        assert_eq!(files.read_state().unwrap(), state);
+    }
+
+    #[tokio::test]
+    async fn a_process_of_another_build_runs_an_old_vmm() {
+        let folder = tempfile::tempdir().unwrap();
+        let (supervisor, _exits) = Supervisor::new(SupervisorConfig::new(folder.path())).unwrap();
+        let [old, current] = ["web", "db"].map(|vm| Stranger::leave(folder.path(), vm, false));
+        let build = supervisor.shared.program.build().to_owned();
+        current.files.change_state(|state| state.program = build).unwrap();
+        supervisor.adopt_all().unwrap();
+        assert!(supervisor.runs_old_vmm(&old.state.name));
+        assert!(!supervisor.runs_old_vmm(&current.state.name));
     }
 
     #[tokio::test]

@@ -66,7 +66,8 @@ impl Supervisor {
             network.ensure().await.map_err(|error| refused(error.to_string()))?;
             let tap = network.create_tap(nic.queues).await;
             let tap = tap.map_err(|error| refused(error.to_string()))?;
-            let (mtu, mut files) = (tap.guest_mtu.map_or(0, u32::from), tap.queues);
+            let mtu = self.guest_mtu(tap.guest_mtu).map_or(0, u32::from);
+            let mut files = tap.queues;
             files.extend(open_vhost(files.len()));
             let request = PlugRequest { queues: nic.queues.into(), mtu, ..PlugRequest::default() };
             live.plug(files, &Backing::Nic(nic.mac), request).await?;

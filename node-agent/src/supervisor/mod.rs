@@ -32,6 +32,7 @@ mod left;
 mod memory;
 mod process;
 mod program;
+mod rebuild;
 mod sockets;
 mod start;
 #[cfg(test)]
@@ -43,7 +44,7 @@ mod writes;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -51,7 +52,7 @@ use ha_manager::owner;
 use proto::v1::FailingDisk;
 use proto::v1::vm_process_client::VmProcessClient;
 use proto::v1::{GuestAgent, GuestMemory, Heartbeat, NetworkCard};
-use proto::{Generation, LifeSign, Name, VmId};
+use proto::{Generation, Level, LifeSign, Name, VmId};
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 
@@ -365,6 +366,8 @@ struct Shared {
     in_flight: in_flight::InFlight,
     /// The latest deadline of the node's lease, `CLOCK_BOOTTIME` in nanoseconds.
     renewed_ns: AtomicU64,
+    /// See [`Supervisor::set_level`].
+    level: AtomicU32,
 }
 
 /// A VM name in use: its process is being started, or runs.
@@ -429,6 +432,7 @@ impl Supervisor {
             deadlines: deadline::Renewer::new(),
             in_flight: in_flight::InFlight::default(),
             renewed_ns: AtomicU64::new(0),
+            level: AtomicU32::new(Level::MAX.0),
         };
         Ok((Self { shared: Arc::new(shared) }, receiver))
     }
@@ -439,6 +443,23 @@ impl Supervisor {
     /// [`NoProgram`]: what to do about it.
     pub fn check_program(&self) -> Result<(), NoProgram> {
         self.shared.program.check()
+    }
+
+    /// Whether the VM's process runs another program than this agent would start now.
+    pub(crate) fn runs_old_vmm(&self, name: &Name) -> bool {
+        self.live(name).is_ok_and(|live| live.state.program != self.shared.program.build())
+    }
+
+    /// Sets the cluster's feature level. From now on, guests get only devices that every release of
+    /// that level can restore.
+    pub(crate) fn set_level(&self, level: Level) {
+        self.shared.level.store(level.0, Ordering::Release);
+    }
+
+    /// The MTU to announce to a guest, given that of its tap. Release 0.1.0 cannot restore a NIC with one.
+    fn guest_mtu(&self, of_tap: Option<u16>) -> Option<u16> {
+        let level = Level(self.shared.level.load(Ordering::Acquire));
+        of_tap.filter(|_| !level.is_first_release())
     }
 
     /// What VMs start with here that boot from their disks.

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -31,6 +31,7 @@ pub(super) struct Program {
     path: PathBuf,
     /// Not where it was missing, nor of a script, which is read by its path.
     held: Option<File>,
+    build: String,
 }
 
 impl Program {
@@ -40,7 +41,15 @@ impl Program {
             file.read_exact_at(&mut begin, 0).is_ok() && begin == ELF
         };
         let held = File::open(&path).ok().filter(is_elf);
-        Self { path, held }
+        let file = held.as_ref().map_or_else(|| path.metadata(), File::metadata);
+        let (bytes, modified) = file.map_or((0, 0), |file| (file.len(), file.mtime()));
+        let build = format!("{} {bytes} {modified}", env!("CARGO_PKG_VERSION"));
+        Self { path, held, build }
+    }
+
+    /// Tells this build from others. Installing the same package again keeps it, unlike the inode.
+    pub(super) fn build(&self) -> &str {
+        &self.build
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -87,6 +96,7 @@ mod tests {
         let program = Program::hold(path.clone());
         install("/bin/true");
         assert_eq!(code(&program), 7);
+        assert_ne!(program.build(), Program::hold(path.clone()).build());
         assert_ne!(code(&Program::hold(path.clone())), 7);
     }
 

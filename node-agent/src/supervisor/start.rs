@@ -145,7 +145,10 @@ impl Supervisor {
         if launch.ha && !self.has_start_margin(launch.deadline_ns) {
             return Err(StartError::NoLease(name));
         }
-        let taps = create_taps(&launch).await?;
+        let mut taps = create_taps(&launch).await?;
+        for tap in &mut taps {
+            tap.guest_mtu = self.guest_mtu(tap.guest_mtu);
+        }
         let files = self.files(&name);
         files.prepare()?;
         let cgroup = self.shared.config.cgroups.then(|| {
@@ -221,6 +224,7 @@ impl Supervisor {
             uid: process_launch.uid,
             cgroup: process_launch.cgroup.clone(),
             migration_id: launch.incoming.as_ref().map(|incoming| incoming.migration_id.clone()),
+            program: program.build().to_owned(),
         };
         attempt.process = Some(process);
         files.write_state(&state)?;

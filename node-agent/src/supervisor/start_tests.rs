@@ -23,7 +23,7 @@ fn supervisor(folder: &Path, start_timeout: Duration) -> Supervisor {
     Supervisor::new(config).unwrap().0
 }
 
-fn launch(name: &Name, ha: bool) -> Launch {
+pub(super) fn launch(name: &Name, ha: bool) -> Launch {
     Launch {
         name: name.clone(),
         vm_id: VmId(uuid::Uuid::from_u128(7)),
@@ -170,4 +170,14 @@ async fn a_process_that_ends_early_is_explained_without_its_log_lines() {
         .unwrap();
     let error = supervisor.start(launch(&web, false)).await.unwrap_err();
     assert!(matches!(error, StartError::NoLease(_)), "no failed start: {error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_mtu_is_announced_while_the_first_release_may_receive_the_vm() {
+    let folder = tempfile::tempdir().unwrap();
+    let supervisor = supervisor(folder.path(), LIMIT);
+    supervisor.set_level(proto::Level::FIRST_RELEASE);
+    assert_eq!(supervisor.guest_mtu(Some(1450)), None);
+    supervisor.set_level(proto::Level(1));
+    assert_eq!(supervisor.guest_mtu(Some(1450)), Some(1450));
 }

@@ -35,6 +35,9 @@ pub(crate) struct StateFile {
     pub(crate) uid: Option<u32>,
     pub(crate) cgroup: Option<PathBuf>,
     pub(crate) migration_id: Option<String>,
+    /// The build of `holdfast-vm` that it runs. Empty: not known, as after release 0.1.0.
+    #[serde(default)]
+    pub(crate) program: String,
 }
 
 /// To change a state file is to read and to write it: held so that no change undoes another one.
@@ -141,13 +144,16 @@ impl Files {
     }
 
     pub(super) fn read_launch(&self) -> Result<Launch, VmError> {
-        let launch: ProcessLaunch = read(&self.launch())?;
-        Ok(launch.launch)
+        Ok(self.read_process_launch()?.launch)
+    }
+
+    pub(super) fn read_process_launch(&self) -> Result<ProcessLaunch, VmError> {
+        read(&self.launch())
     }
 
     /// Says anew what a process runs.
     pub(super) fn change_launch(&self, launch: &Launch) -> Result<(), VmError> {
-        let before: ProcessLaunch = read(&self.launch())?;
+        let before = self.read_process_launch()?;
         self.write_launch(&ProcessLaunch { launch: launch.clone(), ..before })
     }
 
@@ -220,6 +226,7 @@ mod tests {
             uid: Some(100_007),
             cgroup: None,
             migration_id: None,
+            program: "0.2.0 1 1".into(),
         };
         files.write_state(&state).unwrap();
         assert_eq!(files.read_state().unwrap(), state);

@@ -37,6 +37,7 @@ impl Stranger {
             uid: None,
             cgroup: None,
             migration_id: None,
+            program: String::new(),
         };
         files.write_state(&state).unwrap();
         Self { process, state, files }

@@ -16,13 +16,14 @@ use crate::store::{RecordError, Versioned};
 use crate::supervisor::VmState;
 
 /// A VM from its records. `paused`, what its guest says, and that its process cannot be killed, is known at its owner only;
-/// the memory that it uses, at the leader too.
+/// the memory that it uses and whether its VMM is old, at the leader too.
 fn view(
     vms: &Vms,
     name: &Name,
     placement: &Versioned<Placement>,
     document: String,
     usage: Option<&Usage>,
+    reported_old: bool,
 ) -> v1::Vm {
     let value = &placement.value;
     let here = vms.supervisor.get(name).filter(|_| value.owner == vms.node_id);
@@ -30,6 +31,8 @@ fn view(
     let guest_memory = vms.supervisor.guest_memory(name).filter(|_| here.is_some());
     let network_cards = here.as_ref().map(|_| vms.supervisor.network_cards(name));
     let unkillable = vms.supervisor.unkillable_for(name).filter(|_| value.owner == vms.node_id);
+    let old_vmm =
+        if value.owner == vms.node_id { vms.supervisor.runs_old_vmm(name) } else { reported_old };
     v1::Vm {
         name: name.to_string(),
         id: value.vm_id.to_string(),
@@ -52,6 +55,7 @@ fn view(
         memory_used_bytes: used_here.or(usage.map(|usage| usage.memory_bytes)),
         memory_available_bytes: guest_memory.map(|memory| memory.available_bytes),
         network_cards: network_cards.unwrap_or_default(),
+        old_vmm,
     }
 }
 
@@ -98,12 +102,13 @@ async fn list_at(vms: &Vms, consistency: Consistency) -> Result<Vec<v1::Vm>, Rec
         .map(|kv| (kv.key, String::from_utf8_lossy(&kv.value).into_owned()))
         .collect();
     let placements = vms.store.placements(consistency).await?;
-    let usage = vms.leader.usage();
+    let (usage, old_vmms) = (vms.leader.usage(), vms.leader.old_vmms());
     Ok(placements
         .iter()
         .map(|(name, placement)| {
             let document = documents.remove(&keys::vm_document(name)).unwrap_or_default();
-            view(vms, name, placement, document, usage.get(name))
+            let old = old_vmms.contains(&(placement.value.owner, name.to_string()));
+            view(vms, name, placement, document, usage.get(name), old)
         })
         .collect())
 }
@@ -130,5 +135,5 @@ async fn show_at(
     let Some(placement) = placement else { return Ok(None) };
     let document = vms.store.document(name, consistency).await?;
     let document = document.map(|document| document.value).unwrap_or_default();
-    Ok(Some(view(vms, name, &placement, document, None)))
+    Ok(Some(view(vms, name, &placement, document, None, false)))
 }

@@ -10,6 +10,10 @@
 //!
 //! Invariants: nothing of the guest runs before the jail is closed; after the deadline no vCPU
 //! runs and no disk is written; after a committed migration it never resumes, though it may give memory away for a while.
+//!
+//! A process outlives its agent, and the next one may be of the previous or the next release. Only
+//! the start requires equal versions. Anything new that a running process requires of its agent, or
+//! that its launch file's VM document contains, therefore needs a feature level.
 
 mod announce;
 mod cloud_init;

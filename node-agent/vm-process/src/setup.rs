@@ -191,8 +191,7 @@ fn machine_config(
     Ok((config, Announcer::new(announced)))
 }
 
-/// One tap for each NIC. An agent of the first release hands over none, and expects the process to
-/// create them.
+/// One tap for each NIC. If the caller hands over none, the process creates them.
 fn taps_of(launch: &Launch, received: Vec<TapFiles>) -> Result<Vec<TapFiles>, BoxError> {
     let (nics, taps) = (launch.nics.len(), received.len());
     if taps == nics {

@@ -1,8 +1,7 @@
 //! The start's conversation with the agent, on descriptor 0: "go" in, one line of JSON out.
 //!
 //! For a VM with NICs, the message with "go" also carries the descriptors of all taps and a second
-//! line, which gives each tap's number of queues and guest MTU. A program of the first release
-//! ignores both.
+//! line, which gives each tap's number of queues and guest MTU.
 
 use std::fs::File;
 use std::io::{self, Write};
