@@ -39,6 +39,7 @@ pub mod rules;
 mod sites;
 pub mod state;
 pub mod transition;
+mod unreadable;
 
 pub use admission::{Admitted, GrowthDenied, StartDenied, admit, admit_memory, admit_running};
 pub use by_hand::{ByHand, FenceDenied, plan_by_hand};
@@ -56,3 +57,4 @@ pub use state::{
     Attempts, ClusterState, Disarm, DiskFault, FencingCheck, Heat, Mobility, NodeView, Now,
     Observations, Outages, PowerFencing, Usage, VmRef, VmView, Wishes,
 };
+pub use unreadable::Unreadable;

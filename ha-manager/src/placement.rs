@@ -88,6 +88,12 @@ pub enum Denied {
     /// A running guest cannot change between Intel and AMD.
     #[error("the node's CPU is from another vendor: stop the VM to move it there")]
     OtherVendor,
+    /// See [`crate::Unreadable::held_vms`].
+    #[error("the VM's document, pool, network or rule is unreadable; see `clusterctl ha status`")]
+    Unreadable,
+    /// See [`crate::Unreadable::nodes`].
+    #[error("the node's record is unreadable; see `clusterctl ha status`")]
+    UnreadableNode,
 }
 
 /// No node can take the VM; each with its reason.
@@ -206,6 +212,12 @@ impl<'a> Placer<'a> {
         if wanted.leaving == Some(node) {
             return Err(Denied::AlreadyThere);
         }
+        if self.state.rules.unreadable.holds(wanted.name) {
+            return Err(Denied::Unreadable);
+        }
+        if self.state.rules.unreadable.nodes.contains(&node) {
+            return Err(Denied::UnreadableNode);
+        }
         if wanted.vm.bound_to().is_some_and(|bound_to| bound_to != node) {
             return Err(Denied::NotShared);
         }
@@ -296,7 +308,8 @@ impl<'a> Placer<'a> {
         self.check_node_affinity(wanted.name, view)?;
         for name in self.state.rules.bundle(wanted.name) {
             self.check_node_affinity(name, view)?;
-            if !self.state.rules.is_eligible(name, node) {
+            let stays = wanted.leaving.is_some() && self.state.rules.unreadable.holds(name);
+            if stays || !self.state.rules.is_eligible(name, node) {
                 return Err(Denied::Affinity);
             }
         }
@@ -329,7 +342,8 @@ impl<'a> Placer<'a> {
     fn check_apart(&self, name: &Name, node: NodeId) -> Result<(), Denied> {
         let there = |other: &Name| {
             let places = self.load.places(other);
-            other != name && (places.at == Some(node) || places.to == Some(node))
+            let may_be = self.state.rules.unreadable.may_run(other, node);
+            other != name && (may_be || places.at == Some(node) || places.to == Some(node))
         };
         let strict = self.state.rules.apart(name).filter(|rule| rule.strict);
         match strict.flat_map(|rule| &rule.resources).any(there) {
@@ -347,6 +361,7 @@ impl<'a> Placer<'a> {
         let mut mates = Mates { gather: self.gathering(bundle), ..Mates::default() };
         let mut starts_only_on = None;
         for name in bundle {
+            mates.fixed.extend(self.state.rules.unreadable.placements.get(name).copied().flatten());
             let Some(vm) = self.state.vms.get(name).filter(|_| name != wanted.name) else {
                 continue;
             };

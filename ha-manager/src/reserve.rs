@@ -128,7 +128,9 @@ pub fn shortfall(
     for _ in 0..sets {
         let lost: BTreeSet<NodeId> =
             chosen.iter().filter_map(|at| nodes.get(*at)).copied().collect();
-        let left = loss(state, observations, policy, &lost).unplaceable;
+        let mut left = loss(state, observations, policy, &lost).unplaceable;
+        // No capacity would help these, and they must not get other starts refused.
+        left.retain(|name| !state.rules.unreadable.holds(name));
         if !left.is_empty() {
             return Some((lost.into_iter().collect(), left));
         }

@@ -1,4 +1,5 @@
-//! A VM is placed, recovered and migrated only on the nodes that reach its storage.
+//! A VM is placed, recovered and migrated only on the nodes that reach its storage, and only if
+//! its configuration is readable.
 
 mod common;
 
@@ -6,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use common::{Cluster, id, name};
-use ha_manager::reserve::loss;
-use ha_manager::{Denied, Rules, admit, check_start, check_target, place};
+use ha_manager::reserve::{loss, shortfall};
+use ha_manager::{Action, Denied, Rules, Unreadable, admit, check_start, check_target, place};
 
 /// node3 has the least memory and the last name, so it is chosen only for lack of another node.
 const OTHERS: &str = "node2 alive 4096MiB\nnode3 alive 1024MiB";
@@ -79,4 +80,80 @@ fn the_reserve_counts_only_eligible_nodes() {
     let stranded = |lost: BTreeSet<_>| loss(state, observations, policy, &lost).unplaceable;
     assert!(stranded([id("node1")].into()).is_empty());
     assert_eq!(stranded([id("node1"), id("node3")].into()), [name("a")]);
+}
+
+fn cannot_read(cluster: &mut Cluster, unreadable: Unreadable) {
+    cluster.state.rules = Arc::new(Rules::clone(&cluster.state.rules).with_unreadable(unreadable));
+}
+
+fn holding(vm: &str) -> Unreadable {
+    Unreadable { held_vms: [name(vm)].into(), ..Unreadable::default() }
+}
+
+fn hiding(vm: &str, owner: Option<&str>) -> Unreadable {
+    Unreadable { placements: [(name(vm), owner.map(id))].into(), ..Unreadable::default() }
+}
+
+#[test]
+fn a_held_vm_is_fenced_then_waits_and_holds_up_no_other() {
+    let mut cluster = Cluster::new(&format!("node1 dead\n{OTHERS}\nvm a on node1 started ha"));
+    let fencing = cluster.plan().actions;
+    assert!(matches!(&fencing[..], [Action::Fence { vms, .. }] if vms.len() == 1), "{fencing:?}");
+    cannot_read(&mut cluster, holding("a"));
+    assert_eq!(cluster.plan().actions, fencing);
+
+    for line in ["node1 dead fenced", "vm a on node1 recovering ha", "vm b on node1 recovering ha"] {
+        cluster.add(line);
+    }
+    let actions = cluster.actions();
+    assert!(actions[0].starts_with("unplaceable a "), "{actions:?}");
+    assert_eq!(actions[1..], ["start b g3 r40 on node2"]);
+    assert_eq!(cluster.plan().report[&name("a")].not_elsewhere[&name("node2")], Denied::Unreadable);
+}
+
+#[test]
+fn a_vm_that_must_stay_with_a_held_one_does_not_move() {
+    let vms = "vm a on node1 started\nvm b on node1 started";
+    let mut cluster = Cluster::new(&format!("node1 alive drained\n{OTHERS}\n{vms}"));
+    cluster.rules(&["together! a b"]);
+    assert!(!cluster.actions().is_empty());
+    cannot_read(&mut cluster, holding("a"));
+    assert_eq!(cluster.actions(), [""; 0]);
+}
+
+#[test]
+fn a_held_vm_does_not_use_up_the_reserve() {
+    let mut cluster = Cluster::new(&format!("node1 alive\n{OTHERS}\nvm a on node1 started ha"));
+    cannot_read(&mut cluster, holding("a"));
+    assert_eq!(shortfall(&cluster.state, &cluster.observations, &cluster.policy, 1), None);
+}
+
+#[test]
+fn strict_rules_count_a_vm_whose_placement_is_unreadable() {
+    for (rule, owner) in [("apart! a b", "node2"), ("together! a b", "node3")] {
+        let mut cluster =
+            Cluster::new(&format!("node1 dead fenced\n{OTHERS}\nvm a on node1 recovering ha"));
+        cluster.rules(&[rule]);
+        assert_eq!(cluster.actions(), ["start a g3 r40 on node2"]);
+        cannot_read(&mut cluster, hiding("b", Some(owner)));
+        assert_eq!(cluster.actions(), ["start a g3 r40 on node3"], "{rule}");
+    }
+}
+
+#[test]
+fn silence_does_not_fence_an_unguarded_node_with_an_unreadable_placement() {
+    for (owner, fenced) in [(Some("node2"), true), (Some("node1"), false), (None, false)] {
+        let mut cluster = Cluster::new(&format!("node1 dead unguarded\n{OTHERS}"));
+        cannot_read(&mut cluster, hiding("a", owner));
+        let fences = cluster.plan().actions.iter().any(|it| matches!(it, Action::Fence { .. }));
+        assert_eq!(fences, fenced, "{owner:?}");
+    }
+}
+
+#[test]
+fn a_node_with_an_unreadable_record_takes_no_vm() {
+    let mut cluster =
+        Cluster::new(&format!("node1 dead fenced\n{OTHERS}\nvm a on node1 recovering ha"));
+    cannot_read(&mut cluster, Unreadable { nodes: [id("node2")].into(), ..Unreadable::default() });
+    assert_eq!(cluster.actions(), ["start a g3 r40 on node3"]);
 }

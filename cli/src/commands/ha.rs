@@ -127,7 +127,8 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         Command::Simulate(command) => simulate::simulate(session.global.output, &command),
         Command::Status => {
             let status = client.status(v1::HaStatusRequest {});
-            let status = session.call("get the HA status", status).await?;
+            let mut status = session.call("get the HA status", status).await?;
+            status.pending = status.pending_vms();
             output::print(session.global.output, &status, table)
         }
     }
@@ -169,22 +170,33 @@ fn table(status: &v1::HaStatus) -> String {
         [] => "nothing is degraded".to_owned(),
         degraded => format!("degraded:\n  {}", degraded.join("\n  ")),
     };
-    [head, nodes, degraded, pending(status), resources].join("\n\n")
+    let mut sections = vec![head, nodes, degraded, pending(status), resources];
+    if !status.unreadable.is_empty() {
+        sections.insert(2, unreadable(&status.unreadable));
+    }
+    sections.join("\n\n")
+}
+
+fn unreadable(entries: &[v1::HaUnreadable]) -> String {
+    let entry =
+        |it: &v1::HaUnreadable| format!("  {}: {}\n    effect: {}", it.key, it.error, it.effect);
+    format!("unreadable:\n{}", entries.iter().map(entry).collect::<Vec<_>>().join("\n"))
 }
 
 /// VMs that something is done about, or that wait: by name where their row below says why.
 fn pending(status: &v1::HaStatus) -> String {
     let below: BTreeSet<&str> = status.resources.iter().map(|it| it.vm.as_str()).collect();
     let (mut names, mut lines) = (Vec::new(), Vec::new());
-    for line in &status.report {
-        match line.split_once(": ") {
-            Some((vm, _)) if below.contains(vm) => names.push(vm),
-            _ => lines.push(line.as_str()),
+    for pending in status.pending_vms() {
+        if below.contains(pending.vm.as_str()) {
+            names.push(pending.vm);
+        } else {
+            lines.push(format!("{}: {}", pending.vm, pending.explanation()));
         }
     }
     let names = names.join(", ");
     if !names.is_empty() {
-        lines.insert(0, &names);
+        lines.insert(0, names);
     }
     match lines.as_slice() {
         [] => "nothing is pending".to_owned(),
@@ -216,6 +228,11 @@ mod tests {
         for reason in ["runs on n1", "waits for db"] {
             assert_eq!(shown.matches(reason).count(), 1, "{shown}");
         }
+        assert!(!shown.contains("unreadable"), "{shown}");
+        let (key, error, effect) = ("storage.toml".into(), "bad".into(), "unused".into());
+        let unreadable = vec![v1::HaUnreadable { key, error, effect }];
+        let shown = table(&v1::HaStatus { unreadable, ..status });
+        assert!(shown.contains("unreadable:\n  storage.toml: bad\n    effect: unused\n"), "{shown}");
         let (quorum, report) = (false, vec!["1 of 3 voters answers".into()]);
         let shown = table(&v1::HaStatus { quorum, report, ..v1::HaStatus::default() });
         assert!(shown.ends_with("1 of 3 voters answers") && !shown.contains("degraded"), "{shown}");

@@ -174,7 +174,7 @@ impl<'a> Planner<'a> {
     /// Whether a VM that no rule speaks of, and that takes no more or needs the same lost pool, has found no
     /// place in this plan: places only become fewer. Without this, thousands are tried on each node.
     fn has_no_place_for_its_like(&mut self, name: &'a Name, vm: &'a VmView) -> bool {
-        if !is_plain(vm) || self.state().rules.mention(name) {
+        if !is_plain(vm) || self.is_constrained(name) {
             return false;
         }
         let takes = self.placer.takes(name, vm).memory_bytes();
@@ -195,8 +195,13 @@ impl<'a> Planner<'a> {
         true
     }
 
+    fn is_constrained(&self, name: &Name) -> bool {
+        let rules = &self.state().rules;
+        rules.mention(name) || rules.unreadable.holds(name)
+    }
+
     fn remember_no_place(&mut self, name: &Name, vm: &'a VmView, no_place: &NoPlace) {
-        if !is_plain(vm) || self.state().rules.mention(name) {
+        if !is_plain(vm) || self.is_constrained(name) {
             return;
         }
         // Another VM may use another pool.

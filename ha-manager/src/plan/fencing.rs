@@ -134,7 +134,7 @@ impl Planner<'_> {
             Some(PowerFencing::Asked | PowerFencing::Failed) => false,
             // It may be well, and heard in a moment.
             None if !view.power_fencing || age_ms < self.policy.power_fence_after_ms => false,
-            None if !may_run_any(owned) => false,
+            None if !self.may_run_vms(node, owned) => false,
             None => {
                 let name = &view.record.name;
                 let reason = format!("{name} sent no heartbeat for {age_ms} ms: powering it off");
@@ -144,10 +144,16 @@ impl Planner<'_> {
         }
     }
 
+    /// An unreadable placement counts: once it is repaired, its VM is taken from a fenced node at once.
+    fn may_run_vms(&self, node: NodeId, owned: &[(&proto::Name, &VmView)]) -> bool {
+        may_run_any(owned) || self.state().rules.unreadable.may_run_any(node)
+    }
+
     /// Whether the silence of a dead node leaves open that it hangs, with VMs in it, and wakes again:
     /// nothing has reset it.
     fn may_hang_with_vms(&mut self, view: &NodeView, owned: &[(&proto::Name, &VmView)]) -> bool {
-        if !(may_run_any(owned) && (!view.silence_is_enough() || view.unarmed)) {
+        let may_run = self.may_run_vms(view.record.node_id, owned);
+        if !(may_run && (!view.silence_is_enough() || view.unarmed)) {
             return false;
         }
         let name = &view.record.name;

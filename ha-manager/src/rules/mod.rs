@@ -3,8 +3,8 @@
 //! A set of VMs that strict rules keep together, directly or through others, is a *bundle*: it is
 //! placed and moved as one. What a rule says of names that do not exist has no effect.
 //!
-//! [`Rules`] also carries the one constraint that users do not write: the nodes that reach a VM's
-//! storage. The released [`crate::VmView`] and [`crate::ClusterState`] cannot gain a field for it.
+//! [`Rules`] also carries the constraints that users do not write: the nodes that reach a VM's storage,
+//! and what is unreadable. The released [`crate::VmView`] and [`crate::ClusterState`] cannot gain fields.
 //!
 //! Invariant: a [`Rules`] value was checked by [`Rules::new`]: no strict rule contradicts another.
 
@@ -17,6 +17,8 @@ use std::iter::Peekable;
 use proto::documents::{RuleSpec, RulesDocument};
 use proto::{Name, NodeId};
 use serde::{Deserialize, Serialize};
+
+use crate::Unreadable;
 
 pub use conflicts::Conflict;
 pub use proto::documents::{RuleKind as Kind, WEIGHT_MAX};
@@ -77,6 +79,7 @@ pub struct Rules {
     of: BTreeMap<Name, Of>,
     bundles: Vec<Vec<Name>>,
     eligible: BTreeMap<Name, BTreeSet<NodeId>>,
+    pub(crate) unreadable: Unreadable,
 }
 
 /// Where a VM's rules are.
@@ -124,7 +127,7 @@ impl Rules {
                 of.entry(name.clone()).or_default().bundle = Some(index);
             }
         }
-        Self { list, of, bundles, eligible: BTreeMap::new() }
+        Self { list, of, bundles, eligible: BTreeMap::new(), unreadable: Unreadable::default() }
     }
 
     /// Limits each of these VMs to the nodes that reach its storage: it is started on, recovered on
@@ -133,6 +136,12 @@ impl Rules {
     #[must_use]
     pub fn with_eligible_nodes(self, eligible: BTreeMap<Name, BTreeSet<NodeId>>) -> Self {
         Self { eligible, ..self }
+    }
+
+    /// Makes the decisions allow for documents and records that cannot be read.
+    #[must_use]
+    pub fn with_unreadable(self, unreadable: Unreadable) -> Self {
+        Self { unreadable, ..self }
     }
 
     /// Whether [`Self::with_eligible_nodes`] allows the VM on the node.

@@ -18,7 +18,7 @@ use crate::access::Caller;
 use crate::failure::Failure;
 use crate::ha::status::{leader_status, resource};
 use crate::ha::{Snapshot, arming, ask_warm_leader, events};
-use crate::maintenance::rehearsal;
+use crate::maintenance::{Rehearsal, rehearsal};
 use crate::node::Node;
 use crate::peers::NODES_ONLY;
 use crate::vms::ignored;
@@ -104,7 +104,7 @@ impl HaOperations for Api {
         request: Request<RehearseRequest>,
     ) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
-        let task_id = rehearsal::start(&node, &caller, &request.into_inner()).await?;
+        let task_id = rehearsal::start(&Rehearsal::of(&node), &caller, &request.into_inner()).await?;
         Ok(Response::new(TaskRef { task_id }))
     }
 }

@@ -3,7 +3,6 @@
 
 use cluster::Consistency;
 use futures::StreamExt as _;
-use proto::document::parse;
 use proto::documents::{NfsShare, PoolSpec, StorageDocument};
 use proto::record::{NetworkRecord, PoolRecord};
 use proto::v1::storage_server::Storage;
@@ -18,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Api, parse_name, uplink};
 use crate::access::Caller;
-use crate::documents::definitions;
+use crate::documents::{Documents, definitions};
 use crate::failure::Failure;
 use crate::node::Node;
 use crate::peers::ONLY_IMAGES;
@@ -76,17 +75,22 @@ async fn describe(node: &Node, record: PoolRecord, share: Option<NfsShare>) -> p
 
 /// All pools, as this node sees them.
 async fn describe_all(node: &Node) -> Result<Vec<proto::v1::Pool>, Failure> {
-    let text = match node.store.text(keys::STORAGE_DOCUMENT, Consistency::Linearizable).await {
-        Ok(text) => text,
-        Err(_) => node.store.text(keys::STORAGE_DOCUMENT, Consistency::Stale).await?,
+    let read = |at| node.store.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, at);
+    let read = match read(Consistency::Linearizable).await {
+        Ok(read) => read,
+        Err(_) => read(Consistency::Stale).await?,
     };
-    let document = parse::<StorageDocument>(&text.map(|text| text.value).unwrap_or_default())
-        .map_err(|error| {
-            Failure::new(Reason::Internal, format!("{}: {error}", keys::STORAGE_DOCUMENT))
-        })?;
-    let shares = document.pools.values().map(PoolSpec::nfs_share);
-    let pools = document.records().into_iter().zip(shares);
-    Ok(futures::future::join_all(pools.map(|(record, share)| describe(node, record, share))).await)
+    let shares = read.value.pools.values().map(PoolSpec::nfs_share);
+    let pools = read.value.records().into_iter().zip(shares);
+    let pools = pools.map(|(record, share)| describe(node, record, share));
+    let mut pools = futures::future::join_all(pools).await;
+    for skipped in read.skipped.iter().filter(|skipped| skipped.part.section == "pools") {
+        let Some(name) = skipped.part.entry.clone() else { continue };
+        let unavailable = format!("{} is unreadable: {}", keys::STORAGE_DOCUMENT, skipped.error);
+        pools.push(proto::v1::Pool { name, unavailable, ..proto::v1::Pool::default() });
+    }
+    pools.sort_by(|left, right| left.name.cmp(&right.name));
+    Ok(pools)
 }
 
 fn image(pool: &str, info: ImageInfo) -> Image {
@@ -116,7 +120,7 @@ impl Storage for Api {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let CreatePoolRequest { pool: wanted, create_folder } = request.into_inner();
         let wanted = wanted.ok_or_else(|| Status::invalid_argument("the request names no pool"))?;
-        Ok(Response::new(definitions::create_pool(&node, &caller, wanted, create_folder).await?))
+        Ok(Response::new(definitions::create_pool(&Documents::of(&node), &caller, wanted, create_folder).await?))
     }
 
     async fn list_images(
@@ -200,7 +204,7 @@ impl Storage for Api {
         let reference = format!("{}/{}", message.pool, message.name);
         let invalid = |error: proto::InvalidImage| Status::invalid_argument(error.to_string());
         let (pool, _) = parse_image(&reference).map_err(invalid)?;
-        for (vm, spec) in crate::vms::specs(&node).await? {
+        for (vm, spec) in crate::vms::read_specs(&node.store).await? {
             if let Some(used) =
                 crate::storage::image_uses(&spec).find(|used| used.image == reference)
             {
@@ -246,7 +250,7 @@ impl Storage for Api {
         if !force {
             uplink::check(node.cluster(), &wanted.uplink).await?;
         }
-        definitions::create_network(&node, &caller, &name, &wanted).await?;
+        definitions::create_network(&Documents::of(&node), &caller, &name, &wanted).await?;
         Ok(Response::new(wanted))
     }
 
@@ -256,7 +260,7 @@ impl Storage for Api {
     ) -> Result<Response<DeletePoolResponse>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let name = parse_name(&request.into_inner().name)?;
-        definitions::delete_pool(&node, &caller, &name).await?;
+        definitions::delete_pool(&Documents::of(&node), &caller, &name).await?;
         Ok(Response::new(DeletePoolResponse {}))
     }
 
@@ -266,7 +270,7 @@ impl Storage for Api {
     ) -> Result<Response<DeleteNetworkResponse>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let name = parse_name(&request.into_inner().name)?;
-        definitions::delete_network(&node, &caller, &name).await?;
+        definitions::delete_network(&Documents::of(&node), &caller, &name).await?;
         Ok(Response::new(DeleteNetworkResponse {}))
     }
 }

@@ -129,7 +129,7 @@ impl Arming {
         self.go_on().await;
         let store = &self.node.store;
         let at = Consistency::Linearizable;
-        let disarmed = store.record::<DisarmedRecord>(keys::HA_DISARMED, at).await?;
+        let disarmed = store.record_if_readable::<DisarmedRecord>(keys::HA_DISARMED, at).await?;
         match disarmed {
             Some(disarmed) => {
                 if self.lifted.is_none() && !self.put_record(disarmed.revision).await? {
@@ -211,7 +211,7 @@ impl Arming {
     async fn bind(&mut self) -> Result<Settled, RecordError> {
         let node = self.node.clone();
         let key = keys::unarmed(node.id);
-        let mine = node.store.record::<UnarmedRecord>(&key, Consistency::Linearizable).await?;
+        let mine = node.store.record_if_readable::<UnarmedRecord>(&key, Consistency::Linearizable).await?;
         if mine.is_none() && self.lifted.is_none() && !node.lease.is_lifted() {
             return Ok(Settled::AtRest);
         }
@@ -220,8 +220,10 @@ impl Arming {
         let held = node.lease.deadline_ns().filter(|_| node.lease.may_start());
         let Some(deadline_ns) = held else { return Ok(Settled::Waits) };
         // Whoever disarms HA again meanwhile waits until all have been told anew.
-        if let Some(mine) = mine.as_ref().filter(|mine| mine.value.done) {
-            let record = UnarmedRecord { done: false, ..mine.value.clone() };
+        if let Some(mine) = &mine
+            && let Some(said) = mine.value.as_ref().filter(|said| said.done)
+        {
+            let record = UnarmedRecord { done: false, ..said.clone() };
             let txn = Txn::new().if_revision(key.clone(), mine.revision).put(key, json(&record));
             if let TxnOutcome::Committed { revision } = node.cluster().txn(txn).await? {
                 (self.lifted, self.done) = (Some(revision), false);

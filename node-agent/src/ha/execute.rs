@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{Cluster, Txn, TxnOutcome};
+use cluster::{Cluster, Consistency, Txn, TxnOutcome};
 use ha_manager::{Action, Edit, FencedVm, VmRef, edits, edits_confirmed_off};
 use proto::ha::TaskState;
-use proto::record::{FailuresRecord, FencedRecord, Phase, Placement};
+use proto::record::{FailuresRecord, FencedRecord, Phase, Placement, Unknown};
 use proto::v1::tasks_client::TasksClient;
 use proto::v1::vms_client::VmsClient;
 use proto::v1::{GetTaskRequest, MigrateVmRequest};
@@ -62,6 +62,7 @@ pub(super) async fn execute(node: &Arc<Node>, snapshot: &Snapshot, action: Actio
     match action {
         Action::Fence { node: dead, fenced, vms, failures, reason } => {
             let known = fenced != Revision(0);
+            let unknown = unknown_of_failures(node, dead).await;
             if let Some(claim) = node.leader.begin_fencing(dead, epoch, known) {
                 // Its silence counted. If no lease binds its VMs by now, that proves nothing.
                 let unarmed = snapshot.unarmed.get(&dead).map_or(Revision(0), |said| said.0);
@@ -69,7 +70,7 @@ pub(super) async fn execute(node: &Arc<Node>, snapshot: &Snapshot, action: Actio
                 if !failures.is_empty() {
                     let quarantine = snapshot.policy.quarantines(failures.len());
                     let record =
-                        FailuresRecord { at_unix_ms: failures, quarantine, forgiven: None };
+                        FailuresRecord { at_unix_ms: failures, quarantine, forgiven: None, unknown };
                     txn = txn.put(keys::failures(dead), json(&record));
                 }
                 let off = node.leader.is_confirmed_off(dead);
@@ -102,7 +103,8 @@ pub(super) async fn execute(node: &Arc<Node>, snapshot: &Snapshot, action: Actio
             super::power::switch_off(node, silent, epoch, reason);
         }
         Action::Forgive { node: well, reason } => {
-            let record = FailuresRecord::forgiven(reason.clone());
+            let unknown = unknown_of_failures(node, well).await;
+            let record = FailuresRecord { unknown, ..FailuresRecord::forgiven(reason.clone()) };
             let txn = txn_of_plan(epoch).put(keys::failures(well), json(&record));
             match node.cluster().txn(txn).await {
                 Ok(_) => tracing::info!("HA: {reason}"),
@@ -126,6 +128,12 @@ pub(super) async fn execute(node: &Arc<Node>, snapshot: &Snapshot, action: Actio
             commit(node, &vm, &note, with_edits(txn_of_plan(epoch), edits)).await;
         }
     }
+}
+
+/// The fields of a node's failure record that this release does not know. A local read.
+async fn unknown_of_failures(node: &Node, of: NodeId) -> Unknown {
+    let record = node.store.record::<FailuresRecord>(&keys::failures(of), Consistency::Stale).await;
+    record.ok().flatten().map(|record| record.value.unknown).unwrap_or_default()
 }
 
 /// A machine that was switched off for it is switched on once it is fenced.

@@ -113,15 +113,16 @@ impl Leader {
             let epoch = epoch.ok_or_else(only_just)?;
             let key = keys::lease_holder(from);
             let at = Consistency::Since(confirmed);
-            let present = node.store.record::<LeaseHolder>(&key, at).await?;
+            let present = node.store.record_if_readable::<LeaseHolder>(&key, at).await?;
             let revision = present.as_ref().map_or(Revision(0), |present| present.revision);
             let holder = present.map(|present| present.value);
-            if holder.as_ref().is_some_and(|holder| holder.is(caller)) {
+            if matches!(&holder, Some(Some(holder)) if holder.is(caller)) {
                 return self.holds(from, epoch, caller, changes);
             }
             let free = match &holder {
                 None => Free::Now,
-                Some(holder) if caller.is_reboot_of(holder) => Free::AfterBoot,
+                Some(Some(holder)) if caller.is_reboot_of(holder) => Free::AfterBoot,
+                // An unreadable record counts as another machine's.
                 Some(_) => Free::ForAnother,
             };
             let claim = self.begin_change(from, epoch, free, changes)?;

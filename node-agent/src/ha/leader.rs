@@ -189,7 +189,7 @@ impl Leader {
         let epoch = self.epoch().filter(|epoch| epoch.term == term).ok_or_else(only_just)?;
         // Sees all that was committed before the confirmation began, and before the epoch. What comes
         // later is of this leadership, which has its eye on it here; or of a later one, which waits.
-        let fenced = node.store.record::<FencedRecord>(&key, Consistency::Since(confirmed)).await?;
+        let fenced = node.store.record_if_readable::<FencedRecord>(&key, Consistency::Since(confirmed)).await?;
         let inner = self.lock();
         if inner.epoch != Some(epoch) || !inner.is_holder(from, &caller) {
             return Err(only_just());
@@ -208,6 +208,14 @@ impl Leader {
             age_ms: inner.detector.age_ms(node, boottime_ms()),
             report: inner.reports.get(&node).cloned(),
         }
+    }
+
+    /// The VM processes that their nodes report as running an old VMM.
+    pub(crate) fn old_vmms(&self) -> std::collections::BTreeSet<(NodeId, String)> {
+        let inner = self.lock();
+        let reports = inner.reports.iter();
+        let running = reports.flat_map(|(node, it)| it.running.iter().map(move |vm| (*node, vm)));
+        running.filter(|(_, vm)| vm.old_vmm).map(|(node, vm)| (node, vm.name.clone())).collect()
     }
 
     /// The last plan; empty where this node does not lead.

@@ -166,14 +166,16 @@ async fn open_epoch(node: &Node, term: u64) -> Result<Epoch, Status> {
     let lease_ms = node.lease.timing().lease_ms();
     let record = HaLeaderRecord { node: node.id, term, lease_ms };
     loop {
-        let present =
-            node.store.record::<HaLeaderRecord>(keys::HA_LEADER, Consistency::Linearizable).await?;
+        let at = Consistency::Linearizable;
+        let present = node.store.record_if_readable::<HaLeaderRecord>(keys::HA_LEADER, at).await?;
+        // An unreadable record is replaced.
+        let former = present.as_ref().and_then(|present| present.value);
         // Written anew even where it says this node and term already: what this node proposed
         // before it lost sight of its leadership must not be committed any more either.
-        if present.as_ref().is_some_and(|present| present.value.term > term) {
+        if former.is_some_and(|former| former.term > term) {
             return Err(overtaken());
         }
-        let counted_ms = present.as_ref().map_or(0, |present| present.value.lease_ms);
+        let counted_ms = former.map_or(0, |former| former.lease_ms);
         if counted_ms != 0 && counted_ms != lease_ms && node.store.disarmed().await?.is_none() {
             // Others may still hold a lease of the former length.
             if node.leader.may_transfer() {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use cluster::StoreError;
-use ha_manager::{Explainer, FencingCheck, NodeState, NodeView, Observations, Outages, VmView};
+use ha_manager::{Explainer, FencingCheck, NodeState, NodeView, Observations, Outages, VmReport, VmView};
 use proto::Name;
-use proto::v1::{ClusterStatus, HaNode, HaResource, HaStatus, NodeFailure};
+use proto::v1::{ClusterStatus, HaExcludedNode, HaNode, HaPending, HaResource, HaStatus, NodeFailure};
 use tonic::Code;
 
 use super::tolerance::{self, outlook, voices};
@@ -166,8 +166,17 @@ fn without_vms(
     }
 }
 
+fn pending((vm, report): (&Name, &VmReport)) -> HaPending {
+    let excluded = report
+        .not_elsewhere
+        .iter()
+        .map(|(node, denied)| HaExcludedNode { node: node.to_string(), why: denied.to_string() });
+    HaPending { vm: vm.to_string(), why: report.why.clone(), excluded: excluded.collect() }
+}
+
 async fn as_leader(node: &Node, lease_ms: u32) -> Result<HaStatus, Failure> {
     let snapshot = node.store.observe(node.lease.timing()).await?;
+    let unreadable = node.store.unreadable(node.lease.timing()).await?;
     let members = voices(&node.cluster().status().await);
     let observations = node.leader.observations(&snapshot);
     let plan = node.leader.last_plan();
@@ -181,7 +190,9 @@ async fn as_leader(node: &Node, lease_ms: u32) -> Result<HaStatus, Failure> {
     Ok(HaStatus {
         resources: resources.collect(),
         report: plan.report.iter().map(|(name, report)| format!("{name}: {report}")).collect(),
+        pending: plan.report.iter().map(pending).collect(),
         degraded: degraded.collect(),
+        unreadable,
         ..without_vms(node, &snapshot, &observations, lease_ms)
     })
 }

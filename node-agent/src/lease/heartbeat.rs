@@ -228,7 +228,11 @@ async fn come_back(node: &Node) {
 async fn strangers(node: &Node) -> Result<Vec<Name>, crate::store::RecordError> {
     let mut strangers = Vec::new();
     for process in node.supervisor.running() {
-        let placement = node.store.placement(&process.name).await?;
+        let placement = match node.store.placement(&process.name).await {
+            // Nothing here would stop this process, so waiting would keep the whole node fenced.
+            Err(crate::store::RecordError::Malformed { .. }) => continue,
+            read => read?,
+        };
         let placement = placement.as_ref().map(|placement| &placement.value);
         let step = decide(node.id, placement, Some(&RunningVm::seen(&process)), false, false);
         if step == Step::Kill {
@@ -240,7 +244,7 @@ async fn strangers(node: &Node) -> Result<Vec<Name>, crate::store::RecordError> 
 
 async fn delete_fenced_record(node: &Node) -> Result<(), crate::store::RecordError> {
     let key = keys::fenced(node.id);
-    let record = node.store.record::<FencedRecord>(&key, Consistency::Linearizable).await?;
+    let record = node.store.record_if_readable::<FencedRecord>(&key, Consistency::Linearizable).await?;
     if let Some(record) = record {
         let txn = Txn::new().if_revision(key.clone(), record.revision).delete(key);
         node.cluster().txn(txn).await?;

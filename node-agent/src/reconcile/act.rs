@@ -167,7 +167,7 @@ impl Acting<'_> {
                     }
                 }
             }
-            Err(wait::NotLaunched::Launch(launch::LaunchError::Record(error))) => {
+            Err(wait::NotLaunched::Launch(launch::LaunchError::Record(RecordError::Store(error)))) => {
                 return Err(error.into());
             }
             Err(error) => (error.to_string(), wait::of_launch(&error)),
@@ -193,7 +193,11 @@ impl Acting<'_> {
             return Err(wait::NotLaunched::NoKvm(self.node.name()));
         }
         let read_ns = self.memory.fenced.of(self.vm, placement);
-        let fenced_locks = locks::fenced_locks(placement, self.node.lease.timing(), read_ns);
+        let mut fenced_locks = locks::fenced_locks(placement, self.node.lease.timing(), read_ns);
+        // A process of release 0.1.0 cannot pass the lock, so a migration to it would lose the VM.
+        if self.node.cluster().level().is_first_release() {
+            fenced_locks.clear();
+        }
         let launch = Launch { fenced_locks, ..made? };
         locks::check_disks(self.node, &launch, placement).await?;
         Ok(launch)

@@ -17,9 +17,9 @@ impl Guests {
     }
 }
 
-/// What the agent knows of its own departure.
-#[derive(Debug, Default)]
-pub struct Departure(std::sync::Mutex<State>);
+/// What the agent knows of its own departure. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct Departure(std::sync::Arc<std::sync::Mutex<State>>);
 
 #[derive(Debug, Clone, Copy, Default)]
 struct State {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use cluster::Consistency;
 use proto::record::Placement;
-use proto::{CpuModel, Name, VmSpec, parse_image};
+use proto::{CpuModel, Name, VmSpec, keys, parse_image};
 
 use crate::node::Node;
 use crate::storage::{Pools, STORAGE_LIMIT, StorageError};
-use crate::store::RecordError;
+use crate::store::{RecordError, lenient};
 use crate::supervisor::{CpuidLeaf, Launch, Purpose, ResolveError, resolve};
 
 /// Why no launch description could be made.
@@ -71,6 +71,7 @@ pub async fn make_launch(
     placement: &Placement,
 ) -> Result<Launch, LaunchError> {
     may_run(node, placement).await?;
+    node.supervisor.set_level(node.cluster().level());
     let document = node
         .store
         .document(vm, Consistency::Stale)
@@ -86,8 +87,12 @@ pub async fn make_launch(
         return Err(ResolveError::from(StorageError::unavailable(pool, reason.to_owned())).into());
     }
     drop(used);
-    let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
-    let networks = node.store.networks(Consistency::Stale).await?;
+    let storage = node.store.entries(keys::STORAGE_DOCUMENT, Consistency::Stale).await?;
+    let networks = node.store.entries(keys::NETWORKS_DOCUMENT, Consistency::Stale).await?;
+    if let Some(error) = lenient::needs_unreadable(&spec, &storage, &networks) {
+        return Err(error.into());
+    }
+    let (pools, networks) = (Pools::new(storage.value.records()), networks.value.records());
     let (cpuid, arch_capabilities) = match spec.cpu {
         CpuModel::Baseline => baseline(node).await?,
         CpuModel::Host => (Vec::new(), None),
@@ -107,7 +112,7 @@ pub async fn make_launch(
 
 /// What a VM's document says.
 pub(super) fn spec_of(vm: &Name, document: &str) -> Result<VmSpec, LaunchError> {
-    let spec = VmSpec::parse(document);
+    let spec = lenient::vm_spec(document);
     let spec = spec.map_err(|error| LaunchError::Document(vm.clone(), error))?;
     Ok(spec.get().clone())
 }

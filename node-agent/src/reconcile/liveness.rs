@@ -9,7 +9,7 @@ use cluster::Consistency;
 use futures::StreamExt as _;
 use proto::record::Requested;
 use proto::v1::Heartbeat;
-use proto::{Name, Revision, VmSpec};
+use proto::{Name, Revision};
 
 use crate::node::Node;
 use crate::store::{RecordError, Versioned};
@@ -54,7 +54,7 @@ async fn read(node: &Node, name: &Name, wanted: &mut Wanted) -> Result<(), Recor
 }
 
 fn heartbeat(document: &str) -> Heartbeat {
-    let spec = VmSpec::parse(document).ok();
+    let spec = crate::store::lenient::vm_spec(document).ok();
     let sign = spec.as_ref().and_then(|spec| Some((spec.ha.heartbeat?, spec.ha.heartbeat_limit)));
     sign.map_or_else(Heartbeat::default, |(sign, limit)| Heartbeat {
         sign: sign.to_string(),

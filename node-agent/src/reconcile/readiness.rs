@@ -9,7 +9,7 @@ use cluster::Consistency;
 use futures::StreamExt as _;
 use ha_manager::owner::READY_LIMIT_MS;
 use proto::record::{Phase, Placement};
-use proto::{Generation, LifeSign, Name, VmSpec};
+use proto::{Generation, LifeSign, Name};
 use tokio::net::TcpStream;
 
 use crate::node::Node;
@@ -27,7 +27,7 @@ const AT_ONCE: usize = 16;
 /// The configuration cannot be read.
 pub(crate) async fn sign(node: &Node, vm: &Name) -> Result<Option<LifeSign>, RecordError> {
     let document = node.store.document(vm, Consistency::Stale).await?;
-    let spec = document.and_then(|document| VmSpec::parse(&document.value).ok());
+    let spec = document.and_then(|document| crate::store::lenient::vm_spec(&document.value).ok());
     Ok(spec.and_then(|spec| spec.ha.ready))
 }
 

@@ -2,11 +2,12 @@
 //! counts towards `error`.
 
 use proto::record::{Placement, WaitCause};
-use proto::{HaSpec, Name};
+use proto::{HaSpec, Name, keys};
 
 use super::launch::LaunchError;
 use crate::network::NetworkError;
 use crate::storage::StorageError;
+use crate::store::RecordError;
 use crate::supervisor::{ResolveError, StartError};
 
 /// Why a VM's process was not even started.
@@ -38,6 +39,13 @@ pub(super) fn of_launch(error: &NotLaunched) -> Option<WaitCause> {
         }
         NotLaunched::Launch(LaunchError::Resolve(ResolveError::Storage(error))) => {
             is_away(error).then_some(WaitCause::Storage)
+        }
+        NotLaunched::Launch(LaunchError::Record(RecordError::Malformed { key, .. })) => {
+            match key.as_str() {
+                keys::STORAGE_DOCUMENT => Some(WaitCause::Storage),
+                keys::NETWORKS_DOCUMENT => Some(WaitCause::Network),
+                _ => None,
+            }
         }
         NotLaunched::Launch(_) => None,
     }

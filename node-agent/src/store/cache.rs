@@ -2,19 +2,22 @@
 //!
 //! It may be behind. It wakes whoever waits and says what to look at; whatever must be true when
 //! it is acted upon is read again, confirmed with a quorum.
+//!
+//! An unreadable placement keeps its last readable value here, or is missing if it had none. Reading
+//! it again fails, so nothing is done to that VM.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{Consistency, WatchEvent};
+use cluster::{Consistency, KeyValue, WatchEvent};
 use futures::StreamExt as _;
 use proto::record::Placement;
 use proto::{Name, Revision, keys};
 use tokio::sync::watch;
 
 use super::records::decode;
-use super::{RecordError, Store, Versioned};
+use super::{Store, Versioned};
 use crate::host::telemetry::LastFailure;
 
 /// All placements as of some revision.
@@ -86,8 +89,10 @@ impl Board {
         let range = store.cluster().range(keys::PLACEMENTS, "", 0, Consistency::Stale).await?;
         let mut placements = BTreeMap::new();
         for kv in &range.kvs {
-            if let Ok(name) = kv.key[keys::PLACEMENTS.len()..].parse() {
-                placements.insert(name, decode(kv)?);
+            if let Ok(name) = kv.key[keys::PLACEMENTS.len()..].parse::<Name>()
+                && let Some(placement) = readable(kv).or_else(|| self.get(&name))
+            {
+                placements.insert(name, placement);
             }
         }
         let (revision, placements) = (range.revision, Arc::new(placements));
@@ -98,12 +103,12 @@ impl Board {
         }
         while let Some(batch) = watch.next().await {
             let batch = batch?;
-            let changes = batch.events.iter().map(change).collect::<Result<Vec<_>, _>>()?;
+            let changes: Vec<_> = batch.events.iter().filter_map(change).collect();
             self.view.send_modify(|view| {
                 view.revision = batch.revision;
                 // A copy is made only for who still looks at the one before.
                 let placements = Arc::make_mut(&mut view.placements);
-                for (name, placement) in changes.into_iter().flatten() {
+                for (name, placement) in changes {
                     match placement {
                         Some(placement) => drop(placements.insert(name, placement)),
                         None => drop(placements.remove(&name)),
@@ -115,14 +120,15 @@ impl Board {
     }
 }
 
-/// Whose placement has changed, and what it is now; `None`: nobody's.
-type Changed = Option<(Name, Option<Versioned<Placement>>)>;
-
-fn change(event: &WatchEvent) -> Result<Changed, RecordError> {
+/// Whose placement has changed, and its new value; no value if it was deleted.
+fn change(event: &WatchEvent) -> Option<(Name, Option<Versioned<Placement>>)> {
     let (key, placement) = match event {
-        WatchEvent::Put(kv) => (&kv.key, Some(decode(kv)?)),
+        WatchEvent::Put(kv) => (&kv.key, Some(readable(kv)?)),
         WatchEvent::Deleted { key } => (key, None),
     };
-    let name = key[keys::PLACEMENTS.len()..].parse();
-    Ok(name.ok().map(|name| (name, placement)))
+    Some((key[keys::PLACEMENTS.len()..].parse().ok()?, placement))
+}
+
+fn readable(kv: &KeyValue) -> Option<Versioned<Placement>> {
+    decode(kv).inspect_err(|error| tracing::warn!("{error}")).ok()
 }

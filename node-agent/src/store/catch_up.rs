@@ -11,6 +11,7 @@ use std::time::Duration;
 use cluster::{Cluster, Consistency, StoreError, WatchError, WatchEvent};
 use futures::{FutureExt as _, StreamExt as _};
 use ha_manager::Timing;
+use proto::v1::HaUnreadable;
 use proto::{Name, Revision, keys};
 use tokio::sync::MutexGuard;
 use tokio::task::coop::consume_budget;
@@ -19,8 +20,9 @@ use super::index::{ImageAccess, Index};
 use super::{RecordError, Snapshot, Store};
 
 /// The prefixes of all keys that the index needs.
-const PREFIXES: [&str; 6] = [
+const PREFIXES: [&str; 7] = [
     keys::STORAGE_DOCUMENT,
+    keys::NETWORKS_DOCUMENT,
     keys::CLUSTER_DOCUMENT,
     keys::RULES_DOCUMENT,
     keys::NODE_DOCUMENTS,
@@ -109,8 +111,13 @@ impl Store {
         consistency: Consistency,
     ) -> Result<Arc<Snapshot>, RecordError> {
         let mut replica = self.catch_up(consistency).await?;
-        let members = self.cluster().members().iter().map(|member| member.node_id).collect();
-        replica.index.snapshot(members, timing)
+        Ok(replica.index.snapshot(self.member_names(), timing))
+    }
+
+    /// The documents and records that [`Store::observe`] cannot read, as far as this node has applied.
+    pub(crate) async fn unreadable(&self, timing: Timing) -> Result<Vec<HaUnreadable>, StoreError> {
+        let mut replica = self.catch_up(Consistency::Stale).await?;
+        Ok(replica.index.unreadable(self.member_names(), timing))
     }
 
     /// The VMs whose documents have one of these accesses to an image.

@@ -1,12 +1,13 @@
-//! The documents as typed things. All of them were checked before they were committed.
+//! The documents as typed things. They were checked when they were committed, but perhaps by another release.
 
 use std::collections::BTreeMap;
 
 use cluster::{Consistency, KeyValue};
-use proto::document::{Document, parse};
+use proto::document::Document;
 use proto::documents::NodeDocument;
 use proto::{Name, keys};
 
+use super::lenient::{self, Partial};
 use super::{RecordError, Store};
 
 /// The name in a key of the form `FOLDER/NAME.toml`.
@@ -14,30 +15,22 @@ pub(super) fn name_in(folder: &str, key: &str) -> Option<Name> {
     key.strip_prefix(folder)?.strip_suffix(".toml")?.parse().ok()
 }
 
-pub(super) fn parsed<T: Document>(kv: &KeyValue) -> Result<T, RecordError> {
-    let malformed = |why: String| RecordError::Malformed { key: kv.key.clone(), why };
-    let text = std::str::from_utf8(&kv.value).map_err(|error| malformed(error.to_string()))?;
-    parse(text).map_err(|error| malformed(error.to_string()))
+fn node_document(kv: &KeyValue) -> NodeDocument {
+    lenient::node_document(&String::from_utf8_lossy(&kv.value)).value
 }
 
 impl Store {
-    /// All documents of a folder, by name.
-    async fn folder<T: Document>(
+    /// The readable entries of a cluster-wide document. A missing document counts as an empty one.
+    pub(crate) async fn entries<T: Document + Default>(
         &self,
-        folder: &str,
+        path: &str,
         consistency: Consistency,
-    ) -> Result<BTreeMap<Name, T>, RecordError> {
-        let range = self.cluster().range(folder, "", 0, consistency).await?;
-        let mut documents = BTreeMap::new();
-        for kv in &range.kvs {
-            if let Some(name) = name_in(folder, &kv.key) {
-                documents.insert(name, parsed(kv)?);
-            }
-        }
-        Ok(documents)
+    ) -> Result<Partial<T>, RecordError> {
+        let text = self.text(path, consistency).await?;
+        Ok(lenient::by_entry(text.as_ref().map_or("", |text| &text.value)))
     }
 
-    /// What people say of the nodes.
+    /// The readable keys of all nodes' documents.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -45,10 +38,13 @@ impl Store {
         &self,
         consistency: Consistency,
     ) -> Result<BTreeMap<Name, NodeDocument>, RecordError> {
-        self.folder(keys::NODE_DOCUMENTS, consistency).await
+        let range = self.cluster().range(keys::NODE_DOCUMENTS, "", 0, consistency).await?;
+        let named =
+            |kv: &KeyValue| Some((name_in(keys::NODE_DOCUMENTS, &kv.key)?, node_document(kv)));
+        Ok(range.kvs.iter().filter_map(named).collect())
     }
 
-    /// What people say of one node.
+    /// The readable keys of one node's document.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -58,6 +54,6 @@ impl Store {
         consistency: Consistency,
     ) -> Result<NodeDocument, RecordError> {
         let (found, _) = self.cluster().get(&keys::node_document(node), consistency).await?;
-        found.as_ref().map_or_else(|| Ok(NodeDocument::default()), parsed)
+        Ok(found.as_ref().map(node_document).unwrap_or_default())
     }
 }

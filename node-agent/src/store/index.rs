@@ -9,12 +9,16 @@ use std::sync::Arc;
 
 use cluster::KeyValue;
 use ha_manager::{ClusterState, Mobility, Policy, Timing, VmView};
+use proto::documents::{NetworksDocument, StorageDocument};
 use proto::record::Placement;
+use proto::v1::HaUnreadable;
 use proto::{Name, NodeId, Revision, ValidatedVmSpec, VmSpec, keys};
 
 use super::documents::name_in;
-use super::snapshot::{ClusterKeys, mobility, wishes};
-use super::{RecordError, Snapshot};
+use super::lenient::{self, Partial};
+use super::salvage::UnreadablePlacement;
+use super::snapshot::{ClusterKeys, Findings, mobility, wishes};
+use super::{Snapshot, unreadable};
 use crate::storage::{Pools, image_uses};
 
 /// An image as `pool/name`, and whether it is written.
@@ -26,16 +30,23 @@ pub(super) struct Index {
     /// changed in place, unless a reader still holds it: then it is copied once.
     snapshot: Arc<Snapshot>,
     /// The members and the timing that the rest of the snapshot was derived for.
-    derived_for: Option<(Vec<NodeId>, Timing)>,
+    derived_for: Option<(Vec<(NodeId, String)>, Timing)>,
     cluster_keys: ClusterKeys,
+    storage: Partial<StorageDocument>,
+    networks: Partial<NetworksDocument>,
     pools: Pools,
-    /// The VM documents that are valid.
+    /// The VM documents that are usable.
     specs: BTreeMap<Name, ValidatedVmSpec>,
     users: BTreeMap<ImageAccess, BTreeSet<Name>>,
     /// For the VMs whose storage only some nodes reach.
     eligible: BTreeMap<Name, BTreeSet<NodeId>>,
-    /// The placements that cannot be decoded, with the reason.
-    malformed: BTreeMap<Name, String>,
+    unreadable_placements: BTreeMap<Name, UnreadablePlacement>,
+    /// The VM documents that the strict parser refuses, with its error. Some are in `specs` too.
+    invalid_documents: BTreeMap<Name, String>,
+    /// The VMs whose document, pool or network is unreadable.
+    held: BTreeSet<Name>,
+    /// Everything unreadable, while `derived_for` is set.
+    report: Vec<HaUnreadable>,
 }
 
 impl Default for Index {
@@ -52,11 +63,16 @@ impl Default for Index {
             snapshot: Arc::new(snapshot),
             derived_for: None,
             cluster_keys: ClusterKeys::default(),
+            storage: Partial::default(),
+            networks: Partial::default(),
             pools: Pools::default(),
             specs: BTreeMap::new(),
             users: BTreeMap::new(),
             eligible: BTreeMap::new(),
-            malformed: BTreeMap::new(),
+            unreadable_placements: BTreeMap::new(),
+            invalid_documents: BTreeMap::new(),
+            held: BTreeSet::new(),
+            report: Vec::new(),
         }
     }
 }
@@ -72,37 +88,72 @@ impl Index {
             self.cluster_keys.set(key, kv);
             self.derived_for = None;
         }
-        if key == keys::STORAGE_DOCUMENT {
-            // `snapshot` reports an invalid document.
-            self.pools = Pools::new(self.cluster_keys.pools().unwrap_or_default());
-            let names: Vec<Name> = self.snapshot.state.vms.keys().cloned().collect();
-            names.iter().for_each(|name| self.refresh(name));
+        match key {
+            keys::STORAGE_DOCUMENT => {
+                self.storage = self.cluster_keys.entries(key);
+                self.pools = Pools::new(self.storage.value.records());
+            }
+            keys::NETWORKS_DOCUMENT => self.networks = self.cluster_keys.entries(key),
+            _ => return,
         }
+        let names: Vec<Name> = self.snapshot.state.vms.keys().cloned().collect();
+        names.iter().for_each(|name| self.refresh(name));
     }
 
     pub(super) fn vm_count(&self) -> usize {
         self.snapshot.state.vms.len()
     }
 
-    /// Fails while a record or a cluster-wide document cannot be read.
+    /// `members` has each member's id and name.
     pub(super) fn snapshot(
         &mut self,
-        members: Vec<NodeId>,
+        members: Vec<(NodeId, String)>,
         timing: Timing,
-    ) -> Result<Arc<Snapshot>, RecordError> {
-        if let Some((name, why)) = self.malformed.first_key_value() {
-            return Err(RecordError::Malformed { key: keys::placement(name), why: why.clone() });
-        }
+    ) -> Arc<Snapshot> {
         let wanted = (members, timing);
         if self.derived_for.as_ref() != Some(&wanted) {
-            let mut new = self.cluster_keys.snapshot(&wanted.0, timing, self.eligible.clone())?;
+            let (mut findings, eligible) = (self.findings(), self.eligible.clone());
+            let mut new = self.cluster_keys.snapshot(&wanted.0, timing, eligible, &mut findings);
+            new.pools = self.storage.value.records();
             let old = Arc::make_mut(&mut self.snapshot);
             new.state.vms = take(&mut old.state.vms);
             new.documents = take(&mut old.documents);
             *old = new;
             self.derived_for = Some(wanted);
+            for it in findings.report.iter().filter(|it| !self.report.contains(it)) {
+                tracing::warn!("cannot read {}: {}; {}", it.key, it.error, it.effect);
+            }
+            self.report = findings.report;
         }
-        Ok(self.snapshot.clone())
+        self.snapshot.clone()
+    }
+
+    pub(super) fn unreadable(
+        &mut self,
+        members: Vec<(NodeId, String)>,
+        timing: Timing,
+    ) -> Vec<HaUnreadable> {
+        self.snapshot(members, timing);
+        self.report.clone()
+    }
+
+    /// What is unreadable among the VMs, pools and networks.
+    fn findings(&self) -> Findings {
+        let mut findings = Findings::default();
+        findings.affected.held_vms.clone_from(&self.held);
+        findings.add(keys::STORAGE_DOCUMENT, &self.storage.skipped, unreadable::POOL);
+        findings.add(keys::NETWORKS_DOCUMENT, &self.networks.skipped, unreadable::NETWORK);
+        for (name, error) in &self.invalid_documents {
+            let is_usable = self.specs.contains_key(name);
+            let effect = if is_usable { unreadable::VM_KEYS } else { unreadable::VM };
+            findings.report.push(unreadable::entry(&keys::vm_document(name), error, effect));
+        }
+        for (name, UnreadablePlacement { owner, error }) in &self.unreadable_placements {
+            findings.affected.placements.insert(name.clone(), *owner);
+            let key = keys::placement(name);
+            findings.report.push(unreadable::entry(&key, error, unreadable::PLACEMENT));
+        }
+        findings
     }
 
     /// The VMs whose documents have one of these accesses.
@@ -111,14 +162,21 @@ impl Index {
     }
 
     fn set_placement(&mut self, name: Name, kv: Option<&KeyValue>) {
-        self.malformed.remove(&name);
+        if self.unreadable_placements.remove(&name).is_some() {
+            self.derived_for = None;
+        }
         if let Some(kv) = kv {
             match serde_json::from_slice(&kv.value) {
                 Ok(placement) => return self.place(name, placement, kv.mod_revision),
-                Err(error) => drop(self.malformed.insert(name.clone(), error.to_string())),
+                Err(error) => {
+                    let placement = UnreadablePlacement::new(kv, &error);
+                    self.unreadable_placements.insert(name.clone(), placement);
+                    self.derived_for = None;
+                }
             }
         }
         self.set_eligible(&name, None);
+        self.set_held(&name, false);
         Arc::make_mut(&mut self.snapshot).state.vms.remove(&name);
     }
 
@@ -131,7 +189,10 @@ impl Index {
             }
         }
         let text = kv.map(|kv| String::from_utf8_lossy(&kv.value).into_owned());
-        if let Some(spec) = text.as_deref().and_then(|text| VmSpec::parse(text).ok()) {
+        if self.invalid_documents.remove(name).is_some() {
+            self.derived_for = None;
+        }
+        if let Some(spec) = text.as_deref().and_then(|text| self.parse_document(name, text)) {
             for access in accesses(&spec) {
                 self.users.entry(access).or_default().insert(name.clone());
             }
@@ -145,7 +206,16 @@ impl Index {
         self.refresh(name);
     }
 
-    /// Derives a VM's view again, after its document or the pools have changed.
+    fn parse_document(&mut self, name: &Name, text: &str) -> Option<ValidatedVmSpec> {
+        let usable = VmSpec::parse(text).or_else(|error| {
+            self.invalid_documents.insert(name.clone(), error.to_string());
+            self.derived_for = None;
+            lenient::vm_spec(text)
+        });
+        usable.ok()
+    }
+
+    /// Derives a VM's view again, after its document, the pools or the networks have changed.
     fn refresh(&mut self, name: &Name) {
         let Some(view) = self.snapshot.state.vms.get(name) else { return };
         let (placement, mod_revision) = (view.placement.clone(), view.mod_revision);
@@ -159,9 +229,21 @@ impl Index {
             Some(spec) => mobility(spec, placement.owner, &self.pools),
             None => (Mobility::Bound, None),
         };
+        let is_held = match spec {
+            Some(spec) => lenient::needs_unreadable(spec, &self.storage, &self.networks).is_some(),
+            None => self.invalid_documents.contains_key(&name),
+        };
         self.set_eligible(&name, eligible);
+        self.set_held(&name, is_held);
         let view = VmView { placement, mod_revision, mobility, wishes };
         Arc::make_mut(&mut self.snapshot).state.vms.insert(name, view);
+    }
+
+    fn set_held(&mut self, name: &Name, is_held: bool) {
+        let changed = if is_held { self.held.insert(name.clone()) } else { self.held.remove(name) };
+        if changed {
+            self.derived_for = None;
+        }
     }
 
     fn set_eligible(&mut self, name: &Name, nodes: Option<BTreeSet<NodeId>>) {

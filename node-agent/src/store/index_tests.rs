@@ -10,7 +10,7 @@ use proto::record::Placement;
 use proto::{Name, NodeId, Revision, VmId, VmSpec, keys};
 
 use super::test_store::TestStore;
-use super::{RecordError, Store, json};
+use super::{Store, json};
 use crate::storage::image_uses;
 
 const FRESH: Consistency = Consistency::Linearizable;
@@ -106,6 +106,8 @@ async fn assert_current(store: &Store) {
     let snapshot = store.observe(timing).await.unwrap();
     let loaded = Store::new(store.cluster().clone()).observe(timing).await.unwrap();
     assert_eq!(format!("{snapshot:#?}"), format!("{loaded:#?}"));
+    let reported = Store::new(store.cluster().clone()).unreadable(timing).await.unwrap();
+    assert_eq!(store.unreadable(timing).await.unwrap(), reported);
 
     let placements = store.placements(FRESH).await.unwrap();
     let stored = placements.iter().map(|(name, it)| (name, &it.value, it.revision));
@@ -197,25 +199,6 @@ async fn an_index_behind_the_compacted_history_is_loaded_again() {
     while test.store.cluster().watch("", deleted).is_ok() {
         assert!(Instant::now() < deadline, "the history was not compacted");
         tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    assert_current(&test.store).await;
-    test.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_unreadable_key_fails_every_read_until_it_is_replaced() {
-    let test = TestStore::start(Retention::default()).await;
-    for key in [keys::placement(&name("web")), keys::node(NODE), keys::STORAGE_DOCUMENT.into()] {
-        assert_current(&test.store).await;
-        test.commit(Txn::new().put(key.clone(), "[")).await;
-        for _ in 0..2 {
-            let error = test.store.observe(Timing::default()).await.unwrap_err();
-            assert!(
-                matches!(&error, RecordError::Malformed { key: at, .. } if *at == key),
-                "{error}"
-            );
-        }
-        test.commit(Txn::new().delete(key)).await;
     }
     assert_current(&test.store).await;
     test.stop().await;

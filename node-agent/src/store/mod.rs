@@ -3,6 +3,9 @@
 //!
 //! Two views are kept in memory. The [`Board`] follows the placements and may lag. The index behind
 //! [`Snapshot`] catches up before each read. Never: decides.
+//!
+//! Reads of many objects isolate an unreadable one: `lenient.rs` reads the rest of a document,
+//! `salvage.rs` the rest of a record, and `unreadable.rs` says what is disabled.
 
 mod cache;
 mod catch_up;
@@ -12,10 +15,15 @@ pub mod events;
 mod index;
 #[cfg(test)]
 mod index_tests;
+pub(crate) mod lenient;
 mod records;
+mod salvage;
 mod snapshot;
 #[cfg(test)]
 pub(crate) mod test_store;
+mod unreadable;
+#[cfg(test)]
+mod unreadable_tests;
 
 pub use cache::{Board, BoardView};
 pub(crate) use error::unknown_vm;

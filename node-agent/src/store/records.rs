@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::{Cluster, Consistency, KeyValue, StoreError, Txn, TxnOutcome};
-use proto::document::parse;
 use proto::documents::{ClusterDocument, NetworksDocument, StorageDocument};
 use proto::record::{
     Disarm, DisarmedRecord, DiskClaim, FencedRecord, NetworkRecord, NodeRecord, Placement,
     PoolRecord, SnapshotRecord,
 };
-use proto::{DocumentError, Name, NodeId, Revision, keys};
+use proto::{Name, NodeId, Revision, keys};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 
 use super::catch_up::Replica;
+use super::salvage::{self, UnreadablePlacement};
 use super::{RecordError, UpdateError};
 
 /// How often a change is tried again when others were faster.
@@ -29,6 +29,8 @@ pub struct Versioned<T> {
     /// Its `mod_revision`, for compares.
     pub revision: Revision,
 }
+
+type Placements = BTreeMap<Name, Versioned<Placement>>;
 
 /// Typed access to the replicated configuration. Clones share one index.
 #[derive(Debug, Clone)]
@@ -53,10 +55,6 @@ pub(super) fn decode<T: DeserializeOwned>(kv: &KeyValue) -> Result<Versioned<T>,
     let value = serde_json::from_slice(&kv.value)
         .map_err(|error| RecordError::Malformed { key: kv.key.clone(), why: error.to_string() })?;
     Ok(Versioned { value, revision: kv.mod_revision })
-}
-
-pub(super) fn malformed(path: &str, error: &DocumentError) -> RecordError {
-    RecordError::Malformed { key: path.to_owned(), why: error.to_string() }
 }
 
 impl Store {
@@ -85,6 +83,31 @@ impl Store {
         kv.as_ref().map(decode).transpose()
     }
 
+    /// One record, for a caller that can go on without its content. The value is `None` if the record
+    /// exists but cannot be decoded.
+    pub(crate) async fn record_if_readable<T: DeserializeOwned>(
+        &self,
+        key: &str,
+        consistency: Consistency,
+    ) -> Result<Option<Versioned<Option<T>>>, RecordError> {
+        let (kv, _) = self.cluster.get(key, consistency).await?;
+        Ok(kv.map(|kv| Versioned {
+            value: serde_json::from_slice(&kv.value).ok(),
+            revision: kv.mod_revision,
+        }))
+    }
+
+    /// Each member's id and name.
+    pub(super) fn member_names(&self) -> Vec<(NodeId, String)> {
+        self.cluster.members().into_iter().map(|member| (member.node_id, member.name)).collect()
+    }
+
+    /// The readable fields of a member's unreadable record.
+    fn salvage_node(&self, kv: &KeyValue) -> Option<Versioned<NodeRecord>> {
+        let value = salvage::node_record(kv, &self.member_names())?;
+        Some(Versioned { value, revision: kv.mod_revision })
+    }
+
     async fn records<T: DeserializeOwned>(
         &self,
         prefix: &str,
@@ -102,7 +125,7 @@ impl Store {
         self.record(&keys::placement(vm), Consistency::Linearizable).await
     }
 
-    /// All placements by name.
+    /// All placements by name. Fails if any is unreadable.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -112,6 +135,24 @@ impl Store {
     ) -> Result<BTreeMap<Name, Versioned<Placement>>, RecordError> {
         let all = self.records(keys::PLACEMENTS, consistency).await?;
         Ok(all.into_iter().filter_map(|(key, value)| Some((key.parse().ok()?, value))).collect())
+    }
+
+    /// All placements by name: those that can be decoded, and the others.
+    pub(crate) async fn readable_placements(
+        &self,
+        consistency: Consistency,
+    ) -> Result<(Placements, BTreeMap<Name, UnreadablePlacement>), RecordError> {
+        let range = self.cluster.range(keys::PLACEMENTS, "", 0, consistency).await?;
+        let (mut readable, mut unreadable) = (BTreeMap::new(), BTreeMap::new());
+        for kv in &range.kvs {
+            let Ok(name) = kv.key[keys::PLACEMENTS.len()..].parse::<Name>() else { continue };
+            let revision = kv.mod_revision;
+            match serde_json::from_slice(&kv.value) {
+                Ok(value) => drop(readable.insert(name, Versioned { value, revision })),
+                Err(error) => drop(unreadable.insert(name, UnreadablePlacement::new(kv, &error))),
+            }
+        }
+        Ok((readable, unreadable))
     }
 
     /// A VM's document.
@@ -142,14 +183,12 @@ impl Store {
         }))
     }
 
-    /// The cluster's settings; the defaults where there is no document.
+    /// The cluster's settings; the defaults for those that are missing or unreadable.
     ///
     /// # Errors
     /// [`RecordError`].
     pub async fn settings(&self, consistency: Consistency) -> Result<ClusterDocument, RecordError> {
-        let document = self.text(keys::CLUSTER_DOCUMENT, consistency).await?;
-        let parsed = parse::<ClusterDocument>(document.as_ref().map_or("", |text| &text.value));
-        parsed.map_err(|error| malformed(keys::CLUSTER_DOCUMENT, &error))
+        Ok(self.entries(keys::CLUSTER_DOCUMENT, consistency).await?.value)
     }
 
     /// Whether and how HA is disarmed, as far as this node knows.
@@ -157,8 +196,8 @@ impl Store {
     /// # Errors
     /// [`RecordError`].
     pub async fn disarmed(&self) -> Result<Option<Disarm>, RecordError> {
-        let record = self.record::<DisarmedRecord>(keys::HA_DISARMED, Consistency::Stale).await?;
-        Ok(record.map(|record| record.value.mode))
+        let record = self.record_if_readable::<DisarmedRecord>(keys::HA_DISARMED, Consistency::Stale);
+        Ok(record.await?.map(|record| record.value.unwrap_or_else(salvage::disarmed).mode))
     }
 
     /// Who may write which image, by `pool/name`.
@@ -182,7 +221,7 @@ impl Store {
         Ok(all.into_iter().filter_map(named).collect())
     }
 
-    /// All node records by id.
+    /// All node records by id; of an unreadable one, the readable fields.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -190,8 +229,9 @@ impl Store {
         &self,
         consistency: Consistency,
     ) -> Result<BTreeMap<NodeId, Versioned<NodeRecord>>, RecordError> {
-        let all = self.records::<NodeRecord>(keys::NODES, consistency).await?;
-        Ok(all.into_iter().map(|(_, record)| (record.value.node_id, record)).collect())
+        let range = self.cluster.range(keys::NODES, "", 0, consistency).await?;
+        let all = range.kvs.iter().filter_map(|kv| decode(kv).ok().or_else(|| self.salvage_node(kv)));
+        Ok(all.map(|record| (record.value.node_id, record)).collect())
     }
 
     /// All fenced records by node id.
@@ -202,24 +242,30 @@ impl Store {
         &self,
         consistency: Consistency,
     ) -> Result<BTreeMap<NodeId, Versioned<FencedRecord>>, RecordError> {
-        let all = self.records(keys::FENCED, consistency).await?;
-        let with_id = |(key, record): (String, _)| Some((NodeId(key.parse().ok()?), record));
-        Ok(all.into_iter().filter_map(with_id).collect())
+        let range = self.cluster.range(keys::FENCED, "", 0, consistency).await?;
+        let with_id = |kv: &KeyValue| {
+            let id = NodeId(kv.key[keys::FENCED.len()..].parse().ok()?);
+            // The record's presence is what fences the node.
+            let record = decode(kv).unwrap_or_else(|error| {
+                let (reason, vms) = (error.to_string(), String::new());
+                let value = FencedRecord { term: 0, by: NodeId(0), reason, vms };
+                Versioned { value, revision: kv.mod_revision }
+            });
+            Some((id, record))
+        };
+        Ok(range.kvs.iter().filter_map(with_id).collect())
     }
 
-    /// All storage pools.
+    /// All readable storage pools.
     ///
     /// # Errors
     /// [`RecordError`].
     pub async fn pools(&self, consistency: Consistency) -> Result<Vec<PoolRecord>, RecordError> {
-        let document = self.text(keys::STORAGE_DOCUMENT, consistency).await?;
-        let parsed = parse::<StorageDocument>(document.as_ref().map_or("", |text| &text.value));
-        parsed
-            .map(|document| document.records())
-            .map_err(|error| malformed(keys::STORAGE_DOCUMENT, &error))
+        let read = self.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, consistency).await?;
+        Ok(read.value.records())
     }
 
-    /// All networks.
+    /// All readable networks.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -227,11 +273,8 @@ impl Store {
         &self,
         consistency: Consistency,
     ) -> Result<Vec<NetworkRecord>, RecordError> {
-        let document = self.text(keys::NETWORKS_DOCUMENT, consistency).await?;
-        let parsed = parse::<NetworksDocument>(document.as_ref().map_or("", |text| &text.value));
-        parsed
-            .map(|document| document.records())
-            .map_err(|error| malformed(keys::NETWORKS_DOCUMENT, &error))
+        let read = self.entries::<NetworksDocument>(keys::NETWORKS_DOCUMENT, consistency).await?;
+        Ok(read.value.records())
     }
 
     /// Changes a placement: reads it, lets `change` make the new one or refuse, and puts it if
@@ -308,7 +351,8 @@ impl Store {
         }
     }
 
-    /// Changes this or another node's record, making it where it is absent.
+    /// Changes this or another node's record, making it where it is absent. A node replaces its own
+    /// record if that is unreadable: `change` then gets the readable fields.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -319,11 +363,18 @@ impl Store {
     ) -> Result<Option<NodeRecord>, RecordError> {
         let key = keys::node(node);
         loop {
-            let present = self.record::<NodeRecord>(&key, Consistency::Linearizable).await?;
-            let revision = present.as_ref().map_or(Revision(0), |record| record.revision);
+            let (kv, _) = self.cluster.get(&key, Consistency::Linearizable).await?;
+            let (present, is_readable) = match kv.as_ref().map(decode::<NodeRecord>).transpose() {
+                Ok(present) => (present, true),
+                Err(_) if node == self.cluster.node_id() => {
+                    (kv.as_ref().and_then(|kv| self.salvage_node(kv)), false)
+                }
+                Err(error) => return Err(error),
+            };
+            let revision = kv.map_or(Revision(0), |kv| kv.mod_revision);
             let old = present.map(|record| record.value);
             let Some(new) = change(old.clone()) else { return Ok(old) };
-            if old.as_ref() == Some(&new) {
+            if is_readable && old.as_ref() == Some(&new) {
                 return Ok(old);
             }
             let mut txn =

@@ -5,15 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster::KeyValue;
-use ha_manager::{ClusterState, Mobility, NodeView, Policy, Rules, Timing, Wishes};
-use proto::document::{Document, parse};
-use proto::documents::{ClusterDocument, NodeDocument, RulesDocument, StorageDocument};
-use proto::record::{DisarmedRecord, FailuresRecord, NodeRecord, PoolRecord, UnarmedRecord};
+use ha_manager::{ClusterState, Mobility, NodeView, Policy, Rules, Timing, Unreadable, Wishes};
+use proto::document::Document;
+use proto::documents::{ClusterDocument, NodeDocument};
+use proto::record::{
+    DisarmedRecord, FailuresRecord, NodeRecord, PoolRecord, UnarmedRecord, Unknown,
+};
+use proto::v1::HaUnreadable;
 use proto::{CpuModel, Name, NodeId, Revision, VmSpec, keys, parse_image};
+use serde::de::DeserializeOwned;
 
-use super::RecordError;
-use super::documents::{name_in, parsed};
-use super::records::{decode, malformed};
+use super::documents::name_in;
+use super::lenient::{self, Partial, Skipped};
+use super::{salvage, unreadable};
 use crate::storage::{Pools, image_uses};
 
 /// The configuration as the decisions see it.
@@ -33,14 +37,35 @@ pub struct Snapshot {
     pub unarmed: BTreeMap<NodeId, (Revision, UnarmedRecord)>,
 }
 
+/// What cannot be read: for the decisions, and for `ha status`.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub(super) affected: Unreadable,
+    pub(super) report: Vec<HaUnreadable>,
+}
+
+impl Findings {
+    pub(super) fn add(&mut self, key: &str, skipped: &[Skipped], effect: &str) {
+        self.report.extend(skipped.iter().map(|it| unreadable::entry(key, &it.error, effect)));
+    }
+
+    fn decode<T: DeserializeOwned>(&mut self, kv: &KeyValue, effect: &str) -> Option<T> {
+        let note = |error: &serde_json::Error| {
+            self.report.push(unreadable::entry(&kv.key, &error.to_string(), effect));
+        };
+        serde_json::from_slice(&kv.value).inspect_err(note).ok()
+    }
+}
+
 /// The keys of a snapshot that belong to no VM, as they are stored. They are few and rarely change.
 #[derive(Debug, Default)]
 pub(super) struct ClusterKeys(BTreeMap<String, KeyValue>);
 
 impl ClusterKeys {
     pub(super) fn covers(key: &str) -> bool {
-        const KEYS: [&str; 4] = [
+        const KEYS: [&str; 5] = [
             keys::STORAGE_DOCUMENT,
+            keys::NETWORKS_DOCUMENT,
             keys::CLUSTER_DOCUMENT,
             keys::RULES_DOCUMENT,
             keys::HA_DISARMED,
@@ -63,37 +88,34 @@ impl ClusterKeys {
         }
     }
 
-    pub(super) fn pools(&self) -> Result<Vec<PoolRecord>, RecordError> {
-        Ok(self.document::<StorageDocument>(keys::STORAGE_DOCUMENT)?.records())
-    }
-
     /// A missing document counts as an empty one.
     fn text(&self, key: &str) -> Cow<'_, str> {
         String::from_utf8_lossy(self.0.get(key).map(|kv| kv.value.as_slice()).unwrap_or_default())
     }
 
-    fn document<T: Document>(&self, key: &str) -> Result<T, RecordError> {
-        parse(&self.text(key)).map_err(|error| malformed(key, &error))
+    pub(super) fn entries<T: Document + Default>(&self, key: &str) -> Partial<T> {
+        lenient::by_entry(&self.text(key))
     }
 
-    /// An invalid document, which an older agent may have accepted, disables the rules, not HA.
-    fn rules(&self) -> Rules {
-        let text = self.text(keys::RULES_DOCUMENT);
-        let document = parse::<RulesDocument>(&text).unwrap_or_else(|error| {
-            tracing::warn!("{} is invalid and has no effect: {error}", keys::RULES_DOCUMENT);
-            RulesDocument::default()
-        });
-        Rules::unchecked(ha_manager::rules::of_document(&document))
+    /// The readable rules. The VMs of the others are held.
+    fn rules(&self, findings: &mut Findings) -> Rules {
+        let read = lenient::rules(&self.text(keys::RULES_DOCUMENT));
+        for skipped in &read.skipped {
+            let (held, effect) = unreadable::of_rule(&read, skipped);
+            findings.affected.held_vms.extend(held);
+            findings.report.push(unreadable::entry(keys::RULES_DOCUMENT, &skipped.error, effect));
+        }
+        Rules::unchecked(ha_manager::rules::of_document(&read.value))
     }
 
-    /// A snapshot of all but the VMs.
+    /// A snapshot of all but the VMs and the pools. Adds what it cannot read to `findings`.
     pub(super) fn snapshot(
         &self,
-        members: &[NodeId],
+        members: &[(NodeId, String)],
         timing: Timing,
         eligible: BTreeMap<Name, BTreeSet<NodeId>>,
-    ) -> Result<Snapshot, RecordError> {
-        let pools = self.pools()?;
+        findings: &mut Findings,
+    ) -> Snapshot {
         let mut fenced: BTreeMap<NodeId, Revision> = BTreeMap::new();
         let mut leaving: BTreeSet<NodeId> = BTreeSet::new();
         let mut unarmed: BTreeMap<NodeId, (Revision, UnarmedRecord)> = BTreeMap::new();
@@ -103,24 +125,39 @@ impl ClusterKeys {
         let mut documents: BTreeMap<Name, NodeDocument> = BTreeMap::new();
         for (key, kv) in &self.0 {
             if key.starts_with(keys::NODES) {
-                records.push(decode(kv)?.value);
+                records.extend(findings.decode(kv, unreadable::NODE).or_else(|| {
+                    let record = salvage::node_record(kv, members)?;
+                    findings.affected.nodes.insert(record.node_id);
+                    Some(record)
+                }));
             } else if let Some(id) = node_in(keys::FENCED, key) {
                 fenced.insert(id, kv.mod_revision);
             } else if let Some(id) = node_in(keys::REMOVALS, key) {
                 leaving.insert(id);
             } else if let Some(id) = node_in(keys::HA_FAILURES, key) {
-                failures.insert(id, decode::<FailuresRecord>(kv)?.value.at_unix_ms);
+                let record = findings.decode::<FailuresRecord>(kv, unreadable::FAILURES);
+                failures.insert(id, record.unwrap_or_default().at_unix_ms);
             } else if let Some(id) = node_in(keys::HA_UNARMED, key) {
-                unarmed.insert(id, (kv.mod_revision, decode(kv)?.value));
+                let record = findings.decode(kv, unreadable::UNARMED).unwrap_or(UnarmedRecord {
+                    since_unix_ms: 0,
+                    done: false,
+                    unknown: Unknown::default(),
+                });
+                unarmed.insert(id, (kv.mod_revision, record));
             } else if key == keys::HA_DISARMED {
-                disarmed = Some(decode(kv)?.value);
+                let record = findings.decode(kv, unreadable::DISARMED);
+                disarmed = Some(record.unwrap_or_else(salvage::disarmed));
             } else if let Some(name) = name_in(keys::NODE_DOCUMENTS, key) {
-                documents.insert(name, parsed(kv)?);
+                let read = lenient::node_document(&self.text(key));
+                findings.report.extend(read.skipped.iter().map(|skipped| {
+                    unreadable::entry(key, &skipped.error, unreadable::of_node_document(skipped))
+                }));
+                documents.insert(name, read.value);
             }
         }
         let nodes = records
             .into_iter()
-            .filter(|record| members.contains(&record.node_id))
+            .filter(|record| members.iter().any(|(id, _)| *id == record.node_id))
             .map(|mut record| {
                 let id = record.node_id;
                 // A node that is being removed takes no VMs: no transaction would give it one.
@@ -135,15 +172,17 @@ impl ClusterKeys {
                 (id, NodeView { record, fenced, power_fencing, failures, unarmed })
             })
             .collect();
-        let settings: ClusterDocument = self.document(keys::CLUSTER_DOCUMENT)?;
+        let settings = self.entries::<ClusterDocument>(keys::CLUSTER_DOCUMENT);
+        findings.add(keys::CLUSTER_DOCUMENT, &settings.skipped, unreadable::SETTING);
+        let rules = self.rules(findings).with_eligible_nodes(eligible);
         let state = ClusterState {
             nodes,
             vms: BTreeMap::new(),
-            rules: Arc::new(self.rules().with_eligible_nodes(eligible)),
+            rules: Arc::new(rules.with_unreadable(findings.affected.clone())),
             disarmed: disarmed.as_ref().map(|record| record.mode),
         };
-        let policy = Policy::of(&settings.ha, timing);
-        Ok(Snapshot { state, documents: BTreeMap::new(), pools, policy, disarmed, unarmed })
+        let policy = Policy::of(&settings.value.ha, timing);
+        Snapshot { state, documents: BTreeMap::new(), pools: Vec::new(), policy, disarmed, unarmed }
     }
 }
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use cluster::Consistency;
 use proto::record::{Phase, PoolRecord};
-use proto::{Name, NodeId, VmSpec, parse_image};
+use proto::{Name, NodeId, parse_image};
 use vmm_core::virtio::{is_on_nfs, open_undelegated};
 
 use crate::node::Node;
@@ -66,7 +66,7 @@ async fn watched_images(node: &Node) -> Result<BTreeMap<Name, Images>, RecordErr
             continue;
         }
         let document = node.store.document(vm, Consistency::Stale).await?;
-        let Some(spec) = document.and_then(|it| VmSpec::parse(&it.value).ok()) else { continue };
+        let Some(spec) = document.and_then(|it| crate::store::lenient::vm_spec(&it.value).ok()) else { continue };
         for used in image_uses(&spec) {
             if let Ok((pool, name)) = parse_image(&used.image) {
                 images.entry(pool).or_default().insert(name.to_owned(), used.written);

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use cluster::Consistency;
 use futures::StreamExt as _;
-use proto::document::parse;
 use proto::documents::StorageDocument;
 use proto::{Revision, keys};
 
@@ -16,6 +15,7 @@ use crate::config::Config;
 use crate::host::systemd;
 use crate::node::Node;
 use crate::storage::nfs::{Mounts, Wanted};
+use crate::store::lenient;
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
 const MOUNT_RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -30,14 +30,13 @@ pub(crate) async fn keep_mounted(node: Arc<Node>) {
             continue;
         };
         let text = file.map(|file| String::from_utf8_lossy(&file.value).into_owned());
-        // A document that cannot be read unmounts nothing.
-        let document = parse::<StorageDocument>(&text.unwrap_or_default()).ok();
-        let wanted = document.map(|document| wanted(&document, &node.config));
+        let read = lenient::by_entry::<StorageDocument>(&text.unwrap_or_default());
+        // Any present mount may be that of an unreadable pool.
+        let mut shares = if read.skipped.is_empty() { Wanted::new() } else { mounts.present() };
+        shares.extend(wanted(&read.value, &node.config));
         let keep = async {
             loop {
-                if let Some(wanted) = &wanted {
-                    mounts.reconcile(wanted, Instant::now());
-                }
+                mounts.reconcile(&shares, Instant::now());
                 tokio::time::sleep(POLL_EVERY).await;
             }
         };

@@ -84,6 +84,11 @@ impl<S: System> Mounts<S> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The shares that this agent has mounted, or is mounting.
+    pub(crate) fn present(&self) -> Wanted {
+        self.state().ours.clone()
+    }
+
     /// Starts the mounts and unmounts that are due, and returns at once.
     pub(crate) fn reconcile(self: &Arc<Self>, wanted: &Wanted, now: Instant) {
         let mut state = self.state();
