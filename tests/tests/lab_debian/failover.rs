@@ -20,11 +20,11 @@ fn single_limit(site: &Site) -> Duration {
 /// A failure of a VM's owner, after which the VM has started on another node.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    owner: u32,
+    pub(crate) owner: u32,
     /// The number of a record that the guest had synced before the failure.
-    synced: u64,
+    pub(crate) synced: u64,
     /// From the failure until the guest's vCPUs ran on another node.
-    took: Duration,
+    pub(crate) took: Duration,
 }
 
 fn log_lengths(site: &Site) -> anyhow::Result<Vec<(u32, u64)>> {

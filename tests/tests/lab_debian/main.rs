@@ -7,6 +7,7 @@ mod operations;
 mod outages;
 mod site;
 mod storage;
+mod upgrade;
 
 use site::{Pool, Site};
 use tests::lab::LEASE_MS;
@@ -71,6 +72,11 @@ fn full_long_lease() -> anyhow::Result<()> {
             ("storage-nfs3", |site| storage::thin_disk(site, Pool::Nfs3)),
         ],
     )
+}
+
+#[test]
+fn rolling_upgrade() -> anyhow::Result<()> {
+    upgrade::run(Release::oldest_usable(), 4 * LEASE_MS)
 }
 
 fn run(release: Release, lease_ms: u64, scenarios: &[Scenario<Site>]) -> anyhow::Result<()> {

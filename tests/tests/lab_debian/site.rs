@@ -90,6 +90,7 @@ pub(crate) struct Site {
     pub(crate) lab: Lab,
     /// The node lease.
     pub(crate) lease: Duration,
+    started: Instant,
     /// The pools created so far.
     pools: Vec<Pool>,
     /// The last octet of the newest guest's address.
@@ -106,20 +107,38 @@ impl Stage for Site {
 }
 
 impl Site {
+    /// Boots nodes that have the package installed, and forms their cluster.
     pub(crate) fn boot(release: Release, lease_ms: u64) -> anyhow::Result<Self> {
-        let started = Instant::now();
-        let mut say = |text: &str| println!("[{:6.1} s] {text}", started.elapsed().as_secs_f64());
-        let image = assets::guest_image()?;
         // An emulated node that starts a VM misses Raft's default deadline of 250 ms for seconds.
-        let options = Options { lease_ms, ..Options::crowded(3) };
-        let lab = Lab::up_debian(&options, &Debian::new(release), &mut say)?;
+        let site = Self::boot_machines(release, &Options { lease_ms, ..Options::crowded(3) })?;
+        site.form_cluster()?;
+        Ok(site)
+    }
+
+    /// Boots the machines. Without [`Options::agent`], the nodes have no Holdfast.
+    pub(crate) fn boot_machines(release: Release, options: &Options) -> anyhow::Result<Self> {
+        let started = Instant::now();
+        let image = assets::guest_image()?;
+        let mut say = |text: &str| announce(started, text);
+        let lab = Lab::up_debian(options, &Debian::new(release), &mut say)?;
         std::fs::copy(image.kernel, lab.shared().join("vmlinuz"))?;
         std::fs::copy(image.initrd, lab.shared().join("guest.cpio"))?;
         std::fs::create_dir(lab.shared().join("pool"))?;
-        lab.form_cluster(&mut say)?;
-        lab.ctl(1, &["network", "create", "lan", "--bridge", "hfbr0"])?;
-        say("the cluster is ready");
-        Ok(Self { lab, lease: Duration::from_millis(lease_ms), pools: Vec::new(), last_host: 100 })
+        let lease = Duration::from_millis(options.lease_ms);
+        Ok(Self { lab, lease, started, pools: Vec::new(), last_host: 100 })
+    }
+
+    /// Forms the cluster and creates the guests' network.
+    pub(crate) fn form_cluster(&self) -> anyhow::Result<()> {
+        self.lab.form_cluster(&mut |text: &str| self.say(text))?;
+        self.lab.ctl(1, &["network", "create", "lan", "--bridge", "hfbr0"])?;
+        self.say("the cluster is ready");
+        Ok(())
+    }
+
+    /// Prints a line with the site's age.
+    pub(crate) fn say(&self, text: &str) {
+        announce(self.started, text);
     }
 
     /// Waits until all machines have booted, all nodes are online, and all pools are mounted.
@@ -264,6 +283,10 @@ impl Site {
         let shown = self.lab.vm(1, vm.name())?;
         Ok((shown.node, shown.generation))
     }
+}
+
+fn announce(started: Instant, text: &str) {
+    println!("[{:6.1} s] {text}", started.elapsed().as_secs_f64());
 }
 
 /// The node after this one.
