@@ -142,6 +142,7 @@ impl Node {
                         generation: vm.generation.0,
                         cpu_milli: used.cpu_milli,
                         memory_bytes: used.memory_bytes,
+                        old_vmm: self.supervisor.runs_old_vmm(&vm.name),
                     }
                 })
                 .collect(),

@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
 use cluster::{FileChange, Txn};
-use proto::document::{Fault, locate, parse};
+use proto::document::{Fault, locate};
 use proto::documents::{DocumentKind, NfsShare, features_above};
 use proto::documents::{
     AnyDocument, DocumentPath, NetworksDocument, NodeDocument, PathKind, PathRefused, RolesByName,
     RulesDocument, StorageDocument, classify, roles,
 };
 use proto::record::{DiskClaim, Placement, PoolRecord};
-use proto::{Level, Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, VmSpec, keys};
+use proto::{Level, Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, keys};
 
 use super::{Rejection, access, paths, rules, shared, vm};
 use crate::failure::Failure;
-use crate::store::Versioned;
+use crate::store::{Versioned, lenient};
 use crate::upgrade::{self, Published};
 use crate::vms::Exchange;
 
@@ -138,9 +138,10 @@ impl Present {
         }
         after
     }
-    /// A VM's document, if it holds.
+    /// A VM's document, if it is usable. Stored documents are read leniently, so that an unreadable
+    /// part can be repaired and blocks no other write. `follow` parses a changed text strictly.
     pub(super) fn spec(&self, name: &Name) -> Option<ValidatedVmSpec> {
-        VmSpec::parse(self.text(&keys::vm_document(name))?).ok()
+        lenient::vm_spec(self.text(&keys::vm_document(name))?).ok()
     }
     /// The valid VM documents among the files. See `read.rs` for which ones a change can rely on.
     pub(super) fn specs(&self) -> &BTreeMap<Name, ValidatedVmSpec> {
@@ -154,12 +155,11 @@ impl Present {
     }
     pub(super) fn storage(&self) -> StorageDocument {
         let text = self.text(keys::STORAGE_DOCUMENT).unwrap_or_default();
-        parse::<StorageDocument>(text).unwrap_or_default()
+        lenient::by_entry(text).value
     }
-    /// Rules that do not hold are none.
     pub(super) fn rules(&self) -> RulesDocument {
         let text = self.text(keys::RULES_DOCUMENT).unwrap_or_default();
-        parse::<RulesDocument>(text).unwrap_or_default()
+        lenient::rules(text).value
     }
     /// Who has which role.
     pub(super) fn roles(&self) -> RolesByName {
@@ -175,7 +175,7 @@ impl Present {
     }
     pub(super) fn networks(&self) -> NetworksDocument {
         let text = self.text(keys::NETWORKS_DOCUMENT).unwrap_or_default();
-        parse::<NetworksDocument>(text).unwrap_or_default()
+        lenient::by_entry(text).value
     }
 }
 

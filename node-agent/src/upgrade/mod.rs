@@ -8,7 +8,7 @@ mod members;
 
 use std::time::Duration;
 
-use cluster::{Cluster, Consistency, Txn, WatchEvent};
+use cluster::{Cluster, Consistency, StoreError, Txn, WatchEvent};
 use futures::StreamExt as _;
 use proto::record::LevelRecord;
 use proto::{Level, Revision, keys, v1};
@@ -93,8 +93,11 @@ async fn try_finish(
     for Surveyed { published, .. } in &nodes {
         txn = txn.if_revision(keys::node(published.id), published.revision);
     }
-    if !store.cluster().raise_level(target, joins, txn).await?.committed() {
-        return Err(FinishError::Conflict);
+    match store.cluster().raise_level(target, joins, txn).await {
+        Ok(outcome) if outcome.committed() => {}
+        // `Invalid`: a concurrent request has raised the level, which the next try finds.
+        Ok(_) | Err(StoreError::Invalid(_)) => return Err(FinishError::Conflict),
+        Err(error) => return Err(error.into()),
     }
     tracing::info!(level = %target, user = %author, "feature level raised");
     Ok(v1::FinishUpgradeResponse { previous_level, level: target.0 })
