@@ -11,13 +11,15 @@
 //! does not end with it was cut off. The checksums tell damage, not forgery: who can write the file
 //! can make it say anything.
 //!
+//! The header's JSON also has the cluster's feature level as `level`, unless that is 0.
+//!
 //! What is in it: the latest value of each key that [`is_kept`]; no history. Secrets are as the store
 //! has them, encrypted under a key that is in no backup.
 
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
-use crate::keys;
+use crate::{Level, keys};
 
 const MAGIC: &[u8; 8] = b"HFBACKUP";
 /// The one version there is.
@@ -63,6 +65,15 @@ pub struct Header {
     pub agent_version: String,
     /// About how many bytes of keys and values follow, for showing progress.
     pub about_bytes: u64,
+}
+
+/// The JSON at the start of the file.
+#[derive(Serialize, Deserialize)]
+struct StoredHeader {
+    #[serde(flatten)]
+    header: Header,
+    #[serde(default, skip_serializing_if = "Level::is_first_release")]
+    level: Level,
 }
 
 impl Header {
@@ -137,12 +148,21 @@ fn framed(kind: u8, payload: &[u8]) -> Vec<u8> {
 }
 
 impl Writer {
-    /// Begins; the bytes come first.
+    /// Begins a backup of a cluster at feature level 0; the bytes come first.
     ///
     /// # Errors
     /// The header is too long.
     pub fn begin(header: &Header) -> Result<(Self, Vec<u8>), BackupError> {
-        let header = serde_json::to_vec(header).unwrap_or_default();
+        Self::begin_at_level(header, Level::FIRST_RELEASE)
+    }
+
+    /// As [`Writer::begin`], for a cluster at any feature level.
+    ///
+    /// # Errors
+    /// The header is too long.
+    pub fn begin_at_level(header: &Header, level: Level) -> Result<(Self, Vec<u8>), BackupError> {
+        let stored = StoredHeader { header: header.clone(), level };
+        let header = serde_json::to_vec(&stored).unwrap_or_default();
         if header.is_empty() || header.len() > HEADER_MAX {
             return Err(BackupError::TooLarge("the header".to_owned()));
         }
@@ -202,6 +222,7 @@ pub struct Reader {
     /// tiny frames costs no more than another.
     used: usize,
     header: Option<Header>,
+    level: Level,
     sum: Context,
     taken: u64,
     rows: u64,
@@ -222,6 +243,7 @@ impl Default for Reader {
             waiting: Vec::new(),
             used: 0,
             header: None,
+            level: Level::FIRST_RELEASE,
             sum: Context::new(&SHA256),
             taken: 0,
             rows: 0,
@@ -245,6 +267,12 @@ impl Reader {
     #[must_use]
     pub fn header(&self) -> Option<&Header> {
         self.header.as_ref()
+    }
+
+    /// The feature level of the cluster that was backed up, once the header was read.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        self.level
     }
 
     /// Takes bytes; the rows that are complete with them.
@@ -313,11 +341,14 @@ impl Reader {
             return Ok(false);
         };
         let header = part.get(16..16 + size).and_then(|json| serde_json::from_slice(json).ok());
-        let header: Header = header.ok_or_else(|| self.damaged("the header cannot be read"))?;
+        let stored: StoredHeader =
+            header.ok_or_else(|| self.damaged("the header cannot be read"))?;
+        let StoredHeader { header, level } = stored;
         if !header.is_printable() {
             return Err(self.damaged("the header has control characters"));
         }
         self.header = Some(header);
+        self.level = level;
         self.take(&part);
         Ok(true)
     }
