@@ -8,7 +8,7 @@ use futures::Stream;
 use futures::stream::BoxStream;
 use proto::v1::enrolment_server::EnrolmentServer;
 use proto::v1::raft_server::RaftServer;
-use proto::{Name, NodeId, Revision, keys, v1};
+use proto::{Level, Name, NodeId, Revision, keys, v1};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
@@ -18,6 +18,7 @@ use crate::error::{MembershipError, NotLeader, OpenError, ReadAtError, StoreErro
 use crate::host::Listen;
 use crate::machine::ANSWER_BYTES;
 use crate::membership;
+use crate::membership::level::{self, Joins};
 use crate::membership::{removal, rename};
 use crate::node::{Node, backup, verify};
 use crate::pki::secrets::{self, SecretError};
@@ -84,6 +85,33 @@ impl Cluster {
     #[must_use]
     pub fn ca_fingerprint(&self) -> String {
         self.node.trusted().signer_fingerprint()
+    }
+
+    /// The cluster's feature level, as this node has applied it. It does not wait for a quorum.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        self.node.machine().level()
+    }
+    /// The mark for [`Cluster::raise_level`]. Read it before [`Cluster::members`].
+    ///
+    /// # Errors
+    /// [`StoreError`]; within the request timeout.
+    pub async fn joins(&self) -> Result<Joins, StoreError> {
+        level::joins(&self.node).await
+    }
+    /// Raises the feature level together with `txn`. The caller must have checked that every member
+    /// supports the level. The outcome is a conflict if a node has joined since `joins` was read.
+    ///
+    /// # Errors
+    /// [`StoreError::Invalid`]: the level is not above the current one, or is above [`Level::MAX`].
+    pub async fn raise_level(
+        &self,
+        level: Level,
+        joins: Joins,
+        txn: Txn,
+    ) -> Result<TxnOutcome, StoreError> {
+        txn.keys().try_for_each(public)?;
+        level::raise(&self.node, level, joins, txn).await
     }
 
     /// One key, and the store's revision that the answer belongs to.

@@ -21,7 +21,7 @@
 //! | `open` | opening a data directory; creating, joining and restoring a cluster |
 //! | `cluster` | [`Cluster`], the public handle |
 //! | `service` | the gRPC services `Raft` and `Enrolment` |
-//! | `membership` | join tokens; adding, renaming and removing nodes; cluster status |
+//! | `membership` | join tokens; adding, renaming and removing nodes; the feature level; cluster status |
 //! | `pki` | the CA, certificates and their renewal, secrets |
 //! | `node` | a running member: reads, writes, watches, voters, backups, housekeeping |
 //! | `consensus` | Raft: log, state machine adapter, network, wire messages |
@@ -62,6 +62,7 @@ pub use error::{
     Compacted, InitError, JoinError, MembershipError, NotLeader, OpenError, ReadAtError,
     StoreError, WatchError,
 };
+pub use membership::level::Joins;
 pub use open::restore::{RestoreError, Restored};
 pub use open::{Opened, Uninitialized, open};
 pub use pki::secrets::{SECRET_MAX, SecretError};

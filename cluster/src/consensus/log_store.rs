@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 
+use super::encoding::{self, Encoded, decode, encode, encode_after};
 use super::log_cache::LogCache;
 use super::types::{Entry, LogId, TypeConfig, Vote};
-use crate::machine::{decode, encode};
-use crate::storage::{Cf, Db, LogView};
+use crate::storage::{Cf, Db, LogView, split_entry};
 
 const VOTE: &[u8] = b"vote";
 const COMMITTED: &[u8] = b"committed";
@@ -73,7 +73,7 @@ impl LogStore {
         })
     }
 
-    fn setting<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
+    fn setting<T: Encoded>(&self, key: &[u8]) -> io::Result<Option<T>> {
         self.db.log(|log| log.get(Cf::Vote, key)?.map(|bytes| decode(&bytes)).transpose())
     }
 }
@@ -89,7 +89,8 @@ pub(super) fn committed(log: &LogView<'_>) -> io::Result<u64> {
 /// copy another one than everybody else's.
 pub(super) fn entry(key: &[u8], value: &[u8]) -> io::Result<Entry> {
     let index = index_of(key)?;
-    decode(value).map_err(|error| {
+    let (encoded_as, bytes) = split_entry(value);
+    encoding::check_version(encoded_as.into()).and_then(|()| decode(bytes)).map_err(|error| {
         let version = env!("CARGO_PKG_VERSION");
         io::Error::new(
             io::ErrorKind::InvalidData,
@@ -203,8 +204,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let mut appended = Vec::new();
         self.db.write_log(|batch| {
+            let header = batch.entry_header(encoding::VERSION);
             for entry in entries {
-                let row = encode(&entry)?;
+                let row = encode_after(&header, &entry)?;
                 batch.append(entry.log_id.index, &row)?;
                 appended.push((entry, row.len()));
             }
@@ -328,6 +330,16 @@ mod tests {
         }
         db.close();
         Ok(())
+    }
+
+    #[test]
+    fn a_row_is_read_by_its_encoding_version() {
+        let key = 7u64.to_be_bytes();
+        let blank = blank_ent::<TypeConfig>(1, 0, 7);
+        assert_eq!(entry(&key, &[1, 7, 0]).unwrap(), blank, "format 8");
+        assert_eq!(entry(&key, &[0x80, 0, 0, 1, 7, 0]).unwrap(), blank, "format 9");
+        let text = entry(&key, &[0x80, 0, 1, 1, 7, 0]).unwrap_err().to_string();
+        assert!(text.contains("log entry 7") && text.contains("encoding version 1"), "{text}");
     }
 
     #[tokio::test]

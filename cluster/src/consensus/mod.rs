@@ -1,11 +1,13 @@
 //! Raft, by openraft: the only module that names that crate.
 //!
 //! [`log_store`](LogStore) and [`state`](StateMachine) keep Raft's data in the database,
-//! [`network`](Network) sends its messages, [`start`] puts them together.
+//! [`network`](Network) sends its messages, [`encoding`] defines their bytes, [`start`] puts them
+//! together.
 
 mod ack_policy;
 pub(crate) mod change;
 mod checksum;
+pub(crate) mod encoding;
 mod fault;
 mod follower_acks;
 pub(crate) mod lead;
@@ -30,10 +32,11 @@ mod suite_tests;
 pub(crate) use ack_policy::Owed;
 pub(crate) use change::Seen;
 pub(crate) use checksum::{Checked, Checksum, says_damage};
+pub(crate) use encoding::{from_message, to_message};
 pub(crate) use fault::{fault, lacks_committed};
 pub(crate) use lead::current_metrics;
 pub(crate) use log_store::LogStore;
-pub(crate) use network::{Network, Peers, ask, from_message, hello, renew, to_message};
+pub(crate) use network::{Network, Peers, ask, hello, renew};
 pub use network::{never_connected, says_removed};
 pub(crate) use offline::{Held, held, settled};
 pub use reachability::is_repeated_peer_warning;

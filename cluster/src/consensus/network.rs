@@ -22,13 +22,12 @@ use openraft::raft::{
 use proto::NodeId;
 use proto::v1::raft_client::RaftClient;
 use proto::v1::{RaftMessage, RenewRequest, SnapshotChunk};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
 use super::ack_policy::Owed;
+use super::encoding::{self, Encoded, from_message, to_message};
 use super::follower_acks::{Answered, Sent};
 use super::reachability::{Failure, REPORTED, Reachability, Report};
 use super::snapshot::{Outgoing, SnapshotData};
@@ -337,23 +336,12 @@ fn unreachable(detail: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(detail))
 }
 
-pub(crate) fn to_message<T: Serialize>(value: &T) -> Result<RaftMessage, Status> {
-    let payload =
-        postcard::to_stdvec(value).map_err(|error| Status::internal(error.to_string()))?;
-    Ok(RaftMessage { payload })
-}
-
-pub(crate) fn from_message<T: DeserializeOwned>(message: &RaftMessage) -> Result<T, Status> {
-    postcard::from_bytes(&message.payload)
-        .map_err(|error| Status::invalid_argument(format!("not a Raft message: {error}")))
-}
-
 impl Link {
     fn client(&self) -> Rpc<RaftClient<Channel>> {
         self.client.clone().ok_or_else(|| unreachable("the member's name is not a valid host name"))
     }
 
-    async fn unary<Q: Serialize, A: DeserializeOwned, F>(
+    async fn unary<Q: Encoded, A: Encoded, F>(
         &self,
         request: &Q,
         limit: Duration,
@@ -378,7 +366,7 @@ impl Link {
     /// openraft makes a new `Link` for each one, and a TCP and TLS handshake on a busy or distant member can
     /// take all of `limit`, round after round. So the shared connection goes first. It may be dead or
     /// congested: after a third of `limit` a new connection is tried beside it.
-    async fn electoral<Q: Serialize, A: DeserializeOwned, F>(
+    async fn electoral<Q: Encoded, A: Encoded, F>(
         &self,
         request: &Q,
         limit: Duration,
@@ -662,9 +650,10 @@ fn piece(
         Some(outgoing) => (outgoing, Vec::new()),
         None => {
             let outgoing = Outgoing::of(of)?;
-            let header = postcard::to_stdvec(&(vote, outgoing.meta())).map_err(io::Error::other)?;
+            let header = encoding::encode(&(*vote, outgoing.meta().clone()))?;
             (outgoing, header)
         }
     };
-    Ok(outgoing.next()?.map(|data| (SnapshotChunk { header, data }, outgoing)))
+    let version = encoding::VERSION.into();
+    Ok(outgoing.next()?.map(|data| (SnapshotChunk { header, data, version }, outgoing)))
 }

@@ -1,8 +1,8 @@
 //! Snapshots. A member keeps none: its state's database is one, and what it holds in files is as good
 //! for a start. One that is sent is read from a [`Checkpoint`] of it; one that is received is a file.
 //!
-//! Layout, numbers little-endian: `HFSNAP3\n`, length (4) and bytes of the meta (postcard of Raft's
-//! snapshot meta), then the state's rows in key order, table by table: table (1, its place in
+//! Layout, numbers little-endian: `HFSNAP3\n`, length (4) and bytes of the meta (Raft's snapshot meta
+//! in encoding version 0), then the state's rows in key order, table by table: table (1, its place in
 //! `Table::ALL`), key length (4), value length (4), key, value; then 0xff, the number of rows (8), and
 //! the CRC-32 of all before it (4).
 
@@ -13,9 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::encoding::{decode, encode};
 use super::state::meta;
 use super::types::SnapshotMeta;
-use crate::machine::{Table, decode, encode};
+use crate::machine::Table;
 use crate::storage::{Checkpoint, Db};
 
 const MAGIC: &[u8; 8] = b"HFSNAP3\n";

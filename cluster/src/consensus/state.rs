@@ -4,20 +4,23 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::vec::IntoIter;
 
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use proto::{Level, keys};
 use tokio::sync::watch;
 
 use super::checksum::Checksums;
+use super::encoding::{decode, encode};
 use super::recent::Recent;
 use super::snapshot::{self, SnapshotData, SnapshotFile};
 use super::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::host::blocking;
 use crate::machine::{
-    Changes, Command, Overlay, Read, Reply, Table, apply, decode, encode, revision,
+    Changes, Command, Overlay, Read, Reply, Table, apply, check_level, level, level_in, revision,
 };
 use crate::storage::{Db, View};
 
@@ -46,6 +49,8 @@ pub(crate) struct StateMachine {
     applied: Arc<watch::Sender<Applied>>,
     recent: Arc<Recent>,
     checksums: Arc<Checksums>,
+    /// The applied feature level.
+    level: Arc<AtomicU32>,
 }
 
 type Replies = Vec<(Option<openraft::storage::ApplyResponder<TypeConfig>>, Reply)>;
@@ -56,7 +61,25 @@ impl StateMachine {
         let applied = db.view(position)?;
         let recent = Arc::new(Recent::new(applied.revision));
         let applied = Arc::new(watch::channel(applied).0);
-        Ok(Self { db, applied, recent, checksums: Arc::default() })
+        let stored = db.view(|view| level(view))?;
+        let machine =
+            Self { db, applied, recent, checksums: Arc::default(), level: Arc::default() };
+        machine.enter_level(stored)?;
+        Ok(machine)
+    }
+
+    /// The feature level that this member has applied.
+    pub(crate) fn level(&self) -> Level {
+        Level(self.level.load(Ordering::SeqCst))
+    }
+
+    /// Call this before a committed level enters the state: a release that does not support the level
+    /// must already refuse the database by then.
+    fn enter_level(&self, level: Level) -> io::Result<()> {
+        check_level(level).map_err(io::Error::other)?;
+        self.db.begin_migration(level)?;
+        self.level.store(level.0, Ordering::SeqCst);
+        Ok(())
     }
 
     /// How far the state has come, now and later.
@@ -130,6 +153,9 @@ impl StateMachine {
 
     /// Writes what the entries up to `index` brought.
     fn write(&self, index: u64, changes: &Changes) -> io::Result<()> {
+        if let Some((_, _, row)) = changes.iter().find(|(table, key, _)| is_level(*table, key)) {
+            self.enter_level(level_in(row)?)?;
+        }
         self.db.apply(index, |batch| {
             for (table, key, value) in changes.iter() {
                 batch.set(table, key, value)?;
@@ -151,7 +177,7 @@ impl StateMachine {
     fn load(&self, meta: &SnapshotMeta, file: &SnapshotFile) -> io::Result<()> {
         self.db.drop_other_states()?;
         let mut waiting: Vec<(Table, Vec<u8>, Vec<u8>)> = Vec::new();
-        let mut size = 0;
+        let (mut size, mut loaded_level) = (0, Level::FIRST_RELEASE);
         let flush = |waiting: &mut Vec<(Table, Vec<u8>, Vec<u8>)>| {
             self.db.write(|batch| {
                 for (table, key, value) in waiting.drain(..) {
@@ -161,6 +187,9 @@ impl StateMachine {
             })
         };
         snapshot::load(file, |table, key, value| {
+            if is_level(table, key) {
+                loaded_level = level_in(Some(value.as_slice()))?;
+            }
             size += key.len() + value.len();
             waiting.push((table, key.to_vec(), value));
             if size >= LOAD_BATCH {
@@ -170,6 +199,7 @@ impl StateMachine {
             Ok(())
         })?;
         flush(&mut waiting)?;
+        self.enter_level(loaded_level)?;
         self.db.write(|batch| {
             batch.switch_to_next()?;
             let applied = meta.last_log_id.as_ref().map(encode).transpose()?;
@@ -180,6 +210,10 @@ impl StateMachine {
         self.db.flush()?;
         self.db.drop_other_states()
     }
+}
+
+fn is_level(table: Table, key: &[u8]) -> bool {
+    table == Table::Data && key == keys::LEVEL.as_bytes()
 }
 
 /// Where a view's state stands.

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::encoding;
 use super::state::StateMachine;
 use crate::consensus::rebuild;
 use crate::machine::{Command, Reply};
@@ -41,6 +42,7 @@ impl MemberNode {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Resume {
     /// Its vote from then on: for the leader that committed the entry.
+    #[serde(with = "encoding")]
     pub(crate) vote: Vote,
     /// Index of the entry by which it lost its own.
     pub(crate) index: u64,

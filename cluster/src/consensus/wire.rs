@@ -1,5 +1,5 @@
 //! The messages that members exchange. They are encoded with postcard, which is positional: do not
-//! reorder variants or fields.
+//! add or reorder fields. A new variant goes at the end and needs a feature level.
 
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;

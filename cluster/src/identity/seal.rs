@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use proto::record::Unknown;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -180,6 +181,9 @@ pub(crate) struct SealedCa {
     pub(crate) certificate_pem: String,
     /// Nonce, ciphertext and tag of its key (PKCS #8), base64.
     sealed_key: String,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    unknown: Unknown,
 }
 
 /// What a sealed key is bound to.
@@ -198,7 +202,8 @@ impl SealedCa {
     ) -> Result<Self, SealError> {
         let bound = bound_to(cluster_id, path, &ca.certificate_pem);
         let sealed_key = seal(&ca.key_der, key, bound)?;
-        Ok(Self { certificate_pem: ca.certificate_pem.clone(), sealed_key })
+        let certificate_pem = ca.certificate_pem.clone();
+        Ok(Self { certificate_pem, sealed_key, unknown: Unknown::default() })
     }
 
     /// Decrypts it.

@@ -4,6 +4,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use proto::record::Unknown;
 use ring::digest;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +38,9 @@ pub(crate) struct TokenRecord {
     /// Who used it.
     #[serde(default)]
     pub(crate) used: Option<TokenUse>,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub(crate) unknown: Unknown,
 }
 
 /// A used token answers the same node again (a lost answer must not burn it), and no other.
@@ -48,6 +52,9 @@ pub(crate) struct TokenUse {
     pub(crate) node_name: String,
     /// SHA-256 of its public key.
     pub(crate) key_hash: String,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub(crate) unknown: Unknown,
 }
 
 impl Token {
@@ -90,7 +97,8 @@ impl Token {
 impl TokenRecord {
     /// The record of a token.
     pub(crate) fn of(token: &Token, expires_unix_s: u64) -> Self {
-        Self { secret_hash: hash(&token.secret), expires_unix_s, used: None }
+        let secret_hash = hash(&token.secret);
+        Self { secret_hash, expires_unix_s, used: None, unknown: Unknown::default() }
     }
 
     /// Whether this is the token's secret.
@@ -107,6 +115,16 @@ fn hash(secret: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_token_record_keeps_unknown_fields() {
+        let stored = serde_json::json!({
+            "secret_hash": "ab", "expires_unix_s": 1, "role": "witness",
+            "used": { "node_id": 2, "node_name": "n2", "key_hash": "cd", "at": 3 },
+        });
+        let record: TokenRecord = serde_json::from_value(stored.clone()).unwrap();
+        assert_eq!(serde_json::to_value(&record).unwrap(), stored);
+    }
 
     #[test]
     fn tokens_survive_the_way_and_show_damage() -> Result<(), Box<dyn std::error::Error>> {

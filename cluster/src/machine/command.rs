@@ -1,5 +1,6 @@
 //! What goes into the log, and what comes out of applying it. These types are on disk and on the
-//! wire (postcard): variants and fields are only ever added at the end.
+//! wire (postcard): do not add or reorder fields. A new variant goes at the end and needs a feature
+//! level.
 
 use proto::Revision;
 use serde::{Deserialize, Serialize};

@@ -27,6 +27,7 @@ mod dedup;
 mod gone;
 mod history;
 mod lane;
+mod level;
 mod overlay;
 mod rows;
 mod usage;
@@ -53,6 +54,7 @@ pub(crate) use history::{
     written_at,
 };
 pub(crate) use lane::{Lane, folders, folders_of_prefix};
+pub(crate) use level::{check_level, level, level_in};
 pub(crate) use overlay::{Changes, Overlay, Read, Row, Table};
 pub(crate) use rows::{
     Place, Record, Replaced, Version, VersionHead, decode, decode_head, encode, journal_key,

@@ -1,8 +1,8 @@
 //! What a node that had a cluster of its own brings into this one, held against what is there.
 
 use proto::document::parse;
-use proto::documents::{NetworksDocument, StorageDocument};
-use proto::{Name, keys, v1};
+use proto::documents::{NetworksDocument, StorageDocument, word_level};
+use proto::{Level, Name, Reason, keys, v1};
 use tonic::Status;
 
 use crate::error::StoreError;
@@ -12,6 +12,8 @@ use crate::types::Consistency;
 /// Refuses what does not go with what is there.
 pub(crate) async fn check(node: &Node, brings: &v1::Brought) -> Result<(), Status> {
     let storage = text(node, keys::STORAGE_DOCUMENT).await?;
+    // After a linearizable read, the applied level is current.
+    check_pool_kinds(brings, node.machine().level())?;
     let storage = parse::<StorageDocument>(&storage).unwrap_or_default();
     let networks = text(node, keys::NETWORKS_DOCUMENT).await?;
     let networks = parse::<NetworksDocument>(&networks).unwrap_or_default();
@@ -32,6 +34,24 @@ pub(crate) async fn check(node: &Node, brings: &v1::Brought) -> Result<(), Statu
          rename or delete one side of each conflict, then join again with the same token",
         clashes.join("; ")
     )))
+}
+
+/// Refuses pools that the cluster's feature level does not allow, while the node can still keep its
+/// own cluster.
+fn check_pool_kinds(brings: &v1::Brought, level: Level) -> Result<(), Status> {
+    for pool in &brings.pools {
+        let needed = word_level("storage.pools.kind", &pool.kind);
+        if needed > level {
+            return Err(Reason::FeatureLevelTooLow.status(format!(
+                "the joining node's pool `{}` has kind `{}`, which needs feature level {needed}, \
+                 but the cluster is at level {level}. Nothing was changed: upgrade the nodes that \
+                 `clusterctl cluster upgrade status` lists, run `clusterctl cluster upgrade \
+                 finish`, then join again with the same token",
+                pool.name, pool.kind
+            )));
+        }
+    }
+    Ok(())
 }
 
 async fn text(node: &Node, document: &str) -> Result<String, StoreError> {
@@ -89,6 +109,15 @@ fn clashes(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_nfs_pool_is_not_imported_at_level_0() {
+        let pools = vec![v1::Pool { kind: "nfs".to_owned(), ..v1::Pool::default() }];
+        let brings = v1::Brought { pools, ..v1::Brought::default() };
+        let refusal = check_pool_kinds(&brings, Level::FIRST_RELEASE).unwrap_err();
+        assert_eq!(Reason::of(&refusal), Reason::FeatureLevelTooLow);
+        assert!(check_pool_kinds(&brings, Level(1)).is_ok());
+    }
 
     #[test]
     fn only_what_is_the_same_goes_with_what_is_there() {

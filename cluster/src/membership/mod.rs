@@ -3,14 +3,15 @@
 //! Keys: `priv/ca`, `priv/tokens/ID`, `priv/next-node-id`, `priv/names/NAME` (a name is taken).
 
 mod import_conflicts;
+pub(crate) mod level;
 pub(crate) mod removal;
 pub(crate) mod rename;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::record::{RemovalRecord, RemovalState};
-use proto::{Name, NodeId, keys, v1};
+use proto::record::{RemovalRecord, RemovalState, Unknown};
+use proto::{Level, Name, NodeId, keys, v1};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -31,6 +32,7 @@ const TOKEN_TTL_S: u32 = 3600;
 const TOKEN_TTL_MAX_S: u32 = 7 * 24 * 3600;
 /// Attempts of a transaction whose compares meet concurrent changes.
 const ATTEMPTS: usize = 16;
+const NEXT_NODE_ID: &str = "priv/next-node-id";
 
 fn key(rest: &str) -> String {
     format!("{}{rest}", keys::PRIV)
@@ -56,15 +58,16 @@ pub(crate) async fn write_first_records(
     node: &Node,
     ca: &CaRecord,
     name: &Name,
+    initial_level: Level,
 ) -> Result<(), InitError> {
     // The node records its certificate by itself, now or a moment later: here it would be a conflict.
     let txn = Txn::new()
         .by("system")
         .if_absent(CA_KEY)
         .put(CA_KEY, to_json(ca)?)
-        .put(key("next-node-id"), to_json(&2u64)?)
+        .put(NEXT_NODE_ID, to_json(&2u64)?)
         .put(name_key(name.as_str()), to_json(&1u64)?);
-    match node.txn(txn).await? {
+    match node.txn(level::with_record(txn, initial_level)?).await? {
         TxnOutcome::Committed { .. } => Ok(()),
         TxnOutcome::Conflict { .. } => {
             Err(StoreError::Invalid("this cluster exists already".to_owned()).into())
@@ -115,7 +118,7 @@ async fn without_old_tokens(node: &Node, mut txn: Txn) -> Result<Txn, Membership
     let now_s = unix_now_s();
     let found = node.range(&token_key(""), "", OLD_TOKENS, Consistency::Linearizable, true).await?;
     for kv in found.kvs {
-        let token: TokenRecord = from_json(&kv)?;
+        let Ok(token) = from_json::<TokenRecord>(&kv) else { continue };
         if token.expires_unix_s.saturating_add(TOKEN_MEMORY_S) < now_s {
             txn = txn.delete(kv.key);
         }
@@ -236,6 +239,7 @@ pub(crate) async fn enrol(
         other => return Err(Status::unavailable(format!("the node was not added: {other}"))),
     }
     take_back_if_removed(node, id).await?;
+    level::confirm_joiner(node, id, name.as_str(), Level(request.max_level)).await?;
     let (record, trusted) = (node.identity(), signer.record.trusted(signer.revision));
     Ok(v1::EnrolResponse {
         cluster_id: record.cluster_id.clone(),
@@ -333,6 +337,8 @@ async fn admit(
         if !record.matches(&request.token_secret) {
             return Err(unknown());
         }
+        let level_revision =
+            level::check_joiner(node, name.as_str(), Level(request.max_level)).await?;
         let expired = unix_now_s() >= record.expires_unix_s;
         if let Some(used) = &record.used {
             // The same node asks again: it did not get the answer. Not for ever: whoever has found
@@ -369,18 +375,18 @@ async fn admit(
         if let Some(brings) = &request.brings {
             import_conflicts::check(node, brings).await?;
         }
-        let next_key = key("next-node-id");
-        let next = read(node, &next_key).await?;
+        let next = read(node, NEXT_NODE_ID).await?;
         let next = next.ok_or_else(|| Status::internal("the node counter is missing"))?;
         let id: u64 = from_json(&next)?;
         let (node_name, key_hash) = (name.to_string(), key_hash.to_owned());
-        record.used = Some(TokenUse { node_id: id, node_name, key_hash });
+        record.used = Some(TokenUse { node_id: id, node_name, key_hash, unknown: Unknown::default() });
         let txn = Txn::new()
             .if_revision(token_key.as_str(), kv.mod_revision)
-            .if_revision(next_key.as_str(), next.mod_revision)
+            .if_revision(NEXT_NODE_ID, next.mod_revision)
+            .if_revision(keys::LEVEL, level_revision)
             .if_absent(name_key(name.as_str()))
             .put(token_key.as_str(), to_json(&record)?)
-            .put(next_key, to_json(&(id + 1))?)
+            .put(NEXT_NODE_ID, to_json(&(id + 1))?)
             .put(name_key(name.as_str()), to_json(&id)?);
         if node.txn(txn).await?.committed() {
             return Ok(NodeId(id));

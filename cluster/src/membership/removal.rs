@@ -14,6 +14,7 @@
 
 use proto::record::{Phase, Placement, RemovalRecord, RemovalState};
 use proto::{NodeId, Revision, keys};
+use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::consensus::{Forward, Forwarded};
@@ -79,7 +80,7 @@ async fn find(node: &Node, wanted: &str) -> Result<Leaver, MembershipError> {
     }
     let records = node.range(keys::REMOVALS, "", 0, Consistency::Linearizable, false).await?.kvs;
     for kv in records {
-        let record: RemovalRecord = from_json(&kv)?;
+        let Ok(record) = from_json::<RemovalRecord>(&kv) else { continue };
         let Ok(id) = kv.key[keys::REMOVALS.len()..].parse().map(NodeId) else { continue };
         let begun = record.state == RemovalState::Leaving;
         if begun && (record.name == wanted || id.to_string() == wanted) {
@@ -118,16 +119,37 @@ async fn owned(node: &Node, id: NodeId) -> Result<Vec<String>, StoreError> {
     let placements = node.range(keys::PLACEMENTS, "", 0, Consistency::Linearizable, false).await?;
     let mut owned = Vec::new();
     for kv in placements.kvs {
-        let placement: Placement = from_json(&kv)?;
+        let vm = &kv.key[keys::PLACEMENTS.len()..];
+        let Ok(placement) = from_json::<Placement>(&kv) else {
+            if may_concern(&kv.value, id) && owned.len() < NAMED_MAX {
+                owned.push(format!("{vm} (its record `{}` is unreadable)", kv.key));
+            }
+            continue;
+        };
         let coming = matches!(
             placement.phase,
             Phase::Migrating { target } | Phase::Relocating { target } if target == id
         );
         if (placement.owner == id || coming) && owned.len() < NAMED_MAX {
-            owned.push(kv.key[keys::PLACEMENTS.len()..].to_owned());
+            owned.push(vm.to_owned());
         }
     }
     Ok(owned)
+}
+
+/// Whether an unreadable placement may give its VM to a node: it names no owner, or names that node
+/// as the owner or in the phase.
+fn may_concern(placement: &[u8], id: NodeId) -> bool {
+    let fields = serde_json::from_slice::<Value>(placement).unwrap_or_default();
+    fields["owner"].as_u64().is_none_or(|owner| owner == id.0) || mentions(&fields["phase"], id)
+}
+
+fn mentions(value: &Value, id: NodeId) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(|item| mentions(item, id)),
+        Value::Object(fields) => fields.values().any(|field| mentions(field, id)),
+        other => other.as_u64() == Some(id.0),
+    }
 }
 
 /// The node stays: it may be given VMs again. Where this cannot be written, the next attempt does.
@@ -180,7 +202,7 @@ async fn finish(node: &Node, leaver: &Leaver) -> Result<(), MembershipError> {
         .delete(keys::closed(leaver.id))
         .delete(keys::lease_holder(leaver.id));
     for taken in node.range(&name_key(""), "", 0, Consistency::Linearizable, true).await?.kvs {
-        if from_json::<u64>(&taken)? == leaver.id.0 {
+        if from_json::<u64>(&taken).is_ok_and(|id| id == leaver.id.0) {
             txn = txn.delete(taken.key);
         }
     }

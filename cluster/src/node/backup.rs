@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::stream::{BoxStream, StreamExt};
+use proto::Level;
 use proto::backup::{Header, Writer, is_kept};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
@@ -18,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::error::StoreError;
 use crate::host::unix_now_ms;
 use crate::identity::NodeIdentity;
-use crate::machine::{Read, Record, Table, decode, revision, used_bytes};
+use crate::machine::{Read, Record, Table, decode, level, revision, used_bytes};
 use crate::node::Node;
 use crate::types::Consistency;
 
@@ -52,7 +53,8 @@ pub(crate) async fn backup(
         let sending = Sending { node: &node, pieces: &pieces };
         let sent = node.db().view(|view| {
             let header = header(node.identity(), node.label().borrow().clone(), view)?;
-            write(view.all_rows(Table::Data, b"")?, &header, |piece| sending.send(Ok(piece)))
+            let rows = view.all_rows(Table::Data, b"")?;
+            write(rows, &header, level(view)?, |piece| sending.send(Ok(piece)))
         });
         if let Err(error) = sent {
             tracing::warn!(%error, "a backup was not sent completely");
@@ -116,9 +118,10 @@ pub(crate) fn header(
 pub(crate) fn write<V: AsRef<[u8]>>(
     rows: impl Iterator<Item = io::Result<(Vec<u8>, V)>>,
     header: &Header,
+    level: Level,
     mut piece: impl FnMut(Vec<u8>) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (mut writer, begin) = Writer::begin(header).map_err(io::Error::other)?;
+    let (mut writer, begin) = Writer::begin_at_level(header, level).map_err(io::Error::other)?;
     piece(begin)?;
     for row in rows {
         let (key, value) = row?;

@@ -1,6 +1,6 @@
 //! What a member does by itself, once a second: measure the disk, ask whether it is still a member (where
-//! no leader is heard), say where it is reached now, note where the others are; and as the leader: look
-//! after who votes, forget old history, have the copies compared.
+//! no leader is heard), say where it is reached now, note where the others are, migrate its database; and
+//! as the leader: look after who votes, forget old history, have the copies compared.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::voting::Voting;
-use super::{Node, ages, denied, retention, snapshots, verify};
+use super::{Node, ages, denied, migration, retention, snapshots, verify};
 use crate::consensus::{lead, rebuild};
 use crate::error::StoreError;
 use crate::types::Leadership;
@@ -131,6 +131,7 @@ async fn each_second(node: Arc<Node>) {
         }
         let low = node.db.measure(node.config.min_free_bytes);
         snapshots::keep(&node).await;
+        migration::resume(&node).await;
         if node.leads() {
             if low {
                 // Else nobody could commit anything either, and leases would only be at risk while nobody leads.

@@ -10,6 +10,7 @@ mod historical_reads;
 mod housekeeping;
 mod lead;
 mod members;
+mod migration;
 mod own_certificate;
 mod propose;
 mod quorum_probe;

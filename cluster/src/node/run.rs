@@ -19,6 +19,7 @@ use crate::consensus::{self, LogStore, Network, Peers, Raft, StateMachine, lead,
 use crate::error::OpenError;
 use crate::host::blocking;
 use crate::identity::{CA_FILE, Identity};
+use crate::machine::{check_level, level};
 use crate::storage::Db;
 use crate::tls::{Credentials, Trust, member_client};
 use crate::types::Leadership;
@@ -42,6 +43,7 @@ pub(crate) async fn start(
     }
     let trust = Arc::new(Trust::of(credentials.roots().clone()));
     let io = |source| OpenError::Io { path: config.data_dir.clone(), source };
+    check_level(db.view(|view| level(view)).map_err(io)?).map_err(unusable)?;
     // Before the first connection.
     trust.deny(denied::denied(&db).map_err(io)?);
     let cluster_id = identity.record.cluster_id.clone();

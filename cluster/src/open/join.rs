@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto::v1::{Brought, EnrolRequest, EnrolResponse};
-use proto::{Name, NodeId};
+use proto::{Level, Name, NodeId};
 use tonic::Code;
 
 use crate::config::ClusterConfig;
@@ -43,6 +43,7 @@ pub(crate) async fn enrol(
             zone: config.zone.clone(),
             witness: config.witness,
             brings: brings.clone(),
+            max_level: Level::MAX.0,
         };
         match ask(&config.host, &token, address, request).await {
             Ok(answer) => return identity(&token, name, &key_pem, answer),

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use proto::{Name, NodeId, v1};
+use proto::{Level, Name, NodeId, v1};
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::Instant;
 
@@ -163,7 +163,9 @@ impl Uninitialized {
             },
         };
         let node = self.start_empty(identity.clone()).await?;
-        let mut done = self.first_records(&node, &sealed, &node_name).await;
+        // A restore does not finish an upgrade: the nodes that rejoin may run the older release.
+        let level = data.map_or(self.config.initial_level, |data| data.level);
+        let mut done = self.first_records(&node, &sealed, &node_name, level).await;
         if let (Ok(()), Some(data)) = (&done, data) {
             done = data.write(&node).await;
         }
@@ -189,12 +191,13 @@ impl Uninitialized {
         node: &Node,
         ca: &CaRecord,
         name: &Name,
+        level: Level,
     ) -> Result<(), InitError> {
         let member = MemberNode::of(name.as_str(), &self.config);
         lead::initialize(node.raft(), 1, member)
             .await
             .map_err(|why| InitError::Store(StoreError::Failed { why }))?;
-        membership::write_first_records(node, ca, name).await?;
+        membership::write_first_records(node, ca, name, level).await?;
         Ok(())
     }
 

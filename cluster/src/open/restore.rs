@@ -9,6 +9,8 @@
 //! Secrets stay behind, and are named: the key that opens them is in no backup. A survivor has it, and
 //! takes them over ([`crate::recovery::recover`]).
 //!
+//! The new cluster has the backup's feature level.
+//!
 //! Invariant: the whole file is read and checked before anything is written; until the node's
 //! identity is written, last of all, the folder is that of no member.
 
@@ -17,15 +19,16 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::sync::Arc;
 
-use proto::backup::{BackupError, Header, Reader, Row, Summary, is_kept};
-use proto::record::{DiskClaim, Phase, Placement, Requested};
-use proto::{Generation, InvalidName, Name, NodeId, VmId, keys};
+use proto::backup::{BackupError, Header, Reader, Row, is_kept};
+use proto::record::{Phase, Placement, Requested};
+use proto::{Generation, InvalidName, Level, Name, NodeId, VmId, keys};
+use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use crate::cluster::Cluster;
 use crate::error::{InitError, StoreError};
 use crate::json::to_json;
-use crate::machine::{VALUE_MAX, valid_key};
+use crate::machine::{VALUE_MAX, check_level, valid_key};
 use crate::node::Node;
 use crate::open::Uninitialized;
 use crate::types::Txn;
@@ -124,6 +127,7 @@ pub(crate) struct Checked {
     file: Arc<File>,
     owners: Owners,
     pub(crate) restored: Restored,
+    pub(crate) level: Level,
 }
 
 /// The node whose own state a backup is.
@@ -160,8 +164,8 @@ impl Checked {
         let (reading, of) = (Arc::new(file), owners.clone());
         let file = reading.clone();
         let read = tokio::task::spawn_blocking(move || check(&reading, &of));
-        let restored = read.await.map_err(io::Error::other)??;
-        Ok(Self { file, owners, restored })
+        let (restored, level) = read.await.map_err(io::Error::other)??;
+        Ok(Self { file, owners, restored, level })
     }
 
     /// Writes its rows into an empty cluster.
@@ -185,26 +189,31 @@ impl Checked {
 fn read(
     mut file: &File,
     mut take: impl FnMut(Row) -> Result<(), RestoreError>,
-) -> Result<(Header, Summary), RestoreError> {
+) -> Result<(Header, Level), RestoreError> {
     file.rewind()?;
     let (mut reader, mut piece) = (Reader::default(), vec![0; PIECE]);
     loop {
         match file.read(&mut piece) {
             Ok(0) => break,
-            Ok(count) => reader.push(&piece[..count])?.into_iter().try_for_each(&mut take)?,
+            Ok(count) => {
+                let rows = reader.push(&piece[..count])?;
+                check_level(reader.level())
+                    .map_err(|why| RestoreError::Content { key: keys::LEVEL.to_owned(), why })?;
+                rows.into_iter().try_for_each(&mut take)?;
+            }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error.into()),
         }
     }
-    let header = reader.header().cloned();
+    let (header, level) = (reader.header().cloned(), reader.level());
     let summary = reader.finish()?;
     let header = header.ok_or(BackupError::CutOff(summary.bytes))?;
-    Ok((header, summary))
+    Ok((header, level))
 }
 
-fn check(file: &File, owners: &Owners) -> Result<Restored, RestoreError> {
+fn check(file: &File, owners: &Owners) -> Result<(Restored, Level), RestoreError> {
     let (mut kept, mut vms, mut lost_secrets) = (0, 0, Vec::new());
-    let (header, _) = read(file, |row| {
+    let (header, level) = read(file, |row| {
         let key = row.0.clone();
         let wrong = |why: String| RestoreError::Content { key: key.clone(), why };
         if let Some(name) = key.strip_prefix(keys::SECRETS) {
@@ -220,7 +229,7 @@ fn check(file: &File, owners: &Owners) -> Result<Restored, RestoreError> {
         }
         Ok(())
     })?;
-    Ok(Restored { header, keys: kept, vms, lost_secrets })
+    Ok((Restored { header, keys: kept, vms, lost_secrets }, level))
 }
 
 fn batched(
@@ -257,7 +266,9 @@ fn restored((key, value): Row, owners: &Owners) -> Result<Option<Row>, String> {
     }
     if let Some(name) = key.strip_prefix(keys::PLACEMENTS) {
         name.parse::<Name>().map_err(|error| error.to_string())?;
-        let found: Placement = serde_json::from_slice(&value).map_err(|error| error.to_string())?;
+        let Ok(found) = serde_json::from_slice::<Placement>(&value) else {
+            return Ok(Some((key, unreadable_at_rest(value, owners.new)?)));
+        };
         let placement = match &owners.survivor {
             // What it was to go on from once, it may have: this copy may be an old one.
             Some(own) if own.runs(&key, &found) => {
@@ -268,9 +279,6 @@ fn restored((key, value): Row, owners: &Owners) -> Result<Option<Row>, String> {
         let value = to_json(&placement).map_err(|error| error.to_string())?;
         return Ok(Some((key, value)));
     }
-    if key.starts_with(keys::DISKS) {
-        serde_json::from_slice::<DiskClaim>(&value).map_err(|error| error.to_string())?;
-    }
     Ok(Some((key, value)))
 }
 
@@ -280,12 +288,37 @@ pub(crate) fn runs_on(placement: &Placement, node: NodeId) -> bool {
     placement.owner == node && !placement.ha && !moving
 }
 
-fn at_rest(mut placement: Placement, owner: NodeId) -> Result<Placement, String> {
-    if placement.generation.0 > GENERATION_MAX {
-        return Err(format!("its generation {} is out of bounds", placement.generation));
+/// A generation that the old cluster cannot have reached since the backup.
+fn later(generation: Generation) -> Result<Generation, String> {
+    if generation.0 > GENERATION_MAX {
+        return Err(format!("its generation {generation} is out of bounds"));
     }
+    Ok(Generation(generation.0 + GENERATIONS))
+}
+
+/// As [`at_rest`], for a placement that this release cannot read. It keeps the other fields, and
+/// cannot start the VM if it becomes readable later. A value that is no JSON object stays as it is.
+fn unreadable_at_rest(value: Vec<u8>, owner: NodeId) -> Result<Vec<u8>, String> {
+    let Ok(Value::Object(mut fields)) = serde_json::from_slice::<Value>(&value) else {
+        return Ok(value);
+    };
+    if let Some(generation) = fields.get("generation").and_then(Value::as_u64) {
+        fields.insert("generation".to_owned(), json!(later(Generation(generation))?));
+    }
+    fields.insert("owner".to_owned(), json!(owner));
+    fields.insert("phase".to_owned(), json!(Phase::Stopped));
+    fields.insert("requested".to_owned(), json!(Requested::Stopped));
+    fields.insert("message".to_owned(), json!(MESSAGE));
+    fields.insert("start_failures".to_owned(), json!(0));
+    for name in ["ignored", "tried", "home", "disks_failed", "lock", "retry_at_unix_ms", "resume"] {
+        fields.remove(name);
+    }
+    to_json(&fields).map_err(|error| error.to_string())
+}
+
+fn at_rest(mut placement: Placement, owner: NodeId) -> Result<Placement, String> {
     placement.owner = owner;
-    placement.generation = Generation(placement.generation.0 + GENERATIONS);
+    placement.generation = later(placement.generation)?;
     placement.phase = Phase::Stopped;
     placement.requested = Requested::Stopped;
     placement.ignored = None;

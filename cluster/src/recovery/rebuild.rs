@@ -58,7 +58,7 @@ use crate::error::OpenError;
 use crate::identity::{Identity, any_node, write_private};
 use crate::machine::encode;
 use crate::recovery::recover::{lock_member, own_tls};
-use crate::storage::{Frozen, LOG, STATE, sync_dir};
+use crate::storage::{Frozen, LOG, STATE, refuse_newer, sync_dir};
 use crate::tls::channel;
 
 /// Where the old database is kept.
@@ -111,6 +111,8 @@ pub async fn rebuild(
     let folder = &config.data_dir;
     let member = lock_member(folder)?;
     let (_lock, identity) = member.ok_or_else(|| RebuildError::NoMember(folder.clone()))?;
+    // This release could not use a new copy either.
+    refuse_newer(folder)?;
     if !force && is_whole(config).await? {
         return Err(RebuildError::Whole(folder.clone()));
     }

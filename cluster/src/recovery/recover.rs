@@ -46,7 +46,7 @@ use crate::config::ClusterConfig;
 use crate::consensus::{Held, held, settled};
 use crate::error::{InitError, OpenError};
 use crate::identity::{Identity, SealedSecret, SealingKey};
-use crate::machine::{Overlay, Read, Record, Table, decode};
+use crate::machine::{Overlay, Read, Record, Table, check_level, decode, level};
 use crate::node::backup;
 use crate::open::restore::{Checked, Own, RestoreError, Restored, runs_on};
 use crate::open::swap::{IDENTITY, RECOVERY};
@@ -179,7 +179,11 @@ impl Survivor {
     ) -> Result<Survey, RecoverError> {
         let reading = db.clone();
         let read = tokio::task::spawn_blocking(move || {
-            reading.view(|view| Ok(held(&reading.log(), view)?.0))
+            reading.view(|view| {
+                let (held, state) = held(&reading.log(), view)?;
+                check_level(level(&state)?).map_err(io::Error::other)?;
+                Ok(held)
+            })
         });
         let held = read.await.map_err(io::Error::other).and_then(|held| held);
         let held: Held = held.map_err(failed("the member's state cannot be read"))?;
@@ -298,7 +302,8 @@ impl Survivor {
             let (settled, secrets) = db.view(|view| {
                 let (_, state) = held(&db.log(), view)?;
                 let header = backup::header(&record, name, &state)?;
-                backup::write(rows(&state, b""), &header, |piece| file.write_all(&piece))?;
+                let level = level(&state)?;
+                backup::write(rows(&state, b""), &header, level, |piece| file.write_all(&piece))?;
                 let secrets = opened(&state, &folder, &record.cluster_id)?;
                 // What a power loss took from the log's end, or came after this copy, may have been acted on
                 // already.
@@ -404,7 +409,8 @@ fn left_to(node: NodeId, state: &Overlay<'_, View<'_>>) -> io::Result<BTreeMap<S
             break;
         }
         let record: Record = decode(&value)?;
-        let placement: Placement = serde_json::from_slice(&record.value)?;
+        // The VM of an unreadable placement is restored as stopped.
+        let Ok(placement) = serde_json::from_slice::<Placement>(&record.value) else { continue };
         if runs_on(&placement, node) {
             found.insert(String::from_utf8_lossy(&key).into_owned(), placement.vm_id);
         }

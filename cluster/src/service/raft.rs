@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::consensus::{
     AppendRequest, Forward, Metrics, Owed, Snapshot, SnapshotData, SnapshotFile, SnapshotMeta,
-    Vote, begins_a_term, fault, from_message, lacks_committed, lead, rebuild, to_message,
+    Vote, begins_a_term, encoding, fault, from_message, lacks_committed, lead, rebuild, to_message,
 };
 use crate::host::blocking;
 use crate::membership::check_described;
@@ -244,7 +244,9 @@ impl RaftApi for RaftService {
         let mut chunks = request.into_inner();
         let first =
             chunks.message().await?.ok_or_else(|| Status::invalid_argument("no snapshot"))?;
-        let (vote, meta): (Vote, SnapshotMeta) = postcard::from_bytes(&first.header)
+        encoding::check_version(first.version)
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let (vote, meta): (Vote, SnapshotMeta) = encoding::decode(&first.header)
             .map_err(|_| Status::invalid_argument("the snapshot's header is damaged"))?;
         // Raft takes for granted what every leader that follows the protocol keeps to.
         if meta

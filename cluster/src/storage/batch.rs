@@ -6,18 +6,24 @@ use rocksdb::{DB, WriteBatch};
 
 use super::db::next;
 use super::families::{Cf, handle, table_handle};
+use super::format::Format;
 use crate::machine::Table;
 
 /// Changes of the log's database.
 pub(crate) struct LogBatch<'a> {
     pub(super) rocks: &'a DB,
     pub(super) batch: WriteBatch,
+    pub(super) format: &'a Format,
     /// The first entry that is appended.
     pub(super) appended: Option<u64>,
 }
 
 impl LogBatch<'_> {
-    /// Sets the next entry of Raft's log.
+    /// The bytes that must precede an entry of this encoding version in its row.
+    pub(crate) fn entry_header(&self, version: u8) -> Vec<u8> {
+        self.format.entry_header(version)
+    }
+    /// Sets the next row of Raft's log, which begins with [`Self::entry_header`].
     pub(crate) fn append(&mut self, index: u64, entry: &[u8]) -> io::Result<()> {
         self.appended.get_or_insert(index);
         self.put(Cf::Log, &index.to_be_bytes(), entry)

@@ -12,8 +12,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
+use proto::Level;
 use rocksdb::{DB, FlushOptions, WriteBatch};
 
 use super::FolderLock;
@@ -22,6 +23,7 @@ use super::checkpoint::Checkpoint;
 use super::families::{
     check, log_families, log_handles, log_options, state_families, state_options,
 };
+use super::format::{Format, refuse_newer};
 use super::state::State;
 use super::unsynced::Unsynced;
 use super::view::{LogView, View};
@@ -32,7 +34,6 @@ use crate::host::{GroupCommit, Host};
 pub(crate) const LOG: &str = "log";
 pub(crate) const STATE: &str = "db";
 
-const FORMAT: &[u8] = b"8";
 /// With less room than this nothing at all is written any more.
 const LAST_BYTES: u64 = 4 << 20;
 
@@ -55,10 +56,16 @@ struct Open {
     unsynced: Arc<Unsynced>,
     log: Arc<DB>,
     state: State,
+    /// Held while the log is written, so that a migration never puts back a row that Raft removed.
+    format: Mutex<Format>,
     _lock: FolderLock,
 }
 
 impl Open {
+    fn format(&self) -> MutexGuard<'_, Format> {
+        self.format.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Waits until everything written to the log before is durable.
     fn sync_log(&self) -> io::Result<()> {
         let appends = self.unsynced.count();
@@ -119,6 +126,7 @@ impl Db {
         host: Arc<dyn Host>,
         new: bool,
     ) -> Result<Self, OpenError> {
+        refuse_newer(folder)?;
         let fail = |error: io::Error| open_error(folder, &error);
         let opened = |options, part, families| {
             DB::open_cf_descriptors(&options, folder.join(part), families)
@@ -130,6 +138,7 @@ impl Db {
         super::exit::skip_static_destructors();
         let logged = check(&log, &state.rocks).map_err(fail)?;
         let lost_tail = begin(&log, folder, host.boot_id(), new)?;
+        let format = Mutex::new(Format::read(&log, folder)?);
         let synced = log.clone();
         let sync = Arc::new(move || synced.flush_wal(true).map_err(io_error));
         let flusher = host.group_commit(folder, sync).map_err(fail)?;
@@ -141,6 +150,7 @@ impl Db {
                 unsynced: Arc::default(),
                 log,
                 state,
+                format,
                 _lock: lock,
             })),
             disk_low: AtomicBool::new(false),
@@ -209,8 +219,8 @@ impl Db {
         f: impl FnOnce(&mut LogBatch<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
         self.with(|open| {
-            let batch = WriteBatch::default();
-            let mut batch = LogBatch { rocks: &open.log, batch, appended: None };
+            let (batch, format) = (WriteBatch::default(), open.format());
+            let mut batch = LogBatch { rocks: &open.log, batch, format: &format, appended: None };
             f(&mut batch)?;
             let appended = batch.appended;
             open.log.write(batch.batch).map_err(io_error)?;
@@ -219,6 +229,25 @@ impl Db {
             }
             Ok(())
         })
+    }
+
+    /// Whether [`Db::migrate`] has work at this feature level.
+    pub(crate) fn needs_migration(&self, level: Level) -> bool {
+        self.guard().as_ref().is_some_and(|open| open.format().is_behind(level))
+    }
+
+    /// Durably sets the next format that this feature level allows, if there is one.
+    pub(crate) fn begin_migration(&self, level: Level) -> io::Result<()> {
+        self.with(|open| {
+            let begun = open.format().begin(&open.log, level)?;
+            if begun { open.sync_log() } else { Ok(()) }
+        })
+    }
+
+    /// Takes one step of the migrations that this feature level allows. Blocks.
+    pub(crate) fn migrate(&self, level: Level) -> io::Result<()> {
+        self.begin_migration(level)?;
+        self.with(|open| open.format().step(&open.log))
     }
 
     /// Collects changes of the state, which the log brings again, and writes them as one batch.
@@ -380,8 +409,8 @@ pub(super) fn state_number(stored: Option<Vec<u8>>) -> io::Result<u32> {
 /// Marks the database as in use; answers whether an unsynced tail may have been lost.
 fn begin(rocks: &DB, folder: &Path, boot: String, new: bool) -> Result<bool, OpenError> {
     let fail = |error: rocksdb::Error| open_error(folder, &io_error(error));
-    if new && rocks.get(b"format").map_err(fail)?.is_none() {
-        rocks.put(b"format", FORMAT).map_err(fail)?;
+    if new {
+        Format::create(rocks).map_err(fail)?;
     }
     let lost_tail = look(rocks, folder, &boot)?;
     if lost_tail {
@@ -397,25 +426,7 @@ fn begin(rocks: &DB, folder: &Path, boot: String, new: bool) -> Result<bool, Ope
 /// Checks the format; answers whether an unsynced tail may have been lost.
 pub(super) fn look(rocks: &DB, folder: &Path, boot: &str) -> Result<bool, OpenError> {
     let fail = |error: rocksdb::Error| open_error(folder, &io_error(error));
-    match rocks.get(b"format").map_err(fail)? {
-        // A member's has it from before its identity was written.
-        None => {
-            let error =
-                io::Error::new(io::ErrorKind::InvalidData, "the database has lost its rows");
-            return Err(open_error(folder, &error));
-        }
-        Some(format) if format == FORMAT => {}
-        Some(format) => {
-            return Err(OpenError::Unusable {
-                path: folder.to_owned(),
-                detail: format!(
-                    "the database has format {}, this agent knows {}; install the version that wrote it",
-                    String::from_utf8_lossy(&format),
-                    String::from_utf8_lossy(FORMAT)
-                ),
-            });
-        }
-    }
+    Format::read(rocks, folder)?;
     let closed = rocks.get(b"closed").map_err(fail)?.is_some();
     let last_boot = rocks.get(b"boot").map_err(fail)?;
     let same_boot = last_boot.as_ref().is_none_or(|last| last == boot.as_bytes());

@@ -16,7 +16,7 @@ pub(crate) enum Cf {
     Log,
     /// Raft's own small state: vote, committed, purged.
     Vote,
-    /// Format, boot.
+    /// Format, migration cursor, boot.
     Local,
 }
 

@@ -8,6 +8,7 @@ use rocksdb::DB;
 
 use super::db::{LOG, STATE, io_error, look, open_error};
 use super::families::{check, log_families, log_options, state_families, state_options};
+use super::format::refuse_newer;
 use super::view::{LogView, View};
 use crate::error::OpenError;
 
@@ -29,6 +30,7 @@ impl Frozen {
     /// Opens them and reads all of it once, so that damage is found now. `boot`: of this machine, now.
     pub(crate) fn open(folder: &Path, boot: &str) -> Result<Self, OpenError> {
         let fail = |error: io::Error| open_error(folder, &error);
+        refuse_newer(folder)?;
         // RocksDB would make a folder for its own log before it finds that there is none.
         for path in [folder.join(STATE), folder.join(LOG)] {
             if !path.join("CURRENT").exists() {

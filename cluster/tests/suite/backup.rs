@@ -12,12 +12,12 @@ use cluster::{
 use futures::StreamExt;
 use proto::backup::{Header, Reader, Writer};
 use proto::record::{DiskClaim, Phase, Placement, Requested, Resume};
-use proto::{Generation, Name, NodeId, Revision, VmId, keys};
+use proto::{Generation, Level, Name, NodeId, Revision, VmId, keys};
 
 use crate::common::{LIMIT, Lab, Outcome, TestNode, serve, test_config};
 
 /// All bytes of a backup.
-async fn taken(cluster: &Cluster, consistency: Consistency) -> Outcome<Vec<u8>> {
+pub(crate) async fn taken(cluster: &Cluster, consistency: Consistency) -> Outcome<Vec<u8>> {
     let mut pieces = cluster.backup(consistency).await?;
     let mut bytes = Vec::new();
     while let Some(piece) = pieces.next().await {
@@ -42,7 +42,7 @@ fn file(bytes: &[u8]) -> Outcome<std::fs::File> {
     Ok(file)
 }
 
-fn placement() -> Placement {
+pub(crate) fn placement() -> Placement {
     Placement {
         generation: Generation(7),
         phase: Phase::Migrating { target: NodeId(2) },
@@ -52,7 +52,7 @@ fn placement() -> Placement {
         memory_bytes: 1 << 30,
         start_failures: 2,
         retry_at_unix_ms: Some(5),
-        resume: Some(Resume { snapshot: "busy".parse().unwrap(), document_revision: Revision(1) }),
+        resume: Some(Resume { snapshot: "busy".parse().unwrap(), document_revision: Revision(1), unknown: Default::default() }),
         events: vec!["made".to_owned()],
         ..Placement::new(VmId(uuid::Uuid::from_u128(0x6f0a_2b1c)), NodeId(3))
     }
@@ -158,7 +158,7 @@ fn a_reader_that_takes_nothing_holds_up_neither_others_nor_the_end() -> Outcome 
 }
 
 /// A fresh node that restores, and then serves.
-async fn restore(
+pub(crate) async fn restore(
     config: cluster::ClusterConfig,
     bytes: Vec<u8>,
     name: &str,
@@ -300,13 +300,15 @@ fn a_file_that_is_not_good_changes_nothing() -> Outcome {
     far.generation = Generation(u64::MAX);
     let far = serde_json::to_vec(&far)?;
     let large = vec![0; (1 << 20) + 1];
+    let (writer, mut future) = Writer::begin_at_level(&header, Level(Level::MAX.0 + 1))?;
+    future.extend(writer.finish());
     let cases: [(Vec<u8>, &str); 10] = [
         (Vec::new(), "cut off"),
         (good[..good.len() - 1].to_vec(), "cut off"),
         (wrong, "damaged"),
         (newer, "format 7"),
         (b"not one".to_vec(), "not a backup"),
-        (written(&[("status/vms/web", b"{}")])?, "status/vms/web"),
+        (future, "install a newer release"),
         (written(&[("status/vms/Not a name", b"{}")])?, "not a valid name"),
         (written(&[("status/vms/web", &far)])?, "out of bounds"),
         (written(&[("a\nb", b"")])?, "control characters"),

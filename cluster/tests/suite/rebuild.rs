@@ -111,7 +111,7 @@ fn a_follower_is_rebuilt_by_force_and_for_nobody_else() -> Outcome {
         let mut refused = Vec::new();
         for papers in [node, client] {
             let mut member = RaftClient::new(dial(&address, &ca, &name, Some(papers))?);
-            let answer = member.forward(RaftMessage { payload: asked.clone() }).await;
+            let answer = member.forward(RaftMessage { payload: asked.clone(), version: 0 }).await;
             refused.push(answer.err().ok_or("it was done")?);
         }
         Outcome::Ok(refused)

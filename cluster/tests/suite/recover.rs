@@ -321,7 +321,7 @@ fn a_log_entry_of_another_version_stops_a_member_and_says_so() -> Outcome {
     let answer = tokio::runtime::Runtime::new()?.block_on(async {
         let papers = Papers { key: pem.clone(), certificate: pem };
         let mut leader = RaftClient::new(dial(&address, &ca, &name, Some(papers))?);
-        Outcome::Ok(leader.append_once(RaftMessage { payload: vec![0xff; 40] }).await)
+        Outcome::Ok(leader.append_once(RaftMessage { payload: vec![0xff; 40], version: 0 }).await)
     })?;
     let refused = answer.err().ok_or("it was taken")?;
     assert_eq!(refused.code(), tonic::Code::FailedPrecondition, "{refused}");

@@ -12,6 +12,7 @@ pub(crate) mod rotation;
 use std::path::Path;
 
 use proto::Revision;
+use proto::record::Unknown;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{MembershipError, StoreError};
@@ -33,6 +34,9 @@ pub(crate) struct CaRecord {
     present: SealedCa,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     rotation: Option<Rotation>,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    unknown: Unknown,
 }
 
 /// How far a rotation is.
@@ -63,7 +67,8 @@ struct Before {
 impl CaRecord {
     /// A new cluster's.
     pub(crate) fn first(ca: &Ca, key: &SealingKey, cluster_id: &str) -> Result<Self, SealError> {
-        Ok(Self { present: SealedCa::seal(ca, key, cluster_id, CA_KEY)?, rotation: None })
+        let present = SealedCa::seal(ca, key, cluster_id, CA_KEY)?;
+        Ok(Self { present, rotation: None, unknown: Unknown::default() })
     }
 
     /// What members trust by it.

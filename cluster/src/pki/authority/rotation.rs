@@ -60,7 +60,7 @@ fn next(node: &Node, signer: &Signer) -> Result<CaRecord, String> {
     let next = SealedCa::seal(&ca, &signer.sealing_key, cluster_id, CA_KEY);
     let next = next.map_err(|error| error.to_string())?;
     let rotation = Some(Rotation::Trusting { next, cross_pem });
-    Ok(CaRecord { present: signer.record.present.clone(), rotation })
+    Ok(CaRecord { rotation, ..signer.record.clone() })
 }
 
 /// As the leader: goes on to the next phase where nobody is waited for.
@@ -72,14 +72,15 @@ pub(crate) async fn advance(node: &Node, own: &OwnCopy) -> Result<(), StoreError
             }
             let previous_pem = own.record.present.certificate_pem.clone();
             let before = Before { previous_pem, cross_pem: cross_pem.clone() };
-            CaRecord { present: next.clone(), rotation: Some(Rotation::Renewing(before)) }
+            let rotation = Some(Rotation::Renewing(before));
+            CaRecord { present: next.clone(), rotation, ..own.record.clone() }
         }
         Some(Rotation::Renewing(before)) => {
             if !outdated(node, &own.record).await?.is_empty() {
                 return Ok(());
             }
             let rotation = Some(Rotation::Renewed(before.clone()));
-            CaRecord { present: own.record.present.clone(), rotation }
+            CaRecord { rotation, ..own.record.clone() }
         }
         Some(Rotation::Renewed(_)) | None => return Ok(()),
     };
@@ -123,7 +124,7 @@ pub(crate) async fn finish(
             let known = certificates::all(node, Consistency::Linearizable).await?;
             administration.with_only(&record.signer_key_id(), &known, unix_now_s())?;
         }
-        let ended = CaRecord { present: record.present, rotation: None };
+        let ended = CaRecord { rotation: None, ..record };
         // Compared with revocations and changes of roles, which leave one administrator as well.
         let mut txn = administration.compared(Txn::new().by(by).if_revision(CA_KEY, revision))?;
         txn = txn.put(CA_KEY, to_json(&ended)?);

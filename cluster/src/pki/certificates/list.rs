@@ -188,7 +188,7 @@ mod tests {
             assert_eq!(shown, expected, "case {place}");
         }
         let by = "root".to_owned();
-        let revoked = Some(Revocation { at_unix_s: NOW, by });
+        let revoked = Some(Revocation { at_unix_s: NOW, by, unknown: Default::default() });
         let revoked = CertificateRecord { revoked, ..client };
         assert_eq!(state(&revoked, NOW, false, false, Issuer::Dropped), "revoked");
     }

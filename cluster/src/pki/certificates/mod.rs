@@ -69,6 +69,7 @@ fn record_of(certificate: &Certificate) -> Option<CertificateRecord> {
         revoked: None,
         trouble: None,
         authority: certificate.authority.clone(),
+        unknown: Default::default(),
     })
 }
 
@@ -223,7 +224,8 @@ pub(crate) async fn removed(node: &Node) -> Result<BTreeMap<NodeId, String>, Sto
     let kvs = node.range(keys::REMOVALS, "", 0, Consistency::Stale, false).await?.kvs;
     let mut removed = BTreeMap::new();
     for kv in kvs {
-        let record: RemovalRecord = from_json(&kv)?;
+        // As for connections, an unreadable record does not count as a removal.
+        let Ok(record) = from_json::<RemovalRecord>(&kv) else { continue };
         if record.state == RemovalState::Removed
             && let Ok(id) = kv.key[keys::REMOVALS.len()..].parse()
         {
@@ -314,6 +316,7 @@ mod tests {
             revoked: None,
             trouble: None,
             authority: String::new(),
+            unknown: Default::default(),
         };
         let (created, revision) = (Revision(1), Revision(1));
         Known { serial: serial.to_owned(), record, created, revision }
@@ -347,7 +350,7 @@ mod tests {
         let gone = [node(3, NOW, true), node(1, later, true), node(2, later, true)];
         assert_eq!(forgotten(&gone, later), 1);
         let mut revoked = agreed;
-        revoked[0].record.revoked = Some(Revocation { at_unix_s: NOW, by: "root".to_owned() });
+        revoked[0].record.revoked = Some(Revocation { at_unix_s: NOW, by: "root".to_owned(), unknown: Default::default() });
         assert_eq!(forgotten(&revoked, u64::MAX), 0, "it would be good again");
     }
 }

@@ -161,6 +161,7 @@ async fn enrol(cluster: &Cluster, number: usize, csr_pem: &str) -> anyhow::Resul
         zone: String::new(),
         witness: false,
         brings: None,
+        max_level: proto::Level::MAX.0,
     };
     let mut client = EnrolmentClient::new(cluster.enrolment_service());
     let mut answer = client.enrol(request.clone()).await;

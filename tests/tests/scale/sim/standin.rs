@@ -173,7 +173,7 @@ impl Raft for Responder {
             let payload = is_owed.then(|| wire::of_a_stream(appended));
             counts.message(kind, message.payload.len(), payload.as_ref().map_or(0, Vec::len));
             counts.entries(append.entries);
-            Ok(payload.map(|payload| RaftMessage { payload }))
+            Ok(payload.map(|payload| RaftMessage { payload, version: 0 }))
         };
         let answers = request
             .into_inner()
@@ -194,7 +194,7 @@ impl Raft for Responder {
         link.carries(kind);
         self.0.message(kind, message.payload.len(), payload.len());
         self.0.entries(append.entries);
-        Ok(Response::new(RaftMessage { payload }))
+        Ok(Response::new(RaftMessage { payload, version: 0 }))
     }
 
     async fn install_snapshot(
@@ -211,7 +211,7 @@ impl Raft for Responder {
         }
         let header = header.ok_or_else(|| Status::invalid_argument("not a snapshot"))?;
         *to.last.lock().unwrap_or_else(PoisonError::into_inner) = header.last;
-        Ok(Response::new(RaftMessage { payload: header.vote }))
+        Ok(Response::new(RaftMessage { payload: header.vote, version: 0 }))
     }
 
     async fn vote(&self, _: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {

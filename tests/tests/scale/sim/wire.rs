@@ -1,4 +1,4 @@
-//! Raft's messages (openraft's types as postcard), as far as a stand-in must read and write them.
+//! Raft's messages (encoding version 0), as far as a stand-in must read and write them.
 
 /// A place of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
