@@ -101,16 +101,26 @@ async fn list_at(vms: &Vms, consistency: Consistency) -> Result<Vec<v1::Vm>, Rec
         .into_iter()
         .map(|kv| (kv.key, String::from_utf8_lossy(&kv.value).into_owned()))
         .collect();
-    let placements = vms.store.placements(consistency).await?;
+    let (placements, unreadable) = vms.store.readable_placements(consistency).await?;
     let (usage, old_vmms) = (vms.leader.usage(), vms.leader.old_vmms());
-    Ok(placements
+    let mut listed: Vec<v1::Vm> = placements
         .iter()
         .map(|(name, placement)| {
             let document = documents.remove(&keys::vm_document(name)).unwrap_or_default();
             let old = old_vmms.contains(&(placement.value.owner, name.to_string()));
             view(vms, name, placement, document, usage.get(name), old)
         })
-        .collect())
+        .collect();
+    listed.extend(unreadable.into_iter().map(|(name, placement)| v1::Vm {
+        name: name.to_string(),
+        node: placement.owner.map(|owner| vms.peers.name_of(owner)).unwrap_or_default(),
+        phase: "unreadable".to_owned(),
+        document: documents.remove(&keys::vm_document(&name)).unwrap_or_default(),
+        message: format!("cannot read its placement: {}; see `clusterctl ha status`", placement.error),
+        ..v1::Vm::default()
+    }));
+    listed.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(listed)
 }
 
 /// One VM; what this node has applied where there is no quorum.

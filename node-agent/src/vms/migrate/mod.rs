@@ -15,7 +15,7 @@ use ha_manager::transition::{self, MovedBy};
 use ha_manager::{Denied, Mobility, check_target, owner, place};
 use proto::record::{Phase, Placement};
 use proto::v1::{MigrateVmRequest, MigrationCheck, MigrationDone, MigrationProgress, OnTimeout};
-use proto::{CpuModel, Name, NodeId, Reason, VmSpec, keys};
+use proto::{CpuModel, Name, NodeId, Reason, keys};
 
 use self::local_disks::LocalDisks;
 use super::Vms;
@@ -163,7 +163,7 @@ async fn check_process(
     vm: &Name,
     snapshot: &Snapshot,
 ) -> Result<(), Failure> {
-    let spec = snapshot.documents.get(vm).and_then(|text| VmSpec::parse(text).ok());
+    let spec = snapshot.documents.get(vm).and_then(|text| crate::store::lenient::vm_spec(text).ok());
     if spec.is_some_and(|spec| spec.cpu == CpuModel::Host) {
         let cause = format!("VM `{vm}` has cpu = \"host\", which ties it to this node's processor");
         let remedy = "set cpu = \"baseline\" in its document, then stop and start the VM";
