@@ -210,7 +210,7 @@ async fn list(node: &Node) -> Result<Vec<proto::v1::Node>, Failure> {
     };
     let records = node.store.nodes(consistency).await?;
     let fenced = node.store.fenced(consistency).await?;
-    let placements = node.store.placements(consistency).await?;
+    let (placements, _) = node.store.readable_placements(consistency).await?;
     let documents = node.store.node_documents(consistency).await?;
     let view = |(id, record): (&NodeId, &crate::store::Versioned<NodeRecord>)| {
         let fenced = fenced.get(id).map(|fenced| fenced.revision);

@@ -213,6 +213,11 @@ impl Storage for Api {
                 return Err(in_use.with_remedy("delete the VM first").into());
             }
         }
+        if let Some(vm) = node.store.unreadable_user(&reference).await? {
+            let cause = format!("image `{reference}` is named in the unreadable document of VM `{vm}`");
+            let in_use = Failure::new(Reason::InUse, cause);
+            return Err(in_use.with_remedy("repair the document or delete the VM first").into());
+        }
         let pools = Pools::new(pools(&node.store).await?);
         blocking(move || pools.open(&pool)?.delete(&message.name)).await?;
         tracing::info!(image = %reference, user = %caller.user, "deleted");

@@ -79,8 +79,12 @@ pub(super) async fn clear_node(
             }
             // Nor is one given to it. One that was, a moment ago, is in what is read after that.
             machine.store.close_node(machine.node_id).await?;
-            let placements = machine.store.placements(Consistency::Linearizable).await?;
-            if !machine.departure.is_starting() && self::here(machine, &placements).is_empty() {
+            let (placements, unreadable) =
+                machine.store.readable_placements(Consistency::Linearizable).await?;
+            let all_elsewhere =
+                unreadable.values().all(|it| it.owner.is_some_and(|id| id != machine.node_id));
+            let is_empty = all_elsewhere && self::here(machine, &placements).is_empty();
+            if !machine.departure.is_starting() && is_empty {
                 break;
             }
         }

@@ -30,6 +30,16 @@ impl Store {
         Ok(lenient::by_entry(text.as_ref().map_or("", |text| &text.value)))
     }
 
+    /// A VM whose document is unusable, and has this `pool/name` in its text.
+    pub(crate) async fn unreadable_user(&self, image: &str) -> Result<Option<Name>, RecordError> {
+        let range = self.cluster().range(keys::VMS, "", 0, Consistency::Linearizable).await?;
+        Ok(range.kvs.iter().find_map(|kv| {
+            let text = String::from_utf8_lossy(&kv.value);
+            let may_use = text.contains(image) && lenient::vm_spec(&text).is_err();
+            name_in(keys::VMS, &kv.key).filter(|_| may_use)
+        }))
+    }
+
     /// The readable keys of all nodes' documents.
     ///
     /// # Errors

@@ -164,6 +164,9 @@ async fn a_vm_document_is_used_unless_a_device_is_unreadable() {
     for broken in [format!("{text}new = 1\n"), "[".to_owned()] {
         assert_eq!(held(&*damage(&test, &key, &broken).await), ["b"], "{broken}");
     }
+    damage(&test, &key, &format!("{text}new = 1\n")).await;
+    assert_eq!(test.store.unreadable_user("b/disk").await.unwrap(), Some(name("b")));
+    assert_eq!(test.store.unreadable_user("a/disk").await.unwrap(), None);
     repair(&test, &key, &text).await;
     test.stop().await;
 }

@@ -43,14 +43,14 @@ pub(crate) use start::more_room;
 
 use crate::failure::Failure;
 pub use crate::storage::{ImageShared, ImageUse, check_sharing, image_uses};
-use crate::store::{RecordError, Store, Versioned};
+use crate::store::{RecordError, Store, Versioned, lenient};
 pub use crate::task::Shutdowns;
 
-/// All VMs' documents.
+/// All usable VM documents.
 pub(crate) async fn read_specs(store: &Store) -> Result<BTreeMap<Name, VmSpec>, RecordError> {
     let range = store.cluster().range(keys::VMS, "", 0, Consistency::Linearizable).await?;
     let spec = |kv: &cluster::KeyValue| {
-        let spec = VmSpec::parse(&String::from_utf8_lossy(&kv.value)).ok()?;
+        let spec = lenient::vm_spec(&String::from_utf8_lossy(&kv.value)).ok()?;
         Some((spec.name.clone(), spec.get().clone()))
     };
     Ok(range.kvs.iter().filter_map(spec).collect())
