@@ -11,7 +11,19 @@ const ADDED_METHODS: [(&str, &str); 4] = [
 ];
 
 /// Fields that released messages gained later. JSON without them stays valid.
-const ADDED_FIELDS: &[&str] = &["HaStatus.pending", "HaStatus.unreadable", "Refusal.reason_code", "EnrolRequest.max_level", "RaftMessage.version", "SnapshotChunk.version", "Task.reason", "Vm.old_vmm", "RunningVm.old_vmm", "HaNode.node_id", "CopyVmRequest.create"];
+const ADDED_FIELDS: &[&str] = &[
+    "HaStatus.pending",
+    "HaStatus.unreadable",
+    "Refusal.reason_code",
+    "EnrolRequest.max_level",
+    "RaftMessage.version",
+    "SnapshotChunk.version",
+    "Task.reason",
+    "Vm.old_vmm",
+    "RunningVm.old_vmm",
+    "HaNode.node_id",
+    "CopyVmRequest.create",
+];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files =

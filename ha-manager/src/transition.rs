@@ -233,7 +233,11 @@ mod tests {
     #[test]
     fn a_restore_releases_only_its_own_lock() {
         let lock = format!("{}monday", Placement::RESTORE);
-        let resume = Resume { snapshot: "monday".parse().unwrap(), document_revision: Revision(4), unknown: Default::default() };
+        let resume = Resume {
+            snapshot: "monday".parse().unwrap(),
+            document_revision: Revision(4),
+            unknown: Default::default(),
+        };
         let mut vm = placement(Phase::Error, Requested::Started);
         begin_restore(&mut vm, &lock);
         finish_restore(&mut vm, "another lock", Some(&resume));

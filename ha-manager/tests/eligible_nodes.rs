@@ -102,7 +102,8 @@ fn a_held_vm_is_fenced_then_waits_and_holds_up_no_other() {
     cannot_read(&mut cluster, holding("a"));
     assert_eq!(cluster.plan().actions, fencing);
 
-    for line in ["node1 dead fenced", "vm a on node1 recovering ha", "vm b on node1 recovering ha"] {
+    for line in ["node1 dead fenced", "vm a on node1 recovering ha", "vm b on node1 recovering ha"]
+    {
         cluster.add(line);
     }
     let actions = cluster.actions();

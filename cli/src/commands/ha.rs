@@ -232,7 +232,10 @@ mod tests {
         let (key, error, effect) = ("storage.toml".into(), "bad".into(), "unused".into());
         let unreadable = vec![v1::HaUnreadable { key, error, effect }];
         let shown = table(&v1::HaStatus { unreadable, ..status });
-        assert!(shown.contains("unreadable:\n  storage.toml: bad\n    effect: unused\n"), "{shown}");
+        assert!(
+            shown.contains("unreadable:\n  storage.toml: bad\n    effect: unused\n"),
+            "{shown}"
+        );
         let (quorum, report) = (false, vec!["1 of 3 voters answers".into()]);
         let shown = table(&v1::HaStatus { quorum, report, ..v1::HaStatus::default() });
         assert!(shown.ends_with("1 of 3 voters answers") && !shown.contains("degraded"), "{shown}");

@@ -379,7 +379,8 @@ async fn admit(
         let next = next.ok_or_else(|| Status::internal("the node counter is missing"))?;
         let id: u64 = from_json(&next)?;
         let (node_name, key_hash) = (name.to_string(), key_hash.to_owned());
-        record.used = Some(TokenUse { node_id: id, node_name, key_hash, unknown: Unknown::default() });
+        record.used =
+            Some(TokenUse { node_id: id, node_name, key_hash, unknown: Unknown::default() });
         let txn = Txn::new()
             .if_revision(token_key.as_str(), kv.mod_revision)
             .if_revision(NEXT_NODE_ID, next.mod_revision)

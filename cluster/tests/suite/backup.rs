@@ -52,7 +52,11 @@ pub(crate) fn placement() -> Placement {
         memory_bytes: 1 << 30,
         start_failures: 2,
         retry_at_unix_ms: Some(5),
-        resume: Some(Resume { snapshot: "busy".parse().unwrap(), document_revision: Revision(1), unknown: Default::default() }),
+        resume: Some(Resume {
+            snapshot: "busy".parse().unwrap(),
+            document_revision: Revision(1),
+            unknown: Default::default(),
+        }),
         events: vec!["made".to_owned()],
         ..Placement::new(VmId(uuid::Uuid::from_u128(0x6f0a_2b1c)), NodeId(3))
     }

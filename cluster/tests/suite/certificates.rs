@@ -87,7 +87,8 @@ pub(crate) async fn hangs_up(stream: &mut Silent) -> bool {
 
 /// What is answered to a request that only nodes may make.
 async fn answer(channel: tonic::transport::Channel) -> (Code, String) {
-    let vote = RaftClient::new(channel).vote(v1::RaftMessage { payload: vec![1, 2, 3], version: 0 }).await;
+    let vote =
+        RaftClient::new(channel).vote(v1::RaftMessage { payload: vec![1, 2, 3], version: 0 }).await;
     match vote {
         Ok(_) => (Code::Ok, String::new()),
         Err(status) => (status.code(), status.message().to_owned()),

@@ -182,7 +182,8 @@ pub(crate) fn papers_from(lab: &Lab, on: usize, client: &str) -> Outcome<(Papers
 /// 1.3 that may come before or after the request was sent, under several codes; a status that was
 /// made on this side has a source, one that the server sent has none.
 pub(crate) async fn answered(channel: Channel) -> Option<tonic::Code> {
-    let vote = RaftClient::new(channel).vote(v1::RaftMessage { payload: vec![1, 2, 3], version: 0 }).await;
+    let vote =
+        RaftClient::new(channel).vote(v1::RaftMessage { payload: vec![1, 2, 3], version: 0 }).await;
     match vote {
         Ok(_) => Some(tonic::Code::Ok),
         Err(status) if std::error::Error::source(&status).is_some() => None,

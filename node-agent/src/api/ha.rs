@@ -104,7 +104,8 @@ impl HaOperations for Api {
         request: Request<RehearseRequest>,
     ) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
-        let task_id = rehearsal::start(&Rehearsal::of(&node), &caller, &request.into_inner()).await?;
+        let task_id =
+            rehearsal::start(&Rehearsal::of(&node), &caller, &request.into_inner()).await?;
         Ok(Response::new(TaskRef { task_id }))
     }
 }

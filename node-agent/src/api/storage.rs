@@ -120,7 +120,9 @@ impl Storage for Api {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let CreatePoolRequest { pool: wanted, create_folder } = request.into_inner();
         let wanted = wanted.ok_or_else(|| Status::invalid_argument("the request names no pool"))?;
-        Ok(Response::new(definitions::create_pool(&Documents::of(&node), &caller, wanted, create_folder).await?))
+        Ok(Response::new(
+            definitions::create_pool(&Documents::of(&node), &caller, wanted, create_folder).await?,
+        ))
     }
 
     async fn list_images(
@@ -214,7 +216,8 @@ impl Storage for Api {
             }
         }
         if let Some(vm) = node.store.unreadable_user(&reference).await? {
-            let cause = format!("image `{reference}` is named in the unreadable document of VM `{vm}`");
+            let cause =
+                format!("image `{reference}` is named in the unreadable document of VM `{vm}`");
             let in_use = Failure::new(Reason::InUse, cause);
             return Err(in_use.with_remedy("repair the document or delete the VM first").into());
         }

@@ -5,11 +5,11 @@ use std::sync::OnceLock;
 
 use cluster::{FileChange, Txn};
 use proto::document::{Fault, locate};
-use proto::documents::{DocumentKind, NfsShare, features_above};
 use proto::documents::{
     AnyDocument, DocumentPath, NetworksDocument, NodeDocument, PathKind, PathRefused, RolesByName,
     RulesDocument, StorageDocument, classify, roles,
 };
+use proto::documents::{DocumentKind, NfsShare, features_above};
 use proto::record::{DiskClaim, Placement, PoolRecord};
 use proto::{Level, Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, keys};
 
@@ -307,7 +307,8 @@ fn follow(
         ),
     };
     if parsed.is_some() {
-        check_level(plan, present, after, document.kind(), path).map_err(|refusal| vec![refusal])?;
+        check_level(plan, present, after, document.kind(), path)
+            .map_err(|refusal| vec![refusal])?;
     }
     let followed = match (document, parsed) {
         (DocumentPath::Vm(name), Some(AnyDocument::Vm(spec))) => {

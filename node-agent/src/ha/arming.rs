@@ -156,7 +156,8 @@ impl Arming {
     /// was fenced and is not clean yet.
     async fn put_record(&mut self, disarmed: Revision) -> Result<bool, RecordError> {
         let id = self.node.id;
-        let record = UnarmedRecord { since_unix_ms: unix_ms(), done: false, unknown: Default::default() };
+        let record =
+            UnarmedRecord { since_unix_ms: unix_ms(), done: false, unknown: Default::default() };
         let txn = Txn::new()
             .if_revision(keys::HA_DISARMED, disarmed)
             .if_absent(keys::removal(id))
@@ -175,7 +176,8 @@ impl Arming {
             return Ok(());
         };
         let key = keys::unarmed(self.node.id);
-        let record = UnarmedRecord { since_unix_ms: unix_ms(), done: true, unknown: Default::default() };
+        let record =
+            UnarmedRecord { since_unix_ms: unix_ms(), done: true, unknown: Default::default() };
         let txn = Txn::new().if_revision(key.clone(), lifted).put(key, json(&record));
         match self.node.cluster().txn(txn).await? {
             TxnOutcome::Committed { revision } => {
@@ -211,7 +213,8 @@ impl Arming {
     async fn bind(&mut self) -> Result<Settled, RecordError> {
         let node = self.node.clone();
         let key = keys::unarmed(node.id);
-        let mine = node.store.record_if_readable::<UnarmedRecord>(&key, Consistency::Linearizable).await?;
+        let mine =
+            node.store.record_if_readable::<UnarmedRecord>(&key, Consistency::Linearizable).await?;
         if mine.is_none() && self.lifted.is_none() && !node.lease.is_lifted() {
             return Ok(Settled::AtRest);
         }

@@ -69,8 +69,12 @@ pub(super) async fn execute(node: &Arc<Node>, snapshot: &Snapshot, action: Actio
                 let mut txn = txn_of_plan(epoch).if_revision(keys::unarmed(dead), unarmed);
                 if !failures.is_empty() {
                     let quarantine = snapshot.policy.quarantines(failures.len());
-                    let record =
-                        FailuresRecord { at_unix_ms: failures, quarantine, forgiven: None, unknown };
+                    let record = FailuresRecord {
+                        at_unix_ms: failures,
+                        quarantine,
+                        forgiven: None,
+                        unknown,
+                    };
                     txn = txn.put(keys::failures(dead), json(&record));
                 }
                 let off = node.leader.is_confirmed_off(dead);

@@ -189,7 +189,10 @@ impl Leader {
         let epoch = self.epoch().filter(|epoch| epoch.term == term).ok_or_else(only_just)?;
         // Sees all that was committed before the confirmation began, and before the epoch. What comes
         // later is of this leadership, which has its eye on it here; or of a later one, which waits.
-        let fenced = node.store.record_if_readable::<FencedRecord>(&key, Consistency::Since(confirmed)).await?;
+        let fenced = node
+            .store
+            .record_if_readable::<FencedRecord>(&key, Consistency::Since(confirmed))
+            .await?;
         let inner = self.lock();
         if inner.epoch != Some(epoch) || !inner.is_holder(from, &caller) {
             return Err(only_just());

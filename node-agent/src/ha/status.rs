@@ -3,9 +3,13 @@
 use std::time::Duration;
 
 use cluster::StoreError;
-use ha_manager::{Explainer, FencingCheck, NodeState, NodeView, Observations, Outages, VmReport, VmView};
+use ha_manager::{
+    Explainer, FencingCheck, NodeState, NodeView, Observations, Outages, VmReport, VmView,
+};
 use proto::Name;
-use proto::v1::{ClusterStatus, HaExcludedNode, HaNode, HaPending, HaResource, HaStatus, NodeFailure};
+use proto::v1::{
+    ClusterStatus, HaExcludedNode, HaNode, HaPending, HaResource, HaStatus, NodeFailure,
+};
 use tonic::Code;
 
 use super::tolerance::{self, outlook, voices};

@@ -244,7 +244,8 @@ async fn strangers(node: &Node) -> Result<Vec<Name>, crate::store::RecordError> 
 
 async fn delete_fenced_record(node: &Node) -> Result<(), crate::store::RecordError> {
     let key = keys::fenced(node.id);
-    let record = node.store.record_if_readable::<FencedRecord>(&key, Consistency::Linearizable).await?;
+    let record =
+        node.store.record_if_readable::<FencedRecord>(&key, Consistency::Linearizable).await?;
     if let Some(record) = record {
         let txn = Txn::new().if_revision(key.clone(), record.revision).delete(key);
         node.cluster().txn(txn).await?;

@@ -167,7 +167,9 @@ impl Acting<'_> {
                     }
                 }
             }
-            Err(wait::NotLaunched::Launch(launch::LaunchError::Record(RecordError::Store(error)))) => {
+            Err(wait::NotLaunched::Launch(launch::LaunchError::Record(RecordError::Store(
+                error,
+            )))) => {
                 return Err(error.into());
             }
             Err(error) => (error.to_string(), wait::of_launch(&error)),

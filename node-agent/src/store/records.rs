@@ -196,7 +196,8 @@ impl Store {
     /// # Errors
     /// [`RecordError`].
     pub async fn disarmed(&self) -> Result<Option<Disarm>, RecordError> {
-        let record = self.record_if_readable::<DisarmedRecord>(keys::HA_DISARMED, Consistency::Stale);
+        let record =
+            self.record_if_readable::<DisarmedRecord>(keys::HA_DISARMED, Consistency::Stale);
         Ok(record.await?.map(|record| record.value.unwrap_or_else(salvage::disarmed).mode))
     }
 
@@ -230,7 +231,8 @@ impl Store {
         consistency: Consistency,
     ) -> Result<BTreeMap<NodeId, Versioned<NodeRecord>>, RecordError> {
         let range = self.cluster.range(keys::NODES, "", 0, consistency).await?;
-        let all = range.kvs.iter().filter_map(|kv| decode(kv).ok().or_else(|| self.salvage_node(kv)));
+        let all =
+            range.kvs.iter().filter_map(|kv| decode(kv).ok().or_else(|| self.salvage_node(kv)));
         Ok(all.map(|record| (record.value.node_id, record)).collect())
     }
 

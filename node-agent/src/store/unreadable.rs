@@ -53,5 +53,8 @@ pub(super) fn of_rule(
     {
         return (BTreeSet::new(), "the rule applies without its unknown keys");
     }
-    (skipped.part.names(), "the VMs that this part names keep running, but are not started or moved")
+    (
+        skipped.part.names(),
+        "the VMs that this part names keep running, but are not started or moved",
+    )
 }

@@ -61,7 +61,10 @@ async fn damage(test: &TestStore, key: &str, value: &str) -> Arc<Snapshot> {
     test.commit(Txn::new().put(key.to_owned(), value.to_owned())).await;
     let snapshot = test.store.observe(Timing::default()).await.unwrap();
     let reported = test.store.unreadable(Timing::default()).await.unwrap();
-    assert!(!reported.is_empty() && reported.iter().all(|it| it.key == key), "{value}: {reported:?}");
+    assert!(
+        !reported.is_empty() && reported.iter().all(|it| it.key == key),
+        "{value}: {reported:?}"
+    );
     snapshot
 }
 
@@ -157,7 +160,8 @@ async fn settings_fall_back_by_key_and_power_fencing_as_a_whole() {
 async fn a_vm_document_is_used_unless_a_device_is_unreadable() {
     let test = start().await;
     let (key, text) = (keys::vm_document(&name("b")), document("b"));
-    let snapshot = damage(&test, &key, &format!("new = 1\n{text}[ha]\npriority = 7\nnew = 1\n")).await;
+    let snapshot =
+        damage(&test, &key, &format!("new = 1\n{text}[ha]\npriority = 7\nnew = 1\n")).await;
     assert_eq!(held(&snapshot), [""; 0]);
     let vm = &snapshot.state.vms[&name("b")];
     assert_eq!((vm.mobility, vm.wishes.priority), (ha_manager::Mobility::Live, 7));

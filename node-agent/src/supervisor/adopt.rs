@@ -241,7 +241,8 @@ mod tests {
         let (supervisor, _exits) = Supervisor::new(SupervisorConfig::new(folder.path())).unwrap();
         let [damaged, other] = ["web", "db"].map(|vm| Stranger::leave(folder.path(), vm, false));
         damaged.damage();
-        let adopted: Vec<_> = supervisor.adopt_all().unwrap().into_iter().map(|vm| vm.name).collect();
+        let adopted: Vec<_> =
+            supervisor.adopt_all().unwrap().into_iter().map(|vm| vm.name).collect();
         assert_eq!(adopted, std::slice::from_ref(&other.state.name));
         assert!(supervisor.is_busy(&damaged.state.name), "it could be started a second time");
         assert_eq!(supervisor.ha_count(), 1, "it may be an HA VM");

@@ -47,10 +47,9 @@ impl From<FinishError> for Failure {
                 Reason::NodeUnreachable,
                 "start the agent there, or remove a lost node with `clusterctl cluster remove NODE`",
             ),
-            FinishError::Unpublished(_) => (
-                Reason::WrongState,
-                "try again; if it persists, see `clusterctl cluster status`",
-            ),
+            FinishError::Unpublished(_) => {
+                (Reason::WrongState, "try again; if it persists, see `clusterctl cluster status`")
+            }
             FinishError::Conflict => (Reason::Conflict, "try again"),
         };
         Self::new(reason, cause).with_remedy(remedy)

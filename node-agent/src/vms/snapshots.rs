@@ -56,13 +56,21 @@ pub(crate) async fn create_snapshot(
             .with_remedy("take a snapshot without `--memory`"));
     }
     let spec = parse(vm, &source.document.value)?;
-    let memory = SnapshotMemory { size_bytes: spec.memory.0, machine: String::new(), unknown: Default::default() };
+    let memory = SnapshotMemory {
+        size_bytes: spec.memory.0,
+        machine: String::new(),
+        unknown: Default::default(),
+    };
     if record(vms, vm, snapshot).await?.is_some() {
         let cause = format!("VM `{vm}` already has a snapshot `{snapshot}`");
         return Err(Failure::new(Reason::SnapshotExists, cause)
             .with_remedy("choose another name, or delete that snapshot first"));
     }
-    let disk = |(_, image): &(u32, String)| SnapshotDisk { image: image.clone(), size_bytes: 0, unknown: Default::default() };
+    let disk = |(_, image): &(u32, String)| SnapshotDisk {
+        image: image.clone(),
+        size_bytes: 0,
+        unknown: Default::default(),
+    };
     let record = SnapshotRecord {
         unknown: Default::default(),
         taken_unix_ms: unix_ms(),
@@ -252,8 +260,11 @@ pub(crate) async fn restore_snapshot(
             record.document_revision
         )));
     }
-    let resume =
-        memory.map(|_| Resume { snapshot: snapshot.clone(), document_revision: document.revision, unknown: Default::default() });
+    let resume = memory.map(|_| Resume {
+        snapshot: snapshot.clone(),
+        document_revision: document.revision,
+        unknown: Default::default(),
+    });
     let placement = vms.store.placement(vm).await?.ok_or_else(|| Failure::vm_not_found(vm))?.value;
     stopped(vms, vm, &placement)?;
     let (vms_, vm_, snapshot_, user) =

@@ -116,7 +116,10 @@ async fn list_at(vms: &Vms, consistency: Consistency) -> Result<Vec<v1::Vm>, Rec
         node: placement.owner.map(|owner| vms.peers.name_of(owner)).unwrap_or_default(),
         phase: "unreadable".to_owned(),
         document: documents.remove(&keys::vm_document(&name)).unwrap_or_default(),
-        message: format!("cannot read its placement: {}; see `clusterctl ha status`", placement.error),
+        message: format!(
+            "cannot read its placement: {}; see `clusterctl ha status`",
+            placement.error
+        ),
         ..v1::Vm::default()
     }));
     listed.sort_by(|a, b| a.name.cmp(&b.name));

@@ -106,10 +106,15 @@ mod tests {
 
     #[test]
     fn the_table_shows_nodes_level_and_next_step() {
-        let node = v1::NodeRelease { name: "n2".into(), version: "0.1.0".into(), ..Default::default() };
+        let node =
+            v1::NodeRelease { name: "n2".into(), version: "0.1.0".into(), ..Default::default() };
         let next_step = "upgrade node n2".to_owned();
-        let text = table(&v1::UpgradeStatus { level: 0, max_level: 1, nodes: vec![node], next_step });
+        let text =
+            table(&v1::UpgradeStatus { level: 0, max_level: 1, nodes: vec![node], next_step });
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(words.ends_with("n2 0.1.0 0 offline feature level 0 next step upgrade node n2"), "{text}");
+        assert!(
+            words.ends_with("n2 0.1.0 0 offline feature level 0 next step upgrade node n2"),
+            "{text}"
+        );
     }
 }

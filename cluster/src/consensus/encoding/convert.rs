@@ -63,7 +63,10 @@ impl Encoded for StoredMembership {
     type V0<'a> = v0::StoredMembership<'a>;
 
     fn to_v0(&self) -> Self::V0<'_> {
-        v0::StoredMembership { log_id: self.log_id().to_v0(), membership: self.membership().to_v0() }
+        v0::StoredMembership {
+            log_id: self.log_id().to_v0(),
+            membership: self.membership().to_v0(),
+        }
     }
 
     fn from_v0(value: Self::V0<'static>) -> io::Result<Self> {

@@ -202,7 +202,8 @@ mod tests {
         // What is over, or revoked, is none of them.
         check_number(&all, "ann", NOW + 1200).unwrap();
         let by = "root".to_owned();
-        all[0].record.revoked = Some(proto::record::Revocation { at_unix_s: NOW, by, unknown: Default::default() });
+        all[0].record.revoked =
+            Some(proto::record::Revocation { at_unix_s: NOW, by, unknown: Default::default() });
         check_number(&all, "ann", NOW).unwrap();
     }
 

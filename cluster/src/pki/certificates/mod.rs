@@ -350,7 +350,8 @@ mod tests {
         let gone = [node(3, NOW, true), node(1, later, true), node(2, later, true)];
         assert_eq!(forgotten(&gone, later), 1);
         let mut revoked = agreed;
-        revoked[0].record.revoked = Some(Revocation { at_unix_s: NOW, by: "root".to_owned(), unknown: Default::default() });
+        revoked[0].record.revoked =
+            Some(Revocation { at_unix_s: NOW, by: "root".to_owned(), unknown: Default::default() });
         assert_eq!(forgotten(&revoked, u64::MAX), 0, "it would be good again");
     }
 }

@@ -59,7 +59,11 @@ pub(crate) async fn revoke(
         let left = chosen.iter().filter(|one| one.record.revoked.is_none()).take(PART_MAX);
         let mut txn = Txn::new().by(by);
         for one in left {
-            let revoked = Some(Revocation { at_unix_s: now_unix_s, by: by.to_owned(), unknown: Default::default() });
+            let revoked = Some(Revocation {
+                at_unix_s: now_unix_s,
+                by: by.to_owned(),
+                unknown: Default::default(),
+            });
             let record = CertificateRecord { revoked, ..one.record.clone() };
             let key = keys::certificate(&one.serial);
             txn = txn.if_revision(key.clone(), one.revision).put(key, to_json(&record)?);

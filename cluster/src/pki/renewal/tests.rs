@@ -218,7 +218,8 @@ async fn a_clock_that_was_ahead_leaves_a_certificate_that_is_good() -> Outcome {
     let key = keys::certificate(&own);
     let (kv, _) = cluster.get(&key, crate::types::Consistency::Linearizable).await?;
     let mut record: CertificateRecord = crate::json::from_json(&kv.ok_or("not there")?)?;
-    record.revoked = Some(Revocation { at_unix_s: now, by: "root".to_owned(), unknown: Default::default() });
+    record.revoked =
+        Some(Revocation { at_unix_s: now, by: "root".to_owned(), unknown: Default::default() });
     cluster.txn(Txn::new().put(key.as_str(), to_json(&record)?)).await?;
     let refused = alone::replacement(&unable, &further, node.db(), now).err().ok_or("revoked")?;
     assert!(refused.contains("belongs to another CA"), "{refused}");
@@ -276,7 +277,8 @@ async fn a_revocation_outlives_the_certificate() -> Outcome {
         authority: String::new(),
         unknown: Default::default(),
     };
-    let revoked = Some(Revocation { at_unix_s: 0, by: "root".to_owned(), unknown: Default::default() });
+    let revoked =
+        Some(Revocation { at_unix_s: 0, by: "root".to_owned(), unknown: Default::default() });
     let (bad, good) = (keys::certificate("4aaaaaaa"), keys::certificate("4bbbbbbb"));
     let txn = Txn::new().put(bad.as_str(), to_json(&record(revoked))?);
     cluster.txn(txn.put(good.as_str(), to_json(&record(None))?)).await?;

@@ -66,7 +66,10 @@ async fn watched_images(node: &Node) -> Result<BTreeMap<Name, Images>, RecordErr
             continue;
         }
         let document = node.store.document(vm, Consistency::Stale).await?;
-        let Some(spec) = document.and_then(|it| crate::store::lenient::vm_spec(&it.value).ok()) else { continue };
+        let Some(spec) = document.and_then(|it| crate::store::lenient::vm_spec(&it.value).ok())
+        else {
+            continue;
+        };
         for used in image_uses(&spec) {
             if let Ok((pool, name)) = parse_image(&used.image) {
                 images.entry(pool).or_default().insert(name.to_owned(), used.written);

@@ -163,7 +163,8 @@ async fn check_process(
     vm: &Name,
     snapshot: &Snapshot,
 ) -> Result<(), Failure> {
-    let spec = snapshot.documents.get(vm).and_then(|text| crate::store::lenient::vm_spec(text).ok());
+    let spec =
+        snapshot.documents.get(vm).and_then(|text| crate::store::lenient::vm_spec(text).ok());
     if spec.is_some_and(|spec| spec.cpu == CpuModel::Host) {
         let cause = format!("VM `{vm}` has cpu = \"host\", which ties it to this node's processor");
         let remedy = "set cpu = \"baseline\" in its document, then stop and start the VM";

@@ -135,7 +135,8 @@ async fn administers_nothing(channel: &Channel, name: &str) {
 /// What no client may do, an administrator neither.
 async fn is_no_node_and_not_root(channel: &Channel) {
     let beat = PeerClient::new(channel.clone()).heartbeat(HeartbeatRequest::default()).await;
-    let vote = RaftClient::new(channel.clone()).vote(RaftMessage { payload: vec![], version: 0 }).await;
+    let vote =
+        RaftClient::new(channel.clone()).vote(RaftMessage { payload: vec![], version: 0 }).await;
     for refused in [beat.map(drop).unwrap_err(), vote.map(drop).unwrap_err()] {
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
         assert!(refused.message().contains("nodes only"), "{refused}");
