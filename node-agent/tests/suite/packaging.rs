@@ -151,6 +151,21 @@ fn edits_of_the_unit_and_programs_in_usr_local_are_carried_over() {
 }
 
 #[test]
+fn the_links_that_a_drop_in_names_stay_until_both_are_purged() {
+    let program = "usr/local/bin/node-agent";
+    let unit = source("packaging/unit-0.1.0").replace("usr/bin/node-agent", program);
+    let machine = Machine::new("usr/local/bin", &unit);
+    machine.dpkg("--install package.deb");
+    machine.dpkg("--remove holdfast");
+    machine.dpkg("--install package.deb");
+    assert!(machine.read(DROP_IN).contains(program));
+    assert_eq!(machine.link(program), "usr/bin/node-agent");
+
+    machine.dpkg("--purge holdfast");
+    assert!(!machine.path(DROP_IN).exists() && !machine.path(program).is_symlink());
+}
+
+#[test]
 fn a_rollback_that_the_first_release_would_not_survive_is_refused() {
     let machine = Machine::new("usr/bin", &source("packaging/unit-0.1.0"));
     machine.dpkg("--install package.deb");
