@@ -4,8 +4,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::Level;
-
 use crate::host::{Host, ThisHost};
 
 /// Most voters a cluster has.
@@ -51,9 +49,6 @@ pub struct ClusterConfig {
     pub snapshot_bytes: u64,
     /// Log entries kept behind a snapshot for followers that lag a little.
     pub snapshot_keep: u64,
-    /// The feature level of a cluster that [`crate::Uninitialized::init`] creates. Tests lower it to
-    /// get a cluster that has not finished its upgrade.
-    pub initial_level: Level,
     /// The machine under this member.
     pub host: Arc<dyn Host>,
 }
@@ -80,7 +75,6 @@ impl ClusterConfig {
             snapshot_every: 20_000,
             snapshot_bytes: 16 << 20,
             snapshot_keep: 5_000,
-            initial_level: Level::MAX,
             host: Arc::new(ThisHost),
         }
     }

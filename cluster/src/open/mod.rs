@@ -128,7 +128,21 @@ impl Uninitialized {
     /// # Errors
     /// [`InitError`]
     pub async fn init(&self, cluster_name: &str, node_name: &str) -> Result<Cluster, InitError> {
-        self.form(cluster_name, node_name, None).await
+        self.init_at(cluster_name, node_name, Level::MAX).await
+    }
+
+    /// Like [`init`](Self::init), at a lower feature level, as in a cluster that has not finished
+    /// its upgrade.
+    ///
+    /// # Errors
+    /// [`InitError`]
+    pub async fn init_at(
+        &self,
+        cluster_name: &str,
+        node_name: &str,
+        level: Level,
+    ) -> Result<Cluster, InitError> {
+        self.form(cluster_name, node_name, level.min(Level::MAX), None).await
     }
 
     /// The same, with what a backup holds.
@@ -136,6 +150,7 @@ impl Uninitialized {
         &self,
         cluster_name: &str,
         node_name: &str,
+        level: Level,
         data: Option<&restore::Checked>,
     ) -> Result<Cluster, InitError> {
         let _one = self.busy.lock().await;
@@ -163,8 +178,6 @@ impl Uninitialized {
             },
         };
         let node = self.start_empty(identity.clone()).await?;
-        // A restore does not finish an upgrade: the nodes that rejoin may run the older release.
-        let level = data.map_or(self.config.initial_level, |data| data.level);
         let mut done = self.first_records(&node, &sealed, &node_name, level).await;
         if let (Ok(()), Some(data)) = (&done, data) {
             done = data.write(&node).await;

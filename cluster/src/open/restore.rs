@@ -111,7 +111,8 @@ impl Uninitialized {
         let name =
             if cluster_name.is_empty() { &restored.header.cluster_name } else { cluster_name };
         name.parse::<Name>()?;
-        let cluster = self.form(name, node_name, Some(&checked)).await?;
+        // A restore does not finish an upgrade: the nodes that rejoin may run the older release.
+        let cluster = self.form(name, node_name, checked.level, Some(&checked)).await?;
         tracing::warn!(
             from = %restored.header.cluster_id, revision = restored.header.revision,
             keys = restored.keys, vms = restored.vms,

@@ -257,7 +257,7 @@ impl Survivor {
         let config = ClusterConfig { data_dir: made.clone(), ..self.config };
         let cluster = match open(config).await? {
             Opened::Fresh(fresh) => {
-                fresh.form(name, &self.survey.node_name, Some(&checked)).await?
+                fresh.form(name, &self.survey.node_name, checked.level, Some(&checked)).await?
             }
             Opened::Member(_) => return Err(RecoverError::NoMember(made)),
         };

@@ -17,7 +17,7 @@ use crate::common::{Lab, Outcome, TestNode, test_config};
 use crate::recover::recover;
 
 fn lab_at(level: Level, nodes: usize) -> Outcome<Lab> {
-    Lab::with(nodes, |config| config.initial_level = level)
+    Lab::at(level, nodes, |_| ())
 }
 
 /// The database format of a member, and whether a migration is under way.
@@ -142,7 +142,6 @@ fn restore_and_recovery_keep_the_level() -> Outcome {
 
         let survivor = &mut lab.nodes[0];
         survivor.stop();
-        survivor.config.initial_level = Level::MAX;
         recover(survivor)?;
         survivor.start()?;
         assert_eq!(survivor.cluster()?.level(), level);

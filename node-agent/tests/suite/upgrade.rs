@@ -19,13 +19,12 @@ async fn first_at_level_0(directory: &Path) -> Rig {
     drop(rustls::crypto::ring::default_provider().install_default());
     let config = config(directory);
     let (api, enrol) = (config.listen.to_string(), config.enrol_listen.to_string());
-    let mut settings = ClusterConfig::new(config.data_dir.clone(), api, enrol);
-    settings.initial_level = Level::FIRST_RELEASE;
+    let settings = ClusterConfig::new(config.data_dir.clone(), api, enrol);
     {
         let Opened::Fresh(fresh) = cluster::open(settings).await.unwrap() else {
             panic!("the data directory is not empty")
         };
-        fresh.init("test", "n1").await.unwrap().shutdown().await;
+        fresh.init_at("test", "n1", Level::FIRST_RELEASE).await.unwrap().shutdown().await;
     }
     let rig = Rig::with(config).await;
     rig.online(1).await;

@@ -110,12 +110,16 @@ impl TestNode {
     }
 
     pub(crate) fn init(&mut self) -> Outcome {
+        self.init_at(proto::Level::MAX)
+    }
+
+    fn init_at(&mut self, level: proto::Level) -> Outcome {
         let (runtime, config, name) = (runtime()?, self.config.clone(), self.name.clone());
         let cluster = runtime.block_on(async move {
             let Opened::Fresh(fresh) = open(config.clone()).await? else {
                 return Err("the folder is not fresh".into());
             };
-            let cluster = fresh.init("test", &name).await?;
+            let cluster = fresh.init_at("test", &name, level).await?;
             serve(&cluster, &config).await?;
             Outcome::Ok(cluster)
         })?;
@@ -245,6 +249,15 @@ impl TestNode {
 impl Lab {
     /// A cluster with as many voters as it gets; `tune` adjusts each one's settings.
     pub(crate) fn with(count: usize, tune: impl Fn(&mut ClusterConfig)) -> Outcome<Self> {
+        Self::at(proto::Level::MAX, count, tune)
+    }
+
+    /// The same, at a given feature level.
+    pub(crate) fn at(
+        level: proto::Level,
+        count: usize,
+        tune: impl Fn(&mut ClusterConfig),
+    ) -> Outcome<Self> {
         let folder = tempfile::tempdir()?;
         let mut nodes = Vec::new();
         for number in 1..=count {
@@ -253,7 +266,7 @@ impl Lab {
             nodes.push(node);
         }
         let mut lab = Self { nodes, _folder: folder };
-        lab.nodes[0].init()?;
+        lab.nodes[0].init_at(level)?;
         for number in 1..count {
             let token = lab.token(0)?;
             lab.nodes[number].join(&token)?;
