@@ -167,15 +167,17 @@ async fn open_epoch(node: &Node, term: u64) -> Result<Epoch, Status> {
     let record = HaLeaderRecord { node: node.id, term, lease_ms };
     loop {
         let at = Consistency::Linearizable;
-        let present = node.store.record_if_readable::<HaLeaderRecord>(keys::HA_LEADER, at).await?;
-        // An unreadable record is replaced.
-        let former = present.as_ref().and_then(|present| present.value);
+        let present =
+            node.store.record_if_readable::<serde_json::Value>(keys::HA_LEADER, at).await?;
+        // Field by field: the term and the lease time count even if the rest is unreadable.
+        let former = present.as_ref().and_then(|present| present.value.as_ref());
+        let number = |field: &str| former.and_then(|it| it.get(field)?.as_u64()).unwrap_or(0);
+        let (former_term, counted_ms) = (number("term"), number("lease_ms"));
         // Written anew even where it says this node and term already: what this node proposed
         // before it lost sight of its leadership must not be committed any more either.
-        if former.is_some_and(|former| former.term > term) {
+        if former_term > term {
             return Err(overtaken());
         }
-        let counted_ms = former.map_or(0, |former| former.lease_ms);
         if counted_ms != 0 && counted_ms != lease_ms && node.store.disarmed().await?.is_none() {
             // Others may still hold a lease of the former length.
             if node.leader.may_transfer() {
