@@ -62,7 +62,7 @@ pub(super) async fn clear_node(
     loop {
         machine.departure.reopen();
         leader_transfer::transfer_if_drained(&machine.store, machine.node_id).await;
-        let here = here(machine, &machine.board.view().placements);
+        let mut here = here(machine, &machine.board.view().placements);
         // Nothing moves them, or stops them: what becomes of them is what HA was disarmed for.
         if !here.is_empty() && machine.store.disarmed().await?.is_some() {
             return Ok(Left::Disarmed(here.into_iter().collect()));
@@ -81,9 +81,10 @@ pub(super) async fn clear_node(
             machine.store.close_node(machine.node_id).await?;
             let (placements, unreadable) =
                 machine.store.readable_placements(Consistency::Linearizable).await?;
-            let all_elsewhere =
-                unreadable.values().all(|it| it.owner.is_some_and(|id| id != machine.node_id));
-            let is_empty = all_elsewhere && self::here(machine, &placements).is_empty();
+            // If the owner is unreadable too, only a process here counts.
+            let owned = unreadable.into_iter().filter(|(_, it)| it.owner == Some(machine.node_id));
+            here.extend(owned.map(|(name, _)| name));
+            let is_empty = here.is_empty() && self::here(machine, &placements).is_empty();
             if !machine.departure.is_starting() && is_empty {
                 break;
             }

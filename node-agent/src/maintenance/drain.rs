@@ -140,6 +140,7 @@ pub(super) async fn watch(
         if here.up.is_empty()
             && let Some(stay) = only_bound(drain, &here).await
         {
+            check_unreadable(&drain.store, task, id).await?;
             return Ok(ended(task, &drain.peers.name_of(id), &stay, all));
         }
         if !here.migrating && drain.store.disarmed().await.is_ok_and(|mode| mode.is_some()) {
@@ -177,6 +178,22 @@ fn drained(away: u64, all: u64) -> String {
         (away, all) if away == all => format!("all {all} VMs moved away: the node is empty"),
         (away, all) => format!("{away} of {all} VMs moved away, {} to go", all - away),
     }
+}
+
+/// Fails if the node owns a VM whose placement is unreadable: the board may lack it, and it may run.
+async fn check_unreadable(store: &Store, task: &TaskContext, id: NodeId) -> Result<(), Failure> {
+    let (_, unreadable) = store.readable_placements(Consistency::Stale).await?;
+    for (vm, placement) in unreadable {
+        let cause = format!("VM `{vm}` may still run on the node: its placement is unreadable");
+        if placement.owner == Some(id) {
+            return Err(Failure::new(Reason::DrainIncomplete, cause)
+                .with_remedy_after("; ", "see `clusterctl ha status`"));
+        }
+        if placement.owner.is_none() {
+            task.log(format!("warning: {cause}"));
+        }
+    }
+    Ok(())
 }
 
 /// The VMs that are left, if all of them are bound to the node by files in a local pool.

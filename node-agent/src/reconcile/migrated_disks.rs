@@ -90,7 +90,11 @@ async fn look(node: &Node) -> anyhow::Result<bool> {
                 let placement = node.store.placement(vm).await?;
                 fate(node.id, transit, placement.as_ref().map(|placement| &placement.value))
             }
-            None if view.revision.0 > 0 => Fate::Keep,
+            None if view.revision.0 > 0 => {
+                // The board lacks a VM whose placement is unreadable.
+                let (_, unreadable) = node.store.readable_placements(Consistency::Stale).await?;
+                if unreadable.is_empty() { Fate::Keep } else { Fate::Wait }
+            }
             _ => Fate::Wait,
         };
         let (pools, image_) = (pools.clone(), image.clone());

@@ -56,6 +56,14 @@ pub(crate) async fn read_specs(store: &Store) -> Result<BTreeMap<Name, VmSpec>, 
     Ok(range.kvs.iter().filter_map(spec).collect())
 }
 
+/// Why a snapshot lacks a VM: it does not exist, or its placement is unreadable.
+async fn why_missing(store: &Store, vm: &Name) -> Failure {
+    match store.placement(vm).await {
+        Ok(_) => Failure::vm_not_found(vm),
+        Err(error) => error.into(),
+    }
+}
+
 /// Why something is not done to a VM that is not off, and what to do.
 pub(crate) fn stop_first(vm: &Name, phase: Phase) -> String {
     not_stopped(vm, phase).to_string()

@@ -10,7 +10,7 @@ use proto::record::{Phase, Placement, WaitCause};
 use proto::{Name, NodeId, Reason, Revision, keys};
 
 use super::snapshots::restore_in_progress;
-use super::{Vms, update_placement};
+use super::{Vms, update_placement, why_missing};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::ha::await_heartbeats;
@@ -27,7 +27,9 @@ pub(crate) async fn start(vms: &Vms, caller: &Caller, vm: &Name) -> Result<Strin
     await_heartbeats(&vms.store, &vms.leader, vms.timing).await?;
     let snapshot = vms.store.observe(vms.timing).await?;
     let observations = vms.leader.observations(&snapshot);
-    let view = snapshot.state.vms.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?;
+    let Some(view) = snapshot.state.vms.get(vm) else {
+        return Err(why_missing(&vms.store, vm).await);
+    };
     startable(vm, &view.placement, &vms.peers.name_of(view.placement.owner))?;
     let policy = &snapshot.policy;
     let Admitted { to, warning } = admit(&snapshot.state, &observations, policy, vm, view)

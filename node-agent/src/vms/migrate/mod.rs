@@ -112,7 +112,9 @@ async fn find_target(
     drop(earlier);
     // Only now: a new leader may have taken seconds to hear all nodes, and others have decided meanwhile.
     let snapshot = store.observe(*timing).await?;
-    let mut view = snapshot.state.vms.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?.clone();
+    let Some(mut view) = snapshot.state.vms.get(vm).cloned() else {
+        return Err(super::why_missing(store, vm).await);
+    };
     check_phase(peers, vm, view.placement.phase)?;
     let refuse = |target: &str, why: Denied| {
         Failure::new(Reason::NoPlacement, format!("VM `{vm}` cannot move to {target}: {why}"))
