@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use cluster::{Consistency, FileChange, KeyValue, StoreError};
 use proto::documents::{DocumentPath, classify};
+use proto::record::DiskClaim;
 use proto::{Level, Name, Revision, VmSpec, keys};
 
 use super::paths;
@@ -95,6 +96,14 @@ async fn read_related(
         }
         if let Some(old) = present.spec(&name) {
             disks.extend(image_uses(&old).map(|used| used.image.into_owned()));
+        } else if present.placements.contains_key(&name) {
+            // The document is unreadable, so only the claims say which disks the VM has.
+            let claims = store.cluster().range(keys::DISKS, "", 0, Consistency::Stale).await?;
+            let is_own = |kv: &&KeyValue| {
+                serde_json::from_slice::<DiskClaim>(&kv.value).is_ok_and(|claim| claim.vm == name)
+            };
+            let own = claims.kvs.iter().filter(is_own);
+            disks.extend(own.map(|kv| kv.key[keys::DISKS.len()..].to_owned()));
         }
         // The plan refuses a document that is too large or invalid.
         let content = change.content.as_deref().filter(|bytes| bytes.len() <= paths::FILE_MAX);

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use proto::documents::{NetworksDocument, StorageDocument};
 use proto::{Name, Reason, ValidatedVmSpec, keys, parse_image};
 
 use super::Rejection;
 use super::plan::{Plan, Present};
 use crate::storage::image_uses;
+use crate::store::lenient::{self, Partial};
 
 fn refuse(path: &str, reason: String) -> Result<(), Rejection> {
     Err(Rejection::new(path, Reason::InUse, reason))
@@ -20,18 +22,27 @@ fn user_of_pool<'a>(specs: &'a BTreeMap<Name, ValidatedVmSpec>, pool: &Name) -> 
     specs.iter().find(|(_, spec)| uses(spec)).map(|(vm, _)| vm)
 }
 
-/// A pool that VMs use stays where and what it is.
+/// The names of the entries that cannot be read, such as the pools of section `pools`.
+fn unreadable<T>(read: &Partial<T>, section: &str) -> Vec<Name> {
+    let parts = read.skipped.iter().map(|it| &it.part).filter(|part| part.section == section);
+    parts.filter_map(|part| part.entry.as_ref()?.parse().ok()).collect()
+}
+
+/// A pool that VMs use stays where and what it is. An unreadable one can be repaired, but not removed.
 pub(super) fn storage(
     plan: &mut Plan,
     present: &Present,
     after: &Present,
 ) -> Result<(), Rejection> {
-    let (old, new) = (present.storage(), after.storage());
+    let stored = present.text(keys::STORAGE_DOCUMENT).unwrap_or_default();
+    let read = lenient::by_entry::<StorageDocument>(stored);
+    let (old, new) = (&read.value, after.storage());
     let specs = after.specs();
-    for (name, pool) in &old.pools {
-        if new.pools.get(name) != Some(pool)
-            && let Some(vm) = user_of_pool(specs, name)
-        {
+    let mut removed = unreadable(&read, "pools");
+    removed.retain(|name| !new.pools.contains_key(name));
+    let changed = old.pools.keys().filter(|name| new.pools.get(*name) != old.pools.get(*name));
+    for name in changed.chain(&removed) {
+        if let Some(vm) = user_of_pool(specs, name) {
             let reason = format!(
                 "pool `{name}` is used by VM `{vm}`: it can be neither changed nor removed"
             );
@@ -48,14 +59,16 @@ pub(super) fn storage(
 
 /// A network that VMs use stays what it is.
 pub(super) fn networks(present: &Present, after: &Present) -> Result<(), Rejection> {
-    let (old, new) = (present.networks(), after.networks());
+    let stored = present.text(keys::NETWORKS_DOCUMENT).unwrap_or_default();
+    let read = lenient::by_entry::<NetworksDocument>(stored);
+    let (old, new) = (&read.value.networks, after.networks().networks);
     let specs = after.specs();
-    for (name, network) in &old.networks {
-        let user =
-            || specs.iter().find(|(_, spec)| spec.nics.iter().any(|nic| nic.network == *name));
-        if new.networks.get(name) != Some(network)
-            && let Some((vm, _)) = user()
-        {
+    let mut removed = unreadable(&read, "networks");
+    removed.retain(|name| !new.contains_key(name));
+    let changed = old.keys().filter(|name| new.get(*name) != old.get(*name));
+    for name in changed.chain(&removed) {
+        let user = specs.iter().find(|(_, spec)| spec.nics.iter().any(|nic| nic.network == *name));
+        if let Some((vm, _)) = user {
             let reason = format!(
                 "network `{name}` is used by VM `{vm}`: it can be neither changed nor removed"
             );

@@ -114,6 +114,26 @@ fn a_feature_above_the_level_is_refused_only_where_it_is_new() {
 }
 
 #[test]
+fn an_unreadable_pool_or_network_in_use_can_be_repaired_but_not_removed() {
+    for (path, text) in [(keys::STORAGE_DOCUMENT, STORAGE), (keys::NETWORKS_DOCUMENT, NETWORKS)] {
+        let (mut present, _) = with_web(Phase::Started);
+        let value = text.replacen("]\n", "]\nnew = 1\n", 1).into_bytes();
+        present.files.insert(path.to_owned(), Versioned { value, revision: Revision(4) });
+        assert_eq!(refusal(&present, FileChange::write(path, "")).reason, Reason::InUse, "{path}");
+        judge(&present, &[FileChange::write(path, text)]).unwrap();
+    }
+}
+
+#[test]
+fn deleting_a_vm_with_an_unreadable_document_frees_its_disks() {
+    let (mut present, _) = with_web(Phase::Stopped);
+    let broken = Versioned { value: b"[".to_vec(), revision: Revision(7) };
+    present.files.insert("vms/web.toml".to_owned(), broken);
+    let deleted = judge(&present, &[FileChange::remove("vms/web.toml")]).unwrap();
+    assert!(deleted.txn.names("status/disks/shared/web.raw"));
+}
+
+#[test]
 fn the_variables_of_a_vms_firmware_are_its_own() {
     let text = web("shared/web.raw").replace("kernel = \"shared/vmlinuz\"", "uefi = true");
     let made = judge(&empty(), &[FileChange::write("vms/web.toml", text)]).unwrap();

@@ -265,7 +265,11 @@ fn claims(
     new: Option<&VmSpec>,
     vm_id: VmId,
 ) -> Result<(), Rejection> {
-    let (old_disks, new_disks) = (written(old), written(new));
+    // Without a readable old document, only the claims say which disks the VM had.
+    let own = present.claims.iter().filter(|(_, it)| keys::vm_document(&it.value.vm) == path);
+    let claimed = own.map(|(image, _)| Cow::Borrowed(image.as_str()));
+    let old_disks = if old.is_some() { written(old) } else { claimed.collect() };
+    let new_disks = written(new);
     for image in old_disks.difference(&new_disks) {
         let key = keys::disk_claim(image);
         let claim = present.claims.get(&**image);
