@@ -72,7 +72,8 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
 
 fn table(networks: &[v1::Network]) -> String {
     let rows = networks.iter().map(|network| {
-        [network.name.clone(), network.bridge.clone(), output::or_dash(&network.uplink)]
+        let bridge = if network.bridge.is_empty() { "(unreadable)" } else { &network.bridge };
+        [network.name.clone(), bridge.to_owned(), output::or_dash(&network.uplink)]
     });
     output::columns(["NETWORK", "BRIDGE", "UPLINK"], rows)
 }

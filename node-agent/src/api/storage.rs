@@ -3,7 +3,7 @@
 
 use cluster::Consistency;
 use futures::StreamExt as _;
-use proto::documents::{NfsShare, PoolSpec, StorageDocument};
+use proto::documents::{NetworksDocument, NfsShare, PoolSpec, StorageDocument};
 use proto::record::{NetworkRecord, PoolRecord};
 use proto::v1::storage_server::Storage;
 use proto::v1::{
@@ -233,16 +233,23 @@ impl Storage for Api {
     ) -> Result<Response<ListNetworksResponse>, Status> {
         Caller::of(&request)?;
         let node = self.node()?;
-        let records = match node.store.networks(Consistency::Linearizable).await {
-            Ok(records) => records,
-            Err(_) => node.store.networks(Consistency::Stale).await.map_err(Failure::from)?,
+        let read = |at| node.store.entries::<NetworksDocument>(keys::NETWORKS_DOCUMENT, at);
+        let read = match read(Consistency::Linearizable).await {
+            Ok(read) => read,
+            Err(_) => read(Consistency::Stale).await.map_err(Failure::from)?,
         };
         let network = |record: NetworkRecord| Network {
             name: record.name.to_string(),
             bridge: record.bridge,
             uplink: record.uplink,
         };
-        let networks = records.into_iter().map(network).collect();
+        let mut networks: Vec<Network> = read.value.records().into_iter().map(network).collect();
+        // An unreadable network is listed without a bridge.
+        for skipped in read.skipped.iter().filter(|skipped| skipped.part.section == "networks") {
+            let Some(name) = skipped.part.entry.clone() else { continue };
+            networks.push(Network { name, ..Network::default() });
+        }
+        networks.sort_by(|left, right| left.name.cmp(&right.name));
         Ok(Response::new(ListNetworksResponse { networks }))
     }
 

@@ -10,9 +10,10 @@ use std::sync::Arc;
 use cluster::KeyValue;
 use ha_manager::{ClusterState, Mobility, Policy, Timing, VmView};
 use proto::documents::{NetworksDocument, StorageDocument};
-use proto::record::Placement;
+use proto::record::{DiskClaim, Placement, SnapshotRecord};
 use proto::v1::HaUnreadable;
 use proto::{Name, NodeId, Revision, ValidatedVmSpec, VmSpec, keys};
+use serde::de::DeserializeOwned;
 
 use super::documents::name_in;
 use super::lenient::{self, Partial};
@@ -41,6 +42,8 @@ pub(super) struct Index {
     /// For the VMs whose storage only some nodes reach.
     eligible: BTreeMap<Name, BTreeSet<NodeId>>,
     unreadable_placements: BTreeMap<Name, UnreadablePlacement>,
+    /// The snapshot records and disk claims that cannot be decoded, by key.
+    unreadable_records: BTreeMap<String, HaUnreadable>,
     /// The VM documents that the strict parser refuses, with its error. Some are in `specs` too.
     invalid_documents: BTreeMap<Name, String>,
     /// The VMs whose document, pool or network is unreadable.
@@ -70,6 +73,7 @@ impl Default for Index {
             users: BTreeMap::new(),
             eligible: BTreeMap::new(),
             unreadable_placements: BTreeMap::new(),
+            unreadable_records: BTreeMap::new(),
             invalid_documents: BTreeMap::new(),
             held: BTreeSet::new(),
             report: Vec::new(),
@@ -84,6 +88,10 @@ impl Index {
             self.set_placement(name, kv);
         } else if let Some(name) = name_in(keys::VMS, key) {
             self.set_document(&name, kv);
+        } else if key.starts_with(keys::SNAPSHOTS) {
+            self.check_record::<SnapshotRecord>(key, kv, unreadable::SNAPSHOT);
+        } else if key.starts_with(keys::DISKS) {
+            self.check_record::<DiskClaim>(key, kv, unreadable::CLAIM);
         } else if ClusterKeys::covers(key) {
             self.cluster_keys.set(key, kv);
             self.derived_for = None;
@@ -153,7 +161,25 @@ impl Index {
             let key = keys::placement(name);
             findings.report.push(unreadable::entry(&key, error, unreadable::PLACEMENT));
         }
+        findings.report.extend(self.unreadable_records.values().cloned());
         findings
+    }
+
+    /// Notes whether a record that no decision reads can be decoded.
+    fn check_record<T: DeserializeOwned>(
+        &mut self,
+        key: &str,
+        kv: Option<&KeyValue>,
+        effect: &str,
+    ) {
+        if self.unreadable_records.remove(key).is_some() {
+            self.derived_for = None;
+        }
+        if let Some(error) = kv.and_then(|kv| serde_json::from_slice::<T>(&kv.value).err()) {
+            let entry = unreadable::entry(key, &error.to_string(), effect);
+            self.unreadable_records.insert(key.to_owned(), entry);
+            self.derived_for = None;
+        }
     }
 
     /// The VMs whose documents have one of these accesses.

@@ -40,7 +40,9 @@ impl<T> Partial<T> {
     /// Why an entry that `value` lacks may be missing; `None`: the document does not define it.
     fn error_of(&self, section: &str, entry: &Name) -> Option<&str> {
         let hides = |part: &Part| match &part.entry {
-            Some(name) => part.section == section && name == entry.as_str(),
+            Some(name) if part.section == section && name == entry.as_str() => true,
+            // Lines that are not TOML may contain the next entry's broken header.
+            Some(_) => part.value.is_str() && part.names().contains(entry),
             None => part.names().contains(entry),
         };
         self.skipped.iter().find(|it| hides(&it.part)).map(|it| it.error.as_str())

@@ -23,6 +23,9 @@ pub(super) const VM: &str =
     "the VM keeps running and is fenced with its node, but is not started or moved";
 pub(super) const PLACEMENT: &str =
     "the VM is not started, stopped, moved or recovered; it keeps its disks";
+pub(super) const SNAPSHOT: &str =
+    "the snapshot cannot be restored or deleted, and the VM's snapshots cannot be listed";
+pub(super) const CLAIM: &str = "no VM that uses the image can be created, changed or deleted";
 pub(super) const NODE: &str = "the node takes no VMs, and is fenced according to the readable \
     fields, until its agent writes the record again";
 pub(super) const FAILURES: &str = "the node's earlier failures do not count towards a quarantine";

@@ -103,6 +103,8 @@ async fn an_unreadable_pool_or_network_holds_only_its_vms() {
         assert_eq!(held(&snapshot), ["b"], "{pool}");
         assert_eq!(test.store.pools(FRESH).await.unwrap().len(), 1);
     }
+    let broken_header = format!("{POOL_A}{}", POOL_B.replace('[', ""));
+    assert_eq!(held(&*damage(&test, keys::STORAGE_DOCUMENT, &broken_header).await), ["a", "b"]);
     let unknown_key = format!("new = 1\n{POOL_A}{POOL_B}");
     assert_eq!(held(&*damage(&test, keys::STORAGE_DOCUMENT, &unknown_key).await), [""; 0]);
     repair(&test, keys::STORAGE_DOCUMENT, &format!("{POOL_A}{POOL_B}")).await;
@@ -215,6 +217,17 @@ async fn an_unreadable_node_record_keeps_its_readable_fields_and_is_repaired_by_
     }
     test.store.update_node(NODE, |present| present).await.unwrap();
     assert!(test.store.unreadable(Timing::default()).await.unwrap().is_empty());
+    test.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unreadable_snapshot_or_claim_is_reported_and_holds_no_vm() {
+    let test = start().await;
+    for key in [keys::snapshot(&name("a"), &name("s")), keys::disk_claim("a/disk")] {
+        assert_eq!(held(&*damage(&test, &key, "[").await), [""; 0]);
+        test.commit(Txn::new().delete(key)).await;
+    }
+    repair(&test, keys::NETWORKS_DOCUMENT, NETWORKS).await;
     test.stop().await;
 }
 
