@@ -3,9 +3,11 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use tests::lab::assets;
+use tests::lab::exec::Output;
 
 use crate::site::Site;
 
@@ -14,6 +16,8 @@ pub(super) const OLD: &str = "/shared/old";
 pub(super) const UNIT: &str = "holdfast-node-agent.service";
 pub(super) const ROLLBACK: &str = "/usr/libexec/holdfast/rollback";
 const CONFIG: &str = "/etc/holdfast/node-agent.toml";
+/// dpkg shares the node's one emulated CPU with the guests.
+const INSTALL_LIMIT: Duration = Duration::from_secs(600);
 
 /// Builds the old release unless it is cached, and returns its directory.
 pub(super) fn build_old_release() -> anyhow::Result<PathBuf> {
@@ -91,7 +95,9 @@ fn replace_agent(site: &Site, node: u32, commands: &str) -> anyhow::Result<()> {
     let config = || site.sh(node, &format!("cat {CONFIG}"));
     let (agent, processes, before) =
         (site.lab.agent_pid(node)?, site.lab.vm_pids(node)?, config()?);
-    println!("{}", site.sh(node, &format!("({commands}) 2>&1 && sync"))?.trim_end());
+    let line = format!("({commands}) 2>&1 && sync");
+    let said = site.lab.run(node, &["sh", "-c", &line], b"", INSTALL_LIMIT).and_then(Output::ok);
+    println!("{}", said.with_context(|| format!("node{node}: {commands}"))?.trim_end());
     site.lab.wait_agent(node)?;
     ensure!(site.lab.agent_pid(node)? != agent, "the agent of node{node} was not restarted");
     site.lab.wait_healthy(node)?;

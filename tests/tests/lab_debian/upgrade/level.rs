@@ -7,12 +7,13 @@ use tests::lab::debian::{EXPORT, SERVER};
 use tests::lab::exec::Output;
 use tests::lab::{qemu, wait_until};
 
-use super::OLD_VERSION;
 use super::install::{self, OLD, ROLLBACK, UNIT};
+use super::{CHECK_LIMIT, OLD_VERSION};
 use crate::site::{LIMIT, Site};
 
 /// An `nfs` pool and `cluster upgrade finish` are refused, and both refusals name the old nodes.
 pub(super) fn check_held(site: &Site, old: &[u32]) -> anyhow::Result<()> {
+    wait_status(site, 1, Level::FIRST_RELEASE, old)?;
     let server = qemu::address(SERVER);
     let pool =
         ["storage", "create", "early", "--kind", "nfs", "--server", &server, "--export", EXPORT];
@@ -31,18 +32,26 @@ pub(super) fn check_held(site: &Site, old: &[u32]) -> anyhow::Result<()> {
     wait_status(site, 1, Level::FIRST_RELEASE, old)
 }
 
-/// Upgrading every node does not raise the level. `cluster upgrade finish` does, and only then are
-/// the databases migrated.
-pub(super) fn raise(site: &Site) -> anyhow::Result<()> {
+/// Upgrading every node neither raises the level nor migrates a database.
+pub(super) fn check_not_raised(site: &Site) -> anyhow::Result<()> {
     wait_status(site, 1, Level::FIRST_RELEASE, &[])?;
     for node in site.lab.numbers() {
         ensure!(!has_migrated(site, node)?, "node{node} has migrated its database too early");
     }
+    Ok(())
+}
+
+pub(super) fn raise(site: &Site) -> anyhow::Result<()> {
     println!("{}", site.lab.ctl(1, &["cluster", "upgrade", "finish", "--yes"])?.trim_end());
+    Ok(())
+}
+
+/// Every node shows the new level, and migrates its database.
+pub(super) fn check_raised(site: &Site) -> anyhow::Result<()> {
     for node in site.lab.numbers() {
         wait_status(site, node, Level::MAX, &[])?;
         let what = format!("node{node} has migrated its database");
-        wait_until(LIMIT, &what, || has_migrated(site, node))?;
+        wait_until(CHECK_LIMIT, &what, || has_migrated(site, node))?;
     }
     Ok(())
 }
@@ -53,29 +62,30 @@ fn has_migrated(site: &Site, node: u32) -> anyhow::Result<bool> {
 }
 
 /// The rollback script refuses, and so does the old agent when it is run on the node's data
-/// directory. The node, which must be drained, then resumes unharmed.
+/// directory. The node must be drained. Its own agent is started again afterwards.
 pub(super) fn check_no_way_back(site: &Site, node: u32) -> anyhow::Result<()> {
     let said = refusal(site.lab.run(node, &[ROLLBACK], b"", LIMIT)?)?;
     ensure!(said.contains("level"), "the rollback was refused for another reason: {said}");
+    wait_until(CHECK_LIMIT, "the node runs no VM", || Ok(site.lab.vm_pids(node)?.is_empty()))?;
     site.sh(node, &format!("systemctl stop {UNIT}"))?;
     let agent = format!("{OLD}/target/dist/node-agent");
     let old = ["timeout", "60", &agent, "--watchdog", "none"];
-    let said = refusal(site.lab.run(node, &old, b"", LIMIT)?)?;
-    ensure!(said.contains("the database has format"), "the old agent said: {said}");
+    let output = site.lab.run(node, &old, b"", LIMIT);
     site.sh(node, &format!("systemctl start {UNIT}"))?;
     site.lab.wait_agent(node)?;
-    site.lab.ctl(1, &["node", "resume", &format!("node{node}")])?;
-    site.lab.wait_healthy(node)?;
-    site.lab.ctl(node, &["cluster", "verify"]).map(drop)
+    let said = refusal(output?)?;
+    ensure!(said.contains("the database has format"), "the old agent said: {said}");
+    Ok(())
 }
 
 /// The NFS server's machine plays the old node.
 pub(super) fn check_old_node_cannot_join(site: &Site) -> anyhow::Result<()> {
     install::old_by_hand(site, SERVER)?;
     let token: CreateTokenResponse = site.lab.ctl_json(1, &["cluster", "token", "create"])?;
-    let said = refusal(site.lab.ctl_output(SERVER, &["cluster", "join", &token.token])?)?;
-    ensure!(said.contains("feature level"), "the old node was not told why: {said}");
+    let output = site.lab.ctl_output(SERVER, &["cluster", "join", &token.token]);
     site.sh(SERVER, &format!("systemctl stop {UNIT}"))?;
+    let said = refusal(output?)?;
+    ensure!(said.contains("feature level"), "the old node was not told why: {said}");
     wait_status(site, 1, Level::MAX, &[])
 }
 
@@ -90,14 +100,21 @@ fn wait_status(site: &Site, asked: u32, level: Level, old: &[u32]) -> anyhow::Re
     };
     let expected: Vec<_> = site.lab.numbers().into_iter().map(release).collect();
     let mut status = UpgradeStatus::default();
-    let waited = wait_until(LIMIT, &format!("level {level} and the nodes {expected:?}"), || {
-        status = site.lab.ctl_json(asked, &["cluster", "upgrade", "status"])?;
-        let nodes = status.nodes.iter().cloned();
-        let mut nodes: Vec<_> =
-            nodes.map(|node| (node.name, node.version, node.max_level, node.online)).collect();
-        nodes.sort_unstable();
-        Ok(status.level == level.0 && nodes == expected)
-    });
+    let waited =
+        wait_until(CHECK_LIMIT, &format!("level {level} and the nodes {expected:?}"), || {
+            // The request may fail during an election.
+            let answer =
+                site.lab.ctl_json::<UpgradeStatus>(asked, &["cluster", "upgrade", "status"]);
+            let Ok(answer) = answer.inspect_err(|error| println!("{error:#}")) else {
+                return Ok(false);
+            };
+            status = answer;
+            let nodes = status.nodes.iter().cloned();
+            let mut nodes: Vec<_> =
+                nodes.map(|node| (node.name, node.version, node.max_level, node.online)).collect();
+            nodes.sort_unstable();
+            Ok(status.level == level.0 && nodes == expected)
+        });
     waited.with_context(|| format!("node{asked} shows {status:?}"))?;
     println!("next step: {}", status.next_step);
     Ok(())

@@ -6,6 +6,8 @@ mod install;
 mod level;
 mod rollout;
 
+use std::time::Duration;
+
 use anyhow::{anyhow, ensure};
 use tests::lab::debian::{Release, SERVER, host_name};
 use tests::lab::{Lab, Options};
@@ -17,6 +19,8 @@ const OLD_VERSION: &str = "0.1.0";
 /// No node passes a dead node's disk lock until the upgrade is finished, and the first release gives
 /// up on a locked disk. So the server must drop the lock before the node's lease expires.
 const NFS_LEASE_S: u64 = 20;
+/// The limit for a change to become visible. It is short because the run goes on after a failed check.
+const CHECK_LIMIT: Duration = Duration::from_secs(60);
 /// Lines of each machine's journal in a failure's message.
 const JOURNAL_LINES: usize = 40;
 
@@ -37,11 +41,12 @@ fn play(site: &mut Site) -> anyhow::Result<()> {
     }
     site.form_cluster()?;
     let mut rollout = Rollout::start(site)?;
-    upgrade_the_leader(&mut rollout)?;
-    under_an_old_leader(&mut rollout)?;
-    under_a_new_leader(&mut rollout)?;
-    finish(&mut rollout)?;
-    rollout.end()
+    let outcome = upgrade_the_leader(&mut rollout)
+        .and_then(|()| under_an_old_leader(&mut rollout))
+        .and_then(|()| under_a_new_leader(&mut rollout))
+        .and_then(|()| finish(&mut rollout))
+        .and_then(|()| rollout.end());
+    rollout.report(outcome)
 }
 
 fn upgrade_the_leader(rollout: &mut Rollout<'_>) -> anyhow::Result<()> {
@@ -49,21 +54,19 @@ fn upgrade_the_leader(rollout: &mut Rollout<'_>) -> anyhow::Result<()> {
         it.site.start(Pool::SharedDir, plain("batch"), 1)
     })?;
     rollout.lead(1)?;
-    rollout.step("upgrade node1, which leads and runs two VMs", |it| {
-        it.upgrade(1)?;
-        it.wait_old_vmm(&[&it.web, &batch, &it.db])
-    })?;
-    rollout.step("stop an old VM process", |it| it.site.finish(&batch))?;
-    rollout.step("new features wait for node2 and node3", |it| level::check_held(it.site, &[2, 3]))
+    rollout.step("upgrade node1, which leads and runs two VMs", |it| it.upgrade(1))?;
+    rollout.check("all VMs have an old VMM", |it| it.wait_old_vmm(&[&it.web, &batch, &it.db]))?;
+    rollout.check("stop an old VM process", |it| it.site.finish(&batch))?;
+    rollout.check("new features wait for node2 and node3", |it| level::check_held(it.site, &[2, 3]))
 }
 
 /// Only node1 is upgraded.
 fn under_an_old_leader(rollout: &mut Rollout<'_>) -> anyhow::Result<()> {
     rollout.lead(3)?;
-    rollout.step("write configuration through both releases", |it| it.write_configuration(2))?;
-    rollout.step("hot-plug a NIC into an old VM process", |it| it.plug_nic(1))?;
-    rollout.step("outlive the lease of the replaced agent", |it| it.outlive_lease())?;
-    rollout.step("migrate from new node1 to old node2 and back", |it| {
+    rollout.check("write configuration through both releases", |it| it.write_configuration(2))?;
+    rollout.check("hot-plug a NIC into an old VM process", |it| it.plug_nic(1))?;
+    rollout.check("outlive the lease of the replaced agent", |it| it.outlive_lease())?;
+    rollout.check("migrate from new node1 to old node2 and back", |it| {
         it.migrate(&it.web, 2)?;
         it.migrate(&it.web, 1)?;
         it.wait_old_vmm(&[&it.db])
@@ -75,17 +78,18 @@ fn under_an_old_leader(rollout: &mut Rollout<'_>) -> anyhow::Result<()> {
 /// Upgrades node2, and rolls it back.
 fn under_a_new_leader(rollout: &mut Rollout<'_>) -> anyhow::Result<()> {
     rollout.lead(1)?;
-    rollout.step("upgrade node2, which runs the HA VM", |it| {
-        if it.site.lab.owner(1, it.web.name())? != 2 {
-            it.migrate(&it.web, 2)?;
+    rollout.check("bring the HA VM to node2", |it| {
+        match it.site.lab.owner(1, it.web.name())? {
+            2 => Ok(()),
+            _ => it.migrate(&it.web, 2),
         }
-        it.upgrade(2)?;
-        it.wait_old_vmm(&[&it.web, &it.db])
     })?;
-    rollout.step("new features wait for node3", |it| level::check_held(it.site, &[3]))?;
-    rollout.step("write configuration through both releases", |it| it.write_configuration(3))?;
-    rollout.step("hot-plug a disk into an old VM process", |it| it.plug_disk(2))?;
-    rollout.step("migrate from new node2 to old node3 and back", |it| {
+    rollout.step("upgrade node2, which runs the HA VM", |it| it.upgrade(2))?;
+    rollout.check("both VMs have an old VMM", |it| it.wait_old_vmm(&[&it.web, &it.db]))?;
+    rollout.check("new features wait for node3", |it| level::check_held(it.site, &[3]))?;
+    rollout.check("write configuration through both releases", |it| it.write_configuration(3))?;
+    rollout.check("hot-plug a disk into an old VM process", |it| it.plug_disk(2))?;
+    rollout.check("migrate from new node2 to old node3 and back", |it| {
         it.migrate(&it.web, 3)?;
         it.migrate(&it.web, 2)
     })?;
@@ -94,12 +98,10 @@ fn under_a_new_leader(rollout: &mut Rollout<'_>) -> anyhow::Result<()> {
         it.site.start(Pool::SharedDir, plain("app"), 2)
     })?;
     rollout.step("roll node2 back under two new VM processes", |it| it.roll_back(2))?;
-    rollout.step("new features wait for node2 again", |it| level::check_held(it.site, &[2, 3]))?;
-    rollout.step("the old agent moves the VM that the new one started", |it| {
-        it.migrate(&app, 3)?;
-        it.site.finish(&app)
-    })?;
-    rollout.step("outlive the lease of the replaced agent", |it| it.outlive_lease())?;
+    rollout.check("new features wait for node2 again", |it| level::check_held(it.site, &[2, 3]))?;
+    rollout.check("the old agent moves a VM of the new one", |it| it.migrate(&app, 3))?;
+    rollout.check("stop that VM", |it| it.site.finish(&app))?;
+    rollout.check("outlive the lease of the replaced agent", |it| it.outlive_lease())?;
     rollout.lead(1)?;
     rollout.step("cut the power of old node2", |it| it.cut_power(2, 1))
 }
@@ -107,20 +109,34 @@ fn under_a_new_leader(rollout: &mut Rollout<'_>) -> anyhow::Result<()> {
 fn finish(rollout: &mut Rollout<'_>) -> anyhow::Result<()> {
     rollout.step("upgrade node2 again", |it| it.upgrade(2))?;
     rollout.step("upgrade node3", |it| it.upgrade(3))?;
-    rollout.step("drain node3 to renew its old VM processes", |it| {
-        match it.site.lab.owner(1, it.web.name())? {
-            3 => it.wait_old_vmm(&[&it.web, &it.db])?,
-            _ => it.wait_old_vmm(&[&it.db])?,
-        }
+    let web_on_node3 = rollout.site.lab.owner(1, rollout.web.name())? == 3;
+    rollout.check("only the VMs of node3 have an old VMM", |it| match web_on_node3 {
+        true => it.wait_old_vmm(&[&it.web, &it.db]),
+        false => it.wait_old_vmm(&[&it.db]),
+    })?;
+    rollout.check("drain node3 to renew its old VM processes", |it| {
         println!("{}", it.site.lab.ctl(1, &["node", "drain", "node3"])?.trim_end());
         it.wait_old_vmm(&[])
     })?;
+    rollout.check("the level has not risen by itself", |it| level::check_not_raised(it.site))?;
     rollout.step("finish the upgrade", |it| level::raise(it.site))?;
-    rollout.step("the old release refuses the migrated database", |it| {
+    rollout.check("every node migrates its database", |it| level::check_raised(it.site))?;
+    rollout.check("the old release refuses the migrated database", |it| {
         level::check_no_way_back(it.site, 3)
     })?;
-    rollout.step("an old node cannot join", |it| level::check_old_node_cannot_join(it.site))?;
-    rollout.step("run a VM on an nfs pool", |it| {
+    rollout.step("resume node3", |it| {
+        it.site.lab.ctl(1, &["node", "resume", "node3"])?;
+        it.site.lab.wait_healthy(3)
+    })?;
+    if web_on_node3 {
+        // The return must not overlap with the final stop of the VM.
+        rollout.check("the HA VM returns to node3", |it| it.wait_web_on(3))?;
+    }
+    rollout.check("the members' copies agree", |it| {
+        it.site.lab.ctl(3, &["cluster", "verify"]).map(drop)
+    })?;
+    rollout.check("an old node cannot join", |it| level::check_old_node_cannot_join(it.site))?;
+    rollout.check("run a VM on an nfs pool", |it| {
         let vm = it.site.start(Pool::Nfs, plain("nas"), 2)?;
         it.site.wait_writes(&vm, 1)?;
         it.site.finish(&vm)

@@ -8,7 +8,7 @@ use proto::v1::ListVmsResponse;
 use tests::lab::debian::SERVER;
 use tests::lab::wait_until;
 
-use super::install;
+use super::{CHECK_LIMIT, install};
 use crate::failover::{self, Failure};
 use crate::operations;
 use crate::site::{LIMIT, Pool, Site, Vm, ha, plain};
@@ -25,6 +25,8 @@ pub(super) struct Rollout<'a> {
     boots: BTreeMap<u32, String>,
     /// When an agent was last replaced.
     replaced: Instant,
+    /// The failures that did not end the run.
+    failures: Vec<String>,
 }
 
 impl<'a> Rollout<'a> {
@@ -34,7 +36,7 @@ impl<'a> Rollout<'a> {
         let boots = site.lab.numbers().into_iter().map(boot).collect::<anyhow::Result<_>>()?;
         let web = site.start(Pool::SharedDir, ha("web"), 1)?;
         let db = site.start(Pool::SharedDir, plain("db"), 3)?;
-        Ok(Self { site, web, db, boots, replaced: Instant::now() })
+        Ok(Self { site, web, db, boots, replaced: Instant::now(), failures: Vec::new() })
     }
 
     /// Runs a step, and checks that it has reset no node and restarted no VM.
@@ -49,6 +51,32 @@ impl<'a> Rollout<'a> {
         Ok(result)
     }
 
+    /// Runs a step that later ones can do without. Its failure is kept for [`Self::report`].
+    pub(super) fn check(
+        &mut self,
+        what: &str,
+        run: impl FnOnce(&mut Self) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        self.step(what, |it| {
+            if let Err(error) = run(it) {
+                it.note_failure(format!("in step `{what}`: {error:#}"));
+            }
+            Ok(())
+        })
+    }
+
+    fn note_failure(&mut self, failure: String) {
+        self.site.say(&format!("FAILED {failure}"));
+        self.failures.push(failure);
+    }
+
+    /// Fails with every failed check, and with the error that ended the run.
+    pub(super) fn report(mut self, outcome: anyhow::Result<()>) -> anyhow::Result<()> {
+        self.failures.extend(outcome.err().map(|error| format!("the run ended: {error:#}")));
+        ensure!(self.failures.is_empty(), "failures:\n- {}", self.failures.join("\n- "));
+        Ok(())
+    }
+
     fn check_undisturbed(&self) -> anyhow::Result<()> {
         for (node, boot) in &self.boots {
             ensure!(self.site.machine_boot(*node)? == *boot, "node{node} was reset");
@@ -58,7 +86,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Checks that both VMs still write, and that their disks have every record.
-    pub(super) fn end(self) -> anyhow::Result<()> {
+    pub(super) fn end(&self) -> anyhow::Result<()> {
         self.site.say("check the records");
         for vm in [&self.web, &self.db] {
             self.site.wait_writes(vm, 1)?;
@@ -117,7 +145,7 @@ impl<'a> Rollout<'a> {
     /// Adds a NIC to the HA VM through its owner.
     pub(super) fn plug_nic(&self, owner: u32) -> anyhow::Result<()> {
         self.site.lab.ctl(owner, &["vm", "set", self.web.name(), "nics[+].network=lan"])?;
-        wait_until(LIMIT, "the guest sees its second NIC", || {
+        wait_until(CHECK_LIMIT, "the guest sees its second NIC", || {
             Ok(self.site.status(&self.web)?.cards.len() == 2)
         })
     }
@@ -129,7 +157,7 @@ impl<'a> Rollout<'a> {
         // The probe reads its second disk on request. Its next status has the result.
         let address = self.web.guest.address().replace(':', " ");
         let look = format!("echo look | timeout 5 nc -N {address} || true");
-        wait_until(LIMIT, "the guest sees its second disk", || {
+        wait_until(CHECK_LIMIT, "the guest sees its second disk", || {
             self.site.sh(SERVER, &look)?;
             Ok(self.site.status(&self.web)?.second_disk.is_some_and(|disk| disk.bytes == 1 << 20))
         })
@@ -138,19 +166,34 @@ impl<'a> Rollout<'a> {
     /// Waits until `vm list` marks exactly these VMs as running an old VMM.
     pub(super) fn wait_old_vmm(&self, expected: &[&Vm]) -> anyhow::Result<()> {
         let expected: BTreeSet<String> = expected.iter().map(|vm| vm.name().to_owned()).collect();
-        let mut marked = BTreeSet::new();
-        let waited = wait_until(LIMIT, &format!("old_vmm is set for {expected:?}"), || {
-            let list: ListVmsResponse = self.site.lab.ctl_json(1, &["vm", "list"])?;
-            marked = list.vms.into_iter().filter(|vm| vm.old_vmm).map(|vm| vm.name).collect();
-            Ok(marked == expected)
+        let mut marked: anyhow::Result<BTreeSet<String>> = Ok(BTreeSet::new());
+        let waited = wait_until(CHECK_LIMIT, &format!("old_vmm is set for {expected:?}"), || {
+            // The request may fail during an election.
+            let list = self.site.lab.ctl_json::<ListVmsResponse>(1, &["vm", "list"]);
+            marked = list.map(|list| {
+                list.vms.into_iter().filter(|vm| vm.old_vmm).map(|vm| vm.name).collect()
+            });
+            Ok(marked.as_ref().is_ok_and(|marked| *marked == expected))
         });
         waited.with_context(|| format!("old_vmm is set for {marked:?}"))
+    }
+
+    /// Waits until the HA VM has arrived on a node.
+    pub(super) fn wait_web_on(&self, node: u32) -> anyhow::Result<()> {
+        let name = format!("node{node}");
+        let waited = self.site.lab.wait_vm(1, self.web.name(), LIMIT, "the VM arrives", |vm| {
+            vm.phase == "started" && vm.node == name
+        });
+        waited.map(drop)
     }
 
     /// Cuts the power of the HA VM's owner, checks the VM's recovery, and brings the node back.
     pub(super) fn cut_power(&mut self, owner: u32, watcher: u32) -> anyhow::Result<()> {
         let (name, node) = (self.web.name().to_owned(), format!("node{owner}"));
-        ensure!(self.site.lab.owner(watcher, &name)? == owner, "{name} is not on {node}");
+        if self.site.lab.owner(watcher, &name)? != owner {
+            self.note_failure(format!("the power cut of {node} is skipped: {name} is not there"));
+            return Ok(());
+        }
         let synced = self.site.wait_writes(&self.web, 5)?;
         let cut = Instant::now();
         self.site.lab.power_off(owner)?;
