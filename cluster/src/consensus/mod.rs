@@ -27,6 +27,8 @@ mod unreachable_peers;
 mod wire;
 
 #[cfg(test)]
+mod golden_tests;
+#[cfg(test)]
 mod suite_tests;
 
 pub(crate) use ack_policy::Owed;

@@ -25,6 +25,9 @@ mod incoming;
 mod manifest;
 mod source;
 
+#[cfg(test)]
+mod golden_tests;
+
 use std::time::Duration;
 
 use async_trait::async_trait;

@@ -267,3 +267,6 @@ impl Machine {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod golden_tests;
