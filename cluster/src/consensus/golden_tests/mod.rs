@@ -151,8 +151,8 @@ fn golden_log_reencodes_and_replays_to_the_stored_state() {
     }
     assert_variants(&seen, "Blank Membership Txn Judged Compact Limit Check");
     for table in Table::ALL {
-        let mut stored: Vec<(Vec<u8>, Vec<u8>)> =
-            db.view(|view| view.all_rows(table, &[])?.collect()).unwrap();
+        let rows: Vec<_> = db.view(|view| view.all_rows(table, &[])?.collect()).unwrap();
+        let mut stored: Vec<_> = rows.into_iter().map(|(key, row)| (key, row.into_vec())).collect();
         if table == Table::Machine {
             // Raft's own rows.
             stored.retain(|(key, _)| key != b"applied" && key != b"membership");
