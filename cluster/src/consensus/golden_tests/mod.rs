@@ -114,6 +114,13 @@ async fn golden_data_directory_opens_with_every_key_and_keeps_its_format() {
     let Opened::Member(cluster) = open(&data).await else { panic!("it is not a member's") };
     assert_eq!((cluster.cluster_name(), cluster.level()), ("golden", Level::FIRST_RELEASE));
     assert_eq!(all_keys(&cluster).await, expected_keys(&golden.path().join("keys.pb")));
+    // Raft publishes the members once its task has run.
+    let published = async {
+        while cluster.members().is_empty() {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(30), published).await.unwrap();
     let members = cluster.members().into_iter();
     let members: Vec<_> = members
         .map(|it| format!("{} {} {} {}", it.name, it.api_address, it.zone, it.voter))
