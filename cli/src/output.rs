@@ -78,7 +78,10 @@ pub(crate) fn columns<const N: usize>(
 ) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(headings);
-    table.set_content_arrangement(ContentArrangement::Dynamic);
+    // A serial console may report a width of 0.
+    if table.width() != Some(0) {
+        table.set_content_arrangement(ContentArrangement::Dynamic);
+    }
     for row in rows {
         table.add_row(row);
     }

@@ -3,8 +3,8 @@
 use std::io::IsTerminal as _;
 
 use clap::Subcommand;
-use proto::v1;
 use proto::v1::upgrades_client::UpgradesClient;
+use proto::{Reason, v1};
 use tonic::Code;
 
 use crate::connect::Session;
@@ -48,7 +48,8 @@ pub(super) async fn run(session: &Session, command: Command) -> Result<(), Failu
                 confirm(&status.map_err(explain_old_agent)?).await?;
             }
             let finished = session.call(what, client.finish(v1::FinishUpgradeRequest {})).await;
-            output::print(format, &finished.map_err(explain_old_agent)?, |finished| {
+            let finished = finished.map_err(explain_old_agent).map_err(explain_offline_node)?;
+            output::print(format, &finished, |finished| {
                 let (before, level) = (finished.previous_level, finished.level);
                 if before == level {
                     format!("the cluster is already at feature level {level}")
@@ -78,6 +79,14 @@ fn explain_old_agent(failure: Failure) -> Failure {
     )
 }
 
+/// The general remedy, to wait for a majority, does not help: every member must answer.
+fn explain_offline_node(failure: Failure) -> Failure {
+    if failure.reason.as_deref() != Some(Reason::NodeUnreachable.as_str()) {
+        return failure;
+    }
+    failure.remedy("try again when `clusterctl cluster upgrade status` shows every node online")
+}
+
 fn table(status: &v1::UpgradeStatus) -> String {
     let rows = status.nodes.iter().map(|node| {
         let state = if node.online { "online" } else { "offline" };
@@ -102,6 +111,13 @@ mod tests {
         let shown = |status| explain_old_agent(Failure::status("x", &status)).to_string();
         assert!(shown(Status::unimplemented("no such call")).contains("upgrade this node"));
         assert!(shown(Status::unavailable("no answer from node b")).contains("from node b"));
+    }
+
+    #[test]
+    fn an_offline_node_is_not_called_a_lost_majority() {
+        let shown = |status| explain_offline_node(Failure::status("x", &status)).to_string();
+        assert!(shown(Reason::NodeUnreachable.status("no answer")).contains("every node online"));
+        assert!(shown(Status::unavailable("no quorum")).contains("a majority"));
     }
 
     #[test]
