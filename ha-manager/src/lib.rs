@@ -8,6 +8,7 @@
 //! - [`locks`]: when a recovered VM may pass the disk locks of a fenced node.
 //! - [`rules`]: which VMs belong together, apart, or on which nodes, and whether that can hold.
 //! - [`plan`]: what to do now, as values that an executor carries out; [`edit`]: what that writes.
+//! - [`replication`]: which copy of a replicated disk may be used without the other.
 //! - [`requested`]: what people ask for a VM, and what it means that HA leaves one alone.
 //! - [`owner`]: what a node does about the VMs that the placements say are its own.
 //! - [`transition`]: how a start, stop, migration or snapshot restore changes a placement.
@@ -33,6 +34,7 @@ pub mod owner;
 pub mod placement;
 pub mod plan;
 pub mod policy;
+pub mod replication;
 pub mod requested;
 pub mod reserve;
 pub mod rules;

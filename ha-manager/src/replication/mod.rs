@@ -1,0 +1,49 @@
+//! Arbitration between the two copies of a disk that DRBD 8.4 replicates. No pool kind uses it yet.
+//!
+//! DRBD copies the data. The record, [`Copies`], says which copy may be used without the other. Each
+//! decision reads the record and returns a [`Denied`] or a [`Change`], which the caller commits
+//! before it acts.
+//!
+//! ```text
+//!            connect                 mark_current
+//!   Stale ───────────► Unconfirmed ───────────────► Current
+//!     ▲                  │    ▲                      │   │
+//!     │                  │    └──────────────────────┘   │
+//!     │                  │  begin_resync, note_failed_disk
+//!     └──────────────────┴───────────────────────────────┘
+//!            the peer's write_alone or start_from_stale
+//! ```
+//!
+//! Two standings would not be enough. When a backing disk fails, DRBD continues on the other copy
+//! and calls no fence handler. So a copy that is connected can become the only one with the latest
+//! writes, without a commit. The record therefore stops calling it stale before it is connected.
+//!
+//! The driver must guarantee the following:
+//!
+//! - DRBD runs protocol C with `fencing resource-and-stonith` and no `after-sb-*` policy.
+//! - A node runs one operation on a disk at a time. It does not act on a commit after it has begun
+//!   another operation, or if the outcome of the commit is unknown.
+//! - It reads the record first and DRBD's state second. The transaction compares the record's epoch
+//!   and, where a decision takes a [`Writer`], the placement.
+//! - The fence handler succeeds only after [`write_alone`] is committed. So does a promotion without
+//!   a connection, even if DRBD would not call the handler for it.
+//! - A node leaves `StandAlone` only after [`connect`] is committed.
+//! - The `before-resync-source` handler succeeds only after [`begin_resync`] is committed. It must
+//!   not fail with status 3, which DRBD ignores.
+//! - A primary that has neither a disk nor a connection is disconnected and demoted at once.
+//! - It reports [`Disk::Reattached`] as defined there, and replays the activity log at each attach.
+//! - `allow-two-primaries` is set for a migration only, and never when leaving `StandAlone`.
+
+mod record;
+mod rejoin;
+mod repair;
+#[cfg(test)]
+mod tests;
+mod view;
+mod writing;
+
+pub use record::{Change, Copies, Denied, Epoch, Replica, Standing};
+pub use rejoin::{Connect, attach, begin_resync, connect, mark_current};
+pub use repair::{note_failed_disk, replace, start_from_stale};
+pub use view::{Disk, Link, View, Writer};
+pub use writing::{hand_over, promote_connected, promote_migration_target, write_alone};

@@ -1,0 +1,65 @@
+//! Which node may be primary, write without its peer, or take over the VM.
+
+use proto::NodeId;
+
+use super::{Change, Copies, Denied, Disk, Link, Standing, View, Writer};
+
+/// Lets the VM's owner write without the other copy: after it lost its peer, or to be promoted
+/// without one. I/O stays frozen until the change is committed.
+///
+/// The node must be `StandAlone`. Otherwise DRBD could reconnect before a late commit, and the
+/// record would call a connected copy stale.
+pub fn write_alone(copies: &Copies, writer: Writer, view: View) -> Result<Change, Denied> {
+    view.require_writer(writer)?;
+    require_complete(copies, view.node, view.disk)?;
+    view.require_stand_alone()?;
+    Ok(copies.set(view.node, Standing::Current, Standing::Stale))
+}
+
+/// Whether the VM's owner may be promoted over a live connection. This needs no commit.
+///
+/// If the peer is still primary for a fenced generation, the owner disconnects and uses
+/// [`write_alone`].
+pub fn promote_connected(copies: &Copies, writer: Writer, view: View) -> Result<(), Denied> {
+    view.require_writer(writer)?;
+    require_complete(copies, view.node, view.disk)?;
+    match view.link {
+        Link::Connected { peer_is_primary: false, .. } => Ok(()),
+        Link::Connected { peer_is_primary: true, .. } => Err(Denied::PeerIsPrimary),
+        Link::StandAlone | Link::Connecting => Err(Denied::NotInSync),
+    }
+}
+
+/// Whether the target of a migration may become the second primary. It must not write before
+/// [`hand_over`] is committed.
+pub fn promote_migration_target(copies: &Copies, view: View) -> Result<(), Denied> {
+    if copies.standings(view.node)? != (Standing::Current, Standing::Current) {
+        return Err(Denied::NotCurrent);
+    }
+    view.require_in_sync()
+}
+
+/// Lets `node` take the VM, by a failover or at the commit of a migration. The change belongs in
+/// the transaction that changes the owner, so that it and the former owner's [`write_alone`] cannot
+/// both succeed.
+///
+/// `disk` is the node's last report and may be old. The node checks again when it is promoted or
+/// loses its peer.
+pub fn hand_over(copies: &Copies, node: NodeId, disk: Disk) -> Result<Change, Denied> {
+    require_complete(copies, node, disk)?;
+    Ok(copies.change(copies.replicas))
+}
+
+/// Checks that the copy on `node` has every acknowledged write.
+fn require_complete(copies: &Copies, node: NodeId, disk: Disk) -> Result<(), Denied> {
+    let (own, peer) = copies.standings(node)?;
+    if own != Standing::Current {
+        return Err(Denied::NotCurrent);
+    }
+    match (disk, peer) {
+        (Disk::UpToDate, _) | (Disk::Reattached, Standing::Stale) => Ok(()),
+        // The disk may have failed, and the peer written on, before the record was changed.
+        (Disk::Reattached, Standing::Current | Standing::Unconfirmed) => Err(Denied::Reattached),
+        (Disk::Detached | Disk::Inconsistent, _) => Err(Denied::NoData),
+    }
+}
