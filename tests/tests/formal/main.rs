@@ -37,12 +37,14 @@
 //! fencing by hand, disarming, HA that is switched off, planned absences, relocation, stopping; an agent
 //! restart but for what it does to a migration; the disk of a VM that is mirrored; a clock that stands still.
 //! locks.rs is a second, small model: of the disk locks that guard a paused node and a delayed reset.
+//! replication/ is a third: of the arbitration between the two copies of a replicated disk.
 mod cluster;
 mod leader;
 mod locks;
 mod model;
 mod node;
 mod owner;
+mod replication;
 mod rules;
 mod switch;
 mod symmetry;
