@@ -27,7 +27,7 @@ const ADDED_FIELDS: &[&str] = &[
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files =
-        ["config", "raft", "membership", "node", "vm", "ha", "task", "storage", "vm_process"]
+        ["config", "raft", "membership", "node", "vm", "ha", "task", "storage", "volume", "vm_process"]
             .map(|name| format!("proto/holdfast/v1/{name}.proto"));
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(&files, ["proto"])?;
