@@ -23,6 +23,15 @@ const ADDED_FIELDS: &[&str] = &[
     "RunningVm.old_vmm",
     "HaNode.node_id",
     "CopyVmRequest.create",
+    "Vm.replicated_disks",
+    "HaStatus.replicated_disks",
+];
+
+/// Fields of `Pool` that JSON leaves out when they are empty, by the function that tells.
+const POOL_FIELDS: [(&str, &[&str]); 3] = [
+    ("String::is_empty", &["server", "export", "nfs_version", "unavailable", "vg", "network", "resync_rate", "replace_after", "verify_every", "ceph_pool", "user", "secret", "device", "portal", "target", "thin_pool"]),
+    ("Vec::is_empty", &["nodes", "monitors", "warnings", "secret_value"]),
+    ("Option::is_none", &["encrypt", "lun"]),
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -44,11 +53,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     methods += "]\n";
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("methods.rs"), methods)?;
-    // JSON of a pool without these fields stays valid, and is written without them.
-    let pool_fields = ["server", "export", "nfs_version", "unavailable"];
-    let builder = pool_fields.iter().fold(tonic_prost_build::configure(), |builder, field| {
-        let optional = r#"#[serde(default, skip_serializing_if = "String::is_empty")]"#;
-        builder.field_attribute(format!(".holdfast.v1.Pool.{field}"), optional)
+    let builder = POOL_FIELDS.iter().fold(tonic_prost_build::configure(), |builder, (empty, fields)| {
+        let optional = format!("#[serde(default, skip_serializing_if = {empty:?})]");
+        fields.iter().fold(builder, |builder, field| {
+            builder.field_attribute(format!(".holdfast.v1.Pool.{field}"), &optional)
+        })
     });
     let builder = ADDED_FIELDS.iter().fold(builder, |builder, field| {
         builder.field_attribute(format!(".holdfast.v1.{field}"), "#[serde(default)]")

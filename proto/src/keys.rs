@@ -61,6 +61,8 @@ pub const ADMINISTRATION: &str = "status/administration";
 pub const SNAPSHOTS: &str = "status/snapshots/";
 /// All disk claims.
 pub const DISKS: &str = "status/disks/";
+/// The records of replicated disks, as `POOL/NAME`.
+pub const VOLUMES: &str = "status/volumes/";
 /// All that is for root alone: the CA's encrypted key, join tokens.
 pub const PRIV: &str = "priv/";
 

@@ -56,6 +56,7 @@ fn view(
         memory_available_bytes: guest_memory.map(|memory| memory.available_bytes),
         network_cards: network_cards.unwrap_or_default(),
         old_vmm,
+        replicated_disks: Vec::new(),
     }
 }
 

@@ -29,6 +29,26 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "storage.pools.server", word: None, since: Level(1) },
     Feature { key: "storage.pools.export", word: None, since: Level(1) },
     Feature { key: "storage.pools.nfs_version", word: None, since: Level(1) },
+    Feature { key: "storage.pools.kind", word: Some("replicated"), since: Level(1) },
+    Feature { key: "storage.pools.kind", word: Some("rbd"), since: Level(1) },
+    Feature { key: "storage.pools.kind", word: Some("lvm"), since: Level(1) },
+    Feature { key: "storage.pools.kind", word: Some("lvm-thin"), since: Level(1) },
+    Feature { key: "storage.pools.vg", word: None, since: Level(1) },
+    Feature { key: "storage.pools.nodes", word: None, since: Level(1) },
+    Feature { key: "storage.pools.encrypt", word: None, since: Level(1) },
+    Feature { key: "storage.pools.network", word: None, since: Level(1) },
+    Feature { key: "storage.pools.resync_rate", word: None, since: Level(1) },
+    Feature { key: "storage.pools.replace_after", word: None, since: Level(1) },
+    Feature { key: "storage.pools.verify_every", word: None, since: Level(1) },
+    Feature { key: "storage.pools.monitors", word: None, since: Level(1) },
+    Feature { key: "storage.pools.ceph_pool", word: None, since: Level(1) },
+    Feature { key: "storage.pools.user", word: None, since: Level(1) },
+    Feature { key: "storage.pools.secret", word: None, since: Level(1) },
+    Feature { key: "storage.pools.device", word: None, since: Level(1) },
+    Feature { key: "storage.pools.portal", word: None, since: Level(1) },
+    Feature { key: "storage.pools.target", word: None, since: Level(1) },
+    Feature { key: "storage.pools.lun", word: None, since: Level(1) },
+    Feature { key: "storage.pools.thin_pool", word: None, since: Level(1) },
 ];
 
 /// The level that one word of a key's value needs.
@@ -151,7 +171,7 @@ mod tests {
     #[test]
     fn explanations_name_the_level() {
         let explained = |key| crate::schema::explain(key).unwrap().documentation;
-        assert!(explained("storage.pools.kind").ends_with(" `nfs` needs feature level 1."));
+        assert!(explained("storage.pools.kind").contains(" `nfs` needs feature level 1."));
         assert!(explained("storage.pools.server").ends_with(" Needs feature level 1."));
         assert!(!explained("storage.pools.path").contains("feature level"));
     }

@@ -1,6 +1,7 @@
 //! The documents that people write, one type each, and which path is which.
 
 mod access;
+mod block_pool;
 mod cluster;
 mod features;
 mod networks;

@@ -5,14 +5,19 @@ use std::path::{Component, Path};
 
 use serde::{Deserialize, Serialize};
 
+use super::block_pool::{
+    are_nodes, is_device, is_endpoint, is_identifier, is_storage_name, parse_network,
+};
 use super::nfs::{NfsShare, NfsVersion, is_export, is_server};
 use super::parse::{Document, Faults};
-use crate::Name;
 use crate::record::PoolRecord;
 use crate::schema::{Described, Shape, table};
+use crate::{ByteSize, Name, TimeSpan};
+
+const SPAN_MAX_MS: u64 = 3650 * 86_400_000;
 
 table! {
-    /// Storage pools. A pool is a directory that holds disk images, kernels and firmware.
+    /// Storage pools. A pool holds disks, kernels and firmware.
     #[derive(Default)]
     pub struct StorageDocument {
         /// One table per pool, for example `[pools.fast]`.
@@ -21,15 +26,20 @@ table! {
             where "at most 1000 pools" => |pools| pools.len() <= 1000;
     }
 
-    /// A storage pool: a directory.
+    /// A storage pool.
     pub struct PoolSpec {
         /// Pool type. `local-dir`: a separate directory on each node. `shared-dir`: one directory
         /// that you mount on all nodes (NFS or a cluster file system). `nfs`: shared like
-        /// `shared-dir`, but every node mounts `export` from `server` at `path` automatically. HA
+        /// `shared-dir`, but every node mounts `export` from `server` at `path` automatically.
+        /// `replicated`: each disk has two synchronous copies on the nodes' own disks. `rbd`: a pool
+        /// of an existing Ceph cluster. `lvm`: a volume group on a LUN that all nodes reach.
+        /// `lvm-thin`: an LVM thin pool on each node. All but `local-dir` and `lvm-thin` are shared. HA
         /// and automatic migration require all of a VM's files to be in shared pools. Other VMs can
         /// only be migrated manually, together with their disks.
         kind: PoolKind, required;
-        /// Directory of the pool. The path is the same on every node.
+        /// Directory of the pool. The path is the same on every node. For `replicated`, `rbd`, `lvm`
+        /// and `lvm-thin` it is on each node's own disk, and holds imported images and saved memory.
+        /// A `replicated` pool without `vg` also keeps its disks there.
         path: String, required, where "an absolute path without `..`" => |path| is_folder(path);
         /// NFS server. Required for kind `nfs`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,6 +52,72 @@ table! {
         /// NFS protocol version. Only 4.2 frees space when a guest discards blocks.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         nfs_version: Option<NfsVersion>, otherwise "4.2";
+        /// LVM volume group. Required for kinds `lvm` and `lvm-thin`. For `replicated`, a volume
+        /// group that each node has, to keep disks in logical volumes instead of files.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        vg: Option<String>, otherwise "none",
+            where "at most 48 letters, digits, `_`, `.` and `-`, not starting with `.` or `-`" => |vg| vg.as_deref().is_none_or(is_storage_name);
+        /// The nodes that keep copies of a `replicated` pool.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        nodes: Option<Vec<Name>>, otherwise "all nodes except witnesses",
+            where "at least two nodes, each named once" => |nodes| nodes.as_deref().is_none_or(are_nodes);
+        /// Whether a `replicated` pool replicates through WireGuard. With `false`, anyone on the
+        /// network can read and alter the traffic.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        encrypt: Option<bool>, otherwise "true";
+        /// The network that a `replicated` pool replicates over. Each node needs an address in it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        network: Option<String>, otherwise "the nodes' cluster addresses",
+            where "a network such as 10.0.1.0/24" => |network| network.as_deref().is_none_or(|text| parse_network(text).is_some());
+        /// Bytes per second at which a `replicated` pool resynchronizes a disk, at most.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        resync_rate: Option<ByteSize>, otherwise "100MiB",
+            where "1MiB to 4GiB" => |rate| rate.is_none_or(|rate| ((1 << 20)..=(4 << 30)).contains(&rate.0));
+        /// How long a node or its disk may stay down before a `replicated` pool makes new copies on
+        /// another node.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        replace_after: Option<TimeSpan>, otherwise "10min",
+            where "10s to 3650d" => |span| span.is_none_or(|span| (10_000..=SPAN_MAX_MS).contains(&span.as_ms()));
+        /// How often a `replicated` pool compares the copies of each disk. `0s`: never.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        verify_every: Option<TimeSpan>, otherwise "30d",
+            where "0s, or 1min to 3650d" => |span| span.is_none_or(|span| matches!(span.as_ms(), 0 | 60_000..=SPAN_MAX_MS));
+        /// Ceph monitors. Required for kind `rbd`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        monitors: Option<Vec<String>>, otherwise "none",
+            where "1 to 16 host names or IP addresses, each with an optional port" => |monitors| monitors.as_ref().is_none_or(|all| (1..=16).contains(&all.len()) && all.iter().all(|one| is_endpoint(one)));
+        /// The pool in the Ceph cluster. Required for kind `rbd`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ceph_pool: Option<String>, otherwise "none",
+            where "at most 48 letters, digits, `_`, `.` and `-`, not starting with `.` or `-`" => |pool| pool.as_deref().is_none_or(is_storage_name);
+        /// For `rbd`, the Ceph user without `client.`. For `lvm`, the iSCSI CHAP user.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        user: Option<String>, otherwise "admin for `rbd`, none for `lvm`",
+            where "letters, digits and `_.-:@`, starting with a letter or digit" => |user| user.as_deref().is_none_or(is_identifier);
+        /// The cluster secret that holds the Ceph key or the CHAP password of `user`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        secret: Option<Name>, otherwise "no authentication";
+        /// The LUN of an `lvm` pool, if you connect it yourself. The path must lead to the same LUN
+        /// on every node, as those in /dev/disk/by-id do.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        device: Option<String>, otherwise "none",
+            where "a path under /dev" => |device| device.as_deref().is_none_or(is_device);
+        /// The iSCSI portal of an `lvm` pool, instead of `device`. Every node logs in automatically.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        portal: Option<String>, otherwise "none",
+            where "a host name or an IP address, with an optional port" => |portal| portal.as_deref().is_none_or(is_endpoint);
+        /// The iSCSI target. Required with `portal`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        target: Option<String>, otherwise "none",
+            where "an iSCSI name such as iqn.2026-01.com.example:vms" => |target| target.as_deref().is_none_or(is_identifier);
+        /// The number of the LUN in `target`. Required with `portal`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        lun: Option<u32>, otherwise "none",
+            where "0 to 16383" => |lun| lun.is_none_or(|lun| lun < 16_384);
+        /// The thin pool in `vg`, on each node. Required for kind `lvm-thin`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        thin_pool: Option<String>, otherwise "none",
+            where "at most 48 letters, digits, `_`, `.` and `-`, not starting with `.` or `-`" => |pool| pool.as_deref().is_none_or(is_storage_name);
     }
 }
 
@@ -51,30 +127,78 @@ impl PoolSpec {
     pub fn nfs_share(&self) -> Option<NfsShare> {
         let (server, export) = (self.server.clone()?, self.export.clone()?);
         let version = self.nfs_version.unwrap_or_default();
-        self.takes_nfs_keys().then_some(NfsShare { server, export, version })
+        (self.kind == PoolKind::Nfs).then_some(NfsShare { server, export, version })
     }
 
-    fn takes_nfs_keys(&self) -> bool {
-        match self.kind {
-            PoolKind::Nfs => true,
-            PoolKind::LocalDir | PoolKind::SharedDir => false,
+    /// The optional keys that are present.
+    fn present_keys(&self) -> Vec<&'static str> {
+        let keys = [
+            ("server", self.server.is_some()),
+            ("export", self.export.is_some()),
+            ("nfs_version", self.nfs_version.is_some()),
+            ("vg", self.vg.is_some()),
+            ("nodes", self.nodes.is_some()),
+            ("encrypt", self.encrypt.is_some()),
+            ("network", self.network.is_some()),
+            ("resync_rate", self.resync_rate.is_some()),
+            ("replace_after", self.replace_after.is_some()),
+            ("verify_every", self.verify_every.is_some()),
+            ("monitors", self.monitors.is_some()),
+            ("ceph_pool", self.ceph_pool.is_some()),
+            ("user", self.user.is_some()),
+            ("secret", self.secret.is_some()),
+            ("device", self.device.is_some()),
+            ("portal", self.portal.is_some()),
+            ("target", self.target.is_some()),
+            ("lun", self.lun.is_some()),
+            ("thin_pool", self.thin_pool.is_some()),
+        ];
+        keys.into_iter().filter_map(|(key, present)| present.then_some(key)).collect()
+    }
+
+    fn check_keys(&self, faults: &mut Faults) {
+        let present = self.present_keys();
+        for key in self.kind.required_keys().iter().filter(|key| !present.contains(key)) {
+            let reason = format!("a pool of kind `{}` needs `{key}`", self.kind.word());
+            faults.within("kind", |faults| faults.add(reason));
+        }
+        for key in present.iter().filter(|key| !self.kind.takes(key)) {
+            let kinds = PoolKind::ALL.into_iter().filter(|kind| kind.takes(key));
+            let kinds: Vec<&str> = kinds.map(PoolKind::word).collect();
+            let reason = format!("`{key}` is only for pools of kind `{}`", kinds.join("` or `"));
+            faults.within(key, |faults| faults.add(reason));
+        }
+        if self.kind == PoolKind::Lvm {
+            faults.within("kind", |faults| self.check_lun(faults));
         }
     }
 
-    fn check_nfs_keys(&self, faults: &mut Faults) {
-        let keys = [
-            ("server", self.server.is_some(), true),
-            ("export", self.export.is_some(), true),
-            ("nfs_version", self.nfs_version.is_some(), false),
-        ];
-        let is_nfs = self.takes_nfs_keys();
-        for (key, present, required) in keys {
-            if is_nfs && required && !present {
-                faults.within("kind", |faults| faults.add(format!("an NFS pool needs `{key}`")));
-            } else if !is_nfs && present {
-                let reason = format!("`{key}` is only for pools of kind `nfs`");
-                faults.within(key, |faults| faults.add(reason));
+    fn check_lun(&self, faults: &mut Faults) {
+        let iscsi = [self.portal.is_some(), self.target.is_some(), self.lun.is_some()];
+        if iscsi != [self.device.is_none(); 3] {
+            faults.add("a pool of kind `lvm` needs either `device`, or `portal`, `target` and `lun`");
+        }
+        let chap = [self.user.is_some(), self.secret.is_some()];
+        if chap.contains(&true) && (chap.contains(&false) || self.portal.is_none()) {
+            faults.add("CHAP needs `user`, `secret` and `portal`");
+        }
+    }
+
+    /// Whether both pools would manage the same volumes, as far as their keys tell.
+    fn shares_storage_with(&self, other: &Self) -> bool {
+        let same_vg = self.vg.is_some() && self.vg == other.vg;
+        match (self.kind, other.kind) {
+            (PoolKind::Lvm, PoolKind::Lvm) => {
+                let same_target = self.portal == other.portal && self.target == other.target;
+                same_vg || (same_target && self.lun == other.lun && self.device == other.device)
             }
+            (PoolKind::Lvm, _) | (_, PoolKind::Lvm) => same_vg,
+            (PoolKind::LvmThin, PoolKind::LvmThin) => same_vg && self.thin_pool == other.thin_pool,
+            (PoolKind::Rbd, PoolKind::Rbd) => {
+                let known = |monitor: &String| other.monitors.iter().flatten().any(|it| it == monitor);
+                self.ceph_pool == other.ceph_pool && self.monitors.iter().flatten().any(known)
+            }
+            _ => false,
         }
     }
 }
@@ -89,6 +213,14 @@ pub enum PoolKind {
     SharedDir,
     /// An NFS export that the agents mount.
     Nfs,
+    /// Two synchronous copies of each disk on the nodes' own disks, kept by DRBD.
+    Replicated,
+    /// A pool of an existing Ceph cluster.
+    Rbd,
+    /// A volume group on a LUN that all nodes reach.
+    Lvm,
+    /// An LVM thin pool on each node.
+    LvmThin,
 }
 
 /// What a kind of pool can do. Ask this instead of comparing kinds: a new kind then has to state
@@ -100,17 +232,64 @@ pub struct PoolCapabilities {
     pub shared: bool,
     /// The agents mount the pool at its path. Otherwise the operator provides the directory.
     pub managed_mount: bool,
+    /// Writable disks are block devices, and always raw. The path is a directory on each node's own
+    /// disk, which the agents create.
+    pub block: bool,
 }
 
 impl PoolKind {
+    /// Every kind.
+    pub const ALL: [Self; 7] = [
+        Self::LocalDir,
+        Self::SharedDir,
+        Self::Nfs,
+        Self::Replicated,
+        Self::Rbd,
+        Self::Lvm,
+        Self::LvmThin,
+    ];
+
     /// What pools of this kind can do.
     #[must_use]
     pub fn capabilities(self) -> PoolCapabilities {
+        let (shared, managed_mount, block) = match self {
+            Self::LocalDir => (false, false, false),
+            Self::SharedDir => (true, false, false),
+            Self::Nfs => (true, true, false),
+            Self::Replicated | Self::Rbd | Self::Lvm => (true, false, true),
+            Self::LvmThin => (false, false, true),
+        };
+        PoolCapabilities { shared, managed_mount, block }
+    }
+
+    fn required_keys(self) -> &'static [&'static str] {
         match self {
-            Self::LocalDir => PoolCapabilities { shared: false, managed_mount: false },
-            Self::SharedDir => PoolCapabilities { shared: true, managed_mount: false },
-            Self::Nfs => PoolCapabilities { shared: true, managed_mount: true },
+            Self::LocalDir | Self::SharedDir | Self::Replicated => &[],
+            Self::Nfs => &["server", "export"],
+            Self::Rbd => &["monitors", "ceph_pool"],
+            Self::Lvm => &["vg"],
+            Self::LvmThin => &["vg", "thin_pool"],
         }
+    }
+
+    /// Whether a pool of this kind may have this key besides `kind` and `path`.
+    fn takes(self, key: &str) -> bool {
+        let optional: &[&str] = match self {
+            Self::LocalDir | Self::SharedDir | Self::LvmThin => &[],
+            Self::Nfs => &["nfs_version"],
+            Self::Replicated => &[
+                "vg",
+                "nodes",
+                "encrypt",
+                "network",
+                "resync_rate",
+                "replace_after",
+                "verify_every",
+            ],
+            Self::Rbd => &["user", "secret"],
+            Self::Lvm => &["device", "portal", "target", "lun", "user", "secret"],
+        };
+        optional.contains(&key) || self.required_keys().contains(&key)
     }
 
     /// Whether all nodes see the same files.
@@ -126,12 +305,16 @@ impl PoolKind {
             Self::LocalDir => "local-dir",
             Self::SharedDir => "shared-dir",
             Self::Nfs => "nfs",
+            Self::Replicated => "replicated",
+            Self::Rbd => "rbd",
+            Self::Lvm => "lvm",
+            Self::LvmThin => "lvm-thin",
         }
     }
 }
 
 impl Described for PoolKind {
-    const SHAPE: Shape = Shape::Words(&["local-dir", "shared-dir", "nfs"]);
+    const SHAPE: Shape = Shape::Words(&["local-dir", "shared-dir", "nfs", "replicated", "rbd", "lvm", "lvm-thin"]);
 }
 
 impl StorageDocument {
@@ -146,9 +329,31 @@ impl StorageDocument {
         self.pools.iter().map(record).collect()
     }
 
+    fn check_block(&self, name: &Name, pool: &PoolSpec, faults: &mut Faults) {
+        if !pool.kind.capabilities().block {
+            return;
+        }
+        for (other_name, other) in &self.pools {
+            if other_name < name && pool.shares_storage_with(other) {
+                faults.add(format!("pool `{other_name}` uses the same storage: give each pool its own"));
+            }
+            let tunneled = |pool: &PoolSpec| pool.kind == PoolKind::Replicated && pool.encrypts();
+            if other_name < name && tunneled(pool) && tunneled(other) && pool.network != other.network {
+                faults.add(format!(
+                    "encrypted pools share one WireGuard tunnel: use the same `network` as pool `{other_name}`"
+                ));
+            }
+            if other.kind == PoolKind::SharedDir && Path::new(&pool.path).starts_with(&other.path) {
+                let reason = format!(
+                    "`path` is inside shared pool `{other_name}`: choose a directory on each node's own disk"
+                );
+                faults.within("path", |faults| faults.add(reason));
+            }
+        }
+    }
+
     /// A mount would hide a pool below it, and without the mount that pool would fill the mount point.
     fn check_nfs(&self, name: &Name, pool: &PoolSpec, faults: &mut Faults) {
-        pool.check_nfs_keys(faults);
         if !pool.kind.capabilities().managed_mount {
             return;
         }
@@ -170,7 +375,11 @@ impl Document for StorageDocument {
     fn check_whole(&self, faults: &mut Faults) {
         for (name, pool) in &self.pools {
             faults.within("pools", |faults| {
-                faults.within(name, |faults| self.check_nfs(name, pool, faults));
+                faults.within(name, |faults| {
+                    pool.check_keys(faults);
+                    self.check_nfs(name, pool, faults);
+                    self.check_block(name, pool, faults);
+                });
             });
             let before = self.pools.iter().take_while(|(other, _)| *other < name);
             let same =

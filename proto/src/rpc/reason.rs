@@ -147,6 +147,26 @@ reasons! {
     SnapshotExists = "snapshot-exists", AlreadyExists;
     /// The snapshot is incomplete, or does not match the VM's document.
     SnapshotUnusable = "snapshot-unusable", FailedPrecondition;
+    /// A node lacks a program or a kernel module that the pool needs.
+    PackageMissing = "package-missing", FailedPrecondition;
+    /// The device for a new pool holds other data.
+    DeviceHoldsData = "device-holds-data", FailedPrecondition;
+    /// Ceph or the iSCSI target rejected the user or the secret.
+    BadCredentials = "bad-credentials", FailedPrecondition;
+    /// The LUN does not support SCSI-3 persistent reservations.
+    NoReservations = "no-reservations", FailedPrecondition;
+    /// The volume group, thin pool, Ceph pool, LUN or network of a pool is missing or unsuitable.
+    StorageMisconfigured = "storage-misconfigured", FailedPrecondition;
+    /// The node has no current copy of a replicated disk.
+    StaleCopy = "stale-copy", FailedPrecondition;
+    /// The operation needs both copies of a replicated disk to be in sync.
+    DiskDegraded = "disk-degraded", FailedPrecondition;
+    /// A comparison found that the copies of a replicated disk differ.
+    CopiesDiffer = "copies-differ", DataLoss;
+    /// A replicated pool still has disks or images.
+    PoolNotEmpty = "pool-not-empty", FailedPrecondition;
+    /// Pools of this kind do not support the operation or the disk format.
+    UnsupportedByPool = "unsupported-by-pool", FailedPrecondition;
 
     /// The file is not at the revision that the request expects.
     RevisionMismatch = "revision-mismatch", AlreadyExists;

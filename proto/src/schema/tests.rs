@@ -52,6 +52,27 @@ fn example(kind: DocumentKind) -> &'static str {
     }
 }
 
+/// No pool has every key, so these add to the example of a storage document.
+const BLOCK_POOLS: [&str; 5] = [
+    "kind = 'replicated'\nvg = 'data'\nnodes = ['n1', 'n2']\nencrypt = false\n\
+     network = '10.0.1.0/24'\nresync_rate = '1GiB'\nreplace_after = '1h'\nverify_every = '7d'\n",
+    "kind = 'rbd'\nmonitors = ['mon']\nceph_pool = 'vms'\nuser = 'vms'\nsecret = 'ceph'\n",
+    "kind = 'lvm'\nvg = 'san'\ndevice = '/dev/sdb'\n",
+    "kind = 'lvm'\nvg = 'san'\nportal = 'san'\ntarget = 'iqn.2026-01.example:a'\nlun = 1\n",
+    "kind = 'lvm-thin'\nvg = 'local'\nthin_pool = 'data'\n",
+];
+
+/// The keys without which the example of a pool is incomplete.
+const NEEDED_BY_KIND: [&str; 9] =
+    ["server", "export", "monitors", "ceph_pool", "device", "portal", "target", "lun", "thin_pool"];
+
+/// The example of a type, or the first example of a block pool that `wanted` accepts.
+fn example_where(kind: DocumentKind, wanted: impl Fn(&str) -> bool) -> Toml {
+    let pool = BLOCK_POOLS.iter().find(|pool| kind == DocumentKind::Storage && wanted(pool));
+    let text = pool.map(|pool| format!("[pools.a]\npath = '/mnt/a'\n{pool}"));
+    text.as_deref().unwrap_or(example(kind)).parse().unwrap()
+}
+
 fn parse(kind: DocumentKind, document: &Toml) -> Result<AnyDocument, DocumentError> {
     AnyDocument::parse(kind, &toml::to_string(document).unwrap())
 }
@@ -98,12 +119,14 @@ fn walk<'a>(
 #[test]
 fn the_declared_presence_is_what_serde_does() {
     for kind in DocumentKind::ALL {
-        let full: Toml = example(kind).parse().unwrap();
         walk(kind.shape(), &mut Vec::new(), &mut |path, field| {
             if field.name == "firmware" {
                 return; // not beside `kernel`
             }
-            let mut without = full.clone();
+            let mut without = example_where(kind, |pool| pool.contains(&format!("\n{} =", field.name)));
+            if kind == DocumentKind::Storage {
+                parse(kind, &without).unwrap();
+            }
             let removed = holder(&mut without, path).remove(field.name);
             assert!(removed.is_some(), "the example of {kind:?} has no {path:?} {}", field.name);
             let parsed = parse(kind, &without);
@@ -121,8 +144,11 @@ fn the_declared_presence_is_what_serde_does() {
                 }
                 // The example has an initrd and a command line for it.
                 Default::Otherwise(_) if field.name == "kernel" => {}
-                // The example is an NFS pool, which needs them.
-                Default::Otherwise(_) if ["server", "export"].contains(&field.name) => {}
+                Default::Otherwise(_)
+                    if kind == DocumentKind::Storage && NEEDED_BY_KIND.contains(&field.name) =>
+                {
+                    assert!(parsed.is_err(), "{path:?} {}", field.name);
+                }
                 Default::Otherwise(words) => {
                     assert!(!words.is_empty() && parsed.is_ok(), "{path:?} {}", field.name);
                 }
@@ -134,13 +160,12 @@ fn the_declared_presence_is_what_serde_does() {
 #[test]
 fn every_word_is_read_and_no_other() {
     for kind in DocumentKind::ALL {
-        let full: Toml = example(kind).parse().unwrap();
         walk(kind.shape(), &mut Vec::new(), &mut |path, field| {
             let Shape::Words(words) = &field.shape else { return };
             for word in words.iter().chain([&"no-such-word"]) {
-                let mut document = full.clone();
+                let mut document = example_where(kind, |pool| pool.starts_with(&format!("kind = '{word}'")));
                 holder(&mut document, path).insert(field.name.to_owned(), Value::from(*word));
-                if kind == DocumentKind::Storage && field.name == "kind" && *word != "nfs" {
+                if kind == DocumentKind::Storage && field.name == "kind" && word.ends_with("-dir") {
                     holder(&mut document, path).retain(|key, _| ["kind", "path"].contains(&key));
                 }
                 let parsed = parse(kind, &document);
@@ -160,7 +185,7 @@ fn everything_is_explained() {
     assert_eq!(explain("vm.disks.0.image"), Some(image.clone()));
     assert_eq!(explain("vms.disks[0].image"), Some(image));
     let kind = explain("storage.pools.kind").unwrap();
-    assert_eq!(kind.type_words, "\"local-dir\" or \"shared-dir\" or \"nfs\"");
+    assert!(kind.type_words.starts_with("\"local-dir\" or \"shared-dir\" or \"nfs\" or "));
     assert_eq!(explain("storage.pools.fast.kind"), Some(kind));
     assert_eq!(explain("vm.cpus").unwrap().default, "1");
     assert_eq!(explain("vm.disks").unwrap().children.len(), 7);
