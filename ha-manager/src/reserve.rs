@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use proto::record::{Phase, Placement, Requested};
 use proto::{Name, NodeId, Revision};
@@ -97,6 +98,8 @@ pub fn loss(
 /// Nodes whose loss at once leaves HA VMs without a place, and these VMs; `None`: any so many nodes
 /// may be lost. Looks at no more than [`SETS_MAX`] sets, those of the nodes with the most memory in use
 /// first.
+///
+/// A copy of a replicated disk counts while it is still synchronizing: its node needs the room soon.
 #[must_use]
 pub fn shortfall(
     state: &ClusterState,
@@ -104,6 +107,10 @@ pub fn shortfall(
     policy: &Policy,
     failures: usize,
 ) -> Option<(Vec<NodeId>, Vec<Name>)> {
+    let synchronized = state.rules.synchronized();
+    let synchronized =
+        synchronized.map(|rules| ClusterState { rules: Arc::new(rules), ..state.clone() });
+    let state = synchronized.as_ref().unwrap_or(state);
     let mut owned: BTreeMap<NodeId, u64> = BTreeMap::new();
     for vm in state.vms.values().filter(|vm| vm.wanted()) {
         let bytes = owned.entry(vm.placement.owner).or_default();
@@ -130,7 +137,9 @@ pub fn shortfall(
             chosen.iter().filter_map(|at| nodes.get(*at)).copied().collect();
         let mut left = loss(state, observations, policy, &lost).unplaceable;
         // No capacity would help these, and they must not get other starts refused.
-        left.retain(|name| !state.rules.unreadable.holds(name));
+        left.retain(|name| {
+            !state.rules.unreadable.holds(name) && !lacks_second_copy(state, observations, name)
+        });
         if !left.is_empty() {
             return Some((lost.into_iter().collect(), left));
         }
@@ -143,6 +152,12 @@ pub fn shortfall(
         }
     }
     None
+}
+
+/// Whether fewer than two online nodes have copies of the VM's replicated disks.
+fn lacks_second_copy(state: &ClusterState, observations: &Observations, name: &Name) -> bool {
+    let is_online = |node: &&NodeId| state.node_state(observations, **node) == NodeState::Online;
+    state.rules.copies(name).is_some_and(|nodes| nodes.iter().filter(is_online).count() < 2)
 }
 
 /// What [`shortfall`] found, in words.

@@ -321,6 +321,52 @@ impl ClusterState {
         }
     }
 
+    /// Why a VM with replicated disks can run nowhere, and the remedy; `None`: a node with current
+    /// copies answers, or the VM has no such disks.
+    #[must_use]
+    pub fn waits_for_copy(&self, observations: &Observations, vm: &Name) -> Option<String> {
+        let copies = self.rules.copies(vm)?;
+        let current = self.rules.eligible_nodes(vm)?;
+        if copies.is_empty() {
+            return Some(format!(
+                "no node has a copy of all its replicated disks: see `clusterctl vm show {vm}`, \
+                 and bring them together with `clusterctl storage copy move`"
+            ));
+        }
+        let answers = |node: &NodeId| {
+            let is_away = self.nodes.get(node).is_some_and(|view| view.record.absence.is_some());
+            let state = self.node_state(observations, *node);
+            matches!(state, NodeState::Online | NodeState::Maintenance) && !is_away
+        };
+        if current.iter().any(answers) {
+            return None;
+        }
+        let names: Vec<String> = current.iter().map(|node| self.node_name(*node)).collect();
+        let stale = copies.difference(current).find(|node| answers(node));
+        let otherwise = stale.map(|node| {
+            format!(
+                ". If it is lost for good, `clusterctl storage copy use-stale POOL/DISK {}` shows \
+                 what starting from the stale copy would lose",
+                self.node_name(*node)
+            )
+        });
+        Some(match names.as_slice() {
+            [] => format!(
+                "waits until one node has current copies of all its replicated disks: see \
+                 `clusterctl vm show {vm}`"
+            ),
+            [name] => format!(
+                "waits for {name}, which has the only current copy of its disks: bring that node \
+                 back{}",
+                otherwise.unwrap_or_default()
+            ),
+            _ => format!(
+                "waits for {}, which have the copies of its disks: bring them back",
+                names.join(" and ")
+            ),
+        })
+    }
+
     pub(crate) fn node_name(&self, node: NodeId) -> String {
         self.nodes
             .get(&node)

@@ -158,3 +158,40 @@ fn a_node_with_an_unreadable_record_takes_no_vm() {
     cannot_read(&mut cluster, Unreadable { nodes: [id("node2")].into(), ..Unreadable::default() });
     assert_eq!(cluster.actions(), ["start a g3 r40 on node3"]);
 }
+
+/// Gives a VM replicated disks with copies on `copies`, of which those on `current` are current.
+fn replicate(cluster: &mut Cluster, vm: &str, copies: &[&str], current: &[&str]) {
+    restrict(cluster, vm, current);
+    let nodes: BTreeSet<_> = copies.iter().copied().map(id).collect();
+    let rules = Rules::clone(&cluster.state.rules).with_copies([(name(vm), nodes)].into());
+    cluster.state.rules = Arc::new(rules);
+}
+
+#[test]
+fn a_vm_whose_only_current_copy_is_on_a_dead_node_waits_and_says_so() {
+    let mut cluster =
+        Cluster::new(&format!("node1 dead fenced\n{OTHERS}\nvm a on node1 recovering ha"));
+    replicate(&mut cluster, "a", &["node1", "node2"], &["node1"]);
+    let plan = cluster.plan();
+    let [Action::MarkUnplaceable { message, .. }] = &plan.actions[..] else { panic!("{plan:?}") };
+    assert!(message.starts_with("waits for node1, which has the only current copy"), "{message}");
+    assert!(message.contains("use-stale POOL/DISK node2"), "{message}");
+    assert_eq!(&plan.report[&name("a")].why, message);
+
+    replicate(&mut cluster, "a", &["node1", "node2"], &["node1", "node2"]);
+    assert_eq!(cluster.actions(), ["start a g3 r40 on node2"]);
+}
+
+#[test]
+fn the_reserve_keeps_room_beside_a_copy_that_is_synchronizing() {
+    let short = |second: &str| {
+        let mut cluster = Cluster::new(&format!(
+            "node1 alive\nnode2 alive 4096MiB\n{second}\nvm a on node1 started ha"
+        ));
+        replicate(&mut cluster, "a", &["node1", "node3"], &["node1"]);
+        shortfall(&cluster.state, &cluster.observations, &cluster.policy, 1).is_some()
+    };
+    assert!(!short("node3 alive 4096MiB"));
+    assert!(short("node3 alive 1MiB"));
+    assert!(!short("node3 dead fenced"), "no amount of memory would help");
+}

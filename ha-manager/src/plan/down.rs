@@ -197,7 +197,7 @@ impl<'a> Planner<'a> {
 
     fn is_constrained(&self, name: &Name) -> bool {
         let rules = &self.state().rules;
-        rules.mention(name) || rules.unreadable.holds(name)
+        rules.mention(name) || rules.unreadable.holds(name) || rules.copies(name).is_some()
     }
 
     fn remember_no_place(&mut self, name: &Name, vm: &'a VmView, no_place: &NoPlace) {
@@ -321,13 +321,15 @@ impl<'a> Planner<'a> {
     }
 
     fn mark_unplaceable(&mut self, name: &'a Name, vm: &'a VmView, no_place: NoPlace) {
-        let message = no_place.to_string();
+        let waits = self.state().waits_for_copy(self.placer.observations, name);
+        let why = waits.clone().unwrap_or_else(|| "no node can take it".to_owned());
+        let message = waits.unwrap_or_else(|| no_place.to_string());
         let told = vm.placement.phase == Phase::Unplaceable
             && vm.placement.message.as_ref() == Some(&message);
         if told {
-            return self.note(name, "no node can take it".to_owned(), no_place.0);
+            return self.note(name, why, no_place.0);
         }
-        let report = VmReport { why: "no node can take it".to_owned(), not_elsewhere: no_place.0 };
+        let report = VmReport { why, not_elsewhere: no_place.0 };
         self.act(name, report, Action::MarkUnplaceable { vm: vm_ref(name, vm), message });
     }
 }

@@ -16,8 +16,13 @@ impl<'a> Planner<'a> {
         if !(vm.placement.waits_for().is_some() && vm.wanted() && reachable) {
             return;
         }
-        if let Err(denied) = self.placer.check_node(vm, view, owner, true) {
-            let reason = format!("start on {} abandoned: {denied}", view.record.name);
+        let obstacle = match self.placer.check_node(vm, view, owner, true) {
+            Err(denied) => Some(denied.to_string()),
+            Ok(()) if self.state().rules.is_eligible(name, owner) => None,
+            Ok(()) => Some("the node has no current copy of the VM's disks".to_owned()),
+        };
+        if let Some(obstacle) = obstacle {
+            let reason = format!("start on {} abandoned: {obstacle}", view.record.name);
             self.act(name, because(reason.clone()), Action::Stop { vm: vm_ref(name, vm), reason });
         }
     }

@@ -1,4 +1,4 @@
-//! Arbitration between the two copies of a disk that DRBD 8.4 replicates. No pool kind uses it yet.
+//! Arbitration between the two copies of a disk that DRBD 8.4 replicates.
 //!
 //! DRBD copies the data. The record, [`Copies`], says which copy may be used without the other. Each
 //! decision reads the record and returns a [`Denied`] or a [`Change`], which the caller commits
@@ -37,6 +37,7 @@
 mod record;
 mod rejoin;
 mod repair;
+pub mod spread;
 #[cfg(test)]
 mod tests;
 mod view;

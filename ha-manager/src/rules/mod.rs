@@ -79,6 +79,8 @@ pub struct Rules {
     of: BTreeMap<Name, Of>,
     bundles: Vec<Vec<Name>>,
     eligible: BTreeMap<Name, BTreeSet<NodeId>>,
+    /// See [`Rules::with_copies`].
+    copies: BTreeMap<Name, BTreeSet<NodeId>>,
     pub(crate) unreadable: Unreadable,
 }
 
@@ -127,7 +129,7 @@ impl Rules {
                 of.entry(name.clone()).or_default().bundle = Some(index);
             }
         }
-        Self { list, of, bundles, eligible: BTreeMap::new(), unreadable: Unreadable::default() }
+        Self { list, of, bundles, ..Self::default() }
     }
 
     /// Limits each of these VMs to the nodes that reach its storage: it is started on, recovered on
@@ -136,6 +138,35 @@ impl Rules {
     #[must_use]
     pub fn with_eligible_nodes(self, eligible: BTreeMap<Name, BTreeSet<NodeId>>) -> Self {
         Self { eligible, ..self }
+    }
+
+    /// Names the VMs with replicated disks, and for each the nodes that have a copy of all of them,
+    /// current or not. Such a VM's eligible nodes are those whose copies are current.
+    #[must_use]
+    pub fn with_copies(self, copies: BTreeMap<Name, BTreeSet<NodeId>>) -> Self {
+        Self { copies, ..self }
+    }
+
+    /// The VM's entry in [`Self::with_copies`].
+    #[must_use]
+    pub fn copies(&self, vm: &Name) -> Option<&BTreeSet<NodeId>> {
+        self.copies.get(vm)
+    }
+
+    /// The VM's entry in [`Self::with_eligible_nodes`].
+    #[must_use]
+    pub fn eligible_nodes(&self, vm: &Name) -> Option<&BTreeSet<NodeId>> {
+        self.eligible.get(vm)
+    }
+
+    /// The rules once every copy is synchronized; `None`: they are the same.
+    pub(crate) fn synchronized(&self) -> Option<Self> {
+        if self.copies.iter().all(|(vm, nodes)| self.eligible.get(vm) == Some(nodes)) {
+            return None;
+        }
+        let mut rules = self.clone();
+        rules.eligible.extend(self.copies.clone());
+        Some(rules)
     }
 
     /// Makes the decisions allow for documents and records that cannot be read.
