@@ -53,7 +53,7 @@ impl From<StorageError> for Failure {
             | StorageError::OtherContent(_)
             | StorageError::NotAFile { .. } => Reason::ImageUnusable,
             StorageError::Io { .. } if error.is_unavailable() => Reason::StorageUnavailable,
-            StorageError::Io { .. } => Reason::Internal,
+            StorageError::Io { .. } => error.refusal().unwrap_or(Reason::Internal),
         };
         Self::new(reason, error)
     }

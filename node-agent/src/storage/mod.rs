@@ -1,16 +1,21 @@
 //! Storage pools and the images in them: kernels, initramfs, firmware, disks.
 //!
 //! The rest of the agent uses [`Pools`] and [`Pool`], which call the pool's driver. `driver.rs` has
-//! the interface; `directory/` and `nfs/` implement it. Nothing here decides who may write a disk.
+//! the interface; `directory/`, `nfs/` and `block/` implement it. `replicated/`, `rbd/` and `lvm/` are
+//! the drivers behind `block/`. Nothing here decides who may write a disk.
 //!
 //! Blocking; call it from a blocking thread.
 
+pub(crate) mod block;
 mod directory;
 mod driver;
 mod kind;
+pub(crate) mod lvm;
 pub(crate) mod nfs;
 mod pool;
 mod pools;
+pub(crate) mod rbd;
+pub(crate) mod replicated;
 mod transit;
 mod usage;
 mod uses;
@@ -28,7 +33,7 @@ pub(crate) use usage::usage;
 
 use std::path::PathBuf;
 
-use proto::Name;
+use proto::{Name, Reason};
 
 /// Why something in a pool failed.
 #[derive(Debug, thiserror::Error)]
@@ -203,10 +208,25 @@ impl StorageError {
     /// The reason that was given to [`Self::unavailable`].
     pub(crate) fn unavailable_because(&self) -> Option<&str> {
         let Self::Io { source, .. } = self else { return None };
-        Unavailable::inside(source).map(|it| it.reason.as_str())
+        let refused = Refused::inside(source).filter(|it| it.reason == Reason::StorageUnavailable);
+        let unavailable = Unavailable::inside(source).map(|it| it.reason.as_str());
+        unavailable.or(refused.map(|it| it.message.as_str()))
     }
 
-    fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
+    /// An error with its own text and reason code, carried as [`Self::unavailable`] is. It is permanent
+    /// unless the reason is [`Reason::StorageUnavailable`].
+    pub(crate) fn refused(reason: Reason, message: impl Into<String>) -> Self {
+        let source = std::io::Error::other(Refused { reason, message: message.into() });
+        Self::Io { action: "using", path: PathBuf::new(), source }
+    }
+
+    /// The reason that was given to [`Self::refused`].
+    pub(crate) fn refusal(&self) -> Option<Reason> {
+        let Self::Io { source, .. } = self else { return None };
+        Refused::inside(source).map(|it| it.reason)
+    }
+
+    pub(crate) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { action, path, source }
     }
@@ -225,14 +245,28 @@ impl Unavailable {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct Refused {
+    reason: Reason,
+    message: String,
+}
+
+impl Refused {
+    fn inside(error: &std::io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
 fn describe_io(
     action: &str,
     path: &std::path::Path,
     source: &std::io::Error,
     out: &mut std::fmt::Formatter<'_>,
 ) -> std::fmt::Result {
-    match Unavailable::inside(source) {
-        Some(unavailable) => write!(out, "{unavailable}"),
-        None => write!(out, "{action} {} failed: {source}", path.display()),
+    match (Unavailable::inside(source), Refused::inside(source)) {
+        (Some(unavailable), _) => write!(out, "{unavailable}"),
+        (None, Some(refused)) => write!(out, "{refused}"),
+        (None, None) => write!(out, "{action} {} failed: {source}", path.display()),
     }
 }

@@ -17,6 +17,7 @@ use tokio::sync::Mutex;
 use super::catch_up::Replica;
 use super::salvage::{self, UnreadablePlacement};
 use super::{RecordError, UpdateError};
+use crate::storage::Pools;
 
 /// How often a change is tried again when others were faster.
 const UPDATE_TRIES: usize = 8;
@@ -265,6 +266,12 @@ impl Store {
     pub async fn pools(&self, consistency: Consistency) -> Result<Vec<PoolRecord>, RecordError> {
         let read = self.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, consistency).await?;
         Ok(read.value.records())
+    }
+
+    /// All readable storage pools, ready to be opened.
+    pub(crate) async fn open_pools(&self, consistency: Consistency) -> Result<Pools, RecordError> {
+        let read = self.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, consistency).await?;
+        Ok(Pools::of(&read.value, &self.cluster))
     }
 
     /// All readable networks.

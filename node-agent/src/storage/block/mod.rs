@@ -1,0 +1,18 @@
+//! Pools whose disks are kernel block devices.
+//!
+//! `driver.rs` has the interface that each kind implements. `BlockPool` builds the agent's view of a
+//! pool from a driver and a directory on each node's own disk:
+//!
+//! - Writable disks and UEFI variables are *volumes* of the driver.
+//! - Imported images and the memory of snapshots are *files* in the directory. In a shared pool the
+//!   catalog lists them, and every node of the pool gets a copy.
+//! - An imported disk becomes a volume when a VM first writes to it. While both exist, the volume counts.
+
+pub(crate) mod catalog;
+mod context;
+mod driver;
+mod program;
+
+pub(crate) use context::Context;
+pub(crate) use driver::{BlockDriver, Hint, Role, SnapshotMode, Staged, User, Volume};
+pub(crate) use program::{Finished, Program, load_module};
