@@ -63,6 +63,10 @@ pub const SNAPSHOTS: &str = "status/snapshots/";
 pub const DISKS: &str = "status/disks/";
 /// The records of replicated disks, as `POOL/NAME`.
 pub const VOLUMES: &str = "status/volumes/";
+/// The records of the files that are copied to every node of a block pool.
+pub const POOL_FILES: &str = "status/pool-files/";
+/// The Ceph clients that may write each RBD image.
+pub const RBD_WRITERS: &str = "status/rbd-writers/";
 /// All that is for root alone: the CA's encrypted key, join tokens.
 pub const PRIV: &str = "priv/";
 

@@ -9,7 +9,8 @@
 //! Secrets stay behind, and are named: the key that opens them is in no backup. A survivor has it, and
 //! takes them over ([`crate::recovery::recover`]).
 //!
-//! The new cluster has the backup's feature level.
+//! The new cluster has the backup's feature level. Replicated disks keep their records, but no copy
+//! counts until a person chooses one: see [`restored_volume`].
 //!
 //! Invariant: the whole file is read and checked before anything is written; until the node's
 //! identity is written, last of all, the folder is that of no member.
@@ -39,6 +40,8 @@ const FIRST: NodeId = NodeId(1);
 const GENERATIONS: u64 = 1_000_000;
 /// A generation beyond this was never counted up to.
 const GENERATION_MAX: u64 = u64::MAX / 2;
+/// Added to the node ids in a replicated disk's record. No member ever gets such an id.
+const FORMER_NODES: u64 = 1 << 32;
 /// Read at once.
 const PIECE: usize = 256 << 10;
 /// Of one transaction.
@@ -280,7 +283,30 @@ fn restored((key, value): Row, owners: &Owners) -> Result<Option<Row>, String> {
         let value = to_json(&placement).map_err(|error| error.to_string())?;
         return Ok(Some((key, value)));
     }
+    if key.starts_with(keys::VOLUMES) {
+        return Ok(Some((key, restored_volume(value)?)));
+    }
     Ok(Some((key, value)))
+}
+
+/// The record of a replicated disk, detached from the old cluster's nodes. The new cluster gives their
+/// ids to other machines, and the copy that was current then may be stale now. The mark keeps the
+/// agents from using or deleting either copy.
+fn restored_volume(value: Vec<u8>) -> Result<Vec<u8>, String> {
+    let Ok(Value::Object(mut fields)) = serde_json::from_slice::<Value>(&value) else {
+        return Ok(value);
+    };
+    let copies = fields.get_mut("copies").and_then(Value::as_array_mut);
+    for node in copies.into_iter().flatten().filter_map(|copy| copy.get_mut("node")) {
+        if let Some(id) = node.as_u64().filter(|id| *id < FORMER_NODES) {
+            *node = json!(id + FORMER_NODES);
+        }
+    }
+    for name in ["move_to", "forced", "verify_wanted", "fresh"] {
+        fields.remove(name);
+    }
+    fields.insert("restored".to_owned(), json!(true));
+    to_json(&fields).map_err(|error| error.to_string())
 }
 
 /// Whether a placement leaves a VM to a node, and nobody else may have it.
@@ -334,4 +360,26 @@ fn at_rest(mut placement: Placement, owner: NodeId) -> Result<Placement, String>
     placement.message = Some(MESSAGE.to_owned());
     placement.note("restored from a backup".to_owned());
     Ok(placement)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restored_volume_names_no_node_of_the_new_cluster() {
+        let record = |first: u64, second: u64| {
+            let copy = |node: u64| json!({ "node": node, "standing": "current" });
+            json!({ "id": "x", "copies": [copy(first), copy(second)] })
+        };
+        let (mut before, mut after) = (record(1, 2), record(FORMER_NODES + 1, FORMER_NODES + 2));
+        before["move_to"] = json!(3);
+        after["restored"] = json!(true);
+        let owners = Owners { new: FIRST, survivor: None };
+        let mut row = (format!("{}data/web", keys::VOLUMES), before.to_string().into_bytes());
+        for _ in 0..2 {
+            row = restored(row, &owners).unwrap().unwrap();
+            assert_eq!(serde_json::from_slice::<Value>(&row.1).unwrap(), after);
+        }
+    }
 }

@@ -36,12 +36,14 @@ const FRAME_HEAD: usize = 5;
 const CRC: usize = 4;
 
 /// Whether a key belongs into a backup. Of the system's records only those do that a new cluster
-/// needs of an old one: which VMs there are, and which images are theirs. The rest says who the
-/// members are, or lets somebody in: the CA, join tokens, names, nodes, leases, fencing.
+/// needs of an old one: which VMs there are, which images are theirs, and what block pools hold. The
+/// rest says who the members are, or lets somebody in: the CA, join tokens, names, nodes, leases, fencing.
 #[must_use]
 pub fn is_kept(key: &str) -> bool {
     if key.starts_with(keys::STATUS) {
-        return key.starts_with(keys::PLACEMENTS) || key.starts_with(keys::DISKS);
+        return [keys::PLACEMENTS, keys::DISKS, keys::VOLUMES, keys::POOL_FILES, keys::RBD_WRITERS]
+            .iter()
+            .any(|prefix| key.starts_with(prefix));
     }
     !keys::IDENTITY
         .iter()
