@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 
 use super::documents::name_in;
 use super::lenient::{self, Partial};
+use super::replicas::Replicas;
 use super::salvage::UnreadablePlacement;
 use super::snapshot::{ClusterKeys, Findings, mobility, wishes};
 use super::{Snapshot, unreadable};
@@ -41,6 +42,7 @@ pub(super) struct Index {
     users: BTreeMap<ImageAccess, BTreeSet<Name>>,
     /// For the VMs whose storage only some nodes reach.
     eligible: BTreeMap<Name, BTreeSet<NodeId>>,
+    replicas: Replicas,
     unreadable_placements: BTreeMap<Name, UnreadablePlacement>,
     /// The snapshot records and disk claims that cannot be decoded, by key.
     unreadable_records: BTreeMap<String, HaUnreadable>,
@@ -72,6 +74,7 @@ impl Default for Index {
             specs: BTreeMap::new(),
             users: BTreeMap::new(),
             eligible: BTreeMap::new(),
+            replicas: Replicas::default(),
             unreadable_placements: BTreeMap::new(),
             unreadable_records: BTreeMap::new(),
             invalid_documents: BTreeMap::new(),
@@ -92,6 +95,10 @@ impl Index {
             self.check_record::<SnapshotRecord>(key, kv, unreadable::SNAPSHOT);
         } else if key.starts_with(keys::DISKS) {
             self.check_record::<DiskClaim>(key, kv, unreadable::CLAIM);
+        } else if let Some(image) = key.strip_prefix(keys::VOLUMES) {
+            if self.replicas.set_volume(image, kv) {
+                self.derived_for = None;
+            }
         } else if ClusterKeys::covers(key) {
             self.cluster_keys.set(key, kv);
             self.derived_for = None;
@@ -121,7 +128,8 @@ impl Index {
         let wanted = (members, timing);
         if self.derived_for.as_ref() != Some(&wanted) {
             let (mut findings, eligible) = (self.findings(), self.eligible.clone());
-            let mut new = self.cluster_keys.snapshot(&wanted.0, timing, eligible, &mut findings);
+            let reach = self.replicas.reach(eligible, &self.storage.value, &wanted.0, &mut findings);
+            let mut new = self.cluster_keys.snapshot(&wanted.0, timing, reach, &mut findings);
             new.pools = self.storage.value.records();
             let old = Arc::make_mut(&mut self.snapshot);
             new.state.vms = take(&mut old.state.vms);
@@ -201,6 +209,9 @@ impl Index {
                 }
             }
         }
+        if self.replicas.set_vm(&name, None, &self.storage.value) {
+            self.derived_for = None;
+        }
         self.set_eligible(&name, None);
         self.set_held(&name, false);
         Arc::make_mut(&mut self.snapshot).state.vms.remove(&name);
@@ -259,6 +270,9 @@ impl Index {
             Some(spec) => lenient::needs_unreadable(spec, &self.storage, &self.networks).is_some(),
             None => self.invalid_documents.contains_key(&name),
         };
+        if self.replicas.set_vm(&name, spec, &self.storage.value) {
+            self.derived_for = None;
+        }
         self.set_eligible(&name, eligible);
         self.set_held(&name, is_held);
         let view = VmView { placement, mod_revision, mobility, wishes };

@@ -17,6 +17,7 @@ mod index;
 mod index_tests;
 pub(crate) mod lenient;
 mod records;
+mod replicas;
 mod salvage;
 mod snapshot;
 #[cfg(test)]

@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 
 use super::documents::name_in;
 use super::lenient::{self, Partial, Skipped};
+use super::replicas::Reach;
 use super::{salvage, unreadable};
 use crate::storage::{Pools, image_uses};
 
@@ -113,7 +114,7 @@ impl ClusterKeys {
         &self,
         members: &[(NodeId, String)],
         timing: Timing,
-        eligible: BTreeMap<Name, BTreeSet<NodeId>>,
+        reach: Reach,
         findings: &mut Findings,
     ) -> Snapshot {
         let mut fenced: BTreeMap<NodeId, Revision> = BTreeMap::new();
@@ -174,7 +175,7 @@ impl ClusterKeys {
             .collect();
         let settings = self.entries::<ClusterDocument>(keys::CLUSTER_DOCUMENT);
         findings.add(keys::CLUSTER_DOCUMENT, &settings.skipped, unreadable::SETTING);
-        let rules = self.rules(findings).with_eligible_nodes(eligible);
+        let rules = self.rules(findings).with_eligible_nodes(reach.eligible).with_copies(reach.copies);
         let state = ClusterState {
             nodes,
             vms: BTreeMap::new(),

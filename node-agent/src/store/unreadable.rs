@@ -26,6 +26,8 @@ pub(super) const PLACEMENT: &str =
 pub(super) const SNAPSHOT: &str =
     "the snapshot cannot be restored or deleted, and the VM's snapshots cannot be listed";
 pub(super) const CLAIM: &str = "no VM that uses the image can be created, changed or deleted";
+pub(super) const VOLUME: &str = "the disk is not repaired; its VM is not started or moved, and \
+    stalls if the other copy is lost";
 pub(super) const NODE: &str = "the node takes no VMs, and is fenced according to the readable \
     fields, until its agent writes the record again";
 pub(super) const FAILURES: &str = "the node's earlier failures do not count towards a quarantine";

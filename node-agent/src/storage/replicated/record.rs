@@ -9,9 +9,11 @@ use proto::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// The prefix of all volume records. The rest of a key is the volume's `pool/name`.
-pub(crate) const VOLUMES: &str = "status/volumes/";
+pub(crate) const VOLUMES: &str = proto::keys::VOLUMES;
 /// The DRBD minors that volumes use.
 pub(crate) const MINORS: RangeInclusive<u32> = 1000..=1999;
+/// A restore adds this to the node ids in a record, because the new cluster gives its ids out again.
+pub(crate) const FORMER_NODES: u64 = 1 << 32;
 const FIRST_PORT: u16 = 7800;
 
 /// A volume of a replicated pool, and where its two copies are.
@@ -45,6 +47,10 @@ pub(crate) struct VolumeRecord {
     /// before it connects, and then clears this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) forced: Option<NodeId>,
+    /// The record is from a backup, so its standings may be outdated and its nodes are no members.
+    /// No copy may be used, connected or deleted until an operator chooses one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) restored: bool,
     #[serde(flatten)]
     pub(crate) unknown: Unknown,
 }
@@ -60,6 +66,9 @@ pub(crate) struct CopyRecord {
     /// When the copy stopped being current, or was created; 0: it is current.
     #[serde(default)]
     pub(crate) stale_since_unix_ms: u64,
+    /// When this incarnation was recorded.
+    #[serde(default)]
+    pub(crate) created_unix_ms: u64,
     /// When the standing last changed.
     #[serde(default)]
     pub(crate) changed_unix_ms: u64,
@@ -89,6 +98,7 @@ impl CopyRecord {
             standing,
             incarnation,
             stale_since_unix_ms: if incomplete { now } else { 0 },
+            created_unix_ms: now,
             changed_unix_ms: now,
             failed_since_unix_ms: 0,
             incomplete,
@@ -133,6 +143,7 @@ impl VolumeRecord {
             verified_unix_ms: 0,
             differing_bytes: 0,
             forced: None,
+            restored: false,
             unknown: Unknown::default(),
         }
     }
@@ -232,7 +243,8 @@ mod tests {
         let copy = |node: u64, standing: &str| {
             json!({
                 "node": node, "standing": standing, "incarnation": 4, "stale_since_unix_ms": 5,
-                "changed_unix_ms": 6, "failed_since_unix_ms": 0, "incomplete": false, "new": 1,
+                "changed_unix_ms": 6, "failed_since_unix_ms": 0, "incomplete": false,
+                "created_unix_ms": 3, "new": 1,
             })
         };
         let stored = json!({
