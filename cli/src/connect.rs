@@ -107,11 +107,21 @@ impl Session {
         what: &str,
         answer: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, Failure> {
-        match tokio::time::timeout(ANSWER_LIMIT, answer).await {
+        self.call_within(ANSWER_LIMIT, what, answer).await
+    }
+
+    /// As [`Session::call`], for an answer that may take longer.
+    pub(crate) async fn call_within<T>(
+        &self,
+        limit: Duration,
+        what: &str,
+        answer: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, Failure> {
+        match tokio::time::timeout(limit, answer).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(Failure::status(what, &status)),
             Err(_) => Err(Failure::new(Exit::Timeout, format!("cannot {what}"))
-                .why(format!("no answer within {} s", ANSWER_LIMIT.as_secs()))
+                .why(format!("no answer within {} s", limit.as_secs()))
                 .remedy(
                     "see `clusterctl cluster status` and `clusterctl task list`, then try again",
                 )),

@@ -174,6 +174,9 @@ fn table(status: &v1::HaStatus) -> String {
     if !status.unreadable.is_empty() {
         sections.insert(2, unreadable(&status.unreadable));
     }
+    if !status.replicated_disks.is_empty() {
+        sections.push(super::storage::status::disks(&status.replicated_disks));
+    }
     sections.join("\n\n")
 }
 

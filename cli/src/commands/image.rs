@@ -19,7 +19,8 @@ pub(crate) enum Command {
     /// Import a file into a storage pool
     ///
     /// The import is atomic. Disk images, raw or qcow2, are stored as raw by default and as qcow2
-    /// with `--kind qcow2`.
+    /// with `--kind qcow2`. In a replicated, rbd or lvm pool, the command returns when the pool's
+    /// online nodes have the file.
     ///
     /// A qcow2 image with a backing file is rejected unless `--backing` names the imported copy of
     /// that file. Import a chain starting from its base. The result is flattened and does not

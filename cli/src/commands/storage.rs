@@ -1,9 +1,14 @@
 //! `clusterctl storage`: pools that images live in.
 
-use clap::{Subcommand, ValueEnum};
+mod copy;
+mod create;
+pub(super) mod status;
+
+use clap::Subcommand;
 use proto::documents::{NfsShare, NfsVersion};
 use proto::v1;
 use proto::v1::storage_client::StorageClient;
+use proto::v1::volumes_client::VolumesClient;
 
 use crate::connect::Session;
 use crate::failure::Failure;
@@ -14,50 +19,33 @@ pub(crate) enum Command {
     /// List storage pools
     #[command(visible_alias = "ls", after_help = "Examples:\n  clusterctl storage list")]
     List,
-    /// Create a storage pool from a directory or an NFS export
-    #[command(
-        after_help = "Examples:\n  clusterctl storage create nas --kind nfs --server nas.example.com --export /srv/vms\n  clusterctl storage create shared --kind shared-dir --path /mnt/nas/holdfast\n  clusterctl storage create local --kind local-dir --path /srv/holdfast --create"
-    )]
-    Create {
+    /// Show a pool's settings, its space on each node, and the copies of its replicated disks
+    #[command(after_help = "Examples:\n  clusterctl storage show data")]
+    Show {
         /// Name of the pool
         name: String,
-        /// Type of the pool
-        #[arg(long)]
-        kind: Kind,
-        /// Directory of the pool, the same path on every node. For nfs, the mount point [default
-        /// for nfs: /mnt/holdfast/NAME]
-        #[arg(long, required_if_eq_any([("kind", "local-dir"), ("kind", "shared-dir")]))]
-        path: Option<String>,
-        /// Host name or IP address of the NFS server
-        #[arg(long, value_name = "HOST", required_if_eq("kind", "nfs"))]
-        server: Option<String>,
-        /// Directory exported by the NFS server
-        #[arg(long, value_name = "PATH", required_if_eq("kind", "nfs"))]
-        export: Option<String>,
-        /// NFS protocol version. Discard frees space only with 4.2 [default: 4.2]
-        #[arg(long, value_name = "VERSION", value_parser = ["4.2", "4.1", "3"])]
-        nfs_version: Option<String>,
-        /// Create the directory if it is missing on the connected node
-        #[arg(long)]
-        create: bool,
     },
+    /// Create a storage pool
+    #[command(after_help = "Examples:\n  \
+        clusterctl storage create data --kind replicated\n  \
+        clusterctl storage create nas --kind nfs --server nas.example.com --export /srv/vms\n  \
+        clusterctl storage create shared --kind shared-dir --path /mnt/nas/holdfast\n  \
+        clusterctl storage create local --kind local-dir --path /srv/holdfast --create\n  \
+        clusterctl storage create ceph --kind rbd --monitors mon1,mon2 --ceph-pool vms --user holdfast --key-file ceph.key\n  \
+        clusterctl storage create san --kind lvm --vg san --portal 192.0.2.9 --target iqn.2026-01.com.example:vms --lun 1\n  \
+        clusterctl storage create thin --kind lvm-thin --vg local --thin-pool data")]
+    Create(Box<create::Create>),
     /// Delete an unused storage pool, keeping its image files
+    ///
+    /// A replicated pool must be empty: delete its disks and images first.
     #[command(visible_alias = "rm", after_help = "Examples:\n  clusterctl storage delete old")]
     Delete {
         /// Name of the pool
         name: String,
     },
-}
-
-/// Kinds of pools.
-#[derive(Debug, Clone, Copy, ValueEnum)]
-pub(crate) enum Kind {
-    /// A separate local directory on each node
-    LocalDir,
-    /// A shared directory that is already mounted on all nodes
-    SharedDir,
-    /// An NFS export that each node mounts automatically
-    Nfs,
+    /// Manage the copies of replicated disks
+    #[command(subcommand)]
+    Copy(copy::Command),
 }
 
 pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failure> {
@@ -69,31 +57,14 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let pools = session.call("list storage pools", pools).await?;
             output::print(format, &pools, |pools| table(&pools.pools))
         }
-        Command::Create { name, kind, path, server, export, nfs_version, create } => {
-            let [path, server, export, nfs_version] =
-                [path, server, export, nfs_version].map(Option::unwrap_or_default);
-            let what = format!("create storage pool {name}");
-            if matches!(kind, Kind::LocalDir) {
-                eprintln!("note: each node creates {path} when it first uses the pool");
-            }
-            let kind = match kind {
-                Kind::LocalDir => "local-dir",
-                Kind::SharedDir => "shared-dir",
-                Kind::Nfs => "nfs",
-            };
-            let pool = v1::Pool {
-                name,
-                kind: kind.to_owned(),
-                path,
-                server,
-                export,
-                nfs_version,
-                ..v1::Pool::default()
-            };
-            let request = v1::CreatePoolRequest { pool: Some(pool), create_folder: create };
-            let pool = session.call(&what, client.create_pool(request)).await?;
-            output::print(format, &pool, |pool| table(std::slice::from_ref(pool)))
+        Command::Show { name } => {
+            let what = format!("show storage pool {name}");
+            let mut client = VolumesClient::new(session.channel.clone());
+            let pool = session.call(&what, client.show_pool(v1::ShowPoolRequest { name })).await?;
+            output::print(format, &pool, status::pool)
         }
+        Command::Create(flags) => create::run(session, *flags).await,
+        Command::Copy(command) => copy::run(session, command).await,
         Command::Delete { name } => {
             let what = format!("delete storage pool {name}");
             let deleted = client.delete_pool(v1::DeletePoolRequest { name });
@@ -117,9 +88,20 @@ fn table(pools: &[v1::Pool]) -> String {
 }
 
 fn source(pool: &v1::Pool) -> String {
-    if pool.server.is_empty() {
-        return "-".to_owned();
+    let v1::Pool { vg, thin_pool, ceph_pool, device, portal, target, .. } = pool;
+    match pool.kind.as_str() {
+        "nfs" => {
+            let (server, export) = (pool.server.clone(), pool.export.clone());
+            NfsShare { server, export, version: NfsVersion::default() }.to_string()
+        }
+        "replicated" => {
+            let nodes = if pool.nodes.is_empty() { "all nodes".into() } else { pool.nodes.join(", ") };
+            if vg.is_empty() { nodes } else { format!("{vg} on {nodes}") }
+        }
+        "rbd" => format!("{ceph_pool} on {}", pool.monitors.join(", ")),
+        "lvm" if device.is_empty() => format!("{vg} on {portal} {target}"),
+        "lvm" => format!("{vg} on {device}"),
+        "lvm-thin" => format!("{vg}/{thin_pool}"),
+        _ => "-".to_owned(),
     }
-    let (server, export) = (pool.server.clone(), pool.export.clone());
-    NfsShare { server, export, version: NfsVersion::default() }.to_string()
 }

@@ -2,6 +2,7 @@
 
 mod clone;
 mod connect;
+mod disk;
 mod snapshot;
 mod ssh;
 
@@ -14,7 +15,7 @@ use proto::v1::vms_client::VmsClient;
 use serde::{Deserialize, Serialize};
 use tonic::transport::Channel;
 
-use crate::commands::{config, console};
+use crate::commands::{config, console, storage};
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, or_dash, yes};
@@ -185,6 +186,9 @@ pub(crate) enum Command {
     /// Manage VM snapshots
     #[command(subcommand)]
     Snapshot(snapshot::Command),
+    /// Move and resize VM disks
+    #[command(subcommand)]
+    Disk(disk::Command),
     /// Attach to a VM's serial console (press Ctrl-] to detach)
     #[command(after_help = "Examples:\n  clusterctl vm console web")]
     Console {
@@ -394,6 +398,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             clone::run(session, &mut client, vm, name, start).await
         }
         Command::Snapshot(command) => snapshot::run(session, &mut client, command).await,
+        Command::Disk(command) => disk::run(session, command).await,
         Command::Edit { vm } => config::edit(session, &document_path(&vm)?).await,
         Command::Set { vm, keys } => config::set(session, &document_path(&vm)?, &keys).await,
         Command::Delete { vm } => {
@@ -569,6 +574,7 @@ fn list_table(vms: &[v1::Vm]) -> String {
 
 fn vm_table(vm: &v1::Vm) -> String {
     let old_vmm = "old; to renew it, migrate the VM to an upgraded node";
+    let replicated = vm.replicated_disks.iter().map(storage::status::disk_lines);
     output::fields([
         ("name", vm.name.clone()),
         ("id", vm.id.clone()),
@@ -587,6 +593,7 @@ fn vm_table(vm: &v1::Vm) -> String {
         ("memory", output::size(vm.memory_bytes)),
         ("memory used", memory_used(vm)),
         ("network", vm.network_cards.iter().map(network_card).collect::<Vec<_>>().join("\n")),
+        ("replication", replicated.collect::<Vec<_>>().join("\n")),
         ("generation", vm.generation.to_string()),
         ("revision", vm.revision.to_string()),
         ("events", vm.events.join("\n")),

@@ -8,5 +8,6 @@ mod mock;
 mod port;
 mod reasons;
 mod released;
+mod storage;
 mod terminal;
 mod tls;

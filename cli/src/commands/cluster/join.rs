@@ -102,6 +102,16 @@ pub(super) async fn bring(session: &Session, folder: &Path) -> Result<(), Failur
     })
 }
 
+/// The records and secrets of a shared block pool are in the cluster that the node leaves.
+fn refuse_recorded_pools(pools: &[v1::Pool]) -> Result<(), Failure> {
+    let recorded = |pool: &&v1::Pool| matches!(pool.kind.as_str(), "replicated" | "rbd" | "lvm");
+    let Some(pool) = pools.iter().find(recorded) else { return Ok(()) };
+    Err(Failure::new(Exit::Refused, "cannot join the cluster")
+        .reason(proto::Reason::UnsupportedByPool)
+        .why(format!("pool `{}` of kind `{}` cannot move to another cluster", pool.name, pool.kind))
+        .remedy("move its disks to a local pool with `clusterctl vm disk move`, then delete the pool"))
+}
+
 /// Writes what the node is to bring into a folder and into the request. `None`: it is in no cluster.
 async fn keep(
     session: &Session,
@@ -123,6 +133,7 @@ async fn keep(
     let mut client = StorageClient::new(session.channel.clone());
     let pools = client.list_pools(v1::ListPoolsRequest {});
     let pools = session.call("list storage pools", pools).await?.pools;
+    refuse_recorded_pools(&pools)?;
     let networks = client.list_networks(v1::ListNetworksRequest {});
     let networks = session.call("list networks", networks).await?.networks;
 

@@ -1,4 +1,4 @@
-//! `clusterctl node secret`: what power fencing's agents need and nobody is to see.
+//! `clusterctl node secret`: passwords and keys for fence agents and storage pools.
 
 use std::io::{IsTerminal, Read, Write};
 use std::os::fd::AsFd;

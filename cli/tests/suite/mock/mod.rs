@@ -2,6 +2,7 @@
 
 pub(crate) mod config;
 mod ha;
+mod volumes;
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -51,6 +52,8 @@ pub(crate) struct Seen {
     ignored: AtomicBool,
     /// The agent serves `HaOperations`, which the first release does not.
     pub(crate) has_ha_operations: AtomicBool,
+    /// The last request to `Volumes` that started a task.
+    pub(crate) volume_request: std::sync::Mutex<serde_json::Value>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -112,6 +115,9 @@ impl v1::vms_server::Vms for Agent {
     async fn show(&self, request: Request<v1::ShowVmRequest>) -> Answer<v1::Vm> {
         match request.into_inner().vm.as_str() {
             "web" => Ok(Response::new(vm("web"))),
+            "replicated" => {
+                Ok(Response::new(v1::Vm { replicated_disks: vec![volumes::disk()], ..vm("web") }))
+            }
             other => Err(Status::not_found(format!("there is no VM `{other}`"))),
         }
     }
@@ -297,6 +303,11 @@ impl v1::storage_server::Storage for Agent {
     async fn create_pool(&self, request: Request<v1::CreatePoolRequest>) -> Answer<v1::Pool> {
         let v1::CreatePoolRequest { pool, create_folder } = request.into_inner();
         let pool = pool.unwrap_or_default();
+        if pool.name == "on-old-agent" {
+            let kind = &pool.kind;
+            let text = format!("`{kind}` is not a kind of pool: use local-dir or shared-dir");
+            return Err(Status::invalid_argument(text));
+        }
         if pool.path == "/missing" && !create_folder {
             return Err(Status::failed_precondition("/missing does not exist: use --create"));
         }
@@ -593,6 +604,7 @@ impl Mock {
             .add_service(v1::ha_server::HaServer::new(agent.clone()))
             .add_service(v1::ha_operations_server::HaOperationsServer::new(agent.clone()))
             .add_service(v1::tasks_server::TasksServer::new(agent.clone()))
+            .add_service(v1::volumes_server::VolumesServer::new(agent.clone()))
             .add_service(v1::storage_server::StorageServer::new(agent.clone()));
         runtime.spawn(server.serve_with_incoming(UnixListenerStream::new(listener)));
         Self { folder, agent, runtime }

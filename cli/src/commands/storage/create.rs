@@ -1,0 +1,222 @@
+//! `clusterctl storage create`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use proto::v1::storage_client::StorageClient;
+use proto::{ByteSize, TimeSpan, v1};
+
+use crate::connect::{ANSWER_LIMIT, Session};
+use crate::failure::{Exit, Failure};
+use crate::output;
+
+/// The agent prepares the storage, then waits for the pool's other nodes.
+const BLOCK_POOL_LIMIT: Duration = Duration::from_secs(300);
+const SECRET_FILE_MAX: u64 = 64 << 10;
+
+const NFS: &str = "NFS options";
+const REPLICATED: &str = "Replication options";
+const CEPH: &str = "Ceph options";
+const LVM: &str = "LVM options";
+const LOGIN: &str = "Ceph and iSCSI credentials";
+
+#[derive(Debug, Args)]
+pub(crate) struct Create {
+    /// Name of the pool
+    name: String,
+    /// Type of the pool
+    #[arg(long)]
+    kind: Kind,
+    /// Directory of the pool, the same path on every node. For nfs, the mount point [default:
+    /// /mnt/holdfast/NAME for nfs; /var/lib/holdfast/pools/NAME for replicated, rbd, lvm and
+    /// lvm-thin]
+    #[arg(long, required_if_eq_any([("kind", "local-dir"), ("kind", "shared-dir")]))]
+    path: Option<String>,
+    /// Create the directory if it is missing on the connected node
+    #[arg(long)]
+    create: bool,
+
+    /// Host name or IP address of the NFS server
+    #[arg(long, value_name = "HOST", required_if_eq("kind", "nfs"), help_heading = NFS)]
+    server: Option<String>,
+    /// Directory exported by the NFS server
+    #[arg(long, value_name = "PATH", required_if_eq("kind", "nfs"), help_heading = NFS)]
+    export: Option<String>,
+    /// NFS protocol version. Discard frees space only with 4.2 [default: 4.2]
+    #[arg(long, value_name = "VERSION", value_parser = ["4.2", "4.1", "3"], help_heading = NFS)]
+    nfs_version: Option<String>,
+
+    /// Nodes that keep copies, separated by commas [default: all except witnesses]
+    #[arg(long, value_name = "NODE", value_delimiter = ',', help_heading = REPLICATED)]
+    nodes: Vec<String>,
+    /// Replicate without WireGuard. WARNING: anyone on the network can read and alter the traffic
+    #[arg(long, help_heading = REPLICATED)]
+    no_encrypt: bool,
+    /// Network to replicate over, such as 10.0.1.0/24 [default: the nodes' cluster addresses]
+    #[arg(long, value_name = "CIDR", help_heading = REPLICATED)]
+    network: Option<String>,
+    /// Limit per second on the resynchronization of a disk [default: 100MiB]
+    #[arg(long, value_name = "SIZE", help_heading = REPLICATED)]
+    resync_rate: Option<ByteSize>,
+    /// Make new copies elsewhere when a node has been down this long [default: 10min]
+    #[arg(long, value_name = "TIME", help_heading = REPLICATED)]
+    replace_after: Option<TimeSpan>,
+    /// Compare the copies of each disk this often; 0s for never [default: 30d]
+    #[arg(long, value_name = "TIME", help_heading = REPLICATED)]
+    verify_every: Option<TimeSpan>,
+
+    /// Ceph monitors as HOST or HOST:PORT, separated by commas
+    #[arg(long, value_name = "HOST", value_delimiter = ',', required_if_eq("kind", "rbd"), help_heading = CEPH)]
+    monitors: Vec<String>,
+    /// Pool in the Ceph cluster
+    #[arg(long, value_name = "POOL", required_if_eq("kind", "rbd"), help_heading = CEPH)]
+    ceph_pool: Option<String>,
+
+    /// Volume group. For replicated, keep the disks in this group on each node instead of in files
+    #[arg(long, required_if_eq_any([("kind", "lvm"), ("kind", "lvm-thin")]), help_heading = LVM)]
+    vg: Option<String>,
+    /// Thin pool in the volume group, for lvm-thin
+    #[arg(long, value_name = "NAME", required_if_eq("kind", "lvm-thin"), help_heading = LVM)]
+    thin_pool: Option<String>,
+    /// Shared LUN that is already connected to every node, such as /dev/disk/by-id/...
+    #[arg(long, value_name = "PATH", conflicts_with = "portal", help_heading = LVM)]
+    device: Option<String>,
+    /// iSCSI portal as HOST or HOST:PORT; each node logs in automatically
+    #[arg(long, value_name = "HOST", requires = "target", requires = "lun", help_heading = LVM)]
+    portal: Option<String>,
+    /// iSCSI target
+    #[arg(long, value_name = "IQN", requires = "portal", help_heading = LVM)]
+    target: Option<String>,
+    /// Number of the LUN in the target
+    #[arg(long, value_name = "NUMBER", requires = "portal", help_heading = LVM)]
+    lun: Option<u32>,
+
+    /// Ceph user without `client.` [default: admin], or CHAP user
+    #[arg(long, help_heading = LOGIN)]
+    user: Option<String>,
+    /// File with the Ceph key or keyring, or `-` for standard input. Stored as a cluster secret
+    #[arg(long, value_name = "FILE", conflicts_with = "password_file", help_heading = LOGIN)]
+    key_file: Option<PathBuf>,
+    /// File with the CHAP password, or `-` for standard input. Stored as a cluster secret
+    #[arg(long, value_name = "FILE", requires = "user", help_heading = LOGIN)]
+    password_file: Option<PathBuf>,
+    /// Cluster secret that has the key or password, or that is to store it [default with a file:
+    /// pool-NAME]
+    #[arg(long, value_name = "NAME", help_heading = LOGIN)]
+    secret: Option<String>,
+}
+
+/// Kinds of pools.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum Kind {
+    /// A separate local directory on each node
+    LocalDir,
+    /// A shared directory that is already mounted on all nodes
+    SharedDir,
+    /// An NFS export that each node mounts automatically
+    Nfs,
+    /// Two synchronous copies of each disk on the nodes' own disks
+    Replicated,
+    /// A pool of an existing Ceph cluster
+    Rbd,
+    /// A volume group on an iSCSI or Fibre Channel LUN that all nodes reach
+    Lvm,
+    /// An LVM thin pool on each node
+    LvmThin,
+}
+
+impl From<Kind> for proto::documents::PoolKind {
+    fn from(kind: Kind) -> Self {
+        match kind {
+            Kind::LocalDir => Self::LocalDir,
+            Kind::SharedDir => Self::SharedDir,
+            Kind::Nfs => Self::Nfs,
+            Kind::Replicated => Self::Replicated,
+            Kind::Rbd => Self::Rbd,
+            Kind::Lvm => Self::Lvm,
+            Kind::LvmThin => Self::LvmThin,
+        }
+    }
+}
+
+pub(super) async fn run(session: &Session, create: Create) -> Result<(), Failure> {
+    let what = format!("create storage pool {}", create.name);
+    let kind = proto::documents::PoolKind::from(create.kind);
+    if let (Kind::LocalDir, Some(path)) = (create.kind, &create.path) {
+        eprintln!("note: each node creates {path} when it first uses the pool");
+    }
+    let create_folder = create.create;
+    let request = v1::CreatePoolRequest { pool: Some(message(create, kind.word())?), create_folder };
+    let limit = if kind.capabilities().block { BLOCK_POOL_LIMIT } else { ANSWER_LIMIT };
+    let mut client = StorageClient::new(session.channel.clone());
+    let created = session.call_within(limit, &what, client.create_pool(request)).await;
+    let pool = created.map_err(explain_old_agent)?;
+    for warning in &pool.warnings {
+        eprintln!("warning: {warning}");
+    }
+    output::print(session.global.output, &pool, |pool| super::table(std::slice::from_ref(pool)))
+}
+
+/// An agent that does not know the kind has no reason code for that, only this text.
+fn explain_old_agent(failure: Failure) -> Failure {
+    if !failure.why.as_ref().is_some_and(|why| why.contains("is not a kind of pool")) {
+        return failure;
+    }
+    failure.remedy(
+        "the node runs an older version: upgrade all nodes, then run `clusterctl cluster upgrade finish`",
+    )
+}
+
+fn message(create: Create, kind: &str) -> Result<v1::Pool, Failure> {
+    let secret_file = create.key_file.or(create.password_file);
+    let secret_value = secret_file.as_deref().map(read_secret).transpose()?.unwrap_or_default();
+    let time = |span: Option<TimeSpan>| span.map(|span| span.to_string()).unwrap_or_default();
+    Ok(v1::Pool {
+        name: create.name,
+        kind: kind.to_owned(),
+        path: create.path.unwrap_or_default(),
+        server: create.server.unwrap_or_default(),
+        export: create.export.unwrap_or_default(),
+        nfs_version: create.nfs_version.unwrap_or_default(),
+        vg: create.vg.unwrap_or_default(),
+        nodes: create.nodes,
+        encrypt: create.no_encrypt.then_some(false),
+        network: create.network.unwrap_or_default(),
+        resync_rate: create.resync_rate.map(|rate| rate.to_string()).unwrap_or_default(),
+        replace_after: time(create.replace_after),
+        verify_every: time(create.verify_every),
+        monitors: create.monitors,
+        ceph_pool: create.ceph_pool.unwrap_or_default(),
+        user: create.user.unwrap_or_default(),
+        secret: create.secret.unwrap_or_default(),
+        device: create.device.unwrap_or_default(),
+        portal: create.portal.unwrap_or_default(),
+        target: create.target.unwrap_or_default(),
+        lun: create.lun,
+        thin_pool: create.thin_pool.unwrap_or_default(),
+        secret_value,
+        ..v1::Pool::default()
+    })
+}
+
+/// The content without its last line ending.
+fn read_secret(file: &Path) -> Result<Vec<u8>, Failure> {
+    use std::io::Read as _;
+
+    let mut value = Vec::new();
+    let read = if file.as_os_str() == "-" {
+        std::io::stdin().take(SECRET_FILE_MAX).read_to_end(&mut value)
+    } else {
+        std::fs::File::open(file).and_then(|open| open.take(SECRET_FILE_MAX).read_to_end(&mut value))
+    };
+    read.map_err(|error| Failure::file("read", file, &error))?;
+    if value.last() == Some(&b'\n') {
+        value.pop();
+    }
+    if value.is_empty() {
+        let what = format!("cannot read a key or password from {}", output::source(file));
+        return Err(Failure::new(Exit::Usage, what).why("it is empty"));
+    }
+    Ok(value)
+}
