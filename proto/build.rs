@@ -3,11 +3,15 @@
 /// Methods that released server traits gained later. Their default body keeps older implementations
 /// compiling. Tonic's `generate_default_stubs` cannot do this: it applies to all methods, and removes
 /// the associated types of streaming ones.
-const ADDED_METHODS: [(&str, &str); 4] = [
+const ADDED_METHODS: [(&str, &str); 8] = [
     ("Nodes", "check"),
     ("Peer", "probe"),
     ("VmProcess", "guest_shutdown"),
     ("VmProcess", "sample_vcpu"),
+    ("VmProcess", "move_disks"),
+    ("VmProcess", "show_disk_move"),
+    ("VmProcess", "resolve_disk_move"),
+    ("VmProcess", "grow_disk"),
 ];
 
 /// Fields that released messages gained later. JSON without them stays valid.
@@ -23,6 +27,7 @@ const ADDED_FIELDS: &[&str] = &[
     "RunningVm.old_vmm",
     "HaNode.node_id",
     "CopyVmRequest.create",
+    "VmProcessStatus.awaits_disk_move",
     "Vm.replicated_disks",
     "HaStatus.replicated_disks",
 ];

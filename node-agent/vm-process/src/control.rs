@@ -34,6 +34,7 @@ use vmm_core::virtio::{ConsolePort, Writer};
 
 use super::announce::Announcer;
 use super::deadline::Binding;
+use super::disk_move::DiskMoves;
 use super::disks::Disks;
 use super::exit::ExitRecord;
 use super::guest_agent::GuestAgent;
@@ -91,6 +92,7 @@ pub(super) struct Control {
     /// The last status, for when a change under way takes long.
     told: Mutex<VmProcessStatus>,
     pub(super) disks: Disks,
+    pub(super) disk_moves: DiskMoves,
 }
 
 /// What the machine's guest and this process's VM are made of.
@@ -144,6 +146,7 @@ impl Control {
             changed: Condvar::new(),
             told: Mutex::default(),
             disks: Disks::default(),
+            disk_moves: DiskMoves::default(),
         }
     }
 
@@ -226,8 +229,9 @@ impl Control {
     }
 
     fn describe(&self, state: &State) -> VmProcessStatus {
+        let awaits_disk_move = self.disk_moves.awaits_commit();
         let word = match &state.phase {
-            Phase::Live if state.paused => "paused",
+            Phase::Live if state.paused || awaits_disk_move => "paused",
             Phase::Live | Phase::MovingOut { .. } => "running",
             Phase::AwaitingCommit { .. } => "awaiting-commit",
             Phase::Migrated { serves: true, .. } => "serving",
@@ -242,6 +246,7 @@ impl Control {
             state: word.to_owned(),
             boot_time_ns: state.started_ns,
             deadline_ns: self.gate.deadline_ns(),
+            awaits_disk_move,
             ..VmProcessStatus::default()
         }
     }
@@ -399,7 +404,7 @@ impl Control {
             && !self.machine.is_halted()
             && let Err(error) = self.machine.resume()
         {
-            tracing::error!(error = chain(&error), "cannot resume the VM after a snapshot");
+            tracing::error!(error = chain(&error), "cannot resume the VM after copying its disks");
             state.paused = true;
         }
         drop(state);

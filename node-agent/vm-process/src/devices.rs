@@ -6,7 +6,9 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use proto::DiskFormat;
-use proto::v1::{DeviceList, LimitRequest, NetworkCard, PlugRequest, UnplugRequest};
+use proto::v1::{
+    DeviceList, GrowDiskRequest, LimitRequest, NetworkCard, PlugRequest, UnplugRequest,
+};
 use tonic::Status;
 use vmm_core::pci::NewDevice;
 use vmm_core::virtio::{
@@ -24,6 +26,9 @@ impl Control {
     /// Whoever asks counts on the answer. So a file of which nothing was said yet is let go of: its device, which an
     /// agent gave up to plug in, does not come any more.
     pub(super) fn devices(&self) -> Result<DeviceList, Status> {
+        if self.disk_moves.awaits_commit() {
+            return Err(Status::unavailable("the VM is switching to a moved disk: try again"));
+        }
         let _state = self.state();
         drop(handover::receive(&self.arrivals.files));
         let devices = self.machine.pci().backings();
@@ -84,6 +89,14 @@ impl Control {
         let state = self.state();
         state.must_take_devices()?;
         self.machine.take_out(slot).map_err(|error| internal(&error))
+    }
+
+    /// Gives a disk the size that its image has now.
+    pub(super) fn grow_disk(&self, request: &GrowDiskRequest) -> Result<(), Status> {
+        let state = self.state();
+        state.must_take_devices()?;
+        let image = self.image_at(&request.path)?;
+        self.machine.grow_disk(&image, request.size_bytes).map_err(|error| internal(&error))
     }
 
     /// How its network cards are served; none while the bus is busy.

@@ -22,6 +22,7 @@ mod control;
 mod cpus;
 mod deadline;
 mod devices;
+mod disk_move;
 mod disks;
 mod exit;
 mod folder;

@@ -9,7 +9,8 @@ use futures::Stream;
 use proto::Generation;
 use proto::v1::vm_process_server::VmProcess;
 use proto::v1::{
-    BindDeadlineRequest, ConsoleInput, ConsoleOutput, DeviceList, Heartbeat, LimitRequest,
+    BindDeadlineRequest, ConsoleInput, ConsoleOutput, DeviceList, DiskMoveStatus, GrowDiskRequest,
+    Heartbeat, LimitRequest, MoveDisksRequest, ResolveDiskMoveRequest,
     MigrateOutEvent, MigrateOutRequest, MigrationIdentityResponse, PlugRequest, PortInput,
     RecordWritesRequest, ResolveCommitRequest, RunIncomingRequest, SetCpusRequest,
     SetMemoryRequest, SetMemoryResponse, UnplugRequest, VcpuSample, VmProcessEmpty,
@@ -20,6 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 use vmm_core::migrate::tls::Identity;
 
 use super::control::{Control, Phase, internal};
+use super::disk_move::CancelOnDrop;
 use super::exit::ExitRecord;
 use super::{console, outgoing, vsock, written};
 
@@ -176,6 +178,31 @@ impl VmProcess for Service {
     async fn limit(&self, request: Request<LimitRequest>) -> Answer {
         let request = request.into_inner();
         self.act(move |control| control.limit(&request)).await
+    }
+
+    async fn move_disks(&self, request: Request<MoveDisksRequest>) -> Answer {
+        let request = request.into_inner();
+        // Dropped with this future if the agent goes away.
+        let guard = CancelOnDrop::default();
+        let cancelled = Arc::clone(&guard.0);
+        self.act(move |control| control.move_disks(&request, &cancelled)).await
+    }
+
+    async fn show_disk_move(
+        &self,
+        _: Request<VmProcessEmpty>,
+    ) -> Result<Response<DiskMoveStatus>, Status> {
+        Ok(Response::new(self.0.disk_moves.status()))
+    }
+
+    async fn resolve_disk_move(&self, request: Request<ResolveDiskMoveRequest>) -> Answer {
+        let request = request.into_inner();
+        self.act(move |control| control.resolve_disk_move(&request)).await
+    }
+
+    async fn grow_disk(&self, request: Request<GrowDiskRequest>) -> Answer {
+        let request = request.into_inner();
+        self.act(move |control| control.grow_disk(&request)).await
     }
 
     async fn set_cpus(&self, request: Request<SetCpusRequest>) -> Answer {

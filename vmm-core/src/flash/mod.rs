@@ -33,7 +33,7 @@ const ERASED: [u8; BLOCK] = [0xff; BLOCK];
 #[derive(Debug, Clone)]
 pub(crate) struct Flash {
     chip: Arc<Mutex<Chip>>,
-    image: Arc<Image>,
+    image: Arc<Mutex<Arc<Image>>>,
 }
 
 impl Flash {
@@ -42,7 +42,7 @@ impl Flash {
     pub(crate) fn new(image: Image, cells: Cells) -> Self {
         let mut chip = Chip { commands: Commands::default(), cells, writes: Writes::default() };
         chip.cells.show(true);
-        Self { chip: Arc::new(Mutex::new(chip)), image: Arc::new(image) }
+        Self { chip: Arc::new(Mutex::new(chip)), image: Arc::new(Mutex::new(Arc::new(image))) }
     }
 
     /// Starts the thread that writes to the file as long as `gate` is open, unless there is one. Before the VM runs.
@@ -50,7 +50,8 @@ impl Flash {
     /// # Errors
     /// If there is no thread for it.
     pub(crate) fn start(&self, gate: &WriteGate) -> io::Result<()> {
-        self.chip().writes.start(&self.image, gate)
+        let image = self.image();
+        self.chip().writes.start(&image, gate)
     }
 
     fn chip(&self) -> MutexGuard<'_, Chip> {
@@ -62,8 +63,17 @@ impl Flash {
         self.chip.clone()
     }
 
-    pub(crate) fn image(&self) -> &Arc<Image> {
-        &self.image
+    pub(crate) fn image(&self) -> Arc<Image> {
+        Arc::clone(&self.image.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Replaces the file by a locked copy of it, after a [`flush`](Self::flush) and while no vCPU runs. Nothing is
+    /// written before the next [`start`](Self::start).
+    pub(crate) fn replace_image(&self, image: Arc<Image>) {
+        // Ends the thread that writes to the old file.
+        let writes = std::mem::take(&mut self.chip().writes);
+        drop(writes);
+        *self.image.lock().unwrap_or_else(PoisonError::into_inner) = image;
     }
 
     /// Locks the file, and reads it: another machine may have written to it until now. Before the VM runs.
@@ -71,11 +81,12 @@ impl Flash {
     /// # Errors
     /// [`ImageError`]; it is not locked then.
     pub(crate) fn lock(&self) -> Result<(), ImageError> {
-        self.image.lock()?;
-        let mut content = vec![0; usize::try_from(self.image.bytes()).unwrap_or(0)];
-        if let Err(source) = self.image.read_pages(0, &mut content) {
-            self.image.unlock()?;
-            return Err(ImageError::Read { path: self.image.path().to_owned(), source });
+        let image = self.image();
+        image.lock()?;
+        let mut content = vec![0; usize::try_from(image.bytes()).unwrap_or(0)];
+        if let Err(source) = image.read_pages(0, &mut content) {
+            image.unlock()?;
+            return Err(ImageError::Read { path: image.path().to_owned(), source });
         }
         self.chip().cells.write(0, &content);
         Ok(())
@@ -86,7 +97,7 @@ impl Flash {
     /// # Errors
     /// [`ImageError::Lock`].
     pub(crate) fn unlock(&self) -> Result<(), ImageError> {
-        self.image.unlock()
+        self.image().unlock()
     }
 
     /// Waits until all that the guest has written is on the storage.
@@ -97,7 +108,7 @@ impl Flash {
         // Not under the lock: the guest may run on.
         let waiting = Arc::clone(self.chip().writes.end());
         let flushed = waiting.flush();
-        flushed.map_err(|source| ImageError::Flush { path: self.image.path().to_owned(), source })
+        flushed.map_err(|source| ImageError::Flush { path: self.image().path().to_owned(), source })
     }
 
     /// The state to save; the content is in the file.

@@ -42,6 +42,21 @@ fn in_file(file: &NamedTempFile, offset: u64) -> u8 {
 }
 
 #[test]
+fn writes_go_to_the_file_that_replaced_the_first() {
+    let (old, flash) = flash();
+    write(&flash, 5000, &[0x10, 0x11, 0xff]);
+    flash.flush().unwrap();
+    let new = NamedTempFile::new().unwrap();
+    std::fs::copy(old.path(), new.path()).unwrap();
+    flash.replace_image(Arc::new(Image::open(new.path(), false).unwrap()));
+    flash.start(&WriteGate::default()).unwrap();
+    write(&flash, 5001, &[0x10, 0x22, 0xff]);
+    flash.flush().unwrap();
+    assert_eq!([in_file(&new, 5000), in_file(&new, 5001)], [0x11, 0x22]);
+    assert_eq!([in_file(&old, 5000), in_file(&old, 5001)], [0x11, 1]);
+}
+
+#[test]
 fn the_firmwares_driver_writes_and_erases() {
     let (file, flash) = flash();
     // It looks for the chip where it can tell a byte from its commands and the status.

@@ -1,9 +1,11 @@
 //! The images that a machine's guest may write: its disks', and the one with its firmware's variables.
 
+use std::io;
 use std::sync::Arc;
 
-use super::{Machine, MachineError};
-use crate::virtio::Image;
+use super::build::lock;
+use super::{Machine, MachineError, RunState};
+use crate::virtio::{Image, ImageTransfer};
 
 /// The number that the image with UEFI variables has among a machine's. Disks have those from 0 on, of which a bus
 /// has fewer.
@@ -14,8 +16,37 @@ impl Machine {
     #[must_use]
     pub fn images(&self) -> Vec<(u16, Arc<Image>)> {
         let variables = self.legacy.flash.iter();
-        let variables = variables.map(|flash| (VARIABLES_IMAGE, Arc::clone(flash.image())));
+        let variables = variables.map(|flash| (VARIABLES_IMAGE, flash.image()));
         (0..).zip(self.pci.images()).chain(variables).collect()
+    }
+
+    /// Replaces an image by its complete copy. The guest notices nothing.
+    ///
+    /// # Errors
+    /// [`MachineError::WrongState`] if the machine is not paused, or the image is not one of its own.
+    pub fn replace_image(&self, transfer: &ImageTransfer) -> Result<(), MachineError> {
+        let state = lock(&self.state);
+        if *state != RunState::Paused {
+            return Err(MachineError::WrongState { is: *state, wanted: "paused" });
+        }
+        let (old, new) = (transfer.source(), transfer.successor());
+        let flash = self.legacy.flash.as_ref().filter(|flash| Arc::ptr_eq(&flash.image(), old));
+        if let Some(flash) = flash {
+            flash.replace_image(new);
+        } else if !self.pci.replace_image(old, new) {
+            return Err(MachineError::WrongState { is: *state, wanted: "using the copied image" });
+        }
+        Ok(())
+    }
+
+    /// Extends a raw disk to the present size of its image, which must be at least `bytes`, and tells the guest.
+    ///
+    /// # Errors
+    /// The image is smaller, is no raw one, or is being copied.
+    pub fn grow_disk(&self, image: &Arc<Image>, bytes: u64) -> io::Result<()> {
+        image.grow(bytes)?;
+        self.pci.announce_size(image);
+        Ok(())
     }
 
     /// Locks them all, or none; then what another machine has written to them until now is seen. To be called

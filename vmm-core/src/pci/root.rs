@@ -3,6 +3,7 @@
 //! Invariant: devices of a kind are in the slots in the order in which they came. By that they are counted, and found
 //! again in a saved state, whatever came and went meanwhile.
 
+mod disks;
 mod kernel;
 mod plug;
 

@@ -183,6 +183,8 @@ pub trait VirtioDevice: Send + std::fmt::Debug {
     fn image(&self) -> Option<Arc<super::Image>> {
         None
     }
+    /// Replaces the image that [`Self::image`] gives by a copy of it; only called while stopped.
+    fn replace_image(&mut self, _image: Arc<super::Image>) {}
     /// How the host's storage serves the image of a disk or a CD-ROM.
     fn health(&self) -> Option<Arc<super::DiskHealth>> {
         None

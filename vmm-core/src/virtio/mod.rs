@@ -34,8 +34,8 @@ pub(crate) mod testing;
 
 pub use balloon::{BalloonControl, GuestStats};
 pub use block::{
-    BlockConfig, DiskHealth, FencedLock, Image, ImageError, LockHolder, Qcow2Header, Writer,
-    is_on_nfs, open_undelegated,
+    BlockConfig, DiskHealth, FencedLock, Image, ImageError, ImageTransfer, LockHolder, Qcow2Header,
+    Writer, is_on_nfs, open_undelegated,
 };
 pub use buffers::{Buffers, BuffersError, MAX_DESCRIPTORS, split_chain};
 pub use console::ConsolePort;

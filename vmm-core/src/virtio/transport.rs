@@ -429,6 +429,13 @@ impl VirtioPci {
         self.device.announce(&signal);
     }
 
+    /// Tells a driver that the device's configuration has changed. One that is not ready yet reads it when it starts.
+    pub(crate) fn config_changed(&self) {
+        if self.signal.status() & STATUS_DRIVER_OK != 0 {
+            self.signal.config_changed();
+        }
+    }
+
     /// Registers the doorbells where the BAR is while the device runs, nowhere otherwise.
     fn place_doorbells(&mut self) {
         let wanted = match (self.phase, self.config.bar()) {

@@ -120,7 +120,7 @@ impl State {
         match self.copying {
             Copying::No | Copying::Recorded => Ok(()),
             Copying::Frozen | Copying::Held => Err(Status::unavailable(format!(
-                "the VM is briefly paused for a snapshot and cannot be {what}: try again"
+                "the VM is briefly paused for a snapshot or a disk move and cannot be {what}: try again"
             ))),
         }
     }

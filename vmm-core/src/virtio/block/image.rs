@@ -13,6 +13,7 @@ mod losses;
 mod parts;
 mod qcow2;
 mod read;
+mod transfer;
 mod write;
 
 use std::fs::File;
@@ -20,7 +21,7 @@ use std::io::{self, Seek, SeekFrom};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use proto::DiskFormat;
@@ -34,6 +35,7 @@ use self::losses::Losses;
 use self::qcow2::Qcow2;
 pub use self::qcow2::Qcow2Header;
 use self::read::Pace;
+pub use self::transfer::ImageTransfer;
 use super::DiskHealth;
 use super::uring::Urings;
 
@@ -47,7 +49,11 @@ pub struct Image {
     path: PathBuf,
     readonly: bool,
     locking: Locking,
-    sectors: u64,
+    /// This open file holds the lock.
+    locked: AtomicBool,
+    /// A block device, not a file.
+    is_device: bool,
+    sectors: AtomicU64,
     /// Where the parts of the disk lie in the file; `None`: as on the disk.
     qcow2: Option<Qcow2>,
     health: Arc<DiskHealth>,
@@ -111,7 +117,9 @@ impl Image {
             path,
             readonly,
             locking: if readonly { Locking::Reader } else { Locking::Exclusive },
-            sectors,
+            locked: AtomicBool::new(false),
+            is_device: kind.is_block_device(),
+            sectors: AtomicU64::new(sectors),
             qcow2: None,
             health,
             pace: Pace::default(),
@@ -137,7 +145,7 @@ impl Image {
     pub fn with_format(mut self, format: DiskFormat) -> Result<Self, ImageError> {
         if format == DiskFormat::Qcow2 {
             let header = Qcow2Header::read(&self.file).map_err(|source| self.unfit(source))?;
-            self.sectors = header.disk_bytes() / SECTOR;
+            self.sectors = AtomicU64::new(header.disk_bytes() / SECTOR);
             self.qcow2 = Some(Qcow2::new(header));
         }
         Ok(self)
@@ -203,7 +211,26 @@ impl Image {
     /// Sectors of 512 bytes; a rest at the end is not part of the disk.
     #[must_use]
     pub fn sectors(&self) -> u64 {
-        self.sectors
+        self.sectors.load(Ordering::Acquire)
+    }
+
+    /// Extends a raw disk to the present size of its file or device, which must be at least `bytes`. Not while writes
+    /// are tracked: the record has the old size.
+    pub(crate) fn grow(&self, bytes: u64) -> io::Result<()> {
+        let refuse = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
+        if self.qcow2.is_some() {
+            return refuse("a qcow2 disk cannot grow".to_owned());
+        }
+        if self.written.read().unwrap_or_else(PoisonError::into_inner).is_some() {
+            return refuse("the disk is being copied".to_owned());
+        }
+        let found = (&self.file).seek(SeekFrom::End(0))?;
+        let needed = bytes.max(self.bytes());
+        if found < needed {
+            return refuse(format!("the image has {found} bytes, but the disk needs {needed}"));
+        }
+        self.sectors.store(found / SECTOR, Ordering::Release);
+        Ok(())
     }
 
     /// How its storage serves those who read and write it for a guest.
@@ -223,8 +250,8 @@ impl Image {
         if !self.locking.take(self.fd()).map_err(|source| self.lock_error(source))? {
             return Err(ImageError::InUse { path: self.path.clone() });
         }
-        // SAFETY: plain advice on an open file; nothing depends on its success.
-        unsafe { libc::posix_fadvise(self.fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+        self.locked.store(true, Ordering::Release);
+        self.drop_cache();
         if let Some(tables) = &self.qcow2
             && let Err(error) = tables.load(&self.file)
         {
@@ -234,11 +261,18 @@ impl Image {
         Ok(())
     }
 
+    /// Drops the image's clean pages from this machine's page cache.
+    fn drop_cache(&self) {
+        // SAFETY: plain advice on an open file, which touches no memory of ours.
+        unsafe { libc::posix_fadvise(self.fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+    }
+
     /// Gives the lock up.
     ///
     /// # Errors
     /// [`ImageError::Lock`].
     pub fn unlock(&self) -> Result<(), ImageError> {
+        self.locked.store(false, Ordering::Release);
         lock::release(self.fd()).map_err(|source| self.lock_error(source))
     }
 
@@ -296,11 +330,19 @@ impl Image {
     fn sync(&self) -> io::Result<()> {
         #[cfg(test)]
         drop(self.stall.lock());
-        if self.readonly {
+        if self.readonly || self.is_another_nodes_device() {
             Ok(())
         } else {
             self.dirty.flush(|| self.heed(|| self.file.sync_data()))
         }
+    }
+
+    /// A flush of a block device is a write request even if nothing is dirty. A VM process must send none before or
+    /// after it owns the VM, as at either end of a migration.
+    fn is_another_nodes_device(&self) -> bool {
+        self.is_device
+            && matches!(self.locking, Locking::Writer(..))
+            && !self.locked.load(Ordering::Acquire)
     }
 
     /// Does what returns when data is on the storage; an error if some was lost meanwhile, by whomever it was written.
@@ -385,6 +427,31 @@ mod tests {
         assert!(image.begin_write().1);
         image.write_through(false);
         assert!(image.begin_write().1);
+    }
+
+    #[test]
+    fn a_vm_flushes_a_block_device_only_while_it_holds_the_lock() {
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(512).unwrap();
+        let vm_id = proto::VmId(uuid::Uuid::from_u128(7));
+        let writer = Writer { vm_id, generation: proto::Generation(2), fenced: Vec::new() };
+        let mut image = Image::from_file(file, Path::new("disk"), false).unwrap();
+        image = image.with_writer(&writer);
+        image.is_device = true;
+        // fdatasync of a pipe fails, which shows whether it was called.
+        let (pipe, _writer) = std::io::pipe().unwrap();
+        let pipe = File::from(std::os::fd::OwnedFd::from(pipe));
+        let flushes = |image: &mut Image| {
+            let good = std::mem::replace(&mut image.file, pipe.try_clone().unwrap());
+            let failed = image.flush().is_err();
+            image.file = good;
+            failed
+        };
+        assert!(!flushes(&mut image));
+        image.lock().unwrap();
+        assert!(flushes(&mut image));
+        image.unlock().unwrap();
+        assert!(!flushes(&mut image));
     }
 
     #[test]

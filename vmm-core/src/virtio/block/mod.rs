@@ -25,7 +25,7 @@ mod uring;
 
 pub use health::DiskHealth;
 pub(super) use image::SECTOR;
-pub use image::{FencedLock, Image, ImageError, LockHolder, Qcow2Header, Writer};
+pub use image::{FencedLock, Image, ImageError, ImageTransfer, LockHolder, Qcow2Header, Writer};
 pub use nfs::{is_on_nfs, open_undelegated};
 
 use std::sync::Arc;
@@ -94,6 +94,8 @@ pub(crate) struct Block {
     writeback: Arc<AtomicBool>,
     throttle: Arc<Throttle>,
     queues: Vec<ServedQueue>,
+    /// The image is larger than in the state that was restored, and the driver has not been told.
+    has_grown: bool,
 }
 
 impl Block {
@@ -109,6 +111,7 @@ impl Block {
             writeback: Arc::new(AtomicBool::new(true)),
             throttle: Arc::default(),
             queues: Vec::new(),
+            has_grown: false,
         }
     }
 
@@ -164,6 +167,9 @@ impl VirtioDevice for Block {
         if run.features & F_FLUSH == 0 {
             self.writeback.store(false, Ordering::Release);
         }
+        if std::mem::take(&mut self.has_grown) {
+            run.signal.config_changed();
+        }
         let access = Arc::new(Access {
             image: self.image.clone(),
             gate: self.gate.clone(),
@@ -188,6 +194,7 @@ impl VirtioDevice for Block {
     }
 
     fn reset(&mut self) {
+        self.has_grown = false;
         self.writeback.store(true, Ordering::Release);
     }
 
@@ -197,6 +204,10 @@ impl VirtioDevice for Block {
 
     fn image(&self) -> Option<Arc<Image>> {
         Some(self.image.clone())
+    }
+
+    fn replace_image(&mut self, image: Arc<Image>) {
+        self.image = image;
     }
 
     fn health(&self) -> Option<Arc<DiskHealth>> {
@@ -233,10 +244,11 @@ impl VirtioDevice for Block {
         let (state, _) = postcard::take_from_bytes::<BlockState>(state)
             .map_err(|error| refuse(error.to_string()))?;
         let here = self.image.sectors();
-        if state.sectors != here {
+        if state.sectors > here {
             let saved = state.sectors;
             return Err(refuse(format!("the disk had {saved} sectors, the image has {here}")));
         }
+        self.has_grown = state.sectors < here;
         self.writeback.store(state.writeback, Ordering::Release);
         Ok(())
     }

@@ -316,7 +316,7 @@ impl Access {
                 Some(Err(error)) if error.kind() == io::ErrorKind::Unsupported => match kind {
                     T_WRITE_ZEROES => self.image.zero(*offset, *length, through, check),
                     // A discard is only a hint, and guests log a refusal as a disk error.
-                    _ => Ok(()),
+                    _ => self.image.discard(*offset, *length, check),
                 },
                 Some(result) => result,
                 None => self.image.zero(*offset, *length, through, check),

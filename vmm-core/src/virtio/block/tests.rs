@@ -401,6 +401,41 @@ fn a_stopped_device_goes_on_where_it_was() {
 }
 
 #[test]
+fn a_disk_grows_to_the_size_of_its_image() {
+    let mut rig = Rig::new(false);
+    let capacity = |rig: &Rig| u64::from_le_bytes(rig.device.config()[..8].try_into().unwrap());
+    let bytes = 2 * SECTORS * 512;
+    rig.device.image.grow(bytes).unwrap_err();
+    rig.file.as_file().set_len(bytes).unwrap();
+    assert_eq!(rig.request(1, SECTORS, (DATA, 512, 0)).0, IOERR);
+    rig.device.image.start_tracking();
+    rig.device.image.grow(bytes).unwrap_err();
+    assert_eq!(capacity(&rig), SECTORS);
+    rig.device.image.stop_tracking();
+    rig.device.image.grow(bytes).unwrap();
+    assert_eq!(capacity(&rig), 2 * SECTORS);
+    assert_eq!(rig.request(1, SECTORS, (DATA, 512, 0)).0, OK);
+}
+
+#[test]
+fn a_driver_is_told_if_its_disk_has_grown_since_the_state_was_saved() {
+    for (sectors, changes) in [(SECTORS, 0), (2 * SECTORS, 1)] {
+        let mut rig = Rig::new(false);
+        let queues = rig.device.stop();
+        rig.bench.take_back(&queues);
+        drop(queues);
+        let state = rig.device.save();
+        rig.file.as_file().set_len(sectors * 512).unwrap();
+        let image = Image::open(rig.file.path(), false).unwrap();
+        rig.device = Block::new(BlockConfig { image, serial: String::new() }, rig.gate.clone());
+        rig.device.restore(1, &state).unwrap();
+        let before = rig.bench.signal.generation();
+        rig.bench.start(&mut rig.device, ALL);
+        assert_eq!(rig.bench.signal.generation() - before, changes);
+    }
+}
+
+#[test]
 fn broken_rings_ask_for_a_reset() {
     let breaks: [fn(&mut Bench); 6] = [
         |bench| bench.offer(0, RING),

@@ -30,7 +30,7 @@ const PAGE: NonZeroUsize = NonZeroUsize::MIN.saturating_add(4095);
 
 impl Image {
     pub(crate) fn bytes(&self) -> u64 {
-        self.sectors.saturating_mul(SECTOR)
+        self.sectors().saturating_mul(SECTOR)
     }
 
     /// Pages of the disk; the last one may be cut.
@@ -157,6 +157,9 @@ impl Image {
     /// # Errors
     /// What ftruncate says.
     pub(crate) fn cut_rest(&self) -> io::Result<()> {
+        if self.is_device {
+            return Ok(());
+        }
         let length = self.file.metadata()?.len();
         let rest = if self.qcow2.is_some() { qcow2::rest(length) } else { length % SECTOR };
         self.file.set_len(length - rest)

@@ -9,7 +9,42 @@ use super::{Image, check};
 /// Zeros that are written at once where nothing else makes them.
 pub(super) static ZEROS: [u8; 128 << 10] = [0; 128 << 10];
 
+/// `_IO(0x12, 119)` in `linux/fs.h`.
+const BLKDISCARD: libc::Ioctl = 0x1277;
+
 impl Image {
+    /// Discards a range of a block device that cannot [`punch`](Self::punch), such as a thin LV. The range may read as
+    /// anything afterwards. A discard is only a hint, so it is no error if the device refuses it.
+    ///
+    /// # Errors
+    /// What `gate` says, or an I/O error of the device.
+    pub(crate) fn discard(
+        &self,
+        offset: u64,
+        length: u64,
+        gate: impl Fn() -> io::Result<()>,
+    ) -> io::Result<()> {
+        if !self.is_device || self.qcow2.is_some() {
+            return Ok(());
+        }
+        gate()?;
+        let range = [offset, length];
+        // SAFETY: the kernel reads two numbers, which live across the call.
+        let result = check(unsafe { libc::ioctl(self.fd(), BLKDISCARD, range.as_ptr()) });
+        self.touched(offset, length);
+        match result {
+            Err(error) if self.device_refused(&error) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// A block device refuses to erase a range if it cannot erase at all, if the range is not aligned to its sectors
+    /// (which may have 4 KiB), or if another holder pins cached pages of the range.
+    fn device_refused(&self, error: &io::Error) -> bool {
+        self.is_device
+            && matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EINVAL | libc::EBUSY))
+    }
+
     /// Gives a range back to the storage; it reads as zeros.
     ///
     /// # Errors
@@ -67,7 +102,8 @@ impl Image {
             let flags = libc::FALLOC_FL_ZERO_RANGE | libc::FALLOC_FL_KEEP_SIZE;
             match self.fallocate(flags, offset, length) {
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                    self.no_zero_range.store(true, Ordering::Relaxed);
+                    // A block device may refuse one range and take the next.
+                    self.no_zero_range.store(!self.is_device, Ordering::Relaxed);
                 }
                 result => return result,
             }
@@ -119,7 +155,8 @@ impl Image {
                 // NFS 4.2 checks the caller's permissions for this, not those of the open file.
                 Err(error)
                     if error.raw_os_error() == Some(libc::ENODEV)
-                        || error.kind() == io::ErrorKind::PermissionDenied =>
+                        || error.kind() == io::ErrorKind::PermissionDenied
+                        || self.device_refused(&error) =>
                 {
                     return Err(io::ErrorKind::Unsupported.into());
                 }
