@@ -1,10 +1,13 @@
 //! `Storage`: pools and networks in the configuration, images in the pools of the node that is
 //! asked (for a shared pool, of all).
 
+use std::sync::Arc;
+
 use cluster::Consistency;
 use futures::StreamExt as _;
-use proto::documents::{NetworksDocument, NfsShare, PoolSpec, StorageDocument};
+use proto::documents::{NetworksDocument, PoolSpec, StorageDocument};
 use proto::record::{NetworkRecord, PoolRecord};
+use proto::v1::storage_client::StorageClient;
 use proto::v1::storage_server::Storage;
 use proto::v1::{
     CreateNetworkRequest, CreatePoolRequest, DeleteImageRequest, DeleteImageResponse,
@@ -12,17 +15,18 @@ use proto::v1::{
     ImportImageRequest, ListImagesRequest, ListImagesResponse, ListNetworksRequest,
     ListNetworksResponse, ListPoolsRequest, ListPoolsResponse, Network,
 };
-use proto::{Reason, keys, parse_image};
+use proto::{Name, NodeId, Reason, keys, parse_image};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Api, parse_name, uplink};
 use crate::access::Caller;
-use crate::documents::{Documents, definitions};
+use crate::documents::{Documents, definitions, pools};
 use crate::failure::Failure;
 use crate::node::Node;
 use crate::peers::ONLY_IMAGES;
 use crate::storage::{self, ImageInfo, ImageKind, Import, Pools, StorageError};
 use crate::store::Store;
+use crate::store::lenient::Partial;
 
 impl From<StorageError> for Status {
     fn from(error: StorageError) -> Self {
@@ -37,30 +41,71 @@ async fn blocking<T: Send + 'static>(
     Ok(tokio::task::spawn_blocking(work).await??)
 }
 
-async fn pools(store: &Store) -> Result<Vec<PoolRecord>, Failure> {
-    match store.pools(Consistency::Linearizable).await {
-        Ok(pools) => Ok(pools),
+async fn read_pools(store: &Store) -> Result<Partial<StorageDocument>, Failure> {
+    let read = |at| store.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, at);
+    match read(Consistency::Linearizable).await {
+        Ok(read) => Ok(read),
         // Reading images needs no quorum.
-        Err(_) => Ok(store.pools(Consistency::Stale).await?),
+        Err(_) => Ok(read(Consistency::Stale).await?),
     }
 }
 
-/// A pool as this node sees it. A witness mounts nothing.
-async fn describe(node: &Node, record: PoolRecord, share: Option<NfsShare>) -> proto::v1::Pool {
-    let mut pool = proto::v1::Pool {
-        name: record.name.to_string(),
-        kind: record.kind.word().to_owned(),
-        path: record.path.clone(),
-        ..proto::v1::Pool::default()
-    };
-    if let Some(NfsShare { server, export, version }) = share {
-        (pool.server, pool.export, pool.nfs_version) = (server, export, version.word().to_owned());
-        if node.config.node.witness {
-            pool.unavailable = "a witness mounts no pools: ask another node".to_owned();
-            return pool;
-        }
+/// The node that handles images of a shared block pool that this node does not use.
+async fn other_host(
+    node: &Arc<Node>,
+    document: &StorageDocument,
+    name: &Name,
+) -> Result<Option<NodeId>, Failure> {
+    let Some(spec) = document.pools.get(name) else { return Ok(None) };
+    if !(spec.kind.capabilities().block && spec.kind.is_shared()) {
+        return Ok(None);
     }
-    match storage::usage(&record).await {
+    pools::other_host(&Documents::of(node), &pools::message(name, spec)).await
+}
+
+/// Passes an import on to another node. The announced size lets that node detect a broken stream.
+async fn relay_import(
+    node: &Node,
+    caller: &Caller,
+    host: NodeId,
+    first: ImportImageRequest,
+    mut rest: Streaming<ImportImageRequest>,
+) -> Result<Response<Image>, Status> {
+    let peers = node.peers();
+    if first.header.as_ref().is_none_or(|header| header.size_bytes == 0) {
+        let host = peers.name_of(host);
+        let cause = format!("this node does not use the pool: give the size, or import on {host}");
+        return Err(Reason::InvalidArgument.status(cause));
+    }
+    let (sender, receiver) = tokio::sync::mpsc::channel(4);
+    tokio::spawn(async move {
+        let mut next = Some(first);
+        while let Some(message) = next {
+            if sender.send(message).await.is_err() {
+                return;
+            }
+            next = rest.message().await.ok().flatten();
+        }
+    });
+    let messages = tokio_stream::wrappers::ReceiverStream::new(receiver);
+    let mut client = StorageClient::new(peers.own_channel(host)?);
+    let answer = client.import_image(caller.request(messages)?).await;
+    answer.map_err(|status| peers.unreachable(host, &status))
+}
+
+/// A pool as this node sees it. A witness mounts nothing.
+async fn describe(node: &Node, all: &Pools, record: PoolRecord, spec: &PoolSpec) -> proto::v1::Pool {
+    let mut pool = pools::message(&record.name, spec);
+    let capabilities = record.kind.capabilities();
+    if node.config.node.witness && (capabilities.managed_mount || capabilities.block) {
+        pool.unavailable = "a witness mounts no pools: ask another node".to_owned();
+        return pool;
+    }
+    if !spec.includes(&node.name()) {
+        pool.unavailable = "this node is not among the pool's nodes".to_owned();
+        return pool;
+    }
+    match storage::usage_of(all, &record).await {
         Ok(usage) => {
             pool.capacity_bytes = Some(usage.capacity_bytes);
             pool.free_bytes = Some(usage.free_bytes);
@@ -75,14 +120,12 @@ async fn describe(node: &Node, record: PoolRecord, share: Option<NfsShare>) -> p
 
 /// All pools, as this node sees them.
 async fn describe_all(node: &Node) -> Result<Vec<proto::v1::Pool>, Failure> {
-    let read = |at| node.store.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, at);
-    let read = match read(Consistency::Linearizable).await {
-        Ok(read) => read,
-        Err(_) => read(Consistency::Stale).await?,
-    };
-    let shares = read.value.pools.values().map(PoolSpec::nfs_share);
-    let pools = read.value.records().into_iter().zip(shares);
-    let pools = pools.map(|(record, share)| describe(node, record, share));
+    let read = read_pools(&node.store).await?;
+    let all = Pools::of(&read.value, node.cluster());
+    let mut pools = Vec::new();
+    for (record, spec) in read.value.records().into_iter().zip(read.value.pools.values()) {
+        pools.push(describe(node, &all, record, spec));
+    }
     let mut pools = futures::future::join_all(pools).await;
     for skipped in read.skipped.iter().filter(|skipped| skipped.part.section == "pools") {
         let Some(name) = skipped.part.entry.clone() else { continue };
@@ -120,31 +163,39 @@ impl Storage for Api {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let CreatePoolRequest { pool: wanted, create_folder } = request.into_inner();
         let wanted = wanted.ok_or_else(|| Status::invalid_argument("the request names no pool"))?;
-        Ok(Response::new(
-            definitions::create_pool(&Documents::of(&node), &caller, wanted, create_folder).await?,
-        ))
+        Ok(Response::new(pools::create(Documents::of(&node), caller, wanted, create_folder).await?))
     }
 
     async fn list_images(
         &self,
         request: Request<ListImagesRequest>,
     ) -> Result<Response<ListImagesResponse>, Status> {
-        Caller::of(&request)?;
-        let node = self.node()?;
-        let records = pools(&node.store).await?;
+        let (caller, node) = (Caller::of(&request)?, self.node()?);
+        let document = read_pools(&node.store).await?.value;
+        let (records, pools) = (document.records(), Pools::of(&document, node.cluster()));
         let only = request.metadata().get(ONLY_IMAGES).and_then(|list| list.to_str().ok());
         let only: Option<Vec<String>> =
             only.map(|list| list.split(',').map(str::to_owned).collect());
         let wanted = request.into_inner().pool;
-        let names: Vec<proto::Name> = if wanted.is_empty() {
+        let names: Vec<Name> = if wanted.is_empty() {
             // One pool whose server hangs does not hide the others.
-            let answers = futures::future::join_all(records.iter().map(storage::usage)).await;
+            let mut answers = Vec::new();
+            for record in &records {
+                answers.push(storage::usage_of(&pools, record));
+            }
+            let answers = futures::future::join_all(answers).await;
             let answering = records.iter().zip(answers).filter(|(_, answer)| answer.is_ok());
             answering.map(|(record, _)| record.name.clone()).collect()
         } else {
-            vec![parse_name(&wanted)?]
+            let name = parse_name(&wanted)?;
+            if let Some(host) = other_host(&node, &document, &name).await? {
+                let request = caller.request(ListImagesRequest { pool: wanted })?;
+                let peers = node.peers();
+                let answer = StorageClient::new(peers.channel(host)?).list_images(request).await;
+                return answer.map_err(|status| peers.unreachable(host, &status));
+            }
+            vec![name]
         };
-        let pools = Pools::new(records);
         let images = blocking(move || {
             let mut images = Vec::new();
             for name in names {
@@ -178,7 +229,18 @@ impl Storage for Api {
         let reference = format!("{}/{}", header.pool, header.name);
         let invalid = |error: proto::InvalidImage| Status::invalid_argument(error.to_string());
         let (pool, _) = parse_image(&reference).map_err(invalid)?;
-        let pools = Pools::new(pools(&node.store).await?);
+        let document = read_pools(&node.store).await?.value;
+        if let Some(host) = other_host(&node, &document, &pool).await? {
+            let first = ImportImageRequest { header: Some(header), backing, data: Vec::new() };
+            return relay_import(&node, &caller, host, first, messages).await;
+        }
+        let pools = Pools::of(&document, node.cluster());
+        let block = pools.block(&pool);
+        if block.is_some() && matches!(kind, Some(ImageKind::Qcow2)) {
+            let cause = format!("pool `{pool}` holds only raw disks");
+            let refused = Failure::new(Reason::UnsupportedByPool, cause);
+            return Err(refused.with_remedy("omit `--kind qcow2` to convert the image").into());
+        }
         let (name, size) = (header.name.clone(), header.size_bytes);
         let begun = blocking(move || {
             let backing =
@@ -194,6 +256,9 @@ impl Storage for Api {
         let sha256 = header.sha256.clone();
         let info = blocking(move || import.commit(kind, &sha256)).await?;
         tracing::info!(image = %reference, bytes = info.size_bytes, user = %caller.user, "imported");
+        if let Some(context) = block.filter(|context| context.spec.kind.is_shared()) {
+            pools::await_copies(context, info.name.clone(), info.size_bytes).await?;
+        }
         Ok(Response::new(image(&header.pool, info)))
     }
 
@@ -221,7 +286,13 @@ impl Storage for Api {
             let in_use = Failure::new(Reason::InUse, cause);
             return Err(in_use.with_remedy("repair the document or delete the VM first").into());
         }
-        let pools = Pools::new(pools(&node.store).await?);
+        let document = read_pools(&node.store).await?.value;
+        if let Some(host) = other_host(&node, &document, &pool).await? {
+            let (request, peers) = (caller.request(message)?, node.peers());
+            let answer = StorageClient::new(peers.channel(host)?).delete_image(request).await;
+            return answer.map_err(|status| peers.unreachable(host, &status));
+        }
+        let pools = Pools::of(&document, node.cluster());
         blocking(move || pools.open(&pool)?.delete(&message.name)).await?;
         tracing::info!(image = %reference, user = %caller.user, "deleted");
         Ok(Response::new(DeleteImageResponse {}))

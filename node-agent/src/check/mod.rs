@@ -3,6 +3,7 @@
 //! A check is a function that returns [`Finding`]s, and a line in [`run`]. Whatever waits for storage
 //! or for another node has a time limit.
 
+mod block_pools;
 mod cpu;
 mod failover;
 mod handles;
@@ -14,6 +15,8 @@ mod pools;
 use std::sync::Arc;
 
 use cluster::Consistency;
+use proto::documents::StorageDocument;
+use proto::keys;
 use proto::record::NodeRecord;
 use proto::v1::NodeCheck;
 
@@ -89,14 +92,16 @@ pub(crate) async fn run(
     config: &Arc<Config>,
     node: Option<&LocalNode>,
 ) -> Result<Vec<NodeCheck>, Failure> {
-    let (mut others, mut pools, mut power_fencing) = (Vec::<NodeRecord>::new(), Vec::new(), false);
+    let (mut others, mut pools, mut power_fencing) = (Vec::<NodeRecord>::new(), StorageDocument::default(), false);
     if let Some(node) = node {
         let records = node.store.nodes(Consistency::Stale).await?.into_values();
         others.extend(records.map(|record| record.value).filter(|it| it.node_id != node.id));
         let document = node.store.node_document(&node.name, Consistency::Stale).await?;
         power_fencing = !document.fencing.is_empty();
         if !config.node.witness {
-            pools = node.store.pools(Consistency::Stale).await?;
+            let read = node.store.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, Consistency::Stale);
+            pools = read.await?.value;
+            pools.pools.retain(|_, pool| pool.includes(&node.name));
         }
     }
     let (network, pools) =

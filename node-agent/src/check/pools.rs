@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use proto::Name;
+use proto::documents::{PoolSpec, StorageDocument};
 use proto::record::PoolRecord;
 use tokio::sync::oneshot;
 
-use super::Finding;
 use super::mounts::Mount;
+use super::{Finding, block_pools};
 use crate::storage::Pool;
 
 const PROBE_LIMIT: Duration = Duration::from_secs(10);
@@ -32,8 +33,49 @@ pub(super) struct Checked {
     pub(super) findings: Vec<Finding>,
 }
 
-pub(super) async fn check(pools: Vec<PoolRecord>, has_peers: bool) -> Vec<Checked> {
-    join_all(pools.into_iter().map(|pool| check_one(pool, has_peers))).await
+pub(super) async fn check(document: StorageDocument, has_peers: bool) -> Vec<Checked> {
+    let pools = document.records().into_iter().zip(document.pools.into_values());
+    let checks = pools.map(|(pool, spec)| async move {
+        match spec.kind.capabilities().block {
+            true => check_block(pool, spec).await,
+            false => check_one(pool, has_peers).await,
+        }
+    });
+    join_all(checks).await
+}
+
+/// The packages and modules, then the driver's state and the pool's directory.
+async fn check_block(pool: PoolRecord, spec: PoolSpec) -> Checked {
+    let record = pool.clone();
+    let probe = move || {
+        let mut findings = block_pools::missing(&spec);
+        if findings.is_empty() {
+            findings.push(block_directory(&record));
+        }
+        Ok(findings)
+    };
+    let findings = within(PROBE_LIMIT, &pool.path, probe).await.unwrap_or_else(|it| vec![it]);
+    Checked { name: pool.name, nfs_version: None, findings }
+}
+
+fn block_directory(pool: &PoolRecord) -> Finding {
+    if let Err(error) = Pool::probe(pool) {
+        let remedy = "fix the cause; the agent tries again every few seconds";
+        return Finding::failed(error.to_string(), remedy);
+    }
+    let directory = match probe(pool) {
+        Ok(directory) => directory,
+        Err(finding) => return finding,
+    };
+    match Mount::of(&directory).map(|mount| mount.fs_type) {
+        Some(fs_type) if ["tmpfs", "ramfs", "nfs", "nfs4", "cifs"].contains(&fs_type.as_str()) => {
+            Finding::failed(
+                format!("{} is on {fs_type}, not on a disk of this node", pool.path),
+                "mount a local file system there",
+            )
+        }
+        _ => Finding::ok(format!("the {} driver is active, and {} is writable", pool.kind.word(), pool.path)),
+    }
 }
 
 async fn check_one(pool: PoolRecord, has_peers: bool) -> Checked {

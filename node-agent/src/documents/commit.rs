@@ -3,7 +3,7 @@
 
 use cluster::{Consistency, FileChange, FileRefused, StoreError, TxnOutcome};
 use ha_manager::{ClusterState, admit_running};
-use proto::documents::DocumentPath;
+use proto::documents::{DocumentPath, PoolSpec};
 use proto::v1::config_client::ConfigClient;
 use proto::{Name, NodeId, Reason, Revision, VmId, keys, v1};
 use tonic::Response;
@@ -11,12 +11,12 @@ use tonic::Response;
 use super::plan::{Largest, NewVm, Plan, Present, Refit, plan};
 use super::read::{has_documents, read};
 use super::refusal::{failure_refused, store_refused};
-use super::{Documents, Refusal, Rejection, memory, paths};
+use super::{Documents, Refusal, Rejection, memory, paths, pools};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::ha::{Leader, Snapshot, await_heartbeats};
 use crate::peers::Peers;
-use crate::storage::{Pool, nfs};
+use crate::storage::{Pool, Pools, nfs};
 use crate::store::RecordError;
 use crate::store::events::stamped;
 use crate::vms::{Change, HotPlug, check_images, choose, more_room, refit_at};
@@ -263,11 +263,18 @@ async fn look(
     wanted: &Wanted,
 ) -> Vec<Rejection> {
     let mut refusals = Vec::new();
-    let pools = present.after_pools(changes);
+    let storage = present.after_storage(changes);
+    let after = Pools::of(&storage, documents.store.cluster());
     let (peers, node_id) = (&documents.peers, documents.node_id);
     for (path, spec, owner) in &plan.look_at {
-        if let Err(failure) = check_images(peers, node_id, caller, &pools, spec, *owner).await {
+        if let Err(failure) = check_images(peers, node_id, caller, &after, spec, *owner).await {
             refusals.push(Rejection::of(path, failure));
+        }
+    }
+    for pool in &plan.retired_pools {
+        let context = Pools::of(&present.storage(), documents.store.cluster()).block(pool);
+        if let Err(failure) = pools::check_empty(documents, pool, context).await {
+            refusals.push(Rejection::of(keys::STORAGE_DOCUMENT, failure));
         }
     }
     let (make, dry_run) = (wanted.make_folders, wanted.dry_run);
@@ -281,7 +288,17 @@ async fn look(
             refusals.push(Rejection::new(&path, Reason::InvalidDocument, reason));
             continue;
         }
-        if let Some(share) = present.after_share(changes, &record.name) {
+        if let Some(context) = after.block(&record.name) {
+            // Storage is not claimed for a change that is already refused.
+            if !dry_run
+                && refusals.is_empty()
+                && let Err(failure) = pools::prepare(documents, &after, context).await
+            {
+                refusals.push(Rejection::of(&path, failure));
+            }
+            continue;
+        }
+        if let Some(share) = storage.pools.get(&record.name).and_then(PoolSpec::nfs_share) {
             if let Err(reason) =
                 crate::reconcile::nfs::check_mount_point(record.path.as_ref(), &documents.config)
             {

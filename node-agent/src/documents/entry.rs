@@ -28,6 +28,8 @@ pub struct Entry<'a> {
 /// What becomes of an entry.
 pub(super) enum Change<'a> {
     Add(&'a [(&'a str, &'a str)]),
+    /// Adds an entry whose values are not all texts.
+    Insert(Table),
     Remove,
 }
 
@@ -75,7 +77,7 @@ impl Entry<'_> {
             .as_table_like_mut()
             .ok_or_else(|| unreadable(format!("`{section}` in {path} is not a table")))?;
         match change {
-            Change::Add(_) if entries.contains_key(name.as_str()) => {
+            Change::Add(_) | Change::Insert(_) if entries.contains_key(name.as_str()) => {
                 let cause = format!("{noun} `{name}` already exists");
                 return Err(Failure::new(Reason::AlreadyExists, cause));
             }
@@ -85,6 +87,9 @@ impl Entry<'_> {
                     table.insert(key, value(*text));
                 }
                 entries.insert(name.as_str(), Item::Table(table));
+            }
+            Change::Insert(table) => {
+                entries.insert(name.as_str(), Item::Table(table.clone()));
             }
             Change::Remove => {
                 entries.remove(name.as_str()).ok_or_else(|| {

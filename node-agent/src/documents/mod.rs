@@ -19,6 +19,7 @@ mod handles;
 mod memory;
 mod paths;
 mod plan;
+pub(crate) mod pools;
 mod read;
 mod refusal;
 mod released;

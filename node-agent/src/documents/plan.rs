@@ -9,7 +9,7 @@ use proto::documents::{
     AnyDocument, DocumentPath, NetworksDocument, NodeDocument, PathKind, PathRefused, RolesByName,
     RulesDocument, StorageDocument, classify, roles,
 };
-use proto::documents::{DocumentKind, NfsShare, features_above};
+use proto::documents::{DocumentKind, features_above};
 use proto::record::{DiskClaim, Placement, PoolRecord};
 use proto::{Level, Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, keys};
 
@@ -113,6 +113,8 @@ pub(super) struct Plan {
     pub(super) effects: Vec<String>,
     /// Pools whose folders have to be made before.
     pub(super) new_pools: Vec<(String, PoolRecord)>,
+    /// Pools that must have no replicated disks: they are removed, or will keep disks elsewhere.
+    pub(super) retired_pools: Vec<Name>,
     /// Nothing would be different afterwards.
     pub(super) unchanged: bool,
 }
@@ -166,12 +168,8 @@ impl Present {
         roles(self.files.iter().map(|(path, file)| (path.as_str(), file.value.as_slice())))
     }
     /// The pools as they will be.
-    pub(super) fn after_pools(&self, changes: &[FileChange]) -> Vec<PoolRecord> {
-        self.after(changes).storage().records()
-    }
-    /// The share that a pool will be mounted from, if it is of kind `nfs`.
-    pub(super) fn after_share(&self, changes: &[FileChange], pool: &Name) -> Option<NfsShare> {
-        self.after(changes).storage().pools.get(pool)?.nfs_share()
+    pub(super) fn after_storage(&self, changes: &[FileChange]) -> StorageDocument {
+        self.after(changes).storage()
     }
     pub(super) fn networks(&self) -> NetworksDocument {
         let text = self.text(keys::NETWORKS_DOCUMENT).unwrap_or_default();

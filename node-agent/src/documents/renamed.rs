@@ -1,4 +1,4 @@
-//! HA's rules follow a node to its new name.
+//! HA's rules and the `nodes` of pools follow a node to its new name.
 //!
 //! First they name it by both, then the node is renamed, then the old name goes: at no moment does a
 //! strict rule forbid the node that it means.
@@ -17,7 +17,7 @@ use crate::store::Store;
 /// How often it is tried again when others write the same document.
 const TRIES: usize = 8;
 
-/// Renames a member, in the membership, its record and the HA rules.
+/// Renames a member, in the membership, its record, the HA rules and the pools.
 pub(crate) async fn rename_node(
     store: &Store,
     peers: &Peers,
@@ -30,6 +30,7 @@ pub(crate) async fn rename_node(
     let old = old.filter(|_| peers.find(name.as_str()).is_none());
     if let Some(old) = &old {
         change(store, author, |nodes| add_new(nodes, old, name)).await?;
+        rewrite(store, keys::STORAGE_DOCUMENT, author, |text| in_pools(text, old, name, true)).await?;
     }
     store.cluster().rename_node(id, name, author).await.map_err(Status::from)?;
     // The node does it too; one that is down does not.
@@ -39,6 +40,7 @@ pub(crate) async fn rename_node(
     store.update_node(id, renamed).await?;
     if let Some(old) = &old {
         change(store, author, |nodes| remove_old(nodes, old, name)).await?;
+        rewrite(store, keys::STORAGE_DOCUMENT, author, |text| in_pools(text, old, name, false)).await?;
     }
     Ok(())
 }
@@ -62,12 +64,21 @@ pub(super) async fn change(
     author: &str,
     edit: impl Fn(&mut dyn TableLike) -> bool,
 ) -> Result<(), Failure> {
-    let key = keys::RULES_DOCUMENT;
+    rewrite(store, keys::RULES_DOCUMENT, author, move |text| edited(text, &edit)).await
+}
+
+/// Replaces a document's text, unless `edit` returns `None`.
+async fn rewrite(
+    store: &Store,
+    key: &str,
+    author: &str,
+    edit: impl Fn(&str) -> Option<String>,
+) -> Result<(), Failure> {
     for _ in 0..TRIES {
         let Some(file) = store.text(key, Consistency::Linearizable).await? else {
             return Ok(());
         };
-        let Some(text) = edited(&file.value, &edit) else { return Ok(()) };
+        let Some(text) = edit(&file.value) else { return Ok(()) };
         let txn = Txn::new().if_revision(key, file.revision).put(key, text).by(author);
         let outcome = store.cluster().txn(txn).await?;
         if outcome.committed() {
@@ -95,9 +106,43 @@ fn edited(text: &str, edit: impl Fn(&mut dyn TableLike) -> bool) -> Option<Strin
     changed.then(|| document.to_string())
 }
 
+/// `storage.toml` with `new` in each `nodes` that has `old`; `None`: nothing changed, or it cannot be read.
+fn in_pools(text: &str, old: &Name, new: &Name, keep_old: bool) -> Option<String> {
+    let mut document: DocumentMut = text.parse().ok()?;
+    let pools = document.get_mut("pools").and_then(Item::as_table_like_mut)?;
+    let mut changed = false;
+    for (_, pool) in pools.iter_mut() {
+        let nodes = pool.as_table_like_mut().and_then(|pool| pool.get_mut("nodes"));
+        let Some(nodes) = nodes.and_then(Item::as_array_mut) else { continue };
+        let [has_old, has_new] =
+            [old, new].map(|name| nodes.iter().any(|node| node.as_str() == Some(name.as_str())));
+        if has_old && !has_new {
+            nodes.push(new.as_str());
+            changed = true;
+        }
+        if has_old && !keep_old {
+            nodes.retain(|node| node.as_str() != Some(old.as_str()));
+            nodes.fmt();
+            changed = true;
+        }
+    }
+    changed.then(|| document.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pool_names_both_and_then_the_new_one() {
+        let [old, new] = ["n1", "east"].map(|name| name.parse::<Name>().unwrap());
+        let text = "[pools.a] # ours\nnodes = [\"n1\", \"n2\"]\n[pools.b]\nnodes = [\"n2\", \"n3\"]\n";
+        let both = in_pools(text, &old, &new, true).unwrap();
+        assert_eq!(both, text.replace("\"n1\", \"n2\"", "\"n1\", \"n2\", \"east\""));
+        let renamed = in_pools(&both, &old, &new, false).unwrap();
+        assert_eq!(renamed, text.replace("\"n1\", \"n2\"", "\"n2\", \"east\""));
+        assert_eq!(in_pools(&renamed, &old, &new, false), None);
+    }
 
     #[test]
     fn a_rule_names_both_and_then_the_new_one() {

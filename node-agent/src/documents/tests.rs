@@ -113,6 +113,51 @@ fn a_feature_above_the_level_is_refused_only_where_it_is_new() {
     assert!(second.fault.reason.starts_with("`pools.other.kind"), "{second:?}");
 }
 
+const REPLICATED: &str = "[pools.shared]\nkind = 'replicated'\npath = '/srv/a'\n";
+
+/// With three nodes, and with `shared` as a replicated pool.
+fn replicated(mut present: Present) -> Present {
+    let file = Versioned { value: REPLICATED.as_bytes().to_vec(), revision: Revision(3) };
+    present.files.insert(keys::STORAGE_DOCUMENT.to_owned(), file);
+    let nodes = ["n1", "n2", "n3"].iter().map(|name| name.parse().unwrap()).collect();
+    Present { nodes, level: Level(1), ..present }
+}
+
+#[test]
+fn a_replicated_pool_can_be_tuned_in_use_but_must_be_empty_to_be_redefined() {
+    let write = |text: &str| FileChange::write(keys::STORAGE_DOCUMENT, text);
+    let (used, unused) = (replicated(with_web(Phase::Started).0), replicated(empty()));
+    let tuned = format!("{REPLICATED}resync_rate = '1GiB'\nnodes = ['n1', 'n2']\nencrypt = true\n");
+    let planned = judge(&used, &[write(&tuned)]).unwrap();
+    assert!(planned.new_pools.is_empty() && planned.retired_pools.is_empty());
+    for text in [
+        String::new(),
+        format!("{REPLICATED}vg = 'a'\n"),
+        REPLICATED.replace("/srv/a", "/srv/b"),
+        REPLICATED.replace("replicated", "shared-dir"),
+    ] {
+        assert_eq!(refusal(&used, write(&text)).reason, Reason::InUse, "{text}");
+        assert_eq!(judge(&unused, &[write(&text)]).unwrap().retired_pools.len(), 1, "{text}");
+    }
+}
+
+#[test]
+fn a_replicated_pool_needs_two_known_nodes() {
+    let write = |text: &str| FileChange::write(keys::STORAGE_DOCUMENT, text);
+    let unknown = write(&format!("{REPLICATED}nodes = ['n1', 'n9']\n"));
+    assert_eq!(refusal(&replicated(empty()), unknown).reason, Reason::NodeNotFound);
+    let alone = Present { nodes: ["n1".parse::<proto::Name>().unwrap()].into(), level: Level(1), ..empty() };
+    assert_eq!(refusal(&alone, write(REPLICATED)).reason, Reason::NoPlacement);
+}
+
+#[test]
+fn a_block_pool_takes_no_qcow2_disk() {
+    let text = web("shared/web").replace("[[nics]]", "format = \"qcow2\"\n[[nics]]");
+    let change = FileChange::write("vms/web.toml", text);
+    judge(&empty(), std::slice::from_ref(&change)).unwrap();
+    assert_eq!(refusal(&replicated(empty()), change).reason, Reason::UnsupportedByPool);
+}
+
 #[test]
 fn an_unreadable_pool_or_network_in_use_can_be_repaired_but_not_removed() {
     for (path, text) in [(keys::STORAGE_DOCUMENT, STORAGE), (keys::NETWORKS_DOCUMENT, NETWORKS)] {

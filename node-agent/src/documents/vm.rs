@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use cluster::Txn;
 use ha_manager::requested::end_ha;
+use proto::documents::DiskFormat;
 use proto::record::{DiskClaim, Phase, Placement};
 use proto::{
     ByteSize, HaSpec, Name, NodeId, Reason, VM_OVERHEAD_BYTES, ValidatedVmSpec, VmId, VmSpec, keys,
@@ -346,6 +347,18 @@ fn references(after: &Present, path: &str, spec: &VmSpec) -> Result<(), Rejectio
                 );
             }
             Some(_) => {}
+        }
+    }
+    for disk in spec.disks.iter().filter(|disk| disk.format != DiskFormat::Raw) {
+        let Ok((pool, _)) = parse_image(&disk.image) else { continue };
+        if let Some(entry) = pools.get(&pool).filter(|entry| entry.kind.capabilities().block) {
+            let reason = format!(
+                "disk `{}` is qcow2, but a pool of kind `{}` holds only raw disks: import the \
+                 image without `--kind qcow2`, and remove `format`",
+                disk.image,
+                entry.kind.word()
+            );
+            return refuse(Reason::UnsupportedByPool, reason);
         }
     }
     let networks = after.networks().networks;

@@ -1,0 +1,11 @@
+//! Operations on storage pools that involve more than an edit of `storage.toml`.
+
+mod create;
+mod fields;
+mod hosts;
+mod prepare;
+
+pub(crate) use create::create;
+pub(crate) use fields::message;
+pub(crate) use hosts::{await_copies, other_host};
+pub(super) use prepare::{check_empty, prepare};
