@@ -384,6 +384,7 @@ impl Agent {
             self.background(arming::follow(node.clone()));
             self.background(nfs::keep_mounted(node.clone()));
             self.background(nfs::delegations::recall(node.clone()));
+            self.background(reconcile::volumes::follow(node.clone()));
             self.background(health::follow(node.clone()));
             self.background(liveness::follow(node.clone()));
             self.background(kvm::follow(
@@ -395,6 +396,8 @@ impl Agent {
             self.background(memory::follow(node.clone()));
             self.background(readiness::follow(node.clone()));
             self.background(migrated_disks::follow(node.clone()));
+            self.background(reconcile::pool_files::follow(node.clone()));
+            self.background(reconcile::replication_link::follow(node.clone()));
         }
         self.background(leader_transfer::leave_while_drained(node.clone()));
         let writer = Arc::new(Documents::new(node.clone()));

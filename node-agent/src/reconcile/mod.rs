@@ -17,9 +17,13 @@ mod locks;
 pub mod memory;
 pub mod migrated_disks;
 pub(crate) mod nfs;
+pub(crate) mod pool_files;
 pub mod readiness;
+pub(crate) mod replication_link;
 mod resume;
+mod store_changes;
 mod turns;
+pub(crate) mod volumes;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,0 +1,176 @@
+//! The network between the copies of replicated disks.
+//!
+//! Each node publishes its WireGuard public key, and its address and free space for each pool
+//! (`publisher.rs`). From these records it configures one tunnel interface for all encrypted pools
+//! (`tunnel.rs`, `interface.rs`).
+//!
+//! Never: gives an encrypted pool an address outside the tunnel.
+
+mod interface;
+mod publisher;
+mod tunnel;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
+
+use cluster::Consistency;
+use proto::record::Unknown;
+use proto::{Name, NodeId};
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use publisher::Publisher;
+pub(crate) use tunnel::Tunnel;
+
+use crate::storage::StorageError;
+use crate::storage::block::Context;
+
+type Result<T> = std::result::Result<T, StorageError>;
+
+/// The nodes' records, by node id.
+pub(crate) const PREFIX: &str = "status/replication-links/";
+
+/// What one node publishes. Only that node writes it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct LinkRecord {
+    /// Base64. Absent until the node has an encrypted pool.
+    public_key: Option<String>,
+    pools: BTreeMap<String, Member>,
+    #[serde(flatten)]
+    unknown: Unknown,
+}
+
+/// One node of one pool.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Member {
+    /// The node's address outside the tunnel.
+    pub(crate) address: Option<IpAddr>,
+    /// `None`: the node cannot take a copy. Rewritten only after a large change.
+    pub(crate) free_bytes: Option<u64>,
+    pub(crate) capacity_bytes: Option<u64>,
+    /// Why `free_bytes` is `None`.
+    pub(crate) problem: String,
+    #[serde(flatten)]
+    pub(crate) unknown: Unknown,
+}
+
+impl LinkRecord {
+    fn member(&self, pool: &Context) -> Option<&Member> {
+        self.pools.get(pool.name.as_str())
+    }
+
+    fn address(&self, pool: &Context) -> Option<IpAddr> {
+        self.member(pool)?.address
+    }
+}
+
+fn key(node: NodeId) -> String {
+    format!("{PREFIX}{node}")
+}
+
+/// The records of the cluster's present members. Needs no quorum.
+fn records(context: &Context) -> Result<BTreeMap<NodeId, LinkRecord>> {
+    let members = context.cluster.members();
+    let all = context.list::<LinkRecord>(PREFIX, Consistency::Stale)?.into_iter();
+    let all = all.filter_map(|(id, record, _)| Some((NodeId(id.parse().ok()?), record)));
+    Ok(all.filter(|(node, _)| members.iter().any(|member| member.node_id == *node)).collect())
+}
+
+/// Whether the pool's `nodes` allow this node.
+fn is_included(context: &Context) -> bool {
+    let name = context.cluster.node_name().borrow().clone();
+    name.parse::<Name>().is_ok_and(|name| context.includes(&name))
+}
+
+/// A node that left the pool's `nodes` keeps its link, because its copies still have to move.
+fn takes_part(context: &Context, own: Option<&LinkRecord>) -> bool {
+    is_included(context) || own.is_some_and(|own| own.member(context).is_some())
+}
+
+/// The nodes that have published something for the pool, as far as this node knows.
+pub(crate) fn members(context: &Context) -> Result<BTreeMap<NodeId, Member>> {
+    let all = records(context)?.into_iter();
+    Ok(all.filter_map(|(node, record)| Some((node, record.member(context)?.clone()))).collect())
+}
+
+/// This node's and the peer's end of a replication connection. Needs no quorum.
+pub(crate) fn addresses(context: &Context, peer: NodeId) -> Result<(IpAddr, IpAddr)> {
+    let unpublished = |node: NodeId| {
+        let member = context.cluster.members().into_iter().find(|member| member.node_id == node);
+        let name = member.map_or_else(|| format!("id {node}"), |member| member.name);
+        context.unavailable(format!(
+            "node {name} has no replication link yet: see `clusterctl storage show {}`",
+            context.name
+        ))
+    };
+    if context.spec.encrypts() {
+        if !tunnel::has_peer(peer).map_err(|problem| context.unavailable(problem))? {
+            return Err(unpublished(peer));
+        }
+        let inside = |node| IpAddr::V6(tunnel_address(context.cluster.cluster_id(), node));
+        return Ok((inside(context.me()), inside(peer)));
+    }
+    let outside = |node: NodeId| -> Result<IpAddr> {
+        let record = context.get::<LinkRecord>(&key(node), Consistency::Stale)?;
+        record.and_then(|(record, _)| record.address(context)).ok_or_else(|| unpublished(node))
+    };
+    let (own, other) = (outside(context.me())?, outside(peer)?);
+    if own.is_ipv4() != other.is_ipv4() {
+        return Err(context.unavailable(format!(
+            "{own} cannot replicate to {other}: set the pool's `network` to one that all its nodes are in"
+        )));
+    }
+    Ok((own, other))
+}
+
+/// A unique local address (RFC 4193): 56 bits of the cluster id's hash, then the node id.
+fn tunnel_address(cluster_id: &str, node: NodeId) -> Ipv6Addr {
+    let mut octets = [0xfd; 16];
+    octets[1..8].copy_from_slice(&digest(&SHA256, cluster_id.as_bytes()).as_ref()[..7]);
+    octets[8..].copy_from_slice(&node.0.to_be_bytes());
+    Ipv6Addr::from(octets)
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster::{Retention, Txn};
+    use proto::documents::PoolSpec;
+
+    use super::*;
+    use crate::store::test_store::TestStore;
+
+    /// Nodes of different releases must agree on them.
+    #[test]
+    fn tunnel_addresses_are_fixed() {
+        let address = |cluster, node| tunnel_address(cluster, NodeId(node)).to_string();
+        assert_eq!(address("abc", 1), "fdba:7816:bf8f:1cf::1");
+        assert_eq!(address("abc", 0x1_0002), "fdba:7816:bf8f:1cf::1:2");
+        assert_eq!(address("", 1), "fde3:b0c4:4298:fc1c::1");
+    }
+
+    #[test]
+    fn only_a_pool_that_opts_out_gets_plain_addresses() {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let store = runtime.block_on(TestStore::start(Retention::default()));
+        let pool = |keys: &str| {
+            let text = format!("kind = 'replicated'\npath = '/srv/data'\n{keys}");
+            let spec: PoolSpec = toml::from_str(&text).unwrap();
+            let _inside = runtime.enter();
+            Context::new("data".parse().unwrap(), spec, store.store.cluster().clone())
+        };
+        let (plain, encrypted) = (pool("encrypt = false"), pool(""));
+        let (me, removed) = (plain.me(), NodeId(9));
+        assert!(addresses(&plain, removed).unwrap_err().is_unavailable());
+        for (node, address) in [(me, "192.0.2.1"), (removed, "192.0.2.9")] {
+            let record = format!(r#"{{"pools":{{"data":{{"address":"{address}"}}}}}}"#);
+            assert!(plain.commit(Txn::new().put(key(node), record)).unwrap());
+        }
+        let (own, other) = addresses(&plain, removed).unwrap();
+        assert_eq!([own.to_string(), other.to_string()], ["192.0.2.1", "192.0.2.9"]);
+        assert!(addresses(&encrypted, removed).unwrap_err().is_unavailable());
+        assert_eq!(members(&plain).unwrap().into_keys().collect::<Vec<_>>(), [me]);
+        runtime.block_on(store.stop());
+    }
+}
