@@ -76,12 +76,12 @@ pub async fn follow(node: Arc<Node>) {
     loop {
         ticks.tick().await;
         let at = Consistency::Stale;
-        let (records, networks) = (node.store.pools(at).await, node.store.networks(at).await);
-        let (Ok(records), Ok(networks)) = (records, networks) else { continue };
+        let (all, networks) = (node.store.open_pools(at).await, node.store.networks(at).await);
+        let (Ok(all), Ok(networks)) = (all, networks) else { continue };
+        let records: Vec<_> = all.records().cloned().collect();
         let document = node.store.node_document(&node.name(), at).await.unwrap_or_default();
-        let shared = records.iter().filter(|record| record.kind.is_shared()).cloned();
         let now = Instant::now();
-        let pools_lost = pools.look(shared.collect(), now);
+        let pools_lost = pools.look(&all, &node.name(), now);
         let seen = Seen {
             uplinks_down: uplinks.look(&networks),
             hot: thermometer.look(document.temperature_limit, now),

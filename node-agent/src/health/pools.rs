@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use proto::Name;
 use proto::record::PoolRecord;
 
-use crate::storage::Pool;
+use crate::storage::Pools;
 
 /// A pool that has not answered for so long is reported as lost. A server restart takes longer: the leader
 /// recognizes one because all nodes report it, and moves nothing.
@@ -29,27 +29,30 @@ struct Probe {
 pub(super) struct Probes(Arc<Mutex<BTreeMap<Name, Probe>>>);
 
 impl Probes {
-    /// Asks each pool that is not being asked; gives those that are lost.
-    pub(super) fn look(&mut self, records: Vec<PoolRecord>, now: Instant) -> BTreeSet<Name> {
+    /// Probes each shared pool of node `me` that is not being probed. Returns those that are lost.
+    pub(super) fn look(&mut self, pools: &Pools, me: &Name, now: Instant) -> BTreeSet<Name> {
+        let is_mine = |name: &Name| pools.block(name).is_none_or(|pool| pool.includes(me));
+        let records = pools.records().filter(|it| it.kind.is_shared() && is_mine(&it.name));
+        let records: Vec<PoolRecord> = records.cloned().collect();
         let mut probes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         probes.retain(|_, probe| records.contains(&probe.record));
         for record in records {
             let new = Probe { record: record.clone(), answered: now, asks: false };
             let probe = probes.entry(record.name.clone()).or_insert(new);
             if !std::mem::replace(&mut probe.asks, true) {
-                self.ask(record);
+                self.ask(pools.clone(), record);
             }
         }
         let lost = |probe: &Probe| now.saturating_duration_since(probe.answered) >= LOST_AFTER;
         probes.iter().filter(|(_, probe)| lost(probe)).map(|(name, _)| name.clone()).collect()
     }
 
-    fn ask(&self, record: PoolRecord) {
+    fn ask(&self, pools: Pools, record: PoolRecord) {
         let probes = self.0.clone();
         let name = record.name.clone();
         let thread = std::thread::Builder::new().name("pool-probe".to_owned());
         let asked = thread.spawn(move || {
-            let answer = Pool::probe(&record);
+            let answer = pools.probe(&record.name);
             if let Err(error) = &answer {
                 tracing::debug!(pool = %record.name, "{error}");
             }
@@ -73,6 +76,7 @@ mod tests {
     use proto::record::PoolKind;
 
     use super::*;
+    use crate::storage::Pool;
 
     fn answered(probes: &Probes, name: &Name) -> bool {
         !probes.0.lock().unwrap()[name].asks
@@ -86,8 +90,9 @@ mod tests {
         let record = PoolRecord { name: name.clone(), kind: PoolKind::SharedDir, path };
         let mut probes = Probes::default();
         let begin = Instant::now();
+        let me: Name = "n1".parse().unwrap();
         let mut look = |at: Duration| {
-            let lost = probes.look(vec![record.clone()], begin + at);
+            let lost = probes.look(&Pools::new(vec![record.clone()]), &me, begin + at);
             while !answered(&probes, &name) {
                 std::thread::yield_now();
             }
@@ -101,7 +106,7 @@ mod tests {
         look(LOST_AFTER);
         assert!(look(Duration::from_secs(5)).is_empty());
         let other = PoolRecord { path: "/elsewhere".to_owned(), ..record.clone() };
-        assert!(probes.look(vec![other], begin).is_empty(), "it is asked from now on");
-        assert!(probes.look(vec![], begin + LOST_AFTER).is_empty());
+        assert!(probes.look(&Pools::new(vec![other]), &me, begin).is_empty(), "it is asked from now on");
+        assert!(probes.look(&Pools::default(), &me, begin + LOST_AFTER).is_empty());
     }
 }

@@ -7,6 +7,7 @@ use proto::record::Placement;
 use proto::{CpuModel, Name, VmSpec, keys, parse_image};
 
 use crate::node::Node;
+use crate::storage::block::{Role, User, activation};
 use crate::storage::{Pools, STORAGE_LIMIT, StorageError};
 use crate::store::{RecordError, lenient};
 use crate::supervisor::{CpuidLeaf, Launch, Purpose, ResolveError, resolve};
@@ -83,8 +84,10 @@ pub async fn make_launch(
     let mut used =
         crate::storage::image_uses(&spec).filter_map(|it| Some(parse_image(&it.image).ok()?.0));
     if let Some(pool) = used.find(|pool| health.pools_lost.contains(pool)) {
-        let reason = "it is not mounted or does not answer; see `clusterctl storage list`";
-        return Err(ResolveError::from(StorageError::unavailable(pool, reason.to_owned())).into());
+        let reason = activation::failure(&pool).unwrap_or_else(|| {
+            "it is not mounted or does not answer; see `clusterctl storage list`".to_owned()
+        });
+        return Err(ResolveError::from(StorageError::unavailable(pool, reason)).into());
     }
     drop(used);
     let storage = node.store.entries(keys::STORAGE_DOCUMENT, Consistency::Stale).await?;
@@ -92,7 +95,9 @@ pub async fn make_launch(
     if let Some(error) = lenient::needs_unreadable(&spec, &storage, &networks) {
         return Err(error.into());
     }
-    let (pools, networks) = (Pools::new(storage.value.records()), networks.value.records());
+    let pools = Pools::of(&storage.value, node.cluster()).for_user(owner(vm, placement));
+    let pools = within_rules(node, &spec, pools).await?;
+    let networks = networks.value.records();
     let (cpuid, arch_capabilities) = match spec.cpu {
         CpuModel::Baseline => baseline(node).await?,
         CpuModel::Host => (Vec::new(), None),
@@ -108,6 +113,24 @@ pub async fn make_launch(
     launch.cpuid = cpuid;
     launch.arch_capabilities = arch_capabilities;
     Ok(launch)
+}
+
+/// This node as the user of the volumes of a VM that it owns.
+pub(super) fn owner(vm: &Name, placement: &Placement) -> User {
+    User { vm: vm.clone(), generation: placement.generation, role: Role::Owner }
+}
+
+/// Has the VM's new volumes placed on the nodes that a strict rule keeps the VM on.
+async fn within_rules(node: &Node, spec: &VmSpec, pools: Pools) -> Result<Pools, RecordError> {
+    let in_block_pool = |image: &str| parse_image(image).is_ok_and(|it| pools.block(&it.0).is_some());
+    if !spec.disks.iter().any(|disk| in_block_pool(&disk.image)) {
+        return Ok(pools);
+    }
+    let snapshot = node.store.observe_at(node.lease.timing(), Consistency::Stale).await?;
+    let rule = snapshot.state.rules.node_affinity(&spec.name).filter(|rule| rule.strict);
+    let names = rule.into_iter().flat_map(|rule| rule.nodes.keys());
+    let allowed = names.filter_map(|name| node.find(name.as_str())).collect();
+    Ok(pools.allowing(allowed))
 }
 
 /// What a VM's document says.

@@ -4,10 +4,10 @@ use cluster::Consistency;
 use proto::record::{Placement, Resume, SnapshotRecord};
 use proto::{Name, keys};
 
-use super::launch::{LaunchError, in_time, may_run, spec_of};
+use super::launch::{LaunchError, in_time, may_run, owner, spec_of};
 use crate::migration::Manifest;
 use crate::node::Node;
-use crate::storage::{Pools, STORAGE_LIMIT};
+use crate::storage::STORAGE_LIMIT;
 use crate::supervisor::{Launch, Purpose, ResolveError, resolve};
 
 /// As [`make_launch`](super::make_launch): the machine that the VM had then, with this node's files and bridges.
@@ -40,7 +40,7 @@ pub(super) async fn make_launch(
     };
     let machine: Manifest = serde_json::from_str(&memory.machine)
         .map_err(|error| impossible(&format!("its machine cannot be read: {error}")))?;
-    let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
+    let pools = node.store.open_pools(Consistency::Stale).await?.for_user(owner(vm, placement));
     let networks = node.store.networks(Consistency::Stale).await?;
     let (vm_id, generation) = (placement.vm_id, placement.generation);
     let firmware = node.supervisor.firmware().clone();

@@ -14,10 +14,11 @@ use proto::record::{PoolKind, PoolRecord};
 use proto::{DiskSpec, NodeId};
 use vmm_core::virtio::Image;
 
+use super::block::{ByRecord, Hold};
 use super::directory::{LocalDir, SharedDir};
 use super::nfs::Nfs;
 use super::{
-    Arrival, DiskCopy, DiskRestore, ImageInfo, ImageKind, Import, MemoryCopy, PoolUsage,
+    Arrival, Copied, DiskCopy, DiskRestore, ImageInfo, ImageKind, Import, MemoryCopy, PoolUsage,
     StorageError, Transit,
 };
 
@@ -29,6 +30,7 @@ pub(super) fn driver(record: &PoolRecord) -> &'static dyn StorageDriver {
         PoolKind::LocalDir => &LocalDir,
         PoolKind::SharedDir => &SharedDir,
         PoolKind::Nfs => &Nfs,
+        PoolKind::Replicated | PoolKind::Rbd | PoolKind::Lvm | PoolKind::LvmThin => &ByRecord,
     }
 }
 
@@ -103,6 +105,36 @@ pub(super) trait Disks {
 
     /// The path of a VM's UEFI variables, which are copied from `template` if missing.
     fn ensure_variables(&self, name: &str, template: &Path) -> Result<PathBuf>;
+
+    /// The size of a raw disk in bytes.
+    fn disk_size(&self, name: &str) -> Result<u64>;
+
+    /// Extends a raw disk with zeros, durably. Never shrinks it.
+    fn grow_disk(&self, name: &str, size_bytes: u64) -> Result<()>;
+}
+
+/// A disk that the agent has opened, to copy it.
+#[derive(Debug)]
+pub(super) struct OpenDisk {
+    pub(super) file: File,
+    pub(super) size_bytes: u64,
+    /// Keeps a volume attached until the file is closed.
+    pub(super) _hold: Option<Hold>,
+}
+
+/// What a pool does to complete an import or a copy, once its data is durable.
+pub(super) trait Sequel: Debug + Send + Sync {
+    /// Takes the snapshot, where the storage does that itself. Idempotent.
+    fn capture(&self) -> Result<()> {
+        Ok(())
+    }
+
+    fn commit(self: Box<Self>) -> Result<()>;
+}
+
+/// A snapshot and its locked disk.
+pub(super) trait Restore: Debug + Send + Sync {
+    fn run(&self, copied: Copied<'_>) -> Result<()>;
 }
 
 /// Snapshots and clones. `tag` identifies a snapshot.
@@ -110,17 +142,16 @@ pub(super) trait Snapshots {
     /// Begins a snapshot of a disk.
     fn begin_copy(&self, name: &str, tag: &str) -> Result<DiskCopy>;
 
-    /// Opens a disk as the source of a clone. Also returns its length in bytes.
-    fn open_disk(&self, name: &str) -> Result<(File, u64)>;
+    /// Opens a disk as the source of a clone.
+    fn open_disk(&self, name: &str) -> Result<OpenDisk>;
 
     /// Begins to copy `disk`, which may be in another pool, to the new volume `name`.
-    fn begin_clone(
-        &self,
-        disk: File,
-        size_bytes: u64,
-        name: &str,
-        kind: ImageKind,
-    ) -> Result<DiskCopy>;
+    fn begin_clone(&self, disk: OpenDisk, name: &str, kind: ImageKind) -> Result<DiskCopy>;
+
+    /// Begins a clone within the pool, if the storage can make that one itself.
+    fn begin_native_clone(&self, _name: &str, _new: &str) -> Result<Option<DiskCopy>> {
+        Ok(None)
+    }
 
     /// Locks a disk against VMs, to restore a snapshot. Changes nothing yet.
     fn begin_restore(&self, name: &str, tag: &str) -> Result<DiskRestore>;

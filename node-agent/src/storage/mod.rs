@@ -29,7 +29,7 @@ pub use uses::{ImageShared, ImageUse, check_sharing, image_uses};
 
 /// What a VM's files may take to be looked at, and made. Storage behind a network may never answer.
 pub(crate) const STORAGE_LIMIT: std::time::Duration = std::time::Duration::from_secs(30);
-pub(crate) use usage::usage;
+pub(crate) use usage::{usage, usage_of};
 
 use std::path::PathBuf;
 

@@ -21,7 +21,7 @@ pub struct PoolUsage {
 /// A pool that its driver has opened on this node.
 #[derive(Debug, Clone)]
 pub struct Pool {
-    name: Name,
+    pub(super) name: Name,
     pub(super) volumes: Arc<dyn Volumes>,
 }
 
@@ -63,8 +63,9 @@ impl Pool {
     }
 
     /// The name of the image at `path`, if the path belongs to this pool. Does no I/O.
-    pub(crate) fn image_at<'a>(record: &PoolRecord, path: &'a str) -> Option<&'a str> {
-        driver(record).volume_at(record, path)
+    pub(crate) fn image_at(record: &PoolRecord, path: &str) -> Option<String> {
+        let file = driver(record).volume_at(record, path).map(str::to_owned);
+        file.or_else(|| super::block::volume_at(&record.name, path.as_ref()))
     }
 
     /// The pool's name.

@@ -4,30 +4,120 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cluster::Cluster;
+use proto::documents::StorageDocument;
 use proto::record::PoolRecord;
 use proto::{DiskSpec, Name, NodeId, VmSpec, parse_image};
 use vmm_core::virtio::Image;
 
+use super::block::{BlockPool, Context, Hint, Role, User};
 use super::driver::{Volumes, driver};
 use super::{DiskCopy, DiskRestore, ImageKind, MemoryCopy, Pool, StorageError, image_uses};
 
 /// All pools of the cluster, as this node sees them.
 #[derive(Debug, Clone, Default)]
-pub struct Pools(Vec<PoolRecord>);
+pub struct Pools {
+    records: Vec<PoolRecord>,
+    blocks: Vec<Context>,
+    /// For whom the volumes of block pools are attached.
+    user: Option<User>,
+    hint: Hint,
+}
 
 impl Pools {
-    /// The pools of these records.
+    /// The pools of these records. Only directory pools can be opened from a record.
     #[must_use]
     pub fn new(records: Vec<PoolRecord>) -> Self {
-        Self(records)
+        Self { records, ..Self::default() }
     }
 
-    pub(super) fn records(&self) -> impl Iterator<Item = &PoolRecord> {
-        self.0.iter()
+    /// The pools of a storage document. Must be called inside the agent's runtime.
+    pub(crate) fn of(document: &StorageDocument, cluster: &Cluster) -> Self {
+        let blocks = document.pools.iter().filter(|(_, spec)| spec.kind.capabilities().block);
+        let blocks =
+            blocks.map(|(name, spec)| Context::new(name.clone(), spec.clone(), cluster.clone()));
+        Self { blocks: blocks.collect(), ..Self::new(document.records()) }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn with_block(mut self, context: Context) -> Self {
+        self.records.push(context.record());
+        self.blocks.push(context);
+        self
+    }
+
+    /// The same pools, whose methods attach volumes for `user` and return their devices. Without a
+    /// user, the path of a volume is a placeholder that does not exist.
+    pub(crate) fn for_user(&self, user: User) -> Self {
+        let hint = Hint { vm: Some(user.vm.clone()), ..self.hint.clone() };
+        Self { user: Some(user), hint, ..self.clone() }
+    }
+
+    /// The same pools, for disks that the user only reads.
+    pub(crate) fn reading(&self) -> Self {
+        let user = self.user.clone().map(|user| User { role: Role::Reader, ..user });
+        Self { user, ..self.clone() }
+    }
+
+    /// The same pools, where new volumes belong to `vm` rather than to the user.
+    pub(crate) fn creating_for(mut self, vm: Name) -> Self {
+        self.hint.vm = Some(vm);
+        self
+    }
+
+    /// The same pools, where new volumes are placed on these nodes.
+    pub(crate) fn allowing(mut self, nodes: BTreeSet<NodeId>) -> Self {
+        self.hint.allowed = nodes;
+        self
+    }
+
+    /// The pool of this name, if it is a block pool.
+    pub(crate) fn block(&self, name: &Name) -> Option<Context> {
+        self.blocks.iter().find(|context| context.name == *name).cloned()
+    }
+
+    pub(crate) fn blocks(&self) -> impl Iterator<Item = Context> + '_ {
+        self.blocks.iter().cloned()
+    }
+
+    /// As [`Pool::initialise`], for any kind of pool.
+    pub(crate) fn initialise(&self, name: &Name) -> Result<Pool, StorageError> {
+        let Some(context) = self.block(name) else { return Pool::initialise(self.record(name)?) };
+        Ok(Pool { name: name.clone(), volumes: Arc::new(BlockPool::initialise(&context)?) })
+    }
+
+    /// As [`Pool::probe`], for any kind of pool.
+    pub(crate) fn probe(&self, name: &Name) -> Result<(), StorageError> {
+        match self.block(name) {
+            Some(context) => BlockPool::probe(&context),
+            None => Pool::probe(self.record(name)?),
+        }
+    }
+
+    /// The size of a raw disk in bytes.
+    pub(crate) fn disk_size(&self, image: &str) -> Result<u64, StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.disk_size(name)
+    }
+
+    /// Extends a raw disk with zeros, durably. Never shrinks it.
+    pub(crate) fn grow_disk(&self, image: &str, size_bytes: u64) -> Result<(), StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.grow_disk(name, size_bytes)
+    }
+
+    /// Creates a zeroed raw disk. Fails with [`StorageError::Exists`] if the name is taken.
+    pub(crate) fn create_disk(&self, image: &str, size_bytes: u64) -> Result<PathBuf, StorageError> {
+        let (volumes, name) = self.locate(image)?;
+        volumes.create_disk(name, size_bytes)
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = &PoolRecord> {
+        self.records.iter()
     }
 
     fn record(&self, name: &Name) -> Result<&PoolRecord, StorageError> {
-        let record = self.0.iter().find(|record| record.name == *name);
+        let record = self.records.iter().find(|record| record.name == *name);
         record.ok_or_else(|| StorageError::UnknownPool(name.clone()))
     }
 
@@ -45,7 +135,9 @@ impl Pools {
     /// # Errors
     /// [`StorageError::UnknownPool`], or those of [`Pool::open`].
     pub fn open(&self, name: &Name) -> Result<Pool, StorageError> {
-        Pool::open(self.record(name)?)
+        let Some(context) = self.block(name) else { return Pool::open(self.record(name)?) };
+        let pool = BlockPool::open(&context, self.user.clone(), self.hint.clone())?;
+        Ok(Pool { name: name.clone(), volumes: Arc::new(pool) })
     }
 
     /// Whether every node sees the same content under this `pool/name`.
@@ -157,8 +249,14 @@ impl Pools {
         kind: ImageKind,
     ) -> Result<DiskCopy, StorageError> {
         let ((from, name), (to, new)) = (parse_image(image)?, parse_image(new)?);
-        let (disk, size_bytes) = self.open(&from)?.volumes.open_disk(name)?;
-        self.open(&to)?.volumes.begin_clone(disk, size_bytes, new, kind)
+        let source = self.open(&from)?.volumes;
+        if from == to
+            && let Some(copy) = source.begin_native_clone(name, new)?
+        {
+            return Ok(copy);
+        }
+        let disk = source.open_disk(name)?;
+        self.open(&to)?.volumes.begin_clone(disk, new, kind)
     }
 
     /// Gets ready to put a copy back on its disk, which no VM can run with from here on. Changes nothing yet.

@@ -93,6 +93,7 @@ impl Pools {
     #[must_use]
     pub fn in_transit(&self) -> Vec<(String, Transit)> {
         let local = self.records().filter(|record| !record.kind.capabilities().shared);
+        let local = local.filter(|record| !record.kind.capabilities().block);
         // Those that were never used here have no folder, and get none for this.
         let local = local.filter(|record| Pool::check_folder(record).is_ok());
         let pools = local.filter_map(|record| Pool::open(record).ok());

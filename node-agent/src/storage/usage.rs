@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use proto::record::PoolRecord;
 
-use super::{Pool, PoolUsage, StorageError};
+use super::{PoolUsage, Pools, StorageError};
 
 const LIMIT: Duration = Duration::from_secs(3);
+/// A block pool may be measured by a program that first connects to its storage.
+const BLOCK_LIMIT: Duration = Duration::from_secs(15);
 
 /// Held by the thread that measures a path, so that a hung server holds one thread however often it is asked.
 type Turn = Arc<tokio::sync::Mutex<()>>;
@@ -16,10 +18,19 @@ static TURNS: Mutex<BTreeMap<String, Turn>> = Mutex::new(BTreeMap::new());
 
 /// The pool's space, or why this node cannot use the pool.
 pub(crate) async fn usage(record: &PoolRecord) -> Result<PoolUsage, StorageError> {
-    let owned = record.clone();
-    let measured = within(LIMIT, &record.path, move || Pool::open(&owned)?.usage()).await;
+    usage_of(&Pools::new(vec![record.clone()]), record).await
+}
+
+/// The same for any kind of pool.
+pub(crate) async fn usage_of(pools: &Pools, record: &PoolRecord) -> Result<PoolUsage, StorageError> {
+    let (limit, what) = match record.kind.capabilities().block {
+        true => (BLOCK_LIMIT, "its storage"),
+        false => (LIMIT, record.path.as_str()),
+    };
+    let (pools, name) = (pools.clone(), record.name.clone());
+    let measured = within(limit, &record.path, move || pools.open(&name)?.usage()).await;
     measured.unwrap_or_else(|| {
-        let reason = format!("{} does not answer: check its server and the network", record.path);
+        let reason = format!("{what} does not answer: check its server and the network");
         Err(StorageError::unavailable(record.name.clone(), reason))
     })
 }

@@ -103,7 +103,7 @@ pub enum ResolveError {
 
 /// Resolves a document to this node's files and bridges. Boot files must exist for any purpose: a
 /// guest's reset reads them again. `firmware` is what a VM starts with that has neither a kernel nor a
-/// firmware of its own.
+/// firmware of its own. The volumes of block pools are attached only if `pools` has a user.
 ///
 /// # Errors
 /// [`ResolveError`]: names the pool, the path or the network.
@@ -128,10 +128,12 @@ pub fn resolve(
     if boot.kernel.is_none() && boot.firmware.is_none() {
         boot.firmware = Some(firmware.of(&spec.boot)?);
     }
+    let reading = pools.reading();
     let mut disks = Vec::with_capacity(spec.disks.len());
     for disk in spec.disks.iter().filter(|disk| purpose.needs(&disk.image)) {
         let path = match purpose {
             Purpose::Boot => pools.boot_disk(disk)?,
+            Purpose::Receive { .. } if disk.readonly => reading.existing(&disk.image)?,
             Purpose::Receive { .. } => pools.existing(&disk.image)?,
         };
         disks.push(DiskFile { path, readonly: disk.readonly, image: disk.image.clone() });
@@ -139,8 +141,8 @@ pub fn resolve(
     let variables = spec.uefi_variables().filter(|image| purpose.needs(image));
     let variables = variables.map(|image| variables_file(image, pools, firmware, purpose));
     let disc = |image: &String| match purpose {
-        Purpose::Boot => pools.existing_disk(image),
-        Purpose::Receive { .. } => pools.existing(image),
+        Purpose::Boot => reading.existing_disk(image),
+        Purpose::Receive { .. } => reading.existing(image),
     };
     let cdroms = spec.cdroms.iter().map(disc).collect::<Result<_, _>>()?;
     let mut nics = Vec::with_capacity(spec.nics.len());

@@ -38,6 +38,11 @@ impl Jobs {
         self.take(vm)
     }
 
+    /// Whether somebody has the VM's job.
+    pub(crate) fn is_held(&self, vm: &Name) -> bool {
+        self.shared.held.lock().unwrap_or_else(PoisonError::into_inner).contains(vm)
+    }
+
     fn announce_wait(&self, vm: &Name) -> Arc<()> {
         let mut awaited = self.shared.awaited.lock().unwrap_or_else(PoisonError::into_inner);
         awaited.retain(|_, token| token.strong_count() > 0);

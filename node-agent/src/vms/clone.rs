@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cluster::Consistency;
+use proto::record::PoolKind;
 use proto::v1::CreateVmRequest;
 use proto::{LifeSign, Name, Reason, VmSpec, parse_image};
 use toml_edit::{DocumentMut, value};
@@ -67,8 +67,9 @@ async fn run(
     let vm = &source.vm;
     let images: Vec<String> =
         source.disks.iter().map(|(_, image)| image_of(image, vm, &name)).collect();
-    let pools = Pools::new(vms.store.pools(Consistency::Stale).await?);
-    let shared = uses.iter().all(|(image, _)| pools.is_shared(image).unwrap_or(true));
+    let pools = source.pools(vms).await?.creating_for(name.clone());
+    let shared = uses.iter().all(|(image, _)| pools.is_shared(image).unwrap_or(true))
+        && !images.iter().any(|image| is_replicated(&pools, image));
     let begin = {
         let (pools, vm, name) = (pools.clone(), vm.clone(), name.clone());
         move |image: &str| {
@@ -106,6 +107,12 @@ async fn run(
         "images": images,
         "created": create,
     })))
+}
+
+/// A new replicated volume is current only on the node that made it.
+fn is_replicated(pools: &Pools, image: &str) -> bool {
+    let pool = parse_image(image).ok().and_then(|(pool, _)| pools.block(&pool));
+    pool.is_some_and(|pool| pool.spec.kind == PoolKind::Replicated)
 }
 
 /// Gives the copies their names, in order, until one fails. Returns how many have theirs.

@@ -19,6 +19,7 @@ use super::snapshots::restore_in_progress;
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
 use crate::migration::Manifest;
+use crate::storage::block::{Role, User};
 use crate::storage::{Copied, DiskCopy, MemoryCopy, Pools, StorageError};
 use crate::store::Versioned;
 use crate::supervisor::{Launch, Writes};
@@ -127,6 +128,12 @@ impl Source {
         Ok(Self { vm: vm.clone(), running, generation, document, disks })
     }
 
+    /// The pools, which attach the VM's volumes on this node, its owner.
+    pub(super) async fn pools(&self, vms: &Vms) -> Result<Pools, Failure> {
+        let owner = User { vm: self.vm.clone(), generation: self.generation, role: Role::Owner };
+        Ok(vms.store.open_pools(Consistency::Stale).await?.for_user(owner))
+    }
+
     /// Copies the disks, `begin` begins the copy of one; and the memory of a VM that runs, if there are files for it.
     pub(super) async fn copy(
         &self,
@@ -210,6 +217,7 @@ impl Source {
         let ranges = writes.take(true).await?;
         let (at_unix_ms, frozen) = (unix_ms(), writes.is_frozen());
         copy_ranges(task, copies, ranges).await?;
+        capture(copies).await?;
         writes.end().await?;
         let memory = memory.map(|_| described(has)).transpose()?;
         Ok(Moment { at_unix_ms, frozen, memory })
@@ -223,6 +231,7 @@ impl Source {
     ) -> Result<u64, TaskError> {
         let at_unix_ms = unix_ms();
         copy_all(task, copies).await?;
+        capture(copies).await?;
         let placement = vms.store.placement(&self.vm).await?;
         if placement.is_none_or(|now| now.value.generation != self.generation) {
             let failure = Failure::new(Reason::Conflict, "the VM was started during the copy");
@@ -235,7 +244,7 @@ impl Source {
 /// The image with the variables of a VM's firmware, if it has one. The first start makes it.
 async fn variables(vms: &Vms, spec: &VmSpec) -> Result<Option<String>, Failure> {
     let Some(image) = spec.uefi_variables() else { return Ok(None) };
-    let pools = Pools::new(vms.store.pools(Consistency::Stale).await?);
+    let pools = vms.store.open_pools(Consistency::Stale).await?;
     let look = move || match pools.existing(&image) {
         Err(StorageError::MissingImage { .. }) => Ok(None),
         found => found.map(|_| Some(image)),
@@ -281,6 +290,21 @@ async fn copy_all(task: &Arc<TaskContext>, copies: &Arc<Copies>) -> Result<(), T
         Ok(())
     })
     .await
+}
+
+/// Has the storage take its own snapshots: all at once, because a running VM is held meanwhile.
+async fn capture(copies: &Arc<Copies>) -> Result<(), TaskError> {
+    let native = (0..copies.len()).filter(|index| copies[*index].1.is_native());
+    let captures: Vec<_> = native
+        .map(|index| {
+            let copies = copies.clone();
+            blocking(move || copies[index].1.capture())
+        })
+        .collect();
+    for captured in futures::future::join_all(captures).await {
+        captured??;
+    }
+    Ok(())
 }
 
 fn bytes_of(ranges: &[PageRange]) -> u64 {

@@ -6,7 +6,9 @@ use cluster::FileChange;
 use ha_manager::{Mobility, Observations, VmView, check_stopped, place_stopped};
 use proto::record::{Phase, Placement, PoolRecord};
 use proto::v1::{CreateVmRequest, CreateVmResponse};
-use proto::{DiskSpec, Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, VmSpec, keys};
+use proto::{
+    DiskSpec, Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, VmSpec, keys, parse_image,
+};
 
 use super::start::start;
 use super::view::show;
@@ -150,13 +152,24 @@ fn nowhere(spec: &VmSpec) -> VmView {
     }
 }
 
+/// False if the VM uses a block pool, and this node is a witness or outside that pool's nodes.
+async fn serves_block_pools(pools: &Pools, spec: &VmSpec) -> Result<bool, Failure> {
+    let block = |used: ImageUse<'_>| pools.block(&parse_image(&used.image).ok()?.0);
+    let blocks: Vec<_> = image_uses(spec).filter_map(block).collect();
+    if blocks.is_empty() {
+        return Ok(true);
+    }
+    let serves = move || blocks.iter().all(|pool| pool.is_served_here().unwrap_or(false));
+    Ok(tokio::task::spawn_blocking(serves).await?)
+}
+
 /// Boot files, and disks that are not to be made, must be there and be what they are used as: in a
-/// shared pool for this node, in a local one at the owner.
+/// shared pool that this node serves, otherwise at the owner. Creates and attaches nothing.
 pub(crate) async fn check_images(
     peers: &Peers,
     this_node: NodeId,
     caller: &Caller,
-    pools: &[PoolRecord],
+    pools: &Pools,
     spec: &ValidatedVmSpec,
     owner: NodeId,
 ) -> Result<(), Failure> {
@@ -170,8 +183,9 @@ pub(crate) async fn check_images(
         (image.into_owned(), kind, is_made)
     });
     let uses: Vec<(String, ImageKind, bool)> = uses.collect();
-    if owner == this_node || movable(spec, pools) {
-        let pools = Pools::new(pools.to_vec());
+    let records: Vec<PoolRecord> = pools.records().cloned().collect();
+    if owner == this_node || movable(spec, &records) && serves_block_pools(pools, spec).await? {
+        let pools = pools.clone();
         let check = move || {
             uses.iter().try_for_each(|(image, kind, made)| match pools.existing_as(image, *kind) {
                 Err(StorageError::MissingImage { .. }) if *made => Ok(()),

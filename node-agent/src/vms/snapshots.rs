@@ -11,7 +11,7 @@ use cluster::{Consistency, Txn};
 use ha_manager::transition;
 use proto::record::{Phase, Placement, Resume, SnapshotDisk, SnapshotMemory, SnapshotRecord};
 use proto::v1::{self, VmSnapshot};
-use proto::{Name, NodeId, Reason, keys};
+use proto::{DiskFormat, DiskSpec, Name, NodeId, Reason, keys};
 
 use super::copying::{Source, blocking, busy, parse};
 use super::{Vms, image_uses, not_stopped, update_placement};
@@ -20,6 +20,7 @@ use crate::failure::Failure;
 use crate::host::clock::unix_ms;
 use crate::migration::Manifest;
 use crate::storage::Pools;
+use crate::storage::block::{Role, User};
 use crate::store::events::stamped;
 use crate::store::{RecordError, json};
 use crate::task::{TaskContext, TaskError, TaskResult};
@@ -107,7 +108,7 @@ async fn take(
     mut record: SnapshotRecord,
 ) -> TaskResult {
     let task = Arc::new(task);
-    let pools = Pools::new(vms.store.pools(Consistency::Stale).await?);
+    let pools = source.pools(vms).await?;
     let vm = &source.vm;
     let key = keys::snapshot(vm, snapshot);
     // Whoever else wants the name finds it taken from here on.
@@ -176,7 +177,7 @@ pub(crate) async fn snapshot_holder(
     snapshot: &Name,
 ) -> Result<Option<NodeId>, Failure> {
     let record = existing(vms, vm, snapshot).await?;
-    let pools = Pools::new(vms.store.pools(Consistency::Stale).await?);
+    let pools = vms.store.open_pools(Consistency::Stale).await?;
     let shared = record.disks.iter().all(|disk| pools.is_shared(&disk.image).unwrap_or(true));
     Ok((!shared).then_some(record.node))
 }
@@ -285,6 +286,21 @@ fn stopped(vms: &Vms, vm: &Name, placement: &Placement) -> Result<(), Failure> {
     }
 }
 
+/// The sizes that the VM's document gives to the snapshot's raw disks.
+async fn sizes_in_document(
+    vms: &Vms,
+    vm: &Name,
+    record: &SnapshotRecord,
+) -> Result<Vec<(String, u64)>, Failure> {
+    let document = vms.store.document(vm, Consistency::Linearizable).await?;
+    let spec = parse(vm, &document.ok_or_else(|| Failure::vm_not_found(vm))?.value)?;
+    let is_restored = |disk: &DiskSpec| {
+        disk.format == DiskFormat::Raw && record.disks.iter().any(|it| it.image == disk.image)
+    };
+    let disks = spec.disks.into_iter().filter(is_restored);
+    Ok(disks.filter_map(|disk| Some((disk.image, disk.size?.0))).collect())
+}
+
 async fn restore(
     vms: &Vms,
     task: TaskContext,
@@ -296,8 +312,13 @@ async fn restore(
 ) -> TaskResult {
     let _job = vms.jobs.begin(vm).await;
     let _copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
-    let pools = Pools::new(vms.store.pools(Consistency::Stale).await?);
-    let (disks, tag) = (record.disks.clone(), record.tag.clone());
+    let placement = vms.store.placement(vm).await?.ok_or_else(|| Failure::vm_not_found(vm))?.value;
+    // Again, under the job: attaching a volume as its owner fences every other writer.
+    stopped(vms, vm, &placement)?;
+    let owner = User { vm: vm.clone(), generation: placement.generation, role: Role::Owner };
+    let pools = vms.store.open_pools(Consistency::Stale).await?.for_user(owner);
+    let sizes = sizes_in_document(vms, vm, &record).await?;
+    let (disks, tag, growing) = (record.disks.clone(), record.tag.clone(), pools.clone());
     // All copies are there, and no VM has a disk: held until the VM is free again.
     let has_memory = resume.is_some();
     let begin = move || {
@@ -328,7 +349,9 @@ async fn restore(
                     task.progress("restoring", done, total.max(done));
                     Ok(())
                 })
-            })
+            })?;
+            // A disk may have been resized since the snapshot.
+            sizes.iter().try_for_each(|(image, bytes)| growing.grow_disk(image, *bytes))
         }
     };
     blocking(work).await?.map_err(|error| {
@@ -378,8 +401,8 @@ pub(crate) async fn delete_snapshot(
     let (vms_, vm_, snapshot_) = (vms.clone(), vm.clone(), snapshot.clone());
     vms.tasks.start("vm.snapshot-delete", vm.as_str(), &caller.user, move |task| async move {
         let _copying = vms_.copies.try_begin(&vm_).ok_or_else(|| busy(&vm_))?;
-        let pools = vms_.store.pools(Consistency::Stale).await?;
-        delete_copies(&Pools::new(pools), &vm_, &snapshot_, &record).await?;
+        let pools = vms_.store.open_pools(Consistency::Stale).await?;
+        delete_copies(&pools, &vm_, &snapshot_, &record).await?;
         let forget = Txn::new().delete(keys::snapshot(&vm_, &snapshot_));
         vms_.store.cluster().txn(forget).await?;
         task.log(format!("{vm_}: snapshot {snapshot_} is deleted"));

@@ -64,7 +64,7 @@ pub(crate) async fn retry_failed_mounts(node: Arc<Node>) {
 }
 
 /// Returns when the storage document may differ from what it was at `revision`.
-async fn changed(node: &Node, revision: Revision) {
+pub(super) async fn changed(node: &Node, revision: Revision) {
     if let Ok(mut watch) = node.cluster().watch(keys::STORAGE_DOCUMENT, Revision(revision.0 + 1))
         && let Some(Ok(_)) = watch.next().await
     {

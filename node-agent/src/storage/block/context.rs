@@ -24,12 +24,21 @@ pub(crate) struct Context {
     pub(crate) spec: PoolSpec,
     pub(crate) cluster: Cluster,
     runtime: Handle,
+    #[cfg(test)]
+    pub(super) test_driver: Option<Arc<dyn BlockDriver>>,
 }
 
 impl Context {
     /// Must be called inside the agent's runtime.
     pub(crate) fn new(name: Name, spec: PoolSpec, cluster: Cluster) -> Self {
-        Self { name, spec, cluster, runtime: Handle::current() }
+        Self {
+            name,
+            spec,
+            cluster,
+            runtime: Handle::current(),
+            #[cfg(test)]
+            test_driver: None,
+        }
     }
 
     pub(crate) fn me(&self) -> NodeId {
@@ -117,13 +126,22 @@ impl Context {
         Ok(all.filter(|node| !node.witness && self.includes(&node.name)).collect())
     }
 
+    /// Whether this node is one of [`Self::nodes`].
+    pub(crate) fn is_served_here(&self) -> Result<bool> {
+        Ok(self.nodes()?.iter().any(|node| node.node_id == self.me()))
+    }
+
     /// Whether the pool's `nodes` allow this node. Does no I/O, and does not exclude witnesses.
     pub(crate) fn includes(&self, node: &Name) -> bool {
-        self.spec.nodes.as_ref().is_none_or(|nodes| nodes.contains(node))
+        self.spec.includes(node)
     }
 
     /// The pool's driver. Does no I/O.
     pub(crate) fn driver(&self) -> Arc<dyn BlockDriver> {
+        #[cfg(test)]
+        if let Some(driver) = &self.test_driver {
+            return Arc::clone(driver);
+        }
         let context = self.clone();
         match self.spec.kind {
             PoolKind::Replicated => replicated::driver(context),

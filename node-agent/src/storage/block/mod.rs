@@ -8,11 +8,25 @@
 //!   catalog lists them, and every node of the pool gets a copy.
 //! - An imported disk becomes a volume when a VM first writes to it. While both exist, the volume counts.
 
+pub(crate) mod activation;
+mod attachments;
 pub(crate) mod catalog;
 mod context;
+mod disks;
 mod driver;
+mod files;
+mod pool;
 mod program;
+mod snapshots;
+#[cfg(test)]
+mod test_driver;
+#[cfg(test)]
+mod tests;
 
+pub(crate) use attachments::Attachment;
+pub(super) use attachments::{Hold, volume_at};
 pub(crate) use context::Context;
 pub(crate) use driver::{BlockDriver, Hint, Role, SnapshotMode, Staged, User, Volume};
+pub(crate) use pool::not_migratable;
+pub(super) use pool::{BlockPool, ByRecord};
 pub(crate) use program::{Finished, Program, load_module};

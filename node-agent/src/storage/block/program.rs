@@ -105,7 +105,7 @@ impl Program {
             let message = format!(
                 "the program `{name}` is missing on this node: install the package {package}"
             );
-            return Err(StorageError::refused(Reason::FailedPrecondition, message));
+            return Err(StorageError::refused(Reason::PackageMissing, message));
         };
         self.execute(&path).map_err(StorageError::io("running", &path))?.ok_or_else(|| {
             let (line, seconds) = (self.line(), self.limit.as_secs());
@@ -121,7 +121,8 @@ impl Program {
         format!("{}{}", self.name, args.collect::<String>())
     }
 
-    fn find(&self) -> Option<PathBuf> {
+    /// Where the program is installed.
+    pub(crate) fn find(&self) -> Option<PathBuf> {
         let search = std::env::var_os("PATH").unwrap_or_default();
         let directories = std::env::split_paths(&search).filter(|path| path.is_absolute());
         let directories = directories.chain(DIRECTORIES.map(PathBuf::from));
@@ -185,7 +186,7 @@ pub(crate) fn load_module(module: &str) -> Result<(), StorageError> {
             "the kernel module `{module}` cannot be loaded on this node ({error}): install the package \
              linux-image-amd64 and boot that kernel"
         );
-        StorageError::refused(Reason::FailedPrecondition, message)
+        StorageError::refused(Reason::PackageMissing, message)
     })
 }
 

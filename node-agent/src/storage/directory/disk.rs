@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use proto::{DiskFormat, DiskSpec};
-use vmm_core::virtio::{Image, Qcow2Header};
+use vmm_core::virtio::{Image, Qcow2Header, open_undelegated};
 
-use super::{Directory, ImageInfo, Import, open_file, qcow2, variables};
+use super::{Directory, ImageInfo, Import, length, open_file, qcow2, variables};
 use crate::storage::driver::{Disks, Volumes};
 use crate::storage::{ImageKind, StorageError, nfs};
 
@@ -56,6 +56,22 @@ impl Disks for Directory {
 
     fn ensure_variables(&self, name: &str, template: &Path) -> Result<PathBuf, StorageError> {
         variables::ensure(self, name, template)
+    }
+
+    fn disk_size(&self, name: &str) -> Result<u64, StorageError> {
+        self.refuse_qcow2(name)?;
+        let path = self.existing_disk(name)?;
+        open_file(&path).and_then(|file| length(&file)).map_err(StorageError::io("reading", path))
+    }
+
+    fn grow_disk(&self, name: &str, size_bytes: u64) -> Result<(), StorageError> {
+        if self.disk_size(name)? >= size_bytes {
+            return Ok(());
+        }
+        let path = self.existing(name)?;
+        let file = open_undelegated(fs::File::options().read(true).write(true), &path);
+        let grown = file.and_then(|file| file.set_len(size_bytes).and_then(|()| file.sync_all()));
+        grown.map_err(StorageError::io("growing", path))
     }
 }
 

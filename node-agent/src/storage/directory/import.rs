@@ -14,6 +14,7 @@ use vmm_core::virtio::{Image, open_undelegated};
 
 use super::transit::Mark;
 use super::{Directory, open_file, qcow2, read_file, sparse, sync_folder};
+use crate::storage::driver::Sequel;
 use crate::storage::{Content, ImageKind, StorageError};
 
 /// What is known of an image.
@@ -40,8 +41,14 @@ pub struct ImageInfo {
 }
 
 impl ImageInfo {
+    /// An image that is not described by a file in this node's directory.
+    pub(in crate::storage) fn new(name: &str, kind: &str, size_bytes: u64, sha256: &str) -> Self {
+        let (name, kind, sha256) = (name.to_owned(), kind.to_owned(), sha256.to_owned());
+        Self { name, kind, size_bytes, sha256, modified_ns: 0, mark: None }
+    }
+
     /// What the folder knows about a file; none where it vanished.
-    pub(super) fn read(folder: &Path, name: &str) -> Option<Self> {
+    pub(in crate::storage) fn read(folder: &Path, name: &str) -> Option<Self> {
         let found = fs::metadata(folder.join(name)).ok()?;
         let recorded = read_file(&Self::record_path(folder, name)).ok();
         let recorded: Option<Self> = recorded.and_then(|text| serde_json::from_slice(&text).ok());
@@ -76,7 +83,7 @@ impl ImageInfo {
         Some(info)
     }
 
-    pub(super) fn forget(folder: &Path, name: &str) {
+    pub(in crate::storage) fn forget(folder: &Path, name: &str) {
         // A record left behind is harmless: its time will not match another file's.
         let _ = fs::remove_file(Self::record_path(folder, name));
     }
@@ -115,6 +122,7 @@ pub struct Import {
     ends_in_hole: bool,
     digest: DigestContext,
     backing: Option<Image>,
+    sequel: Option<Box<dyn Sequel>>,
 }
 
 /// `ring`'s context has no `Debug`.
@@ -150,7 +158,13 @@ impl Import {
             ends_in_hole: false,
             digest: DigestContext(Context::new(&SHA256)),
             backing: None,
+            sequel: None,
         })
+    }
+
+    pub(in crate::storage) fn then(mut self, sequel: Box<dyn Sequel>) -> Self {
+        self.sequel = Some(sequel);
+        self
     }
 
     /// The same of a qcow2 image that has a backing file, for which this disk stands: the two become one image.
@@ -295,6 +309,7 @@ impl Import {
             mark: None,
         };
         info.write(&self.folder)?;
+        self.sequel.take().map_or(Ok(()), |sequel| sequel.commit())?;
         Ok(info)
     }
 

@@ -10,16 +10,18 @@ use super::Directory;
 use super::snapshot::free_bytes;
 use super::unfinished::{Unfinished, snapshot_path};
 use crate::storage::StorageError;
+use crate::storage::driver::Sequel;
 
 /// Files that a VM's memory is copied to: a snapshot's once they are complete. Dropped before, they are gone.
 #[derive(Debug)]
 pub struct MemoryCopy {
     names: Vec<Unfinished>,
     files: Vec<File>,
+    sequel: Option<Box<dyn Sequel>>,
 }
 
 /// The tags of its files: that of the machine's state, then those for memory.
-pub(super) fn tags(tag: &str) -> impl Iterator<Item = String> + '_ {
+pub(in crate::storage) fn tags(tag: &str) -> impl Iterator<Item = String> + '_ {
     let memory = (0..MEMORY_FILES).map(move |index| format!("{tag}.memory-{index}"));
     std::iter::once(format!("{tag}.state")).chain(memory)
 }
@@ -30,7 +32,7 @@ pub(super) fn begin(
     tag: &str,
     bytes: u64,
 ) -> Result<MemoryCopy, StorageError> {
-    let mut copy = MemoryCopy { names: Vec::new(), files: Vec::new() };
+    let mut copy = MemoryCopy { names: Vec::new(), files: Vec::new(), sequel: None };
     for (index, tag) in tags(tag).enumerate() {
         // Caches would count as the VM's own memory, and it may have no more. The state is small, and in odd pieces.
         let flags = if index == 0 { 0 } else { libc::O_DIRECT };
@@ -59,6 +61,10 @@ pub(super) fn files(pool: &Directory, name: &str, tag: &str) -> Result<Vec<PathB
 }
 
 impl MemoryCopy {
+    pub(in crate::storage) fn then(self, sequel: Box<dyn Sequel>) -> Self {
+        Self { sequel: Some(sequel), ..self }
+    }
+
     /// The files, in the order in which a VM's process takes them.
     #[must_use]
     pub fn files(&self) -> &[File] {
@@ -70,7 +76,8 @@ impl MemoryCopy {
     /// # Errors
     /// The system's.
     pub fn commit(self) -> Result<(), StorageError> {
-        self.names.iter().zip(&self.files).try_for_each(|(name, file)| name.publish(file))
+        self.names.iter().zip(&self.files).try_for_each(|(name, file)| name.publish(file))?;
+        self.sequel.map_or(Ok(()), |sequel| sequel.commit())
     }
 }
 

@@ -9,7 +9,7 @@ mod import;
 mod memory;
 mod qcow2;
 mod snapshot;
-mod sparse;
+pub(super) mod sparse;
 mod transit;
 mod unfinished;
 mod variables;
@@ -20,6 +20,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::statvfs;
+use proto::record::PoolRecord;
 use proto::{Name, parse_image};
 use vmm_core::virtio::open_undelegated;
 
@@ -28,14 +29,17 @@ pub(super) use drivers::{
 };
 pub use import::{ImageInfo, Import};
 pub use memory::MemoryCopy;
+pub(super) use memory::tags as memory_tags;
 pub use snapshot::{Copied, DiskCopy, DiskRestore};
+pub(super) use snapshot::{clear, copy_in_use, length, lock};
+pub(super) use unfinished::snapshot_file;
 
-use super::driver::Volumes;
+use super::driver::{StorageDriver, Volumes};
 use super::{Content, ImageKind, PoolUsage, StorageError};
 
 /// A pool's directory on this node, identified by its marker file.
-#[derive(Debug)]
-struct Directory {
+#[derive(Debug, Clone)]
+pub(super) struct Directory {
     name: Name,
     path: PathBuf,
 }
@@ -119,6 +123,18 @@ impl Volumes for Directory {
 }
 
 impl Directory {
+    /// Opens a directory on this node's own disk, creating it if it is missing.
+    pub(super) fn local(record: &PoolRecord) -> Result<Self, StorageError> {
+        LocalDir.open(record)?;
+        Ok(Self { name: record.name.clone(), path: PathBuf::from(&record.path) })
+    }
+
+    /// One of [`Volumes::images`].
+    pub(super) fn image(&self, name: &str) -> Option<ImageInfo> {
+        self.image_path(name).ok().filter(|path| path.is_file())?;
+        ImageInfo::look(&self.path, name)
+    }
+
     fn folder(&self) -> &Path {
         &self.path
     }
@@ -148,7 +164,7 @@ fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
 }
 
 /// Makes the names in a folder durable.
-fn sync_folder(folder: &Path) -> Result<(), StorageError> {
+pub(super) fn sync_folder(folder: &Path) -> Result<(), StorageError> {
     File::open(folder)
         .and_then(|folder| folder.sync_all())
         .map_err(StorageError::io("syncing", folder))

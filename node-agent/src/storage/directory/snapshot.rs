@@ -5,8 +5,8 @@
 //! else what is in use is copied, and holes and blocks of zeros take no space. When to copy is the caller's to know.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::io::{self, ErrorKind, Seek, SeekFrom};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -18,7 +18,7 @@ use vmm_core::virtio::{Image, open_undelegated};
 
 use super::unfinished::{Unfinished, hidden, snapshot_path};
 use super::{Directory, Import, MemoryCopy, memory, open_file, sparse};
-use crate::storage::driver::{Snapshots, Volumes};
+use crate::storage::driver::{OpenDisk, Restore, Sequel, Snapshots, Volumes};
 use crate::storage::{ImageKind, StorageError};
 
 /// Bytes copied at once.
@@ -37,13 +37,16 @@ pub type Copied<'a> = &'a mut dyn FnMut(u64) -> io::Result<()>;
 /// A disk and its copy, which is a snapshot's once it is complete. Dropped before, it leaves nothing behind.
 #[derive(Debug)]
 pub struct DiskCopy {
-    disk: File,
-    copy: File,
+    disk: OpenDisk,
+    /// `None`: the storage makes the copy itself.
+    copy: Option<File>,
     /// Bytes of the disk's file when this was begun; one with tables of its own grows.
     pub size_bytes: u64,
     /// Nothing has been written to the copy yet.
     blank: AtomicBool,
-    becomes: Becomes,
+    /// `None`: the copy is not a file in a directory.
+    becomes: Option<Becomes>,
+    sequel: Option<Box<dyn Sequel>>,
 }
 
 /// What a copy is once it is complete.
@@ -55,31 +58,30 @@ enum Becomes {
 
 impl Snapshots for Directory {
     fn begin_copy(&self, name: &str, tag: &str) -> Result<DiskCopy, StorageError> {
-        DiskCopy::begin(self, name, tag)
+        self.begin_copy_of(self.open_disk(name)?, name, tag)
     }
 
-    fn open_disk(&self, image: &str) -> Result<(File, u64), StorageError> {
+    fn open_disk(&self, image: &str) -> Result<OpenDisk, StorageError> {
         let path = self.existing(image)?;
         let disk = open_file(&path).map_err(StorageError::io("opening", &path))?;
         let found = disk.metadata().map_err(StorageError::io("reading", &path))?;
         if !found.is_file() {
             return Err(StorageError::NotAFile { image: self.reference(image), path });
         }
-        Ok((disk, found.len()))
+        Ok(OpenDisk { file: disk, size_bytes: found.len(), _hold: None })
     }
 
     fn begin_clone(
         &self,
-        disk: File,
-        size_bytes: u64,
+        disk: OpenDisk,
         new: &str,
         kind: ImageKind,
     ) -> Result<DiskCopy, StorageError> {
         let import = self.import(new, None)?;
         let copy = import.file().map_err(StorageError::io("opening", new))?;
-        copy.set_len(size_bytes).map_err(StorageError::io("sizing", new))?;
-        let becomes = Becomes::Image(Box::new(import), kind);
-        Ok(DiskCopy { disk, copy, size_bytes, blank: true.into(), becomes })
+        copy.set_len(disk.size_bytes).map_err(StorageError::io("sizing", new))?;
+        let becomes = Some(Becomes::Image(Box::new(import), kind));
+        Ok(DiskCopy { becomes, ..DiskCopy::of(disk, Some(copy)) })
     }
 
     fn begin_restore(&self, name: &str, tag: &str) -> Result<DiskRestore, StorageError> {
@@ -95,7 +97,7 @@ impl Snapshots for Directory {
             let full = io::Error::from(ErrorKind::StorageFull);
             return Err(StorageError::io("restoring", path)(full));
         }
-        Ok(DiskRestore { copy, disk, path, size_bytes })
+        Ok(DiskRestore::new(FileRestore { copy, disk, path, size_bytes }))
     }
 
     fn delete_copy(&self, name: &str, tag: &str) -> Result<(), StorageError> {
@@ -121,6 +123,21 @@ impl Snapshots for Directory {
     }
 }
 
+impl Directory {
+    /// Begins a snapshot of a disk that may be stored elsewhere.
+    pub(in crate::storage) fn begin_copy_of(
+        &self,
+        disk: OpenDisk,
+        image: &str,
+        tag: &str,
+    ) -> Result<DiskCopy, StorageError> {
+        let (unfinished, copy) = Unfinished::create(self, image, tag, 0)?;
+        copy.set_len(disk.size_bytes).map_err(StorageError::io("sizing", image))?;
+        let becomes = Some(Becomes::Snapshot(unfinished));
+        Ok(DiskCopy { becomes, ..DiskCopy::of(disk, Some(copy)) })
+    }
+}
+
 fn missing(error: io::Error, pool: &Directory, image: &str, path: &Path) -> StorageError {
     if error.kind() == ErrorKind::NotFound {
         return StorageError::MissingImage { image: pool.reference(image), path: path.to_owned() };
@@ -129,7 +146,7 @@ fn missing(error: io::Error, pool: &Directory, image: &str, path: &Path) -> Stor
 }
 
 /// Locks a disk against VM processes for as long as `disk` is open.
-fn lock(disk: &File, path: &Path) -> Result<(), StorageError> {
+pub(in crate::storage) fn lock(disk: &File, path: &Path) -> Result<(), StorageError> {
     // The lock belongs to the open file, which the clone shares.
     let shared = disk.try_clone().map_err(StorageError::io("opening", path))?;
     let locked = Image::from_file(shared, path, false).and_then(|image| image.lock());
@@ -138,7 +155,10 @@ fn lock(disk: &File, path: &Path) -> Result<(), StorageError> {
 
 /// A copy and its disk, which is locked as long as this lives.
 #[derive(Debug)]
-pub struct DiskRestore {
+pub struct DiskRestore(Box<dyn Restore>);
+
+#[derive(Debug)]
+struct FileRestore {
     copy: File,
     disk: File,
     path: PathBuf,
@@ -146,12 +166,22 @@ pub struct DiskRestore {
 }
 
 impl DiskRestore {
+    pub(in crate::storage) fn new(restore: impl Restore + 'static) -> Self {
+        Self(Box::new(restore))
+    }
+
     /// Makes the disk what the copy is. Cut off in the middle it leaves a disk that is neither: the caller
     /// keeps VMs from starting until it has been done as a whole.
     ///
     /// # Errors
     /// The system's.
     pub fn run(&self, copied: Copied<'_>) -> Result<(), StorageError> {
+        self.0.run(copied)
+    }
+}
+
+impl Restore for FileRestore {
+    fn run(&self, copied: Copied<'_>) -> Result<(), StorageError> {
         let restored = self.disk.set_len(self.size_bytes).and_then(|()| {
             match share(&self.copy, &self.disk)? {
                 true => copied(self.size_bytes),
@@ -165,23 +195,21 @@ impl DiskRestore {
 }
 
 impl DiskCopy {
-    fn begin(pool: &Directory, image: &str, tag: &str) -> Result<Self, StorageError> {
-        let (disk, size_bytes) = pool.open_disk(image)?;
-        let (unfinished, copy) = Unfinished::create(pool, image, tag, 0)?;
-        copy.set_len(size_bytes).map_err(StorageError::io("sizing", image))?;
-        Ok(Self {
-            disk,
-            copy,
-            size_bytes,
-            blank: true.into(),
-            becomes: Becomes::Snapshot(unfinished),
-        })
+    /// `copy` reads as zeros and has the disk's size. Without one, the sequel makes the copy.
+    pub(in crate::storage) fn of(disk: OpenDisk, copy: Option<File>) -> Self {
+        let size_bytes = disk.size_bytes;
+        Self { disk, copy, size_bytes, blank: true.into(), becomes: None, sequel: None }
     }
 
-    /// Bytes that the disk takes up.
+    pub(in crate::storage) fn then(self, sequel: Box<dyn Sequel>) -> Self {
+        Self { sequel: Some(sequel), ..self }
+    }
+
+    /// Bytes that the disk takes up. For a device that is not known, so it is the whole size.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
-        self.disk.metadata().map_or(self.size_bytes, |found| found.blocks().saturating_mul(512))
+        let file = self.disk.file.metadata().ok().filter(fs::Metadata::is_file);
+        file.map_or(self.size_bytes, |found| found.blocks().saturating_mul(512))
     }
 
     /// Whether the disk and its copy can share blocks. Makes the copy the disk, as it is now, if so.
@@ -189,7 +217,8 @@ impl DiskCopy {
     /// # Errors
     /// The system's.
     pub fn share(&self) -> io::Result<bool> {
-        let shared = share(&self.disk, &self.copy);
+        let Some(copy) = &self.copy else { return Ok(true) };
+        let shared = share(&self.disk.file, copy);
         self.blank.fetch_and(matches!(shared, Ok(false)), Ordering::AcqRel);
         shared
     }
@@ -199,24 +228,36 @@ impl DiskCopy {
     /// # Errors
     /// Where it would fill the pool, which others write to as well; the system's, and `copied`'s.
     pub fn copy_all(&self, copied: Copied<'_>) -> io::Result<()> {
-        let (needed, free) = (self.used_bytes(), free_bytes(&self.copy)?);
-        if needed > free / 10 * 9 {
-            return Err(io::Error::new(
-                ErrorKind::StorageFull,
-                format!("a copy takes {} MiB, and {} MiB are free", needed >> 20, free >> 20),
-            ));
+        let (disk, Some(copy)) = (&self.disk.file, &self.copy) else { return Ok(()) };
+        // The driver of a new volume has checked its pool's space.
+        let free = if self.becomes.is_none() { u64::MAX } else { free_bytes(copy)? };
+        let check_room = |needed: u64| {
+            if needed <= free / 10 * 9 {
+                return Ok(());
+            }
+            let (needed, free) = (needed >> 20, free >> 20);
+            let full = format!("a copy takes {needed} MiB, and {free} MiB are free");
+            Err(io::Error::new(ErrorKind::StorageFull, full))
+        };
+        let (size, blank) = (self.keep_up(copy)?, self.blank.swap(false, Ordering::AcqRel));
+        if !is_device(disk)? {
+            check_room(self.used_bytes())?;
+            return copy_in_use(disk, copy, size, blank, copied);
         }
-        let blank = self.blank.swap(false, Ordering::AcqRel);
-        copy_in_use(&self.disk, &self.copy, self.keep_up()?, blank, copied)
+        // Only reading a device shows how much of it is zeros.
+        copy_in_use(disk, copy, size, blank, &mut |bytes| {
+            check_room(copy.metadata()?.blocks().saturating_mul(512))?;
+            copied(bytes)
+        })
     }
 
     /// Makes the copy as long as the disk's file is by now; gives its bytes.
-    fn keep_up(&self) -> io::Result<u64> {
-        let length = self.disk.metadata()?.len();
-        if self.copy.metadata()?.len() < length {
-            self.copy.set_len(length)?;
+    fn keep_up(&self, copy: &File) -> io::Result<u64> {
+        let bytes = length(&self.disk.file)?;
+        if length(copy)? < bytes {
+            copy.set_len(bytes)?;
         }
-        Ok(length)
+        Ok(bytes)
     }
 
     /// Copies a range of the disk's file again; what of it is beyond its end is left out.
@@ -224,9 +265,10 @@ impl DiskCopy {
     /// # Errors
     /// As [`DiskCopy::copy_all`].
     pub fn copy(&self, offset: u64, length: u64, copied: Copied<'_>) -> io::Result<()> {
-        let end = offset.saturating_add(length).min(self.keep_up()?);
+        let Some(copy) = &self.copy else { return Ok(()) };
+        let end = offset.saturating_add(length).min(self.keep_up(copy)?);
         self.blank.store(false, Ordering::Release);
-        copy_range(&self.disk, &self.copy, offset, end, false, copied)
+        copy_range(&self.disk.file, copy, offset, end, false, copied)
     }
 
     /// Makes what was copied so far durable.
@@ -234,7 +276,20 @@ impl DiskCopy {
     /// # Errors
     /// The system's.
     pub fn sync(&self) -> io::Result<()> {
-        self.copy.sync_data()
+        // The storage's own snapshot has only what has left this node's page cache.
+        self.copy.as_ref().unwrap_or(&self.disk.file).sync_data()
+    }
+
+    /// Whether the storage makes the copy itself, at [`Self::capture`].
+    pub(crate) fn is_native(&self) -> bool {
+        self.copy.is_none()
+    }
+
+    /// Fixes the moment of a copy that the storage makes itself. Nothing may write to the disk meanwhile.
+    pub(crate) fn capture(&self) -> Result<(), StorageError> {
+        let (None, Some(sequel)) = (&self.copy, &self.sequel) else { return Ok(()) };
+        self.sync().map_err(StorageError::io("flushing", "the disk"))?;
+        sequel.capture()
     }
 
     /// Makes the copy durable under its name.
@@ -242,11 +297,23 @@ impl DiskCopy {
     /// # Errors
     /// The system's.
     pub fn commit(mut self) -> Result<(), StorageError> {
-        match &mut self.becomes {
-            Becomes::Image(import, kind) => import.publish(*kind, String::new()).map(drop),
-            Becomes::Snapshot(unfinished) => unfinished.publish(&self.copy),
+        self.capture()?;
+        match (&mut self.becomes, self.copy.take()) {
+            (Some(Becomes::Image(import, kind)), _) => drop(import.publish(*kind, String::new())?),
+            (Some(Becomes::Snapshot(unfinished)), Some(copy)) => unfinished.publish(&copy)?,
+            _ => {}
         }
+        self.sequel.take().map_or(Ok(()), |sequel| sequel.commit())
     }
+}
+
+fn is_device(file: &File) -> io::Result<bool> {
+    Ok(file.metadata()?.file_type().is_block_device())
+}
+
+/// The bytes of a file or a block device.
+pub(in crate::storage) fn length(mut file: &File) -> io::Result<u64> {
+    file.seek(SeekFrom::End(0))
 }
 
 /// Whether a disk can become what its copy is: it takes no more than there is, or they can share blocks, which is
@@ -266,6 +333,9 @@ fn has_room(copy: &File, disk: &File, probe: &Path) -> io::Result<bool> {
 /// Makes `to` share all blocks of `from`; `false` where the file system cannot.
 fn share(from: &File, to: &File) -> io::Result<bool> {
     use std::os::fd::AsRawFd;
+    if is_device(from)? || is_device(to)? {
+        return Ok(false);
+    }
     let source = u64::try_from(from.as_raw_fd()).map_err(io::Error::other)?;
     // SAFETY: both descriptors are open files of ours for the whole call, which touches no memory.
     match unsafe { share_blocks(to.as_raw_fd(), source) } {
@@ -278,13 +348,17 @@ fn share(from: &File, to: &File) -> io::Result<bool> {
 }
 
 /// Makes the first `size` bytes of `to` those of `from`, with holes where that has holes. `blank`: `to` is all zeros.
-fn copy_in_use(
+pub(in crate::storage) fn copy_in_use(
     from: &File,
     to: &File,
     size: u64,
     blank: bool,
     copied: Copied<'_>,
 ) -> io::Result<()> {
+    if is_device(from)? {
+        // A device does not report holes.
+        return copy_range(from, to, 0, size, blank, copied);
+    }
     let mut at = 0;
     while at < size {
         let data = seek(from, at, Whence::SeekData)?.map_or(size, |data| data.min(size));
@@ -317,16 +391,19 @@ pub(super) fn free_bytes(file: &File) -> io::Result<u64> {
 }
 
 /// Makes a range of a file read as zeros.
-fn clear(file: &File, from: u64, end: u64) -> io::Result<()> {
+pub(in crate::storage) fn clear(file: &File, from: u64, end: u64) -> io::Result<()> {
     let length = end.saturating_sub(from);
-    if length == 0 || seek(file, from, Whence::SeekData)?.is_none_or(|data| data >= end) {
+    let on_device = is_device(file)?;
+    let is_hole = || Ok::<_, io::Error>(seek(file, from, Whence::SeekData)?.is_none_or(|it| it >= end));
+    if length == 0 || !on_device && is_hole()? {
         return Ok(());
     }
     let (offset, bytes) = (i64::try_from(from), i64::try_from(length));
     let (offset, bytes) = (offset.map_err(io::Error::other)?, bytes.map_err(io::Error::other)?);
     let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     match fallocate(file, flags, offset, bytes) {
-        Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => {
+        // A device also refuses a range that is not aligned to its blocks.
+        Err(errno) if on_device || matches!(errno, Errno::EOPNOTSUPP | Errno::ENOSYS) => {
             let zeros = vec![0; usize::try_from(length.min(PIECE)).unwrap_or(0)];
             let mut at = from;
             while at < end {

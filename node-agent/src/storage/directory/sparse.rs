@@ -9,14 +9,14 @@ use std::os::unix::fs::FileExt;
 /// The smallest hole that file systems make.
 const BLOCK: usize = 4096;
 
-pub(super) fn is_zero(bytes: &[u8]) -> bool {
+pub(in crate::storage) fn is_zero(bytes: &[u8]) -> bool {
     static ZEROS: [u8; BLOCK] = [0; BLOCK];
     bytes.chunks(BLOCK).all(|block| block == &ZEROS[..block.len()])
 }
 
 /// Writes `data` to a range that reads as zeros, skipping blocks of zeros. If `data` ends in zeros, the
 /// file may stay shorter than the range.
-pub(super) fn write_to_blank(file: &File, data: &[u8], offset: u64) -> io::Result<()> {
+pub(in crate::storage) fn write_to_blank(file: &File, data: &[u8], offset: u64) -> io::Result<()> {
     write_blocks(file, data, offset, |_, block| !is_zero(block))
 }
 

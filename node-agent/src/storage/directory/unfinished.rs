@@ -15,7 +15,12 @@ pub(super) const FOLDER: &str = ".snapshots";
 
 /// Where a snapshot's file is that belongs to an image.
 pub(super) fn snapshot_path(pool: &Directory, image: &str, tag: &str) -> PathBuf {
-    pool.folder().join(FOLDER).join(format!("{image}@{tag}"))
+    pool.folder().join(snapshot_file(image, tag))
+}
+
+/// The same, relative to the pool's directory.
+pub(in crate::storage) fn snapshot_file(image: &str, tag: &str) -> String {
+    format!("{FOLDER}/{image}@{tag}")
 }
 
 /// Where it is until it is complete.

@@ -5,12 +5,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use cluster::Consistency;
-use proto::{DiskFormat, Name, Reason, VmSpec};
+use proto::{DiskFormat, Name, Reason, VmSpec, parse_image};
 use toml_edit::{DocumentMut, value};
 use vmm_core::virtio::Qcow2Header;
 
 use crate::failure::Failure;
 use crate::migration::{LocalFiles, MovedDisk};
+use crate::storage::block::not_migratable;
 use crate::storage::{Pools, Transit};
 use crate::store::{Store, Versioned};
 use crate::supervisor::{Launch, Supervisor};
@@ -61,7 +62,7 @@ impl LocalDisks {
         }
         let launch = supervisor.launch_of(vm).await?;
         let process = supervisor.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?;
-        let pools = Pools::new(store.pools(Consistency::Stale).await?);
+        let pools = store.open_pools(Consistency::Stale).await?;
         let found = tokio::task::spawn_blocking(move || Self::find(&launch, &pools, process.pid));
         let found = found.await.map_err(|error| Failure::new(Reason::Internal, error))??;
         let found = Self { format: known, ..found };
@@ -110,6 +111,9 @@ impl LocalDisks {
             if disk.readonly {
                 let why = "it is read-only and in a local pool, where other VMs may use it too";
                 return Err(refuse(why).with_remedy_after("; ", "import it into a shared pool"));
+            }
+            if parse_image(&disk.image).is_ok_and(|(pool, _)| pools.block(&pool).is_some()) {
+                return Err(not_migratable(&disk.image).into());
             }
             if !file.is_file() {
                 return Err(refuse("it is in a local pool and is not a regular file"));
