@@ -86,9 +86,10 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn attach(&self, user: &User) -> Result<Hold> {
+        // Before the attach: one that fails may leave a part done, which the next try needs.
+        self.with(|entry| entry.users.insert(user.vm.clone()));
         let device = self.context.driver().attach(&self.key.1, user)?;
         self.with(|entry| {
-            entry.users.insert(user.vm.clone());
             entry.incoming = (user.role == Role::Incoming).then(|| user.clone());
             entry.device = Some(device.clone());
             entry.holds += 1;

@@ -149,6 +149,8 @@ impl Volumes for BlockPool {
         let (file, volume) = (self.files.info(name)?, self.driver.volume(name)?);
         // The file first: it is older than the volume, and must never take its place again.
         match (file, &volume) {
+            // An import that a crash interrupted before it was published.
+            (None, None) if self.files.path(name).is_file() => self.files.unlink(name)?,
             (None, None) => return Err(self.files.missing(name)),
             (Some(_), _) => self.files.remove(name)?,
             (None, Some(_)) => {}
