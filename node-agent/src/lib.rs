@@ -7,7 +7,7 @@
 //! | Layer | Modules |
 //! | --- | --- |
 //! | Entry points | [`agent`], [`api`] |
-//! | Operations | [`vms`], [`documents`], `maintenance`, `check`, `upgrade` |
+//! | Operations | [`vms`], [`documents`], `volumes`, `maintenance`, `check`, `upgrade` |
 //! | Control loops | [`reconcile`], [`ha`], [`lease`], [`health`], and [`node`], their shared state |
 //! | Services | [`migration`], [`supervisor`], `peers`, [`access`], [`task`], [`store`] |
 //! | Drivers | [`storage`], [`network`], [`power`], `host`, [`config`], and [`failure`], the error of operations |
@@ -43,6 +43,7 @@ pub mod supervisor;
 pub mod task;
 mod upgrade;
 pub mod vms;
+mod volumes;
 
 // Released paths. Code in this crate uses the paths on the left.
 pub use agent::{mount as tree, rebuild, recover, witness};

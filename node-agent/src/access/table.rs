@@ -144,6 +144,18 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
         ],
     ),
     (
+        "Volumes",
+        &[
+            ("ShowPool", VIEWER, ""),
+            ("ListReplicated", VIEWER, ""),
+            ("MoveDisk", OPERATOR, ""),
+            ("ResizeDisk", OPERATOR, ""),
+            ("MoveCopy", ADMIN, ""),
+            ("VerifyCopies", ADMIN, ""),
+            ("UseStaleCopy", ADMIN, ""),
+        ],
+    ),
+    (
         "Membership",
         &[
             ("Init", ROOT, ""),
@@ -178,6 +190,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("Probe", NODE, ""),
         ],
     ),
+    ("PoolPeer", &[("ReportPool", NODE, ""), ("ReadFile", NODE, "")]),
     (
         "Raft",
         &[

@@ -80,14 +80,14 @@ fn each_role_may_do_what_it_may_and_no_more() {
                 Membership.Status Membership.WhoAmI Nodes.List \
                 Nodes.Show Storage.ListImages Storage.ListNetworks Storage.ListPools Tasks.Follow \
                 Tasks.Get Tasks.List Upgrades.GetRelease Upgrades.Status \
-                Vms.List Vms.ListSnapshots Vms.Log Vms.Show";
+                Vms.List Vms.ListSnapshots Vms.Log Vms.Show Volumes.ListReplicated Volumes.ShowPool";
     assert_eq!(viewer.iter().cloned().collect::<Vec<_>>().join(" "), sees);
     let works = "Config.Commit Config.Txn Ha.Ignore Ha.Manage \
                  Storage.DeleteImage Storage.ImportImage Tasks.Cancel \
                  Vms.CheckMigration Vms.ConnectPort Vms.Console Vms.Copy Vms.Create \
                  Vms.CreateSnapshot Vms.Delete Vms.DeleteSnapshot Vms.Migrate Vms.Pause \
                  Vms.Reset Vms.RestoreSnapshot Vms.Resume \
-                 Vms.Shutdown Vms.Start Vms.Stop";
+                 Vms.Shutdown Vms.Start Vms.Stop Volumes.MoveDisk Volumes.ResizeDisk";
     assert_eq!(more(&operator, &viewer).join(" "), works);
     let administers = "Ha.Arm Ha.Disarm HaOperations.Rehearse \
                        Membership.CreateToken Membership.RemoveNode \
@@ -97,7 +97,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
                        Nodes.DeleteSecret Nodes.Drain Nodes.Fence Nodes.Rename Nodes.Reset Nodes.Resume \
                        Nodes.SetSecret Nodes.Shutdown Nodes.TestFencing \
                        Storage.CreateNetwork Storage.CreatePool \
-                       Storage.DeleteNetwork Storage.DeletePool Upgrades.Finish";
+                       Storage.DeleteNetwork Storage.DeletePool Upgrades.Finish \
+                       Volumes.MoveCopy Volumes.UseStaleCopy Volumes.VerifyCopies";
     assert_eq!(more(&admin, &operator).join(" "), administers);
     // Without a document, with one that does not hold, and before anything is known.
     let asks = BTreeSet::from(["Membership.WhoAmI".to_owned()]);
@@ -121,10 +122,9 @@ fn nodes_and_root_are_limited_by_no_document_and_secrets_are_for_root() {
             ["Membership.Backup", "Membership.Init", "Membership.Join", "Membership.Restore"];
         assert_eq!(only_root, secret);
         let only_node: BTreeSet<_> = node.difference(&root).collect();
-        assert_eq!(only_node.len(), 16, "{only_node:?}");
-        assert!(
-            only_node.iter().all(|call| call.starts_with("Peer.") || call.starts_with("Raft."))
-        );
+        assert_eq!(only_node.len(), 18, "{only_node:?}");
+        let services = ["Peer.", "PoolPeer.", "Raft."];
+        assert!(only_node.iter().all(|call| services.iter().any(|it| call.starts_with(it))));
     }
 }
 

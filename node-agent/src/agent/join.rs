@@ -12,7 +12,7 @@ use std::time::Duration;
 use cluster::Consistency;
 use proto::record::Phase;
 use proto::v1::{Brought, JoinResponse};
-use proto::{Name, Reason};
+use proto::{Name, Reason, keys};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::Ended;
@@ -47,6 +47,7 @@ pub(crate) async fn join_another(
         );
         return Err(Failure::new(Reason::FailedPrecondition, cause).with_remedy_after(". ", remedy));
     }
+    check_block_pools(node).await?;
     let held = at_rest(node, &brings.vms).await?;
     let (cluster_id, node_id) = node.cluster().join_another(token, node_name, brings).await?;
     tracing::warn!(%cluster_id, id = %node_id, "joined another cluster: the agent restarts as its member");
@@ -58,6 +59,21 @@ pub(crate) async fn join_another(
         drop(held);
     });
     Ok(JoinResponse { cluster_id, node_id: node_id.0, caught_up: false })
+}
+
+/// The records of replicated disks and of copied files stay in the old cluster, so their data would be
+/// unreachable in the new one.
+async fn check_block_pools(node: &Node) -> Result<(), Failure> {
+    for prefix in [keys::VOLUMES, keys::POOL_FILES] {
+        let range = node.cluster().range(prefix, "", 1, Consistency::Linearizable).await?;
+        if let Some(image) = range.kvs.first().and_then(|kv| kv.key.strip_prefix(prefix)) {
+            let cause = format!("`{image}` is in a pool that cannot move to another cluster");
+            let remedy = "move the disks to a local-dir pool (`clusterctl vm disk move`), and delete \
+                          the pool's images";
+            return Err(Failure::new(Reason::UnsupportedByPool, cause).with_remedy(remedy));
+        }
+    }
+    Ok(())
 }
 
 /// Makes sure that these are all VMs and that none runs. None does while their jobs are held.

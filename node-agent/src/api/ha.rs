@@ -1,6 +1,6 @@
 //! `Ha` and `HaOperations`: what the leader thinks of nodes and VMs, and why; arming, events and failover tests.
 
-use ha_manager::{Disarm, Explainer, Mobility};
+use ha_manager::{Denied, Disarm, Explainer, Mobility};
 use proto::v1::ha_client::HaClient;
 use proto::v1::ha_operations_server::HaOperations;
 use proto::v1::ha_server::Ha;
@@ -22,6 +22,7 @@ use crate::maintenance::{Rehearsal, rehearsal};
 use crate::node::Node;
 use crate::peers::NODES_ONLY;
 use crate::vms::ignored;
+use crate::volumes::{self, Replication};
 
 #[tonic::async_trait]
 impl Ha for Api {
@@ -31,7 +32,12 @@ impl Ha for Api {
     ) -> Result<Response<HaStatus>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let nodes_only = request.metadata().contains_key(NODES_ONLY);
-        Ok(Response::new(leader_status(&node, &caller, nodes_only).await?))
+        let mut status = leader_status(&node, &caller, nodes_only).await?;
+        if !nodes_only && !caller.is_forwarded() {
+            let handles = Replication::of(&node);
+            status.replicated_disks = volumes::status::list_or_empty(&handles, None).await;
+        }
+        Ok(Response::new(status))
     }
 
     async fn explain(
@@ -137,7 +143,7 @@ async fn explain(node: &Node, name: &Name) -> Result<Explanation, Failure> {
     Ok(Explanation {
         resource: Some(resource(node, name, view, report.why)),
         ha: placement.ha,
-        places: places.into_iter().map(|place| message(&snapshot, place)).collect(),
+        places: places.into_iter().map(|place| message(&snapshot, name, place)).collect(),
         rules: explainer.rules(name),
         priority: wishes.priority,
         after: wishes.after.iter().map(ToString::to_string).collect(),
@@ -151,13 +157,22 @@ async fn explain(node: &Node, name: &Name) -> Result<Explanation, Failure> {
     })
 }
 
-fn message(snapshot: &Snapshot, place: ha_manager::Place) -> Place {
+fn message(snapshot: &Snapshot, vm: &Name, place: ha_manager::Place) -> Place {
     let mut nodes = snapshot.state.nodes.values().map(|view| &view.record);
     let record = nodes.find(|record| record.name == place.node);
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let rules = &snapshot.state.rules;
+    let current = rules.eligible_nodes(vm).filter(|_| rules.copies(vm).is_some());
+    let lacks_copy = current.zip(record).is_some_and(|(nodes, it)| !nodes.contains(&it.node_id));
+    let denied = match place.denied {
+        Some(Denied::StorageLost) if lacks_copy => {
+            "the node has no current copy of the VM's replicated disks".to_owned()
+        }
+        denied => denied.map(|denied| denied.to_string()).unwrap_or_default(),
+    };
     Place {
         here: place.here,
-        denied: place.denied.map(|denied| denied.to_string()).unwrap_or_default(),
+        denied,
         weight: place.weight,
         together: number(place.together),
         apart: number(place.apart),

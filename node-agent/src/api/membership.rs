@@ -29,6 +29,7 @@ use crate::access::may_issue;
 use crate::failure::Failure;
 use crate::ha::status::cluster_status;
 use crate::node::Node;
+use crate::volumes::Replication;
 
 /// Makes this node a member: implemented by the agent, which owns the data folder.
 #[tonic::async_trait]
@@ -164,6 +165,9 @@ impl Membership for MembershipService {
                 }
                 answer => answer,
             };
+        }
+        if let Some(id) = node.find(&wanted) {
+            Replication::of(&node).check_removable(id).await?;
         }
         node.cluster().remove_node(&wanted).await?;
         tracing::warn!(node = %wanted, user = %caller.user, "removed from the cluster");

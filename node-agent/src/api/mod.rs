@@ -10,6 +10,7 @@ mod ha;
 mod membership;
 mod node;
 mod peer;
+mod pool_peer;
 mod port;
 mod released;
 mod server;
@@ -18,6 +19,7 @@ mod task;
 mod upgrade;
 mod uplink;
 mod vm;
+mod volumes;
 mod whoami;
 
 use std::sync::Arc;

@@ -11,10 +11,12 @@ use proto::v1::ha_server::HaServer;
 use proto::v1::membership_server::MembershipServer;
 use proto::v1::nodes_server::NodesServer;
 use proto::v1::peer_server::PeerServer;
+use proto::v1::pool_peer_server::PoolPeerServer;
 use proto::v1::storage_server::StorageServer;
 use proto::v1::tasks_server::TasksServer;
 use proto::v1::upgrades_server::UpgradesServer;
 use proto::v1::vms_server::VmsServer;
+use proto::v1::volumes_server::VolumesServer;
 use tokio::net::{TcpListener, UnixListener};
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
@@ -54,6 +56,7 @@ fn client_routes(api: &Api, former: Option<Arc<dyn Former>>) -> Routes {
         .add_service(UpgradesServer::new(api.clone()))
         .add_service(TasksServer::new(api.clone()))
         .add_service(StorageServer::new(api.clone()))
+        .add_service(VolumesServer::new(api.clone()))
 }
 
 /// Why a port is not served (any more).
@@ -78,8 +81,8 @@ pub async fn serve_members(
     stop: CancellationToken,
 ) -> Result<(), ServeError> {
     let cluster = node.cluster().clone();
-    let routes = client_routes(&api, None).add_service(PeerServer::new(api));
-    let routes = routes.add_service(cluster.raft_service());
+    let routes = client_routes(&api, None).add_service(PeerServer::new(api.clone()));
+    let routes = routes.add_service(PoolPeerServer::new(api)).add_service(cluster.raft_service());
     let incoming =
         cluster.incoming(listener).map_err(|error| ServeError::Tls(error.to_string()))?;
     let admit = InterceptorLayer::new(move |request: Request<()>| {

@@ -25,6 +25,7 @@ use crate::documents::Documents;
 use crate::failure::Failure;
 use crate::node::Node;
 use crate::vms::{self, lifecycle, old_vmm, snapshots, view};
+use crate::volumes::{self, Replication};
 
 /// How long a VM's owner, or for all VMs the leader, has to say what only it knows. Then this node answers by itself.
 const SHOW_LIMIT: Duration = Duration::from_secs(2);
@@ -42,7 +43,7 @@ async fn other_owner(node: &Node, vm: &Name) -> Result<Option<NodeId>, Failure> 
 }
 
 /// The same with the way there.
-async fn owner(node: &Node, vm: &Name) -> Result<Option<(NodeId, Channel)>, Status> {
+pub(super) async fn owner(node: &Node, vm: &Name) -> Result<Option<(NodeId, Channel)>, Status> {
     let other = other_owner(node, vm).await?;
     other.map(|owner| Ok((owner, node.peers().channel(owner)?))).transpose()
 }
@@ -56,7 +57,7 @@ pub(super) async fn owner_of_stream(
     other.map(|owner| Ok((owner, node.peers().own_channel(owner)?))).transpose()
 }
 
-fn task(started: Result<String, Failure>) -> Result<Response<TaskRef>, Status> {
+pub(super) fn task(started: Result<String, Failure>) -> Result<Response<TaskRef>, Status> {
     Ok(Response::new(TaskRef { task_id: started? }))
 }
 
@@ -135,17 +136,26 @@ impl Vms for Api {
         let message = request.into_inner();
         let vm = parse_name(&message.vm)?;
         let handles = vms::Vms::of(&node);
-        if !caller.is_forwarded()
-            && let Ok(Some((_, channel))) = owner(&node, &vm).await
-        {
-            let mut client = VmsClient::new(channel);
-            let asked = client.show(caller.request(message)?);
-            if let Ok(Ok(answer)) = tokio::time::timeout(SHOW_LIMIT, asked).await {
-                return Ok(Response::new(old_vmm::complete(&handles, answer.into_inner()).await));
-            }
+        if caller.is_forwarded() {
+            let shown = view::show(&handles, &vm).await?;
+            return Ok(Response::new(old_vmm::complete(&handles, shown).await));
         }
-        let shown = view::show(&handles, &vm).await?;
-        Ok(Response::new(old_vmm::complete(&handles, shown).await))
+        let shown = async {
+            if let Ok(Some((_, channel))) = owner(&node, &vm).await {
+                let mut client = VmsClient::new(channel);
+                let asked = client.show(caller.request(message)?);
+                if let Ok(Ok(answer)) = tokio::time::timeout(SHOW_LIMIT, asked).await {
+                    return Ok(answer.into_inner());
+                }
+            }
+            view::show(&handles, &vm).await.map_err(Status::from)
+        };
+        // At the same time, because both may wait for the same dead node.
+        let replication = Replication::of(&node);
+        let disks = volumes::status::list_or_empty(&replication, Some(&vm));
+        let (shown, replicated_disks) = tokio::join!(shown, disks);
+        let shown = old_vmm::complete(&handles, shown?).await;
+        Ok(Response::new(Vm { replicated_disks, ..shown }))
     }
 
     async fn start(&self, request: Request<VmRequest>) -> Result<Response<TaskRef>, Status> {

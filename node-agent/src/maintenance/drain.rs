@@ -17,6 +17,7 @@ use crate::failure::Failure;
 use crate::peers::status_of;
 use crate::store::{BoardView, Store, json};
 use crate::task::{TaskContext, TaskError, TaskResult};
+use crate::volumes::{self, Replication};
 
 /// A drain that gets nowhere for so long is given up waiting for; the node stays drained.
 const STUCK: Duration = Duration::from_secs(30);
@@ -157,7 +158,10 @@ pub(super) async fn watch(
         }
         // VMs that cannot leave now may later: the node stays drained, the task ends with why.
         let stuck_for = stuck_since.get_or_insert_with(Instant::now).elapsed();
-        if stuck_for > STUCK || all_stay(drain, &here, &told).await {
+        if stuck_for > STUCK && waits_for_copies(drain, &here).await {
+            task.log("waiting until the copies of replicated disks are in sync".to_owned());
+            stuck_since = None;
+        } else if stuck_for > STUCK || all_stay(drain, &here, &told).await {
             return Err(stuck(&here, &told).into());
         }
         before = here;
@@ -169,6 +173,13 @@ pub(super) async fn watch(
             }
         }
     }
+}
+
+/// Whether a VM that is left may be able to leave once a copy of its disks is synchronized.
+async fn waits_for_copies(drain: &Drain, here: &Here) -> bool {
+    let handles = Replication::new(drain.timing, &drain.store, &drain.peers, &drain.tasks);
+    let vms: BTreeSet<String> = here.names().map(ToString::to_string).collect();
+    volumes::status::is_syncing(&handles, &vms).await
 }
 
 /// How far a drain has come.

@@ -18,6 +18,7 @@ use crate::store::{Board, Store};
 use crate::supervisor::{Launch, Supervisor};
 use crate::task::vm_lock::Jobs;
 use crate::task::{Shutdowns, TaskStore};
+use crate::volumes::Replication;
 
 /// The handles that VM operations use. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -55,6 +56,10 @@ impl Vms {
             copies: node.copies.clone(),
             shutdowns: node.shutdowns.clone(),
         }
+    }
+
+    pub(super) fn replication(&self) -> Replication {
+        Replication::new(self.timing, &self.store, &self.peers, &self.tasks)
     }
 }
 

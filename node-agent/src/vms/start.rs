@@ -32,10 +32,15 @@ pub(crate) async fn start(vms: &Vms, caller: &Caller, vm: &Name) -> Result<Strin
     };
     startable(vm, &view.placement, &vms.peers.name_of(view.placement.owner))?;
     let policy = &snapshot.policy;
+    if let Some(waits) = snapshot.state.waits_for_copy(&observations, vm) {
+        return Err(Failure::new(Reason::StaleCopy, format!("cannot start VM `{vm}`: {waits}")));
+    }
     let Admitted { to, warning } = admit(&snapshot.state, &observations, policy, vm, view)
         .map_err(|denied| not_started(vm, &denied, policy))?;
+    // A copy that becomes stale rewrites the placement, and the node must be chosen again.
+    let seen = snapshot.state.rules.copies(vm).map(|_| view.placement.clone());
     drop(snapshot);
-    let (asked, to_name) = request(vms, caller, vm, to).await?;
+    let (asked, to_name) = request(vms, caller, vm, to, seen.as_ref()).await?;
     let generation = asked.value.generation;
     let vms_ = vms.clone();
     let vm_ = vm.clone();
@@ -90,10 +95,15 @@ async fn request(
     caller: &Caller,
     vm: &Name,
     to: NodeId,
+    seen: Option<&Placement>,
 ) -> Result<(Versioned<Placement>, String), Failure> {
     let to_name = vms.peers.name_of(to);
     let change = |placement: &mut Placement| -> Result<(), Failure> {
         startable(vm, placement, &vms.peers.name_of(placement.owner))?;
+        if to != placement.owner && seen.is_some_and(|seen| *seen != *placement) {
+            let cause = format!("the state of VM `{vm}` or of its disks has just changed");
+            return Err(Failure::new(Reason::Conflict, cause).with_remedy_after("; ", "try again"));
+        }
         transition::start(placement, to);
         placement.note(stamped(&format!("start on {to_name} asked by {}", caller.user)));
         Ok(())

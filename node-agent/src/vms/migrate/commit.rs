@@ -79,7 +79,8 @@ fn settled(present: Option<&Placement>, committed: &Placement, me: NodeId) -> Co
     }
     if present.owner == me && present.generation.next() == committed.generation {
         return CommitOutcome::Refused(
-            "its placement or document changed during the migration, or the target was fenced"
+            "its placement or document changed during the migration, a replicated disk lost a copy, \
+             or the target was fenced"
                 .to_owned(),
         );
     }

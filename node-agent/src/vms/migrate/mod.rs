@@ -3,16 +3,21 @@
 //!
 //! A VM with disks in a local pool moves when a person says so, with its disks. It never moves so by itself:
 //! that can take hours. Nor does it run without all of its memory (post-copy), unless a person says so.
+//!
+//! Replicated disks need a current copy on the target. The task moves or synchronizes those copies
+//! before the phase changes.
 
 mod commit;
 mod local_disks;
 pub(crate) mod target;
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
 use ha_manager::transition::{self, MovedBy};
-use ha_manager::{Denied, Mobility, check_target, owner, place};
+use ha_manager::{ClusterState, Denied, Mobility, Rules, check_target, owner, place};
 use proto::record::{Phase, Placement};
 use proto::v1::{MigrateVmRequest, MigrationCheck, MigrationDone, MigrationProgress, OnTimeout};
 use proto::{CpuModel, Name, NodeId, Reason, keys};
@@ -28,9 +33,10 @@ use crate::migration::{
 use crate::peers::Peers;
 use crate::storage::Transit;
 use crate::store::events::{plain, stamped};
-use crate::store::{Store, Versioned, giving_to, json};
+use crate::store::{Store, UpdateError, Versioned, giving_to, json};
 use crate::supervisor::{Supervisor, VmState};
 use crate::task::{TaskContext, TaskError, TaskResult};
+use crate::volumes::copies;
 
 /// More than any pause takes, milliseconds: a day.
 const FORCED_DOWNTIME_MS: u64 = 86_400_000;
@@ -53,10 +59,47 @@ pub(crate) async fn migrate(
 ) -> Result<String, Failure> {
     let target = find_target(vms, caller, vm, &request).await?;
     LocalDisks::of(&vms.store, &vms.supervisor, vm, &request.disk_format).await?;
-    let (vms_, vm_, user) = (vms.clone(), vm.clone(), caller.user.clone());
+    check_copies(vms, vm, target).await?;
+    let (vms_, vm_, caller_) = (vms.clone(), vm.clone(), caller.for_new_request());
     vms.tasks.start("vm.migrate", vm.as_str(), &caller.user, move |task| async move {
-        run(&vms_, &task, &vm_, target, &user, &request, wake_cleanup).await
+        if copies::bring_to(&vms_.replication(), &task, &vm_, target).await? {
+            // That may have taken hours.
+            let again = MigrateVmRequest { target: vms_.peers.name_of(target), ..request.clone() };
+            find_target(&vms_, &caller_, &vm_, &again).await?;
+        }
+        run(&vms_, &task, &vm_, target, &caller_.user, &request, wake_cleanup).await
     })
+}
+
+/// Checks that the target can get current copies of the VM's replicated disks. Returns a line for each.
+async fn check_copies(vms: &Vms, vm: &Name, target: NodeId) -> Result<Vec<String>, Failure> {
+    let (handles, mut lines) = (vms.replication(), Vec::new());
+    for disk in handles.disks_of(vm).await? {
+        let image = &disk.image;
+        if disk.record.copy_on(target).is_none() {
+            copies::check_destination(&handles, &disk, target).await?;
+            lines.push(format!(
+                "a copy of {image} ({} MiB) moves to the target first; the disk has one copy meanwhile",
+                disk.record.size_bytes.div_ceil(1 << 20)
+            ));
+        } else if disk.record.current_nodes().count() < 2 {
+            lines.push(format!("the migration waits until the copies of {image} are in sync"));
+        } else {
+            lines.push(format!("the target has a current copy of {image}"));
+        }
+    }
+    Ok(lines)
+}
+
+/// The state in which the VM is eligible for `nodes`, or for all.
+fn with_eligible(state: &ClusterState, vm: &Name, nodes: Option<&BTreeSet<NodeId>>) -> ClusterState {
+    let mut eligible = BTreeMap::new();
+    for mate in state.rules.bundle(vm).iter().filter(|mate| *mate != vm) {
+        eligible.extend(state.rules.eligible_nodes(mate).map(|nodes| (mate.clone(), nodes.clone())));
+    }
+    eligible.extend(nodes.map(|nodes| (vm.clone(), nodes.clone())));
+    let rules = Rules::clone(&state.rules).with_eligible_nodes(eligible);
+    ClusterState { rules: Arc::new(rules), ..state.clone() }
 }
 
 /// Whether and where to [`migrate`] would move it, and how much that is. The target looks for all that it
@@ -76,7 +119,8 @@ pub(crate) async fn check_migration(
     let mut peer = vms.peers.client(target)?;
     let (post_copy, _) = post_copy(request);
     let checked = ask_target(&vms.supervisor, vm, &mut peer, vms.node_id, &disks, post_copy).await;
-    let checks = checked.map_err(|error| reached(&vms.peers, target, error))?;
+    let mut checks = checked.map_err(|error| reached(&vms.peers, target, error))?;
+    checks.extend(check_copies(vms, vm, target).await?);
     let process = vms.supervisor.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?;
     let (_, bandwidth_limit_mib_s, _) = wanted(&vms.store, request).await;
     Ok(MigrationCheck {
@@ -131,13 +175,28 @@ async fn find_target(
         // Its disks move with it; whatever else is missing there, the target says.
         view.mobility = Mobility::Live;
     }
+    // For a user, copies of replicated disks are waited for, and moved to a node that is named.
+    let holders = snapshot.state.rules.copies(vm).filter(|_| caller.user != HA_USER);
     let target = if request.target.is_empty() {
-        place(&snapshot.state, &observations, &snapshot.policy, vm, &view, true)
-            .map_err(|nowhere| Failure::new(Reason::NoPlacement, nowhere))?
+        let best = |state: &ClusterState| place(state, &observations, &snapshot.policy, vm, &view, true);
+        let found = match best(&snapshot.state) {
+            Err(_) if holders.is_some() => best(&with_eligible(&snapshot.state, vm, holders)),
+            found => found,
+        };
+        found.map_err(|nowhere| match holders {
+            Some(_) => Failure::new(Reason::NoPlacement, nowhere).with_remedy_after(
+                ". ",
+                "Only nodes with a copy of the VM's replicated disks are chosen: name another node \
+                 to move a copy there",
+            ),
+            None => Failure::new(Reason::NoPlacement, nowhere),
+        })?
     } else {
         let target =
             peers.find(&request.target).ok_or_else(|| Failure::node_not_found(&request.target))?;
-        check_target(&snapshot.state, &observations, &snapshot.policy, vm, &view, target)
+        let anywhere = holders.map(|_| with_eligible(&snapshot.state, vm, None));
+        let state = anywhere.as_ref().unwrap_or(&snapshot.state);
+        check_target(state, &observations, &snapshot.policy, vm, &view, target)
             .map_err(|denied| refuse(&request.target, denied))?;
         target
     };
@@ -458,19 +517,23 @@ async fn settle(
     migrating: &Versioned<Placement>,
     why: &str,
 ) {
-    let mut placement = migrating.value.clone();
-    transition::abort_migration(&mut placement);
-    placement.note(stamped(&format!("migration failed: {why}")));
-    match store.put_placement_at(vm, migrating.revision, &placement).await {
-        Ok(true) => {}
-        Ok(false) => {
-            let now = store
-                .record::<Placement>(&keys::placement(vm), Consistency::Stale)
-                .await
-                .ok()
-                .flatten();
-            let now = now.map_or("gone", |now| now.value.phase.word());
+    // The placement may have been rewritten meanwhile, as when a replicated disk loses a copy.
+    let identity = |it: &Placement| (it.vm_id, it.owner, it.generation, it.phase);
+    let abort = |placement: &mut Placement| {
+        if identity(placement) != identity(&migrating.value) {
+            return Err(placement.phase.word().to_owned());
+        }
+        transition::abort_migration(placement);
+        placement.note(stamped(&format!("migration failed: {why}")));
+        Ok(())
+    };
+    match store.update_placement(vm, abort).await {
+        Ok(_) => {}
+        Err(UpdateError::Refused(now)) => {
             task.log(format!("the placement changed during the migration: {vm} is {now}"));
+        }
+        Err(UpdateError::Unknown(_)) => {
+            task.log(format!("the placement changed during the migration: {vm} is gone"));
         }
         Err(error) => task.log(format!("cannot record the end of the migration yet: {error}")),
     }

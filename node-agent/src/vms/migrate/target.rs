@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::host::clock::boottime_ns;
 use crate::migration::{Incoming, vm_of};
 use crate::reconcile::fenced_locks;
-use crate::storage::Pools;
+use crate::storage::block::{Role, User};
 use crate::vms::MigrationTarget;
 
 /// Starts the process that receives the VM.
@@ -27,7 +27,8 @@ pub(crate) async fn prepare(
     let job = Arc::new(target.jobs.begin(vm).await);
     let placement = expected(target, vm, from, message).await?;
     let fenced = fenced_locks(&placement, target.lease.timing(), boottime_ns());
-    let pools = Pools::new(target.store.pools(Consistency::Linearizable).await?);
+    let user = User { vm: vm.clone(), generation: placement.generation.next(), role: Role::Incoming };
+    let pools = target.store.open_pools(Consistency::Linearizable).await?.for_user(user);
     let networks = target.store.networks(Consistency::Linearizable).await?;
     let deadline_ns = target.lease.deadline_ns();
     let prepared = incoming(target)
@@ -55,7 +56,7 @@ pub(crate) async fn check(
         .may_run(&placement.value)
         .await
         .map_err(|error| Failure::new(Reason::NoPlacement, error))?;
-    let pools = Pools::new(target.store.pools(Consistency::Linearizable).await?);
+    let pools = target.store.open_pools(Consistency::Linearizable).await?;
     let networks = target.store.networks(Consistency::Linearizable).await?;
     let checks = incoming(target).check(message, &pools, &networks).await?;
     Ok(checks)

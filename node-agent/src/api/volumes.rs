@@ -1,0 +1,102 @@
+//! `Volumes`: changes of a VM's disks go to the VM's owner; any node answers the rest itself.
+
+use proto::v1::volumes_client::VolumesClient;
+use proto::v1::volumes_server::Volumes;
+use proto::v1::{
+    ListReplicatedRequest, ListReplicatedResponse, MoveCopyRequest, MoveDiskRequest, PoolStatus,
+    ResizeDiskRequest, ShowPoolRequest, TaskRef, UseStaleCopyRequest, UseStaleCopyResponse,
+    VerifyCopiesRequest,
+};
+use tonic::{Request, Response, Status};
+
+use super::vm::{owner, task};
+use super::{Api, parse_name};
+use crate::access::Caller;
+use crate::failure::Failure;
+use crate::vms::{Vms, disks};
+use crate::volumes::{Replication, copies, status, use_stale};
+
+#[tonic::async_trait]
+impl Volumes for Api {
+    async fn show_pool(
+        &self,
+        request: Request<ShowPoolRequest>,
+    ) -> Result<Response<PoolStatus>, Status> {
+        let (node, pool) = (self.node()?, parse_name(&request.get_ref().name)?);
+        Ok(Response::new(status::show_pool(&Replication::of(&node), &pool).await?))
+    }
+
+    async fn list_replicated(
+        &self,
+        request: Request<ListReplicatedRequest>,
+    ) -> Result<Response<ListReplicatedResponse>, Status> {
+        let node = self.node()?;
+        let vm = match request.get_ref().vm.as_str() {
+            "" => None,
+            name => Some(parse_name(name)?),
+        };
+        if let Some(vm) = &vm
+            && node.board.get(vm).is_none()
+            && node.store.placement(vm).await?.is_none()
+        {
+            return Err(Failure::vm_not_found(vm).into());
+        }
+        let disks = status::list(&Replication::of(&node), vm.as_ref()).await?;
+        Ok(Response::new(ListReplicatedResponse { disks }))
+    }
+
+    async fn move_disk(
+        &self,
+        request: Request<MoveDiskRequest>,
+    ) -> Result<Response<TaskRef>, Status> {
+        let (node, caller) = (self.node()?, Caller::of(&request)?);
+        let message = request.into_inner();
+        let vm = parse_name(&message.vm)?;
+        let Some((to, channel)) = owner(&node, &vm).await? else {
+            return task(disks::move_disk(&Vms::of(&node), &caller, &vm, &message).await);
+        };
+        let answer = VolumesClient::new(channel).move_disk(caller.request(message)?).await;
+        answer.map_err(|status| node.peers().unreachable(to, &status))
+    }
+
+    async fn resize_disk(
+        &self,
+        request: Request<ResizeDiskRequest>,
+    ) -> Result<Response<TaskRef>, Status> {
+        let (node, caller) = (self.node()?, Caller::of(&request)?);
+        let message = request.into_inner();
+        let vm = parse_name(&message.vm)?;
+        let Some((to, channel)) = owner(&node, &vm).await? else {
+            return task(disks::resize_disk(&Vms::of(&node), &caller, &vm, &message).await);
+        };
+        let answer = VolumesClient::new(channel).resize_disk(caller.request(message)?).await;
+        answer.map_err(|status| node.peers().unreachable(to, &status))
+    }
+
+    async fn move_copy(
+        &self,
+        request: Request<MoveCopyRequest>,
+    ) -> Result<Response<TaskRef>, Status> {
+        let (node, caller) = (self.node()?, Caller::of(&request)?);
+        let MoveCopyRequest { image, node: to } = request.into_inner();
+        task(copies::move_copy(&Replication::of(&node), &caller, &image, &to).await)
+    }
+
+    async fn verify_copies(
+        &self,
+        request: Request<VerifyCopiesRequest>,
+    ) -> Result<Response<TaskRef>, Status> {
+        let (node, caller) = (self.node()?, Caller::of(&request)?);
+        let image = request.into_inner().image;
+        task(copies::verify(&Replication::of(&node), &caller, &image).await)
+    }
+
+    async fn use_stale_copy(
+        &self,
+        request: Request<UseStaleCopyRequest>,
+    ) -> Result<Response<UseStaleCopyResponse>, Status> {
+        let (node, caller) = (self.node()?, Caller::of(&request)?);
+        let message = request.into_inner();
+        Ok(Response::new(use_stale::use_stale(&Replication::of(&node), &caller, &message).await?))
+    }
+}
