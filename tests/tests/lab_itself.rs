@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use tests::lab::{Lab, Options, assets, wait_until};
+use tests::lab::{Lab, Machines, Options, assets, wait_until};
 
 #[test]
 fn nodes_network_power_watchdog_and_disks_are_real() -> anyhow::Result<()> {
@@ -58,6 +58,44 @@ fn nodes_network_power_watchdog_and_disks_are_real() -> anyhow::Result<()> {
     lab.down()?;
     assert!(!folder.exists(), "the lab left {}", folder.display());
     Ok(())
+}
+
+#[test]
+fn a_volatile_disk_loses_exactly_what_was_not_flushed() -> anyhow::Result<()> {
+    const KEPT: u32 = 1_000_000;
+    const LOST: u32 = 1_000_100;
+    let options = Options { agent: false, ..Options::temporary(1) };
+    let machines = Machines { debian: None, volatile_disks: true };
+    let mut lab = Lab::up_machines(&options, &machines, &mut |text| println!("{text}"))?;
+
+    // A failed file refuses writes through a loop device that was set up earlier.
+    let files = ["/var/lib/holdfast/backing".to_owned()];
+    lab.sh(1, &format!("truncate -s 1M {0} && losetup /dev/loop0 {0}", files[0]))?;
+    let write_loop = "dd if=/dev/zero of=/dev/loop0 bs=4096 count=1 oflag=direct";
+    lab.fail_files(1, &files)?;
+    assert!(lab.sh(1, write_loop).is_err());
+    lab.repair_files(1, &files)?;
+    lab.sh(1, write_loop)?;
+
+    // Without the file system, nothing else flushes the disk. It does not use these blocks.
+    lab.sh(1, "losetup -d /dev/loop0 && umount /var/lib/holdfast")?;
+    let write = |block: u32, text: &str, flush: &str| {
+        let dd = format!("dd of=/dev/vda bs=4096 seek={block} oflag=direct conv=sync{flush}");
+        lab.sh(1, &format!("printf {text} | {dd}"))
+    };
+    let read = |lab: &Lab, block: u32| {
+        let dd = format!("dd if=/dev/vda bs=4096 skip={block} count=1 iflag=direct");
+        lab.sh(1, &format!("{dd} | tr -d '\\0'"))
+    };
+    write(LOST, "old", ",fsync")?;
+    write(KEPT, "new", ",fsync")?;
+    write(LOST, "new", "")?;
+    assert_eq!(read(&lab, LOST)?, "new");
+    lab.power_off(1)?;
+    lab.power_on(1)?;
+    lab.wait_up(1, Duration::from_secs(120))?;
+    assert_eq!([read(&lab, KEPT)?, read(&lab, LOST)?], ["new", "old"]);
+    lab.down()
 }
 
 #[test]

@@ -8,6 +8,8 @@ pub mod records;
 
 /// The port that the probe listens on.
 pub const PORT: u16 = 7777;
+/// The UDP port to which the probe broadcasts each durable record: see [`crate::lab::acknowledged`].
+pub const ANNOUNCE_PORT: u16 = 7778;
 
 /// A flat firmware of 64 KiB that halts for ever: a guest that costs its node nothing.
 #[must_use]

@@ -295,6 +295,6 @@ impl Lab {
 }
 
 /// The number in `nodeN`.
-fn node_number(name: &str) -> Option<u32> {
+pub(super) fn node_number(name: &str) -> Option<u32> {
     name.strip_prefix("node")?.parse().ok()
 }

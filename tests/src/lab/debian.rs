@@ -109,7 +109,11 @@ impl Lab {
             let own = self.folder.join(number.to_string());
             self.write_machine_files(number, &own.join("files/machine"))?;
             let image = if number == SERVER { &server } else { &nodes };
-            assets::run_script("deploy/debian/machine", &[image.as_os_str(), own.as_os_str()])?;
+            let mut arguments = vec![image.as_os_str(), own.as_os_str()];
+            if self.state.has_volatile_disk(number) {
+                arguments.push(OsStr::new("raw"));
+            }
+            assets::run_script("deploy/debian/machine", &arguments)?;
         }
         Ok(())
     }

@@ -8,6 +8,9 @@ use super::cluster::SETTLE;
 use super::state::Backend;
 use super::{Lab, assets, debian, qemu, switch, wait_until};
 
+/// WireGuard's UDP port between the nodes, and the TCP ports of DRBD behind it.
+const REPLICATION_PORTS: (u16, u16) = (7799, 8799);
+
 impl Lab {
     /// Cuts a node's power.
     ///
@@ -261,6 +264,23 @@ impl Lab {
     /// If the switch does not answer.
     pub fn isolate(&self, number: u32) -> anyhow::Result<()> {
         self.network(|rules| rules.isolate(number, self.machines()))
+    }
+
+    /// Drops the traffic of replicated pools between all nodes, and nothing else.
+    ///
+    /// # Errors
+    /// If the switch does not answer.
+    pub fn cut_replication(&self) -> anyhow::Result<()> {
+        self.network(|rules| rules.dropped_ports.extend([REPLICATION_PORTS]))
+    }
+
+    /// How many frames have contained [`switch::Rules::counted_text`] since the lab started.
+    ///
+    /// # Errors
+    /// If the switch does not answer.
+    pub fn counted_frames(&self) -> anyhow::Result<u64> {
+        let control = self.folder.join("switch/control.sock");
+        Ok(switch::control(&control, &switch::Command::Count)?.parse()?)
     }
 
     /// Takes all cuts, delays and limits back.

@@ -118,6 +118,14 @@ impl Guest {
              {devices}[ha]\nenabled = {ha}\n{ready}"
         )
     }
+
+    /// Its VM document with all files in another pool, and with more settings for the probe.
+    #[must_use]
+    pub fn document_in(&self, pool: &str, cmdline: &str) -> String {
+        self.document()
+            .replace("\"shared/", &format!("\"{pool}/"))
+            .replace("cmdline = \"", &format!("cmdline = \"{cmdline} "))
+    }
 }
 
 impl Lab {
@@ -171,6 +179,20 @@ impl Lab {
     /// If it does not answer.
     pub fn vm_pids(&self, number: u32) -> anyhow::Result<Vec<String>> {
         self.processes(number, "holdfast-vm")
+    }
+
+    /// A path, in a node, of the first block device that a VM's process has open.
+    ///
+    /// # Errors
+    /// If the VM has no process there, or no such device.
+    pub fn open_device(&self, number: u32, vm: &str) -> anyhow::Result<String> {
+        let pids = self.vm_pids(number)?.join(" ");
+        let find = format!(
+            "for p in {pids}; do tr -d '\\0' </proc/$p/cmdline | grep -q /{vm}/ || continue; \
+             for fd in $(ls /proc/$p/fd | sort -n); do [ -b /proc/$p/fd/$fd ] || continue; \
+             echo /proc/$p/fd/$fd; exit; done; done; exit 1"
+        );
+        Ok(self.sh(number, &find)?.trim().to_owned())
     }
 
     /// The nodes in which a process of some VM runs.

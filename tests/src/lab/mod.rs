@@ -10,12 +10,14 @@
 //! Invariants: every process is known by pid and start time; a [`Lab`] made with
 //! [`Lifetime::WithUs`] leaves neither processes nor files, however it ends.
 
+pub mod acknowledged;
 pub mod assets;
 pub mod bmc;
 pub mod cluster;
 mod commands;
 pub mod console;
 pub mod debian;
+mod disks;
 pub mod exec;
 mod faults;
 pub mod guest;
@@ -28,6 +30,7 @@ pub mod migration;
 mod passed;
 pub mod process;
 pub mod qemu;
+pub mod replicated;
 pub mod scenario;
 mod spinning;
 pub mod state;
@@ -70,6 +73,15 @@ pub struct Options {
     pub raft_heartbeat_ms: u64,
     /// Whether it outlives this process.
     pub lifetime: Lifetime,
+}
+
+/// What a lab's machines are. The default is light nodes whose disks keep every write.
+#[derive(Debug, Clone, Default)]
+pub struct Machines {
+    /// Whole Debian systems and an NFS server, instead of light nodes.
+    pub debian: Option<debian::Debian>,
+    /// The nodes' disks lose all unflushed writes at a power cut.
+    pub volatile_disks: bool,
 }
 
 /// The lease that nodes have by default.

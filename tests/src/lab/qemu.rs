@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 
 use super::assets::BootFiles;
+use super::disks;
 use super::host::Accel;
 use super::process::{Lifetime, ProcessId, spawn};
 use super::state::{NodeState, State};
@@ -89,6 +90,12 @@ fn system_arguments(state: &State, number: u32) -> [String; 6] {
         let options = format!("hf.node={number} hf.address={address}/24 hf.agent={agent}");
         (options, "virtserialport", "file=data.raw,format=raw")
     };
+    // The host's page cache survives a kill of QEMU, as a disk survives a power cut; what the
+    // node had not yet written is lost, as there.
+    let disk = match state.has_volatile_disk(number) {
+        true => disks::DRIVE.to_owned(),
+        false => format!("{disk},cache=unsafe"),
+    };
     [
         "-append".to_owned(),
         format!(
@@ -97,9 +104,7 @@ fn system_arguments(state: &State, number: u32) -> [String; 6] {
         "-device".to_owned(),
         format!("{log},chardev=agent,name=agent-log"),
         "-drive".to_owned(),
-        // The host's page cache survives a kill of QEMU, as a disk survives a power cut; what the
-        // node had not yet written is lost, as there.
-        format!("{disk},if=none,id=data,cache=unsafe"),
+        format!("{disk},if=none,id=data"),
     ]
 }
 
@@ -123,6 +128,10 @@ pub fn power_on(
     writeln!(log("agent.log")?, "--- power on")?;
     let watchdog: &[&str] =
         if node.softdog { &[] } else { &["-device", "i6300esb", "-action", "watchdog=reset"] };
+    let input = match state.has_volatile_disk(number) {
+        true => disks::serve(&own.join("data.raw"), log("qemu.log")?)?,
+        false => Stdio::null(),
+    };
     let mut command = Command::new(&state.qemu);
     command
         .current_dir(&own)
@@ -177,7 +186,7 @@ pub fn power_on(
             ),
         ])
         .args(["-device", &format!("virtio-net-pci,netdev=host,mac=52:54:00:77:02:{number:02x}")])
-        .stdin(Stdio::null())
+        .stdin(input)
         .stdout(log("qemu.log")?)
         .stderr(log("qemu.log")?);
     let started = spawn(&mut command, lifetime);

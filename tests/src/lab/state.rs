@@ -15,7 +15,7 @@ use anyhow::{Context, ensure};
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
-use super::debian::Debian;
+use super::debian::{Debian, SERVER};
 use super::process::ProcessId;
 
 /// What the nodes are.
@@ -57,6 +57,9 @@ pub struct State {
     /// The NFS server of a Debian lab.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<NodeState>,
+    /// Whether the nodes' disks lose all unflushed writes at a power cut.
+    #[serde(default)]
+    pub volatile_disks: bool,
 }
 
 /// A node of a lab.
@@ -119,6 +122,11 @@ impl State {
     pub fn node(&self, number: u32) -> anyhow::Result<&NodeState> {
         let node = self.nodes.iter().chain(&self.server).find(|node| node.number == number);
         node.with_context(|| format!("no node {number}: this lab has 1 to {}", self.nodes.len()))
+    }
+
+    /// Whether a machine's disk is `N/data.raw` behind a volatile write cache.
+    pub(super) fn has_volatile_disk(&self, number: u32) -> bool {
+        self.volatile_disks && number != SERVER
     }
 
     /// Whether any process of it runs.

@@ -11,7 +11,7 @@ use anyhow::{bail, ensure};
 use super::debian::{self, Debian, SERVER};
 use super::process::{self, Lifetime};
 use super::state::{self, Backend, NodeState, State};
-use super::{Lab, Options, assets, host, loopback, qemu, switch, wait_until};
+use super::{Lab, Machines, Options, assets, disks, host, loopback, qemu, switch, wait_until};
 
 impl Lab {
     /// Starts a lab and waits until every node answers.
@@ -19,7 +19,7 @@ impl Lab {
     /// # Errors
     /// If one runs in that folder already, or something is missing; what was started is ended.
     pub fn up(options: &Options, say: &mut dyn FnMut(&str)) -> anyhow::Result<Self> {
-        Self::up_machines(options, None, say)
+        Self::up_machines(options, &Machines::default(), say)
     }
 
     /// Starts Debian nodes and an NFS server, and waits until all have booted.
@@ -31,15 +31,23 @@ impl Lab {
         debian: &Debian,
         say: &mut dyn FnMut(&str),
     ) -> anyhow::Result<Self> {
-        Self::up_machines(options, Some(debian.clone()), say)
+        let machines = Machines { debian: Some(debian.clone()), volatile_disks: false };
+        Self::up_machines(options, &machines, say)
     }
 
-    fn up_machines(
+    /// Starts light or Debian machines, and waits until all have booted.
+    ///
+    /// # Errors
+    /// As [`Self::up`] and [`Self::up_debian`].
+    pub fn up_machines(
         options: &Options,
-        debian: Option<Debian>,
+        machines: &Machines,
         say: &mut dyn FnMut(&str),
     ) -> anyhow::Result<Self> {
         ensure!((1..=9).contains(&options.nodes), "a lab has 1 to 9 nodes");
+        if machines.volatile_disks {
+            disks::fetch_server()?;
+        }
         state::sweep(&state::cache().join("labs"));
         let lock = state::claim(&options.folder)?;
         let mut lab = Self {
@@ -55,8 +63,9 @@ impl Lab {
                 raft_heartbeat_ms: options.raft_heartbeat_ms,
                 switch: None,
                 nodes: Vec::new(),
-                debian,
+                debian: machines.debian.clone(),
                 server: None,
+                volatile_disks: machines.volatile_disks,
             },
             lifetime: options.lifetime,
             _lock: Some(lock),
@@ -92,6 +101,7 @@ impl Lab {
                 nodes: Vec::new(),
                 debian: None,
                 server: None,
+                volatile_disks: false,
             },
             lifetime: Lifetime::WithUs, // until all is up
             _lock: Some(lock),

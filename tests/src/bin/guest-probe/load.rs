@@ -51,6 +51,22 @@ pub(crate) fn fill(mib: u64) -> io::Result<()> {
     disk.sync_all()
 }
 
+/// Overwrites the end of the disk with bytes that no earlier call wrote, and flushes only at the end.
+pub(crate) fn overwrite(mib: u64) -> io::Result<()> {
+    let mut disk = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(DISK)?;
+    let bytes = mib << 20;
+    disk.seek(SeekFrom::End(-i64::try_from(bytes).map_err(io::Error::other)?))?;
+    let mut memory = vec![0x5a_u8; CHUNK + ALIGNMENT];
+    let begin = memory.as_ptr().align_offset(ALIGNMENT);
+    let chunk = &mut memory[begin..begin + CHUNK];
+    for _ in 0..bytes / CHUNK as u64 {
+        let stamp = crate::clock_ns(libc::CLOCK_REALTIME).to_le_bytes();
+        chunk.chunks_mut(ALIGNMENT).for_each(|block| block[..8].copy_from_slice(&stamp));
+        disk.write_all(chunk)?;
+    }
+    disk.sync_all()
+}
+
 /// Discards the whole disk.
 pub(crate) fn discard() -> io::Result<()> {
     let output = std::process::Command::new("blkdiscard").arg(DISK).output()?;

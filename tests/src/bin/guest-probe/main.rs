@@ -4,7 +4,7 @@
 //!
 //! Settings come on the kernel command line: `probe.memory-mib=64 probe.memory-rate=4
 //! probe.record-ms=100 probe.count-ms=0 probe.watchdog-s=0`. With a count it prints `COUNT N` that often;
-//! with a time for the watchdog it pets that.
+//! with a time for the watchdog it pets that. With `probe.announce=1` it broadcasts the number of each durable record.
 
 mod agent;
 mod button;

@@ -3,11 +3,13 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::net::UdpSocket;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
+use tests::guest::ANNOUNCE_PORT;
 use tests::guest::records::{Record, SIZE};
 
 use crate::{Shared, boot_id, clock_ns, setting};
@@ -29,6 +31,7 @@ pub(crate) fn keep_writing(shared: &Shared, every_ms: u64) -> io::Result<()> {
     let boot_id = boot_id_bytes();
     let mut number = last.map_or(0, |record| record.number);
     let boots_before = last.map_or(0, |record| record.boots_before + 1);
+    let announcer = (setting("probe.announce", 0) == 1).then(announcer).transpose()?;
     loop {
         let record = Record {
             number: number + 1,
@@ -41,9 +44,19 @@ pub(crate) fn keep_writing(shared: &Shared, every_ms: u64) -> io::Result<()> {
         let size = u64::try_from(SIZE).map_err(io::Error::other)?;
         disk.write_all_at(&sector.0, number * size)?;
         number += 1;
+        if let Some(socket) = &announcer {
+            socket.send(format!("{:x} {number}", u128::from_be_bytes(boot_id)).as_bytes())?;
+        }
         shared.last_record.store(number, Ordering::Relaxed);
         thread::sleep(Duration::from_millis(every_ms));
     }
+}
+
+fn announcer() -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind("0.0.0.0:0")?;
+    socket.set_broadcast(true)?;
+    socket.connect(("10.77.0.255", ANNOUNCE_PORT))?;
+    Ok(socket)
 }
 
 /// With `probe.shutdown-ms=N`, a shutdown takes that long and ends by writing the boot id to the

@@ -3,7 +3,8 @@
 //! that there are), `check` (the same, after a look at all of the memory that it keeps checking), `hang` (pets its watchdog
 //! no more, and stops its guest agent). Under load: `disk` (JSON of [`tests::guest::load::DiskLoad`]), `take` (all that
 //! follows; then how many bytes that was), `give` (sends until nobody listens), `back` (sends back all that follows).
-//! `fill MIB` writes that much to the first disk and `discard` discards the whole disk; both answer `done`.
+//! `fill MIB` writes that much to the start of the first disk, `overwrite MIB` to its end, and `discard` discards the whole
+//! disk; all answer `done`.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -78,6 +79,10 @@ pub(crate) fn converse(shared: &Shared, from: impl Read, mut to: impl Write) -> 
             fill if fill.starts_with("fill ") => {
                 let mib = fill["fill ".len()..].parse().map_err(io::Error::other)?;
                 outcome_of(load::fill(mib))
+            }
+            overwrite if overwrite.starts_with("overwrite ") => {
+                let mib = overwrite["overwrite ".len()..].parse().map_err(io::Error::other)?;
+                outcome_of(load::overwrite(mib))
             }
             "discard" => outcome_of(load::discard()),
             "take" => format!("{}\n", load::take(&mut reader)?),

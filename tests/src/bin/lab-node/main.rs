@@ -4,6 +4,7 @@
 //! `knock` calls at a port as somebody who does not belong there, `load` has a guest's disk and network work,
 //! `vm` is a VM's process that has no agent.
 
+mod immutable;
 mod knock;
 mod load;
 mod mirror;
@@ -38,6 +39,25 @@ enum Arguments {
         #[arg(long, default_value_t = 60)]
         seconds: u64,
     },
+    /// Sends a guest's probe one command and prints its answer.
+    Ask {
+        /// The guest's probe, host:port.
+        address: std::net::SocketAddr,
+        /// The command.
+        line: String,
+    },
+    /// Makes every write to these files fail.
+    FailFiles {
+        /// Files on ext4.
+        #[arg(required = true)]
+        files: Vec<std::path::PathBuf>,
+    },
+    /// Undoes `fail-files`.
+    RepairFiles {
+        /// Files on ext4.
+        #[arg(required = true)]
+        files: Vec<std::path::PathBuf>,
+    },
     /// Puts a guest's disk and network under load; prints what they gave (JSON).
     Load {
         /// The guest's probe, host:port.
@@ -57,6 +77,9 @@ fn main() -> anyhow::Result<()> {
         Arguments::Mirror(options) => mirror::mirror(&options),
         Arguments::Knock(options) => knock::knock(&options),
         Arguments::Await { address, seconds } => talk::await_status(address, seconds),
+        Arguments::Ask { address, line } => talk::print_answer(address, &line),
+        Arguments::FailFiles { files } => immutable::set(&files, true),
+        Arguments::RepairFiles { files } => immutable::set(&files, false),
         Arguments::Load { address } => load::load(address),
         Arguments::Vm { launch } => {
             let (mut command, agent) = tests::lab::vm_process::command(&launch)?;

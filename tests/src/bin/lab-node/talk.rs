@@ -98,6 +98,16 @@ pub(crate) fn await_status(address: SocketAddr, seconds: u64) -> anyhow::Result<
     }
 }
 
+/// Prints the probe's answer to a command, however long that takes.
+pub(crate) fn print_answer(address: SocketAddr, line: &str) -> anyhow::Result<()> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.write_all(format!("{line}\n").as_bytes())?;
+    let mut answer = String::new();
+    BufReader::new(stream).read_line(&mut answer)?;
+    print!("{answer}");
+    Ok(())
+}
+
 fn ask(address: SocketAddr, question: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_millis(500))?;
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;

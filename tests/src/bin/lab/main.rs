@@ -13,7 +13,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tests::lab::debian::{self, Debian, Release, SERVER};
 use tests::lab::process::{self, Lifetime};
 use tests::lab::state::{Backend, State, default_folder};
-use tests::lab::{Lab, Options, switch};
+use tests::lab::{Lab, Machines, Options, switch};
 
 /// The page that `--help` prints here, and `deploy/lab` before anything is built. The tests keep
 /// it and the command line together.
@@ -66,6 +66,9 @@ enum Command {
         /// A Debian node that sees its hypervisor; may be repeated
         #[arg(long = "virtual", value_parser = number, requires = "debian")]
         virtual_nodes: Vec<u32>,
+        /// Node disks that lose unflushed writes at a power cut
+        #[arg(long, conflicts_with = "backend")]
+        volatile_disks: bool,
     },
     /// Ends the lab and removes all it made
     Down,
@@ -96,6 +99,8 @@ enum Command {
         #[arg(value_parser = number)]
         b: Option<u32>,
     },
+    /// Drops the traffic of replicated pools, and nothing else
+    CutReplication,
     /// Takes all cuts back
     Heal,
     /// Stops the agent of a node as it stands (with --node: the whole machine)
@@ -167,7 +172,17 @@ fn run(arguments: Arguments) -> anyhow::Result<std::process::ExitCode> {
     let attach = || Lab::attach(&folder);
     match arguments.command {
         Command::Demo { json, memory } => demo::demo(json, memory, chosen)?,
-        Command::Up { nodes, backend, cpus, memory, bare, debian, nfs_server, virtual_nodes } => {
+        Command::Up {
+            nodes,
+            backend,
+            cpus,
+            memory,
+            bare,
+            debian,
+            nfs_server,
+            virtual_nodes,
+            volatile_disks,
+        } => {
             let options = Options {
                 folder: folder.clone(),
                 nodes,
@@ -184,13 +199,16 @@ fn run(arguments: Arguments) -> anyhow::Result<std::process::ExitCode> {
             }
             end_at_signal(folder)?;
             let mut say = progress(Instant::now());
-            match (debian, backend) {
-                (Some(nodes), _) => {
-                    let server = nfs_server.unwrap_or(nodes);
-                    Lab::up_debian(&options, &Debian { nodes, server, virtual_nodes }, &mut say)?
+            let debian = debian.map(|nodes| Debian {
+                nodes,
+                server: nfs_server.unwrap_or(nodes),
+                virtual_nodes,
+            });
+            match backend {
+                Backend::Qemu => {
+                    Lab::up_machines(&options, &Machines { debian, volatile_disks }, &mut say)?
                 }
-                (None, Backend::Qemu) => Lab::up(&options, &mut say)?,
-                (None, Backend::Process) => Lab::up_processes(&options, &mut say)?,
+                Backend::Process => Lab::up_processes(&options, &mut say)?,
             };
             println!(
                 "The nodes are running but form no cluster yet: see `deploy/lab --help`. \
@@ -207,6 +225,7 @@ fn run(arguments: Arguments) -> anyhow::Result<std::process::ExitCode> {
         }
         Command::Partition { a, b: Some(b) } => attach()?.partition(a, b)?,
         Command::Partition { a, b: None } => attach()?.isolate(a)?,
+        Command::CutReplication => attach()?.cut_replication()?,
         Command::Heal => attach()?.heal()?,
         Command::Hang { node, whole: false } => attach()?.hang_agent(node)?,
         Command::Hang { node, whole: true } => attach()?.freeze(node)?,
@@ -266,7 +285,8 @@ fn end_at_signal(folder: PathBuf) -> anyhow::Result<()> {
 
 fn status(lab: &Lab, json: bool) -> anyhow::Result<()> {
     let machines = lab.state().backend == Backend::Qemu;
-    let cuts = if machines { lab.network_rules()?.cut } else { Default::default() };
+    let rules = if machines { lab.network_rules()? } else { switch::Rules::default() };
+    let (cuts, dropped_ports) = (rules.cut, rules.dropped_ports);
     let mut nodes = Vec::new();
     for node in lab.state().nodes.iter().chain(&lab.state().server) {
         let on = lab.is_on(node.number)?;
@@ -278,7 +298,9 @@ fn status(lab: &Lab, json: bool) -> anyhow::Result<()> {
         }));
     }
     if json {
-        println!("{}", serde_json::json!({ "nodes": nodes, "cuts": cuts }));
+        let all =
+            serde_json::json!({ "nodes": nodes, "cuts": cuts, "dropped_ports": dropped_ports });
+        println!("{all}");
         return Ok(());
     }
     println!("{:8} {:6} {:12} API ON THIS MACHINE", "NODE", "POWER", "ADDRESS");
@@ -288,6 +310,9 @@ fn status(lab: &Lab, json: bool) -> anyhow::Result<()> {
     }
     for (a, b) in cuts {
         println!("cut: {} - {}", debian::host_name(a), debian::host_name(b));
+    }
+    for (first, last) in dropped_ports {
+        println!("cut: ports {first} to {last}");
     }
     Ok(())
 }

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::packet::Packet;
+
 /// A node's number, and its port on the switch.
 pub type Port = u32;
 type Mac = [u8; 6];
@@ -27,6 +29,12 @@ pub struct Rules {
     pub jitter_ms: u64,
     /// One frame of so many is lost; 0: none.
     pub lost_one_in: u64,
+    /// Frames from or to a TCP or UDP port in one of these inclusive ranges are dropped (IPv4 only).
+    #[serde(default)]
+    pub dropped_ports: BTreeSet<(u16, u16)>,
+    /// Frames that contain this text are counted; empty: none.
+    #[serde(default)]
+    pub counted_text: String,
 }
 
 impl Rules {
@@ -55,6 +63,18 @@ impl Rules {
         of_pair_ms.saturating_add(of_port_ms).saturating_mul(1000)
     }
 
+    fn drops(&self, frame: &[u8]) -> bool {
+        let is_dropped = |port: &u16| {
+            self.dropped_ports.iter().any(|(first, last)| (first..=last).contains(&port))
+        };
+        Packet::parse(frame).is_some_and(|packet| packet.ports.iter().any(is_dropped))
+    }
+
+    fn counts(&self, frame: &[u8]) -> bool {
+        let text = self.counted_text.as_bytes();
+        !text.is_empty() && frame.windows(text.len()).any(|window| window == text)
+    }
+
     fn lets_through(&self, from: Port, to: Port) -> bool {
         !self.cut.contains(&(from.min(to), from.max(to)))
     }
@@ -70,6 +90,8 @@ pub struct Fabric {
     busy_until_us: BTreeMap<Port, u64>,
     /// Frames that a port was to get.
     frames: u64,
+    /// Frames that have contained [`Rules::counted_text`].
+    pub(super) counted: u64,
 }
 
 /// A copy of a frame: for whom, and when (same clock as `now_us`).
@@ -101,6 +123,10 @@ impl Fabric {
         else {
             return Vec::new();
         };
+        self.counted += u64::from(self.rules.counts(frame));
+        if self.rules.drops(frame) {
+            return Vec::new();
+        }
         if source[0] & 1 == 0
             && (self.learned.len() < LEARNED_MAX || self.learned.contains_key(&source))
         {
@@ -145,6 +171,7 @@ impl Fabric {
 
 #[cfg(test)]
 mod tests {
+    use super::super::packet::udp_frame;
     use super::*;
 
     fn frame(to: u8, from: u8) -> Vec<u8> {
@@ -209,6 +236,16 @@ mod tests {
         assert!(at_us.iter().all(|at_us| *at_us <= 50_000));
         let late = at_us.iter().filter(|at_us| **at_us > 25_000).count();
         assert!((4_500..5_500).contains(&late), "{late} were late");
+    }
+
+    #[test]
+    fn only_the_listed_ports_are_dropped_and_only_the_text_is_counted() {
+        let mut fabric = Fabric::default();
+        fabric.rules.dropped_ports.insert((7799, 7800));
+        fabric.rules.counted_text = "secret".to_owned();
+        assert_eq!(fabric.handle_frame(1, &udp_frame(7800, b"public"), 1..=2, 0), []);
+        assert_eq!(ports(&fabric.handle_frame(1, &udp_frame(7801, b"a secret"), 1..=2, 0)), [2]);
+        assert_eq!(fabric.counted, 1);
     }
 
     #[test]

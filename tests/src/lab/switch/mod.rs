@@ -9,6 +9,7 @@
 //! [`fabric`] decides and does no I/O; [`server`] moves the bytes.
 
 pub mod fabric;
+mod packet;
 pub mod server;
 
 use std::io::{BufRead, BufReader, Write};
@@ -28,6 +29,8 @@ pub enum Command {
     Set(Rules),
     /// Answers with the rules (JSON) instead of `ok`.
     Get,
+    /// Answers with the number of frames that have contained [`Rules::counted_text`].
+    Count,
 }
 
 /// Sends one command and returns the answer.

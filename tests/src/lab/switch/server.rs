@@ -2,6 +2,7 @@
 //! control socket.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,6 +15,9 @@ use tokio::sync::mpsc;
 
 use super::Command;
 use super::fabric::{Fabric, Port};
+use super::packet::Packet;
+use crate::guest::ANNOUNCE_PORT;
+use crate::lab::acknowledged;
 
 /// Longest frame, bytes: QEMU's own limit with segmentation offload is 64 KiB and a header.
 const FRAME_MAX: usize = 68 << 10;
@@ -29,6 +33,8 @@ type Queued = (u64, Arc<[u8]>);
 struct Shared {
     started: Instant,
     state: Mutex<State>,
+    /// See [`acknowledged`].
+    acknowledged: File,
 }
 
 #[derive(Debug, Default)]
@@ -45,6 +51,19 @@ impl Shared {
 
     fn now_us(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
+    }
+
+    /// Logs a guest's announcement of a durable record. False: the frame is something else.
+    fn log_announcement(&self, from: Port, frame: &[u8]) -> io::Result<bool> {
+        let Some(Packet { host, ports: [_, ANNOUNCE_PORT], datagram: Some(text) }) =
+            Packet::parse(frame)
+        else {
+            return Ok(false);
+        };
+        let (at_us, text) = (acknowledged::now().as_micros(), String::from_utf8_lossy(text));
+        let line = format!("{at_us} {from} {host} {text}\n");
+        io::Write::write_all(&mut &self.acknowledged, line.as_bytes())?;
+        Ok(true)
     }
 
     fn forward(&self, from: Port, frame: &Arc<[u8]>) {
@@ -65,7 +84,9 @@ impl Shared {
 /// # Errors
 /// If a socket cannot be made.
 pub async fn serve(folder: &Path, ports: impl Iterator<Item = Port>) -> io::Result<()> {
-    let shared = Arc::new(Shared { started: Instant::now(), state: Mutex::default() });
+    let acknowledged = File::create(folder.join(acknowledged::LOG))?;
+    let shared =
+        Arc::new(Shared { started: Instant::now(), state: Mutex::default(), acknowledged });
     for port in ports {
         let listener = bind(&folder.join(format!("{port}.sock")))?;
         let shared = Arc::clone(&shared);
@@ -141,7 +162,9 @@ async fn read_frames(shared: &Shared, port: Port, reader: OwnedReadHalf) -> io::
         }
         let mut frame = vec![0; length];
         reader.read_exact(&mut frame).await?;
-        shared.forward(port, &frame.into());
+        if !shared.log_announcement(port, &frame)? {
+            shared.forward(port, &frame.into());
+        }
     }
 }
 
@@ -200,6 +223,7 @@ async fn serve_control(shared: Arc<Shared>, stream: UnixStream) {
             }
             Ok(Command::Get) => serde_json::to_string(&shared.lock().fabric.rules)
                 .unwrap_or_else(|error| format!("error: {error}")),
+            Ok(Command::Count) => shared.lock().fabric.counted.to_string(),
             Err(error) => format!("error: {error}"),
         };
         if writer.write_all(format!("{answer}\n").as_bytes()).await.is_err() {
