@@ -19,6 +19,7 @@ const PROMISED: Duration = Duration::from_secs(300);
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Figures {
+    storage: String,
     boot_ms: u64,
     migration: Migration,
     failover: Failover,
@@ -43,7 +44,8 @@ fn the_demo_tells_its_story_and_leaves_nothing_behind() -> anyhow::Result<()> {
     println!("{progress}{figures}\nafter {took:?}");
     ensure!(output.status.success(), "it failed: {}", output.status);
     ensure!(took < PROMISED, "it took {took:?}");
-    let Figures { boot_ms, migration, failover } = serde_json::from_str(&figures)?;
+    let Figures { storage, boot_ms, migration, failover } = serde_json::from_str(&figures)?;
+    ensure!(storage == "replicated", "{figures}");
     let Migration { total_ms, downtime_ms, bytes, rounds } = migration;
     ensure!(boot_ms > 0 && downtime_ms > 0 && downtime_ms <= total_ms, "{figures}");
     // Plausible: Linux alone has more (the demo asks the guest whether its memory is whole); precopy and the last round.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use proto::v1::HaStatus;
+use proto::v1::{HaStatus, PoolStatus};
 use serde::Serialize;
 use tests::lab::guest::Guest;
 use tests::lab::migration::Migration;
@@ -15,9 +15,14 @@ use tests::lab::{Lab, Options};
 /// A guest in a node that is emulated, inside a machine that does other things too.
 const BOOT_LIMIT: Duration = Duration::from_secs(120);
 
+/// The replicated pool.
+const POOL: &str = "data";
+
 /// The figures, as `--json` prints them.
 #[derive(Debug, Serialize)]
 struct Figures {
+    /// The kind of the pool that holds the VM's disk and boot files.
+    storage: String,
     /// From the command to the guest's first answer.
     boot_ms: u64,
     migration: Migration,
@@ -68,21 +73,24 @@ pub(crate) fn demo(json: bool, memory_mib: u32, folder: Option<PathBuf>) -> anyh
 
 fn tell(lab: &mut Lab, say: &mut dyn FnMut(&str)) -> anyhow::Result<Figures> {
     lab.form_cluster(say)?;
-    say("three voters, all online; importing the guest");
-    lab.prepare_guests()?;
+    say("three voters, all online; creating a replicated pool on the nodes' own disks");
+    lab.ctl(1, &["storage", "create", POOL, "--kind", "replicated"])?;
+    lab.ctl(1, &["network", "create", "lan", "--bridge", "hfbr0"])?;
+    say("importing the guest");
+    lab.import_guest(1, POOL)?;
+    let storage = lab.ctl_json::<PoolStatus>(1, &["storage", "show", POOL])?.kind;
 
     // Slow emulated nodes move 2 MiB in a second, and the guest fills these while it moves.
     let web = Guest { memory_mib: 256, checked_mib: 16, ..Guest::new("web", 100) };
-    say("creating the HA VM `web`: Debian's cloud kernel, 256 MiB, on shared storage");
+    say("creating the HA VM `web`: Debian's cloud kernel, 256 MiB, a replicated disk");
     let created = Instant::now();
-    lab.create_guest(1, &web, None)?;
+    lab.create_vm(1, "web", &web.document_in(POOL, "probe.announce=1"), None)?;
     let first = lab.await_guest(1, &web, BOOT_LIMIT)?;
     let boot_ms = ms(created.elapsed());
-    let source = lab.owner(1, "web")?;
-    say(&format!("`web` answers on node{source} ({boot_ms} ms)"));
+    let pair = lab.wait_in_sync(1, "web", BOOT_LIMIT)?;
+    let (source, target, watcher) = (pair.primary, pair.secondary, pair.third());
+    say(&format!("`web` answers on node{source} ({boot_ms} ms); node{target} has the second copy"));
 
-    let others: Vec<u32> = lab.numbers().into_iter().filter(|number| *number != source).collect();
-    let [target, watcher] = others[..] else { anyhow::bail!("the story needs three nodes") };
     let talk = lab.talk(watcher, &web)?;
     std::thread::sleep(Duration::from_secs(2)); // some talk before the move, for the report
     say(&format!("a client on node{watcher} talks to it; moving it live to node{target}"));
@@ -100,6 +108,7 @@ fn tell(lab: &mut Lab, say: &mut dyn FnMut(&str)) -> anyhow::Result<Figures> {
         migration.total_ms, migration.downtime_ms, report.answers, report.longest_silence_ms
     ));
 
+    lab.wait_in_sync(watcher, "web", BOOT_LIMIT)?;
     let before = lab.vm(watcher, "web")?;
     say(&format!("cutting node{target}'s power"));
     let cut = Instant::now();
@@ -108,14 +117,14 @@ fn tell(lab: &mut Lab, say: &mut dyn FnMut(&str)) -> anyhow::Result<Figures> {
 
     let end = lab.vm(watcher, "web")?;
     lab.ctl(watcher, &["vm", "stop", "web"])?;
-    let records = lab.records(&web)?;
+    let records = lab.check_copies(&[source], POOL, &web, &lab.acknowledgements(&web)?)?;
     say(&format!(
-        "`web` is on {} now (generation {}); its {} disk records are in order, none lost or duplicated",
+        "`web` is on {} now (generation {}); its {} disk records are in order, and no acknowledged one is lost",
         end.node,
         end.generation,
         records.len()
     ));
-    Ok(Figures { boot_ms, migration, failover })
+    Ok(Figures { storage, boot_ms, migration, failover })
 }
 
 /// Moves `web`, and says how far it is every other second.
@@ -176,7 +185,8 @@ fn watch_failover(
 }
 
 fn print_table(figures: &Figures) {
-    let Figures { boot_ms, migration, failover } = figures;
+    let Figures { storage, boot_ms, migration, failover } = figures;
+    println!("{:18}{storage}", "storage");
     let line = |what: &str, ms: u64, meaning: &str| println!("{what:18}{ms:>8} ms  {meaning}");
     line("boot", *boot_ms, "from `vm create` to the guest's first answer");
     line("live migration", migration.total_ms, "from the command to its end");
