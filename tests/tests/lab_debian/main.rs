@@ -5,6 +5,7 @@
 mod failover;
 mod operations;
 mod outages;
+mod replicated;
 mod site;
 mod storage;
 mod upgrade;

@@ -1,20 +1,22 @@
-//! Three Debian nodes in a cluster, their NFS server, and the pools and VMs that scenarios use.
+//! Three nodes in a cluster, and the pools and VMs that scenarios use. The nodes are Debian machines
+//! with an NFS server, or light nodes without one.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
+use proto::v1::HaStatus;
 use tests::guest::client::Status;
 use tests::guest::records::Record;
 use tests::lab::debian::{Debian, EXPORT, Release, SERVER};
 use tests::lab::exec::Output;
 use tests::lab::guest::Guest;
 use tests::lab::scenario::Stage;
-use tests::lab::{Lab, Options, assets, qemu, wait_until};
+use tests::lab::{Lab, Machines, Options, assets, qemu, wait_until};
 
 /// The limit for each step. It is longer than the NFS server's lease and grace period of 90 s.
 pub(crate) const LIMIT: Duration = Duration::from_secs(240);
 
-/// How the nodes reach a directory of the NFS server.
+/// A pool: a directory of the NFS server, or a pool of block devices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pool {
     /// `--kind shared-dir` on a mount from `/etc/fstab` with default options.
@@ -23,6 +25,10 @@ pub(crate) enum Pool {
     Nfs,
     /// `--kind nfs --nfs-version 3`.
     Nfs3,
+    /// `--kind replicated`, with the default settings.
+    Replicated,
+    /// A block pool with this name, which the scenario creates with [`Site::create_pool`].
+    Block(&'static str),
 }
 
 impl Pool {
@@ -31,7 +37,13 @@ impl Pool {
             Self::SharedDir => "dir",
             Self::Nfs => "nfs4",
             Self::Nfs3 => "nfs3",
+            Self::Replicated => "data",
+            Self::Block(name) => name,
         }
+    }
+
+    fn is_block(self) -> bool {
+        matches!(self, Self::Replicated | Self::Block(_))
     }
 
     /// The pool's directory on the server.
@@ -72,6 +84,11 @@ pub(crate) struct Vm {
 impl Vm {
     pub(crate) fn name(&self) -> &str {
         &self.guest.name
+    }
+
+    /// The disk as `pool/name`.
+    pub(crate) fn disk(&self) -> String {
+        format!("{}/{}.raw", self.pool.name(), self.name())
     }
 
     /// The disk image on the server.
@@ -117,10 +134,16 @@ impl Site {
 
     /// Boots the machines. Without [`Options::agent`], the nodes have no Holdfast.
     pub(crate) fn boot_machines(release: Release, options: &Options) -> anyhow::Result<Self> {
+        let machines = Machines { debian: Some(Debian::new(release)), volatile_disks: false };
+        Self::boot_with(&machines, options)
+    }
+
+    /// Boots light or Debian machines.
+    pub(crate) fn boot_with(machines: &Machines, options: &Options) -> anyhow::Result<Self> {
         let started = Instant::now();
         let image = assets::guest_image()?;
         let mut say = |text: &str| announce(started, text);
-        let lab = Lab::up_debian(options, &Debian::new(release), &mut say)?;
+        let lab = Lab::up_machines(options, machines, &mut say)?;
         std::fs::copy(image.kernel, lab.shared().join("vmlinuz"))?;
         std::fs::copy(image.initrd, lab.shared().join("guest.cpio"))?;
         std::fs::create_dir(lab.shared().join("pool"))?;
@@ -141,11 +164,43 @@ impl Site {
         announce(self.started, text);
     }
 
-    /// Waits until all machines have booted, all nodes are online, and all pools are mounted.
+    /// Waits until all machines have booted, all nodes are online, all NFS pools are mounted, and all
+    /// replicated disks are in sync.
     pub(crate) fn wait_ready(&self) -> anyhow::Result<()> {
-        self.lab.machines().into_iter().try_for_each(|number| self.lab.wait_booted(number))?;
+        self.lab.machines().into_iter().try_for_each(|number| self.wait_booted(number))?;
         self.lab.wait_healthy(1)?;
-        self.pools.iter().try_for_each(|pool| self.wait_mounted(*pool))
+        let mut mounted = self.pools.iter().filter(|pool| !pool.is_block());
+        mounted.try_for_each(|pool| self.wait_mounted(*pool))?;
+        self.wait_replicated()
+    }
+
+    /// Waits until a machine has booted.
+    pub(crate) fn wait_booted(&self, number: u32) -> anyhow::Result<()> {
+        match self.lab.state().debian {
+            Some(_) => self.lab.wait_booted(number),
+            None => self.lab.wait_up(number, LIMIT),
+        }
+    }
+
+    fn wait_replicated(&self) -> anyhow::Result<()> {
+        if !self.pools.iter().any(|pool| pool.is_block()) {
+            return Ok(());
+        }
+        let mut disks = Vec::new();
+        let waited = wait_until(LIMIT, "all replicated disks are in sync", || {
+            let Ok(status) = self.lab.ctl_json::<HaStatus>(1, &["ha", "status"]) else {
+                return Ok(false);
+            };
+            disks = status.replicated_disks;
+            Ok(disks.iter().all(|disk| disk.state == "in-sync"))
+        });
+        waited.with_context(|| format!("{disks:?}"))
+    }
+
+    /// The machine that talks to guests: the server, or else the first node that has power.
+    fn observer(&self) -> anyhow::Result<u32> {
+        let mut machines = self.lab.machines().into_iter();
+        machines.find(|number| self.lab.is_on(*number).is_ok_and(|on| on)).context("all are off")
     }
 
     fn wait_mounted(&self, pool: Pool) -> anyhow::Result<()> {
@@ -168,6 +223,11 @@ impl Site {
     pub(crate) fn provide(&mut self, pool: Pool) -> anyhow::Result<()> {
         if self.pools.contains(&pool) {
             return Ok(());
+        }
+        match pool {
+            Pool::Replicated => return self.create_pool(pool, &["--kind", "replicated"]),
+            Pool::Block(name) => bail!("the scenario has not created pool {name}"),
+            Pool::SharedDir | Pool::Nfs | Pool::Nfs3 => {}
         }
         let (server, export) = (qemu::address(SERVER), pool.export());
         let fill =
@@ -194,6 +254,18 @@ impl Site {
         self.wait_mounted(pool)
     }
 
+    /// Creates a block pool with these flags of `storage create`, unless it exists, and imports the
+    /// guest's kernel and initramfs on node 1.
+    pub(crate) fn create_pool(&mut self, pool: Pool, flags: &[&str]) -> anyhow::Result<()> {
+        if !self.pools.contains(&pool) {
+            self.lab.ctl(1, &[&["storage", "create", pool.name()], flags].concat())?;
+            self.lab.import_guest(1, pool.name())?;
+            self.pools.push(pool);
+            self.say(&format!("pool {} is ready", pool.name()));
+        }
+        Ok(())
+    }
+
     /// Starts a VM on a node and waits until its guest answers.
     pub(crate) fn start(&mut self, pool: Pool, spec: Spec, node: u32) -> anyhow::Result<Vm> {
         self.provide(pool)?;
@@ -202,31 +274,42 @@ impl Site {
         // No memory check: emulated nodes need their CPU time to keep the default lease.
         let guest = Guest { ha: spec.ha, checked_mib: 0, ..Guest::new(&name, self.last_host) };
         let document = guest
-            .document()
-            .replace("\"shared/", &format!("\"{}/", pool.name()))
-            .replace("size = \"16MiB\"", &format!("size = \"{}MiB\"", spec.disk_mib))
-            .replace("cmdline = \"", &format!("cmdline = \"{} ", spec.cmdline));
+            .document_in(pool.name(), spec.cmdline)
+            .replace("size = \"16MiB\"", &format!("size = \"{}MiB\"", spec.disk_mib));
         self.lab.create_vm(node, &name, &document, Some(node))?;
-        let boot_id = self.lab.await_guest(SERVER, &guest, LIMIT)?.boot_id;
+        let boot_id = self.lab.await_guest(self.observer()?, &guest, LIMIT)?.boot_id;
+        self.wait_replicated()?;
         Ok(Vm { guest, pool, boot_id })
     }
 
-    /// Stops a VM, checks its records, and deletes it.
+    /// Stops a VM, checks its records, and deletes it. In a block pool, deletes its disk too.
     pub(crate) fn finish(&self, vm: &Vm) -> anyhow::Result<()> {
         let written = self.status(vm)?.last_record;
-        self.lab.ctl(1, &["vm", "stop", vm.name()])?;
+        // A stopped VM's volume is attached nowhere.
+        self.lab.ctl(1, &["vm", if vm.pool.is_block() { "pause" } else { "stop" }, vm.name()])?;
         let on_disk = self.read_records(vm)?.last().map_or(0, |record| record.number);
         ensure!(
             on_disk >= written,
             "{} synced {written} records; its disk has {on_disk}",
             vm.name()
         );
+        if vm.pool.is_block() {
+            return self.discard(vm);
+        }
         self.lab.ctl(1, &["vm", "delete", vm.name()]).map(drop)
+    }
+
+    /// Stops and deletes a VM and its disk, without any check.
+    pub(crate) fn discard(&self, vm: &Vm) -> anyhow::Result<()> {
+        let owner = self.lab.owner(1, vm.name())?;
+        self.lab.ctl(owner, &["vm", "stop", vm.name()])?;
+        self.lab.ctl(owner, &["vm", "delete", vm.name()])?;
+        self.lab.ctl(owner, &["image", "delete", &vm.disk()]).map(drop)
     }
 
     /// The guest's status. Fails if the guest has rebooted or has had a disk error.
     pub(crate) fn status(&self, vm: &Vm) -> anyhow::Result<Status> {
-        let status = self.lab.await_guest(SERVER, &vm.guest, LIMIT)?;
+        let status = self.lab.await_guest(self.observer()?, &vm.guest, LIMIT)?;
         ensure!(status.boot_id == vm.boot_id, "{} was restarted", vm.name());
         ensure!(status.disk_error.is_empty(), "{}: {}", vm.name(), status.disk_error);
         Ok(status)
@@ -247,16 +330,31 @@ impl Site {
 
     /// Waits until the guest has booted again and writes records.
     pub(crate) fn wait_new_boot(&self, vm: &mut Vm) -> anyhow::Result<()> {
-        let boot_id = self.lab.await_guest(SERVER, &vm.guest, LIMIT)?.boot_id;
+        let boot_id = self.lab.await_guest(self.observer()?, &vm.guest, LIMIT)?.boot_id;
         ensure!(boot_id != vm.boot_id, "the previous boot of {} still answers", vm.name());
         vm.boot_id = boot_id;
         self.wait_writes(vm, 1).map(drop)
     }
 
-    /// Reads and checks the records on the server's disk. The guest must not be writing.
+    /// Reads and checks the records on the VM's disk. The guest must not be writing. A volume is read
+    /// through the device that the VM's process has open, so that VM must be paused, not stopped.
     pub(crate) fn read_records(&self, vm: &Vm) -> anyhow::Result<Vec<Record>> {
-        self.lab.exec(SERVER, &["cp", "--sparse=always", &vm.image(), "/shared/pool/"])?;
+        if vm.pool.is_block() {
+            let (node, device) = self.device(vm)?;
+            let copy = format!("/shared/pool/{}.raw", vm.name());
+            self.sh(node, &format!("dd if={device} iflag=direct of={copy} bs=1M count=16"))?;
+        } else {
+            self.lab.exec(SERVER, &["cp", "--sparse=always", &vm.image(), "/shared/pool/"])?;
+        }
         self.lab.records(&vm.guest)
+    }
+
+    /// The node that runs a VM, and the path there of the first block device that its process has open.
+    pub(crate) fn device(&self, vm: &Vm) -> anyhow::Result<(u32, String)> {
+        let mut nodes = self.lab.numbers().into_iter();
+        let owner = nodes.find_map(|asked| self.lab.owner(asked, vm.name()).ok());
+        let owner = owner.with_context(|| format!("{} has no node", vm.name()))?;
+        Ok((owner, self.lab.open_device(owner, vm.name())?))
     }
 
     /// Pauses a running VM to read and check its records.
@@ -265,6 +363,14 @@ impl Site {
         let records = self.read_records(vm)?;
         self.lab.ctl(asked, &["vm", "resume", vm.name()])?;
         Ok(records)
+    }
+
+    /// Sends the guest's probe a command that answers `done`.
+    pub(crate) fn command(&self, vm: &Vm, command: &str) -> anyhow::Result<()> {
+        let ask = format!("lab-node ask {} '{command}'", vm.guest.address());
+        let answer = self.sh(self.observer()?, &ask)?;
+        ensure!(answer.trim() == "done", "{} answered `{command}` with `{answer}`", vm.name());
+        Ok(())
     }
 
     /// Runs a shell command that may take longer than [`Lab::sh`] allows.

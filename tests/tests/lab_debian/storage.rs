@@ -20,13 +20,6 @@ pub(crate) fn thin_disk(site: &mut Site, pool: Pool) -> anyhow::Result<()> {
     site.finish(&vm)
 }
 
-fn command(site: &Site, vm: &Vm, command: &str) -> anyhow::Result<()> {
-    let address = vm.guest.address().replace(':', " ");
-    let answer = site.sh(SERVER, &format!("echo {command} | nc -N {address}"))?;
-    ensure!(answer.trim() == "done", "{} answered `{command}` with `{answer}`", vm.name());
-    Ok(())
-}
-
 /// The space that a file or directory takes on the server.
 fn allocated_mib(site: &Site, path: &str) -> anyhow::Result<u64> {
     let usage = site.sh(SERVER, &format!("du -sm {path} | cut -f 1"))?;
@@ -35,7 +28,7 @@ fn allocated_mib(site: &Site, path: &str) -> anyhow::Result<u64> {
 
 fn sparse_snapshot(site: &Site, vm: &Vm) -> anyhow::Result<()> {
     const DATA_MIB: u64 = 8;
-    command(site, vm, &format!("fill {DATA_MIB}"))?;
+    site.command(vm, &format!("fill {DATA_MIB}"))?;
     let before = allocated_mib(site, &vm.pool.export())?;
     site.lab.ctl(NODE, &["vm", "snapshot", "create", vm.name(), "thin"])?;
     let grown = allocated_mib(site, &vm.pool.export())?.saturating_sub(before);
@@ -47,7 +40,7 @@ fn sparse_snapshot(site: &Site, vm: &Vm) -> anyhow::Result<()> {
 fn large_write(site: &Site, vm: &Vm) -> anyhow::Result<()> {
     // As on a large host, the node's own dirty limit lies above the VM's memory limit.
     site.sh(NODE, "sysctl vm.dirty_ratio=90 vm.dirty_background_ratio=80")?;
-    command(site, vm, &format!("fill {LARGE_WRITE_MIB}"))?;
+    site.command(vm, &format!("fill {LARGE_WRITE_MIB}"))?;
     site.sh(NODE, "sysctl vm.dirty_ratio=20 vm.dirty_background_ratio=10")?;
     site.status(vm)?;
     let cgroup = "/sys/fs/cgroup$(cut -d : -f 3 /proc/$(pidof holdfast-vm)/cgroup)";
@@ -61,9 +54,9 @@ fn large_write(site: &Site, vm: &Vm) -> anyhow::Result<()> {
 
 /// NFS 3 cannot punch holes. There, a discard only has to succeed.
 fn discard(site: &Site, vm: &Vm) -> anyhow::Result<()> {
-    command(site, vm, "discard")?;
+    site.command(vm, "discard")?;
     let left = allocated_mib(site, &vm.image())?;
     println!("after the discard, the image takes {left} MiB");
     ensure!(vm.pool == Pool::Nfs3 || left <= 1, "the discard left {left} MiB allocated");
-    command(site, vm, "fill 1")
+    site.command(vm, "fill 1")
 }
