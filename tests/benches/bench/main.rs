@@ -5,7 +5,7 @@
 //! HA manager's plan takes as the cluster grows. `failover`: how soon VMs run elsewhere. `recovery`: how
 //! soon many do. `migration`: VMs that move live, beside QEMU's. `vmm`: our VMM beside QEMU in all else.
 //! `tracking`, `ktls` and `prefault`: what the kernel has besides for what a migration does.
-//! `operations`: commands on one VM in a small and a large cluster.
+//! `operations`: commands on one VM in a small and a large cluster. `storage`: fio against each kind of pool.
 
 mod backed;
 mod etcd;
@@ -25,6 +25,7 @@ mod recovery;
 mod scale;
 #[path = "../../tests/scale/sim/mod.rs"]
 mod sim;
+mod storage;
 mod tls;
 mod tracking;
 mod vmm;
@@ -101,6 +102,15 @@ enum What {
         /// Only failures whose description contains this: `hung`, `leader`, `lost its power`
         #[arg(long, default_value = "", hide_default_value = true)]
         only: String,
+    },
+    /// fio against a local file, NFS, the replicated pool, bare DRBD and RBD, in Debian lab nodes
+    Storage {
+        /// Runs of each job on each target
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+        rounds: u32,
+        /// Length of a run
+        #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=300))]
+        seconds: u32,
     },
     /// How soon all VMs of a node that died with many run elsewhere, on this machine's own KVM
     Recovery {
@@ -202,6 +212,13 @@ fn main() -> anyhow::Result<()> {
             let figures = operations::measure(rounds)?;
             match output {
                 Output::Table => print!("{}", operations::table(&figures)),
+                Output::Json => println!("{}", serde_json::to_string_pretty(&figures)?),
+            }
+        }
+        What::Storage { rounds, seconds } => {
+            let figures = storage::measure(rounds, seconds)?;
+            match output {
+                Output::Table => print!("{}", storage::table(&figures)),
                 Output::Json => println!("{}", serde_json::to_string_pretty(&figures)?),
             }
         }
