@@ -396,6 +396,7 @@ impl Agent {
             self.background(memory::follow(node.clone()));
             self.background(readiness::follow(node.clone()));
             self.background(migrated_disks::follow(node.clone()));
+            self.background(reconcile::disk_moves::follow(node.clone()));
             self.background(reconcile::pool_files::follow(node.clone()));
             self.background(reconcile::replication_link::follow(node.clone()));
         }

@@ -193,6 +193,7 @@ impl Live {
             killed: None,
             killed_at: None,
             failing_disks: Vec::new(),
+            awaits_disk_move: false,
         };
         let gone = tokio::sync::watch::Sender::new(None);
         Self {

@@ -93,6 +93,7 @@ impl Live {
         let mut last = self.last();
         last.state = VmState::from_word(&status.state);
         last.failing_disks.clone_from(&status.failing_disks);
+        last.awaits_disk_move = status.awaits_disk_move;
         last.generation = last.generation.max(Generation(status.generation));
         last.guest_agent = status.guest_agent.clone();
         last.guest_memory = status.guest_memory;

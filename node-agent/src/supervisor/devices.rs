@@ -188,7 +188,7 @@ impl Live {
     }
 
     /// Opens an image as the process itself does at its start.
-    async fn open(&self, path: &Path, readonly: bool) -> Result<File, VmError> {
+    pub(super) async fn open(&self, path: &Path, readonly: bool) -> Result<File, VmError> {
         let mut how = File::options();
         how.read(true).write(!readonly);
         let file = path.to_owned();

@@ -20,6 +20,7 @@ mod cgroup;
 mod client;
 mod deadline;
 mod devices;
+mod disk_moves;
 mod disks;
 mod ha;
 #[cfg(test)]
@@ -411,6 +412,8 @@ struct LastSeen {
     killed: Option<ExitReason>,
     killed_at: Option<Instant>,
     failing_disks: Vec<FailingDisk>,
+    /// It is paused until it is told the outcome of a disk move.
+    awaits_disk_move: bool,
 }
 
 impl Supervisor {

@@ -12,6 +12,7 @@ pub(crate) mod clone;
 mod copying;
 pub(crate) mod create;
 mod devices;
+pub(crate) mod disks;
 mod handles;
 pub(crate) mod ignored;
 pub(crate) mod lifecycle;

@@ -15,6 +15,7 @@ mod skip;
 mod access;
 mod agent;
 mod disaster;
+mod disks;
 mod golden;
 mod ha_operations;
 mod membership;

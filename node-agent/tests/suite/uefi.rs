@@ -88,3 +88,32 @@ async fn a_vm_keeps_what_its_firmware_sets() {
     rig.done(vms.stop(request("twin")).await.unwrap().into_inner()).await;
     rig.agent.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_variables_of_a_running_vm_follow_its_first_disk() {
+    if !kvm_is_here() {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path();
+    let [uefi, uefi_variables] = ["code.fd", "variables.fd"].map(|name| dir.join(name));
+    std::fs::write(&uefi, counting()).unwrap();
+    std::fs::write(&uefi_variables, [0; FLASH_BYTES]).unwrap();
+    let config = node_agent::config::Config { uefi, uefi_variables, ..config(dir, 910_000) };
+    let rig = first_with(dir, config).await;
+    rig.pool("old", "local-dir", &dir.join("old")).await;
+    let document = "name = \"web\"\nmemory = \"64MiB\"\nboot.uefi = true\n\
+                    [[disks]]\nimage = \"old/web.raw\"\nsize = \"1MiB\"\n";
+    create(&rig, document).await;
+    let in_old = || std::fs::read(dir.join("old/web.efivars")).unwrap()[usize::from(STARTS)];
+    wait_for("the first start", || (in_old() == 1).then_some(())).await;
+
+    rig.done(crate::disks::move_to(&rig, "shared", false).await.unwrap()).await;
+    assert_eq!(starts(dir, "web"), Some(1));
+    let mut vms = rig.vm_client();
+    rig.done(vms.reset(request("web")).await.unwrap().into_inner()).await;
+    wait_started(dir, "web", 2).await;
+    assert_eq!(in_old(), 1);
+    rig.done(vms.stop(request("web")).await.unwrap().into_inner()).await;
+    rig.agent.end().await;
+}

@@ -80,7 +80,9 @@ fn enter(control: &Control, request: &MigrateOutRequest) -> Result<SourceOptions
         // The copy notices, and is given up: a VM that has to leave its node does not wait for it.
         Copying::Recorded => control.forget_copying(&mut state),
         Copying::Frozen | Copying::Held => {
-            return Err(Status::unavailable("the VM is paused for a snapshot: try again"));
+            return Err(Status::unavailable(
+                "the VM is paused for a snapshot or a disk move: try again",
+            ));
         }
     }
     let mut options = SourceOptions::new(Subject {
