@@ -102,7 +102,7 @@ impl Beat {
 
     fn allowed(&self) -> Allowed {
         // The processes first: one that ends is counted as in flight before it leaves them.
-        let processes = self.ha_processes();
+        let processes = self.node.supervisor.ha_count_for_watchdog();
         let in_flight = self.node.supervisor.ended_in_flight();
         let alive = processes + in_flight;
         let of_former = !self.had_lease() && self.former.may_pet(boottime_ns());

@@ -22,6 +22,7 @@ mod deadline;
 mod devices;
 mod disk_moves;
 mod disks;
+mod fenced_storage;
 mod ha;
 #[cfg(test)]
 mod ha_tests;
