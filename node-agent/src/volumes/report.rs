@@ -13,7 +13,7 @@ use tonic::metadata::MetadataValue;
 
 use super::{Disk, Replication};
 use crate::failure::Failure;
-use crate::storage::block::catalog;
+use crate::storage::block::{Context, catalog};
 use crate::storage::{StorageError, replicated, usage_of};
 
 /// Request metadata that asks `PoolPeer.ReportPool` not to measure the pool, which can be slow.
@@ -83,7 +83,10 @@ pub(crate) async fn own(
             Ok(usage) => {
                 space.capacity_bytes = Some(usage.capacity_bytes);
                 space.free_bytes = Some(usage.free_bytes);
-                space.unavailable = context.as_ref().and_then(catalog::problem).unwrap_or_default();
+                if let Some(context) = context.clone() {
+                    let found = tokio::task::spawn_blocking(move || problem(&context)).await?;
+                    space.unavailable = found.unwrap_or_default();
+                }
             }
             Err(error) => space.unavailable = error.to_string(),
         }
@@ -94,6 +97,17 @@ pub(crate) async fn own(
         report.copies.extend(states.await?);
     }
     Ok(report)
+}
+
+/// Why this node cannot take part in a block pool although its storage works. Blocks.
+fn problem(context: &Context) -> Option<String> {
+    if context.spec.kind == PoolKind::Replicated
+        && let Ok(members) = replicated::link::members(context)
+        && let Some(member) = members.get(&context.me()).filter(|it| !it.problem.is_empty())
+    {
+        return Some(member.problem.clone());
+    }
+    catalog::problem(context)
 }
 
 /// Asks these nodes about these pools, all at once. Fenced nodes are not waited for.
