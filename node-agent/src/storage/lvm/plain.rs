@@ -28,12 +28,6 @@ fn list(vg: &str) -> Result<Vec<(String, u64)>> {
     Ok(own.filter_map(|[name, size, _]| Some((name.to_owned(), size.parse().ok()?))).collect())
 }
 
-/// The names that were given to [`create`], also where it did not finish.
-pub(crate) fn names(vg: &str) -> Result<Vec<String>> {
-    let all = list(vg)?;
-    Ok(all.iter().map(|(lv, _)| lv.strip_suffix(UNFINISHED).unwrap_or(lv).to_owned()).collect())
-}
-
 /// The device of an active LV. Starts no program.
 pub(crate) fn active(vg: &str, lv: &str) -> Option<PathBuf> {
     mapper::active_lv(vg, lv).map(|device| device.path)
