@@ -8,6 +8,7 @@ mod kernel;
 mod monitors;
 mod space;
 mod staged;
+mod udev;
 mod writers;
 #[cfg(test)]
 mod writers_tests;
@@ -152,6 +153,7 @@ impl BlockDriver for Rbd {
 
     fn activate(&self) -> Result<()> {
         load_module("rbd")?;
+        udev::install_rule()?;
         monitors::probe(&self.context)?;
         let client = self.client()?;
         staged::delete_abandoned(&client, &client.image_names()?);
