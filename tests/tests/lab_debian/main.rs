@@ -2,6 +2,7 @@
 //! kernel NFS server at its defaults. Each test boots one site and plays its scenarios
 //! there. `HOLDFAST_SCENARIOS` selects scenarios by parts of their names.
 
+mod conformance;
 mod failover;
 mod operations;
 mod outages;

@@ -1,0 +1,103 @@
+//! One suite that every storage driver passes against a real server, and the bad input that
+//! drivers must refuse without touching data.
+
+mod backends;
+mod bad_input;
+mod fencing;
+mod full;
+mod suite;
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use tests::lab::LEASE_MS;
+use tests::lab::debian::Release;
+use tests::lab::exec::Output;
+use tests::lab::guest::Guest;
+
+use self::backends::Driver;
+use crate::site::{Pool, Site};
+
+/// Emulated nodes that run storage programs beside a guest stall for longer than the default lease allows.
+const LEASE: u64 = 3 * LEASE_MS;
+
+/// Ceph comes last, because its daemons keep a core busy.
+#[test]
+fn every_driver() -> anyhow::Result<()> {
+    crate::run(
+        Release::oldest_usable(),
+        LEASE,
+        &[
+            ("conformance-nfs", |site| suite::run(site, Driver::Nfs)),
+            ("conformance-replicated-files", |site| suite::run(site, Driver::Replicated)),
+            ("conformance-replicated-vg", |site| suite::run(site, Driver::ReplicatedVg)),
+            ("conformance-lvm-thin", |site| suite::run(site, Driver::LvmThin)),
+            ("conformance-lvm-iscsi", |site| suite::run(site, Driver::Lvm)),
+            ("conformance-rbd", |site| suite::run(site, Driver::Rbd)),
+        ],
+    )
+}
+
+/// The module can be taken away only before a node has logged in to a target.
+#[test]
+fn bad_input_and_failures() -> anyhow::Result<()> {
+    crate::run(
+        Release::oldest_usable(),
+        LEASE,
+        &[
+            ("bad-input-missing-module", bad_input::missing_module),
+            ("bad-input-missing-package", bad_input::missing_package),
+            ("bad-input-device-holds-data", bad_input::device_holds_data),
+            ("bad-input-no-reservations", bad_input::no_reservations),
+            ("bad-input-iscsi-credentials", bad_input::iscsi_credentials),
+            ("bad-input-initiator-names", bad_input::initiator_names),
+            ("bad-input-guest-lvm", bad_input::guest_lvm),
+            ("bad-input-pool-in-use", bad_input::pool_in_use),
+            ("bad-input-full-lvm", |site| full::disk_too_large(site, Driver::Lvm)),
+            ("bad-input-full-replicated", |site| full::disk_too_large(site, Driver::ReplicatedVg)),
+            ("bad-input-full-thin-pool", full::thin_pool),
+            ("bad-input-full-in-resync", full::during_resync),
+            ("lvm-lock-holder-dies", fencing::lock_holder_dies),
+            ("bad-input-ceph-credentials", bad_input::ceph_credentials),
+        ],
+    )
+}
+
+/// Runs `clusterctl` on node 1. It must fail with this reason code and mention `words`. Returns what it printed.
+fn refused(site: &Site, arguments: &[&str], reason: &str, words: &str) -> anyhow::Result<String> {
+    let output = site.lab.ctl_output(1, &[&["-o", "json"], arguments].concat())?;
+    let (line, said) = (arguments.join(" "), output.stdout + &output.stderr);
+    println!("clusterctl {line}\n{}", said.trim_end());
+    ensure!(output.code != 0, "`{line}` succeeded: {said}");
+    ensure!(said.contains(&format!("\"{reason}\"")), "`{line}` lacks the reason {reason}: {said}");
+    ensure!(said.contains(words), "`{line}` does not mention `{words}`: {said}");
+    Ok(said)
+}
+
+/// Creates and starts a VM without HA whose start may fail. Does not wait for its guest.
+fn try_vm(
+    site: &Site,
+    (pool, node): (Pool, u32),
+    guest: &Guest,
+    disk_size: &str,
+    flags: &str,
+) -> anyhow::Result<Output> {
+    let document = Guest { ha: false, checked_mib: 0, ..guest.clone() }
+        .document_in(pool.name(), "")
+        .replace("size = \"16MiB\"", &format!("size = \"{disk_size}\""));
+    let file = format!("/tmp/{}.toml", guest.name);
+    let line =
+        format!("cat >{file} && clusterctl {flags} vm create -f {file} --start --node node{node}");
+    let limit = Duration::from_secs(300);
+    let output = site.lab.run(node, &["sh", "-c", &line], document.as_bytes(), limit)?;
+    println!("{}{}", output.stdout, output.stderr);
+    Ok(output)
+}
+
+/// The names of a pool's images, besides the guest's kernel and initramfs.
+fn disks(site: &Site, pool: Pool) -> anyhow::Result<Vec<String>> {
+    let listing = site.lab.ctl(1, &["image", "list", "--pool", pool.name()])?;
+    ensure!(listing.contains("vmlinuz"), "the kernel is not listed: {listing}");
+    let names = listing.split_whitespace().filter(|word| word.ends_with(".raw"));
+    Ok(names.map(str::to_owned).collect())
+}
