@@ -399,6 +399,7 @@ impl Agent {
             self.background(reconcile::disk_moves::follow(node.clone()));
             self.background(reconcile::pool_files::follow(node.clone()));
             self.background(reconcile::replication_link::follow(node.clone()));
+            self.background(reconcile::replication::follow(node.clone()));
         }
         self.background(leader_transfer::leave_while_drained(node.clone()));
         let writer = Arc::new(Documents::new(node.clone()));

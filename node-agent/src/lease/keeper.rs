@@ -26,6 +26,7 @@
 //! - **When no HA VM process is alive** nothing can write, and none is started without a lease: the
 //!   watchdog is petted freely, however long the opening takes. "Alive" is what the process's own
 //!   pidfd says: one that was killed and hangs in a disk write is alive, and gets the machine reset.
+//!   A write to a frozen replicated disk is released before that (`storage/replicated/release.rs`).
 //! - **A lease that was lifted** (HA is disarmed; the note says so, and the cluster knows) has no such
 //!   moments: the next agent pets and ends nothing until it has read what holds now.
 //! - **No cluster**: the same bounds until no process is left, then the watchdog is stopped (or
@@ -92,6 +93,7 @@ impl Keeper {
         // A witness runs nothing that is lost with its lease, and may be a very small machine.
         if !config.node.witness {
             super::urgent::keep_in_memory();
+            crate::storage::replicated::watch_frozen_io();
         }
         Self::start_with(source, &config.run_dir, timing)
     }

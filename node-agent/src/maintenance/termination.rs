@@ -42,6 +42,7 @@ pub(super) async fn run(machine: &Machine, signal: &str) {
             );
             // A remaining HA VM would keep the watchdog armed, which would cut the shutdown short.
             guests::shut_down(machine, Guests::Ha, log).await;
+            crate::reconcile::replication::shut_down().await;
         }
         // Nobody would renew their lease: they would end, and the watchdog would reset the machine.
         StopReason::Stop if machine.supervisor.ha_count() > 0 && !machine.lease.is_lifted() => {

@@ -20,6 +20,7 @@ pub mod migrated_disks;
 pub(crate) mod nfs;
 pub(crate) mod pool_files;
 pub mod readiness;
+pub(crate) mod replication;
 pub(crate) mod replication_link;
 mod resume;
 mod store_changes;

@@ -24,6 +24,9 @@ pub(crate) struct VolumeRecord {
     /// Unique in the cluster, and within [`MINORS`].
     pub(crate) minor: u32,
     pub(crate) size_bytes: u64,
+    /// The size that the owner asks for. The other node makes it the size once it has the room.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) grow_to_bytes: Option<u64>,
     /// The last VM that used the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) vm: Option<Name>,
@@ -131,6 +134,7 @@ impl VolumeRecord {
             id: id.to_owned(),
             minor,
             size_bytes,
+            grow_to_bytes: None,
             vm: None,
             epoch: 0,
             copies: [
