@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use cluster::Consistency;
+use cluster::{Consistency, Txn};
 use proto::v1::ReplicatedDisk;
 use proto::{Name, NodeId, Reason};
 
@@ -12,6 +12,7 @@ use super::{Disk, Replication, report, status};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::storage::replicated::link;
+use crate::storage::replicated::record::VolumeRecord;
 use crate::task::{TaskContext, TaskError, TaskResult};
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -171,6 +172,26 @@ async fn wait_in_sync(
         Ok(record.current_nodes().count() == 2)
     };
     watch(handles, task, image, is_done).await.map(drop)
+}
+
+/// Makes the commit of a migration hold only while the copies on `to` are current. A copy can become
+/// unconfirmed without a change of the placement, and the target, which is already primary, does not
+/// check again before the VM runs.
+pub(crate) async fn while_current_on(
+    handles: &Replication,
+    mut txn: Txn,
+    vm: &Name,
+    to: NodeId,
+) -> Result<Txn, Failure> {
+    for disk in handles.disks_of(vm).await? {
+        if !disk.record.is_current_on(to) {
+            let (image, node) = (&disk.image, handles.node_name(to));
+            let cause = format!("the copy of `{image}` on {node} is no longer current");
+            return Err(Failure::new(Reason::StaleCopy, cause));
+        }
+        txn = txn.if_revision(VolumeRecord::key(&disk.pool, &disk.name), disk.revision);
+    }
+    Ok(txn)
 }
 
 /// `storage copy verify`. Returns the task's ID.

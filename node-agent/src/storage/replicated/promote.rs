@@ -116,6 +116,10 @@ impl Turn<'_> {
         // After a migration the source stays primary for a moment, and must not be cut off.
         let must_fence = device.peer_is_primary && placement.phase == Phase::Starting;
         if device.is_primary && !must_fence {
+            // A failover may be committed after the copy has stopped being current.
+            if placement.phase == Phase::Starting && seen.own.standing != Standing::Current {
+                return Err(self.denied(Denied::NotCurrent));
+            }
             return self.check_ready(seen);
         }
         let writer = Writer { node: seen.own.node, generation: user.generation };

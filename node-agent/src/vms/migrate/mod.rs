@@ -438,7 +438,11 @@ async fn copy(
         move || async move {
             task.log("the target has the VM's state; committing".to_owned());
             committed.note(stamped(&event));
-            let mut txn = giving_to(Txn::new(), target);
+            let (replication, txn) = (vms.replication(), giving_to(Txn::new(), target));
+            let mut txn = match copies::while_current_on(&replication, txn, &vm, target).await {
+                Ok(txn) => txn,
+                Err(failure) => return CommitOutcome::Refused(failure.to_string()),
+            };
             // Only now: what it does not say of the machine may have been changed meanwhile.
             match disks.document(&vms.store, &vm).await {
                 Ok(None) => {}
