@@ -58,7 +58,13 @@ impl Replicated {
                 | (Some(Mistake::ConnectBeforeCommit), Request::Connect)
                 | (Some(Mistake::ResyncBeforeCommit), Request::Resync)
         );
-        let sent = InFlight { change, waiter: permit.map(|permit| (side, permit)), unchecked };
+        let compares_placement =
+            request == Request::WriteAlone && !self.makes(Mistake::IgnorePlacement);
+        let rewrites_placement = compares_placement
+            && state.standing(1 - side) != Standing::Stale
+            && !self.makes(Mistake::KeepPlacement);
+        let waiter = permit.map(|permit| (side, permit));
+        let sent = InFlight { change, waiter, unchecked, compares_placement, rewrites_placement };
         if hasty {
             // The node acts at once, so an earlier transaction can still win.
             state.nodes[side].permit = permit;
@@ -94,9 +100,12 @@ impl Replicated {
         decide::mark_current(&copies, view).ok()
     }
 
-    /// Starts the VM over a live connection.
+    /// Starts the VM over a live connection, or on a device that is still primary.
     pub(super) fn start(&self, state: &mut State, side: Side) -> Option<()> {
-        (state.wire != Wire::Down && !state.nodes[side].is_primary()).then_some(())?;
+        if state.nodes[side].is_primary() {
+            return state.start_on_primary(side);
+        }
+        (state.wire != Wire::Down).then_some(())?;
         let mut view = self.view(state, side);
         if let Link::Connected { peer_is_primary, .. } = &mut view.link {
             *peer_is_primary &= !self.makes(Mistake::PromoteBesidePrimary);
@@ -114,28 +123,26 @@ impl Replicated {
         state.attach(side)
     }
 
-    /// Changes the owner: a failover, or with `live` the commit of a migration.
-    pub(super) fn hand_over(&self, state: &mut State, live: bool) -> Option<()> {
+    /// The leader chose the node while its copy was current, whatever its disk's state was.
+    pub(super) fn fail_over(&self, state: &mut State) -> Option<()> {
+        (state.peer_was_current || self.makes(Mistake::FailOverToStale)).then_some(())?;
+        let former = &mut state.nodes[state.owner];
+        if former.role == Role::Writer {
+            former.role = Role::Fenced;
+        }
+        state.give_to(1 - state.owner);
+        Some(())
+    }
+
+    pub(super) fn commit_migration(&self, state: &mut State) -> Option<()> {
         let (from, to) = (state.owner, 1 - state.owner);
         let roles = (state.nodes[from].role, state.nodes[to].role);
-        (!live || roles == (Role::Writer, Role::Standby)).then_some(())?;
-        let mut copies = state.copies;
-        if self.makes(if live { Mistake::MigrateToStale } else { Mistake::FailOverToStale }) {
-            copies.replicas[to].standing = Standing::Current;
-        }
-        // The report of the disk may be old, so assume the most permissive one.
-        let change = decide::hand_over(&copies, id(to), Disk::UpToDate).ok()?;
-        let standings = state.copies.replicas;
-        state.commit_change(change)?;
-        if copies.replicas != standings {
-            state.copies.replicas = standings;
-        }
-        state.owner = to;
-        if live {
-            (state.nodes[from].role, state.nodes[to].role) = (Role::Standby, Role::Writer);
-        } else if roles.0 == Role::Writer {
-            state.nodes[from].role = Role::Fenced;
-        }
+        let is_allowed = state.standing(to) == Standing::Current
+            || (self.makes(Mistake::MigrateOnOldRecord) && state.peer_was_current)
+            || self.makes(Mistake::MigrateToStale);
+        (roles == (Role::Writer, Role::Standby) && is_allowed).then_some(())?;
+        (state.nodes[from].role, state.nodes[to].role) = (Role::Standby, Role::Writer);
+        state.give_to(to);
         Some(())
     }
 
@@ -158,7 +165,7 @@ impl Replicated {
         (!state.nodes[side].is_primary() && (unfenced || state.is_off(1 - side))).then_some(())?;
         state.commit_change(decide::start_from_stale(&state.copies, state.view(side)).ok()?)?;
         state.abandon(side);
-        state.owner = side;
+        state.give_to(side);
         let stored = &mut state.nodes[side].stored;
         (stored.latest, stored.ahead) = (true, true);
         let other = &mut state.nodes[1 - side];
@@ -175,8 +182,35 @@ impl State {
         self.nodes[side] == Node::off(self.nodes[side].stored)
     }
 
+    /// Every transaction in flight that compares the placement fails from now on.
+    fn rewrite_placement(&mut self) {
+        self.peer_was_current = false;
+        self.in_flight = self.in_flight.filter(|sent| !sent.compares_placement);
+    }
+
+    fn give_to(&mut self, side: Side) {
+        self.owner = side;
+        self.rewrite_placement();
+    }
+
+    /// A device that an earlier process or migration left primary is used without a new promotion.
+    fn start_on_primary(&mut self, side: Side) -> Option<()> {
+        let node = self.nodes[side];
+        let is_usable = match node.link {
+            Link::Connected { peer_is_primary, .. } => !peer_is_primary,
+            Link::StandAlone | Link::Connecting => node.alone,
+        };
+        let is_current = self.standing(side) == Standing::Current;
+        (side == self.owner && is_current && is_usable).then_some(())?;
+        self.nodes[side].role = Role::Writer;
+        Some(())
+    }
+
     pub(super) fn commit(&mut self, sent: InFlight) -> Option<()> {
         self.commit_change(sent.change)?;
+        if sent.rewrites_placement {
+            self.rewrite_placement();
+        }
         if let Some((side, permit)) = sent.waiter {
             self.nodes[side].permit = Some(permit);
         }

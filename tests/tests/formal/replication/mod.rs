@@ -11,6 +11,10 @@
 //! may be committed late, twice or never, which is all that a loss of quorum means here. There is no
 //! lease: a fenced VM keeps writing as long as DRBD lets it.
 //!
+//! A change of the owner does not change the record. A failover compares only the placement, so it
+//! may be committed long after the leader saw a current copy, unless `write_alone` has rewritten the
+//! placement. The commit of a migration compares the record too, because its target is already primary.
+//!
 //! The model takes for granted that an acknowledged write is durable, that a live connection reports
 //! a failed disk at once, and that DRBD's new data generation is durable before the first write that
 //! only one copy gets. DRBD begins no new generation on a source that has missed the end of a resync.
@@ -18,8 +22,8 @@
 //! copy although it lacks those writes. The model does not contain this case.
 //!
 //! Not covered: several blocks or volumes, partial resyncs, lost or corrupt metadata, a third node (a
-//! replacement is an empty copy under the same node id), reads by a fenced VM, and whether anything
-//! happens in time.
+//! replacement is an empty copy under the same node id), reads by a fenced VM, read-only volumes,
+//! growing a volume, the skipped first resync of a new one, and whether anything happens in time.
 
 mod drbd;
 mod driver;
@@ -70,11 +74,14 @@ macro_rules! caught {
 caught! {
     writing_before_the_commit_is_caught: WriteBeforeCommit violates ONE_WRITER;
     a_late_write_alone_is_caught: LateWriteAlone violates NO_STALE_READ;
+    a_write_alone_that_keeps_the_placement_is_caught: KeepPlacement violates OWNER_WINS;
+    a_write_alone_that_ignores_the_placement_is_caught: IgnorePlacement violates OWNER_WINS;
     reconnecting_during_arbitration_is_caught: StayConnecting violates NO_STALE_READ;
     a_win_by_the_wrong_primary_is_caught: AnyPrimaryWins violates OWNER_WINS;
     trusting_a_reattached_copy_is_caught: TrustReattached violates NO_STALE_READ;
     a_failover_to_a_stale_copy_is_caught: FailOverToStale violates OWNER_WINS;
     a_migration_to_a_stale_copy_is_caught: MigrateToStale violates NO_STALE_READ;
+    a_migration_on_an_old_record_is_caught: MigrateOnOldRecord violates NO_STALE_READ;
     a_promotion_beside_a_fenced_primary_is_caught: PromoteBesidePrimary violates ONE_WRITER;
     connecting_before_the_commit_is_caught: ConnectBeforeCommit violates NO_STALE_READ;
     connecting_a_stale_primary_is_caught: ConnectStalePrimary violates NO_LOSS;

@@ -17,6 +17,10 @@ pub(super) enum Mistake {
     WriteBeforeCommit,
     /// `write_alone` is committed without comparing the epoch.
     LateWriteAlone,
+    /// `write_alone` compares the placement, but does not rewrite it.
+    KeepPlacement,
+    /// `write_alone` neither compares nor rewrites the placement.
+    IgnorePlacement,
     /// The fence handler leaves DRBD free to reconnect.
     StayConnecting,
     /// A primary that is not the VM's writer may write alone.
@@ -27,6 +31,8 @@ pub(super) enum Mistake {
     FailOverToStale,
     /// The commit of a migration ignores the record.
     MigrateToStale,
+    /// The commit of a migration compares only the placement, as a failover does.
+    MigrateOnOldRecord,
     /// The new owner is promoted while the fenced one is primary and connected.
     PromoteBesidePrimary,
     /// A node connects without the commit that cancels its `write_alone`.
@@ -124,12 +130,13 @@ impl Replicated {
             Step::Start(side) => self.start(state, side)?,
             Step::Demote(side) => state.demote(side)?,
             Step::BeginMigration => state.begin_migration()?,
-            Step::CommitMigration => self.hand_over(state, true)?,
-            Step::FailOver => self.hand_over(state, false)?,
+            Step::CommitMigration => self.commit_migration(state)?,
+            Step::FailOver => self.fail_over(state)?,
             Step::Replace(side) => self.replace(state, side)?,
             Step::StartFromStale(side) => self.start_from_stale(state, side)?,
         }
         state.exchange_states();
+        state.peer_was_current |= state.standing(1 - state.owner) == Standing::Current;
         Some(())
     }
 }

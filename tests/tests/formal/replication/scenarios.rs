@@ -62,6 +62,26 @@ fn the_vm_fails_over_and_the_former_owner_rejoins() {
 }
 
 #[test]
+fn of_a_failover_and_a_write_alone_only_the_first_is_committed() {
+    let sent = [CutLink, NoticeLostLink(0), Disconnect(0), Send(0, WriteAlone)];
+    assert!(MODEL.next_state(&run(&[&sent, &[CommitLate]]), FailOver).is_none());
+    assert!(MODEL.next_state(&run(&[&sent, &[FailOver]]), CommitLate).is_none());
+}
+
+#[test]
+fn a_late_failover_to_a_copy_that_is_no_longer_current_starts_nothing() {
+    let late = run(&[&[FailDisk(1), Commit(1, NoteFailedDisk), Demote(0), FailOver]]);
+    assert_eq!(late.standing(late.owner), Unconfirmed);
+    assert!(MODEL.next_state(&late, Start(1)).is_none());
+}
+
+#[test]
+fn the_target_of_a_failed_migration_takes_the_vm_without_a_new_promotion() {
+    let state = run(&[&[BeginMigration, Demote(0), FailOver, Start(1)]]);
+    assert_writes(&state, 1, [Current, Current]);
+}
+
+#[test]
 fn the_vm_migrates() {
     let state = run(&[&[BeginMigration, CommitMigration, Demote(0)]]);
     assert_writes(&state, 1, [Current, Current]);

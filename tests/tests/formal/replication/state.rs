@@ -118,6 +118,8 @@ pub(super) struct InFlight {
     pub(super) waiter: Option<(Side, Permit)>,
     /// Set only by a mistake: the epoch is not compared.
     pub(super) unchecked: bool,
+    pub(super) compares_placement: bool,
+    pub(super) rewrites_placement: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -126,6 +128,9 @@ pub(super) struct State {
     pub(super) wire: Wire,
     pub(super) copies: Copies,
     pub(super) owner: Side,
+    /// The other copy has been current since the placement was last written. So a transaction that
+    /// gives the VM to its node may be in flight, and would succeed.
+    pub(super) peer_was_current: bool,
     /// Of the changes from one epoch only one can be committed, so one is enough.
     pub(super) in_flight: Option<InFlight>,
 }
@@ -143,9 +148,11 @@ impl Hash for State {
         };
         let in_flight = self.in_flight.map(|sent| {
             let waiter = sent.waiter.map(|(side, permit)| (side ^ self.owner, permit));
-            (self.copies.apply(sent.change).ok().map(standings), waiter, sent.unchecked)
+            let guards = (sent.unchecked, sent.compares_placement, sent.rewrites_placement);
+            (self.copies.apply(sent.change).ok().map(standings), waiter, guards)
         });
         (sides.map(|side| &self.nodes[side]), wire, standings(self.copies), in_flight).hash(hasher);
+        self.peer_was_current.hash(hasher);
     }
 }
 
@@ -159,6 +166,7 @@ impl State {
             wire: Wire::Up,
             copies: Copies { replicas, epoch: Epoch(0) },
             owner: 0,
+            peer_was_current: true,
             in_flight: None,
         };
         state.exchange_states();
