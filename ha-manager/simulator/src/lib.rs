@@ -2,6 +2,7 @@
 //!
 //! - [`scenario`], [`command`]: what is written in a scenario file; [`FORMAT`] explains it to people.
 //! - [`run`]: plays it with the real decisions of [`ha_manager`], and judges each instant.
+//! - [`replicated`]: the same with disks that have two copies.
 //! - [`generate`]: random scenarios, a seed each; [`shrink`]: what of one is enough to fail.
 //!
 //! Architecture invariant: no I/O, no clock, no async, and no chance but a seed's. The same scenario
@@ -14,6 +15,7 @@ pub mod generate;
 pub mod outcome;
 mod policy;
 mod random;
+pub mod replicated;
 pub mod scenario;
 pub mod shrink;
 mod world;

@@ -368,6 +368,11 @@ impl World {
             }
             Locked::Yes => return self.wait(node, name, vm, WaitCause::Lock, "its disk is locked"),
         }
+        match self.promote(node, name) {
+            Ok(true) => {}
+            Ok(false) => return,
+            Err(denied) => return self.wait(node, name, vm, WaitCause::Storage, &denied.to_string()),
+        }
         let placement = vm.placement.clone();
         let (vm_id, generation) = (placement.vm_id, placement.generation);
         let job = Job::Start { placement: Box::new(placement), at: vm.revision };

@@ -7,7 +7,8 @@
 //! - I5 ignored, stopped and frozen resources are left alone, and so are those without HA: they wait for the node
 //!   that they ended with;
 //! - I6 what should run, and could, runs again within [`BOUND_MS`];
-//! - I7 no healthy node resets itself, or ends its VMs.
+//! - I7 no healthy node resets itself, or ends its VMs;
+//! - I8 no acknowledged write to a replicated disk is lost (judged in replicas/).
 //!
 //! What it knows for that: truth.rs.
 
@@ -360,6 +361,7 @@ impl World {
             .is_some_and(|body| body.disks_on.is_none_or(|there| there == node));
         let well = self.is_healthy(node)
             && has_its_disks
+            && self.has_usable_copy(name, node)
             && protected
             && machine.storage
             && machine.uplink

@@ -339,7 +339,7 @@ impl World {
             })
             .collect();
         let vms = self.store.vms.iter().map(|(name, vm)| (name.clone(), vm.view())).collect();
-        ClusterState { nodes, vms, rules: self.store.rules.clone(), disarmed: self.store.disarmed }
+        ClusterState { nodes, vms, rules: self.rules_with_copies(), disarmed: self.store.disarmed }
     }
 
     pub(super) fn observations(&self, node: Index) -> Observations {

@@ -237,6 +237,7 @@ impl World {
     /// All that runs there is gone, at once.
     fn lose_power(&mut self, node: Index) {
         self.note_power_loss(node);
+        self.detach_copies(node);
         let names: Vec<Name> = self.machines[node].processes.keys().cloned().collect();
         names.iter().for_each(|name| self.leave_lock(node, name));
         let now_ms = self.now_ms;

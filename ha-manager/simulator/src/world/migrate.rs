@@ -89,6 +89,7 @@ impl World {
         let ready = done
             && there.runs(self.now_ms)
             && there.storage
+            && self.may_receive(name, target)
             && self.connected(from, target)
             && !there.processes.contains_key(name);
         let Some(process) = process.filter(|_| ready) else { return self.migration_failed(name) };
@@ -115,6 +116,7 @@ impl World {
             fails
         });
         let received = self.machines[target].runs(self.now_ms)
+            && self.may_receive(name, target)
             && self.connected(from, target)
             && self.machines[target]
                 .processes

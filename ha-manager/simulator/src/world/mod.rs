@@ -8,6 +8,7 @@
 //!                fencing.rs (what switches it off)                                       │
 //!                migrate.rs, switch.rs (a move; HA on and off),                          ┘  (commits)
 //!                ready.rs, hang.rs (asks its processes)
+//!                replicas/  (disks with two copies)
 //!                                 judge.rs judges each moment, by what truth.rs knows
 //! ```
 //!
@@ -26,6 +27,7 @@ mod machine;
 mod migrate;
 mod network;
 mod ready;
+mod replicas;
 mod requests;
 mod store;
 mod switch;
@@ -217,6 +219,7 @@ pub(crate) struct World {
     /// How long the storage keeps a dead node's locks; `None`: it has no locks.
     lock_lease_ms: Option<u64>,
     stale_locks: Vec<locks::StaleLock>,
+    replicas: replicas::Replicas,
     bodies: BTreeMap<Name, Body>,
     ids: BTreeMap<String, Name>,
     usage: BTreeMap<Name, ha_manager::Usage>,
@@ -255,6 +258,7 @@ impl World {
             store: Store::new(&scenario.rules),
             lock_lease_ms: scenario.spec.lock_lease.map(proto::TimeSpan::as_ms),
             stale_locks: Vec::new(),
+            replicas: replicas::Replicas::default(),
             bodies: BTreeMap::new(),
             ids: scenario.names.clone(),
             usage: BTreeMap::new(),
@@ -344,6 +348,11 @@ impl World {
     }
 
     pub(crate) fn run(mut self) -> Outcome {
+        self.play();
+        self.finish()
+    }
+
+    fn play(&mut self) {
         while let Some(((at_ms, _), (event, life))) = self.queue.pop_first() {
             self.now_ms = at_ms;
             if let Some(on) = event.on() {
@@ -362,12 +371,14 @@ impl World {
                 break;
             }
         }
-        self.finish()
     }
 
     fn handle(&mut self, event: Event) {
         match event {
-            Event::Raft => self.look_at_raft(),
+            Event::Raft => {
+                self.look_at_raft();
+                self.replicate();
+            }
             Event::Look => self.look(),
             Event::Beat(node) => self.beat(node),
             Event::Arrive { leader, from, sequence, health } => {

@@ -82,6 +82,8 @@ pub(super) enum What {
     SwitchHa(Edit),
     /// What a person asks for, until it can be written.
     Person(Wish),
+    /// A change of the record of a replicated disk.
+    Copies(super::replicas::Request),
 }
 
 /// What a VM's owner goes on with.
@@ -317,6 +319,11 @@ impl World {
             }
             What::Person(wish) if !self.can_answer(wish) => return false,
             What::Person(wish) => self.grant(wish),
+            What::Copies(request) => {
+                if !self.change_copies(request) {
+                    return false;
+                }
+            }
         }
         self.changed();
         true
@@ -427,6 +434,7 @@ impl World {
                 }
             }
             What::Rearmed { .. } => {}
+            What::Copies(request) => self.copies_settled(request, done),
             What::SwitchHa(edit) => self.ha_switched(edit, done),
             What::Person(_) if done => {}
             What::Person(_) => {
