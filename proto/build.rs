@@ -34,15 +34,45 @@ const ADDED_FIELDS: &[&str] = &[
 
 /// Fields of `Pool` that JSON leaves out when they are empty, by the function that tells.
 const POOL_FIELDS: [(&str, &[&str]); 3] = [
-    ("String::is_empty", &["server", "export", "nfs_version", "unavailable", "vg", "network", "resync_rate", "replace_after", "verify_every", "ceph_pool", "user", "secret", "device", "portal", "target", "thin_pool"]),
+    (
+        "String::is_empty",
+        &[
+            "server",
+            "export",
+            "nfs_version",
+            "unavailable",
+            "vg",
+            "network",
+            "resync_rate",
+            "replace_after",
+            "verify_every",
+            "ceph_pool",
+            "user",
+            "secret",
+            "device",
+            "portal",
+            "target",
+            "thin_pool",
+        ],
+    ),
     ("Vec::is_empty", &["nodes", "monitors", "warnings", "secret_value"]),
     ("Option::is_none", &["encrypt", "lun"]),
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files =
-        ["config", "raft", "membership", "node", "vm", "ha", "task", "storage", "volume", "vm_process"]
-            .map(|name| format!("proto/holdfast/v1/{name}.proto"));
+    let files = [
+        "config",
+        "raft",
+        "membership",
+        "node",
+        "vm",
+        "ha",
+        "task",
+        "storage",
+        "volume",
+        "vm_process",
+    ]
+    .map(|name| format!("proto/holdfast/v1/{name}.proto"));
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(&files, ["proto"])?;
     let mut methods = String::from("&[\n");
@@ -58,12 +88,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     methods += "]\n";
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("methods.rs"), methods)?;
-    let builder = POOL_FIELDS.iter().fold(tonic_prost_build::configure(), |builder, (empty, fields)| {
-        let optional = format!("#[serde(default, skip_serializing_if = {empty:?})]");
-        fields.iter().fold(builder, |builder, field| {
-            builder.field_attribute(format!(".holdfast.v1.Pool.{field}"), &optional)
-        })
-    });
+    let builder =
+        POOL_FIELDS.iter().fold(tonic_prost_build::configure(), |builder, (empty, fields)| {
+            let optional = format!("#[serde(default, skip_serializing_if = {empty:?})]");
+            fields.iter().fold(builder, |builder, field| {
+                builder.field_attribute(format!(".holdfast.v1.Pool.{field}"), &optional)
+            })
+        });
     let builder = ADDED_FIELDS.iter().fold(builder, |builder, field| {
         builder.field_attribute(format!(".holdfast.v1.{field}"), "#[serde(default)]")
     });

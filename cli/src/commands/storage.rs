@@ -95,7 +95,8 @@ fn source(pool: &v1::Pool) -> String {
             NfsShare { server, export, version: NfsVersion::default() }.to_string()
         }
         "replicated" => {
-            let nodes = if pool.nodes.is_empty() { "all nodes".into() } else { pool.nodes.join(", ") };
+            let nodes =
+                if pool.nodes.is_empty() { "all nodes".into() } else { pool.nodes.join(", ") };
             if vg.is_empty() { nodes } else { format!("{vg} on {nodes}") }
         }
         "rbd" => format!("{ceph_pool} on {}", pool.monitors.join(", ")),

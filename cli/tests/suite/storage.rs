@@ -79,9 +79,7 @@ fn a_stale_copy_is_used_only_when_the_loss_is_accepted() {
 #[test]
 fn disk_commands_send_their_arguments() {
     let mock = Mock::start();
-    let resize = |relative: bool| {
-        json!({ "vm": "web", "disk": "0", "size_bytes": 1 << 30, "relative": relative })
-    };
+    let resize = |relative: bool| json!({ "vm": "web", "disk": "0", "size_bytes": 1 << 30, "relative": relative });
     for (line, expected) in [
         ("vm disk resize web 0 1GiB", resize(false)),
         ("vm disk resize web 0 +1GiB", resize(true)),

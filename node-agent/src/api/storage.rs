@@ -94,7 +94,12 @@ async fn relay_import(
 }
 
 /// A pool as this node sees it. A witness mounts nothing.
-async fn describe(node: &Node, all: &Pools, record: PoolRecord, spec: &PoolSpec) -> proto::v1::Pool {
+async fn describe(
+    node: &Node,
+    all: &Pools,
+    record: PoolRecord,
+    spec: &PoolSpec,
+) -> proto::v1::Pool {
     let mut pool = pools::message(&record.name, spec);
     let capabilities = record.kind.capabilities();
     if node.config.node.witness && (capabilities.managed_mount || capabilities.block) {

@@ -92,14 +92,16 @@ pub(crate) async fn run(
     config: &Arc<Config>,
     node: Option<&LocalNode>,
 ) -> Result<Vec<NodeCheck>, Failure> {
-    let (mut others, mut pools, mut power_fencing) = (Vec::<NodeRecord>::new(), StorageDocument::default(), false);
+    let (mut others, mut pools, mut power_fencing) =
+        (Vec::<NodeRecord>::new(), StorageDocument::default(), false);
     if let Some(node) = node {
         let records = node.store.nodes(Consistency::Stale).await?.into_values();
         others.extend(records.map(|record| record.value).filter(|it| it.node_id != node.id));
         let document = node.store.node_document(&node.name, Consistency::Stale).await?;
         power_fencing = !document.fencing.is_empty();
         if !config.node.witness {
-            let read = node.store.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, Consistency::Stale);
+            let read =
+                node.store.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, Consistency::Stale);
             pools = read.await?.value;
             pools.pools.retain(|_, pool| pool.includes(&node.name));
         }

@@ -74,7 +74,11 @@ fn block_directory(pool: &PoolRecord) -> Finding {
                 "mount a local file system there",
             )
         }
-        _ => Finding::ok(format!("the {} driver is active, and {} is writable", pool.kind.word(), pool.path)),
+        _ => Finding::ok(format!(
+            "the {} driver is active, and {} is writable",
+            pool.kind.word(),
+            pool.path
+        )),
     }
 }
 

@@ -30,7 +30,8 @@ pub(crate) async fn rename_node(
     let old = old.filter(|_| peers.find(name.as_str()).is_none());
     if let Some(old) = &old {
         change(store, author, |nodes| add_new(nodes, old, name)).await?;
-        rewrite(store, keys::STORAGE_DOCUMENT, author, |text| in_pools(text, old, name, true)).await?;
+        rewrite(store, keys::STORAGE_DOCUMENT, author, |text| in_pools(text, old, name, true))
+            .await?;
     }
     store.cluster().rename_node(id, name, author).await.map_err(Status::from)?;
     // The node does it too; one that is down does not.
@@ -40,7 +41,8 @@ pub(crate) async fn rename_node(
     store.update_node(id, renamed).await?;
     if let Some(old) = &old {
         change(store, author, |nodes| remove_old(nodes, old, name)).await?;
-        rewrite(store, keys::STORAGE_DOCUMENT, author, |text| in_pools(text, old, name, false)).await?;
+        rewrite(store, keys::STORAGE_DOCUMENT, author, |text| in_pools(text, old, name, false))
+            .await?;
     }
     Ok(())
 }
@@ -136,7 +138,8 @@ mod tests {
     #[test]
     fn a_pool_names_both_and_then_the_new_one() {
         let [old, new] = ["n1", "east"].map(|name| name.parse::<Name>().unwrap());
-        let text = "[pools.a] # ours\nnodes = [\"n1\", \"n2\"]\n[pools.b]\nnodes = [\"n2\", \"n3\"]\n";
+        let text =
+            "[pools.a] # ours\nnodes = [\"n1\", \"n2\"]\n[pools.b]\nnodes = [\"n2\", \"n3\"]\n";
         let both = in_pools(text, &old, &new, true).unwrap();
         assert_eq!(both, text.replace("\"n1\", \"n2\"", "\"n1\", \"n2\", \"east\""));
         let renamed = in_pools(&both, &old, &new, false).unwrap();

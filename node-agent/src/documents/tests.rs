@@ -146,7 +146,11 @@ fn a_replicated_pool_needs_two_known_nodes() {
     let write = |text: &str| FileChange::write(keys::STORAGE_DOCUMENT, text);
     let unknown = write(&format!("{REPLICATED}nodes = ['n1', 'n9']\n"));
     assert_eq!(refusal(&replicated(empty()), unknown).reason, Reason::NodeNotFound);
-    let alone = Present { nodes: ["n1".parse::<proto::Name>().unwrap()].into(), level: Level(1), ..empty() };
+    let alone = Present {
+        nodes: ["n1".parse::<proto::Name>().unwrap()].into(),
+        level: Level(1),
+        ..empty()
+    };
     assert_eq!(refusal(&alone, write(REPLICATED)).reason, Reason::NoPlacement);
 }
 

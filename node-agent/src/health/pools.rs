@@ -106,7 +106,10 @@ mod tests {
         look(LOST_AFTER);
         assert!(look(Duration::from_secs(5)).is_empty());
         let other = PoolRecord { path: "/elsewhere".to_owned(), ..record.clone() };
-        assert!(probes.look(&Pools::new(vec![other]), &me, begin).is_empty(), "it is asked from now on");
+        assert!(
+            probes.look(&Pools::new(vec![other]), &me, begin).is_empty(),
+            "it is asked from now on"
+        );
         assert!(probes.look(&Pools::default(), &me, begin + LOST_AFTER).is_empty());
     }
 }

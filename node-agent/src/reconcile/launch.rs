@@ -122,7 +122,8 @@ pub(super) fn owner(vm: &Name, placement: &Placement) -> User {
 
 /// Has the VM's new volumes placed on the nodes that a strict rule keeps the VM on.
 async fn within_rules(node: &Node, spec: &VmSpec, pools: Pools) -> Result<Pools, RecordError> {
-    let in_block_pool = |image: &str| parse_image(image).is_ok_and(|it| pools.block(&it.0).is_some());
+    let in_block_pool =
+        |image: &str| parse_image(image).is_ok_and(|it| pools.block(&it.0).is_some());
     if !spec.disks.iter().any(|disk| in_block_pool(&disk.image)) {
         return Ok(pools);
     }

@@ -107,7 +107,11 @@ impl Pools {
     }
 
     /// Creates a zeroed raw disk. Fails with [`StorageError::Exists`] if the name is taken.
-    pub(crate) fn create_disk(&self, image: &str, size_bytes: u64) -> Result<PathBuf, StorageError> {
+    pub(crate) fn create_disk(
+        &self,
+        image: &str,
+        size_bytes: u64,
+    ) -> Result<PathBuf, StorageError> {
         let (volumes, name) = self.locate(image)?;
         volumes.create_disk(name, size_bytes)
     }

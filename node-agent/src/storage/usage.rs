@@ -22,7 +22,10 @@ pub(crate) async fn usage(record: &PoolRecord) -> Result<PoolUsage, StorageError
 }
 
 /// The same for any kind of pool.
-pub(crate) async fn usage_of(pools: &Pools, record: &PoolRecord) -> Result<PoolUsage, StorageError> {
+pub(crate) async fn usage_of(
+    pools: &Pools,
+    record: &PoolRecord,
+) -> Result<PoolUsage, StorageError> {
     let (limit, what) = match record.kind.capabilities().block {
         true => (BLOCK_LIMIT, "its storage"),
         false => (LIMIT, record.path.as_str()),

@@ -128,7 +128,8 @@ impl Index {
         let wanted = (members, timing);
         if self.derived_for.as_ref() != Some(&wanted) {
             let (mut findings, eligible) = (self.findings(), self.eligible.clone());
-            let reach = self.replicas.reach(eligible, &self.storage.value, &wanted.0, &mut findings);
+            let reach =
+                self.replicas.reach(eligible, &self.storage.value, &wanted.0, &mut findings);
             let mut new = self.cluster_keys.snapshot(&wanted.0, timing, reach, &mut findings);
             new.pools = self.storage.value.records();
             let old = Arc::make_mut(&mut self.snapshot);

@@ -175,7 +175,8 @@ impl ClusterKeys {
             .collect();
         let settings = self.entries::<ClusterDocument>(keys::CLUSTER_DOCUMENT);
         findings.add(keys::CLUSTER_DOCUMENT, &settings.skipped, unreadable::SETTING);
-        let rules = self.rules(findings).with_eligible_nodes(reach.eligible).with_copies(reach.copies);
+        let rules =
+            self.rules(findings).with_eligible_nodes(reach.eligible).with_copies(reach.copies);
         let state = ClusterState {
             nodes,
             vms: BTreeMap::new(),

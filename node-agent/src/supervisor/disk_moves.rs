@@ -21,7 +21,9 @@ impl Supervisor {
         let asked = client.show_disk_move(VmProcessEmpty {});
         match live.answer("asking for its disk move", ANSWER_TIMEOUT, asked).await {
             Ok(answer) => Ok(Some(answer)),
-            Err(VmError::Process { status, .. }) if status.code() == Code::Unimplemented => Ok(None),
+            Err(VmError::Process { status, .. }) if status.code() == Code::Unimplemented => {
+                Ok(None)
+            }
             Err(error) => Err(error),
         }
     }
@@ -116,7 +118,8 @@ fn follow(launch: &mut Launch, moved: &MovedImage) {
         .iter()
         .position(|file| file.path == Path::new(&moved.to_path) || file.image == moved.to_image);
     let has_source = launch.images().any(|(_, file)| file.image == moved.from_image);
-    if let Some(number) = outdated.filter(|number| has_source && *number < launch.spec.disks.len()) {
+    if let Some(number) = outdated.filter(|number| has_source && *number < launch.spec.disks.len())
+    {
         launch.disks.remove(number);
         launch.spec.disks.remove(number);
     }

@@ -45,13 +45,17 @@ mod tests {
     #[tokio::test]
     async fn only_a_killed_process_with_all_disks_in_ceph_is_left_out() {
         let directory = tempfile::tempdir().unwrap();
-        let (supervisor, _exits) = Supervisor::new(SupervisorConfig::new(directory.path())).unwrap();
+        let (supervisor, _exits) =
+            Supervisor::new(SupervisorConfig::new(directory.path())).unwrap();
         let stranger = Stranger::leave(directory.path(), "web", true);
         supervisor.adopt_all().unwrap();
         let (name, files) = (&stranger.state.name, &stranger.files);
         let count_with = |disks: &[&str], variables: Option<&str>| {
-            let file =
-                |path: &str| DiskFile { path: path.into(), readonly: false, image: "p/a".to_owned() };
+            let file = |path: &str| DiskFile {
+                path: path.into(),
+                readonly: false,
+                image: "p/a".to_owned(),
+            };
             let mut launch = start_tests::launch(name, true);
             launch.disks = disks.iter().copied().map(file).collect();
             launch.variables = variables.map(file);

@@ -237,7 +237,9 @@ async fn compare(handles: &Replication, task: &TaskContext, image: &str) -> Task
             "Check both nodes' disks, and the file systems in the guest. To copy the data from the \
              VM's node again, run `clusterctl storage copy move {image} NODE` with the other node"
         );
-        return Err(Failure::new(Reason::CopiesDiffer, cause).with_remedy_after(". ", remedy).into());
+        return Err(Failure::new(Reason::CopiesDiffer, cause)
+            .with_remedy_after(". ", remedy)
+            .into());
     }
     task.log(format!("the copies of {image} are identical"));
     Ok(Some(serde_json::json!({ "differing_bytes": 0 })))

@@ -11,7 +11,11 @@ const DEGRADED: &str = "degraded";
 const UNAVAILABLE: &str = "unavailable";
 
 /// Adds the record's knowledge to a node's report.
-pub(super) fn with_record(report: DiskCopyStatus, node: String, copy: &CopyRecord) -> DiskCopyStatus {
+pub(super) fn with_record(
+    report: DiskCopyStatus,
+    node: String,
+    copy: &CopyRecord,
+) -> DiskCopyStatus {
     let standing = match copy.standing {
         Standing::Current => "current",
         Standing::Unconfirmed => "unconfirmed",
@@ -91,7 +95,9 @@ fn assess(
     }
     let is_syncing = own.connected && (own.state == SYNCING || other.state == SYNCING)
         || own.connected && other.connected && is_consistent(other);
-    let cost = if is_consistent(other) || other.state == "unreachable" && !record.copies[1 - good].incomplete {
+    let cost = if is_consistent(other)
+        || other.state == "unreachable" && !record.copies[1 - good].incomplete
+    {
         format!("the writes that {} lacks are lost", other.node)
     } else {
         "all data on the disk is lost".to_owned()

@@ -115,7 +115,8 @@ impl Replication {
     }
 
     async fn pool(&self, name: &Name) -> Result<PoolSpec, Failure> {
-        let read = self.store.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, Consistency::Stale);
+        let read =
+            self.store.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, Consistency::Stale);
         let spec = read.await?.value.pools.remove(name);
         spec.ok_or_else(|| StorageError::UnknownPool(name.clone()).into())
     }
@@ -161,7 +162,8 @@ impl Replication {
             disk.record.is_current_on(node)
                 && !disk.record.current_nodes().any(|other| other != node && self.is_member(other))
         };
-        let images: Vec<&str> = disks.iter().filter(needs_node).map(|it| it.image.as_str()).collect();
+        let images: Vec<&str> =
+            disks.iter().filter(needs_node).map(|it| it.image.as_str()).collect();
         if images.is_empty() {
             return Ok(());
         }

@@ -56,7 +56,10 @@ pub(crate) async fn use_stale(
 async fn check_copies(handles: &Replication, disk: &Disk, node: NodeId) -> Result<Txn, Failure> {
     let (image, record, name) = (&disk.image, &disk.record, handles.node_name(node));
     let refuse = |why: String| {
-        Failure::new(Reason::StaleCopy, format!("cannot use the copy of `{image}` on {name}: {why}"))
+        Failure::new(
+            Reason::StaleCopy,
+            format!("cannot use the copy of `{image}` on {name}: {why}"),
+        )
     };
     let other = record.peer_of(node);
     if other.is_none() && !record.restored {
@@ -108,7 +111,9 @@ async fn take_vm(
     let snapshot = handles.store.observe(handles.timing).await?;
     let Some(view) = snapshot.state.vms.get(vm) else {
         let cause = format!("the placement of VM `{vm}` is missing or unreadable");
-        return Err(Failure::new(Reason::WrongState, cause).with_remedy("see `clusterctl ha status`"));
+        return Err(
+            Failure::new(Reason::WrongState, cause).with_remedy("see `clusterctl ha status`")
+        );
     };
     let mut placement = view.placement.clone();
     let waits_here = placement.owner == node && placement.waits_for().is_some();

@@ -257,7 +257,10 @@ impl Control {
         for transfer in transfers {
             if let Err(error) = self.machine.replace_image(transfer) {
                 // The guest must not write to an image that its document no longer names.
-                self.end(&ExitRecord::Error(format!("switching to a moved disk: {}", chain(&error))));
+                self.end(&ExitRecord::Error(format!(
+                    "switching to a moved disk: {}",
+                    chain(&error)
+                )));
             }
         }
     }

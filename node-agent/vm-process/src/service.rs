@@ -10,11 +10,11 @@ use proto::Generation;
 use proto::v1::vm_process_server::VmProcess;
 use proto::v1::{
     BindDeadlineRequest, ConsoleInput, ConsoleOutput, DeviceList, DiskMoveStatus, GrowDiskRequest,
-    Heartbeat, LimitRequest, MoveDisksRequest, ResolveDiskMoveRequest,
-    MigrateOutEvent, MigrateOutRequest, MigrationIdentityResponse, PlugRequest, PortInput,
-    RecordWritesRequest, ResolveCommitRequest, RunIncomingRequest, SetCpusRequest,
-    SetMemoryRequest, SetMemoryResponse, UnplugRequest, VcpuSample, VmProcessEmpty,
-    VmProcessStatus, VmProcessStatusRequest, WrittenPages,
+    Heartbeat, LimitRequest, MigrateOutEvent, MigrateOutRequest, MigrationIdentityResponse,
+    MoveDisksRequest, PlugRequest, PortInput, RecordWritesRequest, ResolveCommitRequest,
+    ResolveDiskMoveRequest, RunIncomingRequest, SetCpusRequest, SetMemoryRequest,
+    SetMemoryResponse, UnplugRequest, VcpuSample, VmProcessEmpty, VmProcessStatus,
+    VmProcessStatusRequest, WrittenPages,
 };
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming};

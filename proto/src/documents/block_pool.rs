@@ -102,7 +102,8 @@ pub(super) fn is_identifier(text: &str) -> bool {
 
 pub(super) fn is_device(path: &str) -> bool {
     path.strip_prefix("/dev/").is_some_and(|rest| {
-        is_word(rest, 1024, b"_.-:@/+=#[]") && rest.split('/').all(|part| !["", ".."].contains(&part))
+        is_word(rest, 1024, b"_.-:@/+=#[]")
+            && rest.split('/').all(|part| !["", ".."].contains(&part))
     })
 }
 
@@ -140,7 +141,8 @@ mod tests {
         assert_eq!(spec.resync_bytes_per_second(), 100 << 20);
         assert_eq!(spec.replace_delay(), Duration::from_secs(600));
         assert_eq!(spec.verify_interval(), Some(Duration::from_secs(30 * 86_400)));
-        let spec = replicated("encrypt = false\nverify_every = '0s'\nnodes = ['n2', 'n3']").unwrap();
+        let spec =
+            replicated("encrypt = false\nverify_every = '0s'\nnodes = ['n2', 'n3']").unwrap();
         assert!(!spec.encrypts() && !spec.includes(&"n1".parse().unwrap()));
         assert_eq!(spec.verify_interval(), None);
     }
@@ -216,7 +218,9 @@ mod tests {
         let both = |a: &str, b: &str| pool(&format!("{a}[pools.b]\npath = '/srv/b'\n{b}"));
         let in_san = "kind = 'replicated'\nvg = 'san'\n";
         let other_vg = LUN.replace("'san'", "'other'");
-        for (a, b) in [(RBD, RBD), (THIN, THIN), (LUN, in_san), (in_san, ISCSI), (LUN, other_vg.as_str())] {
+        for (a, b) in
+            [(RBD, RBD), (THIN, THIN), (LUN, in_san), (in_san, ISCSI), (LUN, other_vg.as_str())]
+        {
             assert!(both(a, b).unwrap_err().contains("uses the same storage"), "{a}{b}");
         }
         both(THIN, "kind = 'replicated'\nvg = 'local'\n").unwrap();

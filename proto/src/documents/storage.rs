@@ -176,7 +176,8 @@ impl PoolSpec {
     fn check_lun(&self, faults: &mut Faults) {
         let iscsi = [self.portal.is_some(), self.target.is_some(), self.lun.is_some()];
         if iscsi != [self.device.is_none(); 3] {
-            faults.add("a pool of kind `lvm` needs either `device`, or `portal`, `target` and `lun`");
+            faults
+                .add("a pool of kind `lvm` needs either `device`, or `portal`, `target` and `lun`");
         }
         let chap = [self.user.is_some(), self.secret.is_some()];
         if chap.contains(&true) && (chap.contains(&false) || self.portal.is_none()) {
@@ -195,7 +196,8 @@ impl PoolSpec {
             (PoolKind::Lvm, _) | (_, PoolKind::Lvm) => same_vg,
             (PoolKind::LvmThin, PoolKind::LvmThin) => same_vg && self.thin_pool == other.thin_pool,
             (PoolKind::Rbd, PoolKind::Rbd) => {
-                let known = |monitor: &String| other.monitors.iter().flatten().any(|it| it == monitor);
+                let known =
+                    |monitor: &String| other.monitors.iter().flatten().any(|it| it == monitor);
                 self.ceph_pool == other.ceph_pool && self.monitors.iter().flatten().any(known)
             }
             _ => false,
@@ -314,7 +316,8 @@ impl PoolKind {
 }
 
 impl Described for PoolKind {
-    const SHAPE: Shape = Shape::Words(&["local-dir", "shared-dir", "nfs", "replicated", "rbd", "lvm", "lvm-thin"]);
+    const SHAPE: Shape =
+        Shape::Words(&["local-dir", "shared-dir", "nfs", "replicated", "rbd", "lvm", "lvm-thin"]);
 }
 
 impl StorageDocument {
@@ -335,10 +338,16 @@ impl StorageDocument {
         }
         for (other_name, other) in &self.pools {
             if other_name < name && pool.shares_storage_with(other) {
-                faults.add(format!("pool `{other_name}` uses the same storage: give each pool its own"));
+                faults.add(format!(
+                    "pool `{other_name}` uses the same storage: give each pool its own"
+                ));
             }
             let tunneled = |pool: &PoolSpec| pool.kind == PoolKind::Replicated && pool.encrypts();
-            if other_name < name && tunneled(pool) && tunneled(other) && pool.network != other.network {
+            if other_name < name
+                && tunneled(pool)
+                && tunneled(other)
+                && pool.network != other.network
+            {
                 faults.add(format!(
                     "encrypted pools share one WireGuard tunnel: use the same `network` as pool `{other_name}`"
                 ));

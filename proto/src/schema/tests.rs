@@ -123,7 +123,8 @@ fn the_declared_presence_is_what_serde_does() {
             if field.name == "firmware" {
                 return; // not beside `kernel`
             }
-            let mut without = example_where(kind, |pool| pool.contains(&format!("\n{} =", field.name)));
+            let mut without =
+                example_where(kind, |pool| pool.contains(&format!("\n{} =", field.name)));
             if kind == DocumentKind::Storage {
                 parse(kind, &without).unwrap();
             }
@@ -163,7 +164,8 @@ fn every_word_is_read_and_no_other() {
         walk(kind.shape(), &mut Vec::new(), &mut |path, field| {
             let Shape::Words(words) = &field.shape else { return };
             for word in words.iter().chain([&"no-such-word"]) {
-                let mut document = example_where(kind, |pool| pool.starts_with(&format!("kind = '{word}'")));
+                let mut document =
+                    example_where(kind, |pool| pool.starts_with(&format!("kind = '{word}'")));
                 holder(&mut document, path).insert(field.name.to_owned(), Value::from(*word));
                 if kind == DocumentKind::Storage && field.name == "kind" && word.ends_with("-dir") {
                     holder(&mut document, path).retain(|key, _| ["kind", "path"].contains(&key));

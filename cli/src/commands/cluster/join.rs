@@ -109,7 +109,9 @@ fn refuse_recorded_pools(pools: &[v1::Pool]) -> Result<(), Failure> {
     Err(Failure::new(Exit::Refused, "cannot join the cluster")
         .reason(proto::Reason::UnsupportedByPool)
         .why(format!("pool `{}` of kind `{}` cannot move to another cluster", pool.name, pool.kind))
-        .remedy("move its disks to a local pool with `clusterctl vm disk move`, then delete the pool"))
+        .remedy(
+            "move its disks to a local pool with `clusterctl vm disk move`, then delete the pool",
+        ))
 }
 
 /// Writes what the node is to bring into a folder and into the request. `None`: it is in no cluster.

@@ -147,7 +147,8 @@ pub(super) async fn run(session: &Session, create: Create) -> Result<(), Failure
         eprintln!("note: each node creates {path} when it first uses the pool");
     }
     let create_folder = create.create;
-    let request = v1::CreatePoolRequest { pool: Some(message(create, kind.word())?), create_folder };
+    let request =
+        v1::CreatePoolRequest { pool: Some(message(create, kind.word())?), create_folder };
     let limit = if kind.capabilities().block { BLOCK_POOL_LIMIT } else { ANSWER_LIMIT };
     let mut client = StorageClient::new(session.channel.clone());
     let created = session.call_within(limit, &what, client.create_pool(request)).await;
@@ -208,7 +209,8 @@ fn read_secret(file: &Path) -> Result<Vec<u8>, Failure> {
     let read = if file.as_os_str() == "-" {
         std::io::stdin().take(SECRET_FILE_MAX).read_to_end(&mut value)
     } else {
-        std::fs::File::open(file).and_then(|open| open.take(SECRET_FILE_MAX).read_to_end(&mut value))
+        std::fs::File::open(file)
+            .and_then(|open| open.take(SECRET_FILE_MAX).read_to_end(&mut value))
     };
     read.map_err(|error| Failure::file("read", file, &error))?;
     if value.last() == Some(&b'\n') {

@@ -371,7 +371,9 @@ impl World {
         match self.promote(node, name) {
             Ok(true) => {}
             Ok(false) => return,
-            Err(denied) => return self.wait(node, name, vm, WaitCause::Storage, &denied.to_string()),
+            Err(denied) => {
+                return self.wait(node, name, vm, WaitCause::Storage, &denied.to_string());
+            }
         }
         let placement = vm.placement.clone();
         let (vm_id, generation) = (placement.vm_id, placement.generation);

@@ -32,7 +32,8 @@ fn play(seed: u64, steps: &[Steps<'_>], mistake: Option<Mistake>) -> (Outcome, D
         text.push_str(&format!("[[steps]]\nafter = \"{after}\"\ndo = [\"{command}\"]\n"));
     }
     let copies = BTreeMap::from([(VM.to_owned(), "node2".parse().unwrap())]);
-    let (outcome, mut disks) = replicated::run(&Scenario::from_toml(&text).unwrap(), &copies, mistake);
+    let (outcome, mut disks) =
+        replicated::run(&Scenario::from_toml(&text).unwrap(), &copies, mistake);
     (outcome, disks.remove(VM).unwrap())
 }
 
@@ -111,15 +112,21 @@ fn no_seed_loses_a_write() {
     for seed in 1..=RANDOM_SEEDS {
         let scenario = generate::scenario(seed);
         let second_copy = |first: &Name| {
-            let nodes = scenario.nodes.iter().filter(|(name, node)| *name != first && !node.witness);
+            let nodes =
+                scenario.nodes.iter().filter(|(name, node)| *name != first && !node.witness);
             nodes.map(|(name, _)| name.clone()).next()
         };
         let shared = scenario.resources.iter().filter(|(_, resource)| !resource.local);
         let copies: BTreeMap<String, Name> =
             shared.filter_map(|(id, it)| Some((id.clone(), second_copy(&it.node)?))).collect();
         let (outcome, disks) = replicated::run(&scenario.clone().check("").unwrap(), &copies, None);
-        let is_about_data = |text: &String| ["I1: ", "I2: ", "I8: "].iter().any(|it| text.contains(it));
-        assert!(!outcome.violations.iter().any(is_about_data), "seed {seed}: {:#?}", outcome.timeline);
+        let is_about_data =
+            |text: &String| ["I1: ", "I2: ", "I8: "].iter().any(|it| text.contains(it));
+        assert!(
+            !outcome.violations.iter().any(is_about_data),
+            "seed {seed}: {:#?}",
+            outcome.timeline
+        );
         lone_writes += disks.values().map(|disk| disk.lone_writes).sum::<u64>();
         moves += outcome.moves.len();
     }

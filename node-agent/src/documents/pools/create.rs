@@ -45,7 +45,9 @@ pub(crate) async fn create(
     if let Some(host) = hosts::other_host(&documents, &pool).await? {
         let request = caller.request(v1::CreatePoolRequest { pool: Some(pool), create_folder })?;
         let answer = StorageClient::new(documents.peers.channel(host)?).create_pool(request).await;
-        return Ok(answer.map_err(|status| documents.peers.unreachable(host, &status))?.into_inner());
+        return Ok(answer
+            .map_err(|status| documents.peers.unreachable(host, &status))?
+            .into_inner());
     }
     // In a task, so that a client that goes away leaves no secret behind.
     let creating = tokio::spawn(async move {
@@ -94,7 +96,9 @@ async fn add(
     pool: &v1::Pool,
     wanted: &Wanted,
 ) -> Result<(), Failure> {
-    pool_entry(name).change(documents, caller, &Change::Insert(fields::table(pool)), wanted).await?;
+    pool_entry(name)
+        .change(documents, caller, &Change::Insert(fields::table(pool)), wanted)
+        .await?;
     if !wanted.dry_run {
         tracing::info!(pool = %name, path = %pool.path, user = %caller.user, "pool created");
     }
@@ -112,7 +116,8 @@ async fn store_secret(
         return Ok(None);
     }
     if value.len() > SECRET_MAX {
-        let cause = format!("a key or password has at most {SECRET_MAX} bytes, not {}", value.len());
+        let cause =
+            format!("a key or password has at most {SECRET_MAX} bytes, not {}", value.len());
         return Err(Failure::new(Reason::InvalidArgument, cause));
     }
     let (name, cluster) = (parse_name(name)?, documents.store.cluster());
@@ -125,11 +130,13 @@ async fn store_secret(
             )))
         }
         Err(SecretError::Store(error)) => Err(error.into()),
-        Err(SecretError::Unknown(_)) => match cluster.set_secret(&name, value, &caller.user).await {
-            Ok(()) => Ok(Some(name)),
-            Err(SecretError::Store(error)) => Err(error.into()),
-            Err(error) => Err(Failure::new(Reason::FailedPrecondition, error)),
-        },
+        Err(SecretError::Unknown(_)) => {
+            match cluster.set_secret(&name, value, &caller.user).await {
+                Ok(()) => Ok(Some(name)),
+                Err(SecretError::Store(error)) => Err(error.into()),
+                Err(error) => Err(Failure::new(Reason::FailedPrecondition, error)),
+            }
+        }
     }
 }
 

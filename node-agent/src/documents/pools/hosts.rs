@@ -94,7 +94,9 @@ async fn await_host(
             false => report(documents, host.node_id, pool.as_str()).await,
         };
         let Some(mut problem) = problem else {
-            return Some(format!("node {node} does not answer; it sets the pool up when it returns"));
+            return Some(format!(
+                "node {node} does not answer; it sets the pool up when it returns"
+            ));
         };
         if let Some(context) = replicated
             && problem.is_empty()

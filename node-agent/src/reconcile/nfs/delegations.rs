@@ -37,7 +37,10 @@ pub(crate) async fn recall(node: Arc<Node>) {
         threads.retain(|_, thread| !thread.is_finished());
         let Ok(pools) = node.store.pools(Consistency::Stale).await else { continue };
         let Ok(mut images) = watched_images(&node).await else { continue };
-        for pool in pools.into_iter().filter(|pool| pool.kind.is_shared() && !pool.kind.capabilities().block) {
+        for pool in pools
+            .into_iter()
+            .filter(|pool| pool.kind.is_shared() && !pool.kind.capabilities().block)
+        {
             let name = pool.name.clone();
             if let Some(images) = images.remove(&name).filter(|_| !threads.contains_key(&name)) {
                 let thread = std::thread::Builder::new().name("nfs-recall".to_owned());

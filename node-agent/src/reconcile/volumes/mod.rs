@@ -110,7 +110,9 @@ impl Keeper {
     fn pass(&mut self, node: &Node, pool: &Context) {
         match Attachment::list(pool) {
             Ok(attached) => self.settle_all(node, pool, &attached),
-            Err(error) => tracing::debug!(pool = %pool.name, "cannot list attached volumes: {error}"),
+            Err(error) => {
+                tracing::debug!(pool = %pool.name, "cannot list attached volumes: {error}")
+            }
         }
         let is_due = self.last_activation.is_none_or(|last| last.elapsed() >= ACTIVATE_EVERY);
         if is_due && pool.includes(&node.name()) {

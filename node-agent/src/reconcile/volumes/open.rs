@@ -34,7 +34,8 @@ impl OpenDevices {
 fn is_device(descriptor: &Path, device: &Path) -> bool {
     // The name first: the status of another descriptor may wait for an NFS server. The process has its
     // own root directory, so the rest of the link means nothing here.
-    let has_name = fs::read_link(descriptor).is_ok_and(|link| link.file_name() == device.file_name());
+    let has_name =
+        fs::read_link(descriptor).is_ok_and(|link| link.file_name() == device.file_name());
     let identity = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
     has_name && identity(descriptor).is_some_and(|found| Some(found) == identity(device))
 }

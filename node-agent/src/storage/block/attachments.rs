@@ -62,7 +62,8 @@ impl<'a> Turn<'a> {
     pub(super) fn of_volume(context: &'a Context, name: &str) -> Result<Self> {
         Self::take(context, name).ok_or_else(|| {
             let image = context.reference(name);
-            context.unavailable(format!("disk `{image}` is still being created, attached or detached"))
+            context
+                .unavailable(format!("disk `{image}` is still being created, attached or detached"))
         })
     }
 

@@ -195,7 +195,8 @@ impl Disks for BlockPool {
     fn ensure_variables(&self, name: &str, template: &Path) -> Result<PathBuf> {
         let head = fs::read(template).map_err(StorageError::io("reading", template))?;
         let wanted_bytes = head.len() as u64;
-        let attached = self.writable(name, Some(Initial { size_bytes: wanted_bytes, head: &head }))?;
+        let attached =
+            self.writable(name, Some(Initial { size_bytes: wanted_bytes, head: &head }))?;
         let found_bytes = length_at(&attached.device)?;
         if found_bytes != wanted_bytes {
             let image = self.context.reference(name);

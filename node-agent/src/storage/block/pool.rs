@@ -109,7 +109,11 @@ impl Volumes for BlockPool {
         let Some(info) = self.files.info(name)? else {
             self.driver.volume(name)?.ok_or_else(|| self.files.missing(name))?;
             self.check_kind(name, ImageKind::Disk.word(), used_as)?;
-            return if self.user.is_some() { self.existing(name) } else { Ok(self.placeholder(name)) };
+            return if self.user.is_some() {
+                self.existing(name)
+            } else {
+                Ok(self.placeholder(name))
+            };
         };
         self.check_kind(name, &info.kind, used_as)?;
         match (&self.user, used_as) {
@@ -221,7 +225,8 @@ pub(crate) fn not_migratable(image: &str) -> StorageError {
 }
 
 fn check_active(pool: &Name) -> Result<()> {
-    activation::failure(pool).map_or(Ok(()), |why| Err(StorageError::unavailable(pool.clone(), why)))
+    activation::failure(pool)
+        .map_or(Ok(()), |why| Err(StorageError::unavailable(pool.clone(), why)))
 }
 
 /// What a [`PoolRecord`] alone tells of a block pool. It lacks the driver's settings, so only
@@ -255,7 +260,12 @@ impl StorageDriver for ByRecord {
     }
 
     /// The index narrows this for a replicated volume, by its record.
-    fn eligible_nodes(&self, record: &PoolRecord, _: &str, owner: NodeId) -> Option<BTreeSet<NodeId>> {
+    fn eligible_nodes(
+        &self,
+        record: &PoolRecord,
+        _: &str,
+        owner: NodeId,
+    ) -> Option<BTreeSet<NodeId>> {
         (!record.kind.capabilities().shared).then(|| BTreeSet::from([owner]))
     }
 }

@@ -86,7 +86,8 @@ impl Snapshots for BlockPool {
     }
 
     fn begin_native_clone(&self, name: &str, new: &str) -> Result<Option<DiskCopy>> {
-        if self.driver.snapshot_mode() != SnapshotMode::Native || self.driver.volume(name)?.is_none()
+        if self.driver.snapshot_mode() != SnapshotMode::Native
+            || self.driver.volume(name)?.is_none()
         {
             return Ok(None);
         }

@@ -105,7 +105,11 @@ impl BlockDriver for FileDriver {
     }
 
     fn attached(&self) -> Result<Vec<(String, PathBuf)>> {
-        Ok(self.names("dev").into_iter().map(|name| (name.clone(), self.path("dev", &name))).collect())
+        Ok(self
+            .names("dev")
+            .into_iter()
+            .map(|name| (name.clone(), self.path("dev", &name)))
+            .collect())
     }
 
     fn detach(&self, name: &str) -> Result<()> {
@@ -113,7 +117,12 @@ impl BlockDriver for FileDriver {
     }
 
     fn grow(&self, name: &str, size_bytes: u64) -> Result<()> {
-        done(File::options().write(true).open(self.path("dev", name)).and_then(|it| it.set_len(size_bytes)))
+        done(
+            File::options()
+                .write(true)
+                .open(self.path("dev", name))
+                .and_then(|it| it.set_len(size_bytes)),
+        )
     }
 
     fn delete(&self, name: &str) -> Result<()> {

@@ -61,7 +61,8 @@ impl Site {
 
     fn disk(&self, name: &str, keys: &str) -> DiskSpec {
         let image = self.image(name);
-        let text = format!("name = \"web\"\nmemory = \"64MiB\"\n[[disks]]\nimage = \"{image}\"\n{keys}");
+        let text =
+            format!("name = \"web\"\nmemory = \"64MiB\"\n[[disks]]\nimage = \"{image}\"\n{keys}");
         VmSpec::parse(&text).unwrap().disks[0].clone()
     }
 

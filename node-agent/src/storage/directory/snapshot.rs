@@ -394,7 +394,8 @@ pub(super) fn free_bytes(file: &File) -> io::Result<u64> {
 pub(in crate::storage) fn clear(file: &File, from: u64, end: u64) -> io::Result<()> {
     let length = end.saturating_sub(from);
     let on_device = is_device(file)?;
-    let is_hole = || Ok::<_, io::Error>(seek(file, from, Whence::SeekData)?.is_none_or(|it| it >= end));
+    let is_hole =
+        || Ok::<_, io::Error>(seek(file, from, Whence::SeekData)?.is_none_or(|it| it >= end));
     if length == 0 || !on_device && is_hole()? {
         return Ok(());
     }

@@ -45,7 +45,10 @@ pub(super) fn sweep<'a>(
 
 fn discard(driver: &impl Drafts, lv: &str) {
     if let Err(error) = mapper::unmap(lv).and_then(|()| driver.remove_lv(lv)) {
-        tracing::warn!(lv, "an unfinished logical volume stays until the next disk is created: {error}");
+        tracing::warn!(
+            lv,
+            "an unfinished logical volume stays until the next disk is created: {error}"
+        );
     }
 }
 

@@ -143,7 +143,8 @@ struct Segment {
 impl Group {
     fn parse(report: &str) -> Option<Self> {
         let number = |text: &str| text.parse::<u64>().ok();
-        let [name, size, free, devices, tags, data_start, extent, ..] = rows::<14>(report).next()?;
+        let [name, size, free, devices, tags, data_start, extent, ..] =
+            rows::<14>(report).next()?;
         let (data_start, extent) = (number(data_start)?, number(extent)?);
         let mut lvs: Vec<Lv> = Vec::new();
         for [.., first, count, start, kind, lv, lv_size, lv_tags] in rows::<14>(report) {

@@ -240,7 +240,8 @@ fn split_portal(portal: &str) -> (&str, &str) {
 
 /// iSCSI names are case-insensitive.
 fn initiator_name(file: &str) -> Option<String> {
-    let name = file.lines().filter_map(|line| line.trim().strip_prefix("InitiatorName=")).next_back();
+    let name =
+        file.lines().filter_map(|line| line.trim().strip_prefix("InitiatorName=")).next_back();
     name.map(str::to_ascii_lowercase)
 }
 
@@ -263,7 +264,8 @@ fn with_settings(record: &str, settings: &str) -> Zeroizing<String> {
 }
 
 fn write_private(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    let mut file =
+        fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     file.set_permissions(fs::Permissions::from_mode(0o600))?;
     file.write_all(text.as_bytes())?;
     file.sync_all()

@@ -116,12 +116,13 @@ fn release(context: &Context, vg: &str) {
         return;
     }
     let key = key(vg);
-    let released = context.get::<Holder>(&key, Consistency::Linearizable).and_then(|held| match held {
-        Some((holder, revision)) if holder.node == context.me() => {
-            context.commit(Txn::new().if_revision(&key, revision).delete(&key)).map(drop)
-        }
-        _ => Ok(()),
-    });
+    let released =
+        context.get::<Holder>(&key, Consistency::Linearizable).and_then(|held| match held {
+            Some((holder, revision)) if holder.node == context.me() => {
+                context.commit(Txn::new().if_revision(&key, revision).delete(&key)).map(drop)
+            }
+            _ => Ok(()),
+        });
     if let Err(error) = released {
         tracing::warn!(vg, "the lock on the volume group is not released yet: {error}");
     }

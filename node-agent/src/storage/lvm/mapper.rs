@@ -121,12 +121,12 @@ pub(super) fn detach(pool: &Name, volume: &str) -> Result<()> {
 }
 
 pub(super) fn attached(pool: &Name) -> Result<Vec<(String, PathBuf)>> {
-    let notes = match fs::read_dir(directory(pool)).and_then(Iterator::collect::<io::Result<Vec<_>>>)
-    {
-        Ok(notes) => notes,
-        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-        Err(error) => return Err(StorageError::io("listing", directory(pool))(error)),
-    };
+    let notes =
+        match fs::read_dir(directory(pool)).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+            Ok(notes) => notes,
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            Err(error) => return Err(StorageError::io("listing", directory(pool))(error)),
+        };
     let devices = if notes.is_empty() { Vec::new() } else { devices() };
     let with_device = notes.iter().filter_map(|note| {
         let volume = note.file_name().into_string().ok()?;

@@ -83,10 +83,8 @@ fn misconfigured(message: String) -> StorageError {
 }
 
 fn missing(context: &Context, name: &str) -> StorageError {
-    let message = format!(
-        "disk `{}` does not exist: see `clusterctl image list`",
-        context.reference(name)
-    );
+    let message =
+        format!("disk `{}` does not exist: see `clusterctl image list`", context.reference(name));
     StorageError::refused(Reason::ImageNotFound, message)
 }
 

@@ -33,7 +33,9 @@ impl Shared {
     /// The LUN, if it is connected. Starts no program.
     fn lun(&self) -> Result<Lun> {
         let (lun, problem) = match Target::of(&self.context) {
-            Some(target) => (target.device(), "it is not logged in to the iSCSI target yet".to_owned()),
+            Some(target) => {
+                (target.device(), "it is not logged in to the iSCSI target yet".to_owned())
+            }
             None => {
                 let device = self.context.spec.device.as_deref().unwrap_or_default();
                 let problem = format!("{device} is not a block device here: connect the LUN");
@@ -103,7 +105,8 @@ impl Shared {
         let options = ["--setautoactivation", "n", "--addtag", tag.as_str(), self.vg.as_str()];
         let create = lun.lvm("vgcreate").args(options).args([&lun.path]);
         let Some(group) = lun.group()? else { return lun.require_blank().map(|()| Some(create)) };
-        let is_unused = group.lvs.is_empty() && group.devices == 1 && !group.tags.contains(POOL_TAG);
+        let is_unused =
+            group.lvs.is_empty() && group.devices == 1 && !group.tags.contains(POOL_TAG);
         if self.is_own(&group) {
             Ok(None)
         } else if group.name == self.vg && is_unused {

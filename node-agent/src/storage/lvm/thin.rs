@@ -46,7 +46,11 @@ impl Report {
         let [_, size, _, _, attributes, data, metadata] = rows::<7>(report).find(is_pool)?;
         let members = rows::<7>(report).filter(|row| row[3] == thin_pool);
         let lvs = members.map(|[name, size, tags, ..]| {
-            Some(Lv { name: name.to_owned(), size_bytes: size.parse().ok()?, tags: tags.to_owned() })
+            Some(Lv {
+                name: name.to_owned(),
+                size_bytes: size.parse().ok()?,
+                tags: tags.to_owned(),
+            })
         });
         let hundredths = |percent: &str| percent.replace('.', "").parse::<u64>().unwrap_or(0);
         Some(Self {
@@ -249,7 +253,8 @@ impl BlockDriver for Thin {
         let device = File::options().read(true).custom_flags(libc::O_DIRECT).open(&metadata.path);
         let mut block = Block([0; 4096]);
         device.and_then(|device| device.read_exact_at(&mut block.0, 0)).map_err(|error| {
-            self.context.unavailable(format!("thin pool {path} cannot be read ({error}): check its disks"))
+            self.context
+                .unavailable(format!("thin pool {path} cannot be read ({error}): check its disks"))
         })
     }
 
@@ -282,7 +287,11 @@ impl BlockDriver for Thin {
             .args(ACTIVATE)
             .args(SKIP_ACTIVATION)
             .args(naming::tag_arguments(name, size_bytes))
-            .args([format!("--virtualsize={size_bytes}b"), format!("--name={lv}"), self.vg.clone()]);
+            .args([
+                format!("--virtualsize={size_bytes}b"),
+                format!("--name={lv}"),
+                self.vg.clone(),
+            ]);
         run(&self.vg, &create)?;
         let draft = Draft::new(self.clone(), &lv, busy, name);
         draft.open(mapper::map(&lv, &self.table(&lv, size_bytes)?)?)

@@ -74,7 +74,8 @@ impl Client {
         let protocol = if self.monitors.are_legacy() { "v1:" } else { "v2:" };
         let monitors = self.monitors.list(protocol);
         let program = Program::new(program, "ceph-common").limit(limit).args(OPTIONS);
-        let program = program.args(["--mon-host", &monitors, "--id", self.context.spec.ceph_user()]);
+        let program =
+            program.args(["--mon-host", &monitors, "--id", self.context.spec.ceph_user()]);
         let program = match &self.key {
             Some(key) => program.args(["--keyfile=/proc/self/fd/0"]).input(key.as_bytes()),
             None => program.args(["--auth-client-required=none"]),

@@ -143,7 +143,8 @@ mod tests {
     #[test]
     fn only_the_mappings_of_the_pool_are_listed() {
         let devices = tempfile::tempdir().unwrap();
-        let marks = [",crush_location=holdfast-pool:ceph", ",crush_location=holdfast-pool:ceph2", ""];
+        let marks =
+            [",crush_location=holdfast-pool:ceph", ",crush_location=holdfast-pool:ceph2", ""];
         for (id, mark) in marks.iter().enumerate() {
             let directory = devices.path().join(id.to_string());
             fs::create_dir(&directory).unwrap();

@@ -73,7 +73,8 @@ struct Watcher {
 }
 
 fn volumes_of(listed: Vec<Listed>) -> Vec<Volume> {
-    let images = listed.into_iter().filter(|it| it.snapshot.is_none() && !it.image.starts_with('.'));
+    let images =
+        listed.into_iter().filter(|it| it.snapshot.is_none() && !it.image.starts_with('.'));
     let mut volumes: Vec<Volume> =
         images.map(|it| Volume { name: it.image, size_bytes: it.size }).collect();
     volumes.sort_by(|left, right| left.name.cmp(&right.name));
@@ -99,7 +100,8 @@ impl Rbd {
     }
 
     fn info(&self, client: &Client, name: &str) -> Result<Option<Info>> {
-        let found = client.rbd_unless(libc::ENOENT, &["info", "--format=json", &client.image(name)]);
+        let found =
+            client.rbd_unless(libc::ENOENT, &["info", "--format=json", &client.image(name)]);
         found?.map(|text| client.parse(&text)).transpose()
     }
 
@@ -136,7 +138,8 @@ impl Host for Rbd {
 
     fn watchers(&self, name: &str) -> Result<Vec<String>> {
         let client = self.client()?;
-        let found = client.rbd_unless(libc::ENOENT, &["status", "--format=json", &client.image(name)]);
+        let found =
+            client.rbd_unless(libc::ENOENT, &["status", "--format=json", &client.image(name)]);
         let status: Status = client.parse(&found?.ok_or_else(|| missing(&self.context, name))?)?;
         Ok(status.watchers.into_iter().map(|watcher| watcher.address).collect())
     }

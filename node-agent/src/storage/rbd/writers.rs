@@ -163,7 +163,8 @@ impl Writers<'_> {
 
     fn not_owner(&self, user: &User) -> StorageError {
         let vm = &user.vm;
-        let message = format!("this node does not own VM `{vm}` any more: see `clusterctl vm show {vm}`");
+        let message =
+            format!("this node does not own VM `{vm}` any more: see `clusterctl vm show {vm}`");
         StorageError::refused(Reason::Conflict, message)
     }
 
@@ -175,7 +176,8 @@ impl Writers<'_> {
         let own = self.host.find(name);
         let recorded = own.as_ref().and_then(|own| old.of(own));
         let is_own = |writer: &Writer| recorded.is_some_and(|it| it.address == writer.address);
-        let is_target = |writer: &Writer| writer.vm_id == vm_id && writer.generation > user.generation;
+        let is_target =
+            |writer: &Writer| writer.vm_id == vm_id && writer.generation > user.generation;
         let others = old.writers.iter().filter(|writer| !is_own(writer)).cloned();
         let (earlier, mut writers): (Vec<Writer>, Vec<Writer>) =
             others.partition(|writer| user.role == Role::Owner && !is_target(writer));
@@ -188,7 +190,8 @@ impl Writers<'_> {
         }
         // A mapping from another generation may have been blocklisted by a node that crashed before
         // it could record that.
-        let is_current = recorded.is_some_and(|it| (it.vm_id, it.generation) == (vm_id, user.generation));
+        let is_current =
+            recorded.is_some_and(|it| (it.vm_id, it.generation) == (vm_id, user.generation));
         let is_running = placement.is_some_and(|placement| placement.phase == Phase::Started);
         let kept = match own {
             Some(own) if is_current && (earlier.is_empty() || is_running) => Some(own),

@@ -47,7 +47,8 @@ pub(super) struct Backing {
 
 impl Backing {
     pub(super) fn new(context: &Context, id: &str, incarnation: u64) -> Self {
-        let directory = Path::new(&context.spec.path).join(COPIES).join(format!("{id}.{incarnation}"));
+        let directory =
+            Path::new(&context.spec.path).join(COPIES).join(format!("{id}.{incarnation}"));
         Self { id: id.to_owned(), incarnation, directory, vg: context.spec.vg.clone() }
     }
 
@@ -229,7 +230,10 @@ pub(super) fn file_system_usage(context: &Context) -> Result<PoolUsage> {
     let stats = nix::sys::statvfs::statvfs(path).map_err(std::io::Error::from);
     let stats = stats.map_err(StorageError::io("measuring", path))?;
     let bytes = |blocks: u64| blocks.saturating_mul(stats.fragment_size());
-    Ok(PoolUsage { capacity_bytes: bytes(stats.blocks()), free_bytes: bytes(stats.blocks_available()) })
+    Ok(PoolUsage {
+        capacity_bytes: bytes(stats.blocks()),
+        free_bytes: bytes(stats.blocks_available()),
+    })
 }
 
 /// Fails if a copy's files have no room to grow.

@@ -78,7 +78,8 @@ impl<T: PartialEq> Job<T> {
             let pause = work();
             Instant::now() + pause
         });
-        self.thread = thread.inspect_err(|error| tracing::error!(%error, "cannot start a thread")).ok();
+        self.thread =
+            thread.inspect_err(|error| tracing::error!(%error, "cannot start a thread")).ok();
         self.last = Some((input, Instant::now()));
     }
 }
@@ -134,10 +135,12 @@ impl Dispatcher {
         if self.is_empty() || is_shut_down() {
             return;
         }
-        let (devices, waiting) = (Device::all().unwrap_or_default(), ResyncRequest::waiting_minors());
+        let (devices, waiting) =
+            (Device::all().unwrap_or_default(), ResyncRequest::waiting_minors());
         for Pool { context, volumes, jobs, revisions, sweep } in self.pools.values_mut() {
             for (name, minor, revision) in volumes.iter() {
-                let steady = |it: &Device| Device { out_of_sync_bytes: 0, progress_percent: None, ..*it };
+                let steady =
+                    |it: &Device| Device { out_of_sync_bytes: 0, progress_percent: None, ..*it };
                 let input = (*revision, devices.get(minor).map(steady), waiting.contains(minor));
                 let job = jobs.entry(*minor).or_insert_with(Job::new);
                 if job.is_due(&input) {

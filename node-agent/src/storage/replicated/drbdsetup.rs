@@ -118,7 +118,11 @@ fn rate_options(bytes_per_second: u64) -> [String; 3] {
     // The range that DRBD accepts.
     let kib = (bytes_per_second >> 10).clamp(250, 4 << 20);
     let least = kib / 4;
-    [format!("--resync-rate={kib}k"), format!("--c-max-rate={kib}k"), format!("--c-min-rate={least}k")]
+    [
+        format!("--resync-rate={kib}k"),
+        format!("--c-max-rate={kib}k"),
+        format!("--c-min-rate={least}k"),
+    ]
 }
 
 fn size_option(bytes: u64) -> String {

@@ -72,7 +72,8 @@ impl Turn<'_> {
 
     fn cannot_grow(&self, why: &str) -> StorageError {
         let (image, pool) = (self.context.reference(self.name), &self.context.name);
-        let message = format!("cannot grow `{image}`: {why} (see `clusterctl storage show {pool}`)");
+        let message =
+            format!("cannot grow `{image}`: {why} (see `clusterctl storage show {pool}`)");
         StorageError::refused(Reason::DiskDegraded, message)
     }
 

@@ -44,7 +44,8 @@ pub(super) fn install() -> Result<()> {
     drbdsetup::check_installed()?;
     load_module("drbd")?;
     let mut installed = lock(&INSTALLED);
-    let present = std::fs::read_to_string(PARAMETER).map_err(StorageError::io("reading", PARAMETER))?;
+    let present =
+        std::fs::read_to_string(PARAMETER).map_err(StorageError::io("reading", PARAMETER))?;
     let present = present.trim();
     // The kernel treats a helper that it cannot start as one that succeeded.
     if *installed == Some(present) && Path::new(present).exists() {
@@ -72,7 +73,8 @@ pub(super) fn install() -> Result<()> {
 }
 
 fn check_version() -> Result<()> {
-    let text = std::fs::read_to_string("/proc/drbd").map_err(StorageError::io("reading", "/proc/drbd"))?;
+    let text =
+        std::fs::read_to_string("/proc/drbd").map_err(StorageError::io("reading", "/proc/drbd"))?;
     if text.starts_with("version: 8.4.") {
         return Ok(());
     }
@@ -85,7 +87,8 @@ fn check_version() -> Result<()> {
 }
 
 fn script_path() -> Result<&'static str> {
-    let allows = |mount: &str| statvfs(mount).is_ok_and(|it| !it.flags().contains(FsFlags::ST_NOEXEC));
+    let allows =
+        |mount: &str| statvfs(mount).is_ok_and(|it| !it.flags().contains(FsFlags::ST_NOEXEC));
     SCRIPTS.into_iter().find(|(mount, _)| allows(mount)).map(|(_, path)| path).ok_or_else(|| {
         let message = "DRBD's helper cannot be installed, because /run and /var/lib are mounted \
                        `noexec`: allow programs on one of them";
@@ -239,7 +242,11 @@ mod tests {
                 std::thread::yield_now();
             };
             assert_eq!(request.minor, 1000);
-            if allowed { request.allow() } else { request.refuse() }
+            if allowed {
+                request.allow()
+            } else {
+                request.refuse()
+            }
             assert_eq!(status(helper), Some(expected));
         }
     }

@@ -60,7 +60,8 @@ impl LoopDevice {
         };
         for _ in 0..ATTEMPTS {
             // SAFETY: LOOP_CTL_GET_FREE takes no argument.
-            let number = Errno::result(unsafe { libc::ioctl(control.as_raw_fd(), LOOP_CTL_GET_FREE) })?;
+            let number =
+                Errno::result(unsafe { libc::ioctl(control.as_raw_fd(), LOOP_CTL_GET_FREE) })?;
             let path = PathBuf::from(format!("/dev/loop{number}"));
             let file = open(&path)?;
             // SAFETY: LOOP_CONFIGURE only reads `config`, which has the kernel's layout.

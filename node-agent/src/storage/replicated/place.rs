@@ -298,7 +298,8 @@ impl Wishes {
             let apart = rules.apart(name).filter(|rule| rule.strict);
             for other in apart.flat_map(|rule| &rule.resources).filter(|other| *other != name) {
                 let placement = placement_of(context, Some(other))?;
-                excluded.extend(placement.filter(|it| may_have_process(it.phase)).map(|it| it.owner));
+                excluded
+                    .extend(placement.filter(|it| may_have_process(it.phase)).map(|it| it.owner));
             }
         }
         Ok(Self { vms, excluded })

@@ -50,7 +50,8 @@ pub(super) fn attach(context: &Context, name: &str, user: &User) -> Result<PathB
             Err(_) if began.elapsed() < LIMIT => std::thread::sleep(POLL_EVERY),
             Err(error) => {
                 let error = advanced.err().unwrap_or(error);
-                let cause = error.unavailable_because().map_or_else(|| error.to_string(), str::to_owned);
+                let cause =
+                    error.unavailable_because().map_or_else(|| error.to_string(), str::to_owned);
                 let cause = problem.unwrap_or(cause);
                 return Err(context.unavailable(format!(
                     "{cause}; see `clusterctl storage show {}`",
@@ -76,7 +77,8 @@ fn check_copy(context: &Context, name: &str, record: &VolumeRecord) -> Result<()
 impl Turn<'_> {
     fn attempt(&mut self, user: &User, waited: Duration) -> Result<Attempt> {
         let seen = self.read()?.ok_or_else(|| self.denied(Denied::NoCopy))?;
-        let is_prepared = seen.session.as_ref().is_some_and(|it| it.is_for(&seen.backing) && !it.released);
+        let is_prepared =
+            seen.session.as_ref().is_some_and(|it| it.is_for(&seen.backing) && !it.released);
         if !is_prepared || seen.record.forced == Some(seen.own.node) {
             return Err(self.denied(Denied::NoData));
         }
@@ -107,7 +109,11 @@ impl Turn<'_> {
             // A second reader leaves the arbitration to the VM that has the device.
             if !(device.is_primary && user.role == Role::Reader) {
                 let txn = Txn::new().if_revision(keys::placement(&user.vm), revision);
-                self.commit(seen, &VolumeRecord { vm: Some(user.vm.clone()), ..record.clone() }, txn)?;
+                self.commit(
+                    seen,
+                    &VolumeRecord { vm: Some(user.vm.clone()), ..record.clone() },
+                    txn,
+                )?;
                 return Ok(Attempt::Again);
             }
         } else {
@@ -144,7 +150,8 @@ impl Turn<'_> {
     fn as_target(&mut self, seen: &Seen, user: &User) -> Result<Attempt> {
         if !seen.device.is_primary {
             let view = seen.view(user.generation);
-            decide::promote_migration_target(&seen.record.copies(), view).map_err(|it| self.denied(it))?;
+            decide::promote_migration_target(&seen.record.copies(), view)
+                .map_err(|it| self.denied(it))?;
         }
         self.note_user(seen, user)?;
         if seen.device.is_primary {
@@ -158,7 +165,8 @@ impl Turn<'_> {
     fn note_user(&self, seen: &Seen, user: &User) -> Result<()> {
         self.resource.control()?.change(|session| {
             session.generation = user.generation;
-            session.read_only = user.role == Role::Reader && (session.read_only || !seen.device.is_primary);
+            session.read_only =
+                user.role == Role::Reader && (session.read_only || !seen.device.is_primary);
         })
     }
 

@@ -129,7 +129,13 @@ impl CopyRecord {
 
 impl VolumeRecord {
     /// A new volume whose data is on `first`. The nodes must differ.
-    pub(crate) fn new(id: &str, minor: u32, size_bytes: u64, first: NodeId, second: NodeId) -> Self {
+    pub(crate) fn new(
+        id: &str,
+        minor: u32,
+        size_bytes: u64,
+        first: NodeId,
+        second: NodeId,
+    ) -> Self {
         Self {
             id: id.to_owned(),
             minor,

@@ -48,7 +48,9 @@ fn watch() {
         devices.retain(|minor, device| device.is_frozen() && Session::read(*minor).is_some());
         frozen_since.retain(|minor, _| devices.contains_key(minor));
         let mut due: BTreeSet<u32> = devices.into_keys().collect();
-        due.retain(|minor| frozen_since.entry(*minor).or_insert_with(Instant::now).elapsed() >= GRACE);
+        due.retain(|minor| {
+            frozen_since.entry(*minor).or_insert_with(Instant::now).elapsed() >= GRACE
+        });
         if !due.is_empty() {
             release_unused(due);
         }
@@ -86,7 +88,8 @@ fn release(minor: u32) -> Result<()> {
 
 /// Ends the VM processes that have the device open, so that it can be released.
 pub(super) fn kill_vm_processes(minor: u32) {
-    for user in users().unwrap_or_default().iter().filter(|user| user.minor == minor && user.is_vm) {
+    for user in users().unwrap_or_default().iter().filter(|user| user.minor == minor && user.is_vm)
+    {
         tracing::error!(pid = user.pid, "killing a VM: /dev/drbd{minor} reaches no current copy");
         if let Err(errno) = kill(Pid::from_raw(user.pid), Signal::SIGKILL) {
             tracing::warn!(pid = user.pid, %errno, "cannot kill the VM's process");
@@ -116,12 +119,15 @@ fn users() -> std::io::Result<Vec<User>> {
 fn uses_of(pid: i32) -> std::io::Result<Vec<User>> {
     let process = PathBuf::from(format!("/proc/{pid}"));
     let descriptors = match std::fs::read_dir(process.join("fd")) {
-        Err(error) if error.kind() == ErrorKind::NotFound || error.raw_os_error() == Some(libc::ESRCH) => {
+        Err(error)
+            if error.kind() == ErrorKind::NotFound || error.raw_os_error() == Some(libc::ESRCH) =>
+        {
             return Ok(Vec::new());
         }
         read => read?,
     };
-    let name_of = |link: &Path| Some(std::fs::read_link(link).ok()?.file_name()?.to_str()?.to_owned());
+    let name_of =
+        |link: &Path| Some(std::fs::read_link(link).ok()?.file_name()?.to_str()?.to_owned());
     let mut uses = Vec::new();
     for descriptor in descriptors.flatten().map(|entry| entry.path()) {
         let name = name_of(&descriptor).unwrap_or_default();
@@ -174,7 +180,8 @@ mod tests {
     #[test]
     fn a_live_writer_keeps_its_device_frozen_and_a_plain_reader_does_not() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, pid) = (directory.path().join("drbd1234"), i32::try_from(std::process::id()).unwrap());
+        let (path, pid) =
+            (directory.path().join("drbd1234"), i32::try_from(std::process::id()).unwrap());
         let writer = std::fs::File::create(&path).unwrap();
         assert_eq!(uses_of(pid).unwrap(), [User { pid, minor: 1234, is_vm: false }]);
         drop(writer);

@@ -180,7 +180,13 @@ impl Control<'_> {
         Ok(())
     }
 
-    pub(super) fn attach(&mut self, backing: &Backing, data: &Path, size_bytes: u64, rate: u64) -> Result<()> {
+    pub(super) fn attach(
+        &mut self,
+        backing: &Backing,
+        data: &Path,
+        size_bytes: u64,
+        rate: u64,
+    ) -> Result<()> {
         let data_loop = backing.is_file().then(|| LoopDevice::over(data, 0)).transpose()?;
         metadata::replay_activity_log(self.minor, &backing.metadata())?;
         let meta = LoopDevice::over(&backing.metadata(), 0)?;
@@ -212,7 +218,8 @@ impl Control<'_> {
             request.refuse();
         }
         let ends = self.session.as_ref().and_then(|session| session.ends.as_ref());
-        let ends = ends.ok_or_else(|| self.busy("was not connected by this agent: reboot the node"))?;
+        let ends =
+            ends.ok_or_else(|| self.busy("was not connected by this agent: reboot the node"))?;
         // DRBD may have dropped the connection by itself.
         let disconnected = drbdsetup::disconnect(ends);
         self.refresh()?;

@@ -51,7 +51,12 @@ struct NewVolume {
     hint: Hint,
 }
 
-pub(super) fn begin(context: &Context, name: &str, size_bytes: u64, hint: &Hint) -> Result<Box<dyn Staged>> {
+pub(super) fn begin(
+    context: &Context,
+    name: &str,
+    size_bytes: u64,
+    hint: &Hint,
+) -> Result<Box<dyn Staged>> {
     volumes::check_size(context, name, size_bytes)?;
     place::check(context, name, size_bytes, hint)?;
     let free_bytes = backing::usage(context)?.free_bytes;
@@ -70,7 +75,11 @@ pub(super) fn begin(context: &Context, name: &str, size_bytes: u64, hint: &Hint)
     lock(&STAGING).insert(id);
     let data = claim.backing.begin(context, name, size_bytes, true)?;
     let file = if claim.backing.is_file() {
-        File::options().read(true).write(true).open(&data).map_err(StorageError::io("opening", &data))?
+        File::options()
+            .read(true)
+            .write(true)
+            .open(&data)
+            .map_err(StorageError::io("opening", &data))?
     } else {
         // The LV is rounded up to whole extents.
         LoopDevice::over(&data, size_bytes)?.file

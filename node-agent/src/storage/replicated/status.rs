@@ -35,23 +35,38 @@ fn status(context: &Context, record: &VolumeRecord, device: Device) -> Option<Di
     let session = Session::read(record.minor).filter(|session| session.is_for(&backing));
     let device = if session.is_some() { device } else { Device::UNCONFIGURED };
     let is_only = record.copies.iter().any(|copy| copy.standing == Standing::Stale);
-    let is_trusted = is_only || device.is_compared() || session.as_ref().is_some_and(|it| it.trusted);
+    let is_trusted =
+        is_only || device.is_compared() || session.as_ref().is_some_and(|it| it.trusted);
     let state = match (device.disk, device.connection) {
         (DiskState::Diskless | DiskState::Changing, _) => match detached_state(&backing) {
             "missing" => "missing",
-            _ if own.failed_since_unix_ms != 0 || session.as_ref().is_some_and(|it| it.attached) => "failed",
+            _ if own.failed_since_unix_ms != 0
+                || session.as_ref().is_some_and(|it| it.attached) =>
+            {
+                "failed"
+            }
             state => state,
         },
         (DiskState::UpToDate, Connection::Verify) => "verifying",
-        (DiskState::Inconsistent | DiskState::Outdated, Connection::Resync | Connection::BeforeResync) => "syncing",
+        (
+            DiskState::Inconsistent | DiskState::Outdated,
+            Connection::Resync | Connection::BeforeResync,
+        ) => "syncing",
         (DiskState::Inconsistent, _) => "inconsistent",
-        (DiskState::UpToDate | DiskState::Consistent, _) if own.is_current() && is_trusted => "up-to-date",
+        (DiskState::UpToDate | DiskState::Consistent, _) if own.is_current() && is_trusted => {
+            "up-to-date"
+        }
         (DiskState::UpToDate | DiskState::Consistent | DiskState::Outdated, _) => "waiting",
     };
     let mut problem = lock(&Resource::of(record.minor).problem).clone();
     if problem.is_empty() && device.is_frozen() {
-        "I/O is frozen until the loss of the other copy is recorded, which needs a quorum".clone_into(&mut problem);
-    } else if problem.is_empty() && state == "waiting" && own.is_current() && device.disk.is_attached() {
+        "I/O is frozen until the loss of the other copy is recorded, which needs a quorum"
+            .clone_into(&mut problem);
+    } else if problem.is_empty()
+        && state == "waiting"
+        && own.is_current()
+        && device.disk.is_attached()
+    {
         "the copy was attached again and may lack writes: start the other copy's node, or use \
          `clusterctl storage copy use-stale`"
             .clone_into(&mut problem);

@@ -95,7 +95,8 @@ impl Turn<'_> {
                 && kept.incarnation != seen.own.incarnation
             {
                 // A record from a backup does not know which incarnation this node has.
-                let adopted = seen.with_own(seen.record.clone(), |own| own.incarnation = kept.incarnation);
+                let adopted =
+                    seen.with_own(seen.record.clone(), |own| own.incarnation = kept.incarnation);
                 return self.save(seen, &adopted);
             }
             if seen.own.standing == Standing::Stale && !self.is_confirmed(seen)? {
@@ -118,7 +119,9 @@ impl Turn<'_> {
         let data = match backing.data()? {
             Some(data) => data,
             // Only a stale copy is known to hold nothing that the other lacks.
-            None if !is_complete && seen.own.standing == Standing::Stale => self.create_copy(seen)?,
+            None if !is_complete && seen.own.standing == Standing::Stale => {
+                self.create_copy(seen)?
+            }
             None => return Err(backing.missing()),
         };
         backing.change_label(|label| label.staged = false)?;
@@ -185,8 +188,9 @@ impl Turn<'_> {
                 ends.peer
             )));
         }
-        let decided = decide::connect(&facts.copies, facts.view)
-            .and_then(|connect| Ok((seen.record.applied(connect.change)?, connect.discard_my_data)));
+        let decided = decide::connect(&facts.copies, facts.view).and_then(|connect| {
+            Ok((seen.record.applied(connect.change)?, connect.discard_my_data))
+        });
         let (record, discard_my_data) = decided.map_err(|denied| self.denied(denied))?;
         if self.commit(seen, &record, Txn::new())? {
             self.resource.control()?.connect(ends, discard_my_data)?;
@@ -253,7 +257,9 @@ impl Turn<'_> {
     /// the peer compares it too, so only one of the two succeeds.
     fn placement_guard(&self, seen: &Seen) -> Result<Txn> {
         let Some(key) = seen.record.vm.as_ref().map(keys::placement) else { return Ok(Txn::new()) };
-        let Some((placement, revision)) = &seen.placement else { return Ok(Txn::new().if_absent(key)) };
+        let Some((placement, revision)) = &seen.placement else {
+            return Ok(Txn::new().if_absent(key));
+        };
         let txn = Txn::new().if_revision(key.clone(), *revision);
         let mut placement = placement.clone();
         match seen.peer.standing {
@@ -297,7 +303,11 @@ impl Turn<'_> {
             self.memory.verifying = false;
             if differing_bytes > 0 {
                 let disk = self.context.reference(self.name);
-                tracing::warn!(disk, differing_bytes, "the copies differ; this node's will be kept");
+                tracing::warn!(
+                    disk,
+                    differing_bytes,
+                    "the copies differ; this node's will be kept"
+                );
             }
         }
         Ok(())

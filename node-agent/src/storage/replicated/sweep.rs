@@ -25,7 +25,10 @@ pub(super) fn run(context: &Context) {
     let sessions = Session::all().into_iter().filter(|(_, session)| session.pool == context.name);
     for (minor, session) in sessions {
         if let Err(error) = remove_resource(context, minor, &session) {
-            tracing::debug!(disk = context.reference(&session.name), "cannot remove its resource yet: {error}");
+            tracing::debug!(
+                disk = context.reference(&session.name),
+                "cannot remove its resource yet: {error}"
+            );
         }
     }
     for (backing, label) in Backing::all(context) {
@@ -37,9 +40,14 @@ pub(super) fn run(context: &Context) {
 
 /// Whether the record of `name` passes `test`, first on this node and then with a quorum. An
 /// unreadable record is an error, not a missing one.
-fn is_confirmed(context: &Context, name: &str, test: impl Fn(Option<&VolumeRecord>) -> bool) -> Result<bool> {
+fn is_confirmed(
+    context: &Context,
+    name: &str,
+    test: impl Fn(Option<&VolumeRecord>) -> bool,
+) -> Result<bool> {
     for consistency in [Consistency::Stale, Consistency::Linearizable] {
-        let read = context.get::<VolumeRecord>(&VolumeRecord::key(&context.name, name), consistency)?;
+        let read =
+            context.get::<VolumeRecord>(&VolumeRecord::key(&context.name, name), consistency)?;
         if !test(read.as_ref().map(|(record, _)| record)) {
             return Ok(false);
         }
@@ -108,7 +116,8 @@ impl Kept<'_> {
         }
         // A copy that was given up is the last resort until there are two others, unless its
         // successor needs the room.
-        record.current_nodes().count() == 2 || self.is_of_this_cluster && own > Some(self.incarnation)
+        record.current_nodes().count() == 2
+            || self.is_of_this_cluster && own > Some(self.incarnation)
     }
 }
 
@@ -120,7 +129,8 @@ mod tests {
 
     const OWNER: NodeId = NodeId(1);
     const ME: NodeId = NodeId(2);
-    const COPY: Kept<'static> = Kept { node: ME, id: "a", incarnation: 0, is_of_this_cluster: true };
+    const COPY: Kept<'static> =
+        Kept { node: ME, id: "a", incarnation: 0, is_of_this_cluster: true };
 
     fn record() -> VolumeRecord {
         VolumeRecord::new("a", 1000, 4096, OWNER, ME)

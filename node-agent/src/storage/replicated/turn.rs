@@ -45,13 +45,22 @@ impl Seen {
     }
 
     /// The record with a change to this node's copy.
-    pub(super) fn with_own(&self, mut record: VolumeRecord, change: impl Fn(&mut CopyRecord)) -> VolumeRecord {
+    pub(super) fn with_own(
+        &self,
+        mut record: VolumeRecord,
+        change: impl Fn(&mut CopyRecord),
+    ) -> VolumeRecord {
         record.copies.iter_mut().filter(|copy| copy.node == self.own.node).for_each(change);
         record
     }
 }
 
-pub(super) fn view(node: NodeId, generation: Generation, session: Option<&Session>, device: &Device) -> View {
+pub(super) fn view(
+    node: NodeId,
+    generation: Generation,
+    session: Option<&Session>,
+    device: &Device,
+) -> View {
     let disk = device.own_disk(session.is_some_and(|session| session.trusted));
     View { node, generation, is_primary: device.is_primary, disk, link: device.link() }
 }
@@ -150,7 +159,8 @@ impl<'a> Turn<'a> {
             (_, Some(problem)) => problem.clone(),
             (Err(error), None) => error.to_string(),
             (Ok(_), None) if self.memory.refusals > 1 => {
-                "DRBD refuses the connection to the other copy: see this node's kernel log".to_owned()
+                "DRBD refuses the connection to the other copy: see this node's kernel log"
+                    .to_owned()
             }
             (Ok(_), None) => String::new(),
         };
@@ -186,8 +196,8 @@ impl<'a> Turn<'a> {
     fn facts(&mut self, seen: &Seen) -> Result<Facts> {
         let (generation, writer) = self.writer(seen)?;
         let (device, now) = (seen.device, Instant::now());
-        let is_due = seen.record.move_to.is_some()
-            || is_past(self.memory.placed_at, CHECK_PLACE_EVERY, now);
+        let is_due =
+            seen.record.move_to.is_some() || is_past(self.memory.placed_at, CHECK_PLACE_EVERY, now);
         let mut replacement = None;
         if is_due && device.disk.is_attached() && !device.is_frozen() {
             self.memory.placed_at = Some(now);
@@ -208,16 +218,16 @@ impl<'a> Turn<'a> {
         let present = placement.map_or(Generation(0), |placement| placement.generation);
         let generation = promoted.map_or(present, |session| session.generation);
         let this_node = Writer { node: seen.own.node, generation };
-        let is_in_use = |it: &Placement| {
-            may_have_process(it.phase) && seen.record.copy_on(it.owner).is_some()
-        };
+        let is_in_use =
+            |it: &Placement| may_have_process(it.phase) && seen.record.copy_on(it.owner).is_some();
         let writer = match placement {
             // Several VMs may read a volume, and the record names only one of them.
             _ if promoted.is_some_and(|session| session.read_only) => Some(this_node),
             Some(it) if promoted.is_some() || is_in_use(it) => {
                 Some(Writer { node: it.owner, generation: it.generation })
             }
-            _ => (place::writer(self.context, &seen.record)? == Some(this_node.node)).then_some(this_node),
+            _ => (place::writer(self.context, &seen.record)? == Some(this_node.node))
+                .then_some(this_node),
         };
         Ok((generation, writer))
     }
@@ -263,7 +273,8 @@ impl<'a> Turn<'a> {
         let created = record.copies.iter().map(|copy| copy.created_unix_ms);
         let last = created.fold(record.verified_unix_ms, u64::max);
         let age = Duration::from_millis(now_unix_ms().saturating_sub(last));
-        let is_busy = |it: &Device| matches!(it.connection, Connection::Resync | Connection::Verify);
+        let is_busy =
+            |it: &Device| matches!(it.connection, Connection::Resync | Connection::Verify);
         self.context.spec.verify_interval().is_some_and(|interval| age >= interval)
             && Device::all().is_ok_and(|devices| !devices.values().any(is_busy))
     }

@@ -30,7 +30,10 @@ pub(super) fn require(
     consistency: Consistency,
 ) -> Result<(VolumeRecord, Revision)> {
     context.get(&VolumeRecord::key(&context.name, name), consistency)?.ok_or_else(|| {
-        StorageError::MissingImage { image: context.reference(name), path: PathBuf::from(&context.spec.path) }
+        StorageError::MissingImage {
+            image: context.reference(name),
+            path: PathBuf::from(&context.spec.path),
+        }
     })
 }
 
@@ -79,7 +82,10 @@ impl BlockDriver for Replicated {
     fn volumes(&self) -> Result<Vec<Volume>> {
         let prefix = VolumeRecord::prefix(&self.0.name);
         let records = self.0.list::<VolumeRecord>(&prefix, Consistency::Linearizable)?;
-        let volume = |(name, record, _): (String, VolumeRecord, Revision)| Volume { name, size_bytes: record.size_bytes };
+        let volume = |(name, record, _): (String, VolumeRecord, Revision)| Volume {
+            name,
+            size_bytes: record.size_bytes,
+        };
         Ok(records.into_iter().map(volume).collect())
     }
 

@@ -44,7 +44,11 @@ pub(super) enum NotCommitted {
 
 impl Move {
     /// Commits, given complete copies that nothing writes to. The disk's copy comes first.
-    pub(super) async fn commit(&self, vms: &Vms, targets: &[Arc<Target>]) -> Result<(), NotCommitted> {
+    pub(super) async fn commit(
+        &self,
+        vms: &Vms,
+        targets: &[Arc<Target>],
+    ) -> Result<(), NotCommitted> {
         let (vm, store) = (&self.subject.vm, &vms.store);
         let Some(disk) = targets.first().map(|target| &target.moved) else {
             return Err(NotCommitted::Refused(Failure::internal("no disk was copied")));
@@ -58,7 +62,9 @@ impl Move {
                     Ok(_) => is_committed(store, vm, disk).await,
                     Err(error) => Err(error.into()),
                 },
-                Err(failure) if matches!(failure.reason(), Reason::NoQuorum | Reason::StoreFull) => {
+                Err(failure)
+                    if matches!(failure.reason(), Reason::NoQuorum | Reason::StoreFull) =>
+                {
                     return Err(NotCommitted::Refused(failure));
                 }
                 Err(_) => outcome(store, vm, disk).await,
@@ -101,7 +107,12 @@ impl Move {
         Ok(txn)
     }
 
-    async fn move_claims(&self, vms: &Vms, mut txn: Txn, placement: &Placement) -> Result<Txn, Failure> {
+    async fn move_claims(
+        &self,
+        vms: &Vms,
+        mut txn: Txn,
+        placement: &Placement,
+    ) -> Result<Txn, Failure> {
         for (key, revision) in &self.claims {
             txn = txn.if_revision(key.clone(), *revision).delete(key.clone());
         }
@@ -125,7 +136,8 @@ impl Move {
             return Ok(());
         }
         let pools = vms.store.open_pools(Consistency::Stale).await?;
-        let rate = pools.block(&self.plan.pool.name).map(|pool| pool.spec.resync_bytes_per_second());
+        let rate =
+            pools.block(&self.plan.pool.name).map(|pool| pool.spec.resync_bytes_per_second());
         for target in targets {
             let resync_seconds = target.size_bytes / rate.unwrap_or(u64::MAX).max(1);
             let limit = CONNECT_LIMIT + Duration::from_secs(2 * resync_seconds);

@@ -68,7 +68,8 @@ impl Target {
     /// Nothing keeps a user from deleting an image before a document names it.
     pub(super) fn check_exists(&self) -> Result<(), Failure> {
         let id = |found: fs::Metadata| (found.dev(), found.ino());
-        let (own, named) = (self.file.metadata().map(id), fs::metadata(&self.moved.to_path).map(id));
+        let (own, named) =
+            (self.file.metadata().map(id), fs::metadata(&self.moved.to_path).map(id));
         if own.is_ok_and(|own| named.is_ok_and(|named| own == named)) {
             return Ok(());
         }
@@ -119,13 +120,15 @@ fn check_room(pools: &Pools, from: &Original, image: &str) -> Result<(), Failure
         return Ok(());
     }
     let found = fs::metadata(&from.path).map_err(StorageError::io("reading", &from.path))?;
-    let (needed, free) = (found.blocks().saturating_mul(512), pools.open(&pool)?.usage()?.free_bytes);
+    let (needed, free) =
+        (found.blocks().saturating_mul(512), pools.open(&pool)?.usage()?.free_bytes);
     if needed <= free {
         return Ok(());
     }
     let (from, needed, free) = (&from.image, needed >> 20, free >> 20);
     let cause = format!("`{from}` takes {needed} MiB, but pool `{pool}` has {free} MiB free");
-    Err(Failure::new(Reason::StorageFull, cause).with_remedy("free some space, or choose another pool"))
+    Err(Failure::new(Reason::StorageFull, cause)
+        .with_remedy("free some space, or choose another pool"))
 }
 
 /// Copies the images of a stopped VM. Ends early if the VM is started.
@@ -145,10 +148,15 @@ pub(super) async fn copy_stopped(
             let mut copied = |bytes: u64| -> io::Result<()> {
                 done += bytes;
                 task_.progress("copying", done, total);
-                if board.get(&subject.vm).is_some_and(|it| it.value.generation > subject.generation) {
+                if board.get(&subject.vm).is_some_and(|it| it.value.generation > subject.generation)
+                {
                     return Err(io::Error::other("the VM was started or moved during the copy"));
                 }
-                if task_.cancel().is_cancelled() { Err(io::Error::other("cancelled")) } else { Ok(()) }
+                if task_.cancel().is_cancelled() {
+                    Err(io::Error::other("cancelled"))
+                } else {
+                    Ok(())
+                }
             };
             transfer.copy(&pages, true, &mut copied).map_err(copy_failed)
         };

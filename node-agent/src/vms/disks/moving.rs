@@ -72,9 +72,11 @@ async fn check_snapshots(vms: &Vms, vm: &Name, plan: &Plan) -> Result<(), Failur
     }
     let names: Vec<&str> = snapshots.iter().map(|(name, _)| name.as_str()).collect();
     let (disk, names) = (&plan.from.image, names.join(", "));
-    let cause = format!("disk `{disk}` has snapshots, which cannot be restored after a move ({names})");
-    Err(Failure::new(Reason::FailedPrecondition, cause)
-        .with_remedy(format!("delete them first with `clusterctl vm snapshot delete {vm} SNAPSHOT`")))
+    let cause =
+        format!("disk `{disk}` has snapshots, which cannot be restored after a move ({names})");
+    Err(Failure::new(Reason::FailedPrecondition, cause).with_remedy(format!(
+        "delete them first with `clusterctl vm snapshot delete {vm} SNAPSHOT`"
+    )))
 }
 
 async fn run(vms: &Vms, task: &Arc<TaskContext>, work: &Move, delete_source: bool) -> TaskResult {

@@ -58,7 +58,8 @@ impl Plan {
         let (text, variables) = self.apply(present)?;
         let is_same = |disk: &DiskSpec| {
             disk.image == self.from.image
-                && (disk.format, disk.size, disk.readonly) == (self.from.format, self.from.size, false)
+                && (disk.format, disk.size, disk.readonly)
+                    == (self.from.format, self.from.size, false)
         };
         if variables != self.variables || !parse(&self.vm, present)?.disks.iter().any(is_same) {
             let cause = format!("the disks of VM `{}` were changed during the move", self.vm);
@@ -76,11 +77,13 @@ impl Plan {
         })?;
         if after.ha.enabled && !self.pool.kind.capabilities().shared {
             let (vm, pool) = (&self.vm, &self.pool.name);
-            let cause = format!("VM `{vm}` is highly available, but pool `{pool}` is local to each node");
+            let cause =
+                format!("VM `{vm}` is highly available, but pool `{pool}` is local to each node");
             return Err(Failure::new(Reason::SharedStorageRequired, cause)
                 .with_remedy("choose a shared pool, or set [ha] enabled = false"));
         }
-        check_sharing(&after, std::iter::empty()).map_err(|error| Failure::new(Reason::InUse, error))?;
+        check_sharing(&after, std::iter::empty())
+            .map_err(|error| Failure::new(Reason::InUse, error))?;
         let variables = parse(&self.vm, present)?.uefi_variables().zip(after.uefi_variables());
         Ok((text, variables.filter(|(before, after)| before != after)))
     }
@@ -122,7 +125,10 @@ mod tests {
         let limited = format!("{DOCUMENT}iops = 50\n");
         assert_eq!(plan.document(&limited).unwrap(), limited.replace("old/data", "new/data"));
         let reason = |document: String| plan.document(&document).unwrap_err().reason();
-        assert_eq!(reason(format!("{DOCUMENT}[ha]\nenabled = true\n")), Reason::SharedStorageRequired);
+        assert_eq!(
+            reason(format!("{DOCUMENT}[ha]\nenabled = true\n")),
+            Reason::SharedStorageRequired
+        );
         assert_eq!(reason(format!("{DOCUMENT}readonly = true\n")), Reason::Conflict);
         assert_eq!(reason(DOCUMENT.replace("old/data", "old/other")), Reason::Conflict);
     }

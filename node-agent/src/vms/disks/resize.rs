@@ -104,7 +104,10 @@ fn new_size(
     let base = if request.relative { present } else { 0 };
     let size = base.checked_add(request.size_bytes).filter(|size| i64::try_from(*size).is_ok());
     let Some(size) = size else {
-        return refuse(format!("disk `{image}` cannot be that large"), "give a smaller size".into());
+        return refuse(
+            format!("disk `{image}` cannot be that large"),
+            "give a smaller size".into(),
+        );
     };
     if size < present {
         let cause = format!("disk `{image}` has {} and cannot shrink", ByteSize(present));
@@ -144,7 +147,11 @@ async fn commit(
             txn = txn.put(keys::vm_document(vm), text);
         }
         if vms.store.cluster().txn(txn).await?.committed() {
-            return Ok(spec.disks.iter().find(|disk| disk.image == image).and_then(|disk| disk.size));
+            return Ok(spec
+                .disks
+                .iter()
+                .find(|disk| disk.image == image)
+                .and_then(|disk| disk.size));
         }
     }
     Err(contended(vm))
@@ -157,7 +164,8 @@ mod tests {
     #[test]
     fn a_disk_only_grows_by_whole_sectors() {
         let size = |size_bytes, relative, is_device| {
-            let request = ResizeDiskRequest { size_bytes, relative, ..ResizeDiskRequest::default() };
+            let request =
+                ResizeDiskRequest { size_bytes, relative, ..ResizeDiskRequest::default() };
             new_size("p/a", 8192, &request, is_device).ok()
         };
         assert_eq!(size(512, true, false), Some(8704));

@@ -92,10 +92,15 @@ async fn check_copies(vms: &Vms, vm: &Name, target: NodeId) -> Result<Vec<String
 }
 
 /// The state in which the VM is eligible for `nodes`, or for all.
-fn with_eligible(state: &ClusterState, vm: &Name, nodes: Option<&BTreeSet<NodeId>>) -> ClusterState {
+fn with_eligible(
+    state: &ClusterState,
+    vm: &Name,
+    nodes: Option<&BTreeSet<NodeId>>,
+) -> ClusterState {
     let mut eligible = BTreeMap::new();
     for mate in state.rules.bundle(vm).iter().filter(|mate| *mate != vm) {
-        eligible.extend(state.rules.eligible_nodes(mate).map(|nodes| (mate.clone(), nodes.clone())));
+        eligible
+            .extend(state.rules.eligible_nodes(mate).map(|nodes| (mate.clone(), nodes.clone())));
     }
     eligible.extend(nodes.map(|nodes| (vm.clone(), nodes.clone())));
     let rules = Rules::clone(&state.rules).with_eligible_nodes(eligible);
@@ -178,7 +183,8 @@ async fn find_target(
     // For a user, copies of replicated disks are waited for, and moved to a node that is named.
     let holders = snapshot.state.rules.copies(vm).filter(|_| caller.user != HA_USER);
     let target = if request.target.is_empty() {
-        let best = |state: &ClusterState| place(state, &observations, &snapshot.policy, vm, &view, true);
+        let best =
+            |state: &ClusterState| place(state, &observations, &snapshot.policy, vm, &view, true);
         let found = match best(&snapshot.state) {
             Err(_) if holders.is_some() => best(&with_eligible(&snapshot.state, vm, holders)),
             found => found,

@@ -27,7 +27,8 @@ pub(crate) async fn prepare(
     let job = Arc::new(target.jobs.begin(vm).await);
     let placement = expected(target, vm, from, message).await?;
     let fenced = fenced_locks(&placement, target.lease.timing(), boottime_ns());
-    let user = User { vm: vm.clone(), generation: placement.generation.next(), role: Role::Incoming };
+    let user =
+        User { vm: vm.clone(), generation: placement.generation.next(), role: Role::Incoming };
     let pools = target.store.open_pools(Consistency::Linearizable).await?.for_user(user);
     let networks = target.store.networks(Consistency::Linearizable).await?;
     let deadline_ns = target.lease.deadline_ns();

@@ -23,7 +23,8 @@ pub(super) fn firmware() -> Vec<u8> {
     assemble(|a| {
         lay_out_request(a)?;
         start_disk(a)?;
-        let (mut next, mut again, mut wait) = (a.create_label(), a.create_label(), a.create_label());
+        let (mut next, mut again, mut wait) =
+            (a.create_label(), a.create_label(), a.create_label());
         a.xor(esi, esi)?;
         a.xor(edi, edi)?;
         a.set_label(&mut next)?;
@@ -46,7 +47,8 @@ pub(super) fn firmware() -> Vec<u8> {
 /// One write request, at descriptor 0. Every entry of the zeroed available ring names it.
 fn lay_out_request(a: &mut CodeAssembler) -> Result<(), IcedError> {
     // The last number holds the flags (1: next, 2: device writes) and, above them, the next descriptor.
-    let parts: [(u32, u32, u32); 3] = [(HEADER, 16, 0x1_0001), (DATA, 512, 0x2_0001), (STATUS, 1, 2)];
+    let parts: [(u32, u32, u32); 3] =
+        [(HEADER, 16, 0x1_0001), (DATA, 512, 0x2_0001), (STATUS, 1, 2)];
     for (at, (address, length, rest)) in (DESCRIPTORS..).step_by(16).zip(parts) {
         a.mov(dword_ptr(at), address)?;
         a.mov(dword_ptr(at + 8), length)?;
@@ -101,5 +103,8 @@ pub(super) fn last_written(path: &Path, format: DiskFormat) -> u64 {
 pub(super) fn progress(path: &Path) -> u32 {
     let bytes = std::fs::read(path).unwrap();
     let written = bytes.chunks_exact(512).filter(|sector| sector[3..16] == [0; 13]);
-    written.map(|sector| u32::from_le_bytes([sector[0], sector[1], sector[2], 0])).max().unwrap_or(0)
+    written
+        .map(|sector| u32::from_le_bytes([sector[0], sector[1], sector[2], 0]))
+        .max()
+        .unwrap_or(0)
 }

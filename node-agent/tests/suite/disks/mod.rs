@@ -84,7 +84,8 @@ async fn a_disk_moves_under_a_writing_guest_and_no_write_is_lost() {
     }
     for (word, format) in [("raw", DiskFormat::Raw), ("qcow2", DiskFormat::Qcow2)] {
         let dir = tempfile::tempdir().unwrap();
-        let [shared, other, local] = ["shared", "other", "local"].map(|it| dir.path().join(it).join("web"));
+        let [shared, other, local] =
+            ["shared", "other", "local"].map(|it| dir.path().join(it).join("web"));
         let rig = with_web(dir.path(), &format!("size = '16MiB'\nformat = '{word}'\n")).await;
         start(&rig).await;
         writes_on(&shared).await;
@@ -101,7 +102,11 @@ async fn a_disk_moves_under_a_writing_guest_and_no_write_is_lost() {
 
         stop(&rig).await;
         assert!(guest::last_written(&local, format) > kept + 20);
-        assert_eq!(guest::last_written(&shared, format), kept, "the source was written after the move");
+        assert_eq!(
+            guest::last_written(&shared, format),
+            kept,
+            "the source was written after the move"
+        );
         rig.agent.end().await;
     }
 }

@@ -126,7 +126,9 @@ pub(super) fn start_ceph(site: &Site) -> anyhow::Result<String> {
 
 pub(super) fn ceph_flags() -> String {
     let monitor = qemu::address(SERVER);
-    format!("--kind rbd --monitors {monitor} --ceph-pool vms --user holdfast --key-file {SECRET_FILE}")
+    format!(
+        "--kind rbd --monitors {monitor} --ceph-pool vms --user holdfast --key-file {SECRET_FILE}"
+    )
 }
 
 /// Writes [`SECRET_FILE`].

@@ -6,8 +6,8 @@ use tests::lab::debian::SERVER;
 use tests::lab::wait_until;
 
 use super::backends::{
-    CHAP_PASSWORD, CHAP_USER, Driver, SECRET_FILE, ceph_flags, guest_lvm_image, lun_file, start_ceph, store_secret,
-    target,
+    CHAP_PASSWORD, CHAP_USER, Driver, SECRET_FILE, ceph_flags, guest_lvm_image, lun_file,
+    start_ceph, store_secret, target,
 };
 use super::{refused, suite};
 use crate::site::{LIMIT, Site, plain};
@@ -32,7 +32,11 @@ pub(super) fn missing_module(site: &mut Site) -> anyhow::Result<()> {
 pub(super) fn missing_package(site: &mut Site) -> anyhow::Result<()> {
     for (programs, flags, package) in [
         ("/usr/sbin/lvm", "--kind lvm-thin --vg none --thin-pool none", "lvm2"),
-        ("/usr/sbin/drbdmeta /usr/sbin/drbdsetup /lib/drbd/drbdsetup-84", "--kind replicated", "drbd-utils"),
+        (
+            "/usr/sbin/drbdmeta /usr/sbin/drbdsetup /lib/drbd/drbdsetup-84",
+            "--kind replicated",
+            "drbd-utils",
+        ),
     ] {
         site.sh(1, &format!("for file in {programs}; do mv $file $file.away || exit; done"))?;
         refuse_pool(site, flags, "package-missing", package)?;
@@ -50,21 +54,28 @@ pub(super) fn device_holds_data(site: &mut Site) -> anyhow::Result<()> {
         ("foreign", "dd if=/shared/guest-lvm.raw of=$file bs=1M conv=notrunc", "`guest`"),
     ] {
         let file = lun_file(name);
-        site.sh(SERVER, &format!("file={file}; mkdir -p /srv/iscsi && truncate -s 32M $file && {fill}"))?;
+        site.sh(
+            SERVER,
+            &format!("file={file}; mkdir -p /srv/iscsi && truncate -s 32M $file && {fill}"),
+        )?;
         let before = site.sh(SERVER, &format!("cksum {file}"))?;
         refuse_pool(site, &target(site, name, false)?, "device-holds-data", words)?;
         ensure!(site.sh(SERVER, &format!("cksum {file}"))? == before, "{file} was changed");
         let keys = site.sh(1, &format!("sg_persist -n -k /dev/disk/by-path/*:{name}-lun-1"))?;
         ensure!(keys.contains("NO registered"), "the LUN has keys:\n{keys}");
         // udev may have activated the foreign volume group, as on any disk that is connected.
-        site.sh(1, &format!("vgchange -an guest; iscsiadm -m node -T iqn.2026-01.test.holdfast:{name} -u"))?;
+        site.sh(
+            1,
+            &format!("vgchange -an guest; iscsiadm -m node -T iqn.2026-01.test.holdfast:{name} -u"),
+        )?;
     }
     Ok(())
 }
 
 /// tgt always has reservations, so the device is a loop device.
 pub(super) fn no_reservations(site: &mut Site) -> anyhow::Result<()> {
-    let device = site.sh(1, "truncate -s 32M /var/tmp/plain.img && losetup -f --show /var/tmp/plain.img")?;
+    let device =
+        site.sh(1, "truncate -s 32M /var/tmp/plain.img && losetup -f --show /var/tmp/plain.img")?;
     let device = device.trim();
     let flags = format!("--kind lvm --vg plain --device {device}");
     refuse_pool(site, &flags, "no-reservations", "persistent reservations")?;

@@ -66,8 +66,10 @@ pub(super) fn fail_over(site: &mut Site, driver: Driver, vm: &mut Vm) -> anyhow:
 fn check_reservation(site: &Site, asked: u32, nodes: usize) -> anyhow::Result<()> {
     let vg = Driver::Lvm.pool().name();
     let lun = format!("$(vgs --readonly --noheadings -o pv_name {vg})");
-    let shown = site.sh(asked, &format!("lun={lun} && sg_persist -n -k $lun && sg_persist -n -r $lun"))?;
-    let mut keys: Vec<&str> = shown.lines().map(str::trim).filter(|it| it.starts_with("0x")).collect();
+    let shown =
+        site.sh(asked, &format!("lun={lun} && sg_persist -n -k $lun && sg_persist -n -r $lun"))?;
+    let mut keys: Vec<&str> =
+        shown.lines().map(str::trim).filter(|it| it.starts_with("0x")).collect();
     keys.sort_unstable();
     keys.dedup();
     let holder = shown.lines().find_map(|line| line.trim().strip_prefix("Key="));
@@ -107,7 +109,8 @@ pub(super) fn lock_holder_dies(site: &mut Site) -> anyhow::Result<()> {
     site.wait_ready()?;
     site.lab.wait_vm(1, &first.name, LIMIT, "the VM has stopped", |vm| vm.phase == "stopped")?;
     site.lab.ctl(1, &["vm", "delete", &first.name])?;
-    let vm = site.start(pool, plain("returned"), VICTIM).context("the returned node cannot write")?;
+    let vm =
+        site.start(pool, plain("returned"), VICTIM).context("the returned node cannot write")?;
     site.finish(&vm)?;
     let left = disks(site, pool)?;
     ensure!(left.is_empty(), "the pool still has {left:?}");

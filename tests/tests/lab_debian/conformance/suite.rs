@@ -190,7 +190,8 @@ fn check_nothing_is_left(site: &Site, driver: Driver) -> anyhow::Result<()> {
     let left = disks(site, driver.pool())?;
     ensure!(left.is_empty(), "the pool still has {left:?}");
     let mut line =
-        "ls /sys/block | grep -E '^(drbd|rbd)'; cat /sys/block/*/dm/name | grep ^holdfast".to_owned();
+        "ls /sys/block | grep -E '^(drbd|rbd)'; cat /sys/block/*/dm/name | grep ^holdfast"
+            .to_owned();
     if driver.uses_lvm() {
         let vg = driver.pool().name();
         line += &format!("; lvs --noheadings -o lv_name {vg} | grep -vw data");

@@ -63,7 +63,9 @@ impl World {
     /// The node can commit, and has no other operation on the disk under way.
     fn may_request(&self, volume: &Volume, side: usize) -> bool {
         let node = volume.node(side);
-        self.store.up && self.reads(node) && volume.sides[side].waits != Some(self.machines[node].life)
+        self.store.up
+            && self.reads(node)
+            && volume.sides[side].waits != Some(self.machines[node].life)
     }
 
     fn request(&mut self, name: &Name, volume: &mut Volume, side: usize, step: (Change, Purpose)) {
@@ -100,7 +102,12 @@ impl World {
     }
 
     /// Disconnects, if the node may then write alone.
-    fn go_alone(&self, name: &Name, volume: &mut Volume, side: usize) -> Result<(Change, Purpose), Denied> {
+    fn go_alone(
+        &self,
+        name: &Name,
+        volume: &mut Volume,
+        side: usize,
+    ) -> Result<(Change, Purpose), Denied> {
         let (writer, revision) = self.writer_of(name)?;
         let view = View { link: Link::StandAlone, ..self.copy_view(name, volume, side) };
         let mut record = volume.record;
@@ -138,7 +145,9 @@ impl World {
         }
         let takes = |node: &Index| {
             let record = self.store.nodes.get(&node_id(*node));
-            volume.side_of(*node).is_none() && self.reads(*node) && record.is_some_and(|it| !it.witness)
+            volume.side_of(*node).is_none()
+                && self.reads(*node)
+                && record.is_some_and(|it| !it.witness)
         };
         let candidate = |node: Index| Candidate {
             node: node_id(node),
@@ -150,7 +159,8 @@ impl World {
             excluded: false,
             draining: false,
         };
-        let candidates: Vec<Candidate> = (0..self.machines.len()).filter(takes).map(candidate).collect();
+        let candidates: Vec<Candidate> =
+            (0..self.machines.len()).filter(takes).map(candidate).collect();
         let (old, new) = (node_id(volume.node(1 - side)), choose(&candidates, 1)?);
         Some((decide::replace(&volume.record, old, new).ok()?, Purpose::Replace(1 - side)))
     }
@@ -166,7 +176,8 @@ impl World {
             return Ok(false);
         }
         let (writer, _) = self.writer_of(name)?;
-        match decide::promote_connected(&volume.record, writer, self.copy_view(name, &volume, side)) {
+        match decide::promote_connected(&volume.record, writer, self.copy_view(name, &volume, side))
+        {
             Ok(()) => return Ok(true),
             Err(denied) if volume.wire != Wire::Down && denied != Denied::PeerIsPrimary => {
                 return Err(denied);
@@ -183,7 +194,8 @@ impl World {
     pub(in crate::world) fn may_receive(&self, name: &Name, node: Index) -> bool {
         let Some(volume) = self.replicas.volumes.get(name) else { return true };
         volume.side_of(node).is_some_and(|side| {
-            decide::promote_migration_target(&volume.record, self.copy_view(name, volume, side)).is_ok()
+            decide::promote_migration_target(&volume.record, self.copy_view(name, volume, side))
+                .is_ok()
         })
     }
 
@@ -218,14 +230,18 @@ impl World {
     pub(in crate::world) fn copies_settled(&mut self, request: &Request, committed: bool) {
         let (life, now_ms) = (self.machines[request.node].life, self.now_ms);
         let Some(volume) = self.replicas.volumes.get_mut(&request.vm) else { return };
-        let Some(side) = volume.side_of(request.node).filter(|_| life == request.life) else { return };
+        let Some(side) = volume.side_of(request.node).filter(|_| life == request.life) else {
+            return;
+        };
         let own = &mut volume.sides[side];
         own.waits = None;
         if !committed {
             return;
         }
         match request.purpose {
-            Purpose::WriteAlone(_) => (own.alone, own.ahead, own.disk) = (true, true, Disk::UpToDate),
+            Purpose::WriteAlone(_) => {
+                (own.alone, own.ahead, own.disk) = (true, true, Disk::UpToDate)
+            }
             Purpose::Connect { discard } => own.connecting = Some(discard),
             Purpose::Resync if volume.wire == Wire::ResyncWaits(side) => {
                 volume.wire = Wire::Resync { source: side, ends_ms: now_ms + RESYNC_MS };

@@ -68,7 +68,15 @@ enum Wire {
 impl Side {
     fn new(latest: bool, now_ms: u64) -> Self {
         let disk = if latest { Disk::UpToDate } else { Disk::Inconsistent };
-        Self { latest, disk, ahead: false, alone: false, connecting: None, waits: None, seen_ms: now_ms }
+        Self {
+            latest,
+            disk,
+            ahead: false,
+            alone: false,
+            connecting: None,
+            waits: None,
+            seen_ms: now_ms,
+        }
     }
 }
 
@@ -120,7 +128,8 @@ impl World {
 
     fn new_volume(&self, id: &str, second: &Name) -> Option<(Name, Volume)> {
         let name = self.ids.get(id)?;
-        let nodes = [self.store.vms.get(name)?.placement.owner, node_id(self.machine_named(second)?)];
+        let nodes =
+            [self.store.vms.get(name)?.placement.owner, node_id(self.machine_named(second)?)];
         let replicas = nodes.map(|node| Replica { node, standing: Standing::Current });
         let volume = Volume {
             record: Copies { replicas, epoch: Epoch(0) },
@@ -153,12 +162,16 @@ impl World {
         let nodes = |stale_too: bool| -> BTreeMap<Name, BTreeSet<NodeId>> {
             let of = |volume: &Volume| -> BTreeSet<NodeId> {
                 let all = volume.record.replicas.iter();
-                all.filter(|it| stale_too || it.standing == Standing::Current).map(|it| it.node).collect()
+                all.filter(|it| stale_too || it.standing == Standing::Current)
+                    .map(|it| it.node)
+                    .collect()
             };
             self.replicas.volumes.iter().map(|(name, volume)| (name.clone(), of(volume))).collect()
         };
         let eligible = nodes(self.errs(Mistake::StartsOnStaleCopy));
-        Arc::new(Rules::clone(&self.store.rules).with_eligible_nodes(eligible).with_copies(nodes(true)))
+        Arc::new(
+            Rules::clone(&self.store.rules).with_eligible_nodes(eligible).with_copies(nodes(true)),
+        )
     }
 
     /// For I6: whether the node could be promoted by itself. True of a VM without a replicated disk.
@@ -237,7 +250,8 @@ impl World {
 
     fn handshake(&mut self, name: &Name, volume: &mut Volume) {
         let source = volume.resync_source().filter(|_| !self.errs(Mistake::SkipsResync));
-        let overwrites_primary = source.is_some_and(|it| self.is_primary(name, volume.node(1 - it)));
+        let overwrites_primary =
+            source.is_some_and(|it| self.is_primary(name, volume.node(1 - it)));
         if overwrites_primary || volume.sides.iter().any(|side| side.connecting.is_none()) {
             return;
         }

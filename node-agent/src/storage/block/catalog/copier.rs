@@ -147,7 +147,8 @@ impl Copier {
         let delay_s = 2_u64.saturating_pow(attempts.failures).min(RETRY_MAX_S);
         attempts.failures = attempts.failures.saturating_add(1);
         attempts.not_before = Some(now + Duration::from_secs(delay_s));
-        let problem = format!("`{}` cannot be copied to this node: {error}", context.reference(file));
+        let problem =
+            format!("`{}` cannot be copied to this node: {error}", context.reference(file));
         if problems().insert(place, problem.clone()).as_ref() != Some(&problem) {
             tracing::warn!("{problem}");
         }

@@ -85,7 +85,8 @@ impl Local {
 
     /// The marker of a version, if its file is unchanged.
     fn marker(&self, id: &str) -> Option<Marker> {
-        let marker: Marker = serde_json::from_slice(&fs::read(self.state(id, "json")).ok()?).ok()?;
+        let marker: Marker =
+            serde_json::from_slice(&fs::read(self.state(id, "json")).ok()?).ok()?;
         let found = fs::symlink_metadata(self.path(&marker.file).ok()?).ok()?;
         (identity(&found) == marker.identity).then_some(marker)
     }

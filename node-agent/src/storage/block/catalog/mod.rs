@@ -96,7 +96,8 @@ pub(crate) fn publish(context: &Context, file: &str) -> Result<FileRecord> {
 /// Removes a file from the catalog and from this node. The other nodes follow. Idempotent.
 pub(crate) fn remove(context: &Context, file: &str) -> Result<()> {
     let key = key(context, file);
-    while let Some((record, revision)) = context.get::<FileRecord>(&key, Consistency::Linearizable)?
+    while let Some((record, revision)) =
+        context.get::<FileRecord>(&key, Consistency::Linearizable)?
     {
         if context.commit(Txn::new().if_revision(&key, revision).delete(&key))? {
             return Local::of(context).discard(&record.id);

@@ -173,7 +173,8 @@ fn a_copy_that_fails_says_why_and_leaves_no_file() {
         fs::write(path(second, "taken"), "CONTENT").unwrap();
         fs::write(path(second, "same"), "content").unwrap();
         catch_up(first, second);
-        for (file, why) in [("damaged", "checksum"), ("huge", "too full"), ("taken", "other content")]
+        for (file, why) in
+            [("damaged", "checksum"), ("huge", "too full"), ("taken", "other content")]
         {
             let error = ensure_local(second, file).unwrap_err().to_string();
             assert!(error.contains(why), "{error}");

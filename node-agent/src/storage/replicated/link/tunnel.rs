@@ -176,7 +176,8 @@ impl Tunnel {
         let private_key = private_key(&self.key_file)?;
         let public_key = wg().args(["pubkey"]).input(private_key.as_bytes()).run()?;
         load_module("wireguard")?;
-        let index = context.wait(interface::create()).map_err(StorageError::io("creating", NAME))?;
+        let index =
+            context.wait(interface::create()).map_err(StorageError::io("creating", NAME))?;
         // Unlike `setconf`, it keeps the sessions of the peers that stay.
         let syncconf = wg().args(["syncconf", NAME, "/proc/self/fd/0"]);
         syncconf.input(plan.configuration(&private_key).as_bytes()).run()?;
@@ -219,7 +220,8 @@ fn private_key(path: &Path) -> Result<Zeroizing<String>> {
     }
     let text = Zeroizing::new(wg().args(["genkey"]).run()?);
     let write = || -> io::Result<()> {
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        let mut file =
+            File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())

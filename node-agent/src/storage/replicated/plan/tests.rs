@@ -69,8 +69,14 @@ fn a_stale_copy_connects_first_and_the_source_marks_it_current() {
     let (alone, returned) = (primary(StandAlone, UpToDate, Changing), Consistent);
     assert_eq!(step(Stale, Current, Device::UNCONFIGURED), Some(Step::Attach));
     assert_eq!(step(Current, Stale, alone), None);
-    assert_eq!(step(Stale, Current, secondary(Connecting, returned, Changing)), Some(Step::Disconnect));
-    assert_eq!(step(Stale, Current, secondary(StandAlone, returned, Changing)), Some(Step::Connect));
+    assert_eq!(
+        step(Stale, Current, secondary(Connecting, returned, Changing)),
+        Some(Step::Disconnect)
+    );
+    assert_eq!(
+        step(Stale, Current, secondary(StandAlone, returned, Changing)),
+        Some(Step::Connect)
+    );
     assert_eq!(step(Current, Unconfirmed, alone), Some(Step::Connect));
     assert_eq!(step(Current, Unconfirmed, primary(Resync, UpToDate, Inconsistent)), None);
     assert_eq!(step(Unconfirmed, Current, secondary(Connected, UpToDate, UpToDate)), None);
