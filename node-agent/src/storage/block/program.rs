@@ -24,12 +24,11 @@ const DEFAULT_LIMIT: Duration = Duration::from_secs(60);
 const DIRECTORIES: [&str; 6] =
     ["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin"];
 
-/// One call of a program. Its input and its environment never appear in errors or logs.
+/// One call of a program. Its input never appears in errors or logs.
 pub(crate) struct Program {
     name: String,
     package: String,
     args: Vec<OsString>,
-    env: Vec<(OsString, OsString)>,
     input: Zeroizing<Vec<u8>>,
     limit: Duration,
 }
@@ -56,7 +55,6 @@ impl Program {
             name: name.to_owned(),
             package: package.to_owned(),
             args: Vec::new(),
-            env: Vec::new(),
             input: Zeroizing::default(),
             limit: DEFAULT_LIMIT,
         }
@@ -70,11 +68,6 @@ impl Program {
     /// Standard input. It is a file in memory, so the program can also open `/proc/self/fd/0`.
     pub(crate) fn input(mut self, bytes: impl AsRef<[u8]>) -> Self {
         self.input = Zeroizing::new(bytes.as_ref().to_vec());
-        self
-    }
-
-    pub(crate) fn env(mut self, key: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> Self {
-        self.env.push((key.as_ref().to_owned(), value.as_ref().to_owned()));
         self
     }
 
@@ -135,7 +128,7 @@ impl Program {
         let (stdin, stdout, stderr) = (memory_file()?, memory_file()?, memory_file()?);
         stdin.write_all_at(&self.input, 0)?;
         let mut command = Command::new(path);
-        command.args(&self.args).env("LC_ALL", "C").envs(self.env.iter().cloned());
+        command.args(&self.args).env("LC_ALL", "C");
         command.stdin(stdin).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
         let Some(status) = wait_for(&mut command, self.limit)? else { return Ok(None) };
         Ok(Some(Finished { code: status.code(), stdout: text(stdout)?, stderr: text(stderr)? }))
@@ -200,8 +193,8 @@ mod tests {
 
     #[test]
     fn a_program_gets_its_input_and_its_environment() {
-        let program = shell("cat; echo \" $LC_ALL $EXTRA\"").input("in").env("EXTRA", "x");
-        assert_eq!(program.run().unwrap(), "in C x\n");
+        let program = shell("cat; echo \" $LC_ALL\"").input("in");
+        assert_eq!(program.run().unwrap(), "in C\n");
     }
 
     #[test]

@@ -104,7 +104,7 @@ impl Session {
 impl Resource {
     pub(super) fn of(minor: u32) -> &'static Self {
         let make = || &*Box::leak(Box::new(Self { minor, ..Self::default() }));
-        *lock(&RESOURCES).entry(minor).or_insert_with(make)
+        lock(&RESOURCES).entry(minor).or_insert_with(make)
     }
 
     /// Waits for the other commands, and reads the present state.
