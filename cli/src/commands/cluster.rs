@@ -25,8 +25,8 @@ use crate::output::{self, or_dash};
 /// What to do where a node is in a cluster and should be in another one.
 const TO_LEAVE: &str = "to remove this node from its cluster, run `clusterctl node drain NODE`, then `clusterctl \
     cluster remove NODE` on\nanother member. If that cluster no longer exists, stop all VMs and run \
-    `systemctl stop holdfast-node-agent`.\nThen empty the data directory (/var/lib/holdfast), start \
-    the agent, and try again";
+    `systemctl stop holdfast-node-agent`.\nThen empty the data directory (/var/lib/holdfast) \
+    except `pools/`, start the agent, and try again";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

@@ -109,8 +109,8 @@ pub enum StoreError {
     },
     /// This node was removed from the cluster.
     #[error(
-        "this node was removed from the cluster; to use it again, empty its data directory and \
-         join again"
+        "this node was removed from the cluster; to use it again, empty its data directory except \
+         `pools/` and join again"
     )]
     Removed,
     /// The cluster object was shut down.
@@ -214,7 +214,8 @@ pub enum OpenError {
     },
     /// The node was taken out of its cluster.
     #[error(
-        "this node was removed from its cluster; to use it again, empty {} and join again",
+        "this node was removed from its cluster; to use it again, empty {} except `pools/` and \
+         join again",
         path.display()
     )]
     Removed {
@@ -318,7 +319,7 @@ pub enum MembershipError {
     /// The last one.
     #[error(
         "node {0} is the only member and cannot be removed; to delete the cluster, stop the agent \
-         and empty its data directory"
+         and empty its data directory except `pools/`"
     )]
     LastNode(NodeId),
     /// They would be nobody's.

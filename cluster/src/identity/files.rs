@@ -60,7 +60,7 @@ impl Identity {
                 path: folder.join(RECORD),
                 detail: format!(
                     "is not readable ({error}); restore it, or remove this node, empty its \
-                data directory and join again"
+                data directory except `pools/` and join again"
                 ),
             })?;
         let (pair, previous) = Pair::load(folder)?;

@@ -284,7 +284,8 @@ async fn sign_in(
 fn removed_since(id: NodeId) -> Status {
     Status::permission_denied(format!(
         "node {id}, which joined with this token, was removed from the cluster: empty the data \
-         directory, create a new token with `clusterctl cluster token create` and join again"
+         directory except `pools/`, create a new token with `clusterctl cluster token create` and \
+         join again"
     ))
 }
 

@@ -71,7 +71,7 @@ pub async fn open(config: ClusterConfig) -> Result<Opened, OpenError> {
             return Err(OpenError::Unusable {
                 path: folder.join("identity.json"),
                 detail: "is missing, but the member's other files exist: restore it or, if this \
-                    node no longer belongs to a cluster, empty the data directory"
+                    node no longer belongs to a cluster, empty the data directory except `pools/`"
                     .to_owned(),
             });
         }

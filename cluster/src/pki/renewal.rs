@@ -72,8 +72,8 @@ pub(super) fn replace_if_useless(
     let (id, previous) = (identity.record.node_id, identity.previous.clone());
     let held = Held::of(id, &identity.pair, previous).map_err(|why| {
         format!(
-            "node.pem: {why}; remove this node from the cluster, empty its data directory and \
-            join again"
+            "node.pem: {why}; remove this node from the cluster, empty its data directory except \
+            `pools/` and join again"
         )
     })?;
     let now_unix_s = unix_now_s();
@@ -101,8 +101,8 @@ pub(super) fn replace_if_useless(
         Err(why) => {
             tracing::error!(%standing, %why, "this node's certificate is not valid at the current \
                 time, so the other members refuse its connections: set the clock (`timedatectl \
-                set-ntp true`), or remove the node from the cluster, empty its data directory and \
-                join again");
+                set-ntp true`), or remove the node from the cluster, empty its data directory \
+                except `pools/` and join again");
         }
     }
     Ok(())

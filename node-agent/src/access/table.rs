@@ -148,6 +148,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
         &[
             ("ShowPool", VIEWER, ""),
             ("ListReplicated", VIEWER, ""),
+            // It can delete the source, so it needs at least the role of `DeleteImage`.
             ("MoveDisk", OPERATOR, ""),
             ("ResizeDisk", OPERATOR, ""),
             ("MoveCopy", ADMIN, ""),

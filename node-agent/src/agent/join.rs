@@ -43,7 +43,7 @@ pub(crate) async fn join_another(
             node.cluster().cluster_name()
         );
         let remedy = format!(
-            "To move the node: run `clusterctl node drain {name}`, then `clusterctl cluster remove {name}` on another member; empty its data directory, and join without --with-vms"
+            "To move the node: run `clusterctl node drain {name}`, then `clusterctl cluster remove {name}` on another member; empty its data directory except `pools/`, and join without --with-vms"
         );
         return Err(Failure::new(Reason::FailedPrecondition, cause).with_remedy_after(". ", remedy));
     }

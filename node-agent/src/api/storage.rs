@@ -211,7 +211,12 @@ impl Storage for Api {
                 };
                 let found = pool.images_where(|image| {
                     only.as_ref().is_none_or(|only| only.contains(&format!("{name}/{image}")))
-                })?;
+                });
+                let found = match found {
+                    // Nor does a block pool, whose list needs a quorum.
+                    Err(error) if wanted.is_empty() && error.is_unavailable() => continue,
+                    found => found?,
+                };
                 images.extend(found.into_iter().map(|info| image(name.as_str(), info)));
             }
             Ok(images)

@@ -37,7 +37,9 @@ pub(super) fn missing(spec: &PoolSpec) -> Vec<Finding> {
 fn lacking((program, package, module): Need) -> Option<Finding> {
     if Program::new(program, package).find().is_none() {
         let found = format!("the program `{program}` is missing");
-        return Some(Finding::failed(found, format!("apt install {package}")));
+        // drbd-utils recommends a mail server.
+        let remedy = format!("apt install --no-install-recommends {package}");
+        return Some(Finding::failed(found, remedy));
     }
     load_module(module).is_err().then(|| {
         let found = format!("the kernel module `{module}` cannot be loaded");
@@ -64,6 +66,6 @@ mod tests {
     #[test]
     fn a_missing_program_names_its_package() {
         let finding = lacking(("no-such-program", "some-tools", "unused")).unwrap();
-        assert_eq!(finding.remedy, "apt install some-tools");
+        assert_eq!(finding.remedy, "apt install --no-install-recommends some-tools");
     }
 }

@@ -66,10 +66,10 @@ impl Free {
             )),
             Self::AfterBoot | Self::ForAnother => Err(Status::failed_precondition(
                 "another machine holds the lease of this node, or did a moment ago. If this \
-                 machine has a copy of its disk: empty the data directory here, and join as a \
-                 new node. If this machine is to be the node (it replaces the other, or has new \
-                 NICs): make sure that the other is off, then run `clusterctl node fence NODE \
-                 --yes-it-is-off`",
+                 machine has a copy of its disk: empty the data directory here except `pools/`, \
+                 and join as a new node. If this machine is to be the node (it replaces the other, \
+                 or has new NICs): make sure that the other is off, then run `clusterctl node \
+                 fence NODE --yes-it-is-off`",
             )),
         }
     }

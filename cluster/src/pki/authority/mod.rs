@@ -212,7 +212,8 @@ pub(crate) fn check(record: &CaRecord, folder: &Path, cluster_id: &str) {
 fn cannot_sign(error: &SealError) -> String {
     format!(
         "{error}; copy {SEALING_KEY} from another member's data directory (owned by the agent's \
-         user, mode 600), or remove this node, empty its data directory and join again"
+         user, mode 600), or remove this node, empty its data directory except `pools/` and \
+         join again"
     )
 }
 
