@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde::Serialize;
 use serde_json::Value;
 use tests::guest::idle_firmware;
@@ -105,7 +105,13 @@ pub(crate) fn measure(rounds: u32, seconds: u32) -> anyhow::Result<Figures> {
         say(name);
         let before = available_mib(&lab)?;
         let path = set_up(&lab).with_context(|| format!("setting up {name}"))?;
+        sh(&lab, NODE, "dmesg --clear")?;
         let figures = run_jobs(&lab, &path, rounds, seconds)?;
+        // A device that has lost its peer is as fast as a local file.
+        let log = sh(&lab, NODE, "dmesg")?;
+        let is_loss =
+            |line: &str| line.contains("drbd") && line.contains("peer( Secondary -> Unknown");
+        ensure!(!log.lines().any(is_loss), "DRBD lost its peer during the run on {name}:\n{log}");
         let mut memory_mib = BTreeMap::new();
         if counts_memory {
             for (number, after) in available_mib(&lab)? {

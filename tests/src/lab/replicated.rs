@@ -105,8 +105,13 @@ impl Lab {
             anyhow::anyhow!(what)
         };
         let mut first: Option<(Vec<u8>, Vec<Record>)> = None;
-        for node in nodes {
-            let copy = self.fetch_copy(*node, pool, guest)?;
+        let fetched: Vec<_> = std::thread::scope(|scope| {
+            let fetch = |&node: &u32| scope.spawn(move || self.fetch_copy(node, pool, guest));
+            let threads: Vec<_> = nodes.iter().map(fetch).collect();
+            threads.into_iter().map(|thread| thread.join().ok()).collect()
+        });
+        for (node, copy) in nodes.iter().zip(fetched) {
+            let copy = copy.context("fetching a copy panicked")??;
             let bytes = std::fs::read(&copy)?;
             let found = records::check(&records::read(&copy)?)
                 .map_err(|disorder| broken(format!("the copy on node{node}: {disorder}")))?;

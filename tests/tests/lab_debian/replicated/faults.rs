@@ -10,6 +10,7 @@ use tests::lab::replicated::Pair;
 use tests::lab::wait_until;
 
 use super::rng::Rng;
+use super::scenarios::STALL_LIMIT;
 use super::subject::Subject;
 use crate::site::{LIMIT, Pool, Site};
 
@@ -62,7 +63,10 @@ fn kind(seed: u64) -> anyhow::Result<Kind> {
 /// Returns the number of records on the disk.
 fn inject_one(site: &mut Site, subject: &mut Subject, seed: u64) -> anyhow::Result<usize> {
     let ((name, fault), started) = (kind(seed)?, Instant::now());
-    let (pair, leader) = (subject.pair, site.lab.leader(1)?);
+    let (pair, mut leader) = (subject.pair, 0);
+    wait_until(LIMIT, "the cluster has a leader", || {
+        Ok(site.lab.leader(1).map(|found| leader = found).is_ok())
+    })?;
     site.say(&format!("seed {seed}: {name} ({pair:?}, leader {leader})"));
     // The previous check has paused the guest.
     let since = subject.wait_writes(site, now())?.at;
@@ -117,7 +121,12 @@ impl Trial<'_> {
         if self.rng.chance(70) {
             return self.wait_writes();
         }
-        self.linger(self.site.lease * 6 / 5);
+        let fails_over = match strike {
+            Strike::PowerCut(node) | Strike::Isolate(node) => node == self.pair.primary,
+            Strike::Partition(_) => true,
+            Strike::CutReplication => false,
+        };
+        self.linger(if fails_over { self.site.lease * 6 / 5 } else { STALL_LIMIT });
         Ok(())
     }
 
@@ -182,7 +191,7 @@ fn during_resync(it: &mut Trial<'_>) -> anyhow::Result<()> {
         // The guest cannot run until the only complete copy is back.
         Strike::PowerCut(node) if node == primary => {
             it.strike(Strike::PowerCut(primary))?;
-            it.linger(it.site.lease * 2);
+            it.linger(it.site.lease * 3 / 2);
             Ok(())
         }
         strike => it.endure(strike),
@@ -197,7 +206,7 @@ fn during_migration(it: &mut Trial<'_>) -> anyhow::Result<()> {
     );
     // The shell outlives the start of its child, which would otherwise end with it.
     it.site.sh(it.pair.third(), &format!("{migrate} sleep 0.5"))?;
-    it.wait_drbd("Primary/Primary")?;
+    it.wait_drbd("Primary/Primary").context("the migration did not begin")?;
     it.linger(Duration::from_secs(6));
     let state = it.site.sh(primary, "grep cs: /proc/drbd")?;
     it.site.say(&format!("  {}", state.trim()));
@@ -237,6 +246,6 @@ fn blackout(it: &mut Trial<'_>, late: Option<u32>) -> anyhow::Result<()> {
     it.site.wait_booted(nodes[0])?;
     wait_until(LIMIT, "two nodes have a quorum", || Ok(it.site.lab.leader(nodes[0]).is_ok()))?;
     std::thread::sleep(it.site.lease);
-    it.linger(it.site.lease);
+    it.linger(it.site.lease / 2);
     Ok(())
 }

@@ -117,10 +117,11 @@ fn perform(
 
 /// Prints what each node knows about the pools, the cluster and DRBD.
 fn print_state(lab: &Lab) {
-    const LINES: [&str; 5] = [
+    const LINES: [&str; 6] = [
         "for pool in $(ls /var/lib/holdfast/pools); do clusterctl storage show $pool; done",
         "clusterctl ha status",
         "clusterctl ha events | tail -n 20",
+        "clusterctl task list | tail -n 10",
         "cat /proc/drbd",
         "dmesg | tail -n 80",
     ];

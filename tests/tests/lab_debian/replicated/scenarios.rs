@@ -11,7 +11,7 @@ use super::subject::Subject;
 use crate::site::{LIMIT, Pool, Site};
 
 /// The promised longest interruption of a guest's writes when the other copy's node dies.
-const STALL_LIMIT: Duration = Duration::from_secs(5);
+pub(super) const STALL_LIMIT: Duration = Duration::from_secs(5);
 
 /// The secondary loses power, as a follower or as the leader.
 pub(super) fn stall(site: &mut Site, is_leader: bool) -> anyhow::Result<()> {
@@ -41,7 +41,7 @@ pub(super) fn no_quorum(site: &mut Site) -> anyhow::Result<()> {
         Ok(site.lab.vm_pids(subject.pair.primary)?.is_empty())
     })?;
     // A watchdog that is no longer fed fires within one lease.
-    std::thread::sleep(site.lease * 2);
+    std::thread::sleep(site.lease);
     subject.recover(site)?;
     ensure!(boots(site)? == before, "the loss of quorum has reset a node");
     subject.finish(site)
@@ -52,6 +52,7 @@ pub(super) fn partial_resync(site: &mut Site) -> anyhow::Result<()> {
     let subject = Subject::start(site, Pool::Replicated)?;
     let secondary = subject.pair.secondary;
     site.command(&subject.vm, "overwrite 12")?;
+    site.lab.wait_in_sync(1, subject.vm.name(), LIMIT)?;
     site.lab.power_off(secondary)?;
     site.command(&subject.vm, "overwrite 1")?;
     // Records that are written after the resync would count as received too.
@@ -67,7 +68,8 @@ pub(super) fn partial_resync(site: &mut Site) -> anyhow::Result<()> {
     subject.finish(site)
 }
 
-/// One block of the secondary's backing file is overwritten behind DRBD's back.
+/// One block of the secondary's backing file is overwritten behind DRBD's back. A verify finds
+/// and repairs it.
 pub(super) fn verify(site: &mut Site) -> anyhow::Result<()> {
     let subject = Subject::start(site, Pool::Replicated)?;
     let (disk, secondary) = (subject.vm.disk(), subject.pair.secondary);
@@ -83,7 +85,7 @@ pub(super) fn verify(site: &mut Site) -> anyhow::Result<()> {
     ensure!(output.code != 0, "the verification of a damaged copy succeeded");
     let damaged = site.lab.replicated_disk(1, subject.vm.name())?;
     ensure!(damaged.differing_bytes == 4096, "{damaged:?}");
-    site.discard(&subject.vm)
+    subject.finish(site)
 }
 
 /// The only current copy dies. The VM waits until an operator accepts the loss.
@@ -99,7 +101,9 @@ pub(super) fn use_stale(site: &mut Site) -> anyhow::Result<()> {
     let (waiting, _) =
         site.lab.wait_vm(asked, subject.vm.name(), LIMIT, "the VM waits for its disk", |vm| {
             let is_lost = vm.replicated_disks.iter().any(|disk| disk.state == "unavailable");
-            is_lost && vm.phase != "started" && vm.message.contains("copy")
+            let mut copies = vm.replicated_disks.iter().flat_map(|disk| &disk.copies);
+            let is_back = copies.any(|copy| copy.state == "waiting");
+            is_lost && is_back && vm.phase == "unplaceable" && vm.message.contains("copy")
         })?;
     println!("{} is {}: {}", subject.vm.name(), waiting.phase, waiting.message);
 

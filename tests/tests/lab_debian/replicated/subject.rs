@@ -91,6 +91,10 @@ impl Subject {
     pub(super) fn check(&self, site: &Site) -> anyhow::Result<Vec<Record>> {
         let (Pair { primary, secondary }, Vm { guest, pool, .. }) = (self.pair, &self.vm);
         site.lab.ctl(primary, &["vm", "pause", &guest.name])?;
+        // A busy node may have dropped the link since the copies were last seen in sync.
+        site.lab.wait_vm(primary, &guest.name, LIMIT, "the copies are in sync", |vm| {
+            vm.replicated_disks.iter().all(|disk| disk.state == "in-sync")
+        })?;
         let seen = self.acknowledged(site, self.promised_since)?;
         let records = site.lab.check_copies(&[primary, secondary], pool.name(), guest, &seen)?;
         site.lab.ctl(primary, &["vm", "resume", &guest.name])?;
