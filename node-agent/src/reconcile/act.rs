@@ -154,10 +154,11 @@ impl Acting<'_> {
         let (failure, cause) = match self.with_locks(made, &present.value).await {
             Ok(launch) => {
                 let has_tries = wait::has_tries_left(&present.value, &launch.spec.ha);
-                match self.node.supervisor.start(self.bound(launch).await?).await {
+                let (launch, now) = self.bound(launch, &present.value).await?;
+                match self.node.supervisor.start(launch).await {
                     Ok(_) => {
                         tracing::info!(vm = %self.vm, generation = %present.value.generation, "started");
-                        return self.mark_started().await;
+                        return Acting { placement: Some(&now), ..*self }.mark_started().await;
                     }
                     Err(error) if !says_failed(&error) => return Ok(()),
                     Err(error) => {
@@ -226,15 +227,19 @@ impl Acting<'_> {
 
     /// Its files may have been long in answering, and the lease's deadline of before has passed: gives it
     /// that of now, and then reads the placement once more, lest it starts on one that fencing has
-    /// overtaken.
-    async fn bound(&self, launch: Launch) -> Result<Launch, ActError> {
+    /// overtaken. New events do not count: a failover adds one when it promotes a replicated disk.
+    async fn bound(
+        &self,
+        launch: Launch,
+        before: &Placement,
+    ) -> Result<(Launch, Versioned<Placement>), ActError> {
         let deadline_ns = self.node.lease.deadline_ns().filter(|_| launch.ha);
-        let now = self.node.store.placement(self.vm).await?;
-        let revision = |placement: &Versioned<Placement>| placement.revision;
-        if now.as_ref().map(revision) != self.placement.map(revision) {
+        let now = self.node.store.placement(self.vm).await?.ok_or(ActError::Changed)?;
+        let expected = Placement { events: now.value.events.clone(), ..before.clone() };
+        if now.value != expected {
             return Err(ActError::Changed);
         }
-        Ok(Launch { deadline_ns, ..launch })
+        Ok((Launch { deadline_ns, ..launch }, now))
     }
 
     async fn mark_started(&self) -> Result<(), ActError> {
