@@ -77,7 +77,7 @@ pub(crate) async fn outcome(store: &Store, vm: &Name, disk: &MovedImage) -> Resu
 }
 
 /// Tells the VM's process the outcome. One that has ended needs none, and one of an earlier generation stays paused
-/// until it is killed. The caller holds the VM's job.
+/// until it is killed. With `committed`, the caller holds the VM's job.
 pub(crate) async fn resolve(
     supervisor: &Supervisor,
     board: &Board,

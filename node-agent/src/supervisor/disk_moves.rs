@@ -57,7 +57,8 @@ impl Supervisor {
         moved.map(drop).map_err(|status| live.refused("copying its disk", status))
     }
 
-    /// Ends a move: the VM runs on, with the copies if it was `committed`. Idempotent. The caller holds the VM's job.
+    /// Ends a move: the VM runs on, with the copies if it was `committed`, for which the caller holds the VM's job.
+    /// Idempotent.
     pub(crate) async fn resolve_disk_move(
         &self,
         vm: &Name,

@@ -10,6 +10,7 @@
 //! - A copy is deleted only if the commit can never happen, and an original only after it has.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster::Consistency;
 use proto::record::DiskClaim;
@@ -28,6 +29,9 @@ use crate::store::events::stamped;
 use crate::task::{TaskContext, TaskError, TaskResult};
 use crate::vms::Vms;
 use crate::vms::copying::{blocking, busy};
+
+/// How long a VM stays paused while another task has its job. A shutdown has it until the guest is off.
+const JOB_LIMIT: Duration = Duration::from_secs(10);
 
 /// Starts the task that moves a disk to another pool, and returns its ID. For the owner.
 pub(crate) async fn move_disk(
@@ -86,22 +90,24 @@ async fn run(vms: &Vms, task: &Arc<TaskContext>, work: &Move, delete_source: boo
         true => move_running(vms, task, work, &mut targets).await,
         false => move_stopped(vms, task, work, &mut targets).await,
     };
-    // Closes the files, so that volumes can be detached.
-    let images: Vec<_> = targets.into_iter().map(|target| target.moved.clone()).collect();
     match moved {
         Ok(()) => task.log(format!("{vm}: disk {from} is now {to}")),
         Err(Stopped::Undone(error)) => {
-            for moved in &images {
-                if let Err(failure) = copy::delete_unused(vms, &moved.to_image).await {
-                    task.log(format!("kept the unfinished copy {}: {failure}", moved.to_image));
+            for target in targets {
+                let image = target.moved.to_image.clone();
+                // The name may be another image's by now. This also closes the file.
+                if matches!(blocking(move || target.check_exists()).await, Ok(Ok(())))
+                    && let Err(failure) = copy::delete_unused(vms, &image).await
+                {
+                    task.log(format!("kept the unfinished copy {image}: {failure}"));
                 }
             }
             return Err(error);
         }
         Err(Stopped::Pending(failure)) => return Err(failure.into()),
     }
-    for moved in &images {
-        let image = &moved.from_image;
+    let originals: Vec<_> = targets.into_iter().map(|it| it.moved.from_image.clone()).collect();
+    for image in &originals {
         if !delete_source {
             task.log(format!("kept {image}; delete it with `clusterctl image delete {image}`"));
             continue;
@@ -157,10 +163,17 @@ async fn move_running(
     let images = targets.iter().map(|target| target.moved.clone()).collect();
     let request = MoveDisksRequest { id: uuid::Uuid::new_v4().to_string(), images };
     let copied = copy::copy_running(vms, task, vm, &request).await;
-    let _job = vms.jobs.begin(vm).await;
-    let moved = match copied {
-        Ok(()) => commit(vms, work, targets).await,
-        Err(error) => Err(error.into()),
+    // Only a commit needs the job. A migration that has ended the copy has it for long.
+    let job = match copied {
+        Ok(()) => tokio::time::timeout(JOB_LIMIT, vms.jobs.begin(vm)).await.map_err(|_| {
+            let cause = format!("VM `{vm}` is being shut down, or is busy with another task");
+            TaskError::from(Failure::new(Reason::VmBusy, cause).with_remedy("try again"))
+        }),
+        Err(error) => Err(error),
+    };
+    let (moved, _job) = match job {
+        Ok(job) => (commit(vms, work, targets).await, Some(job)),
+        Err(error) => (Err(error.into()), None),
     };
     if matches!(moved, Err(Stopped::Pending(_))) {
         return moved;
