@@ -180,6 +180,13 @@ impl Backing {
         self.change_label(|label| label.size_bytes = size_bytes)
     }
 
+    /// Makes the data that was written so far durable.
+    pub(super) fn flush(&self) -> Result<()> {
+        let data = self.data()?.ok_or_else(|| self.missing())?;
+        let flushed = File::open(&data).and_then(|file| file.sync_all());
+        flushed.map_err(StorageError::io("flushing", &data))
+    }
+
     /// Appends zeros. DRBD exposes them only once it is told the new size.
     pub(super) fn extend(&self, size_bytes: u64) -> Result<()> {
         let present = self.label()?.ok_or_else(|| self.missing())?.size_bytes;

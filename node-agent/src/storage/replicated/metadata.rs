@@ -21,6 +21,8 @@ const FILE_BYTES: u64 = 513 << 20;
 const SIZE_OFFSET: u64 = 0;
 const FLAGS_OFFSET: u64 = 56;
 const FLAG_CONSISTENT: u32 = 1;
+/// The next attach marks every block.
+const FLAG_FULL_SYNC: u32 = 8;
 const BITMAP_OFFSET: u64 = 36 << 10;
 /// One byte of the bitmap covers eight blocks of 4 KiB.
 const BYTES_PER_BITMAP_BYTE: u64 = 32 << 10;
@@ -97,9 +99,30 @@ pub(super) fn replay_activity_log(minor: u32, path: &Path) -> Result<()> {
 
 /// Whether a copy that is not attached holds a state that the volume once had.
 pub(super) fn is_consistent(path: &Path) -> io::Result<bool> {
+    Ok(flags(&File::open(path)?)? & FLAG_CONSISTENT != 0)
+}
+
+fn flags(metadata: &File) -> io::Result<u32> {
     let mut flags = [0; 4];
-    File::open(path)?.read_exact_at(&mut flags, FLAGS_OFFSET)?;
-    Ok(u32::from_be_bytes(flags) & FLAG_CONSISTENT != 0)
+    metadata.read_exact_at(&mut flags, FLAGS_OFFSET)?;
+    Ok(u32::from_be_bytes(flags))
+}
+
+/// Makes an unfinished resync start over with every block. The copy must not be attached.
+///
+/// DRBD counts a block as copied before it is flushed. After a power cut of the target, neither
+/// bitmap lists the blocks that were lost from its cache.
+pub(super) fn restart_unfinished_resync(path: &Path) -> Result<()> {
+    let restart = || -> io::Result<()> {
+        let file = File::options().read(true).write(true).open(path)?;
+        let flags = flags(&file)?;
+        if flags & FLAG_CONSISTENT == 0 {
+            file.write_all_at(&(flags | FLAG_FULL_SYNC).to_be_bytes(), FLAGS_OFFSET)?;
+            file.sync_all()?;
+        }
+        Ok(())
+    };
+    restart().map_err(StorageError::io("writing", path))
 }
 
 /// Sets the bits of a range, rounded outward.
@@ -142,6 +165,16 @@ fn nonzero_ranges(data: &File, size_bytes: u64) -> io::Result<Vec<Range<u64>>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_inconsistent_copy_is_marked_for_a_full_resync() {
+        for (before, after) in [(0x80_u32, 0x88), (0x91, 0x91)] {
+            let metadata = tempfile::NamedTempFile::new().unwrap();
+            metadata.as_file().write_all_at(&before.to_be_bytes(), 56).unwrap();
+            restart_unfinished_resync(metadata.path()).unwrap();
+            assert_eq!(flags(metadata.as_file()).unwrap(), after);
+        }
+    }
 
     #[test]
     fn every_written_block_is_marked_and_the_gaps_are_not() {

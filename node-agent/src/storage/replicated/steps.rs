@@ -2,7 +2,7 @@
 //! a conflict it does nothing more, and the plan is made again.
 
 use std::io::ErrorKind;
-use std::net::TcpStream;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -10,11 +10,13 @@ use cluster::{Consistency, Txn};
 use ha_manager::replication::{self as decide, Denied, Standing, Writer};
 use proto::{Generation, NodeId, keys};
 use serde::de::IgnoredAny;
+use tokio::net::TcpSocket;
 
 use super::backing::{self, Backing};
 use super::device::DiskState;
+use super::drbdsetup::Ends;
 use super::helper::{self, ResyncRequest};
-use super::metadata::Origin;
+use super::metadata::{self, Origin};
 use super::plan::{Facts, Step};
 use super::record::{VolumeRecord, now_unix_ms};
 use super::resource::Session;
@@ -22,6 +24,14 @@ use super::turn::{Seen, Turn, view};
 use super::{Result, drbdsetup, grow, release, to_json};
 
 const PROBE_LIMIT: Duration = Duration::from_secs(1);
+
+/// Connects to the peer's end from this node's. The kernel would prefer any other IPv6 address as the
+/// source, and the tunnel drops those.
+async fn probe(ends: &Ends) -> std::io::Result<()> {
+    let socket = if ends.own.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.bind(SocketAddr::new(ends.own.ip(), 0))?;
+    tokio::time::timeout(PROBE_LIMIT, socket.connect(ends.peer)).await?.map(drop)
+}
 
 impl Turn<'_> {
     pub(super) fn perform(&mut self, step: Step, seen: &Seen, facts: &Facts) -> Result<()> {
@@ -117,7 +127,10 @@ impl Turn<'_> {
         }
         self.resource.control()?.create(Session::new(&self.context.name, self.name, backing))?;
         let data = match backing.data()? {
-            Some(data) => data,
+            Some(data) => {
+                metadata::restart_unfinished_resync(&backing.metadata())?;
+                data
+            }
             // Only a stale copy is known to hold nothing that the other lacks.
             None if !is_complete && seen.own.standing == Standing::Stale => {
                 self.create_copy(seen)?
@@ -179,7 +192,7 @@ impl Turn<'_> {
         // An unconfirmed copy keeps the other from being used alone after a reboot, so a stale copy
         // stays stale while the link is down. The peer does not listen yet.
         if seen.own.standing == Standing::Stale
-            && let Err(error) = TcpStream::connect_timeout(&ends.peer, PROBE_LIMIT)
+            && let Err(error) = self.context.wait(probe(&ends))
             && error.kind() != ErrorKind::ConnectionRefused
         {
             return Err(self.context.unavailable(format!(

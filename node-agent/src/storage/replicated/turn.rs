@@ -180,6 +180,11 @@ impl<'a> Turn<'a> {
             let Some(seen) = self.read()? else { return Ok(true) };
             let facts = self.facts(&seen)?;
             let Some(step) = plan::next(&facts) else {
+                // DRBD does not flush what a resync has written, and an idle guest does not either.
+                if seen.device.is_in_sync() && !self.memory.flushed {
+                    seen.backing.flush()?;
+                    self.memory.flushed = true;
+                }
                 let is_idle = seen.device.connection == Connection::Connected;
                 return Ok(is_idle && seen.device.is_in_sync() && !facts.flags.migrating);
             };
@@ -251,7 +256,8 @@ impl<'a> Turn<'a> {
             other_copy: !session.is_for(&seen.backing),
             released: session.released,
             read_only: session.read_only,
-            connect_postponed: !memory.may_connect(now),
+            // A chosen copy must start its data generation before DRBD compares it with this one.
+            connect_postponed: !memory.may_connect(now) || record.forced.is_some(),
             peer_overdue: memory.peer_is_overdue(now),
             always_refused: memory.is_always_refused(),
             device_too_small: device::size_bytes(record.minor) < record.size_bytes,
