@@ -142,6 +142,9 @@ impl Lab {
         write("etc/hosts", &format!("127.0.0.1 localhost\n{}", hosts.collect::<String>()))?;
         write("etc/hostname", &format!("{}\n", host_name(number)))?;
         write("etc/machine-id", &format!("{}\n", up::token()?))?;
+        // The image has the name that open-iscsi generated when it was installed.
+        let initiator = format!("InitiatorName=iqn.2026-01.test.holdfast:{}\n", host_name(number));
+        write("etc/iscsi/initiatorname.iscsi", &initiator)?;
         write("etc/lab/token", &self.state.token)?;
         write("etc/lab/network", &network(number))?;
         std::fs::create_dir_all(root.join("usr/local/bin"))?;

@@ -73,16 +73,12 @@ pub(super) fn map(lv: &str, table: &str) -> Result<PathBuf> {
     find(&name).map(|device| device.path).ok_or_else(vanished)
 }
 
-/// Removes a device that only the agent has used. A process that it is just starting may still have a copy of
-/// the descriptor, so this retries.
+/// Retries for some seconds: the kernel may release a closed device late, and a process that the agent is just
+/// starting has a copy of its descriptors.
 pub(super) fn unmap(lv: &str) -> Result<()> {
-    remove(lv, &["--retry"])
-}
-
-fn remove(lv: &str, options: &[&str]) -> Result<()> {
     let name = device_name(lv);
     if find(&name).is_some() {
-        dmsetup("remove", &name).args(options).run()?;
+        dmsetup("remove", &name).args(["--retry"]).run()?;
     }
     Ok(())
 }
@@ -110,7 +106,7 @@ pub(super) fn attach(pool: &Name, volume: &str, table: &str) -> Result<PathBuf> 
 
 /// Fails while the device is open.
 pub(super) fn detach(pool: &Name, volume: &str) -> Result<()> {
-    remove(&lv_name(pool, volume), &[])?;
+    unmap(&lv_name(pool, volume))?;
     let note = directory(pool).join(volume);
     match fs::remove_file(&note) {
         Err(error) if error.kind() != ErrorKind::NotFound => {

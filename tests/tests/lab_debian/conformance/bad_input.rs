@@ -96,14 +96,16 @@ pub(super) fn iscsi_credentials(site: &mut Site) -> anyhow::Result<()> {
     store_secret(site, CHAP_PASSWORD)?;
     let line = format!("storage create mistake {flags}");
     site.lab.ctl(1, &line.split(' ').collect::<Vec<_>>())?;
-    site.lab.ctl(1, &["storage", "delete", "mistake"]).map(drop)
+    site.lab.ctl(1, &["storage", "delete", "mistake"])?;
+    // A later pool of this name could not store another secret.
+    site.lab.ctl(1, &["node", "secret", "delete", "pool-mistake"]).map(drop)
 }
 
 /// Node 3 was cloned from node 1. It stays out of the pool until it has its own name.
 pub(super) fn initiator_names(site: &mut Site) -> anyhow::Result<()> {
     const FILE: &str = "/etc/iscsi/initiatorname.iscsi";
     let flags = target(site, "twins", false)?;
-    let name = site.sh(1, &format!("systemctl start iscsid && grep ^InitiatorName= {FILE}"))?;
+    let name = site.sh(1, &format!("grep ^InitiatorName= {FILE}"))?;
     site.sh(3, &format!("cp {FILE} {FILE}.own && echo {} >{FILE}", name.trim()))?;
     let line = format!("storage create twins {flags}");
     site.lab.ctl(1, &line.split(' ').collect::<Vec<_>>())?;

@@ -11,7 +11,7 @@ use tests::violation;
 use super::backends::Driver;
 use super::{disks, try_vm};
 use crate::failover;
-use crate::site::{LIMIT, Site, Vm, plain};
+use crate::site::{LIMIT, Site, Vm};
 
 /// The owner is paused together with its clock and its watchdog, and resumed once the VM runs elsewhere. Its guest
 /// then writes on under a lease that seems valid, and only the storage can stop it.
@@ -102,15 +102,14 @@ pub(super) fn lock_holder_dies(site: &mut Site) -> anyhow::Result<()> {
     try_vm(site, (pool, 1), &second, "16MiB", "")?.ok()?;
     let boot_id = site.lab.await_guest(SERVER, &second, LIMIT)?.boot_id;
     check_reservation(site, 1, 2)?;
-    site.lab.ctl(1, &["--no-wait", "vm", "stop", &first.name])?;
     site.finish(&Vm { guest: second, pool, boot_id })?;
 
     site.lab.power_on(VICTIM)?;
     site.wait_ready()?;
-    site.lab.wait_vm(1, &first.name, LIMIT, "the VM has stopped", |vm| vm.phase == "stopped")?;
-    site.lab.ctl(1, &["vm", "delete", &first.name])?;
-    let vm =
-        site.start(pool, plain("returned"), VICTIM).context("the returned node cannot write")?;
+    let resumed = site.lab.await_guest(SERVER, &first, LIMIT);
+    let boot_id = resumed.context("the returned node has not finished its start")?.boot_id;
+    let vm = Vm { guest: first, pool, boot_id };
+    site.wait_writes(&vm, 1)?;
     site.finish(&vm)?;
     let left = disks(site, pool)?;
     ensure!(left.is_empty(), "the pool still has {left:?}");

@@ -48,7 +48,8 @@ pub(super) fn thin_pool(site: &mut Site) -> anyhow::Result<()> {
 /// The file system of a new copy fills up while that copy synchronizes. Either its space was allocated in advance and
 /// the resync ends, or the status names the problem and the copy is made once there is space.
 pub(super) fn during_resync(site: &mut Site) -> anyhow::Result<()> {
-    const MOUNT: &str = "truncate -s 128M /var/tmp/tight.img && mkfs.ext4 -q -m 0 /var/tmp/tight.img \
+    // The copies of the guest's kernel need a reserve of 128 MiB.
+    const MOUNT: &str = "truncate -s 256M /var/tmp/tight.img && mkfs.ext4 -q -m 0 /var/tmp/tight.img \
         && mkdir /srv/tight && echo '/var/tmp/tight.img /srv/tight ext4 loop,nofail 0 0' >>/etc/fstab \
         && mount /srv/tight && sync";
     let pool = Pool::Block("tight");

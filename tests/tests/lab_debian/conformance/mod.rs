@@ -38,7 +38,8 @@ fn every_driver() -> anyhow::Result<()> {
     )
 }
 
-/// The module can be taken away only before a node has logged in to a target.
+/// The module can be taken away only before a node has logged in to a target. The power cut comes before the
+/// volume groups on loop devices, which no boot attaches again.
 #[test]
 fn bad_input_and_failures() -> anyhow::Result<()> {
     crate::run(
@@ -52,12 +53,12 @@ fn bad_input_and_failures() -> anyhow::Result<()> {
             ("bad-input-iscsi-credentials", bad_input::iscsi_credentials),
             ("bad-input-initiator-names", bad_input::initiator_names),
             ("bad-input-guest-lvm", bad_input::guest_lvm),
+            ("lvm-lock-holder-dies", fencing::lock_holder_dies),
             ("bad-input-pool-in-use", bad_input::pool_in_use),
             ("bad-input-full-lvm", |site| full::disk_too_large(site, Driver::Lvm)),
             ("bad-input-full-replicated", |site| full::disk_too_large(site, Driver::ReplicatedVg)),
             ("bad-input-full-thin-pool", full::thin_pool),
             ("bad-input-full-in-resync", full::during_resync),
-            ("lvm-lock-holder-dies", fencing::lock_holder_dies),
             ("bad-input-ceph-credentials", bad_input::ceph_credentials),
         ],
     )

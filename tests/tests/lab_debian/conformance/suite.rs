@@ -43,6 +43,8 @@ pub(super) fn run(site: &mut Site, driver: Driver) -> anyhow::Result<()> {
 
     step(site, "hot-plug an imported disk that holds the guest's own LVM");
     let mut content = hot_plug(site, &vm)?;
+    // A replicated disk does not grow while its second copy is being made.
+    site.wait_ready()?;
     check_guest_lvm_is_left_alone(site, driver)?;
     step(site, "grow it");
     site.lab.ctl(1, &["vm", "disk", "resize", vm.name(), "1", &format!("+{GROWTH_KIB}KiB")])?;
@@ -58,7 +60,11 @@ pub(super) fn run(site: &mut Site, driver: Driver) -> anyhow::Result<()> {
 
     step(site, "take a snapshot and a clone of the running VM");
     let name = format!("{}-copy", vm.name());
-    let snapshot = while_writing(site, &vm, &["vm", "snapshot", "create", vm.name(), "early"])?;
+    // All shared block pools keep memory in the same way, and copying it to the other nodes is slow.
+    let with_memory = matches!(driver, Driver::Replicated | Driver::LvmThin);
+    let mut create = vec!["vm", "snapshot", "create", vm.name(), "early"];
+    create.extend(with_memory.then_some("--memory"));
+    let snapshot = while_writing(site, &vm, &create)?;
     let cloned = while_writing(site, &vm, &["vm", "clone", vm.name(), &name])?;
     site.lab.ctl(1, &["vm", "stop", vm.name()])?;
     step(site, "start the clone");
@@ -66,8 +72,12 @@ pub(super) fn run(site: &mut Site, driver: Driver) -> anyhow::Result<()> {
     let mut clone = Vm { guest, pool, boot_id: vm.boot_id.clone() };
     start_from(site, &mut clone, cloned)?;
     site.discard(&clone)?;
-    step(site, "restore the snapshot");
-    site.lab.ctl(1, &["vm", "snapshot", "restore", vm.name(), "early"])?;
+    if with_memory {
+        step(site, "resume from the snapshot's memory");
+        resume(site, &vm, "early")?;
+    }
+    step(site, "restore the snapshot's disk");
+    site.lab.ctl(1, &["vm", "snapshot", "restore", vm.name(), "early", "--disks-only"])?;
     start_from(site, &mut vm, snapshot)?;
     site.lab.ctl(1, &["vm", "snapshot", "delete", vm.name(), "early"])?;
 
@@ -108,7 +118,8 @@ pub(super) fn hot_plug(site: &Site, vm: &Vm) -> anyhow::Result<Vec<u8>> {
     let (content, name, pool) = (guest_lvm_image(site)?, second_disk(vm), vm.pool.name());
     let import = ["image", "import", "/shared/guest-lvm.raw", "--kind", "disk", "--pool", pool];
     site.lab.ctl(1, &[&import[..], &["--name", name.as_str()]].concat())?;
-    site.lab.ctl(1, &["vm", "set", vm.name(), &format!("disks[+].image={pool}/{name}")])?;
+    let disk = format!("disks[+].image={pool}/{name}");
+    site.lab.ctl(1, &["vm", "set", vm.name(), &disk, "--timeout", "2m"])?;
     wait_second_disk(site, vm, Some(&content))?;
     Ok(content)
 }
@@ -170,6 +181,16 @@ fn while_writing(site: &Site, vm: &Vm, command: &[&str]) -> anyhow::Result<Range
     let after = site.status(vm)?.last_record + 1;
     site.wait_writes(vm, 3)?;
     Ok(before..=after)
+}
+
+/// The guest of a stopped VM writes on in the same boot, with its records in order. Stops it again.
+fn resume(site: &Site, vm: &Vm, snapshot: &str) -> anyhow::Result<()> {
+    site.lab.ctl(1, &["vm", "snapshot", "restore", vm.name(), snapshot])?;
+    site.lab.ctl(1, &["vm", "start", vm.name()])?;
+    site.sh(SERVER, "ip neighbour flush all")?;
+    site.wait_writes(vm, 2)?;
+    site.records(1, vm)?;
+    site.lab.ctl(1, &["vm", "stop", vm.name()]).map(drop)
 }
 
 /// Starts a VM whose disk should have so many records of the boot `vm.boot_id`.
