@@ -31,6 +31,8 @@
 //! - The `before-resync-source` handler succeeds only after [`begin_resync`] is committed. It must
 //!   not fail with status 3, which DRBD ignores.
 //! - A primary that has neither a disk nor a connection is disconnected and demoted at once.
+//! - [`mark_current`] waits until the target of a resync has flushed it. A target that restarts
+//!   before that receives every block again.
 //! - It reports [`Disk::Reattached`] as defined there, and replays the activity log at each attach.
 //! - `allow-two-primaries` is set for a migration only, and never when leaving `StandAlone`.
 
@@ -47,4 +49,4 @@ pub use record::{Change, Copies, Denied, Epoch, Replica, Standing};
 pub use rejoin::{Connect, attach, begin_resync, connect, mark_current};
 pub use repair::{note_failed_disk, replace, start_from_stale};
 pub use view::{Disk, Link, View, Writer};
-pub use writing::{hand_over, promote_connected, promote_migration_target, write_alone};
+pub use writing::{promote_connected, promote_migration_target, write_alone};

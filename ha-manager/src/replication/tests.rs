@@ -39,18 +39,17 @@ fn only_the_owner_at_its_generation_writes_alone() {
 }
 
 #[test]
-fn a_failover_and_write_alone_exclude_each_other() {
+fn a_change_is_applied_only_once() {
     let copies = record(Current, Current);
     let alone = write_alone(&copies, WRITER, view(A, Disk::UpToDate, Link::StandAlone)).unwrap();
-    let failover = hand_over(&copies, B, Disk::UpToDate).unwrap();
-    for (first, second) in [(alone, failover), (failover, alone), (alone, alone)] {
-        assert_eq!(copies.apply(first).unwrap().apply(second), Err(Denied::Superseded));
-    }
+    assert_eq!(copies.apply(alone).unwrap().apply(alone), Err(Denied::Superseded));
 }
 
 #[test]
 fn a_reattached_copy_takes_the_vm_only_if_the_other_is_stale() {
-    let take = |peer, disk| hand_over(&record(Current, peer), A, disk).err();
+    let take = |peer, disk| {
+        write_alone(&record(Current, peer), WRITER, view(A, disk, Link::StandAlone)).err()
+    };
     assert_eq!(take(Stale, Disk::Reattached), None);
     assert_eq!(take(Unconfirmed, Disk::Reattached), Some(Denied::Reattached));
     assert_eq!(take(Current, Disk::Reattached), Some(Denied::Reattached));

@@ -1,4 +1,4 @@
-//! Which node may be primary, write without its peer, or take over the VM.
+//! Which node may be primary, or write without its peer.
 
 use proto::NodeId;
 
@@ -31,23 +31,12 @@ pub fn promote_connected(copies: &Copies, writer: Writer, view: View) -> Result<
 }
 
 /// Whether the target of a migration may become the second primary. It must not write before
-/// [`hand_over`] is committed.
+/// the migration is committed.
 pub fn promote_migration_target(copies: &Copies, view: View) -> Result<(), Denied> {
     if copies.standings(view.node)? != (Standing::Current, Standing::Current) {
         return Err(Denied::NotCurrent);
     }
     view.require_in_sync()
-}
-
-/// Lets `node` take the VM, by a failover or at the commit of a migration. The change belongs in
-/// the transaction that changes the owner, so that it and the former owner's [`write_alone`] cannot
-/// both succeed.
-///
-/// `disk` is the node's last report and may be old. The node checks again when it is promoted or
-/// loses its peer.
-pub fn hand_over(copies: &Copies, node: NodeId, disk: Disk) -> Result<Change, Denied> {
-    require_complete(copies, node, disk)?;
-    Ok(copies.change(copies.replicas))
 }
 
 /// Checks that the copy on `node` has every acknowledged write.

@@ -234,8 +234,8 @@ async fn compare(handles: &Replication, task: &TaskContext, image: &str) -> Task
     if differing_bytes > 0 {
         let cause = format!("the copies of `{image}` differ in {differing_bytes} bytes");
         let remedy = format!(
-            "Check both nodes' disks, and the file systems in the guest. To copy the data from the \
-             VM's node again, run `clusterctl storage copy move {image} NODE` with the other node"
+            "These blocks are now copied from the VM's node. Check both nodes' disks and the file \
+             systems in the guest, then run `clusterctl storage copy verify {image}` again"
         );
         return Err(Failure::new(Reason::CopiesDiffer, cause)
             .with_remedy_after(". ", remedy)

@@ -177,6 +177,11 @@ pub(super) fn resize(minor: u32, bytes: u64, alone: bool) -> Result<()> {
     program.args(alone.then_some("--assume-peer-has-space")).run().map(drop)
 }
 
+/// Starts a full resync from the connected peer.
+pub(super) fn invalidate(minor: u32) -> Result<()> {
+    on_minor("invalidate", minor, &[])
+}
+
 pub(super) fn verify(minor: u32) -> Result<()> {
     on_minor("verify", minor, &["--start=0"])
 }

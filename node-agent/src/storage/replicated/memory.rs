@@ -33,8 +33,6 @@ pub(super) struct Memory {
     pub(super) refusals: u32,
     refused_at: Option<Instant>,
     pub(super) verifying: bool,
-    /// The data was flushed since the copies came into sync.
-    pub(super) flushed: bool,
     /// When the place of the other copy was last checked.
     pub(super) placed_at: Option<Instant>,
 }
@@ -84,7 +82,6 @@ impl Memory {
         }
         // A verify that is interrupted has no result.
         self.verifying &= device.is_in_sync();
-        self.flushed &= device.is_in_sync();
     }
 
     pub(super) fn peer_is_overdue(&self, now: Instant) -> bool {

@@ -108,21 +108,17 @@ fn flags(metadata: &File) -> io::Result<u32> {
     Ok(u32::from_be_bytes(flags))
 }
 
-/// Makes an unfinished resync start over with every block. The copy must not be attached.
+/// Makes the next resync copy every block. The copy must not be attached.
 ///
 /// DRBD counts a block as copied before it is flushed. After a power cut of the target, neither
 /// bitmap lists the blocks that were lost from its cache.
-pub(super) fn restart_unfinished_resync(path: &Path) -> Result<()> {
-    let restart = || -> io::Result<()> {
+pub(super) fn mark_all_blocks(path: &Path) -> Result<()> {
+    let mark = || -> io::Result<()> {
         let file = File::options().read(true).write(true).open(path)?;
-        let flags = flags(&file)?;
-        if flags & FLAG_CONSISTENT == 0 {
-            file.write_all_at(&(flags | FLAG_FULL_SYNC).to_be_bytes(), FLAGS_OFFSET)?;
-            file.sync_all()?;
-        }
-        Ok(())
+        file.write_all_at(&(flags(&file)? | FLAG_FULL_SYNC).to_be_bytes(), FLAGS_OFFSET)?;
+        file.sync_all()
     };
-    restart().map_err(StorageError::io("writing", path))
+    mark().map_err(StorageError::io("writing", path))
 }
 
 /// Sets the bits of a range, rounded outward.
@@ -167,11 +163,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_inconsistent_copy_is_marked_for_a_full_resync() {
-        for (before, after) in [(0x80_u32, 0x88), (0x91, 0x91)] {
+    fn marking_all_blocks_keeps_the_other_flags() {
+        for (before, after) in [(0x80_u32, 0x88), (0x91, 0x99)] {
             let metadata = tempfile::NamedTempFile::new().unwrap();
             metadata.as_file().write_all_at(&before.to_be_bytes(), 56).unwrap();
-            restart_unfinished_resync(metadata.path()).unwrap();
+            mark_all_blocks(metadata.path()).unwrap();
             assert_eq!(flags(metadata.as_file()).unwrap(), after);
         }
     }

@@ -81,6 +81,10 @@ pub(crate) struct CopyRecord {
     /// The copy has never been current, so it is not a state that the volume ever had.
     #[serde(default)]
     pub(crate) incomplete: bool,
+    /// The copy is or was the target of a resync, and its node has not confirmed that the result is
+    /// durable. DRBD does not flush it.
+    #[serde(default)]
+    pub(crate) unflushed: bool,
     #[serde(flatten)]
     pub(crate) unknown: Unknown,
 }
@@ -105,6 +109,7 @@ impl CopyRecord {
             changed_unix_ms: now,
             failed_since_unix_ms: 0,
             incomplete,
+            unflushed: false,
             unknown: Unknown::default(),
         }
     }

@@ -56,6 +56,11 @@ impl Turn<'_> {
             Step::Connect => self.connect(seen, facts),
             Step::GoAlone | Step::Replace(_) | Step::Repair => self.leave_peer(step, seen, facts),
             Step::AllowResync => self.allow_resync(seen),
+            Step::Flush => {
+                seen.backing.flush()?;
+                self.save(seen, &seen.with_own(record.clone(), |own| own.unflushed = false))
+            }
+            Step::Invalidate => drbdsetup::invalidate(minor),
             Step::MarkCurrent => {
                 let change = decide::mark_current(&facts.copies, facts.view);
                 let marked = change.and_then(|change| record.applied(change));
@@ -128,7 +133,9 @@ impl Turn<'_> {
         self.resource.control()?.create(Session::new(&self.context.name, self.name, backing))?;
         let data = match backing.data()? {
             Some(data) => {
-                metadata::restart_unfinished_resync(&backing.metadata())?;
+                if seen.own.unflushed {
+                    metadata::mark_all_blocks(&backing.metadata())?;
+                }
                 data
             }
             // Only a stale copy is known to hold nothing that the other lacks.
@@ -293,7 +300,10 @@ impl Turn<'_> {
             .and_then(|change| seen.record.applied(change))
             .map_err(|denied| self.denied(denied));
         // The bitmap will no longer list all that a blank copy lacks.
-        let committed = record.and_then(|record| {
+        let committed = record.and_then(|mut record| {
+            for copy in &mut record.copies {
+                copy.unflushed |= copy.node == seen.peer.node;
+            }
             self.commit(seen, &VolumeRecord { fresh: false, ..record }, Txn::new())
         });
         match committed {

@@ -180,18 +180,13 @@ impl<'a> Turn<'a> {
             let Some(seen) = self.read()? else { return Ok(true) };
             let facts = self.facts(&seen)?;
             let Some(step) = plan::next(&facts) else {
-                // DRBD does not flush what a resync has written, and an idle guest does not either.
-                if seen.device.is_in_sync() && !self.memory.flushed {
-                    seen.backing.flush()?;
-                    self.memory.flushed = true;
-                }
                 let is_idle = seen.device.connection == Connection::Connected;
                 return Ok(is_idle && seen.device.is_in_sync() && !facts.flags.migrating);
             };
             tracing::debug!(disk = self.context.reference(self.name), ?step, device = ?seen.device);
             self.perform(step, &seen, &facts)?;
             // These take effect a little later.
-            if matches!(step, Step::Evict | Step::Resize) {
+            if matches!(step, Step::Evict | Step::Resize | Step::Invalidate) {
                 break;
             }
         }
@@ -247,6 +242,8 @@ impl<'a> Turn<'a> {
             failure_unrecorded: memory.disk_problem.is_some() && !(is_noted && is_recorded),
             recovery_unrecorded: is_recorded && memory.disk_works(now),
             attach_postponed: !memory.may_attach(now),
+            unflushed: own.unflushed,
+            peer_unflushed: seen.peer.unflushed,
             ..Flags::default()
         };
         let Some(session) = &seen.session else { return flags };

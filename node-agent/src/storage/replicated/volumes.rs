@@ -67,6 +67,8 @@ impl BlockDriver for Replicated {
 
     fn activate(&self) -> Result<()> {
         helper::install()?;
+        let path = &self.0.spec.path;
+        std::fs::create_dir_all(path).map_err(StorageError::io("creating", path))?;
         self.usage().map(drop)
     }
 

@@ -51,6 +51,9 @@ pub(super) struct Flags {
     pub(super) two_primaries_allowed: bool,
     pub(super) migrating: bool,
     pub(super) resync_waits: bool,
+    /// What a resync wrote to this copy, or to the other, may not be durable.
+    pub(super) unflushed: bool,
+    pub(super) peer_unflushed: bool,
     pub(super) verify_due: bool,
     pub(super) verifying: bool,
 }
@@ -77,6 +80,10 @@ pub(super) enum Step {
     /// [`Step::GoAlone`], so that the next resync overwrites the blocks that a verify found.
     Repair,
     AllowResync,
+    /// Makes the result of a resync durable, and records that.
+    Flush,
+    /// Has every block copied from the other node.
+    Invalidate,
     MarkCurrent,
     ForbidTwoPrimaries,
     SetRate,
@@ -125,8 +132,11 @@ pub(super) fn next(facts: &Facts) -> Option<Step> {
     if flags.forced {
         return Some(Step::AcceptForced);
     }
-    let step =
-        if device.is_connected() { connected(facts, peer) } else { disconnected(facts, own, peer) };
+    let step = if device.is_connected() {
+        connected(facts, own, peer)
+    } else {
+        disconnected(facts, own, peer)
+    };
     step.or(flags.recovery_unrecorded.then_some(Step::RecordRecovery))
 }
 
@@ -191,12 +201,20 @@ fn disconnected(facts: &Facts, own: Standing, peer: Standing) -> Option<Step> {
     (may_connect && !flags.connect_postponed).then_some(Step::Connect)
 }
 
-fn connected(facts: &Facts, peer: Standing) -> Option<Step> {
+fn connected(facts: &Facts, own: Standing, peer: Standing) -> Option<Step> {
     let Facts { device, flags, .. } = facts;
     if flags.resync_waits {
         return Some(Step::AllowResync);
     }
-    if peer != Standing::Current && decide::mark_current(&facts.copies, facts.view).is_ok() {
+    if flags.unflushed && device.connection == Connection::Connected && device.is_in_sync() {
+        // With equal data generations, DRBD ignores the blocks that were marked at the attach.
+        let lacks_blocks = own != Standing::Current && device.out_of_sync_bytes > 0;
+        return Some(if lacks_blocks { Step::Invalidate } else { Step::Flush });
+    }
+    if peer != Standing::Current
+        && !flags.peer_unflushed
+        && decide::mark_current(&facts.copies, facts.view).is_ok()
+    {
         return Some(Step::MarkCurrent);
     }
     if flags.two_primaries_allowed && !(device.is_primary && device.peer_is_primary) {

@@ -65,6 +65,18 @@ fn only_the_owner_with_a_current_copy_writes_on_without_its_peer() {
 }
 
 #[test]
+fn a_resynchronized_copy_becomes_current_only_after_its_flush() {
+    let source = facts(Current, Unconfirmed, primary(Connected, UpToDate, UpToDate));
+    assert_eq!(with(source, |flags| flags.peer_unflushed = true), None);
+    assert_eq!(next(&source), Some(Step::MarkCurrent));
+    let target = |device| with(facts(Unconfirmed, Current, device), |flags| flags.unflushed = true);
+    let finished = secondary(Connected, UpToDate, UpToDate);
+    assert_eq!(target(secondary(Resync, Inconsistent, UpToDate)), None);
+    assert_eq!(target(finished), Some(Step::Flush));
+    assert_eq!(target(Device { out_of_sync_bytes: 4096, ..finished }), Some(Step::Invalidate));
+}
+
+#[test]
 fn a_stale_copy_connects_first_and_the_source_marks_it_current() {
     let (alone, returned) = (primary(StandAlone, UpToDate, Changing), Consistent);
     assert_eq!(step(Stale, Current, Device::UNCONFIGURED), Some(Step::Attach));
