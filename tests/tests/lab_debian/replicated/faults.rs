@@ -22,7 +22,8 @@ const RESYNC_RATE: &str = "2MiB";
 
 pub(super) type Kind = (&'static str, fn(&mut Trial<'_>) -> anyhow::Result<()>);
 
-pub(super) const KINDS: [Kind; 13] = [
+/// The first 13 differ. The rest repeat those whose outcome depends most on timing.
+pub(super) const KINDS: [Kind; 20] = [
     ("power cut of the primary", |it| it.endure(Strike::PowerCut(it.pair.primary))),
     ("power cut of the secondary", |it| it.endure(Strike::PowerCut(it.pair.secondary))),
     ("replication link cut", |it| it.endure(Strike::CutReplication)),
@@ -36,6 +37,13 @@ pub(super) const KINDS: [Kind; 13] = [
     ("pair partitioned", |it| it.endure(Strike::Partition(it.pair))),
     ("power cut of the cluster", whole_cluster),
     ("failed disk, then power cut of the cluster", failed_disk_then_cluster),
+    ("fault during a migration", during_migration),
+    ("replication link cut", |it| it.endure(Strike::CutReplication)),
+    ("failed disk of the primary", |it| failed_disk(it, it.pair.primary)),
+    ("fault during a resync", during_resync),
+    ("failed disk of the secondary", |it| failed_disk(it, it.pair.secondary)),
+    ("fault during a migration", during_migration),
+    ("replication link cut", |it| it.endure(Strike::CutReplication)),
 ];
 
 /// Injects one fault for each seed, and checks the disk after each.
