@@ -316,9 +316,10 @@ async fn restore(
     // Again, under the job: attaching a volume as its owner fences every other writer.
     stopped(vms, vm, &placement)?;
     let owner = User { vm: vm.clone(), generation: placement.generation, role: Role::Owner };
-    let pools = vms.store.open_pools(Consistency::Stale).await?.for_user(owner);
+    let every_pool = vms.store.open_pools(Consistency::Stale).await?;
+    let pools = every_pool.for_user(owner);
     let sizes = sizes_in_document(vms, vm, &record).await?;
-    let (disks, tag, growing) = (record.disks.clone(), record.tag.clone(), pools.clone());
+    let (disks, tag) = (record.disks.clone(), record.tag.clone());
     // All copies are there, and no VM has a disk: held until the VM is free again.
     let has_memory = resume.is_some();
     let begin = move || {
@@ -336,12 +337,17 @@ async fn restore(
         placement.note(stamped(&format!("restore of snapshot {snapshot} asked by {user}")));
         Ok(())
     };
-    update_placement(&vms.store, vm, begin_restore, Txn::new).await?;
+    let locked = update_placement(&vms.store, vm, begin_restore, Txn::new).await?;
+    let owner = User { vm: vm.clone(), generation: locked.value.generation, role: Role::Owner };
+    let pools = every_pool.for_user(owner);
     let task = Arc::new(task);
     let total: u64 = record.disks.iter().map(|disk| disk.size_bytes).sum();
     let work = {
         let (task, restores) = (task.clone(), restores.clone());
+        let disks = record.disks.clone();
         move || {
+            // The generation has risen, and a replicated disk writes on alone only for the present one.
+            disks.iter().try_for_each(|disk| pools.existing(&disk.image).map(drop))?;
             let mut done = 0;
             restores.iter().try_for_each(|restore| {
                 restore.run(&mut |bytes| {
@@ -351,7 +357,7 @@ async fn restore(
                 })
             })?;
             // A disk may have been resized since the snapshot.
-            sizes.iter().try_for_each(|(image, bytes)| growing.grow_disk(image, *bytes))
+            sizes.iter().try_for_each(|(image, bytes)| pools.grow_disk(image, *bytes))
         }
     };
     blocking(work).await?.map_err(|error| {
