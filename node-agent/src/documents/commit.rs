@@ -271,6 +271,14 @@ async fn look(
             refusals.push(Rejection::of(path, failure));
         }
     }
+    for (pool, old) in &present.storage().pools {
+        if let Some(secret) = storage.pools.get(pool).and_then(|new| new.secret.as_ref())
+            && old.secret.as_ref() != Some(secret)
+            && let Err(failure) = pools::check_secret(documents, pool, secret).await
+        {
+            refusals.push(Rejection::of(keys::STORAGE_DOCUMENT, failure));
+        }
+    }
     for pool in &plan.retired_pools {
         let context = Pools::of(&present.storage(), documents.store.cluster()).block(pool);
         if let Err(failure) = pools::check_empty(documents, pool, context).await {

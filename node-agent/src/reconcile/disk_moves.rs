@@ -9,7 +9,8 @@ use std::time::Duration;
 use cluster::Consistency;
 use proto::record::DiskClaim;
 use proto::v1::{MoveDisksRequest, MovedImage};
-use proto::{Name, Reason, keys};
+use proto::{Name, Reason, VmId, keys};
+use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
 use crate::node::Node;
@@ -45,18 +46,34 @@ async fn settle(node: &Node, vm: &Name) -> Result<(), Failure> {
     resolve(&node.supervisor, &node.board, vm, &request, committed).await
 }
 
-/// Whether the VM has the claim on the copy instead of that on the original. Call it after a linearizable read.
+/// A disk claim that says whether a move wrote it. Others read it as a [`DiskClaim`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct MoveClaim {
+    pub(crate) vm_id: VmId,
+    pub(crate) vm: Name,
+    /// The original. Absent in a claim that an edit of the document wrote.
+    pub(crate) moved_from: Option<String>,
+}
+
+/// Whether the copy has replaced the original. Call it after a linearizable read.
 pub(crate) async fn is_committed(
     store: &Store,
     vm: &Name,
     disk: &MovedImage,
 ) -> Result<bool, Failure> {
-    Ok(claims(store, vm, &disk.to_image).await? && !claims(store, vm, &disk.from_image).await?)
+    let (to, from) = (keys::disk_claim(&disk.to_image), keys::disk_claim(&disk.from_image));
+    let copy = store.record::<MoveClaim>(&to, Consistency::Stale).await?;
+    let Some(copy) = copy.filter(|claim| claim.value.vm == *vm) else { return Ok(false) };
+    let original = store.record::<DiskClaim>(&from, Consistency::Stale).await?;
+    let has_original = original.is_some_and(|claim| claim.value.vm == *vm);
+    Ok(copy.value.replaces(&disk.from_image, has_original))
 }
 
-async fn claims(store: &Store, vm: &Name, image: &str) -> Result<bool, Failure> {
-    let claim = store.record::<DiskClaim>(&keys::disk_claim(image), Consistency::Stale).await?;
-    Ok(claim.is_some_and(|claim| claim.value.vm == *vm))
+impl MoveClaim {
+    /// An edit of the document can give the VM both images, before or after the commit.
+    fn replaces(&self, original: &str, has_original: bool) -> bool {
+        !has_original || self.moved_from.as_deref() == Some(original)
+    }
 }
 
 /// Whether a move was committed. After `false`, no transaction that was sent before can commit it.
@@ -90,4 +107,23 @@ pub(crate) async fn resolve(
         return Ok(());
     }
     Ok(supervisor.resolve_disk_move(vm, request, committed).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::json;
+
+    #[test]
+    fn with_both_images_claimed_only_a_claim_by_the_move_shows_the_commit() {
+        let (vm_id, vm) = (VmId(uuid::Uuid::new_v4()), "web".parse::<Name>().unwrap());
+        let plain = DiskClaim { vm_id, vm: vm.clone() };
+        let by_move = json(&MoveClaim { vm_id, vm, moved_from: Some("a/disk".to_owned()) });
+        assert_eq!(serde_json::from_slice::<DiskClaim>(&by_move).unwrap(), plain);
+        let read = |bytes: &[u8]| serde_json::from_slice::<MoveClaim>(bytes).unwrap();
+        assert!(read(&by_move).replaces("a/disk", true));
+        assert!(!read(&by_move).replaces("a/other", true));
+        assert!(!read(&json(&plain)).replaces("a/disk", true));
+        assert!(read(&json(&plain)).replaces("a/disk", false));
+    }
 }

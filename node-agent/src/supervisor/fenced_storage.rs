@@ -3,8 +3,15 @@
 //! The kernel cannot cancel a request to Ceph, so a killed process stays for as long as Ceph is out of
 //! reach. The VM's next owner blocklists this node's clients before it opens the disks.
 
+use std::path::Path;
+
 use super::{Entry, Live, Supervisor};
 use crate::storage::rbd;
+
+/// A directory pool at /dev has such paths too, but fences nobody. Its paths end in the image's name.
+fn is_in_rbd_pool(image: &str, path: &Path) -> bool {
+    rbd::is_device(path) && image.rsplit_once('/').is_some_and(|(_, name)| !path.ends_with(name))
+}
 
 impl Live {
     /// False in any doubt. The launch file lists a disk before the process writes the guest's data to it.
@@ -14,7 +21,8 @@ impl Live {
             && self.files.read_launch().is_ok_and(|launch| {
                 let images = launch.images().map(|(_, file)| file);
                 let mut written = images.filter(|file| !file.readonly).peekable();
-                written.peek().is_some() && written.all(|file| rbd::is_device(&file.path))
+                written.peek().is_some()
+                    && written.all(|file| is_in_rbd_pool(&file.image, &file.path))
             })
     }
 }
@@ -41,6 +49,12 @@ mod tests {
     use super::*;
     use crate::supervisor::test_strangers::Stranger;
     use crate::supervisor::{SupervisorConfig, start_tests};
+
+    #[test]
+    fn a_device_in_a_directory_pool_is_not_fenced() {
+        assert!(is_in_rbd_pool("ceph/web", Path::new("/dev/rbd0")));
+        assert!(!is_in_rbd_pool("devices/rbd0", Path::new("/dev/rbd0")));
+    }
 
     #[tokio::test]
     async fn only_a_killed_process_with_all_disks_in_ceph_is_left_out() {

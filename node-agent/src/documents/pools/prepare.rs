@@ -20,12 +20,8 @@ pub(in crate::documents) async fn prepare(
     context: Context,
 ) -> Result<(), Failure> {
     let name = context.name.clone();
-    if let Some(secret) = &context.spec.secret
-        && documents.store.cluster().secret_revision(secret).await?.is_none()
-    {
-        let cause = format!("pool `{name}` names the secret `{secret}`, which does not exist");
-        let remedy = format!("run `clusterctl node secret set {secret}` first");
-        return Err(Failure::new(Reason::SecretNotFound, cause).with_remedy(remedy));
+    if let Some(secret) = &context.spec.secret {
+        check_secret(documents, &name, secret).await?;
     }
     let here = documents.peers.own_name();
     let is_included = here.parse::<Name>().is_ok_and(|here| context.spec.includes(&here));
@@ -44,6 +40,20 @@ pub(in crate::documents) async fn prepare(
         context.driver().activate()
     };
     Ok(tokio::task::spawn_blocking(set_up).await??)
+}
+
+/// Refuses a pool's secret that does not exist.
+pub(in crate::documents) async fn check_secret(
+    documents: &Documents,
+    pool: &Name,
+    secret: &Name,
+) -> Result<(), Failure> {
+    if documents.store.cluster().secret_revision(secret).await?.is_some() {
+        return Ok(());
+    }
+    let cause = format!("pool `{pool}` names the secret `{secret}`, which does not exist");
+    let remedy = format!("run `clusterctl node secret set {secret}` first");
+    Err(Failure::new(Reason::SecretNotFound, cause).with_remedy(remedy))
 }
 
 /// Refuses to give up a replicated pool that has disks or images: only its table says where they are.

@@ -93,6 +93,8 @@ impl Snapshots for BlockPool {
         }
         self.check_vacant(new)?;
         let disk = open_attached(self.attach(name, self.user(name)?)?, false)?;
+        // A crash of the agent leaves this snapshot for the administrator to delete. The tag alone does
+        // not identify a leftover: a VM's snapshot named `clone` has one of the same form.
         let tag = format!("clone-{:08x}", uuid::Uuid::new_v4().as_fields().0);
         Ok(Some(self.native(disk, name, &tag, Some(new))))
     }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
-use proto::record::{DiskClaim, Placement, PoolKind};
+use proto::record::{Placement, PoolKind};
 use proto::{Reason, Revision, keys};
 
 use super::copy::{Target, check_unused};
 use super::plan::Plan;
 use super::{Subject, TRIES, contended};
 use crate::failure::Failure;
-use crate::reconcile::disk_moves::{is_committed, outcome};
+use crate::reconcile::disk_moves::{MoveClaim, is_committed, outcome};
 use crate::storage::replicated::record::{CopyRecord, VOLUMES, VolumeRecord};
 use crate::store::events::stamped;
 use crate::store::{Versioned, json};
@@ -116,8 +116,9 @@ impl Move {
         for (key, revision) in &self.claims {
             txn = txn.if_revision(key.clone(), *revision).delete(key.clone());
         }
-        let claim = DiskClaim { vm_id: placement.vm_id, vm: self.subject.vm.clone() };
-        for (_, image) in self.plan.images() {
+        for (from, image) in self.plan.images() {
+            let (vm_id, vm) = (placement.vm_id, self.subject.vm.clone());
+            let claim = MoveClaim { vm_id, vm, moved_from: Some(from) };
             check_unused(vms, &image).await?;
             let key = keys::disk_claim(&image);
             txn = txn.if_absent(key.clone()).put(key, json(&claim));
