@@ -120,7 +120,10 @@ impl Turn<'_> {
             self.note_user(seen, user)?;
         }
         // After a migration the source stays primary for a moment, and must not be cut off.
-        let must_fence = device.peer_is_primary && placement.phase == Phase::Starting;
+        // Without a connection, a fenced VM may still be on the peer unless that is recorded as stale.
+        let is_peer_unknown = !device.is_connected() && seen.peer.standing != Standing::Stale;
+        let must_fence =
+            (device.peer_is_primary || is_peer_unknown) && placement.phase == Phase::Starting;
         if device.is_primary && !must_fence {
             // A failover may be committed after the copy has stopped being current.
             if placement.phase == Phase::Starting && seen.own.standing != Standing::Current {

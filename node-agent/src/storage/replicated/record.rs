@@ -83,7 +83,7 @@ pub(crate) struct CopyRecord {
     pub(crate) incomplete: bool,
     /// The copy is or was the target of a resync, and its node has not confirmed that the result is
     /// durable. DRBD does not flush it.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) unflushed: bool,
     #[serde(flatten)]
     pub(crate) unknown: Unknown,

@@ -103,7 +103,7 @@ impl Replicated {
     /// Starts the VM over a live connection, or on a device that is still primary.
     pub(super) fn start(&self, state: &mut State, side: Side) -> Option<()> {
         if state.nodes[side].is_primary() {
-            return state.start_on_primary(side);
+            return state.start_on_primary(side, self.makes(Mistake::StartBesideUnknownPeer));
         }
         (state.wire != Wire::Down).then_some(())?;
         let mut view = self.view(state, side);
@@ -194,11 +194,13 @@ impl State {
     }
 
     /// A device that an earlier process or migration left primary is used without a new promotion.
-    fn start_on_primary(&mut self, side: Side) -> Option<()> {
+    fn start_on_primary(&mut self, side: Side, ignores_peer: bool) -> Option<()> {
         let node = self.nodes[side];
         let is_usable = match node.link {
             Link::Connected { peer_is_primary, .. } => !peer_is_primary,
-            Link::StandAlone | Link::Connecting => node.alone,
+            Link::StandAlone | Link::Connecting => {
+                node.alone && (ignores_peer || self.standing(1 - side) == Standing::Stale)
+            }
         };
         let is_current = self.standing(side) == Standing::Current;
         (side == self.owner && is_current && is_usable).then_some(())?;

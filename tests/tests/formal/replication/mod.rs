@@ -83,6 +83,7 @@ caught! {
     a_migration_to_a_stale_copy_is_caught: MigrateToStale violates NO_STALE_READ;
     a_migration_on_an_old_record_is_caught: MigrateOnOldRecord violates NO_STALE_READ;
     a_promotion_beside_a_fenced_primary_is_caught: PromoteBesidePrimary violates ONE_WRITER;
+    a_start_beside_an_unknown_peer_is_caught: StartBesideUnknownPeer violates NO_LOSS;
     connecting_before_the_commit_is_caught: ConnectBeforeCommit violates NO_STALE_READ;
     connecting_a_stale_primary_is_caught: ConnectStalePrimary violates NO_LOSS;
     attaching_under_a_primary_is_caught: AttachAnyTime violates NO_STALE_READ;

@@ -35,6 +35,8 @@ pub(super) enum Mistake {
     MigrateOnOldRecord,
     /// The new owner is promoted while the fenced one is primary and connected.
     PromoteBesidePrimary,
+    /// The VM starts on a primary that is disconnected from a peer that is not stale.
+    StartBesideUnknownPeer,
     /// A node connects without the commit that cancels its `write_alone`.
     ConnectBeforeCommit,
     /// A stale copy is connected while its node is still primary.
