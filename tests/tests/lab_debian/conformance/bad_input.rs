@@ -61,6 +61,7 @@ pub(super) fn device_holds_data(site: &mut Site) -> anyhow::Result<()> {
         let before = site.sh(SERVER, &format!("cksum {file}"))?;
         refuse_pool(site, &target(site, name, false)?, "device-holds-data", words)?;
         ensure!(site.sh(SERVER, &format!("cksum {file}"))? == before, "{file} was changed");
+        site.sh(1, "udevadm settle")?;
         let keys = site.sh(1, &format!("sg_persist -n -k /dev/disk/by-path/*:{name}-lun-1"))?;
         ensure!(keys.contains("NO registered"), "the LUN has keys:\n{keys}");
         // udev may have activated the foreign volume group, as on any disk that is connected.
