@@ -1,0 +1,1 @@
+//! Reads the VM definitions and archives of other hypervisors, and writes OVA files.
