@@ -2,24 +2,21 @@
 
 mod clone;
 mod connect;
+mod create;
 mod disk;
+mod migrate;
 mod snapshot;
 mod ssh;
-
-use std::io::Read;
-use std::path::{Path, PathBuf};
+mod view;
 
 use clap::Subcommand;
 use proto::v1;
 use proto::v1::vms_client::VmsClient;
-use serde::{Deserialize, Serialize};
-use tonic::transport::Channel;
 
-use crate::commands::{config, console, storage};
+use crate::commands::{config, console};
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
-use crate::output::{self, or_dash, yes};
-use crate::wait::OnInterrupt;
+use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -27,23 +24,7 @@ pub(crate) enum Command {
     #[command(
         after_help = "Examples:\n  clusterctl vm create web.toml --start\n  clusterctl vm create -f web.toml --dry-run\n  clusterctl vm create - --node node2 < web.toml\n\nExample document:\n  name = \"web\"\n  cpus = 2\n  memory = \"512MiB\"\n  [[disks]]\n  image = \"shared/web.raw\"\n  [[nics]]\n  network = \"lan\"\n  [ha]\n  enabled = true\nRun `clusterctl config explain vm` to list all keys."
     )]
-    Create {
-        /// VM document (TOML), or `-` for standard input
-        #[arg(value_name = "FILE", required_unless_present = "file", conflicts_with = "file")]
-        document: Option<PathBuf>,
-        /// VM document, as an alternative to the FILE argument
-        #[arg(short, long)]
-        file: Option<PathBuf>,
-        /// Start the VM after creating it
-        #[arg(long)]
-        start: bool,
-        /// Node to create the VM on [default: the least loaded node]
-        #[arg(long, default_value = "", hide_default_value = true)]
-        node: String,
-        /// Validate the request without changing anything
-        #[arg(long, conflicts_with = "start")]
-        dry_run: bool,
-    },
+    Create(create::Args),
     /// List VMs
     #[command(
         visible_alias = "ls",
@@ -275,15 +256,6 @@ pub(crate) enum Command {
     },
 }
 
-/// A migration's figures: the result of its task.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct MigrationResult {
-    total_ms: u64,
-    downtime_ms: u64,
-    bytes: u64,
-    rounds: u64,
-}
-
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub(crate) enum OnTimeout {
     /// Cancel the migration; the VM keeps running on the source node
@@ -298,21 +270,15 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
     let mut client = VmsClient::new(session.channel.clone());
     let format = session.global.output;
     match command {
-        Command::Create { document, file, start, node, dry_run } => {
-            let file = document.or(file).unwrap_or_default();
-            let document = read_document(&file)?;
-            let id = String::new();
-            let request = v1::CreateVmRequest { document, start, node, dry_run, id };
-            create(session, &mut client, &file, request).await
-        }
+        Command::Create(args) => create::run(session, &mut client, args).await,
         Command::List => {
             let vms = session.call("list VMs", client.list(v1::ListVmsRequest {})).await?;
-            output::print(format, &vms, |vms| list_table(&vms.vms))
+            output::print(format, &vms, |vms| view::list_table(&vms.vms))
         }
         Command::Show { vm } => {
             let what = format!("show vm {vm}");
             let vm = session.call(&what, client.show(v1::ShowVmRequest { vm })).await?;
-            output::print(format, &vm, vm_table)
+            output::print(format, &vm, view::vm_table)
         }
         Command::Shutdown { vm, limit, force } => {
             let what = format!("shut down vm {vm}");
@@ -355,9 +321,9 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
                 disk_format: disk_format.unwrap_or_default(),
             };
             if dry_run {
-                return check_migration(session, &mut client, request).await;
+                return migrate::check(session, &mut client, request).await;
             }
-            migrate(session, &mut client, request).await
+            migrate::run(session, &mut client, request).await
         }
         Command::Console { vm } => console::attach(&mut client, vm).await,
         Command::Connect { vm, port } => connect::run(session, &mut client, vm, port).await,
@@ -421,280 +387,12 @@ fn at_least_one(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX).max(1)
 }
 
-fn read_document(file: &Path) -> Result<String, Failure> {
-    if file.as_os_str() == "-" {
-        let mut document = String::new();
-        return match std::io::stdin().read_to_string(&mut document) {
-            Ok(_) => Ok(document),
-            Err(error) => {
-                Err(Failure::new(Exit::Failed, "cannot read standard input").why(error.to_string()))
-            }
-        };
-    }
-    std::fs::read_to_string(file).map_err(|error| Failure::file("read", file, &error))
-}
-
-async fn create(
-    session: &Session,
-    client: &mut VmsClient<Channel>,
-    file: &Path,
-    request: v1::CreateVmRequest,
-) -> Result<(), Failure> {
-    let dry_run = request.dry_run;
-    let what = format!("create a VM from {}", output::source(file));
-    let made = session.call(&what, client.create(request)).await?;
-    print_created(session, client, made, dry_run).await
-}
-
-/// Prints a new VM, after waiting for its start if one was requested.
-async fn print_created(
-    session: &Session,
-    client: &mut VmsClient<Channel>,
-    made: v1::CreateVmResponse,
-    dry_run: bool,
-) -> Result<(), Failure> {
-    let format = session.global.output;
-    let vm = made.vm.clone().unwrap_or_default();
-    if made.task_id.is_empty() || session.global.no_wait {
-        return output::print(format, &made, |made| {
-            let verb = if dry_run { "could be created" } else { "created" };
-            let task = if made.task_id.is_empty() {
-                String::new()
-            } else {
-                format!("; task {}", made.task_id)
-            };
-            format!("vm {} {verb} on {}{task}", vm.name, or_dash(&vm.node))
-        });
-    }
-    let what = format!("start vm {}", vm.name);
-    session.wait(&what, &made.task_id, OnInterrupt::Leave).await?;
-    let show = client.show(v1::ShowVmRequest { vm: vm.name });
-    let made = v1::CreateVmResponse { vm: Some(session.call("show the VM", show).await?), ..made };
-    output::print(format, &made, |made| {
-        let vm = made.vm.clone().unwrap_or_default();
-        format!("vm {} created and {} on {}", vm.name, vm.phase, vm.node)
-    })
-}
-
-async fn migrate(
-    session: &Session,
-    client: &mut VmsClient<Channel>,
-    request: v1::MigrateVmRequest,
-) -> Result<(), Failure> {
-    let to =
-        if request.target.is_empty() { String::new() } else { format!(" to {}", request.target) };
-    let what = format!("migrate vm {}{to}", request.vm);
-    let task_id = session.call(&what, client.migrate(request)).await?.task_id;
-    if session.global.no_wait {
-        return session.print_task_id(&task_id);
-    }
-    let task = session.wait(&what, &task_id, OnInterrupt::OfferCancel).await?;
-    let result = migration_result(&task)?;
-    output::print(session.global.output, &result, |result| {
-        output::fields([
-            ("total", output::duration_ms(result.total_ms)),
-            ("downtime", output::duration_ms(result.downtime_ms)),
-            ("sent", output::size(result.bytes)),
-            ("rounds", result.rounds.to_string()),
-        ])
-    })
-}
-
-async fn check_migration(
-    session: &Session,
-    client: &mut VmsClient<Channel>,
-    request: v1::MigrateVmRequest,
-) -> Result<(), Failure> {
-    let what = format!("check the migration of vm {}", request.vm);
-    let check = session.call(&what, client.check_migration(request)).await?;
-    output::print(session.global.output, &check, |check| {
-        output::fields([
-            ("could move", format!("from {} to {}", check.source, check.target)),
-            ("checked", check.checks.join("\n")),
-            ("memory", output::size(check.memory_bytes)),
-            (
-                "in use",
-                format!("{}: approximate amount to transfer", output::size(check.used_bytes)),
-            ),
-            ("disks", disks_to_move(check)),
-            ("takes about", sending_time(check)),
-        ])
-    })
-}
-
-fn disks_to_move(check: &v1::MigrationCheck) -> String {
-    match check.disk_bytes {
-        0 => String::new(),
-        bytes => {
-            format!("{} stored only on {}: also transferred", output::size(bytes), check.source)
-        }
-    }
-}
-
-/// What Ethernet of 1 Gbit/s carries, MiB/s.
-const GIGABIT_MIB_S: u64 = 112;
-
-fn sending_time(check: &v1::MigrationCheck) -> String {
-    let bytes = check.used_bytes.saturating_add(check.disk_bytes);
-    let at = |mib_s: u64| output::duration_ms((bytes >> 10) * 1000 / (mib_s << 10));
-    match check.bandwidth_limit_mib_s {
-        0 => format!("{} at 1 Gbit/s, {} at 10", at(GIGABIT_MIB_S), at(10 * GIGABIT_MIB_S)),
-        limit => format!("{} at the limit of {limit} MiB/s", at(u64::from(limit))),
-    }
-}
-
-fn migration_result(task: &v1::Task) -> Result<MigrationResult, Failure> {
-    serde_json::from_str(&task.result).map_err(|error| {
-        Failure::new(Exit::Failed, "the migration completed, but its statistics cannot be read")
-            .why(error.to_string())
-            .remedy(format!("see `clusterctl task show {}`", task.task_id))
-    })
-}
-
-fn state(vm: &v1::Vm) -> String {
-    if vm.paused { format!("{} (paused)", vm.phase) } else { vm.phase.clone() }
-}
-
-fn list_table(vms: &[v1::Vm]) -> String {
-    let rows = vms.iter().map(|vm| {
-        let state = if vm.old_vmm { format!("{} (old VMM)", state(vm)) } else { state(vm) };
-        [
-            vm.name.clone(),
-            state,
-            or_dash(&vm.node),
-            yes(vm.ha),
-            vm.cpus.to_string(),
-            output::size(vm.memory_bytes),
-            vm.memory_used_bytes.map_or_else(|| "-".to_owned(), output::size),
-            or_dash(&vm.message),
-        ]
-    });
-    output::columns(["VM", "STATE", "NODE", "HA", "CPUS", "MEMORY", "USED", "MESSAGE"], rows)
-}
-
-fn vm_table(vm: &v1::Vm) -> String {
-    let old_vmm = "old; to renew it, migrate the VM to an upgraded node";
-    let replicated = vm.replicated_disks.iter().map(storage::status::disk_lines);
-    output::fields([
-        ("name", vm.name.clone()),
-        ("id", vm.id.clone()),
-        ("state", state(vm)),
-        ("vmm", if vm.old_vmm { old_vmm.to_owned() } else { String::new() }),
-        ("requested", vm.requested.clone()),
-        ("node", or_dash(&vm.node)),
-        ("message", vm.message.clone()),
-        ("guest agent", vm.guest_agent.as_ref().map(agent_state).unwrap_or_default()),
-        (
-            "addresses",
-            vm.guest_agent.as_ref().map(|it| it.addresses.join("\n")).unwrap_or_default(),
-        ),
-        ("ha", yes(vm.ha)),
-        ("cpus", vm.cpus.to_string()),
-        ("memory", output::size(vm.memory_bytes)),
-        ("memory used", memory_used(vm)),
-        ("network", vm.network_cards.iter().map(network_card).collect::<Vec<_>>().join("\n")),
-        ("replication", replicated.collect::<Vec<_>>().join("\n")),
-        ("generation", vm.generation.to_string()),
-        ("revision", vm.revision.to_string()),
-        ("events", vm.events.join("\n")),
-        ("document", vm.document.clone()),
-    ])
-}
-
-/// Of its node's, and what its guest has left.
-fn memory_used(vm: &v1::Vm) -> String {
-    let used = vm.memory_used_bytes.map(output::size).unwrap_or_default();
-    match vm.memory_available_bytes {
-        Some(available) if !used.is_empty() => {
-            format!("{used}; {} available in the guest", output::size(available))
-        }
-        _ => used,
-    }
-}
-
-/// Its address, and who moves its frames.
-fn network_card(card: &v1::NetworkCard) -> String {
-    let queues = match card.queues {
-        1 => "1 queue".to_owned(),
-        queues => format!("{queues} queues"),
-    };
-    let by = if card.vhost { "vhost" } else { "without vhost" };
-    format!("{}: {queues}, {by}", card.mac)
-}
-
-/// Whether the guest's agent answers.
-fn agent_state(agent: &v1::GuestAgent) -> String {
-    match (agent.answers, agent.silent_ms) {
-        (true, _) => "answers".to_owned(),
-        (false, Some(silent_ms)) => format!("no response for {}", output::duration_ms(silent_ms)),
-        (false, None) => "-".to_owned(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
 
     use super::*;
     use crate::args::{Cli, Noun};
-
-    #[test]
-    fn a_migration_prints_exactly_its_four_figures() {
-        let result = r#"{"total_ms":1400,"downtime_ms":64,"bytes":268435456,"rounds":4}"#;
-        let task = v1::Task { result: result.to_owned(), ..v1::Task::default() };
-        let parsed = migration_result(&task).unwrap();
-        assert_eq!(serde_json::to_string(&parsed).unwrap(), result);
-        assert!(migration_result(&v1::Task::default()).is_err());
-    }
-
-    #[test]
-    fn an_old_vmm_is_marked() {
-        for old_vmm in [true, false] {
-            let vm = v1::Vm { phase: "started".to_owned(), old_vmm, ..v1::Vm::default() };
-            assert_eq!(vm_table(&vm).contains("old; to renew it"), old_vmm);
-            assert_eq!(list_table(&[vm]).contains("started (old VMM)"), old_vmm);
-        }
-    }
-
-    #[test]
-    fn network_cards_have_a_line_each() {
-        let card = |last: u8, queues, vhost| {
-            let mac = format!("52:54:00:12:34:{last:02x}");
-            v1::NetworkCard { mac, queues, vhost }
-        };
-        let network_cards = vec![card(1, 4, true), card(2, 1, false)];
-        let shown = vm_table(&v1::Vm { network_cards, ..v1::Vm::default() });
-        assert!(shown.contains("52:54:00:12:34:01: 4 queues, vhost\n"), "{shown}");
-        assert!(shown.contains("52:54:00:12:34:02: 1 queue, without vhost"), "{shown}");
-    }
-
-    #[test]
-    fn a_guest_agent_answers_or_is_silent_or_was_never_there() {
-        let shown = |answers, silent_ms| {
-            let addresses = vec!["10.0.0.5".to_owned(), "fd00::5".to_owned()];
-            let guest_agent = Some(v1::GuestAgent { answers, silent_ms, addresses });
-            vm_table(&v1::Vm { guest_agent, ..v1::Vm::default() })
-        };
-        let answers = shown(true, Some(0));
-        assert!(answers.contains("guest agent  answers\n"), "{answers}");
-        assert!(answers.contains("addresses    10.0.0.5\n             fd00::5\n"), "{answers}");
-        assert!(shown(false, Some(15_000)).contains("guest agent  no response for 15.0 s"));
-        assert!(shown(false, None).contains("guest agent  -"));
-        assert!(!vm_table(&v1::Vm::default()).contains("guest agent"));
-    }
-
-    #[test]
-    fn memory_is_shown_as_it_is_used() {
-        let mut vm = v1::Vm { memory_bytes: 4 << 30, ..v1::Vm::default() };
-        assert!(!vm_table(&vm).contains("used"), "it does not run");
-        vm.memory_used_bytes = Some(3 << 29);
-        assert!(vm_table(&vm).contains("memory used  1.5 GiB\n"), "{}", vm_table(&vm));
-        vm.memory_available_bytes = Some(5 << 29);
-        let shown = "memory used  1.5 GiB; 2.5 GiB available in the guest\n";
-        assert!(vm_table(&vm).contains(shown), "{}", vm_table(&vm));
-        let table = list_table(&[vm]);
-        assert!(table.contains("4 GiB") && table.contains("1.5 GiB"), "{table}");
-    }
 
     #[test]
     fn the_target_of_a_migration_may_be_left_out() {

@@ -9,7 +9,7 @@ use proto::{Reason, v1};
 use serde::Deserialize;
 use tonic::transport::Channel;
 
-use super::{create, print_created};
+use super::create::{create, print_created};
 use crate::connect::Session;
 use crate::failure::{Exit, Failure, exit_of};
 use crate::wait::OnInterrupt;

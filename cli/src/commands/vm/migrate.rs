@@ -1,0 +1,109 @@
+//! `clusterctl vm migrate`.
+
+use proto::v1;
+use proto::v1::vms_client::VmsClient;
+use serde::{Deserialize, Serialize};
+use tonic::transport::Channel;
+
+use crate::connect::Session;
+use crate::failure::{Exit, Failure};
+use crate::output;
+use crate::wait::OnInterrupt;
+
+/// A migration's figures: the result of its task.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct MigrationResult {
+    total_ms: u64,
+    downtime_ms: u64,
+    bytes: u64,
+    rounds: u64,
+}
+
+pub(super) async fn run(
+    session: &Session,
+    client: &mut VmsClient<Channel>,
+    request: v1::MigrateVmRequest,
+) -> Result<(), Failure> {
+    let to =
+        if request.target.is_empty() { String::new() } else { format!(" to {}", request.target) };
+    let what = format!("migrate vm {}{to}", request.vm);
+    let task_id = session.call(&what, client.migrate(request)).await?.task_id;
+    if session.global.no_wait {
+        return session.print_task_id(&task_id);
+    }
+    let task = session.wait(&what, &task_id, OnInterrupt::OfferCancel).await?;
+    let result = migration_result(&task)?;
+    output::print(session.global.output, &result, |result| {
+        output::fields([
+            ("total", output::duration_ms(result.total_ms)),
+            ("downtime", output::duration_ms(result.downtime_ms)),
+            ("sent", output::size(result.bytes)),
+            ("rounds", result.rounds.to_string()),
+        ])
+    })
+}
+
+pub(super) async fn check(
+    session: &Session,
+    client: &mut VmsClient<Channel>,
+    request: v1::MigrateVmRequest,
+) -> Result<(), Failure> {
+    let what = format!("check the migration of vm {}", request.vm);
+    let check = session.call(&what, client.check_migration(request)).await?;
+    output::print(session.global.output, &check, |check| {
+        output::fields([
+            ("could move", format!("from {} to {}", check.source, check.target)),
+            ("checked", check.checks.join("\n")),
+            ("memory", output::size(check.memory_bytes)),
+            (
+                "in use",
+                format!("{}: approximate amount to transfer", output::size(check.used_bytes)),
+            ),
+            ("disks", disks_to_move(check)),
+            ("takes about", sending_time(check)),
+        ])
+    })
+}
+
+fn disks_to_move(check: &v1::MigrationCheck) -> String {
+    match check.disk_bytes {
+        0 => String::new(),
+        bytes => {
+            format!("{} stored only on {}: also transferred", output::size(bytes), check.source)
+        }
+    }
+}
+
+/// What Ethernet of 1 Gbit/s carries, MiB/s.
+const GIGABIT_MIB_S: u64 = 112;
+
+fn sending_time(check: &v1::MigrationCheck) -> String {
+    let bytes = check.used_bytes.saturating_add(check.disk_bytes);
+    let at = |mib_s: u64| output::duration_ms((bytes >> 10) * 1000 / (mib_s << 10));
+    match check.bandwidth_limit_mib_s {
+        0 => format!("{} at 1 Gbit/s, {} at 10", at(GIGABIT_MIB_S), at(10 * GIGABIT_MIB_S)),
+        limit => format!("{} at the limit of {limit} MiB/s", at(u64::from(limit))),
+    }
+}
+
+fn migration_result(task: &v1::Task) -> Result<MigrationResult, Failure> {
+    serde_json::from_str(&task.result).map_err(|error| {
+        Failure::new(Exit::Failed, "the migration completed, but its statistics cannot be read")
+            .why(error.to_string())
+            .remedy(format!("see `clusterctl task show {}`", task.task_id))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_migration_prints_exactly_its_four_figures() {
+        let result = r#"{"total_ms":1400,"downtime_ms":64,"bytes":268435456,"rounds":4}"#;
+        let task = v1::Task { result: result.to_owned(), ..v1::Task::default() };
+        let parsed = migration_result(&task).unwrap();
+        assert_eq!(serde_json::to_string(&parsed).unwrap(), result);
+        assert!(migration_result(&v1::Task::default()).is_err());
+    }
+}
