@@ -11,6 +11,7 @@ mod contexts;
 mod diffs;
 mod failure;
 mod files;
+mod input;
 #[cfg(test)]
 mod manual;
 mod output;
