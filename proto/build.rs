@@ -69,6 +69,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "ha",
         "task",
         "storage",
+        "imports",
         "volume",
         "vm_process",
     ]

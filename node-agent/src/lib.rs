@@ -7,7 +7,7 @@
 //! | Layer | Modules |
 //! | --- | --- |
 //! | Entry points | [`agent`], [`api`] |
-//! | Operations | [`vms`], [`documents`], `volumes`, `maintenance`, `check`, `upgrade` |
+//! | Operations | [`vms`], [`documents`], `images`, `volumes`, `maintenance`, `check`, `upgrade` |
 //! | Control loops | [`reconcile`], [`ha`], [`lease`], [`health`], and [`node`], their shared state |
 //! | Services | [`migration`], [`supervisor`], `peers`, [`access`], [`task`], [`store`] |
 //! | Drivers | [`storage`], [`network`], [`power`], `host`, [`config`], and [`failure`], the error of operations |
@@ -29,6 +29,7 @@ pub mod failure;
 pub mod ha;
 pub mod health;
 mod host;
+mod images;
 pub mod lease;
 mod maintenance;
 pub mod migration;

@@ -143,6 +143,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("DeleteNetwork", ADMIN, ""),
         ],
     ),
+    ("Imports", &[("ImportImage", OPERATOR, "")]),
     (
         "Volumes",
         &[

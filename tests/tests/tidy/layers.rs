@@ -10,7 +10,7 @@ type Layers = &'static [&'static [&'static str]];
 
 const AGENT: Layers = &[
     &["agent", "api"],
-    &["vms", "documents", "volumes", "maintenance", "check", "upgrade"],
+    &["vms", "documents", "images", "volumes", "maintenance", "check", "upgrade"],
     &["reconcile", "ha", "lease", "health", "node"],
     &["migration", "supervisor", "peers", "access", "task", "store"],
     &["storage", "network", "power", "host", "config", "failure"],
