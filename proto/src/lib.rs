@@ -30,8 +30,9 @@ mod values;
 pub use documents::parse as document;
 pub use documents::parse::DocumentError;
 pub use documents::{
-    BootSpec, CMDLINE_MAX, CPUS_MAX, CloudInitSpec, CpuModel, DiskCache, DiskFormat, DiskSpec,
-    HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, ValidatedVmSpec, VmSpec, parse_mac,
+    BootSpec, CMDLINE_MAX, CPUS_MAX, CloudInitAddress, CloudInitSpec, CpuModel, DiskCache, DiskFormat, DiskSpec,
+    HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, StartupSpec, VMIDS, ValidatedVmSpec, VmSpec, is_tag,
+    parse_mac,
 };
 pub use formats::config_backup as backup;
 pub use level::Level;
@@ -39,6 +40,7 @@ pub use mounts::{NfsMount, TREE_TYPE, nfs_mounts, tree_mounts};
 pub use rpc::{Reason, methods, v1};
 pub use values::{
     ByteSize, Generation, InvalidImage, InvalidLifeSign, InvalidName, InvalidSize, InvalidTimeSpan,
-    LifeSign, Name, NodeId, Revision, TimeSpan, VM_OVERHEAD_BYTES, VmId, parse_image,
+    InvalidVlanRange, LifeSign, Name, NodeId, Revision, TimeSpan, VLAN_IDS, VM_OVERHEAD_BYTES,
+    VlanRange, VmId, parse_image,
     vm_needs_bytes,
 };

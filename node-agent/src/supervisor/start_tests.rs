@@ -42,6 +42,7 @@ pub(super) fn launch(name: &Name, ha: bool) -> Launch {
             nics: Vec::new(),
             cloud_init: None,
             ha: HaSpec { enabled: ha, ..HaSpec::default() },
+            ..VmSpec::new(name.clone(), ByteSize(64 << 20))
         },
         cpus_max: 1,
         memory_start: ByteSize(64 << 20),

@@ -96,7 +96,7 @@ impl Exchange {
             disks: after.disks.clone(),
             cdroms: after.cdroms.clone(),
             nics: after.nics.clone(),
-            ..before.clone()
+            ..before.with_metadata_of(after)
         };
         // The file with the variables of its firmware lies beside its first disk, and stays open.
         if same != *after || before.uefi_variables() != after.uefi_variables() {

@@ -81,6 +81,7 @@ mod tests {
             ssh_keys: vec!["ssh-ed25519 AAAA \"ann\"".to_owned()],
             user_data: Some("#cloud-config\npackages: [nginx]\n".to_owned()),
             network: Some("version: 2\n".repeat(5_000)),
+            ..CloudInitSpec::default()
         };
         let vm_id = VmId(uuid::Uuid::from_u128(7));
         let made = || volume(&files(&spec, &"web".parse().unwrap(), vm_id)).unwrap();

@@ -26,6 +26,22 @@ table! {
         /// Cluster-wide high availability (HA) settings.
         #[serde(default)]
         ha: HaSettings, otherwise "the default of each key";
+        /// Memory overcommit and page sharing.
+        #[serde(default, skip_serializing_if = "MemorySettings::is_default")]
+        memory: MemorySettings, otherwise "the default of each key";
+    }
+
+    /// Memory overcommit and page sharing.
+    pub struct MemorySettings {
+        /// How much memory the VMs on a node can be given, in percent of the memory that the node
+        /// has for VMs. 100 turns overcommit off. Above 100, a node runs out of memory if its
+        /// guests use all that they were given.
+        #[serde(default = "default_overcommit")]
+        overcommit: u32, default "100", where "100 to 400" => |percent| (100..=400).contains(percent);
+        /// Share identical memory pages between VMs with kernel same-page merging (KSM). A guest
+        /// can then use timing to learn about the memory of other guests on its node.
+        #[serde(default)]
+        ksm: bool, default "false";
     }
 
     /// Cluster-wide high availability (HA) settings.
@@ -153,6 +169,22 @@ table! {
 }
 
 const DAY_MS: u64 = 86_400_000;
+
+fn default_overcommit() -> u32 {
+    100
+}
+
+impl Default for MemorySettings {
+    fn default() -> Self {
+        Self { overcommit: default_overcommit(), ksm: false }
+    }
+}
+
+impl MemorySettings {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
 
 fn default_versions() -> u64 {
     100

@@ -49,6 +49,21 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "storage.pools.target", word: None, since: Level(1) },
     Feature { key: "storage.pools.lun", word: None, since: Level(1) },
     Feature { key: "storage.pools.thin_pool", word: None, since: Level(1) },
+    Feature { key: "vm.description", word: None, since: Level(1) },
+    Feature { key: "vm.tags", word: None, since: Level(1) },
+    Feature { key: "vm.vmid", word: None, since: Level(1) },
+    Feature { key: "vm.template", word: None, since: Level(1) },
+    Feature { key: "vm.protected", word: None, since: Level(1) },
+    Feature { key: "vm.startup", word: None, since: Level(1) },
+    Feature { key: "vm.nics.vlan", word: None, since: Level(1) },
+    Feature { key: "vm.nics.trunks", word: None, since: Level(1) },
+    Feature { key: "vm.cloud_init.user", word: None, since: Level(1) },
+    Feature { key: "vm.cloud_init.password_hash", word: None, since: Level(1) },
+    Feature { key: "vm.cloud_init.hostname", word: None, since: Level(1) },
+    Feature { key: "vm.cloud_init.dns", word: None, since: Level(1) },
+    Feature { key: "vm.cloud_init.search", word: None, since: Level(1) },
+    Feature { key: "vm.cloud_init.addresses", word: None, since: Level(1) },
+    Feature { key: "cluster.memory", word: None, since: Level(1) },
 ];
 
 /// The level that one word of a key's value needs.

@@ -2,6 +2,7 @@
 
 mod access;
 mod block_pool;
+mod cloud_init;
 mod cluster;
 mod features;
 mod networks;
@@ -14,9 +15,10 @@ mod storage;
 mod vm;
 
 pub use access::{AccessDocument, Role, RolesByName, roles};
+pub use cloud_init::{CloudInitAddress, CloudInitSpec};
 pub use cluster::{
     Admission, BalanceBy, ClusterDocument, HaSettings, HistorySettings, LimitSettings,
-    MigrationSettings, ShutdownPolicy,
+    MemorySettings, MigrationSettings, ShutdownPolicy,
 };
 pub use features::{FEATURES, Feature, FeatureUse, features_above, word_level};
 pub use networks::{NetworkSpec, NetworksDocument};
@@ -26,8 +28,9 @@ pub use path::{DocumentPath, PATH_MAX, PathKind, PathRefused, SEGMENT_MAX, class
 pub use rules::{RuleKind, RuleSpec, RulesDocument, WEIGHT_MAX};
 pub use storage::{PoolCapabilities, PoolKind, PoolSpec, StorageDocument};
 pub use vm::{
-    BootSpec, CMDLINE_MAX, CPUS_MAX, CloudInitSpec, CpuModel, DiskCache, DiskFormat, DiskSpec,
-    HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, ValidatedVmSpec, VmSpec, parse_mac,
+    BootSpec, CMDLINE_MAX, CPUS_MAX, CpuModel, DiskCache, DiskFormat, DiskSpec,
+    HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, StartupSpec, VMIDS, ValidatedVmSpec, VmSpec, is_tag,
+    parse_mac,
 };
 
 pub use crate::values::{InvalidImage, parse_image};

@@ -1,19 +1,21 @@
 //! The VM document: what a person writes to describe a VM, and the proof that it makes sense.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::cloud_init::CloudInitSpec;
 use super::parse::{Document, DocumentError, Faults, check, parse};
 use crate::schema::{Described, Shape, table};
-use crate::{ByteSize, LifeSign, Name, TimeSpan, parse_image};
+use crate::{ByteSize, LifeSign, Name, TimeSpan, VLAN_IDS, VlanRange, parse_image};
 
 table! {
     /// A virtual machine. The file name is the VM name. These changes apply immediately to a
     /// running VM: removing entries from `disks`, `cdroms` and `nics`, or appending new ones;
     /// device limits (`iops`, `bandwidth`); `cpus`, up to `cpus_max`; `memory`, between its value
-    /// at start and `memory_max`; and `ha`, except `ha.after` and `ha.ready`, which apply from the
-    /// next start. Stop the VM to change anything else.
+    /// at start and `memory_max`; `description`, `tags`, `protected` and `startup`; and `ha`,
+    /// except `ha.after` and `ha.ready`, which apply from the next start. Stop the VM to change anything else.
     pub struct VmSpec {
         /// VM name. Must be unique in the cluster and match the file name.
         name: Name, required;
@@ -71,6 +73,31 @@ table! {
         /// High availability (HA) settings.
         #[serde(default)]
         ha: HaSpec, otherwise "disabled";
+        /// Notes about the VM, as free text.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        description: String, default "\"\"", where "at most 8 KiB, no NUL" => |text| {
+            text.len() <= 8 << 10 && !text.contains('\0')
+        };
+        /// Tags, for selecting VMs with `--tag`.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        tags: Vec<String>, default "[]",
+            where "at most 64 different tags, each 1 to 64 letters, digits, _, -, + and ." => |tags| {
+                let once = |(index, tag): (usize, &String)| !tags[..index].contains(tag);
+                tags.len() <= 64 && tags.iter().all(|tag| is_tag(tag)) && tags.iter().enumerate().all(once)
+            };
+        /// Numeric ID of the VM. Must be unique in the cluster.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        vmid: Option<u32>, otherwise "assigned by the cluster",
+            where "100 to 999999999" => |id| id.is_none_or(|id| VMIDS.contains(&id));
+        /// Make the VM a template: it can be cloned, but not started.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        template: bool, default "false";
+        /// Refuse to delete the VM.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        protected: bool, default "false";
+        /// Whether and in what order the VM starts when its node boots.
+        #[serde(default, skip_serializing_if = "is_default")]
+        startup: StartupSpec, otherwise "the VM starts if it was running";
     }
 
     /// Boot settings: a Linux kernel or a custom flat PC firmware image. With neither, the node's
@@ -161,29 +188,30 @@ table! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         bandwidth: Option<ByteSize>, otherwise "no limit",
             where "at least 128KiB" => |bandwidth| bandwidth.is_none_or(|it| it.0 >= 128 << 10);
+        /// VLAN that the guest's untagged frames belong to.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        vlan: Option<u16>, otherwise "the network's VLAN",
+            where "1 to 4094" => |vlan| vlan.is_none_or(|id| VLAN_IDS.contains(&id));
+        /// VLANs that the guest can send and receive with their tags, for example `[10, "20-29"]`.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        trunks: Vec<VlanRange>, default "[]",
+            where "at most 256 IDs or ranges" => |trunks| trunks.len() <= 256;
     }
 
-    /// cloud-init data for the guest's first boot. The guest receives it, together with the VM
-    /// name, on a small extra disk after the other disks.
+    /// Whether and in what order the VM starts when its node boots.
     #[derive(Default)]
-    pub struct CloudInitSpec {
-        /// SSH public keys that can log in as the image's default user.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        ssh_keys: Vec<String>, default "[]",
-            where "at most 64 public keys in authorized_keys format, each a single line of at most 16 KiB" => |keys| {
-                let line = |key: &String| key.len() <= 16 << 10 && !key.contains('\n');
-                keys.len() <= 64 && keys.iter().all(line)
-            };
-        /// cloud-init user data: a `#cloud-config` document or a script.
+    pub struct StartupSpec {
+        /// `true`: start the VM when its node boots, even if it was stopped. `false`: leave it
+        /// stopped, even if it was running.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        user_data: Option<String>, otherwise "none", where "at most 64 KiB" => |data| {
-            data.as_ref().is_none_or(|data| data.len() <= 64 << 10)
-        };
-        /// cloud-init network configuration.
+        on_boot: Option<bool>, otherwise "the VM starts if it was running";
+        /// VMs with a lower number start first.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        network: Option<String>, otherwise "DHCP", where "at most 64 KiB" => |data| {
-            data.as_ref().is_none_or(|data| data.len() <= 64 << 10)
-        };
+        order: Option<u32>, otherwise "after all VMs that have an order";
+        /// Time to wait after this VM has started, before VMs later in the order start.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        delay: Option<TimeSpan>, otherwise "no delay",
+            where "at most 1h" => |delay| delay.is_none_or(|it| it.as_ms() <= 3_600_000);
     }
 
     /// High availability (HA) settings of a VM.
@@ -299,6 +327,14 @@ impl Document for VmSpec {
     }
 }
 
+impl NicSpec {
+    /// A NIC with the default of every optional key.
+    #[must_use]
+    pub fn new(network: Name) -> Self {
+        Self { network, mac: None, queues: None, bandwidth: None, vlan: None, trunks: Vec::new() }
+    }
+}
+
 impl BootSpec {
     fn check_whole(&self, faults: &mut Faults) {
         if self.kernel.is_none() {
@@ -403,6 +439,15 @@ fn is_memory(size: &ByteSize) -> bool {
     (MEMORY_MIN..=MEMORY_MAX).contains(size) && size.0.is_multiple_of(1 << 20)
 }
 
+/// Whether a text is valid in `tags`.
+#[must_use]
+pub fn is_tag(text: &str) -> bool {
+    (1..=64).contains(&text.chars().count())
+        && text.chars().all(|letter| letter.is_alphanumeric() || "_-+.".contains(letter))
+}
+
+/// The valid numeric VM IDs.
+pub const VMIDS: RangeInclusive<u32> = 100..=999_999_999;
 /// Least guest memory.
 pub const MEMORY_MIN: ByteSize = ByteSize(64 << 20);
 /// Two looks at the guest: one may fail for its node's sake.
@@ -441,6 +486,44 @@ impl std::ops::Deref for ValidatedVmSpec {
 }
 
 impl VmSpec {
+    /// A document with the default of every optional key. It needs something to boot to be valid.
+    #[must_use]
+    pub fn new(name: Name, memory: ByteSize) -> Self {
+        Self {
+            name,
+            cpus: 1,
+            cpus_max: None,
+            memory,
+            memory_max: None,
+            cpu: CpuModel::default(),
+            cdroms: Vec::new(),
+            boot: BootSpec::default(),
+            disks: Vec::new(),
+            nics: Vec::new(),
+            cloud_init: None,
+            ha: HaSpec::default(),
+            description: String::new(),
+            tags: Vec::new(),
+            vmid: None,
+            template: false,
+            protected: false,
+            startup: StartupSpec::default(),
+        }
+    }
+
+    /// This document with the keys that do not affect the guest taken from `other`.
+    #[must_use]
+    pub fn with_metadata_of(&self, other: &Self) -> Self {
+        Self {
+            description: other.description.clone(),
+            tags: other.tags.clone(),
+            vmid: other.vmid,
+            protected: other.protected,
+            startup: other.startup.clone(),
+            ..self.clone()
+        }
+    }
+
     /// Reads and checks a TOML document.
     ///
     /// # Errors

@@ -88,6 +88,7 @@ macro_rules! plain {
 
 plain! {
     i32 = "number",
+    u16 = "number",
     u32 = "number",
     u64 = "number",
     bool = "true or false",
@@ -95,6 +96,7 @@ plain! {
     crate::Name = "name",
     crate::ByteSize = "size",
     crate::TimeSpan = "time",
+    crate::VlanRange = "VLAN ID or range",
     crate::LifeSign = "\"guest-agent\" or \"ADDRESS:PORT\"",
 }
 

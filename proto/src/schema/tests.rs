@@ -12,13 +12,18 @@ fn example(kind: DocumentKind) -> &'static str {
         DocumentKind::Vm => {
             "name = \"web\"\ncpus = 2\ncpus_max = 4\nmemory = \"1GiB\"\nmemory_max = \"16TiB\"\n\
              cpu = \"host\"\ncdroms = [\"a/iso\"]\n\
+             description = \"shop\"\ntags = [\"prod\"]\nvmid = 100\ntemplate = true\nprotected = true\n\
+             [startup]\non_boot = true\norder = 1\ndelay = \"5s\"\n\
              [boot]\nkernel = \"a/k\"\ninitrd = \"a/i\"\ncmdline = \"quiet\"\nuefi = false\n\
              [[disks]]\nimage = \"a/web\"\nsize = \"1GiB\"\nformat = \"qcow2\"\nreadonly = true\n\
              cache = \"writethrough\"\niops = 500\nbandwidth = \"50MiB\"\n\
              [[nics]]\nnetwork = \"lan\"\nmac = \"52:54:00:12:34:56\"\nqueues = 4\n\
-             bandwidth = \"1MiB\"\n\
+             bandwidth = \"1MiB\"\nvlan = 10\ntrunks = [11, \"20-29\"]\n\
              [cloud_init]\nssh_keys = [\"ssh-ed25519 AAAA ann\"]\nuser_data = \"#cloud-config\"\n\
-             network = \"version: 2\"\n[ha]\nenabled = true\n\
+             network = \"version: 2\"\nuser = \"ann\"\npassword_hash = \"$6$salt$hash\"\n\
+             hostname = \"web.example.org\"\ndns = [\"192.0.2.1\"]\nsearch = [\"example.org\"]\n\
+             [[cloud_init.addresses]]\nnic = 0\naddress = \"192.0.2.10/24\"\ngateway = \"192.0.2.1\"\n\
+             [ha]\nenabled = true\n\
              priority = 5\nafter = [\"db\"]\nready = \"10.0.0.5:80\"\n\
              heartbeat = \"guest-agent\"\nheartbeat_limit = \"30s\"\nmax_restarts = 2\nmax_relocations = 3\nfailback = false\n"
         }
@@ -38,6 +43,7 @@ fn example(kind: DocumentKind) -> &'static str {
              [limits]\nlargest_file = \"2KiB\"\nfiles = 700\nfiles_size = \"2MiB\"\n\
              records = 7000\nrecords_size = \"3MiB\"\n\
              [migration]\ndowntime = \"1s\"\nbandwidth = \"1GiB\"\ncompress = true\n\
+             [memory]\novercommit = 150\nksm = true\n\
              [ha]\nbalance = \"static\"\nrebalance_on_start = true\nauto_rebalance = true\n\
              rebalance_threshold = 30\nrebalance_hold = \"5min\"\nrebalance_gain = 15\n\
              shutdown = \"freeze\"\nfrozen_limit = \"20min\"\n\

@@ -5,9 +5,11 @@ mod image_ref;
 mod probe;
 mod size;
 mod time_span;
+mod vlan;
 
 pub use ids::{Generation, InvalidName, Name, NodeId, Revision, VmId};
 pub use image_ref::{InvalidImage, parse_image};
 pub use probe::{InvalidLifeSign, LifeSign};
 pub use size::{ByteSize, InvalidSize, VM_OVERHEAD_BYTES, vm_needs_bytes};
 pub use time_span::{InvalidTimeSpan, TimeSpan};
+pub use vlan::{InvalidVlanRange, VLAN_IDS, VlanRange};

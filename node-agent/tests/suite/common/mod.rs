@@ -137,6 +137,7 @@ pub(crate) fn launch(folder: &Path, vm: &str) -> Launch {
             nics: Vec::new(),
             cloud_init: None,
             ha: HaSpec::default(),
+            ..VmSpec::new(name(vm), ByteSize(64 << 20))
         },
         cpus_max: 1,
         memory_start: ByteSize(64 << 20),
