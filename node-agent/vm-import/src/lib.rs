@@ -1,1 +1,62 @@
 //! Reads the VM definitions and archives of other hypervisors, and writes OVA files.
+//!
+//! | Source | Contents |
+//! | --- | --- |
+//! | `plan.rs`, `report.rs` | the input and the result of planning an import |
+//! | `draft/` | turns the settings that a parser found into a [`Plan`] |
+//! | `proxmox/`, `ovf/`, `vmx.rs`, `libvirt/` | one parser for each kind of definition |
+//! | `vma.rs`, `ova.rs`, `manifest.rs` | streaming readers of archives, and their checksums |
+//! | `export.rs` | the OVF and OVA writer |
+//! | `text.rs`, `xml.rs` | encodings and XML |
+//!
+//! Invariants: there is no I/O but through `Read` and `Write`. No input causes a panic, and memory
+//! does not grow with a disk. A setting that a parser does not know appears in the [`Report`].
+
+#![forbid(unsafe_code)]
+
+mod draft;
+mod error;
+mod export;
+mod libvirt;
+mod manifest;
+mod ova;
+mod ovf;
+mod plan;
+mod proxmox;
+mod report;
+#[cfg(test)]
+mod test_support;
+mod text;
+mod vma;
+mod vmx;
+mod xml;
+
+pub use error::Error;
+pub use export::{ExportFile, write_ova};
+pub use manifest::Manifest;
+pub use ova::{Member, OvaReader};
+pub use plan::{Format, Image, ImageKind, Location, Options, Plan, Snippet, Source};
+pub use report::{Report, Setting};
+pub use vma::VmaReader;
+
+/// The largest VM definition that is read, in bytes.
+pub const DEFINITION_MAX: usize = 4 << 20;
+
+/// Plans the import of a Proxmox configuration, an OVF descriptor, a VMX file or libvirt XML.
+///
+/// # Errors
+/// The definition is too large, malformed or of another kind. A setting that cannot be imported is
+/// not an error: it is in [`Report::blocking`].
+pub fn plan(definition: &[u8], options: &Options) -> Result<Plan, Error> {
+    if definition.len() > DEFINITION_MAX {
+        return Err(Error::TooLarge);
+    }
+    let text = text::decode(definition);
+    match Format::detect(definition) {
+        Some(Format::Proxmox) => proxmox::read(&text, options, None)?.finish(),
+        Some(Format::Ovf) => ovf::read(&text, options)?.finish(),
+        Some(Format::Vmx) => vmx::read(&text, options)?.finish(),
+        Some(Format::Libvirt) => libvirt::read(&text, options)?.finish(),
+        Some(Format::Vma | Format::Ova) | None => Err(Error::UnknownFormat),
+    }
+}
