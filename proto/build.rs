@@ -3,9 +3,13 @@
 /// Methods that released server traits gained later. Their default body keeps older implementations
 /// compiling. Tonic's `generate_default_stubs` cannot do this: it applies to all methods, and removes
 /// the associated types of streaming ones.
-const ADDED_METHODS: [(&str, &str); 8] = [
+const ADDED_METHODS: &[(&str, &str)] = &[
     ("Nodes", "check"),
     ("Peer", "probe"),
+    ("Vms", "delete_with_disks"),
+    ("Vms", "reboot"),
+    ("Vms", "rename"),
+    ("Vms", "select"),
     ("VmProcess", "guest_shutdown"),
     ("VmProcess", "sample_vcpu"),
     ("VmProcess", "move_disks"),
@@ -29,7 +33,18 @@ const ADDED_FIELDS: &[&str] = &[
     "CopyVmRequest.create",
     "VmProcessStatus.awaits_disk_move",
     "Vm.replicated_disks",
+    "Vm.vmid",
+    "Vm.description",
+    "Vm.tags",
+    "Vm.template",
+    "Vm.protected",
     "HaStatus.replicated_disks",
+    "Network.uplinks",
+    "Network.vlan",
+    "Network.mtu",
+    "HasInterfaceResponse.addresses",
+    "HasInterfaceResponse.node_address",
+    "HasInterfaceResponse.bridge",
 ];
 
 /// Fields of `Pool` that JSON leaves out when they are empty, by the function that tells.
@@ -104,7 +119,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .compile_fds(descriptors)?;
     let generated = out.join("holdfast.v1.rs");
     let mut code = std::fs::read_to_string(&generated)?;
-    for (service, method) in ADDED_METHODS {
+    for &(service, method) in ADDED_METHODS {
         let end = declaration_end(&code, service, method).ok_or_else(|| {
             format!("the generated trait {service} has no method {method} without a body")
         })?;

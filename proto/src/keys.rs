@@ -39,6 +39,8 @@ pub const STATUS: &str = "status/";
 pub const LEVEL: &str = "status/level";
 /// All placement records.
 pub const PLACEMENTS: &str = "status/vms/";
+/// The numeric VM IDs that are in use.
+pub const VMIDS: &str = "status/vmids/";
 /// All node records.
 pub const NODES: &str = "status/nodes/";
 /// All fenced records.
@@ -83,6 +85,11 @@ pub fn vm_document(vm: &Name) -> String {
 #[must_use]
 pub fn placement(vm: &Name) -> String {
     format!("{PLACEMENTS}{vm}")
+}
+/// The record of which VM has a numeric ID.
+#[must_use]
+pub fn vmid(id: u32) -> String {
+    format!("{VMIDS}{id}")
 }
 /// All snapshots of a VM, by their names.
 #[must_use]

@@ -49,8 +49,7 @@ const BATCH_BYTES: usize = 1 << 20;
 const BATCH_KEYS: usize = 1000;
 
 /// What a restored VM says of itself.
-const MESSAGE: &str =
-    "restored from a backup; start it only when no node of the old cluster can run it";
+const MESSAGE: &str = Placement::FROM_BACKUP;
 
 /// What was restored.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -55,6 +55,7 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "vm.template", word: None, since: Level(1) },
     Feature { key: "vm.protected", word: None, since: Level(1) },
     Feature { key: "vm.startup", word: None, since: Level(1) },
+    Feature { key: "vm.boot.variables", word: None, since: Level(1) },
     Feature { key: "vm.nics.vlan", word: None, since: Level(1) },
     Feature { key: "vm.nics.trunks", word: None, since: Level(1) },
     Feature { key: "vm.cloud_init.user", word: None, since: Level(1) },
@@ -63,6 +64,9 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "vm.cloud_init.dns", word: None, since: Level(1) },
     Feature { key: "vm.cloud_init.search", word: None, since: Level(1) },
     Feature { key: "vm.cloud_init.addresses", word: None, since: Level(1) },
+    Feature { key: "networks.networks.uplinks", word: None, since: Level(1) },
+    Feature { key: "networks.networks.vlan", word: None, since: Level(1) },
+    Feature { key: "networks.networks.mtu", word: None, since: Level(1) },
     Feature { key: "cluster.memory", word: None, since: Level(1) },
 ];
 

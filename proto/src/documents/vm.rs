@@ -129,6 +129,13 @@ table! {
         /// disk. Cannot be combined with `kernel` or `firmware`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         uefi: bool, default "false";
+        /// Name of the image with the UEFI variables, in the pool of the first disk. `vm rename`
+        /// sets it, so that the VM keeps its boot entries.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        variables: Option<String>, otherwise "NAME.efivars",
+            where "an image name without the pool" => |name| {
+                name.as_ref().is_none_or(|name| parse_image(&format!("pool/{name}")).is_ok())
+            };
     }
 
     /// A disk, backed by an image file in a storage pool.
@@ -556,7 +563,10 @@ impl VmSpec {
     pub fn uefi_variables(&self) -> Option<String> {
         let disk = self.disks.first().filter(|_| self.boot.uefi)?;
         let (pool, _) = disk.image.split_once('/')?;
-        Some(format!("{pool}/{}.efivars", self.name))
+        Some(match &self.boot.variables {
+            Some(name) => format!("{pool}/{name}"),
+            None => format!("{pool}/{}.efivars", self.name),
+        })
     }
 
     /// Checks everything that can be checked without knowing the cluster.

@@ -41,7 +41,7 @@ const CRC: usize = 4;
 #[must_use]
 pub fn is_kept(key: &str) -> bool {
     if key.starts_with(keys::STATUS) {
-        return [keys::PLACEMENTS, keys::DISKS, keys::VOLUMES, keys::POOL_FILES, keys::RBD_WRITERS]
+        return [keys::PLACEMENTS, keys::VMIDS, keys::DISKS, keys::VOLUMES, keys::POOL_FILES, keys::RBD_WRITERS]
             .iter()
             .any(|prefix| key.starts_with(prefix));
     }

@@ -13,6 +13,9 @@ use crate::{Generation, Name, NodeId, Revision, VmId};
 pub struct Placement {
     /// The VM's id for life.
     pub vm_id: VmId,
+    /// Its numeric ID. Invariant: a [`VmidRecord`] with this number names the VM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vmid: Option<u32>,
     /// The one node that may run it.
     pub owner: NodeId,
     /// Raised with each change of owner, and when the owner is fenced.
@@ -83,6 +86,7 @@ impl Placement {
     pub fn new(vm_id: VmId, owner: NodeId) -> Self {
         Self {
             vm_id,
+            vmid: None,
             owner,
             generation: Generation(1),
             phase: Phase::Stopped,
@@ -124,6 +128,10 @@ impl Placement {
         self.lock.as_deref()?.strip_prefix(Self::RESTORE)
     }
 
+    /// The [`message`](Self::message) of a VM from a backup, until a user starts it.
+    pub const FROM_BACKUP: &str =
+        "restored from a backup; start it only when no node of the old cluster can run it";
+
     /// How many events a record keeps.
     pub const EVENTS_MAX: usize = 20;
 
@@ -133,6 +141,13 @@ impl Placement {
         let excess = self.events.len().saturating_sub(Self::EVENTS_MAX);
         self.events.drain(..excess);
     }
+}
+
+/// Reserves a numeric ID for one VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VmidRecord {
+    /// The VM's name.
+    pub vm: Name,
 }
 
 /// The memory of a snapshot, whose disks a VM has.

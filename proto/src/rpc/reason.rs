@@ -104,6 +104,8 @@ reasons! {
     VmExists = "vm-exists", AlreadyExists;
     /// A migration, a copy or a restore of the VM is in progress.
     VmBusy = "vm-busy", FailedPrecondition;
+    /// The VM is protected against deletion.
+    VmProtected = "vm-protected", FailedPrecondition;
     /// The state of the VM or node does not allow the operation.
     WrongState = "wrong-state", FailedPrecondition;
     /// The change needs a restart of the VM.
@@ -176,6 +178,8 @@ reasons! {
     NetworkNotFound = "network-not-found", NotFound;
     /// A node lacks the network's uplink interface.
     UplinkMissing = "uplink-missing", FailedPrecondition;
+    /// A node uses the network's uplink interface itself, or its previous uplink is still in the bridge.
+    UplinkInUse = "uplink-in-use", FailedPrecondition;
     /// The change would leave the cluster without an administrator.
     LastAdministrator = "last-administrator", FailedPrecondition;
     /// There is no such secret.
