@@ -16,6 +16,10 @@ const ADDED_METHODS: &[(&str, &str)] = &[
     ("VmProcess", "show_disk_move"),
     ("VmProcess", "resolve_disk_move"),
     ("VmProcess", "grow_disk"),
+    ("VmProcess", "change_disc"),
+    ("VmProcess", "allow_merging"),
+    ("VmProcess", "start_command"),
+    ("VmProcess", "poll_command"),
 ];
 
 /// Fields that released messages gained later. JSON without them stays valid.
@@ -39,6 +43,13 @@ const ADDED_FIELDS: &[&str] = &[
     "Vm.template",
     "Vm.protected",
     "HaStatus.replicated_disks",
+    "Vm.usage",
+    "Node.usage",
+    "Node.memory_overcommit",
+    "NodeReport.usage",
+    "RunningVm.usage",
+    "DeviceList.changes_discs",
+    "VmProcessStatus.disk_transfers",
     "Network.uplinks",
     "Network.vlan",
     "Network.mtu",
@@ -81,6 +92,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "membership",
         "node",
         "vm",
+        "guest",
         "ha",
         "task",
         "storage",

@@ -70,6 +70,10 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "cluster.memory", word: None, since: Level(1) },
 ];
 
+/// An empty CD-ROM drive. It is not in [`FEATURES`], because the schema has no words for this key.
+const EMPTY_DRIVE: Feature =
+    Feature { key: "vm.cdroms", word: Some(crate::VmSpec::NO_DISC), since: Level(1) };
+
 /// The level that one word of a key's value needs.
 #[must_use]
 pub fn word_level(key: &str, word: &str) -> Level {
@@ -114,6 +118,13 @@ struct Search {
 impl Search {
     fn value(&mut self, key: &str, shape: &Shape, value: &Value) {
         match (shape, value) {
+            (_, Value::String(text))
+                if key == EMPTY_DRIVE.key && EMPTY_DRIVE.word == Some(text.as_str()) =>
+            {
+                if EMPTY_DRIVE.since > self.level {
+                    self.found.push(FeatureUse { feature: EMPTY_DRIVE, place: self.place.clone() });
+                }
+            }
             (Shape::Words(_), Value::String(word)) => self.note(key, Some(word.as_str())),
             // The parser also accepts a word in the form `{ word = {} }`.
             (Shape::Words(_), Value::Table(table)) => {
@@ -179,6 +190,14 @@ mod tests {
             assert_eq!(found(0, text), ["pools.nas.kind = \"nfs\"", "pools.nas.server"], "{text}");
             assert!(found(1, text).is_empty(), "{text}");
         }
+    }
+
+    #[test]
+    fn an_empty_drive_needs_a_level() {
+        let text = "cdroms = ['p/none', 'none']\n";
+        let uses = features_above(Level(0), DocumentKind::Vm, text);
+        assert_eq!(uses.iter().map(ToString::to_string).collect::<Vec<_>>(), ["cdroms.1 = \"none\""]);
+        assert!(features_above(Level(1), DocumentKind::Vm, text).is_empty());
     }
 
     #[test]

@@ -50,11 +50,13 @@ table! {
         #[serde(default, skip_serializing_if = "is_default")]
         cpu: CpuModel, default "\"baseline\"";
         /// CD-ROM images, such as an installer ISO. Each image gets its own drive. If the VM's
-        /// disks are empty, it boots from the first CD-ROM.
+        /// disks are empty, it boots from the first CD-ROM. The entry "none" is an empty drive, and
+        /// needs feature level 1. Replacing an entry changes the disc of a running VM.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         cdroms: Vec<String>, default "[]",
             where "at most 4 images: pool/name, with a-z, A-Z, 0-9, ., _ and - in the name" => |cdroms| {
-                cdroms.len() <= 4 && cdroms.iter().all(|image| parse_image(image).is_ok())
+                let is_valid = |image: &String| image == VmSpec::NO_DISC || parse_image(image).is_ok();
+                cdroms.len() <= 4 && cdroms.iter().all(is_valid)
             };
         /// Boot settings: direct kernel boot, a custom firmware image, or UEFI. Without `kernel` or
         /// `firmware`, the node's firmware (SeaBIOS or OVMF) boots the first disk.
@@ -493,6 +495,14 @@ impl std::ops::Deref for ValidatedVmSpec {
 }
 
 impl VmSpec {
+    /// The entry of `cdroms` for an empty drive.
+    pub const NO_DISC: &'static str = "none";
+
+    /// The images in the CD-ROM drives, without the empty drives.
+    pub fn discs(&self) -> impl Iterator<Item = &String> {
+        self.cdroms.iter().filter(|image| *image != Self::NO_DISC)
+    }
+
     /// A document with the default of every optional key. It needs something to boot to be valid.
     #[must_use]
     pub fn new(name: Name, memory: ByteSize) -> Self {
