@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use kvm_bindings::KVM_MEM_READONLY;
 use kvm_ioctls::{Cap, VmFd};
+use vm_memory::GuestMemoryBackend;
 
 use super::error::os;
 use super::{Machine, MachineConfig, MachineError};
@@ -84,6 +85,21 @@ impl Machine {
         };
         let given = more.map_or(Ok(()), |more| more.want(more_bytes));
         given.map_err(os("add guest memory"))
+    }
+
+    /// Lets the kernel merge identical pages of the guest's memory with those of other processes (KSM).
+    ///
+    /// # Errors
+    /// The kernel's: it was built without KSM.
+    pub fn allow_merging(&self) -> io::Result<()> {
+        for region in self.memory.iter() {
+            let (first, length) = (region.as_ptr().cast(), region.size());
+            // SAFETY: the range is that of the region's mapping; the advice does not change what is in it.
+            if unsafe { libc::madvise(first, length, libc::MADV_MERGEABLE) } != 0 {
+                return Err(io::Error::last_os_error());
+            }
+        }
+        Ok(())
     }
 
     /// The pages that are its guest's: of memory that comes and goes those that it has at present. All others are zero, or

@@ -1,8 +1,8 @@
-//! Changes to a disk that stays plugged in: another image, or a larger one.
+//! Changes to a disk that stays plugged in: another image, a larger one, or another disc.
 
 use std::sync::Arc;
 
-use super::{Functions, PciRoot};
+use super::{Functions, PciError, PciRoot};
 use crate::virtio::{Image, VirtioPci};
 
 impl PciRoot {
@@ -13,6 +13,24 @@ impl PciRoot {
         let Some(disk) = disk else { return false };
         disk.device_mut().replace_image(new);
         true
+    }
+
+    /// Puts `disc` into the CD-ROM drive in `slot`, also if the guest has locked the tray. An image with an
+    /// empty path stands for no disc.
+    ///
+    /// # Errors
+    /// [`PciError`]: another process writes to the image, or the drive's worker does not start again.
+    pub fn change_disc(&self, slot: u8, disc: Image) -> Result<(), PciError> {
+        disc.lock()?;
+        let mut functions = self.lock();
+        let Some(drive) = functions.slots.get_mut(&slot) else { return Ok(()) };
+        let was_running = !drive.is_quiet();
+        drive.pause();
+        drive.device_mut().change_disc(disc);
+        if was_running {
+            drive.resume()?;
+        }
+        Ok(())
     }
 
     /// Has the guest read the size of the disk with this image again.

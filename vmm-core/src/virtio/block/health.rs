@@ -24,12 +24,32 @@ const STALLED_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct DiskHealth {
     path: PathBuf,
+    read: Transfers,
+    written: Transfers,
     failed: AtomicU64,
     full: AtomicU64,
     /// Of the last of `failed`.
     errno: AtomicI32,
     /// When the requests that are under way began, nanoseconds of `CLOCK_BOOTTIME`; 0: there is none here.
     begun_ns: [AtomicU64; REQUESTS_MAX],
+}
+
+/// Successful requests in one direction.
+#[derive(Debug, Default)]
+struct Transfers {
+    requests: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl Transfers {
+    fn add(&self, bytes: u64) {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn get(&self) -> (u64, u64) {
+        (self.requests.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
+    }
 }
 
 /// A request that is under way, until this is dropped.
@@ -48,6 +68,8 @@ impl DiskHealth {
     pub(super) fn new(path: &Path) -> Self {
         Self {
             path: path.to_owned(),
+            read: Transfers::default(),
+            written: Transfers::default(),
             failed: AtomicU64::new(0),
             full: AtomicU64::new(0),
             errno: AtomicI32::new(CUT_OFF),
@@ -59,6 +81,26 @@ impl DiskHealth {
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// The guest's successful reads, and their bytes.
+    #[must_use]
+    pub fn reads(&self) -> (u64, u64) {
+        self.read.get()
+    }
+
+    /// The guest's successful writes, and their bytes.
+    #[must_use]
+    pub fn writes(&self) -> (u64, u64) {
+        self.written.get()
+    }
+
+    pub(crate) fn count_read(&self, bytes: u64) {
+        self.read.add(bytes);
+    }
+
+    pub(crate) fn count_write(&self, bytes: u64) {
+        self.written.add(bytes);
     }
 
     /// Requests that failed because of the host, but for want of room.

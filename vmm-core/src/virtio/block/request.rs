@@ -175,7 +175,14 @@ impl Access {
         done: Result<usize, Failure>,
     ) -> Result<u32, String> {
         let (status, filled) = match done {
-            Ok(filled) => (Status::Ok, filled),
+            Ok(filled) => {
+                match task.header {
+                    Some((T_IN, _)) => self.image.health().count_read(task.bytes()),
+                    Some((T_OUT, _)) => self.image.health().count_write(task.bytes()),
+                    _ => {}
+                }
+                (Status::Ok, filled)
+            }
             Err(Failure::Unsupported) => (Status::Unsupported, 0),
             Err(Failure::Invalid | Failure::Refused | Failure::MustWait) => (Status::IoError, 0),
             Err(Failure::Backend(error)) => {

@@ -217,7 +217,7 @@ impl ConsoleEngine {
             let mut chunk = [0; CHUNK];
             // A chain may be as long as a ring of large buffers: only the newest bytes would be
             // kept of it anyway.
-            let skip = request.readable.len().saturating_sub(OUTPUT_BYTES);
+            let skip = request.readable.len().saturating_sub(port.useful_bytes());
             request.readable.take(skip).map_err(|error| error.to_string())?;
             while !request.readable.is_empty() {
                 let part = request.readable.len().min(CHUNK);

@@ -12,11 +12,15 @@ use crate::virtio::queue::doorbell;
 pub(super) const INPUT_BYTES: usize = 64 << 10;
 /// The newest bytes of the guest that are kept.
 pub(super) const OUTPUT_BYTES: usize = 256 << 10;
+/// The longest single write of the guest that is taken whole while no output may be lost.
+const LOSSLESS_WRITE_BYTES: usize = 64 << 20;
 
 #[derive(Debug, Default)]
 struct PortBuffers {
     /// Somebody in the guest has the port open.
     open: bool,
+    /// The guest waits for room instead of displacing its oldest output.
+    lossless: bool,
     input: VecDeque<u8>,
     output: VecDeque<u8>,
 }
@@ -69,7 +73,25 @@ impl ConsolePort {
         for (target, byte) in bytes.iter_mut().zip(buffers.output.drain(..count)) {
             *target = byte;
         }
+        if buffers.lossless {
+            self.changed.notify_all();
+        }
         count
+    }
+
+    /// Runs `read`, during which none of the guest's output is lost. The device waits for room meanwhile, so
+    /// `read` must keep reading, and must end in bounded time.
+    pub fn without_loss<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.lock().lossless = true;
+        let result = read();
+        self.lock().lossless = false;
+        self.changed.notify_all();
+        result
+    }
+
+    /// How many of the last bytes of one write of the guest are worth copying.
+    pub(super) fn useful_bytes(&self) -> usize {
+        if self.lock().lossless { LOSSLESS_WRITE_BYTES } else { OUTPUT_BYTES }
     }
 
     /// Whether the guest has the port open; waits for that, for `limit` at most.
@@ -108,11 +130,42 @@ impl ConsolePort {
     }
 
     pub(super) fn put_output(&self, bytes: &[u8]) {
-        let mut buffers = self.lock();
+        let is_full = |buffers: &mut PortBuffers| {
+            let held = buffers.output.len();
+            buffers.lossless && held > 0 && held + bytes.len() > OUTPUT_BYTES
+        };
+        let waited = self.changed.wait_while(self.lock(), is_full);
+        let mut buffers = waited.unwrap_or_else(PoisonError::into_inner);
         buffers.output.extend(bytes);
         let excess = buffers.output.len().saturating_sub(OUTPUT_BYTES);
         buffers.output.drain(..excess);
         drop(buffers);
         self.changed.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fast_guest_waits_for_a_reader_that_wants_everything() {
+        let port = ConsolePort::new().unwrap();
+        let written: Vec<u8> = (0..=250).cycle().take(4 * OUTPUT_BYTES).collect();
+        let mut read = Vec::new();
+        std::thread::scope(|scope| {
+            port.without_loss(|| {
+                scope.spawn(|| written.chunks(4096).for_each(|chunk| port.put_output(chunk)));
+                let mut bytes = [0; 64];
+                while read.len() < written.len() {
+                    let count = port.read_output(&mut bytes, Duration::from_secs(30));
+                    if count == 0 {
+                        break;
+                    }
+                    read.extend_from_slice(&bytes[..count]);
+                }
+            });
+        });
+        assert!(read == written, "{} of {} bytes arrived", read.len(), written.len());
     }
 }

@@ -1,10 +1,10 @@
 //! The drive: what a CD-ROM answers to SCSI commands (MMC-6, with SPC-4 for those that all devices have).
 //!
 //! It has what firmware, boot loaders and operating systems ask to start from a disc and to install from it.
-//! There is nothing to write, to play or to change but the tray.
+//! The guest can open and close the tray, and the host can change the disc.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use crate::virtio::Image;
 use crate::virtio::block::SECTOR;
@@ -25,6 +25,11 @@ const PROFILE_DVD_ROM: u16 = 0x0010;
 /// The mode page of what a drive can do.
 const CAPABILITIES: u8 = 0x2a;
 const ALL_PAGES: u8 = 0x3f;
+
+/// Bits of [`Drive::unreported`]: a guest learns of a new disc by a media event, and by a unit attention.
+const MEDIA_EVENT: u8 = 1;
+const UNIT_ATTENTION: u8 = 2;
+pub(super) const DISC_CHANGED: u8 = MEDIA_EVENT | UNIT_ATTENTION;
 
 /// Operation codes.
 mod op {
@@ -61,6 +66,8 @@ pub(super) struct Sense(u8, u8, u8);
 impl Sense {
     const NONE: Self = Self(0x0, 0x00, 0x00);
     const NO_DISC: Self = Self(0x2, 0x3a, 0x02);
+    const EMPTY: Self = Self(0x2, 0x3a, 0x01);
+    const NEW_DISC: Self = Self(0x6, 0x28, 0x00);
     pub(super) const UNREADABLE: Self = Self(0x3, 0x11, 0x00);
     const UNKNOWN_COMMAND: Self = Self(0x5, 0x20, 0x00);
     const OUT_OF_RANGE: Self = Self(0x5, 0x21, 0x00);
@@ -78,12 +85,19 @@ impl Sense {
 /// A drive and the disc in it.
 #[derive(Debug, Clone)]
 pub(super) struct Drive {
+    /// With an empty path, it stands for no disc.
     pub(super) image: Arc<Image>,
+    /// The ways in which the guest has yet to learn that the host changed the disc.
+    pub(super) unreported: Arc<AtomicU8>,
     /// The guest has opened the tray: it finds no disc.
     pub(super) ejected: Arc<AtomicBool>,
 }
 
 impl Drive {
+    pub(super) fn new(image: Image) -> Self {
+        Self { image: Arc::new(image), unreported: Arc::default(), ejected: Arc::default() }
+    }
+
     /// Answers a command; what is behind its end counts as zeroes.
     pub(super) fn answer(&self, command: &[u8]) -> Result<Answer, Sense> {
         let mut bytes = [0; 12];
@@ -96,6 +110,18 @@ impl Drive {
         };
         let short = |answer: Vec<u8>| Ok(at_most(answer, usize::from(bytes[4])));
         let long = |answer: Vec<u8>| Ok(at_most(answer, usize::from(two(7))));
+        // These leave a unit attention pending (SPC-4, 5.14; MMC-6, 4.1.6.1).
+        let is_exempt = matches!(
+            bytes[0],
+            op::INQUIRY
+                | op::REPORT_LUNS
+                | op::REQUEST_SENSE
+                | op::GET_CONFIGURATION
+                | op::GET_EVENT_STATUS
+        );
+        if !is_exempt && self.disc().is_ok() && self.report(UNIT_ATTENTION) {
+            return Err(Sense::NEW_DISC);
+        }
         match bytes[0] {
             op::TEST_UNIT_READY => self.disc().map(|_| Answer::Bytes(Vec::new())),
             op::REQUEST_SENSE => short(Sense::NONE.bytes().to_vec()),
@@ -135,10 +161,18 @@ impl Drive {
         }
     }
 
+    /// Whether a change of the disc was still to be reported in this way. It counts as reported now.
+    fn report(&self, way: u8) -> bool {
+        self.unreported.fetch_and(!way, Ordering::AcqRel) & way != 0
+    }
+
     /// The disc's blocks.
     fn disc(&self) -> Result<u32, Sense> {
         if self.ejected.load(Ordering::Acquire) {
             return Err(Sense::NO_DISC);
+        }
+        if self.image.path().as_os_str().is_empty() {
+            return Err(Sense::EMPTY);
         }
         Ok(u32::try_from(self.image.sectors() * SECTOR / BLOCK).unwrap_or(u32::MAX))
     }
@@ -185,9 +219,11 @@ impl Drive {
         answer
     }
 
-    /// Whether there is a disc: nothing else ever happens here (MMC-6, 6.7).
+    /// Whether there is a disc, and whether the host has changed it (MMC-6, 6.7).
     fn events(&self, command: &[u8; 12]) -> Result<Vec<u8>, Sense> {
         const MEDIA: u8 = 4;
+        const NEW_MEDIA: u8 = 2;
+        const MEDIA_REMOVAL: u8 = 3;
         if command[1] & 1 == 0 {
             // It would be told when something happens.
             return Err(Sense::INVALID_FIELD);
@@ -195,8 +231,13 @@ impl Drive {
         if command[4] & 1 << MEDIA == 0 {
             return Ok(vec![0, 0, 0x80, 1 << MEDIA]);
         }
-        let state = if self.disc().is_ok() { 0b10 } else { 0b01 };
-        Ok(vec![0, 4, MEDIA, 1 << MEDIA, 0, state, 0, 0])
+        let (event, state) = match self.disc() {
+            Ok(_) => (NEW_MEDIA, 0b10),
+            Err(Sense::EMPTY) => (MEDIA_REMOVAL, 0b00),
+            Err(_) => (MEDIA_REMOVAL, 0b01),
+        };
+        let event = if self.report(MEDIA_EVENT) { event } else { 0 };
+        Ok(vec![0, 4, MEDIA, 1 << MEDIA, event, state, 0, 0])
     }
 }
 
@@ -270,7 +311,7 @@ mod tests {
         let file = tempfile::tempfile().unwrap();
         file.set_len(blocks * BLOCK).unwrap();
         let image = Image::from_file(file, std::path::Path::new("disc"), true).unwrap();
-        Drive { image: Arc::new(image), ejected: Arc::default() }
+        Drive::new(image)
     }
 
     fn bytes(drive: &Drive, command: &[u8]) -> Vec<u8> {

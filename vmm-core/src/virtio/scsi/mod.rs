@@ -12,11 +12,11 @@ mod request;
 
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-use self::drive::Drive;
+use self::drive::{DISC_CHANGED, Drive};
 use self::request::{Controller, Sizes, manage};
 use super::block::{DiskHealth, Image, ImageError};
 use super::worker::{Engine, Source, Worker};
@@ -52,10 +52,9 @@ pub(crate) struct Cdrom {
 }
 
 impl Cdrom {
-    /// A drive with this disc in it.
+    /// A drive with this disc in it. An image with an empty path stands for no disc.
     pub(crate) fn new(image: Image) -> Self {
-        let drive = Drive { image: Arc::new(image), ejected: Arc::new(AtomicBool::new(false)) };
-        Self { drive, sizes: Sizes::default(), worker: None }
+        Self { drive: Drive::new(image), sizes: Sizes::default(), worker: None }
     }
 
     fn name(&self) -> String {
@@ -128,6 +127,12 @@ impl VirtioDevice for Cdrom {
     fn reset(&mut self) {
         self.sizes = Sizes::default();
         self.drive.ejected.store(false, Ordering::Release);
+        self.drive.unreported.store(0, Ordering::Release);
+    }
+
+    fn change_disc(&mut self, disc: Image) {
+        self.drive = Drive::new(disc);
+        self.drive.unreported.store(DISC_CHANGED, Ordering::Release);
     }
 
     fn backing(&self) -> Option<Backing> {
@@ -153,12 +158,15 @@ impl VirtioDevice for Cdrom {
             sizes: self.sizes,
         };
         // Numbers and a flag always encode; an empty state would be refused on restore.
-        postcard::to_stdvec(&state).unwrap_or_default()
+        let mut bytes = postcard::to_stdvec(&state).unwrap_or_default();
+        // Only after a change of the disc, so that other states stay as the first release wrote them.
+        bytes.extend(Some(self.drive.unreported.load(Ordering::Acquire)).filter(|ways| *ways != 0));
+        bytes
     }
 
     fn restore(&mut self, _version: u16, state: &[u8]) -> Result<(), DeviceError> {
         let refuse = |reason: String| DeviceError::State { device: self.name(), reason };
-        let (state, _) = postcard::take_from_bytes::<CdromState>(state)
+        let (state, rest) = postcard::take_from_bytes::<CdromState>(state)
             .map_err(|error| refuse(error.to_string()))?;
         let here = self.drive.image.sectors();
         if state.sectors != here {
@@ -166,6 +174,8 @@ impl VirtioDevice for Cdrom {
             return Err(refuse(format!("the disc had {saved} sectors, the image has {here}")));
         }
         self.drive.ejected.store(state.ejected, Ordering::Release);
+        let unreported = rest.first().map_or(0, |ways| ways & DISC_CHANGED);
+        self.drive.unreported.store(unreported, Ordering::Release);
         self.sizes = state.sizes;
         Ok(())
     }

@@ -118,7 +118,10 @@ impl Controller {
                 let filled = data.fill_from_file(memory, self.drive.image.fd(), offset, false);
                 drop(under_way);
                 match filled {
-                    Ok(()) => Ok(length),
+                    Ok(()) => {
+                        self.drive.image.health().count_read(length as u64);
+                        Ok(length)
+                    }
                     Err(error) => Err(self.unreadable(&error)),
                 }
             }

@@ -129,3 +129,50 @@ fn what_is_saved_comes_back_but_not_for_another_disc() {
     assert!(cdrom(3).restore(1, &saved).unwrap_err().to_string().contains("8 sectors"));
     assert!(cdrom(2).restore(1, &[]).is_err());
 }
+
+fn disc(path: &str, byte: u8) -> Image {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(&[byte; 2048]).unwrap();
+    Image::from_file(file, std::path::Path::new(path), true).unwrap()
+}
+
+const POLL_EVENTS: [u8; 9] = [0x4a, 1, 0, 0, 0x10, 0, 0, 0, 8];
+const READ_FIRST: [u8; 9] = [0x28, 0, 0, 0, 0, 0, 0, 0, 1];
+
+#[test]
+fn a_new_disc_is_announced_once_also_after_a_migration() {
+    let mut source = cdrom(8);
+    let unchanged = source.save().len();
+    source.change_disc(disc("new", 0x77));
+    let mut device = Cdrom::new(disc("new", 0x77));
+    device.restore(1, &source.save()).unwrap();
+
+    let mut bench = Bench::new(3);
+    bench.start(&mut device, 0);
+    for event in [2, 0] {
+        ask(&mut bench, FIRST, &POLL_EVENTS, 8);
+        assert_eq!(bench.read(DATA + 4, 2), [event, 0b10]);
+    }
+    let (response, _) = ask(&mut bench, FIRST, &READ_FIRST, 2048);
+    assert_eq!((response[10], response[14], response[24]), (2, 6, 0x28), "a unit attention");
+    let (_, filled) = ask(&mut bench, FIRST, &READ_FIRST, 2048);
+    assert_eq!((filled, bench.read(DATA, 2048)), (2048, vec![0x77; 2048]));
+    assert_eq!(device.health().unwrap().reads(), (1, 2048));
+    device.stop();
+    assert_eq!(device.save().len(), unchanged);
+}
+
+#[test]
+fn an_emptied_drive_stays_empty_after_a_reset() {
+    let mut bench = Bench::new(3);
+    let mut device = cdrom(8);
+    device.change_disc(disc("", 0));
+    bench.start(&mut device, 0);
+    ask(&mut bench, FIRST, &POLL_EVENTS, 8);
+    assert_eq!(bench.read(DATA + 4, 2), [3, 0]);
+    let (response, _) = ask(&mut bench, FIRST, &READ_FIRST, 2048);
+    assert_eq!((response[10], response[14], response[24]), (2, 2, 0x3a), "no medium");
+    device.stop();
+    device.reset();
+    assert!(device.drive.answer(&READ_FIRST).is_err());
+}
