@@ -41,6 +41,6 @@ pub use rpc::{Reason, methods, v1};
 pub use values::{
     ByteSize, Generation, InvalidImage, InvalidLifeSign, InvalidName, InvalidSize, InvalidTimeSpan,
     InvalidVlanRange, LifeSign, Name, NodeId, Revision, TimeSpan, VLAN_IDS, VM_OVERHEAD_BYTES,
-    VlanRange, VmId, parse_image,
+    VlanRange, VmId, format_mac, parse_image,
     vm_needs_bytes,
 };

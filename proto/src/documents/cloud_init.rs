@@ -9,19 +9,20 @@ table! {
     /// name, on a small extra disk after the other disks.
     #[derive(Default)]
     pub struct CloudInitSpec {
-        /// SSH public keys that can log in as the image's default user.
+        /// SSH public keys that can log in as the default user: the keys themselves, not file
+        /// names.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         ssh_keys: Vec<String>, default "[]",
-            where "at most 64 public keys in authorized_keys format, each a single line of at most 16 KiB" => |keys| {
-                let line = |key: &String| key.len() <= 16 << 10 && !key.contains('\n');
+            where "at most 64 public keys in authorized_keys format, each at most 16 KiB, with no newline except at its end" => |keys| {
+                let line = |key: &String| key.len() <= 16 << 10 && !key.trim_end().contains('\n');
                 keys.len() <= 64 && keys.iter().all(line)
             };
-        /// cloud-init user data: a `#cloud-config` document or a script.
+        /// cloud-init user data: the text of a `#cloud-config` document or a script.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         user_data: Option<String>, otherwise "none", where "at most 64 KiB" => |data| {
             data.as_ref().is_none_or(|data| data.len() <= 64 << 10)
         };
-        /// cloud-init network configuration.
+        /// cloud-init network configuration, as YAML. For the usual cases, use `addresses`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         network: Option<String>, otherwise "DHCP", where "at most 64 KiB" => |data| {
             data.as_ref().is_none_or(|data| data.len() <= 64 << 10)

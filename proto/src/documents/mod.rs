@@ -11,6 +11,7 @@ mod node;
 pub mod parse;
 mod path;
 mod rules;
+mod spellings;
 mod storage;
 mod vm;
 
@@ -26,14 +27,14 @@ pub use nfs::{NfsShare, NfsVersion};
 pub use node::{FencingAgent, FencingLevel, NodeDocument};
 pub use path::{DocumentPath, PATH_MAX, PathKind, PathRefused, SEGMENT_MAX, classify};
 pub use rules::{RuleKind, RuleSpec, RulesDocument, WEIGHT_MAX};
+pub use spellings::{BareSize, NewSpelling, SPELLINGS_LEVEL, bare_sizes, new_spellings};
 pub use storage::{PoolCapabilities, PoolKind, PoolSpec, StorageDocument};
 pub use vm::{
     BootSpec, CMDLINE_MAX, CPUS_MAX, CpuModel, DiskCache, DiskFormat, DiskSpec,
     HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, StartupSpec, VMIDS, ValidatedVmSpec, VmSpec, is_tag,
-    parse_mac,
 };
 
-pub use crate::values::{InvalidImage, parse_image};
+pub use crate::values::{InvalidImage, parse_image, parse_mac};
 
 use self::parse::DocumentError;
 use crate::schema::{Described as _, Shape};

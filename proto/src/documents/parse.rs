@@ -12,6 +12,8 @@ use serde::de::DeserializeOwned;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::bare_sizes;
+use crate::ByteSize;
 use crate::schema::{Described, Shape, Table, nearest};
 
 /// Largest document, bytes: what the store takes as one value.
@@ -131,12 +133,22 @@ pub fn parse<T: Document>(text: &str) -> Result<T, DocumentError> {
     if broken.is_empty() {
         return Ok(document);
     }
-    let mut faults: Vec<Fault> = broken
-        .iter()
-        .map(|(path, reason)| Fault::new(find(text, root.get_ref(), path), reason))
-        .collect();
+    let bare = bare_sizes(&T::SHAPE, text);
+    let fault = |(path, reason): &(Vec<String>, String)| {
+        let size = bare.iter().find(|size| size.place == *path);
+        let hint = size.and_then(|size| ByteSize::missing_unit(size.bytes));
+        let reason = hint.map_or_else(|| reason.clone(), |hint| format!("{reason}. {hint}"));
+        Fault::new(find(text, root.get_ref(), path), &reason)
+    };
+    let mut faults: Vec<Fault> = broken.iter().map(fault).collect();
     faults.sort_by_key(|fault| fault.at);
     Err(DocumentError(faults))
+}
+
+/// The first syntax error in a text that should be TOML.
+#[must_use]
+pub fn syntax_error(text: &str) -> Option<Fault> {
+    from_toml(text, &DeTable::parse(text).err()?).0.pop()
 }
 
 /// Checks the rules of a document that did not come as text.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::cloud_init::CloudInitSpec;
 use super::parse::{Document, DocumentError, Faults, check, parse};
 use crate::schema::{Described, Shape, table};
-use crate::{ByteSize, LifeSign, Name, TimeSpan, VLAN_IDS, VlanRange, parse_image};
+use crate::{ByteSize, LifeSign, Name, TimeSpan, VLAN_IDS, VlanRange, parse_image, parse_mac};
 
 table! {
     /// A virtual machine. The file name is the VM name. These changes apply immediately to a
@@ -182,8 +182,9 @@ table! {
     pub struct NicSpec {
         /// Network to attach the NIC to.
         network: Name, required;
-        /// MAC address of the NIC.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        /// MAC address of the NIC. Must be unique on its network. The spellings
+        /// `52-54-00-12-34-56`, `5254.0012.3456` and `525400123456` are also read.
+        #[serde(default, deserialize_with = "crate::values::mac::deserialize", skip_serializing_if = "Option::is_none")]
         mac: Option<String>, otherwise "derived from the VM ID",
             where "a unicast MAC address: six octets, for example 52:54:00:12:34:56" => |mac| {
                 mac.as_deref().is_none_or(|mac| parse_mac(mac).is_some())
@@ -591,18 +592,6 @@ impl VmSpec {
 
 fn is_image(reference: &Option<String>) -> bool {
     reference.as_deref().is_none_or(|reference| parse_image(reference).is_ok())
-}
-
-/// Parses a unicast MAC address.
-#[must_use]
-pub fn parse_mac(text: &str) -> Option<[u8; 6]> {
-    let mut mac = [0; 6];
-    let mut parts = text.split(':');
-    for octet in &mut mac {
-        let part = parts.next().filter(|part| part.len() == 2)?;
-        *octet = u8::from_str_radix(part, 16).ok()?;
-    }
-    (parts.next().is_none() && mac[0] & 1 == 0 && mac != [0; 6]).then_some(mac)
 }
 
 #[cfg(test)]

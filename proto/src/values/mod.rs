@@ -2,6 +2,7 @@
 
 mod ids;
 mod image_ref;
+pub(crate) mod mac;
 mod probe;
 mod size;
 mod time_span;
@@ -9,6 +10,7 @@ mod vlan;
 
 pub use ids::{Generation, InvalidName, Name, NodeId, Revision, VmId};
 pub use image_ref::{InvalidImage, parse_image};
+pub use mac::{format_mac, parse_mac};
 pub use probe::{InvalidLifeSign, LifeSign};
 pub use size::{ByteSize, InvalidSize, VM_OVERHEAD_BYTES, vm_needs_bytes};
 pub use time_span::{InvalidTimeSpan, TimeSpan};
