@@ -218,18 +218,22 @@ impl Identity {
         };
         let (ca_path, key_path) = (folder.join(&context.ca), folder.join(&context.key));
         let certificate_path = folder.join(&context.certificate);
+        let read = |path: &Path| {
+            crate::input::bytes(path, crate::input::KEY_MAX)
+                .map_err(|failure| bad(path, failure.why.unwrap_or_default()))
+        };
         // While the cluster's CA is rotated there are two.
-        let cas: Vec<_> = CertificateDer::pem_file_iter(&ca_path)
-            .and_then(Iterator::collect)
+        let cas: Vec<_> = CertificateDer::pem_slice_iter(&read(&ca_path)?)
+            .collect::<Result<_, _>>()
             .map_err(|error| bad(&ca_path, error.to_string()))?;
         if cas.is_empty() {
             return Err(bad(&ca_path, "the file contains no certificate".to_owned()));
         }
-        let chain: Vec<_> = CertificateDer::pem_file_iter(&certificate_path)
-            .and_then(Iterator::collect)
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(&read(&certificate_path)?)
+            .collect::<Result<_, _>>()
             .map_err(|error| bad(&certificate_path, error.to_string()))?;
-        let key =
-            PrivateKeyDer::from_pem_file(&key_path).map_err(|e| bad(&key_path, e.to_string()))?;
+        let key = PrivateKeyDer::from_pem_slice(&read(&key_path)?)
+            .map_err(|error| bad(&key_path, error.to_string()))?;
         let cluster_id =
             chain.first().and_then(|own| holder(own)).map(|(cluster_id, _)| cluster_id);
         let cluster_id = cluster_id.ok_or_else(|| {

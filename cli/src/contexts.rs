@@ -56,16 +56,13 @@ impl Contexts {
     /// Reads the contexts of a folder; a missing file is none.
     pub(crate) fn load(folder: &Path) -> Result<Self, Failure> {
         let path = folder.join("config.toml");
-        let text = match std::fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                return Ok(Self::default());
-            }
-            Err(error) => return Err(Failure::file("read", &path, &error)),
-        };
+        if matches!(path.try_exists(), Ok(false)) {
+            return Ok(Self::default());
+        }
+        let text = crate::input::text(&path, crate::input::FILE_MAX)?;
         toml::from_str(&text).map_err(|error| {
             Failure::new(Exit::Usage, format!("cannot read {}", path.display()))
-                .why(error.to_string())
+                .why(crate::input::excerpt(&error.to_string()))
                 .remedy("fix the file, or remove it and recreate the contexts")
         })
     }

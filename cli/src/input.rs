@@ -15,6 +15,9 @@ use crate::output;
 pub(crate) const FILE_MAX: u64 = 1 << 20;
 /// The limit for a file with keys, certificates or a password, in bytes.
 pub(crate) const KEY_MAX: u64 = 64 << 10;
+/// What an error quotes: characters of a line, and lines.
+const LINE_MAX: usize = 400;
+const LINES_MAX: usize = 12;
 
 /// The content of a file of at most `limit` bytes.
 pub(crate) fn bytes(path: &Path, limit: u64) -> Result<Vec<u8>, Failure> {
@@ -55,6 +58,19 @@ pub(crate) fn decode(content: &[u8]) -> Option<String> {
     }
 }
 
+/// A parser's message, with the quoted input cut short and its control characters replaced.
+pub(crate) fn excerpt(message: &str) -> String {
+    let short = |line: &str| {
+        let shown = |letter: char| if letter.is_control() { ' ' } else { letter };
+        let mut short: String = line.chars().take(LINE_MAX).map(shown).collect();
+        if line.chars().nth(LINE_MAX).is_some() {
+            short.push_str("...");
+        }
+        short
+    };
+    message.lines().take(LINES_MAX).map(short).collect::<Vec<_>>().join("\n")
+}
+
 fn bounded(source: impl Read, path: &Path, limit: u64) -> Result<Vec<u8>, Failure> {
     let mut content = Vec::new();
     source.take(limit + 1).read_to_end(&mut content).map_err(|error| {
@@ -88,6 +104,13 @@ mod tests {
         assert!(refused.contains("8589934592 bytes") && refused.contains("1 MiB"), "{refused}");
         let refused = bounded(io::repeat(0), Path::new("-"), KEY_MAX).unwrap_err().to_string();
         assert!(refused.contains("standard input") && refused.contains("64 KiB"), "{refused}");
+    }
+
+    #[test]
+    fn an_error_quotes_little_of_a_long_line() {
+        let error = "\0".repeat(100_000).parse::<toml::Table>().unwrap_err().to_string();
+        let shown = excerpt(&error);
+        assert!(shown.contains("line 1") && shown.len() < 2000 && !shown.contains('\0'), "{shown}");
     }
 
     #[test]

@@ -244,7 +244,12 @@ fn read_token(token: String) -> Result<String, Failure> {
         return Ok(token);
     }
     let mut line = String::new();
-    match std::io::stdin().read_line(&mut line) {
+    let mut first = std::io::Read::take(std::io::stdin().lock(), crate::input::KEY_MAX);
+    match std::io::BufRead::read_line(&mut first, &mut line) {
+        Ok(_) if first.limit() == 0 => {
+            Err(Failure::new(Exit::Usage, "standard input is not a join token")
+                .why("its first line reaches the limit of 64 KiB"))
+        }
         Ok(_) if !line.trim().is_empty() => Ok(line.trim().to_owned()),
         Ok(_) => Err(Failure::new(Exit::Usage, "there is no token on standard input")),
         Err(error) => {

@@ -111,6 +111,9 @@ pub(crate) async fn run(global: &Global, command: Command) -> Result<(), Failure
                 std::fs::canonicalize(&path).map_err(|error| Failure::file("find", &path, &error))
             };
             let (ca, certificate, key) = (absolute(ca)?, absolute(certificate)?, absolute(key)?);
+            for file in [&ca, &certificate, &key] {
+                crate::input::bytes(file, crate::input::KEY_MAX)?;
+            }
             known.contexts.insert(name.clone(), Context { addresses, ca, certificate, key });
             finish(global, &folder, known, name, use_it)
         }
@@ -248,7 +251,8 @@ async fn renew(
     let old = known.get(name)?.clone();
     let what = format!("renew context `{name}`");
     let path = folder.join(&old.certificate);
-    let der = CertificateDer::from_pem_file(&path).ok();
+    let pem = crate::input::bytes(&path, crate::input::KEY_MAX).ok();
+    let der = pem.and_then(|pem| CertificateDer::from_pem_slice(&pem).ok());
     let holder = der
         .as_ref()
         .and_then(|der| holder(der))

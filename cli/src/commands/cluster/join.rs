@@ -204,7 +204,7 @@ fn later(failure: Failure, folder: &Path) -> Failure {
 /// Makes what is in the folder and not in the cluster yet; gives the VMs' names.
 async fn make(session: &Session, folder: &Path) -> Result<Vec<String>, Failure> {
     let file = folder.join(KEPT);
-    let text = fs::read(&file).map_err(|error| Failure::file("read", &file, &error))?;
+    let text = crate::input::bytes(&file, 16 * crate::input::FILE_MAX)?;
     let kept: Kept = serde_json::from_slice(&text)
         .map_err(|error| Failure::file("read", &file, &error.into()))?;
     make_storage(session, &kept.brings).await.map_err(|failure| later(failure, folder))?;
@@ -227,7 +227,9 @@ async fn make_storage(session: &Session, brings: &v1::Brought) -> Result<(), Fai
     }
     let there = client.list_networks(v1::ListNetworksRequest {});
     let there = session.call("list networks", there).await?.networks;
-    for network in brings.networks.iter().filter(|network| !there.contains(network)) {
+    // The join has refused networks of the same name that differ.
+    let is_new = |network: &&v1::Network| !there.iter().any(|it| it.name == network.name);
+    for network in brings.networks.iter().filter(is_new) {
         // Its VMs need it here, whatever the other nodes have.
         let request = v1::CreateNetworkRequest { network: Some(network.clone()), force: true };
         let what = format!("create network {}", network.name);
@@ -246,8 +248,7 @@ async fn make_vms(session: &Session, folder: &Path, kept: &Kept) -> Result<(), F
         let mut refused = Vec::new();
         for vm in &left {
             let file = folder.join(format!("{}{vm}.toml", proto::keys::VMS));
-            let document = fs::read_to_string(&file);
-            let document = document.map_err(|error| Failure::file("read", &file, &error))?;
+            let document = crate::input::text(&file, crate::input::FILE_MAX)?;
             let (node, id) = (kept.node.clone(), id_of(vm));
             let request =
                 v1::CreateVmRequest { document, node, id, ..v1::CreateVmRequest::default() };

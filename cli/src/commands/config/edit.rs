@@ -184,8 +184,11 @@ async fn in_editor(draft: &mut Draft) -> Result<String, Failure> {
     Ok(saved)
 }
 
+/// Above the limit of a stored file, so that an edit that is too large is refused and kept.
+const DRAFT_MAX: u64 = 4 * crate::input::FILE_MAX;
+
 fn read(path: &Path) -> Result<String, Failure> {
-    let bytes = std::fs::read(path).map_err(|error| Failure::file("read", path, &error))?;
+    let bytes = crate::input::bytes(path, DRAFT_MAX)?;
     let text = String::from_utf8(bytes).map_err(|_| {
         Failure::new(Exit::Usage, format!("{} is no longer a text file", path.display()))
     })?;

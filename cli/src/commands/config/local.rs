@@ -1,17 +1,14 @@
 //! Folders on this machine: read for `apply` and `diff`, written by `export`.
 
 use std::fs::{self, OpenOptions};
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::change::Wanted;
 use crate::failure::{Exit, Failure};
 use crate::files::{File, Files, Read};
-use crate::{output, paths};
-
-/// Largest file that the cluster keeps, bytes.
-const FILE_MAX: u64 = 1 << 20;
+use crate::{input, output, paths};
 
 /// All files of a folder by their keys. Editors' leavings and links are left out, and said.
 pub(super) fn read_folder(root: &Path) -> Result<Wanted, Failure> {
@@ -44,7 +41,7 @@ fn read_into(folder: &Path, prefix: &str, wanted: &mut Wanted) -> Result<(), Fai
             wanted.folders.insert(key.clone());
             read_into(&path, &key, wanted)?;
         } else if found.is_file() {
-            wanted.files.insert(key, read_file(&path)?);
+            wanted.files.insert(key, read_input(&path)?);
         } else {
             eprintln!("note: skipping {}: not a regular file", path.display());
         }
@@ -52,35 +49,9 @@ fn read_into(folder: &Path, prefix: &str, wanted: &mut Wanted) -> Result<(), Fai
     Ok(())
 }
 
-/// A file's content, if it is not larger than a file can be.
-pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
-    let failed = |error: std::io::Error| Failure::file("read", path, &error);
-    let size = fs::metadata(path).map_err(failed)?.len();
-    if size > FILE_MAX {
-        return Err(too_large(&path.display().to_string(), &format!("{size} bytes")));
-    }
-    fs::read(path).map_err(failed)
-}
-
-/// A file's content, or what comes from the standard input for `-`, if it is not larger than a file can be.
+/// A file's content, or standard input for `-`, up to the size that the cluster stores.
 pub(super) fn read_input(file: &Path) -> Result<Vec<u8>, Failure> {
-    if file.as_os_str() != "-" {
-        return read_file(file);
-    }
-    let mut content = Vec::new();
-    let read = std::io::stdin().take(FILE_MAX + 1).read_to_end(&mut content);
-    read.map_err(|error| {
-        Failure::new(Exit::Failed, "cannot read standard input").why(error.to_string())
-    })?;
-    if content.len() as u64 > FILE_MAX {
-        return Err(too_large("standard input", &format!("more than {FILE_MAX} bytes")));
-    }
-    Ok(content)
-}
-
-fn too_large(what: &str, size: &str) -> Failure {
-    Failure::new(Exit::Usage, format!("cannot upload {what}"))
-        .why(format!("its size is {size}; the limit for a file is 1 MiB ({FILE_MAX} bytes)"))
+    input::bytes(file, input::FILE_MAX)
 }
 
 /// `config export`: all of people's files at one revision.
@@ -194,7 +165,7 @@ mod tests {
         fs::create_dir(folder.path().join("status")).unwrap();
         assert_eq!(read_folder(folder.path()).unwrap_err().exit, Exit::Usage);
         let large = folder.path().join("large");
-        fs::File::create(&large).unwrap().set_len(FILE_MAX + 1).unwrap();
-        assert!(read_file(&large).unwrap_err().to_string().contains("1 MiB"));
+        fs::File::create(&large).unwrap().set_len(input::FILE_MAX + 1).unwrap();
+        assert!(read_input(&large).unwrap_err().to_string().contains("1 MiB"));
     }
 }

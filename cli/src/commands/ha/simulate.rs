@@ -1,7 +1,6 @@
 //! `clusterctl ha simulate FILE`: what would happen? No cluster is asked; with `--live`, the one there
 //! is, as it is now.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use ha_simulator::{Checked, Outcome, Scenario, ScenarioError};
@@ -9,7 +8,10 @@ use ha_simulator::{Checked, Outcome, Scenario, ScenarioError};
 use super::live::Suppose;
 use crate::args::Format;
 use crate::failure::{Exit, Failure};
-use crate::output;
+use crate::{input, output};
+
+/// Bytes. A scenario may describe thousands of VMs.
+const SCENARIO_MAX: u64 = 16 << 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Simulate {
@@ -56,19 +58,12 @@ pub(crate) fn simulate(format: Format, command: &Simulate) -> Result<(), Failure
 }
 
 fn read(path: &Path) -> Result<Checked, Failure> {
-    let text = match path.as_os_str().to_str() {
-        Some("-") => {
-            let mut text = String::new();
-            std::io::stdin().read_to_string(&mut text).map(|_| text)
-        }
-        _ => std::fs::read_to_string(path),
-    };
-    let text = text.map_err(|error| Failure::file("read", path, &error))?;
+    let text = input::text(path, SCENARIO_MAX)?;
     let json = path.extension().is_some_and(|extension| extension == "json");
     let read = if json { Scenario::from_json(&text) } else { Scenario::from_toml(&text) };
     read.map_err(|error: ScenarioError| {
         Failure::new(Exit::Usage, format!("{} is not a valid scenario", output::source(path)))
-            .why(error.to_string())
+            .why(input::excerpt(&error.to_string()))
             .remedy("`clusterctl ha simulate --explain` prints an annotated example")
     })
 }

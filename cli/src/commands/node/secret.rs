@@ -1,7 +1,8 @@
 //! `clusterctl node secret`: passwords and keys for fence agents and storage pools.
 
-use std::io::{IsTerminal, Read, Write};
+use std::io::{IsTerminal, Write};
 use std::os::fd::AsFd;
+use std::path::Path;
 
 use clap::Subcommand;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
@@ -10,7 +11,7 @@ use proto::v1::nodes_client::NodesClient;
 
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
-use crate::output;
+use crate::{input, output};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -42,9 +43,7 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let (what, kept) = match command {
         Command::Set { name } => {
-            let value = read(&name).map_err(|error| {
-                Failure::new(Exit::Failed, "cannot read the secret").why(error.to_string())
-            })?;
+            let value = read(&name)?;
             let what = format!("set secret {name}");
             let request = client.set_secret(v1::SetSecretRequest { name, value });
             let kept = session.call(&what, request).await?;
@@ -61,16 +60,21 @@ pub(crate) async fn run(
 
 /// One line from the terminal, which does not show it; or all of the standard input but a last
 /// line's end.
-fn read(name: &str) -> std::io::Result<Vec<u8>> {
-    let stdin = std::io::stdin();
-    if !stdin.is_terminal() {
-        let mut value = Vec::new();
-        stdin.lock().read_to_end(&mut value)?;
-        if value.last() == Some(&b'\n') {
-            value.pop();
-        }
-        return Ok(value);
+fn read(name: &str) -> Result<Vec<u8>, Failure> {
+    if std::io::stdin().is_terminal() {
+        return prompt(name).map_err(|error| {
+            Failure::new(Exit::Failed, "cannot read the secret").why(error.to_string())
+        });
     }
+    let mut value = input::bytes(Path::new("-"), input::KEY_MAX)?;
+    if value.last() == Some(&b'\n') {
+        value.pop();
+    }
+    Ok(value)
+}
+
+fn prompt(name: &str) -> std::io::Result<Vec<u8>> {
+    let stdin = std::io::stdin();
     let shown = tcgetattr(stdin.as_fd())?;
     let mut hidden = shown.clone();
     hidden.local_flags.remove(LocalFlags::ECHO);

@@ -9,11 +9,10 @@ use proto::{ByteSize, TimeSpan, v1};
 
 use crate::connect::{ANSWER_LIMIT, Session};
 use crate::failure::{Exit, Failure};
-use crate::output;
+use crate::{input, output};
 
 /// The agent prepares the storage, then waits for the pool's other nodes.
 const BLOCK_POOL_LIMIT: Duration = Duration::from_secs(300);
-const SECRET_FILE_MAX: u64 = 64 << 10;
 
 const NFS: &str = "NFS options";
 const REPLICATED: &str = "Replication options";
@@ -203,16 +202,7 @@ fn message(create: Create, kind: &str) -> Result<v1::Pool, Failure> {
 
 /// The content without its last line ending.
 fn read_secret(file: &Path) -> Result<Vec<u8>, Failure> {
-    use std::io::Read as _;
-
-    let mut value = Vec::new();
-    let read = if file.as_os_str() == "-" {
-        std::io::stdin().take(SECRET_FILE_MAX).read_to_end(&mut value)
-    } else {
-        std::fs::File::open(file)
-            .and_then(|open| open.take(SECRET_FILE_MAX).read_to_end(&mut value))
-    };
-    read.map_err(|error| Failure::file("read", file, &error))?;
+    let mut value = input::bytes(file, input::KEY_MAX)?;
     if value.last() == Some(&b'\n') {
         value.pop();
     }

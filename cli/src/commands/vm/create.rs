@@ -1,6 +1,5 @@
 //! `clusterctl vm create`.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use proto::v1;
@@ -8,7 +7,7 @@ use proto::v1::vms_client::VmsClient;
 use tonic::transport::Channel;
 
 use crate::connect::Session;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::output::{self, or_dash};
 use crate::wait::OnInterrupt;
 
@@ -56,16 +55,7 @@ pub(super) async fn create(
 }
 
 fn read_document(file: &Path) -> Result<String, Failure> {
-    if file.as_os_str() == "-" {
-        let mut document = String::new();
-        return match std::io::stdin().read_to_string(&mut document) {
-            Ok(_) => Ok(document),
-            Err(error) => {
-                Err(Failure::new(Exit::Failed, "cannot read standard input").why(error.to_string()))
-            }
-        };
-    }
-    std::fs::read_to_string(file).map_err(|error| Failure::file("read", file, &error))
+    crate::input::text(file, crate::input::FILE_MAX)
 }
 
 /// Prints a new VM, after waiting for its start if one was requested.
