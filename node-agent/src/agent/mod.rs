@@ -373,6 +373,7 @@ impl Agent {
             async move { node.access.follow(&node.store).await }
         });
         self.background(reconcile::run(node.clone(), exits));
+        self.background(reconcile::vmids::assign_missing(node.store.clone()));
         self.background(ha::run(node.clone()));
         self.background(ha::checks::run(node.clone()));
         self.background(keep_record(node.clone()));
@@ -397,6 +398,7 @@ impl Agent {
             self.background(readiness::follow(node.clone()));
             self.background(migrated_disks::follow(node.clone()));
             self.background(reconcile::disk_moves::follow(node.clone()));
+            self.background(reconcile::local_pools::follow(node.clone()));
             self.background(reconcile::pool_files::follow(node.clone()));
             self.background(reconcile::replication_link::follow(node.clone()));
             self.background(reconcile::replication::follow(node.clone()));

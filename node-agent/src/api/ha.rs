@@ -45,7 +45,7 @@ impl Ha for Api {
         request: Request<ExplainRequest>,
     ) -> Result<Response<Explanation>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
-        let vm = super::parse_name(&request.get_ref().vm)?;
+        let vm = super::vm_named(&node, &request.get_ref().vm).await?;
         match ask_warm_leader(&node, |channel| explanation_of(channel, &caller, &vm)).await? {
             Some(answer) => Ok(answer),
             None => Ok(Response::new(explain(&node, &vm).await?)),
@@ -80,7 +80,8 @@ impl Ha for Api {
         request: Request<IgnoreRequest>,
     ) -> Result<Response<IgnoreResponse>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
-        ignored::ignore(&node.store, &caller, &super::parse_name(&request.get_ref().vm)?).await?;
+        let vm = super::vm_named(&node, &request.get_ref().vm).await?;
+        ignored::ignore(&node.store, &caller, &vm).await?;
         Ok(Response::new(IgnoreResponse {}))
     }
 
@@ -89,7 +90,7 @@ impl Ha for Api {
         request: Request<ManageRequest>,
     ) -> Result<Response<ManageResponse>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
-        let vm = super::parse_name(&request.get_ref().vm)?;
+        let vm = super::vm_named(&node, &request.get_ref().vm).await?;
         let requested = ignored::manage(&node.store, &caller, &vm).await?.word().to_owned();
         Ok(Response::new(ManageResponse { requested }))
     }

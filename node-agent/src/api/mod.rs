@@ -17,7 +17,6 @@ mod server;
 mod storage;
 mod task;
 mod upgrade;
-mod uplink;
 mod vm;
 mod volumes;
 mod whoami;
@@ -69,6 +68,12 @@ impl Api {
 
 /// A boxed stream of answers.
 pub(crate) type Answers<T> = futures::stream::BoxStream<'static, Result<T, Status>>;
+
+/// The VM that a client means by a name or a numeric ID.
+pub(crate) async fn vm_named(node: &Node, text: &str) -> Result<proto::Name, Status> {
+    let resolved = node.store.resolve_vm(parse_name(text)?).await;
+    resolved.map_err(|error| crate::failure::Failure::from(error).into())
+}
 
 /// Parses a name a client gave.
 pub(crate) fn parse_name(text: &str) -> Result<proto::Name, Status> {

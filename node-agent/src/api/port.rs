@@ -10,7 +10,7 @@ use proto::{Name, Reason};
 use tonic::{Status, Streaming};
 
 use super::vm::owner_of_stream;
-use super::{Answers, parse_name};
+use super::{Answers, vm_named};
 use crate::access::Caller;
 use crate::node::Node;
 use crate::peers::is_transport_error;
@@ -26,7 +26,7 @@ pub(super) async fn connect(
 ) -> Result<Answers<PortOutput>, Status> {
     let first = input.message().await?;
     let first = first.ok_or_else(|| Status::invalid_argument("the request names no VM"))?;
-    let vm = parse_name(&first.vm)?;
+    let vm = vm_named(node, &first.vm).await?;
     // Where the way to the client breaks, the answers break too, and close the connection.
     let rest = input.scan((), |_, message| ready(message.ok()));
     let messages = stream::iter([first]).chain(rest);

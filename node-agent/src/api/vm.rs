@@ -11,7 +11,7 @@ use proto::v1::vms_server::Vms;
 use proto::v1::{
     ConsoleInput, ConsoleOutput, CopyVmRequest, CreateVmRequest, CreateVmResponse,
     ListSnapshotsResponse, ListVmsRequest, ListVmsResponse, MigrateVmRequest, MigrationCheck,
-    PortInput, PortOutput, ShowVmRequest, ShutdownVmRequest, SnapshotRequest, TaskRef, Vm,
+    PortInput, PortOutput, RenameVmRequest, SelectVmsRequest, ShowVmRequest, ShutdownVmRequest, SnapshotRequest, TaskRef, Vm,
     VmLogRequest, VmRequest,
 };
 use proto::{Name, NodeId};
@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Answers, Api, parse_name, port};
+use super::{Answers, Api, parse_name, port, vm_named};
 use crate::access::Caller;
 use crate::documents::Documents;
 use crate::failure::Failure;
@@ -66,7 +66,7 @@ macro_rules! at_owner {
     ($self:ident, $request:ident, $method:ident) => {{
         let (node, caller) = ($self.node()?, Caller::of(&$request)?);
         let message = $request.into_inner();
-        let vm = parse_name(&message.vm)?;
+        let vm = vm_named(&node, &message.vm).await?;
         match owner(&node, &vm).await? {
             None => task(lifecycle::$method(&vms::Vms::of(&node), &caller, &vm).await),
             Some((to, channel)) => {
@@ -82,7 +82,7 @@ macro_rules! snapshot_at_owner {
     ($self:ident, $request:ident, $method:ident) => {{
         let (node, caller) = ($self.node()?, Caller::of(&$request)?);
         let message = $request.into_inner();
-        let (vm, snapshot) = (parse_name(&message.vm)?, parse_name(&message.snapshot)?);
+        let (vm, snapshot) = (vm_named(&node, &message.vm).await?, parse_name(&message.snapshot)?);
         match owner(&node, &vm).await? {
             None => {
                 let handles = vms::Vms::of(&node);
@@ -134,7 +134,7 @@ impl Vms for Api {
     async fn show(&self, request: Request<ShowVmRequest>) -> Result<Response<Vm>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
-        let vm = parse_name(&message.vm)?;
+        let vm = vm_named(&node, &message.vm).await?;
         let handles = vms::Vms::of(&node);
         if caller.is_forwarded() {
             let shown = view::show(&handles, &vm).await?;
@@ -161,7 +161,7 @@ impl Vms for Api {
     async fn start(&self, request: Request<VmRequest>) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
-        let vm = parse_name(&message.vm)?;
+        let vm = vm_named(&node, &message.vm).await?;
         let there = |channel| {
             let request = caller.request(message.clone());
             async move { VmsClient::new(channel).start(request?).await }
@@ -178,7 +178,7 @@ impl Vms for Api {
     ) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
-        let vm = parse_name(&message.vm)?;
+        let vm = vm_named(&node, &message.vm).await?;
         if let Some((to, channel)) = owner(&node, &vm).await? {
             let answer = VmsClient::new(channel).shutdown(caller.request(message)?).await;
             return answer.map_err(|status| node.peers().unreachable(to, &status));
@@ -189,7 +189,7 @@ impl Vms for Api {
 
     async fn stop(&self, request: Request<VmRequest>) -> Result<Response<TaskRef>, Status> {
         let node = self.node()?;
-        let vm = parse_name(&request.get_ref().vm)?;
+        let vm = vm_named(&node, &request.get_ref().vm).await?;
         // What runs nowhere needs no owner to be stopped: the owner may be dead.
         let placement = node.store.placement(&vm).await.map_err(Failure::from)?;
         let nowhere = placement.is_some_and(|placement| {
@@ -223,7 +223,7 @@ impl Vms for Api {
     ) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
-        let vm = parse_name(&message.vm)?;
+        let vm = vm_named(&node, &message.vm).await?;
         match owner(&node, &vm).await? {
             None => {
                 let (handles, wake_cleanup) = (vms::Vms::of(&node), node.disk_cleanup_waker());
@@ -242,7 +242,7 @@ impl Vms for Api {
     ) -> Result<Response<MigrationCheck>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
-        let vm = parse_name(&message.vm)?;
+        let vm = vm_named(&node, &message.vm).await?;
         match owner(&node, &vm).await? {
             None => Ok(Response::new(
                 vms::migrate::check_migration(&vms::Vms::of(&node), &caller, &vm, &message).await?,
@@ -257,14 +257,67 @@ impl Vms for Api {
 
     async fn delete(&self, request: Request<VmRequest>) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
-        let vm = parse_name(&request.into_inner().vm)?;
+        let vm = vm_named(&node, &request.into_inner().vm).await?;
         task(lifecycle::delete(&vms::Vms::of(&node), &Documents::of(&node), &caller, &vm).await)
+    }
+
+    async fn delete_with_disks(
+        &self,
+        request: Request<VmRequest>,
+    ) -> Result<Response<TaskRef>, Status> {
+        let (node, caller) = (self.node()?, Caller::of(&request)?);
+        let message = request.into_inner();
+        let vm = vm_named(&node, &message.vm).await?;
+        if let Some((to, channel)) = owner(&node, &vm).await? {
+            let answer = VmsClient::new(channel).delete_with_disks(caller.request(message)?).await;
+            return answer.map_err(|status| node.peers().unreachable(to, &status));
+        }
+        let (handles, documents) = (vms::Vms::of(&node), Documents::of(&node));
+        task(vms::delete::with_disks(&handles, &documents, &caller, &vm).await)
+    }
+
+    async fn reboot(
+        &self,
+        request: Request<ShutdownVmRequest>,
+    ) -> Result<Response<TaskRef>, Status> {
+        let (node, caller) = (self.node()?, Caller::of(&request)?);
+        let message = request.into_inner();
+        let vm = vm_named(&node, &message.vm).await?;
+        if let Some((to, channel)) = owner(&node, &vm).await? {
+            let answer = VmsClient::new(channel).reboot(caller.request(message)?).await;
+            return answer.map_err(|status| node.peers().unreachable(to, &status));
+        }
+        let (timeout_s, force) = (message.timeout_s, message.force);
+        task(vms::reboot::reboot(&vms::Vms::of(&node), &caller, &vm, timeout_s, force).await)
+    }
+
+    async fn rename(&self, request: Request<RenameVmRequest>) -> Result<Response<Vm>, Status> {
+        let (node, caller) = (self.node()?, Caller::of(&request)?);
+        let message = request.into_inner();
+        let vm = vm_named(&node, &message.vm).await?;
+        let name = parse_name(&message.name)?;
+        if let Some((to, channel)) = owner(&node, &vm).await? {
+            let answer = VmsClient::new(channel).rename(caller.request(message)?).await;
+            return answer.map_err(|status| node.peers().unreachable(to, &status));
+        }
+        Ok(Response::new(vms::rename::rename(&vms::Vms::of(&node), &caller, &vm, &name).await?))
+    }
+
+    async fn select(
+        &self,
+        request: Request<SelectVmsRequest>,
+    ) -> Result<Response<ListVmsResponse>, Status> {
+        let (metadata, extensions, wanted) = request.into_parts();
+        let all = Request::from_parts(metadata, extensions, ListVmsRequest {});
+        let all = Vms::list(self, all).await?.into_inner().vms;
+        let vms = view::select(&vms::Vms::of(&*self.node()?), all, &wanted)?;
+        Ok(Response::new(ListVmsResponse { vms }))
     }
 
     async fn copy(&self, request: Request<CopyVmRequest>) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
-        let (vm, name) = (parse_name(&message.vm)?, parse_name(&message.name)?);
+        let (vm, name) = (vm_named(&node, &message.vm).await?, parse_name(&message.name)?);
         match owner(&node, &vm).await? {
             None => {
                 let (handles, documents) = (vms::Vms::of(&node), Documents::of(&node));
@@ -290,8 +343,9 @@ impl Vms for Api {
         request: Request<VmRequest>,
     ) -> Result<Response<ListSnapshotsResponse>, Status> {
         Caller::of(&request)?;
-        let vm = parse_name(&request.into_inner().vm)?;
-        let handles = vms::Vms::of(&*self.node()?);
+        let node = self.node()?;
+        let vm = vm_named(&node, &request.into_inner().vm).await?;
+        let handles = vms::Vms::of(&node);
         let snapshots = snapshots::list_snapshots(&handles, &vm).await.map_err(Failure::from)?;
         Ok(Response::new(ListSnapshotsResponse { snapshots }))
     }
@@ -309,7 +363,7 @@ impl Vms for Api {
     ) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
-        let (vm, snapshot) = (parse_name(&message.vm)?, parse_name(&message.snapshot)?);
+        let (vm, snapshot) = (vm_named(&node, &message.vm).await?, parse_name(&message.snapshot)?);
         let handles = vms::Vms::of(&node);
         match snapshots::snapshot_holder(&handles, &vm, &snapshot).await? {
             Some(holder) if holder != node.id => {
@@ -331,7 +385,7 @@ impl Vms for Api {
         let mut input = request.into_inner();
         let first = input.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("the request names no VM"))?;
-        let vm = parse_name(&first.vm)?;
+        let vm = vm_named(&node, &first.vm).await?;
         // A broken input ends the session as a closed one does.
         let rest = input.take_while(|message| futures::future::ready(message.is_ok()));
         let rest = rest.filter_map(|message| futures::future::ready(message.ok()));
@@ -366,7 +420,7 @@ impl Vms for Api {
     ) -> Result<Response<Self::LogStream>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
-        let vm = parse_name(&message.vm)?;
+        let vm = vm_named(&node, &message.vm).await?;
         if let Some((to, channel)) = owner_of_stream(&node, &vm).await? {
             let answer = VmsClient::new(channel).log(caller.request(message)?).await;
             let answer = answer.map_err(|status| node.peers().unreachable(to, &status))?;

@@ -10,7 +10,7 @@ use proto::v1::{
 use tonic::{Request, Response, Status};
 
 use super::vm::{owner, task};
-use super::{Api, parse_name};
+use super::{Api, parse_name, vm_named};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::vms::{Vms, disks};
@@ -33,7 +33,7 @@ impl Volumes for Api {
         let node = self.node()?;
         let vm = match request.get_ref().vm.as_str() {
             "" => None,
-            name => Some(parse_name(name)?),
+            name => Some(vm_named(&node, name).await?),
         };
         if let Some(vm) = &vm
             && node.board.get(vm).is_none()
@@ -51,7 +51,7 @@ impl Volumes for Api {
     ) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
-        let vm = parse_name(&message.vm)?;
+        let vm = vm_named(&node, &message.vm).await?;
         let Some((to, channel)) = owner(&node, &vm).await? else {
             return task(disks::move_disk(&Vms::of(&node), &caller, &vm, &message).await);
         };
@@ -65,7 +65,7 @@ impl Volumes for Api {
     ) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
-        let vm = parse_name(&message.vm)?;
+        let vm = vm_named(&node, &message.vm).await?;
         let Some((to, channel)) = owner(&node, &vm).await? else {
             return task(disks::resize_disk(&Vms::of(&node), &caller, &vm, &message).await);
         };

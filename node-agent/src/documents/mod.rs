@@ -13,6 +13,7 @@
 
 mod access;
 mod commit;
+mod dangling;
 pub(crate) mod definitions;
 mod entry;
 mod handles;
@@ -24,11 +25,15 @@ mod read;
 mod refusal;
 mod released;
 pub mod renamed;
+mod review;
 mod rules;
 mod shared;
 #[cfg(test)]
 mod tests;
+pub(crate) mod uplinks;
 mod vm;
+pub(crate) mod vm_rename;
+mod vmid;
 
 use async_trait::async_trait;
 use cluster::{FileChange, FileRefused, FileWriter};
@@ -41,6 +46,7 @@ pub use handles::Documents;
 pub use refusal::Refusal;
 pub(crate) use refusal::Rejection;
 pub use released::commit;
+pub(crate) use review::vm_warnings;
 
 #[async_trait]
 impl FileWriter for Documents {

@@ -30,6 +30,8 @@ pub(super) struct Present {
     pub(super) placements: BTreeMap<Name, Versioned<Placement>>,
     /// On the images of those VMs.
     pub(super) claims: BTreeMap<String, Versioned<DiskClaim>>,
+    /// The numeric IDs that those VMs ask for or may get.
+    pub(super) vmids: super::vmid::Candidates,
     /// The node with the most memory for VMs; `None` where that is not known.
     pub(super) largest: Option<Largest>,
     /// Nodes that run VMs.
@@ -115,6 +117,8 @@ pub(super) struct Plan {
     pub(super) new_pools: Vec<(String, PoolRecord)>,
     /// Pools that must have no replicated disks: they are removed, or will keep disks elsewhere.
     pub(super) retired_pools: Vec<Name>,
+    /// How many of the free numeric IDs are used.
+    pub(super) vmids_assigned: usize,
     /// Nothing would be different afterwards.
     pub(super) unchanged: bool,
 }
@@ -170,6 +174,9 @@ impl Present {
     /// The pools as they will be.
     pub(super) fn after_storage(&self, changes: &[FileChange]) -> StorageDocument {
         self.after(changes).storage()
+    }
+    pub(super) fn after_networks(&self, changes: &[FileChange]) -> NetworksDocument {
+        self.after(changes).networks()
     }
     pub(super) fn networks(&self) -> NetworksDocument {
         let text = self.text(keys::NETWORKS_DOCUMENT).unwrap_or_default();

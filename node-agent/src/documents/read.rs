@@ -61,6 +61,7 @@ pub(super) async fn read(
         read_file(store, path, &mut present).await?;
     }
     read_related(store, changes, &mut present).await?;
+    present.vmids = super::vmid::read(store, changes, &present).await?;
     Ok((present, revision))
 }
 

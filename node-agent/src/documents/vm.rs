@@ -13,10 +13,10 @@ use proto::{
 };
 
 use super::plan::{Choose, Largest, Plan, Present, Refit, extend};
-use super::{Rejection, rules};
+use super::{Rejection, rules, vmid};
 use crate::storage::{ImageUse, StorageError, check_sharing, image_uses};
 use crate::store::{Versioned, giving_to, json};
-use crate::vms::{Exchange, being_restored, stop_first};
+use crate::vms::{Exchange, being_restored, protected, stop_first};
 
 /// Of the memory that comes while it runs, a Linux guest keeps a sixty-fourth in what it was started with, to manage it.
 const MEMORY_MAX_TIMES: u64 = 16;
@@ -72,6 +72,7 @@ fn create(
         ha: spec.ha.enabled,
         cpus: spec.cpus,
         memory_bytes: spec.memory.0,
+        vmid: vmid::of_new(plan, present, path, &spec)?,
         events: vec![new.event],
         ..Placement::new(new.id, new.owner)
     };
@@ -127,6 +128,10 @@ fn edit(
     let old = before.map(ValidatedVmSpec::get);
     claims(plan, present, path, old, Some(&spec), placement.value.vm_id)?;
     let mut changed = placement.value.clone();
+    vmid::change(plan, present, path, &spec, &mut changed)?;
+    if changed.vmid != placement.value.vmid && changed.phase != Phase::Started {
+        in_motion(path, &spec.name, &placement.value)?;
+    }
     match spec.ha.enabled {
         true => changed.ha = true,
         false => end_ha(&mut changed),
@@ -147,11 +152,15 @@ pub(super) fn remove(
     name: &Name,
 ) -> Result<(), Rejection> {
     let Some(placement) = present.placements.get(name) else { return Ok(()) };
+    if present.spec(name).is_some_and(|spec| spec.protected) {
+        return Err(Rejection::of(path, protected(name)));
+    }
     // Allowed during an unfinished restore: if no snapshot is readable, nothing else can be done.
     runs_nowhere(path, name, &placement.value, "delete")?;
     let before = present.spec(name);
     let old = before.as_ref().map(ValidatedVmSpec::get);
     claims(plan, present, path, old, None, placement.value.vm_id)?;
+    vmid::release(plan, &placement.value);
     put_placement(plan, name, placement, None);
     Ok(())
 }
@@ -278,12 +287,27 @@ fn claims(
             extend(plan, |txn| txn.if_revision(key.clone(), claim.revision).delete(key));
         }
     }
+    if let Some(image) = new_disks.difference(&old_disks).find(|it| crate::storage::is_cached(it)) {
+        let reason = format!(
+            "image `{image}` is a cached download, which no VM may write to: create the VM from a \
+             copy with `clusterctl vm create NAME --image {image}`, or set `readonly = true`"
+        );
+        return Err(Rejection::new(path, Reason::InUse, reason));
+    }
     let Some(spec) = new else { return Ok(()) };
     let claim = DiskClaim { vm_id, vm: spec.name.clone() };
     for ImageUse { image, written, .. } in image_uses(spec).filter(|it| it.kind.is_disk()) {
         let key = keys::disk_claim(&image);
         match present.claims.get(&*image) {
             Some(held) if held.value.vm_id == vm_id => {}
+            Some(held) if spec.uefi_variables().as_deref() == Some(&*image) => {
+                let reason = format!(
+                    "the UEFI variables `{image}` belong to VM `{}`: set `boot.variables` to \
+                     another image name",
+                    held.value.vm
+                );
+                return Err(Rejection::new(path, Reason::InUse, reason));
+            }
             Some(held) => {
                 let reason = format!(
                     "disk `{}` belongs to VM `{}`: use another image, delete that VM, or give both \

@@ -78,7 +78,10 @@ impl Manifest {
     /// and all about HA.
     pub(crate) fn is_of(&self, spec: &VmSpec) -> bool {
         let machine = |spec: &VmSpec| {
-            let mut spec = spec.clone();
+            let mut spec = spec.with_metadata_of(&self.spec);
+            // A rename changes these two.
+            spec.boot.variables = spec.uefi_variables();
+            spec.name.clone_from(&self.spec.name);
             spec.ha = HaSpec::default();
             spec.cpus_max = Some(spec.cpus_room());
             spec.memory_max = Some(spec.most_memory());

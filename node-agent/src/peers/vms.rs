@@ -45,6 +45,20 @@ impl Peers {
         Ok(answer.map_err(|status| self.unreachable(of, &status))?.into_inner().images)
     }
 
+    /// Deletes an image of a pool that only other nodes use.
+    pub(crate) async fn delete_image(
+        &self,
+        host: NodeId,
+        caller: &Caller,
+        pool: &str,
+        name: &str,
+    ) -> Result<(), Failure> {
+        let message = proto::v1::DeleteImageRequest { pool: pool.into(), name: name.into() };
+        let request = caller.request(message)?;
+        let answer = StorageClient::new(self.channel(host)?).delete_image(request).await;
+        answer.map(drop).map_err(|status| self.unreachable(host, &status).into())
+    }
+
     /// All VMs as another node sees them.
     pub(crate) async fn vms(&self, of: NodeId, caller: &Caller) -> Result<Vec<Vm>, Failure> {
         let request = caller.request(ListVmsRequest {})?;

@@ -14,6 +14,7 @@ pub(crate) mod disk_moves;
 pub(crate) mod ha_binding;
 mod launch;
 pub mod liveness;
+pub(crate) mod local_pools;
 mod locks;
 pub mod memory;
 pub mod migrated_disks;
@@ -23,8 +24,10 @@ pub mod readiness;
 pub(crate) mod replication;
 pub(crate) mod replication_link;
 mod resume;
+mod startup;
 mod store_changes;
 mod turns;
+pub(crate) mod vmids;
 pub(crate) mod volumes;
 mod wait;
 
@@ -32,6 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use ha_manager::owner::{self, Step};
 use proto::record::{Placement, Requested};
 use proto::{Generation, Name, NodeId, Revision};
@@ -59,6 +63,7 @@ pub(crate) struct Memory {
     /// Since when processes were seen bound for nothing, for [`BOUND_FOR_NOTHING`].
     bound: Mutex<BTreeMap<Name, Instant>>,
     starts: Turns,
+    startup: startup::Gate,
     fenced: locks::FirstRead,
 }
 
@@ -136,9 +141,12 @@ pub async fn run(node: Arc<Node>, mut exits: mpsc::UnboundedReceiver<VmExited>) 
     let mut lease = node.lease.subscribe();
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut startup = std::pin::pin!(startup::run(node.clone(), &memory.startup).fuse());
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
+            // Fused: it never completes a second time.
+            () = &mut startup => {}
             changed = board.changed() => if changed.is_err() { return },
             changed = lease.changed() => if changed.is_err() { return },
             () = node.kick.notified() => {}
@@ -200,7 +208,8 @@ fn look(
         let seen = process.map(RunningVm::seen);
         let may_start = node.lease.may_start();
         let step = owner::decide(node.id, placement, seen.as_ref(), starting, may_start);
-        if node.absence.suspends(step, placement.is_some_and(|placement| placement.ha)) {
+        let ha = placement.is_some_and(|placement| placement.ha);
+        if node.absence.suspends(step, ha) || (!ha && memory.startup.holds(name, step)) {
             continue;
         }
         let steady = memory.is_steady(name, process.is_some());

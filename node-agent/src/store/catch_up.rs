@@ -4,7 +4,7 @@
 //! An index belongs to one [`Cluster`] handle. A restore, a recovery or joining another cluster opens
 //! a new handle, and so starts with an empty index.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,12 +12,13 @@ use cluster::{Cluster, Consistency, StoreError, WatchError, WatchEvent};
 use futures::{FutureExt as _, StreamExt as _};
 use ha_manager::Timing;
 use proto::v1::HaUnreadable;
-use proto::{Name, Revision, keys};
+use proto::{Name, Revision, ValidatedVmSpec, keys};
 use tokio::sync::MutexGuard;
 use tokio::task::coop::consume_budget;
 
+use super::addresses::GuestAddress;
 use super::index::{ImageAccess, Index};
-use super::{RecordError, Snapshot, Store};
+use super::{RecordError, Reservation, Snapshot, Store};
 
 /// The prefixes of all keys that the index needs.
 const PREFIXES: [&str; 7] = [
@@ -127,6 +128,33 @@ impl Store {
         consistency: Consistency,
     ) -> Result<BTreeSet<Name>, StoreError> {
         Ok(self.catch_up(consistency).await?.index.users(accesses))
+    }
+
+    /// Reads the usable VM documents without parsing them again. `read` blocks other readers.
+    pub(crate) async fn with_specs<T>(
+        &self,
+        consistency: Consistency,
+        read: impl FnOnce(&BTreeMap<Name, ValidatedVmSpec>) -> T,
+    ) -> Result<T, StoreError> {
+        Ok(read(self.catch_up(consistency).await?.index.specs()))
+    }
+
+    /// The `count` lowest free numeric IDs that are not in `avoid`, as far as this node has applied.
+    pub(crate) async fn reserve_vmids(
+        &self,
+        count: usize,
+        avoid: &BTreeSet<u32>,
+    ) -> Result<Reservation, StoreError> {
+        Ok(self.catch_up(Consistency::Stale).await?.index.vmids.reserve(count, avoid))
+    }
+
+    /// The VMs that have each of these addresses, as the quorum confirms.
+    pub(crate) async fn address_users(
+        &self,
+        addresses: BTreeSet<GuestAddress>,
+    ) -> Result<BTreeMap<GuestAddress, BTreeSet<Name>>, StoreError> {
+        let replica = self.catch_up(Consistency::Linearizable).await?;
+        Ok(addresses.into_iter().map(|it| (it.clone(), replica.index.address_users(&it))).collect())
     }
 
     /// Keeps the index nearly current, so that no operation has to load it. Never returns.

@@ -15,11 +15,13 @@ use proto::v1::HaUnreadable;
 use proto::{Name, NodeId, Revision, ValidatedVmSpec, VmSpec, keys};
 use serde::de::DeserializeOwned;
 
+use super::addresses::{Addresses, GuestAddress};
 use super::documents::name_in;
 use super::lenient::{self, Partial};
 use super::replicas::Replicas;
 use super::salvage::UnreadablePlacement;
 use super::snapshot::{ClusterKeys, Findings, mobility, wishes};
+use super::vmids::Vmids;
 use super::{Snapshot, unreadable};
 use crate::storage::{Pools, image_uses};
 
@@ -43,6 +45,8 @@ pub(super) struct Index {
     /// For the VMs whose storage only some nodes reach.
     eligible: BTreeMap<Name, BTreeSet<NodeId>>,
     replicas: Replicas,
+    addresses: Addresses,
+    pub(super) vmids: Vmids,
     unreadable_placements: BTreeMap<Name, UnreadablePlacement>,
     /// The snapshot records and disk claims that cannot be decoded, by key.
     unreadable_records: BTreeMap<String, HaUnreadable>,
@@ -75,6 +79,8 @@ impl Default for Index {
             users: BTreeMap::new(),
             eligible: BTreeMap::new(),
             replicas: Replicas::default(),
+            addresses: Addresses::default(),
+            vmids: Vmids::default(),
             unreadable_placements: BTreeMap::new(),
             unreadable_records: BTreeMap::new(),
             invalid_documents: BTreeMap::new(),
@@ -91,6 +97,8 @@ impl Index {
             self.set_placement(name, kv);
         } else if let Some(name) = name_in(keys::VMS, key) {
             self.set_document(&name, kv);
+        } else if let Some(id) = key.strip_prefix(keys::VMIDS).and_then(|id| id.parse().ok()) {
+            self.vmids.set(id, kv.is_some());
         } else if key.starts_with(keys::SNAPSHOTS) {
             self.check_record::<SnapshotRecord>(key, kv, unreadable::SNAPSHOT);
         } else if key.starts_with(keys::DISKS) {
@@ -113,6 +121,11 @@ impl Index {
         }
         let names: Vec<Name> = self.snapshot.state.vms.keys().cloned().collect();
         names.iter().for_each(|name| self.refresh(name));
+    }
+
+    /// The VM documents that are usable.
+    pub(super) fn specs(&self) -> &BTreeMap<Name, ValidatedVmSpec> {
+        &self.specs
     }
 
     pub(super) fn vm_count(&self) -> usize {
@@ -196,6 +209,10 @@ impl Index {
         accesses.iter().filter_map(|access| self.users.get(access)).flatten().cloned().collect()
     }
 
+    pub(super) fn address_users(&self, address: &GuestAddress) -> BTreeSet<Name> {
+        self.addresses.users(address)
+    }
+
     fn set_placement(&mut self, name: Name, kv: Option<&KeyValue>) {
         if self.unreadable_placements.remove(&name).is_some() {
             self.derived_for = None;
@@ -213,6 +230,7 @@ impl Index {
         if self.replicas.set_vm(&name, None, &self.storage.value) {
             self.derived_for = None;
         }
+        self.addresses.set(&name, Vec::new());
         self.set_eligible(&name, None);
         self.set_held(&name, false);
         Arc::make_mut(&mut self.snapshot).state.vms.remove(&name);
@@ -262,6 +280,8 @@ impl Index {
 
     fn place(&mut self, name: Name, placement: Placement, mod_revision: Revision) {
         let spec = self.specs.get(&name).map(ValidatedVmSpec::get);
+        let addresses = spec.map(|spec| GuestAddress::all(spec, Some(placement.vm_id)));
+        self.addresses.set(&name, addresses.unwrap_or_default());
         let wishes = Arc::new(spec.map(wishes).unwrap_or_default());
         let (mobility, eligible) = match spec {
             Some(spec) => mobility(spec, placement.owner, &self.pools),

@@ -7,6 +7,7 @@
 //! Reads of many objects isolate an unreadable one: `lenient.rs` reads the rest of a document,
 //! `salvage.rs` the rest of a record, and `unreadable.rs` says what is disabled.
 
+mod addresses;
 mod cache;
 mod catch_up;
 mod documents;
@@ -25,10 +26,13 @@ pub(crate) mod test_store;
 mod unreadable;
 #[cfg(test)]
 mod unreadable_tests;
+mod vmids;
 
+pub(crate) use addresses::GuestAddress;
 pub use cache::{Board, BoardView};
 pub(crate) use error::unknown_vm;
 pub use error::{RecordError, UpdateError, store_status};
 pub(crate) use records::json;
 pub use records::{Store, Versioned, giving_to};
 pub use snapshot::Snapshot;
+pub(crate) use vmids::{Reservation, taking_vmid};

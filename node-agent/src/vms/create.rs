@@ -88,6 +88,11 @@ fn checked(spec: &VmSpec, node: String, document: String) -> proto::v1::Vm {
         cpus: spec.cpus,
         memory_bytes: spec.memory.0,
         document,
+        vmid: spec.vmid,
+        description: spec.description.clone(),
+        tags: spec.tags.clone(),
+        template: spec.template,
+        protected: spec.protected,
         message: "checked only, nothing was created".to_owned(),
         ..proto::v1::Vm::default()
     }

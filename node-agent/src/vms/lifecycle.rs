@@ -2,27 +2,27 @@
 
 use std::time::Duration;
 
-use cluster::{FileChange, Txn};
+use cluster::{Consistency, FileChange, Txn};
 use ha_manager::transition;
 use proto::record::{Phase, Placement, Requested};
 use proto::{Name, Reason, keys};
 
-use super::{Vms, not_stopped, update_placement};
+use super::{Vms, not_stopped, protected, update_placement};
 use crate::access::Caller;
 use crate::documents::{self, Documents, Rejection, Wanted};
 use crate::failure::Failure;
-use crate::store::Store;
 use crate::store::events::stamped;
+use crate::store::{Store, lenient};
 use crate::supervisor::{Stop, VmError};
 use crate::task::vm_lock::Job;
 use crate::task::{Overrule, TaskContext, TaskError, TaskResult};
 
-async fn placement(store: &Store, vm: &Name) -> Result<Placement, Failure> {
+pub(super) async fn placement(store: &Store, vm: &Name) -> Result<Placement, Failure> {
     let placement = store.placement(vm).await?;
     Ok(placement.ok_or_else(|| Failure::vm_not_found(vm))?.value)
 }
 
-fn refuse_migrating(vm: &Name, phase: Phase) -> Result<(), Failure> {
+pub(super) fn refuse_migrating(vm: &Name, phase: Phase) -> Result<(), Failure> {
     match phase {
         Phase::Migrating { .. } => {
             Err(Failure::new(Reason::VmBusy, format!("VM `{vm}` is being migrated"))
@@ -66,13 +66,17 @@ pub(crate) async fn shutdown(
     let present = placement(&vms.store, vm).await?;
     refuse_migrating(vm, present.phase)?;
     running_here(vms, vm, &present)?;
-    let timeout = Duration::from_secs(match timeout_s {
-        0 => 60,
-        seconds => u64::from(seconds),
-    });
+    let timeout = shutdown_limit(timeout_s);
     let (vms_, vm_, user) = (vms.clone(), vm.clone(), caller.user.clone());
     vms.tasks.start("vm.shutdown", vm.as_str(), &caller.user, move |task| async move {
         press_power_button(&vms_, &task, &vm_, &user, timeout, force).await
+    })
+}
+
+pub(super) fn shutdown_limit(timeout_s: u32) -> Duration {
+    Duration::from_secs(match timeout_s {
+        0 => 60,
+        seconds => u64::from(seconds),
     })
 }
 
@@ -85,7 +89,7 @@ fn overrule_shutdowns(vms: &Vms, task: &TaskContext, vm: &Name, overrule: &Overr
 }
 
 /// Why a shutdown gave up waiting for its guest.
-enum GaveUp {
+pub(super) enum GaveUp {
     Cancelled,
     Overruled(Overrule),
 }
@@ -209,7 +213,7 @@ async fn end<E: Into<Ended>>(
     Ok(None)
 }
 
-fn running_here(vms: &Vms, vm: &Name, placement: &Placement) -> Result<(), Failure> {
+pub(super) fn running_here(vms: &Vms, vm: &Name, placement: &Placement) -> Result<(), Failure> {
     if placement.owner == vms.node_id && vms.supervisor.get(vm).is_some() {
         return Ok(());
     }
@@ -290,12 +294,11 @@ pub(crate) async fn delete(
     caller: &Caller,
     vm: &Name,
 ) -> Result<String, Failure> {
-    let present = placement(&vms.store, vm).await?;
-    deletable(vm, &present)?;
+    deletable(&vms.store, vm).await?;
     let (store, documents) = (vms.store.clone(), documents.clone());
     let (vm_, caller_) = (vm.clone(), caller.clone());
     vms.tasks.start("vm.delete", vm.as_str(), &caller.user, move |task| async move {
-        remove(&documents, &caller_, &vm_).await?;
+        remove(&documents, &caller_, &vm_, FileChange::remove(keys::vm_document(&vm_))).await?;
         task.log(format!(
             "{vm_} is deleted; its disk images are kept, see `clusterctl image list`"
         ));
@@ -308,16 +311,26 @@ pub(crate) async fn delete(
     })
 }
 
-fn deletable(vm: &Name, placement: &Placement) -> Result<(), Failure> {
+/// Refuses before a task begins. The removal of the document checks the same again.
+pub(super) async fn deletable(store: &Store, vm: &Name) -> Result<(), Failure> {
+    let placement = placement(store, vm).await?;
+    let document = store.document(vm, Consistency::Stale).await?;
+    if document.is_some_and(|it| lenient::vm_spec(&it.value).is_ok_and(|spec| spec.protected)) {
+        return Err(protected(vm));
+    }
     match placement.phase {
         Phase::Stopped | Phase::Error | Phase::Unplaceable => Ok(()),
         phase => Err(not_stopped(vm, phase)),
     }
 }
 
-async fn remove(documents: &Documents, caller: &Caller, vm: &Name) -> Result<(), Failure> {
-    let change = [FileChange::remove(keys::vm_document(vm))];
-    match documents::apply(documents, caller, &change, &Wanted::default()).await? {
+pub(super) async fn remove(
+    documents: &Documents,
+    caller: &Caller,
+    vm: &Name,
+    removal: FileChange,
+) -> Result<(), Failure> {
+    match documents::apply(documents, caller, &[removal], &Wanted::default()).await? {
         Ok(_) => Ok(()),
         Err(refusals) => {
             Err(refusals.first().map_or_else(|| Failure::vm_not_found(vm), Rejection::failure))

@@ -11,6 +11,7 @@
 pub(crate) mod clone;
 mod copying;
 pub(crate) mod create;
+pub(crate) mod delete;
 mod devices;
 pub(crate) mod disks;
 mod handles;
@@ -19,9 +20,13 @@ pub(crate) mod lifecycle;
 mod memory;
 pub(crate) mod migrate;
 pub(crate) mod old_vmm;
+pub(crate) mod reboot;
+pub(crate) mod provision;
 mod released;
+pub(crate) mod rename;
 pub(crate) mod snapshots;
 pub(crate) mod start;
+mod template;
 pub(crate) mod view;
 
 use std::collections::BTreeMap;
@@ -68,6 +73,11 @@ async fn why_missing(store: &Store, vm: &Name) -> Failure {
 /// Why something is not done to a VM that is not off, and what to do.
 pub(crate) fn stop_first(vm: &Name, phase: Phase) -> String {
     not_stopped(vm, phase).to_string()
+}
+
+pub(crate) fn protected(vm: &Name) -> Failure {
+    Failure::new(Reason::VmProtected, format!("VM `{vm}` is protected against deletion"))
+        .with_remedy(format!("run `clusterctl vm set {vm} protected=false` first"))
 }
 
 fn not_stopped(vm: &Name, phase: Phase) -> Failure {

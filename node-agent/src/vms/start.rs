@@ -31,6 +31,7 @@ pub(crate) async fn start(vms: &Vms, caller: &Caller, vm: &Name) -> Result<Strin
         return Err(why_missing(&vms.store, vm).await);
     };
     startable(vm, &view.placement, &vms.peers.name_of(view.placement.owner))?;
+    super::template::refuse(&vms.store, vm, "start").await?;
     let policy = &snapshot.policy;
     if let Some(waits) = snapshot.state.waits_for_copy(&observations, vm) {
         return Err(Failure::new(Reason::StaleCopy, format!("cannot start VM `{vm}`: {waits}")));
@@ -39,6 +40,7 @@ pub(crate) async fn start(vms: &Vms, caller: &Caller, vm: &Name) -> Result<Strin
         .map_err(|denied| not_started(vm, &denied, policy))?;
     // A copy that becomes stale rewrites the placement, and the node must be chosen again.
     let seen = snapshot.state.rules.copies(vm).map(|_| view.placement.clone());
+    let flaws = snapshot.documents.get(vm).map(|text| crate::documents::vm_warnings(text));
     drop(snapshot);
     let (asked, to_name) = request(vms, caller, vm, to, seen.as_ref()).await?;
     let generation = asked.value.generation;
@@ -46,7 +48,7 @@ pub(crate) async fn start(vms: &Vms, caller: &Caller, vm: &Name) -> Result<Strin
     let vm_ = vm.clone();
     vms.tasks.start("vm.start", vm.as_str(), &caller.user, move |task| async move {
         task.log(format!("starting {vm_} on {to_name}, generation {generation}"));
-        if let Some(warning) = warning {
+        for warning in warning.into_iter().chain(flaws.into_iter().flatten()) {
             task.log(format!("warning: {warning}"));
         }
         wait(&vms_, &task, &vm_, asked.revision, &to_name).await
@@ -138,7 +140,7 @@ async fn waits_for_long(board: &Board, vm: &Name, asked: Revision) -> String {
 }
 
 /// Waits for the owner's word on the start that was committed at revision `asked`.
-async fn wait(vms: &Vms, task: &TaskContext, vm: &Name, asked: Revision, to: &str) -> TaskResult {
+pub(super) async fn wait(vms: &Vms, task: &TaskContext, vm: &Name, asked: Revision, to: &str) -> TaskResult {
     task.progress("starting", 0, 0);
     let mut failure = LastFailure::default();
     let outcome = vms.board.wait_for(|view| {

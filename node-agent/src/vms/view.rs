@@ -6,13 +6,13 @@ use std::time::Duration;
 use cluster::Consistency;
 use ha_manager::{Usage, owner};
 use proto::record::{Phase, Placement};
-use proto::{Name, keys, v1};
+use proto::{Name, Reason, VmSpec, keys, v1};
 
 use super::Vms;
 use super::migrate::resident_bytes;
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
-use crate::store::{RecordError, Versioned};
+use crate::store::{RecordError, Versioned, lenient};
 use crate::supervisor::VmState;
 
 /// A VM from its records. `paused`, what its guest says, and that its process cannot be killed, is known at its owner only;
@@ -56,8 +56,44 @@ fn view(
         memory_available_bytes: guest_memory.map(|memory| memory.available_bytes),
         network_cards: network_cards.unwrap_or_default(),
         old_vmm,
+        vmid: value.vmid,
+        description: String::new(),
+        tags: Vec::new(),
+        template: false,
+        protected: false,
         replicated_disks: Vec::new(),
     }
+}
+
+/// Fills in the fields that only the document has.
+fn describe(vm: &mut v1::Vm, spec: &VmSpec) {
+    vm.description.clone_from(&spec.description);
+    vm.tags.clone_from(&spec.tags);
+    (vm.template, vm.protected) = (spec.template, spec.protected);
+}
+
+/// Keeps the VMs that match a request's filters. A filter that can never match is refused.
+pub(crate) fn select(
+    vms: &Vms,
+    mut all: Vec<v1::Vm>,
+    wanted: &v1::SelectVmsRequest,
+) -> Result<Vec<v1::Vm>, Failure> {
+    const PHASES: &str = "stopped, starting, started, stopping, migrating, relocating, recovering, \
+                          error, unplaceable, frozen, unreadable";
+    if !wanted.node.is_empty() {
+        let id = vms.peers.find(&wanted.node).ok_or_else(|| Failure::node_not_found(&wanted.node))?;
+        let node = vms.peers.name_of(id);
+        all.retain(|vm| vm.node == node);
+    }
+    if !wanted.phase.is_empty() {
+        if !PHASES.split(", ").any(|phase| phase == wanted.phase) {
+            let unknown = Failure::new(Reason::InvalidArgument, "there is no such state");
+            return Err(unknown.with_remedy(format!("use one of {PHASES}")));
+        }
+        all.retain(|vm| vm.phase == wanted.phase);
+    }
+    all.retain(|vm| wanted.tags.iter().all(|tag| vm.tags.contains(tag)));
+    Ok(all)
 }
 
 /// Its process here was killed so long ago, and has not ended.
@@ -123,6 +159,14 @@ async fn list_at(vms: &Vms, consistency: Consistency) -> Result<Vec<v1::Vm>, Rec
         ),
         ..v1::Vm::default()
     }));
+    let described = vms.store.with_specs(consistency, |specs| {
+        for vm in &mut listed {
+            if let Some(spec) = vm.name.parse::<Name>().ok().and_then(|name| specs.get(&name)) {
+                describe(vm, spec);
+            }
+        }
+    });
+    described.await?;
     listed.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(listed)
 }
@@ -149,5 +193,9 @@ async fn show_at(
     let Some(placement) = placement else { return Ok(None) };
     let document = vms.store.document(name, consistency).await?;
     let document = document.map(|document| document.value).unwrap_or_default();
-    Ok(Some(view(vms, name, &placement, document, None, false)))
+    let mut vm = view(vms, name, &placement, document, None, false);
+    if let Ok(spec) = lenient::vm_spec(&vm.document) {
+        describe(&mut vm, &spec);
+    }
+    Ok(Some(vm))
 }

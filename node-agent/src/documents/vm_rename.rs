@@ -1,0 +1,244 @@
+//! Renames a stopped VM. One transaction moves its document and records, and rewrites every
+//! reference to it. Images keep their names.
+
+use cluster::{Consistency, KeyValue, Txn};
+use proto::record::{Phase, Placement, VmidRecord};
+use proto::{Name, Reason, VmSpec, keys};
+use toml_edit::{Array, DocumentMut, Item, Value};
+
+use crate::failure::Failure;
+use crate::storage::image_uses;
+use crate::store::events::stamped;
+use crate::store::{Store, json, lenient};
+use crate::vms::{being_restored, stop_first};
+
+/// How often a rename is tried when others change the same keys.
+const TRIES: usize = 8;
+
+/// For the VM's owner, which keeps the VM's disks from being copied meanwhile.
+pub(crate) async fn rename(
+    store: &Store,
+    old: &Name,
+    new: &Name,
+    author: &str,
+) -> Result<(), Failure> {
+    for _ in 0..TRIES {
+        let txn = transaction(store, old, new, author).await?;
+        if store.cluster().txn(txn.by(author)).await?.committed() {
+            return Ok(());
+        }
+    }
+    let cause = format!("VM `{old}` keeps being changed concurrently");
+    Err(Failure::new(Reason::Conflict, cause).with_remedy_after("; ", "try again"))
+}
+
+async fn transaction(store: &Store, old: &Name, new: &Name, author: &str) -> Result<Txn, Failure> {
+    let mut placement = store.placement(old).await?.ok_or_else(|| Failure::vm_not_found(old))?;
+    let document = store.document(old, Consistency::Stale).await?;
+    let document = document.ok_or_else(|| Failure::vm_not_found(old))?;
+    check_free(store, new).await?;
+    check_at_rest(old, &placement.value)?;
+    let unreadable = |error: &dyn std::fmt::Display| {
+        let cause = format!("the document of VM `{old}` is invalid: {error}");
+        Failure::new(Reason::UnreadableDocument, cause)
+            .with_remedy(format!("repair it with `clusterctl vm edit {old}`"))
+    };
+    let spec = lenient::vm_spec(&document.value).map_err(|error| unreadable(&error))?;
+    if spec.uefi_variables().is_some() && store.cluster().level().is_first_release() {
+        let cause = "renaming a UEFI VM needs feature level 1, but the cluster is at level 0";
+        return Err(Failure::new(Reason::FeatureLevelTooLow, cause)
+            .with_remedy("see `clusterctl cluster upgrade status`"));
+    }
+    let text = with_name(&document.value, &spec, new).map_err(|error| unreadable(&error))?;
+    placement.value.note(stamped(&format!("renamed from {old} by {author}")));
+
+    let mut txn = Txn::new();
+    for (from, revision, to, value) in [
+        (keys::vm_document(old), document.revision, keys::vm_document(new), text.into_bytes()),
+        (keys::placement(old), placement.revision, keys::placement(new), json(&placement.value)),
+    ] {
+        txn = txn.if_revision(from.clone(), revision).delete(from);
+        txn = txn.if_absent(to.clone()).put(to, value);
+    }
+    if let Some(id) = placement.value.vmid {
+        txn = txn.put(keys::vmid(id), json(&VmidRecord { vm: new.clone() }));
+    }
+    let txn = with_claims(store, txn, &spec, new).await?;
+    let txn = with_snapshots(store, txn, old, new).await?;
+    with_references(store, txn, old, new).await
+}
+
+async fn check_free(store: &Store, new: &Name) -> Result<(), Failure> {
+    for key in [keys::vm_document(new), keys::placement(new)] {
+        if store.cluster().get(&key, Consistency::Stale).await?.0.is_some() {
+            let cause = format!("VM `{new}` already exists");
+            return Err(Failure::new(Reason::VmExists, cause).with_remedy("choose another name"));
+        }
+    }
+    if !range(store, &keys::snapshots(new)).await?.is_empty() {
+        let cause = format!("a deleted VM `{new}` still has snapshots");
+        return Err(Failure::new(Reason::SnapshotExists, cause).with_remedy(format!(
+            "choose another name, or delete them; see `clusterctl vm snapshot list {new}`"
+        )));
+    }
+    Ok(())
+}
+
+fn check_at_rest(vm: &Name, placement: &Placement) -> Result<(), Failure> {
+    if !matches!(placement.phase, Phase::Stopped | Phase::Error | Phase::Unplaceable) {
+        return Err(Failure::new(Reason::WrongState, stop_first(vm, placement.phase)));
+    }
+    if let Some(snapshot) = placement.restoring() {
+        return Err(Failure::new(Reason::VmBusy, being_restored(vm, snapshot)));
+    }
+    let Some(resume) = &placement.resume else { return Ok(()) };
+    let cause = format!("VM `{vm}` is to resume from the memory of snapshot `{}`", resume.snapshot);
+    Err(Failure::new(Reason::WrongState, cause).with_remedy("start it first, then shut it down"))
+}
+
+async fn range(store: &Store, prefix: &str) -> Result<Vec<KeyValue>, Failure> {
+    Ok(store.cluster().range(prefix, "", 0, Consistency::Stale).await?.kvs)
+}
+
+async fn with_claims(
+    store: &Store,
+    mut txn: Txn,
+    spec: &VmSpec,
+    new: &Name,
+) -> Result<Txn, Failure> {
+    let claims: Vec<String> = image_uses(spec).map(|used| keys::disk_claim(&used.image)).collect();
+    for key in claims {
+        let claim = store.record::<serde_json::Value>(&key, Consistency::Stale).await?;
+        if let Some(mut claim) = claim.filter(|claim| claim.value["vm"] == spec.name.as_str()) {
+            claim.value["vm"] = new.as_str().into();
+            txn = txn.if_revision(key.clone(), claim.revision).put(key, json(&claim.value));
+        }
+    }
+    Ok(txn)
+}
+
+async fn with_snapshots(
+    store: &Store,
+    mut txn: Txn,
+    old: &Name,
+    new: &Name,
+) -> Result<Txn, Failure> {
+    let (from, to) = (keys::snapshots(old), keys::snapshots(new));
+    for kv in range(store, &from).await? {
+        let key = kv.key.replacen(&from, &to, 1);
+        txn = txn.if_revision(kv.key.clone(), kv.mod_revision).delete(kv.key);
+        txn = txn.if_absent(key.clone()).put(key, kv.value);
+    }
+    Ok(txn)
+}
+
+/// Rewrites the HA rules, and `ha.after` of other VMs.
+async fn with_references(
+    store: &Store,
+    mut txn: Txn,
+    old: &Name,
+    new: &Name,
+) -> Result<Txn, Failure> {
+    let followers = store.with_specs(Consistency::Stale, |specs| {
+        let after = specs.iter().filter(|(name, spec)| *name != old && spec.ha.after.contains(old));
+        after.map(|(name, _)| keys::vm_document(name)).collect::<Vec<String>>()
+    });
+    let mut paths = followers.await?;
+    paths.push(keys::RULES_DOCUMENT.to_owned());
+    for path in paths {
+        let Some(file) = store.text(&path, Consistency::Stale).await? else { continue };
+        txn = txn.if_revision(path.clone(), file.revision);
+        if let Some(text) = with_reference(&file.value, old, new) {
+            txn = txn.put(path, text);
+        }
+    }
+    Ok(txn)
+}
+
+/// The VM's own document. The image of the UEFI variables is named after the VM by default, so the
+/// document has to name it from now on.
+fn with_name(text: &str, spec: &VmSpec, new: &Name) -> Result<String, toml_edit::TomlError> {
+    let mut document: DocumentMut = text.parse()?;
+    if let Some(name) = document.get_mut("name").and_then(Item::as_value_mut) {
+        replace(name, new);
+    }
+    if let Some(after) = start_order(&mut document) {
+        // It may still list a deleted VM of that name.
+        after.retain(|name| name.as_str() != Some(new.as_str()));
+    }
+    if spec.boot.variables.is_none()
+        && let Some(image) = spec.uefi_variables()
+        && let Some((_, name)) = image.split_once('/')
+        && let Some(boot) = document.get_mut("boot").and_then(Item::as_table_like_mut)
+    {
+        boot.insert("variables", toml_edit::value(name));
+    }
+    Ok(document.to_string())
+}
+
+/// The rules document or another VM's document; `None` if it does not name the VM.
+fn with_reference(text: &str, old: &Name, new: &Name) -> Option<String> {
+    let mut document: DocumentMut = text.parse().ok()?;
+    let mut changed = start_order(&mut document).is_some_and(|after| in_list(after, old, new));
+    if let Some(rules) = document.as_table_mut().get_mut("rules").and_then(Item::as_table_like_mut) {
+        for (_, rule) in rules.iter_mut() {
+            let vms = rule.as_table_like_mut().and_then(|rule| rule.get_mut("vms"));
+            changed |= vms.and_then(Item::as_array_mut).is_some_and(|vms| in_list(vms, old, new));
+        }
+    }
+    changed.then(|| document.to_string())
+}
+
+fn start_order(document: &mut DocumentMut) -> Option<&mut Array> {
+    document.as_table_mut().get_mut("ha")?.as_table_like_mut()?.get_mut("after")?.as_array_mut()
+}
+
+fn in_list(names: &mut Array, old: &Name, new: &Name) -> bool {
+    if !names.iter().any(|name| name.as_str() == Some(old.as_str())) {
+        return false;
+    }
+    names.retain(|name| name.as_str() != Some(new.as_str()));
+    for name in names.iter_mut().filter(|name| name.as_str() == Some(old.as_str())) {
+        replace(name, new);
+    }
+    true
+}
+
+/// Keeps the comments and spaces around the value.
+fn replace(value: &mut Value, name: &Name) {
+    let decor = value.decor().clone();
+    *value = Value::from(name.as_str());
+    *value.decor_mut() = decor;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(text: &str) -> Name {
+        text.parse().unwrap()
+    }
+
+    #[test]
+    fn a_uefi_vm_keeps_its_variables_and_its_comments() {
+        for boot in ["[boot]\nuefi = true", "boot = { uefi = true }", "boot.uefi = true"] {
+            let text = format!(
+                "name = 'web' # the shop\nmemory = '64MiB'\n{boot}\n[[disks]]\nimage = 'p/web.raw'\n"
+            );
+            let once = with_name(&text, &VmSpec::parse(&text).unwrap(), &name("a")).unwrap();
+            let twice = with_name(&once, &VmSpec::parse(&once).unwrap(), &name("b")).unwrap();
+            assert!(twice.starts_with("name = \"b\" # the shop\n"), "{twice}");
+            let variables = VmSpec::parse(&twice).unwrap().uefi_variables();
+            assert_eq!(variables.as_deref(), Some("p/web.efivars"), "{twice}");
+        }
+    }
+
+    #[test]
+    fn only_references_to_the_vm_are_rewritten() {
+        let rewritten = |text: &str| with_reference(text, &name("web"), &name("shop"));
+        let rules = "[rules.web] # web\nvms = ['db', 'web']\nnodes = { web = 1 }\n";
+        assert_eq!(rewritten(rules).unwrap(), rules.replace("'web'", "\"shop\""));
+        assert_eq!(rewritten("[ha]\nafter = ['web']\n").unwrap(), "[ha]\nafter = [\"shop\"]\n");
+        assert_eq!(rewritten("[ha]\nafter = ['web-2']\n"), None);
+    }
+}

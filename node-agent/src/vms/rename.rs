@@ -1,0 +1,22 @@
+//! `vm rename`, on the VM's owner: only that node knows whether the VM's disks are being copied.
+
+use proto::{Name, v1};
+
+use super::copying::busy;
+use super::{Vms, view};
+use crate::access::Caller;
+use crate::documents::vm_rename;
+use crate::failure::Failure;
+
+/// Renames a stopped VM.
+pub(crate) async fn rename(
+    vms: &Vms,
+    caller: &Caller,
+    vm: &Name,
+    name: &Name,
+) -> Result<v1::Vm, Failure> {
+    let _copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
+    vm_rename::rename(&vms.store, vm, name, &caller.user).await?;
+    tracing::info!(%vm, %name, user = %caller.user, "renamed");
+    view::show(vms, name).await
+}
