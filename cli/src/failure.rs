@@ -159,7 +159,7 @@ impl fmt::Display for Failure {
 }
 
 /// What comes from elsewhere says nothing to the terminal itself.
-fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     let is_plain = |c: char| !c.is_control() || matches!(c, '\n' | '\t');
     let shown = |c: char| if is_plain(c) { c.to_string() } else { c.escape_default().to_string() };
     text.chars().map(shown).collect()

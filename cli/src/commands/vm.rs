@@ -1,10 +1,14 @@
 //! `clusterctl vm`: virtual machines.
 
+mod action;
 mod clone;
+mod cloud_init;
 mod connect;
 mod create;
 mod disk;
+mod from_image;
 mod migrate;
+mod select;
 mod snapshot;
 mod ssh;
 mod view;
@@ -13,6 +17,9 @@ use clap::Subcommand;
 use proto::v1;
 use proto::v1::vms_client::VmsClient;
 
+use self::action::Action;
+pub(crate) use self::select::name_of;
+use self::select::{Filters, Targets};
 use crate::commands::{config, console};
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
@@ -20,38 +27,62 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create a VM from a TOML document
+    /// Create a VM from an image, an ISO or a TOML document
+    ///
+    /// With --image, the VM's disk is a copy of the image, named NAME.raw. The node downloads a URL
+    /// or a catalogue image itself. With --iso alone, the disk is empty. If the command fails, it
+    /// removes the images that it made, except a cached download.
     #[command(
-        after_help = "Examples:\n  clusterctl vm create web.toml --start\n  clusterctl vm create -f web.toml --dry-run\n  clusterctl vm create - --node node2 < web.toml\n\nExample document:\n  name = \"web\"\n  cpus = 2\n  memory = \"512MiB\"\n  [[disks]]\n  image = \"shared/web.raw\"\n  [[nics]]\n  network = \"lan\"\n  [ha]\n  enabled = true\nRun `clusterctl config explain vm` to list all keys."
+        after_help = "Examples:\n  clusterctl vm create web --image debian-13 --cpus 2 --memory 2G --disk 20G --ssh-key ~/.ssh/id_ed25519.pub --ha --start\n  clusterctl vm create db --image shared/base.raw --address 192.0.2.10/24 --gateway 192.0.2.1 --dry-run\n  clusterctl vm create test --iso installer.iso --disk 40G --uefi\n  clusterctl vm create web.toml --start\n  clusterctl vm create -f web.toml --dry-run\n  clusterctl vm create - --node node2 < web.toml\n\nExample document:\n  name = \"web\"\n  cpus = 2\n  memory = \"512MiB\"\n  [[disks]]\n  image = \"shared/web.raw\"\n  [[nics]]\n  network = \"lan\"\n  [ha]\n  enabled = true\nRun `clusterctl config explain vm` to list all keys."
     )]
-    Create(create::Args),
+    Create(Box<create::Args>),
     /// List VMs
     #[command(
         visible_alias = "ls",
-        after_help = "Examples:\n  clusterctl vm list\n  clusterctl vm list -o json"
+        after_help = "Examples:\n  clusterctl vm list\n  clusterctl vm list --tag prod --node node2\n  clusterctl vm list -o json"
     )]
-    List,
+    List {
+        #[command(flatten)]
+        filters: Filters,
+    },
     /// Show a VM's state, node, placement reason and document
     #[command(after_help = "Examples:\n  clusterctl vm show web")]
     Show {
-        /// Name of the VM
+        /// Name or numeric ID of the VM
         vm: String,
     },
-    /// Start a VM
-    #[command(after_help = "Examples:\n  clusterctl vm start web")]
+    /// Start VMs
+    #[command(after_help = "Examples:\n  clusterctl vm start web\n  clusterctl vm start db 104\n  clusterctl vm start --tag prod")]
     Start {
-        /// Name of the VM
-        vm: String,
+        #[command(flatten)]
+        targets: Targets,
     },
     /// Shut down a VM gracefully
     ///
     /// Presses the VM's power button and waits until the guest has powered off.
     #[command(
-        after_help = "Examples:\n  clusterctl vm shutdown web\n  clusterctl vm shutdown web --limit 2min --force"
+        after_help = "Examples:\n  clusterctl vm shutdown web\n  clusterctl vm shutdown web --limit 2min --force\n  clusterctl vm shutdown --node node2"
     )]
     Shutdown {
-        /// Name of the VM
-        vm: String,
+        #[command(flatten)]
+        targets: Targets,
+        /// Time to wait for the guest to power off
+        #[arg(long, value_name = "TIME", default_value = "60s")]
+        limit: proto::TimeSpan,
+        /// Force the VM off when --limit expires. WARNING: unsaved guest data is lost
+        #[arg(long)]
+        force: bool,
+    },
+    /// Reboot a VM gracefully
+    ///
+    /// Presses the VM's power button, waits until the guest has powered off, and starts the VM
+    /// again on the same node. Changes that wait for the next start take effect.
+    #[command(
+        after_help = "Examples:\n  clusterctl vm reboot web\n  clusterctl vm reboot --tag test --limit 2min --force"
+    )]
+    Reboot {
+        #[command(flatten)]
+        targets: Targets,
         /// Time to wait for the guest to power off
         #[arg(long, value_name = "TIME", default_value = "60s")]
         limit: proto::TimeSpan,
@@ -65,30 +96,30 @@ pub(crate) enum Command {
     /// vm shutdown` for a graceful shutdown.
     #[command(after_help = "Examples:\n  clusterctl vm stop web")]
     Stop {
-        /// Name of the VM
-        vm: String,
+        #[command(flatten)]
+        targets: Targets,
     },
     /// Hard-reset a VM
     ///
     /// WARNING: this is equivalent to pressing the reset button, and unsaved guest data is lost.
     #[command(after_help = "Examples:\n  clusterctl vm reset web")]
     Reset {
-        /// Name of the VM
-        vm: String,
+        #[command(flatten)]
+        targets: Targets,
     },
     /// Pause a VM
     ///
     /// The vCPUs stop. The VM keeps its memory.
     #[command(after_help = "Examples:\n  clusterctl vm pause web")]
     Pause {
-        /// Name of the VM
-        vm: String,
+        #[command(flatten)]
+        targets: Targets,
     },
     /// Resume a paused VM
     #[command(after_help = "Examples:\n  clusterctl vm resume web")]
     Resume {
-        /// Name of the VM
-        vm: String,
+        #[command(flatten)]
+        targets: Targets,
     },
     /// Live-migrate a VM to another node
     ///
@@ -108,7 +139,7 @@ pub(crate) enum Command {
         after_help = "Examples:\n  clusterctl vm migrate web\n  clusterctl vm migrate web node2 --downtime 30ms --bandwidth 200MiB\n  clusterctl vm migrate web node2 --limit 5min --on-timeout force\n  clusterctl vm migrate web node2 --post-copy\n  clusterctl vm migrate web --with-disks --disk-format qcow2\n  clusterctl vm migrate web node2 --dry-run\n  clusterctl vm migrate web node2 -o json"
     )]
     Migrate {
-        /// Name of the VM
+        /// Name or numeric ID of the VM
         vm: String,
         /// Target node [default: the least loaded node]
         #[arg(default_value = "", hide_default_value = true)]
@@ -164,6 +195,15 @@ pub(crate) enum Command {
         #[arg(long)]
         start: bool,
     },
+    /// Make a stopped VM a template
+    ///
+    /// A template cannot start, and its disks are never written. Create VMs from it with `clusterctl
+    /// vm clone`. To undo this, set `template=false` with `clusterctl vm set`.
+    #[command(after_help = "Examples:\n  clusterctl vm template base")]
+    Template {
+        /// Name or numeric ID of the VM
+        vm: String,
+    },
     /// Manage VM snapshots
     #[command(subcommand)]
     Snapshot(snapshot::Command),
@@ -173,7 +213,7 @@ pub(crate) enum Command {
     /// Attach to a VM's serial console (press Ctrl-] to detach)
     #[command(after_help = "Examples:\n  clusterctl vm console web")]
     Console {
-        /// Name of the VM
+        /// Name or numeric ID of the VM
         vm: String,
     },
     /// Connect standard input and output to a vsock port in the guest
@@ -185,7 +225,7 @@ pub(crate) enum Command {
         after_help = "Examples:\n  echo status | clusterctl vm connect web 7777\n  ssh -o ProxyCommand='clusterctl vm connect %h 22' ann@web\n\nTo forward a vsock port to a TCP port, run in the guest:\n  socat VSOCK-LISTEN:7777,fork,reuseaddr TCP:localhost:7777"
     )]
     Connect {
-        /// Name of the VM
+        /// Name or numeric ID of the VM
         vm: String,
         /// vsock port number
         port: u32,
@@ -213,7 +253,7 @@ pub(crate) enum Command {
         after_help = "Each node keeps its own console log. This command prints the log from the VM's current node.\n\nExamples:\n  clusterctl vm log web\n  clusterctl vm log -f web --tail 4096"
     )]
     Log {
-        /// Name of the VM
+        /// Name or numeric ID of the VM
         vm: String,
         /// Keep printing new output
         #[arg(short, long)]
@@ -225,7 +265,7 @@ pub(crate) enum Command {
     /// Edit a VM's document in $VISUAL or $EDITOR
     #[command(after_help = "Examples:\n  clusterctl vm edit web")]
     Edit {
-        /// Name of the VM
+        /// Name or numeric ID of the VM
         vm: String,
     },
     /// Set keys in a VM's document
@@ -233,26 +273,50 @@ pub(crate) enum Command {
     /// Comments and key order are preserved.
     ///
     /// On a running VM, these changes take effect immediately: `cpus`, `memory` (from the size at
-    /// boot up to `memory_max`), `ha`, disk and NIC rate limits, and hot-plug or hot-unplug of
+    /// boot up to `memory_max`), `ha`, `description`, `tags`, `protected`, `startup`,
+    /// disk and NIC rate limits, and hot-plug or hot-unplug of
     /// disks, CD-ROMs and NICs. Stop the VM to change anything else.
     #[command(
-        after_help = "Examples:\n  clusterctl vm set web memory=2GiB cpus=4\n  clusterctl vm set web 'disks[0].iops=2000' 'nics[0].bandwidth=50MiB' --dry-run\n  clusterctl vm set web 'disks[+].image=shared/data.raw' 'disks[1].size=10GiB'\n  clusterctl vm set web --unset 'nics[1]'"
+        after_help = "Examples:\n  clusterctl vm set web memory=2GiB cpus=4\n  clusterctl vm set web 'disks[0].iops=2000' 'nics[0].bandwidth=50MiB' --dry-run\n  clusterctl vm set web 'disks[+].image=shared/data.raw' 'disks[1].size=10GiB'\n  clusterctl vm set web --unset 'nics[1]'\n  clusterctl vm set web --ssh-key ann.pub --user-data user-data.yaml"
     )]
+    #[command(mut_arg("assignments", |keys| keys.required_unless_present("cloud-init")))]
     Set {
-        /// Name of the VM
+        /// Name or numeric ID of the VM
         vm: String,
         #[command(flatten)]
         keys: config::Assignments,
+        #[command(flatten)]
+        cloud_init: Box<cloud_init::Flags>,
     },
-    /// Delete a stopped VM, keeping its disk images
+    /// Rename a stopped VM
+    ///
+    /// The VM keeps its IDs, MAC addresses, disks and snapshots. HA rules and start orders that
+    /// name it are updated. Its images are not renamed.
+    #[command(after_help = "Examples:\n  clusterctl vm rename web shop")]
+    Rename {
+        /// Name or numeric ID of the VM
+        vm: String,
+        /// New name
+        name: String,
+    },
+    /// Delete a stopped VM
+    ///
+    /// Its disk images and snapshots are kept unless you pass --with-disks.
     #[command(
         visible_alias = "rm",
         alias = "destroy",
-        after_help = "Examples:\n  clusterctl vm delete web"
+        after_help = "Examples:\n  clusterctl vm delete web\n  clusterctl vm delete web --with-disks\n  clusterctl vm delete --tag test --with-disks --yes"
     )]
     Delete {
-        /// Name of the VM
-        vm: String,
+        #[command(flatten)]
+        targets: Targets,
+        /// Also delete the writable disks, the UEFI variables and the snapshots. WARNING: this
+        /// cannot be undone
+        #[arg(long)]
+        with_disks: bool,
+        /// Do not ask for confirmation when --all or a filter selects the VMs
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -270,9 +334,9 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
     let mut client = VmsClient::new(session.channel.clone());
     let format = session.global.output;
     match command {
-        Command::Create(args) => create::run(session, &mut client, args).await,
-        Command::List => {
-            let vms = session.call("list VMs", client.list(v1::ListVmsRequest {})).await?;
+        Command::Create(args) => create::run(session, &mut client, *args).await,
+        Command::List { filters } => {
+            let vms = filters.list(session).await?;
             output::print(format, &vms, |vms| view::list_table(&vms.vms))
         }
         Command::Show { vm } => {
@@ -280,12 +344,13 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let vm = session.call(&what, client.show(v1::ShowVmRequest { vm })).await?;
             output::print(format, &vm, view::vm_table)
         }
-        Command::Shutdown { vm, limit, force } => {
-            let what = format!("shut down vm {vm}");
+        Command::Shutdown { targets, limit, force } => {
             let timeout_s = at_least_one(limit.as_ms().div_ceil(1000));
-            let request = v1::ShutdownVmRequest { vm, timeout_s, force };
-            let task = session.call(&what, client.shutdown(request)).await?;
-            session.finish(&what, &task.task_id).await
+            action::run(session, Action::Shutdown { timeout_s, force }, targets).await
+        }
+        Command::Reboot { targets, limit, force } => {
+            let timeout_s = at_least_one(limit.as_ms().div_ceil(1000));
+            action::run(session, Action::Reboot { timeout_s, force }, targets).await
         }
         Command::Migrate {
             vm,
@@ -335,42 +400,34 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let request = v1::VmLogRequest { vm, follow, tail_bytes: tail };
             session.within(&what, console::log(session, &mut client, &what, request)).await
         }
-        Command::Start { vm } => {
-            let (what, request) = (format!("start vm {vm}"), v1::VmRequest { vm });
-            let task = session.call(&what, client.start(request)).await?;
-            session.finish(&what, &task.task_id).await
-        }
-        Command::Stop { vm } => {
-            let (what, request) = (format!("stop vm {vm}"), v1::VmRequest { vm });
-            let task = session.call(&what, client.stop(request)).await?;
-            session.finish(&what, &task.task_id).await
-        }
-        Command::Reset { vm } => {
-            let (what, request) = (format!("reset vm {vm}"), v1::VmRequest { vm });
-            let task = session.call(&what, client.reset(request)).await?;
-            session.finish(&what, &task.task_id).await
-        }
-        Command::Pause { vm } => {
-            let (what, request) = (format!("pause vm {vm}"), v1::VmRequest { vm });
-            let task = session.call(&what, client.pause(request)).await?;
-            session.finish(&what, &task.task_id).await
-        }
-        Command::Resume { vm } => {
-            let (what, request) = (format!("resume vm {vm}"), v1::VmRequest { vm });
-            let task = session.call(&what, client.resume(request)).await?;
-            session.finish(&what, &task.task_id).await
-        }
+        Command::Start { targets } => action::run(session, Action::Start, targets).await,
+        Command::Stop { targets } => action::run(session, Action::Stop, targets).await,
+        Command::Reset { targets } => action::run(session, Action::Reset, targets).await,
+        Command::Pause { targets } => action::run(session, Action::Pause, targets).await,
+        Command::Resume { targets } => action::run(session, Action::Resume, targets).await,
         Command::Clone { vm, name, start } => {
             clone::run(session, &mut client, vm, name, start).await
         }
         Command::Snapshot(command) => snapshot::run(session, &mut client, command).await,
         Command::Disk(command) => disk::run(session, command).await,
-        Command::Edit { vm } => config::edit(session, &document_path(&vm)?).await,
-        Command::Set { vm, keys } => config::set(session, &document_path(&vm)?, &keys).await,
-        Command::Delete { vm } => {
-            let (what, request) = (format!("delete vm {vm}"), v1::VmRequest { vm });
-            let task = session.call(&what, client.delete(request)).await?;
-            session.finish(&what, &task.task_id).await
+        Command::Edit { vm } => config::edit(session, &document_path(&name_of(session, vm).await?)?).await,
+        Command::Set { vm, mut keys, cloud_init } => {
+            keys.assignments.extend(cloud_init.assignments()?);
+            config::set(session, &document_path(&name_of(session, vm).await?)?, &keys).await
+        }
+        Command::Template { vm } => {
+            let assignments = vec!["template=true".to_owned()];
+            let keys = config::Assignments { assignments, unset: Vec::new(), dry_run: false };
+            config::set(session, &document_path(&name_of(session, vm).await?)?, &keys).await
+        }
+        Command::Rename { vm, name } => {
+            let what = format!("rename vm {vm}");
+            let request = v1::RenameVmRequest { vm: vm.clone(), name };
+            let renamed = session.call(&what, client.rename(request)).await?;
+            output::print(format, &renamed, |renamed| format!("vm {vm} is now {}", renamed.name))
+        }
+        Command::Delete { targets, with_disks, yes } => {
+            action::run(session, Action::Delete { with_disks, yes }, targets).await
         }
     }
 }

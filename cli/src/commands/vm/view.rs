@@ -3,9 +3,18 @@
 use proto::v1;
 
 use crate::commands::storage;
+use crate::failure::printable;
 use crate::output::{self, or_dash, yes};
 
+/// A user's text, without control characters that a terminal would obey.
+fn text(text: &str) -> String {
+    printable(&text.replace("\r\n", "\n"))
+}
+
 fn state(vm: &v1::Vm) -> String {
+    if vm.template {
+        return "template".to_owned();
+    }
     if vm.paused { format!("{} (paused)", vm.phase) } else { vm.phase.clone() }
 }
 
@@ -14,16 +23,18 @@ pub(super) fn list_table(vms: &[v1::Vm]) -> String {
         let state = if vm.old_vmm { format!("{} (old VMM)", state(vm)) } else { state(vm) };
         [
             vm.name.clone(),
+            vm.vmid.map_or_else(|| "-".to_owned(), |id| id.to_string()),
             state,
             or_dash(&vm.node),
             yes(vm.ha),
             vm.cpus.to_string(),
             output::size(vm.memory_bytes),
             vm.memory_used_bytes.map_or_else(|| "-".to_owned(), output::size),
+            or_dash(&vm.tags.join(",")),
             or_dash(&vm.message),
         ]
     });
-    output::columns(["VM", "STATE", "NODE", "HA", "CPUS", "MEMORY", "USED", "MESSAGE"], rows)
+    output::columns(["VM", "ID", "STATE", "NODE", "HA", "CPUS", "MEMORY", "USED", "TAGS", "MESSAGE"], rows)
 }
 
 pub(super) fn vm_table(vm: &v1::Vm) -> String {
@@ -32,6 +43,10 @@ pub(super) fn vm_table(vm: &v1::Vm) -> String {
     output::fields([
         ("name", vm.name.clone()),
         ("id", vm.id.clone()),
+        ("vmid", vm.vmid.map(|id| id.to_string()).unwrap_or_default()),
+        ("description", text(&vm.description)),
+        ("tags", vm.tags.join(", ")),
+        ("protected", if vm.protected { yes(true) } else { String::new() }),
         ("state", state(vm)),
         ("vmm", if vm.old_vmm { old_vmm.to_owned() } else { String::new() }),
         ("requested", vm.requested.clone()),
@@ -51,7 +66,7 @@ pub(super) fn vm_table(vm: &v1::Vm) -> String {
         ("generation", vm.generation.to_string()),
         ("revision", vm.revision.to_string()),
         ("events", vm.events.join("\n")),
-        ("document", vm.document.clone()),
+        ("document", text(&vm.document)),
     ])
 }
 
@@ -88,6 +103,13 @@ fn agent_state(agent: &v1::GuestAgent) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_description_cannot_control_the_terminal() {
+        let vm = v1::Vm { description: "a\r\nb\x1b[2J".to_owned(), ..v1::Vm::default() };
+        let shown = vm_table(&vm);
+        assert!(shown.contains("b\\u{1b}[2J") && !shown.contains(['\r', '\x1b']), "{shown}");
+    }
 
     #[test]
     fn an_old_vmm_is_marked() {
