@@ -195,6 +195,7 @@ impl Control {
         told.missing_bytes = self.missing_bytes();
         told.failing_disks = self.disks.failing(self.machine.pci(), told.missing_bytes > 0);
         told.guest_memory = self.guest_memory();
+        told.disk_transfers = Some(self.disks.transfers());
         told.network_cards = self.network_cards();
         self.describe_guest(&mut told);
         told.clone()

@@ -35,7 +35,7 @@ impl Control {
         let devices = devices.iter().map(|(_, device)| serde_json::to_string(device));
         let devices = devices.collect::<Result<_, serde_json::Error>>();
         let devices = devices.map_err(|error| internal(&error))?;
-        Ok(DeviceList { devices, cpus: self.machine.vcpus().present().into() })
+        Ok(DeviceList { devices, cpus: self.machine.vcpus().present().into(), changes_discs: true })
     }
 
     /// Plugs in what has come by the socket.

@@ -22,6 +22,7 @@ mod control;
 mod cpus;
 mod deadline;
 mod devices;
+mod discs;
 mod disk_move;
 mod disks;
 mod exit;
@@ -71,6 +72,7 @@ use control::{Control, Parts};
 use setup::Opened;
 use startup::StartupChannel;
 
+pub use discs::no_disc;
 pub use exit::ExitRecord;
 pub use folder::Folder;
 pub use launch::{
@@ -78,7 +80,7 @@ pub use launch::{
 };
 pub use rarp::rarp_frame;
 pub use startup::{GO, send_go};
-pub use tap::{Tap, TapError, TapFiles, VNET_HEADER_BYTES};
+pub use tap::{Port, Tap, TapError, TapFiles, VNET_HEADER_BYTES};
 pub use vhost::open_vhost;
 
 type BoxError = Box<dyn Error + Send + Sync>;

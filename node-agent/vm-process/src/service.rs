@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::Stream;
 use proto::Generation;
 use proto::v1::vm_process_server::VmProcess;
+use proto::v1::{ChangeDiscRequest, GuestCommand, PollCommandRequest, StartCommandRequest};
 use proto::v1::{
     BindDeadlineRequest, ConsoleInput, ConsoleOutput, DeviceList, DiskMoveStatus, GrowDiskRequest,
     Heartbeat, LimitRequest, MigrateOutEvent, MigrateOutRequest, MigrationIdentityResponse,
@@ -203,6 +204,35 @@ impl VmProcess for Service {
     async fn grow_disk(&self, request: Request<GrowDiskRequest>) -> Answer {
         let request = request.into_inner();
         self.act(move |control| control.grow_disk(&request)).await
+    }
+
+    async fn change_disc(&self, request: Request<ChangeDiscRequest>) -> Answer {
+        let request = request.into_inner();
+        self.act(move |control| control.change_disc(&request)).await
+    }
+
+    async fn allow_merging(&self, _: Request<VmProcessEmpty>) -> Answer {
+        self.act(|control| {
+            control.must_have_its_memory()?;
+            control.machine.allow_merging().map_err(|error| internal(&error))
+        })
+        .await
+    }
+
+    async fn start_command(
+        &self,
+        request: Request<StartCommandRequest>,
+    ) -> Result<Response<GuestCommand>, Status> {
+        let request = request.into_inner();
+        Ok(Response::new(self.blocking(move |control| control.start_command(&request)).await?))
+    }
+
+    async fn poll_command(
+        &self,
+        request: Request<PollCommandRequest>,
+    ) -> Result<Response<GuestCommand>, Status> {
+        let pid = request.into_inner().pid;
+        Ok(Response::new(self.blocking(move |control| control.poll_command(pid)).await?))
     }
 
     async fn set_cpus(&self, request: Request<SetCpusRequest>) -> Answer {

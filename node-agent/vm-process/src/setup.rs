@@ -175,7 +175,7 @@ fn machine_config(
         config.last_disk = Some(BlockConfig { image, serial });
     }
     for disc in &launch.cdroms {
-        config.cdroms.push(Image::open(disc, true)?);
+        config.cdroms.push(super::discs::open(disc)?);
     }
     let mut announced = Vec::new();
     for (nic, tap) in launch.nics.iter().zip(taps_of(launch, taps)?) {
@@ -202,6 +202,9 @@ fn taps_of(launch: &Launch, received: Vec<TapFiles>) -> Result<Vec<TapFiles>, Bo
     }
     let mut created = Vec::new();
     for nic in &launch.nics {
+        if nic.port.has_vlans() {
+            return Err("the agent handed over no tap for a NIC with VLANs".into());
+        }
         created.push(TapFiles::from(tap::Tap::open(&nic.bridge, nic.queues)?));
     }
     Ok(created)

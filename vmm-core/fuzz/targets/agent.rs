@@ -38,6 +38,8 @@ enum Question {
     Time,
     Cpus(u64, u64),
     Memory(u64, u64),
+    Start,
+    Status(i64),
 }
 
 /// It repeats the number that it is to, so that it is listened to; all else that it says was made up before.
@@ -88,6 +90,8 @@ fuzz_target!(|input: (Vec<Answer>, Vec<Question>)| {
             Question::Freeze => drop(talk.freeze(LIMIT)),
             Question::Thaw => drop(talk.thaw(LIMIT)),
             Question::Time => drop(talk.set_time(LIMIT)),
+            Question::Start => drop(talk.start_command(("true", &[]), "", LIMIT)),
+            Question::Status(pid) => drop(talk.command_status(pid, LIMIT)),
             Question::Cpus(first, count) => {
                 drop(talk.use_cpus(&(first..first.saturating_add(count)), LIMIT));
             }

@@ -4,6 +4,7 @@
 //! Invariant: a guest that was asked to hold its file systems still has them back when the copying ends, whatever ends
 //! it; and if its agent does not say so, as soon as that answers again, here, on its way, or on another node.
 
+mod command;
 mod talk;
 
 use std::net::IpAddr;

@@ -16,6 +16,12 @@ use vmm_core::virtio::ConsolePort;
 
 /// Most bytes that are read for one answer, with what came too late of those before.
 const ANSWER_BYTES: usize = 1 << 20;
+/// Bytes that are kept of each output stream of a command.
+pub(super) const OUTPUT_BYTES: usize = 1 << 20;
+/// Strings are cut here: at a whole base64 group, just beyond [`OUTPUT_BYTES`].
+const STRING_BYTES: usize = (OUTPUT_BYTES + 1).div_ceil(3) * 4;
+/// Most bytes that are skipped of a command's output. qemu-ga itself keeps 16 MiB of each stream.
+const SKIPPED_BYTES: usize = 48 << 20;
 /// The agent forgets half a request at this byte, and begins with it where it repeats a number.
 const DELIMITER: u8 = 0xff;
 /// Most addresses of a guest that are told.
@@ -97,10 +103,52 @@ struct Block {
     online: bool,
 }
 
+#[derive(Deserialize)]
+struct Started {
+    pid: i64,
+}
+
+/// The state of a command in the guest. Its output is in base64.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct CommandStatus {
+    pub(super) exited: bool,
+    pub(super) exitcode: Option<i64>,
+    pub(super) signal: Option<i64>,
+    #[serde(default)]
+    pub(super) out_data: String,
+    #[serde(default)]
+    pub(super) err_data: String,
+}
+
 /// What is left for the answer to a request.
 struct Bounds {
     end: Instant,
     bytes: usize,
+    /// Bytes of overlong strings that may still be skipped.
+    skipped: usize,
+    /// Bytes since the last quote or newline.
+    run: usize,
+}
+
+impl Bounds {
+    fn new(limit: Duration) -> Self {
+        Self { end: Instant::now() + limit, bytes: ANSWER_BYTES, skipped: 0, run: 0 }
+    }
+
+    /// Appends `bytes` to `kept`, without the ends of overlong strings. `None`: the answer is too long.
+    fn admit(&mut self, bytes: &[u8], kept: &mut Vec<u8>) -> Option<()> {
+        for byte in bytes {
+            self.run = if matches!(byte, b'"' | b'\n') { 0 } else { self.run + 1 };
+            if self.run > STRING_BYTES {
+                self.skipped = self.skipped.checked_sub(1)?;
+            } else {
+                self.bytes = self.bytes.checked_sub(1)?;
+                kept.push(*byte);
+            }
+        }
+        Some(())
+    }
 }
 
 /// The talk with an agent.
@@ -219,6 +267,32 @@ impl<L: Line> Talk<L> {
         Ok(false)
     }
 
+    /// Starts a program in the guest and returns its process id. `input` is its standard input, in base64.
+    pub(super) fn start_command(
+        &mut self,
+        (program, arguments): (&str, &[String]),
+        input: &str,
+        limit: Duration,
+    ) -> Result<i64, Unanswered> {
+        let mut arguments = json!({ "path": program, "arg": arguments, "capture-output": true });
+        if !input.is_empty() {
+            arguments["input-data"] = input.into();
+        }
+        let request = json!({ "execute": "guest-exec", "arguments": arguments });
+        Ok(self.request::<Started>(&request, limit)?.pid)
+    }
+
+    /// The state of a started command. The agent forgets the command once it has reported its exit.
+    pub(super) fn command_status(
+        &mut self,
+        pid: i64,
+        limit: Duration,
+    ) -> Result<CommandStatus, Unanswered> {
+        let request = json!({ "execute": "guest-exec-status", "arguments": { "pid": pid } });
+        let bytes = ANSWER_BYTES + 2 * STRING_BYTES;
+        self.request_within(&request, Bounds { bytes, skipped: SKIPPED_BYTES, ..Bounds::new(limit) })
+    }
+
     fn ask<T: DeserializeOwned>(
         &mut self,
         command: &str,
@@ -232,7 +306,14 @@ impl<L: Line> Talk<L> {
         request: &Value,
         limit: Duration,
     ) -> Result<T, Unanswered> {
-        let mut bounds = Bounds { end: Instant::now() + limit, bytes: ANSWER_BYTES };
+        self.request_within(request, Bounds::new(limit))
+    }
+
+    fn request_within<T: DeserializeOwned>(
+        &mut self,
+        request: &Value,
+        mut bounds: Bounds,
+    ) -> Result<T, Unanswered> {
         self.heard = false;
         if !self.in_step || !self.rest.is_empty() {
             self.get_in_step(&mut bounds)?;
@@ -315,11 +396,10 @@ impl<L: Line> Talk<L> {
             let left = bounds.end.saturating_duration_since(Instant::now());
             let count = self.line.receive(&mut bytes, left);
             self.heard |= count > 0;
-            bounds.bytes = bounds.bytes.checked_sub(count).ok_or(Unanswered::Silent)?;
             if count == 0 {
                 return Err(Unanswered::Silent);
             }
-            self.rest.extend_from_slice(&bytes[..count]);
+            bounds.admit(&bytes[..count], &mut self.rest).ok_or(Unanswered::Silent)?;
         }
     }
 }
@@ -445,6 +525,38 @@ mod tests {
         asked(&talk);
         assert!(talk.lives(LIMIT) && talk.is_in_step());
         assert_eq!(asked(&talk), "sync-delimited fsfreeze-status fsfreeze-thaw ping");
+    }
+
+    #[test]
+    fn a_command_is_started_with_its_arguments_and_input() {
+        let mut talk = Agent::talk(|command| match command {
+            "guest-exec" => "{\"return\": {\"pid\": 812}}\n",
+            "guest-exec-status" => "{\"return\": {\"exited\": false}}\n",
+            _ => well(command),
+        });
+        assert_eq!(talk.start_command(("ls", &["a \"b\"".to_owned()]), "aGk=", LIMIT), Ok(812));
+        let arguments =
+            json!({ "path": "ls", "arg": ["a \"b\""], "input-data": "aGk=", "capture-output": true });
+        assert_eq!(talk.line.said.borrow()["arguments"], arguments);
+        assert!(!talk.command_status(812, LIMIT).unwrap().exited);
+        assert_eq!(talk.line.said.borrow()["arguments"], json!({ "pid": 812 }));
+    }
+
+    #[test]
+    fn long_output_is_cut_and_the_exit_code_still_arrives() {
+        let mut talk = Agent::talk(|command| match command {
+            "guest-exec-status" => {
+                let (out, err) = ("QUFB".repeat(1 << 20), "b2g=");
+                let status =
+                    json!({ "exited": true, "out-data": out, "err-data": err, "exitcode": 3 });
+                format!("{}\n", json!({ "return": status })).leak()
+            }
+            _ => well(command),
+        });
+        let status = talk.command_status(1, LIMIT).unwrap();
+        assert_eq!((status.exitcode, status.err_data.as_str()), (Some(3), "b2g="));
+        assert!(status.out_data == "QUFB".repeat(STRING_BYTES / 4));
+        assert!(talk.is_in_step());
     }
 
     #[test]

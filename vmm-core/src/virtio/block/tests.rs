@@ -586,3 +586,14 @@ fn every_queue_is_served() {
     }
     assert_eq!(rig.device.stop().len(), usize::from(QUEUES));
 }
+
+#[test]
+fn successful_reads_and_writes_are_counted() {
+    let mut rig = Rig::new(false);
+    assert_eq!(rig.request(0, 3, (DATA, 1024, DESC_WRITE)).0, OK);
+    assert_eq!(rig.request(0, 9, (DATA, 512, DESC_WRITE)).0, OK);
+    assert_eq!(rig.request(1, 5, (DATA, 2048, 0)).0, OK);
+    assert_eq!(rig.request(1, SECTORS, (DATA, 512, 0)).0, IOERR);
+    let health = rig.device.health().unwrap();
+    assert_eq!((health.reads(), health.writes()), ((2, 1536), (1, 2048)));
+}

@@ -19,7 +19,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use self::control::{MESSAGE_BYTES, Message, WAITING_MAX, Waiting};
-use self::port::OUTPUT_BYTES;
 use super::queue::QueueBroken;
 use super::worker::{Engine, Source, Worker};
 use super::{DeviceError, DeviceQueue, Run, VirtioDevice};
