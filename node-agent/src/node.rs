@@ -143,9 +143,11 @@ impl Node {
                         cpu_milli: used.cpu_milli,
                         memory_bytes: used.memory_bytes,
                         old_vmm: self.supervisor.runs_old_vmm(&vm.name),
+                        usage: self.supervisor.usage(&vm.name),
                     }
                 })
                 .collect(),
+            usage: self.health.usage(),
             cpuid: Vec::new(),
             pools_lost: health.pools_lost.iter().map(ToString::to_string).collect(),
             uplinks_down: health.uplinks_down.iter().map(ToString::to_string).collect(),

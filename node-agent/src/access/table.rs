@@ -123,6 +123,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("Manage", OPERATOR, ""),
         ],
     ),
+    ("Guests", &[("StartCommand", OPERATOR, ""), ("PollCommand", OPERATOR, "")]),
     ("HaOperations", &[("ListEvents", VIEWER, ""), ("Rehearse", ADMIN, "")]),
     (
         "Tasks",

@@ -82,7 +82,7 @@ fn each_role_may_do_what_it_may_and_no_more() {
                 Tasks.Get Tasks.List Upgrades.GetRelease Upgrades.Status \
                 Vms.List Vms.ListSnapshots Vms.Log Vms.Show Volumes.ListReplicated Volumes.ShowPool";
     assert_eq!(viewer.iter().cloned().collect::<Vec<_>>().join(" "), sees);
-    let works = "Config.Commit Config.Txn Ha.Ignore Ha.Manage \
+    let works = "Config.Commit Config.Txn Guests.PollCommand Guests.StartCommand Ha.Ignore Ha.Manage \
                  Imports.ImportImage \
                  Storage.DeleteImage Storage.ImportImage Tasks.Cancel \
                  Vms.CheckMigration Vms.ConnectPort Vms.Console Vms.Copy Vms.Create \

@@ -6,6 +6,7 @@
 
 mod config;
 mod fence;
+mod guest;
 mod ha;
 mod membership;
 mod node;

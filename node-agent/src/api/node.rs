@@ -212,6 +212,7 @@ async fn list(node: &Node) -> Result<Vec<proto::v1::Node>, Failure> {
     let fenced = node.store.fenced(consistency).await?;
     let (placements, _) = node.store.readable_placements(consistency).await?;
     let documents = node.store.node_documents(consistency).await?;
+    let memory_overcommit = node.store.settings(Consistency::Stale).await?.memory.overcommit;
     let view = |(id, record): (&NodeId, &crate::store::Versioned<NodeRecord>)| {
         let fenced = fenced.get(id).map(|fenced| fenced.revision);
         let view = NodeView {
@@ -235,6 +236,8 @@ async fn list(node: &Node) -> Result<Vec<proto::v1::Node>, Failure> {
         let look = node.leader.look(id);
         let told = look.report.unwrap_or_default();
         let troubles = troubles::in_words(&told);
+        let is_recent = look.age_ms.is_some_and(|ms| ms < node.lease.timing().lease_ms());
+        let usage = if id == node.id { node.health.usage() } else { told.usage.filter(|_| is_recent) };
         let said = documents.iter().find(|(name, _)| name.as_str() == member.name);
         let said = said.map(|(_, document)| document.clone()).unwrap_or_default();
         proto::v1::Node {
@@ -258,6 +261,8 @@ async fn list(node: &Node) -> Result<Vec<proto::v1::Node>, Failure> {
             labels: said.labels.into_iter().map(|(key, value)| (key.to_string(), value)).collect(),
             notes: said.notes,
             troubles,
+            usage,
+            memory_overcommit,
         }
     });
     Ok(nodes.collect())

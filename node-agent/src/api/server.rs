@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::v1::config_server::ConfigServer;
+use proto::v1::guests_server::GuestsServer;
 use proto::v1::ha_operations_server::HaOperationsServer;
 use proto::v1::ha_server::HaServer;
 use proto::v1::membership_server::MembershipServer;
@@ -51,6 +52,7 @@ fn client_routes(api: &Api, former: Option<Arc<dyn Former>>) -> Routes {
         .add_service(ConfigServer::new(api.clone()))
         .add_service(NodesServer::new(api.clone()))
         .add_service(VmsServer::new(api.clone()))
+        .add_service(GuestsServer::new(api.clone()))
         .add_service(HaServer::new(api.clone()))
         .add_service(HaOperationsServer::new(api.clone()))
         .add_service(UpgradesServer::new(api.clone()))

@@ -9,7 +9,7 @@ use ha_manager::{
     PowerFencing, Timing, Usage, Verdict,
 };
 use proto::record::{FencedRecord, LeaseHolder};
-use proto::v1::{HeartbeatRequest, HeartbeatResponse, NodeReport, RunningVm};
+use proto::v1::{HeartbeatRequest, HeartbeatResponse, NodeReport, ResourceUsage, RunningVm};
 use proto::{Name, NodeId, Revision, keys};
 use tokio::sync::Notify;
 use tonic::{Code, Status};
@@ -219,6 +219,20 @@ impl Leader {
         let reports = inner.reports.iter();
         let running = reports.flat_map(|(node, it)| it.running.iter().map(move |vm| (*node, vm)));
         running.filter(|(_, vm)| vm.old_vmm).map(|(node, vm)| (node, vm.name.clone())).collect()
+    }
+
+    /// The usage of VMs by node and name, from the reports that are younger than a lease.
+    pub(crate) fn resource_usage(&self) -> BTreeMap<(NodeId, String), ResourceUsage> {
+        let inner = self.lock();
+        let (now_ms, lease_ms) = (boottime_ms(), inner.detector.timing().lease_ms());
+        let is_recent = |node| inner.detector.age_ms(node, now_ms).is_some_and(|ms| ms < lease_ms);
+        let reports = inner.reports.iter().filter(|(node, _)| is_recent(**node));
+        let running = reports.flat_map(|(node, it)| it.running.iter().map(move |vm| (*node, vm)));
+        let usage: Vec<_> =
+            running.filter_map(|(node, vm)| Some(((node, vm.name.clone()), vm.usage?))).collect();
+        // Heartbeats need the lock.
+        drop(inner);
+        usage.into_iter().collect()
     }
 
     /// The last plan; empty where this node does not lead.

@@ -6,6 +6,7 @@
 
 mod disks;
 mod heat;
+mod machine;
 mod pools;
 mod sensors;
 mod uplinks;
@@ -17,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use cluster::Consistency;
 use proto::Name;
-use proto::v1::{DiskFault, HotSensor};
+use proto::v1::{DiskFault, HotSensor, ResourceUsage};
 
 pub use usage::Used;
 
@@ -44,13 +45,19 @@ pub struct Seen {
 #[derive(Debug, Default)]
 pub struct Health {
     seen: Mutex<Arc<Seen>>,
+    usage: Mutex<Option<ResourceUsage>>,
     /// The hardware as probed last: KVM can appear or disappear.
     pub(crate) hardware: tokio::sync::watch::Sender<crate::node::Hardware>,
 }
 
 impl Health {
     pub(crate) fn new(hardware: crate::node::Hardware) -> Self {
-        Self { seen: Mutex::default(), hardware: tokio::sync::watch::Sender::new(hardware) }
+        Self { hardware: tokio::sync::watch::Sender::new(hardware), ..Self::default() }
+    }
+
+    /// The last sample of this machine's usage.
+    pub(crate) fn usage(&self) -> Option<ResourceUsage> {
+        *self.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// What was found last.
@@ -66,6 +73,19 @@ impl Health {
 
 /// Looks, for the agent's life.
 pub async fn follow(node: Arc<Node>) {
+    // Side by side, so that a slow sample does not delay the checks.
+    tokio::join!(check(&node), sample(&node));
+}
+
+async fn sample(node: &Node) {
+    let mut monitor = machine::Monitor::default();
+    loop {
+        monitor.poll(node).await;
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn check(node: &Arc<Node>) {
     let mut pools = pools::Probes::default();
     let mut uplinks = uplinks::Links::default();
     let mut thermometer = heat::Thermometer::default();

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use proto::Name;
 
+use crate::host::counters::process_stat as parse;
 use crate::supervisor::RunningVm;
 
 /// What a VM takes of its node.
@@ -79,15 +80,6 @@ fn smoothed(before: u32, now: u32) -> u32 {
 /// More memory counts at once. What a guest gives back it may soon take again.
 fn settled(before: u64, now: u64) -> u64 {
     now.max(before - before.saturating_sub(now) / u64::from(WEIGHT))
-}
-
-/// User and system time in ticks, and resident pages: fields 14, 15 and 24, counted after the name,
-/// which may hold anything.
-fn parse(stat: &str) -> Option<(u64, u64)> {
-    let (_, after_name) = stat.rsplit_once(')')?;
-    let fields: Vec<&str> = after_name.split_whitespace().collect();
-    let number = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
-    Some((number(14)?.saturating_add(number(15)?), number(24)?))
 }
 
 #[cfg(test)]

@@ -43,6 +43,11 @@ pub fn memory_available_bytes() -> u64 {
     meminfo_bytes("MemAvailable")
 }
 
+/// How much of `bytes` VMs can be given under the cluster's `memory.overcommit`.
+pub(crate) fn overcommitted(bytes: u64, percent: u32) -> u64 {
+    u64::try_from(u128::from(bytes) * u128::from(percent) / 100).unwrap_or(u64::MAX)
+}
+
 /// Logical CPUs that this process may use.
 #[must_use]
 pub fn cpus() -> u32 {

@@ -4,7 +4,9 @@
 
 pub(crate) mod address;
 pub mod clock;
+pub(crate) mod counters;
 pub mod hardware;
+pub(crate) mod ksm;
 pub(crate) mod kvm;
 pub(crate) mod systemd;
 pub mod telemetry;

@@ -99,7 +99,10 @@ impl Incoming {
             self.resolve(request, pools, networks, Disks::Check, ()).await?;
         cpu::check(&launch, &request.vcpu_sample).await?;
         for nic in &launch.nics {
-            let found = driver_of_nic(nic).check();
+            let nic = nic.clone();
+            let found = tokio::task::spawn_blocking(move || driver_of_nic(&nic).check()).await;
+            let found =
+                found.map_err(|error| MigrationError::Request(format!("internal error: {error}")))?;
             found.map_err(|source| StartError::Network { name: launch.name.clone(), source })?;
         }
         self.supervisor.check_room(&launch)?;
@@ -254,7 +257,7 @@ fn found(launch: &Launch, protocol: u32) -> Vec<String> {
     ];
     let files = [&spec.boot.kernel, &spec.boot.initrd, &spec.boot.firmware].into_iter().flatten();
     let disks = spec.disks.iter().map(|disk| &disk.image);
-    let images: Vec<&str> = disks.chain(&spec.cdroms).chain(files).map(String::as_str).collect();
+    let images: Vec<&str> = disks.chain(spec.discs()).chain(files).map(String::as_str).collect();
     if !images.is_empty() {
         found.push(format!("the images exist, or there is space for them: {}", images.join(", ")));
     }

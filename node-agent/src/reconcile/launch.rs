@@ -73,12 +73,19 @@ pub async fn make_launch(
 ) -> Result<Launch, LaunchError> {
     may_run(node, placement).await?;
     node.supervisor.set_level(node.cluster().level());
+    let settings = node.store.settings(Consistency::Stale).await?;
+    node.supervisor.set_overcommit(settings.memory.overcommit);
     let document = node
         .store
         .document(vm, Consistency::Stale)
         .await?
         .ok_or_else(|| LaunchError::NoDocument(vm.clone()))?;
     let spec = spec_of(vm, &document.value)?;
+    if spec.template {
+        let cause = format!("VM `{vm}` is a template, whose disks are never written");
+        let refused = StorageError::refused(proto::Reason::WrongState, cause);
+        return Err(ResolveError::from(refused).into());
+    }
     // Each try would leave a thread blocked on it.
     let health = node.health.look();
     let mut used =
@@ -96,8 +103,8 @@ pub async fn make_launch(
         return Err(error.into());
     }
     let pools = Pools::of(&storage.value, node.cluster()).for_user(owner(vm, placement));
-    let pools = within_rules(node, &spec, pools).await?;
-    let networks = networks.value.records();
+    let pools = within_rules(node, &spec, pools.starting()).await?;
+    let networks = node.store.own_networks(&networks.value);
     let (cpuid, arch_capabilities) = match spec.cpu {
         CpuModel::Baseline => baseline(node).await?,
         CpuModel::Host => (Vec::new(), None),

@@ -47,7 +47,7 @@ pub fn image_uses(spec: &VmSpec) -> impl Iterator<Item = ImageUse<'_>> {
         ..disk(it.image.as_str().into(), !it.readonly)
     });
     let variables = spec.uefi_variables().map(|image| disk(image.into(), true));
-    let cdroms = spec.cdroms.iter().map(move |image| disk(image.as_str().into(), false));
+    let cdroms = spec.discs().map(move |image| disk(image.as_str().into(), false));
     boot.chain(disks).chain(variables).chain(cdroms)
 }
 

@@ -156,6 +156,7 @@ impl ClusterKeys {
                 documents.insert(name, read.value);
             }
         }
+        let settings = self.entries::<ClusterDocument>(keys::CLUSTER_DOCUMENT);
         let nodes = records
             .into_iter()
             .filter(|record| members.iter().any(|(id, _)| *id == record.node_id))
@@ -165,7 +166,11 @@ impl ClusterKeys {
                 record.maintenance |= leaving.contains(&id);
                 let document = documents.get(&record.name);
                 let reserved = document.and_then(|it| it.reserved_memory).unwrap_or_default();
-                record.memory_bytes = record.memory_bytes.saturating_sub(reserved.0);
+                // Placement, admission and the HA plan all see the overcommitted size.
+                record.memory_bytes = crate::host::hardware::overcommitted(
+                    record.memory_bytes.saturating_sub(reserved.0),
+                    settings.value.memory.overcommit,
+                );
                 let fenced = fenced.get(&id).copied();
                 let power_fencing = document.is_some_and(|it| !it.fencing.is_empty());
                 let unarmed = unarmed.contains_key(&id);
@@ -173,7 +178,6 @@ impl ClusterKeys {
                 (id, NodeView { record, fenced, power_fencing, failures, unarmed })
             })
             .collect();
-        let settings = self.entries::<ClusterDocument>(keys::CLUSTER_DOCUMENT);
         findings.add(keys::CLUSTER_DOCUMENT, &settings.skipped, unreadable::SETTING);
         let rules =
             self.rules(findings).with_eligible_nodes(reach.eligible).with_copies(reach.copies);

@@ -199,6 +199,8 @@ impl Live {
         Self {
             ha: std::sync::atomic::AtomicBool::new(state.ha),
             memory: super::memory::ToldMemory::new(state.memory_bytes),
+            usage: std::sync::Arc::default(),
+            merges: std::sync::atomic::AtomicBool::new(false),
             left_alone: std::sync::atomic::AtomicBool::new(false),
             files,
             state,

@@ -39,6 +39,7 @@ impl Supervisor {
         let live = self.live(name)?;
         let mut launch = live.files.read_launch()?;
         if let Some((has, cpus)) = live.devices().await? {
+            super::discs::mark_empty_drives(&mut launch, &has);
             launch.keep(has);
             launch.spec.cpus = cpus.unwrap_or(launch.spec.cpus);
         }
@@ -89,8 +90,9 @@ impl Supervisor {
             };
             live.plug(files, &device, request).await?;
         }
+        live.insert_discs(&has.cdroms, &launch.cdroms).await?;
         for path in launch.cdroms.iter().skip(has.cdroms.len()) {
-            let files = vec![live.open(path, true).await?];
+            let files = vec![live.open_disc(path).await?];
             live.plug(files, &Backing::Cdrom(path.clone()), PlugRequest::default()).await?;
         }
         live.limit(launch).await?;
@@ -147,7 +149,7 @@ impl Live {
         let mut client = self.client.clone();
         let asked = tokio::time::timeout(LIMIT, client.devices(VmProcessEmpty {})).await;
         let asked = asked.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
-        let DeviceList { devices, cpus } = match asked {
+        let DeviceList { devices, cpus, .. } = match asked {
             Ok(answer) => answer.into_inner(),
             Err(status) if status.code() == Code::Unimplemented => return Ok(None),
             Err(status) => return Err(refused(status)),

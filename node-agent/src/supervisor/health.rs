@@ -20,6 +20,9 @@ impl Live {
         let mut told = false;
         loop {
             let status = self.refresh_within(config.probe_every).await;
+            if let Some(status) = &status {
+                self.sample_usage(status);
+            }
             let missing_bytes = status.as_ref().map_or(0, |status| status.missing_bytes);
             let silent = status.map(|status| Duration::from_millis(status.silent_ms));
             let why = misses.note(silent).map(|why| because(why, missing_bytes));

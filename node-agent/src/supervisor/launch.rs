@@ -141,6 +141,7 @@ pub fn resolve(
     let variables = spec.uefi_variables().filter(|image| purpose.needs(image));
     let variables = variables.map(|image| variables_file(image, pools, firmware, purpose));
     let disc = |image: &String| match purpose {
+        _ if image == VmSpec::NO_DISC => Ok(PathBuf::new()),
         Purpose::Boot => reading.existing_disk(image),
         Purpose::Receive { .. } => reading.existing(image),
     };
@@ -157,7 +158,13 @@ pub fn resolve(
         };
         let (bridge, uplink) = (network.bridge.clone(), network.uplink.clone());
         let queues = u16::try_from(spec.queues_of(nic)).unwrap_or(1);
-        nics.push(Nic { bridge, uplink, mac, queues });
+        let port = vm_process::Port {
+            vlan: nic.vlan.or(network.vlan),
+            trunks: nic.trunks.clone(),
+            mtu: network.mtu,
+            node_address: network.node_address.clone(),
+        };
+        nics.push(Nic { bridge, uplink, mac, queues, port });
     }
     Ok(Launch {
         name: spec.name.clone(),

@@ -7,13 +7,14 @@
 //! Invariant: a VM counts as taking what it may take, which its cgroup's limit sees to, whatever its guest does.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use proto::v1::{GuestMemory, SetMemoryRequest};
+use proto::v1::{GuestMemory, SetMemoryRequest, VmProcessEmpty};
 use proto::{Name, Revision, vm_needs_bytes};
+use tonic::Code;
 
-use super::{Live, Supervisor, VmError, cgroup};
+use super::{Entry, Live, Supervisor, VmError, VmState, cgroup};
 
 /// More than a guest has to let go of memory, or to take it.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -102,6 +103,23 @@ impl Supervisor {
         taken.map(drop)
     }
 
+    /// Sets the cluster's `memory.overcommit`, in percent, for the VMs that start or arrive from now on.
+    pub(crate) fn set_overcommit(&self, percent: u32) {
+        self.shared.overcommit.store(percent, Ordering::Release);
+    }
+
+    /// Asks the running VMs that were not asked yet to let KSM merge their memory. Does not wait.
+    pub(crate) fn allow_merging(&self) {
+        let entries: Vec<Entry> = self.vms().values().cloned().collect();
+        for entry in entries {
+            let Entry::Live(live) = entry else { continue };
+            let runs = matches!(live.last().state, VmState::Running | VmState::Paused);
+            if runs && !live.merges.swap(true, Ordering::AcqRel) {
+                tokio::spawn(live.allow_merging());
+            }
+        }
+    }
+
     /// What the guest said last of its memory. `None`: the VM does not run here, or its guest does not say.
     #[must_use]
     pub fn guest_memory(&self, name: &Name) -> Option<GuestMemory> {
@@ -119,6 +137,21 @@ impl Live {
     pub(super) fn memory_is_due(&self) -> bool {
         let since = *self.memory.less_since();
         since.is_some_and(|since| since.elapsed() >= COMMITS_WITHIN)
+    }
+
+    async fn allow_merging(self: Arc<Self>) {
+        let mut client = self.client.clone();
+        match client.allow_merging(VmProcessEmpty {}).await {
+            Ok(_) => {}
+            // Its memory is still arriving: ask again later.
+            Err(status) if status.code() == Code::Unavailable => {
+                self.merges.store(false, Ordering::Release);
+            }
+            Err(status) => {
+                let (vm, code) = (&self.state.name, status.code());
+                tracing::warn!(%vm, %code, "KSM is off for this VM until it restarts or migrates");
+            }
+        }
     }
 
     async fn tell_memory(&self, bytes: u64) -> Result<String, VmError> {

@@ -18,8 +18,10 @@ mod adopt;
 mod binding;
 mod cgroup;
 mod client;
+mod commands;
 mod deadline;
 mod devices;
+mod discs;
 mod disk_moves;
 mod disks;
 mod fenced_storage;
@@ -42,6 +44,7 @@ mod start_tests;
 mod state;
 #[cfg(test)]
 pub(crate) mod test_strangers;
+mod usage;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -370,6 +373,8 @@ struct Shared {
     renewed_ns: AtomicU64,
     /// See [`Supervisor::set_level`].
     level: AtomicU32,
+    /// The cluster's `memory.overcommit`, percent.
+    overcommit: AtomicU32,
 }
 
 /// A VM name in use: its process is being started, or runs.
@@ -389,6 +394,9 @@ struct Live {
     /// The node lease binds it, or soon does: see [`Supervisor::begin_ha`].
     ha: AtomicBool,
     memory: memory::ToldMemory,
+    usage: Arc<usage::Gauge>,
+    /// The process was asked to allow KSM.
+    merges: AtomicBool,
     /// HA leaves the VM alone at present: see [`Supervisor::leave_alone`].
     left_alone: AtomicBool,
     /// The last word about its deadline that it took: see [`Supervisor::bind_deadlines`].
@@ -437,6 +445,7 @@ impl Supervisor {
             in_flight: in_flight::InFlight::default(),
             renewed_ns: AtomicU64::new(0),
             level: AtomicU32::new(Level::MAX.0),
+            overcommit: AtomicU32::new(100),
         };
         Ok((Self { shared: Arc::new(shared) }, receiver))
     }

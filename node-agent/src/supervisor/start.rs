@@ -24,6 +24,7 @@ use super::process::ProcessHandle;
 use super::program::NoProgram;
 use super::{Entry, Files, Launch, Live, StateFile, Supervisor, VmError, cgroup, client};
 use crate::host::clock;
+use crate::host::hardware::overcommitted;
 use crate::network::{NetworkError, driver_of_nic};
 
 /// User ids are spread over this many from `uid_base` on.
@@ -305,7 +306,8 @@ impl Supervisor {
         let promised: u64 = vms.values().map(Entry::memory_bytes).sum();
         let starting: u64 = vms.values().map(Entry::starting_bytes).sum();
         let reserve = self.shared.config.reserve_memory_bytes;
-        let available_bytes = HostMemory::read().left(reserve, promised, starting);
+        let percent = self.shared.overcommit.load(Ordering::Acquire);
+        let available_bytes = HostMemory::read().left(reserve, promised, starting, percent);
         let needed_bytes = vm_needs_bytes(launch.spec.memory.0);
         if needed_bytes > available_bytes {
             return Err(StartError::Memory { name, needed_bytes, available_bytes });
@@ -508,10 +510,11 @@ impl HostMemory {
     }
 
     /// What a further VM may take: by what was promised to the others (a guest uses its memory
-    /// late), and by what is free now.
-    fn left(self, reserve: u64, promised: u64, starting: u64) -> u64 {
-        let unpromised = self.total_bytes.saturating_sub(reserve).saturating_sub(promised);
-        let free = self.available_bytes.saturating_sub(starting);
+    /// late), and by what is free now. Overcommit, in `percent`, scales both.
+    fn left(self, reserve: u64, promised: u64, starting: u64, percent: u32) -> u64 {
+        let limit = overcommitted(self.total_bytes.saturating_sub(reserve), percent);
+        let unpromised = limit.saturating_sub(promised);
+        let free = overcommitted(self.available_bytes, percent).saturating_sub(starting);
         unpromised.min(free)
     }
 }
@@ -523,11 +526,13 @@ mod tests {
     #[test]
     fn memory_is_counted_by_promise_and_by_what_is_free() {
         let memory = HostMemory::parse("MemTotal: 1000 kB\nMemFree: 1 kB\nMemAvailable: 600 kB\n");
-        assert_eq!(memory.left(0, 0, 0), 600 * 1024);
-        assert_eq!(memory.left(0, 900 * 1024, 0), 100 * 1024);
-        assert_eq!(memory.left(200 * 1024, 900 * 1024, 0), 0);
-        assert_eq!(memory.left(0, 0, 500 * 1024), 100 * 1024);
-        assert_eq!(HostMemory::parse("").left(0, 0, 0), u64::MAX);
+        assert_eq!(memory.left(0, 0, 0, 100), 600 * 1024);
+        assert_eq!(memory.left(0, 900 * 1024, 0, 100), 100 * 1024);
+        assert_eq!(memory.left(200 * 1024, 900 * 1024, 0, 100), 0);
+        assert_eq!(memory.left(0, 0, 500 * 1024, 100), 100 * 1024);
+        assert_eq!(memory.left(200 * 1024, 900 * 1024, 0, 150), 300 * 1024);
+        assert_eq!(memory.left(0, 0, 0, 150), 900 * 1024);
+        assert_eq!(HostMemory::parse("").left(0, 0, 0, 100), u64::MAX);
     }
 
     #[test]

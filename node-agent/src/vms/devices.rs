@@ -30,6 +30,10 @@ pub(crate) struct Exchange {
     cpus: Moves,
     disks: Moves,
     cdroms: Moves,
+    /// The CD-ROM drives that stay and lose their disc, by number.
+    ejected: Vec<usize>,
+    /// Those that stay and get a disc.
+    inserted: Vec<usize>,
     nics: Moves,
 }
 
@@ -102,12 +106,31 @@ impl Exchange {
         if same != *after || before.uefi_variables() != after.uefi_variables() {
             return None;
         }
+        // With as many drives as before, only the discs change.
+        let same_drives = before.cdroms.len() == after.cdroms.len();
+        let changed = |discs: &[String]| -> Vec<usize> {
+            let differs = |at: &usize| same_drives && before.cdroms[*at] != after.cdroms[*at];
+            (0..discs.len()).filter(differs).filter(|at| discs[*at] != VmSpec::NO_DISC).collect()
+        };
         Some(Self {
+            ejected: changed(&before.cdroms),
+            inserted: changed(&after.cdroms),
             cpus: cpu_moves(before.cpus, after.cpus),
             disks: moves(&before.disks, &after.disks)?,
-            cdroms: moves(&before.cdroms, &after.cdroms)?,
+            cdroms: if same_drives {
+                Moves::default()
+            } else {
+                moves(&before.cdroms, &after.cdroms)?
+            },
             nics: moves(&before.nics, &after.nics)?,
         })
+    }
+
+    /// The same change for a process of the first release, which gets another disc only with another drive.
+    fn with_new_drives(self, before: &VmSpec, after: &VmSpec) -> Option<Self> {
+        let cdroms = moves(&before.cdroms, &after.cdroms)?;
+        let has_discs = after.discs().count() == after.cdroms.len();
+        has_discs.then(|| Self { cdroms, ejected: Vec::new(), inserted: Vec::new(), ..self })
     }
 
     fn kinds(&self) -> [&Moves; 4] {
@@ -117,13 +140,13 @@ impl Exchange {
     /// Whether the VM loses any.
     #[must_use]
     pub(crate) fn loses(&self) -> bool {
-        self.kinds().iter().any(|moves| !moves.lost.is_empty())
+        !self.ejected.is_empty() || self.kinds().iter().any(|moves| !moves.lost.is_empty())
     }
 
     /// Whether it is given any.
     #[must_use]
     pub(crate) fn gives(&self) -> bool {
-        self.kinds().iter().any(|moves| moves.given > 0)
+        !self.inserted.is_empty() || self.kinds().iter().any(|moves| moves.given > 0)
     }
 
     /// Whether any that stay have other limits.
@@ -239,7 +262,10 @@ pub(crate) async fn refit(
             return Ok(());
         }
     };
-    let exchange = Exchange::between(&has.spec, document).ok_or_else(|| differs(vm))?;
+    let mut exchange = Exchange::between(&has.spec, document).ok_or_else(|| differs(vm))?;
+    if !exchange.ejected.is_empty() && !changes_discs(hot_plug, vm).await? {
+        exchange = exchange.with_new_drives(&has.spec, document).ok_or_else(|| fixed_discs(vm))?;
+    }
     let room = has.cpus_max.max(has.spec.cpus);
     if document.cpus > room {
         return Err(no_room(vm, document.cpus, room));
@@ -251,6 +277,7 @@ pub(crate) async fn refit(
     if document.ha.enabled {
         hot_plug.reconciler.enforce_lease(vm).await?;
     }
+    hot_plug.supervisor.eject(&has, &exchange.ejected).await?;
     for device in exchange.lost(&has) {
         hot_plug.supervisor.unplug(vm, &device).await?;
     }
@@ -258,6 +285,20 @@ pub(crate) async fn refit(
         hot_plug.supervisor.take_cpus_out(vm, document.cpus).await?;
     }
     Ok(())
+}
+
+/// A drive is empty between two discs, which the first release cannot restore.
+async fn changes_discs(hot_plug: &HotPlug, vm: &Name) -> Result<bool, Failure> {
+    let is_allowed = !hot_plug.store.cluster().level().is_first_release();
+    Ok(is_allowed && hot_plug.supervisor.changes_discs(vm).await?)
+}
+
+fn fixed_discs(vm: &Name) -> Failure {
+    let cause = format!(
+        "VM `{vm}` cannot change this disc while it runs an old VMM or the cluster is at feature level 0"
+    );
+    Failure::new(Reason::RestartRequired, cause)
+        .with_remedy("stop the VM first, or finish the upgrade and migrate the VM")
 }
 
 fn no_room(vm: &Name, cpus: u32, room: u32) -> Failure {
@@ -332,6 +373,14 @@ async fn give(hot_plug: &HotPlug, has: &Launch) -> Result<(), Failure> {
 fn with_more(has: &Launch, wanted: &Launch) -> (Launch, Vec<String>) {
     let mut launch = Launch { spec: wanted.spec.clone(), ..has.clone() };
     launch.disks.extend(wanted.disks.iter().skip(has.disks.len()).cloned());
+    let mut inserted = Vec::new();
+    let discs = wanted.cdroms.iter().zip(&wanted.spec.cdroms);
+    for (drive, (path, image)) in launch.cdroms.iter_mut().zip(discs) {
+        if drive.as_os_str().is_empty() && image != VmSpec::NO_DISC {
+            drive.clone_from(path);
+            inserted.push(image.clone());
+        }
+    }
     launch.cdroms.extend(wanted.cdroms.iter().skip(has.cdroms.len()).cloned());
     for (number, nic) in wanted.nics.iter().enumerate().skip(has.nics.len()) {
         let own = wanted.spec.nics.get(number).is_some_and(|nic| nic.mac.is_some());
@@ -348,7 +397,7 @@ fn with_more(has: &Launch, wanted: &Launch) -> (Launch, Vec<String>) {
     let nics = nics.map(|nic| format!("a NIC on network {}", nic.network));
     let (before, after) = (has.spec.cpus, wanted.spec.cpus);
     let cpus = (after > before).then(|| format!("{after} vCPUs instead of {before}"));
-    let names = disks.chain(cdroms).chain(nics).chain(cpus).collect();
+    let names = disks.chain(inserted).chain(cdroms).chain(nics).chain(cpus).collect();
     (launch, names)
 }
 
@@ -386,6 +435,28 @@ mod tests {
             let found = found.map(|exchange| (exchange.disks, exchange.nics));
             assert_eq!(found, expected, "{disks}, {nics}");
         }
+    }
+
+    #[test]
+    fn discs_change_in_their_drives() {
+        let with = |discs: &str| VmSpec {
+            cdroms: discs.split_whitespace().map(str::to_owned).collect(),
+            ..spec("a", "")
+        };
+        let before = with("p/x p/y none");
+        let exchange = Exchange::between(&before, &with("p/y none p/z")).unwrap();
+        assert_eq!((&exchange.ejected, &exchange.inserted), (&vec![0, 1], &vec![0, 2]));
+        assert!(exchange.loses() && exchange.gives() && exchange.cdroms == Moves::default());
+        let fewer = Exchange::between(&before, &with("p/y none")).unwrap();
+        assert_eq!((fewer.cdroms.lost, fewer.ejected), (vec![0], vec![]));
+
+        let on_old_vmm = |after: &str| {
+            let (before, after) = (with("p/x"), with(after));
+            Exchange::between(&before, &after).unwrap().with_new_drives(&before, &after)
+        };
+        let replugged = on_old_vmm("p/y").unwrap();
+        assert_eq!(replugged.cdroms, Moves { lost: vec![0], given: 1, limits: false });
+        assert_eq!(on_old_vmm("none"), None);
     }
 
     #[test]
@@ -464,6 +535,7 @@ mod tests {
                 uplink: String::new(),
                 mac: mac_of(vm_id, *number),
                 queues: 1,
+                port: vm_process::Port::default(),
             };
             Launch {
                 name: spec.name.clone(),

@@ -9,6 +9,7 @@
 //! Never: chooses a node by itself (`ha-manager` does).
 
 pub(crate) mod clone;
+pub(crate) mod commands;
 mod copying;
 pub(crate) mod create;
 pub(crate) mod delete;

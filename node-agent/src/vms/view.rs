@@ -62,6 +62,7 @@ fn view(
         template: false,
         protected: false,
         replicated_disks: Vec::new(),
+        usage: vms.supervisor.usage(name).filter(|_| value.owner == vms.node_id),
     }
 }
 

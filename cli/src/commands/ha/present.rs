@@ -217,7 +217,7 @@ impl Cluster {
     fn is_shared(&self, spec: &VmSpec) -> bool {
         let boot = [&spec.boot.kernel, &spec.boot.initrd, &spec.boot.firmware];
         let disks = spec.disks.iter().map(|disk| &disk.image);
-        let mut images = boot.into_iter().flatten().chain(disks).chain(&spec.cdroms);
+        let mut images = boot.into_iter().flatten().chain(disks).chain(spec.discs());
         images.all(|image| {
             let pool = parse_image(image).ok().and_then(|(pool, _)| self.storage.pools.get(&pool));
             pool.is_some_and(|pool| pool.kind.capabilities().shared)

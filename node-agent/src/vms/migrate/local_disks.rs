@@ -141,7 +141,7 @@ impl LocalDisks {
         let files = &launch.spec.boot;
         let files = [&files.kernel, &files.initrd, &files.firmware].into_iter().flatten();
         let mut boot = Vec::new();
-        for image in files.chain(&launch.spec.cdroms) {
+        for image in files.chain(launch.spec.discs()) {
             if !pools.is_shared(image)? {
                 boot.extend(pools.digest(image)?.map(|digest| (image.clone(), digest)));
             }
@@ -206,7 +206,7 @@ fn with_format(
 }
 
 async fn mark(store: &Store, disk: LocalDisk, transit: Transit) -> anyhow::Result<()> {
-    let pools = Pools::new(store.pools(Consistency::Stale).await?);
+    let pools = store.open_pools(Consistency::Stale).await?;
     let marked = tokio::task::spawn_blocking(move || {
         let inode = std::fs::metadata(pools.existing(&disk.image)?)?.ino();
         anyhow::ensure!(inode == disk.inode, "the file was replaced");

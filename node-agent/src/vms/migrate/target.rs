@@ -31,6 +31,8 @@ pub(crate) async fn prepare(
         User { vm: vm.clone(), generation: placement.generation.next(), role: Role::Incoming };
     let pools = target.store.open_pools(Consistency::Linearizable).await?.for_user(user);
     let networks = target.store.networks(Consistency::Linearizable).await?;
+    let settings = target.store.settings(Consistency::Stale).await?;
+    target.supervisor.set_overcommit(settings.memory.overcommit);
     let deadline_ns = target.lease.deadline_ns();
     let prepared = incoming(target)
         .passing(fenced)
@@ -59,6 +61,8 @@ pub(crate) async fn check(
         .map_err(|error| Failure::new(Reason::NoPlacement, error))?;
     let pools = target.store.open_pools(Consistency::Linearizable).await?;
     let networks = target.store.networks(Consistency::Linearizable).await?;
+    let settings = target.store.settings(Consistency::Stale).await?;
+    target.supervisor.set_overcommit(settings.memory.overcommit);
     let checks = incoming(target).check(message, &pools, &networks).await?;
     Ok(checks)
 }
