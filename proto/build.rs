@@ -26,6 +26,7 @@ const ADDED_METHODS: &[(&str, &str)] = &[
 const ADDED_FIELDS: &[&str] = &[
     "HaStatus.pending",
     "HaStatus.unreadable",
+    "MemberStatus.clock",
     "Refusal.reason_code",
     "EnrolRequest.max_level",
     "RaftMessage.version",

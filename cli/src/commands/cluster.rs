@@ -273,8 +273,13 @@ fn status_table(status: &v1::ClusterStatus) -> String {
         let found = members.find(|member| member.node_id == id);
         found.map_or_else(|| format!("node id {id}"), |member| member.name.clone())
     };
+    let clocks = status.members.iter().map(|member| member.clock.as_str());
+    let clocks: Vec<&str> = clocks.filter(|clock| !clock.is_empty()).collect();
     let quorum = if status.quorum {
         format!("yes; voter failures tolerated: {}", status.failures_tolerated)
+    } else if !clocks.is_empty() {
+        "NO: the configuration cannot be changed and HA VMs stop; a member's clock is wrong"
+            .to_owned()
     } else {
         "NO: the configuration cannot be changed and HA VMs stop; bring voters back online (if \
          they are permanently lost, see `clusterctl cluster recover --help`)"
@@ -283,6 +288,7 @@ fn status_table(status: &v1::ClusterStatus) -> String {
     let head = output::fields([
         ("cluster", format!("{} ({})", status.cluster_name, status.cluster_id)),
         ("quorum", quorum),
+        ("clock", clocks.join("\n")),
         ("leader", status.leader.map_or_else(|| "none".to_owned(), name_of)),
         ("term", status.term.to_string()),
         ("revision", status.revision.to_string()),
@@ -352,6 +358,15 @@ mod tests {
             ("behind".into(), "rebuilding".into())
         );
         assert_eq!(of(true, "silent"), "rebuilding, silent");
+    }
+
+    #[test]
+    fn a_wrong_clock_is_named_in_place_of_a_recovery() {
+        let (health, clock) = ("clock".into(), "the clock of n2 is behind".into());
+        let member = v1::MemberStatus { health, clock, ..v1::MemberStatus::default() };
+        let text =
+            status_table(&v1::ClusterStatus { members: vec![member], ..Default::default() });
+        assert!(text.contains("the clock of n2 is behind") && !text.contains("recover"), "{text}");
     }
 
     #[test]

@@ -109,6 +109,14 @@ impl Peers {
         Some(channel(self.host.clone(), tls, trust, address, expect))
     }
 
+    /// Completes a TLS handshake with a member, and waits for its first byte or its alert.
+    pub(crate) async fn handshake(&self, node: NodeId, address: &str) -> io::Result<()> {
+        let expect = node_host(&self.cluster_id, node).ok_or(io::ErrorKind::InvalidInput)?;
+        let connecting = crate::tls::connect(self.host.as_ref(), self.tls.clone(), address, expect);
+        let mut stream = connecting.await?;
+        tokio::io::AsyncReadExt::read_u8(&mut stream).await.map(drop)
+    }
+
     /// The connection that all callers share.
     pub(crate) fn shared(&self, node: u64, address: &str) -> Option<Channel> {
         self.note(node, address);

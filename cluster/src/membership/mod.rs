@@ -2,6 +2,7 @@
 //!
 //! Keys: `priv/ca`, `priv/tokens/ID`, `priv/next-node-id`, `priv/names/NAME` (a name is taken).
 
+mod clocks;
 mod import_conflicts;
 pub(crate) mod level;
 pub(crate) mod removal;
@@ -457,6 +458,9 @@ fn health(
 /// How long a member may take to accept a connection where there is no quorum to ask for it.
 const KNOCK_LIMIT: Duration = Duration::from_secs(1);
 
+/// The same for a TLS handshake with a silent member where there is a quorum: it is probably off.
+const HANDSHAKE_LIMIT: Duration = Duration::from_millis(250);
+
 /// What can be said of the members without a quorum: who is there to take a connection.
 async fn knock(me: NodeId, members: &[Member]) -> BTreeMap<NodeId, &'static str> {
     let asked = members.iter().map(|member| async move {
@@ -496,8 +500,25 @@ pub(crate) async fn status(node: &Node) -> v1::ClusterStatus {
         })
         .count();
     let failures = if quorum { up.saturating_sub(voters / 2 + 1) } else { 0 };
-    let seen =
-        if quorum { BTreeMap::new() } else { knock(NodeId(record.node_id.0), &members).await };
+    let me = NodeId(record.node_id.0);
+    let mut seen = if quorum { BTreeMap::new() } else { knock(me, &members).await };
+    let is_suspect = |member: &&Member| match seen.get(&member.node_id) {
+        Some(word) => *word == "reachable",
+        None => {
+            let of = progress.iter().find(|(id, _, _)| *id == member.node_id.0);
+            member.node_id != me
+                && metrics.current_leader != Some(member.node_id.0)
+                && of.is_some_and(|(_, _, contact)| !self::up(node, *contact))
+        }
+    };
+    let suspects: Vec<Member> = members.iter().filter(is_suspect).cloned().collect();
+    let limit = if quorum { HANDSHAKE_LIMIT } else { KNOCK_LIMIT };
+    let clocks = clocks::disagreeing(node, suspects, limit).await;
+    seen.extend(clocks.keys().map(|id| (*id, "clock")));
+    // No member confirms this node's clock.
+    if !quorum && !clocks.is_empty() && !seen.values().any(|word| *word == "reachable") {
+        seen.insert(me, "clock");
+    }
     v1::ClusterStatus {
         cluster_id: record.cluster_id.clone(),
         cluster_name: record.cluster_name.clone(),
@@ -515,6 +536,7 @@ pub(crate) async fn status(node: &Node) -> v1::ClusterStatus {
                 let rebuilding = described.is_some_and(|node| node.rebuilding);
                 v1::MemberStatus {
                     rebuilding,
+                    clock: clocks.get(&member.node_id).cloned().unwrap_or_default(),
                     lag,
                     last_contact_ms: contact,
                     health: seen
