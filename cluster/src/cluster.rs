@@ -66,6 +66,11 @@ impl Cluster {
     pub fn node_id(&self) -> NodeId {
         self.node.id()
     }
+    /// The directory with this member's databases and keys.
+    #[must_use]
+    pub fn data_dir(&self) -> &std::path::Path {
+        &self.node.config().data_dir
+    }
     /// This node's name, and each new one.
     #[must_use]
     pub fn node_name(&self) -> watch::Receiver<String> {

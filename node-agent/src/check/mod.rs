@@ -81,10 +81,16 @@ impl Report {
     }
 }
 
-async fn bridge(name: String) -> Vec<Finding> {
-    let problems = tokio::task::spawn_blocking(move || crate::network::bridge_problems(&name));
-    let problems = problems.await.unwrap_or_default().into_iter();
-    problems.map(|problem| Finding::warning(problem.cause, problem.remedy)).collect()
+async fn bridge(network: proto::record::NetworkRecord) -> Vec<Finding> {
+    let findings = tokio::task::spawn_blocking(move || {
+        let refused = crate::network::driver_of_network(&network).check().err().map(|error| {
+            Finding::warning(error.to_string(), "VMs on this network cannot start here until then")
+        });
+        let problems = crate::network::bridge_problems(&network.bridge).into_iter();
+        let problems = problems.map(|problem| Finding::warning(problem.cause, problem.remedy));
+        refused.into_iter().chain(problems).collect::<Vec<_>>()
+    });
+    findings.await.unwrap_or_default()
 }
 
 /// Runs all checks. `node` is `None` before the node belongs to a cluster. Needs no quorum.
@@ -107,7 +113,7 @@ pub(crate) async fn run(
         }
     }
     let (network, pools) =
-        tokio::join!(peers::check(config, node, &others), pools::check(pools, !others.is_empty()));
+        tokio::join!(peers::check(config, node, &others), pools::check(pools, &config.data_dir, !others.is_empty()));
 
     let mut report = Report::default();
     report.add("clock", network.clock);
@@ -123,7 +129,8 @@ pub(crate) async fn run(
     report.add("watchdog", host::watchdog(&protection));
     if let Some(node) = node {
         for network in node.store.networks(Consistency::Stale).await? {
-            report.add(&format!("network {}", network.name), bridge(network.bridge).await);
+            let name = format!("network {}", network.name);
+            report.add(&name, bridge(network).await);
         }
     }
     for pool in &pools {

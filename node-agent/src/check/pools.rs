@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::mounts::Mount;
 use super::{Finding, block_pools};
-use crate::storage::Pool;
+use crate::storage::{LocalPools, Pool};
 
 const PROBE_LIMIT: Duration = Duration::from_secs(10);
 /// File systems that only one machine can have mounted.
@@ -33,12 +33,12 @@ pub(super) struct Checked {
     pub(super) findings: Vec<Finding>,
 }
 
-pub(super) async fn check(document: StorageDocument, has_peers: bool) -> Vec<Checked> {
+pub(super) async fn check(document: StorageDocument, data_dir: &Path, has_peers: bool) -> Vec<Checked> {
     let pools = document.records().into_iter().zip(document.pools.into_values());
     let checks = pools.map(|(pool, spec)| async move {
         match spec.kind.capabilities().block {
             true => check_block(pool, spec).await,
-            false => check_one(pool, has_peers).await,
+            false => check_one(pool, LocalPools::of(data_dir), has_peers).await,
         }
     });
     join_all(checks).await
@@ -82,10 +82,15 @@ fn block_directory(pool: &PoolRecord) -> Finding {
     }
 }
 
-async fn check_one(pool: PoolRecord, has_peers: bool) -> Checked {
+async fn check_one(pool: PoolRecord, local: LocalPools, has_peers: bool) -> Checked {
     let shared = pool.kind.capabilities().shared;
     let record = pool.clone();
-    let probed = within(PROBE_LIMIT, &pool.path, move || probe(&record)).await;
+    let mounted = move || {
+        let remedy = "mount the pool's file system";
+        local.check(&record).map_err(|error| Finding::failed(error.to_string(), remedy))?;
+        probe(&record)
+    };
+    let probed = within(PROBE_LIMIT, &pool.path, mounted).await;
     let path = probed.as_deref().unwrap_or(Path::new(&pool.path));
     let mount = Mount::of(path);
     let nfs_version = mount.as_ref().and_then(Mount::nfs_version).map(str::to_owned);

@@ -11,7 +11,7 @@ use tonic::Response;
 use super::plan::{Largest, NewVm, Plan, Present, Refit, plan};
 use super::read::{has_documents, read};
 use super::refusal::{failure_refused, store_refused};
-use super::{Documents, Refusal, Rejection, memory, paths, pools};
+use super::{Documents, Refusal, Rejection, memory, paths, pools, review};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::ha::{Leader, Snapshot, await_heartbeats};
@@ -44,7 +44,7 @@ pub struct Done {
     pub revision: Revision,
     /// Where the first VM that they make or change is, or would be.
     pub owner: Option<NodeId>,
-    /// What a running VM has not got of it, and why. Empty: nothing.
+    /// Warnings: what a running VM has not got of it, and stored values that cannot work. Empty: none.
     pub pending: String,
     /// When running VMs have it, or would: at once, or after their next start.
     pub effects: Vec<String>,
@@ -143,12 +143,23 @@ async fn try_commit(
             Ok(plan) => plan,
             Err(refusals) => return Ok(Err(refusals)),
         };
+        if let Some(snapshot) = &snapshot {
+            let (store, state) = (&documents.store, &snapshot.state);
+            super::dangling::remove(store, state, &present, changes, &mut plan).await?;
+        }
         let judged = [
             look_after(&documents.leader, snapshot.as_deref(), &plan.refits),
             memory::grow(&documents.leader, snapshot.as_deref(), &plan.refits),
         ];
         drop(snapshot);
+        let values = review::values(&documents.store, &present, changes).await?;
+        if !values.refusals.is_empty() {
+            return Ok(Err(values.refusals));
+        }
         let mut refusals = look(documents, caller, &present, changes, &plan, wanted).await;
+        let (addresses, turn) = review::addresses(&documents.store, &present, changes).await?;
+        refusals.extend(addresses.refusals);
+        let warnings = [values.warnings, addresses.warnings].concat();
         let (effects, mut pending) = (std::mem::take(&mut plan.effects), Vec::new());
         for told in judged {
             match told {
@@ -161,17 +172,19 @@ async fn try_commit(
         }
         let owner = plan.look_at.first().map(|(_, _, owner)| *owner);
         if wanted.dry_run || plan.unchanged {
-            return Ok(Ok(Done { revision, owner, pending: String::new(), effects }));
+            return Ok(Ok(Done { revision, owner, pending: warnings.join("; "), effects }));
         }
         if let Err(refusal) = prepare(&documents.hot_plug, &plan.refits).await {
             return Ok(Err(vec![refusal]));
         }
         match documents.store.cluster().txn(plan.txn.by(&caller.user)).await? {
             TxnOutcome::Committed { revision } => {
+                drop(turn);
                 tracing::info!(files = changes.len(), %revision, author = %caller.user, "files changed");
                 let failed = follow(&documents.hot_plug, plan.refits).await;
                 let effects = if failed.is_empty() { effects } else { Vec::new() };
                 pending.extend(failed);
+                pending.extend(warnings);
                 return Ok(Ok(Done { revision, owner, pending: pending.join("; "), effects }));
             }
             TxnOutcome::Conflict { .. } => {}
@@ -279,6 +292,11 @@ async fn look(
             refusals.push(Rejection::of(keys::STORAGE_DOCUMENT, failure));
         }
     }
+    if changes.iter().any(|change| change.path == keys::NETWORKS_DOCUMENT) {
+        let (old, new) = (present.networks(), present.after_networks(changes));
+        let checked = super::uplinks::check_changes(documents.store.cluster(), &old, &new).await;
+        refusals.extend(checked.err().map(|it| Rejection::of(keys::NETWORKS_DOCUMENT, it)));
+    }
     for pool in &plan.retired_pools {
         let context = Pools::of(&present.storage(), documents.store.cluster()).block(pool);
         if let Err(failure) = pools::check_empty(documents, pool, context).await {
@@ -294,6 +312,10 @@ async fn look(
                 record.name, record.path
             );
             refusals.push(Rejection::new(&path, Reason::InvalidDocument, reason));
+            continue;
+        }
+        if let Err(failure) = pools::check_path(documents, &record).await {
+            refusals.push(Rejection::of(&path, failure));
             continue;
         }
         if let Some(context) = after.block(&record.name) {

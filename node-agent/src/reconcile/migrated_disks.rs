@@ -16,7 +16,7 @@ use proto::NodeId;
 use proto::record::{Phase, Placement};
 
 use crate::node::Node;
-use crate::storage::{Pools, Transit};
+use crate::storage::Transit;
 
 /// How often marked images are looked at while there are any.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -69,7 +69,7 @@ fn fate(me: NodeId, transit: Transit, placement: Option<&Placement>) -> Fate {
 
 /// Looks at each marked image; true if none is left.
 async fn look(node: &Node) -> anyhow::Result<bool> {
-    let pools = Pools::new(node.store.pools(Consistency::Stale).await?);
+    let pools = node.store.open_pools(Consistency::Stale).await?;
     let marked = tokio::task::spawn_blocking({
         let pools = pools.clone();
         move || pools.in_transit()

@@ -97,8 +97,10 @@ pub(super) trait Disks {
     /// The path of an existing raw disk. Refuses one that a migration left incomplete.
     fn existing_disk(&self, name: &str) -> Result<PathBuf>;
 
-    /// Prepares a disk for a VM that boots: creates it if needed, checks its format and size.
-    fn boot_disk(&self, name: &str, disk: &DiskSpec) -> Result<PathBuf>;
+    /// Prepares a disk for a VM that boots: creates it if needed, checks its format, and grows a
+    /// writable one to its `size`. With `had_bytes` the disk existed: it is not created again, and not
+    /// grown from less than that.
+    fn boot_disk(&self, name: &str, disk: &DiskSpec, had_bytes: Option<u64>) -> Result<PathBuf>;
 
     /// Opens a disk that no VM writes, as the backing file of an import.
     fn backing_disk(&self, name: &str) -> Result<Image>;

@@ -7,11 +7,15 @@
 //! Blocking; call it from a blocking thread.
 
 pub(crate) mod block;
+mod claims;
+mod cached;
 mod directory;
 mod driver;
 mod kind;
+mod local_pools;
 pub(crate) mod lvm;
 pub(crate) mod nfs;
+mod own_directories;
 mod pool;
 mod pools;
 pub(crate) mod rbd;
@@ -22,6 +26,8 @@ mod uses;
 
 pub use directory::{Copied, DiskCopy, DiskRestore, ImageInfo, Import, MemoryCopy};
 pub use kind::{Content, ImageKind, UnknownKind};
+pub(crate) use local_pools::LocalPools;
+pub(crate) use own_directories::{POOLS, check_pool_path};
 pub use pool::{Pool, PoolUsage};
 pub use pools::Pools;
 pub use transit::{Arrival, Transit};
@@ -29,6 +35,7 @@ pub use uses::{ImageShared, ImageUse, check_sharing, image_uses};
 
 /// What a VM's files may take to be looked at, and made. Storage behind a network may never answer.
 pub(crate) const STORAGE_LIMIT: std::time::Duration = std::time::Duration::from_secs(30);
+pub(crate) use cached::{cached_name, is_cached};
 pub(crate) use usage::{usage, usage_of};
 
 use std::path::PathBuf;
@@ -59,7 +66,11 @@ pub enum StorageError {
         path: PathBuf,
     },
     /// The folder belongs to another pool.
-    #[error("{} already belongs to pool `{other}`: choose another directory", path.display())]
+    #[error(
+        "{} already belongs to pool `{other}`, according to its marker file .holdfast-pool: choose \
+         another directory; or, if that pool was deleted and no other cluster uses the directory, \
+         remove {}", path.display(), path.join(directory::MARKER).display()
+    )]
     OtherPool {
         /// The folder.
         path: PathBuf,

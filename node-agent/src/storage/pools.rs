@@ -7,11 +7,13 @@ use std::sync::Arc;
 use cluster::Cluster;
 use proto::documents::StorageDocument;
 use proto::record::PoolRecord;
-use proto::{DiskSpec, Name, NodeId, VmSpec, parse_image};
-use vmm_core::virtio::Image;
+use proto::{DiskFormat, DiskSpec, Name, NodeId, VmSpec, parse_image};
+use vmm_core::virtio::{Image, Qcow2Header, open_undelegated};
 
 use super::block::{BlockPool, Context, Hint, Role, User};
+use super::claims::{Claim, Claims};
 use super::driver::{Volumes, driver};
+use super::local_pools::LocalPools;
 use super::{DiskCopy, DiskRestore, ImageKind, MemoryCopy, Pool, StorageError, image_uses};
 
 /// All pools of the cluster, as this node sees them.
@@ -22,6 +24,11 @@ pub struct Pools {
     /// For whom the volumes of block pools are attached.
     user: Option<User>,
     hint: Hint,
+    /// Absent, as `local` is, in pools that were made from records alone.
+    claims: Option<Claims>,
+    local: Option<LocalPools>,
+    /// The disks are for a guest, so their claims record that they exist.
+    is_starting: bool,
 }
 
 impl Pools {
@@ -36,7 +43,12 @@ impl Pools {
         let blocks = document.pools.iter().filter(|(_, spec)| spec.kind.capabilities().block);
         let blocks =
             blocks.map(|(name, spec)| Context::new(name.clone(), spec.clone(), cluster.clone()));
-        Self { blocks: blocks.collect(), ..Self::new(document.records()) }
+        Self {
+            blocks: blocks.collect(),
+            claims: Some(Claims::of(cluster)),
+            local: Some(LocalPools::of(cluster.data_dir())),
+            ..Self::new(document.records())
+        }
     }
 
     #[cfg(test)]
@@ -51,6 +63,12 @@ impl Pools {
     pub(crate) fn for_user(&self, user: User) -> Self {
         let hint = Hint { vm: Some(user.vm.clone()), ..self.hint.clone() };
         Self { user: Some(user), hint, ..self.clone() }
+    }
+
+    /// The same pools, where [`Self::boot_disk`] records each disk in its claim. Not for an operation
+    /// that compares the claims' revisions.
+    pub(crate) fn starting(self) -> Self {
+        Self { is_starting: true, ..self }
     }
 
     /// The same pools, for disks that the user only reads.
@@ -90,7 +108,7 @@ impl Pools {
     pub(crate) fn probe(&self, name: &Name) -> Result<(), StorageError> {
         match self.block(name) {
             Some(context) => BlockPool::probe(&context),
-            None => Pool::probe(self.record(name)?),
+            None => Pool::probe(self.mounted(name)?),
         }
     }
 
@@ -125,6 +143,13 @@ impl Pools {
         record.ok_or_else(|| StorageError::UnknownPool(name.clone()))
     }
 
+    /// The record of a directory pool, unless it is a local pool whose mount is missing.
+    fn mounted(&self, name: &Name) -> Result<&PoolRecord, StorageError> {
+        let record = self.record(name)?;
+        self.local.as_ref().map_or(Ok(()), |local| local.check(record))?;
+        Ok(record)
+    }
+
     /// Opens the pool of a `pool/name` reference. Also returns the name.
     pub(super) fn locate<'a>(
         &self,
@@ -139,7 +164,14 @@ impl Pools {
     /// # Errors
     /// [`StorageError::UnknownPool`], or those of [`Pool::open`].
     pub fn open(&self, name: &Name) -> Result<Pool, StorageError> {
-        let Some(context) = self.block(name) else { return Pool::open(self.record(name)?) };
+        let Some(context) = self.block(name) else {
+            let record = self.mounted(name)?;
+            let pool = Pool::open(record)?;
+            if let Some(local) = &self.local {
+                local.adopt(record);
+            }
+            return Ok(pool);
+        };
         let pool = BlockPool::open(&context, self.user.clone(), self.hint.clone())?;
         Ok(Pool { name: name.clone(), volumes: Arc::new(pool) })
     }
@@ -204,14 +236,36 @@ impl Pools {
         volumes.existing_disk(name)
     }
 
-    /// The image of a disk that a VM is to boot with, made (sparse, zeroed, durable) if it is not there and has a size.
+    /// The image of a disk that a VM is to boot with, made (sparse, zeroed, durable) if it has a size and
+    /// never existed. A writable disk grows to its size, unless it is shorter than it once was.
     ///
     /// # Errors
     /// [`StorageError::MissingImage`]; [`StorageError::DiskLength`] if it is there and cannot be whole;
     /// [`StorageError::WrongKind`] if it has another format; those of [`Pools::open`], or the system's.
     pub fn boot_disk(&self, disk: &DiskSpec) -> Result<PathBuf, StorageError> {
         let (volumes, name) = self.locate(&disk.image)?;
-        volumes.boot_disk(name, disk)
+        if disk.readonly {
+            return volumes.boot_disk(name, disk, None).map_err(read_only);
+        }
+        let Some(claims) = &self.claims else { return volumes.boot_disk(name, disk, None) };
+        let claim = claims.get(&disk.image)?;
+        let path = volumes.boot_disk(name, disk, claim.as_ref().and_then(Claim::had_bytes))?;
+        if let Some(claim) = claim.filter(|_| self.is_starting) {
+            claims.note(claim, disk.size.map_or(0, |size| size.0));
+        }
+        Ok(path)
+    }
+
+    /// Grows a disk to its `size` after a snapshot was restored. The caller holds the disk's lock.
+    pub(crate) fn regrow(&self, disk: &DiskSpec) -> Result<(), StorageError> {
+        let Some(size) = disk.size else { return Ok(()) };
+        if disk.format == DiskFormat::Raw {
+            return self.grow_disk(&disk.image, size.0);
+        }
+        let path = self.existing(&disk.image)?;
+        let file = open_undelegated(std::fs::File::options().read(true).write(true), &path);
+        file.and_then(|file| Qcow2Header::grow(&file, size.0))
+            .map_err(StorageError::io("growing", path))
     }
 
     /// A disk that is to stand for the backing file of an import. It is not locked: the import may be long on its way.
@@ -311,6 +365,22 @@ impl Pools {
     pub fn delete_memory(&self, image: &str, tag: &str) -> Result<(), StorageError> {
         let (volumes, name) = self.locate(image)?;
         volumes.delete_memory(name, tag)
+    }
+}
+
+/// A read-only disk that is smaller than its `size` is not damaged: it cannot grow.
+fn read_only(error: StorageError) -> StorageError {
+    match error {
+        StorageError::DiskLength { image, found_bytes, size_bytes, .. }
+            if found_bytes < size_bytes && found_bytes.is_multiple_of(512) =>
+        {
+            let message = format!(
+                "disk `{image}` has {found_bytes} bytes, and a read-only disk does not grow to the \
+                 {size_bytes} bytes of its document: remove `size` or `readonly`"
+            );
+            StorageError::refused(proto::Reason::ImageUnusable, message)
+        }
+        other => other,
     }
 }
 

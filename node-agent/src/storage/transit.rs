@@ -96,7 +96,7 @@ impl Pools {
         let local = local.filter(|record| !record.kind.capabilities().block);
         // Those that were never used here have no folder, and get none for this.
         let local = local.filter(|record| Pool::check_folder(record).is_ok());
-        let pools = local.filter_map(|record| Pool::open(record).ok());
+        let pools = local.filter_map(|record| self.open(&record.name).ok());
         pools.flat_map(|pool| pool.volumes.marked()).collect()
     }
 }

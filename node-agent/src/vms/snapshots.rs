@@ -11,7 +11,7 @@ use cluster::{Consistency, Txn};
 use ha_manager::transition;
 use proto::record::{Phase, Placement, Resume, SnapshotDisk, SnapshotMemory, SnapshotRecord};
 use proto::v1::{self, VmSnapshot};
-use proto::{DiskFormat, DiskSpec, Name, NodeId, Reason, keys};
+use proto::{DiskSpec, Name, NodeId, Reason, keys};
 
 use super::copying::{Source, blocking, busy, parse};
 use super::{Vms, image_uses, not_stopped, update_placement};
@@ -228,6 +228,7 @@ pub(crate) async fn restore_snapshot(
     with_memory: bool,
 ) -> Result<String, Failure> {
     let record = existing(vms, vm, snapshot).await?;
+    super::template::refuse(&vms.store, vm, "be restored").await?;
     if !record.complete {
         let cause = format!(
             "snapshot `{snapshot}` of VM `{vm}` is not complete: it is still being taken, or was \
@@ -286,19 +287,16 @@ fn stopped(vms: &Vms, vm: &Name, placement: &Placement) -> Result<(), Failure> {
     }
 }
 
-/// The sizes that the VM's document gives to the snapshot's raw disks.
+/// The snapshot's disks, with the sizes that the VM's document gives them.
 async fn sizes_in_document(
     vms: &Vms,
     vm: &Name,
     record: &SnapshotRecord,
-) -> Result<Vec<(String, u64)>, Failure> {
+) -> Result<Vec<DiskSpec>, Failure> {
     let document = vms.store.document(vm, Consistency::Linearizable).await?;
     let spec = parse(vm, &document.ok_or_else(|| Failure::vm_not_found(vm))?.value)?;
-    let is_restored = |disk: &DiskSpec| {
-        disk.format == DiskFormat::Raw && record.disks.iter().any(|it| it.image == disk.image)
-    };
-    let disks = spec.disks.into_iter().filter(is_restored);
-    Ok(disks.filter_map(|disk| Some((disk.image, disk.size?.0))).collect())
+    let is_restored = |disk: &DiskSpec| record.disks.iter().any(|it| it.image == disk.image);
+    Ok(spec.disks.into_iter().filter(is_restored).collect())
 }
 
 async fn restore(
@@ -357,7 +355,7 @@ async fn restore(
                 })
             })?;
             // A disk may have been resized since the snapshot.
-            sizes.iter().try_for_each(|(image, bytes)| pools.grow_disk(image, *bytes))
+            sizes.iter().try_for_each(|disk| pools.regrow(disk))
         }
     };
     blocking(work).await?.map_err(|error| {

@@ -17,9 +17,6 @@ use crate::documents::{Documents, Wanted};
 use crate::failure::Failure;
 use crate::storage;
 
-/// Under the data directory. Restores, rebuilds and joins replace only the entries of their own there.
-const BLOCK_POOLS: &str = "pools";
-
 /// Returns the pool with its defaults. A block pool is created on a node that will use it.
 pub(crate) async fn create(
     documents: Documents,
@@ -80,7 +77,7 @@ fn with_defaults(documents: &Documents, mut pool: v1::Pool, kind: PoolKind) -> v
     if pool.path.is_empty() && kind.capabilities().managed_mount {
         pool.path = format!("{}/{}", storage::nfs::MOUNT_ROOT, pool.name);
     } else if pool.path.is_empty() && kind.capabilities().block {
-        let path = documents.config.data_dir.join(BLOCK_POOLS).join(&pool.name);
+        let path = documents.config.data_dir.join(storage::POOLS).join(&pool.name);
         pool.path = path.display().to_string();
     }
     if pool.secret.is_empty() && !pool.secret_value.is_empty() {

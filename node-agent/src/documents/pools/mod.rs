@@ -8,4 +8,4 @@ mod prepare;
 pub(crate) use create::create;
 pub(crate) use fields::message;
 pub(crate) use hosts::{await_copies, other_host};
-pub(super) use prepare::{check_empty, check_secret, prepare};
+pub(super) use prepare::{check_empty, check_path, check_secret, prepare};

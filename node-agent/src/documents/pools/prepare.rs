@@ -1,13 +1,13 @@
-//! What a write of `storage.toml` checks and does outside the documents, for block pools.
+//! What a write of `storage.toml` checks and does outside the documents.
 
 use cluster::Consistency;
-use proto::record::PoolKind;
+use proto::record::{PoolKind, PoolRecord};
 use proto::{Name, Reason, keys};
 
 use crate::documents::Documents;
 use crate::failure::Failure;
-use crate::storage::Pools;
 use crate::storage::block::{Context, catalog};
+use crate::storage::{Pools, check_pool_path};
 
 /// How many images a refusal names.
 const NAMED: usize = 3;
@@ -40,6 +40,19 @@ pub(in crate::documents) async fn prepare(
         context.driver().activate()
     };
     Ok(tokio::task::spawn_blocking(set_up).await??)
+}
+
+/// Refuses a new pool in the agent's own directories.
+pub(in crate::documents) async fn check_path(
+    documents: &Documents,
+    pool: &PoolRecord,
+) -> Result<(), Failure> {
+    // A mount point has its own check, which does not wait for an old mount there.
+    if pool.kind.capabilities().managed_mount {
+        return Ok(());
+    }
+    let (pool, config) = (pool.clone(), documents.config.clone());
+    Ok(tokio::task::spawn_blocking(move || check_pool_path(&pool, &config)).await??)
 }
 
 /// Refuses a pool's secret that does not exist.

@@ -14,7 +14,7 @@ use super::attachments::{Hold, Turn};
 use super::{BlockPool, Role, Staged, User, activation};
 use crate::storage::directory::{copy_in_use, length};
 use crate::storage::driver::{Disks, Volumes};
-use crate::storage::{ImageKind, StorageError};
+use crate::storage::{ImageKind, StorageError, claims};
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -67,7 +67,7 @@ impl BlockPool {
         let attached = match turn.attach(user) {
             Err(_) if matches!(self.driver.volume(name), Ok(None)) => {
                 match (user.role, self.files.info(name)?, initial) {
-                    (Role::Owner, Some(info), _) => self.convert(name, &info.kind)?,
+                    (Role::Owner, Some(info), _) => self.convert(name, &info.kind, initial)?,
                     (Role::Owner, None, Some(initial)) => self.create(name, initial)?,
                     _ => return Err(self.files.missing(name)),
                 }
@@ -92,17 +92,36 @@ impl BlockPool {
         staged.commit()
     }
 
-    fn convert(&self, name: &str, kind: &str) -> Result<()> {
+    /// The volume gets its full size at once: a replicated one cannot grow while it is synchronized.
+    fn convert(&self, name: &str, kind: &str, initial: Option<Initial<'_>>) -> Result<()> {
         self.check_kind(name, kind, ImageKind::Disk)?;
         let path = self.files.local(name)?;
         let size_bytes = self.check_length(name, &path, 0)?;
         let file = File::open(&path).map_err(StorageError::io("opening", &path))?;
-        let staged = self.stage(name, size_bytes)?;
+        let blank = initial.filter(|initial| initial.head.is_empty());
+        let staged = self.stage(name, size_bytes.max(blank.map_or(0, |it| it.size_bytes)))?;
         let image = self.context.reference(name);
         tracing::info!(%image, "copying the imported file to a volume");
         let copied = copy_in_use(&file, staged.file(), size_bytes, true, &mut |_| Ok(()));
         copied.map_err(StorageError::io("creating the volume", image))?;
         staged.commit()
+    }
+
+    /// A writable disk with a `size`: created if it never existed, and grown unless it was cut off.
+    fn sized_disk(&self, name: &str, size_bytes: u64, had_bytes: Option<u64>) -> Result<PathBuf> {
+        let initial = had_bytes.is_none().then_some(Initial { size_bytes, head: &[] });
+        let attached = self.writable(name, initial).map_err(|error| match error {
+            StorageError::MissingImage { image, .. } if had_bytes.is_some() => claims::lost(&image),
+            other => other,
+        })?;
+        let found_bytes = length_at(&attached.device)?;
+        let is_whole = found_bytes >= had_bytes.unwrap_or(0);
+        if found_bytes < size_bytes && is_whole && self.user(name)?.role == Role::Owner {
+            let _turn = Turn::of_volume(&self.context, name)?;
+            self.driver.grow(name, size_bytes)?;
+        }
+        self.check_length(name, &attached.device, size_bytes)?;
+        Ok(attached.device.clone())
     }
 
     /// Returns the length, which must be whole sectors and at least `size_bytes`.
@@ -151,12 +170,12 @@ impl Disks for BlockPool {
         self.existing(name)
     }
 
-    fn boot_disk(&self, name: &str, disk: &DiskSpec) -> Result<PathBuf> {
+    fn boot_disk(&self, name: &str, disk: &DiskSpec, had_bytes: Option<u64>) -> Result<PathBuf> {
         let size_bytes = disk.size.map(|size| size.0);
         match (disk.format, disk.readonly, size_bytes) {
             (DiskFormat::Qcow2, false, _) => Err(self.only_raw(name)),
             (DiskFormat::Qcow2, true, _) => self.existing_as(name, ImageKind::Qcow2),
-            (DiskFormat::Raw, false, Some(size_bytes)) => self.ensure_disk(name, size_bytes),
+            (DiskFormat::Raw, false, Some(size_bytes)) => self.sized_disk(name, size_bytes, had_bytes),
             (DiskFormat::Raw, false, None) => self.existing(name),
             (DiskFormat::Raw, true, _) => {
                 let user = self.user(name)?;

@@ -124,12 +124,28 @@ async fn only_the_owner_creates_a_volume_and_only_a_user_attaches_one() {
         assert_eq!(at_device.as_deref(), Some("a"));
 
         let larger = site.disk("a", "size = \"16MiB\"");
-        assert!(matches!(site.owner.boot_disk(&larger), Err(StorageError::DiskLength { .. })));
-        site.owner.grow_disk(&image, 2 * SIZE).unwrap();
+        assert!(matches!(incoming.boot_disk(&larger), Err(StorageError::DiskLength { .. })));
+        let (volumes, _) = site.owner.locate(&image).unwrap();
+        let cut_off = volumes.boot_disk("a", &larger, Some(2 * SIZE));
+        assert!(matches!(cut_off, Err(StorageError::DiskLength { .. })));
+        let lost = volumes.boot_disk("lost", &larger, Some(SIZE)).unwrap_err();
+        assert!(lost.to_string().contains("existed before") && site.listed() == ["a"], "{lost}");
+        assert_eq!(byte_at(&site.owner.boot_disk(&larger).unwrap(), 0), 1);
         site.owner.grow_disk(&image, SIZE).unwrap();
         assert_eq!(site.pools.disk_size(&image).unwrap(), 2 * SIZE);
         let qcow2 = site.owner.boot_disk(&site.disk("b", "format = \"qcow2\"\nsize = \"8MiB\""));
         assert_eq!(qcow2.unwrap_err().refusal(), Some(Reason::UnsupportedByPool));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_imported_disk_becomes_a_volume_of_its_documents_size() {
+    with_site("lvm", SnapshotMode::Volume, |site| {
+        let mut content = site.import("a");
+        let device = site.owner.boot_disk(&site.disk("a", "size = \"16MiB\"")).unwrap();
+        content.resize(16 << 20, 0);
+        assert!(fs::read(device).unwrap() == content);
     })
     .await;
 }

@@ -30,12 +30,18 @@ impl Disks for Directory {
         self.check_length(name, self.existing(name)?, 0)
     }
 
-    fn boot_disk(&self, name: &str, disk: &DiskSpec) -> Result<PathBuf, StorageError> {
-        let path = self.checked_disk(name, disk)?;
-        if !disk.readonly {
-            // A `shared-dir` or `local-dir` pool may be on NFS, too.
-            nfs::allow_discard(&path);
+    fn boot_disk(
+        &self,
+        name: &str,
+        disk: &DiskSpec,
+        had_bytes: Option<u64>,
+    ) -> Result<PathBuf, StorageError> {
+        if disk.readonly {
+            return self.checked_disk(name, disk);
         }
+        let path = self.writable_disk(name, disk, had_bytes)?;
+        // A `shared-dir` or `local-dir` pool may be on NFS, too.
+        nfs::allow_discard(&path);
         Ok(path)
     }
 
@@ -65,18 +71,22 @@ impl Disks for Directory {
     }
 
     fn grow_disk(&self, name: &str, size_bytes: u64) -> Result<(), StorageError> {
-        if self.disk_size(name)? >= size_bytes {
+        let found_bytes = self.disk_size(name)?;
+        if found_bytes >= size_bytes {
+            self.record_size(name, found_bytes);
             return Ok(());
         }
         let path = self.existing(name)?;
         let file = open_undelegated(fs::File::options().read(true).write(true), &path);
         let grown = file.and_then(|file| file.set_len(size_bytes).and_then(|()| file.sync_all()));
-        grown.map_err(StorageError::io("growing", path))
+        grown.map_err(StorageError::io("growing", path))?;
+        self.record_size(name, size_bytes);
+        Ok(())
     }
 }
 
 impl Directory {
-    fn checked_disk(&self, name: &str, disk: &DiskSpec) -> Result<PathBuf, StorageError> {
+    pub(super) fn checked_disk(&self, name: &str, disk: &DiskSpec) -> Result<PathBuf, StorageError> {
         if disk.format == DiskFormat::Qcow2 {
             return self.qcow2_disk(name, disk.size.map(|size| size.0));
         }
@@ -196,7 +206,7 @@ mod tests {
         for text in ["format = \"qcow2\"", "format = \"qcow2\"\nsize = \"1MiB\""] {
             assert_eq!(pools.boot_disk(&disk(text)).unwrap(), path);
         }
-        assert!(refused("format = \"qcow2\"\nsize = \"2GiB\"").contains("damaged"));
+        assert!(refused("format = \"qcow2\"\nsize = \"2GiB\"\nreadonly = true").contains("read-only"));
         // Its tables are not a guest's to see.
         assert!(refused("").contains("format = \"qcow2\""));
         assert!(refused("size = \"1MiB\"").contains("format = \"qcow2\""));

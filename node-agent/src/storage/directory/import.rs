@@ -98,7 +98,7 @@ impl ImageInfo {
             .map_err(StorageError::io("writing", &path))
     }
 
-    fn record_path(folder: &Path, name: &str) -> PathBuf {
+    pub(super) fn record_path(folder: &Path, name: &str) -> PathBuf {
         folder.join(format!(".{name}.json"))
     }
 }

@@ -3,6 +3,7 @@
 //! A path never leaves its pool, an image appears whole or not at all, and a directory that is not
 //! the pool (an unmounted share) is noticed before anything is created in it.
 
+mod boot;
 mod disk;
 mod drivers;
 mod import;

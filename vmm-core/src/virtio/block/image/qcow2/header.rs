@@ -82,6 +82,38 @@ impl Qcow2Header {
         Self::read(file)
     }
 
+    /// Grows the disk of an image that nobody else has open, durably. Never shrinks it. If this is
+    /// interrupted, the disk has its old size or its new one.
+    ///
+    /// # Errors
+    /// If the first table has no room for that size; those of [`Self::read`].
+    pub fn grow(file: &File, disk_bytes: u64) -> io::Result<()> {
+        let old = Self::read(file)?;
+        if old.disk_bytes >= disk_bytes {
+            return Ok(());
+        }
+        let (new, size) = (Self { disk_bytes, ..old }, old.cluster_bytes());
+        let needed_bytes = new.clusters().div_ceil(new.table_entries()) * 8;
+        let table_bytes = needed_bytes.max(old.first_table_bytes);
+        // The rest of the table's last cluster is the table's.
+        if new.clusters() > CLUSTERS_MAX || table_bytes > old.first_table_bytes.next_multiple_of(size)
+        {
+            return Err(refused("this qcow2 image cannot hold a disk of that size: use a raw disk"));
+        }
+        // QEMU ends the file within its last cluster, of which more may be needed now.
+        file.set_len(file.metadata()?.len().next_multiple_of(size))?;
+        let added = usize::try_from(table_bytes - old.first_table_bytes).map_err(io::Error::other)?;
+        file.write_all_at(&vec![0; added], old.first_table.saturating_add(old.first_table_bytes))?;
+        file.sync_all()?;
+        let entries = u32::try_from(table_bytes / 8).map_err(io::Error::other)?;
+        // The size, no encryption, and the first table's entries.
+        let mut fields = [0; 16];
+        fields[..8].copy_from_slice(&disk_bytes.to_be_bytes());
+        fields[12..].copy_from_slice(&entries.to_be_bytes());
+        file.write_all_at(&fields, 24)?;
+        file.sync_all()
+    }
+
     /// Reads the header of an image.
     ///
     /// # Errors
