@@ -1,8 +1,8 @@
 //! `clusterctl network`: what VMs' network cards plug into.
 
 use clap::Subcommand;
-use proto::v1;
 use proto::v1::storage_client::StorageClient;
+use proto::{Reason, v1};
 
 use crate::connect::Session;
 use crate::failure::Failure;
@@ -15,25 +15,35 @@ pub(crate) enum Command {
     List,
     /// Create a bridged network
     ///
-    /// WARNING: the IP addresses of the --uplink interface stop working, which can make a node
-    /// unreachable. Do not use the management interface as the uplink.
-    ///
     /// The bridge has the same name on every node. Each node creates it when a VM first needs it.
-    #[command(
-        after_help = "Examples:\n  clusterctl network create lan --bridge hfbr0 --uplink eth1"
-    )]
+    /// Networks with different VLANs can share a bridge and an uplink.
+    ///
+    /// The IP addresses of the uplink stop working, so an interface with a node's own address is
+    /// refused.
+    #[command(after_help = "Examples:
+  clusterctl network create lan --bridge hfbr0 --uplink eth1
+  clusterctl network create dmz --bridge hfbr0 --uplink eth1 --vlan 20
+  clusterctl network create san --bridge hfbr1 --uplink eth2 --node-uplink node3=eno2 --mtu 9000")]
     Create {
         /// Name of the network
         name: String,
         /// Name of the bridge interface (created if missing)
         #[arg(long)]
         bridge: String,
-        /// Physical interface to add to the bridge on every node. WARNING: its IP addresses stop
-        /// working. Do not use the management interface
+        /// Physical interface to add to the bridge on every node. Its IP addresses stop working
         #[arg(long, default_value = "", hide_default_value = true)]
         uplink: String,
-        /// Create the network even if some nodes lack the uplink. VMs on this network cannot start
-        /// on those nodes
+        /// The uplink of one node, if it differs from --uplink (repeatable)
+        #[arg(long, value_name = "NODE=INTERFACE", value_parser = node_and_interface)]
+        node_uplink: Vec<(String, String)>,
+        /// VLAN of the NICs that do not set their own (1 to 4094)
+        #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u32).range(1..=4094))]
+        vlan: Option<u32>,
+        /// MTU to announce to guests (576 to 65520)
+        #[arg(long, value_parser = clap::value_parser!(u32).range(576..=65520))]
+        mtu: Option<u32>,
+        /// Create the network even if some nodes lack the uplink, or have other addresses on it than
+        /// their own. VMs on this network cannot start on a node without the uplink
         #[arg(long)]
         force: bool,
     },
@@ -54,11 +64,22 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let networks = session.call("list networks", networks).await?;
             output::print(format, &networks, |networks| table(&networks.networks))
         }
-        Command::Create { name, bridge, uplink, force } => {
+        Command::Create { name, bridge, uplink, node_uplink, vlan, mtu, force } => {
             let what = format!("create network {name}");
-            let network = Some(v1::Network { name, bridge, uplink });
-            let request = v1::CreateNetworkRequest { network, force };
+            let uplinks = node_uplink.into_iter().collect();
+            let wanted = v1::Network { name, bridge, uplink, uplinks, vlan, mtu };
+            let request = v1::CreateNetworkRequest { network: Some(wanted.clone()), force };
             let network = session.call(&what, client.create_network(request)).await?;
+            // An agent of release 0.1.0 ignores the options that it does not know.
+            if (network.vlan, network.mtu, &network.uplinks) != (vlan, mtu, &wanted.uplinks) {
+                let undo = v1::DeleteNetworkRequest { name: wanted.name };
+                session.call(&what, client.delete_network(undo)).await?;
+                let old = Reason::FeatureLevelTooLow.status(
+                    "the node does not support --vlan, --mtu and --node-uplink: upgrade the \
+                     cluster first (see `clusterctl cluster upgrade status`)",
+                );
+                return Err(Failure::status(&what, &old));
+            }
             output::print(format, &network, |network| table(std::slice::from_ref(network)))
         }
         Command::Delete { name } => {
@@ -70,10 +91,22 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
     }
 }
 
+fn node_and_interface(text: &str) -> Result<(String, String), String> {
+    let (node, interface) = text.split_once('=').ok_or("write it as NODE=INTERFACE")?;
+    Ok((node.to_owned(), interface.to_owned()))
+}
+
 fn table(networks: &[v1::Network]) -> String {
     let rows = networks.iter().map(|network| {
         let bridge = if network.bridge.is_empty() { "(unreadable)" } else { &network.bridge };
-        [network.name.clone(), bridge.to_owned(), output::or_dash(&network.uplink)]
+        let own = network.uplinks.iter();
+        let mut uplinks: Vec<String> =
+            own.map(|(node, name)| format!("{node}={}", output::or_dash(name))).collect();
+        uplinks.sort();
+        uplinks.insert(0, output::or_dash(&network.uplink));
+        let [vlan, mtu] = [network.vlan, network.mtu]
+            .map(|number| number.map_or_else(|| "-".to_owned(), |number| number.to_string()));
+        [network.name.clone(), bridge.to_owned(), uplinks.join(","), vlan, mtu]
     });
-    output::columns(["NETWORK", "BRIDGE", "UPLINK"], rows)
+    output::columns(["NETWORK", "BRIDGE", "UPLINK", "VLAN", "MTU"], rows)
 }

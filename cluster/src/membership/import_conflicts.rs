@@ -85,25 +85,35 @@ fn clashes(
         let clash = networks.iter().find(|there| {
             let same = (there.bridge == network.bridge, there.uplink == network.uplink);
             match there.name.as_str() == network.name {
-                true => same != (true, true),
+                true => {
+                    let rest = (there.vlan.map(u32::from), there.mtu.map(u32::from));
+                    same != (true, true) || rest != (network.vlan, network.mtu)
+                }
                 // An interface joins one bridge.
                 false => same == (false, true) && !network.uplink.is_empty(),
             }
         });
         clashes.extend(clash.map(|there| {
             format!(
-                "network `{}` (bridge `{}`, uplink `{}`) conflicts with the cluster's network `{}` \
-                 (bridge `{}`, uplink `{}`)",
+                "network `{}` (bridge `{}`, uplink `{}`{}) conflicts with the cluster's network \
+                 `{}` (bridge `{}`, uplink `{}`{})",
                 network.name,
                 network.bridge,
                 network.uplink,
+                vlan_and_mtu(network.vlan, network.mtu),
                 there.name,
                 there.bridge,
-                there.uplink
+                there.uplink,
+                vlan_and_mtu(there.vlan.map(u32::from), there.mtu.map(u32::from))
             )
         }));
     }
     clashes
+}
+
+fn vlan_and_mtu(vlan: Option<u32>, mtu: Option<u32>) -> String {
+    let parts = [vlan.map(|id| format!(", VLAN {id}")), mtu.map(|mtu| format!(", MTU {mtu}"))];
+    parts.into_iter().flatten().collect()
 }
 
 #[cfg(test)]
@@ -142,7 +152,7 @@ mod tests {
         }
         let network = |name: &str, bridge: &str, uplink: &str| {
             let (name, bridge, uplink) = (name.to_owned(), bridge.to_owned(), uplink.to_owned());
-            let networks_ = vec![v1::Network { name, bridge, uplink }];
+            let networks_ = vec![v1::Network { name, bridge, uplink, ..v1::Network::default() }];
             let brings = v1::Brought { networks: networks_, ..v1::Brought::default() };
             clashes(&brings, &storage, &networks).len()
         };

@@ -108,8 +108,9 @@ impl Peer for Api {
         &self,
         request: Request<HasInterfaceRequest>,
     ) -> Result<Response<HasInterfaceResponse>, Status> {
-        self.node()?.cluster().require_member(&request)?;
-        let is_there = crate::network::has_interface(&request.get_ref().name);
-        Ok(Response::new(HasInterfaceResponse { is_there }))
+        let node = self.node()?;
+        node.cluster().require_member(&request)?;
+        let name = request.into_inner().name;
+        Ok(Response::new(crate::documents::uplinks::describe_own(node.cluster(), name).await?))
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cluster::Consistency;
 use futures::StreamExt as _;
 use proto::documents::{NetworksDocument, PoolSpec, StorageDocument};
-use proto::record::{NetworkRecord, PoolRecord};
+use proto::record::PoolRecord;
 use proto::v1::storage_client::StorageClient;
 use proto::v1::storage_server::Storage;
 use proto::v1::{
@@ -18,7 +18,7 @@ use proto::v1::{
 use proto::{Name, NodeId, Reason, keys, parse_image};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Api, parse_name, uplink};
+use super::{Api, parse_name};
 use crate::access::Caller;
 use crate::documents::{Documents, definitions, pools};
 use crate::failure::Failure;
@@ -319,12 +319,9 @@ impl Storage for Api {
             Ok(read) => read,
             Err(_) => read(Consistency::Stale).await.map_err(Failure::from)?,
         };
-        let network = |record: NetworkRecord| Network {
-            name: record.name.to_string(),
-            bridge: record.bridge,
-            uplink: record.uplink,
-        };
-        let mut networks: Vec<Network> = read.value.records().into_iter().map(network).collect();
+        let networks = read.value.networks.iter();
+        let mut networks: Vec<Network> =
+            networks.map(|(name, spec)| definitions::network_message(name, spec)).collect();
         // An unreadable network is listed without a bridge.
         for skipped in read.skipped.iter().filter(|skipped| skipped.part.section == "networks") {
             let Some(name) = skipped.part.entry.clone() else { continue };
@@ -343,10 +340,7 @@ impl Storage for Api {
         let wanted =
             wanted.ok_or_else(|| Status::invalid_argument("the request names no network"))?;
         let name = parse_name(&wanted.name)?;
-        if !force {
-            uplink::check(node.cluster(), &wanted.uplink).await?;
-        }
-        definitions::create_network(&Documents::of(&node), &caller, &name, &wanted).await?;
+        definitions::create_network(&Documents::of(&node), &caller, &name, &wanted, force).await?;
         Ok(Response::new(wanted))
     }
 

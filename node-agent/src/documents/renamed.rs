@@ -1,4 +1,4 @@
-//! HA's rules and the `nodes` of pools follow a node to its new name.
+//! HA's rules, the `nodes` of pools and the `uplinks` of networks follow a node to its new name.
 //!
 //! First they name it by both, then the node is renamed, then the old name goes: at no moment does a
 //! strict rule forbid the node that it means.
@@ -32,6 +32,8 @@ pub(crate) async fn rename_node(
         change(store, author, |nodes| add_new(nodes, old, name)).await?;
         rewrite(store, keys::STORAGE_DOCUMENT, author, |text| in_pools(text, old, name, true))
             .await?;
+        let uplinks = |text: &str| in_uplinks(text, |nodes| add_new(nodes, old, name));
+        rewrite(store, keys::NETWORKS_DOCUMENT, author, uplinks).await?;
     }
     store.cluster().rename_node(id, name, author).await.map_err(Status::from)?;
     // The node does it too; one that is down does not.
@@ -43,6 +45,8 @@ pub(crate) async fn rename_node(
         change(store, author, |nodes| remove_old(nodes, old, name)).await?;
         rewrite(store, keys::STORAGE_DOCUMENT, author, |text| in_pools(text, old, name, false))
             .await?;
+        let uplinks = |text: &str| in_uplinks(text, |nodes| remove_old(nodes, old, name));
+        rewrite(store, keys::NETWORKS_DOCUMENT, author, uplinks).await?;
     }
     Ok(())
 }
@@ -96,11 +100,24 @@ async fn rewrite(
 
 /// The document with each rule's `nodes` edited; `None`: nothing changed, or it cannot be read.
 fn edited(text: &str, edit: impl Fn(&mut dyn TableLike) -> bool) -> Option<String> {
+    in_entries(text, ("rules", "nodes"), edit)
+}
+
+/// The same for each network's `uplinks`.
+fn in_uplinks(text: &str, edit: impl Fn(&mut dyn TableLike) -> bool) -> Option<String> {
+    in_entries(text, ("networks", "uplinks"), edit)
+}
+
+fn in_entries(
+    text: &str,
+    (section, key): (&str, &str),
+    edit: impl Fn(&mut dyn TableLike) -> bool,
+) -> Option<String> {
     let mut document: DocumentMut = text.parse().ok()?;
-    let rules = document.get_mut("rules").and_then(Item::as_table_like_mut)?;
+    let entries = document.get_mut(section).and_then(Item::as_table_like_mut)?;
     let mut changed = false;
-    for (_, rule) in rules.iter_mut() {
-        let nodes = rule.as_table_like_mut().and_then(|rule| rule.get_mut("nodes"));
+    for (_, entry) in entries.iter_mut() {
+        let nodes = entry.as_table_like_mut().and_then(|entry| entry.get_mut(key));
         if let Some(nodes) = nodes.and_then(Item::as_table_like_mut) {
             changed |= edit(nodes);
         }

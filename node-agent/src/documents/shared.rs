@@ -108,7 +108,7 @@ fn replicating_nodes(
     Ok(())
 }
 
-/// A network that VMs use stays what it is.
+/// A network that VMs use stays what it is, except for `uplinks` and `mtu`.
 pub(super) fn networks(present: &Present, after: &Present) -> Result<(), Rejection> {
     let stored = present.text(keys::NETWORKS_DOCUMENT).unwrap_or_default();
     let read = lenient::by_entry::<NetworksDocument>(stored);
@@ -116,7 +116,10 @@ pub(super) fn networks(present: &Present, after: &Present) -> Result<(), Rejecti
     let specs = after.specs();
     let mut removed = unreadable(&read, "networks");
     removed.retain(|name| !new.contains_key(name));
-    let changed = old.keys().filter(|name| new.get(*name) != old.get(*name));
+    let segment = |network: &proto::documents::NetworkSpec| {
+        (network.bridge.clone(), network.uplink.clone(), network.vlan)
+    };
+    let changed = old.keys().filter(|name| new.get(*name).map(segment) != old.get(*name).map(segment));
     for name in changed.chain(&removed) {
         let user = specs.iter().find(|(_, spec)| spec.nics.iter().any(|nic| nic.network == *name));
         if let Some((vm, _)) = user {

@@ -1,13 +1,18 @@
 //! The driver of bridge networks. Bridges are set up by netlink: created where missing, brought up,
-//! and given their uplink.
+//! and given their uplink, MTU and VLANs.
 
+use std::net::IpAddr;
 use std::path::Path;
 
 use rtnetlink::{Handle, LinkBridge, LinkUnspec, new_connection};
-use vm_process::{Tap, TapFiles};
+use tokio::task::JoinHandle;
+use vm_process::{Port, Tap, TapFiles};
 
+use super::addresses::{addresses_of, describe_interface};
 use super::driver::NetworkDriver;
-use super::{NetworkError, bridge_problems, check_name};
+use super::{NetworkError, bridge_problems, check_name, mtu, vlan};
+
+const TAKING: &str = "taking uplink";
 
 /// A Linux bridge with the same name on every node.
 #[derive(Debug)]
@@ -15,27 +20,61 @@ pub(super) struct Bridge<'a> {
     pub(super) name: &'a str,
     /// Empty: none.
     pub(super) uplink: &'a str,
+    pub(super) port: Port,
 }
 
 #[async_trait::async_trait]
 impl NetworkDriver for Bridge<'_> {
     fn check(&self) -> Result<(), NetworkError> {
-        check_bridge(self.name, self.uplink)
+        let Self { name, uplink, port } = self;
+        check_name(name)?;
+        if interface(name).exists() && !interface(name).join("bridge").exists() {
+            return Err(NetworkError::NotABridge((*name).to_owned()));
+        }
+        if !uplink.is_empty() && !has_uplink(name, uplink)? {
+            addresses_lost(uplink, &port.node_address)?;
+        }
+        if port.has_vlans() {
+            vlan::is_filtering(name)?;
+        }
+        port.mtu.map_or(Ok(()), |wanted| mtu::check(name, uplink, wanted))
     }
 
     async fn ensure(&self) -> Result<(), NetworkError> {
-        ensure_bridge(self.name, self.uplink).await
+        check_name(self.name)?;
+        let netlink = Netlink::open(self.name)?;
+        let done = self.set_up(&netlink.handle).await;
+        // In the background: a failover must not wait for the firewall's lock.
+        let name = self.name.to_owned();
+        tokio::task::spawn_blocking(move || {
+            bridge_problems(&name).iter().for_each(|problem| tracing::warn!("{problem}"));
+        });
+        done
     }
 
     async fn create_tap(&self, queues: u16) -> Result<TapFiles, NetworkError> {
-        // The ioctls wait for the kernel's RTNL lock, which is contended when many VMs start.
-        let bridge = self.name.to_owned();
-        let create = move || Tap::open(&bridge, queues).map(TapFiles::from);
-        let created = tokio::task::spawn_blocking(create).await.map_err(std::io::Error::other);
-        created.map_err(NetworkError::io("creating a tap for", self.name))?.map_err(|error| {
-            let (action, interface, source) = error.into_parts();
-            NetworkError::Io { action, interface, source }
+        let (bridge, has_vlans) = (self.name.to_owned(), self.port.has_vlans());
+        // A tap with VLANs passes no frame before it has them.
+        let open = if has_vlans { Tap::open_down } else { Tap::open };
+        let mut tap = blocking(self.name, move || {
+            open(&bridge, queues).map_err(|error| {
+                let (action, interface, source) = error.into_parts();
+                NetworkError::Io { action, interface, source }
+            })
         })
+        .await?;
+        if has_vlans {
+            let netlink = Netlink::open(self.name)?;
+            vlan::configure_tap(&netlink.handle, self.name, &tap.name, &self.port).await?;
+            let raise = move || {
+                tap.bring_up().map_err(NetworkError::io("bringing up", &tap.name))?;
+                Ok(tap)
+            };
+            tap = blocking(self.name, raise).await?;
+        }
+        let mut files = TapFiles::from(tap);
+        files.guest_mtu = self.port.mtu.or(files.guest_mtu);
+        Ok(files)
     }
 
     /// A missing bridge is created when a VM needs it. A bridge without a physical NIC is meant to
@@ -55,29 +94,68 @@ impl NetworkDriver for Bridge<'_> {
     }
 }
 
+impl Bridge<'_> {
+    async fn set_up(&self, handle: &Handle) -> Result<(), NetworkError> {
+        let Self { name, uplink, port } = self;
+        create(handle, name).await?;
+        if !uplink.is_empty() {
+            enslave(handle, name, uplink, &port.node_address).await?;
+        }
+        if let Some(wanted) = port.mtu {
+            mtu::ensure(handle, name, uplink, wanted).await?;
+        }
+        if port.has_vlans() {
+            let outside =
+                if uplink.is_empty() { outside_ports(name) } else { vec![(*uplink).to_owned()] };
+            vlan::ensure(handle, name, &outside, port).await?;
+        }
+        Ok(())
+    }
+}
+
+/// A netlink connection that ends when this is dropped.
+struct Netlink {
+    handle: Handle,
+    driver: JoinHandle<()>,
+}
+
+impl Netlink {
+    fn open(bridge: &str) -> Result<Self, NetworkError> {
+        let (connection, handle, _) =
+            new_connection().map_err(NetworkError::io("opening netlink for", bridge))?;
+        Ok(Self { handle, driver: tokio::spawn(connection) })
+    }
+}
+
+impl Drop for Netlink {
+    fn drop(&mut self) {
+        self.driver.abort();
+    }
+}
+
+/// For name lookups, and for ioctls: they wait for the kernel's RTNL lock, which is contended when
+/// many VMs start.
+async fn blocking<T: Send + 'static>(
+    bridge: &str,
+    work: impl FnOnce() -> Result<T, NetworkError> + Send + 'static,
+) -> Result<T, NetworkError> {
+    let done = tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other);
+    done.map_err(NetworkError::io("setting up", bridge))?
+}
+
 /// An interface that is switched off gives an error instead of a value.
 fn has_carrier(interface: &Path) -> bool {
     std::fs::read_to_string(interface.join("carrier")).is_ok_and(|carrier| carrier.trim() == "1")
 }
 
 /// Makes sure that a bridge is there and up, and that `uplink` (if not empty) belongs to it.
-/// Doing it again changes nothing. Logs the bridge's problems.
+/// Doing it again changes nothing. Logs the bridge's problems. An uplink with a routable address is
+/// refused, because that may be the node's own.
 ///
 /// # Errors
 /// [`NetworkError`].
 pub async fn ensure_bridge(bridge: &str, uplink: &str) -> Result<(), NetworkError> {
-    check_name(bridge)?;
-    let (connection, handle, _) =
-        new_connection().map_err(NetworkError::io("opening netlink for", bridge))?;
-    let driver = tokio::spawn(connection);
-    let done = ensure(&handle, bridge, uplink).await;
-    driver.abort();
-    // In the background: a failover must not wait for the firewall's lock.
-    let name = bridge.to_owned();
-    tokio::task::spawn_blocking(move || {
-        bridge_problems(&name).iter().for_each(|problem| tracing::warn!("{problem}"));
-    });
-    done
+    Bridge { name: bridge, uplink, port: Port::default() }.ensure().await
 }
 
 /// Whether [`ensure_bridge`] would find what it needs; changes nothing.
@@ -85,14 +163,10 @@ pub async fn ensure_bridge(bridge: &str, uplink: &str) -> Result<(), NetworkErro
 /// # Errors
 /// [`NetworkError`], as that would say.
 pub fn check_bridge(bridge: &str, uplink: &str) -> Result<(), NetworkError> {
-    check_name(bridge)?;
-    if interface(bridge).exists() && !interface(bridge).join("bridge").exists() {
-        return Err(NetworkError::NotABridge(bridge.to_owned()));
-    }
-    if uplink.is_empty() { Ok(()) } else { has_uplink(bridge, uplink).map(drop) }
+    Bridge { name: bridge, uplink, port: Port::default() }.check()
 }
 
-async fn ensure(handle: &Handle, bridge: &str, uplink: &str) -> Result<(), NetworkError> {
+async fn create(handle: &Handle, bridge: &str) -> Result<(), NetworkError> {
     if !interface(bridge).exists() {
         let message = LinkBridge::new(bridge).build();
         let made = handle.link().add(message).execute().await;
@@ -109,8 +183,7 @@ async fn ensure(handle: &Handle, bridge: &str, uplink: &str) -> Result<(), Netwo
     }
     let up = LinkUnspec::new_with_name(bridge).up().build();
     let raised = handle.link().set(up).execute().await;
-    raised.map_err(NetworkError::netlink("bringing up", bridge))?;
-    if uplink.is_empty() { Ok(()) } else { enslave(handle, bridge, uplink).await }
+    raised.map_err(NetworkError::netlink("bringing up", bridge))
 }
 
 /// The node has no address on a bridge that it makes. With IPv6 on, guests would reach it by its
@@ -144,13 +217,34 @@ fn has_uplink(bridge: &str, uplink: &str) -> Result<bool, NetworkError> {
     }
 }
 
-async fn enslave(handle: &Handle, bridge: &str, uplink: &str) -> Result<(), NetworkError> {
+/// The addresses that stop working when the uplink joins a bridge. The node's own is refused.
+fn addresses_lost(uplink: &str, node_address: &str) -> Result<Vec<String>, NetworkError> {
+    let found = describe_interface(uplink, node_address);
+    if found.node_address.is_empty() {
+        return Ok(found.addresses);
+    }
+    let why = format!(
+        "it carries this node's address {}, so the node would become unreachable; give the network \
+         another uplink, or move the address to the bridge in the host's network configuration",
+        found.node_address
+    );
+    Err(NetworkError::refused(TAKING, uplink, why))
+}
+
+async fn enslave(
+    handle: &Handle,
+    bridge: &str,
+    uplink: &str,
+    node_address: &str,
+) -> Result<(), NetworkError> {
     if has_uplink(bridge, uplink)? {
         return Ok(());
     }
-    let index = nix::net::if_::if_nametoindex(bridge)
-        .map_err(|errno| NetworkError::io("finding", bridge)(errno.into()))?;
-    let message = LinkUnspec::new_with_name(uplink).controller(index).up().build();
+    let (name, node_address) = (uplink.to_owned(), node_address.to_owned());
+    for address in blocking(bridge, move || addresses_lost(&name, &node_address)).await? {
+        tracing::warn!("address {address} of uplink {uplink} stops working in bridge {bridge}");
+    }
+    let message = LinkUnspec::new_with_name(uplink).controller(index_of(bridge)?).up().build();
     let set = handle.link().set(message).execute().await;
     set.map_err(NetworkError::netlink("enslaving uplink", uplink))
 }
@@ -163,6 +257,41 @@ pub fn has_interface(name: &str) -> bool {
 
 pub(super) fn interface(name: &str) -> std::path::PathBuf {
     Path::new("/sys/class/net").join(name)
+}
+
+pub(super) fn index_of(name: &str) -> Result<u32, NetworkError> {
+    let index = nix::net::if_::if_nametoindex(name);
+    index.map_err(|errno| NetworkError::io("finding", name)(errno.into()))
+}
+
+/// A numeric attribute of an interface in sysfs.
+pub(super) fn number(name: &str, attribute: &str) -> Option<u32> {
+    std::fs::read_to_string(interface(name).join(attribute)).ok()?.trim().parse().ok()
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = String> + use<> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok())
+}
+
+/// The ports that lead out of the node: NICs, interfaces on top of NICs such as bonds, and VXLAN
+/// tunnels. Taps and the veth pairs of containers do not.
+pub(super) fn outside_ports(bridge: &str) -> Vec<String> {
+    let leads_out = |port: &String| {
+        let port = interface(port);
+        let is_vxlan = |text: String| text.lines().any(|line| line == "DEVTYPE=vxlan");
+        entries(&port).any(|entry| entry == "device" || entry.starts_with("lower_"))
+            || std::fs::read_to_string(port.join("uevent")).is_ok_and(is_vxlan)
+    };
+    let ports = entries(&interface(bridge).join("brif"));
+    ports.filter(|port| !port.starts_with("hftap")).filter(leads_out).collect()
+}
+
+/// An address that the node has on the bridge, or on an interface on top of it such as `br0.20`.
+pub(super) fn host_address_on(bridge: &str) -> Option<IpAddr> {
+    let above = entries(&interface(bridge));
+    let above = above.filter_map(|entry| entry.strip_prefix("upper_").map(str::to_owned));
+    above.chain([bridge.to_owned()]).find_map(|name| addresses_of(&name).first().copied())
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use proto::record::NetworkRecord;
-use vm_process::{Nic, TapFiles};
+use vm_process::{Nic, Port, TapFiles};
 
 use super::NetworkError;
 use super::bridge::Bridge;
@@ -11,7 +11,7 @@ use super::bridge::Bridge;
 /// One network on this node.
 #[async_trait::async_trait]
 pub(crate) trait NetworkDriver: Send + Sync {
-    /// Checks that `ensure` would succeed. Changes nothing.
+    /// Checks that `ensure` would succeed. Changes nothing. May block while it resolves a name.
     fn check(&self) -> Result<(), NetworkError>;
 
     /// Sets the network up on this node. Idempotent.
@@ -28,10 +28,12 @@ pub(crate) trait NetworkDriver: Send + Sync {
 
 /// The driver of a network in the configuration.
 pub(crate) fn driver_of_network(network: &NetworkRecord) -> Box<dyn NetworkDriver + '_> {
-    Box::new(Bridge { name: &network.bridge, uplink: &network.uplink })
+    let NetworkRecord { vlan, mtu, .. } = *network;
+    let port = Port { vlan, trunks: Vec::new(), mtu, node_address: network.node_address.clone() };
+    Box::new(Bridge { name: &network.bridge, uplink: &network.uplink, port })
 }
 
 /// The driver of the network that a NIC connects to.
 pub(crate) fn driver_of_nic(nic: &Nic) -> Box<dyn NetworkDriver + '_> {
-    Box::new(Bridge { name: &nic.bridge, uplink: &nic.uplink })
+    Box::new(Bridge { name: &nic.bridge, uplink: &nic.uplink, port: nic.port.clone() })
 }

@@ -3,10 +3,16 @@
 //!
 //! Owns the bridges it makes (on demand, by name). Never touches addresses, routes or firewalls.
 
+mod addresses;
 mod bridge;
 mod driver;
+mod mtu;
 mod problems;
+#[cfg(test)]
+mod tests;
+mod vlan;
 
+pub(crate) use addresses::describe_interface;
 pub use bridge::{check_bridge, ensure_bridge, has_interface};
 pub(crate) use driver::{driver_of_network, driver_of_nic};
 pub use problems::{BridgeProblem, bridge_problems};
@@ -61,6 +67,11 @@ impl NetworkError {
     fn io(action: &'static str, interface: &str) -> impl FnOnce(std::io::Error) -> Self {
         let interface = interface.to_owned();
         move |source| Self::Io { action, interface, source }
+    }
+
+    /// The agent will not do it. `why` includes the remedy.
+    fn refused(action: &'static str, interface: &str, why: String) -> Self {
+        Self::io(action, interface)(std::io::Error::other(why))
     }
 
     fn netlink(action: &'static str, interface: &str) -> impl FnOnce(rtnetlink::Error) -> Self {

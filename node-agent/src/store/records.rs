@@ -274,7 +274,7 @@ impl Store {
         Ok(Pools::of(&read.value, &self.cluster))
     }
 
-    /// All readable networks.
+    /// All readable networks, with the uplinks of this node.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -283,7 +283,16 @@ impl Store {
         consistency: Consistency,
     ) -> Result<Vec<NetworkRecord>, RecordError> {
         let read = self.entries::<NetworksDocument>(keys::NETWORKS_DOCUMENT, consistency).await?;
-        Ok(read.value.records())
+        Ok(self.own_networks(&read.value))
+    }
+
+    /// A document's networks, with the uplinks of this node.
+    pub(crate) fn own_networks(&self, document: &NetworksDocument) -> Vec<NetworkRecord> {
+        let mut members = self.cluster.members().into_iter();
+        match members.find(|member| member.node_id == self.cluster.node_id()) {
+            Some(own) => document.records_on(&own.name, &own.api_address),
+            None => document.records(),
+        }
     }
 
     /// Changes a placement: reads it, lets `change` make the new one or refuse, and puts it if

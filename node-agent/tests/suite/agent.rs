@@ -35,7 +35,7 @@ async fn ready(dir: &Path) -> Rig {
         rig.image(pool, "vmlinuz", "kernel", b"\x7fELF".to_vec()).await;
     }
     rig.image("shared", "data.raw", "disk", vec![7; 4096]).await;
-    let network = Network { name: "lan".into(), bridge: "hf-test".into(), uplink: String::new() };
+    let network = Network { name: "lan".into(), bridge: "hf-test".into(), ..Network::default() };
     let mut storage = StorageClient::new(rig.channel.clone());
     let request = CreateNetworkRequest { network: Some(network), force: false };
     storage.create_network(request).await.unwrap();
@@ -149,7 +149,7 @@ async fn an_uplink_that_a_node_lacks_is_refused_unless_it_is_meant() {
     first.online(2).await;
     let create = |uplink: &str, force: bool| {
         let network =
-            Network { name: "lan".into(), bridge: "hf-test".into(), uplink: uplink.into() };
+            Network { name: "lan".into(), bridge: "hf-test".into(), uplink: uplink.into(), ..Network::default() };
         let mut storage = StorageClient::new(first.channel.clone());
         let request = CreateNetworkRequest { network: Some(network), force };
         async move { storage.create_network(request).await }

@@ -13,6 +13,7 @@ use vmm_core::machine::VARIABLES_IMAGE;
 use vmm_core::virtio::{Backing, FencedLock, RateLimits, Writer};
 
 use super::folder::Folder;
+use super::tap::Port;
 
 /// The content of the launch file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,6 +134,9 @@ pub struct Nic {
     /// Pairs of queues: the same for as long as the VM runs, wherever it moves.
     #[serde(default = "one")]
     pub queues: u16,
+    /// How the agent configures its port on the bridge.
+    #[serde(default, skip_serializing_if = "Port::is_default")]
+    pub port: Port,
 }
 
 fn one() -> u16 {

@@ -7,9 +7,37 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
+use proto::VlanRange;
+use serde::{Deserialize, Serialize};
 
 /// `struct virtio_net_hdr_v1`: stands before each frame (virtio 1.2 §5.1.6).
 pub const VNET_HEADER_BYTES: i32 = 12;
+
+/// The settings of a NIC's port on its bridge.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Port {
+    /// VLAN of the guest's untagged frames. `None`: the bridge's default.
+    pub vlan: Option<u16>,
+    /// VLANs that the guest sends and receives with their tags.
+    pub trunks: Vec<VlanRange>,
+    /// MTU to announce to the guest. `None`: see [`Tap::guest_mtu`].
+    pub mtu: Option<u16>,
+    /// `host:port` of this node's API, which the uplink must not carry. Empty: unknown.
+    pub node_address: String,
+}
+
+impl Port {
+    /// Whether the bridge must filter VLANs.
+    #[must_use]
+    pub fn has_vlans(&self) -> bool {
+        self.vlan.is_some() || !self.trunks.is_empty()
+    }
+
+    pub(crate) fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
 
 /// An open tap and its interface.
 #[derive(Debug)]
@@ -83,6 +111,16 @@ impl Tap {
     /// # Errors
     /// [`TapError`]: says which step the kernel refused.
     pub fn open(bridge: &str, queues: u16) -> Result<Self, TapError> {
+        let tap = Self::open_down(bridge, queues)?;
+        tap.bring_up().map_err(TapError::io("plugging a tap into bridge", bridge))?;
+        Ok(tap)
+    }
+
+    /// As [`Self::open`], but no frame passes until [`Self::bring_up`].
+    ///
+    /// # Errors
+    /// [`TapError`]: says which step the kernel refused.
+    pub fn open_down(bridge: &str, queues: u16) -> Result<Self, TapError> {
         let mut tap = Self { files: Vec::new(), name: "hftap%d".to_owned() };
         for _ in 0..queues.max(1) {
             let file = OpenOptions::new()
@@ -131,7 +169,15 @@ impl Tap {
         own.ifr_ifru.ifru_mtu = mtu;
         // SAFETY: a valid ifreq with a name and an MTU, as SIOCSIFMTU takes it.
         unsafe { set_mtu(control.as_raw_fd(), &raw const own) }?;
-        self.join(&control, bridge)?;
+        self.join(&control, bridge)
+    }
+
+    /// Lets frames pass.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn bring_up(&self) -> io::Result<()> {
+        let control = control_socket()?;
         let mut own = self.request()?;
         // SAFETY: a valid ifreq that names an interface; the kernel fills the flags.
         unsafe { get_flags(control.as_raw_fd(), &raw mut own) }?;

@@ -1,11 +1,11 @@
 //! The networks that VMs are plugged into.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::parse::{Document, Faults};
-use crate::Name;
 use crate::record::NetworkRecord;
 use crate::schema::table;
+use crate::{Name, VLAN_IDS};
 
 table! {
     /// Networks that VM NICs attach to.
@@ -23,15 +23,39 @@ table! {
         /// Name of the Linux bridge on every node. The bridge is created if it does not exist.
         bridge: String, required,
             where "an interface name: 1 to 15 letters, digits, -, _ and ." => |name| is_interface(name);
-        /// WARNING: the IP addresses of this interface stop working, which can cut the node off
-        /// from the network. Do not use the management interface. The uplink is the host interface
-        /// that is added to the bridge on every node, to connect VMs to the network outside the
-        /// node.
+        /// Host interface that is added to the bridge on every node, to connect VMs to the network
+        /// outside the node. Its IP addresses stop working, so an interface with the node's own
+        /// address is refused.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         uplink: String, default "\"\"",
             where "an interface name: 1 to 15 letters, digits, -, _ and ." => |name| {
                 name.is_empty() || is_interface(name)
             };
+        /// The uplink on nodes where it differs from `uplink`, for example `{ node2 = "enp3s0" }`.
+        /// An empty name means that the node has no uplink.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        uplinks: BTreeMap<Name, String>, otherwise "`uplink` on every node",
+            where "interface names: 1 to 15 letters, digits, -, _ and ." => |uplinks| {
+                uplinks.values().all(|name| name.is_empty() || is_interface(name))
+            };
+        /// VLAN of the NICs that do not set their own. Networks with different VLANs can share a
+        /// bridge and an uplink.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        vlan: Option<u16>, otherwise "untagged",
+            where "1 to 4094" => |vlan| vlan.is_none_or(|id| VLAN_IDS.contains(&id));
+        /// MTU that is announced to guests. The MTUs of the bridge and the uplink are raised to it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        mtu: Option<u16>, otherwise "the bridge's MTU, up to 1500",
+            where "576 to 65520" => |mtu| mtu.is_none_or(|mtu| (576..=65520).contains(&mtu));
+    }
+}
+
+impl NetworkSpec {
+    /// The uplink on a node. Empty: none.
+    #[must_use]
+    pub fn uplink_on(&self, node: &str) -> &str {
+        let own = node.parse::<Name>().ok().and_then(|node| self.uplinks.get(&node));
+        own.unwrap_or(&self.uplink)
     }
 }
 
@@ -43,13 +67,53 @@ impl NetworksDocument {
             name: name.clone(),
             bridge: network.bridge.clone(),
             uplink: network.uplink.clone(),
+            vlan: network.vlan,
+            mtu: network.mtu,
+            node_address: String::new(),
         };
         self.networks.iter().map(record).collect()
+    }
+
+    /// The networks as one node has them. `address` is the `host:port` of its API.
+    #[must_use]
+    pub fn records_on(&self, node: &str, address: &str) -> Vec<NetworkRecord> {
+        let mut records = self.records();
+        for (record, network) in records.iter_mut().zip(self.networks.values()) {
+            network.uplink_on(node).clone_into(&mut record.uplink);
+            if !record.uplink.is_empty() {
+                address.clone_into(&mut record.node_address);
+            }
+        }
+        records
+    }
+
+    /// An interface can be in only one bridge, also on the nodes that have their own uplinks.
+    fn check_node_uplinks(&self, faults: &mut Faults) {
+        let nodes: BTreeSet<&Name> =
+            self.networks.values().flat_map(|network| network.uplinks.keys()).collect();
+        for node in nodes {
+            let mut taken = BTreeMap::new();
+            for (name, network) in &self.networks {
+                let uplink = network.uplinks.get(node).unwrap_or(&network.uplink);
+                let (other, bridge) = *taken.entry(uplink).or_insert((name, &network.bridge));
+                if uplink.is_empty() || *bridge == network.bridge {
+                    continue;
+                }
+                let fault = format!(
+                    "on {node}, uplink `{uplink}` already belongs to the bridge of network \
+                     `{other}`: an interface can be in only one bridge"
+                );
+                faults.within("networks", |faults| {
+                    faults.within(name, |faults| faults.add(fault.as_str()));
+                });
+            }
+        }
     }
 }
 
 impl Document for NetworksDocument {
     fn check_whole(&self, faults: &mut Faults) {
+        self.check_node_uplinks(faults);
         for (name, network) in &self.networks {
             let other =
                 self.networks.iter().take_while(|(other, _)| *other < name).find(|(_, other)| {
@@ -76,4 +140,34 @@ impl Document for NetworksDocument {
 fn is_interface(text: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     (1..=15).contains(&text.len()) && text.chars().all(plain) && text != "." && text != ".."
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::document::parse;
+
+    const LAN: &str = "[networks.lan]\nbridge = 'br0'\nuplink = 'e0'\nvlan = 10\n\
+                       uplinks = { n2 = 'e1', n3 = '' }\n";
+
+    #[test]
+    fn each_node_gets_its_own_uplink() {
+        let document = parse::<NetworksDocument>(LAN).unwrap();
+        for (node, uplink) in [("n1", "e0"), ("n2", "e1"), ("n3", "")] {
+            let record = document.records_on(node, "a:1").remove(0);
+            assert_eq!((record.uplink.as_str(), record.vlan), (uplink, Some(10)), "{node}");
+        }
+    }
+
+    #[test]
+    fn vlans_share_an_uplink_but_bridges_do_not() {
+        let with = |rest: &str| parse::<NetworksDocument>(&format!("{LAN}[networks.wan]\n{rest}"));
+        with("bridge = 'br0'\nuplink = 'e1'\nvlan = 20\n").unwrap();
+        with("bridge = 'br1'\nuplink = 'e1'\nuplinks.n2 = 'e0'\n").unwrap();
+        let error = with("bridge = 'br1'\nuplink = 'e1'\n").unwrap_err().to_string();
+        assert!(error.contains("on n2, uplink `e1` already belongs"), "{error}");
+        for bad in ["vlan = 0", "vlan = 4095", "mtu = 100", "uplinks.n2 = 'a b'"] {
+            assert!(with(&format!("bridge = 'br1'\n{bad}\n")).is_err(), "{bad}");
+        }
+    }
 }

@@ -14,4 +14,13 @@ pub struct NetworkRecord {
     /// NIC to enslave to a bridge that was made; empty: none.
     #[serde(default)]
     pub uplink: String,
+    /// VLAN of the NICs that do not set their own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vlan: Option<u16>,
+    /// MTU to announce to guests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<u16>,
+    /// `host:port` of this node's API, which the uplink must not carry. Empty: unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub node_address: String,
 }

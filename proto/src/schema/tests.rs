@@ -37,7 +37,10 @@ fn example(kind: DocumentKind) -> &'static str {
             "[pools.a]\nkind = \"nfs\"\npath = \"/mnt/a\"\nserver = \"nas\"\nexport = \"/a\"\n\
              nfs_version = \"3\"\n"
         }
-        DocumentKind::Networks => "[networks.lan]\nbridge = \"br0\"\nuplink = \"eno1\"\n",
+        DocumentKind::Networks => {
+            "[networks.lan]\nbridge = \"br0\"\nuplink = \"eno1\"\nuplinks = { n2 = \"eno2\" }\n\
+             vlan = 10\nmtu = 9000\n"
+        }
         DocumentKind::Cluster => {
             "[history]\nversions = 7\nage = \"7d\"\n\
              [limits]\nlargest_file = \"2KiB\"\nfiles = 700\nfiles_size = \"2MiB\"\n\

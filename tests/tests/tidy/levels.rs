@@ -33,6 +33,10 @@ const ADDED: &[(&str, u32)] = &[
     ("EndProof::Unproven", 0),
     ("EndProof::Watchdog", 0),
     ("EndProof::Ended", 0),
+    // A view of the networks document, which is never stored.
+    ("NetworkRecord.vlan", 1),
+    ("NetworkRecord.mtu", 1),
+    ("NetworkRecord.node_address", 1),
     ("LevelRecord.level", 1),
     ("PoolKind::Nfs", 1),
     ("PoolKind::Replicated", 1),

@@ -30,6 +30,7 @@ fn taps_precede_the_process_are_not_inherited_and_do_not_outlive_a_failed_start(
             uplink: String::new(),
             mac: [0x52, 0x54, 0, 1, 2, 3],
             queues,
+            port: vm_process::Port::default(),
         };
         let no_ports =
             || (fs::read_dir("/sys/class/net/hfbr0/brif").unwrap().count() == 0).then_some(());

@@ -140,7 +140,7 @@ impl Mounted {
         rig.pool("shared", "shared-dir", &folder.path().join("shared")).await;
         rig.image("shared", "vmlinuz", "kernel", b"\x7fELF".to_vec()).await;
         let network =
-            Network { name: "lan".into(), bridge: "hf-test".into(), uplink: String::new() };
+            Network { name: "lan".into(), bridge: "hf-test".into(), ..Network::default() };
         let mut storage = StorageClient::new(rig.channel.clone());
         let request = CreateNetworkRequest { network: Some(network), force: false };
         storage.create_network(request).await.unwrap();
