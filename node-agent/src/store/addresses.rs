@@ -1,0 +1,93 @@
+//! The part of the index that says which VMs have a MAC address or a static IP address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::IpAddr;
+
+use proto::{Name, VmId, VmSpec, format_mac, parse_mac};
+
+use crate::supervisor::mac_of;
+
+/// An address that only one NIC may have.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum GuestAddress {
+    Mac { network: Name, mac: [u8; 6] },
+    Ip { network: Name, vlan: Option<u16>, ip: IpAddr },
+}
+
+impl fmt::Display for GuestAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Mac { network, mac } => {
+                write!(f, "MAC address {} on network `{network}`", format_mac(*mac))
+            }
+            Self::Ip { network, ip, .. } => write!(f, "IP address {ip} on network `{network}`"),
+        }
+    }
+}
+
+impl GuestAddress {
+    /// The addresses that a document states, each with the keys that lead to it. A template has
+    /// none, because it never runs.
+    pub(crate) fn stated(spec: &VmSpec) -> Vec<(Vec<String>, Self)> {
+        if spec.template {
+            return Vec::new();
+        }
+        let macs = spec.nics.iter().enumerate().filter_map(|(index, nic)| {
+            let mac = parse_mac(nic.mac.as_deref()?)?;
+            let place = vec!["nics".to_owned(), index.to_string(), "mac".to_owned()];
+            Some((place, Self::Mac { network: nic.network.clone(), mac }))
+        });
+        let entries = spec.cloud_init.iter().flat_map(|cloud_init| &cloud_init.addresses);
+        let ips = entries.enumerate().filter_map(|(index, entry)| {
+            let nic = spec.nics.get(usize::try_from(entry.nic).ok()?)?;
+            let (ip, _) = entry.fixed()?;
+            let place = vec!["cloud_init".to_owned(), "addresses".to_owned(), index.to_string()];
+            Some((place, Self::Ip { network: nic.network.clone(), vlan: nic.vlan, ip }))
+        });
+        macs.chain(ips).collect()
+    }
+
+    /// The stated addresses, and the MAC addresses that derive from the VM's ID if it is known.
+    pub(crate) fn all(spec: &VmSpec, vm_id: Option<VmId>) -> Vec<Self> {
+        let nics = spec.nics.iter().enumerate();
+        let derived = nics.filter(|(_, nic)| nic.mac.is_none() && !spec.template).filter_map(
+            |(index, nic)| {
+                Some(Self::Mac { network: nic.network.clone(), mac: mac_of(vm_id?, index) })
+            },
+        );
+        Self::stated(spec).into_iter().map(|(_, address)| address).chain(derived).collect()
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Addresses {
+    by_vm: BTreeMap<Name, Vec<GuestAddress>>,
+    users: BTreeMap<GuestAddress, BTreeSet<Name>>,
+}
+
+impl Addresses {
+    /// Replaces a VM's addresses.
+    pub(super) fn set(&mut self, vm: &Name, addresses: Vec<GuestAddress>) {
+        if self.by_vm.get(vm).map_or(addresses.is_empty(), |old| *old == addresses) {
+            return;
+        }
+        for old in self.by_vm.remove(vm).unwrap_or_default() {
+            let Some(users) = self.users.get_mut(&old) else { continue };
+            users.remove(vm);
+            if users.is_empty() {
+                self.users.remove(&old);
+            }
+        }
+        for address in &addresses {
+            self.users.entry(address.clone()).or_default().insert(vm.clone());
+        }
+        if !addresses.is_empty() {
+            self.by_vm.insert(vm.clone(), addresses);
+        }
+    }
+
+    pub(super) fn users(&self, address: &GuestAddress) -> BTreeSet<Name> {
+        self.users.get(address).cloned().unwrap_or_default()
+    }
+}
