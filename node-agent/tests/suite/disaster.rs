@@ -73,6 +73,7 @@ async fn a_restored_cluster_has_the_vms_and_starts_none_by_itself() {
     assert_eq!((restored.cluster_name.as_str(), restored.vms), ("again", 1));
     new.online(1).await;
     let after = new.vm("web").await;
+    assert_eq!((after.vmid, new.vm("100").await.name.as_str()), (Some(100), "web"));
     assert_eq!((after.id, after.document), (before.id, before.document));
     assert_eq!((after.phase.as_str(), after.node.as_str()), ("stopped", "r1"));
     assert!(after.generation > before.generation + 100_000, "{}", after.generation);

@@ -126,6 +126,28 @@ async fn an_nfs_pool_is_refused_until_the_upgrade_is_finished() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn existing_vms_get_numeric_ids_when_the_upgrade_is_finished() {
+    let directory = tempfile::tempdir().unwrap();
+    let rig = first_at_level_0(directory.path()).await;
+    await_published(&rig, "n1").await;
+    rig.pool("shared", "shared-dir", &directory.path().join("shared")).await;
+    rig.image("shared", "vmlinuz", "kernel", b"\x7fELF".to_vec()).await;
+    for name in ["web", "db"] {
+        let text = format!("name = '{name}'\nmemory = '64MiB'\nboot.kernel = 'shared/vmlinuz'\n");
+        rig.create(&text).await.unwrap();
+        assert_eq!(rig.vm(name).await.vmid, None);
+    }
+    finish(&rig).await.unwrap();
+    let begin = Instant::now();
+    while rig.vm("web").await.vmid.is_none() {
+        assert!(begin.elapsed() < LIMIT, "the VM got no ID");
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+    assert_eq!([rig.vm("100").await.name, rig.vm("101").await.name], ["db", "web"]);
+    rig.agent.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn finish_needs_every_member_online_and_upgraded() {
     let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let n1 = first_at_level_0(directories[0].path()).await;

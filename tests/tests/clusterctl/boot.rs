@@ -118,6 +118,41 @@ fn a_stopped_agent_hands_over_its_ha_vms_and_shuts_no_guest_down() {
     machines.wait_runs("moves", |node| node != "n3");
 }
 
+#[test]
+fn guests_reboot_and_follow_their_startup_settings_when_the_node_boots() {
+    let Some(mut machines) = Machines::up() else { return };
+    for vm in ["a-last", "manual", "z-first"] {
+        start_plain(&machines, vm, true);
+    }
+    // A guest that has not enabled its power button yet would miss the press.
+    wait("the guest is up", || machines.ctl("vm log a-last").stdout.contains('+'));
+    let process = machines.processes("a-last");
+    machines.ctl("vm reboot a-last").good();
+    machines.wait_runs("a-last", |node| node == "n3");
+    assert_ne!(machines.processes("a-last"), process);
+    machines.ctl("vm rename a-last other").refused(4, &["stop it first"]);
+
+    machines.ctl("vm set a-last startup.order=2").good();
+    machines.ctl("vm set manual startup.on_boot=false").good();
+    machines.ctl("vm set z-first startup.on_boot=true startup.order=1 startup.delay=1h").good();
+    machines.ctl("vm stop z-first").good();
+    machines.cut_power("n3");
+    machines.power_on("n3");
+    machines.wait_runs("z-first", |node| node == "n3");
+    let manual = machines.vm("manual");
+    assert_eq!((manual.phase.as_str(), manual.requested.as_str()), ("stopped", "stopped"));
+    // A user's start does not wait for the delay; the next VM in the order does.
+    machines.ctl("vm start manual").good();
+    assert_eq!(machines.processes("a-last"), []);
+
+    machines.ctl("vm set z-first --unset startup.delay").good();
+    machines.cut_power("n3");
+    machines.power_on("n3");
+    for vm in ["z-first", "a-last"] {
+        machines.wait_runs(vm, |node| node == "n3");
+    }
+}
+
 fn shell(line: &str) {
     assert!(Command::new("sh").args(["-ec", line]).status().unwrap().success(), "{line}");
 }

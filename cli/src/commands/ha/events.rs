@@ -58,7 +58,12 @@ pub(crate) async fn of_node(session: &Session, node: &v1::Node) -> Result<Vec<Ev
 }
 
 pub(super) async fn run(session: &Session, asked: Events) -> Result<(), Failure> {
-    let request = v1::ListHaEventsRequest { subject: asked.name.clone(), limit: asked.limit };
+    let subject = match asked.name.clone() {
+        // It may also be a node, or a deleted VM.
+        Some(name) => Some(crate::commands::vm::name_of(session, name.clone()).await.unwrap_or(name)),
+        None => None,
+    };
+    let request = v1::ListHaEventsRequest { subject, limit: asked.limit };
     let client = HaOperationsClient::new(session.channel.clone());
     let mut client = client.max_decoding_message_size(usize::MAX);
     let found = match session.call("list HA events", client.list_events(request.clone())).await {
