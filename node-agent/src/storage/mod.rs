@@ -25,6 +25,7 @@ mod usage;
 mod uses;
 
 pub use directory::{Copied, DiskCopy, DiskRestore, ImageInfo, Import, MemoryCopy};
+pub(crate) use directory::{SnapshotFile, SnapshotReader};
 pub use kind::{Content, ImageKind, UnknownKind};
 pub(crate) use local_pools::LocalPools;
 pub(crate) use own_directories::{POOLS, check_pool_path};

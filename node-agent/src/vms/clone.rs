@@ -1,6 +1,7 @@
 //! `vm clone`: one task copies the disks of a VM, creates the new VM, and deletes the copies if that fails.
 //! An older client asks for the copies only, and creates the VM itself.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::record::PoolKind;
@@ -26,6 +27,8 @@ struct Plan {
     name: Name,
     /// The new VM's document.
     document: String,
+    /// The names of the copies, in the order of the source's disks.
+    images: Vec<String>,
     /// Every image of the source, and what it is used as.
     uses: Vec<(String, ImageKind)>,
     /// Whether the task creates the VM, or leaves that to the client.
@@ -42,14 +45,21 @@ pub(crate) async fn copy(
     name: &Name,
     create: bool,
 ) -> Result<String, Failure> {
-    let source = Source::find(vms, vm).await?;
+    let mut source = Source::find(vms, vm).await?;
     if vms.store.placement(name).await?.is_some() {
         return Err(Failure::new(Reason::VmExists, format!("VM `{name}` already exists")));
     }
     let document = document_of(&source, name, |image| image_of(image, vm, name))?;
     let spec = parse(vm, &source.document.value)?;
+    let own = parse(name, &document)?.uefi_variables();
+    let copy_of = |(index, image): &(u32, String)| match &own {
+        Some(variables) if *index == u32::from(VARIABLES_IMAGE) => variables.clone(),
+        _ => image_of(image, vm, name),
+    };
+    let images = source.disks.iter().map(copy_of).collect();
+    source.concurrent = spec.template && !source.running;
     let uses = image_uses(&spec).map(|used| (used.image.into_owned(), used.kind)).collect();
-    let plan = Plan { source, name: name.clone(), document, uses, create };
+    let plan = Plan { source, name: name.clone(), document, images, uses, create };
     let (vms_, documents, caller_) = (vms.clone(), documents.clone(), caller.clone());
     vms.tasks.start("vm.copy", vm.as_str(), &caller.user, move |task| async move {
         run(&vms_, &documents, &caller_, Arc::new(task), plan).await
@@ -63,19 +73,19 @@ async fn run(
     task: Arc<TaskContext>,
     plan: Plan,
 ) -> TaskResult {
-    let Plan { source, name, document, uses, create } = plan;
+    let Plan { source, name, document, images, uses, create } = plan;
     let vm = &source.vm;
-    let images: Vec<String> =
-        source.disks.iter().map(|(_, image)| image_of(image, vm, &name)).collect();
     let pools = source.pools(vms).await?.creating_for(name.clone());
     let shared = uses.iter().all(|(image, _)| pools.is_shared(image).unwrap_or(true))
         && !images.iter().any(|image| is_replicated(&pools, image));
     let begin = {
-        let (pools, vm, name) = (pools.clone(), vm.clone(), name.clone());
+        let pools = pools.clone();
+        let originals = source.disks.iter().map(|(_, image)| image.clone());
+        let names: BTreeMap<String, String> = originals.zip(images.clone()).collect();
         move |image: &str| {
             let used = uses.iter().find(|(used, _)| used == image);
             let kind = used.map_or(ImageKind::Disk, |(_, kind)| *kind);
-            pools.begin_clone(image, &image_of(image, &vm, &name), kind)
+            pools.begin_clone(image, &names[image], kind)
         }
     };
     let copies = source.copy(vms, &task, begin, None).await?.disks;
@@ -124,7 +134,7 @@ fn publish(copies: Vec<DiskCopy>) -> (usize, Result<(), StorageError>) {
 
 /// Whether a transaction that failed for this reason can still take effect. An older leader reports
 /// an unknown outcome with the general reason.
-fn may_still_commit(reason: Reason) -> bool {
+pub(super) fn may_still_commit(reason: Reason) -> bool {
     matches!(reason, Reason::OutcomeUnknown | Reason::DeadlineExceeded)
 }
 
@@ -138,7 +148,7 @@ async fn discard(store: &Store, task: &TaskContext, pools: &Pools, images: &[Str
     }
 }
 
-async fn delete_unused(store: &Store, pools: &Pools, image: &str) -> Result<(), Failure> {
+pub(super) async fn delete_unused(store: &Store, pools: &Pools, image: &str) -> Result<(), Failure> {
     for (vm, spec) in read_specs(store).await? {
         if image_uses(&spec).any(|used| used.image == image) {
             return Err(Failure::new(Reason::FailedPrecondition, format!("VM `{vm}` uses it")));
@@ -162,7 +172,8 @@ fn image_of(image: &str, vm: &Name, name: &Name) -> String {
     }
 }
 
-/// The source's document with another name and the new disks, less what is the source's alone: addresses.
+/// The source's document with another name and the new disks, less what is the source's alone: its
+/// addresses, host name, numeric ID and protection. The clone of a template is an ordinary VM.
 fn document_of(
     source: &Source,
     name: &Name,
@@ -178,20 +189,30 @@ fn document_of(
         .parse()
         .map_err(|error: toml_edit::TomlError| broken(error.to_string()))?;
     document["name"] = value(name.as_str());
+    for key in ["vmid", "template", "protected"] {
+        document.remove(key);
+    }
     // The variables of its firmware follow from its name.
+    if let Some(boot) = document.get_mut("boot").and_then(|it| it.as_table_like_mut()) {
+        boot.remove("variables");
+    }
     let is_disk = |(index, _): &&(u32, String)| *index != u32::from(VARIABLES_IMAGE);
     for (index, image) in source.disks.iter().filter(is_disk) {
         let index = usize::try_from(*index).unwrap_or(usize::MAX);
         document["disks"][index]["image"] = value(renamed(image));
     }
-    let cards = VmSpec::parse(&source.document.value).map_or(0, |spec| spec.nics.len());
-    for card in 0..cards {
+    let spec = parse(&source.vm, &source.document.value)?;
+    for card in 0..spec.nics.len() {
         if let Some(card) = document["nics"][card].as_table_like_mut() {
             card.remove("mac");
         }
     }
     if let Some(table) = document.get_mut("cloud_init").and_then(|it| it.as_table_like_mut()) {
         table.remove("network");
+        table.remove("hostname");
+        if spec.cloud_init.iter().flat_map(|it| &it.addresses).any(|it| it.fixed().is_some()) {
+            table.remove("addresses");
+        }
     }
     if let Some(ha) = document.get_mut("ha").and_then(|it| it.as_table_like_mut()) {
         for key in ["ready", "heartbeat"] {
@@ -242,5 +263,21 @@ mod tests {
         let copy = VmSpec::parse(&copied).unwrap().uefi_variables();
         assert_eq!(copy, Some(image_of(&variables, &web, &shop)));
         assert_eq!(image_of("p/website.raw", &web, &shop), "p/shop-website.raw");
+    }
+
+    #[test]
+    fn the_clone_of_a_template_is_a_vm_with_its_own_identity() {
+        let text = "name = \"base\"\nmemory = \"64MiB\"\nvmid = 900\ntemplate = true\n\
+                    protected = true\ntags = [\"web\"]\n[[disks]]\nimage = \"p/base.raw\"\n\
+                    [cloud_init]\nuser = \"ann\"\nhostname = \"base\"\n\
+                    [[cloud_init.addresses]]\naddress = \"192.0.2.1/24\"\n";
+        let (base, web): (Name, Name) = ("base".parse().unwrap(), "web".parse().unwrap());
+        let document = Versioned { value: text.to_owned(), revision: Revision(1) };
+        let disks = vec![(0, "p/base.raw".to_owned())];
+        let source = Source::of(base.clone(), false, Generation(1), document, disks);
+        let copied = document_of(&source, &web, |image| image_of(image, &base, &web)).unwrap();
+        let expected = "name = \"web\"\nmemory = \"64MiB\"\ntags = [\"web\"]\n\
+                        [[disks]]\nimage = \"p/web.raw\"\n[cloud_init]\nuser = \"ann\"\n";
+        assert_eq!(copied, expected);
     }
 }

@@ -47,6 +47,8 @@ pub(super) struct Source {
     /// Those that it writes, and the variables of its firmware: the numbers that its process knows them by, and
     /// `pool/name`.
     pub(super) disks: Vec<(u32, String)>,
+    /// Other copies may run at the same time. Only for clones of a template.
+    pub(super) concurrent: bool,
 }
 
 /// All copies, with the numbers of their disks.
@@ -90,7 +92,7 @@ impl Source {
         document: Versioned<String>,
         disks: Vec<(u32, String)>,
     ) -> Self {
-        Self { vm, running, generation, document, disks }
+        Self { vm, running, generation, document, disks, concurrent: false }
     }
 
     /// # Errors
@@ -125,7 +127,7 @@ impl Source {
         }
         disks.extend(variables.map(|image| (u32::from(VARIABLES_IMAGE), image)));
         let generation = placement.generation;
-        Ok(Self { vm: vm.clone(), running, generation, document, disks })
+        Ok(Self { vm: vm.clone(), running, generation, document, disks, concurrent: false })
     }
 
     /// The pools, which attach the VM's volumes on this node, its owner.
@@ -142,7 +144,10 @@ impl Source {
         begin: impl Fn(&str) -> Result<DiskCopy, StorageError> + Send + 'static,
         memory: Option<MemoryCopy>,
     ) -> Result<Copy, TaskError> {
-        let _copying = vms.copies.try_begin(&self.vm).ok_or_else(|| busy(&self.vm))?;
+        let _copying = match self.concurrent && !vms.copies.is_held(&self.vm) {
+            true => None,
+            false => Some(vms.copies.try_begin(&self.vm).ok_or_else(|| busy(&self.vm))?),
+        };
         let disks = self.disks.clone();
         let begin = move || {
             let begun = disks.into_iter().map(|(index, image)| Ok((index, begin(&image)?)));
@@ -236,6 +241,14 @@ impl Source {
         if placement.is_none_or(|now| now.value.generation != self.generation) {
             let failure = Failure::new(Reason::Conflict, "the VM was started during the copy");
             return Err(failure.with_remedy("try again").into());
+        }
+        if self.concurrent {
+            // It may have stopped being a template, and been restored.
+            let document = vms.store.document(&self.vm, Consistency::Stale).await?;
+            if document.is_none_or(|now| now.revision != self.document.revision) {
+                let cause = "the template was changed during the copy";
+                return Err(Failure::new(Reason::Conflict, cause).with_remedy("try again").into());
+            }
         }
         Ok(at_unix_ms)
     }

@@ -25,6 +25,7 @@ pub(crate) mod reboot;
 pub(crate) mod provision;
 mod released;
 pub(crate) mod rename;
+pub(crate) mod snapshot_moves;
 pub(crate) mod snapshots;
 pub(crate) mod start;
 mod template;

@@ -310,6 +310,7 @@ async fn restore(
 ) -> TaskResult {
     let _job = vms.jobs.begin(vm).await;
     let _copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
+    super::snapshot_moves::fetch_to_restore(vms, &task, vm, snapshot).await?;
     let placement = vms.store.placement(vm).await?.ok_or_else(|| Failure::vm_not_found(vm))?.value;
     // Again, under the job: attaching a volume as its owner fences every other writer.
     stopped(vms, vm, &placement)?;
@@ -410,6 +411,7 @@ pub(crate) async fn delete_snapshot(
         let forget = Txn::new().delete(keys::snapshot(&vm_, &snapshot_));
         vms_.store.cluster().txn(forget).await?;
         task.log(format!("{vm_}: snapshot {snapshot_} is deleted"));
+        super::snapshot_moves::discard_elsewhere(vms_.clone(), &pools, vm_, snapshot_, record);
         Ok(None)
     })
 }

@@ -143,6 +143,8 @@ reasons! {
     ImageUnusable = "image-unusable", FailedPrecondition;
     /// Disks or memory could not be copied.
     CopyFailed = "copy-failed", FailedPrecondition;
+    /// The node could not download a file, or the file has the wrong checksum.
+    DownloadFailed = "download-failed", FailedPrecondition;
     /// There is no such snapshot.
     SnapshotNotFound = "snapshot-not-found", NotFound;
     /// A snapshot with that name exists.

@@ -6,6 +6,8 @@ mod apply;
 mod bad_input;
 mod boot;
 mod check;
+mod create;
+mod downloads;
 mod edit;
 mod guards;
 mod ha;

@@ -124,6 +124,10 @@ fn set_in_item(item: &mut Item, steps: &[Step], text: &str) -> Outcome {
             Err(format!("it is a table of {} keys; set one of them", table.len()))
         }
         Item::Table(table) => set_in_table(table, steps, text),
+        Item::ArrayOfTables(_) if steps.is_empty() && text.starts_with("[{") => {
+            *item = Item::Value(parse(text, None));
+            Ok(())
+        }
         Item::ArrayOfTables(tables) => {
             let count = tables.len();
             match (index(steps.first(), count)?, &steps[1..]) {

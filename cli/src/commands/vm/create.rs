@@ -6,15 +6,18 @@ use proto::v1;
 use proto::v1::vms_client::VmsClient;
 use tonic::transport::Channel;
 
+use super::{cloud_init, from_image};
 use crate::connect::Session;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output::{self, or_dash};
 use crate::wait::OnInterrupt;
 
 #[derive(Debug, clap::Args)]
+#[command(mut_group("cloud-init", |group| group.requires("source")))]
 pub(crate) struct Args {
-    /// VM document (TOML), or `-` for standard input
-    #[arg(value_name = "FILE", required_unless_present = "file", conflicts_with = "file")]
+    /// With --image or --iso, the name of the VM. Otherwise a VM document (TOML), or `-` for standard
+    /// input
+    #[arg(value_name = "NAME|FILE", required_unless_present = "file", conflicts_with = "file")]
     document: Option<PathBuf>,
     /// VM document, as an alternative to the FILE argument
     #[arg(short, long)]
@@ -25,9 +28,15 @@ pub(crate) struct Args {
     /// Node to create the VM on [default: the least loaded node]
     #[arg(long, default_value = "", hide_default_value = true)]
     node: String,
-    /// Validate the request without changing anything
-    #[arg(long, conflicts_with = "start")]
+    /// Validate the request without changing anything. With --image or --iso, print the document
+    #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    sources: from_image::Sources,
+    #[command(flatten)]
+    settings: from_image::Settings,
+    #[command(flatten)]
+    cloud_init: cloud_init::Flags,
 }
 
 pub(super) async fn run(
@@ -35,9 +44,28 @@ pub(super) async fn run(
     client: &mut VmsClient<Channel>,
     args: Args,
 ) -> Result<(), Failure> {
-    let Args { document, file, start, node, dry_run } = args;
+    let Args { document, file, start, node, dry_run, sources, settings, cloud_init } = args;
     let file = document.or(file).unwrap_or_default();
-    let document = read_document(&file)?;
+    if sources.are_given() {
+        let header = v1::VmCreateHeader { start, node, dry_run, ..v1::VmCreateHeader::default() };
+        let (name, flags) = (file.to_string_lossy(), (&sources, &settings, &cloud_init));
+        let made = from_image::create(session, &name, flags, header).await?;
+        if !dry_run {
+            return print_created(session, client, made, false).await;
+        }
+        return output::print(session.global.output, &made, |made| {
+            made.vm.as_ref().map(|vm| vm.document.clone()).unwrap_or_default()
+        });
+    }
+    if start && dry_run {
+        return Err(Failure::new(Exit::Usage, "--dry-run cannot be used with --start and a file"));
+    }
+    let document = read_document(&file).map_err(|failure| match file.to_str() {
+        Some(name) if name.parse::<proto::Name>().is_ok() && !file.exists() => {
+            failure.remedy("give a VM document, or add --image or --iso to create a VM of this name")
+        }
+        _ => failure,
+    })?;
     let request = v1::CreateVmRequest { document, start, node, dry_run, id: String::new() };
     create(session, client, &file, request).await
 }

@@ -25,6 +25,7 @@ pub(crate) async fn resize_disk(
     request: &ResizeDiskRequest,
 ) -> Result<String, Failure> {
     let (subject, document) = Subject::find(vms, vm).await?;
+    crate::vms::template::refuse(&vms.store, vm, "have a disk resized").await?;
     let disk = find_disk(&parse(vm, &document)?, &request.disk)?.clone();
     if disk.format != DiskFormat::Raw {
         let cause = format!("disk `{}` is a qcow2 image, and only raw disks can grow", disk.image);

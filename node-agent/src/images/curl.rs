@@ -1,0 +1,237 @@
+//! Fetches a URL with curl, and resumes a transfer that breaks off.
+
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, poll};
+use proto::Reason;
+
+use super::Progress;
+use super::url::Url;
+use crate::failure::Failure;
+
+/// The user and group that curl runs as if the agent is root.
+const NOBODY: u32 = 65534;
+/// Attempts in a row without new data, after which a download fails.
+const TRIES: u32 = 5;
+/// Most bytes of headers and messages that are read from one curl process.
+const HEADERS_MAX: u64 = 1 << 20;
+/// How often a wait for the server checks for cancellation, in milliseconds.
+const POLL_MS: u16 = 250;
+/// `--disable` must come first. The URL goes through standard input, because it may hold a password.
+const ARGUMENTS: &str = "--disable --silent --show-error --fail --globoff --location --max-redirs 10 \
+    --proto =http,https --connect-timeout 30 --speed-limit 1 --speed-time 60 \
+    --suppress-connect-headers --dump-header /dev/stderr --config -";
+
+/// Takes a part of the file, its offset, and the file's length if the server gave it.
+pub(super) type Sink<'a> = &'a mut dyn FnMut(&[u8], u64, Option<u64>) -> Result<(), Failure>;
+
+/// Passes each byte of the file to `sink` once and in order, and returns the length.
+///
+/// `verified` says that the caller compares a checksum. Without one, https must not redirect to http,
+/// and a transfer resumes only if the server shows that the file is still the same.
+pub(super) fn fetch(
+    url: &Url,
+    verified: bool,
+    progress: &Progress,
+    sink: Sink<'_>,
+) -> Result<u64, Failure> {
+    let mut transfer = Transfer { url, verified, progress, first: None, received: 0 };
+    let mut fruitless: u32 = 0;
+    loop {
+        let before = transfer.received;
+        let Some(why) = transfer.attempt(sink)? else { return Ok(transfer.received) };
+        fruitless = if transfer.received > before { 0 } else { fruitless + 1 };
+        if transfer.received == 0 || fruitless == TRIES {
+            return Err(failed(url, &why));
+        }
+        tracing::info!(%url, received = transfer.received, "resuming the download: {why}");
+        std::thread::sleep(Duration::from_secs(fruitless.into()));
+    }
+}
+
+fn failed(url: &Url, why: &str) -> Failure {
+    Failure::new(Reason::DownloadFailed, format!("cannot download {url}: {why}"))
+        .with_remedy_after("; ", "check the URL, and that the node can reach the server")
+}
+
+struct Transfer<'a> {
+    url: &'a Url,
+    verified: bool,
+    progress: &'a Progress,
+    /// The response to the first attempt.
+    first: Option<Head>,
+    received: u64,
+}
+
+impl Transfer<'_> {
+    /// Runs curl once. Returns why the file is incomplete, if it is.
+    fn attempt(&mut self, sink: Sink<'_>) -> Result<Option<String>, Failure> {
+        let (url, progress) = (self.url, self.progress);
+        let broken = |error: io::Error| {
+            progress.check().err().unwrap_or_else(|| failed(url, &error.to_string()))
+        };
+        let mut curl = self.spawn()?;
+        let pipes = (curl.0.stdin.take(), curl.0.stdout.take(), curl.0.stderr.take());
+        let (Some(mut config), Some(body), Some(headers)) = pipes else {
+            return Err(Failure::internal("curl has no pipes"));
+        };
+        if nix::unistd::geteuid().is_root() {
+            // curl opens /dev/stderr by name, after it has read its configuration.
+            std::os::unix::fs::fchown(&headers, Some(NOBODY), None).map_err(broken)?;
+        }
+        config.write_all(url.curl_config().as_bytes()).map_err(broken)?;
+        drop(config);
+        let mut headers = BufReader::new(Pipe(headers, progress).take(HEADERS_MAX));
+        let mut message = String::new();
+        let Some(head) = Head::read(&mut headers, &mut message).map_err(broken)? else {
+            return Ok(Some(or_unknown(message)));
+        };
+        let (mut offset, total) = (head.start, head.total);
+        self.check_same_file(head)?;
+        let (mut body, mut buffer) = (Pipe(body, progress), vec![0; 256 << 10]);
+        loop {
+            let count = body.read(&mut buffer).map_err(broken)?;
+            if count == 0 {
+                break;
+            }
+            // A server without range requests sends the beginning again.
+            let known = usize::try_from(self.received - offset).map_or(count, |it| it.min(count));
+            sink(&buffer[known..count], self.received, total)?;
+            self.received += (count - known) as u64;
+            offset += count as u64;
+        }
+        Head::read(&mut headers, &mut message).map_err(broken)?;
+        let succeeded = curl.0.wait().map_err(broken)?.success();
+        let complete = succeeded && total.unwrap_or(offset) == self.received;
+        Ok((!complete).then(|| or_unknown(message)))
+    }
+
+    fn spawn(&self) -> Result<Curl, Failure> {
+        let secure = self.url.is_https() && !self.verified;
+        let mut command = Command::new("curl");
+        command.args(ARGUMENTS.split_whitespace());
+        command.args(["--proto-redir", if secure { "=https" } else { "=http,https" }]);
+        if self.received > 0 {
+            command.arg("--range").arg(format!("{}-", self.received));
+        }
+        if nix::unistd::geteuid().is_root() {
+            command.uid(NOBODY).gid(NOBODY);
+        }
+        command.current_dir("/").stdin(Stdio::piped());
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.spawn().map(Curl).map_err(|error| match error.kind() {
+            ErrorKind::NotFound => {
+                Failure::new(Reason::PackageMissing, "this node cannot download: curl is missing")
+                    .with_remedy_after("; ", "install the Debian packages curl and ca-certificates")
+            }
+            _ => failed(self.url, &format!("curl does not start: {error}")),
+        })
+    }
+
+    fn check_same_file(&mut self, head: Head) -> Result<(), Failure> {
+        if head.start > self.received {
+            return Err(failed(self.url, "the server sent the wrong part of the file"));
+        }
+        let Some(first) = &self.first else {
+            self.first = Some(head);
+            return Ok(());
+        };
+        let same = first.has_version() && (&first.etag, &first.modified) == (&head.etag, &head.modified);
+        if self.verified || same {
+            return Ok(());
+        }
+        let cause = format!(
+            "the download of {} broke off, and the file may have changed on the server since",
+            self.url
+        );
+        Err(Failure::new(Reason::DownloadFailed, cause)
+            .with_remedy_after("; ", "try again; with --sha256, a download always resumes"))
+    }
+}
+
+fn or_unknown(message: String) -> String {
+    if message.is_empty() { "the server did not send the whole file".to_owned() } else { message }
+}
+
+/// Ends the process when dropped.
+struct Curl(Child);
+
+impl Drop for Curl {
+    fn drop(&mut self) {
+        // Both fail only if it has ended already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A pipe whose reads fail once the client is gone.
+struct Pipe<'a, R>(R, &'a Progress);
+
+impl<R: Read + AsFd> Read for Pipe<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            self.1.check().map_err(io::Error::other)?;
+            let ready = poll(&mut [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)], POLL_MS);
+            match ready {
+                Ok(0) | Err(Errno::EINTR) => {}
+                Ok(_) => return self.0.read(buffer),
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+    }
+}
+
+/// The headers of a successful response.
+#[derive(Debug, Default)]
+struct Head {
+    /// The offset of the body in the file.
+    start: u64,
+    /// The length of the file.
+    total: Option<u64>,
+    etag: Option<String>,
+    modified: Option<String>,
+}
+
+impl Head {
+    /// Reads curl's standard error up to the end of a successful response's headers, past those of
+    /// redirects. `None`: curl ended first. Its error message goes to `message`.
+    fn read(from: &mut impl BufRead, message: &mut String) -> io::Result<Option<Self>> {
+        let (mut head, mut status) = (Self::default(), String::new());
+        for line in from.split(b'\n') {
+            let line = String::from_utf8_lossy(&line?).trim().to_owned();
+            if line.starts_with("HTTP/") {
+                head = Self::default();
+                line.split(' ').nth(1).unwrap_or_default().clone_into(&mut status);
+            } else if line.is_empty() && status.starts_with('2') {
+                return Ok(Some(head));
+            }
+            let Some((name, value)) = line.split_once(':') else { continue };
+            let value = value.trim();
+            match name.to_ascii_lowercase().as_str() {
+                "content-length" if status != "206" => head.total = value.parse().ok(),
+                "content-range" if status == "206" => {
+                    let mut numbers = value.split([' ', '-', '/']).map(|it| it.parse::<u64>().ok());
+                    head.start = numbers.nth(1).flatten().unwrap_or(u64::MAX);
+                    head.total = numbers.nth(1).flatten();
+                }
+                "etag" => head.etag = Some(value.to_owned()),
+                "last-modified" => head.modified = Some(value.to_owned()),
+                "curl" => {
+                    let text = value.split_once(") ").map_or(value, |(_, text)| text);
+                    *message = text.chars().filter(|it| !it.is_control()).take(300).collect();
+                }
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    fn has_version(&self) -> bool {
+        self.etag.is_some() || self.modified.is_some()
+    }
+}
