@@ -80,14 +80,16 @@ fn each_role_may_do_what_it_may_and_no_more() {
                 Membership.Status Membership.WhoAmI Nodes.List \
                 Nodes.Show Storage.ListImages Storage.ListNetworks Storage.ListPools Tasks.Follow \
                 Tasks.Get Tasks.List Upgrades.GetRelease Upgrades.Status \
-                Vms.List Vms.ListSnapshots Vms.Log Vms.Show Volumes.ListReplicated Volumes.ShowPool";
+                Vms.List Vms.ListSnapshots Vms.Log Vms.Select \
+                Vms.Show Volumes.ListReplicated Volumes.ShowPool";
     assert_eq!(viewer.iter().cloned().collect::<Vec<_>>().join(" "), sees);
     let works = "Config.Commit Config.Txn Guests.PollCommand Guests.StartCommand Ha.Ignore Ha.Manage \
                  Imports.ImportImage \
                  Storage.DeleteImage Storage.ImportImage Tasks.Cancel \
                  Vms.CheckMigration Vms.ConnectPort Vms.Console Vms.Copy Vms.Create \
-                 Vms.CreateSnapshot Vms.Delete Vms.DeleteSnapshot Vms.Migrate Vms.Pause \
-                 Vms.Reset Vms.RestoreSnapshot Vms.Resume \
+                 Vms.CreateSnapshot Vms.Delete Vms.DeleteSnapshot Vms.DeleteWithDisks \
+                 Vms.Migrate Vms.Pause \
+                 Vms.Reboot Vms.Rename Vms.Reset Vms.RestoreSnapshot Vms.Resume \
                  Vms.Shutdown Vms.Start Vms.Stop Volumes.MoveDisk Volumes.ResizeDisk";
     assert_eq!(more(&operator, &viewer).join(" "), works);
     let administers = "Ha.Arm Ha.Disarm HaOperations.Rehearse \
@@ -123,7 +125,7 @@ fn nodes_and_root_are_limited_by_no_document_and_secrets_are_for_root() {
             ["Membership.Backup", "Membership.Init", "Membership.Join", "Membership.Restore"];
         assert_eq!(only_root, secret);
         let only_node: BTreeSet<_> = node.difference(&root).collect();
-        assert_eq!(only_node.len(), 18, "{only_node:?}");
+        assert_eq!(only_node.len(), 21, "{only_node:?}");
         let services = ["Peer.", "PoolPeer.", "Raft."];
         assert!(only_node.iter().all(|call| services.iter().any(|it| call.starts_with(it))));
     }
