@@ -13,6 +13,8 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use proto::{CloudInitSpec, Name, VmId};
 use vmm_core::virtio::Image;
 
+use super::cloud_init_files::files;
+
 /// All texts at their longest fit, and no guest misses the space: what is not written takes none.
 const BYTES: usize = 4 << 20;
 /// A file in memory takes whole pages of it.
@@ -27,8 +29,9 @@ pub(super) fn disk(
     spec: &CloudInitSpec,
     name: &Name,
     vm_id: VmId,
+    macs: &[[u8; 6]],
 ) -> Result<Image, Box<dyn std::error::Error + Send + Sync>> {
-    let file = in_memory(&volume(&files(spec, name, vm_id))?)?;
+    let file = in_memory(&volume(&files(spec, name, vm_id, macs))?)?;
     Ok(Image::from_file(file, Path::new("cloud-init"), true)?)
 }
 
@@ -42,18 +45,6 @@ fn in_memory(bytes: &[u8]) -> io::Result<File> {
         }
     }
     Ok(file)
-}
-
-fn files(spec: &CloudInitSpec, name: &Name, vm_id: VmId) -> Vec<(&'static str, String)> {
-    let about = serde_json::json!({
-        "instance-id": vm_id.to_string(),
-        "local-hostname": name.as_str(),
-        "public-keys": spec.ssh_keys,
-    });
-    let user_data = spec.user_data.clone().unwrap_or_else(|| "#cloud-config\n{}\n".to_owned());
-    let mut files = vec![("meta-data", about.to_string()), ("user-data", user_data)];
-    files.extend(spec.network.clone().map(|network| ("network-config", network)));
-    files
 }
 
 fn volume(files: &[(&str, String)]) -> io::Result<Vec<u8>> {
@@ -84,7 +75,7 @@ mod tests {
             ..CloudInitSpec::default()
         };
         let vm_id = VmId(uuid::Uuid::from_u128(7));
-        let made = || volume(&files(&spec, &"web".parse().unwrap(), vm_id)).unwrap();
+        let made = || volume(&files(&spec, &"web".parse().unwrap(), vm_id, &[])).unwrap();
         let mut bytes = made();
         assert!(bytes == made(), "it differs from node to node");
         let read = |name: &str, bytes: &mut Vec<u8>| {

@@ -17,6 +17,7 @@
 
 mod announce;
 mod cloud_init;
+mod cloud_init_files;
 mod console;
 mod control;
 mod cpus;

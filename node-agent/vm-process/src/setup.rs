@@ -170,7 +170,8 @@ fn machine_config(
         config.disks.push(BlockConfig { image, serial });
     }
     if let Some(spec) = &launch.spec.cloud_init {
-        let image = cloud_init::disk(spec, &launch.name, launch.vm_id)?;
+        let macs: Vec<[u8; 6]> = launch.nics.iter().map(|nic| nic.mac).collect();
+        let image = cloud_init::disk(spec, &launch.name, launch.vm_id, &macs)?;
         let serial = "cloud-init".to_owned();
         config.last_disk = Some(BlockConfig { image, serial });
     }
