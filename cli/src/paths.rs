@@ -54,14 +54,15 @@ pub(crate) fn guess(file: &std::path::Path, content: &[u8]) -> Option<String> {
     {
         return Some(format!("{folder}/{name}"));
     }
-    let name = parts.last()?.strip_suffix(".toml")?;
+    let name = if parts == ["-"] { "-" } else { parts.last()?.strip_suffix(".toml")? };
     if DOCUMENTS.contains(&name) {
         return Some(format!("{name}.toml"));
     }
-    // A VM's document says its name; nothing else needs memory.
+    // A VM's document says its name; no other document has these keys.
     let document: toml::Table = std::str::from_utf8(content).ok()?.parse().ok()?;
     let vm = document.get("name")?.as_str()?.parse::<proto::Name>().ok()?;
-    document.contains_key("memory").then(|| proto::keys::vm_document(&vm))
+    let is_vm = ["memory", "cpus", "disks", "boot"].iter().any(|key| document.contains_key(*key));
+    is_vm.then(|| proto::keys::vm_document(&vm))
 }
 
 /// `PATH` or `PATH@REVISION`.

@@ -2,12 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
+use proto::Reason;
+use proto::document::syntax_error;
+use proto::v1::Refusal;
+
 use super::change::{self, Options, Planned, Wanted};
-use super::local::{read_folder, read_input};
+use super::local::{as_utf8, for_key, read_folder, read_input};
 use crate::failure::{Exit, Failure};
 use crate::files::{File, Files, Read};
-use crate::output;
 use crate::paths::{self, Span};
+use crate::{output, refusal};
 
 /// What was given with `-f`.
 struct Given {
@@ -40,18 +44,32 @@ fn given(path: Option<&str>, file: &Path) -> Result<Given, Failure> {
     let content = read_input(file)?;
     let key = match path {
         Some(path) => paths::key(path),
-        None => paths::guess(file, &content).ok_or_else(|| {
-            Failure::new(
-                Exit::Usage,
-                format!("cannot determine the cluster path of {}", output::source(file)),
-            )
-            .why("neither the file name nor the content identifies the document")
-            .remedy("specify the path, for example: vms/web -f web.toml")
-        })?,
+        None => {
+            let text = as_utf8(content.clone());
+            paths::guess(file, &text).ok_or_else(|| unplaced(file, &text))?
+        }
     };
+    let content = for_key(&key, content);
     let files = [(key, content)].into_iter().collect();
     let wanted = Wanted { files, ..Wanted::default() };
     Ok(Given { wanted, origin, is_folder: false })
+}
+
+/// Why the cluster path of a file is not known: a syntax error hides the VM's name, or there is none.
+fn unplaced(file: &Path, content: &[u8]) -> Failure {
+    let name = output::source(file);
+    let text = String::from_utf8_lossy(content);
+    let is_toml = file.as_os_str() == "-" || file.extension().is_some_and(|it| it == "toml");
+    let Some(fault) = is_toml.then(|| syntax_error(&text)).flatten() else {
+        return Failure::new(Exit::Usage, format!("cannot determine the cluster path of {name}"))
+            .why("neither the file name nor the content identifies the document")
+            .remedy("specify the path, for example: vms/web -f web.toml");
+    };
+    let (line, column) = fault.at.map_or((0, 0), |at| (at.line, at.column));
+    let found = Refusal { reason: fault.reason, line, column, ..Refusal::default() };
+    Failure::new(Exit::Usage, format!("{name} is not valid TOML"))
+        .reason(Reason::InvalidDocument)
+        .why(refusal::shown(&found, &name, Some(text.as_ref())))
 }
 
 /// The cluster's files that are to be compared, and their revision.

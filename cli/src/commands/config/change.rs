@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::local::read_input;
+use super::local::{for_key, read_input};
 use crate::args::Format;
 use crate::diffs::{self, Count};
 use crate::failure::{Exit, Failure};
@@ -299,7 +299,7 @@ pub(super) async fn put(
     dry_run: bool,
 ) -> Result<(), Failure> {
     let key = paths::key(path);
-    let content = read_input(file)?;
+    let content = for_key(&key, read_input(file)?);
     let text = String::from_utf8(content.clone()).ok();
     let what = format!("write {key}");
     let name = if file.as_os_str() == "-" { key.clone() } else { file.display().to_string() };

@@ -41,7 +41,8 @@ fn read_into(folder: &Path, prefix: &str, wanted: &mut Wanted) -> Result<(), Fai
             wanted.folders.insert(key.clone());
             read_into(&path, &key, wanted)?;
         } else if found.is_file() {
-            wanted.files.insert(key, read_input(&path)?);
+            let content = for_key(&key, read_input(&path)?);
+            wanted.files.insert(key, content);
         } else {
             eprintln!("note: skipping {}: not a regular file", path.display());
         }
@@ -52,6 +53,19 @@ fn read_into(folder: &Path, prefix: &str, wanted: &mut Wanted) -> Result<(), Fai
 /// A file's content, or standard input for `-`, up to the size that the cluster stores.
 pub(super) fn read_input(file: &Path) -> Result<Vec<u8>, Failure> {
     input::bytes(file, input::FILE_MAX)
+}
+
+/// The content as UTF-8, if it is UTF-16.
+pub(super) fn as_utf8(content: Vec<u8>) -> Vec<u8> {
+    match std::str::from_utf8(&content) {
+        Ok(_) => content,
+        Err(_) => input::decode(&content).map_or(content, String::into_bytes),
+    }
+}
+
+/// The content to store at a key: UTF-8 for a document, the same bytes for any other file.
+pub(super) fn for_key(key: &str, content: Vec<u8>) -> Vec<u8> {
+    if proto::documents::DocumentPath::of(key).is_some() { as_utf8(content) } else { content }
 }
 
 /// `config export`: all of people's files at one revision.

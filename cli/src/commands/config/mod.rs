@@ -11,6 +11,7 @@ mod history;
 mod local;
 mod read;
 mod set;
+mod typed;
 mod watch;
 
 use std::path::PathBuf;

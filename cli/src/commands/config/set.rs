@@ -5,6 +5,7 @@ use toml_edit::DocumentMut;
 
 use super::assign::{assign, unset};
 use super::change::{self, Options, Planned};
+use super::typed::typed;
 use super::{Assignments, Files};
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
@@ -82,7 +83,8 @@ fn edited(key: &str, content: &[u8], keys: &Assignments) -> Result<String, Failu
         Failure::new(Exit::Usage, what()).why(error.to_string())
     };
     for assignment in &keys.assignments {
-        assign(&mut document, assignment).map_err(bad)?;
+        let typed = typed(key, assignment);
+        assign(&mut document, typed.as_deref().unwrap_or(assignment)).map_err(bad)?;
     }
     for key in &keys.unset {
         unset(&mut document, key).map_err(bad)?;

@@ -56,7 +56,7 @@ pub(crate) struct NewSize {
 
 fn parse_size(text: &str) -> Result<NewSize, String> {
     let added = text.strip_prefix('+');
-    let size = added.unwrap_or(text).parse::<ByteSize>().map_err(|error| error.to_string())?;
+    let size = ByteSize::from_input(added.unwrap_or(text))?;
     Ok(NewSize { bytes: size.0, relative: added.is_some() })
 }
 
