@@ -197,7 +197,16 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("Probe", NODE, ""),
         ],
     ),
-    ("PoolPeer", &[("ReportPool", NODE, ""), ("ReadFile", NODE, "")]),
+    (
+        "PoolPeer",
+        &[
+            ("ReportPool", NODE, ""),
+            ("ReadFile", NODE, ""),
+            ("FetchSnapshot", NODE, ""),
+            ("ReadSnapshotFile", NODE, ""),
+            ("DiscardSnapshot", NODE, ""),
+        ],
+    ),
     (
         "Raft",
         &[

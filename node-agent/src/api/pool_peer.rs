@@ -1,13 +1,20 @@
-//! `PoolPeer`, between agents only: this node's view of a pool, and the pool's files.
+//! `PoolPeer`, between agents only: this node's view of a pool, the pool's files, and snapshots
+//! that move between local pools.
 
 use cluster::Consistency;
+use futures::{StreamExt as _, TryStreamExt as _};
 use proto::v1::pool_peer_server::PoolPeer;
-use proto::v1::{PoolFileChunk, PoolReport, ReadPoolFileRequest, ReportPoolRequest};
+use proto::v1::{
+    DiscardSnapshotRequest, DiscardSnapshotResponse, FetchSnapshotProgress, FetchSnapshotRequest,
+    PoolFileChunk, PoolReport, ReadPoolFileRequest, ReadSnapshotFileRequest, ReportPoolRequest,
+    SnapshotFileChunk,
+};
 use tonic::{Request, Response, Status};
 
 use super::{Answers, Api, parse_name};
 use crate::storage::StorageError;
 use crate::storage::block::catalog;
+use crate::vms::{Vms, snapshot_moves};
 use crate::volumes::Replication;
 use crate::volumes::report::{self, COPIES_ONLY, Detail};
 
@@ -38,5 +45,48 @@ impl PoolPeer for Api {
         let context = node.store.open_pools(Consistency::Stale).await?.block(&pool);
         let context = context.ok_or(StorageError::UnknownPool(pool))?;
         Ok(Response::new(catalog::read_file(context, message).await?))
+    }
+
+    type FetchSnapshotStream = Answers<FetchSnapshotProgress>;
+
+    async fn fetch_snapshot(
+        &self,
+        request: Request<FetchSnapshotRequest>,
+    ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
+        let node = self.node()?;
+        node.cluster().require_member(&request)?;
+        let message = request.into_inner();
+        let (vm, snapshot) = (parse_name(&message.vm)?, parse_name(&message.snapshot)?);
+        let limit = message.bandwidth_limit_mib_s;
+        let progress = snapshot_moves::serve_fetch(Vms::of(&node), vm, snapshot, limit);
+        Ok(Response::new(progress.map_err(Status::from).boxed()))
+    }
+
+    type ReadSnapshotFileStream = Answers<SnapshotFileChunk>;
+
+    async fn read_snapshot_file(
+        &self,
+        request: Request<ReadSnapshotFileRequest>,
+    ) -> Result<Response<Self::ReadSnapshotFileStream>, Status> {
+        let node = self.node()?;
+        node.cluster().require_member(&request)?;
+        let message = request.into_inner();
+        let (vm, snapshot) = (parse_name(&message.vm)?, parse_name(&message.snapshot)?);
+        let chunks = snapshot_moves::read_file(&Vms::of(&node), &vm, &snapshot, &message).await?;
+        Ok(Response::new(chunks.map_err(Status::from).boxed()))
+    }
+
+    async fn discard_snapshot(
+        &self,
+        request: Request<DiscardSnapshotRequest>,
+    ) -> Result<Response<DiscardSnapshotResponse>, Status> {
+        let node = self.node()?;
+        node.cluster().require_member(&request)?;
+        let message = request.into_inner();
+        let (vm, snapshot) = (parse_name(&message.vm)?, parse_name(&message.snapshot)?);
+        let record = serde_json::from_slice::<proto::record::SnapshotRecord>(&message.record);
+        let record = record.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        snapshot_moves::discard(&Vms::of(&node), &vm, &snapshot, &record).await?;
+        Ok(Response::new(DiscardSnapshotResponse {}))
     }
 }

@@ -84,7 +84,7 @@ impl Report {
 async fn bridge(network: proto::record::NetworkRecord) -> Vec<Finding> {
     let findings = tokio::task::spawn_blocking(move || {
         let refused = crate::network::driver_of_network(&network).check().err().map(|error| {
-            Finding::warning(error.to_string(), "VMs on this network cannot start here until then")
+            Finding::warning(error.to_string(), "fix this before a VM on this network starts here")
         });
         let problems = crate::network::bridge_problems(&network.bridge).into_iter();
         let problems = problems.map(|problem| Finding::warning(problem.cause, problem.remedy));

@@ -173,6 +173,11 @@ pub(super) trait Snapshots {
 
 /// Disks that a migration copies between the local pools of two nodes.
 pub(super) trait Transfers {
+    /// The directory whose snapshots can be copied to another node. `None`: they stay.
+    fn directory(&self) -> Option<&super::directory::Directory> {
+        None
+    }
+
     /// Checks that `make_arrival` would succeed. Changes nothing.
     fn check_arrival(&self, name: &str, arrival: Arrival<'_>, transit: Transit) -> Result<()>;
 

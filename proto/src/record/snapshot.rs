@@ -21,7 +21,7 @@ pub struct SnapshotRecord {
     pub tag: String,
     /// All copies are there; else it is being taken, or that was cut off.
     pub complete: bool,
-    /// Where it was taken.
+    /// The node that has its copies in local pools; without any, where it was taken.
     pub node: NodeId,
     /// The VM's document then.
     pub document_revision: Revision,

@@ -13,7 +13,7 @@ fn each_node_takes_its_own_uplink_but_never_the_one_with_its_address() {
     let apply = |uplinks: &str| {
         let text = format!("[networks.lan]\nbridge = \"br0\"\nuplink = \"eth1\"\n{uplinks}\n");
         machines.node("n1").write("networks.toml", text.as_bytes());
-        machines.ctl("config apply -f networks.toml")
+        machines.ctl("config apply networks -f networks.toml")
     };
     for more in ["--uplink eth0", "--uplink eth0 --force"] {
         create(more).refused(4, &["`eth0` carries the address 192.0.2.", "unreachable"]);

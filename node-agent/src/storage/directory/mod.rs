@@ -10,6 +10,7 @@ mod import;
 mod memory;
 mod qcow2;
 mod snapshot;
+mod snapshot_transfer;
 pub(super) mod sparse;
 mod transit;
 mod unfinished;
@@ -33,6 +34,7 @@ pub use memory::MemoryCopy;
 pub(super) use memory::tags as memory_tags;
 pub use snapshot::{Copied, DiskCopy, DiskRestore};
 pub(super) use snapshot::{clear, copy_in_use, length, lock};
+pub(crate) use snapshot_transfer::{SnapshotFile, SnapshotReader};
 pub(super) use unfinished::snapshot_file;
 
 use super::driver::{StorageDriver, Volumes};

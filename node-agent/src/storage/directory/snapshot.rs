@@ -375,7 +375,7 @@ pub(in crate::storage) fn copy_in_use(
 }
 
 /// Where data or a hole begins, from `offset` on; `None`: nowhere up to the file's end.
-fn seek(file: &File, offset: u64, what: Whence) -> io::Result<Option<u64>> {
+pub(super) fn seek(file: &File, offset: u64, what: Whence) -> io::Result<Option<u64>> {
     let offset = i64::try_from(offset).map_err(io::Error::other)?;
     match lseek64(file, offset, what) {
         Ok(found) => Ok(u64::try_from(found).ok()),

@@ -19,6 +19,10 @@ pub(super) struct Mark {
 }
 
 impl Transfers for Directory {
+    fn directory(&self) -> Option<&Directory> {
+        Some(self)
+    }
+
     fn check_arrival(
         &self,
         name: &str,

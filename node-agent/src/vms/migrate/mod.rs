@@ -314,6 +314,13 @@ async fn run(
                 Some(rest) => follow(task, vm, to, &figures, rest).await?,
                 None => figures,
             };
+            if !disks.files().disks.is_empty() {
+                let (_, limit, _) = wanted(&vms.store, request).await;
+                let sent = super::snapshot_moves::send_after(vms, task, vm, target, limit).await;
+                if let Err(failure) = sent {
+                    task.log(format!("warning: the snapshots of {vm} did not move: {failure}"));
+                }
+            }
             Ok(Some(serde_json::json!({
                 "total_ms": done.total_ms,
                 "downtime_ms": done.downtime_ms,
