@@ -7,7 +7,7 @@ use proto::{NodeId, Reason};
 use tonic::{Code, Request, Response, Status};
 
 use super::vm::owner;
-use super::{Api, parse_name};
+use super::{Api, vm_named};
 use crate::access::Caller;
 use crate::node::Node;
 use crate::vms::{Vms, commands};
@@ -20,7 +20,7 @@ impl Guests for Api {
     ) -> Result<Response<GuestCommand>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
-        let vm = parse_name(&message.vm)?;
+        let vm = vm_named(&node, &message.vm).await?;
         if let Some((to, channel)) = owner(&node, &vm).await? {
             let answer = GuestsClient::new(channel).start_command(caller.request(message)?).await;
             return answer.map_err(|status| forwarding_failed(&node, to, &status));
@@ -34,7 +34,7 @@ impl Guests for Api {
     ) -> Result<Response<GuestCommand>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
-        let vm = parse_name(&message.vm)?;
+        let vm = vm_named(&node, &message.vm).await?;
         if let Some((to, channel)) = owner(&node, &vm).await? {
             let answer = GuestsClient::new(channel).poll_command(caller.request(message)?).await;
             return answer.map_err(|status| forwarding_failed(&node, to, &status));
