@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 
-use crate::commands::{cluster, config, context, ha, image, network, node, storage, task, vm};
+use crate::commands::{cluster, config, context, ha, image, network, node, storage, task, top, vm};
 
 const AFTER_HELP: &str = "\
 Connection:
@@ -133,6 +133,13 @@ pub(crate) enum Noun {
     /// List, follow and cancel long-running tasks
     #[command(subcommand)]
     Task(task::Command),
+    /// Show the current CPU, memory, disk and network use of nodes and VMs
+    ///
+    /// On a terminal, the screen refreshes every 5 seconds until you press Ctrl-C.
+    #[command(
+        after_help = "Examples:\n  clusterctl top\n  clusterctl top --sort disk --node node2\n  clusterctl top -o json"
+    )]
+    Top(top::Args),
     /// Manage contexts: saved cluster addresses and client credentials
     #[command(subcommand)]
     Context(context::Command),

@@ -10,6 +10,8 @@ pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod storage;
 pub(crate) mod task;
+pub(crate) mod top;
+mod usage;
 pub(crate) mod vm;
 
 use clap::CommandFactory;
@@ -43,6 +45,7 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         }
         Noun::Ha(command) => ha::run(&Session::open(&global).await?, command).await,
         Noun::Task(command) => task::run(&Session::open(&global).await?, command).await,
+        Noun::Top(args) => top::run(&Session::open(&global).await?, args).await,
         Noun::Context(command) => context::run(&global, command).await,
         Noun::Completion { shell } => {
             let mut script = Vec::new();

@@ -9,6 +9,7 @@ use proto::v1::nodes_client::NodesClient;
 use serde::Serialize;
 
 use super::ha::events::{self, Event};
+use super::usage;
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, or_dash, yes};
@@ -163,6 +164,14 @@ fn memory(node: &v1::Node) -> String {
     format!("{reserved} of {}", output::size(node.memory_bytes))
 }
 
+fn memory_used(usage: &v1::ResourceUsage) -> String {
+    let used = output::size(usage.memory_used_bytes);
+    match usage.ksm_saved_bytes {
+        0 => used,
+        saved => format!("{used}; KSM saves {}", output::size(saved)),
+    }
+}
+
 fn heard(node: &v1::Node) -> String {
     node.lease_age_ms
         .map_or_else(|| "-".to_owned(), |ms| format!("{} ago", output::duration_ms(ms)))
@@ -170,6 +179,7 @@ fn heard(node: &v1::Node) -> String {
 
 fn list_table(nodes: &[v1::Node]) -> String {
     let rows = nodes.iter().map(|node| {
+        let [cpu, disk, network, uptime] = usage::cells(node.usage.as_ref(), node.cpus);
         [
             node.name.clone(),
             if node.draining { format!("{} (draining)", node.state) } else { node.state.clone() },
@@ -181,6 +191,11 @@ fn list_table(nodes: &[v1::Node]) -> String {
             or_dash(&node.kvm),
             or_dash(&node.watchdog),
             or_dash(&node.version),
+            cpu,
+            node.usage.map_or_else(|| "-".to_owned(), |it| usage::short(it.memory_used_bytes)),
+            disk,
+            network,
+            uptime,
         ]
     });
     let headings = [
@@ -194,6 +209,11 @@ fn list_table(nodes: &[v1::Node]) -> String {
         "KVM",
         "WATCHDOG",
         "VERSION",
+        "CPU",
+        "USED",
+        "DISK R/W",
+        "NET RX/TX",
+        "UPTIME",
     ];
     output::columns(headings, rows)
 }
@@ -225,6 +245,8 @@ struct Shown {
 }
 
 fn node_table(node: &v1::Node, events: &[String]) -> String {
+    let [cpu_used, disk_io, network_io, uptime] = usage::fields(node.usage.as_ref(), node.cpus);
+    let overcommit = Some(node.memory_overcommit).filter(|percent| *percent > 100);
     output::fields([
         ("name", node.name.clone()),
         ("id", node.node_id.to_string()),
@@ -234,6 +256,12 @@ fn node_table(node: &v1::Node, events: &[String]) -> String {
         ("address", node.api_address.clone()),
         ("cpus", node.cpus.to_string()),
         ("memory", format!("{} reserved", memory(node))),
+        ("overcommit", overcommit.map(|percent| format!("{percent}%")).unwrap_or_default()),
+        ("memory used", node.usage.as_ref().map(memory_used).unwrap_or_default()),
+        ("cpu used", cpu_used),
+        ("disk i/o", disk_io),
+        ("network i/o", network_io),
+        ("uptime", uptime),
         ("last seen", heard(node)),
         (
             "watchdog",

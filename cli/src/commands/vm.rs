@@ -1,11 +1,13 @@
 //! `clusterctl vm`: virtual machines.
 
 mod action;
+mod cdrom;
 mod clone;
 mod cloud_init;
 mod connect;
 mod create;
 mod disk;
+mod exec;
 mod from_image;
 mod migrate;
 mod select;
@@ -18,8 +20,8 @@ use proto::v1;
 use proto::v1::vms_client::VmsClient;
 
 use self::action::Action;
-pub(crate) use self::select::name_of;
-use self::select::{Filters, Targets};
+use self::select::Targets;
+pub(crate) use self::select::{Filters, name_of};
 use crate::commands::{config, console};
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
@@ -210,6 +212,19 @@ pub(crate) enum Command {
     /// Move and resize VM disks
     #[command(subcommand)]
     Disk(disk::Command),
+    /// Change or eject the disc in a VM's CD-ROM drive
+    #[command(subcommand)]
+    Cdrom(cdrom::Command),
+    /// Run a command in a guest through its guest agent
+    ///
+    /// The guest needs qemu-guest-agent, but no network. The program runs as the guest agent's user,
+    /// usually root, without a shell or a terminal. Its output is printed when it has exited, up to
+    /// 1 MiB each of standard output and standard error. clusterctl exits with the program's exit
+    /// code. With --no-wait, it prints the process ID for a later --pid.
+    #[command(
+        after_help = "Examples:\n  clusterctl vm exec web -- uptime -p\n  clusterctl vm exec web --stdin -- sh < setup.sh\n  clusterctl vm exec web -o json -- systemctl is-active nginx"
+    )]
+    Exec(exec::Args),
     /// Attach to a VM's serial console (press Ctrl-] to detach)
     #[command(after_help = "Examples:\n  clusterctl vm console web")]
     Console {
@@ -410,6 +425,8 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         }
         Command::Snapshot(command) => snapshot::run(session, &mut client, command).await,
         Command::Disk(command) => disk::run(session, command).await,
+        Command::Cdrom(command) => cdrom::run(session, command).await,
+        Command::Exec(args) => exec::run(session, args).await,
         Command::Edit { vm } => config::edit(session, &document_path(&name_of(session, vm).await?)?).await,
         Command::Set { vm, mut keys, cloud_init } => {
             keys.assignments.extend(cloud_init.assignments()?);

@@ -119,14 +119,18 @@ pub(crate) struct Taps(BTreeMap<String, PathBuf>);
 impl Taps {
     /// The bytes that the guest has received and sent. Searches the descriptors only if fewer than `nics` taps are known.
     pub(crate) fn traffic(&mut self, pid: u32, nics: usize) -> (u64, u64) {
+        self.traffic_in(Path::new(&format!("/proc/{pid}/fdinfo")), Path::new(INTERFACES), nics)
+    }
+
+    fn traffic_in(&mut self, descriptors: &Path, interfaces: &Path, nics: usize) -> (u64, u64) {
         // The name of an unplugged tap is soon given to another VM's.
         self.0.retain(|name, fdinfo| tap_name(fdinfo).as_ref() == Some(name));
         if self.0.len() < nics {
-            let files = entries(Path::new(&format!("/proc/{pid}/fdinfo")));
+            let files = entries(descriptors);
             self.0 = files.filter_map(|fdinfo| Some((tap_name(&fdinfo)?, fdinfo))).collect();
         }
         // A tap sends what its guest receives.
-        let taps = self.0.keys().map(|name| traffic(&Path::new(INTERFACES).join(name)));
+        let taps = self.0.keys().map(|name| traffic(&interfaces.join(name)));
         taps.fold((0, 0), |sum, (received, sent)| (sum.0 + sent, sum.1 + received))
     }
 }
@@ -181,10 +185,35 @@ mod tests {
         assert_eq!(busy_ms(""), 0);
     }
 
+    fn tree(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let root = tempfile::tempdir().unwrap();
+        for (path, content) in files {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, content).unwrap();
+        }
+        root
+    }
+
+    #[test]
+    fn a_tap_counts_once_from_the_guests_side_and_only_while_it_is_held() {
+        let queue = "pos:\t0\nflags:\t02100002\niff:\thftap0\n";
+        let root = tree(&[
+            ("fd/3", "pos:\t0\n"),
+            ("fd/4", queue),
+            ("fd/5", queue),
+            ("net/hftap0/statistics/rx_bytes", "100\n"),
+            ("net/hftap0/statistics/tx_bytes", "30\n"),
+        ]);
+        let (fd, net, mut taps) = (root.path().join("fd"), root.path().join("net"), Taps::default());
+        assert_eq!(taps.traffic_in(&fd, &net, 1), (30, 100));
+        fs::remove_dir_all(&fd).unwrap();
+        assert_eq!(taps.traffic_in(&fd, &net, 0), (0, 0));
+    }
+
     #[test]
     fn only_physical_devices_count() {
-        let sys = tempfile::tempdir().unwrap();
-        for (path, content) in [
+        let sys = tree(&[
             ("block/sda/device", ""),
             ("block/sda/stat", "   7   0   10   0   3   0   4   0   0\n"),
             ("block/dm-0/stat", "7 0 10 0 3 0 4 0 0\n"),
@@ -192,11 +221,7 @@ mod tests {
             ("net/eth0/statistics/rx_bytes", "100\n"),
             ("net/eth0/statistics/tx_bytes", "30\n"),
             ("net/br0/statistics/rx_bytes", "100\n"),
-        ] {
-            let path = sys.path().join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, content).unwrap();
-        }
+        ]);
         let mut usage = ResourceUsage::default();
         add_devices(&mut usage, &sys.path().join("block"), &sys.path().join("net"));
         assert_eq!((usage.disk_reads, usage.disk_read_bytes), (7, 5120));

@@ -141,12 +141,18 @@ async fn list_at(vms: &Vms, consistency: Consistency) -> Result<Vec<v1::Vm>, Rec
         .collect();
     let (placements, unreadable) = vms.store.readable_placements(consistency).await?;
     let (usage, old_vmms) = (vms.leader.usage(), vms.leader.old_vmms());
+    let reported = vms.leader.resource_usage();
     let mut listed: Vec<v1::Vm> = placements
         .iter()
         .map(|(name, placement)| {
             let document = documents.remove(&keys::vm_document(name)).unwrap_or_default();
-            let old = old_vmms.contains(&(placement.value.owner, name.to_string()));
-            view(vms, name, placement, document, usage.get(name), old)
+            let process = (placement.value.owner, name.to_string());
+            let old = old_vmms.contains(&process);
+            let mut vm = view(vms, name, placement, document, usage.get(name), old);
+            vm.usage = vm.usage.or_else(|| reported.get(&process).copied());
+            // The figure for balancing is reported only after many samples.
+            vm.memory_used_bytes = vm.memory_used_bytes.or(vm.usage.map(|it| it.memory_used_bytes));
+            vm
         })
         .collect();
     listed.extend(unreadable.into_iter().map(|(name, placement)| v1::Vm {

@@ -90,7 +90,7 @@ fuzz_target!(|input: (Vec<Answer>, Vec<Question>)| {
             Question::Freeze => drop(talk.freeze(LIMIT)),
             Question::Thaw => drop(talk.thaw(LIMIT)),
             Question::Time => drop(talk.set_time(LIMIT)),
-            Question::Start => drop(talk.start_command(("true", &[]), "", LIMIT)),
+            Question::Start => drop(talk.start_command("true", &[], "", LIMIT)),
             Question::Status(pid) => drop(talk.command_status(pid, LIMIT)),
             Question::Cpus(first, count) => {
                 drop(talk.use_cpus(&(first..first.saturating_add(count)), LIMIT));

@@ -7,7 +7,7 @@ use crate::connect::Session;
 use crate::failure::Failure;
 
 /// A VM must match every filter that is given.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Filters {
     /// Only VMs with this tag. Repeat it, or separate tags with commas, to require several
     #[arg(long, value_name = "TAG", value_delimiter = ',', value_parser = not_empty)]
@@ -26,7 +26,7 @@ fn not_empty(text: &str) -> Result<String, &'static str> {
 }
 
 impl Filters {
-    pub(super) async fn list(self, session: &Session) -> Result<v1::ListVmsResponse, Failure> {
+    pub(crate) async fn list(self, session: &Session) -> Result<v1::ListVmsResponse, Failure> {
         let mut client = VmsClient::new(session.channel.clone());
         let request = v1::SelectVmsRequest {
             tags: self.tag,

@@ -2,7 +2,7 @@
 
 use proto::v1;
 
-use crate::commands::storage;
+use crate::commands::{storage, usage};
 use crate::failure::printable;
 use crate::output::{self, or_dash, yes};
 
@@ -21,6 +21,7 @@ fn state(vm: &v1::Vm) -> String {
 pub(super) fn list_table(vms: &[v1::Vm]) -> String {
     let rows = vms.iter().map(|vm| {
         let state = if vm.old_vmm { format!("{} (old VMM)", state(vm)) } else { state(vm) };
+        let [cpu, disk, network, uptime] = usage::cells(vm.usage.as_ref(), vm.cpus);
         [
             vm.name.clone(),
             vm.vmid.map_or_else(|| "-".to_owned(), |id| id.to_string()),
@@ -30,16 +31,21 @@ pub(super) fn list_table(vms: &[v1::Vm]) -> String {
             vm.cpus.to_string(),
             output::size(vm.memory_bytes),
             vm.memory_used_bytes.map_or_else(|| "-".to_owned(), output::size),
+            cpu,
+            disk,
+            network,
+            uptime,
             or_dash(&vm.tags.join(",")),
             or_dash(&vm.message),
         ]
     });
-    output::columns(["VM", "ID", "STATE", "NODE", "HA", "CPUS", "MEMORY", "USED", "TAGS", "MESSAGE"], rows)
+    output::columns(["VM", "ID", "STATE", "NODE", "HA", "CPUS", "MEMORY", "USED", "CPU", "DISK R/W", "NET RX/TX", "UPTIME", "TAGS", "MESSAGE"], rows)
 }
 
 pub(super) fn vm_table(vm: &v1::Vm) -> String {
     let old_vmm = "old; to renew it, migrate the VM to an upgraded node";
     let replicated = vm.replicated_disks.iter().map(storage::status::disk_lines);
+    let [cpu_used, disk_io, network_io, uptime] = usage::fields(vm.usage.as_ref(), vm.cpus);
     output::fields([
         ("name", vm.name.clone()),
         ("id", vm.id.clone()),
@@ -61,6 +67,10 @@ pub(super) fn vm_table(vm: &v1::Vm) -> String {
         ("cpus", vm.cpus.to_string()),
         ("memory", output::size(vm.memory_bytes)),
         ("memory used", memory_used(vm)),
+        ("cpu used", cpu_used),
+        ("disk i/o", disk_io),
+        ("network i/o", network_io),
+        ("uptime", uptime),
         ("network", vm.network_cards.iter().map(network_card).collect::<Vec<_>>().join("\n")),
         ("replication", replicated.collect::<Vec<_>>().join("\n")),
         ("generation", vm.generation.to_string()),

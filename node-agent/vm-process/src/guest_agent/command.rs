@@ -24,7 +24,7 @@ impl Control {
         self.must_run_commands()?;
         self.must_have_agent()?;
         let input = STANDARD.encode(&request.stdin);
-        let started = self.guest_agent.talk().start_command((program, arguments), &input, LIMIT);
+        let started = self.guest_agent.talk().start_command(program, arguments, &input, LIMIT);
         let pid = started.map_err(|error| unanswered(&error, "the command may have started"))?;
         Ok(GuestCommand { pid, ..GuestCommand::default() })
     }

@@ -270,7 +270,8 @@ impl<L: Line> Talk<L> {
     /// Starts a program in the guest and returns its process id. `input` is its standard input, in base64.
     pub(super) fn start_command(
         &mut self,
-        (program, arguments): (&str, &[String]),
+        program: &str,
+        arguments: &[String],
         input: &str,
         limit: Duration,
     ) -> Result<i64, Unanswered> {
@@ -534,7 +535,7 @@ mod tests {
             "guest-exec-status" => "{\"return\": {\"exited\": false}}\n",
             _ => well(command),
         });
-        assert_eq!(talk.start_command(("ls", &["a \"b\"".to_owned()]), "aGk=", LIMIT), Ok(812));
+        assert_eq!(talk.start_command("ls", &["a \"b\"".to_owned()], "aGk=", LIMIT), Ok(812));
         let arguments =
             json!({ "path": "ls", "arg": ["a \"b\""], "input-data": "aGk=", "capture-output": true });
         assert_eq!(talk.line.said.borrow()["arguments"], arguments);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::control::{
     AGENT_PORT, CONSOLE_PORT, DEVICE_READY, PORT_ADD, PORT_NAME, PORT_OPEN, PORT_READY,
 };
-use super::port::INPUT_BYTES;
+use super::port::{INPUT_BYTES, OUTPUT_BYTES};
 use super::*;
 use crate::virtio::testing::{Bench, DESC_WRITE};
 
