@@ -24,6 +24,7 @@ mod networks;
 mod past;
 mod policy;
 mod rig;
+mod running;
 mod snapshots;
 mod values;
 mod waits;
