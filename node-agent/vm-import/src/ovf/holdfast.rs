@@ -1,0 +1,86 @@
+//! The section in which an export keeps the whole VM document, for what OVF cannot express.
+//!
+//! The standard sections decide the vCPUs, memory, disks and NICs, so that edits to them count.
+
+use proto::{BootSpec, CloudInitAddress, HaSpec, VmSpec};
+use roxmltree::Node;
+
+use super::package::Package;
+use crate::draft::{self, Draft};
+use crate::xml::{self, attribute, child_text};
+use crate::{Error, ImageKind, text};
+
+/// The exported document, if the descriptor has one.
+pub(super) fn original(system: Node<'_, '_>) -> Result<Option<VmSpec>, Error> {
+    let Some(section) = xml::child(system, "HoldfastSection") else { return Ok(None) };
+    let unreadable = |cause: &str| Error::invalid(format!("the exported VM document cannot be read: {cause}"));
+    let document = text::from_base64(child_text(section, "Document"));
+    let document = document.ok_or_else(|| unreadable("it is not base64-encoded text"))?;
+    let spec = VmSpec::parse(&document).map_err(|error| unreadable(&error.to_string()))?;
+    Ok(Some(spec.get().clone()))
+}
+
+pub(super) fn restore(draft: &mut Draft<'_>, package: &Package<'_, '_>, section: Node<'_, '_>, original: &VmSpec) {
+    let detail = "description, tags, CPU model, hot-plug limits, startup, protection and template";
+    draft.set("document", original.name.as_str(), detail, |spec| {
+        *spec = VmSpec {
+            cpu: original.cpu,
+            cpus_max: original.cpus_max.map(|most| most.max(spec.cpus)),
+            memory_max: original.memory_max.map(|most| most.max(spec.memory)),
+            template: original.template,
+            vmid: spec.vmid,
+            ..spec.with_metadata_of(original)
+        };
+    });
+    if let Some(id) = original.vmid {
+        draft.vmid(id);
+    }
+    if original.ha != HaSpec::default() {
+        let ha = HaSpec { after: Vec::new(), ..original.ha.clone() };
+        draft.set("ha", if ha.enabled { "enabled" } else { "disabled" }, "ha", |spec| spec.ha = ha);
+    }
+    for other in &original.ha.after {
+        draft.ignore("ha.after", other.as_str(), "dependencies on other VMs are not imported");
+    }
+    if let Some(mut init) = original.cloud_init.clone() {
+        let renumbered = |address: CloudInitAddress| {
+            Some(CloudInitAddress { nic: draft.nic_index(&format!("net{}", address.nic))?, ..address })
+        };
+        init.addresses = init.addresses.into_iter().filter_map(renumbered).collect();
+        draft.set("cloud_init", "", draft::CLOUD_INIT, |spec| spec.cloud_init = Some(init));
+    }
+    boot(draft, package, section, original);
+}
+
+/// A file that is not in the package keeps its reference to a pool.
+fn boot(draft: &mut Draft<'_>, package: &Package<'_, '_>, section: Node<'_, '_>, original: &VmSpec) {
+    let files = xml::children(section, "Image");
+    let packed = |image: &str| {
+        let file = files.iter().find(|node| attribute(**node, "name") == image)?;
+        package.file(attribute(*file, "fileRef")).1.ok()
+    };
+    for image in original.discs().filter(|image| packed(image).is_none()) {
+        draft.ignore("cdroms", image, "the image is not in the package");
+    }
+    if original.boot == BootSpec::default() || draft.dropped("boot", "") {
+        return;
+    }
+    let mut place = |key: &str, kind: ImageKind, image: Option<&str>| {
+        let image = image?;
+        let Some(source) = packed(image) else { return Some(image.to_owned()) };
+        let placed = draft.file(key, kind, source);
+        match &placed {
+            Some(placed) => draft.mapped(key, image, placed),
+            None => draft.ignore(key, image, "dropped with --drop"),
+        }
+        placed
+    };
+    let boot = BootSpec {
+        kernel: place("boot.kernel", ImageKind::Kernel, original.boot.kernel.as_deref()),
+        initrd: place("boot.initrd", ImageKind::Initrd, original.boot.initrd.as_deref()),
+        firmware: place("boot.firmware", ImageKind::Firmware, original.boot.firmware.as_deref()),
+        ..original.boot.clone()
+    };
+    place("boot.efivars", ImageKind::UefiVariables, original.uefi_variables().as_deref());
+    draft.set("boot", &original.boot.cmdline, "boot", |spec| spec.boot = boot);
+}
