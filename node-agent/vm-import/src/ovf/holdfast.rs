@@ -59,8 +59,10 @@ fn boot(draft: &mut Draft<'_>, package: &Package<'_, '_>, section: Node<'_, '_>,
         let file = files.iter().find(|node| attribute(**node, "name") == image)?;
         package.file(attribute(*file, "fileRef")).1.ok()
     };
-    for image in original.discs().filter(|image| packed(image).is_none()) {
-        draft.ignore("cdroms", image, "the image is not in the package");
+    for image in original.cdroms.iter().filter(|image| packed(image).is_none()) {
+        let is_empty = image == VmSpec::NO_DISC;
+        let why = if is_empty { "the drive is empty" } else { "the image is not in the package" };
+        draft.ignore("cdroms", image, why);
     }
     if original.boot == BootSpec::default() || draft.dropped("boot", "") {
         return;
