@@ -148,7 +148,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("DeleteNetwork", ADMIN, ""),
         ],
     ),
-    ("Imports", &[("ImportImage", OPERATOR, "")]),
+    ("Imports", &[("ImportImage", OPERATOR, ""), ("CreateVm", OPERATOR, ""), ("ListCatalogue", VIEWER, "")]),
     (
         "Volumes",
         &[

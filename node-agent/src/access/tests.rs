@@ -75,7 +75,7 @@ fn each_role_may_do_what_it_may_and_no_more() {
         a.difference(b).cloned().collect()
     };
     let sees = "Config.Get Config.History Config.Range Config.Watch Ha.Explain Ha.Status \
-                HaOperations.ListEvents \
+                HaOperations.ListEvents Imports.ListCatalogue \
                 Membership.GetCaStatus Membership.IssueClient Membership.ListCertificates \
                 Membership.Status Membership.WhoAmI Nodes.List \
                 Nodes.Show Storage.ListImages Storage.ListNetworks Storage.ListPools Tasks.Follow \
@@ -84,7 +84,7 @@ fn each_role_may_do_what_it_may_and_no_more() {
                 Vms.Show Volumes.ListReplicated Volumes.ShowPool";
     assert_eq!(viewer.iter().cloned().collect::<Vec<_>>().join(" "), sees);
     let works = "Config.Commit Config.Txn Guests.PollCommand Guests.StartCommand Ha.Ignore Ha.Manage \
-                 Imports.ImportImage \
+                 Imports.CreateVm Imports.ImportImage \
                  Storage.DeleteImage Storage.ImportImage Tasks.Cancel \
                  Vms.CheckMigration Vms.ConnectPort Vms.Console Vms.Copy Vms.Create \
                  Vms.CreateSnapshot Vms.Delete Vms.DeleteSnapshot Vms.DeleteWithDisks \

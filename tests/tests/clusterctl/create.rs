@@ -20,6 +20,17 @@ pub(super) fn disk() -> Vec<u8> {
     disk
 }
 
+/// An ISO of 32 blocks that has only its primary volume descriptor, and ends with `last`.
+fn iso(last: u8) -> Vec<u8> {
+    let mut iso = vec![0; 32 * 2048];
+    let descriptor = &mut iso[16 * 2048..];
+    descriptor[..7].copy_from_slice(b"\x01CD001\x01");
+    descriptor[80..84].copy_from_slice(&32_u32.to_le_bytes());
+    descriptor[128..130].copy_from_slice(&2048_u16.to_le_bytes());
+    iso[32 * 2048 - 1] = last;
+    iso
+}
+
 pub(super) fn ctl(node: &Node, line: &str) -> Ran {
     node.ctl(&line.split_whitespace().collect::<Vec<_>>())
 }
@@ -88,7 +99,7 @@ fn a_refused_vm_leaves_nothing() {
     }
     let node = Node::first("");
     node.write("home/base.img", &disk());
-    node.write("home/live.iso", &disk());
+    node.write("home/live.iso", &iso(1));
     node.write("home/key", b"-----BEGIN OPENSSH PRIVATE KEY-----\n");
     create(&node, "web --image base.img").good();
     ctl(&node, "image import home/base.img --pool shared --name old.raw").good();
@@ -100,6 +111,7 @@ fn a_refused_vm_leaves_nothing() {
         ("db --image base.img --network none", "network `none`"),
         ("db --image base.img --ssh-key key", "private key"),
         ("db --image shared/web.raw", "vm clone"),
+        ("db --iso base.img", "not an ISO"),
         ("db --cpus 2", "--image"),
         ("web --image base.img", "already exists"),
         ("old --iso live.iso", "shared/old.raw"),
@@ -117,9 +129,10 @@ fn pool_images_and_isos_serve_several_vms() {
         return;
     }
     let node = Node::first("");
-    node.write("home/live.iso", &disk());
+    node.write("home/base.img", &disk());
+    node.write("home/live.iso", &iso(1));
     for (vm, kind) in [("a", "disk"), ("b", "qcow2")] {
-        ctl(&node, &format!("image import home/live.iso --pool shared --name {kind} --kind {kind}")).good();
+        ctl(&node, &format!("image import home/base.img --pool shared --name {kind} --kind {kind}")).good();
         create(&node, &format!("{vm} --image shared/{kind}")).good();
         assert!(fs::read(node.path(&format!("shared/{vm}.raw"))).unwrap() == disk(), "{kind}");
     }
@@ -129,8 +142,8 @@ fn pool_images_and_isos_serve_several_vms() {
         assert_eq!(made.cdroms, ["shared/live.iso"]);
         assert_eq!((made.disks[0].size, made.cloud_init), (Some(ByteSize(32 << 30)), None));
     }
-    node.write("home/live.iso", &disk()[..MIB]);
-    create(&node, "e --iso live.iso").refused(4, &["differs"]);
+    node.write("home/live.iso", &iso(2));
+    create(&node, "e --iso live.iso").refused(4, &["this file's checksum"]);
 }
 
 #[test]

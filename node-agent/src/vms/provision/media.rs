@@ -71,9 +71,8 @@ impl Media<'_> {
         match source {
             Source::Pool(image) => self.copy(image),
             Source::File(file, sha256) => {
-                let staged = destination.receive(files.open(file)?, progress)?;
                 let wanted = Wanted { sha256: sha256.clone(), ..self.wanted() };
-                destination.store_staged(staged, file, &wanted, files, progress).map(drop)
+                destination.store_file(file, &wanted, files, progress).map(drop)
             }
             Source::Download(source, sha256) => {
                 let download = Download::resolve(destination, source, sha256, progress)?;
@@ -141,16 +140,20 @@ impl Media<'_> {
                 (download.stage(destination, progress)?, String::new())
             }
         };
+        // The image records it, for the next VM that is given the same file.
+        let sha256 = match sha256.is_empty() {
+            true => sha256_of(&staged).map_err(io_failure)?.as_str().to_owned(),
+            false => sha256,
+        };
         if let Some(present) = present()? {
-            // A file whose announced checksum is not that of the image is not accepted either.
-            if sha256.is_empty() && sha256_of(&staged).map_err(io_failure)?.as_str() == present {
+            if present == sha256 {
                 return Ok(());
             }
-            let cause = format!("image `{image}` already exists, and differs from this file");
+            let cause = format!("image `{image}` already exists, and lacks this file's checksum");
             return Err(Failure::new(Reason::ImageExists, cause)
                 .with_remedy(format!("use it with `--iso {image}`, delete it, or rename the file")));
         }
-        let wanted = Wanted { name: name.to_owned(), sha256, ..self.wanted() };
+        let wanted = Wanted { name: name.to_owned(), sha256, iso: true, ..self.wanted() };
         destination.store_staged(staged, name, &wanted, &mut NoFiles, progress)?;
         self.made.push(image.to_owned());
         Ok(())
