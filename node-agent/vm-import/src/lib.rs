@@ -28,6 +28,7 @@ mod report;
 mod test_support;
 mod text;
 mod vma;
+pub mod vmdk;
 mod vmx;
 mod xml;
 

@@ -31,7 +31,7 @@ impl Format {
         if head.starts_with(b"VMA\0") {
             return Some(Self::Vma);
         }
-        if head.get(257..262) == Some(b"ustar".as_slice()) {
+        if matches!(head.get(257..263), Some(b"ustar\0" | b"ustar ")) {
             return Some(Self::Ova);
         }
         let text = text::decode(&head[..head.len().min(64 << 10)]);

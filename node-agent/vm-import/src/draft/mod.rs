@@ -1,0 +1,241 @@
+//! A plan in the making. Parsers state what they found; the draft checks it, applies the user's
+//! choices and writes the report, in the same words for every format.
+
+mod cloud_init;
+mod disks;
+mod nics;
+mod notes;
+
+use proto::{ByteSize, CPUS_MAX, CpuModel, VmSpec};
+
+pub(crate) use self::disks::Disk;
+pub(crate) use self::notes::*;
+use crate::{Error, Image, Options, Plan, Report, Setting, Snippet, text};
+
+/// The most lines of a report.
+const SETTINGS_MAX: usize = 2000;
+const MIB: u64 = 1 << 20;
+/// A value is left out of the report if its key contains one of these.
+const SECRET_WORDS: [&str; 8] =
+    ["passw", "secret", "token", "encryption", "vnc.key", "guestinfo", "user-data", "property."];
+
+#[derive(Debug)]
+pub(crate) struct Draft<'a> {
+    pub(crate) options: &'a Options,
+    /// Valid but for its disks, which `finish` adds.
+    spec: VmSpec,
+    report: Report,
+    disks: Vec<Disk>,
+    /// The images that are not disks.
+    files: Vec<Image>,
+    /// The key of each of `spec.nics`.
+    nic_keys: Vec<String>,
+    snippets: Vec<Snippet>,
+    /// The key and the value that say that the guest is Windows.
+    windows: Option<(String, String)>,
+}
+
+impl<'a> Draft<'a> {
+    /// `name` is the VM's name in the source, and may be empty.
+    pub(crate) fn new(options: &'a Options, key: &str, name: &str) -> Result<Self, Error> {
+        let stem = text::base_name(&options.file_name).split('.').next().unwrap_or_default();
+        let from_file = || match stem.parse::<u32>() {
+            Ok(id) => text::to_name(&format!("vm-{id}")),
+            Err(_) => text::to_name(stem),
+        };
+        let chosen = options.name.clone().or_else(|| text::to_name(name)).or_else(from_file);
+        let chosen = chosen.ok_or_else(|| Error::invalid("the VM has no usable name: use --name"))?;
+        let mut draft = Self {
+            options,
+            spec: VmSpec::new(chosen.clone(), ByteSize(512 * MIB)),
+            report: Report::default(),
+            disks: Vec::new(),
+            files: Vec::new(),
+            nic_keys: Vec::new(),
+            snippets: Vec::new(),
+            windows: None,
+        };
+        draft.mapped(key, name, &format!("name = {chosen}"));
+        Ok(draft)
+    }
+
+    pub(crate) fn spec(&self) -> &VmSpec {
+        &self.spec
+    }
+
+    fn is_full(&self) -> bool {
+        let Report { mapped, ignored, blocking } = &self.report;
+        mapped.len() + ignored.len() + blocking.len() > SETTINGS_MAX
+    }
+
+    fn line(&self, key: &str, value: &str, detail: &str) -> Option<Setting> {
+        if self.is_full() {
+            return None;
+        }
+        let lower = key.to_ascii_lowercase();
+        let secret = !value.is_empty() && SECRET_WORDS.iter().any(|word| lower.contains(word));
+        Some(Setting::new(key, if secret { "(hidden)" } else { value }, detail))
+    }
+
+    /// Reports a setting that holds without a change to the document.
+    pub(crate) fn mapped(&mut self, key: &str, value: &str, detail: &str) {
+        let line = self.line(key, value, detail);
+        self.report.mapped.extend(line);
+    }
+
+    pub(crate) fn ignore(&mut self, key: &str, value: &str, consequence: &str) {
+        let line = self.line(key, value, consequence);
+        self.report.ignored.extend(line);
+    }
+
+    /// Reports a setting that prevents the import unless the user drops it.
+    pub(crate) fn block(&mut self, key: &str, value: &str, cause: &str) {
+        if self.options.drop.contains(key) {
+            self.ignore(key, value, &format!("dropped with --drop: {cause}"));
+        } else {
+            self.refuse(key, value, &format!("{cause}; --drop {key} imports the VM without this setting"));
+        }
+    }
+
+    /// Reports a setting that prevents the import.
+    pub(crate) fn refuse(&mut self, key: &str, value: &str, cause: &str) {
+        let line = self.line(key, value, cause);
+        self.report.blocking.extend(line);
+    }
+
+    /// Whether the user drops this setting. If so, it is reported.
+    pub(crate) fn dropped(&mut self, key: &str, value: &str) -> bool {
+        let dropped = self.options.drop.contains(key);
+        if dropped {
+            self.ignore(key, value, "dropped with --drop");
+        }
+        dropped
+    }
+
+    /// Changes the document and reports it. A change that makes the document invalid is blocking.
+    pub(crate) fn set(&mut self, key: &str, value: &str, detail: &str, change: impl FnOnce(&mut VmSpec)) {
+        if self.is_full() || self.dropped(key, value) {
+            return;
+        }
+        let mut changed = self.spec.clone();
+        change(&mut changed);
+        let bootable = VmSpec { disks: vec![disks::placeholder()], ..changed.clone() };
+        match bootable.validate() {
+            Ok(_) => {
+                self.spec = changed;
+                self.mapped(key, value, detail);
+            }
+            Err(error) => self.block(key, value, &error.to_string()),
+        }
+    }
+
+    pub(crate) fn cpus(&mut self, key: &str, value: &str, count: Option<u32>) {
+        match count {
+            Some(count) if count > CPUS_MAX => {
+                self.spec.cpus = CPUS_MAX;
+                self.block(key, value, &format!("a VM can have at most {CPUS_MAX} vCPUs"));
+            }
+            Some(count) => self.set(key, value, &format!("cpus = {count}"), |spec| spec.cpus = count),
+            None => self.block(key, value, NOT_A_NUMBER),
+        }
+    }
+
+    pub(crate) fn cpus_max(&mut self, key: &str, value: &str, count: u32) {
+        let count = count.min(CPUS_MAX);
+        self.set(key, value, &format!("cpus_max = {count}"), |spec| spec.cpus_max = Some(count));
+    }
+
+    pub(crate) fn cpu_model(&mut self, key: &str, value: &str, is_host: bool) {
+        if is_host {
+            let detail = "cpu = host; set it to baseline to allow live migration";
+            self.set(key, value, detail, |spec| spec.cpu = CpuModel::Host);
+        } else {
+            self.mapped(key, value, "cpu = baseline: the features that all nodes have");
+        }
+    }
+
+    /// Rounds up to whole MiB.
+    pub(crate) fn memory(&mut self, key: &str, value: &str, bytes: Option<u64>) {
+        match bytes.and_then(|bytes| bytes.checked_next_multiple_of(MIB)).map(ByteSize) {
+            Some(size) => self.set(key, value, &format!("memory = {size}"), |spec| spec.memory = size),
+            None => self.block(key, value, "it is not a memory size"),
+        }
+    }
+
+    pub(crate) fn firmware(&mut self, key: &str, value: &str, is_uefi: bool) {
+        if is_uefi {
+            self.set(key, value, UEFI, |spec| spec.boot.uefi = true);
+        } else {
+            self.mapped(key, value, "BIOS boot");
+        }
+    }
+
+    pub(crate) fn guest_os(&mut self, key: &str, value: &str, is_windows: bool) {
+        if is_windows {
+            self.windows = Some((key.to_owned(), value.to_owned()));
+        } else {
+            self.ignore(key, value, "every guest gets the same virtual hardware");
+        }
+    }
+
+    /// Appends a paragraph to the description.
+    pub(crate) fn describe(&mut self, key: &str, paragraph: &str) {
+        let paragraph = paragraph.replace('\0', "");
+        if paragraph.trim().is_empty() {
+            return;
+        }
+        let joined = format!("{}\n\n{paragraph}", self.spec.description);
+        let whole = joined.trim();
+        let kept = &whole[..whole.floor_char_boundary(8 << 10)];
+        let detail = if kept == whole { "description" } else { "description, cut to 8 KiB" };
+        self.set(key, &paragraph, detail, |spec| spec.description = kept.to_owned());
+    }
+
+    pub(crate) fn vmid(&mut self, id: u32) {
+        if self.options.vmid.is_some() || self.options.unique {
+            self.ignore("vmid", &id.to_string(), "the VM gets another numeric ID");
+        } else {
+            self.set("vmid", &id.to_string(), &format!("vmid = {id}"), |spec| spec.vmid = Some(id));
+        }
+    }
+
+    pub(crate) fn finish(mut self) -> Result<Plan, Error> {
+        if let Some(id) = self.options.vmid {
+            self.set("--vmid", &id.to_string(), &format!("vmid = {id}"), |spec| spec.vmid = Some(id));
+        }
+        let mut images = self.place_disks();
+        images.append(&mut self.files);
+        self.check_choices(&images);
+        let unbootable = self.spec.disks.is_empty()
+            && self.spec.discs().next().is_none()
+            && self.spec.boot.kernel.is_none()
+            && self.spec.boot.firmware.is_none();
+        if unbootable {
+            self.refuse("disks", "", "the VM has no disk to boot from");
+        } else if let Err(error) = self.spec.clone().validate() {
+            self.refuse("devices", "", &error.to_string());
+        }
+        if self.is_full() {
+            return Err(Error::invalid(format!("it has more than {SETTINGS_MAX} settings")));
+        }
+        Ok(Plan { spec: self.spec, images, snippets: self.snippets, report: self.report })
+    }
+
+    /// A mistyped key must not go unnoticed: the import would use another file, or keep a device.
+    fn check_choices(&mut self, images: &[Image]) {
+        let options = self.options;
+        for key in &options.drop {
+            if !self.report.ignored.iter().any(|line| line.key == *key) {
+                self.refuse("--drop", key, "no setting with this key can be dropped");
+            }
+        }
+        for key in options.given.keys() {
+            let used = images.iter().any(|image| image.key == *key)
+                || self.snippets.iter().any(|snippet| snippet.key == *key)
+                || options.snippets.contains_key(key);
+            if !used {
+                self.refuse("--disk", key, "the VM has no disk, CD-ROM or snippet with this key");
+            }
+        }
+    }
+}

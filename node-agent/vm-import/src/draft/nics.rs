@@ -1,0 +1,114 @@
+//! The NICs of a draft.
+
+use proto::{ByteSize, NIC_QUEUES_MAX, NicSpec, VlanRange, parse_mac};
+
+use super::{Draft, NOT_A_NUMBER};
+use crate::text;
+
+const NICS_MAX: usize = 8;
+
+impl Draft<'_> {
+    /// Adds a NIC on the source's `network`. If it returns true, the `nic_` methods change this NIC.
+    pub(crate) fn nic(&mut self, key: &str, network: &str, model: &str, mac: &str) -> bool {
+        let value = format!("{model} {mac} on {network}").replace("  ", " ");
+        let value = value.trim();
+        if self.dropped(key, value) {
+            return false;
+        }
+        let index = self.spec.nics.len();
+        if index == NICS_MAX {
+            self.block(key, value, &format!("a VM can have at most {NICS_MAX} NICs"));
+            return false;
+        }
+        let networks = &self.options.networks;
+        let similar = || networks.get(text::to_name(network)?.as_str());
+        let target = networks.get(network).or_else(similar).cloned();
+        if let Some(target) = &target {
+            let mut detail = format!("nics.{index} on network {target}");
+            if !model.to_ascii_lowercase().starts_with("virtio") {
+                detail += "; the model changes to virtio-net, so the guest needs that driver and \
+                    can give the NIC another name";
+            }
+            self.mapped(key, value, &detail);
+        } else {
+            let cause = format!(
+                "no network has the name or bridge `{network}`: create it, or choose one with \
+                 --network '{network}=NETWORK'"
+            );
+            self.block(key, value, &cause);
+        }
+        // Without a network the NIC still goes in, so that its other settings are reported.
+        let network = target.or_else(|| text::to_name(network));
+        self.spec.nics.push(NicSpec::new(network.unwrap_or_else(|| self.spec.name.clone())));
+        self.nic_keys.push(key.to_owned());
+        self.nic_mac(&format!("{key}.mac"), mac);
+        true
+    }
+
+    /// The position in the document of the NIC with this key.
+    pub(crate) fn nic_index(&self, key: &str) -> Option<u32> {
+        u32::try_from(self.nic_keys.iter().position(|other| other == key)?).ok()
+    }
+
+    /// Changes the NIC that was added last.
+    pub(crate) fn nic_set(&mut self, key: &str, value: &str, detail: &str, change: impl FnOnce(&mut NicSpec)) {
+        self.set(key, value, detail, |spec| {
+            if let Some(nic) = spec.nics.last_mut() {
+                change(nic);
+            }
+        });
+    }
+
+    fn nic_mac(&mut self, key: &str, value: &str) {
+        if value.is_empty() {
+            return;
+        }
+        if self.options.unique {
+            return self.ignore(key, value, "the NIC gets a new MAC address");
+        }
+        let digits: Vec<char> = value.chars().filter(|letter| !":-.".contains(*letter)).collect();
+        let octets: Vec<String> = digits.chunks(2).map(|pair| pair.iter().collect()).collect();
+        let mac = octets.join(":").to_ascii_lowercase();
+        if parse_mac(&mac).is_some() {
+            self.nic_set(key, value, &format!("mac = {mac}"), |nic| nic.mac = Some(mac));
+        } else {
+            self.block(key, value, "it is not a unicast MAC address");
+        }
+    }
+
+    pub(crate) fn nic_vlan(&mut self, key: &str, value: &str) {
+        match value.trim().parse::<u16>() {
+            Ok(id) => self.nic_set(key, value, &format!("vlan = {id}"), |nic| nic.vlan = Some(id)),
+            Err(_) => self.block(key, value, "it is not a VLAN ID"),
+        }
+    }
+
+    /// `value` has IDs and ranges, separated by semicolons.
+    pub(crate) fn nic_trunks(&mut self, key: &str, value: &str) {
+        match value.split(';').map(str::parse).collect::<Result<Vec<VlanRange>, _>>() {
+            Ok(trunks) => self.nic_set(key, value, "trunks", |nic| nic.trunks = trunks),
+            Err(error) => self.block(key, value, &error.to_string()),
+        }
+    }
+
+    pub(crate) fn nic_queues(&mut self, key: &str, value: &str) {
+        match value.trim().parse::<u32>().map(|queues| queues.clamp(1, NIC_QUEUES_MAX)) {
+            Ok(queues) => {
+                self.nic_set(key, value, &format!("queues = {queues}"), |nic| nic.queues = Some(queues));
+            }
+            Err(_) => self.block(key, value, NOT_A_NUMBER),
+        }
+    }
+
+    /// 0 means no limit.
+    pub(crate) fn nic_bandwidth(&mut self, key: &str, value: &str, bytes: Option<u64>) {
+        match bytes.map(ByteSize) {
+            Some(ByteSize(0)) => self.mapped(key, value, "no limit"),
+            Some(limit) => {
+                let detail = format!("bandwidth = {limit} in each direction");
+                self.nic_set(key, value, &detail, |nic| nic.bandwidth = Some(limit));
+            }
+            None => self.block(key, value, NOT_A_NUMBER),
+        }
+    }
+}

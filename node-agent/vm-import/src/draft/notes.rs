@@ -1,0 +1,36 @@
+//! Report texts that several formats share.
+
+pub(crate) const NOT_A_NUMBER: &str = "it is not a valid number";
+pub(crate) const NO_EQUIVALENT: &str = "Holdfast has no such setting";
+pub(crate) const NO_DEVICE: &str = "the guest does not get this device";
+pub(crate) const BOOKKEEPING: &str = "it does not affect the guest";
+pub(crate) const CONTROLLER: &str = "disks are virtio-blk devices, which need no controller";
+pub(crate) const DISPLAY: &str = "there is no graphical console: use the serial console or SSH";
+pub(crate) const SERIAL: &str = "the VM has one serial port, for `clusterctl vm console`";
+pub(crate) const GUEST_AGENT: &str = "every VM has a channel for qemu-guest-agent";
+pub(crate) const MACHINE: &str =
+    "the VM gets Holdfast's machine type, so PCI addresses and NIC names can change";
+pub(crate) const TOPOLOGY: &str = "the number of vCPUs is kept, but not their topology";
+pub(crate) const SMBIOS: &str =
+    "the guest does not see this SMBIOS data; licenses that are bound to it need activation";
+pub(crate) const CLOCK: &str = "the guest's real-time clock runs in UTC";
+pub(crate) const UEFI: &str = "boot.uefi = true";
+pub(crate) const UEFI_VARIABLES: &str =
+    "UEFI variables and boot entries are not imported: the disk needs EFI/BOOT/BOOTX64.EFI";
+pub(crate) const SECURE_BOOT: &str = "Holdfast has no Secure Boot";
+pub(crate) const TPM: &str =
+    "Holdfast has no TPM: keys that are sealed to it, such as BitLocker's, become unavailable";
+pub(crate) const PASSTHROUGH: &str = "Holdfast cannot pass a host device through to a guest";
+pub(crate) const SHARED_DIRECTORY: &str = "Holdfast cannot share a host directory with a guest";
+pub(crate) const SHARED_DISK: &str = "VMs cannot share a writable disk: this VM would get its own copy";
+pub(crate) const TRANSIENT_DISK: &str = "writes to the disk would be kept when the VM stops";
+pub(crate) const DISK_SERIAL: &str = "the disk's paths in /dev/disk/by-id change";
+pub(crate) const LINK_DOWN: &str = "the NIC is disconnected, but would be connected after the import";
+pub(crate) const NIC_MTU: &str = "the guest gets the MTU of the network: set it there";
+pub(crate) const FIREWALL: &str = "firewall rules are not imported: the guest's traffic is not filtered";
+pub(crate) const NETWORK_BOOT: &str = "the VM boots from its first disk, never from the network";
+pub(crate) const SUSPENDED: &str =
+    "the VM is suspended, and its memory cannot be imported: resume it and shut it down first";
+pub(crate) const ARCHITECTURE: &str = "Holdfast runs only x86 guests";
+pub(crate) const CLOUD_INIT: &str = "cloud_init; the guest sees a new instance, so cloud-init runs \
+    its first-boot steps again and creates new SSH host keys";

@@ -1,0 +1,155 @@
+//! libvirt's domain XML, as `virsh dumpxml` and `virt-install --print-xml` print it.
+
+mod devices;
+#[cfg(test)]
+mod tests;
+
+use roxmltree::Node;
+
+use crate::draft::{self, Draft};
+use crate::xml::{self, attribute, child_attribute, child_text, content, summary};
+use crate::{Error, Options, text};
+
+pub(crate) fn read<'a>(source: &str, options: &'a Options) -> Result<Draft<'a>, Error> {
+    // virt-install prints two domains: one for the installation, then the installed VM.
+    let declared = source.trim_start().strip_prefix("<?xml").and_then(|rest| rest.split_once("?>"));
+    let wrapped = format!("<all>{}</all>", declared.map_or(source, |(_, rest)| rest));
+    let document = xml::parse(&wrapped)?;
+    let domains = xml::children(document.root_element(), "domain");
+    let domain = *domains.last().ok_or(Error::UnknownFormat)?;
+    let name = child_text(domain, "name");
+    if domains.iter().any(|other| child_text(*other, "name") != name) {
+        return Err(Error::invalid("the file defines several VMs: put each into its own file"));
+    }
+    let mut draft = Draft::new(options, "name", name)?;
+    if domains.len() > 1 {
+        draft.ignore("domain", "", "the file has several definitions of the VM; the last is used");
+    }
+    if xml::child(domain, "memory").is_none() {
+        draft.memory("memory", "", None);
+    }
+    for node in xml::elements(domain) {
+        setting(&mut draft, node);
+    }
+    Ok(draft)
+}
+
+fn setting(draft: &mut Draft<'_>, node: Node<'_, '_>) {
+    let (key, value) = (xml::name(node), summary(node));
+    match key {
+        "name" => {}
+        "title" | "description" => draft.describe(key, content(node)),
+        "memory" => draft.memory(key, &value, bytes(node)),
+        "vcpu" => {
+            let (most, current) = (content(node).parse::<u32>().ok(), attribute(node, "current"));
+            draft.cpus(key, &value, current.parse().ok().or(most));
+            if let Some(most) = most.filter(|_| !current.is_empty()) {
+                draft.cpus_max("vcpu.maximum", content(node), most);
+            }
+        }
+        "cpu" => {
+            draft.cpu_model(key, &value, matches!(attribute(node, "mode"), "host-passthrough" | "maximum"));
+            for inner in xml::elements(node) {
+                let name = xml::name(inner);
+                let is_topology = matches!(name, "topology" | "numa");
+                let detail = if is_topology { draft::TOPOLOGY } else { "CPU models and features cannot be set one by one" };
+                draft.ignore(&format!("cpu.{name}"), &summary(inner), detail);
+            }
+        }
+        "os" => os(draft, node),
+        "devices" => devices::read(draft, node),
+        "metadata" => match xml::below(node, "os").first().map(|os| attribute(*os, "id")) {
+            Some(id) => draft.guest_os("os", id, id.contains("microsoft.com/win")),
+            None => draft.ignore(key, &value, draft::BOOKKEEPING),
+        },
+        "features" => {
+            for feature in xml::elements(node) {
+                let (name, value) = (xml::name(feature), summary(feature));
+                let key = format!("features.{name}");
+                match name {
+                    "acpi" | "apic" | "pae" => draft.mapped(&key, &value, "every VM has it"),
+                    // Only Windows uses these, and many definitions do not name their guest.
+                    "hyperv" if !names_guest(node) => draft.guest_os(&key, &value, true),
+                    _ => draft.ignore(&key, &value, draft::NO_EQUIVALENT),
+                }
+            }
+        }
+        "clock" if attribute(node, "offset") == "utc" => draft.mapped(key, &value, draft::CLOCK),
+        "clock" => draft.ignore(key, &value, draft::CLOCK),
+        "uuid" | "sysinfo" => draft.ignore(key, &value, draft::SMBIOS),
+        "currentMemory" => draft.ignore(key, &value, "the guest always has all of its memory"),
+        "maxMemory" => draft.ignore(key, &value, "set `memory_max` to allow memory hot-plug"),
+        "cputune" | "numatune" => draft.ignore(key, &value, "vCPUs are not limited, weighted or pinned"),
+        "launchSecurity" => draft.block(key, &value, "Holdfast does not encrypt guest memory"),
+        "commandline" | "override" => {
+            draft.block(key, &value, "Holdfast does not run QEMU, and cannot apply its arguments");
+        }
+        "bootloader" => draft.block(key, &value, "the VM boots from its disk, without a host program"),
+        _ => draft.ignore(key, &value, draft::NO_EQUIVALENT),
+    }
+}
+
+fn names_guest(features: Node<'_, '_>) -> bool {
+    let metadata = features.parent().and_then(|domain| xml::child(domain, "metadata"));
+    metadata.is_some_and(|metadata| !xml::below(metadata, "os").is_empty())
+}
+
+/// A size with libvirt's `unit`, which is KiB by default.
+fn bytes(node: Node<'_, '_>) -> Option<u64> {
+    let unit = attribute(node, "unit").to_ascii_lowercase();
+    let factor = match unit.as_str() {
+        "" => 1024,
+        "b" | "byte" | "bytes" => 1,
+        _ => {
+            let power = u32::try_from("kmgt".find(unit.chars().next()?)?).ok()? + 1;
+            match unit.get(1..)? {
+                "" | "ib" => 1024u64.pow(power),
+                "b" => 1000u64.pow(power),
+                _ => return None,
+            }
+        }
+    };
+    text::scaled(content(node), factor)
+}
+
+fn os(draft: &mut Draft<'_>, os: Node<'_, '_>) {
+    let loader = child_text(os, "loader");
+    let is_uefi = attribute(os, "firmware") == "efi"
+        || child_attribute(os, "loader", "type") == "pflash"
+        || loader.to_ascii_lowercase().contains("ovmf");
+    draft.firmware("os.firmware", if loader.is_empty() { attribute(os, "firmware") } else { loader }, is_uefi);
+    let features = xml::below(os, "feature");
+    let feature = |name: &str, state: &str| {
+        features.iter().any(|node| attribute(*node, "name") == name && attribute(*node, "enabled") == state)
+    };
+    let capable = child_attribute(os, "loader", "secure") == "yes" || feature("secure-boot", "yes");
+    if feature("enrolled-keys", "yes") || (capable && !feature("enrolled-keys", "no")) {
+        draft.block("os.secure-boot", "yes", draft::SECURE_BOOT);
+    }
+    for node in xml::elements(os) {
+        let (key, value) = (format!("os.{}", xml::name(node)), summary(node));
+        match xml::name(node) {
+            "firmware" => {}
+            "loader" if is_uefi || loader.is_empty() => {}
+            "loader" => draft.ignore(&key, &value, "the VM boots with the node's SeaBIOS"),
+            "type" if !matches!(attribute(node, "arch"), "" | "x86_64" | "i686") => {
+                draft.refuse(&key, &value, draft::ARCHITECTURE);
+            }
+            "type" if content(node) != "hvm" => {
+                draft.block(&key, &value, "it is a container or a paravirtualized guest");
+            }
+            "type" => draft.ignore(&key, &value, draft::MACHINE),
+            "nvram" => draft.ignore(&key, &value, draft::UEFI_VARIABLES),
+            "kernel" => {
+                let cause = "the kernel is a file of the host: import it with `clusterctl image \
+                    import`, and set `boot.kernel` after the import";
+                draft.block(&key, &value, cause);
+            }
+            "initrd" | "cmdline" => draft.ignore(&key, &value, "it belongs to `os.kernel`"),
+            "boot" if attribute(node, "dev") == "network" => draft.ignore(&key, &value, draft::NETWORK_BOOT),
+            "boot" => draft.mapped(&key, &value, "the VM boots from its first disk, or else from a CD-ROM"),
+            "smbios" => draft.ignore(&key, &value, draft::SMBIOS),
+            _ => draft.ignore(&key, &value, draft::NO_EQUIVALENT),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! VirtualBox's `vbox:Machine` section, which alone has the firmware and the MAC addresses.
+
+use roxmltree::Node;
+
+use crate::draft::{self, Draft};
+use crate::xml::{self, attribute, summary};
+
+fn hardware<'a, 'input>(system: Node<'a, 'input>) -> Option<Node<'a, 'input>> {
+    xml::child(xml::child(system, "Machine")?, "Hardware")
+}
+
+/// The MAC address of the enabled adapter at this position, or "".
+pub(super) fn mac<'a>(system: Node<'a, '_>, index: usize) -> &'a str {
+    let network = hardware(system).and_then(|hardware| xml::child(hardware, "Network"));
+    let adapters = network.map(|network| xml::children(network, "Adapter")).unwrap_or_default();
+    let mut enabled = adapters.into_iter().filter(|node| attribute(*node, "enabled") == "true");
+    enabled.nth(index).map_or("", |adapter| attribute(adapter, "MACAddress"))
+}
+
+pub(super) fn read(draft: &mut Draft<'_>, machine: Node<'_, '_>) {
+    for node in xml::child(machine, "Hardware").map(xml::elements).unwrap_or_default() {
+        let (key, value) = (format!("vbox.{}", xml::name(node)), summary(node));
+        match xml::name(node) {
+            // The standard section has these too.
+            "CPU" | "Memory" | "Network" | "StorageControllers" => {}
+            "Firmware" => draft.firmware(&key, &value, attribute(node, "type").starts_with("EFI")),
+            "TrustedPlatformModule" if !matches!(attribute(node, "type"), "" | "None") => {
+                draft.block(&key, &value, draft::TPM);
+            }
+            "SharedFolders" if !xml::elements(node).is_empty() => draft.block(&key, &value, draft::SHARED_DIRECTORY),
+            "Display" | "RemoteDisplay" | "HID" => draft.ignore(&key, &value, draft::DISPLAY),
+            "RTC" => draft.ignore(&key, &value, draft::CLOCK),
+            _ => draft.ignore(&key, &value, draft::NO_EQUIVALENT),
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Proxmox VE's `qemu-server/N.conf`, as qm.conf(5) describes it.
+//!
+//! Only the main section is imported. Snapshots and pending changes are reported.
+
+mod cloud_init;
+mod config;
+mod devices;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+use proto::{TimeSpan, is_tag};
+
+use self::config::{Config, properties};
+use crate::draft::{self, Draft};
+use crate::vma::Device;
+use crate::{Error, Options, text};
+
+/// `archive` has the devices of the vzdump archive that the configuration came from.
+pub(crate) fn read<'a>(source: &str, options: &'a Options, archive: Option<&[Device]>) -> Result<Draft<'a>, Error> {
+    let mut config = Config::parse(source);
+    if config.settings.contains_key("rootfs") {
+        return Err(Error::invalid("it describes an LXC container; only VMs can be imported"));
+    }
+    let name = config.take("name").unwrap_or_default();
+    let mut draft = Draft::new(options, "name", name)?;
+    if let Some(id) = vmid(&options.file_name, &config) {
+        draft.vmid(id);
+    }
+    draft.describe("description", &config.description);
+    cpus(&mut draft, &mut config);
+    let memory = config.take("memory").unwrap_or("512");
+    let current = config::property(memory, "current", "current").unwrap_or_default();
+    draft.memory("memory", memory, text::scaled(current, 1 << 20));
+    let cloud_init_drive = devices::drives(&mut draft, &mut config, archive);
+    devices::nics(&mut draft, &mut config);
+    cloud_init::read(&mut draft, &mut config, cloud_init_drive, name);
+    for (key, value) in &config.settings {
+        setting(&mut draft, key, value);
+    }
+    for section in &config.sections {
+        let detail = match section.to_ascii_lowercase().as_str() {
+            "pending" => "pending changes are not imported",
+            other if other.starts_with("special:") => draft::BOOKKEEPING,
+            _ => "snapshots are not imported",
+        };
+        draft.ignore(&format!("[{section}]"), "", detail);
+    }
+    for number in &config.malformed {
+        draft.ignore(&format!("line {number}"), "", "it is not KEY: VALUE");
+    }
+    Ok(draft)
+}
+
+/// The ID is in the file's name. If the file was renamed, the volumes' names still have it.
+fn vmid(file_name: &str, config: &Config<'_>) -> Option<u32> {
+    let name = text::base_name(file_name);
+    let name = name.strip_prefix("vzdump-qemu-").map_or_else(|| name.strip_suffix(".conf"), |rest| rest.split(['-', '.']).next());
+    let of_volume = |value: &&str| {
+        let volume = value.split(',').next()?.rsplit([':', '/']).next()?;
+        let rest = volume.strip_prefix("vm-").or_else(|| volume.strip_prefix("base-"))?;
+        rest.split_once("-disk-")?.0.parse::<u32>().ok()
+    };
+    let owners: Vec<u32> = config.settings.values().filter_map(of_volume).collect();
+    let owner = owners.first().copied().filter(|first| owners.iter().all(|other| other == first));
+    name.and_then(|digits| digits.parse().ok()).or(owner).filter(|id| proto::VMIDS.contains(id))
+}
+
+fn cpus(draft: &mut Draft<'_>, config: &mut Config<'_>) {
+    let (sockets, cores) = (config.take("sockets"), config.take("cores").unwrap_or("1"));
+    let counts = sockets.unwrap_or("1").parse::<u32>().ok().zip(cores.parse::<u32>().ok());
+    let total = counts.and_then(|(sockets, cores)| sockets.checked_mul(cores));
+    match (config.take("vcpus"), total) {
+        (Some(plugged), Some(total)) => {
+            draft.cpus("vcpus", plugged, plugged.parse().ok());
+            draft.cpus_max("cores", cores, total);
+        }
+        _ => draft.cpus("cores", cores, total),
+    }
+    if let Some(sockets) = sockets {
+        draft.mapped("sockets", sockets, draft::TOPOLOGY);
+    }
+}
+
+fn setting(draft: &mut Draft<'_>, key: &str, value: &str) {
+    let on = text::is_true(value);
+    match key.trim_end_matches(|letter: char| letter.is_ascii_digit()) {
+        "description" => draft.describe(key, &text::unescape(value, b'%')),
+        "tags" => tags(draft, value),
+        "bios" => draft.firmware(key, value, value == "ovmf"),
+        "ostype" => draft.guest_os(key, value, value.starts_with('w')),
+        "cpu" => cpu(draft, value),
+        "onboot" => {
+            let detail = format!("startup.on_boot = {on}");
+            draft.set(key, value, &detail, |spec| spec.startup.on_boot = Some(on));
+        }
+        "startup" => startup(draft, value),
+        "protection" => draft.set(key, value, &format!("protected = {on}"), |spec| spec.protected = on),
+        "template" => draft.set(key, value, &format!("template = {on}"), |spec| spec.template = on),
+        "agent" => draft.mapped(key, value, draft::GUEST_AGENT),
+        "serial" if value != "socket" => draft.block(key, value, draft::PASSTHROUGH),
+        "serial" if key == "serial0" => draft.mapped(key, value, draft::SERIAL),
+        "serial" => draft.ignore(key, value, draft::SERIAL),
+        "efidisk" => {
+            draft.ignore(key, value, draft::UEFI_VARIABLES);
+            if config::property(value, "file", "pre-enrolled-keys").is_some_and(text::is_true) {
+                draft.block(&format!("{key}.pre-enrolled-keys"), "1", draft::SECURE_BOOT);
+            }
+        }
+        "tpmstate" => draft.block(key, value, draft::TPM),
+        "usb" if config::property(value, "host", "host") == Some("spice") => {
+            draft.ignore(key, value, draft::NO_DEVICE);
+        }
+        "hostpci" | "usb" | "parallel" => draft.block(key, value, draft::PASSTHROUGH),
+        "virtiofs" | "ivshmem" => draft.block(key, value, "Holdfast cannot share host memory or directories with a guest"),
+        "amd-sev" | "intel-tdx" => draft.block(key, value, "Holdfast does not encrypt guest memory"),
+        "args" => draft.block(key, value, "Holdfast does not run QEMU, and cannot apply its arguments"),
+        "arch" if value != "x86_64" => draft.refuse(key, value, draft::ARCHITECTURE),
+        "vmstate" => draft.block(key, value, draft::SUSPENDED),
+        _ => draft.ignore(key, value, consequence(key)),
+    }
+}
+
+fn consequence(key: &str) -> &'static str {
+    match key.trim_end_matches(|letter: char| letter.is_ascii_digit()) {
+        "smbios" => draft::SMBIOS,
+        "machine" => draft::MACHINE,
+        "scsihw" => draft::CONTROLLER,
+        "vga" | "keyboard" | "tablet" | "spice_enhancements" => draft::DISPLAY,
+        "audio" | "vmgenid" => draft::NO_DEVICE,
+        "numa" => draft::TOPOLOGY,
+        "localtime" | "startdate" => draft::CLOCK,
+        "balloon" | "shares" => "the guest always has all of its memory",
+        "cpulimit" | "cpuunits" | "affinity" => "vCPUs are not limited, weighted or pinned",
+        "hookscript" => "the script is not run",
+        "watchdog" => "the guest gets an ACPI watchdog (wdat_wdt) instead",
+        "unused" => "the volume is not attached to the VM, and is not imported",
+        "meta" | "parent" | "digest" | "lock" | "arch" => draft::BOOKKEEPING,
+        _ => draft::NO_EQUIVALENT,
+    }
+}
+
+fn tags(draft: &mut Draft<'_>, value: &str) {
+    let mut tags: Vec<String> = Vec::new();
+    for tag in value.split([';', ',', ' ']).filter(|tag| !tag.is_empty()).take(1000) {
+        if !is_tag(tag) {
+            draft.ignore("tags", tag, "it is not a valid tag");
+        } else if !tags.iter().any(|other| other == tag) {
+            tags.push(tag.to_owned());
+        }
+    }
+    draft.set("tags", value, "tags", |spec| spec.tags = tags);
+}
+
+fn cpu(draft: &mut Draft<'_>, value: &str) {
+    for (name, option) in properties(value, "cputype") {
+        if name == "cputype" {
+            draft.cpu_model("cpu", option, matches!(option, "host" | "max"));
+        } else {
+            draft.ignore(&format!("cpu.{name}"), option, "CPU features cannot be set one by one");
+        }
+    }
+}
+
+fn startup(draft: &mut Draft<'_>, value: &str) {
+    for (name, option) in properties(value, "order") {
+        let key = format!("startup.{name}");
+        match (name, option.parse::<u32>()) {
+            ("order", Ok(order)) => {
+                let detail = format!("startup.order = {order}");
+                draft.set(&key, option, &detail, |spec| spec.startup.order = Some(order));
+            }
+            ("up", Ok(seconds)) => {
+                let delay = TimeSpan::from_ms(u64::from(seconds) * 1000);
+                let detail = format!("startup.delay = {seconds}s");
+                draft.set(&key, option, &detail, |spec| spec.startup.delay = Some(delay));
+            }
+            _ => draft.ignore(&key, option, draft::NO_EQUIVALENT),
+        }
+    }
+}

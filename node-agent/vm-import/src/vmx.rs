@@ -1,0 +1,158 @@
+//! VMware's `.vmx` files: lines of `key = "value"`, with keys in any case.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use crate::draft::{self, Disk, Draft};
+use crate::{Error, Options, text};
+
+const BUSES: [&str; 4] = ["ide", "scsi", "sata", "nvme"];
+const DEVICES_MAX: usize = 256;
+
+/// The settings that have not been taken yet, by their key in lower case: the key as written, and
+/// the value.
+#[derive(Debug)]
+struct Settings(BTreeMap<String, (String, String)>);
+
+impl Settings {
+    fn parse(source: &str) -> Self {
+        let lines = source.lines().map(str::trim).filter(|line| !line.starts_with('#'));
+        let entry = |line: &str| {
+            let (key, value) = line.split_once('=')?;
+            let (key, value) = (key.trim(), value.trim());
+            let value = value.strip_prefix('"').and_then(|rest| rest.split('"').next()).unwrap_or(value);
+            Some((key.to_ascii_lowercase(), (key.to_owned(), text::unescape(value, b'|'))))
+        };
+        Self(lines.filter_map(entry).collect())
+    }
+
+    /// The value, or "" without it.
+    fn take(&mut self, key: &str) -> String {
+        self.0.remove(key).map(|(_, value)| value).unwrap_or_default()
+    }
+
+    /// The devices such as `scsi0:1` or `ethernet0` that are present, in numeric order.
+    fn present(&mut self, prefix: &str, has_unit: bool) -> Vec<String> {
+        let address = |(key, (_, value)): (&String, &(String, String))| {
+            let device = key.strip_suffix(".present").filter(|_| text::is_true(value))?;
+            let (controller, unit) = if has_unit { device.split_once(':')? } else { (device, "0") };
+            Some((text::numbered(controller, prefix)?, unit.parse::<u32>().ok()?, device.to_owned()))
+        };
+        let mut devices: Vec<_> = self.0.iter().filter_map(address).take(DEVICES_MAX).collect();
+        devices.sort();
+        for (.., device) in &devices {
+            self.take(&format!("{device}.present"));
+        }
+        devices.into_iter().map(|(.., device)| device).collect()
+    }
+}
+
+pub(crate) fn read<'a>(source: &str, options: &'a Options) -> Result<Draft<'a>, Error> {
+    let mut settings = Settings::parse(source);
+    let mut draft = Draft::new(options, "displayName", &settings.take("displayname"))?;
+    let memory = settings.take("memsize");
+    draft.memory("memsize", &memory, text::scaled(&memory, 1 << 20));
+    let order = settings.take("bios.hddorder").to_ascii_lowercase();
+    if !order.is_empty() {
+        draft.mapped("bios.hddOrder", &order, "the first disk of the boot order becomes disks.0");
+    }
+    for bus in BUSES {
+        for device in settings.present(bus, true) {
+            let boot = order.split(',').position(|entry| entry.trim() == device);
+            drive(&mut draft, &mut settings, &device, bus, boot);
+        }
+    }
+    for device in settings.present("ethernet", false) {
+        nic(&mut draft, &mut settings, &device);
+    }
+    let data = settings.take("guestinfo.userdata");
+    if !data.is_empty() {
+        let is_plain = settings.take("guestinfo.userdata.encoding").is_empty();
+        let decoded = if is_plain { Some(data.clone()) } else { text::from_base64(&data) };
+        draft.user_data("guestinfo.userdata", &data, decoded);
+    }
+    for (key, value) in settings.0.values() {
+        setting(&mut draft, key, value);
+    }
+    Ok(draft)
+}
+
+fn drive(draft: &mut Draft<'_>, settings: &mut Settings, device: &str, bus: &str, boot: Option<usize>) {
+    let file = settings.take(&format!("{device}.filename"));
+    let kind = settings.take(&format!("{device}.devicetype")).to_ascii_lowercase();
+    if kind.contains("cdrom") || text::extension(&file) == "iso" {
+        let is_image = kind != "cdrom-raw" && kind != "atapi-cdrom" && file != "emptyBackingString";
+        return draft.cdrom(device, if is_image { file.as_str() } else { "" }, None);
+    }
+    if kind.contains("passthru") {
+        return draft.block(device, &file, draft::PASSTHROUGH);
+    }
+    let mut disk = Disk::new(device, &file, bus, Disk::sibling(&file));
+    disk.boot = boot;
+    draft.disk(disk);
+}
+
+fn nic(draft: &mut Draft<'_>, settings: &mut Settings, device: &str) {
+    let mut take = |name: &str| settings.take(&format!("{device}.{name}"));
+    let (fixed, generated) = (take("address"), take("generatedaddress"));
+    let is_static = take("addresstype").eq_ignore_ascii_case("static");
+    let mac = if is_static || generated.is_empty() { fixed } else { generated };
+    let (connection, vnet) = (take("connectiontype"), take("vnet"));
+    let connection = if connection.eq_ignore_ascii_case("custom") { text::base_name(&vnet).to_owned() } else { connection };
+    let names = [take("networkname"), take("dvs.portgroupid"), connection];
+    let network = names.iter().map(String::as_str).find(|name| !name.is_empty()).unwrap_or("bridged");
+    let connected = take("startconnected");
+    if draft.nic(device, network, &take("virtualdev"), &mac) && connected.eq_ignore_ascii_case("false") {
+        draft.block(&format!("{device}.startConnected"), &connected, draft::LINK_DOWN);
+    }
+}
+
+/// Handles a setting that stands alone. An OVF descriptor has the same ones as `ExtraConfig`.
+pub(crate) fn setting(draft: &mut Draft<'_>, key: &str, value: &str) {
+    let (lower, word) = (key.to_ascii_lowercase(), value.to_ascii_lowercase());
+    let (device, property) = lower.rsplit_once('.').unwrap_or(("", lower.as_str()));
+    let device = device.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == ':');
+    let on = text::is_true(value);
+    match (device, property) {
+        ("", "numvcpus") => draft.cpus(key, value, value.parse().ok()),
+        ("", "annotation") => draft.describe(key, value),
+        ("", "firmware") => draft.firmware(key, value, word == "efi"),
+        ("", "guestos") if word.starts_with("arm") => draft.refuse(key, value, draft::ARCHITECTURE),
+        ("", "guestos") if word.starts_with("darwin") => draft.block(key, value, "macOS needs Apple's hardware"),
+        ("", "guestos") => draft.guest_os(key, value, word.starts_with("win") || word.starts_with("longhorn")),
+        ("uefi.secureboot", "enabled") | ("bootoptions", "efisecurebootenabled") if on => {
+            draft.block(key, value, draft::SECURE_BOOT);
+        }
+        ("vtpm", "present") if on => draft.block(key, value, draft::TPM),
+        ("pcipassthru", "present") if on => draft.block(key, value, draft::PASSTHROUGH),
+        ("sharedfolder", "present") if on => draft.block(key, value, draft::SHARED_DIRECTORY),
+        ("nvdimm", "present") if on => draft.block(key, value, "persistent memory is not imported"),
+        ("encryption", "keysafe") => draft.block(key, value, "the VM is encrypted: decrypt it in VMware first"),
+        ("checkpoint", "vmstate") if !value.is_empty() => draft.block(key, value, draft::SUSPENDED),
+        ("guestinfo", "metadata" | "userdata" | "vendordata") | ("guestinfo.ignition.config", "data") if !value.is_empty() => {
+            draft.block(key, value, "the guest cannot read VMware's guestinfo: use `cloud_init`");
+        }
+        (_, "sharing") if word == "multi-writer" => draft.block(key, value, draft::SHARED_DISK),
+        (_, "sharedbus") if word != "none" => draft.block(key, value, draft::SHARED_DISK),
+        (_, "mode") if word.contains("nonpersistent") => draft.block(key, value, draft::TRANSIENT_DISK),
+        ("", "nvram") => draft.ignore(key, value, if draft.spec().boot.uefi { draft::UEFI_VARIABLES } else { "BIOS settings are not imported" }),
+        _ => draft.ignore(key, value, consequence(device, property)),
+    }
+}
+
+fn consequence(device: &str, property: &str) -> &'static str {
+    match (device, property) {
+        ("uuid", "bios") => draft::SMBIOS,
+        ("virtualhw", _) | (_, "pcislotnumber") => draft::MACHINE,
+        ("cpuid", "corespersocket") | ("numa", _) => draft::TOPOLOGY,
+        ("ide" | "scsi" | "sata" | "nvme", "virtualdev") => draft::CONTROLLER,
+        ("svga" | "mks", _) => draft::DISPLAY,
+        ("serial", _) => draft::SERIAL,
+        ("usb" | "ehci" | "usb_xhci" | "sound" | "floppy" | "vmci" | "parallel", _) => draft::NO_DEVICE,
+        ("tools", _) => "VMware Tools do not work: install qemu-guest-agent",
+        ("config", _) | ("", "encoding") => draft::BOOKKEEPING,
+        _ => draft::NO_EQUIVALENT,
+    }
+}

@@ -1,0 +1,54 @@
+use crate::Source;
+use crate::test_support::{assert_blocked_by, assert_imports_as, image_keys, options, planned};
+
+const MAIL: &str = include_str!("../../samples/mail.vmx");
+
+#[test]
+fn a_vmx_file_keeps_its_hardware() {
+    let plan = planned(MAIL, &options("mail.vmx"));
+    let document = r##"
+        name = "mail-server-old"
+        description = "first\nsecond \"line\""
+        cpus = 4
+        memory = "2GiB"
+        boot = { uefi = true }
+        disks = [
+            { image = "pool/mail-server-old-disk0.raw" },
+            { image = "pool/mail-server-old-disk1.raw" },
+            { image = "pool/mail-server-old-disk2.raw" },
+        ]
+        nics = [
+            { network = "vm-network", mac = "00:0c:29:00:00:01" },
+            { network = "dmz", mac = "00:50:56:00:00:02" },
+        ]
+        cloud_init = { user_data = "#cloud-config\n" }
+    "##;
+    assert_imports_as(&plan, document);
+    assert_eq!(image_keys(&plan), ["scsi0:2", "scsi0:1", "scsi0:10"]);
+    assert_eq!(plan.images[0].source, Source::Sibling("Mail Server.vmdk".to_owned()));
+    let report = format!("{:?}", plan.report);
+    assert!(report.contains("RemoteDisplay.vnc.password") && !report.contains("hunter2"));
+}
+
+#[test]
+fn a_disk_outside_the_directory_is_never_followed() {
+    for path in ["../data.vmdk", "/vmfs/volumes/x/data.vmdk", r"D:\vms\data.vmdk"] {
+        assert_blocked_by(&MAIL.replace("data.vmdk", path), "scsi0:1");
+    }
+}
+
+#[test]
+fn what_the_guest_would_miss_blocks_until_it_is_dropped() {
+    for (key, value) in [
+        ("uefi.secureBoot.enabled", "TRUE"),
+        ("vtpm.present", "TRUE"),
+        ("pciPassthru0.present", "TRUE"),
+        ("checkpoint.vmState", "mail.vmss"),
+        ("scsi0:1.sharing", "multi-writer"),
+        ("scsi0:1.mode", "independent-nonpersistent"),
+        ("ethernet0.startConnected", "FALSE"),
+        ("guestOS", "windows2019srv-64"),
+    ] {
+        assert_blocked_by(&format!("{MAIL}{key} = \"{value}\"\n"), key);
+    }
+}
