@@ -1,41 +1,42 @@
 //! `clusterctl image`: kernels, initramfs, firmware and disks in storage pools.
 
+mod released;
+
 use std::path::{Path, PathBuf};
 
 use clap::{Subcommand, ValueEnum};
-use indicatif::{ProgressBar, ProgressStyle};
-use proto::v1;
+use proto::v1::imports_client::ImportsClient;
 use proto::v1::storage_client::StorageClient;
-use tokio::io::AsyncReadExt;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use proto::{ByteSize, v1};
+use tonic::Code;
 
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
-use crate::output;
+use crate::{output, transfer};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Import a file into a storage pool
+    /// Import a file or a download into a storage pool
     ///
-    /// The import is atomic. Disk images, raw or qcow2, are stored as raw by default and as qcow2
-    /// with `--kind qcow2`. In a replicated, rbd or lvm pool, the command returns when the pool's
-    /// online nodes have the file.
+    /// The node unpacks the source (gzip, xz, zstd, bzip2, lz4, lzop, zip, tar) and converts disk
+    /// images (qcow2, VMDK, VHD, VHDX, VDI, XVA and others) to raw, or to qcow2 with `--kind
+    /// qcow2`. A compressed initrd is stored as it is. The import is atomic. In a replicated, rbd or
+    /// lvm pool, the command returns when the pool's online nodes have the file.
     ///
-    /// A qcow2 image with a backing file is rejected unless `--backing` names the imported copy of
-    /// that file. Import a chain starting from its base. The result is flattened and does not
-    /// depend on the backing image.
+    /// Extents, parent disks and backing files are read only from the image's own directory. For a
+    /// qcow2 backing file elsewhere, import that file first and name it with `--backing`. The result
+    /// is one standalone image.
     #[command(
-        after_help = "Examples:\n  clusterctl image import debian.qcow2 --pool shared --name web.raw\n  clusterctl image import debian.qcow2 --pool shared --kind qcow2\n  clusterctl image import overlay.qcow2 --pool shared --backing shared/base.raw\n  clusterctl image import /boot/vmlinuz-6.1.0-amd64 --pool shared --name vmlinuz"
+        after_help = "Examples:\n  clusterctl image import debian.qcow2 --pool shared --name web.raw\n  clusterctl image import debian.qcow2 --pool shared --kind qcow2\n  clusterctl image import appliance.vhdx.zip --pool shared\n  clusterctl image import https://example.org/disk.raw.xz --pool shared\n  clusterctl image import overlay.qcow2 --pool shared --backing shared/base.raw\n  clusterctl image import /boot/vmlinuz-6.1.0-amd64 --pool shared --name vmlinuz"
     )]
     Import {
-        /// File to import
+        /// File, block device, http or https URL, name from the catalogue, or - for standard input
         file: PathBuf,
         /// Destination pool
         #[arg(long)]
         pool: String,
-        /// Name of the image in the pool [default: the file name, with .qcow2 changed to .raw if
-        /// converted to raw]
+        /// Name of the image in the pool [default: the file name, with the extension of the
+        /// stored format]
         #[arg(long)]
         name: Option<String>,
         /// Type of the image [default: detected from the content]
@@ -44,7 +45,20 @@ pub(crate) enum Command {
         /// Imported disk image to use as the backing file of a qcow2 image
         #[arg(long, value_name = "POOL/NAME", value_parser = parse_image)]
         backing: Option<(String, String)>,
+        /// Expected SHA-256 of the source, before it is unpacked
+        #[arg(long, value_name = "HEX", value_parser = parse_sha256)]
+        sha256: Option<String>,
+        /// Limit for the size of a compressed file or archive when unpacked [default: 1000 times
+        /// its size, and at least 32GiB]
+        #[arg(long, value_name = "SIZE", value_parser = ByteSize::from_input)]
+        max_size: Option<ByteSize>,
     },
+    /// List the cloud images that can be downloaded by name
+    ///
+    /// Use a name with `clusterctl vm create --image` or `clusterctl image import`. The file
+    /// catalogue.toml in the cluster's configuration adds images and mirrors.
+    #[command(alias = "catalog", after_help = "Examples:\n  clusterctl image catalogue")]
+    Catalogue,
     /// List images
     #[command(
         visible_alias = "ls",
@@ -79,6 +93,8 @@ pub(crate) enum Kind {
     Disk,
     /// qcow2 disk image
     Qcow2,
+    /// CD or DVD image
+    Iso,
 }
 
 impl Kind {
@@ -89,6 +105,7 @@ impl Kind {
             Self::Firmware => "firmware",
             Self::Disk => "disk",
             Self::Qcow2 => "qcow2",
+            Self::Iso => "iso",
         }
     }
 }
@@ -97,19 +114,34 @@ fn parse_image(text: &str) -> Result<(String, String), proto::InvalidImage> {
     proto::parse_image(text).map(|(pool, name)| (pool.to_string(), name.to_owned()))
 }
 
+/// Also takes `sha256:HEX`, and a line that `sha256sum` printed.
+fn parse_sha256(text: &str) -> Result<String, &'static str> {
+    let word = text.split_whitespace().next().unwrap_or_default();
+    let hex = word.strip_prefix("sha256:").unwrap_or(word);
+    if hex.len() != 64 || !hex.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err("a SHA-256 checksum has 64 hexadecimal digits");
+    }
+    Ok(hex.to_ascii_lowercase())
+}
+
 pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failure> {
     let mut client = StorageClient::new(session.channel.clone());
     let format = session.global.output;
     match command {
-        Command::Import { file, pool, name, kind, backing } => {
-            let name = match name {
-                Some(name) => name,
-                None => own_name(&file, kind)?,
+        Command::Import { file, pool, name, kind, backing, sha256, max_size } => {
+            let url = is_download(&file).then(|| file.to_string_lossy().into_owned());
+            let file = url.is_none().then_some(file.as_path());
+            let header = v1::ImageImportHeader {
+                pool,
+                name: name.unwrap_or_default(),
+                kind: kind.map(Kind::word).unwrap_or_default().to_owned(),
+                url: url.unwrap_or_default(),
+                sha256: sha256.unwrap_or_default(),
+                backing: backing.map(|(pool, name)| format!("{pool}/{name}")).unwrap_or_default(),
+                max_bytes: max_size.map(|size| size.0),
+                ..v1::ImageImportHeader::default()
             };
-            let kind = kind.map_or(String::new(), |kind| kind.word().to_owned());
-            let header = v1::Image { pool, name, kind, ..v1::Image::default() };
-            let backing = backing.map(|(pool, name)| format!("{pool}/{name}")).unwrap_or_default();
-            let image = import(session, &file, header, backing).await?;
+            let image = import(session, file, header).await?;
             output::print(format, &image, |image| {
                 let size = output::size(image.size_bytes);
                 let mut text = format!("{}/{} ({}, {size})", image.pool, image.name, image.kind);
@@ -118,6 +150,18 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
                     text.push_str(&format!("\nSHA-256 {}", image.sha256));
                 }
                 text
+            })
+        }
+        Command::Catalogue => {
+            let mut client = ImportsClient::new(session.channel.clone());
+            let listed = client.list_catalogue(v1::ListCatalogueRequest {});
+            let listed = session.call("list the catalogue", listed).await?;
+            output::print(format, &listed, |listed| {
+                let rows = listed.images.iter().map(|image| {
+                    let description = image.description.replace(char::is_control, " ");
+                    [image.name.clone(), output::or_dash(&description), image.url.clone()]
+                });
+                output::columns(["NAME", "DESCRIPTION", "URL"], rows)
             })
         }
         Command::List { pool } => {
@@ -134,86 +178,58 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
     }
 }
 
-/// The name that a file has in a pool if nothing else is said.
-fn own_name(file: &Path, kind: Option<Kind>) -> Result<String, Failure> {
-    let name = file.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    let name = match name.strip_suffix(".qcow2") {
-        Some(stem) if !stem.is_empty() && kind != Some(Kind::Qcow2) => format!("{stem}.raw"),
-        _ => name,
-    };
-    match proto::parse_image(&format!("pool/{name}")) {
-        Ok(_) => Ok(name),
-        Err(_) => Err(Failure::new(
-            Exit::Usage,
-            format!("{} is not a valid image name", file.display()),
-        )
-        .why("a name may contain only a-z, A-Z, 0-9, ., _ and -, and must not begin with a dot")
-        .remedy("specify a name with --name")),
-    }
+/// Whether the argument is a URL, or could only be a name from the catalogue.
+fn is_download(source: &Path) -> bool {
+    let text = source.to_string_lossy();
+    let has_extension = source
+        .extension()
+        .is_some_and(|it| it.to_string_lossy().starts_with(|c: char| c.is_ascii_alphabetic()));
+    text.contains("://") || !(text == "-" || text.contains('/') || has_extension || source.exists())
 }
 
-/// Bytes in one message: well below gRPC's limit, large enough to keep the link busy.
-const CHUNK: usize = 256 << 10;
-
-async fn import(
+/// Imports `file` (`-` is standard input), or else `header.url`.
+pub(crate) async fn import(
     session: &Session,
-    file: &Path,
-    header: v1::Image,
-    backing: String,
+    file: Option<&Path>,
+    mut header: v1::ImageImportHeader,
 ) -> Result<v1::Image, Failure> {
-    let failed = |error: std::io::Error| Failure::file("read", file, &error);
-    let mut source = tokio::fs::File::open(file).await.map_err(failed)?;
-    let metadata = source.metadata().await.map_err(failed)?;
-    if !metadata.is_file() {
-        let error =
-            std::io::Error::new(std::io::ErrorKind::InvalidInput, "it is not a regular file");
-        return Err(failed(error));
+    let is_stdin = file == Some(Path::new("-"));
+    if let Some(file) = file {
+        if !is_stdin {
+            std::fs::metadata(file).map_err(|error| Failure::file("read", file, &error))?;
+        }
+        header.file = file.file_name().unwrap_or(file.as_os_str()).to_string_lossy().into_owned();
     }
-    let size_bytes = metadata.len();
-    let what = format!("import {} as {}/{}", file.display(), header.pool, header.name);
-    let header = v1::Image { size_bytes, ..header };
-    let bar = ProgressBar::new(size_bytes);
-    if let Ok(style) =
-        ProgressStyle::with_template("{bar:30} {binary_bytes} of {binary_total_bytes}, {eta}")
-    {
-        bar.set_style(style);
+    if is_stdin && header.name.is_empty() {
+        let failure = Failure::new(Exit::Usage, "an image from standard input has no name");
+        return Err(failure.remedy("specify a name with --name"));
     }
-    let (messages, stream) = mpsc::channel(4);
-    let send = async {
-        let first = v1::ImportImageRequest { header: Some(header), data: Vec::new(), backing };
-        // A closed channel means that the server has answered already: its answer says why.
-        if messages.send(first).await.is_err() {
-            return Ok(());
-        }
-        loop {
-            let mut data = vec![0; CHUNK];
-            let count = source.read(&mut data).await?;
-            data.truncate(count);
-            if count == 0
-                || messages
-                    .send(v1::ImportImageRequest { data, ..Default::default() })
-                    .await
-                    .is_err()
-            {
-                return Ok(());
-            }
-            bar.inc(count as u64);
-        }
+    // A URL may hold a password or a token.
+    let source = file.map_or_else(|| "the image".to_owned(), |file| file.display().to_string());
+    let what = match header.name.as_str() {
+        "" => format!("import {source} into pool {}", header.pool),
+        name => format!("import {source} as {}/{name}", header.pool),
     };
-    let mut client = StorageClient::new(session.channel.clone());
-    let answer = client.import_image(ReceiverStream::new(stream));
-    tokio::pin!(answer);
-    let image = tokio::select! {
-        answer = &mut answer => answer,
-        // Dropping the half-sent stream on a read error aborts the import at the server.
-        sent = send => {
-            sent.map_err(failed)?;
-            drop(messages);
-            answer.await
-        }
+    let locate = |name: &str| match file {
+        Some(file) if name == header.file => Ok(file.to_owned()),
+        Some(file) if !is_stdin => transfer::sibling(file, name),
+        _ => Err("only one file was given".to_owned()),
     };
-    bar.finish_and_clear();
-    image.map(tonic::Response::into_inner).map_err(|status| Failure::status(&what, &status))
+    let first = v1::ImageImportRequest { header: Some(header.clone()), piece: None };
+    let (exchange, requests) = transfer::exchange(first, |piece| v1::ImageImportRequest {
+        header: None,
+        piece: Some(piece),
+    });
+    let mut client = ImportsClient::new(session.channel.clone());
+    let event = |response: &mut v1::ImageImportResponse| response.event.take();
+    let answer = exchange.run(&what, client.import_image(requests), event, locate).await;
+    let plain_file = file.filter(|_| !is_stdin && header.max_bytes.is_none());
+    match (answer, plain_file) {
+        (Err(failure), Some(file)) if failure.code == Some(Code::Unimplemented) => {
+            released::import(session, file, header).await
+        }
+        (answer, _) => Ok(answer?.image.unwrap_or_default()),
+    }
 }
 
 fn list_table(images: &[v1::Image]) -> String {
