@@ -20,6 +20,7 @@ mod refusal;
 #[cfg(test)]
 mod released;
 mod terminal;
+mod transfer;
 mod wait;
 
 use std::process::ExitCode;

@@ -9,6 +9,7 @@ use proto::v1::config_server::ConfigServer;
 use proto::v1::guests_server::GuestsServer;
 use proto::v1::ha_operations_server::HaOperationsServer;
 use proto::v1::ha_server::HaServer;
+use proto::v1::imports_server::ImportsServer;
 use proto::v1::membership_server::MembershipServer;
 use proto::v1::nodes_server::NodesServer;
 use proto::v1::peer_server::PeerServer;
@@ -58,6 +59,7 @@ fn client_routes(api: &Api, former: Option<Arc<dyn Former>>) -> Routes {
         .add_service(UpgradesServer::new(api.clone()))
         .add_service(TasksServer::new(api.clone()))
         .add_service(StorageServer::new(api.clone()))
+        .add_service(ImportsServer::new(api.clone()))
         .add_service(VolumesServer::new(api.clone()))
 }
 

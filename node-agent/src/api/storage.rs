@@ -1,10 +1,10 @@
 //! `Storage`: pools and networks in the configuration, images in the pools of the node that is
 //! asked (for a shared pool, of all).
 
+use std::io;
 use std::sync::Arc;
 
 use cluster::Consistency;
-use futures::StreamExt as _;
 use proto::documents::{NetworksDocument, PoolSpec, StorageDocument};
 use proto::record::PoolRecord;
 use proto::v1::storage_client::StorageClient;
@@ -16,15 +16,17 @@ use proto::v1::{
     ListNetworksResponse, ListPoolsRequest, ListPoolsResponse, Network,
 };
 use proto::{Name, NodeId, Reason, keys, parse_image};
+use tokio::runtime::Handle;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Api, parse_name};
+use super::{Api, parse_name, transfer};
 use crate::access::Caller;
 use crate::documents::{Documents, definitions, pools};
 use crate::failure::Failure;
+use crate::images::{Images, Input, NoFiles, Progress, Wanted};
 use crate::node::Node;
 use crate::peers::ONLY_IMAGES;
-use crate::storage::{self, ImageInfo, ImageKind, Import, Pools, StorageError};
+use crate::storage::{self, ImageInfo, Pools, StorageError};
 use crate::store::Store;
 use crate::store::lenient::Partial;
 
@@ -63,13 +65,33 @@ async fn other_host(
     pools::other_host(&Documents::of(node), &pools::message(name, spec)).await
 }
 
+/// The data of an `ImportImage` call, for a blocking thread.
+struct Upload {
+    messages: Streaming<ImportImageRequest>,
+    data: io::Cursor<Vec<u8>>,
+    runtime: Handle,
+}
+
+impl io::Read for Upload {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.data.position() == self.data.get_ref().len() as u64 {
+            match self.runtime.block_on(self.messages.message()) {
+                Ok(Some(message)) => self.data = io::Cursor::new(message.data),
+                Ok(None) => return Ok(0),
+                Err(status) => return Err(io::Error::other(Failure::from(status))),
+            }
+        }
+        io::Read::read(&mut self.data, buffer)
+    }
+}
+
 /// Passes an import on to another node. The announced size lets that node detect a broken stream.
 async fn relay_import(
     node: &Node,
     caller: &Caller,
     host: NodeId,
     first: ImportImageRequest,
-    mut rest: Streaming<ImportImageRequest>,
+    rest: Streaming<ImportImageRequest>,
 ) -> Result<Response<Image>, Status> {
     let peers = node.peers();
     if first.header.as_ref().is_none_or(|header| header.size_bytes == 0) {
@@ -77,17 +99,7 @@ async fn relay_import(
         let cause = format!("this node does not use the pool: give the size, or import on {host}");
         return Err(Reason::InvalidArgument.status(cause));
     }
-    let (sender, receiver) = tokio::sync::mpsc::channel(4);
-    tokio::spawn(async move {
-        let mut next = Some(first);
-        while let Some(message) = next {
-            if sender.send(message).await.is_err() {
-                return;
-            }
-            next = rest.message().await.ok().flatten();
-        }
-    });
-    let messages = tokio_stream::wrappers::ReceiverStream::new(receiver);
+    let messages = transfer::relayed(first, rest);
     let mut client = StorageClient::new(peers.own_channel(host)?);
     let answer = client.import_image(caller.request(messages)?).await;
     answer.map_err(|status| peers.unreachable(host, &status))
@@ -141,7 +153,7 @@ async fn describe_all(node: &Node) -> Result<Vec<proto::v1::Pool>, Failure> {
     Ok(pools)
 }
 
-fn image(pool: &str, info: ImageInfo) -> Image {
+pub(super) fn image(pool: &str, info: ImageInfo) -> Image {
     Image {
         pool: pool.to_owned(),
         name: info.name,
@@ -234,41 +246,25 @@ impl Storage for Api {
             messages.message().await?.unwrap_or_default();
         let header =
             header.ok_or_else(|| Status::invalid_argument("the first message has no header"))?;
-        let kind = (!header.kind.is_empty()).then(|| header.kind.parse::<ImageKind>()).transpose();
-        let kind = kind.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let wanted = Wanted::of_kind(&header.kind)?;
         let reference = format!("{}/{}", header.pool, header.name);
         let invalid = |error: proto::InvalidImage| Status::invalid_argument(error.to_string());
         let (pool, _) = parse_image(&reference).map_err(invalid)?;
-        let document = read_pools(&node.store).await?.value;
-        if let Some(host) = other_host(&node, &document, &pool).await? {
+        let images = Images::of(&node);
+        if let Some(host) = images.other_host(&pool).await? {
             let first = ImportImageRequest { header: Some(header), backing, data: Vec::new() };
             return relay_import(&node, &caller, host, first, messages).await;
         }
-        let pools = Pools::of(&document, node.cluster());
-        let block = pools.block(&pool);
-        if block.is_some() && matches!(kind, Some(ImageKind::Qcow2)) {
-            let cause = format!("pool `{pool}` holds only raw disks");
-            let refused = Failure::new(Reason::UnsupportedByPool, cause);
-            return Err(refused.with_remedy("omit `--kind qcow2` to convert the image").into());
-        }
-        let (name, size) = (header.name.clone(), header.size_bytes);
-        let begun = blocking(move || {
-            let backing =
-                (!backing.is_empty()).then(|| pools.backing_disk(&backing)).transpose()?;
-            Ok(pools.open(&pool)?.import(&name, (size > 0).then_some(size))?.over(backing))
-        });
-        let mut import: Import = begun.await?;
-        // Dropped on any error: nothing is left of a broken import.
-        while let Some(message) = messages.next().await {
-            let data = message?.data;
-            import = blocking(move || import.write(&data).map(|()| import)).await?;
-        }
-        let sha256 = header.sha256.clone();
-        let info = blocking(move || import.commit(kind, &sha256)).await?;
+        let destination = images.destination(&pool).await?;
+        let wanted = Wanted { name: header.name, sha256: header.sha256, backing, ..wanted };
+        let size = (header.size_bytes > 0).then_some(header.size_bytes);
+        let upload = Upload { messages, data: io::Cursor::default(), runtime: Handle::current() };
+        let import = move || {
+            let input = Input::new(&wanted.name, size, upload);
+            destination.store(input, &wanted, &mut NoFiles, &Progress::none())
+        };
+        let info = tokio::task::spawn_blocking(import).await.map_err(Failure::from)??;
         tracing::info!(image = %reference, bytes = info.size_bytes, user = %caller.user, "imported");
-        if let Some(context) = block.filter(|context| context.spec.kind.is_shared()) {
-            pools::await_copies(context, info.name.clone(), info.size_bytes).await?;
-        }
         Ok(Response::new(image(&header.pool, info)))
     }
 

@@ -76,6 +76,9 @@ pub(super) trait Volumes: Disks + Snapshots + Transfers + Debug + Send + Sync {
     /// Begins an upload. The volume appears only when the upload is committed.
     fn import(&self, name: &str, size_bytes: Option<u64>) -> Result<Import>;
 
+    /// Creates a scratch file that an upload can take over.
+    fn stage(&self) -> Result<super::Staged>;
+
     /// Lists the volumes whose names are `wanted`, sorted by name. Opens no other volume.
     fn images(&self, wanted: &dyn Fn(&str) -> bool) -> Result<Vec<ImageInfo>>;
 

@@ -12,6 +12,9 @@ use std::str::FromStr;
 
 use proto::DiskFormat;
 
+/// The word for a CD or DVD image, which VMs use as an [`ImageKind::Disk`].
+pub(crate) const ISO_KIND: &str = "iso";
+
 /// What an image is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageKind {
@@ -89,7 +92,7 @@ impl fmt::Display for ImageKind {
 
 /// A word that names no kind of image.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a kind of image: use kernel, initrd, firmware, disk or qcow2")]
+#[error("`{0}` is not a kind of image: use kernel, initrd, firmware, disk, qcow2 or iso")]
 pub struct UnknownKind(String);
 
 impl FromStr for ImageKind {
@@ -97,7 +100,7 @@ impl FromStr for ImageKind {
     fn from_str(word: &str) -> Result<Self, UnknownKind> {
         let all = [Self::Kernel, Self::Initrd, Self::Firmware, Self::Disk, Self::Qcow2];
         let known = all.into_iter().find(|kind| kind.word() == word);
-        known.ok_or_else(|| {
+        known.or((word == ISO_KIND).then_some(Self::Disk)).ok_or_else(|| {
             UnknownKind(word.chars().take(40).flat_map(char::escape_debug).collect())
         })
     }
@@ -132,7 +135,7 @@ const FIRMWARE_UNIT: u64 = 4096;
 const SECTOR: u64 = 512;
 
 /// Magic bytes: offset, bytes, what they tell. The first that fits counts.
-const MAGICS: [(usize, &[u8], Content); 21] = [
+const MAGICS: [(usize, &[u8], Content); 25] = [
     (0x202, b"HdrS", Content::Kernel),
     (0, b"\x7fELF", Content::Kernel),
     (0, b"070701", Content::Cpio),
@@ -154,6 +157,11 @@ const MAGICS: [(usize, &[u8], Content); 21] = [
     (0x438, b"\x53\xef", Content::Disk),
     (0, b"XFSB", Content::Disk),
     (0x1_0040, b"_BHRfS_M", Content::Disk),
+    (0, b"LUKS\xba\xbe", Content::Disk),
+    (0x200, b"LABELONE", Content::Disk),
+    // ISO 9660 and UDF.
+    (0x8001, b"CD001", Content::Disk),
+    (0x8001, b"BEA01", Content::Disk),
 ];
 
 impl Content {

@@ -24,8 +24,10 @@ mod transit;
 mod usage;
 mod uses;
 
+pub(crate) use directory::Staged;
 pub use directory::{Copied, DiskCopy, DiskRestore, ImageInfo, Import, MemoryCopy};
 pub(crate) use directory::{SnapshotFile, SnapshotReader};
+pub(crate) use kind::ISO_KIND;
 pub use kind::{Content, ImageKind, UnknownKind};
 pub(crate) use local_pools::LocalPools;
 pub(crate) use own_directories::{POOLS, check_pool_path};

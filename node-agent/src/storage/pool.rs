@@ -115,6 +115,11 @@ impl Pool {
         self.volumes.import(image, size_bytes)
     }
 
+    /// Creates a scratch file for `Import::commit_staged`.
+    pub(crate) fn stage(&self) -> Result<super::Staged, StorageError> {
+        self.volumes.stage()
+    }
+
     /// The images in the folder, by name. Half-done imports and foreign files are left out.
     ///
     /// # Errors

@@ -11,6 +11,7 @@ mod downloads;
 mod edit;
 mod guards;
 mod ha;
+mod image_formats;
 mod images;
 mod ipv6;
 mod joining;

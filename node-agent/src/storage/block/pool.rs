@@ -134,6 +134,10 @@ impl Volumes for BlockPool {
         Ok(self.files.directory.import(name, size_bytes)?.then(Box::new(imported)))
     }
 
+    fn stage(&self) -> Result<crate::storage::Staged> {
+        self.files.directory.stage()
+    }
+
     fn images(&self, wanted: &dyn Fn(&str) -> bool) -> Result<Vec<ImageInfo>> {
         let files = self.files.images(wanted)?.into_iter();
         let mut images: BTreeMap<_, _> = files.map(|info| (info.name.clone(), info)).collect();

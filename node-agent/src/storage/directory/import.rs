@@ -12,6 +12,7 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use vmm_core::virtio::{Image, open_undelegated};
 
+use super::staged::Staged;
 use super::transit::Mark;
 use super::{Directory, open_file, qcow2, read_file, sparse, sync_folder};
 use crate::storage::driver::Sequel;
@@ -22,7 +23,7 @@ use crate::storage::{Content, ImageKind, StorageError};
 pub struct ImageInfo {
     /// Name in the pool.
     pub name: String,
-    /// kernel | initrd | firmware | disk | qcow2: as it was imported, else as its content tells; empty
+    /// kernel | initrd | firmware | disk | qcow2 | iso: as it was imported, else as its content tells; empty
     /// where that tells nothing.
     #[serde(default)]
     pub kind: String,
@@ -229,6 +230,21 @@ impl Import {
         self.publish(kind, digest)
     }
 
+    /// Ends the import with a file that is checked and converted already, in place of written data.
+    /// `kind` is the word to record.
+    pub(crate) fn commit_staged(
+        mut self,
+        staged: Staged,
+        kind: &str,
+        sha256: String,
+    ) -> Result<ImageInfo, StorageError> {
+        let path = self.folder.join(format!("{HIDDEN_PREFIX}{}", uuid::Uuid::new_v4()));
+        let _ = fs::remove_file(std::mem::replace(&mut self.temporary, path));
+        self.file =
+            staged.name(&self.temporary).map_err(StorageError::io("naming", &self.temporary))?;
+        self.publish_as(kind, sha256)
+    }
+
     /// Gives the file its full length after the last [`write`](Self::write).
     fn extend(&mut self) -> Result<(), StorageError> {
         if std::mem::take(&mut self.ends_in_hole) {
@@ -299,10 +315,14 @@ impl Import {
         kind: ImageKind,
         sha256: String,
     ) -> Result<ImageInfo, StorageError> {
+        self.publish_as(kind.word(), sha256)
+    }
+
+    fn publish_as(&mut self, kind: &str, sha256: String) -> Result<ImageInfo, StorageError> {
         let found = self.link()?;
         let info = ImageInfo {
             name: self.image.clone(),
-            kind: kind.word().to_owned(),
+            kind: kind.to_owned(),
             size_bytes: found.len(),
             sha256,
             modified_ns: modified_ns(&found),
@@ -343,9 +363,11 @@ impl Drop for Import {
     }
 }
 
+pub(super) const HIDDEN_PREFIX: &str = ".import-";
+
 /// A new file that no list of images shows.
-fn hidden_file(folder: &Path) -> Result<(PathBuf, File), StorageError> {
-    let path = folder.join(format!(".import-{}", uuid::Uuid::new_v4()));
+pub(super) fn hidden_file(folder: &Path) -> Result<(PathBuf, File), StorageError> {
+    let path = folder.join(format!("{HIDDEN_PREFIX}{}", uuid::Uuid::new_v4()));
     let mut options = OpenOptions::new();
     let file = open_undelegated(options.read(true).write(true).create_new(true).mode(0o640), &path);
     let file = file.map_err(StorageError::io("creating", &path))?;

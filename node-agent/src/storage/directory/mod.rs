@@ -12,6 +12,7 @@ mod qcow2;
 mod snapshot;
 mod snapshot_transfer;
 pub(super) mod sparse;
+mod staged;
 mod transit;
 mod unfinished;
 mod variables;
@@ -35,6 +36,7 @@ pub(super) use memory::tags as memory_tags;
 pub use snapshot::{Copied, DiskCopy, DiskRestore};
 pub(super) use snapshot::{clear, copy_in_use, length, lock};
 pub(crate) use snapshot_transfer::{SnapshotFile, SnapshotReader};
+pub(crate) use staged::Staged;
 pub(super) use unfinished::snapshot_file;
 
 use super::driver::{StorageDriver, Volumes};
@@ -89,6 +91,10 @@ impl Volumes for Directory {
 
     fn import(&self, image: &str, size_bytes: Option<u64>) -> Result<Import, StorageError> {
         Import::begin(self, image, size_bytes)
+    }
+
+    fn stage(&self) -> Result<Staged, StorageError> {
+        Staged::create(&self.path)
     }
 
     fn images(&self, wanted: &dyn Fn(&str) -> bool) -> Result<Vec<ImageInfo>, StorageError> {

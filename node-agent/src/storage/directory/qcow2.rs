@@ -13,7 +13,7 @@ use proto::DiskFormat;
 use vmm_core::memory::PAGE_SIZE;
 use vmm_core::virtio::{Image, Qcow2Header};
 
-use super::snapshot::free_bytes;
+use super::snapshot::{Copied, free_bytes};
 
 /// Bytes that are copied at once.
 const PIECE: usize = 1 << 20;
@@ -64,10 +64,25 @@ fn empty(file: &File, size: u64, format: DiskFormat) -> io::Result<Image> {
 /// # Errors
 /// If it is too large for the format, or the system's.
 pub(super) fn pack(raw: &File, disk: &File, format: DiskFormat) -> io::Result<u64> {
+    pack_data(raw, disk, format, &mut Ok::<u64, io::Error>)
+}
+
+/// As [`pack`]. `next_data` gets each offset before it is read, and may skip a hole from there.
+pub(super) fn pack_data(
+    raw: &File,
+    disk: &File,
+    format: DiskFormat,
+    next_data: &mut dyn FnMut(u64) -> io::Result<u64>,
+) -> io::Result<u64> {
     let size = raw.metadata()?.len();
     let disk = empty(disk, size, format)?;
     let read = |piece: &mut [u8], offset| raw.read_exact_at(piece, offset);
-    copy(read, &disk, 0..size, &mut vec![0; PIECE])?;
+    let (mut offset, mut piece) = (next_data(0)?, vec![0; PIECE]);
+    while offset < size {
+        let end = size.min((offset + 1).next_multiple_of(PIECE as u64));
+        copy(read, &disk, offset..end, &mut piece)?;
+        offset = next_data(end)?;
+    }
     Ok(size)
 }
 
@@ -81,6 +96,17 @@ pub(super) fn unpack(
     backing: Option<&Image>,
     disk: &File,
     format: DiskFormat,
+) -> io::Result<u64> {
+    unpack_reporting(packed, backing, disk, format, &mut |_| Ok(()))
+}
+
+/// As [`unpack`]. `copied` gets the offset that is reached, and may stop the conversion.
+pub(super) fn unpack_reporting(
+    packed: File,
+    backing: Option<&Image>,
+    disk: &File,
+    format: DiskFormat,
+    copied: Copied<'_>,
 ) -> io::Result<u64> {
     let packed_bytes = packed.metadata()?.len();
     let cluster_bytes = check_whole(&packed, packed_bytes, backing.is_some())?;
@@ -98,6 +124,7 @@ pub(super) fn unpack(
     let holes = backing.and_then(|backing| backing.holes().ok()).unwrap_or_default();
     let (mut offset, mut written) = (0, 0);
     while offset < size {
+        copied(offset)?;
         let (mapping, length) = image.get_mapping(offset, size - offset)?;
         let end = match length {
             0 => return Err(invalid(format!("nothing is known of byte {offset}"))),
@@ -153,7 +180,7 @@ fn check_room(written: u64, room: u64) -> io::Result<()> {
 /// Looks for what reads as zeros where the file was cut off: its tables. Gives the bytes of a cluster.
 ///
 /// Facts: QEMU's docs/interop/qcow2.txt, "Header" and "Cluster mapping".
-fn check_whole(packed: &File, packed_bytes: u64, has_backing: bool) -> io::Result<u64> {
+pub(super) fn check_whole(packed: &File, packed_bytes: u64, has_backing: bool) -> io::Result<u64> {
     let mut header = [0; HEADER];
     packed.read_exact_at(&mut header, 0)?;
     let number = |at: usize, bytes: usize| {

@@ -1,0 +1,238 @@
+//! Finds the disk in a tar, zip or XVA archive.
+//!
+//! Members become staged files. Their names are never used as paths.
+
+use std::cell::Cell;
+use std::io::{self, Read};
+
+use super::compression::too_large;
+use super::confined::Program;
+use super::format::{Format, OVA, SECTOR, read};
+use super::input::{invalid, missing, parse_failure, shown};
+use super::job::Job;
+use super::{Files, Input, Staged, io_failure};
+use crate::failure::Failure;
+use crate::storage::Content;
+
+const UNZIP: Program = Program { name: "unzip", package: "unzip" };
+const MEMBERS_MAX: usize = 1000;
+/// The tar reader keeps the headers of a member in memory.
+const HEADERS_MAX: u64 = 4 << 20;
+const TAR_FAILED: &str = "the tar archive cannot be read";
+
+/// The files of an archive.
+#[derive(Debug)]
+pub(super) struct Archive {
+    name: String,
+    members: Vec<(String, Staged)>,
+    limit_bytes: u64,
+    unpacked_bytes: u64,
+}
+
+impl Archive {
+    fn new(name: &str, limit_bytes: u64) -> Self {
+        Self { name: name.to_owned(), members: Vec::new(), limit_bytes, unpacked_bytes: 0 }
+    }
+
+    pub(super) fn of_tar(
+        job: Job<'_>,
+        name: &str,
+        staged: &Staged,
+        limit_bytes: u64,
+    ) -> Result<Self, Failure> {
+        let failed = |error| parse_failure(name, TAR_FAILED, error);
+        let (mut archive, mut xva) = (Self::new(name, limit_bytes), None);
+        let allowance = Cell::new(HEADERS_MAX);
+        let input = Input::of_staged(name, staged)?;
+        let mut tar = tar::Archive::new(Rationed { input, allowance: &allowance });
+        for entry in tar.entries().map_err(failed)? {
+            let mut entry = entry.map_err(failed)?;
+            allowance.set(u64::MAX);
+            let member = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+            let (kind, size) = (entry.header().entry_type(), entry.size());
+            if member.contains("GNUSparseFile.") {
+                let failure = invalid(name, "it holds a sparse file in the pax format");
+                return Err(failure.with_remedy("extract it with `tar -xf` first"));
+            }
+            if member == "ova.xml" && archive.members.is_empty() {
+                xva = Some(Xva::new(job.stage()?));
+            } else if let Some(xva) = &mut xva {
+                xva.add(name, &member, &mut entry)?;
+                job.progress.report("unpacking", name, xva.offset, None)?;
+            } else if kind.is_file() || kind.is_gnu_sparse() || kind.is_contiguous() {
+                archive.add(job, Input::new(&member, Some(size), &mut entry))?;
+            }
+            io::copy(&mut (&mut entry).take(HEADERS_MAX), &mut io::sink()).map_err(failed)?;
+            allowance.set(HEADERS_MAX);
+        }
+        if let Some(xva) = xva {
+            // The reader has taken the first of the two empty blocks that end an archive.
+            if tar.into_inner().input.head(SECTOR)?.is_empty() {
+                return Err(invalid(name, "it is truncated: export it again"));
+            }
+            xva.disk.file().set_len(xva.offset).map_err(io_failure)?;
+            archive.members.push((name.to_owned(), xva.disk));
+        }
+        Ok(archive)
+    }
+
+    pub(super) fn of_zip(
+        job: Job<'_>,
+        name: &str,
+        staged: &Staged,
+        limit_bytes: u64,
+    ) -> Result<Self, Failure> {
+        let (path, mut listed) = (staged.descriptor_path(), Vec::new());
+        UNZIP.spawn(name, &["-Z", "-T", path.as_str()], &[staged], None)?.lines(|line| {
+            listed.extend(zip_member(line));
+            if listed.len() > MEMBERS_MAX {
+                return Err(too_many(name));
+            }
+            job.progress.check()
+        })?;
+        // The members follow each other in the order of the list. With a password, unzip never asks.
+        let mut content = UNZIP.spawn(name, &["-p", "-P", "", path.as_str()], &[staged], None)?;
+        let mut archive = Self::new(name, limit_bytes);
+        for (member, size) in listed.into_iter().filter(|(member, _)| !member.ends_with('/')) {
+            archive.add(job, Input::new(&member, Some(size), content.by_ref().take(size)))?;
+        }
+        if content.read(&mut [0]).map_err(io_failure)? != 0 {
+            return Err(invalid(name, "the zip archive holds more than its directory lists"));
+        }
+        Ok(archive)
+    }
+
+    fn add(&mut self, job: Job<'_>, member: Input<'_>) -> Result<(), Failure> {
+        if member.name.to_ascii_lowercase().ends_with(".ovf") {
+            return Err(invalid(&self.name, OVA));
+        }
+        if self.members.len() >= MEMBERS_MAX {
+            return Err(too_many(&self.name));
+        }
+        self.unpacked_bytes = self.unpacked_bytes.saturating_add(member.size_bytes.unwrap_or(0));
+        if self.unpacked_bytes > self.limit_bytes {
+            return Err(too_large(&self.name, self.limit_bytes));
+        }
+        let name = member.name.clone();
+        self.members.push((name, job.unpack(member, self.limit_bytes)?));
+        Ok(())
+    }
+
+    /// Takes out the only member, or else the only disk. The other members stay as its siblings.
+    pub(super) fn take_image(&mut self) -> Result<(String, Staged), Failure> {
+        let ranks = self.members.iter().map(|(_, staged)| rank(staged));
+        let ranks = ranks.collect::<io::Result<Vec<_>>>().map_err(io_failure)?;
+        let best = ranks.iter().copied().max().unwrap_or(Rank::Other);
+        let found: Vec<usize> = (0..ranks.len()).filter(|index| ranks[*index] == best).collect();
+        if let [index] = found[..] {
+            return Ok(self.members.remove(index));
+        }
+        if best == Rank::Other {
+            return Err(invalid(&self.name, "the archive holds no disk image"));
+        }
+        let names: Vec<_> = found.iter().take(4).map(|at| shown(&self.members[*at].0)).collect();
+        let why = format!("the archive holds several images ({})", names.join(", "));
+        Err(invalid(&self.name, why).with_remedy("extract it, and import each one"))
+    }
+}
+
+impl Files for Archive {
+    fn open(&mut self, name: &str) -> Result<Input<'_>, Failure> {
+        let member = self.members.iter().find(|(member, _)| member == name);
+        let (_, staged) = member.ok_or_else(|| missing(name, "it is not in the archive"))?;
+        Input::of_staged(name, staged)
+    }
+}
+
+fn too_many(name: &str) -> Failure {
+    invalid(name, format!("the archive holds more than {MEMBERS_MAX} files, so it is not an image"))
+}
+
+/// How likely a member is the image that the archive was made for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Other,
+    Packed,
+    Disk,
+    /// Its extents look like disks too.
+    Descriptor,
+}
+
+fn rank(staged: &Staged) -> io::Result<Rank> {
+    Ok(match Format::of(staged)? {
+        Format::Vmdk if read(staged, 0, 4)? != b"KDMV" => Rank::Descriptor,
+        Format::Vmdk | Format::Qcow2 | Format::FixedVhd(_) | Format::Qemu(_) => Rank::Disk,
+        Format::Compressed(_) | Format::Tar | Format::Zip => Rank::Packed,
+        Format::Plain if Content::of(staged.file())? == Content::Disk => Rank::Disk,
+        Format::Plain | Format::Refused(_) => Rank::Other,
+    })
+}
+
+/// The name and size in a line of `unzip -Z -T`:
+/// `-rw-r--r--  3.0 unx  8388608 bx defN 20260101.120000 my disk.raw`
+fn zip_member(line: &str) -> Option<(String, u64)> {
+    let words: Vec<&str> = line.split_whitespace().take(7).collect();
+    let [_, _, _, size, _, _, time] = words[..] else { return None };
+    let is_time = time.len() == 15 && time.bytes().all(|c| c.is_ascii_digit() || c == b'.');
+    let (_, name) = line.split_once(&format!(" {time} ")).filter(|_| is_time)?;
+    Some((name.to_owned(), size.parse().ok()?))
+}
+
+/// Fails once it has given as many bytes as `allowance` says.
+struct Rationed<'a> {
+    input: Input<'a>,
+    allowance: &'a Cell<u64>,
+}
+
+impl Read for Rationed<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.input.read(buffer)?;
+        let left = self.allowance.get().checked_sub(count as u64);
+        self.allowance.set(left.ok_or_else(|| io::Error::other("a header is too large"))?);
+        Ok(count)
+    }
+}
+
+/// The disk in an export of XCP-ng or XenServer. Its blocks are the members `Ref:ID/NUMBER`.
+/// A number that is left out stands for a block of zeros. An empty member takes a number but no
+/// space.
+struct Xva {
+    disk: Staged,
+    directory: Option<String>,
+    block_bytes: u64,
+    next_number: u64,
+    offset: u64,
+}
+
+impl Xva {
+    const BLOCK_MAX: u64 = 16 << 20;
+
+    fn new(disk: Staged) -> Self {
+        Self { disk, directory: None, block_bytes: 0, next_number: 0, offset: 0 }
+    }
+
+    fn add(&mut self, name: &str, member: &str, content: impl Read) -> Result<(), Failure> {
+        let block = member.split_once('/').and_then(|(directory, number)| {
+            Some((directory, u64::from(number.parse::<u32>().ok()?)))
+        });
+        // The other members are checksums.
+        let Some((directory, number)) = block else { return Ok(()) };
+        if self.directory.get_or_insert_with(|| directory.to_owned()).as_str() != directory {
+            let failure = invalid(name, "it is an XVA with several disks");
+            return Err(failure.with_remedy("export each disk as VHD with `xe vdi-export`"));
+        }
+        let data = Input::new(member, None, content).head(Self::BLOCK_MAX + 1)?;
+        let length = data.len() as u64;
+        if self.next_number == 0 {
+            self.block_bytes = length;
+        }
+        let is_sound = length <= Self::BLOCK_MAX && (self.next_number > 0 || number == 0);
+        let skipped = number.checked_sub(self.next_number).filter(|_| is_sound);
+        let skipped = skipped.ok_or_else(|| invalid(name, "the XVA's blocks are damaged"))?;
+        self.offset += skipped * self.block_bytes;
+        self.disk.write_at(&data, self.offset).map_err(io_failure)?;
+        self.offset += length;
+        self.next_number = number + 1;
+        Ok(())
+    }
+}

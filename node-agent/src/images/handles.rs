@@ -1,0 +1,62 @@
+//! The handles of image imports. Entry points build them from the node.
+
+use std::sync::Arc;
+
+use cluster::Consistency;
+use proto::documents::StorageDocument;
+use proto::{Name, NodeId, keys};
+
+use crate::documents::{Documents, pools};
+use crate::failure::Failure;
+use crate::node::Node;
+use crate::storage::{Pool, Pools};
+use crate::store::Store;
+
+/// Finds the pool of an import. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Images {
+    store: Store,
+    documents: Documents,
+}
+
+/// An open pool on this node that receives images.
+#[derive(Debug, Clone)]
+pub(crate) struct Destination {
+    pub(crate) pools: Pools,
+    pub(crate) pool: Pool,
+    pub(crate) cluster_store: Store,
+}
+
+impl Images {
+    pub(crate) fn of(node: &Arc<Node>) -> Self {
+        Self { store: node.store.clone(), documents: Documents::of(node) }
+    }
+
+    /// The node that must handle the import, if `pool` is a shared block pool that this node does
+    /// not use.
+    pub(crate) async fn other_host(&self, pool: &Name) -> Result<Option<NodeId>, Failure> {
+        let document = self.document().await?;
+        let Some(spec) = document.pools.get(pool) else { return Ok(None) };
+        if !(spec.kind.capabilities().block && spec.kind.is_shared()) {
+            return Ok(None);
+        }
+        pools::other_host(&self.documents, &pools::message(pool, spec)).await
+    }
+
+    pub(crate) async fn destination(&self, pool: &Name) -> Result<Destination, Failure> {
+        let document = self.document().await?;
+        let pools = Pools::of(&document, self.store.cluster());
+        let (name, cluster_store) = (pool.clone(), self.store.clone());
+        let open = move || pools.open(&name).map(|pool| Destination { pools, pool, cluster_store });
+        Ok(tokio::task::spawn_blocking(open).await??)
+    }
+
+    /// An import into a directory needs no quorum.
+    async fn document(&self) -> Result<StorageDocument, Failure> {
+        let read = |at| self.store.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, at);
+        match read(Consistency::Linearizable).await {
+            Ok(read) => Ok(read.value),
+            Err(_) => Ok(read(Consistency::Stale).await?.value),
+        }
+    }
+}

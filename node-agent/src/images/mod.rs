@@ -1,0 +1,37 @@
+//! Imports images: receives a file, unpacks and converts it, and publishes it in a pool.
+//!
+//! ```text
+//! client or URL -> staged file -> decompress, extract -> convert to raw -> image
+//! ```
+//!
+//! Every intermediate file is a [`Staged`] file, so a failed import leaves nothing behind. A file
+//! name inside an image is never opened here: it is checked and then requested from [`Files`].
+//! Functions that are not `async` block.
+
+mod archive;
+pub(crate) mod catalogue;
+pub(crate) mod checksum;
+mod compression;
+mod confined;
+mod convert;
+mod curl;
+pub(crate) mod download;
+mod format;
+mod handles;
+mod input;
+mod job;
+mod naming;
+mod qemu_img;
+mod remote;
+mod store;
+pub(crate) mod url;
+mod vmdk;
+
+pub(crate) use compression::decompressed;
+pub(crate) use handles::{Destination, Images};
+pub(crate) use input::{Files, Input, NoFiles, io_failure};
+pub(crate) use naming::image_name;
+pub(crate) use remote::{Progress, Remote};
+pub(crate) use store::Wanted;
+
+pub(crate) use crate::storage::Staged;
