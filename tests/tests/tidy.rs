@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which crate may depend on which other of the workspace. The three cores never meet.
-const DIRECTIONS: [(&str, &[&str]); 11] = [
+const DIRECTIONS: [(&str, &[&str]); 12] = [
     ("proto", &[]),
     ("cluster/histogram", &[]),
     ("cluster", &["proto"]),
@@ -21,7 +21,8 @@ const DIRECTIONS: [(&str, &[&str]); 11] = [
     ("ha-manager/simulator", &["ha-manager", "proto"]),
     // What faces a guest has nothing of the cluster in it.
     ("node-agent/vm-process", &["proto", "vmm-core"]),
-    ("node-agent", &["cluster", "ha-manager", "node-agent/vm-process", "proto", "vmm-core"]),
+    ("node-agent/vm-import", &["proto"]),
+    ("node-agent", &["cluster", "ha-manager", "node-agent/vm-import", "node-agent/vm-process", "proto", "vmm-core"]),
     ("cli", &["ha-manager/simulator", "proto"]),
     ("tests", &["cluster", "ha-manager", "node-agent", "proto", "vmm-core", "cli"]),
     ("tests/features", &["ha-manager/simulator", "node-agent", "tests"]),

@@ -6,7 +6,7 @@ use crate::{Options, Plan, Setting};
 pub(crate) fn options(file_name: &str) -> Options {
     let mut options = Options::new("pool".parse().unwrap(), file_name);
     let networks = [("vmbr0", "lan"), ("vmbr1", "dmz"), ("lan", "lan"), ("vm-network", "vm-network")];
-    options.networks = networks.map(|(from, to)| (from.to_owned(), to.parse().unwrap())).into();
+    options.networks = networks.map(|(from, to)| (from.to_owned(), to.parse::<proto::Name>().unwrap())).into();
     options
 }
 

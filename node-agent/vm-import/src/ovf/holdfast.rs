@@ -60,9 +60,11 @@ fn boot(draft: &mut Draft<'_>, package: &Package<'_, '_>, section: Node<'_, '_>,
         package.file(attribute(*file, "fileRef")).1.ok()
     };
     for image in original.cdroms.iter().filter(|image| packed(image).is_none()) {
-        let is_empty = image == VmSpec::NO_DISC;
-        let why = if is_empty { "the drive is empty" } else { "the image is not in the package" };
-        draft.ignore("cdroms", image, why);
+        if image == VmSpec::NO_DISC {
+            draft.set("cdroms", image, "an empty CD-ROM drive", |spec| spec.cdroms.push(image.clone()));
+        } else {
+            draft.ignore("cdroms", image, "the image is not in the package");
+        }
     }
     if original.boot == BootSpec::default() || draft.dropped("boot", "") {
         return;
@@ -81,8 +83,10 @@ fn boot(draft: &mut Draft<'_>, package: &Package<'_, '_>, section: Node<'_, '_>,
         kernel: place("boot.kernel", ImageKind::Kernel, original.boot.kernel.as_deref()),
         initrd: place("boot.initrd", ImageKind::Initrd, original.boot.initrd.as_deref()),
         firmware: place("boot.firmware", ImageKind::Firmware, original.boot.firmware.as_deref()),
+        variables: None,
         ..original.boot.clone()
     };
-    place("boot.efivars", ImageKind::UefiVariables, original.uefi_variables().as_deref());
+    let variables = original.uefi_variables().filter(|image| packed(image).is_some());
+    place("boot.variables", ImageKind::UefiVariables, variables.as_deref());
     draft.set("boot", &original.boot.cmdline, "boot", |spec| spec.boot = boot);
 }
