@@ -27,6 +27,8 @@ mod snapshot {
     use std::fs::File;
     use std::io;
 
+    pub(super) type Copied<'a> = &'a mut dyn FnMut(u64) -> io::Result<()>;
+
     /// So much room there is, whatever the machine has: an image may hold all that fits.
     pub(super) fn free_bytes(_: &File) -> io::Result<u64> {
         Ok(16 << 20)

@@ -1,0 +1,35 @@
+//! A URL that a user gives, and a list of checksums that a server sends.
+
+#![no_main]
+
+#[allow(dead_code)]
+#[path = "../../../node-agent/src/images/checksum.rs"]
+mod checksum;
+#[allow(dead_code)]
+#[path = "../../../node-agent/src/images/url.rs"]
+mod url;
+
+use libfuzzer_sys::fuzz_target;
+
+/// Stands in for the agent's error.
+mod failure {
+    #[derive(Debug)]
+    pub(crate) struct Failure;
+
+    impl Failure {
+        pub(crate) fn new(_: proto::Reason, _: impl Into<String>) -> Self {
+            Self
+        }
+    }
+}
+
+fuzz_target!(|data: &[u8]| {
+    let text = String::from_utf8_lossy(data);
+    if let Some(found) = checksum::Checksum::find(&text, "disk.qcow2") {
+        assert!(text.to_ascii_lowercase().contains(found.as_str()));
+    }
+    if let Ok(url) = url::Url::parse(&text) {
+        assert_eq!(url.curl_config().lines().count(), 1);
+        assert!(!url.file_name().contains('/'));
+    }
+});

@@ -1,0 +1,36 @@
+//! What must hold for the plan of any VM import.
+
+use vm_import::{Error, Options, Plan, Source};
+
+pub fn options() -> Options {
+    let mut options = Options::new("pool".parse().unwrap(), "120.conf");
+    for network in ["vmbr0", "vmbr1", "vm-network"] {
+        options.networks.insert(network.to_owned(), network.parse().unwrap());
+    }
+    options
+}
+
+pub fn check(planned: Result<Plan, Error>) {
+    let plan = match planned {
+        Ok(plan) => plan,
+        Err(error) => return assert!(!error.to_string().contains(char::is_control)),
+    };
+    let report = &plan.report;
+    for line in report.mapped.iter().chain(&report.ignored).chain(&report.blocking) {
+        for text in [&line.key, &line.value, &line.detail] {
+            assert!(!text.contains(char::is_control), "{line:?}");
+        }
+    }
+    for image in &plan.images {
+        proto::parse_image(&format!("pool/{}", image.name)).unwrap();
+        let sibling = match &image.source {
+            Source::Sibling(name) => Some(name),
+            Source::Host(location) => location.sibling.as_ref(),
+            _ => None,
+        };
+        assert!(sibling.is_none_or(|name| !name.contains('/') && name != ".."), "{image:?}");
+    }
+    if report.blocking.is_empty() {
+        plan.spec.validate().unwrap();
+    }
+}
