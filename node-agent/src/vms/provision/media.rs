@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read, Seek};
 
+use proto::record::PoolKind;
 use proto::{ByteSize, Reason, parse_image};
 use ring::digest::{Context, SHA256};
 
@@ -11,7 +12,7 @@ use crate::failure::Failure;
 use crate::images::checksum::Checksum;
 use crate::images::download::{Download, given_checksum, stored};
 use crate::images::{Destination, Files, Input, NoFiles, Progress, Staged, Wanted, io_failure};
-use crate::storage::{ImageKind, StorageError};
+use crate::storage::{ImageInfo, ImageKind, StorageError};
 
 pub(super) struct Media<'a> {
     pub(super) plan: &'a Plan,
@@ -53,7 +54,6 @@ impl Media<'_> {
         let Some(source) = &plan.image else { return Ok(()) };
         self.disk(source, files)?;
         let (image, pools) = (plan.disk_image(), &self.destination.pools);
-        self.made.push(image.clone());
         check_size(plan, pools.disk_size(&image)?)?;
         // A volume grows to its `size` at the first start, when its owner attaches it.
         if let Some(size) = plan.size.filter(|_| pools.block(&plan.pool).is_none()) {
@@ -66,18 +66,28 @@ impl Media<'_> {
         Wanted { name: self.plan.disk.clone(), kind: Some(ImageKind::Disk), ..Wanted::default() }
     }
 
-    fn disk(&self, source: &Source, files: &mut dyn Files) -> Result<(), Failure> {
+    /// Notes `image` as made if its import published it, which a failed copy to other nodes has too.
+    fn note(&mut self, image: String, import: Result<ImageInfo, Failure>) -> Result<(), Failure> {
+        if import.as_ref().err().is_none_or(|failure| failure.reason() == Reason::CopyFailed) {
+            self.made.push(image);
+        }
+        import.map(drop)
+    }
+
+    fn disk(&mut self, source: &Source, files: &mut dyn Files) -> Result<(), Failure> {
         let (destination, progress) = (self.destination, self.progress);
         match source {
             Source::Pool(image) => self.copy(image),
             Source::File(file, sha256) => {
                 let wanted = Wanted { sha256: sha256.clone(), ..self.wanted() };
-                destination.store_file(file, &wanted, files, progress).map(drop)
+                let import = destination.store_file(file, &wanted, files, progress);
+                self.note(self.plan.disk_image(), import)
             }
             Source::Download(source, sha256) => {
                 let download = Download::resolve(destination, source, sha256, progress)?;
                 if download.checksum.is_none() {
-                    return download.store(destination, &self.wanted(), progress).map(drop);
+                    let import = download.store(destination, &self.wanted(), progress);
+                    return self.note(self.plan.disk_image(), import);
                 }
                 let cached = download.cached(destination, &self.wanted(), progress)?;
                 self.copy(&format!("{}/{}", self.plan.pool, cached.name))
@@ -86,18 +96,24 @@ impl Media<'_> {
     }
 
     /// Copies a pool image to the disk. The two share blocks if the file system can do that.
-    fn copy(&self, image: &str) -> Result<(), Failure> {
+    fn copy(&mut self, image: &str) -> Result<(), Failure> {
         let pools = self.destination.pools.clone().creating_for(self.plan.vm.clone());
         let source = pools.backing_disk(image)?;
         // Keeps VMs from writing to it during the copy.
         source.lock().map_err(|error| Failure::new(Reason::InUse, error))?;
-        check_size(self.plan, source.sectors() * 512)?;
-        if pools.existing_as(image, ImageKind::Disk).is_err() {
-            let path = pools.existing_as(image, ImageKind::Qcow2)?;
+        let image_bytes = source.sectors() * 512;
+        check_size(self.plan, image_bytes)?;
+        let raw = pools.existing_as(image, ImageKind::Disk).is_ok();
+        // A new replicated volume cannot grow yet. An imported file becomes one of the full size.
+        let must_be_file = self.plan.size.is_some_and(|size| size.0 > image_bytes)
+            && pools.block(&self.plan.pool).is_some_and(|it| it.spec.kind == PoolKind::Replicated);
+        if !raw || must_be_file {
+            let path = pools.existing_as(image, if raw { ImageKind::Disk } else { ImageKind::Qcow2 })?;
             let file = File::open(&path).map_err(StorageError::io("opening", &path))?;
             let input = Input::new(image, file.metadata().ok().map(|it| it.len()), file);
-            let converted = self.destination.store(input, &self.wanted(), &mut NoFiles, self.progress);
-            return converted.map(drop);
+            let wanted = Wanted { raw, ..self.wanted() };
+            let import = self.destination.store(input, &wanted, &mut NoFiles, self.progress);
+            return self.note(self.plan.disk_image(), import);
         }
         let copy = pools.begin_clone(image, &self.plan.disk_image(), ImageKind::Disk)?;
         let failed = |error: io::Error| {
@@ -113,7 +129,9 @@ impl Media<'_> {
             });
             copied.map_err(failed)?;
         }
-        Ok(copy.commit()?)
+        copy.commit()?;
+        self.made.push(self.plan.disk_image());
+        Ok(())
     }
 
     /// Stores an ISO as `image`, unless the pool has the same file under that name.
@@ -154,9 +172,8 @@ impl Media<'_> {
                 .with_remedy(format!("use it with `--iso {image}`, delete it, or rename the file")));
         }
         let wanted = Wanted { name: name.to_owned(), sha256, iso: true, ..self.wanted() };
-        destination.store_staged(staged, name, &wanted, &mut NoFiles, progress)?;
-        self.made.push(image.to_owned());
-        Ok(())
+        let import = destination.store_staged(staged, name, &wanted, &mut NoFiles, progress);
+        self.note(image.to_owned(), import)
     }
 }
 
