@@ -22,7 +22,9 @@ fn in_own_network<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'sta
         skip::this_test("needs root to make a network namespace");
         return;
     }
-    let thread = std::thread::spawn(move || {
+    // A skip is recorded under the thread's name.
+    let name = std::thread::current().name().unwrap_or_default().to_owned();
+    let thread = std::thread::Builder::new().name(name).spawn(move || {
         unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).unwrap();
         let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
         mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
@@ -31,7 +33,7 @@ fn in_own_network<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'sta
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(test());
     });
-    if let Err(panic) = thread.join() {
+    if let Err(panic) = thread.unwrap().join() {
         std::panic::resume_unwind(panic);
     }
 }
@@ -127,6 +129,7 @@ fn vlans_separate_nics_and_leave_the_uplink_tagged() {
         if number("outside", "bridge/vlan_filtering").is_none() {
             let error = plug("uplink", in_vlans(Some(10), &[])).await.unwrap_err().to_string();
             assert!(error.contains("lacks CONFIG_BRIDGE_VLAN_FILTERING"), "{error}");
+            skip::this_test("needs a kernel with CONFIG_BRIDGE_VLAN_FILTERING");
             return;
         }
         let outside = TapFiles::from(Tap::open("outside", 1).unwrap());
