@@ -33,7 +33,7 @@ pub(super) fn write(
     let refuse = |code, reason: String| Rejection::new(path, code, reason);
     if spec.name != *name {
         let reason = format!(
-            "name = \"{}\", but the file is {name}.toml: a VM's name must match its file name, and it cannot be renamed",
+            "name = \"{}\", but the file is {name}.toml: a VM's name must match its file name, and the file cannot be renamed; use `clusterctl vm rename`",
             spec.name
         );
         return Err(refuse(Reason::InvalidDocument, reason));

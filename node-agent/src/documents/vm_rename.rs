@@ -1,6 +1,8 @@
 //! Renames a stopped VM. One transaction moves its document and records, and rewrites every
 //! reference to it. Images keep their names.
 
+use std::collections::BTreeSet;
+
 use cluster::{Consistency, KeyValue, Txn};
 use proto::record::{Phase, Placement, VmidRecord};
 use proto::{Name, Reason, VmSpec, keys};
@@ -63,7 +65,7 @@ async fn transaction(store: &Store, old: &Name, new: &Name, author: &str) -> Res
     if let Some(id) = placement.value.vmid {
         txn = txn.put(keys::vmid(id), json(&VmidRecord { vm: new.clone() }));
     }
-    let txn = with_claims(store, txn, &spec, new).await?;
+    let txn = with_disk_records(store, txn, &spec, new).await?;
     let txn = with_snapshots(store, txn, old, new).await?;
     with_references(store, txn, old, new).await
 }
@@ -100,18 +102,23 @@ async fn range(store: &Store, prefix: &str) -> Result<Vec<KeyValue>, Failure> {
     Ok(store.cluster().range(prefix, "", 0, Consistency::Stale).await?.kvs)
 }
 
-async fn with_claims(
+/// Rewrites the disk claims and the records of replicated volumes. A volume that kept the old name
+/// would take its writer from the placement of a later VM of that name.
+async fn with_disk_records(
     store: &Store,
     mut txn: Txn,
     spec: &VmSpec,
     new: &Name,
 ) -> Result<Txn, Failure> {
-    let claims: Vec<String> = image_uses(spec).map(|used| keys::disk_claim(&used.image)).collect();
-    for key in claims {
-        let claim = store.record::<serde_json::Value>(&key, Consistency::Stale).await?;
-        if let Some(mut claim) = claim.filter(|claim| claim.value["vm"] == spec.name.as_str()) {
-            claim.value["vm"] = new.as_str().into();
-            txn = txn.if_revision(key.clone(), claim.revision).put(key, json(&claim.value));
+    let mut paths = BTreeSet::new();
+    for used in image_uses(spec) {
+        paths.extend([keys::disk_claim(&used.image), format!("{}{}", keys::VOLUMES, used.image)]);
+    }
+    for key in paths {
+        let record = store.record::<serde_json::Value>(&key, Consistency::Stale).await?;
+        if let Some(mut record) = record.filter(|it| it.value["vm"] == spec.name.as_str()) {
+            record.value["vm"] = new.as_str().into();
+            txn = txn.if_revision(key.clone(), record.revision).put(key, json(&record.value));
         }
     }
     Ok(txn)
@@ -213,7 +220,12 @@ fn replace(value: &mut Value, name: &Name) {
 
 #[cfg(test)]
 mod tests {
+    use cluster::Retention;
+    use proto::{NodeId, VmId};
+
     use super::*;
+    use crate::storage::replicated::record::VolumeRecord;
+    use crate::store::test_store::TestStore;
 
     fn name(text: &str) -> Name {
         text.parse().unwrap()
@@ -231,6 +243,30 @@ mod tests {
             let variables = VmSpec::parse(&twice).unwrap().uefi_variables();
             assert_eq!(variables.as_deref(), Some("p/web.efivars"), "{twice}");
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn replicated_volumes_follow_their_vm() {
+        let test = TestStore::start(Retention::default()).await;
+        let (web, pool) = (name("web"), name("p"));
+        let document = "name = 'web'\nmemory = '64MiB'\nboot.kernel = 'p/kernel'\n\
+                        disks = [{ image = 'p/own' }, { image = 'p/tools', readonly = true }]";
+        let placement = Placement::new(VmId(uuid::Uuid::nil()), NodeId(1));
+        let volume = VolumeRecord::new("x", 1000, 512, NodeId(1), NodeId(2));
+        let used_by = |vm: &str| VolumeRecord { vm: Some(name(vm)), ..volume.clone() };
+        let txn = Txn::new()
+            .put(keys::vm_document(&web), document)
+            .put(keys::placement(&web), json(&placement))
+            .put(VolumeRecord::key(&pool, "own"), json(&used_by("web")))
+            .put(VolumeRecord::key(&pool, "tools"), json(&used_by("db")));
+        test.commit(txn).await;
+        rename(&test.store, &web, &name("shop"), "ann").await.unwrap();
+        for (disk, vm) in [("own", "shop"), ("tools", "db")] {
+            let key = VolumeRecord::key(&pool, disk);
+            let record = test.store.record::<VolumeRecord>(&key, Consistency::Linearizable).await;
+            assert_eq!(record.unwrap().unwrap().value, used_by(vm));
+        }
+        test.stop().await;
     }
 
     #[test]

@@ -145,7 +145,16 @@ impl Store {
         count: usize,
         avoid: &BTreeSet<u32>,
     ) -> Result<Reservation, StoreError> {
-        Ok(self.catch_up(Consistency::Stale).await?.index.vmids.reserve(count, avoid))
+        'again: loop {
+            let free = self.catch_up(Consistency::Stale).await?.index.vmids.reserve(count, avoid);
+            // Another request may have committed an ID, and ended its reservation, during the catch-up.
+            for id in free.ids() {
+                if self.cluster().get(&keys::vmid(*id), Consistency::Stale).await?.0.is_some() {
+                    continue 'again;
+                }
+            }
+            return Ok(free);
+        }
     }
 
     /// The VMs that have each of these addresses, as the quorum confirms.

@@ -80,7 +80,7 @@ pub(crate) fn select(
     wanted: &v1::SelectVmsRequest,
 ) -> Result<Vec<v1::Vm>, Failure> {
     const PHASES: &str = "stopped, starting, started, stopping, migrating, relocating, recovering, \
-                          error, unplaceable, frozen, unreadable";
+                          error, unplaceable, frozen, unreadable, template";
     if !wanted.node.is_empty() {
         let id = vms.peers.find(&wanted.node).ok_or_else(|| Failure::node_not_found(&wanted.node))?;
         let node = vms.peers.name_of(id);
@@ -91,7 +91,8 @@ pub(crate) fn select(
             let unknown = Failure::new(Reason::InvalidArgument, "there is no such state");
             return Err(unknown.with_remedy(format!("use one of {PHASES}")));
         }
-        all.retain(|vm| vm.phase == wanted.phase);
+        // As `vm list` shows them: deleting the stopped VMs must spare the templates.
+        all.retain(|vm| wanted.phase == if vm.template { "template" } else { vm.phase.as_str() });
     }
     all.retain(|vm| wanted.tags.iter().all(|tag| vm.tags.contains(tag)));
     Ok(all)

@@ -80,6 +80,9 @@ fn filters_select_vms_and_protection_survives_every_deletion() {
     assert_eq!(names(&node, "--tag prod"), json!(["db", "web"]));
     assert_eq!(names(&node, "--tag prod,eu --node n1 --state stopped"), json!(["db"]));
     assert_eq!(names(&node, "--state running"), json!([]));
+    ctl(&node, "vm template test").good();
+    assert_eq!(names(&node, "--state stopped"), json!(["db", "web"]));
+    assert_eq!(names(&node, "--state template"), json!(["test"]));
     assert_eq!(show(&node, "db")["description"], "Orders");
     ctl(&node, "vm list --node n9").refused(3, &["n9"]);
     ctl(&node, "vm stop --tag nothing").refused(3, &["no VM matches"]);
