@@ -213,6 +213,11 @@ impl Supervisor {
             let _ = child.kill().and_then(|()| child.wait());
             VmError::io("watching", program.path())(error)
         })?;
+        // With the protection that it inherits from the agent, the OOM killer would end the host's
+        // small daemons first.
+        if self.shared.overcommit.load(Ordering::Acquire) > 100 {
+            let _ = std::fs::write(format!("/proc/{}/oom_score_adj", process.pid()), "0");
+        }
         let state = StateFile {
             name: name.clone(),
             vm_id: launch.vm_id,
