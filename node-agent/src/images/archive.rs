@@ -10,6 +10,7 @@ use super::confined::Program;
 use super::format::{Format, OVA, SECTOR, read};
 use super::input::{invalid, missing, parse_failure, shown};
 use super::job::Job;
+use super::members::{XvaBlocks, zip_member};
 use super::{Files, Input, Staged, io_failure};
 use crate::failure::Failure;
 use crate::storage::Content;
@@ -55,10 +56,10 @@ impl Archive {
                 return Err(failure.with_remedy("extract it with `tar -xf` first"));
             }
             if member == "ova.xml" && archive.members.is_empty() {
-                xva = Some(Xva::new(job.stage()?));
+                xva = Some(Xva { disk: job.stage()?, blocks: XvaBlocks::default() });
             } else if let Some(xva) = &mut xva {
                 xva.add(name, &member, &mut entry)?;
-                job.progress.report("unpacking", name, xva.offset, None)?;
+                job.progress.report("unpacking", name, xva.blocks.size_bytes, None)?;
             } else if kind.is_file() || kind.is_gnu_sparse() || kind.is_contiguous() {
                 archive.add(job, Input::new(&member, Some(size), &mut entry))?;
             }
@@ -70,7 +71,7 @@ impl Archive {
             if tar.into_inner().input.head(SECTOR)?.is_empty() {
                 return Err(invalid(name, "it is truncated: export it again"));
             }
-            xva.disk.file().set_len(xva.offset).map_err(io_failure)?;
+            xva.disk.file().set_len(xva.blocks.size_bytes).map_err(io_failure)?;
             archive.members.push((name.to_owned(), xva.disk));
         }
         Ok(archive)
@@ -168,16 +169,6 @@ fn rank(staged: &Staged) -> io::Result<Rank> {
     })
 }
 
-/// The name and size in a line of `unzip -Z -T`:
-/// `-rw-r--r--  3.0 unx  8388608 bx defN 20260101.120000 my disk.raw`
-fn zip_member(line: &str) -> Option<(String, u64)> {
-    let words: Vec<&str> = line.split_whitespace().take(7).collect();
-    let [_, _, _, size, _, _, time] = words[..] else { return None };
-    let is_time = time.len() == 15 && time.bytes().all(|c| c.is_ascii_digit() || c == b'.');
-    let (_, name) = line.split_once(&format!(" {time} ")).filter(|_| is_time)?;
-    Some((name.to_owned(), size.parse().ok()?))
-}
-
 /// Fails once it has given as many bytes as `allowance` says.
 struct Rationed<'a> {
     input: Input<'a>,
@@ -193,46 +184,18 @@ impl Read for Rationed<'_> {
     }
 }
 
-/// The disk in an export of XCP-ng or XenServer. Its blocks are the members `Ref:ID/NUMBER`.
-/// A number that is left out stands for a block of zeros. An empty member takes a number but no
-/// space.
+/// The disk in an export of XCP-ng or XenServer.
 struct Xva {
     disk: Staged,
-    directory: Option<String>,
-    block_bytes: u64,
-    next_number: u64,
-    offset: u64,
+    blocks: XvaBlocks,
 }
 
 impl Xva {
-    const BLOCK_MAX: u64 = 16 << 20;
-
-    fn new(disk: Staged) -> Self {
-        Self { disk, directory: None, block_bytes: 0, next_number: 0, offset: 0 }
-    }
-
     fn add(&mut self, name: &str, member: &str, content: impl Read) -> Result<(), Failure> {
-        let block = member.split_once('/').and_then(|(directory, number)| {
-            Some((directory, u64::from(number.parse::<u32>().ok()?)))
-        });
-        // The other members are checksums.
-        let Some((directory, number)) = block else { return Ok(()) };
-        if self.directory.get_or_insert_with(|| directory.to_owned()).as_str() != directory {
-            let failure = invalid(name, "it is an XVA with several disks");
-            return Err(failure.with_remedy("export each disk as VHD with `xe vdi-export`"));
+        let data = Input::new(member, None, content).head(XvaBlocks::BLOCK_MAX + 1)?;
+        match self.blocks.place(member, data.len() as u64).map_err(|why| invalid(name, why))? {
+            Some(offset) => self.disk.write_at(&data, offset).map_err(io_failure),
+            None => Ok(()),
         }
-        let data = Input::new(member, None, content).head(Self::BLOCK_MAX + 1)?;
-        let length = data.len() as u64;
-        if self.next_number == 0 {
-            self.block_bytes = length;
-        }
-        let is_sound = length <= Self::BLOCK_MAX && (self.next_number > 0 || number == 0);
-        let skipped = number.checked_sub(self.next_number).filter(|_| is_sound);
-        let skipped = skipped.ok_or_else(|| invalid(name, "the XVA's blocks are damaged"))?;
-        self.offset += skipped * self.block_bytes;
-        self.disk.write_at(&data, self.offset).map_err(io_failure)?;
-        self.offset += length;
-        self.next_number = number + 1;
-        Ok(())
     }
 }

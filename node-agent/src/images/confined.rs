@@ -70,6 +70,8 @@ pub(super) struct Confined {
     pub(super) stdin: Option<ChildStdin>,
     pub(super) stdout: ChildStdout,
     stderr: File,
+    /// [`Self::finish`] has accepted its exit.
+    has_succeeded: bool,
 }
 
 impl Program {
@@ -94,7 +96,8 @@ impl Program {
         let _ = std::fs::write(format!("/proc/{}/oom_score_adj", child.id()), "1000");
         let stdin = child.stdin.take();
         let stdout = child.stdout.take().ok_or_else(|| Failure::internal("no pipe"))?;
-        Ok(Confined { program: self, subject: subject.to_owned(), child, stdin, stdout, stderr })
+        let subject = subject.to_owned();
+        Ok(Confined { program: self, subject, child, stdin, stdout, stderr, has_succeeded: false })
     }
 
     fn find(self) -> Option<PathBuf> {
@@ -127,6 +130,8 @@ fn start(
     let confine = move || -> io::Result<()> {
         setrlimit(Resource::RLIMIT_DATA, MEMORY_BYTES, MEMORY_BYTES)?;
         setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
+        // The agent's unit lifts this limit.
+        setrlimit(Resource::RLIMIT_MEMLOCK, 0, 0)?;
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
         nix::sys::prctl::set_no_new_privs()?;
         // SAFETY: these calls take only numbers, and the descriptors are open.
@@ -211,12 +216,17 @@ impl Confined {
     pub(super) fn finish(&mut self) -> Result<(), Failure> {
         self.stdin = None;
         let status = self.child.wait().map_err(io_failure)?;
-        if status.success() {
+        if status.success() || self.has_succeeded {
             return Ok(());
         }
         let mut complaints = [0; LINE_MAX];
         let count = self.stderr.read(&mut complaints).unwrap_or(0);
         let complaints = String::from_utf8_lossy(&complaints[..count]);
+        // Only a warning of gzip. OpenWrt appends a signature to its images.
+        if status.code() == Some(2) && complaints.contains("OK, trailing garbage ignored") {
+            self.has_succeeded = true;
+            return Ok(());
+        }
         let first = complaints.lines().map(str::trim).find(|line| !line.is_empty());
         // qemu-img first repeats its arguments, in quotes.
         let complaint = first.and_then(|line| line.rsplit("': ").next());

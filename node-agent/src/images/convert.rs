@@ -5,9 +5,10 @@ use std::path::Path;
 use serde_json::json;
 use vmm_core::virtio::Image;
 
-use super::format::{Format, SECTOR, big_endian, read};
+use super::format::{Format, SECTOR, read};
 use super::input::{invalid, parse_failure};
 use super::job::{CHAIN_MAX, Job};
+use super::qcow2::{CORRUPT, DATA_FILE, DIRTY, HEADER_MAX, Qcow2Header};
 use super::qemu_img::{self, Source};
 use super::{Files, Staged, io_failure, vmdk};
 use crate::failure::Failure;
@@ -151,53 +152,4 @@ fn copy_of(job: Job<'_>, name: &str, disk: &Image) -> Result<Staged, Failure> {
     });
     copied.and_then(|()| copy.file().set_len(size)).map_err(io_failure)?;
     Ok(copy)
-}
-
-/// The header, its extensions and the backing file's name lie in the first cluster.
-const HEADER_MAX: u64 = 2 << 20;
-/// Incompatible features.
-const DIRTY: u64 = 1;
-const CORRUPT: u64 = 2;
-const DATA_FILE: u64 = 4;
-
-/// What a qcow2 image needs besides itself. `Staged::check_qcow2` refuses a damaged header.
-///
-/// Facts: QEMU's docs/interop/qcow2.txt, "Header" and "Header extensions".
-#[derive(Debug, Default)]
-struct Qcow2Header {
-    size_bytes: u64,
-    features: u64,
-    backing_file: Option<String>,
-    backing_format: String,
-    data_file: String,
-}
-
-impl Qcow2Header {
-    fn parse(bytes: &[u8]) -> Self {
-        let index = |at: usize, length: usize| {
-            usize::try_from(big_endian(bytes, at, length).min(HEADER_MAX)).unwrap_or(0)
-        };
-        let text = |at: usize, length: usize| {
-            String::from_utf8_lossy(bytes.get(at..at + length).unwrap_or_default()).into_owned()
-        };
-        let mut header = Self {
-            size_bytes: big_endian(bytes, 24, 8),
-            backing_file: (index(8, 8) != 0).then(|| text(index(8, 8), index(16, 4))),
-            ..Self::default()
-        };
-        let mut at = 72;
-        if big_endian(bytes, 4, 4) > 2 {
-            (header.features, at) = (big_endian(bytes, 72, 8), index(100, 4));
-        }
-        loop {
-            let length = index(at + 4, 4);
-            match big_endian(bytes, at, 4) {
-                0 => return header,
-                0xe279_2aca => header.backing_format = text(at + 8, length),
-                0x4441_5441 => header.data_file = text(at + 8, length),
-                _ => {}
-            }
-            at += 8 + length.next_multiple_of(8);
-        }
-    }
 }

@@ -125,6 +125,7 @@ fn compressed_and_archived_disks_are_unpacked_but_initrds_are_not() {
     );
     for pack in [
         "gzip <base.raw",
+        "gzip <base.raw; echo signature",
         "xz -0 <base.raw",
         "zstd <base.raw",
         "bzip2 <base.raw",

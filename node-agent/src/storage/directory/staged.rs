@@ -141,7 +141,7 @@ impl Staged {
         if metadata.uid() != self.owner {
             fchown(&self.file, Some(self.owner), None)?;
         }
-        if metadata.mode() & 0o777 == 0o666 {
+        if metadata.mode() & 0o7777 & !MODE != 0 {
             // Some file systems have one mode for all files.
             let _ = self.file.set_permissions(Permissions::from_mode(MODE));
         }
