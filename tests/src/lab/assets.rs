@@ -105,13 +105,30 @@ pub fn collect_programs(folder: &Path, names: &[&str]) -> anyhow::Result<()> {
             "strip {name} failed"
         );
         std::fs::rename(new, to)?;
-        for library in libraries(&from)? {
-            let to = folder.join("root").join(library.strip_prefix("/")?);
-            if !to.exists() {
-                std::fs::create_dir_all(to.parent().context("a library without a folder")?)?;
-                std::fs::copy(&library, &to)
-                    .with_context(|| format!("copying {}", library.display()))?;
-            }
+        copy_to_root(folder, &libraries(&from)?)?;
+    }
+    Ok(())
+}
+
+/// Gives the nodes this machine's programs for imports, if it has them. BusyBox has the other decompressors.
+pub(super) fn collect_converters(folder: &Path) -> anyhow::Result<()> {
+    for name in ["qemu-img", "zstd", "lz4"] {
+        let path = Path::new("/usr/bin").join(name);
+        if path.exists() {
+            copy_to_root(folder, &libraries(&path)?)?;
+            copy_to_root(folder, &[path])?;
+        }
+    }
+    Ok(())
+}
+
+/// Copies files of this machine to the same paths in the nodes.
+fn copy_to_root(folder: &Path, files: &[PathBuf]) -> anyhow::Result<()> {
+    for file in files {
+        let to = folder.join("root").join(file.strip_prefix("/")?);
+        if !to.exists() {
+            std::fs::create_dir_all(to.parent().context("a file without a directory")?)?;
+            std::fs::copy(file, &to).with_context(|| format!("copying {}", file.display()))?;
         }
     }
     Ok(())

@@ -97,6 +97,18 @@ pub fn requested<S>(scenarios: &[Scenario<S>]) -> Vec<Scenario<S>> {
     all.iter().filter(|(name, _)| is_chosen(&choice, name)).copied().collect()
 }
 
+/// Whether a scenario that is played by default is wanted in this run.
+#[must_use]
+pub fn is_wanted(name: &str) -> bool {
+    is_chosen(&std::env::var(CHOICE_VARIABLE).unwrap_or_default(), name)
+}
+
+/// Whether a scenario that is played only on request is wanted in this run.
+#[must_use]
+pub fn is_requested(name: &str) -> bool {
+    std::env::var(CHOICE_VARIABLE).is_ok_and(|choice| !choice.is_empty() && is_chosen(&choice, name))
+}
+
 fn is_chosen(choice: &str, name: &str) -> bool {
     choice == "all" || choice.split(',').any(|part| name.contains(part))
 }

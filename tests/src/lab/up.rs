@@ -163,6 +163,7 @@ impl Lab {
         let programs = self.folder.join("programs");
         assets::collect_programs(&programs, &[&["lab-node"], agent].concat())?;
         assets::collect_firmware(&programs)?;
+        assets::collect_converters(&programs)?;
         self.write_node_files()?;
         for number in 1..=nodes {
             qemu::prepare(&self.folder, number)?;

@@ -4,6 +4,7 @@ mod agent;
 mod cloud;
 mod confinement;
 mod firmware;
+mod imported;
 mod memory;
 mod uefi;
 mod vmm;
