@@ -221,6 +221,7 @@ impl Agent {
     async fn start_up(config: Config, stop: CancellationToken) -> Started {
         let config = Arc::new(config);
         let run_folder = std::sync::Mutex::new(Some(lock_run_folder(&config.run_dir)?));
+        crate::storage::hide_own_files(&config.data_dir, &config.run_dir);
         let timing = Timing::new(config.timing.lease_ms)?;
         // First of all: the way to a lease of its own may be longer than the watchdog's patience.
         let keeper = Arc::new(Keeper::start(&config, timing)?);

@@ -26,6 +26,7 @@ use super::node::unknown;
 use super::{Answers, Api};
 use crate::access::Caller;
 use crate::access::may_issue;
+use crate::documents::dangling;
 use crate::failure::Failure;
 use crate::ha::status::cluster_status;
 use crate::node::Node;
@@ -166,10 +167,15 @@ impl Membership for MembershipService {
                 answer => answer,
             };
         }
+        let name = node.find(&wanted).map_or_else(|| wanted.clone(), |id| node.name_of(id));
         if let Some(id) = node.find(&wanted) {
             Replication::of(&node).check_removable(id).await?;
+            dangling::check_node(&node.store, &name).await?;
         }
         node.cluster().remove_node(&wanted).await?;
+        if let Err(error) = dangling::remove_node(&node.store, &name, &caller.user).await {
+            tracing::warn!(node = %name, "HA rules or networks may still name this node: {error}");
+        }
         tracing::warn!(node = %wanted, user = %caller.user, "removed from the cluster");
         Ok(Response::new(RemoveNodeResponse {}))
     }

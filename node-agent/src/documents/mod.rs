@@ -13,7 +13,7 @@
 
 mod access;
 mod commit;
-mod dangling;
+pub(crate) mod dangling;
 pub(crate) mod definitions;
 mod entry;
 mod handles;

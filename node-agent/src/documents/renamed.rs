@@ -74,7 +74,7 @@ pub(super) async fn change(
 }
 
 /// Replaces a document's text, unless `edit` returns `None`.
-async fn rewrite(
+pub(super) async fn rewrite(
     store: &Store,
     key: &str,
     author: &str,
@@ -104,7 +104,7 @@ fn edited(text: &str, edit: impl Fn(&mut dyn TableLike) -> bool) -> Option<Strin
 }
 
 /// The same for each network's `uplinks`.
-fn in_uplinks(text: &str, edit: impl Fn(&mut dyn TableLike) -> bool) -> Option<String> {
+pub(super) fn in_uplinks(text: &str, edit: impl Fn(&mut dyn TableLike) -> bool) -> Option<String> {
     in_entries(text, ("networks", "uplinks"), edit)
 }
 

@@ -30,7 +30,7 @@ pub(crate) use directory::{SnapshotFile, SnapshotReader};
 pub(crate) use kind::ISO_KIND;
 pub use kind::{Content, ImageKind, UnknownKind};
 pub(crate) use local_pools::LocalPools;
-pub(crate) use own_directories::{POOLS, check_pool_path};
+pub(crate) use own_directories::{POOLS, check_pool_path, hide_own_files};
 pub use pool::{Pool, PoolUsage};
 pub use pools::Pools;
 pub use transit::{Arrival, Transit};

@@ -94,6 +94,27 @@ fn a_deleted_vm_leaves_no_reference_behind() {
 }
 
 #[test]
+fn a_removed_node_leaves_no_reference_behind() {
+    if !can_run("a_removed_node_leaves_no_reference_behind") {
+        return;
+    }
+    let node = Node::with_vm();
+    let _other = node.join("n2");
+    let rule = |more: &str| {
+        let text = format!("[rules.home]\nkind = 'node-affinity'\nvms = ['web']\n{more}\n");
+        node.write("rules.toml", text.as_bytes());
+        node.ctl(&["config", "apply", "ha/rules.toml", "-f", "rules.toml"])
+    };
+    wait("n2 has registered", || rule("strict = true\nnodes.n2 = 1").exit == Some(0));
+    let refused = node.ctl(&["cluster", "remove", "n2"]);
+    assert!(refused.exit != Some(0) && refused.stderr.contains("rule `home`"), "{refused:?}");
+    rule("strict = true\nnodes.n1 = 1\nnodes.n2 = 2").good();
+    wait("n2 is removed", || node.ctl(&["cluster", "remove", "n2"]).exit == Some(0));
+    let rules = node.get("ha/rules.toml");
+    assert!(rules.contains("nodes.n1 = 1") && !rules.contains("n2"), "{rules}");
+}
+
+#[test]
 fn a_huge_file_is_refused_at_a_stated_limit() {
     if !can_run("a_huge_file_is_refused_at_a_stated_limit") {
         return;

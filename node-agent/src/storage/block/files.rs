@@ -68,7 +68,9 @@ impl Files {
         if self.is_shared() {
             return catalog::ensure_local(&self.context, file);
         }
-        Some(self.path(file)).filter(|path| path.is_file()).ok_or_else(|| self.missing(file))
+        // The files of snapshots are in a hidden directory.
+        let path = if file.starts_with('.') { self.path(file) } else { self.directory.image_path(file)? };
+        Some(path).filter(|path| path.is_file()).ok_or_else(|| self.missing(file))
     }
 
     /// Offers new files of the directory to the other nodes. A file that cannot be published is deleted.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use proto::record::PoolRecord;
-use proto::{Name, NodeId, Reason, parse_image};
+use proto::{Name, NodeId, Reason};
 
 use super::attachments::Turn;
 use super::files::Files;
@@ -50,8 +50,7 @@ impl BlockPool {
 
     /// Refuses a name that could leave the directory, or be taken for a snapshot's.
     pub(super) fn check_name(&self, name: &str) -> Result<()> {
-        parse_image(&self.context.reference(name))?;
-        Ok(())
+        self.files.directory.image_path(name).map(drop)
     }
 
     /// What stands for a volume that is not attached. Nothing exists there.

@@ -104,7 +104,7 @@ pub(in crate::storage) fn open_marked(
     if marker != record.name.as_str() {
         return Err(StorageError::OtherPool { path, other: marker });
     }
-    Ok(Arc::new(Directory { name: record.name.clone(), path }))
+    Ok(Arc::new(Directory::new(record.name.clone(), path)))
 }
 
 /// Opens the pool with its marker dropped from the page cache, and checks that it is writable.

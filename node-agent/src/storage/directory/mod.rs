@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::statvfs;
 use proto::record::PoolRecord;
-use proto::{Name, parse_image};
+use proto::{Name, Reason, parse_image};
 use vmm_core::virtio::open_undelegated;
 
 pub(super) use drivers::{
@@ -40,6 +40,7 @@ pub(crate) use staged::Staged;
 pub(super) use unfinished::snapshot_file;
 
 use super::driver::{StorageDriver, Volumes};
+use super::own_directories::OwnFiles;
 use super::{Content, ImageKind, PoolUsage, StorageError};
 
 /// A pool's directory on this node, identified by its marker file.
@@ -47,6 +48,7 @@ use super::{Content, ImageKind, PoolUsage, StorageError};
 pub(super) struct Directory {
     name: Name,
     path: PathBuf,
+    own_files: OwnFiles,
 }
 
 impl Volumes for Directory {
@@ -132,10 +134,14 @@ impl Volumes for Directory {
 }
 
 impl Directory {
+    fn new(name: Name, path: PathBuf) -> Self {
+        Self { name, own_files: OwnFiles::of(&path), path }
+    }
+
     /// Opens a directory on this node's own disk, creating it if it is missing.
     pub(super) fn local(record: &PoolRecord) -> Result<Self, StorageError> {
         LocalDir.open(record)?;
-        Ok(Self { name: record.name.clone(), path: PathBuf::from(&record.path) })
+        Ok(Self::new(record.name.clone(), PathBuf::from(&record.path)))
     }
 
     /// One of [`Volumes::images`].
@@ -153,8 +159,17 @@ impl Directory {
     }
 
     /// Joins after checking that `image` is a plain file name, so nothing leaves the folder.
-    fn image_path(&self, image: &str) -> Result<PathBuf, StorageError> {
+    pub(super) fn image_path(&self, image: &str) -> Result<PathBuf, StorageError> {
         parse_image(&self.reference(image))?;
+        if self.own_files.include(image, || ImageInfo::record_path(&self.path, image).exists()) {
+            let message = format!(
+                "`{}` is reserved for the agent, because the pool is in the agent's own directory \
+                 {}: use a pool in another directory",
+                self.reference(image),
+                self.path.display()
+            );
+            return Err(StorageError::refused(Reason::InvalidArgument, message));
+        }
         Ok(self.path.join(image))
     }
 }
