@@ -8,7 +8,9 @@ mod connect;
 mod create;
 mod disk;
 mod exec;
+mod export;
 mod from_image;
+mod import;
 mod migrate;
 mod select;
 mod snapshot;
@@ -38,6 +40,23 @@ pub(crate) enum Command {
         after_help = "Examples:\n  clusterctl vm create web --image debian-13 --cpus 2 --memory 2G --disk 20G --ssh-key ~/.ssh/id_ed25519.pub --ha --start\n  clusterctl vm create db --image shared/base.raw --address 192.0.2.10/24 --gateway 192.0.2.1 --dry-run\n  clusterctl vm create test --iso installer.iso --disk 40G --uefi\n  clusterctl vm create web.toml --start\n  clusterctl vm create -f web.toml --dry-run\n  clusterctl vm create - --node node2 < web.toml\n\nExample document:\n  name = \"web\"\n  cpus = 2\n  memory = \"512MiB\"\n  [[disks]]\n  image = \"shared/web.raw\"\n  [[nics]]\n  network = \"lan\"\n  [ha]\n  enabled = true\nRun `clusterctl config explain vm` to list all keys."
     )]
     Create(Box<create::Args>),
+    /// Import a VM from Proxmox, VMware, libvirt or an OVA
+    ///
+    /// Converts the disks into --pool, creates the VM, and reports each setting as mapped, ignored
+    /// or blocking. A blocking setting prevents the import (exit code 4). The source is not changed;
+    /// shut it down first. A failed import leaves nothing behind.
+    #[command(
+        after_help = "Examples:\n  clusterctl vm import /etc/pve/qemu-server/100.conf --pool shared --dry-run\n  clusterctl vm import vzdump-qemu-100.vma.zst --pool shared --network vmbr0=lan\n  clusterctl vm import appliance.ova --pool shared --name shop --drop tpm\n  clusterctl vm import web.xml --pool shared --disk vda=web.qcow2"
+    )]
+    Import(Box<import::Args>),
+    /// Export a stopped VM as an OVA
+    ///
+    /// The OVA holds the VM's document, disks, CD-ROMs, boot files and UEFI variables, but not its
+    /// snapshots. `clusterctl vm import` reads it.
+    #[command(
+        after_help = "Examples:\n  clusterctl vm export web\n  clusterctl vm export web /mnt/transfer/web.ova --force"
+    )]
+    Export(export::Args),
     /// List VMs
     #[command(
         visible_alias = "ls",
@@ -350,6 +369,8 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
     let format = session.global.output;
     match command {
         Command::Create(args) => create::run(session, &mut client, *args).await,
+        Command::Import(args) => import::run(session, *args).await,
+        Command::Export(args) => export::run(session, args).await,
         Command::List { filters } => {
             let vms = filters.list(session).await?;
             output::print(format, &vms, |vms| view::list_table(&vms.vms))

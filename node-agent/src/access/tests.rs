@@ -84,7 +84,7 @@ fn each_role_may_do_what_it_may_and_no_more() {
                 Vms.Show Volumes.ListReplicated Volumes.ShowPool";
     assert_eq!(viewer.iter().cloned().collect::<Vec<_>>().join(" "), sees);
     let works = "Config.Commit Config.Txn Guests.PollCommand Guests.StartCommand Ha.Ignore Ha.Manage \
-                 Imports.CreateVm Imports.ImportImage \
+                 Imports.CreateVm Imports.ExportVm Imports.ImportImage Imports.ImportVm \
                  Storage.DeleteImage Storage.ImportImage Tasks.Cancel \
                  Vms.CheckMigration Vms.ConnectPort Vms.Console Vms.Copy Vms.Create \
                  Vms.CreateSnapshot Vms.Delete Vms.DeleteSnapshot Vms.DeleteWithDisks \

@@ -4,6 +4,7 @@ use proto::v1::imports_client::ImportsClient;
 use proto::v1::imports_server::Imports;
 use proto::v1::{ImageImportHeader, ImageImportRequest, ImageImportResponse};
 use proto::v1::{ListCatalogueRequest, ListCatalogueResponse, VmCreateRequest, VmCreateResponse};
+use proto::v1::{VmExportRequest, VmExportResponse, VmImportRequest, VmImportResponse};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Answers, Api, parse_name, storage, transfer};
@@ -14,6 +15,24 @@ use crate::images::{Images, Progress, Remote, Wanted, download};
 
 #[tonic::async_trait]
 impl Imports for Api {
+    type ImportVmStream = Answers<VmImportResponse>;
+
+    async fn import_vm(
+        &self,
+        request: Request<Streaming<VmImportRequest>>,
+    ) -> Result<Response<Self::ImportVmStream>, Status> {
+        super::vm_transfer::import(self, request).await
+    }
+
+    type ExportVmStream = Answers<VmExportResponse>;
+
+    async fn export_vm(
+        &self,
+        request: Request<VmExportRequest>,
+    ) -> Result<Response<Self::ExportVmStream>, Status> {
+        super::vm_transfer::export(self, request).await
+    }
+
     type CreateVmStream = Answers<VmCreateResponse>;
 
     async fn create_vm(

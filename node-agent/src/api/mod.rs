@@ -22,6 +22,7 @@ mod task;
 mod transfer;
 mod upgrade;
 mod vm;
+mod vm_transfer;
 mod volumes;
 mod whoami;
 

@@ -30,7 +30,7 @@ impl<'a> Input<'a> {
         Self { name: name.to_owned(), size_bytes, source: Box::new(Dense(reader)) }
     }
 
-    pub(super) fn of_staged(name: &str, staged: &'a Staged) -> Result<Self, Failure> {
+    pub(crate) fn of_staged(name: &str, staged: &'a Staged) -> Result<Self, Failure> {
         let size_bytes = Some(staged.size().map_err(io_failure)?);
         let source = Box::new(StagedReader { staged, offset: 0 });
         Ok(Self { name: name.to_owned(), size_bytes, source })

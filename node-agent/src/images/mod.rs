@@ -16,6 +16,7 @@ mod confined;
 mod convert;
 mod curl;
 pub(crate) mod download;
+mod export;
 mod format;
 mod handles;
 mod input;
@@ -31,6 +32,7 @@ pub(crate) mod url;
 mod vmdk;
 
 pub(crate) use compression::decompressed;
+pub(crate) use export::to_vmdk;
 pub(crate) use handles::{Destination, Images};
 pub(crate) use input::{Files, Input, NoFiles, io_failure};
 pub(crate) use naming::image_name;

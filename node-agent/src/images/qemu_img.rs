@@ -12,7 +12,7 @@ use super::job::{Job, SIZE_MAX};
 use super::{Staged, io_failure};
 use crate::failure::Failure;
 
-const QEMU_IMG: Program = Program { name: "qemu-img", package: "qemu-utils" };
+pub(super) const QEMU_IMG: Program = Program { name: "qemu-img", package: "qemu-utils" };
 
 /// A disk as `qemu-img` opens it.
 #[derive(Debug)]

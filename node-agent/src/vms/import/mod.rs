@@ -1,0 +1,192 @@
+//! `vm import`: creates a VM from the definition or the archive of another hypervisor.
+//!
+//! `vm-import` parses the source. `review.rs` checks its plan against the cluster before any disk is
+//! read, `source.rs` and `store.rs` read the client's files, and `journal.rs` removes the images of an
+//! import that did not create its VM.
+
+mod journal;
+mod review;
+mod source;
+mod store;
+
+use std::collections::BTreeMap;
+
+use cluster::Consistency;
+use proto::documents::StorageDocument;
+use proto::record::PoolKind;
+use proto::v1::{self, CreateVmRequest, VmImportHeader, VmImportResult};
+use proto::{DiskFormat, HaSpec, Name, NodeId, Reason, VmSpec, keys};
+use toml_edit::DocumentMut;
+use vm_import::{Options, Plan, Setting};
+
+use self::journal::Journal;
+pub(crate) use self::journal::remove_interrupted;
+use self::source::Reader;
+use super::Vms;
+use super::clone::may_still_commit;
+use super::copying::blocking;
+use super::create::create_on_leader;
+use crate::access::Caller;
+use crate::documents::Documents;
+use crate::failure::Failure;
+use crate::images::{Images, Progress, Remote};
+use crate::storage::StorageError;
+
+/// A request whose options are valid.
+#[derive(Debug, Clone)]
+pub(crate) struct Import {
+    vms: Vms,
+    documents: Documents,
+    images: Images,
+    caller: Caller,
+    options: Options,
+    /// The request, with the node if the images must be made on the VM's node.
+    pub(crate) header: VmImportHeader,
+    /// The node that must run the request, if it is not this one.
+    pub(crate) other_host: Option<NodeId>,
+}
+
+impl Import {
+    /// Checks the options and chooses the node that reads the files. Changes nothing.
+    pub(crate) async fn prepare(
+        vms: Vms,
+        documents: Documents,
+        images: Images,
+        caller: &Caller,
+        mut header: VmImportHeader,
+    ) -> Result<Self, Failure> {
+        let pool = parse_name(&header.pool)?;
+        let storage =
+            vms.store.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, Consistency::Linearizable);
+        let storage = storage.await?.value;
+        let spec = storage.pools.get(&pool);
+        let kind = spec.ok_or_else(|| StorageError::UnknownPool(pool.clone()))?.kind;
+        let disk_format = match header.disk_format.as_str() {
+            "" | "raw" => DiskFormat::Raw,
+            "qcow2" if kind.capabilities().block => {
+                let cause = format!("pool `{pool}` holds only raw disks");
+                let refused = Failure::new(Reason::UnsupportedByPool, cause);
+                return Err(refused.with_remedy("omit --disk-format"));
+            }
+            "qcow2" => DiskFormat::Qcow2,
+            _ => return Err(Failure::new(Reason::InvalidArgument, "a disk is raw or qcow2")),
+        };
+        let mut host = images.other_host(&pool).await?.unwrap_or(vms.node_id);
+        // A new replicated volume is current only on the node that made it.
+        if !kind.capabilities().shared || kind == PoolKind::Replicated {
+            if !header.node.is_empty() {
+                let wanted = vms.peers.find(&header.node);
+                host = wanted.ok_or_else(|| Failure::node_not_found(&header.node))?;
+            }
+            header.node = vms.peers.name_of(host);
+        }
+        let options = Options {
+            disk_format,
+            name: (!header.name.is_empty()).then(|| parse_name(&header.name)).transpose()?,
+            vmid: header.vmid,
+            unique: header.unique,
+            networks: networks(&vms, &header).await?,
+            drop: header.drop.iter().cloned().collect(),
+            given: header.disks.clone().into_iter().collect(),
+            storage_cfg: header.storage_cfg.clone(),
+            ..Options::new(pool, &header.file)
+        };
+        let other_host = Some(host).filter(|host| *host != vms.node_id);
+        let caller = caller.for_new_request();
+        Ok(Self { vms, documents, images, caller, options, header, other_host })
+    }
+
+    /// Makes the images on this node, and creates the VM unless the report has blocking settings.
+    pub(crate) async fn run(
+        self,
+        mut files: Remote,
+        progress: Progress,
+    ) -> Result<VmImportResult, Failure> {
+        let destination = self.images.destination(&self.options.pool).await?;
+        let (import, pools) = (self.clone(), destination.pools.clone());
+        let read = move || {
+            let mut journal = Journal::new(&import.vms.store);
+            let plan = Reader::new(&import, &destination, &progress).run(&mut files, &mut journal);
+            (journal, plan.and_then(|plan| progress.check().map(|()| plan)))
+        };
+        let (journal, plan) = blocking(read).await?;
+        let result = match plan {
+            Ok(plan) => self.create(plan).await,
+            Err(failure) => Err(failure),
+        };
+        let is_used = match &result {
+            Ok(result) => result.vm.is_some(),
+            Err(failure) => may_still_commit(failure.reason()),
+        };
+        if is_used {
+            journal.close().await;
+        } else {
+            journal.discard(&self.vms.store, &pools).await;
+        }
+        result
+    }
+
+    async fn create(&self, plan: Plan) -> Result<VmImportResult, Failure> {
+        let lines = |settings: Vec<Setting>| -> Vec<v1::ImportedSetting> {
+            let line = |Setting { key, value, detail }| v1::ImportedSetting { key, value, detail };
+            settings.into_iter().map(line).collect()
+        };
+        let mut result = VmImportResult {
+            mapped: lines(plan.report.mapped),
+            ignored: lines(plan.report.ignored),
+            blocking: lines(plan.report.blocking),
+            ..VmImportResult::default()
+        };
+        if !result.blocking.is_empty() {
+            return Ok(result);
+        }
+        result.document = document(&plan.spec)?;
+        if !self.header.dry_run {
+            result.vm = self.submit(result.document.clone(), false).await?;
+        }
+        Ok(result)
+    }
+
+    async fn submit(&self, document: String, dry_run: bool) -> Result<Option<v1::Vm>, Failure> {
+        let node = self.header.node.clone();
+        let request = CreateVmRequest { document, node, dry_run, ..CreateVmRequest::default() };
+        Ok(create_on_leader(&self.vms, &self.documents, &self.caller, request).await?.vm)
+    }
+}
+
+fn parse_name(text: &str) -> Result<Name, Failure> {
+    text.parse::<Name>().map_err(|error| Failure::new(Reason::InvalidArgument, error))
+}
+
+/// The network for each name that a source may use: a bridge, a network, or the user's choice.
+async fn networks(vms: &Vms, header: &VmImportHeader) -> Result<BTreeMap<String, Name>, Failure> {
+    let known = vms.store.networks(Consistency::Stale).await?;
+    // A network with a VLAN would put the NIC on another segment than the bridge itself.
+    let untagged = known.iter().filter(|network| network.vlan.is_none());
+    let mut networks: BTreeMap<String, Name> =
+        untagged.map(|network| (network.bridge.clone(), network.name.clone())).collect();
+    networks.extend(known.iter().map(|network| (network.name.to_string(), network.name.clone())));
+    for (source, target) in &header.networks {
+        let target = parse_name(target)?;
+        if !known.iter().any(|network| network.name == target) {
+            let cause = format!("network `{target}` does not exist");
+            let failure = Failure::new(Reason::NetworkNotFound, cause);
+            return Err(failure.with_remedy("see `clusterctl network list`"));
+        }
+        networks.insert(source.clone(), target);
+    }
+    Ok(networks)
+}
+
+/// The VM's document, without the tables that have only defaults.
+fn document(spec: &VmSpec) -> Result<String, Failure> {
+    let text = toml::to_string(spec).map_err(Failure::internal)?;
+    let mut document = text.parse::<DocumentMut>().map_err(Failure::internal)?;
+    if spec.ha == HaSpec::default() {
+        document.remove("ha");
+    }
+    if spec.boot == proto::BootSpec::default() {
+        document.remove("boot");
+    }
+    Ok(document.to_string())
+}

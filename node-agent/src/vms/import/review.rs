@@ -1,0 +1,103 @@
+//! Checks a plan against the cluster, so that a refusal comes before the disks are transferred.
+
+use cluster::Consistency;
+use proto::record::VmidRecord;
+use proto::{BootSpec, ByteSize, DiskCache, DiskFormat, DiskSpec, Reason, VmSpec, keys};
+use vm_import::{ImageKind, Plan, Setting};
+
+use super::{Import, document};
+use crate::failure::Failure;
+use crate::images::Destination;
+use crate::images::download::stored;
+
+/// Gives each image a name that is free in the pool. A deleted VM may have left its disks. Blocks.
+pub(super) fn choose_names(plan: &mut Plan, destination: &Destination) -> Result<(), Failure> {
+    let Plan { spec, images, report, .. } = plan;
+    let pool = destination.pool.name();
+    spec.boot.variables = None;
+    for image in images {
+        let (stem, extension) = image.name.split_at(image.name.rfind('.').unwrap_or(image.name.len()));
+        let (mut name, mut number) = (image.name.clone(), 1_u32);
+        while stored(destination, &name)?.is_some() {
+            number += 1;
+            name = format!("{stem}-{number}{extension}");
+        }
+        if name == image.name {
+            continue;
+        }
+        if image.kind == ImageKind::UefiVariables {
+            spec.boot.variables = Some(name.clone());
+        }
+        let (old, new) = (format!("{pool}/{}", image.name), format!("{pool}/{name}"));
+        let boot = [&mut spec.boot.kernel, &mut spec.boot.initrd, &mut spec.boot.firmware];
+        let disks = spec.disks.iter_mut().map(|disk| &mut disk.image);
+        for reference in disks.chain(&mut spec.cdroms).chain(boot.into_iter().flatten()) {
+            if *reference == old {
+                reference.clone_from(&new);
+            }
+        }
+        for line in report.mapped.iter_mut().filter(|line| line.key == image.key) {
+            line.detail = line.detail.replace(&old, &new);
+        }
+        image.name = name;
+    }
+    Ok(())
+}
+
+/// Adds to the report what the cluster would refuse.
+pub(super) async fn check(import: &Import, plan: &mut Plan) -> Result<(), Failure> {
+    let (store, spec, blocking) = (&import.vms.store, &plan.spec, &mut plan.report.blocking);
+    if store.placement(&spec.name).await?.is_some() {
+        let detail = "a VM with this name exists: choose another with --name";
+        blocking.push(Setting::new("name", spec.name.as_str(), detail));
+    }
+    if let Some(id) = spec.vmid {
+        let holder = store.record::<VmidRecord>(&keys::vmid(id), Consistency::Stale).await?;
+        if let Some(holder) = holder {
+            let detail = format!(
+                "VM `{}` has this numeric ID: choose another with --vmid, or pass --drop vmid",
+                holder.value.vm
+            );
+            blocking.push(Setting::new("vmid", &id.to_string(), &detail));
+        }
+    }
+    if !blocking.is_empty() {
+        return Ok(());
+    }
+    let trial = document(&without_images(spec, import.options.pool.as_str()))?;
+    let Err(refusal) = import.submit(trial, true).await else { return Ok(()) };
+    let detail = match refusal.reason() {
+        Reason::InUse if refusal.cause().contains("MAC") => {
+            format!("{refusal}; --unique gives the NICs new MAC addresses")
+        }
+        Reason::InUse
+        | Reason::InvalidDocument
+        | Reason::FeatureLevelTooLow
+        | Reason::NoPlacement
+        | Reason::SharedStorageRequired => refusal.to_string(),
+        _ => return Err(refusal),
+    };
+    blocking.push(Setting::new("cluster", "", &detail));
+    Ok(())
+}
+
+/// The same VM in a form that is valid before its images exist.
+fn without_images(spec: &VmSpec, pool: &str) -> VmSpec {
+    let size = Some(ByteSize(1 << 30));
+    let mut disks: Vec<DiskSpec> =
+        spec.disks.iter().map(|disk| DiskSpec { size, ..disk.clone() }).collect();
+    if disks.is_empty() {
+        disks.push(DiskSpec {
+            image: format!("{pool}/{}.raw", uuid::Uuid::new_v4()),
+            size,
+            format: DiskFormat::Raw,
+            readonly: false,
+            cache: DiskCache::Writeback,
+            iops: None,
+            bandwidth: None,
+        });
+    }
+    let (uefi, variables) = (spec.boot.uefi, spec.boot.variables.clone());
+    let boot = BootSpec { uefi, variables, ..BootSpec::default() };
+    VmSpec { disks, boot, cdroms: Vec::new(), ..spec.clone() }
+}
