@@ -30,5 +30,6 @@ mod rig;
 mod running;
 mod snapshots;
 mod values;
+mod vm_import;
 mod waits;
 mod watch;
