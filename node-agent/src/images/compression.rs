@@ -28,7 +28,7 @@ pub(super) fn too_large(name: &str, limit_bytes: u64) -> Failure {
         _ => format!("{} GiB", limit_bytes >> 30),
     };
     invalid(name, format!("it unpacks to more than the limit of {limit}"))
-        .with_remedy("unpack it first, or raise the limit with `clusterctl image import --max-size`")
+        .with_remedy("unpack it first, or raise the limit with --max-size")
 }
 
 /// A compression format.
@@ -85,12 +85,12 @@ impl Codec {
 }
 
 /// The content of `input`, which need not be compressed. A damaged stream may fail only at its end.
-pub(crate) fn decompressed<'a>(mut input: Input<'a>) -> Result<Input<'a>, Failure> {
+pub(crate) fn decompressed<'a>(mut input: Input<'a>, limit_bytes: Option<u64>) -> Result<Input<'a>, Failure> {
     let head = input.head(16)?;
     let (codec, name, size_bytes) = (Codec::of(&head), input.name.clone(), input.size_bytes);
     let whole = Input::new(&name, size_bytes, io::Cursor::new(head).chain(input));
     match codec {
-        Some(codec) => codec.decompress(whole, None),
+        Some(codec) => codec.decompress(whole, limit_bytes),
         None => Ok(whole),
     }
 }
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn a_stream_that_is_not_compressed_is_unchanged() {
         let text = b"more than the sixteen bytes that are inspected";
-        let mut input = decompressed(Input::new("a", None, &text[..])).unwrap();
+        let mut input = decompressed(Input::new("a", None, &text[..]), None).unwrap();
         assert_eq!(input.head(100).unwrap(), text);
     }
 }

@@ -183,6 +183,8 @@ fn a_vzdump_archive_is_imported_whole_or_not_at_all() {
 
     node.write("backup.vma", &archive);
     shell(&node, "gzip backup.vma");
+    import(&node, "backup.vma.gz --max-size 1MiB").refused(2, &["1 MiB", "--max-size"]);
+    assert_eq!(pool_files(&node), before);
     let packed = File::open(node.path("backup.vma.gz")).unwrap();
     ran(node.command().args(["vm", "import", "-", "--pool", "shared"]).stdin(packed)).good();
     assert_is_shop(&node);

@@ -53,6 +53,10 @@ pub(crate) struct Args {
     /// loaded node]
     #[arg(long)]
     node: Option<String>,
+    /// Limit for the size of a compressed file when it is unpacked [default: 1000 times its size,
+    /// and at least 32GiB]
+    #[arg(long, value_name = "SIZE", value_parser = proto::ByteSize::from_input)]
+    max_size: Option<proto::ByteSize>,
     /// Report what happens to each setting, without reading disks or changing anything
     #[arg(long)]
     dry_run: bool,
@@ -124,6 +128,7 @@ async fn call(session: &Session, what: &str, args: &Args) -> Result<VmImportResu
         disk_format: args.disk_format.clone().unwrap_or_default(),
         node: args.node.clone().unwrap_or_default(),
         dry_run: args.dry_run,
+        max_bytes: args.max_size.map(|size| size.0),
     };
     let first = v1::VmImportRequest { header: Some(header), piece: None };
     let (exchange, requests) =

@@ -24,7 +24,7 @@ const HEAD_BYTES: u64 = 64 << 10;
 
 #[derive(Debug)]
 pub(super) struct Reader<'a> {
-    import: &'a Import,
+    pub(super) import: &'a Import,
     pub(super) destination: &'a Destination,
     pub(super) progress: &'a Progress,
     pub(super) options: Options,
@@ -92,7 +92,7 @@ impl<'a> Reader<'a> {
     fn pass(&self, files: &mut dyn Files, is_first: bool) -> Result<Pass, Failure> {
         let input = files.open(&self.options.file_name)?;
         let may_repeat = is_first && input.size_bytes.is_some();
-        let mut input = decompressed(input)?;
+        let mut input = decompressed(input, self.import.header.max_bytes)?;
         let mut head = Vec::new();
         input.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(io_failure)?;
         let format = Format::detect(&head);

@@ -126,6 +126,7 @@ impl Reader<'_> {
             ImageKind::Firmware => storage::ImageKind::Firmware,
         };
         let raw = image.raw || image.kind == ImageKind::UefiVariables;
-        Wanted { name: image.name.clone(), kind: Some(kind), raw, ..Wanted::default() }
+        let max_bytes = self.import.header.max_bytes;
+        Wanted { name: image.name.clone(), kind: Some(kind), raw, max_bytes, ..Wanted::default() }
     }
 }
