@@ -400,7 +400,7 @@ impl Agent {
             self.background(migrated_disks::follow(node.clone()));
             self.background(reconcile::disk_moves::follow(node.clone()));
             self.background(reconcile::local_pools::follow(node.clone()));
-            self.background(crate::vms::import::remove_interrupted(node.store.clone()));
+            self.background(crate::vms::journal::remove_interrupted(node.store.clone()));
             self.background(reconcile::pool_files::follow(node.clone()));
             self.background(reconcile::replication_link::follow(node.clone()));
             self.background(reconcile::replication::follow(node.clone()));

@@ -1,5 +1,7 @@
 //! The course of an import, from a received file to a published image.
 
+use std::path::PathBuf;
+
 use proto::Reason;
 use vmm_core::virtio::Image;
 
@@ -9,7 +11,7 @@ use super::convert::{Disk, NO_BACKING};
 use super::format::{self, Format, Iso};
 use super::input::{invalid, parse_failure};
 use super::job::{Hashing, Job};
-use super::{Destination, Files, Input, Progress, Staged, image_name, io_failure};
+use super::{Destination, Files, Input, Made, Progress, Staged, image_name, io_failure};
 use crate::documents::pools::await_copies;
 use crate::failure::Failure;
 use crate::storage::{Content, ISO_KIND, ImageInfo, ImageKind};
@@ -34,6 +36,8 @@ pub(crate) struct Wanted {
     pub(crate) iso: bool,
     /// How large the source may be when unpacked. `None`: the default limit.
     pub(crate) max_bytes: Option<u64>,
+    /// The journal that lists the image before it is published.
+    pub(crate) journal: Option<PathBuf>,
 }
 
 impl Wanted {
@@ -171,7 +175,7 @@ impl Destination {
         if !is_original || format != Format::Plain || kind == ImageKind::Qcow2 {
             sha256.clear();
         }
-        self.publish(job, &wanted.name_for(file_name, kind), staged, word, sha256)
+        self.publish(job, &wanted.name_for(file_name, kind), staged, word, sha256, wanted)
     }
 
     fn publish(
@@ -181,11 +185,18 @@ impl Destination {
         staged: Staged,
         kind: &str,
         sha256: String,
+        wanted: &Wanted,
     ) -> Result<ImageInfo, Failure> {
         job.progress.report("storing", name, 0, None)?;
         staged.file().sync_all().map_err(io_failure)?;
         job.progress.check()?;
-        let info = self.pool.import(name, None)?.commit_staged(staged, kind, sha256)?;
+        let import = self.pool.import(name, None)?;
+        if let Some(journal) = &wanted.journal {
+            let image = format!("{}/{name}", self.pool.name());
+            let file = staged.file().metadata().map_err(io_failure)?;
+            Made::record(journal, &image, import.hidden_paths(), &file).map_err(io_failure)?;
+        }
+        let info = import.commit_staged(staged, kind, sha256)?;
         let block = self.pools.block(self.pool.name());
         if let Some(context) = block.filter(|context| context.spec.kind.is_shared()) {
             let copied = await_copies(context, info.name.clone(), info.size_bytes);

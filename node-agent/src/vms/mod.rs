@@ -19,6 +19,7 @@ pub(crate) mod export;
 mod handles;
 pub(crate) mod ignored;
 pub(crate) mod import;
+pub(crate) mod journal;
 pub(crate) mod lifecycle;
 mod memory;
 pub(crate) mod migrate;

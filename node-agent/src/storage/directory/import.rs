@@ -238,11 +238,20 @@ impl Import {
         kind: &str,
         sha256: String,
     ) -> Result<ImageInfo, StorageError> {
-        let path = self.folder.join(format!("{HIDDEN_PREFIX}{}", uuid::Uuid::new_v4()));
+        let path = self.staged_path();
         let _ = fs::remove_file(std::mem::replace(&mut self.temporary, path));
         self.file =
             staged.name(&self.temporary).map_err(StorageError::io("naming", &self.temporary))?;
         self.publish_as(kind, sha256)
+    }
+
+    fn staged_path(&self) -> PathBuf {
+        self.temporary.with_extension("staged")
+    }
+
+    /// The files that remain if the agent is killed before a staged file or a copy is published.
+    pub(crate) fn hidden_paths(&self) -> Vec<PathBuf> {
+        vec![self.temporary.clone(), self.staged_path()]
     }
 
     /// Gives the file its full length after the last [`write`](Self::write).

@@ -1,10 +1,9 @@
 //! `vm import`: creates a VM from the definition or the archive of another hypervisor.
 //!
 //! `vm-import` parses the source. `review.rs` checks its plan against the cluster before any disk is
-//! read, `source.rs` and `store.rs` read the client's files, and `journal.rs` removes the images of an
+//! read, `source.rs` and `store.rs` read the client's files, and a [`Journal`] removes the images of an
 //! import that did not create its VM.
 
-mod journal;
 mod review;
 mod source;
 mod store;
@@ -19,13 +18,12 @@ use proto::{DiskFormat, HaSpec, Name, NodeId, Reason, VmSpec, keys};
 use toml_edit::DocumentMut;
 use vm_import::{Options, Plan, Setting};
 
-use self::journal::Journal;
-pub(crate) use self::journal::remove_interrupted;
 use self::source::Reader;
 use super::Vms;
 use super::clone::may_still_commit;
 use super::copying::blocking;
 use super::create::create_on_leader;
+use super::journal::Journal;
 use crate::access::Caller;
 use crate::documents::Documents;
 use crate::failure::Failure;
@@ -105,8 +103,8 @@ impl Import {
         let destination = self.images.destination(&self.options.pool).await?;
         let (import, pools) = (self.clone(), destination.pools.clone());
         let read = move || {
-            let mut journal = Journal::new(&import.vms.store);
-            let plan = Reader::new(&import, &destination, &progress).run(&mut files, &mut journal);
+            let journal = Journal::new(&import.vms.store);
+            let plan = Reader::new(&import, &destination, &progress).run(&mut files, &journal);
             (journal, plan.and_then(|plan| progress.check().map(|()| plan)))
         };
         let (journal, plan) = blocking(read).await?;

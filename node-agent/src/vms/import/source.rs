@@ -13,11 +13,11 @@ use vm_import::{
     VmaReader,
 };
 
-use super::journal::Journal;
 use super::store::Contents;
 use super::{Import, review};
 use crate::failure::Failure;
 use crate::images::{Destination, Files, Input, Progress, Staged, decompressed, io_failure};
+use crate::vms::journal::Journal;
 
 /// Enough to recognize any format.
 const HEAD_BYTES: u64 = 64 << 10;
@@ -51,7 +51,7 @@ impl<'a> Reader<'a> {
     pub(super) fn run(
         mut self,
         files: &mut dyn Files,
-        journal: &mut Journal,
+        journal: &Journal,
     ) -> Result<Plan, Failure> {
         let mut is_first = true;
         let (mut plan, contents) = loop {

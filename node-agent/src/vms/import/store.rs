@@ -6,11 +6,11 @@ use std::io::Seek;
 use proto::{ByteSize, DiskFormat, Reason};
 use vm_import::{Image, ImageKind, Manifest, Plan, Source};
 
-use super::journal::Journal;
 use super::source::Reader;
 use crate::failure::Failure;
 use crate::images::{Files, Input, NoFiles, Staged, Wanted, io_failure};
 use crate::storage::{self, ImageInfo};
+use crate::vms::journal::Journal;
 
 /// Where the content of a plan's images is.
 #[derive(Debug, Default)]
@@ -42,22 +42,12 @@ impl Reader<'_> {
         plan: &mut Plan,
         mut contents: Contents,
         files: &mut dyn Files,
-        journal: &mut Journal,
+        journal: &Journal,
     ) -> Result<(), Failure> {
-        let pools = &self.destination.pools;
         for (index, image) in plan.images.iter().enumerate() {
             let reference = format!("{}/{}", self.options.pool, image.name);
             let is_last_use = plan.images[index + 1..].iter().all(|it| it.source != image.source);
-            let stored = self.store(image, is_last_use, &mut contents, files);
-            let exists = match &stored {
-                Ok(info) => info.is_some(),
-                // A shared block pool reports this after it has published the image.
-                Err(failure) => failure.reason() == Reason::CopyFailed,
-            };
-            if exists {
-                journal.add(pools, &reference)?;
-            }
-            let stored = stored?;
+            let stored = self.store(image, is_last_use, &mut contents, files, journal)?;
             // A start creates the disk with its `size`, or grows it.
             let disk = plan.spec.disks.iter_mut().find(|disk| disk.image == reference);
             let capacity = image.capacity_bytes.and_then(|it| it.checked_next_multiple_of(512));
@@ -80,8 +70,10 @@ impl Reader<'_> {
         is_last_use: bool,
         contents: &mut Contents,
         files: &mut dyn Files,
+        journal: &Journal,
     ) -> Result<Option<ImageInfo>, Failure> {
-        let (destination, progress, wanted) = (self.destination, self.progress, self.wanted(image));
+        let (destination, progress) = (self.destination, self.progress);
+        let wanted = Wanted { journal: Some(journal.path.clone()), ..self.wanted(image) };
         let lost = || Failure::internal(format!("the content of `{}` is missing", image.name));
         let stored = match (&image.source, contents.found.get(&image.key)) {
             (Source::Blank, _) => return Ok(None),

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
+use std::path::Path;
 
 use proto::record::PoolKind;
 use proto::{ByteSize, Reason, parse_image};
@@ -11,15 +12,17 @@ use super::plan::{Plan, Source};
 use crate::failure::Failure;
 use crate::images::checksum::Checksum;
 use crate::images::download::{Download, given_checksum, stored};
-use crate::images::{Destination, Files, Input, NoFiles, Progress, Staged, Wanted, io_failure};
-use crate::storage::{ImageInfo, ImageKind, StorageError};
+use crate::images::{Destination, Files, Input, Made, NoFiles, Progress, Staged, Wanted, io_failure};
+use crate::storage::{DiskCopy, ImageKind, StorageError};
 
 pub(super) struct Media<'a> {
     pub(super) plan: &'a Plan,
     pub(super) destination: &'a Destination,
     pub(super) progress: &'a Progress,
-    /// The images made so far, as `pool/name`. A cached download is not among them.
-    pub(super) made: Vec<String>,
+    /// Lists the files that are made, but not a cached download.
+    pub(super) journal: &'a Path,
+    /// The disk as `pool/name`, once it is made as a volume of a block pool. The journal has only files.
+    pub(super) volume: Option<String>,
 }
 
 /// Checks that the disk's name is free and that a source in a pool is usable. Changes nothing.
@@ -58,20 +61,22 @@ impl Media<'_> {
         // A volume grows to its `size` at the first start, when its owner attaches it.
         if let Some(size) = plan.size.filter(|_| pools.block(&plan.pool).is_none()) {
             pools.grow_disk(&image, size.0)?;
+            let grown = pools.existing(&image)?.metadata().map_err(io_failure)?;
+            Made::record(self.journal, &image, Vec::new(), &grown).map_err(io_failure)?;
         }
         Ok(())
     }
 
     fn wanted(&self) -> Wanted {
-        Wanted { name: self.plan.disk.clone(), kind: Some(ImageKind::Disk), ..Wanted::default() }
+        let (name, journal) = (self.plan.disk.clone(), Some(self.journal.to_owned()));
+        Wanted { name, kind: Some(ImageKind::Disk), journal, ..Wanted::default() }
     }
 
-    /// Notes `image` as made if its import published it, which a failed copy to other nodes has too.
-    fn note(&mut self, image: String, import: Result<ImageInfo, Failure>) -> Result<(), Failure> {
-        if import.as_ref().err().is_none_or(|failure| failure.reason() == Reason::CopyFailed) {
-            self.made.push(image);
-        }
-        import.map(drop)
+    /// Journals the file of a copy as it is now.
+    fn record(&self, copy: &DiskCopy) -> io::Result<()> {
+        let Some((file, hidden)) = copy.clone_file() else { return Ok(()) };
+        file.sync_all()?;
+        Made::record(self.journal, &self.plan.disk_image(), hidden, &file.metadata()?)
     }
 
     fn disk(&mut self, source: &Source, files: &mut dyn Files) -> Result<(), Failure> {
@@ -80,16 +85,15 @@ impl Media<'_> {
             Source::Pool(image) => self.copy(image),
             Source::File(file, sha256) => {
                 let wanted = Wanted { sha256: sha256.clone(), ..self.wanted() };
-                let import = destination.store_file(file, &wanted, files, progress);
-                self.note(self.plan.disk_image(), import)
+                destination.store_file(file, &wanted, files, progress).map(drop)
             }
             Source::Download(source, sha256) => {
                 let download = Download::resolve(destination, source, sha256, progress)?;
                 if download.checksum.is_none() {
-                    let import = download.store(destination, &self.wanted(), progress);
-                    return self.note(self.plan.disk_image(), import);
+                    return download.store(destination, &self.wanted(), progress).map(drop);
                 }
-                let cached = download.cached(destination, &self.wanted(), progress)?;
+                let kept = Wanted { journal: None, ..self.wanted() };
+                let cached = download.cached(destination, &kept, progress)?;
                 self.copy(&format!("{}/{}", self.plan.pool, cached.name))
             }
         }
@@ -112,14 +116,14 @@ impl Media<'_> {
             let file = File::open(&path).map_err(StorageError::io("opening", &path))?;
             let input = Input::new(image, file.metadata().ok().map(|it| it.len()), file);
             let wanted = Wanted { raw, ..self.wanted() };
-            let import = self.destination.store(input, &wanted, &mut NoFiles, self.progress);
-            return self.note(self.plan.disk_image(), import);
+            return self.destination.store(input, &wanted, &mut NoFiles, self.progress).map(drop);
         }
         let copy = pools.begin_clone(image, &self.plan.disk_image(), ImageKind::Disk)?;
         let failed = |error: io::Error| {
             let cause = format!("cannot copy image `{image}`: {error}");
             self.progress.check().err().unwrap_or_else(|| Failure::new(Reason::CopyFailed, cause))
         };
+        self.record(&copy).map_err(failed)?;
         if !copy.share().map_err(failed)? {
             let (mut done, total) = (0, copy.used_bytes());
             let copied = copy.copy_all(&mut |bytes| {
@@ -129,13 +133,15 @@ impl Media<'_> {
             });
             copied.map_err(failed)?;
         }
+        self.record(&copy).map_err(failed)?;
+        let is_volume = copy.clone_file().is_none();
         copy.commit()?;
-        self.made.push(self.plan.disk_image());
+        self.volume = is_volume.then(|| self.plan.disk_image());
         Ok(())
     }
 
     /// Stores an ISO as `image`, unless the pool has the same file under that name.
-    fn cdrom(&mut self, source: &Source, image: &str, files: &mut dyn Files) -> Result<(), Failure> {
+    fn cdrom(&self, source: &Source, image: &str, files: &mut dyn Files) -> Result<(), Failure> {
         let (destination, progress) = (self.destination, self.progress);
         let (_, name) = parse_image(image).map_err(StorageError::from)?;
         let present = || stored(destination, name).map(|found| found.map(|it| it.sha256));
@@ -172,8 +178,7 @@ impl Media<'_> {
                 .with_remedy(format!("use it with `--iso {image}`, delete it, or rename the file")));
         }
         let wanted = Wanted { name: name.to_owned(), sha256, iso: true, ..self.wanted() };
-        let import = destination.store_staged(staged, name, &wanted, &mut NoFiles, progress);
-        self.note(image.to_owned(), import)
+        destination.store_staged(staged, name, &wanted, &mut NoFiles, progress).map(drop)
     }
 }
 

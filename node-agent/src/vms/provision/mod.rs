@@ -15,6 +15,7 @@ use super::Vms;
 use super::clone::{delete_unused, may_still_commit};
 use super::copying::blocking;
 use super::create::create_on_leader;
+use super::journal::Journal;
 use crate::access::Caller;
 use crate::documents::Documents;
 use crate::failure::Failure;
@@ -85,15 +86,17 @@ impl Provision {
         let destination = self.images.destination(&self.plan.pool).await?;
         let pools = destination.pools.clone();
         let (plan, dry_run) = (self.plan.clone(), self.header.dry_run);
+        let journal = Journal::new(&self.vms.store);
+        let path = journal.path.clone();
         let make = move || {
             let (plan, destination, progress) = (&plan, &destination, &progress);
-            let mut media = Media { plan, destination, progress, made: Vec::new() };
+            let mut media = Media { plan, destination, progress, journal: &path, volume: None };
             let outcome = media::check(plan, destination)
                 .and_then(|()| if dry_run { Ok(()) } else { media.make(&mut files) })
                 .and_then(|()| progress.check());
-            (media.made, outcome)
+            (media.volume, outcome)
         };
-        let (made, outcome) = blocking(make).await?;
+        let (volume, outcome) = blocking(make).await?;
         let failure = match outcome {
             Ok(()) if dry_run => {
                 let mut checked = self.checked;
@@ -101,18 +104,21 @@ impl Provision {
                 return Ok(checked);
             }
             Ok(()) => match self.create().await {
-                Ok(created) => return Ok(created),
-                Err(failure) if may_still_commit(failure.reason()) => return Err(failure),
-                Err(failure) => failure,
+                Err(failure) if !may_still_commit(failure.reason()) => failure,
+                created => {
+                    journal.close().await;
+                    return created;
+                }
             },
             Err(failure) => failure,
         };
         let vm = &self.plan.vm;
         let exists = matches!(self.vms.store.placement(vm).await, Ok(Some(_)));
-        for image in &made {
-            if let Err(why) = delete_unused(&self.vms.store, &pools, image).await {
-                tracing::warn!(%vm, %image, "kept the image: {why}");
-            }
+        journal.discard(&self.vms.store, &pools).await;
+        if let Some(image) = &volume
+            && let Err(why) = delete_unused(&self.vms.store, &pools, image).await
+        {
+            tracing::warn!(%vm, %image, "kept the image: {why}");
         }
         if exists && self.header.start && failure.reason() != Reason::VmExists {
             let cause = format!("VM `{vm}` was created, but not started: {failure}");
