@@ -48,6 +48,7 @@ fn scenarios_on_light_nodes() -> anyhow::Result<()> {
             ("replicated-drain", scenarios::drain),
             ("replicated-replacement", scenarios::replacement),
             ("replicated-encryption", scenarios::encryption),
+            ("replicated-from-image", scenarios::from_image),
         ],
     )
 }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use proto::v1::ListImagesResponse;
 use tests::lab::acknowledged::{self, Breach, now};
+use tests::lab::guest::Guest;
 use tests::lab::replicated::Pair;
 use tests::lab::wait_until;
 
@@ -195,6 +197,49 @@ fn frames_with_records(site: &mut Site, pool: Pool) -> anyhow::Result<u64> {
     let frames = site.lab.counted_frames()? - before;
     subject.finish(site)?;
     Ok(frames)
+}
+
+/// A VM is created in one command, renamed, and deleted with its disk. Its boot sector only halts.
+pub(super) fn from_image(site: &mut Site) -> anyhow::Result<()> {
+    site.provide(Pool::Replicated)?;
+    let lab = &site.lab;
+    let ctl = |line: &str| lab.ctl(1, &line.split(' ').collect::<Vec<_>>());
+    let is_listed = |name: &str| -> anyhow::Result<bool> {
+        let listed: ListImagesResponse = lab.ctl_json(1, &["image", "list", "--pool", "data"])?;
+        Ok(listed.images.iter().any(|image| image.name == name))
+    };
+    let mut image = vec![0_u8; 1 << 20];
+    image[..3].copy_from_slice(b"\xf4\xeb\xfd");
+    image[510..512].copy_from_slice(b"\x55\xaa");
+    std::fs::write(lab.shared().join("base.raw"), &image)?;
+    let check_and_stop = |vm: &str| -> anyhow::Result<()> {
+        let pair = lab.wait_in_sync(1, vm, LIMIT)?;
+        let disk = lab.replicated_disk(1, vm)?;
+        let is_right = disk.image == "data/fresh.raw" && disk.vm == vm;
+        ensure!(is_right && disk.size_bytes == 16 << 20, "{disk:?}");
+        ensure!(lab.vm(1, vm)?.ha, "{vm} is not an HA VM");
+        for node in [pair.primary, pair.secondary] {
+            let copy = std::fs::read(lab.fetch_copy(node, "data", &Guest::new("fresh", 100))?)?;
+            ensure!(copy.starts_with(&image), "the copy on node{node} differs from the image");
+        }
+        ctl(&format!("vm stop {vm}"))?;
+        lab.wait_vm(1, vm, LIMIT, "the VM is stopped", |shown| shown.phase == "stopped").map(drop)
+    };
+
+    ctl("image import /shared/base.raw --pool data")?;
+    ctl("vm create fresh --image data/base.raw --disk 16MiB --memory 64MiB --ha --start")?;
+    check_and_stop("fresh")?;
+    let id = lab.vm(1, "fresh")?.id;
+    ctl("vm rename fresh renamed")?;
+    ensure!(lab.vm(1, "renamed")?.id == id, "the VM has another ID");
+    ensure!(lab.ctl_output(1, &["vm", "show", "fresh"])?.code == 3, "the old name remains");
+    ctl("vm start renamed")?;
+    check_and_stop("renamed")?;
+    ctl("vm delete renamed --with-disks")?;
+    ensure!(lab.ctl_output(1, &["vm", "show", "renamed"])?.code == 3, "the VM remains");
+    ensure!(!is_listed("fresh.raw")?, "the disk remains");
+    ensure!(is_listed("base.raw")?, "the image was deleted too");
+    ctl("image delete data/base.raw").map(drop)
 }
 
 /// Node 3 is a witness. Each of the others loses power once.
