@@ -30,9 +30,9 @@ mod values;
 pub use documents::parse as document;
 pub use documents::parse::DocumentError;
 pub use documents::{
-    BootSpec, CMDLINE_MAX, CPUS_MAX, CloudInitAddress, CloudInitSpec, CpuModel, DiskCache, DiskFormat, DiskSpec,
-    HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, StartupSpec, VMIDS, ValidatedVmSpec, VmSpec, is_tag,
-    parse_mac,
+    BootSpec, CMDLINE_MAX, CPUS_MAX, CloudInitAddress, CloudInitSpec, CpuModel, DiskCache,
+    DiskFormat, DiskSpec, HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, StartupSpec, VMIDS,
+    ValidatedVmSpec, VmSpec, is_tag, parse_mac,
 };
 pub use formats::config_backup as backup;
 pub use level::Level;
@@ -41,6 +41,5 @@ pub use rpc::{Reason, methods, v1};
 pub use values::{
     ByteSize, Generation, InvalidImage, InvalidLifeSign, InvalidName, InvalidSize, InvalidTimeSpan,
     InvalidVlanRange, LifeSign, Name, NodeId, Revision, TimeSpan, VLAN_IDS, VM_OVERHEAD_BYTES,
-    VlanRange, VmId, format_mac, parse_image,
-    vm_needs_bytes,
+    VlanRange, VmId, format_mac, parse_image, vm_needs_bytes,
 };

@@ -22,7 +22,17 @@ const DIRECTIONS: [(&str, &[&str]); 12] = [
     // What faces a guest has nothing of the cluster in it.
     ("node-agent/vm-process", &["proto", "vmm-core"]),
     ("node-agent/vm-import", &["proto"]),
-    ("node-agent", &["cluster", "ha-manager", "node-agent/vm-import", "node-agent/vm-process", "proto", "vmm-core"]),
+    (
+        "node-agent",
+        &[
+            "cluster",
+            "ha-manager",
+            "node-agent/vm-import",
+            "node-agent/vm-process",
+            "proto",
+            "vmm-core",
+        ],
+    ),
     ("cli", &["ha-manager/simulator", "proto"]),
     ("tests", &["cluster", "ha-manager", "node-agent", "proto", "vmm-core", "cli"]),
     ("tests/features", &["ha-manager/simulator", "node-agent", "tests"]),

@@ -364,8 +364,7 @@ mod tests {
     fn a_wrong_clock_is_named_in_place_of_a_recovery() {
         let (health, clock) = ("clock".into(), "the clock of n2 is behind".into());
         let member = v1::MemberStatus { health, clock, ..v1::MemberStatus::default() };
-        let text =
-            status_table(&v1::ClusterStatus { members: vec![member], ..Default::default() });
+        let text = status_table(&v1::ClusterStatus { members: vec![member], ..Default::default() });
         assert!(text.contains("the clock of n2 is behind") && !text.contains("recover"), "{text}");
     }
 

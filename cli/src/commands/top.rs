@@ -57,7 +57,9 @@ impl Sort {
             Self::Cpu => usage.cpu_milli,
             Self::Memory => usage.memory_used_bytes,
             Self::Disk => usage.disk_read_bytes_s.saturating_add(usage.disk_written_bytes_s),
-            Self::Network => usage.network_received_bytes_s.saturating_add(usage.network_sent_bytes_s),
+            Self::Network => {
+                usage.network_received_bytes_s.saturating_add(usage.network_sent_bytes_s)
+            }
             Self::Name => 0,
         }
     }
@@ -117,7 +119,9 @@ async fn read(session: &Session, args: &Args, default_limit: usize) -> Result<Sc
 
 fn screen(nodes: Vec<v1::Node>, mut vms: Vec<v1::Vm>, sort: Sort, limit: usize) -> Screen {
     vms.retain(|vm| vm.usage.is_some() || vm.phase == "started");
-    vms.sort_by_cached_key(|vm| (Reverse(sort.weight(&vm.usage.unwrap_or_default())), vm.name.clone()));
+    vms.sort_by_cached_key(|vm| {
+        (Reverse(sort.weight(&vm.usage.unwrap_or_default())), vm.name.clone())
+    });
     let more_vms = vms.len().saturating_sub(limit);
     let nodes = nodes.into_iter().map(|node| Row {
         name: node.name,
@@ -140,7 +144,8 @@ fn screen(nodes: Vec<v1::Node>, mut vms: Vec<v1::Vm>, sort: Sort, limit: usize) 
 
 fn table(screen: &Screen) -> String {
     let part = |first: &str, second: &str, rows: &[Row]| {
-        let headings = [first, second, "CPU", "MEMORY", "READ/S", "WRITE/S", "RX/S", "TX/S", "UPTIME"];
+        let headings =
+            [first, second, "CPU", "MEMORY", "READ/S", "WRITE/S", "RX/S", "TX/S", "UPTIME"];
         output::columns(headings, rows.iter().map(cells))
     };
     let (nodes, vms) = (part("NODE", "STATE", &screen.nodes), part("VM", "NODE", &screen.vms));
@@ -158,7 +163,11 @@ fn cells(row: &Row) -> [String; 9] {
         row.name.clone(),
         row.node.as_ref().unwrap_or(&row.state).clone(),
         known(&|it| usage::cpu(it, row.cpus)),
-        format!("{}/{}", known(&|it| usage::short(it.memory_used_bytes)), usage::short(row.memory_bytes)),
+        format!(
+            "{}/{}",
+            known(&|it| usage::short(it.memory_used_bytes)),
+            usage::short(row.memory_bytes)
+        ),
         known(&|it| usage::short(it.disk_read_bytes_s)),
         known(&|it| usage::short(it.disk_written_bytes_s)),
         known(&|it| usage::short(it.network_received_bytes_s)),
@@ -175,12 +184,18 @@ mod tests {
     fn running_vms_are_sorted_and_limited() {
         let vm = |name: &str, cpu_milli, disk_written_bytes_s| v1::Vm {
             name: name.to_owned(),
-            usage: Some(ResourceUsage { cpu_milli, disk_written_bytes_s, ..ResourceUsage::default() }),
+            usage: Some(ResourceUsage {
+                cpu_milli,
+                disk_written_bytes_s,
+                ..ResourceUsage::default()
+            }),
             ..v1::Vm::default()
         };
         let stopped = v1::Vm { phase: "stopped".to_owned(), ..v1::Vm::default() };
         let vms = vec![vm("b", 900, 1), vm("a", 10, 2), vm("c", 500, 3), stopped];
-        for (sort, first) in [(Sort::Cpu, ["b", "c"]), (Sort::Disk, ["c", "a"]), (Sort::Name, ["a", "b"])] {
+        for (sort, first) in
+            [(Sort::Cpu, ["b", "c"]), (Sort::Disk, ["c", "a"]), (Sort::Name, ["a", "b"])]
+        {
             let screen = screen(Vec::new(), vms.clone(), sort, 2);
             assert!(screen.vms.iter().map(|row| row.name.as_str()).eq(first), "{screen:?}");
             assert!(table(&screen).ends_with("and 1 more; see --limit"));

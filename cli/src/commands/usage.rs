@@ -18,7 +18,8 @@ pub(crate) fn cells(usage: Option<&ResourceUsage>, cpus: u32) -> [String; 4] {
 /// The values of the fields `cpu used`, `disk i/o`, `network i/o` and `uptime`; empty without a sample.
 pub(crate) fn fields(usage: Option<&ResourceUsage>, cpus: u32) -> [String; 4] {
     let Some(usage) = usage else { return Default::default() };
-    let flow = |verb: &str, bytes: u64, rate: u64| format!("{} {verb} ({}/s)", size(bytes), size(rate));
+    let flow =
+        |verb: &str, bytes: u64, rate: u64| format!("{} {verb} ({}/s)", size(bytes), size(rate));
     [
         format!("{}; {} in total", cpu(usage, cpus), duration(usage.cpu_time_ms / 1000)),
         format!(

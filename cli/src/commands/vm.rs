@@ -73,7 +73,9 @@ pub(crate) enum Command {
         vm: String,
     },
     /// Start VMs
-    #[command(after_help = "Examples:\n  clusterctl vm start web\n  clusterctl vm start db 104\n  clusterctl vm start --tag prod")]
+    #[command(
+        after_help = "Examples:\n  clusterctl vm start web\n  clusterctl vm start db 104\n  clusterctl vm start --tag prod"
+    )]
     Start {
         #[command(flatten)]
         targets: Targets,
@@ -448,7 +450,9 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         Command::Disk(command) => disk::run(session, command).await,
         Command::Cdrom(command) => cdrom::run(session, command).await,
         Command::Exec(args) => exec::run(session, args).await,
-        Command::Edit { vm } => config::edit(session, &document_path(&name_of(session, vm).await?)?).await,
+        Command::Edit { vm } => {
+            config::edit(session, &document_path(&name_of(session, vm).await?)?).await
+        }
         Command::Set { vm, mut keys, cloud_init } => {
             keys.assignments.extend(cloud_init.assignments()?);
             config::set(session, &document_path(&name_of(session, vm).await?)?, &keys).await

@@ -63,7 +63,9 @@ mod tests {
         };
         let said = |error| of(error).unwrap_or_default();
         assert!(said(CertificateError::Expired.into()).starts_with("the clock of n2 is behind"));
-        assert!(said(CertificateError::NotValidYet.into()).starts_with("the clock of n1 is behind"));
+        assert!(
+            said(CertificateError::NotValidYet.into()).starts_with("the clock of n1 is behind")
+        );
         let alert = rustls::Error::AlertReceived(AlertDescription::CertificateExpired);
         assert!(said(alert).starts_with("the clocks of n1 and n2 differ"));
         assert_eq!(of(CertificateError::UnknownIssuer.into()), None);

@@ -148,7 +148,16 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("DeleteNetwork", ADMIN, ""),
         ],
     ),
-    ("Imports", &[("ImportImage", OPERATOR, ""), ("CreateVm", OPERATOR, ""), ("ImportVm", OPERATOR, ""), ("ExportVm", OPERATOR, ""), ("ListCatalogue", VIEWER, "")]),
+    (
+        "Imports",
+        &[
+            ("ImportImage", OPERATOR, ""),
+            ("CreateVm", OPERATOR, ""),
+            ("ImportVm", OPERATOR, ""),
+            ("ExportVm", OPERATOR, ""),
+            ("ListCatalogue", VIEWER, ""),
+        ],
+    ),
     (
         "Volumes",
         &[

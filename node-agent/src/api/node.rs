@@ -237,7 +237,8 @@ async fn list(node: &Node) -> Result<Vec<proto::v1::Node>, Failure> {
         let told = look.report.unwrap_or_default();
         let troubles = troubles::in_words(&told);
         let is_recent = look.age_ms.is_some_and(|ms| ms < node.lease.timing().lease_ms());
-        let usage = if id == node.id { node.health.usage() } else { told.usage.filter(|_| is_recent) };
+        let usage =
+            if id == node.id { node.health.usage() } else { told.usage.filter(|_| is_recent) };
         let said = documents.iter().find(|(name, _)| name.as_str() == member.name);
         let said = said.map(|(_, document)| document.clone()).unwrap_or_default();
         proto::v1::Node {

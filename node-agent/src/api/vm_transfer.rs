@@ -29,7 +29,8 @@ pub(super) async fn import(
     let (node, caller) = (api.node()?, Caller::of(&request)?);
     let mut requests = request.into_inner();
     let header = requests.message().await?.and_then(|first| first.header);
-    let header = header.ok_or_else(|| Status::invalid_argument("the first message has no header"))?;
+    let header =
+        header.ok_or_else(|| Status::invalid_argument("the first message has no header"))?;
     let (vms, documents, images) = (Vms::of(&node), Documents::of(&node), Images::of(&node));
     let import = Import::prepare(vms, documents, images, &caller, header).await?;
     if let Some(host) = import.other_host {
@@ -79,7 +80,10 @@ pub(super) async fn export(
         drop(sender.blocking_send(written.map(|()| end).map_err(Status::from)));
     });
     let events = ReceiverStream::new(events).map(|event| {
-        Ok::<_, Status>(VmExportResponse { progress: event.progress, ..VmExportResponse::default() })
+        Ok::<_, Status>(VmExportResponse {
+            progress: event.progress,
+            ..VmExportResponse::default()
+        })
     });
     Ok(Response::new(futures::stream::select(events, ReceiverStream::new(data)).boxed()))
 }
@@ -90,7 +94,8 @@ struct Chunks<'a>(&'a mpsc::Sender<Result<VmExportResponse, Status>>);
 impl Write for Chunks<'_> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let count = data.len().min(CHUNK);
-        let chunk = VmExportResponse { data: data[..count].to_vec(), ..VmExportResponse::default() };
+        let chunk =
+            VmExportResponse { data: data[..count].to_vec(), ..VmExportResponse::default() };
         self.0.blocking_send(Ok(chunk)).map_err(|_| io::ErrorKind::BrokenPipe)?;
         Ok(count)
     }

@@ -112,8 +112,10 @@ pub(crate) async fn run(
             pools.pools.retain(|_, pool| pool.includes(&node.name));
         }
     }
-    let (network, pools) =
-        tokio::join!(peers::check(config, node, &others), pools::check(pools, &config.data_dir, !others.is_empty()));
+    let (network, pools) = tokio::join!(
+        peers::check(config, node, &others),
+        pools::check(pools, &config.data_dir, !others.is_empty())
+    );
 
     let mut report = Report::default();
     report.add("clock", network.clock);

@@ -33,7 +33,11 @@ pub(super) struct Checked {
     pub(super) findings: Vec<Finding>,
 }
 
-pub(super) async fn check(document: StorageDocument, data_dir: &Path, has_peers: bool) -> Vec<Checked> {
+pub(super) async fn check(
+    document: StorageDocument,
+    data_dir: &Path,
+    has_peers: bool,
+) -> Vec<Checked> {
     let pools = document.records().into_iter().zip(document.pools.into_values());
     let checks = pools.map(|(pool, spec)| async move {
         match spec.kind.capabilities().block {

@@ -100,7 +100,8 @@ pub(crate) async fn check_node(store: &Store, node: &str) -> Result<(), Failure>
     for (name, rule) in lenient::by_entry::<RulesDocument>(&file.value).value.rules {
         if rule.strict && rule.nodes.keys().map(Name::as_str).eq([node]) {
             let cause = format!("`{node}` is the only node of the strict HA rule `{name}`");
-            let remedy = "give the rule another node, or delete it (see `clusterctl ha rules --help`)";
+            let remedy =
+                "give the rule another node, or delete it (see `clusterctl ha rules --help`)";
             return Err(Failure::new(Reason::RuleConflict, cause).with_remedy(remedy));
         }
     }

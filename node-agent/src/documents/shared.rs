@@ -119,7 +119,8 @@ pub(super) fn networks(present: &Present, after: &Present) -> Result<(), Rejecti
     let segment = |network: &proto::documents::NetworkSpec| {
         (network.bridge.clone(), network.uplink.clone(), network.vlan)
     };
-    let changed = old.keys().filter(|name| new.get(*name).map(segment) != old.get(*name).map(segment));
+    let changed =
+        old.keys().filter(|name| new.get(*name).map(segment) != old.get(*name).map(segment));
     for name in changed.chain(&removed) {
         let user = specs.iter().find(|(_, spec)| spec.nics.iter().any(|nic| nic.network == *name));
         if let Some((vm, _)) = user {

@@ -187,7 +187,8 @@ fn with_name(text: &str, spec: &VmSpec, new: &Name) -> Result<String, toml_edit:
 fn with_reference(text: &str, old: &Name, new: &Name) -> Option<String> {
     let mut document: DocumentMut = text.parse().ok()?;
     let mut changed = start_order(&mut document).is_some_and(|after| in_list(after, old, new));
-    if let Some(rules) = document.as_table_mut().get_mut("rules").and_then(Item::as_table_like_mut) {
+    if let Some(rules) = document.as_table_mut().get_mut("rules").and_then(Item::as_table_like_mut)
+    {
         for (_, rule) in rules.iter_mut() {
             let vms = rule.as_table_like_mut().and_then(|rule| rule.get_mut("vms"));
             changed |= vms.and_then(Item::as_array_mut).is_some_and(|vms| in_list(vms, old, new));

@@ -38,7 +38,14 @@ mod tests {
 
     fn network(name: &str, uplink: &str) -> NetworkRecord {
         let bridge = format!("br-{name}");
-        NetworkRecord { name: name.parse().unwrap(), bridge, uplink: uplink.to_owned(), vlan: None, mtu: None, node_address: String::new() }
+        NetworkRecord {
+            name: name.parse().unwrap(),
+            bridge,
+            uplink: uplink.to_owned(),
+            vlan: None,
+            mtu: None,
+            node_address: String::new(),
+        }
     }
 
     #[test]

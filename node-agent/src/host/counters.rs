@@ -66,7 +66,8 @@ fn busy_ms(stat: &str) -> u64 {
 /// Adds the physical disks and NICs. Bridges, bonds and mapped devices would count the same bytes again.
 fn add_devices(usage: &mut ResourceUsage, disks: &Path, interfaces: &Path) {
     for disk in physical(disks) {
-        if let [reads, _, read, _, writes, _, written, ..] = numbers(&text(&disk.join("stat")))[..] {
+        if let [reads, _, read, _, writes, _, written, ..] = numbers(&text(&disk.join("stat")))[..]
+        {
             usage.disk_reads += reads;
             usage.disk_read_bytes += read * SECTOR_BYTES;
             usage.disk_writes += writes;
@@ -205,7 +206,8 @@ mod tests {
             ("net/hftap0/statistics/rx_bytes", "100\n"),
             ("net/hftap0/statistics/tx_bytes", "30\n"),
         ]);
-        let (fd, net, mut taps) = (root.path().join("fd"), root.path().join("net"), Taps::default());
+        let (fd, net, mut taps) =
+            (root.path().join("fd"), root.path().join("net"), Taps::default());
         assert_eq!(taps.traffic_in(&fd, &net, 1), (30, 100));
         fs::remove_dir_all(&fd).unwrap();
         assert_eq!(taps.traffic_in(&fd, &net, 0), (0, 0));

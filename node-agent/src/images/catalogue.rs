@@ -66,7 +66,11 @@ impl Catalogue {
     pub(crate) fn list(&self) -> Result<Vec<v1::CatalogueImage>, Failure> {
         let listed = |(name, entry): (&String, &Entry)| -> Result<v1::CatalogueImage, Failure> {
             let url = self.find(name)?.0.to_string();
-            Ok(v1::CatalogueImage { name: name.clone(), description: entry.description.clone(), url })
+            Ok(v1::CatalogueImage {
+                name: name.clone(),
+                description: entry.description.clone(),
+                url,
+            })
         };
         self.images.iter().map(listed).collect()
     }
@@ -141,7 +145,10 @@ mod tests {
                    \"https://cloud.debian.org/images/cloud/\" = \"http://debian.test/\"\n";
         let catalogue = Catalogue::with(own).unwrap();
         let (url, published) = catalogue.find("debian-13").unwrap();
-        assert_eq!(url.to_string(), "http://debian.test/trixie/latest/debian-13-generic-amd64.qcow2");
+        assert_eq!(
+            url.to_string(),
+            "http://debian.test/trixie/latest/debian-13-generic-amd64.qcow2"
+        );
         let list = Url::parse("http://debian.test/trixie/latest/SHA512SUMS").unwrap();
         assert_eq!(published, Published::InFile(list));
         assert!(catalogue.find("arch").unwrap().0.to_string().starts_with("http://all.test/geo."));
@@ -153,7 +160,9 @@ mod tests {
             Catalogue::with(own).and_then(|it| it.check("own")).unwrap_err().to_string()
         };
         assert!(refused("").contains("debian-13"));
-        assert!(refused("[images.own]\nurl = 'http://a.test/b'").contains("`checksums` or `sha256`"));
+        assert!(
+            refused("[images.own]\nurl = 'http://a.test/b'").contains("`checksums` or `sha256`")
+        );
         let syntax = refused("[images.own]\nurl = http://ann:secret@a.test/b");
         assert!(syntax.contains("line 2") && !syntax.contains("secret"), "{syntax}");
     }

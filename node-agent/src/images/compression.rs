@@ -85,7 +85,10 @@ impl Codec {
 }
 
 /// The content of `input`, which need not be compressed. A damaged stream may fail only at its end.
-pub(crate) fn decompressed<'a>(mut input: Input<'a>, limit_bytes: Option<u64>) -> Result<Input<'a>, Failure> {
+pub(crate) fn decompressed<'a>(
+    mut input: Input<'a>,
+    limit_bytes: Option<u64>,
+) -> Result<Input<'a>, Failure> {
     let head = input.head(16)?;
     let (codec, name, size_bytes) = (Codec::of(&head), input.name.clone(), input.size_bytes);
     let whole = Input::new(&name, size_bytes, io::Cursor::new(head).chain(input));

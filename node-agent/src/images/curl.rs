@@ -142,7 +142,8 @@ impl Transfer<'_> {
             self.first = Some(head);
             return Ok(());
         };
-        let same = first.has_version() && (&first.etag, &first.modified) == (&head.etag, &head.modified);
+        let same =
+            first.has_version() && (&first.etag, &first.modified) == (&head.etag, &head.modified);
         if self.verified || same {
             return Ok(());
         }

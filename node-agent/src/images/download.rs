@@ -75,10 +75,13 @@ impl Download {
             return Ok(Self { name: url.file_name(), url, checksum: given });
         }
         let catalogue = Catalogue::read(&destination.cluster_store);
-        let (url, published) = tokio::runtime::Handle::current().block_on(catalogue)?.find(source)?;
+        let (url, published) =
+            tokio::runtime::Handle::current().block_on(catalogue)?.find(source)?;
         let checksum = match (given, published) {
             (Some(checksum), _) | (None, Published::Fixed(checksum)) => checksum,
-            (None, Published::InFile(list)) => published_checksum(&list, &url.file_name(), progress)?,
+            (None, Published::InFile(list)) => {
+                published_checksum(&list, &url.file_name(), progress)?
+            }
         };
         Ok(Self { url, name: source.to_owned(), checksum: Some(checksum) })
     }
@@ -168,7 +171,11 @@ fn published_checksum(list: &Url, file: &str, progress: &Progress) -> Result<Che
     let mut text = Vec::new();
     curl::fetch(list, false, progress, &mut |data, _, _| {
         text.extend_from_slice(data);
-        if text.len() > LIST_MAX { Err(refuse("is larger than the limit of 1 MiB")) } else { Ok(()) }
+        if text.len() > LIST_MAX {
+            Err(refuse("is larger than the limit of 1 MiB"))
+        } else {
+            Ok(())
+        }
     })?;
     Checksum::find(&String::from_utf8_lossy(&text), file)
         .ok_or_else(|| refuse(&format!("has no SHA-256 or SHA-512 of {file}")))

@@ -20,10 +20,21 @@ pub(crate) fn to_vmdk(
     // `qemu-img` is confined to staged files, and must not get a VM's disk.
     let raw = copy(pool, disk, name, progress)?;
     let (vmdk, size) = (pool.stage()?, disk.sectors() * 512);
-    let (source, target) = (format!("json:{}", qemu_img::image("raw", &raw)), vmdk.descriptor_path());
+    let (source, target) =
+        (format!("json:{}", qemu_img::image("raw", &raw)), vmdk.descriptor_path());
     let options = "subformat=streamOptimized,adapter_type=lsilogic";
-    let arguments =
-        ["convert", "-p", "-f", "raw", "-O", "vmdk", "-o", options, source.as_str(), target.as_str()];
+    let arguments = [
+        "convert",
+        "-p",
+        "-f",
+        "raw",
+        "-O",
+        "vmdk",
+        "-o",
+        options,
+        source.as_str(),
+        target.as_str(),
+    ];
     let mut percent = 0;
     QEMU_IMG.spawn(name, &arguments, &[&raw], Some(&vmdk))?.lines(|line| {
         let whole = line.trim_start_matches([' ', '(']).split('.').next();

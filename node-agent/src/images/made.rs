@@ -28,7 +28,8 @@ impl Made {
         file: &Metadata,
     ) -> io::Result<()> {
         let (inode, modified) = (file.ino(), file.modified()?);
-        let line = serde_json::to_string(&Self { image: image.to_owned(), hidden, inode, modified })?;
+        let line =
+            serde_json::to_string(&Self { image: image.to_owned(), hidden, inode, modified })?;
         journal.parent().map_or(Ok(()), fs::create_dir_all)?;
         let mut journal = File::options().create(true).append(true).open(journal)?;
         journal.write_all(format!("{line}\n").as_bytes())?;

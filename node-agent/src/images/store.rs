@@ -218,7 +218,8 @@ fn unwrap(job: Job<'_>, name: &str, staged: Staged, wanted: &Wanted) -> Result<U
     let packed_bytes = staged.size().map_err(io_failure)?;
     let limit = wanted.max_bytes.unwrap_or_else(|| unpacked_limit(packed_bytes));
     let name = name.to_owned();
-    let mut it = Unwrapped { name, staged, format: Format::Plain, archive: None, is_original: true };
+    let mut it =
+        Unwrapped { name, staged, format: Format::Plain, archive: None, is_original: true };
     if wanted.raw || wanted.kind == Some(ImageKind::Initrd) {
         return Ok(it);
     }

@@ -78,7 +78,8 @@ mod tests {
         assert_eq!(url.to_string(), "https://a.test:8/b/my%20disk.img");
         assert_eq!(url.file_name(), "my disk.img");
         assert!(url.curl_config().ends_with("?token=\\\"x/y\\\"\"\n"));
-        for bad in ["file:///disk", "ftp://a.test/b", "http://", "http://a.test/\noutput = b", "b"] {
+        for bad in ["file:///disk", "ftp://a.test/b", "http://", "http://a.test/\noutput = b", "b"]
+        {
             assert!(Url::parse(bad).is_err(), "{bad}");
         }
     }

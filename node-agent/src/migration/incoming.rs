@@ -101,8 +101,8 @@ impl Incoming {
         for nic in &launch.nics {
             let nic = nic.clone();
             let found = tokio::task::spawn_blocking(move || driver_of_nic(&nic).check()).await;
-            let found =
-                found.map_err(|error| MigrationError::Request(format!("internal error: {error}")))?;
+            let found = found
+                .map_err(|error| MigrationError::Request(format!("internal error: {error}")))?;
             found.map_err(|source| StartError::Network { name: launch.name.clone(), source })?;
         }
         self.supervisor.check_room(&launch)?;

@@ -11,7 +11,8 @@ use super::bridge::{has_interface, interface};
 pub(super) fn addresses_of(name: &str) -> Vec<IpAddr> {
     let all = getifaddrs().into_iter().flatten().filter_map(|found| {
         // An IPv4 address may have a label, such as `eth0:1`.
-        let address = found.address.filter(|_| found.interface_name.split(':').next() == Some(name))?;
+        let address =
+            found.address.filter(|_| found.interface_name.split(':').next() == Some(name))?;
         let v4 = address.as_sockaddr_in().map(|it| IpAddr::from(it.ip()));
         v4.or_else(|| address.as_sockaddr_in6().map(|it| IpAddr::from(it.ip())))
     });

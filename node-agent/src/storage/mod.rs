@@ -7,8 +7,8 @@
 //! Blocking; call it from a blocking thread.
 
 pub(crate) mod block;
-mod claims;
 mod cached;
+mod claims;
 mod directory;
 mod driver;
 mod kind;

@@ -104,9 +104,8 @@ pub(crate) fn check_pool_path(pool: &PoolRecord, config: &Config) -> Result<(), 
 
 /// The path without symbolic links, as far as it exists.
 fn resolved(path: &Path) -> PathBuf {
-    let existing = |above: &Path| {
-        Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?))
-    };
+    let existing =
+        |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
     path.ancestors().find_map(existing).unwrap_or_else(|| path.to_owned())
 }
 
@@ -142,7 +141,8 @@ mod tests {
             let file = at(directory).join(name);
             fs::write(&file, [7; 512]).unwrap();
             let pool = open(directory);
-            let listed: Vec<String> = pool.images().unwrap().into_iter().map(|it| it.name).collect();
+            let listed: Vec<String> =
+                pool.images().unwrap().into_iter().map(|it| it.name).collect();
             assert_eq!(listed, ["web.raw"]);
             pool.existing("web.raw").unwrap();
             pool.existing(name).unwrap_err();

@@ -21,7 +21,11 @@ impl Supervisor {
         live.answer("starting the command", LIMIT, client.start_command(request)).await
     }
 
-    pub(crate) async fn poll_command(&self, name: &Name, pid: i64) -> Result<GuestCommand, VmError> {
+    pub(crate) async fn poll_command(
+        &self,
+        name: &Name,
+        pid: i64,
+    ) -> Result<GuestCommand, VmError> {
         let live = self.live(name)?;
         let mut client = live.client.clone();
         let request = PollCommandRequest { vm: name.to_string(), pid };

@@ -60,7 +60,12 @@ impl Live {
         self.open(path, true).await
     }
 
-    async fn change_disc(&self, drives: &[PathBuf], drive: usize, to: &Path) -> Result<(), VmError> {
+    async fn change_disc(
+        &self,
+        drives: &[PathBuf],
+        drive: usize,
+        to: &Path,
+    ) -> Result<(), VmError> {
         let Some(from) = drives.get(drive) else { return Ok(()) };
         let skip = drives[..drive].iter().filter(|other| *other == from).count();
         let request = ChangeDiscRequest {

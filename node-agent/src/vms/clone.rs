@@ -148,7 +148,11 @@ async fn discard(store: &Store, task: &TaskContext, pools: &Pools, images: &[Str
     }
 }
 
-pub(super) async fn delete_unused(store: &Store, pools: &Pools, image: &str) -> Result<(), Failure> {
+pub(super) async fn delete_unused(
+    store: &Store,
+    pools: &Pools,
+    image: &str,
+) -> Result<(), Failure> {
     for (vm, spec) in read_specs(store).await? {
         if image_uses(&spec).any(|used| used.image == image) {
             return Err(Failure::new(Reason::FailedPrecondition, format!("VM `{vm}` uses it")));

@@ -47,8 +47,10 @@ fn check(request: &StartCommandRequest) -> Result<(), Failure> {
 
 fn explain(vm: &Name, error: VmError) -> Failure {
     match error {
-        VmError::NotRunning(_) => Failure::new(Reason::WrongState, format!("VM `{vm}` is not running"))
-            .with_remedy(format!("start it with `clusterctl vm start {vm}`")),
+        VmError::NotRunning(_) => {
+            Failure::new(Reason::WrongState, format!("VM `{vm}` is not running"))
+                .with_remedy(format!("start it with `clusterctl vm start {vm}`"))
+        }
         VmError::Process { status, .. } if status.code() == Code::Unimplemented => {
             let cause = format!("VM `{vm}` runs an old VMM, which cannot run commands");
             Failure::new(Reason::RestartRequired, cause)

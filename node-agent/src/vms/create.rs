@@ -204,7 +204,8 @@ pub(crate) async fn check_images(
     for (image, kind, made) in uses {
         let found = images.iter().find(|found| format!("{}/{}", found.pool, found.name) == image);
         match found {
-            Some(found) if found.kind.is_empty() || found.kind.parse::<ImageKind>().ok() == Some(kind) => {}
+            Some(found)
+                if found.kind.is_empty() || found.kind.parse::<ImageKind>().ok() == Some(kind) => {}
             Some(found) => {
                 let reason = format!("it is {} on node {}", found.kind, peers.name_of(owner));
                 return Err(StorageError::WrongKind { image, used_as: kind, reason }.into());

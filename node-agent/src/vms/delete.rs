@@ -125,7 +125,8 @@ impl Deletion {
     async fn delete_image(&self, image: &str) -> Result<(), Failure> {
         let store = &self.vms.store;
         let accesses = BTreeSet::from([(image.to_owned(), false), (image.to_owned(), true)]);
-        let user = match store.image_users(&accesses, Consistency::Linearizable).await?.pop_first() {
+        let user = match store.image_users(&accesses, Consistency::Linearizable).await?.pop_first()
+        {
             Some(user) => Some(user),
             None => store.unreadable_user(image).await?,
         };

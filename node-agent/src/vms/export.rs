@@ -114,7 +114,11 @@ impl Export {
         if written { self.pools.clone() } else { self.pools.reading() }
     }
 
-    fn convert(&self, disk: &DiskSpec, progress: &Progress) -> Result<(ExportFile, Staged), Failure> {
+    fn convert(
+        &self,
+        disk: &DiskSpec,
+        progress: &Progress,
+    ) -> Result<(ExportFile, Staged), Failure> {
         self.check_stopped()?;
         let pools = self.pools_for(!disk.readonly);
         // As a start does: creates a disk that never existed, and refuses one that is lost or damaged.

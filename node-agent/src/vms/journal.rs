@@ -45,7 +45,9 @@ impl Journal {
     pub(super) async fn discard(self, store: &Store, pools: &Pools) {
         match self.delete_images(store, pools).await {
             Ok(()) => self.close().await,
-            Err(failure) => tracing::warn!("cannot remove the images of a failed import: {failure}"),
+            Err(failure) => {
+                tracing::warn!("cannot remove the images of a failed import: {failure}")
+            }
         }
     }
 

@@ -259,7 +259,8 @@ pub(crate) async fn read_file(
 ) -> Result<BoxStream<'static, Result<SnapshotFileChunk, Failure>>, Failure> {
     let record = read_record(vms, vm, snapshot).await?.map(|stored| stored.value);
     let pools = vms.store.open_pools(Consistency::Stale).await?;
-    let files = record.filter(|it| it.tag == request.tag).map(|it| SnapshotFile::local(&pools, &it));
+    let files =
+        record.filter(|it| it.tag == request.tag).map(|it| SnapshotFile::local(&pools, &it));
     let file = files.and_then(|files| files.into_iter().nth(request.index as usize));
     let file = file.ok_or_else(|| changed(vm, snapshot))?;
     let reader = spawn_blocking(move || file.open(&pools)).await??;
@@ -307,7 +308,8 @@ pub(super) fn discard_elsewhere(
     tokio::spawn(async move {
         let mut others = vms.store.cluster().members();
         others.retain(|member| !member.witness && member.node_id != vms.node_id);
-        let asked = others.iter().map(|it| ask_to_discard(&vms, it.node_id, &vm, &snapshot, &record));
+        let asked =
+            others.iter().map(|it| ask_to_discard(&vms, it.node_id, &vm, &snapshot, &record));
         // Most nodes have nothing, so one that does not answer is not reported.
         futures::future::join_all(asked).await;
     });

@@ -140,7 +140,13 @@ async fn waits_for_long(board: &Board, vm: &Name, asked: Revision) -> String {
 }
 
 /// Waits for the owner's word on the start that was committed at revision `asked`.
-pub(super) async fn wait(vms: &Vms, task: &TaskContext, vm: &Name, asked: Revision, to: &str) -> TaskResult {
+pub(super) async fn wait(
+    vms: &Vms,
+    task: &TaskContext,
+    vm: &Name,
+    asked: Revision,
+    to: &str,
+) -> TaskResult {
     task.progress("starting", 0, 0);
     let mut failure = LastFailure::default();
     let outcome = vms.board.wait_for(|view| {

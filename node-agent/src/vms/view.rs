@@ -82,7 +82,8 @@ pub(crate) fn select(
     const PHASES: &str = "stopped, starting, started, stopping, migrating, relocating, recovering, \
                           error, unplaceable, frozen, unreadable, template";
     if !wanted.node.is_empty() {
-        let id = vms.peers.find(&wanted.node).ok_or_else(|| Failure::node_not_found(&wanted.node))?;
+        let id =
+            vms.peers.find(&wanted.node).ok_or_else(|| Failure::node_not_found(&wanted.node))?;
         let node = vms.peers.name_of(id);
         all.retain(|vm| vm.node == node);
     }

@@ -148,8 +148,12 @@ async fn an_uplink_that_a_node_lacks_is_refused_unless_it_is_meant() {
     second.join(&first, "n2").await;
     first.online(2).await;
     let create = |uplink: &str, force: bool| {
-        let network =
-            Network { name: "lan".into(), bridge: "hf-test".into(), uplink: uplink.into(), ..Network::default() };
+        let network = Network {
+            name: "lan".into(),
+            bridge: "hf-test".into(),
+            uplink: uplink.into(),
+            ..Network::default()
+        };
         let mut storage = StorageClient::new(first.channel.clone());
         let request = CreateNetworkRequest { network: Some(network), force };
         async move { storage.create_network(request).await }

@@ -120,7 +120,13 @@ fn a_vm_is_plugged_in_while_it_runs() {
         let node = Node::new();
         let mut wanted = launch(node.folder.path(), "web");
         let mac = [0x52, 0x54, 0, 1, 2, 3];
-        wanted.nics.push(Nic { bridge: "hfbr7".into(), uplink: String::new(), mac, queues: 2, port: vm_process::Port::default() });
+        wanted.nics.push(Nic {
+            bridge: "hfbr7".into(),
+            uplink: String::new(),
+            mac,
+            queues: 2,
+            port: vm_process::Port::default(),
+        });
         node.supervisor.start(wanted).await.unwrap();
         let ports = || fs::read_dir("/sys/class/net/hfbr7/brif").unwrap().count();
         assert_eq!(ports(), 1);

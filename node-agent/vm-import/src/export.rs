@@ -28,7 +28,12 @@ pub struct ExportFile {
 ///
 /// # Errors
 /// A disk is missing, a file has another length than stated, or reading or writing fails.
-pub fn write_ova<R: Read>(mut out: impl Write, spec: &VmSpec, files: &[ExportFile], mut open: impl FnMut(&ExportFile) -> io::Result<R>) -> Result<(), Error> {
+pub fn write_ova<R: Read>(
+    mut out: impl Write,
+    spec: &VmSpec,
+    files: &[ExportFile],
+    mut open: impl FnMut(&ExportFile) -> io::Result<R>,
+) -> Result<(), Error> {
     // A ustar header holds 100 bytes of a name, and a VM's name has at most 63.
     let name = |(index, file): (usize, &ExportFile)| {
         if let Some(disk) = spec.disks.iter().position(|disk| disk.image == file.image) {
@@ -41,7 +46,8 @@ pub fn write_ova<R: Read>(mut out: impl Write, spec: &VmSpec, files: &[ExportFil
     };
     let names: Vec<String> = files.iter().enumerate().map(name).collect();
     let ovf = descriptor::write(spec, files, &names)?;
-    let mut manifest = append(&mut out, &format!("{}.ovf", spec.name), ovf.len() as u64, ovf.as_bytes())?;
+    let mut manifest =
+        append(&mut out, &format!("{}.ovf", spec.name), ovf.len() as u64, ovf.as_bytes())?;
     for (file, name) in files.iter().zip(&names) {
         manifest += &append(&mut out, name, file.size_bytes, open(file).map_err(Error::Io)?)?;
     }
@@ -51,7 +57,12 @@ pub fn write_ova<R: Read>(mut out: impl Write, spec: &VmSpec, files: &[ExportFil
 }
 
 /// Returns the file's line of the manifest.
-fn append(out: &mut impl Write, name: &str, size_bytes: u64, mut content: impl Read) -> Result<String, Error> {
+fn append(
+    out: &mut impl Write,
+    name: &str,
+    size_bytes: u64,
+    mut content: impl Read,
+) -> Result<String, Error> {
     let mut header = Header::new_ustar();
     header.set_path(name)?;
     header.set_entry_type(EntryType::Regular);
@@ -69,7 +80,9 @@ fn append(out: &mut impl Write, name: &str, size_bytes: u64, mut content: impl R
         buffer.clear();
     }
     if written != size_bytes {
-        return Err(Error::invalid(format!("`{name}` has {written} bytes instead of {size_bytes}")));
+        return Err(Error::invalid(format!(
+            "`{name}` has {written} bytes instead of {size_bytes}"
+        )));
     }
     io::copy(&mut io::repeat(0).take((512 - size_bytes % 512) % 512), out)?;
     Ok(format!("SHA256({name})= {}\n", hasher.finish().concat()))

@@ -12,7 +12,11 @@ use crate::{Error, text};
 pub struct Manifest(BTreeMap<String, (&'static Algorithm, String)>);
 
 fn algorithms() -> [(&'static str, &'static Algorithm); 3] {
-    [("SHA1", &digest::SHA1_FOR_LEGACY_USE_ONLY), ("SHA256", &digest::SHA256), ("SHA512", &digest::SHA512)]
+    [
+        ("SHA1", &digest::SHA1_FOR_LEGACY_USE_ONLY),
+        ("SHA256", &digest::SHA256),
+        ("SHA512", &digest::SHA512),
+    ]
 }
 
 impl Manifest {
@@ -32,9 +36,13 @@ impl Manifest {
         };
         let mut entries = BTreeMap::new();
         let source = text::decode(bytes);
-        for (index, line) in source.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
+        for (index, line) in source.lines().enumerate().filter(|(_, line)| !line.trim().is_empty())
+        {
             let malformed = || {
-                Error::invalid(format!("line {} of the manifest is not a SHA1, SHA256 or SHA512 checksum", index + 1))
+                Error::invalid(format!(
+                    "line {} of the manifest is not a SHA1, SHA256 or SHA512 checksum",
+                    index + 1
+                ))
             };
             let (name, sum) = entry(line).ok_or_else(malformed)?;
             entries.insert(name, sum);
@@ -74,8 +82,12 @@ impl Hasher {
     /// Without a manifest it uses every algorithm, because the manifest may follow the file.
     pub(crate) fn for_file(manifest: Option<&Manifest>, name: &str) -> Self {
         Self(match manifest {
-            Some(manifest) => manifest.0.get(name).iter().map(|entry| Context::new(entry.0)).collect(),
-            None => algorithms().into_iter().map(|(_, algorithm)| Context::new(algorithm)).collect(),
+            Some(manifest) => {
+                manifest.0.get(name).iter().map(|entry| Context::new(entry.0)).collect()
+            }
+            None => {
+                algorithms().into_iter().map(|(_, algorithm)| Context::new(algorithm)).collect()
+            }
         })
     }
 

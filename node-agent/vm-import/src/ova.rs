@@ -55,7 +55,9 @@ fn damaged() -> Error {
 }
 
 fn sparse() -> Error {
-    Error::invalid("the OVA has a sparse tar entry: unpack it with `tar -xf` and import the .ovf file")
+    Error::invalid(
+        "the OVA has a sparse tar entry: unpack it with `tar -xf` and import the .ovf file",
+    )
 }
 
 impl<R: Read> OvaReader<R> {
@@ -89,7 +91,9 @@ impl<R: Read> OvaReader<R> {
             match text::extension(&name).as_str() {
                 "mf" => self.manifest = Some(Manifest::parse(&self.small_content()?)?),
                 "ovf" if self.has_descriptor => {
-                    return Err(Error::invalid("the OVA has several .ovf files: unpack it and import one"));
+                    return Err(Error::invalid(
+                        "the OVA has several .ovf files: unpack it and import one",
+                    ));
                 }
                 "ovf" => {
                     self.has_descriptor = true;
@@ -127,7 +131,9 @@ impl<R: Read> OvaReader<R> {
                     for record in PaxExtensions::new(&content).flatten() {
                         match record.key_bytes() {
                             b"path" => long_name = Some(record.value_bytes().to_vec()),
-                            b"size" => long_size = record.value().ok().and_then(|size| size.parse().ok()),
+                            b"size" => {
+                                long_size = record.value().ok().and_then(|size| size.parse().ok())
+                            }
                             key if key.starts_with(b"GNU.sparse") => return Err(sparse()),
                             _ => {}
                         }

@@ -5,8 +5,10 @@ use crate::{Options, Plan, Setting};
 /// A cluster with the networks `lan` (bridge vmbr0), `dmz` (vmbr1) and `vm-network`.
 pub(crate) fn options(file_name: &str) -> Options {
     let mut options = Options::new("pool".parse().unwrap(), file_name);
-    let networks = [("vmbr0", "lan"), ("vmbr1", "dmz"), ("lan", "lan"), ("vm-network", "vm-network")];
-    options.networks = networks.map(|(from, to)| (from.to_owned(), to.parse::<proto::Name>().unwrap())).into();
+    let networks =
+        [("vmbr0", "lan"), ("vmbr1", "dmz"), ("lan", "lan"), ("vm-network", "vm-network")];
+    options.networks =
+        networks.map(|(from, to)| (from.to_owned(), to.parse::<proto::Name>().unwrap())).into();
     options
 }
 

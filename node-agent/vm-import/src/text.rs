@@ -48,7 +48,8 @@ pub(crate) fn unescape(text: &str, marker: u8) -> String {
     let mut rest = text.as_bytes();
     while let Some((&first, after)) = rest.split_first() {
         let digit = |index: usize| char::from(*after.get(index)?).to_digit(16);
-        let byte = digit(0).zip(digit(1)).and_then(|(high, low)| u8::try_from(high * 16 + low).ok());
+        let byte =
+            digit(0).zip(digit(1)).and_then(|(high, low)| u8::try_from(high * 16 + low).ok());
         match byte.filter(|_| first == marker) {
             Some(byte) => {
                 bytes.push(byte);

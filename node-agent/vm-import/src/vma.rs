@@ -62,7 +62,8 @@ fn has_checksum(header: &mut [u8], at: usize) -> bool {
 
 fn blob(blobs: &[u8], at: usize) -> Result<&[u8], Error> {
     let found = blobs.get(at..).and_then(<[u8]>::split_first_chunk::<2>);
-    let found = found.and_then(|(length, rest)| rest.get(..usize::from(u16::from_le_bytes(*length))));
+    let found =
+        found.and_then(|(length, rest)| rest.get(..usize::from(u16::from_le_bytes(*length))));
     found.ok_or_else(|| damaged("a name or configuration lies outside the header"))
 }
 
@@ -106,7 +107,8 @@ impl<R: Read> VmaReader<R> {
         let mut devices = Vec::new();
         for id in 1..=u8::MAX {
             let at = DEVICES + usize::from(id) * 32;
-            let (name, size_bytes) = (word(&header, at), u64::from_be_bytes(field(&header, at + 8)));
+            let (name, size_bytes) =
+                (word(&header, at), u64::from_be_bytes(field(&header, at + 8)));
             if name != 0 && size_bytes != 0 {
                 devices.push(Device { id, name: blob_name(blobs, name)?, size_bytes });
             }
@@ -120,12 +122,17 @@ impl<R: Read> VmaReader<R> {
     /// The archive has no usable VM configuration.
     pub fn plan(&self, options: &Options) -> Result<Plan, Error> {
         let config = self.configs.get("qemu-server.conf");
-        let config = config.ok_or_else(|| Error::invalid("the vzdump archive has no qemu-server.conf"))?;
+        let config =
+            config.ok_or_else(|| Error::invalid("the vzdump archive has no qemu-server.conf"))?;
         let config = text::decode(config);
         let mut draft = proxmox::read(&config, options, Some(self.devices.as_slice()))?;
         for name in self.configs.keys().filter(|name| *name != "qemu-server.conf") {
             let is_firewall = name == "qemu-server.fw";
-            draft.ignore(name, "", if is_firewall { draft::FIREWALL } else { draft::NO_EQUIVALENT });
+            draft.ignore(
+                name,
+                "",
+                if is_firewall { draft::FIREWALL } else { draft::NO_EQUIVALENT },
+            );
         }
         for device in &self.devices {
             let key = device.name.trim_start_matches("drive-").trim_end_matches("-backup");
@@ -141,7 +148,10 @@ impl<R: Read> VmaReader<R> {
     ///
     /// # Errors
     /// The archive is damaged or truncated, or `write` fails.
-    pub fn extract(mut self, mut write: impl FnMut(u8, u64, &[u8]) -> io::Result<()>) -> Result<(), Error> {
+    pub fn extract(
+        mut self,
+        mut write: impl FnMut(u8, u64, &[u8]) -> io::Result<()>,
+    ) -> Result<(), Error> {
         let mut seen = Seen::default();
         let (mut header, mut data) = (Vec::new(), Vec::new());
         while self.next_extent(&mut header, &mut data)? {
@@ -162,7 +172,8 @@ impl<R: Read> VmaReader<R> {
             }
         }
         let mut disks = self.devices.iter().filter(|device| device.name != "vmstate");
-        let complete = disks.all(|disk| seen.0.get(&(disk.id, 0)) == Some(&disk.size_bytes.div_ceil(CLUSTER)));
+        let complete =
+            disks.all(|disk| seen.0.get(&(disk.id, 0)) == Some(&disk.size_bytes.div_ceil(CLUSTER)));
         if complete { Ok(()) } else { Err(Error::Truncated) }
     }
 
@@ -197,7 +208,13 @@ fn clusters(header: &[u8]) -> impl Iterator<Item = (u16, u8, u64)> {
 }
 
 /// Writes each run of consecutive blocks at once.
-fn write_cluster(device: &Device, cluster: u64, mask: u16, mut blocks: &[u8], write: &mut impl FnMut(u8, u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
+fn write_cluster(
+    device: &Device,
+    cluster: u64,
+    mask: u16,
+    mut blocks: &[u8],
+    write: &mut impl FnMut(u8, u64, &[u8]) -> io::Result<()>,
+) -> io::Result<()> {
     let mut mask = u32::from(mask);
     while mask != 0 {
         let first = mask.trailing_zeros();
@@ -229,7 +246,9 @@ impl Seen {
         let end = self.0.remove(&(id, cluster + 1)).unwrap_or(cluster + 1);
         self.0.insert((id, start), end);
         if self.0.len() > RUNS_MAX {
-            return Err(Error::invalid("the vzdump archive is too fragmented: unpack it with `vma extract`"));
+            return Err(Error::invalid(
+                "the vzdump archive is too fragmented: unpack it with `vma extract`",
+            ));
         }
         Ok(())
     }

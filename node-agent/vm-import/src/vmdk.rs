@@ -130,7 +130,10 @@ mod tests {
                     RW 16 ZERO\r\nRDONLY 24 FLAT \"c\" 63\r\n\0\0";
         let descriptor = Descriptor::parse(text.as_bytes()).unwrap();
         assert_eq!(descriptor.content_id, 10);
-        assert_eq!(descriptor.parent, Some(Parent { file: "my disk.vmdk".into(), content_id: 254 }));
+        assert_eq!(
+            descriptor.parent,
+            Some(Parent { file: "my disk.vmdk".into(), content_id: 254 })
+        );
         let extent = |sectors, kind, file: &str| Extent { sectors, kind, file: file.to_owned() };
         let wanted = [
             extent(8, ExtentKind::Flat { offset: 0 }, "a=b flat.vmdk"),

@@ -22,7 +22,8 @@ impl Settings {
         let entry = |line: &str| {
             let (key, value) = line.split_once('=')?;
             let (key, value) = (key.trim(), value.trim());
-            let value = value.strip_prefix('"').and_then(|rest| rest.split('"').next()).unwrap_or(value);
+            let value =
+                value.strip_prefix('"').and_then(|rest| rest.split('"').next()).unwrap_or(value);
             Some((key.to_ascii_lowercase(), (key.to_owned(), text::unescape(value, b'|'))))
         };
         Self(lines.filter_map(entry).collect())
@@ -38,7 +39,11 @@ impl Settings {
         let address = |(key, (_, value)): (&String, &(String, String))| {
             let device = key.strip_suffix(".present").filter(|_| text::is_true(value))?;
             let (controller, unit) = if has_unit { device.split_once(':')? } else { (device, "0") };
-            Some((text::numbered(controller, prefix)?, unit.parse::<u32>().ok()?, device.to_owned()))
+            Some((
+                text::numbered(controller, prefix)?,
+                unit.parse::<u32>().ok()?,
+                device.to_owned(),
+            ))
         };
         let mut devices: Vec<_> = self.0.iter().filter_map(address).take(DEVICES_MAX).collect();
         devices.sort();
@@ -79,7 +84,13 @@ pub(crate) fn read<'a>(source: &str, options: &'a Options) -> Result<Draft<'a>, 
     Ok(draft)
 }
 
-fn drive(draft: &mut Draft<'_>, settings: &mut Settings, device: &str, bus: &str, boot: Option<usize>) {
+fn drive(
+    draft: &mut Draft<'_>,
+    settings: &mut Settings,
+    device: &str,
+    bus: &str,
+    boot: Option<usize>,
+) {
     let file = settings.take(&format!("{device}.filename"));
     let kind = settings.take(&format!("{device}.devicetype")).to_ascii_lowercase();
     if kind.contains("cdrom") || text::extension(&file) == "iso" {
@@ -100,11 +111,18 @@ fn nic(draft: &mut Draft<'_>, settings: &mut Settings, device: &str) {
     let is_static = take("addresstype").eq_ignore_ascii_case("static");
     let mac = if is_static || generated.is_empty() { fixed } else { generated };
     let (connection, vnet) = (take("connectiontype"), take("vnet"));
-    let connection = if connection.eq_ignore_ascii_case("custom") { text::base_name(&vnet).to_owned() } else { connection };
+    let connection = if connection.eq_ignore_ascii_case("custom") {
+        text::base_name(&vnet).to_owned()
+    } else {
+        connection
+    };
     let names = [take("networkname"), take("dvs.portgroupid"), connection];
-    let network = names.iter().map(String::as_str).find(|name| !name.is_empty()).unwrap_or("bridged");
+    let network =
+        names.iter().map(String::as_str).find(|name| !name.is_empty()).unwrap_or("bridged");
     let connected = take("startconnected");
-    if draft.nic(device, network, &take("virtualdev"), &mac) && connected.eq_ignore_ascii_case("false") {
+    if draft.nic(device, network, &take("virtualdev"), &mac)
+        && connected.eq_ignore_ascii_case("false")
+    {
         draft.block(&format!("{device}.startConnected"), &connected, draft::LINK_DOWN);
     }
 }
@@ -120,8 +138,12 @@ pub(crate) fn setting(draft: &mut Draft<'_>, key: &str, value: &str) {
         ("", "annotation") => draft.describe(key, value),
         ("", "firmware") => draft.firmware(key, value, word == "efi"),
         ("", "guestos") if word.starts_with("arm") => draft.refuse(key, value, draft::ARCHITECTURE),
-        ("", "guestos") if word.starts_with("darwin") => draft.block(key, value, "macOS needs Apple's hardware"),
-        ("", "guestos") => draft.guest_os(key, value, word.starts_with("win") || word.starts_with("longhorn")),
+        ("", "guestos") if word.starts_with("darwin") => {
+            draft.block(key, value, "macOS needs Apple's hardware")
+        }
+        ("", "guestos") => {
+            draft.guest_os(key, value, word.starts_with("win") || word.starts_with("longhorn"))
+        }
         ("uefi.secureboot", "enabled") | ("bootoptions", "efisecurebootenabled") if on => {
             draft.block(key, value, draft::SECURE_BOOT);
         }
@@ -129,15 +151,30 @@ pub(crate) fn setting(draft: &mut Draft<'_>, key: &str, value: &str) {
         ("pcipassthru", "present") if on => draft.block(key, value, draft::PASSTHROUGH),
         ("sharedfolder", "present") if on => draft.block(key, value, draft::SHARED_DIRECTORY),
         ("nvdimm", "present") if on => draft.block(key, value, "persistent memory is not imported"),
-        ("encryption", "keysafe") => draft.block(key, value, "the VM is encrypted: decrypt it in VMware first"),
+        ("encryption", "keysafe") => {
+            draft.block(key, value, "the VM is encrypted: decrypt it in VMware first")
+        }
         ("checkpoint", "vmstate") if !value.is_empty() => draft.block(key, value, draft::SUSPENDED),
-        ("guestinfo", "metadata" | "userdata" | "vendordata") | ("guestinfo.ignition.config", "data") if !value.is_empty() => {
+        ("guestinfo", "metadata" | "userdata" | "vendordata")
+        | ("guestinfo.ignition.config", "data")
+            if !value.is_empty() =>
+        {
             draft.block(key, value, "the guest cannot read VMware's guestinfo: use `cloud_init`");
         }
         (_, "sharing") if word == "multi-writer" => draft.block(key, value, draft::SHARED_DISK),
         (_, "sharedbus") if word != "none" => draft.block(key, value, draft::SHARED_DISK),
-        (_, "mode") if word.contains("nonpersistent") => draft.block(key, value, draft::TRANSIENT_DISK),
-        ("", "nvram") => draft.ignore(key, value, if draft.spec().boot.uefi { draft::UEFI_VARIABLES } else { "BIOS settings are not imported" }),
+        (_, "mode") if word.contains("nonpersistent") => {
+            draft.block(key, value, draft::TRANSIENT_DISK)
+        }
+        ("", "nvram") => draft.ignore(
+            key,
+            value,
+            if draft.spec().boot.uefi {
+                draft::UEFI_VARIABLES
+            } else {
+                "BIOS settings are not imported"
+            },
+        ),
         _ => draft.ignore(key, value, consequence(device, property)),
     }
 }
@@ -150,7 +187,9 @@ fn consequence(device: &str, property: &str) -> &'static str {
         ("ide" | "scsi" | "sata" | "nvme", "virtualdev") => draft::CONTROLLER,
         ("svga" | "mks", _) => draft::DISPLAY,
         ("serial", _) => draft::SERIAL,
-        ("usb" | "ehci" | "usb_xhci" | "sound" | "floppy" | "vmci" | "parallel", _) => draft::NO_DEVICE,
+        ("usb" | "ehci" | "usb_xhci" | "sound" | "floppy" | "vmci" | "parallel", _) => {
+            draft::NO_DEVICE
+        }
         ("tools", _) => "VMware Tools do not work: install qemu-guest-agent",
         ("config", _) | ("", "encoding") => draft::BOOKKEEPING,
         _ => draft::NO_EQUIVALENT,

@@ -41,7 +41,12 @@ pub(crate) fn attribute<'a>(node: Node<'a, '_>, key: &str) -> &'a str {
 
 /// The trimmed text of an element.
 pub(crate) fn content<'a>(node: Node<'a, '_>) -> &'a str {
-    node.children().filter(Node::is_text).filter_map(|text| text.text()).map(str::trim).find(|text| !text.is_empty()).unwrap_or("")
+    node.children()
+        .filter(Node::is_text)
+        .filter_map(|text| text.text())
+        .map(str::trim)
+        .find(|text| !text.is_empty())
+        .unwrap_or("")
 }
 
 /// The trimmed text of a child, or "" without it.

@@ -38,7 +38,10 @@ pub(super) fn files(
 }
 
 fn has_settings(spec: &CloudInitSpec) -> bool {
-    spec.user.is_some() || spec.password_hash.is_some() || spec.hostname.is_some() || has_network(spec)
+    spec.user.is_some()
+        || spec.password_hash.is_some()
+        || spec.hostname.is_some()
+        || has_network(spec)
 }
 
 fn has_network(spec: &CloudInitSpec) -> bool {
@@ -67,7 +70,8 @@ fn user_data(text: &str) -> String {
 
 fn vendor_data(spec: &CloudInitSpec) -> Option<String> {
     // `password` takes any other kind of hash for the password itself.
-    let is_known = |hash: &str| ["$1$", "$2a$", "$2y$", "$5$", "$6$"].iter().any(|it| hash.starts_with(it));
+    let is_known =
+        |hash: &str| ["$1$", "$2a$", "$2y$", "$5$", "$6$"].iter().any(|it| hash.starts_with(it));
     let mut config = match (spec.user.as_deref(), spec.password_hash.as_deref()) {
         (None, None) => return None,
         (Some(name), None) => json!({ "user": { "name": name } }),
@@ -155,7 +159,8 @@ mod tests {
 
     #[test]
     fn text_is_usable_as_editors_save_it() {
-        let spec = json!({ "ssh_keys": ["ssh-rsa AAAA ann\r\n"], "user_data": "\u{feff}#cloud-config\n" });
+        let spec =
+            json!({ "ssh_keys": ["ssh-rsa AAAA ann\r\n"], "user_data": "\u{feff}#cloud-config\n" });
         let files = seed("web", spec);
         assert_eq!(files.keys().copied().collect::<Vec<_>>(), ["meta-data", "user-data"]);
         assert_eq!(files["user-data"], "#cloud-config\n");

@@ -41,7 +41,11 @@ impl Disks {
 
     /// Whether the guest is waiting for storage that does not answer. Never waits for a disk.
     pub(super) fn any_stalled(&self) -> bool {
-        self.present.lock().unwrap_or_else(PoisonError::into_inner).iter().any(|disk| disk.is_stalled())
+        self.present
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+            .any(|disk| disk.is_stalled())
     }
 }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures::Stream;
 use proto::Generation;
 use proto::v1::vm_process_server::VmProcess;
-use proto::v1::{ChangeDiscRequest, GuestCommand, PollCommandRequest, StartCommandRequest};
 use proto::v1::{
     BindDeadlineRequest, ConsoleInput, ConsoleOutput, DeviceList, DiskMoveStatus, GrowDiskRequest,
     Heartbeat, LimitRequest, MigrateOutEvent, MigrateOutRequest, MigrationIdentityResponse,
@@ -17,6 +16,7 @@ use proto::v1::{
     SetMemoryResponse, UnplugRequest, VcpuSample, VmProcessEmpty, VmProcessStatus,
     VmProcessStatusRequest, WrittenPages,
 };
+use proto::v1::{ChangeDiscRequest, GuestCommand, PollCommandRequest, StartCommandRequest};
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 use vmm_core::migrate::tls::Identity;

@@ -196,7 +196,10 @@ mod tests {
     fn an_empty_drive_needs_a_level() {
         let text = "cdroms = ['p/none', 'none']\n";
         let uses = features_above(Level(0), DocumentKind::Vm, text);
-        assert_eq!(uses.iter().map(ToString::to_string).collect::<Vec<_>>(), ["cdroms.1 = \"none\""]);
+        assert_eq!(
+            uses.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            ["cdroms.1 = \"none\""]
+        );
         assert!(features_above(Level(1), DocumentKind::Vm, text).is_empty());
     }
 

@@ -41,9 +41,16 @@ const CRC: usize = 4;
 #[must_use]
 pub fn is_kept(key: &str) -> bool {
     if key.starts_with(keys::STATUS) {
-        return [keys::PLACEMENTS, keys::VMIDS, keys::DISKS, keys::VOLUMES, keys::POOL_FILES, keys::RBD_WRITERS]
-            .iter()
-            .any(|prefix| key.starts_with(prefix));
+        return [
+            keys::PLACEMENTS,
+            keys::VMIDS,
+            keys::DISKS,
+            keys::VOLUMES,
+            keys::POOL_FILES,
+            keys::RBD_WRITERS,
+        ]
+        .iter()
+        .any(|prefix| key.starts_with(prefix));
     }
     !keys::IDENTITY
         .iter()

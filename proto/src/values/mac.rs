@@ -77,7 +77,9 @@ mod tests {
             assert_eq!(respelled(text).as_deref(), Some("bc:24:11:0a:bb:cc"), "{text}");
         }
         assert_eq!(respelled("BC:24:11:0A:BB:CC"), None);
-        for bad in ["01005E000001", "000000000000", "bc24.110a.bbc", "bc24110abbcg", "bc:24:11::b:c"] {
+        for bad in
+            ["01005E000001", "000000000000", "bc24.110a.bbc", "bc24110abbcg", "bc:24:11::b:c"]
+        {
             assert_eq!(parse_mac(bad), None, "{bad}");
         }
     }

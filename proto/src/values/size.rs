@@ -169,7 +169,9 @@ mod tests {
             assert_eq!(text.parse(), Ok(ByteSize(bytes)));
             assert_eq!(ByteSize(bytes).to_string().parse(), Ok(ByteSize(bytes)));
         }
-        for bad in ["", "MiB", "-1", "1.5", "1.G", "1,5G", "1.2.3G", "1e3G", "64MB", "99999999999TiB"] {
+        for bad in
+            ["", "MiB", "-1", "1.5", "1.G", "1,5G", "1.2.3G", "1e3G", "64MB", "99999999999TiB"]
+        {
             assert!(bad.parse::<ByteSize>().is_err(), "{bad}");
         }
     }

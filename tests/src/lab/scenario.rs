@@ -106,7 +106,8 @@ pub fn is_wanted(name: &str) -> bool {
 /// Whether a scenario that is played only on request is wanted in this run.
 #[must_use]
 pub fn is_requested(name: &str) -> bool {
-    std::env::var(CHOICE_VARIABLE).is_ok_and(|choice| !choice.is_empty() && is_chosen(&choice, name))
+    std::env::var(CHOICE_VARIABLE)
+        .is_ok_and(|choice| !choice.is_empty() && is_chosen(&choice, name))
 }
 
 fn is_chosen(choice: &str, name: &str) -> bool {

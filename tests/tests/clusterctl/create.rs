@@ -9,7 +9,8 @@ use proto::{ByteSize, VmSpec};
 use super::rig::{Node, Ran, can_run, ran, wait};
 
 const MIB: usize = 1 << 20;
-const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBERERERERERERERERERERERERERERERERERERERERER ann";
+const KEY: &str =
+    "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBERERERERERERERERERERERERERERERERERERERERER ann";
 
 /// A disk of 2 MiB with a boot signature, whose second half is zeros.
 pub(super) fn disk() -> Vec<u8> {
@@ -89,7 +90,10 @@ fn flags_become_the_document_and_the_image_becomes_the_disk() {
     assert!(!node.get("vms/web").contains("sesame"));
     let cloud_init = spec(&node, "web").cloud_init.unwrap();
     assert!(cloud_init.password_hash.unwrap().starts_with("$6$"));
-    assert_eq!((cloud_init.user.unwrap(), cloud_init.hostname.unwrap()), ("ann".into(), "shop".into()));
+    assert_eq!(
+        (cloud_init.user.unwrap(), cloud_init.hostname.unwrap()),
+        ("ann".into(), "shop".into())
+    );
 }
 
 #[test]
@@ -132,7 +136,11 @@ fn pool_images_and_isos_serve_several_vms() {
     node.write("home/base.img", &disk());
     node.write("home/live.iso", &iso(1));
     for (vm, kind) in [("a", "disk"), ("b", "qcow2")] {
-        ctl(&node, &format!("image import home/base.img --pool shared --name {kind} --kind {kind}")).good();
+        ctl(
+            &node,
+            &format!("image import home/base.img --pool shared --name {kind} --kind {kind}"),
+        )
+        .good();
         create(&node, &format!("{vm} --image shared/{kind}")).good();
         assert!(fs::read(node.path(&format!("shared/{vm}.raw"))).unwrap() == disk(), "{kind}");
     }
@@ -154,7 +162,11 @@ fn a_local_disk_is_made_on_the_node_of_its_vm() {
     let first = Node::first("");
     let second = first.join("n2");
     let path = first.path("local");
-    ctl(&first, &format!("storage create local --kind local-dir --create --path {}", path.display())).good();
+    ctl(
+        &first,
+        &format!("storage create local --kind local-dir --create --path {}", path.display()),
+    )
+    .good();
     first.write("home/base.img", &disk());
     let line = "web --image base.img --pool local --node n2";
     wait("n2 takes VMs", || create(&first, &format!("{line} --dry-run")).exit == Some(0));
@@ -173,7 +185,9 @@ fn a_template_is_cloned_and_never_written() {
     create(&node, "base --image base.img --vmid 900").good();
     ctl(&node, "vm snapshot create base first").good();
     ctl(&node, "vm template base").good();
-    for line in ["vm start base", "vm disk resize base base.raw 1G", "vm snapshot restore base first"] {
+    for line in
+        ["vm start base", "vm disk resize base base.raw 1G", "vm snapshot restore base first"]
+    {
         ctl(&node, line).refused(4, &["is a template"]);
     }
     let names = ["a", "b", "c", "d"];

@@ -27,7 +27,8 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let this = Self { url, sums: Arc::default(), requests: Arc::default() };
-        let twin = Self { url: String::new(), sums: this.sums.clone(), requests: this.requests.clone() };
+        let twin =
+            Self { url: String::new(), sums: this.sums.clone(), requests: this.requests.clone() };
         std::thread::spawn(move || listener.incoming().for_each(|it| twin.answer(&it.unwrap())));
         this
     }
@@ -56,7 +57,10 @@ impl Server {
             };
             (format!("{status}\r\nETag: \"{version}\""), disk[start..].to_vec())
         };
-        let head = format!("HTTP/1.1 {head}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len());
+        let head = format!(
+            "HTTP/1.1 {head}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
+            body.len()
+        );
         if from == 0 {
             body.truncate(CUT);
         }

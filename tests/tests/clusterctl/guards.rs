@@ -44,7 +44,9 @@ fn a_disk_grows_and_is_never_created_twice() {
     fs::rename(&pool, &real).unwrap();
     fs::create_dir(&pool).unwrap();
     node.start_again();
-    wait("it is online", || node.ctl(&["node", "list", "-o", "json"]).stdout.contains("\"online\""));
+    wait("it is online", || {
+        node.ctl(&["node", "list", "-o", "json"]).stdout.contains("\"online\"")
+    });
     refused(&node, "marker file is missing");
     assert!(node.ctl(&["node", "check"]).stdout.contains("marker file is missing"));
     assert_eq!(fs::read_dir(&pool).unwrap().count(), 0);

@@ -10,7 +10,8 @@ fn ctl(node: &Node, line: &str) -> Ran {
 
 /// `more`: top-level keys, then tables.
 fn create(node: &Node, name: &str, more: &str) -> Ran {
-    let text = format!("name = \"{name}\"\nmemory = \"64MiB\"\nboot.kernel = \"shared/vmlinuz\"\n{more}");
+    let text =
+        format!("name = \"{name}\"\nmemory = \"64MiB\"\nboot.kernel = \"shared/vmlinuz\"\n{more}");
     node.write("vm.toml", text.as_bytes());
     ctl(node, "vm create vm.toml")
 }

@@ -9,7 +9,8 @@ use super::machines::Machines;
 use super::rig::wait;
 
 fn listed_usage(machines: &Machines, name: &str) -> Option<ResourceUsage> {
-    let listed: ListVmsResponse = serde_json::from_value(machines.ctl("vm list -o json").json()).unwrap();
+    let listed: ListVmsResponse =
+        serde_json::from_value(machines.ctl("vm list -o json").json()).unwrap();
     listed.vms.into_iter().find(|vm| vm.name == name).unwrap().usage
 }
 
@@ -22,7 +23,9 @@ fn every_node_shows_the_usage_of_the_others() {
     let Some(machines) = Machines::up() else { return };
     wait("n3 leads", || machines.ctl("cluster transfer-leader n3").exit == Some(0));
     machines.start("web", "n2", "");
-    wait("the VM has an uptime", || listed_usage(&machines, "web").is_some_and(|it| it.uptime_s > 0));
+    wait("the VM has an uptime", || {
+        listed_usage(&machines, "web").is_some_and(|it| it.uptime_s > 0)
+    });
     let used_bytes = machines.vm("web").usage.unwrap().memory_used_bytes;
     assert!(((1 << 20)..(112 << 20)).contains(&used_bytes), "{used_bytes}");
     wait("all nodes have reported", || {
@@ -51,7 +54,9 @@ fn overcommit_makes_room_for_starts_and_failovers() {
     // Each node has room for one of the VMs, and for two with overcommit.
     for node in nodes(&machines).nodes {
         let reserved_mib = (node.memory_bytes >> 20) - 200;
-        machines.ctl(&format!("config set nodes/{} reserved_memory={reserved_mib}MiB", node.name)).good();
+        machines
+            .ctl(&format!("config set nodes/{} reserved_memory={reserved_mib}MiB", node.name))
+            .good();
     }
     machines.create("extra", "n1", "64MiB", "");
     machines.ctl("vm set extra ha.enabled=false").good();

@@ -74,7 +74,8 @@ fn a_snapshot_that_could_not_follow_is_kept_and_fetched_by_its_restore() {
     let Some(machines) = Machines::up() else { return };
     let content = with_snapshot(&machines, "");
     let before = files(&machines, "n1");
-    let (directory, away) = (in_pool(&machines, "n1", ".snapshots"), in_pool(&machines, "n1", ".away"));
+    let (directory, away) =
+        (in_pool(&machines, "n1", ".snapshots"), in_pool(&machines, "n1", ".away"));
     fs::rename(&directory, &away).unwrap();
     machines.ctl("vm migrate web n2").good();
     fs::rename(&away, &directory).unwrap();

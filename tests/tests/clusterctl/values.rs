@@ -33,7 +33,8 @@ fn ordinary_values_are_read_or_refused_with_their_cause() {
     assert_ne!(refused.exit, Some(0), "{refused:?}");
     assert!(refused.stderr.contains("VM `web` also has MAC address"), "{refused:?}");
 
-    let utf16: Vec<u8> = format!("\u{feff}{db}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16: Vec<u8> =
+        format!("\u{feff}{db}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     apply(&utf16).good();
     assert_eq!(node.get("vms/db"), db);
 }

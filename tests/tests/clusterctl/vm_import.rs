@@ -99,7 +99,9 @@ fn a_proxmox_vm_keeps_its_settings_and_disks() {
     assert_eq!(blocking(&import(&node, &format!("{conf} --dry-run"))), ["hostpci0"]);
     let line = format!("{conf} --drop hostpci0");
     let report = import(&node, &format!("{line} --dry-run")).json();
-    assert!(["hostpci0", "vga"].iter().all(|key| keys(&report, "ignored").iter().any(|it| it == key)));
+    assert!(
+        ["hostpci0", "vga"].iter().all(|key| keys(&report, "ignored").iter().any(|it| it == key))
+    );
     assert_eq!(blocking(&import(&node, &line)), ["virtio1", "virtio0"]);
     assert_eq!(pool_files(&node), before);
 
@@ -209,7 +211,10 @@ fn vmware_disks_stay_in_their_directory_and_a_raw_disk_is_not_probed() {
         let refused = blocking(&vmx(outside));
         assert!(refused.iter().any(|key| key == "scsi0:0"), "{outside}: {refused:?}");
     }
-    shell(&node, "qemu-img convert -f raw -O vmdk -o subformat=monolithicFlat 1.raw 'esx/a b.vmdk'");
+    shell(
+        &node,
+        "qemu-img convert -f raw -O vmdk -o subformat=monolithicFlat 1.raw 'esx/a b.vmdk'",
+    );
     vmx("a b.vmdk").good();
     assert_disks(&node, "mail", &[disk(1)]);
 
@@ -262,7 +267,8 @@ fn an_export_imports_again_through_any_node() {
     // The node that is asked passes the import on to the node with the local pool.
     let local = node.path("local").display().to_string();
     ctl(&node, &format!("storage create local --kind local-dir --create --path {local}")).good();
-    let line = format!("vm import {} --pool local --node n1 -o json", node.path("web.ova").display());
+    let line =
+        format!("vm import {} --pool local --node n1 -o json", node.path("web.ova").display());
     assert_eq!(ctl(&other, &line).json()["vm"]["node"], "n1");
     assert_disks(&node, "web", &disks);
     let web = spec(&node, "web");

@@ -60,7 +60,9 @@ pub(crate) async fn of_node(session: &Session, node: &v1::Node) -> Result<Vec<Ev
 pub(super) async fn run(session: &Session, asked: Events) -> Result<(), Failure> {
     let subject = match asked.name.clone() {
         // It may also be a node, or a deleted VM.
-        Some(name) => Some(crate::commands::vm::name_of(session, name.clone()).await.unwrap_or(name)),
+        Some(name) => {
+            Some(crate::commands::vm::name_of(session, name.clone()).await.unwrap_or(name))
+        }
         None => None,
     };
     let request = v1::ListHaEventsRequest { subject, limit: asked.limit };

@@ -66,11 +66,14 @@ impl Action {
     async fn begin(self, session: &Session, vm: &str) -> Result<String, Failure> {
         let mut client = VmsClient::new(session.channel.clone());
         let plain = v1::VmRequest { vm: vm.to_owned() };
-        let timed = |timeout_s, force| v1::ShutdownVmRequest { vm: vm.to_owned(), timeout_s, force };
+        let timed =
+            |timeout_s, force| v1::ShutdownVmRequest { vm: vm.to_owned(), timeout_s, force };
         let call = async {
             match self {
                 Self::Start => client.start(plain).await,
-                Self::Shutdown { timeout_s, force } => client.shutdown(timed(timeout_s, force)).await,
+                Self::Shutdown { timeout_s, force } => {
+                    client.shutdown(timed(timeout_s, force)).await
+                }
                 Self::Reboot { timeout_s, force } => client.reboot(timed(timeout_s, force)).await,
                 Self::Stop => client.stop(plain).await,
                 Self::Reset => client.reset(plain).await,
@@ -103,7 +106,11 @@ struct Outcome {
 
 const NOT_REQUESTED: &str = "not-requested";
 
-pub(super) async fn run(session: &Session, action: Action, targets: Targets) -> Result<(), Failure> {
+pub(super) async fn run(
+    session: &Session,
+    action: Action,
+    targets: Targets,
+) -> Result<(), Failure> {
     if let [vm] = targets.vms.as_slice() {
         let task_id = action.begin(session, vm).await?;
         return session.finish(&action.what(vm), &task_id).await;

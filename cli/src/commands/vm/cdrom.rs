@@ -44,7 +44,9 @@ pub(super) async fn run(session: &Session, command: Command) -> Result<(), Failu
             if proto::parse_image(&image).is_err() {
                 return Err(Failure::new(Exit::Usage, format!("invalid image: {image}"))
                     .why("an image is named POOL/NAME")
-                    .remedy("see `clusterctl image list`, or add a file with `clusterctl image import`"));
+                    .remedy(
+                        "see `clusterctl image list`, or add a file with `clusterctl image import`",
+                    ));
             }
             (name_of(session, vm).await?, drive, image)
         }

@@ -96,7 +96,8 @@ impl Flags {
             }
             entry.insert("address", address.into());
             let fixed = address.split('/').next().and_then(|ip| ip.parse::<IpAddr>().ok());
-            let suits = |gateway: &IpAddr| fixed.is_some_and(|ip| ip.is_ipv4() == gateway.is_ipv4());
+            let suits =
+                |gateway: &IpAddr| fixed.is_some_and(|ip| ip.is_ipv4() == gateway.is_ipv4());
             if let Some(index) = gateways.iter().position(suits) {
                 entry.insert("gateway", gateways.remove(index).to_string().into());
             }
@@ -104,8 +105,10 @@ impl Flags {
         }
         match gateways.first() {
             None => Ok(entries),
-            Some(gateway) => Err(Failure::new(Exit::Usage, format!("cannot use gateway {gateway}"))
-                .why("each gateway needs its own static --address of the same IP version")),
+            Some(gateway) => {
+                Err(Failure::new(Exit::Usage, format!("cannot use gateway {gateway}"))
+                    .why("each gateway needs its own static --address of the same IP version"))
+            }
         }
     }
 

@@ -61,9 +61,8 @@ pub(super) async fn run(
         return Err(Failure::new(Exit::Usage, "--dry-run cannot be used with --start and a file"));
     }
     let document = read_document(&file).map_err(|failure| match file.to_str() {
-        Some(name) if name.parse::<proto::Name>().is_ok() && !file.exists() => {
-            failure.remedy("give a VM document, or add --image or --iso to create a VM of this name")
-        }
+        Some(name) if name.parse::<proto::Name>().is_ok() && !file.exists() => failure
+            .remedy("give a VM document, or add --image or --iso to create a VM of this name"),
         _ => failure,
     })?;
     let request = v1::CreateVmRequest { document, start, node, dry_run, id: String::new() };

@@ -54,7 +54,10 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
             let stdin = if stdin { input::bytes(Path::new("-"), STDIN_MAX)? } else { Vec::new() };
             let request = v1::StartCommandRequest { vm: vm.clone(), command, stdin };
             let mut client = GuestsClient::new(session.channel.clone());
-            session.call(&format!("run a command in vm {vm}"), client.start_command(request)).await?.pid
+            session
+                .call(&format!("run a command in vm {vm}"), client.start_command(request))
+                .await?
+                .pid
         }
     };
     if session.global.no_wait {
@@ -63,9 +66,12 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
     }
     let limit = session.global.timeout.unwrap_or(Duration::MAX);
     let Ok(done) = tokio::time::timeout(limit, wait(session, &vm, pid)).await else {
-        return Err(Failure::new(Exit::Timeout, format!("stopped waiting for process {pid} in vm {vm}"))
-            .why("timed out; the command keeps running")
-            .remedy(format!("wait for it with `clusterctl vm exec {vm} --pid {pid}`")));
+        return Err(Failure::new(
+            Exit::Timeout,
+            format!("stopped waiting for process {pid} in vm {vm}"),
+        )
+        .why("timed out; the command keeps running")
+        .remedy(format!("wait for it with `clusterctl vm exec {vm} --pid {pid}`")));
     };
     let done = done?;
     print(session.global.output, &done)?;
@@ -137,7 +143,9 @@ mod tests {
 
     #[test]
     fn options_after_the_program_are_the_programs() {
-        for line in ["clusterctl vm exec web -i -- ls -l -o x", "clusterctl vm exec -i web ls -l -o x"] {
+        for line in
+            ["clusterctl vm exec web -i -- ls -l -o x", "clusterctl vm exec -i web ls -l -o x"]
+        {
             let Noun::Vm(Command::Exec(args)) = Cli::try_parse_from(line.split(' ')).unwrap().noun
             else {
                 panic!("{line}")

@@ -30,7 +30,9 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
     let refused = |why: &str| Failure::new(Exit::Usage, format!("cannot export vm {vm}")).why(why);
     if path.as_os_str() == "-" {
         if std::io::stdout().is_terminal() {
-            return Err(refused("standard output is a terminal").remedy("redirect it, or name a file"));
+            return Err(
+                refused("standard output is a terminal").remedy("redirect it, or name a file")
+            );
         }
         return receive(session, &vm, output::bytes).await.map(drop);
     }
@@ -58,7 +60,8 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
     draft.as_file().sync_all().map_err(failed)?;
     let named = if args.force { draft.persist(&path) } else { draft.persist_noclobber(&path) };
     named.map_err(|error| failed(error.error))?;
-    let done = serde_json::json!({ "vm": vm, "file": path.to_string_lossy(), "size_bytes": size_bytes });
+    let done =
+        serde_json::json!({ "vm": vm, "file": path.to_string_lossy(), "size_bytes": size_bytes });
     output::print(session.global.output, &done, |_| {
         format!("vm {vm} exported to {} ({})", path.display(), output::size(size_bytes))
     })

@@ -107,7 +107,9 @@ pub(super) async fn create(
         let given = image_file.iter().chain(&iso_file).find(|(name, _)| name == wanted);
         match (given, &image_file) {
             (Some((_, path)), _) => Ok(path.clone()),
-            (None, Some((_, image))) if image.as_os_str() != "-" => transfer::sibling(image, wanted),
+            (None, Some((_, image))) if image.as_os_str() != "-" => {
+                transfer::sibling(image, wanted)
+            }
             (None, _) => Err("it was not given on the command line".to_owned()),
         }
     };
@@ -126,7 +128,8 @@ pub(super) async fn create(
         transfer::exchange(first, |piece| v1::VmCreateRequest { header: None, piece: Some(piece) });
     let what = format!("create vm {name}");
     let mut client = ImportsClient::new(session.channel.clone());
-    let answer = exchange.run(&what, client.create_vm(requests), |it| it.event.take(), locate).await;
+    let answer =
+        exchange.run(&what, client.create_vm(requests), |it| it.event.take(), locate).await;
     let answer = answer.map_err(|failure| match failure.code {
         Some(Code::Unimplemented) => failure
             .why("a node runs a release without --image and --iso")
@@ -166,7 +169,8 @@ fn document(
     cloud_init: Vec<(&str, toml_edit::Value)>,
     has_image: bool,
 ) -> String {
-    let table = |keys: Vec<(&str, toml_edit::Value)>| Item::Table(keys.into_iter().collect::<Table>());
+    let table =
+        |keys: Vec<(&str, toml_edit::Value)>| Item::Table(keys.into_iter().collect::<Table>());
     let mut document = DocumentMut::new();
     document["name"] = value(name);
     if let Some(vmid) = settings.vmid {

@@ -102,8 +102,11 @@ pub(super) async fn run(session: &Session, args: Args) -> Result<(), Failure> {
         Err(failure) if format == Format::Table => return Err(failure),
         Err(failure) => {
             let detail = failure.why.clone().unwrap_or_else(|| failure.what.clone());
-            let line =
-                ImportedSetting { key: "file".to_owned(), value: output::source(&args.file), detail };
+            let line = ImportedSetting {
+                key: "file".to_owned(),
+                value: output::source(&args.file),
+                detail,
+            };
             (VmImportResult { blocking: vec![line], ..VmImportResult::default() }, Some(failure))
         }
     };
@@ -135,7 +138,8 @@ async fn call(session: &Session, what: &str, args: &Args) -> Result<VmImportResu
         transfer::exchange(first, |piece| v1::VmImportRequest { header: None, piece: Some(piece) });
     let mut client = ImportsClient::new(session.channel.clone());
     let locate = |name: &str| offer.locate(name);
-    let answer = exchange.run(what, client.import_vm(requests), |it| it.event.take(), locate).await?;
+    let answer =
+        exchange.run(what, client.import_vm(requests), |it| it.event.take(), locate).await?;
     Ok(answer.result.unwrap_or_default())
 }
 
@@ -153,7 +157,8 @@ fn storage_cfg(args: &Args, is_proxmox: bool) -> Result<Option<Vec<u8>>, Failure
     // The second is for a copy of /etc/pve.
     let usual = ["storage.cfg", "../storage.cfg", "/etc/pve/storage.cfg"];
     let directory = args.file.parent().unwrap_or(Path::new(""));
-    let found = || usual.iter().map(|name| directory.join(name)).find(|it| is_proxmox && it.is_file());
+    let found =
+        || usual.iter().map(|name| directory.join(name)).find(|it| is_proxmox && it.is_file());
     let path = args.storage_cfg.clone().or_else(found);
     path.map(|path| input::bytes(&path, input::FILE_MAX)).transpose()
 }
@@ -163,7 +168,12 @@ fn table(result: &VmImportResult) -> String {
         [("mapped", &result.mapped), ("ignored", &result.ignored), ("blocking", &result.blocking)];
     let rows = lists.into_iter().flat_map(|(outcome, lines)| {
         lines.iter().map(move |line| {
-            [outcome.to_owned(), line.key.clone(), output::or_dash(&line.value), line.detail.clone()]
+            [
+                outcome.to_owned(),
+                line.key.clone(),
+                output::or_dash(&line.value),
+                line.detail.clone(),
+            ]
         })
     });
     let report = output::columns(["RESULT", "KEY", "VALUE", "DETAIL"], rows);

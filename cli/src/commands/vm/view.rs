@@ -39,7 +39,25 @@ pub(super) fn list_table(vms: &[v1::Vm]) -> String {
             or_dash(&vm.message),
         ]
     });
-    output::columns(["VM", "ID", "STATE", "NODE", "HA", "CPUS", "MEMORY", "USED", "CPU", "DISK R/W", "NET RX/TX", "UPTIME", "TAGS", "MESSAGE"], rows)
+    output::columns(
+        [
+            "VM",
+            "ID",
+            "STATE",
+            "NODE",
+            "HA",
+            "CPUS",
+            "MEMORY",
+            "USED",
+            "CPU",
+            "DISK R/W",
+            "NET RX/TX",
+            "UPTIME",
+            "TAGS",
+            "MESSAGE",
+        ],
+        rows,
+    )
 }
 
 pub(super) fn vm_table(vm: &v1::Vm) -> String {

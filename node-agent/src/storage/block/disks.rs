@@ -175,7 +175,9 @@ impl Disks for BlockPool {
         match (disk.format, disk.readonly, size_bytes) {
             (DiskFormat::Qcow2, false, _) => Err(self.only_raw(name)),
             (DiskFormat::Qcow2, true, _) => self.existing_as(name, ImageKind::Qcow2),
-            (DiskFormat::Raw, false, Some(size_bytes)) => self.sized_disk(name, size_bytes, had_bytes),
+            (DiskFormat::Raw, false, Some(size_bytes)) => {
+                self.sized_disk(name, size_bytes, had_bytes)
+            }
             (DiskFormat::Raw, false, None) => self.existing(name),
             (DiskFormat::Raw, true, _) => {
                 let user = self.user(name)?;

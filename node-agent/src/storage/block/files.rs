@@ -69,7 +69,11 @@ impl Files {
             return catalog::ensure_local(&self.context, file);
         }
         // The files of snapshots are in a hidden directory.
-        let path = if file.starts_with('.') { self.path(file) } else { self.directory.image_path(file)? };
+        let path = if file.starts_with('.') {
+            self.path(file)
+        } else {
+            self.directory.image_path(file)?
+        };
         Some(path).filter(|path| path.is_file()).ok_or_else(|| self.missing(file))
     }
 

@@ -29,7 +29,9 @@ impl Directory {
         let recorded = self.recorded_size(name, disk.format)?;
         let had_bytes = had_bytes.max(recorded);
         match self.existing(name) {
-            Err(StorageError::MissingImage { .. }) if disk.size.is_some() && had_bytes.is_some() => {
+            Err(StorageError::MissingImage { .. })
+                if disk.size.is_some() && had_bytes.is_some() =>
+            {
                 return Err(claims::lost(&disk.image));
             }
             Err(StorageError::MissingImage { .. }) => drop(self.checked_disk(name, disk)?),

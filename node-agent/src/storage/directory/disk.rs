@@ -86,7 +86,11 @@ impl Disks for Directory {
 }
 
 impl Directory {
-    pub(super) fn checked_disk(&self, name: &str, disk: &DiskSpec) -> Result<PathBuf, StorageError> {
+    pub(super) fn checked_disk(
+        &self,
+        name: &str,
+        disk: &DiskSpec,
+    ) -> Result<PathBuf, StorageError> {
         if disk.format == DiskFormat::Qcow2 {
             return self.qcow2_disk(name, disk.size.map(|size| size.0));
         }
@@ -206,7 +210,9 @@ mod tests {
         for text in ["format = \"qcow2\"", "format = \"qcow2\"\nsize = \"1MiB\""] {
             assert_eq!(pools.boot_disk(&disk(text)).unwrap(), path);
         }
-        assert!(refused("format = \"qcow2\"\nsize = \"2GiB\"\nreadonly = true").contains("read-only"));
+        assert!(
+            refused("format = \"qcow2\"\nsize = \"2GiB\"\nreadonly = true").contains("read-only")
+        );
         // Its tables are not a guest's to see.
         assert!(refused("").contains("format = \"qcow2\""));
         assert!(refused("size = \"1MiB\"").contains("format = \"qcow2\""));

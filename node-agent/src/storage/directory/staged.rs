@@ -192,6 +192,9 @@ mod tests {
             File::create(directory.path().join(name)).unwrap().set_modified(modified).unwrap();
         }
         delete_abandoned(directory.path());
-        assert_eq!(files.map(|(name, _)| directory.path().join(name).exists()), [false, true, true]);
+        assert_eq!(
+            files.map(|(name, _)| directory.path().join(name).exists()),
+            [false, true, true]
+        );
     }
 }

@@ -16,7 +16,8 @@ pub(super) fn choose_names(plan: &mut Plan, destination: &Destination) -> Result
     let pool = destination.pool.name();
     spec.boot.variables = None;
     for image in images {
-        let (stem, extension) = image.name.split_at(image.name.rfind('.').unwrap_or(image.name.len()));
+        let (stem, extension) =
+            image.name.split_at(image.name.rfind('.').unwrap_or(image.name.len()));
         let (mut name, mut number) = (image.name.clone(), 1_u32);
         while stored(destination, &name)?.is_some() {
             number += 1;

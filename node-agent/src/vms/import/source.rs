@@ -48,11 +48,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Plans the import. Makes the plan's images, unless this is a dry run or a setting is blocking.
-    pub(super) fn run(
-        mut self,
-        files: &mut dyn Files,
-        journal: &Journal,
-    ) -> Result<Plan, Failure> {
+    pub(super) fn run(mut self, files: &mut dyn Files, journal: &Journal) -> Result<Plan, Failure> {
         let mut is_first = true;
         let (mut plan, contents) = loop {
             match self.pass(files, is_first)? {
@@ -77,7 +73,10 @@ impl<'a> Reader<'a> {
             Error::Io(error) => io_failure(error),
             error => {
                 let file = self.options.file_name.escape_debug().to_string();
-                Failure::new(Reason::InvalidArgument, format!("`{file:.200}` was not imported: {error}"))
+                Failure::new(
+                    Reason::InvalidArgument,
+                    format!("`{file:.200}` was not imported: {error}"),
+                )
             }
         }
     }
@@ -148,7 +147,11 @@ impl<'a> Reader<'a> {
     }
 
     /// The manifest beside an OVF descriptor, if there is one. Verifies the descriptor.
-    fn manifest(&self, descriptor: &[u8], files: &mut dyn Files) -> Result<Option<Manifest>, Failure> {
+    fn manifest(
+        &self,
+        descriptor: &[u8],
+        files: &mut dyn Files,
+    ) -> Result<Option<Manifest>, Failure> {
         let name = &self.options.file_name;
         let stem = name.rsplit_once('.').map_or(name.as_str(), |(stem, _)| stem);
         let content = match files.open(&format!("{stem}.mf")) {
@@ -217,7 +220,8 @@ impl<'a> Reader<'a> {
         let mut done_bytes = 0;
         let extracted = archive.extract(|id, offset, data| {
             done_bytes += data.len() as u64;
-            let reported = self.progress.report("extracting", &self.options.file_name, done_bytes, None);
+            let reported =
+                self.progress.report("extracting", &self.options.file_name, done_bytes, None);
             reported.map_err(io::Error::other)?;
             devices.get(&id).map_or(Ok(()), |staged| staged.write_at(data, offset))
         });
@@ -231,7 +235,8 @@ impl<'a> Reader<'a> {
         while let Some(member) = archive.next_member().map_err(|error| self.failure(error))? {
             match member {
                 Member::Descriptor(descriptor) => {
-                    let found = Box::new(self.reviewed(vm_import::plan(&descriptor, &self.options))?);
+                    let found =
+                        Box::new(self.reviewed(vm_import::plan(&descriptor, &self.options))?);
                     if self.stops_at(&found) {
                         return Ok(Pass::Archive(found, Contents::default()));
                     }
@@ -253,7 +258,9 @@ impl<'a> Reader<'a> {
             if let Source::Sibling(name) = &image.source
                 && !contents.members.0.contains_key(name)
             {
-                report.blocking.push(not_found(&image.key, &format!("the OVA has no file `{name}`")));
+                report
+                    .blocking
+                    .push(not_found(&image.key, &format!("the OVA has no file `{name}`")));
             }
         }
         Ok(Pass::Archive(plan, contents))
@@ -289,6 +296,7 @@ fn find(files: &mut dyn Files, names: &[String]) -> Result<Result<String, String
 }
 
 fn not_found(key: &str, why: &str) -> Setting {
-    let detail = format!("{why:.450}; give it with --disk {key}=PATH, or leave it out with --drop {key}");
+    let detail =
+        format!("{why:.450}; give it with --disk {key}=PATH, or leave it out with --drop {key}");
     Setting::new(key, "", &detail)
 }

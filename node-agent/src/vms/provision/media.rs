@@ -12,7 +12,9 @@ use super::plan::{Plan, Source};
 use crate::failure::Failure;
 use crate::images::checksum::Checksum;
 use crate::images::download::{Download, given_checksum, stored};
-use crate::images::{Destination, Files, Input, Made, NoFiles, Progress, Staged, Wanted, io_failure};
+use crate::images::{
+    Destination, Files, Input, Made, NoFiles, Progress, Staged, Wanted, io_failure,
+};
 use crate::storage::{DiskCopy, ImageKind, StorageError};
 
 pub(super) struct Media<'a> {
@@ -112,7 +114,8 @@ impl Media<'_> {
         let must_be_file = self.plan.size.is_some_and(|size| size.0 > image_bytes)
             && pools.block(&self.plan.pool).is_some_and(|it| it.spec.kind == PoolKind::Replicated);
         if !raw || must_be_file {
-            let path = pools.existing_as(image, if raw { ImageKind::Disk } else { ImageKind::Qcow2 })?;
+            let path =
+                pools.existing_as(image, if raw { ImageKind::Disk } else { ImageKind::Qcow2 })?;
             let file = File::open(&path).map_err(StorageError::io("opening", &path))?;
             let input = Input::new(image, file.metadata().ok().map(|it| it.len()), file);
             let wanted = Wanted { raw, ..self.wanted() };
@@ -174,8 +177,9 @@ impl Media<'_> {
                 return Ok(());
             }
             let cause = format!("image `{image}` already exists, and lacks this file's checksum");
-            return Err(Failure::new(Reason::ImageExists, cause)
-                .with_remedy(format!("use it with `--iso {image}`, delete it, or rename the file")));
+            return Err(Failure::new(Reason::ImageExists, cause).with_remedy(format!(
+                "use it with `--iso {image}`, delete it, or rename the file"
+            )));
         }
         let wanted = Wanted { name: name.to_owned(), sha256, iso: true, ..self.wanted() };
         destination.store_staged(staged, name, &wanted, &mut NoFiles, progress).map(drop)

@@ -116,9 +116,10 @@ impl Plan {
             }
         }
 
-        let mut base: DocumentMut = header.document.parse().map_err(|error: toml_edit::TomlError| {
-            Failure::new(Reason::InvalidDocument, error.message())
-        })?;
+        let mut base: DocumentMut =
+            header.document.parse().map_err(|error: toml_edit::TomlError| {
+                Failure::new(Reason::InvalidDocument, error.message())
+            })?;
         if ["disks", "cdroms", "nics"].iter().any(|key| base.contains_key(key)) {
             return Err(invalid("the document must not have `disks`, `cdroms` or `nics`"));
         }
@@ -174,7 +175,9 @@ fn choose_pool(
     storage: &StorageDocument,
 ) -> Result<Name, Failure> {
     if !wanted.is_empty() {
-        return wanted.parse::<Name>().map_err(|error| Failure::new(Reason::InvalidArgument, error));
+        return wanted
+            .parse::<Name>()
+            .map_err(|error| Failure::new(Reason::InvalidArgument, error));
     }
     if let Some(pool) = of_image {
         return Ok(pool);
@@ -205,7 +208,8 @@ fn nic(header: &VmCreateHeader, networks: &[Name]) -> Result<Option<Table>, Fail
         (None, [only]) => only.as_str(),
         (None, _) if networks.iter().any(|name| name.as_str() == "default") => "default",
         (None, _) => {
-            let remedy = format!("choose one of {} with --network, or pass --no-network", listed(networks));
+            let remedy =
+                format!("choose one of {} with --network, or pass --no-network", listed(networks));
             return Err(invalid("the cluster has several networks").with_remedy(remedy));
         }
     };

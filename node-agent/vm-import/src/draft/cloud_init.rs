@@ -7,13 +7,20 @@ use crate::{Snippet, Source, text};
 
 impl Draft<'_> {
     /// Changes `cloud_init`, and creates it if need be.
-    pub(crate) fn cloud_init(&mut self, key: &str, value: &str, detail: &str, change: impl FnOnce(&mut CloudInitSpec)) {
+    pub(crate) fn cloud_init(
+        &mut self,
+        key: &str,
+        value: &str,
+        detail: &str,
+        change: impl FnOnce(&mut CloudInitSpec),
+    ) {
         self.set(key, value, detail, |spec| change(spec.cloud_init.get_or_insert_default()));
     }
 
     /// `keys` is in authorized_keys format.
     pub(crate) fn ssh_keys(&mut self, key: &str, keys: &str) {
-        let lines = keys.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let lines =
+            keys.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let keys: Vec<String> = lines.map(str::to_owned).collect();
         let value = format!("{} key(s)", keys.len());
         self.cloud_init(key, &value, "cloud_init.ssh_keys", |init| init.ssh_keys = keys);
@@ -22,7 +29,9 @@ impl Draft<'_> {
     pub(crate) fn password(&mut self, key: &str, value: &str) {
         if value.starts_with('$') {
             let hash = Some(value.to_owned());
-            self.cloud_init(key, value, "cloud_init.password_hash", |init| init.password_hash = hash);
+            self.cloud_init(key, value, "cloud_init.password_hash", |init| {
+                init.password_hash = hash
+            });
         } else {
             let cause = "the password is in plain text, and Holdfast stores only hashes: replace it \
                 with the output of `openssl passwd -6`";
@@ -49,7 +58,11 @@ impl Draft<'_> {
         if content.is_none() {
             let source = if self.options.given.contains_key(key) { Source::Given } else { source };
             self.snippets.push(Snippet { key: key.to_owned(), source });
-            self.block(key, value, &format!("the file was not found: give it with --disk {key}=PATH"));
+            self.block(
+                key,
+                value,
+                &format!("the file was not found: give it with --disk {key}=PATH"),
+            );
         }
         content
     }

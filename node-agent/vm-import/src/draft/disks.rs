@@ -122,7 +122,9 @@ impl Draft<'_> {
         }
         let vm = &self.spec.name;
         let name = match kind {
-            ImageKind::Disk | ImageKind::Cdrom => format!("{vm}-cdrom{}.iso", self.spec.cdroms.len()),
+            ImageKind::Disk | ImageKind::Cdrom => {
+                format!("{vm}-cdrom{}.iso", self.spec.cdroms.len())
+            }
             ImageKind::Kernel => format!("{vm}-kernel"),
             ImageKind::Initrd => format!("{vm}-initrd"),
             ImageKind::Firmware => format!("{vm}-firmware"),
@@ -178,7 +180,14 @@ impl Draft<'_> {
         self.mapped(&disk.key, &disk.value, &detail);
         self.spec.disks.push(DiskSpec { image, size: None, format, ..disk.spec.clone() });
         let capacity_bytes = disk.capacity_bytes;
-        Image { key: disk.key.clone(), name, kind: ImageKind::Disk, source, raw: disk.raw, capacity_bytes }
+        Image {
+            key: disk.key.clone(),
+            name,
+            kind: ImageKind::Disk,
+            source,
+            raw: disk.raw,
+            capacity_bytes,
+        }
     }
 
     fn check_windows(&mut self, boot_disk: Option<&Disk>) {

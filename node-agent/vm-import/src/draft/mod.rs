@@ -44,7 +44,8 @@ impl<'a> Draft<'a> {
             Err(_) => text::to_name(stem),
         };
         let chosen = options.name.clone().or_else(|| text::to_name(name)).or_else(from_file);
-        let chosen = chosen.ok_or_else(|| Error::invalid("the VM has no usable name: use --name"))?;
+        let chosen =
+            chosen.ok_or_else(|| Error::invalid("the VM has no usable name: use --name"))?;
         let mut draft = Self {
             options,
             spec: VmSpec::new(chosen.clone(), ByteSize(512 * MIB)),
@@ -93,7 +94,11 @@ impl<'a> Draft<'a> {
         if self.options.drop.contains(key) {
             self.ignore(key, value, &format!("dropped with --drop: {cause}"));
         } else {
-            self.refuse(key, value, &format!("{cause}; --drop {key} imports the VM without this setting"));
+            self.refuse(
+                key,
+                value,
+                &format!("{cause}; --drop {key} imports the VM without this setting"),
+            );
         }
     }
 
@@ -113,7 +118,13 @@ impl<'a> Draft<'a> {
     }
 
     /// Changes the document and reports it. A change that makes the document invalid is blocking.
-    pub(crate) fn set(&mut self, key: &str, value: &str, detail: &str, change: impl FnOnce(&mut VmSpec)) {
+    pub(crate) fn set(
+        &mut self,
+        key: &str,
+        value: &str,
+        detail: &str,
+        change: impl FnOnce(&mut VmSpec),
+    ) {
         if self.is_full() || self.dropped(key, value) {
             return;
         }
@@ -135,7 +146,9 @@ impl<'a> Draft<'a> {
                 self.spec.cpus = CPUS_MAX;
                 self.block(key, value, &format!("a VM can have at most {CPUS_MAX} vCPUs"));
             }
-            Some(count) => self.set(key, value, &format!("cpus = {count}"), |spec| spec.cpus = count),
+            Some(count) => {
+                self.set(key, value, &format!("cpus = {count}"), |spec| spec.cpus = count)
+            }
             None => self.block(key, value, NOT_A_NUMBER),
         }
     }
@@ -157,7 +170,9 @@ impl<'a> Draft<'a> {
     /// Rounds up to whole MiB.
     pub(crate) fn memory(&mut self, key: &str, value: &str, bytes: Option<u64>) {
         match bytes.and_then(|bytes| bytes.checked_next_multiple_of(MIB)).map(ByteSize) {
-            Some(size) => self.set(key, value, &format!("memory = {size}"), |spec| spec.memory = size),
+            Some(size) => {
+                self.set(key, value, &format!("memory = {size}"), |spec| spec.memory = size)
+            }
             None => self.block(key, value, "it is not a memory size"),
         }
     }
@@ -201,7 +216,9 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn finish(mut self) -> Result<Plan, Error> {
         if let Some(id) = self.options.vmid {
-            self.set("--vmid", &id.to_string(), &format!("vmid = {id}"), |spec| spec.vmid = Some(id));
+            self.set("--vmid", &id.to_string(), &format!("vmid = {id}"), |spec| {
+                spec.vmid = Some(id)
+            });
         }
         let mut images = self.place_disks();
         images.append(&mut self.files);

@@ -51,7 +51,13 @@ impl Draft<'_> {
     }
 
     /// Changes the NIC that was added last.
-    pub(crate) fn nic_set(&mut self, key: &str, value: &str, detail: &str, change: impl FnOnce(&mut NicSpec)) {
+    pub(crate) fn nic_set(
+        &mut self,
+        key: &str,
+        value: &str,
+        detail: &str,
+        change: impl FnOnce(&mut NicSpec),
+    ) {
         self.set(key, value, detail, |spec| {
             if let Some(nic) = spec.nics.last_mut() {
                 change(nic);
@@ -94,7 +100,9 @@ impl Draft<'_> {
     pub(crate) fn nic_queues(&mut self, key: &str, value: &str) {
         match value.trim().parse::<u32>().map(|queues| queues.clamp(1, NIC_QUEUES_MAX)) {
             Ok(queues) => {
-                self.nic_set(key, value, &format!("queues = {queues}"), |nic| nic.queues = Some(queues));
+                self.nic_set(key, value, &format!("queues = {queues}"), |nic| {
+                    nic.queues = Some(queues)
+                });
             }
             Err(_) => self.block(key, value, NOT_A_NUMBER),
         }

@@ -22,12 +22,15 @@ pub(crate) const TPM: &str =
     "Holdfast has no TPM: keys that are sealed to it, such as BitLocker's, become unavailable";
 pub(crate) const PASSTHROUGH: &str = "Holdfast cannot pass a host device through to a guest";
 pub(crate) const SHARED_DIRECTORY: &str = "Holdfast cannot share a host directory with a guest";
-pub(crate) const SHARED_DISK: &str = "VMs cannot share a writable disk: this VM would get its own copy";
+pub(crate) const SHARED_DISK: &str =
+    "VMs cannot share a writable disk: this VM would get its own copy";
 pub(crate) const TRANSIENT_DISK: &str = "writes to the disk would be kept when the VM stops";
 pub(crate) const DISK_SERIAL: &str = "the disk's paths in /dev/disk/by-id change";
-pub(crate) const LINK_DOWN: &str = "the NIC is disconnected, but would be connected after the import";
+pub(crate) const LINK_DOWN: &str =
+    "the NIC is disconnected, but would be connected after the import";
 pub(crate) const NIC_MTU: &str = "the guest gets the MTU of the network: set it there";
-pub(crate) const FIREWALL: &str = "firewall rules are not imported: the guest's traffic is not filtered";
+pub(crate) const FIREWALL: &str =
+    "firewall rules are not imported: the guest's traffic is not filtered";
 pub(crate) const NETWORK_BOOT: &str = "the VM boots from its first disk, never from the network";
 pub(crate) const SUSPENDED: &str =
     "the VM is suspended, and its memory cannot be imported: resume it and shut it down first";

@@ -20,16 +20,23 @@ const VMDK: &str = "http://www.vmware.com/interfaces/specifications/vmdk.html#st
 const CONTROLLER: &str = "3";
 
 /// `names` has the name in the archive of each of `files`.
-pub(super) fn write(spec: &VmSpec, files: &[ExportFile], names: &[String]) -> Result<String, Error> {
+pub(super) fn write(
+    spec: &VmSpec,
+    files: &[ExportFile],
+    names: &[String],
+) -> Result<String, Error> {
     let mut lines = vec![ENVELOPE.to_owned(), "  <References>".to_owned()];
     for (index, (file, name)) in files.iter().zip(names).enumerate() {
         let size = file.size_bytes;
-        lines.push(format!(r#"    <File ovf:href="{name}" ovf:id="file{index}" ovf:size="{size}"/>"#));
+        lines.push(format!(
+            r#"    <File ovf:href="{name}" ovf:id="file{index}" ovf:size="{size}"/>"#
+        ));
     }
     lines.push("  </References>\n  <DiskSection>\n    <Info>Disks</Info>".to_owned());
     for (index, disk) in spec.disks.iter().enumerate() {
         let file = files.iter().position(|file| file.image == disk.image);
-        let file = file.ok_or_else(|| Error::invalid(format!("disk `{}` has no file", disk.image)))?;
+        let file =
+            file.ok_or_else(|| Error::invalid(format!("disk `{}` has no file", disk.image)))?;
         let capacity = files[file].capacity_bytes;
         lines.push(format!(
             r#"    <Disk ovf:capacity="{capacity}" ovf:diskId="disk{index}" ovf:fileRef="file{file}" ovf:format="{VMDK}"/>"#
@@ -64,18 +71,35 @@ fn hardware(spec: &VmSpec, files: &[ExportFile]) -> Vec<String> {
     let mut items = Items(Vec::new());
     items.add("CPU", "3", &[("VirtualQuantity", spec.cpus.to_string().as_str())]);
     let mebibytes = (spec.memory.0 >> 20).to_string();
-    items.add("Memory", "4", &[("AllocationUnits", "byte * 2^20"), ("VirtualQuantity", mebibytes.as_str())]);
-    items.add("SATA controller", "20", &[("Address", "0"), ("ResourceSubType", "vmware.sata.ahci")]);
+    items.add(
+        "Memory",
+        "4",
+        &[("AllocationUnits", "byte * 2^20"), ("VirtualQuantity", mebibytes.as_str())],
+    );
+    items.add(
+        "SATA controller",
+        "20",
+        &[("Address", "0"), ("ResourceSubType", "vmware.sata.ahci")],
+    );
     let disks = (0..spec.disks.len()).map(|index| ("Disk", "17", format!("ovf:/disk/disk{index}")));
-    let packed = spec.cdroms.iter().filter_map(|image| files.iter().position(|file| file.image == *image));
+    let packed =
+        spec.cdroms.iter().filter_map(|image| files.iter().position(|file| file.image == *image));
     let cdroms = packed.map(|file| ("CD-ROM", "15", format!("ovf:/file/file{file}")));
     for (port, (label, kind, resource)) in disks.chain(cdroms).enumerate() {
         let port = port.to_string();
-        let fields = [("AddressOnParent", port.as_str()), ("HostResource", resource.as_str()), ("Parent", CONTROLLER)];
+        let fields = [
+            ("AddressOnParent", port.as_str()),
+            ("HostResource", resource.as_str()),
+            ("Parent", CONTROLLER),
+        ];
         items.add(&format!("{label} {port}"), kind, &fields);
     }
     for (index, nic) in spec.nics.iter().enumerate() {
-        let mut fields = vec![("AutomaticAllocation", "true"), ("Connection", nic.network.as_str()), ("ResourceSubType", "E1000")];
+        let mut fields = vec![
+            ("AutomaticAllocation", "true"),
+            ("Connection", nic.network.as_str()),
+            ("ResourceSubType", "E1000"),
+        ];
         fields.extend(nic.mac.as_deref().map(|mac| ("Address", mac)));
         items.add(&format!("NIC {index}"), "10", &fields);
     }
@@ -92,7 +116,9 @@ fn hardware(spec: &VmSpec, files: &[ExportFile]) -> Vec<String> {
     )];
     lines.extend(items.0);
     let firmware = if spec.boot.uefi { "efi" } else { "bios" };
-    lines.push(format!(r#"      <vmw:Config ovf:required="false" vmw:key="firmware" vmw:value="{firmware}"/>"#));
+    lines.push(format!(
+        r#"      <vmw:Config ovf:required="false" vmw:key="firmware" vmw:value="{firmware}"/>"#
+    ));
     lines.push("    </VirtualHardwareSection>".to_owned());
     lines
 }
@@ -109,7 +135,9 @@ fn document(spec: &VmSpec, files: &[ExportFile]) -> Result<Vec<String>, Error> {
     )];
     for (index, file) in files.iter().enumerate() {
         let image = escape(&file.image);
-        lines.push(format!(r#"      <holdfast:Image holdfast:name="{image}" holdfast:fileRef="file{index}"/>"#));
+        lines.push(format!(
+            r#"      <holdfast:Image holdfast:name="{image}" holdfast:fileRef="file{index}"/>"#
+        ));
     }
     lines.push("    </holdfast:HoldfastSection>".to_owned());
     Ok(lines)
@@ -121,11 +149,14 @@ struct Items(Vec<String>);
 impl Items {
     fn add(&mut self, label: &str, kind: &str, fields: &[(&str, &str)]) {
         let id = (self.0.len() + 1).to_string();
-        let mut all = vec![("ElementName", label), ("InstanceID", id.as_str()), ("ResourceType", kind)];
+        let mut all =
+            vec![("ElementName", label), ("InstanceID", id.as_str()), ("ResourceType", kind)];
         all.extend_from_slice(fields);
         // The CIM schema requires alphabetical order.
         all.sort_unstable();
-        let line = |(tag, value): (&str, &str)| format!("        <rasd:{tag}>{}</rasd:{tag}>\n", escape(value));
+        let line = |(tag, value): (&str, &str)| {
+            format!("        <rasd:{tag}>{}</rasd:{tag}>\n", escape(value))
+        };
         let body: Vec<String> = all.into_iter().map(line).collect();
         self.0.push(format!("      <Item>\n{}      </Item>", body.concat()));
     }

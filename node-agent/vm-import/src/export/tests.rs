@@ -25,7 +25,11 @@ type Files = BTreeMap<String, Vec<u8>>;
 /// The content of each file is its image's name.
 fn exported() -> Vec<u8> {
     let images = ["old/web-disk0.raw", "old/web-disk1.raw", "old/web-cdrom0.iso", "old/web-kernel"];
-    let files = images.map(|image| ExportFile { image: image.to_owned(), size_bytes: image.len() as u64, capacity_bytes: 1 << 20 });
+    let files = images.map(|image| ExportFile {
+        image: image.to_owned(),
+        size_bytes: image.len() as u64,
+        capacity_bytes: 1 << 20,
+    });
     let mut ova = Vec::new();
     let open = |file: &ExportFile| Ok(io::Cursor::new(file.image.clone()));
     write_ova(&mut ova, VmSpec::parse(WEB).unwrap().get(), &files, open).unwrap();
@@ -33,7 +37,8 @@ fn exported() -> Vec<u8> {
 }
 
 fn unpacked(ova: &[u8]) -> Result<(String, Files), Error> {
-    let (mut reader, mut descriptor, mut files) = (OvaReader::new(ova), String::new(), Files::new());
+    let (mut reader, mut descriptor, mut files) =
+        (OvaReader::new(ova), String::new(), Files::new());
     while let Some(member) = reader.next_member()? {
         match member {
             Member::Descriptor(bytes) => descriptor = String::from_utf8(bytes).unwrap(),
@@ -74,8 +79,15 @@ fn an_export_imports_as_the_same_vm() {
 fn other_programs_find_the_hardware_in_the_standard_sections() {
     let ova = exported();
     let mut archive = tar::Archive::new(ova.as_slice());
-    let names: Vec<String> = archive.entries().unwrap().map(|entry| entry.unwrap().path().unwrap().display().to_string()).collect();
-    assert_eq!(names, ["web.ovf", "web-disk1.vmdk", "web-disk2.vmdk", "web-file3.iso", "web-file4.bin", "web.mf"]);
+    let names: Vec<String> = archive
+        .entries()
+        .unwrap()
+        .map(|entry| entry.unwrap().path().unwrap().display().to_string())
+        .collect();
+    assert_eq!(
+        names,
+        ["web.ovf", "web-disk1.vmdk", "web-disk2.vmdk", "web-file3.iso", "web-file4.bin", "web.mf"]
+    );
     let descriptor = unpacked(&ova).unwrap().0.replace("HoldfastSection", "UnknownSection");
     let spec = planned(&descriptor, &options("web.ova")).spec;
     assert_eq!((spec.cpus, spec.memory.0, spec.disks.len()), (3, 640 << 20, 2));
@@ -86,7 +98,8 @@ fn other_programs_find_the_hardware_in_the_standard_sections() {
 #[test]
 fn a_damaged_or_truncated_ova_is_refused() {
     let mut ova = exported();
-    let at = ova.chunks(512).position(|block| block.starts_with(b"old/web-disk1.raw")).unwrap() * 512;
+    let at =
+        ova.chunks(512).position(|block| block.starts_with(b"old/web-disk1.raw")).unwrap() * 512;
     assert!(matches!(unpacked(&ova[..at + 5]), Err(Error::Truncated)));
     ova[at] ^= 1;
     assert!(unpacked(&ova).unwrap_err().to_string().contains("`web-disk2.vmdk` does not match"));
@@ -99,12 +112,19 @@ fn an_ova_that_was_packed_by_hand_is_read() {
     let long = format!("{}.vmdk", "d".repeat(120));
     let manifest = format!("SHA1 ({long}) = A9993E364706816ABA3E25717850C26C9CD0D89D\r\n");
     let path = format!("vm/{long}");
-    let members = [(path.as_str(), "abc"), ("vm/._a.ovf", "x"), ("vm/a.mf", manifest.as_str()), ("vm/a.ovf", "<Envelope/>")];
+    let members = [
+        (path.as_str(), "abc"),
+        ("vm/._a.ovf", "x"),
+        ("vm/a.mf", manifest.as_str()),
+        ("vm/a.ovf", "<Envelope/>"),
+    ];
     let (descriptor, files) = unpacked(&tar_of(&members)).unwrap();
     assert_eq!(descriptor, "<Envelope/>");
     assert_eq!(files, Files::from([(long.clone(), b"abc".to_vec())]));
     assert!(unpacked(&tar_of(&members[..3])).unwrap_err().to_string().contains("no .ovf"));
-    assert!(unpacked(&tar_of(&[members[0], members[0]])).unwrap_err().to_string().contains("two files"));
+    assert!(
+        unpacked(&tar_of(&[members[0], members[0]])).unwrap_err().to_string().contains("two files")
+    );
 
     let manifest = Manifest::parse(manifest.as_bytes()).unwrap();
     manifest.verify(&long, b"abc".as_slice()).unwrap();

@@ -12,9 +12,11 @@ use crate::{Location, Source, text};
 pub(super) fn read(draft: &mut Draft<'_>, devices: Node<'_, '_>) {
     // libvirt orders disks by bus, as first seen, and then by target name.
     let mut disks = xml::children(devices, "disk");
-    let buses: Vec<&str> = disks.iter().map(|disk| child_attribute(*disk, "target", "bus")).take(256).collect();
+    let buses: Vec<&str> =
+        disks.iter().map(|disk| child_attribute(*disk, "target", "bus")).take(256).collect();
     disks.sort_by_cached_key(|disk| {
-        let (bus, name) = (child_attribute(*disk, "target", "bus"), child_attribute(*disk, "target", "dev"));
+        let (bus, name) =
+            (child_attribute(*disk, "target", "bus"), child_attribute(*disk, "target", "dev"));
         (buses.iter().position(|other| *other == bus), name.len(), name)
     });
     for (index, node) in disks.into_iter().enumerate() {
@@ -41,8 +43,12 @@ pub(super) fn read(draft: &mut Draft<'_>, devices: Node<'_, '_>) {
                 draft.mapped(&key, &value, draft::GUEST_AGENT);
             }
             "graphics" | "video" | "input" => draft.ignore(&key, &value, draft::DISPLAY),
-            "watchdog" => draft.ignore(&key, &value, "the guest gets an ACPI watchdog (wdat_wdt) instead"),
-            "controller" | "memballoon" | "rng" | "vsock" => draft.ignore(&key, &value, draft::MACHINE),
+            "watchdog" => {
+                draft.ignore(&key, &value, "the guest gets an ACPI watchdog (wdat_wdt) instead")
+            }
+            "controller" | "memballoon" | "rng" | "vsock" => {
+                draft.ignore(&key, &value, draft::MACHINE)
+            }
             "emulator" => draft.ignore(kind, &value, draft::BOOKKEEPING),
             _ => draft.ignore(&key, &value, draft::NO_DEVICE),
         }
@@ -52,7 +58,8 @@ pub(super) fn read(draft: &mut Draft<'_>, devices: Node<'_, '_>) {
 fn drive(draft: &mut Draft<'_>, node: Node<'_, '_>, index: usize) {
     let target = child_attribute(node, "target", "dev");
     let key = if target.is_empty() { format!("disk{index}") } else { target.to_owned() };
-    let names = ["file", "dev", "volume", "name", "dir"].map(|name| child_attribute(node, "source", name));
+    let names =
+        ["file", "dev", "volume", "name", "dir"].map(|name| child_attribute(node, "source", name));
     let path = names.into_iter().find(|name| !name.is_empty()).unwrap_or_default();
     match attribute(node, "device") {
         "cdrom" => return draft.cdrom(&key, path, None),
@@ -60,9 +67,13 @@ fn drive(draft: &mut Draft<'_>, node: Node<'_, '_>, index: usize) {
         _ => {}
     }
     let source = match attribute(node, "type") {
-        _ if attribute(node, "device") == "lun" => Err("it is a SCSI device of the host".to_owned()),
+        _ if attribute(node, "device") == "lun" => {
+            Err("it is a SCSI device of the host".to_owned())
+        }
         "" | "file" | "block" | "volume" if !path.is_empty() => Ok(Source::Host(Location {
-            sibling: Some(text::base_name(path)).filter(|name| text::is_plain(name)).map(str::to_owned),
+            sibling: Some(text::base_name(path))
+                .filter(|name| text::is_plain(name))
+                .map(str::to_owned),
             path: path.starts_with('/').then(|| path.to_owned()),
         })),
         _ => Err("the disk is not a file or a block device".to_owned()),
@@ -94,7 +105,9 @@ fn disk_setting(draft: &mut Draft<'_>, disk: &mut Disk, node: Node<'_, '_>) {
     match xml::name(node) {
         "source" | "target" | "boot" | "address" | "alias" | "backingStore" | "encryption" => {}
         "driver" => {
-            for option in node.attributes().filter(|option| !matches!(option.name(), "name" | "type")) {
+            for option in
+                node.attributes().filter(|option| !matches!(option.name(), "name" | "type"))
+            {
                 let key = format!("{}.{}", disk.key, option.name());
                 match (option.name(), option.value()) {
                     ("cache", "writethrough" | "directsync") => {
@@ -122,14 +135,22 @@ fn disk_setting(draft: &mut Draft<'_>, disk: &mut Disk, node: Node<'_, '_>) {
                         disk.spec.bandwidth = Some(ByteSize(bytes));
                         draft.mapped(&key, value, &format!("bandwidth = {}", ByteSize(bytes)));
                     }
-                    _ => draft.ignore(&key, value, "this limit is not applied: set `iops` or `bandwidth`"),
+                    _ => draft.ignore(
+                        &key,
+                        value,
+                        "this limit is not applied: set `iops` or `bandwidth`",
+                    ),
                 }
             }
         }
         "shareable" => draft.block(&key, &value, draft::SHARED_DISK),
         "transient" => draft.block(&key, &value, draft::TRANSIENT_DISK),
         "blockio" if !matches!(attribute(node, "logical_block_size"), "" | "512") => {
-            draft.block(&key, &value, "disks have 512-byte sectors, so the guest would not find its partitions");
+            draft.block(
+                &key,
+                &value,
+                "disks have 512-byte sectors, so the guest would not find its partitions",
+            );
         }
         "serial" | "wwn" => draft.ignore(&key, &value, draft::DISK_SERIAL),
         _ => draft.ignore(&key, &value, draft::NO_EQUIVALENT),
@@ -145,7 +166,8 @@ fn nic(draft: &mut Draft<'_>, node: Node<'_, '_>, key: &str) {
     let named = || names.into_iter().filter(|name| !name.is_empty());
     let known = named().find(|name| draft.options.networks.contains_key(*name));
     let network = known.or_else(|| named().next()).unwrap_or(kind);
-    let (model, mac) = (child_attribute(node, "model", "type"), child_attribute(node, "mac", "address"));
+    let (model, mac) =
+        (child_attribute(node, "model", "type"), child_attribute(node, "mac", "address"));
     if !draft.nic(key, network, model, mac) {
         return;
     }
@@ -153,7 +175,11 @@ fn nic(draft: &mut Draft<'_>, node: Node<'_, '_>, key: &str) {
         let (setting, value) = (format!("{key}.{}", xml::name(inner)), summary(inner));
         match xml::name(inner) {
             "source" if !attribute(inner, "portgroup").is_empty() => {
-                draft.ignore(&format!("{key}.portgroup"), attribute(inner, "portgroup"), "the port group's VLAN is not in this file: set `vlan` on the NIC");
+                draft.ignore(
+                    &format!("{key}.portgroup"),
+                    attribute(inner, "portgroup"),
+                    "the port group's VLAN is not in this file: set `vlan` on the NIC",
+                );
             }
             "source" | "model" | "mac" | "address" | "alias" | "target" => {}
             "vlan" => vlans(draft, inner, key),
@@ -161,11 +187,14 @@ fn nic(draft: &mut Draft<'_>, node: Node<'_, '_>, key: &str) {
                 draft.nic_queues(&format!("{key}.queues"), attribute(inner, "queues"));
             }
             "bandwidth" => {
-                let averages = xml::elements(inner).into_iter().map(|way| attribute(way, "average"));
+                let averages =
+                    xml::elements(inner).into_iter().map(|way| attribute(way, "average"));
                 let highest = averages.filter_map(|average| text::scaled(average, 1024)).max();
                 draft.nic_bandwidth(&setting, &value, highest.or(Some(0)));
             }
-            "link" if attribute(inner, "state") == "down" => draft.block(&setting, &value, draft::LINK_DOWN),
+            "link" if attribute(inner, "state") == "down" => {
+                draft.block(&setting, &value, draft::LINK_DOWN)
+            }
             "filterref" => draft.ignore(&setting, &value, draft::FIREWALL),
             "mtu" => draft.ignore(&setting, &value, draft::NIC_MTU),
             "boot" => draft.ignore(&setting, &value, draft::NETWORK_BOOT),
@@ -187,7 +216,11 @@ fn vlans(draft: &mut Draft<'_>, vlan: Node<'_, '_>, key: &str) {
             tagged.push(id);
         }
         if native == "tagged" {
-            draft.ignore(&format!("{key}.nativeMode"), native, "the guest must tag its frames for this VLAN");
+            draft.ignore(
+                &format!("{key}.nativeMode"),
+                native,
+                "the guest must tag its frames for this VLAN",
+            );
         }
     }
     if !tagged.is_empty() {

@@ -48,11 +48,19 @@ fn setting(draft: &mut Draft<'_>, node: Node<'_, '_>) {
             }
         }
         "cpu" => {
-            draft.cpu_model(key, &value, matches!(attribute(node, "mode"), "host-passthrough" | "maximum"));
+            draft.cpu_model(
+                key,
+                &value,
+                matches!(attribute(node, "mode"), "host-passthrough" | "maximum"),
+            );
             for inner in xml::elements(node) {
                 let name = xml::name(inner);
                 let is_topology = matches!(name, "topology" | "numa");
-                let detail = if is_topology { draft::TOPOLOGY } else { "CPU models and features cannot be set one by one" };
+                let detail = if is_topology {
+                    draft::TOPOLOGY
+                } else {
+                    "CPU models and features cannot be set one by one"
+                };
                 draft.ignore(&format!("cpu.{name}"), &summary(inner), detail);
             }
         }
@@ -79,12 +87,16 @@ fn setting(draft: &mut Draft<'_>, node: Node<'_, '_>) {
         "uuid" | "sysinfo" => draft.ignore(key, &value, draft::SMBIOS),
         "currentMemory" => draft.ignore(key, &value, "the guest always has all of its memory"),
         "maxMemory" => draft.ignore(key, &value, "set `memory_max` to allow memory hot-plug"),
-        "cputune" | "numatune" => draft.ignore(key, &value, "vCPUs are not limited, weighted or pinned"),
+        "cputune" | "numatune" => {
+            draft.ignore(key, &value, "vCPUs are not limited, weighted or pinned")
+        }
         "launchSecurity" => draft.block(key, &value, "Holdfast does not encrypt guest memory"),
         "commandline" | "override" => {
             draft.block(key, &value, "Holdfast does not run QEMU, and cannot apply its arguments");
         }
-        "bootloader" => draft.block(key, &value, "the VM boots from its disk, without a host program"),
+        "bootloader" => {
+            draft.block(key, &value, "the VM boots from its disk, without a host program")
+        }
         _ => draft.ignore(key, &value, draft::NO_EQUIVALENT),
     }
 }
@@ -117,10 +129,16 @@ fn os(draft: &mut Draft<'_>, os: Node<'_, '_>) {
     let is_uefi = attribute(os, "firmware") == "efi"
         || child_attribute(os, "loader", "type") == "pflash"
         || loader.to_ascii_lowercase().contains("ovmf");
-    draft.firmware("os.firmware", if loader.is_empty() { attribute(os, "firmware") } else { loader }, is_uefi);
+    draft.firmware(
+        "os.firmware",
+        if loader.is_empty() { attribute(os, "firmware") } else { loader },
+        is_uefi,
+    );
     let features = xml::below(os, "feature");
     let feature = |name: &str, state: &str| {
-        features.iter().any(|node| attribute(*node, "name") == name && attribute(*node, "enabled") == state)
+        features
+            .iter()
+            .any(|node| attribute(*node, "name") == name && attribute(*node, "enabled") == state)
     };
     let capable = child_attribute(os, "loader", "secure") == "yes" || feature("secure-boot", "yes");
     if feature("enrolled-keys", "yes") || (capable && !feature("enrolled-keys", "no")) {
@@ -146,8 +164,14 @@ fn os(draft: &mut Draft<'_>, os: Node<'_, '_>) {
                 draft.block(&key, &value, cause);
             }
             "initrd" | "cmdline" => draft.ignore(&key, &value, "it belongs to `os.kernel`"),
-            "boot" if attribute(node, "dev") == "network" => draft.ignore(&key, &value, draft::NETWORK_BOOT),
-            "boot" => draft.mapped(&key, &value, "the VM boots from its first disk, or else from a CD-ROM"),
+            "boot" if attribute(node, "dev") == "network" => {
+                draft.ignore(&key, &value, draft::NETWORK_BOOT)
+            }
+            "boot" => draft.mapped(
+                &key,
+                &value,
+                "the VM boots from its first disk, or else from a CD-ROM",
+            ),
             "smbios" => draft.ignore(&key, &value, draft::SMBIOS),
             _ => draft.ignore(&key, &value, draft::NO_EQUIVALENT),
         }

@@ -23,7 +23,8 @@ fn a_domain_keeps_its_hardware() {
         ]
     "#;
     assert_imports_as(&plan, document);
-    let data = Location { sibling: Some("data".to_owned()), path: Some("/dev/vg0/data".to_owned()) };
+    let data =
+        Location { sibling: Some("data".to_owned()), path: Some("/dev/vg0/data".to_owned()) };
     assert_eq!(plan.images[1].source, Source::Host(data));
     assert_eq!((plan.images[0].raw, plan.images[1].raw), (false, true));
     assert!(!format!("{:?}", plan.report).contains("hunter2"));
@@ -31,7 +32,8 @@ fn a_domain_keeps_its_hardware() {
 
 #[test]
 fn memory_has_libvirts_units() {
-    for (memory, mebibytes) in [(">131072<", 128), (" unit='M'>100<", 100), (" unit='GB'>1<", 954)] {
+    for (memory, mebibytes) in [(">131072<", 128), (" unit='M'>100<", 100), (" unit='GB'>1<", 954)]
+    {
         let plan = planned(&DB.replace(" unit='GiB'>2<", memory), &options("db.xml"));
         assert_eq!(plan.spec.memory.0, mebibytes << 20, "{memory}");
     }
@@ -56,7 +58,11 @@ fn what_the_guest_would_miss_blocks_until_it_is_dropped() {
         ("</devices>", "<disk type='network'><target dev='vdc' bus='virtio'/></disk>", "vdc"),
         ("<iotune>", "<shareable/>", "vdb.shareable"),
         ("</os>", "<kernel>/boot/vmlinuz</kernel>", "os.kernel"),
-        ("</os>", "<firmware><feature name='secure-boot' enabled='yes'/></firmware>", "os.secure-boot"),
+        (
+            "</os>",
+            "<firmware><feature name='secure-boot' enabled='yes'/></firmware>",
+            "os.secure-boot",
+        ),
     ] {
         assert_blocked_by(&DB.replace(before, &format!("{element}{before}")), key);
     }

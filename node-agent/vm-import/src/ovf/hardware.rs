@@ -12,7 +12,12 @@ use crate::{Error, text, vmx};
 const ITEMS_MAX: usize = 256;
 
 /// `original` is the document of a VM that Holdfast exported.
-pub(super) fn read(draft: &mut Draft<'_>, package: &Package<'_, '_>, section: Node<'_, '_>, original: Option<&VmSpec>) -> Result<(), Error> {
+pub(super) fn read(
+    draft: &mut Draft<'_>,
+    package: &Package<'_, '_>,
+    section: Node<'_, '_>,
+    original: Option<&VmSpec>,
+) -> Result<(), Error> {
     let mut items = xml::elements(section);
     items.retain(|node| {
         matches!(xml::name(*node), "Item" | "StorageItem" | "EthernetPortItem")
@@ -29,19 +34,31 @@ pub(super) fn read(draft: &mut Draft<'_>, package: &Package<'_, '_>, section: No
     for (index, item) in items.iter().filter(|item| kind(**item) == "10").enumerate() {
         nic(draft, package, *item, index, original.and_then(|spec| spec.nics.get(index)));
     }
-    for (index, item) in items.iter().filter(|item| matches!(kind(**item), "15" | "16")).enumerate() {
+    for (index, item) in items.iter().filter(|item| matches!(kind(**item), "15" | "16")).enumerate()
+    {
         let resource = child_text(*item, "HostResource");
         let medium = (!resource.is_empty()).then(|| package.disk(resource, ""));
-        let (name, source) = medium.map_or((String::new(), None), |disk| (disk.value, disk.source.ok()));
-        draft.cdrom(&format!("cdrom{index}"), &name, source.filter(|source| *source != crate::Source::Blank));
+        let (name, source) =
+            medium.map_or((String::new(), None), |disk| (disk.value, disk.source.ok()));
+        draft.cdrom(
+            &format!("cdrom{index}"),
+            &name,
+            source.filter(|source| *source != crate::Source::Blank),
+        );
     }
     for item in &items {
         device(draft, *item);
     }
     for node in xml::elements(section) {
         match xml::name(node) {
-            "Config" | "ExtraConfig" => vmx::setting(draft, attribute(node, "key"), attribute(node, "value")),
-            "System" => draft.ignore("VirtualSystemType", child_text(node, "VirtualSystemType"), draft::MACHINE),
+            "Config" | "ExtraConfig" => {
+                vmx::setting(draft, attribute(node, "key"), attribute(node, "value"))
+            }
+            "System" => draft.ignore(
+                "VirtualSystemType",
+                child_text(node, "VirtualSystemType"),
+                draft::MACHINE,
+            ),
             "Item" | "StorageItem" | "EthernetPortItem" | "Info" => {}
             other => draft.ignore(other, &xml::summary(node), draft::NO_EQUIVALENT),
         }
@@ -54,8 +71,14 @@ fn kind<'a>(item: Node<'a, '_>) -> &'a str {
 }
 
 /// Adds the disks by controller, as first seen, and then by address.
-fn disks(draft: &mut Draft<'_>, package: &Package<'_, '_>, items: &[Node<'_, '_>], original: Option<&VmSpec>) {
-    let mut disks: Vec<_> = items.iter().copied().filter(|item| matches!(kind(*item), "17" | "31")).collect();
+fn disks(
+    draft: &mut Draft<'_>,
+    package: &Package<'_, '_>,
+    items: &[Node<'_, '_>],
+    original: Option<&VmSpec>,
+) {
+    let mut disks: Vec<_> =
+        items.iter().copied().filter(|item| matches!(kind(*item), "17" | "31")).collect();
     let parents: Vec<&str> = disks.iter().map(|item| child_text(*item, "Parent")).collect();
     disks.sort_by_cached_key(|item| {
         let parent = child_text(*item, "Parent");
@@ -95,7 +118,13 @@ fn disks(draft: &mut Draft<'_>, package: &Package<'_, '_>, items: &[Node<'_, '_>
     }
 }
 
-fn nic(draft: &mut Draft<'_>, package: &Package<'_, '_>, item: Node<'_, '_>, index: usize, original: Option<&NicSpec>) {
+fn nic(
+    draft: &mut Draft<'_>,
+    package: &Package<'_, '_>,
+    item: Node<'_, '_>,
+    index: usize,
+    original: Option<&NicSpec>,
+) {
     let key = format!("net{index}");
     let model = if original.is_some() { "virtio" } else { child_text(item, "ResourceSubType") };
     let mac = Some(child_text(item, "Address")).filter(|mac| !mac.is_empty());
@@ -109,7 +138,8 @@ fn nic(draft: &mut Draft<'_>, package: &Package<'_, '_>, item: Node<'_, '_>, ind
     }
     if let Some(original) = original {
         draft.nic_set(&format!("{key}.settings"), "", "VLANs, queues and limit", |nic| {
-            *nic = NicSpec { network: nic.network.clone(), mac: nic.mac.take(), ..original.clone() };
+            *nic =
+                NicSpec { network: nic.network.clone(), mac: nic.mac.take(), ..original.clone() };
         });
     }
     configs(draft, item, &key);
@@ -121,15 +151,20 @@ fn configs(draft: &mut Draft<'_>, item: Node<'_, '_>, device: &str) {
         let (name, value) = (attribute(config, "key"), attribute(config, "value"));
         let key = format!("{device}.{name}");
         match name {
-            "backing.diskMode" if value.contains("nonpersistent") => draft.block(&key, value, draft::TRANSIENT_DISK),
-            "backing.sharing" if value == "sharingMultiWriter" => draft.block(&key, value, draft::SHARED_DISK),
+            "backing.diskMode" if value.contains("nonpersistent") => {
+                draft.block(&key, value, draft::TRANSIENT_DISK)
+            }
+            "backing.sharing" if value == "sharingMultiWriter" => {
+                draft.block(&key, value, draft::SHARED_DISK)
+            }
             _ => draft.ignore(&key, value, draft::NO_EQUIVALENT),
         }
     }
 }
 
 fn device(draft: &mut Draft<'_>, item: Node<'_, '_>) {
-    let (quantity, units) = (child_text(item, "VirtualQuantity"), child_text(item, "AllocationUnits"));
+    let (quantity, units) =
+        (child_text(item, "VirtualQuantity"), child_text(item, "AllocationUnits"));
     let subtype = child_text(item, "ResourceSubType");
     let key = format!("item{}", child_text(item, "InstanceID"));
     let label = Some(child_text(item, "ElementName")).filter(|name| !name.is_empty());
@@ -149,7 +184,9 @@ fn device(draft: &mut Draft<'_>, item: Node<'_, '_>) {
         }
         _ if subtype.contains("tpm") => draft.block("tpm", value, draft::TPM),
         _ if subtype.contains("pcipassthrough") => draft.block(&key, value, draft::PASSTHROUGH),
-        _ if subtype.contains("nvdimm") => draft.block(&key, value, "persistent memory is not imported"),
+        _ if subtype.contains("nvdimm") => {
+            draft.block(&key, value, "persistent memory is not imported")
+        }
         "5" | "6" | "20" => draft.ignore(&key, value, draft::CONTROLLER),
         "21" => draft.mapped(&key, value, draft::SERIAL),
         "24" => draft.ignore(&key, value, draft::DISPLAY),

@@ -13,14 +13,20 @@ use crate::{Error, ImageKind, text};
 /// The exported document, if the descriptor has one.
 pub(super) fn original(system: Node<'_, '_>) -> Result<Option<VmSpec>, Error> {
     let Some(section) = xml::child(system, "HoldfastSection") else { return Ok(None) };
-    let unreadable = |cause: &str| Error::invalid(format!("the exported VM document cannot be read: {cause}"));
+    let unreadable =
+        |cause: &str| Error::invalid(format!("the exported VM document cannot be read: {cause}"));
     let document = text::from_base64(child_text(section, "Document"));
     let document = document.ok_or_else(|| unreadable("it is not base64-encoded text"))?;
     let spec = VmSpec::parse(&document).map_err(|error| unreadable(&error.to_string()))?;
     Ok(Some(spec.get().clone()))
 }
 
-pub(super) fn restore(draft: &mut Draft<'_>, package: &Package<'_, '_>, section: Node<'_, '_>, original: &VmSpec) {
+pub(super) fn restore(
+    draft: &mut Draft<'_>,
+    package: &Package<'_, '_>,
+    section: Node<'_, '_>,
+    original: &VmSpec,
+) {
     let detail = "description, tags, CPU model, hot-plug limits, startup, protection and template";
     draft.set("document", original.name.as_str(), detail, |spec| {
         *spec = VmSpec {
@@ -44,7 +50,10 @@ pub(super) fn restore(draft: &mut Draft<'_>, package: &Package<'_, '_>, section:
     }
     if let Some(mut init) = original.cloud_init.clone() {
         let renumbered = |address: CloudInitAddress| {
-            Some(CloudInitAddress { nic: draft.nic_index(&format!("net{}", address.nic))?, ..address })
+            Some(CloudInitAddress {
+                nic: draft.nic_index(&format!("net{}", address.nic))?,
+                ..address
+            })
         };
         init.addresses = init.addresses.into_iter().filter_map(renumbered).collect();
         draft.set("cloud_init", "", draft::CLOUD_INIT, |spec| spec.cloud_init = Some(init));
@@ -53,7 +62,12 @@ pub(super) fn restore(draft: &mut Draft<'_>, package: &Package<'_, '_>, section:
 }
 
 /// A file that is not in the package keeps its reference to a pool.
-fn boot(draft: &mut Draft<'_>, package: &Package<'_, '_>, section: Node<'_, '_>, original: &VmSpec) {
+fn boot(
+    draft: &mut Draft<'_>,
+    package: &Package<'_, '_>,
+    section: Node<'_, '_>,
+    original: &VmSpec,
+) {
     let files = xml::children(section, "Image");
     let packed = |image: &str| {
         let file = files.iter().find(|node| attribute(**node, "name") == image)?;
@@ -61,7 +75,9 @@ fn boot(draft: &mut Draft<'_>, package: &Package<'_, '_>, section: Node<'_, '_>,
     };
     for image in original.cdroms.iter().filter(|image| packed(image).is_none()) {
         if image == VmSpec::NO_DISC {
-            draft.set("cdroms", image, "an empty CD-ROM drive", |spec| spec.cdroms.push(image.clone()));
+            draft.set("cdroms", image, "an empty CD-ROM drive", |spec| {
+                spec.cdroms.push(image.clone())
+            });
         } else {
             draft.ignore("cdroms", image, "the image is not in the package");
         }

@@ -20,10 +20,13 @@ pub(crate) fn read<'a>(source: &str, options: &'a Options) -> Result<Draft<'a>, 
     let system = match xml::below(envelope, "VirtualSystem").as_slice() {
         [system] => *system,
         [] => return Err(Error::invalid("the OVF descriptor has no VirtualSystem")),
-        _ => return Err(Error::invalid("the OVF descriptor has several VMs: export each by itself")),
+        _ => {
+            return Err(Error::invalid("the OVF descriptor has several VMs: export each by itself"));
+        }
     };
     let hardware = xml::child(system, "VirtualHardwareSection");
-    let hardware = hardware.ok_or_else(|| Error::invalid("the OVF descriptor has no VirtualHardwareSection"))?;
+    let hardware = hardware
+        .ok_or_else(|| Error::invalid("the OVF descriptor has no VirtualHardwareSection"))?;
     let name = Some(child_text(system, "Name")).filter(|name| !name.is_empty());
     let mut draft = Draft::new(options, "Name", name.unwrap_or(attribute(system, "id")))?;
     let package = Package::new(envelope, system);
@@ -32,8 +35,15 @@ pub(crate) fn read<'a>(source: &str, options: &'a Options) -> Result<Draft<'a>, 
     for section in xml::elements(envelope).into_iter().chain(xml::elements(system)) {
         let key = xml::name(section);
         match key {
-            "References" | "DiskSection" | "NetworkSection" | "Strings" | "Info" | "Name"
-            | "VirtualSystem" | "VirtualSystemCollection" | "BootOrderSection" => {}
+            "References"
+            | "DiskSection"
+            | "NetworkSection"
+            | "Strings"
+            | "Info"
+            | "Name"
+            | "VirtualSystem"
+            | "VirtualSystemCollection"
+            | "BootOrderSection" => {}
             "VirtualHardwareSection" if section == hardware => {}
             "VirtualHardwareSection" => draft.ignore(key, "", "only the first one is imported"),
             "HoldfastSection" => {
@@ -41,13 +51,19 @@ pub(crate) fn read<'a>(source: &str, options: &'a Options) -> Result<Draft<'a>, 
                     holdfast::restore(&mut draft, &package, section, original);
                 }
             }
-            "DeploymentOptionSection" => draft.mapped(key, package.configuration, "the default configuration is imported"),
+            "DeploymentOptionSection" => {
+                draft.mapped(key, package.configuration, "the default configuration is imported")
+            }
             "AnnotationSection" if original.is_some() => {}
             "AnnotationSection" => draft.describe("Annotation", child_text(section, "Annotation")),
             "OperatingSystemSection" => guest_os(&mut draft, section),
             "ProductSection" => properties(&mut draft, &package, section),
             "Machine" => virtualbox::read(&mut draft, section),
-            "EulaSection" => draft.ignore(key, child_text(section, "License"), "read the license in the descriptor"),
+            "EulaSection" => draft.ignore(
+                key,
+                child_text(section, "License"),
+                "read the license in the descriptor",
+            ),
             "EncryptionSection" | "EncryptionBundleSection" => {
                 draft.block(key, "", "the package is encrypted");
             }
@@ -59,7 +75,11 @@ pub(crate) fn read<'a>(source: &str, options: &'a Options) -> Result<Draft<'a>, 
 }
 
 fn guest_os(draft: &mut Draft<'_>, section: Node<'_, '_>) {
-    let names = [attribute(section, "osType"), child_text(section, "OSType"), child_text(section, "Description")];
+    let names = [
+        attribute(section, "osType"),
+        child_text(section, "OSType"),
+        child_text(section, "Description"),
+    ];
     let value = names.into_iter().find(|name| !name.is_empty()).unwrap_or_default();
     let lower = value.to_ascii_lowercase();
     if lower.starts_with("arm") || lower.ends_with("_arm64") {
@@ -74,16 +94,24 @@ fn properties(draft: &mut Draft<'_>, package: &Package<'_, '_>, section: Node<'_
     if properties.is_empty() {
         return draft.ignore("ProductSection", child_text(section, "Product"), draft::BOOKKEEPING);
     }
-    let is_cloud_init = properties.iter().any(|node| matches!(attribute(*node, "key"), "instance-id" | "user-data" | "public-keys"));
+    let is_cloud_init = properties
+        .iter()
+        .any(|node| matches!(attribute(*node, "key"), "instance-id" | "user-data" | "public-keys"));
     for node in properties.into_iter().filter(|node| package.applies(*node)) {
         let (name, value) = (attribute(node, "key"), package.value(node));
         let key = format!("property.{name}");
         match name {
-            _ if !is_cloud_init => draft.ignore(&key, value, "the guest gets no OVF environment, so it cannot read this property"),
+            _ if !is_cloud_init => draft.ignore(
+                &key,
+                value,
+                "the guest gets no OVF environment, so it cannot read this property",
+            ),
             "instance-id" => draft.cloud_init(&key, value, draft::CLOUD_INIT, |_| {}),
             _ if value.is_empty() => draft.ignore(&key, value, "it has no value"),
             "hostname" | "local-hostname" => {
-                draft.cloud_init(&key, value, "cloud_init.hostname", |init| init.hostname = Some(value.to_owned()));
+                draft.cloud_init(&key, value, "cloud_init.hostname", |init| {
+                    init.hostname = Some(value.to_owned())
+                });
             }
             "public-keys" => draft.ssh_keys(&key, value),
             "password" => draft.password(&key, value),
@@ -92,11 +120,17 @@ fn properties(draft: &mut Draft<'_>, package: &Package<'_, '_>, section: Node<'_
                 draft.user_data(&key, value, plain.or_else(|| text::from_base64(value)));
             }
             "network-config" => match text::from_base64(value) {
-                Some(config) => draft.cloud_init(&key, value, "cloud_init.network", |init| init.network = Some(config)),
+                Some(config) => draft.cloud_init(&key, value, "cloud_init.network", |init| {
+                    init.network = Some(config)
+                }),
                 None => draft.block(&key, value, "it is not base64-encoded text"),
             },
             "seedfrom" => draft.block(&key, value, "cloud-init data cannot come from a URL"),
-            _ => draft.ignore(&key, value, "the guest gets no OVF environment, so it cannot read this property"),
+            _ => draft.ignore(
+                &key,
+                value,
+                "the guest gets no OVF environment, so it cannot read this property",
+            ),
         }
     }
 }

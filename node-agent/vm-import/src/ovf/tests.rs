@@ -16,7 +16,8 @@ fn the_default_configuration_is_imported() {
         cloud_init = { hostname = "app", user_data = "#cloud-config\n" }
     "##;
     assert_imports_as(&plan, document);
-    let disks: Vec<_> = plan.images.into_iter().map(|image| (image.source, image.capacity_bytes)).collect();
+    let disks: Vec<_> =
+        plan.images.into_iter().map(|image| (image.source, image.capacity_bytes)).collect();
     let system = Source::Sibling("app disk.vmdk".to_owned());
     assert_eq!(disks, [(system, Some(2 << 30)), (Source::Blank, Some(64 << 20))]);
 }
@@ -34,7 +35,13 @@ fn virtualbox_has_the_firmware_and_the_macs_in_its_own_section() {
 
 #[test]
 fn a_file_outside_the_directory_is_never_followed() {
-    for href in ["../a.vmdk", "%2E%2E%2Fa.vmdk", "/a.vmdk", "file:///a.vmdk", "http://example.invalid/a.vmdk"] {
+    for href in [
+        "../a.vmdk",
+        "%2E%2E%2Fa.vmdk",
+        "/a.vmdk",
+        "file:///a.vmdk",
+        "http://example.invalid/a.vmdk",
+    ] {
         assert_blocked_by(&APP.replace("app%20disk.vmdk", href), "system");
     }
 }
@@ -45,13 +52,17 @@ fn what_the_guest_would_miss_blocks_until_it_is_dropped() {
     let tpm = "<Item><r:ResourceSubType>vmware.vtpm</r:ResourceSubType><r:ResourceType>1</r:ResourceType></Item>";
     assert_blocked_by(&APP.replace(end, &format!("{tpm}{end}")), "tpm");
     let key = "bootOptions.efiSecureBootEnabled";
-    assert_blocked_by(&APP.replace(end, &format!("<vmw:Config vmw:key='{key}' vmw:value='true'/>{end}")), key);
+    assert_blocked_by(
+        &APP.replace(end, &format!("<vmw:Config vmw:key='{key}' vmw:value='true'/>{end}")),
+        key,
+    );
     assert_blocked_by(&APP.replace("debian12_64Guest", "windows9_64Guest"), "os");
 }
 
 #[test]
 fn malformed_xml_is_refused_with_its_cause() {
-    let refusal = |text: &str| crate::plan(text.as_bytes(), &options("a.ovf")).unwrap_err().to_string();
+    let refusal =
+        |text: &str| crate::plan(text.as_bytes(), &options("a.ovf")).unwrap_err().to_string();
     assert!(refusal(&APP.replace("</Name>", "</name>")).contains("at 13:"));
     assert!(refusal("<!DOCTYPE a [<!ENTITY b 'c'>]><Envelope>&b;</Envelope>").contains("DTD"));
     let deep = format!("<Envelope>{}{}</Envelope>", "<a>".repeat(50_000), "</a>".repeat(50_000));

@@ -27,7 +27,9 @@ pub(super) fn read(draft: &mut Draft<'_>, machine: Node<'_, '_>) {
             "TrustedPlatformModule" if !matches!(attribute(node, "type"), "" | "None") => {
                 draft.block(&key, &value, draft::TPM);
             }
-            "SharedFolders" if !xml::elements(node).is_empty() => draft.block(&key, &value, draft::SHARED_DIRECTORY),
+            "SharedFolders" if !xml::elements(node).is_empty() => {
+                draft.block(&key, &value, draft::SHARED_DIRECTORY)
+            }
             "Display" | "RemoteDisplay" | "HID" => draft.ignore(&key, &value, draft::DISPLAY),
             "RTC" => draft.ignore(&key, &value, draft::CLOCK),
             _ => draft.ignore(&key, &value, draft::NO_EQUIVALENT),

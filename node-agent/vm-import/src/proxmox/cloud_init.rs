@@ -11,7 +11,12 @@ const USER_KEYS: [&str; 3] = ["ciuser", "cipassword", "sshkeys"];
 const NETWORK_KEYS: [&str; 2] = ["nameserver", "searchdomain"];
 
 /// `drive` is the cloud-init drive, and `name` the VM's name in Proxmox, which is its host name.
-pub(super) fn read<'c>(draft: &mut Draft<'_>, config: &mut Config<'c>, drive: Option<(&str, &str)>, name: &str) {
+pub(super) fn read<'c>(
+    draft: &mut Draft<'_>,
+    config: &mut Config<'c>,
+    drive: Option<(&str, &str)>,
+    name: &str,
+) {
     let mut take = |keys: &[&'c str]| -> Vec<(&'c str, &'c str)> {
         keys.iter().filter_map(|key| Some((*key, config.take(key)?))).collect()
     };
@@ -35,7 +40,9 @@ pub(super) fn read<'c>(draft: &mut Draft<'_>, config: &mut Config<'c>, drive: Op
     }
     // In Proxmox a snippet replaces the generated file.
     let init = draft.spec().cloud_init.clone().unwrap_or_default();
-    for (settings, replaced) in [(user, init.user_data.is_some()), (network, init.network.is_some())] {
+    for (settings, replaced) in
+        [(user, init.user_data.is_some()), (network, init.network.is_some())]
+    {
         for (key, value) in settings {
             if replaced {
                 draft.ignore(key, value, "it has no effect, because `cicustom` replaces it");
@@ -51,11 +58,14 @@ fn setting(draft: &mut Draft<'_>, key: &str, value: &str) {
         value.split([' ', ',', ';']).filter(|item| !item.is_empty()).map(str::to_owned).collect()
     };
     match key {
-        "ciuser" => draft.cloud_init(key, value, "cloud_init.user", |init| init.user = Some(value.to_owned())),
+        "ciuser" => draft
+            .cloud_init(key, value, "cloud_init.user", |init| init.user = Some(value.to_owned())),
         "cipassword" => draft.password(key, value),
         "sshkeys" => draft.ssh_keys(key, &text::unescape(value, b'%')),
         "nameserver" => draft.cloud_init(key, value, "cloud_init.dns", |init| init.dns = list()),
-        "searchdomain" => draft.cloud_init(key, value, "cloud_init.search", |init| init.search = list()),
+        "searchdomain" => {
+            draft.cloud_init(key, value, "cloud_init.search", |init| init.search = list())
+        }
         _ => addresses(draft, key, value),
     }
 }
@@ -69,7 +79,11 @@ fn addresses(draft: &mut Draft<'_>, key: &str, value: &str) {
         let Some(address) = property(value, "", ip) else { continue };
         let address = if address == "dhcp" { dhcp } else { address };
         let gateway = property(value, "", gateway).filter(|_| address.contains('/'));
-        addresses.push(CloudInitAddress { nic, address: address.to_owned(), gateway: gateway.map(str::to_owned) });
+        addresses.push(CloudInitAddress {
+            nic,
+            address: address.to_owned(),
+            gateway: gateway.map(str::to_owned),
+        });
     }
     draft.cloud_init(key, value, "cloud_init.addresses", |init| init.addresses.extend(addresses));
 }
@@ -84,12 +98,15 @@ fn snippets(draft: &mut Draft<'_>, value: &str) {
         }
         let mut location = storages.locate(volume);
         // A snippet is always in a storage: a downloaded configuration must not name other files.
-        location.path = location.path.filter(|_| volume.contains(":snippets/") && !volume.starts_with('/'));
+        location.path =
+            location.path.filter(|_| volume.contains(":snippets/") && !volume.starts_with('/'));
         let Some(content) = draft.snippet(&key, volume, Source::Host(location)) else { continue };
         if kind == "user" {
             draft.user_data(&key, volume, Some(content));
         } else {
-            draft.cloud_init(&key, volume, "cloud_init.network", |init| init.network = Some(content));
+            draft.cloud_init(&key, volume, "cloud_init.network", |init| {
+                init.network = Some(content)
+            });
         }
     }
 }

@@ -47,7 +47,8 @@ impl<'a> Config<'a> {
     /// Takes `PREFIX0`, `PREFIX1` and so on, in numeric order.
     pub(super) fn take_numbered(&mut self, prefix: &str) -> Vec<(&'a str, &'a str)> {
         let all = self.settings.iter().map(|(key, value)| (*key, *value));
-        let mut found: Vec<_> = all.filter(|(key, _)| text::numbered(key, prefix).is_some()).collect();
+        let mut found: Vec<_> =
+            all.filter(|(key, _)| text::numbered(key, prefix).is_some()).collect();
         found.sort_by_key(|(key, _)| text::numbered(key, prefix));
         self.settings.retain(|key, _| text::numbered(key, prefix).is_none());
         found

@@ -12,18 +12,27 @@ use crate::{Source, text};
 const BUSES: [&str; 4] = ["ide", "scsi", "virtio", "sata"];
 
 /// Adds the disks and CD-ROMs. Returns the key and value of the cloud-init drive.
-pub(super) fn drives<'c>(draft: &mut Draft<'_>, config: &mut Config<'c>, archive: Option<&[Device]>) -> Option<(&'c str, &'c str)> {
+pub(super) fn drives<'c>(
+    draft: &mut Draft<'_>,
+    config: &mut Config<'c>,
+    archive: Option<&[Device]>,
+) -> Option<(&'c str, &'c str)> {
     let order = boot_order(draft, config);
     let storages = Storages::of(draft.options);
     let mut cloud_init = None;
     for bus in BUSES {
         for (key, value) in config.take_numbered(bus) {
-            let volume = property(value, "file", "file").or_else(|| property(value, "file", "volume"));
+            let volume =
+                property(value, "file", "file").or_else(|| property(value, "file", "volume"));
             let volume = volume.unwrap_or_default();
             let stem = volume.rsplit([':', '/']).next().and_then(|name| name.split('.').next());
-            if stem.is_some_and(|stem| stem == "cloudinit" || (stem.starts_with("vm-") && stem.ends_with("-cloudinit"))) {
+            if stem.is_some_and(|stem| {
+                stem == "cloudinit" || (stem.starts_with("vm-") && stem.ends_with("-cloudinit"))
+            }) {
                 cloud_init = Some((key, value));
-            } else if property(value, "file", "media") == Some("cdrom") || matches!(volume, "none" | "cdrom") {
+            } else if property(value, "file", "media") == Some("cdrom")
+                || matches!(volume, "none" | "cdrom")
+            {
                 draft.cdrom(key, if volume == "none" { "" } else { volume }, None);
             } else {
                 let mut disk = Disk::new(key, value, bus, host_source(&storages, volume));
@@ -66,7 +75,12 @@ fn from_archive(disk: &mut Disk, devices: &[Device], is_given: bool) {
 fn boot_order<'c>(draft: &mut Draft<'_>, config: &mut Config<'c>) -> Vec<&'c str> {
     let mut order: Vec<&str> = Vec::new();
     if let Some(value) = config.take("boot") {
-        order.extend(property(value, "legacy", "order").into_iter().flat_map(|list| list.split(';')).take(256));
+        order.extend(
+            property(value, "legacy", "order")
+                .into_iter()
+                .flat_map(|list| list.split(';'))
+                .take(256),
+        );
         draft.mapped("boot", value, "the first disk of the boot order becomes disks.0");
         let legacy = property(value, "legacy", "legacy").unwrap_or_default();
         if order.first().is_some_and(|first| first.starts_with("net")) || legacy.starts_with('n') {
@@ -109,9 +123,15 @@ fn disk_options(draft: &mut Draft<'_>, disk: &mut Disk, value: &str) {
                 _ => draft.ignore(&key, option, "the disk has no limit: the lowest is 1MiB"),
             },
             "snapshot" if text::is_true(option) => draft.block(&key, option, draft::TRANSIENT_DISK),
-            "serial" | "wwn" | "model" | "vendor" | "product" => draft.ignore(&key, option, draft::DISK_SERIAL),
+            "serial" | "wwn" | "model" | "vendor" | "product" => {
+                draft.ignore(&key, option, draft::DISK_SERIAL)
+            }
             _ if name.starts_with("iops") || name.contains("bps") => {
-                draft.ignore(&key, option, "a disk has one limit for reads and writes together: set `iops` or `bandwidth`");
+                draft.ignore(
+                    &key,
+                    option,
+                    "a disk has one limit for reads and writes together: set `iops` or `bandwidth`",
+                );
             }
             _ => draft.ignore(&key, option, draft::NO_EQUIVALENT),
         }

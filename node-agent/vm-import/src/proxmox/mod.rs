@@ -17,7 +17,11 @@ use crate::vma::Device;
 use crate::{Error, Options, text};
 
 /// `archive` has the devices of the vzdump archive that the configuration came from.
-pub(crate) fn read<'a>(source: &str, options: &'a Options, archive: Option<&[Device]>) -> Result<Draft<'a>, Error> {
+pub(crate) fn read<'a>(
+    source: &str,
+    options: &'a Options,
+    archive: Option<&[Device]>,
+) -> Result<Draft<'a>, Error> {
     let mut config = Config::parse(source);
     if config.settings.contains_key("rootfs") {
         return Err(Error::invalid("it describes an LXC container; only VMs can be imported"));
@@ -55,7 +59,9 @@ pub(crate) fn read<'a>(source: &str, options: &'a Options, archive: Option<&[Dev
 /// The ID is in the file's name. If the file was renamed, the volumes' names still have it.
 fn vmid(file_name: &str, config: &Config<'_>) -> Option<u32> {
     let name = text::base_name(file_name);
-    let name = name.strip_prefix("vzdump-qemu-").map_or_else(|| name.strip_suffix(".conf"), |rest| rest.split(['-', '.']).next());
+    let name = name
+        .strip_prefix("vzdump-qemu-")
+        .map_or_else(|| name.strip_suffix(".conf"), |rest| rest.split(['-', '.']).next());
     let of_volume = |value: &&str| {
         let volume = value.split(',').next()?.rsplit([':', '/']).next()?;
         let rest = volume.strip_prefix("vm-").or_else(|| volume.strip_prefix("base-"))?;
@@ -95,7 +101,9 @@ fn setting(draft: &mut Draft<'_>, key: &str, value: &str) {
             draft.set(key, value, &detail, |spec| spec.startup.on_boot = Some(on));
         }
         "startup" => startup(draft, value),
-        "protection" => draft.set(key, value, &format!("protected = {on}"), |spec| spec.protected = on),
+        "protection" => {
+            draft.set(key, value, &format!("protected = {on}"), |spec| spec.protected = on)
+        }
         "template" => draft.set(key, value, &format!("template = {on}"), |spec| spec.template = on),
         "agent" => draft.mapped(key, value, draft::GUEST_AGENT),
         "serial" if value != "socket" => draft.block(key, value, draft::PASSTHROUGH),
@@ -112,9 +120,15 @@ fn setting(draft: &mut Draft<'_>, key: &str, value: &str) {
             draft.ignore(key, value, draft::NO_DEVICE);
         }
         "hostpci" | "usb" | "parallel" => draft.block(key, value, draft::PASSTHROUGH),
-        "virtiofs" | "ivshmem" => draft.block(key, value, "Holdfast cannot share host memory or directories with a guest"),
-        "amd-sev" | "intel-tdx" => draft.block(key, value, "Holdfast does not encrypt guest memory"),
-        "args" => draft.block(key, value, "Holdfast does not run QEMU, and cannot apply its arguments"),
+        "virtiofs" | "ivshmem" => {
+            draft.block(key, value, "Holdfast cannot share host memory or directories with a guest")
+        }
+        "amd-sev" | "intel-tdx" => {
+            draft.block(key, value, "Holdfast does not encrypt guest memory")
+        }
+        "args" => {
+            draft.block(key, value, "Holdfast does not run QEMU, and cannot apply its arguments")
+        }
         "arch" if value != "x86_64" => draft.refuse(key, value, draft::ARCHITECTURE),
         "vmstate" => draft.block(key, value, draft::SUSPENDED),
         _ => draft.ignore(key, value, consequence(key)),

@@ -38,7 +38,10 @@ impl Storages {
             None => (Some(volume.to_owned()), volume),
         };
         let sibling = Some(text::base_name(name)).filter(|name| text::is_plain(name));
-        Location { sibling: sibling.map(str::to_owned), path: path.filter(|path| path.starts_with('/')) }
+        Location {
+            sibling: sibling.map(str::to_owned),
+            path: path.filter(|path| path.starts_with('/')),
+        }
     }
 
     fn path(&self, id: &str, name: &str) -> Option<String> {
@@ -58,7 +61,9 @@ impl Storages {
                 let subvolume = file.strip_suffix(".raw").filter(|_| storage.kind == "btrfs");
                 Some(match (owner?, subvolume) {
                     ("snippets", _) => format!("{root}/snippets/{file}"),
-                    (owner, Some(subvolume)) => format!("{root}/images/{owner}/{subvolume}/disk.raw"),
+                    (owner, Some(subvolume)) => {
+                        format!("{root}/images/{owner}/{subvolume}/disk.raw")
+                    }
                     (owner, None) => format!("{root}/images/{owner}/{file}"),
                 })
             }

@@ -1,4 +1,6 @@
-use crate::test_support::{assert_blocked_by, assert_imports_as, image_keys, keys, options, planned};
+use crate::test_support::{
+    assert_blocked_by, assert_imports_as, image_keys, keys, options, planned,
+};
 use crate::{DEFINITION_MAX, Error, Location, Source};
 
 const SHOP: &str = include_str!("../../samples/120.conf");
@@ -60,7 +62,9 @@ fn every_setting_is_reported_and_no_password() {
     for key in main.filter_map(|line| Some(line.split_once(": ")?.0)) {
         assert!(all.iter().any(|found| found.split('.').next() == Some(key)), "{key}");
     }
-    for key in ["future", "net0.firewall", "cpu.flags", "startup.down", "[PENDING]", "[before-upgrade]"] {
+    for key in
+        ["future", "net0.firewall", "cpu.flags", "startup.down", "[PENDING]", "[before-upgrade]"]
+    {
         assert!(keys(&report.ignored).contains(&key), "{key}");
     }
     assert!(!format!("{report:?}").contains("$5$salt"));
@@ -71,10 +75,14 @@ fn volumes_are_found_by_storage_cfg() {
     let mut options = options("120.conf");
     assert_eq!(planned(SHOP, &options).images[0].source, host(Some("vm-120-disk-0"), None));
     options.storage_cfg = Some(include_bytes!("../../samples/storage.cfg").to_vec());
-    let found: Vec<_> = planned(SHOP, &options).images.into_iter().map(|image| (image.source, image.raw)).collect();
+    let found: Vec<_> =
+        planned(SHOP, &options).images.into_iter().map(|image| (image.source, image.raw)).collect();
     let expected = [
         (host(Some("vm-120-disk-0"), Some("/dev/pve/vm-120-disk-0")), true),
-        (host(Some("vm-120-disk-1.qcow2"), Some("/var/lib/vz/images/120/vm-120-disk-1.qcow2")), false),
+        (
+            host(Some("vm-120-disk-1.qcow2"), Some("/var/lib/vz/images/120/vm-120-disk-1.qcow2")),
+            false,
+        ),
         (host(Some("vm-120-disk-2"), Some("/dev/zvol/rpool/data/vm-120-disk-2")), true),
     ];
     assert_eq!(found, expected);
@@ -87,7 +95,9 @@ fn volumes_are_found_by_storage_cfg() {
 
 #[test]
 fn a_given_file_is_raw_unless_its_name_says_otherwise() {
-    for (path, raw) in [("/dev/pve/a", true), ("a.img", true), ("a.qcow2", false), ("a.raw.zst", false)] {
+    for (path, raw) in
+        [("/dev/pve/a", true), ("a.img", true), ("a.qcow2", false), ("a.raw.zst", false)]
+    {
         let mut options = options("a.conf");
         options.given.insert("scsi0".to_owned(), path.to_owned());
         let image = planned(SMALL, &options).images.remove(0);
@@ -130,7 +140,8 @@ fn a_mistyped_choice_blocks() {
 
 #[test]
 fn a_snippet_is_asked_for_and_replaces_the_generated_data() {
-    let text = format!("{SMALL}ide2: local:cloudinit\nciuser: x\ncicustom: user=local:snippets/u.yaml\n");
+    let text =
+        format!("{SMALL}ide2: local:cloudinit\nciuser: x\ncicustom: user=local:snippets/u.yaml\n");
     let mut options = options("a.conf");
     let wanted = planned(&text, &options).snippets.remove(0);
     assert_eq!(wanted.source, host(Some("u.yaml"), Some("/var/lib/vz/snippets/u.yaml")));
@@ -141,7 +152,9 @@ fn a_snippet_is_asked_for_and_replaces_the_generated_data() {
 
 #[test]
 fn the_id_comes_from_the_file_name_or_else_the_volumes() {
-    for (file, id) in [("345.conf", 345), ("vzdump-qemu-346-2025_01_01.vma.zst", 346), ("shop.conf", 120)] {
+    for (file, id) in
+        [("345.conf", 345), ("vzdump-qemu-346-2025_01_01.vma.zst", 346), ("shop.conf", 120)]
+    {
         assert_eq!(planned(SHOP, &options(file)).spec.vmid, Some(id), "{file}");
     }
     let mut options = options("120.conf");

@@ -31,7 +31,8 @@ fn header() -> Vec<u8> {
 /// Each cluster is a number and a mask. The blocks are filled with 1, 2, 3 and so on.
 fn extent(clusters: &[(u32, u16)]) -> Vec<u8> {
     let mut bytes = vec![0; 512];
-    let blocks = u8::try_from(clusters.iter().map(|(_, mask)| mask.count_ones()).sum::<u32>()).unwrap();
+    let blocks =
+        u8::try_from(clusters.iter().map(|(_, mask)| mask.count_ones()).sum::<u32>()).unwrap();
     put(&mut bytes, 0, b"VMAE\0\0\0\x000123456789abcdef");
     bytes[7] = blocks;
     for (index, (number, mask)) in clusters.iter().enumerate() {
@@ -74,7 +75,10 @@ fn a_disk_that_was_not_backed_up_blocks() {
     let plan = VmaReader::open(archive.as_slice()).unwrap().plan(&options("-")).unwrap();
     assert_eq!((plan.spec.vmid, plan.spec.description.as_str()), (Some(100), ""));
     let disk = &plan.images[0];
-    assert_eq!((&disk.source, disk.raw, disk.capacity_bytes), (&Source::Device(1), true, Some(SIZE as u64)));
+    assert_eq!(
+        (&disk.source, disk.raw, disk.capacity_bytes),
+        (&Source::Device(1), true, Some(SIZE as u64))
+    );
     assert_eq!(keys(&plan.report.blocking), ["scsi1"]);
 }
 

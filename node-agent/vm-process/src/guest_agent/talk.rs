@@ -291,7 +291,10 @@ impl<L: Line> Talk<L> {
     ) -> Result<CommandStatus, Unanswered> {
         let request = json!({ "execute": "guest-exec-status", "arguments": { "pid": pid } });
         let bytes = ANSWER_BYTES + 2 * STRING_BYTES;
-        self.request_within(&request, Bounds { bytes, skipped: SKIPPED_BYTES, ..Bounds::new(limit) })
+        self.request_within(
+            &request,
+            Bounds { bytes, skipped: SKIPPED_BYTES, ..Bounds::new(limit) },
+        )
     }
 
     fn ask<T: DeserializeOwned>(
@@ -536,8 +539,7 @@ mod tests {
             _ => well(command),
         });
         assert_eq!(talk.start_command("ls", &["a \"b\"".to_owned()], "aGk=", LIMIT), Ok(812));
-        let arguments =
-            json!({ "path": "ls", "arg": ["a \"b\""], "input-data": "aGk=", "capture-output": true });
+        let arguments = json!({ "path": "ls", "arg": ["a \"b\""], "input-data": "aGk=", "capture-output": true });
         assert_eq!(talk.line.said.borrow()["arguments"], arguments);
         assert!(!talk.command_status(812, LIMIT).unwrap().exited);
         assert_eq!(talk.line.said.borrow()["arguments"], json!({ "pid": 812 }));

@@ -26,7 +26,8 @@ impl<'a> Offer<'a> {
         disks: &'a HashMap<String, String>,
         dry_run: bool,
     ) -> Result<Self, Failure> {
-        let paths: Vec<&Path> = disks.values().filter(|_| !dry_run).map(Path::new).chain([file]).collect();
+        let paths: Vec<&Path> =
+            disks.values().filter(|_| !dry_run).map(Path::new).chain([file]).collect();
         if paths.iter().filter(|path| is_stdin(path)).count() > 1 {
             return Err(Failure::new(Exit::Usage, "only one file can be read from standard input"));
         }
@@ -55,7 +56,11 @@ impl<'a> Offer<'a> {
     /// The path of a file that the node asks for, or why it is not sent.
     pub(super) fn locate(&self, name: &str) -> Result<PathBuf, String> {
         let Some((directory, base)) = name.rsplit_once('/') else {
-            return if name == self.name() { Ok(self.file.to_owned()) } else { beside(self.file, name) };
+            return if name == self.name() {
+                Ok(self.file.to_owned())
+            } else {
+                beside(self.file, name)
+            };
         };
         if let Some(given) = self.disks.get(directory) {
             let is_itself = given.rsplit('/').next() == Some(base);
@@ -68,7 +73,9 @@ impl<'a> Offer<'a> {
         if names(text, path) {
             let kind = path.metadata().map_err(|error| error.to_string())?.file_type();
             let is_disk = kind.is_file() || kind.is_block_device();
-            return is_disk.then(|| path.to_owned()).ok_or("it is not a file or a block device".into());
+            return is_disk
+                .then(|| path.to_owned())
+                .ok_or("it is not a file or a block device".into());
         }
         // An extent or a backing file of a disk that the definition names.
         let mut others = std::fs::read_dir(directory).map_err(|error| error.to_string())?.flatten();
@@ -116,7 +123,8 @@ fn names(text: &str, path: &Path) -> bool {
     let subvolume = path.parent().filter(|_| path.ends_with("disk.raw")).and_then(Path::file_name);
     let subvolume = subvolume.map(|name| format!("{}.raw", name.to_string_lossy()));
     let file = path.file_name().unwrap_or_default().to_string_lossy();
-    let mut words = text.split(['/', ':', ',', '=', '\n']).map(str::trim).filter(|it| !it.is_empty());
+    let mut words =
+        text.split(['/', ':', ',', '=', '\n']).map(str::trim).filter(|it| !it.is_empty());
     words.any(|word| word == file || Some(word) == subvolume.as_deref())
 }
 

@@ -96,13 +96,17 @@ impl Qcow2Header {
         let needed_bytes = new.clusters().div_ceil(new.table_entries()) * 8;
         let table_bytes = needed_bytes.max(old.first_table_bytes);
         // The rest of the table's last cluster is the table's.
-        if new.clusters() > CLUSTERS_MAX || table_bytes > old.first_table_bytes.next_multiple_of(size)
+        if new.clusters() > CLUSTERS_MAX
+            || table_bytes > old.first_table_bytes.next_multiple_of(size)
         {
-            return Err(refused("this qcow2 image cannot hold a disk of that size: use a raw disk"));
+            return Err(refused(
+                "this qcow2 image cannot hold a disk of that size: use a raw disk",
+            ));
         }
         // QEMU ends the file within its last cluster, of which more may be needed now.
         file.set_len(file.metadata()?.len().next_multiple_of(size))?;
-        let added = usize::try_from(table_bytes - old.first_table_bytes).map_err(io::Error::other)?;
+        let added =
+            usize::try_from(table_bytes - old.first_table_bytes).map_err(io::Error::other)?;
         file.write_all_at(&vec![0; added], old.first_table.saturating_add(old.first_table_bytes))?;
         file.sync_all()?;
         let entries = u32::try_from(table_bytes / 8).map_err(io::Error::other)?;
