@@ -119,11 +119,11 @@ impl Search {
     fn value(&mut self, key: &str, shape: &Shape, value: &Value) {
         match (shape, value) {
             (_, Value::String(text))
-                if key == EMPTY_DRIVE.key && EMPTY_DRIVE.word == Some(text.as_str()) =>
+                if key == EMPTY_DRIVE.key
+                    && EMPTY_DRIVE.word == Some(text.as_str())
+                    && EMPTY_DRIVE.since > self.level =>
             {
-                if EMPTY_DRIVE.since > self.level {
-                    self.found.push(FeatureUse { feature: EMPTY_DRIVE, place: self.place.clone() });
-                }
+                self.found.push(FeatureUse { feature: EMPTY_DRIVE, place: self.place.clone() });
             }
             (Shape::Words(_), Value::String(word)) => self.note(key, Some(word.as_str())),
             // The parser also accepts a word in the form `{ word = {} }`.
