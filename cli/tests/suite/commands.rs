@@ -317,6 +317,8 @@ fn a_pools_folder_is_made_only_where_asked() {
     let ran = create(&["--kind", "shared-dir"]);
     assert_eq!(ran.exit, Some(4), "{ran:?}");
     assert!(ran.stderr.contains("--create"), "{ran:?}");
+    let ran = create(&["--kind", "local-dir"]);
+    assert!(ran.exit == Some(4) && !ran.stderr.contains("each node creates"), "{ran:?}");
     assert_eq!(create(&["--kind", "shared-dir", "--create"]).exit, Some(0));
     let ran = create(&["--kind", "local-dir", "--create"]);
     assert!(ran.stderr.contains("each node creates /missing"), "{ran:?}");

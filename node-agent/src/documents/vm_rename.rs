@@ -11,7 +11,7 @@ use toml_edit::{Array, DocumentMut, Item, Value};
 use crate::failure::Failure;
 use crate::storage::image_uses;
 use crate::store::events::stamped;
-use crate::store::{Store, json, lenient};
+use crate::store::{Store, json, lenient, vmid_in};
 use crate::vms::{being_restored, stop_first};
 
 /// How often a rename is tried when others change the same keys.
@@ -55,6 +55,13 @@ async fn transaction(store: &Store, old: &Name, new: &Name, author: &str) -> Res
     placement.value.note(stamped(&format!("renamed from {old} by {author}")));
 
     let mut txn = Txn::new();
+    if let Some(id) = vmid_in(new).filter(|id| placement.value.vmid != Some(*id)) {
+        if let Some(holder) = store.vmid_holder(id).await? {
+            let cause = format!("the name `{id}` is the numeric ID of VM `{holder}`");
+            return Err(Failure::new(Reason::VmExists, cause).with_remedy("choose another name"));
+        }
+        txn = txn.if_absent(keys::vmid(id));
+    }
     for (from, revision, to, value) in [
         (keys::vm_document(old), document.revision, keys::vm_document(new), text.into_bytes()),
         (keys::placement(old), placement.revision, keys::placement(new), json(&placement.value)),

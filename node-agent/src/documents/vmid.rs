@@ -1,23 +1,26 @@
 //! The numeric ID of a VM whose document is written. A new VM gets the one that its document asks
-//! for, or the lowest free one. It keeps that ID until its document asks for another.
+//! for, the one that its name spells, or the lowest free one. It keeps that ID until its document
+//! asks for another. No change makes one VM's name the ID of another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster::{Consistency, FileChange};
 use proto::documents::DocumentPath;
-use proto::record::{Placement, VmidRecord};
+use proto::record::Placement;
 use proto::{Name, Reason, VmSpec, keys};
 
 use super::plan::{Plan, Present, extend};
 use super::{Rejection, paths};
-use crate::store::{RecordError, Reservation, Store, taking_vmid};
+use crate::store::{RecordError, Reservation, Store, taking_vmid, vmid_in};
 
 /// The IDs that some changes may assign.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Candidates {
     /// The VMs that have the IDs that the documents ask for.
     holders: BTreeMap<u32, Name>,
+    /// The IDs among those that are names of existing VMs.
+    names: BTreeSet<u32>,
     /// One for each new VM that asks for none. Empty at feature level 0.
     free: Arc<Reservation>,
 }
@@ -41,12 +44,18 @@ pub(super) async fn read(
             continue;
         }
         let Ok(spec) = VmSpec::parse(&String::from_utf8_lossy(content)) else { continue };
-        needed += usize::from(spec.vmid.is_none() && !present.placements.contains_key(&name));
+        if !present.placements.contains_key(&name) {
+            needed += usize::from(spec.vmid.is_none() && vmid_in(&name).is_none());
+            asked.extend(vmid_in(&name));
+        }
         asked.extend(spec.vmid);
     }
     for id in &asked {
-        let record = store.record::<VmidRecord>(&keys::vmid(*id), Consistency::Stale).await?;
-        candidates.holders.extend(record.map(|record| (*id, record.value.vm)));
+        candidates.holders.extend(store.vmid_holder(*id).await?.map(|vm| (*id, vm)));
+        let key = format!("{}{id}", keys::PLACEMENTS);
+        if store.cluster().get(&key, Consistency::Stale).await?.0.is_some() {
+            candidates.names.insert(*id);
+        }
     }
     if needed > 0 {
         candidates.free = Arc::new(store.reserve_vmids(needed, &asked).await?);
@@ -62,9 +71,24 @@ pub(super) fn of_new(
     spec: &VmSpec,
 ) -> Result<Option<u32>, Rejection> {
     let mut free = present.vmids.free.ids().iter().copied().skip(plan.vmids_assigned);
-    let Some(id) = spec.vmid.or_else(|| free.next()) else { return Ok(None) };
-    plan.vmids_assigned += usize::from(spec.vmid.is_none());
+    let spelled = vmid_in(&spec.name).filter(|_| !present.level.is_first_release());
+    if let Some(id) = spelled {
+        let holder = match present.vmids.holders.get(&id) {
+            Some(holder) => Some(format!("VM `{holder}`")),
+            None => plan.txn.names(&keys::vmid(id)).then(|| "another of the VMs".to_owned()),
+        };
+        if let Some(holder) = holder {
+            let reason = format!("the name `{id}` is the numeric ID of {holder}: choose another name");
+            return Err(Rejection::new(path, Reason::VmExists, reason));
+        }
+    }
+    let wanted = spec.vmid.or(spelled);
+    let Some(id) = wanted.or_else(|| free.next()) else { return Ok(None) };
+    plan.vmids_assigned += usize::from(wanted.is_none());
     take(plan, present, path, id, &spec.name)?;
+    if let Some(other) = spelled.filter(|spelled| *spelled != id) {
+        extend(plan, |txn| txn.if_absent(keys::vmid(other)));
+    }
     Ok(Some(id))
 }
 
@@ -99,6 +123,9 @@ fn take(
 ) -> Result<(), Rejection> {
     let problem = match present.vmids.holders.get(&id) {
         Some(holder) => format!("belongs to VM `{holder}`"),
+        None if present.vmids.names.contains(&id) && vmid_in(vm) != Some(id) => {
+            "is the name of another VM".to_owned()
+        }
         None if plan.txn.names(&keys::vmid(id)) => "is in two of the documents".to_owned(),
         None => {
             extend(plan, |txn| taking_vmid(txn, id, vm));

@@ -7,7 +7,7 @@ use cluster::{Consistency, Txn};
 use proto::keys;
 use proto::record::Phase;
 
-use crate::store::{RecordError, Store, json, taking_vmid};
+use crate::store::{RecordError, Store, json, taking_vmid, vmid_in};
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// VMs in one transaction.
@@ -41,11 +41,20 @@ async fn pass(store: &Store) -> Result<bool, RecordError> {
     for batch in missing.chunks_mut(BATCH) {
         let free = store.reserve_vmids(batch.len(), &BTreeSet::new()).await?;
         let mut txn = Txn::new();
-        for ((name, placement), id) in batch.iter_mut().zip(free.ids()) {
-            placement.value.vmid = Some(*id);
+        let mut unused = 0;
+        for (name, placement) in batch {
+            let id = match vmid_in(name) {
+                Some(own) if store.vmid_holder(own).await?.is_none() => own,
+                _ => {
+                    let Some(&id) = free.ids().get(unused) else { break };
+                    unused += 1;
+                    id
+                }
+            };
+            placement.value.vmid = Some(id);
             let key = keys::placement(name);
             txn = txn.if_revision(key.clone(), placement.revision).put(key, json(&placement.value));
-            txn = taking_vmid(txn, *id, name);
+            txn = taking_vmid(txn, id, name);
         }
         cluster.txn(txn).await?;
     }

@@ -19,6 +19,10 @@ const DIRECTORY: &str = "local-pools";
 pub(crate) struct LocalPools(PathBuf);
 
 impl LocalPools {
+    /// Part of the refusal of [`Self::check`], and of no other error. The leader recognizes it in
+    /// the message of a start that waits on another node.
+    pub(crate) const NOT_MOUNTED: &str = "(its marker file is missing): mount its file system there";
+
     pub(crate) fn of(data_dir: &Path) -> Self {
         Self(data_dir.join(DIRECTORY))
     }
@@ -30,8 +34,9 @@ impl LocalPools {
         }
         let PoolRecord { name, path, .. } = pool;
         let reason = format!(
-            "{path} is not the pool's directory (its marker file is missing): mount its file system \
-             there; to begin again with an empty directory, run `echo {name} >{path}/{MARKER}`"
+            "{path} is not the pool's directory {}; to begin again with an empty directory, run \
+             `echo {name} >{path}/{MARKER}`",
+            Self::NOT_MOUNTED
         );
         Err(StorageError::unavailable(name.clone(), reason))
     }

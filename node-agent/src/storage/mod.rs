@@ -96,9 +96,8 @@ pub enum StorageError {
     },
     /// A disk whose length cannot be right: it was cut off, or grew by a part of a sector.
     #[error(
-        "disk `{image}` is damaged: {} has {found_bytes} bytes, which is not a whole number of \
-         512-byte sectors or is less than the {size_bytes} bytes of its document (an interrupted \
-         migration can cause this); restore it from a backup, or correct the document's size", path.display()
+        "disk `{image}` is damaged: {} has {found_bytes} bytes, which is {}",
+        path.display(), length_fault(*found_bytes, *size_bytes)
     )]
     DiskLength {
         /// `pool/name`.
@@ -204,6 +203,18 @@ pub enum StorageError {
         /// The system's reason.
         source: std::io::Error,
     },
+}
+
+/// The cause and the remedy of [`StorageError::DiskLength`].
+fn length_fault(found_bytes: u64, size_bytes: u64) -> String {
+    const REMEDY: &str = "(an interrupted migration can cause this); restore it from a backup";
+    if found_bytes.is_multiple_of(512) {
+        format!(
+            "less than the {size_bytes} bytes of its document {REMEDY}, or correct the document's size"
+        )
+    } else {
+        format!("not a whole number of 512-byte sectors {REMEDY}")
+    }
 }
 
 impl StorageError {

@@ -214,6 +214,7 @@ impl Index {
     }
 
     fn set_placement(&mut self, name: Name, kv: Option<&KeyValue>) {
+        self.vmids.set_name(&name, kv.is_some());
         if self.unreadable_placements.remove(&name).is_some() {
             self.derived_for = None;
         }

@@ -35,4 +35,4 @@ pub use error::{RecordError, UpdateError, store_status};
 pub(crate) use records::json;
 pub use records::{Store, Versioned, giving_to};
 pub use snapshot::Snapshot;
-pub(crate) use vmids::{Reservation, taking_vmid};
+pub(crate) use vmids::{Reservation, taking_vmid, vmid_in};

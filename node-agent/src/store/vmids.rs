@@ -13,6 +13,8 @@ use super::{RecordError, Store, json};
 #[derive(Debug)]
 pub(super) struct Vmids {
     taken: BTreeSet<u32>,
+    /// The IDs that are names of VMs. They are never assigned automatically.
+    names: BTreeSet<u32>,
     /// The lowest ID that is not in `taken`.
     lowest: u32,
     reserved: Arc<Mutex<BTreeSet<u32>>>,
@@ -20,7 +22,8 @@ pub(super) struct Vmids {
 
 impl Default for Vmids {
     fn default() -> Self {
-        Self { taken: BTreeSet::new(), lowest: *VMIDS.start(), reserved: Arc::default() }
+        let (taken, names) = (BTreeSet::new(), BTreeSet::new());
+        Self { taken, names, lowest: *VMIDS.start(), reserved: Arc::default() }
     }
 }
 
@@ -36,11 +39,20 @@ impl Vmids {
         }
     }
 
+    pub(super) fn set_name(&mut self, name: &Name, exists: bool) {
+        let Some(id) = vmid_in(name) else { return };
+        if exists {
+            self.names.insert(id);
+        } else {
+            self.names.remove(&id);
+        }
+    }
+
     /// The `count` lowest free IDs, except those in `avoid`.
     pub(super) fn reserve(&self, count: usize, avoid: &BTreeSet<u32>) -> Reservation {
         let mut reserved = self.reserved.lock().unwrap_or_else(PoisonError::into_inner);
         let is_free =
-            |id: &u32| !self.taken.contains(id) && !reserved.contains(id) && !avoid.contains(id);
+            |id: &u32| ![&self.taken, &self.names, &*reserved, avoid].iter().any(|it| it.contains(id));
         let ids: Vec<u32> = (self.lowest..=*VMIDS.end()).filter(is_free).take(count).collect();
         reserved.extend(ids.iter().copied());
         Reservation { ids, reserved: self.reserved.clone() }
@@ -76,12 +88,23 @@ pub(crate) fn taking_vmid(txn: Txn, id: u32, vm: &Name) -> Txn {
     txn.if_absent(keys::vmid(id)).put(keys::vmid(id), json(&VmidRecord { vm: vm.clone() }))
 }
 
+/// The ID that a name spells, if it is one.
+pub(crate) fn vmid_in(name: &Name) -> Option<u32> {
+    let id = name.as_str().parse::<u32>().ok()?;
+    (VMIDS.contains(&id) && !name.as_str().starts_with('0')).then_some(id)
+}
+
 impl Store {
+    /// The VM that has this numeric ID, as far as this node has applied.
+    pub(crate) async fn vmid_holder(&self, id: u32) -> Result<Option<Name>, RecordError> {
+        let record = self.record::<VmidRecord>(&keys::vmid(id), Consistency::Stale).await?;
+        Ok(record.map(|record| record.value.vm))
+    }
+
     /// The VM that a user means by `name`: the one with that name, or else the one with that
     /// numeric ID. `name` itself if there is neither.
     pub(crate) async fn resolve_vm(&self, name: Name) -> Result<Name, RecordError> {
-        let is_id = |id: &u32| VMIDS.contains(id) && !name.as_str().starts_with('0');
-        let Some(id) = name.as_str().parse::<u32>().ok().filter(is_id) else { return Ok(name) };
+        let Some(id) = vmid_in(&name) else { return Ok(name) };
         let (cluster, key) = (self.cluster(), keys::placement(&name));
         // `vm show` and `vm console` work without a quorum.
         let (namesake, _) = match cluster.get(&key, Consistency::Linearizable).await {
@@ -91,8 +114,7 @@ impl Store {
         if namesake.is_some() {
             return Ok(name);
         }
-        let record = self.record::<VmidRecord>(&keys::vmid(id), Consistency::Stale).await?;
-        Ok(record.map_or(name, |record| record.value.vm))
+        Ok(self.vmid_holder(id).await?.unwrap_or(name))
     }
 }
 
@@ -112,5 +134,10 @@ mod tests {
         drop(first);
         vmids.set(100, false);
         assert_eq!(vmids.reserve(2, &none).ids(), [100, 102]);
+        let name: Name = "100".parse().unwrap();
+        vmids.set_name(&name, true);
+        assert_eq!(vmids.reserve(1, &none).ids(), [102]);
+        vmids.set_name(&name, false);
+        assert_eq!(vmids.reserve(1, &none).ids(), [100]);
     }
 }

@@ -15,6 +15,7 @@ use crate::access::Caller;
 use crate::failure::Failure;
 use crate::ha::await_heartbeats;
 use crate::host::telemetry::LastFailure;
+use crate::storage::LocalPools;
 use crate::store::events::stamped;
 use crate::store::{Board, BoardView, Versioned, giving_to};
 use crate::task::{TaskContext, TaskResult};
@@ -139,6 +140,45 @@ async fn waits_for_long(board: &Board, vm: &Name, asked: Revision) -> String {
     std::future::pending().await
 }
 
+/// The explanation, if the start waits for a local pool that has lost its mount.
+fn lost_mount(placement: &Placement) -> Option<&str> {
+    let message = placement.waits_for().and(placement.message.as_deref())?;
+    let why = message.strip_prefix("waiting: ").unwrap_or(message);
+    why.contains(LocalPools::NOT_MOUNTED).then_some(why)
+}
+
+/// Stops the VM once its start waits for a local pool that has lost its mount, and returns the
+/// refusal. Only an administrator can end that wait.
+async fn refuse_lost_mount(vms: &Vms, vm: &Name, asked: Revision) -> Failure {
+    const STOP_LIMIT: Duration = Duration::from_secs(5);
+    let lost = |view: &BoardView| {
+        let placement = &view.placements.get(vm).filter(|_| view.revision >= asked)?.value;
+        Some((lost_mount(placement)?.to_owned(), placement.generation))
+    };
+    if let Some((why, generation)) = vms.board.wait_for(lost).await {
+        let refusal =
+            || Failure::new(Reason::StorageUnavailable, format!("cannot start VM `{vm}`: {why}"));
+        let stop = |placement: &mut Placement| -> Result<(), Failure> {
+            if placement.generation != generation || lost_mount(placement).is_none() {
+                return Err(refusal());
+            }
+            transition::begin_stop(placement);
+            placement.note(stamped(&format!("start refused: {why}")));
+            Ok(())
+        };
+        // If the VM is not stopped here, its start goes on and reports its own outcome.
+        if let Ok(stopping) = update_placement(&vms.store, vm, stop, Txn::new).await {
+            let stopped = |view: &BoardView| {
+                let phase = view.placements.get(vm).map(|placement| placement.value.phase);
+                (view.revision >= stopping.revision && phase != Some(Phase::Stopping)).then_some(())
+            };
+            tokio::time::timeout(STOP_LIMIT, vms.board.wait_for(stopped)).await.ok();
+            return refusal();
+        }
+    }
+    std::future::pending().await
+}
+
 /// Waits for the owner's word on the start that was committed at revision `asked`.
 pub(super) async fn wait(
     vms: &Vms,
@@ -149,6 +189,8 @@ pub(super) async fn wait(
 ) -> TaskResult {
     task.progress("starting", 0, 0);
     let mut failure = LastFailure::default();
+    let mut waiting = LastFailure::default();
+    let mut refused: Option<String> = None;
     let outcome = vms.board.wait_for(|view| {
         if view.revision < asked {
             return None;
@@ -162,6 +204,13 @@ pub(super) async fn wait(
         {
             task.log(format!("warning: a start failed, and HA will retry: {why}"));
         }
+        if let Some(why) = lost_mount(placement) {
+            refused = Some(format!("cannot start VM `{vm}`: {why}"));
+        } else if let Some(why) = placement.waits_for().and(placement.message.as_deref())
+            && waiting.note(&why)
+        {
+            task.log(why.to_owned());
+        }
         let message = placement.message.clone();
         match placement.phase {
             Phase::Started | Phase::Migrating { .. } => Some(Ok(placement.owner)),
@@ -171,10 +220,13 @@ pub(super) async fn wait(
             | Phase::Stopping
             | Phase::Relocating { .. }
             | Phase::Frozen => None,
-            Phase::Stopped => Some(Err(Failure::new(
-                Reason::Conflict,
-                format!("VM `{vm}` was stopped while it was starting"),
-            ))),
+            Phase::Stopped => Some(Err(match refused.take() {
+                Some(why) => Failure::new(Reason::StorageUnavailable, why),
+                None => {
+                    let cause = format!("VM `{vm}` was stopped while it was starting");
+                    Failure::new(Reason::Conflict, cause)
+                }
+            })),
             Phase::Error | Phase::Unplaceable => Some(Err(Failure::new(
                 Reason::StartFailed,
                 message.as_deref().unwrap_or("the VM failed to start"),
@@ -188,6 +240,7 @@ pub(super) async fn wait(
             task.log(format!("{vm} runs on {name}"));
             Ok(Some(serde_json::json!({ "node": name })))
         }
+        refusal = refuse_lost_mount(vms, vm, asked) => Err(refusal.into()),
         waits = waits_for_long(&vms.board, vm, asked) => {
             let cause = format!("VM `{vm}` is {waits}. It starts automatically when the wait ends");
             let remedy = format!("`clusterctl vm stop {vm}` cancels the start");

@@ -47,7 +47,11 @@ fn a_disk_grows_and_is_never_created_twice() {
     wait("it is online", || {
         node.ctl(&["node", "list", "-o", "json"]).stdout.contains("\"online\"")
     });
-    refused(&node, "marker file is missing");
+    let start = node.ctl(&["vm", "start", "db"]);
+    assert!(start.exit != Some(0) && start.stderr.contains("marker file is missing"), "{start:?}");
+    wait("db is stopped", || {
+        node.ctl(&["vm", "list", "-o", "json"]).stdout.contains("\"stopped\"")
+    });
     assert!(node.ctl(&["node", "check"]).stdout.contains("marker file is missing"));
     assert_eq!(fs::read_dir(&pool).unwrap().count(), 0);
     // An empty pool has no record of the disk, but the cluster has.

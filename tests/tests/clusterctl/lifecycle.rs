@@ -48,9 +48,15 @@ fn numeric_ids_are_unique_and_stable_and_name_a_vm() {
     ctl(&node, "vm show 102").refused(3, &["no VM `102`"]);
     assert_eq!(show(&node, "900")["name"], "c");
 
-    // A name counts for more than an ID.
-    create(&node, "100", "").good();
-    assert_eq!(show(&node, "100")["vmid"], 102);
+    // A number never means two VMs.
+    create(&node, "100", "").refused(4, &["is the numeric ID of VM `a`"]);
+    ctl(&node, "vm rename b 100").refused(4, &["is the numeric ID of VM `a`"]);
+    create(&node, "500", "").good();
+    assert_eq!(show(&node, "500")["vmid"], 500);
+    create(&node, "102", "vmid = 600").good();
+    create(&node, "f", "vmid = 102").refused(4, &["is the name of another VM"]);
+    create(&node, "f", "").good();
+    assert_eq!(show(&node, "f")["vmid"], 103);
     ctl(&node, "vm delete 900").good();
     create(&node, "e", "vmid = 900").good();
 

@@ -20,6 +20,11 @@ pub(super) fn typed(path: &str, assignment: &str) -> Option<String> {
     let items = text.split(separators).map(str::trim).filter(|item| !item.is_empty());
     let value = match described.type_words.as_str() {
         "text" => Value::from(text),
+        "true or false" => match text.to_ascii_lowercase().as_str() {
+            "true" | "1" | "yes" | "on" => Value::from(true),
+            "false" | "0" | "no" | "off" => Value::from(false),
+            _ => return None,
+        },
         "list of text" | "list of name" if is_item => Value::from(text),
         "list of text" | "list of name" | "list of VLAN ID or range"
             if !is_item && !text.starts_with('[') =>
@@ -49,6 +54,9 @@ mod tests {
             "tags[+]=2024",
             "cdroms=[\"p/b\"]",
             "cpus=2",
+            "protected=1",
+            "template=Yes",
+            "startup.on_boot=0",
             "memory=1.5G",
             "nics[0].mac=525400123456",
             "nics[0].trunks=10,20-29",
@@ -59,6 +67,8 @@ mod tests {
         let spec = VmSpec::parse(&document.to_string()).unwrap();
         assert_eq!(spec.description, "[wip] \"shop\"\nline 2");
         assert_eq!(spec.tags, ["web", "prod", "2024"]);
+        assert!(spec.protected && spec.template);
+        assert_eq!(spec.startup.on_boot, Some(false));
         assert_eq!(spec.cdroms, ["p/b"]);
         assert_eq!((spec.cpus, spec.memory.0), (2, 1536 << 20));
         assert_eq!(spec.nics[0].mac.as_deref(), Some("52:54:00:12:34:56"));

@@ -142,9 +142,7 @@ impl From<Kind> for proto::documents::PoolKind {
 pub(super) async fn run(session: &Session, create: Create) -> Result<(), Failure> {
     let what = format!("create storage pool {}", create.name);
     let kind = proto::documents::PoolKind::from(create.kind);
-    if let (Kind::LocalDir, Some(path)) = (create.kind, &create.path) {
-        eprintln!("note: each node creates {path} when it first uses the pool");
-    }
+    let local_path = create.path.clone().filter(|_| matches!(create.kind, Kind::LocalDir));
     let create_folder = create.create;
     let request =
         v1::CreatePoolRequest { pool: Some(message(create, kind.word())?), create_folder };
@@ -152,6 +150,9 @@ pub(super) async fn run(session: &Session, create: Create) -> Result<(), Failure
     let mut client = StorageClient::new(session.channel.clone());
     let created = session.call_within(limit, &what, client.create_pool(request)).await;
     let pool = created.map_err(explain_old_agent)?;
+    if let Some(path) = local_path {
+        eprintln!("note: each node creates {path} when it first uses the pool");
+    }
     for warning in &pool.warnings {
         eprintln!("warning: {warning}");
     }

@@ -124,8 +124,18 @@ fn find_disk<'a>(spec: &'a VmSpec, wanted: &str) -> Result<&'a DiskSpec, Failure
                 .with_remedy("import another image, and name it in the VM's document"))
         }
         [disk] => Ok(disk),
-        [] => Err(Failure::new(Reason::NotFound, format!("VM `{vm}` has no disk `{wanted}`"))
-            .with_remedy(format!("see `clusterctl vm show {vm}`"))),
+        [] => {
+            let disks = spec.disks.iter().enumerate();
+            let disks: Vec<String> =
+                disks.map(|(number, disk)| format!("{number} (`{}`)", disk.image)).collect();
+            let remedy = if disks.is_empty() {
+                format!("it has no disks; see `clusterctl vm show {vm}`")
+            } else {
+                format!("give the number or image of one of its disks: {}", disks.join(", "))
+            };
+            Err(Failure::new(Reason::NotFound, format!("VM `{vm}` has no disk `{wanted}`"))
+                .with_remedy(remedy))
+        }
         _ => {
             let cause = format!("VM `{vm}` has several disks named `{wanted}`");
             Err(Failure::new(Reason::InvalidArgument, cause).with_remedy("give it as POOL/NAME"))
