@@ -131,6 +131,8 @@ pub struct Image {
     pub raw: bool,
     /// Grow the disk to this size if its content is smaller.
     pub capacity_bytes: Option<u64>,
+    /// Proxmox's `size=`. A raw source that is shorter is incomplete.
+    pub expected_bytes: Option<u64>,
 }
 
 /// What a VM uses an image for.

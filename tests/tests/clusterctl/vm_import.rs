@@ -62,7 +62,9 @@ fn blocking(refused: &Ran) -> Vec<String> {
     refused.refused(4, &["blocking"]);
     let report: Value = serde_json::from_str(&refused.stdout).unwrap();
     assert!(keys(&report, "mapped").len() > 1, "{report}");
-    keys(&report, "blocking")
+    let blocking = keys(&report, "blocking");
+    assert!(keys(&report, "mapped").iter().all(|key| !blocking.contains(key)), "{report}");
+    blocking
 }
 
 /// The pools of these tests are directories with the pool's name.
@@ -120,6 +122,34 @@ fn a_proxmox_vm_keeps_its_settings_and_disks() {
     import(&node, &format!("{line} --disk virtio1=1.raw")).good();
     assert_disks(&node, "shop", &[disk(1), disk(1)]);
     assert!(fs::read(node.path("shared/shop-disk0.raw")).unwrap() == disk(2));
+}
+
+#[test]
+fn a_short_raw_disk_is_refused_and_other_sizes_are_reported() {
+    if !can_run("a_short_raw_disk_is_refused_and_other_sizes_are_reported") {
+        return;
+    }
+    let node = prepared();
+    let before = pool_files(&node);
+    node.write("7.conf", b"name: a\nmemory: 64\nscsi0: lvm:vm-7-disk-0,size=8M\n");
+    for format in ["raw", "qcow2"] {
+        import(&node, &format!("7.conf --disk scsi0=1.raw --disk-format {format}"))
+            .refused(2, &["scsi0", "1MiB", "8MiB", "qm rescan"]);
+        assert_eq!(pool_files(&node), before);
+    }
+    shell(&node, "qemu-img convert -f raw -O qcow2 1.raw vm-7-disk-0.qcow2");
+    assert!(import(&node, "7.conf").good().contains("has 1MiB, but 8MiB is declared"));
+    assert_disks(&node, "a", &[disk(1)]);
+
+    let descriptor = "<Envelope><References><File id='f' href='1.raw'/></References>\
+        <DiskSection><Disk diskId='d' fileRef='f' capacity='8388608'/></DiskSection>\
+        <VirtualSystem id='b'><VirtualHardwareSection>\
+        <Item><ResourceType>4</ResourceType><VirtualQuantity>64</VirtualQuantity></Item>\
+        <Item><ResourceType>17</ResourceType><HostResource>/disk/d</HostResource></Item>\
+        </VirtualHardwareSection></VirtualSystem></Envelope>";
+    node.write("b.ovf", descriptor.as_bytes());
+    assert!(import(&node, "b.ovf").good().contains("8MiB is declared: the disk grows"));
+    assert_eq!(spec(&node, "b").disks[0].size, Some(ByteSize(8 << 20)));
 }
 
 /// Puts the MD5 of a header into it.

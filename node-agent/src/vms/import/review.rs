@@ -3,7 +3,7 @@
 use cluster::Consistency;
 use proto::record::VmidRecord;
 use proto::{BootSpec, ByteSize, DiskCache, DiskFormat, DiskSpec, Reason, VmSpec, keys};
-use vm_import::{ImageKind, Plan, Setting};
+use vm_import::{ImageKind, Plan, Report, Setting};
 
 use super::{Import, document};
 use crate::failure::Failure;
@@ -47,9 +47,11 @@ pub(super) fn choose_names(plan: &mut Plan, destination: &Destination) -> Result
 
 /// Adds to the report what the cluster would refuse.
 pub(super) async fn check(import: &Import, plan: &mut Plan) -> Result<(), Failure> {
-    let (store, spec, blocking) = (&import.vms.store, &plan.spec, &mut plan.report.blocking);
+    let (store, spec) = (&import.vms.store, &plan.spec);
+    let Report { mapped, blocking, .. } = &mut plan.report;
     if store.placement(&spec.name).await?.is_some() {
         let detail = "a VM with this name exists: choose another with --name";
+        mapped.retain(|line| line.detail != format!("name = {}", spec.name));
         blocking.push(Setting::new("name", spec.name.as_str(), detail));
     }
     if let Some(id) = spec.vmid {
@@ -59,6 +61,7 @@ pub(super) async fn check(import: &Import, plan: &mut Plan) -> Result<(), Failur
                 "VM `{}` has this numeric ID: choose another with --vmid, or pass --drop vmid",
                 holder.value.vm
             );
+            mapped.retain(|line| line.detail != format!("vmid = {id}"));
             blocking.push(Setting::new("vmid", &id.to_string(), &detail));
         }
     }
@@ -69,7 +72,11 @@ pub(super) async fn check(import: &Import, plan: &mut Plan) -> Result<(), Failur
     let Err(refusal) = import.submit(trial, true).await else { return Ok(()) };
     let detail = match refusal.reason() {
         Reason::InUse if refusal.cause().contains("MAC") => {
-            format!("{refusal}; --unique gives the NICs new MAC addresses")
+            let cause = refusal.to_string();
+            mapped.retain(|line| {
+                line.detail.strip_prefix("mac = ").is_none_or(|mac| !cause.contains(mac))
+            });
+            format!("{cause}; --unique gives the NICs new MAC addresses")
         }
         Reason::InUse
         | Reason::InvalidDocument

@@ -9,8 +9,8 @@ use std::io::{self, ErrorKind, Read};
 use proto::Reason;
 use tokio::runtime::Handle;
 use vm_import::{
-    DEFINITION_MAX, Error, Format, Manifest, Member, Options, OvaReader, Plan, Setting, Source,
-    VmaReader,
+    DEFINITION_MAX, Error, Format, Manifest, Member, Options, OvaReader, Plan, Report, Setting,
+    Source, VmaReader,
 };
 
 use super::store::Contents;
@@ -58,6 +58,8 @@ impl<'a> Reader<'a> {
             }
             is_first = false;
         };
+        let Report { mapped, blocking, .. } = &mut plan.report;
+        mapped.retain(|line| blocking.iter().all(|other| other.key != line.key));
         if !self.stops_at(&plan) {
             self.store_all(&mut plan, contents, files, journal)?;
         }
@@ -129,11 +131,19 @@ impl<'a> Reader<'a> {
         if self.import.header.dry_run {
             return Ok((plan, contents));
         }
-        for image in &plan.images {
+        let siblings: Vec<String> =
+            plan.images.iter().filter_map(|image| sibling(&image.source)).cloned().collect();
+        for image in &mut plan.images {
             // Opening a pipe that the user gave would consume it.
             if matches!(image.source, Source::Sibling(_) | Source::Host(_)) {
-                match find(files, &self.names(&image.key, &image.source))? {
+                let (own, mut names) = (sibling(&image.source), self.names(&image.key, &image.source));
+                // VOLUME.raw may be another volume, of another storage.
+                names.retain(|name| own.is_none_or(|own| own == name || !siblings.contains(name)));
+                match find(files, &names)? {
                     Ok(name) => {
+                        if own.is_some_and(|own| name == format!("{own}.qcow2")) {
+                            image.raw = false;
+                        }
                         contents.found.insert(image.key.clone(), name);
                     }
                     Err(why) => plan.report.blocking.push(not_found(&image.key, &why)),
@@ -192,7 +202,7 @@ impl<'a> Reader<'a> {
             Source::Host(location) => {
                 // The copy of a logical volume usually gets an extension.
                 let volume = location.sibling.iter().filter(|name| !name.contains('.'));
-                let copy = volume.map(|name| format!("{name}.raw"));
+                let copy = volume.flat_map(|name| [format!("{name}.raw"), format!("{name}.qcow2")]);
                 location.sibling.iter().cloned().chain(copy).chain(location.path.clone()).collect()
             }
             Source::Device(_) | Source::Blank => Vec::new(),
@@ -279,6 +289,14 @@ impl<R: Read> Read for MemberReader<'_, R> {
             ErrorKind::UnexpectedEof => io::Error::other(self.reader.failure(Error::Truncated)),
             _ => error,
         })
+    }
+}
+
+/// The name of a host's file beside the definition.
+fn sibling(source: &Source) -> Option<&String> {
+    match source {
+        Source::Host(location) => location.sibling.as_ref(),
+        _ => None,
     }
 }
 

@@ -12,6 +12,9 @@ use crate::images::{Files, Input, NoFiles, Staged, Wanted, io_failure};
 use crate::storage::{self, ImageInfo};
 use crate::vms::journal::Journal;
 
+/// By how much Proxmox's `size=` may be rounded up: one LVM extent.
+const ROUNDING_MAX: u64 = 4 << 20;
+
 /// Where the content of a plan's images is.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
@@ -48,19 +51,57 @@ impl Reader<'_> {
             let reference = format!("{}/{}", self.options.pool, image.name);
             let is_last_use = plan.images[index + 1..].iter().all(|it| it.source != image.source);
             let stored = self.store(image, is_last_use, &mut contents, files, journal)?;
+            let Some(disk) = plan.spec.disks.iter_mut().find(|disk| disk.image == reference) else {
+                continue;
+            };
+            let size = match stored {
+                None => None,
+                Some(info) if disk.format == DiskFormat::Raw => Some(info.size_bytes),
+                Some(_) => Some(self.destination.pools.backing_disk(&reference)?.sectors() * 512),
+            };
             // A start creates the disk with its `size`, or grows it.
-            let disk = plan.spec.disks.iter_mut().find(|disk| disk.image == reference);
             let capacity = image.capacity_bytes.and_then(|it| it.checked_next_multiple_of(512));
-            if let (Some(disk), Some(capacity)) = (disk, capacity.filter(|bytes| *bytes > 0)) {
-                let may_grow = |info: ImageInfo| {
-                    !disk.readonly && (disk.format != DiskFormat::Raw || info.size_bytes < capacity)
+            let grown = capacity.filter(|bytes| {
+                *bytes > 0 && size.is_none_or(|size| !disk.readonly && size < *bytes)
+            });
+            disk.size = grown.map(ByteSize);
+            let (Some(size), Some(declared)) = (size, image.expected_bytes.or(capacity)) else {
+                continue;
+            };
+            self.refuse_short(image, size)?;
+            if size != declared {
+                let outcome = match grown {
+                    Some(_) => "the disk grows when the VM first starts",
+                    None => "the disk keeps the source's size",
                 };
-                if stored.is_none_or(may_grow) {
-                    disk.size = Some(ByteSize(capacity));
+                let (size, declared) = (ByteSize(size), ByteSize(declared));
+                let note =
+                    format!("; the source has {size}, but {declared} is declared: {outcome}");
+                for line in plan.report.mapped.iter_mut().filter(|line| line.key == image.key) {
+                    line.detail.push_str(&note);
                 }
             }
         }
         Ok(())
+    }
+
+    /// Only its configuration tells whether a raw disk is whole. An archive has its own checks.
+    fn refuse_short(&self, image: &Image, size: u64) -> Result<(), Failure> {
+        let Some(expected) = image.expected_bytes else { return Ok(()) };
+        let given = self.options.given.get(&image.key).and_then(|path| path.rsplit('/').next());
+        let is_raw = image.raw || given.is_some_and(|name| name.contains(".raw."));
+        let is_short = expected.saturating_sub(size) > ROUNDING_MAX.min(expected / 100);
+        if !is_raw || !is_short || matches!(image.source, Source::Device(_)) {
+            return Ok(());
+        }
+        let (size, expected) = (ByteSize(size), ByteSize(expected));
+        let cause = format!(
+            "the raw disk `{}` has only {size}, but its configuration says {expected}",
+            image.key
+        );
+        Err(Failure::new(Reason::InvalidArgument, cause).with_remedy(
+            "copy the disk again; if it is whole, run `qm rescan` in Proxmox or correct `size=`",
+        ))
     }
 
     /// `None` for an empty disk.

@@ -32,6 +32,10 @@ impl Draft<'_> {
             self.cloud_init(key, value, "cloud_init.password_hash", |init| {
                 init.password_hash = hash
             });
+        } else if value == "**********" {
+            let cause = "`qm config` masks the password: import the file in /etc/pve/qemu-server, \
+                which has its hash";
+            self.block(key, value, cause);
         } else {
             let cause = "the password is in plain text, and Holdfast stores only hashes: replace it \
                 with the output of `openssl passwd -6`";

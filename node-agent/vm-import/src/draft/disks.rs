@@ -25,6 +25,7 @@ pub(crate) struct Disk {
     pub(crate) source: Result<Source, String>,
     pub(crate) raw: bool,
     pub(crate) capacity_bytes: Option<u64>,
+    pub(crate) expected_bytes: Option<u64>,
     /// Its place in the boot order.
     pub(crate) boot: Option<usize>,
     /// `image`, `size` and `format` are filled in later.
@@ -40,6 +41,7 @@ impl Disk {
             source,
             raw: false,
             capacity_bytes: None,
+            expected_bytes: None,
             boot: None,
             spec: placeholder(),
         }
@@ -132,7 +134,15 @@ impl Draft<'_> {
         };
         let image = format!("{}/{name}", self.options.pool);
         let key = key.to_owned();
-        self.files.push(Image { key, name, kind, source, raw: false, capacity_bytes: None });
+        self.files.push(Image {
+            key,
+            name,
+            kind,
+            source,
+            raw: false,
+            capacity_bytes: None,
+            expected_bytes: None,
+        });
         Some(image)
     }
 
@@ -143,6 +153,11 @@ impl Draft<'_> {
         if let Some((_, first)) = ranks.min() {
             disks[..=first].rotate_right(1);
         }
+        let needs = if self.windows.is_some() {
+            "Windows needs the viostor driver"
+        } else {
+            "Linux needs virtio_blk in its initramfs, and must mount by UUID or label"
+        };
         self.check_windows(disks.first());
         let mut images = Vec::new();
         for disk in &disks {
@@ -153,7 +168,7 @@ impl Draft<'_> {
                     {
                         location.sibling = None;
                     }
-                    images.push(self.place(disk, source));
+                    images.push(self.place(disk, source, needs));
                 }
                 Err(cause) => {
                     let cause = format!("{cause}: give its content with --disk {}=PATH", disk.key);
@@ -164,18 +179,15 @@ impl Draft<'_> {
         images
     }
 
-    fn place(&mut self, disk: &Disk, source: Source) -> Image {
+    /// `needs` says what the guest needs if the bus changes.
+    fn place(&mut self, disk: &Disk, source: Source, needs: &str) -> Image {
         let (index, format) = (self.spec.disks.len(), self.options.disk_format);
         let extension = if format == DiskFormat::Qcow2 { "qcow2" } else { "raw" };
         let name = format!("{}-disk{index}.{extension}", self.spec.name);
         let image = format!("{}/{name}", self.options.pool);
         let mut detail = format!("disks.{index} = {image}");
         if disk.bus != "virtio" {
-            detail += &format!(
-                "; the bus changes from {} to virtio-blk, so Linux needs virtio_blk in its \
-                 initramfs, and must mount by UUID or label",
-                disk.bus
-            );
+            detail += &format!("; the bus changes from {} to virtio-blk, so {needs}", disk.bus);
         }
         self.mapped(&disk.key, &disk.value, &detail);
         self.spec.disks.push(DiskSpec { image, size: None, format, ..disk.spec.clone() });
@@ -187,6 +199,7 @@ impl Draft<'_> {
             source,
             raw: disk.raw,
             capacity_bytes,
+            expected_bytes: disk.expected_bytes,
         }
     }
 

@@ -228,7 +228,9 @@ impl<'a> Draft<'a> {
             && self.spec.boot.kernel.is_none()
             && self.spec.boot.firmware.is_none();
         if unbootable {
-            self.refuse("disks", "", "the VM has no disk to boot from");
+            let cause = "the VM has no disk to boot from: keep a disk, give a CD-ROM's image with \
+                --disk KEY=PATH, or make a new VM with `clusterctl vm create`";
+            self.refuse("disks", "", cause);
         } else if let Err(error) = self.spec.clone().validate() {
             self.refuse("devices", "", &error.to_string());
         }

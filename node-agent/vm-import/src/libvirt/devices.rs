@@ -96,6 +96,18 @@ fn drive(draft: &mut Draft<'_>, node: Node<'_, '_>, index: usize) {
             let cause = "the image is encrypted: decrypt it with `qemu-img convert` first";
             draft.block(&format!("{key}.encryption"), "", cause);
         }
+        for (tag, cause) in [
+            ("slices", "the disk is only a part of its file"),
+            ("dataStore", "the disk's data is in a separate file"),
+        ] {
+            if !xml::below(node, tag).is_empty() {
+                let cause = format!(
+                    "{cause}: copy the disk with `qemu-img convert`, give the copy with \
+                     --disk {key}=PATH, and drop this setting"
+                );
+                draft.block(&format!("{key}.{tag}"), "", &cause);
+            }
+        }
     }
     draft.disk(disk);
 }
@@ -103,7 +115,16 @@ fn drive(draft: &mut Draft<'_>, node: Node<'_, '_>, index: usize) {
 fn disk_setting(draft: &mut Draft<'_>, disk: &mut Disk, node: Node<'_, '_>) {
     let (key, value) = (format!("{}.{}", disk.key, xml::name(node)), summary(node));
     match xml::name(node) {
-        "source" | "target" | "boot" | "address" | "alias" | "backingStore" | "encryption" => {}
+        "target" | "boot" | "address" | "alias" | "backingStore" | "encryption" => {}
+        "source" => {
+            for inner in xml::elements(node) {
+                let tag = xml::name(inner);
+                if !matches!(tag, "slices" | "dataStore" | "encryption") {
+                    let detail = "it applies only to the source's storage";
+                    draft.ignore(&format!("{key}.{tag}"), &summary(inner), detail);
+                }
+            }
+        }
         "driver" => {
             for option in
                 node.attributes().filter(|option| !matches!(option.name(), "name" | "type"))
@@ -115,6 +136,8 @@ fn disk_setting(draft: &mut Draft<'_>, disk: &mut Disk, node: Node<'_, '_>) {
                         draft.mapped(&key, option.value(), "cache = writethrough");
                     }
                     ("cache", mode) => draft.mapped(&key, mode, "cache = writeback"),
+                    ("discard", "unmap") => draft.mapped(&key, "unmap", draft::DISCARD),
+                    ("discard", mode) => draft.ignore(&key, mode, draft::DISCARD),
                     (_, other) => draft.ignore(&key, other, draft::NO_EQUIVALENT),
                 }
             }

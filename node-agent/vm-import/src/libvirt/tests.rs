@@ -67,3 +67,11 @@ fn what_the_guest_would_miss_blocks_until_it_is_dropped() {
         assert_blocked_by(&DB.replace(before, &format!("{element}{before}")), key);
     }
 }
+
+#[test]
+fn a_source_that_is_not_simply_its_file_blocks() {
+    for tag in ["slices", "dataStore", "encryption"] {
+        let text = DB.replace("db.qcow2'/>", &format!("db.qcow2'><{tag}/></source>"));
+        assert_blocked_by(&text, &format!("vda.{tag}"));
+    }
+}

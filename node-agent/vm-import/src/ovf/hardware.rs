@@ -11,6 +11,46 @@ use crate::{Error, text, vmx};
 
 const ITEMS_MAX: usize = 256;
 
+/// A device. A configuration can describe it again under the same `InstanceID`, and the later
+/// element's values then replace the earlier ones.
+#[derive(Debug)]
+struct Item<'a, 'input>(Vec<Node<'a, 'input>>);
+
+impl<'a, 'input> Item<'a, 'input> {
+    fn child(&self, tag: &str) -> Option<Node<'a, 'input>> {
+        self.0.iter().rev().find_map(|node| xml::child(*node, tag))
+    }
+
+    fn text(&self, tag: &str) -> &'a str {
+        self.child(tag).map_or("", xml::content)
+    }
+
+    fn kind(&self) -> &'a str {
+        self.text("ResourceType")
+    }
+
+    /// Without a configuration, a repeated ID is taken for a mistake, so that no disk is lost.
+    fn is_changed_by(&self, node: Node<'_, '_>) -> bool {
+        let (id, kind) = (child_text(node, "InstanceID"), child_text(node, "ResourceType"));
+        let is_special = |node: Node<'_, '_>| !attribute(node, "configuration").is_empty();
+        !id.is_empty()
+            && id == self.text("InstanceID")
+            && (kind.is_empty() || kind == self.kind())
+            && (is_special(node) || self.0.iter().any(|other| is_special(*other)))
+    }
+}
+
+fn combined<'a, 'input>(nodes: Vec<Node<'a, 'input>>) -> Vec<Item<'a, 'input>> {
+    let mut items: Vec<Item<'a, 'input>> = Vec::new();
+    for node in nodes {
+        match items.iter().position(|item| item.is_changed_by(node)) {
+            Some(index) => items[index].0.push(node),
+            None => items.push(Item(vec![node])),
+        }
+    }
+    items
+}
+
 /// `original` is the document of a VM that Holdfast exported.
 pub(super) fn read(
     draft: &mut Draft<'_>,
@@ -27,16 +67,17 @@ pub(super) fn read(
     if items.len() > ITEMS_MAX {
         return Err(Error::invalid(format!("the VM has more than {ITEMS_MAX} devices")));
     }
-    if !items.iter().any(|item| kind(*item) == "4") {
+    let items = combined(items);
+    if !items.iter().any(|item| item.kind() == "4") {
         draft.memory("memory", "", None);
     }
     disks(draft, package, &items, original);
-    for (index, item) in items.iter().filter(|item| kind(**item) == "10").enumerate() {
-        nic(draft, package, *item, index, original.and_then(|spec| spec.nics.get(index)));
+    for (index, item) in items.iter().filter(|item| item.kind() == "10").enumerate() {
+        nic(draft, package, item, index, original.and_then(|spec| spec.nics.get(index)));
     }
-    for (index, item) in items.iter().filter(|item| matches!(kind(**item), "15" | "16")).enumerate()
+    for (index, item) in items.iter().filter(|item| matches!(item.kind(), "15" | "16")).enumerate()
     {
-        let resource = child_text(*item, "HostResource");
+        let resource = item.text("HostResource");
         let medium = (!resource.is_empty()).then(|| package.disk(resource, ""));
         let (name, source) =
             medium.map_or((String::new(), None), |disk| (disk.value, disk.source.ok()));
@@ -47,7 +88,7 @@ pub(super) fn read(
         );
     }
     for item in &items {
-        device(draft, *item);
+        device(draft, item);
     }
     for node in xml::elements(section) {
         match xml::name(node) {
@@ -66,23 +107,19 @@ pub(super) fn read(
     Ok(())
 }
 
-fn kind<'a>(item: Node<'a, '_>) -> &'a str {
-    child_text(item, "ResourceType")
-}
-
 /// Adds the disks by controller, as first seen, and then by address.
 fn disks(
     draft: &mut Draft<'_>,
     package: &Package<'_, '_>,
-    items: &[Node<'_, '_>],
+    items: &[Item<'_, '_>],
     original: Option<&VmSpec>,
 ) {
     let mut disks: Vec<_> =
-        items.iter().copied().filter(|item| matches!(kind(*item), "17" | "31")).collect();
-    let parents: Vec<&str> = disks.iter().map(|item| child_text(*item, "Parent")).collect();
+        items.iter().filter(|item| matches!(item.kind(), "17" | "31")).collect();
+    let parents: Vec<&str> = disks.iter().map(|item| item.text("Parent")).collect();
     disks.sort_by_cached_key(|item| {
-        let parent = child_text(*item, "Parent");
-        let address = child_text(*item, "AddressOnParent").parse::<u32>().ok();
+        let parent = item.text("Parent");
+        let address = item.text("AddressOnParent").parse::<u32>().ok();
         (parents.iter().position(|other| *other == parent), address)
     });
     let boot = xml::children(package.system, "BootOrderSection");
@@ -91,16 +128,16 @@ fn disks(
     }
     let mut used = Vec::new();
     for (index, item) in disks.into_iter().enumerate() {
-        let parent = child_text(item, "Parent");
-        let controller = items.iter().find(|other| child_text(**other, "InstanceID") == parent);
-        let bus = match controller.map(|controller| kind(*controller)) {
+        let parent = item.text("Parent");
+        let controller = items.iter().find(|other| other.text("InstanceID") == parent);
+        let bus = match controller.map(Item::kind) {
             _ if original.is_some() => "virtio",
             Some("5") => "IDE",
             Some("6") => "SCSI",
             _ => "SATA or NVMe",
         };
-        let mut disk = package.disk(child_text(item, "HostResource"), bus);
-        let id = child_text(item, "InstanceID");
+        let mut disk = package.disk(item.text("HostResource"), bus);
+        let id = item.text("InstanceID");
         disk.boot = boot.iter().position(|entry| attribute(*entry, "instanceId") == id);
         if let Some(spec) = original.and_then(|spec| spec.disks.get(index)) {
             disk.spec = spec.clone();
@@ -121,20 +158,23 @@ fn disks(
 fn nic(
     draft: &mut Draft<'_>,
     package: &Package<'_, '_>,
-    item: Node<'_, '_>,
+    item: &Item<'_, '_>,
     index: usize,
     original: Option<&NicSpec>,
 ) {
     let key = format!("net{index}");
-    let model = if original.is_some() { "virtio" } else { child_text(item, "ResourceSubType") };
-    let mac = Some(child_text(item, "Address")).filter(|mac| !mac.is_empty());
-    let mac = mac.unwrap_or_else(|| virtualbox::mac(package.system, index));
-    let network = Some(child_text(item, "Connection")).filter(|name| !name.is_empty());
+    let model = if original.is_some() { "virtio" } else { item.text("ResourceSubType") };
+    let mac = Some(item.text("Address")).filter(|mac| !mac.is_empty());
+    let mac = mac.unwrap_or_else(|| virtualbox::adapter(package.system, index, "MACAddress"));
+    let network = Some(item.text("Connection")).filter(|name| !name.is_empty());
     if !draft.nic(&key, network.unwrap_or("none"), model, mac) {
         return;
     }
-    if child_text(item, "AutomaticAllocation") == "false" {
+    if item.text("AutomaticAllocation") == "false" {
         draft.block(&format!("{key}.AutomaticAllocation"), "false", draft::LINK_DOWN);
+    }
+    if virtualbox::adapter(package.system, index, "cable") == "false" {
+        draft.block(&format!("{key}.cable"), "false", draft::LINK_DOWN);
     }
     if let Some(original) = original {
         draft.nic_set(&format!("{key}.settings"), "", "VLANs, queues and limit", |nic| {
@@ -146,8 +186,8 @@ fn nic(
 }
 
 /// Reports VMware's settings of a disk or NIC.
-fn configs(draft: &mut Draft<'_>, item: Node<'_, '_>, device: &str) {
-    for config in xml::children(item, "Config") {
+fn configs(draft: &mut Draft<'_>, item: &Item<'_, '_>, device: &str) {
+    for config in item.0.iter().flat_map(|node| xml::children(*node, "Config")) {
         let (name, value) = (attribute(config, "key"), attribute(config, "value"));
         let key = format!("{device}.{name}");
         match name {
@@ -162,19 +202,19 @@ fn configs(draft: &mut Draft<'_>, item: Node<'_, '_>, device: &str) {
     }
 }
 
-fn device(draft: &mut Draft<'_>, item: Node<'_, '_>) {
+fn device(draft: &mut Draft<'_>, item: &Item<'_, '_>) {
     let (quantity, units) =
-        (child_text(item, "VirtualQuantity"), child_text(item, "AllocationUnits"));
-    let subtype = child_text(item, "ResourceSubType");
-    let key = format!("item{}", child_text(item, "InstanceID"));
-    let label = Some(child_text(item, "ElementName")).filter(|name| !name.is_empty());
-    let value = format!("{} {subtype}", label.unwrap_or(child_text(item, "Caption")));
+        (item.text("VirtualQuantity"), item.text("AllocationUnits"));
+    let subtype = item.text("ResourceSubType");
+    let key = format!("item{}", item.text("InstanceID"));
+    let label = Some(item.text("ElementName")).filter(|name| !name.is_empty());
+    let value = format!("{} {subtype}", label.unwrap_or(item.text("Caption")));
     let (value, subtype) = (value.trim(), subtype.to_ascii_lowercase());
-    match kind(item) {
+    match item.kind() {
         "10" | "15" | "16" | "17" | "31" => {}
         "3" => {
             draft.cpus("cpus", quantity, quantity.parse().ok());
-            if let Some(cores) = xml::child(item, "CoresPerSocket") {
+            if let Some(cores) = item.child("CoresPerSocket") {
                 draft.ignore("CoresPerSocket", xml::content(cores), draft::TOPOLOGY);
             }
         }

@@ -1,5 +1,5 @@
 use crate::Source;
-use crate::test_support::{assert_blocked_by, assert_imports_as, options, planned};
+use crate::test_support::{assert_blocked_by, assert_imports_as, keys, options, planned};
 
 const APP: &str = include_str!("../../samples/app.ovf");
 
@@ -67,4 +67,26 @@ fn malformed_xml_is_refused_with_its_cause() {
     assert!(refusal("<!DOCTYPE a [<!ENTITY b 'c'>]><Envelope>&b;</Envelope>").contains("DTD"));
     let deep = format!("<Envelope>{}{}</Envelope>", "<a>".repeat(50_000), "</a>".repeat(50_000));
     assert!(refusal(&deep).contains("no VirtualSystem"));
+}
+
+#[test]
+fn virtualbox_has_the_cable_and_the_cpu_options_too() {
+    let machine = r#"<Machine><Hardware><CPU count="4"><PAE enabled="true"/></CPU><Network>
+        <Adapter enabled="true" cable="false"/></Network></Hardware></Machine></VirtualSystem>"#;
+    let text = APP.replace("</VirtualSystem>", machine);
+    assert_blocked_by(&text, "net0.cable");
+    assert!(keys(&planned(&text, &options("app.ovf")).report.ignored).contains(&"vbox.CPU.PAE"));
+}
+
+#[test]
+fn a_configuration_changes_the_item_with_its_id() {
+    let (id, end) = ("<r:InstanceID>9</r:InstanceID>", "</VirtualHardwareSection>");
+    let change = format!(
+        "<Item ovf:configuration='big'>{id}<r:Address>02:00:00:00:00:09</r:Address>\
+         <r:ResourceType>10</r:ResourceType></Item>{end}"
+    );
+    let text = APP.replace("<r:Connection>", &format!("{id}<r:Connection>")).replace(end, &change);
+    let nics = planned(&text, &options("app.ovf")).spec.nics;
+    let found: Vec<_> = nics.iter().map(|nic| (nic.network.as_str(), nic.mac.as_deref())).collect();
+    assert_eq!(found, [("vm-network", Some("02:00:00:00:00:09"))]);
 }

@@ -9,12 +9,12 @@ fn hardware<'a, 'input>(system: Node<'a, 'input>) -> Option<Node<'a, 'input>> {
     xml::child(xml::child(system, "Machine")?, "Hardware")
 }
 
-/// The MAC address of the enabled adapter at this position, or "".
-pub(super) fn mac<'a>(system: Node<'a, '_>, index: usize) -> &'a str {
+/// An attribute of the enabled adapter at this position, or "".
+pub(super) fn adapter<'a>(system: Node<'a, '_>, index: usize, name: &str) -> &'a str {
     let network = hardware(system).and_then(|hardware| xml::child(hardware, "Network"));
     let adapters = network.map(|network| xml::children(network, "Adapter")).unwrap_or_default();
     let mut enabled = adapters.into_iter().filter(|node| attribute(*node, "enabled") == "true");
-    enabled.nth(index).map_or("", |adapter| attribute(adapter, "MACAddress"))
+    enabled.nth(index).map_or("", |adapter| attribute(adapter, name))
 }
 
 pub(super) fn read(draft: &mut Draft<'_>, machine: Node<'_, '_>) {
@@ -22,7 +22,16 @@ pub(super) fn read(draft: &mut Draft<'_>, machine: Node<'_, '_>) {
         let (key, value) = (format!("vbox.{}", xml::name(node)), summary(node));
         match xml::name(node) {
             // The standard section has these too.
-            "CPU" | "Memory" | "Network" | "StorageControllers" => {}
+            "Memory" | "Network" | "StorageControllers" => {}
+            "CPU" => {
+                let detail = "CPU options cannot be set one by one";
+                for option in node.attributes().filter(|option| option.name() != "count") {
+                    draft.ignore(&format!("{key}.{}", option.name()), option.value(), detail);
+                }
+                for option in xml::elements(node) {
+                    draft.ignore(&format!("{key}.{}", xml::name(option)), &summary(option), detail);
+                }
+            }
             "Firmware" => draft.firmware(&key, &value, attribute(node, "type").starts_with("EFI")),
             "TrustedPlatformModule" if !matches!(attribute(node, "type"), "" | "None") => {
                 draft.block(&key, &value, draft::TPM);

@@ -39,6 +39,7 @@ pub(super) fn drives<'c>(
                 let extension = text::extension(volume);
                 let format = property(value, "file", "format").unwrap_or(extension.as_str());
                 disk.raw = !matches!(format, "qcow2" | "qcow" | "qed" | "vmdk" | "cloop");
+                disk.expected_bytes = property(value, "file", "size").and_then(size_bytes);
                 disk.boot = order.iter().position(|device| *device == key);
                 if let Some(devices) = archive {
                     from_archive(&mut disk, devices, draft.options.given.contains_key(key));
@@ -51,6 +52,14 @@ pub(super) fn drives<'c>(
         }
     }
     cloud_init
+}
+
+/// A size such as `32G`. Without a unit, it is in bytes.
+fn size_bytes(size: &str) -> Option<u64> {
+    let units = [('K', 10), ('M', 20), ('G', 30), ('T', 40)];
+    let split = units.into_iter().find_map(|(unit, shift)| Some((size.strip_suffix(unit)?, shift)));
+    let (number, shift) = split.unwrap_or((size, 0));
+    text::scaled(number, 1_u64 << shift).filter(|bytes| *bytes > 0)
 }
 
 fn host_source(storages: &Storages, volume: &str) -> Result<Source, String> {
@@ -88,8 +97,12 @@ fn boot_order<'c>(draft: &mut Draft<'_>, config: &mut Config<'c>) -> Vec<&'c str
         }
     }
     if let Some(key) = config.take("bootdisk") {
-        order.push(key);
-        draft.mapped("bootdisk", key, "the boot disk becomes disks.0");
+        if config.settings.contains_key(key) && !draft.options.drop.contains(key) {
+            order.push(key);
+            draft.mapped("bootdisk", key, "the boot disk becomes disks.0");
+        } else {
+            draft.ignore("bootdisk", key, "the VM does not have this disk");
+        }
     }
     order
 }
@@ -108,6 +121,8 @@ fn disk_options(draft: &mut Draft<'_>, disk: &mut Disk, value: &str) {
                 draft.mapped(&key, option, "cache = writethrough");
             }
             "cache" => draft.mapped(&key, option, "cache = writeback"),
+            "discard" if text::is_true(option) => draft.mapped(&key, option, draft::DISCARD),
+            "discard" => draft.ignore(&key, option, draft::DISCARD),
             "iops" => match option.parse::<u32>() {
                 Ok(iops) if iops >= 10 => {
                     disk.spec.iops = Some(iops);

@@ -172,3 +172,22 @@ fn other_files_are_refused() {
     let many: Vec<String> = (0..3000).map(|index| format!("key{index}: 1\n")).collect();
     assert!(refusal((many.concat() + SMALL).as_bytes()).to_string().contains("2000 settings"));
 }
+
+#[test]
+fn a_disk_has_the_size_of_its_configuration() {
+    for (size, bytes) in [("32G", 32_u64 << 30), ("1.5M", 3 << 19), ("4096", 4096)] {
+        let text = SMALL.replace("a.raw", &format!("a.raw,size={size}"));
+        assert_eq!(planned(&text, &options("a.conf")).images[0].expected_bytes, Some(bytes));
+    }
+}
+
+#[test]
+fn the_report_fits_the_vm() {
+    let text = SMALL.replace("a.raw", "a.raw,discard=on")
+        + "bootdisk: sata0\nostype: win11\nide2: local:cloudinit\ncipassword: **********\n";
+    let report = planned(&text, &options("a.conf")).report;
+    assert!(keys(&report.mapped).contains(&"scsi0.discard"));
+    assert!(keys(&report.ignored).contains(&"bootdisk"));
+    let all = format!("{report:?}");
+    assert!(all.contains("masks the password") && !all.contains("initramfs"), "{all}");
+}
