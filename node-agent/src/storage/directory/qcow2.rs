@@ -17,6 +17,9 @@ use super::snapshot::{Copied, free_bytes};
 
 /// Bytes that are copied at once.
 const PIECE: usize = 1 << 20;
+/// The smallest run of zeros that is left unwritten.
+const HOLE: usize = 4096;
+static ZEROS: [u8; HOLE] = [0; HOLE];
 /// Bytes of the header that are looked at here, and where it says which features the image has.
 const HEADER: usize = 80;
 const FEATURES: usize = 72;
@@ -282,9 +285,15 @@ fn copy(
         let length = usize::try_from(range.end - offset).unwrap_or(PIECE).min(PIECE);
         let piece = &mut piece[..length];
         read(piece, offset)?;
-        if piece.iter().any(|byte| *byte != 0) {
-            disk.write_at(offset, piece)?;
-            written += length as u64;
+        let used: Vec<bool> = piece.chunks(HOLE).map(|block| block != &ZEROS[..block.len()]).collect();
+        let mut start = 0;
+        for run in used.chunk_by(|one, next| one == next) {
+            let end = length.min(start + run.len() * HOLE);
+            if run[0] {
+                disk.write_at(offset + start as u64, &piece[start..end])?;
+                written += (end - start) as u64;
+            }
+            start = end;
         }
         offset += length as u64;
     }
