@@ -15,6 +15,7 @@ fn example(kind: DocumentKind) -> &'static str {
              description = \"shop\"\ntags = [\"prod\"]\nvmid = 100\ntemplate = true\nprotected = true\n\
              [startup]\non_boot = true\norder = 1\ndelay = \"5s\"\n\
              [boot]\nkernel = \"a/k\"\ninitrd = \"a/i\"\ncmdline = \"quiet\"\nuefi = false\n\
+             variables = \"old.efivars\"\n\
              [[disks]]\nimage = \"a/web\"\nsize = \"1GiB\"\nformat = \"qcow2\"\nreadonly = true\n\
              cache = \"writethrough\"\niops = 500\nbandwidth = \"50MiB\"\n\
              [[nics]]\nnetwork = \"lan\"\nmac = \"52:54:00:12:34:56\"\nqueues = 4\n\

@@ -63,7 +63,7 @@ fn overcommit_makes_room_for_starts_and_failovers() {
     for (vm, node) in [("a", "n1"), ("b", "n2"), ("c", "n3")] {
         machines.start(vm, node, "");
     }
-    machines.ctl("vm start extra").refused(4, &["MiB"]);
+    machines.ctl("vm start extra").refused(4, &["not have enough free memory"]);
 
     machines.ctl("config set cluster memory.overcommit=150").good();
     machines.ctl("vm start extra").good();
