@@ -2,6 +2,7 @@
 //! a VM's owner, a task's node, or the leader.
 
 mod leader;
+mod snapshots;
 mod vms;
 
 use std::time::Duration;

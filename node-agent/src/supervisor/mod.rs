@@ -716,6 +716,11 @@ impl Supervisor {
 }
 
 impl VmError {
+    /// Whether the process is too old to know the request.
+    pub(crate) fn is_unimplemented(&self) -> bool {
+        matches!(self, Self::Process { status, .. } if status.code() == tonic::Code::Unimplemented)
+    }
+
     fn io(action: &'static str, path: impl AsRef<Path>) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.as_ref().to_owned();
         move |source| Self::Io { action, path, source }

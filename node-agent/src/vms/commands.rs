@@ -2,7 +2,6 @@
 
 use proto::v1::{GuestCommand, StartCommandRequest};
 use proto::{Name, Reason};
-use tonic::Code;
 
 use super::Vms;
 use crate::access::Caller;
@@ -51,7 +50,7 @@ fn explain(vm: &Name, error: VmError) -> Failure {
             Failure::new(Reason::WrongState, format!("VM `{vm}` is not running"))
                 .with_remedy(format!("start it with `clusterctl vm start {vm}`"))
         }
-        VmError::Process { status, .. } if status.code() == Code::Unimplemented => {
+        error if error.is_unimplemented() => {
             let cause = format!("VM `{vm}` runs an old VMM, which cannot run commands");
             Failure::new(Reason::RestartRequired, cause)
                 .with_remedy("migrate the VM, or stop and start it")

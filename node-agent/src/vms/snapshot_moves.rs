@@ -16,7 +16,6 @@ use cluster::{Consistency, Txn};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use proto::record::SnapshotRecord;
-use proto::v1::pool_peer_client::PoolPeerClient;
 use proto::v1::{
     DiscardSnapshotRequest, FetchSnapshotProgress, FetchSnapshotRequest, ReadSnapshotFileRequest,
     SnapshotFileChunk,
@@ -26,7 +25,6 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
 
 use super::Vms;
 use super::copying::busy;
@@ -34,9 +32,6 @@ use crate::failure::Failure;
 use crate::storage::{Pools, SnapshotFile, SnapshotReader};
 use crate::store::{Versioned, json};
 use crate::task::TaskContext;
-
-/// How long a node may take to delete a snapshot's files.
-const DISCARD_LIMIT: Duration = Duration::from_secs(30);
 
 /// Told the bytes copied of one file, and their total. An error ends the copy.
 type Report<'a> = &'a (dyn Fn(u64, u64) -> Result<(), Failure> + Sync);
@@ -78,40 +73,26 @@ pub(super) async fn send_after(
             snapshot: snapshot.to_string(),
             bandwidth_limit_mib_s,
         };
+        let step = format!("moving snapshot {snapshot}");
+        let report = |done_bytes: u64, total_bytes: u64| {
+            task.progress(step.clone(), done_bytes, total_bytes);
+        };
         let fetched = tokio::select! {
             biased;
-            () = task.cancel().cancelled() => Err(Status::from(cancelled())),
-            fetched = ask_to_fetch(vms, task, target, request) => fetched,
+            () = task.cancel().cancelled() => Err(cancelled()),
+            fetched = vms.peers.fetch_snapshot(target, request, report) => fetched,
         };
         task.log(match fetched {
             Ok(()) => format!("snapshot {snapshot} moved to {}", vms.peers.name_of(target)),
-            Err(status) => format!(
+            Err(failure) => format!(
                 "warning: snapshot {snapshot} stays on {}: {}. The next migration or its restore \
                  fetches it from there",
                 vms.peers.name_of(record.node),
-                vms.peers.unreachable(target, &status).message()
+                failure
             ),
         });
     }
     Ok(())
-}
-
-async fn ask_to_fetch(
-    vms: &Vms,
-    task: &TaskContext,
-    target: NodeId,
-    request: FetchSnapshotRequest,
-) -> Result<(), Status> {
-    let step = format!("moving snapshot {}", request.snapshot);
-    let mut client = PoolPeerClient::new(vms.peers.own_channel(target)?);
-    let mut answers = client.fetch_snapshot(request).await?.into_inner();
-    while let Some(now) = answers.message().await? {
-        if now.finished {
-            return Ok(());
-        }
-        task.progress(step.clone(), now.done_bytes, now.total_bytes);
-    }
-    Err(Status::aborted("the target ended the copy early"))
 }
 
 /// On a migration's target: fetches a snapshot. The copy ends when the stream is dropped.
@@ -193,10 +174,10 @@ async fn fetch(
     }
     // A file that was here already may be the other node's own, in a directory that both mount.
     if received.len() == files.len()
-        && let Err(status) = ask_to_discard(vms, from, vm, snapshot, record).await
+        && let Err(error) = ask_to_discard(vms, from, vm, snapshot, record).await
     {
-        let (node, error) = (vms.peers.name_of(from), status.message());
-        tracing::warn!(%vm, %snapshot, %node, error, "the previous copy of a snapshot is kept");
+        let node = vms.peers.name_of(from);
+        tracing::warn!(%vm, %snapshot, %node, %error, "the previous copy of a snapshot is kept");
     }
     Ok(())
 }
@@ -221,19 +202,15 @@ impl Source<'_> {
         if spawn_blocking(move || file_.exists(&pools)).await?? {
             return Ok(false);
         }
-        let peers = &self.vms.peers;
-        let failed = |status: Status| Failure::from(peers.unreachable(self.node, &status));
-        let cut_off = || failed(Status::aborted("the copy of a snapshot's file ended early"));
-        let mut client = PoolPeerClient::new(peers.own_channel(self.node)?);
-        let mut chunks = client.read_snapshot_file(request).await.map_err(failed)?.into_inner();
-        let first = chunks.message().await.map_err(failed)?.ok_or_else(cut_off)?;
+        let mut chunks = self.vms.peers.read_snapshot_file(self.node, request).await?;
+        let first = chunks.receive().await?;
         let (size_bytes, used_bytes) = (first.size_bytes, first.used_bytes);
         let (pools, file) = (self.pools.clone(), file.clone());
         let create = move || file.create(&pools, size_bytes, used_bytes);
         let writer = Arc::new(spawn_blocking(create).await??);
         let (begin, mut done) = (Instant::now(), 0_u64);
         loop {
-            let chunk = chunks.message().await.map_err(failed)?.ok_or_else(cut_off)?;
+            let chunk = chunks.receive().await?;
             let writer = writer.clone();
             if chunk.last {
                 spawn_blocking(move || writer.commit()).await??;
@@ -286,12 +263,10 @@ async fn ask_to_discard(
     vm: &Name,
     snapshot: &Name,
     record: &SnapshotRecord,
-) -> Result<(), Status> {
+) -> Result<(), Failure> {
     let (vm, snapshot) = (vm.to_string(), snapshot.to_string());
     let request = DiscardSnapshotRequest { vm, snapshot, record: json(record) };
-    let mut client = PoolPeerClient::new(vms.peers.channel(node)?);
-    let asked = tokio::time::timeout(DISCARD_LIMIT, client.discard_snapshot(request)).await;
-    asked.map_err(|_| Status::deadline_exceeded("no answer in time"))?.map(drop)
+    vms.peers.discard_snapshot(node, request).await
 }
 
 /// After a snapshot's record is deleted: removes what an interrupted move has left on other nodes.

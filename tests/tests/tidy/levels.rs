@@ -38,6 +38,8 @@ const ADDED: &[(&str, u32)] = &[
     ("NetworkRecord.mtu", 1),
     ("NetworkRecord.node_address", 1),
     ("LevelRecord.level", 1),
+    ("Placement.vmid", 1),
+    ("VmidRecord.vm", 1),
     ("PoolKind::Nfs", 1),
     ("PoolKind::Replicated", 1),
     ("PoolKind::Rbd", 1),

@@ -1,0 +1,78 @@
+//! The calls that move a snapshot's files between nodes.
+
+use std::time::Duration;
+
+use proto::NodeId;
+use proto::v1::pool_peer_client::PoolPeerClient;
+use proto::v1::{
+    DiscardSnapshotRequest, FetchSnapshotRequest, ReadSnapshotFileRequest, SnapshotFileChunk,
+};
+use tonic::{Status, Streaming};
+
+use super::Peers;
+use crate::failure::Failure;
+
+/// How long a node may take to delete a snapshot's files.
+const DISCARD_LIMIT: Duration = Duration::from_secs(30);
+
+/// A snapshot's file, as another node sends it.
+#[derive(Debug)]
+pub(crate) struct SnapshotChunks {
+    peers: Peers,
+    from: NodeId,
+    chunks: Streaming<SnapshotFileChunk>,
+}
+
+impl SnapshotChunks {
+    /// The next chunk. The end of the stream is an error: stop at the chunk that is marked last.
+    pub(crate) async fn receive(&mut self) -> Result<SnapshotFileChunk, Failure> {
+        let answer = self.chunks.message().await;
+        let chunk = answer.map_err(|status| self.peers.unreachable(self.from, &status))?;
+        chunk.ok_or_else(|| Status::aborted("the copy of a snapshot's file ended early").into())
+    }
+}
+
+impl Peers {
+    /// Has `target` fetch a snapshot. `report` is told the bytes copied, and their total.
+    pub(crate) async fn fetch_snapshot(
+        &self,
+        target: NodeId,
+        request: FetchSnapshotRequest,
+        report: impl Fn(u64, u64) + Send,
+    ) -> Result<(), Failure> {
+        let failed = |status: Status| Failure::from(self.unreachable(target, &status));
+        let mut client = PoolPeerClient::new(self.own_channel(target)?);
+        let mut answers = client.fetch_snapshot(request).await.map_err(failed)?.into_inner();
+        while let Some(now) = answers.message().await.map_err(failed)? {
+            if now.finished {
+                return Ok(());
+            }
+            report(now.done_bytes, now.total_bytes);
+        }
+        Err(Status::aborted("the target ended the copy early").into())
+    }
+
+    /// Begins to read one file of a snapshot that another node has.
+    pub(crate) async fn read_snapshot_file(
+        &self,
+        from: NodeId,
+        request: ReadSnapshotFileRequest,
+    ) -> Result<SnapshotChunks, Failure> {
+        let mut client = PoolPeerClient::new(self.own_channel(from)?);
+        let answer = client.read_snapshot_file(request).await;
+        let chunks = answer.map_err(|status| self.unreachable(from, &status))?.into_inner();
+        Ok(SnapshotChunks { peers: self.clone(), from, chunks })
+    }
+
+    /// Has another node delete its files of a snapshot.
+    pub(crate) async fn discard_snapshot(
+        &self,
+        node: NodeId,
+        request: DiscardSnapshotRequest,
+    ) -> Result<(), Failure> {
+        let mut client = PoolPeerClient::new(self.channel(node)?);
+        let asked = tokio::time::timeout(DISCARD_LIMIT, client.discard_snapshot(request)).await;
+        let answer = asked.map_err(|_| Status::deadline_exceeded("no answer in time"))?;
+        answer.map(drop).map_err(|status| self.unreachable(node, &status).into())
+    }
+}
