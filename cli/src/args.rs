@@ -165,7 +165,10 @@ mod tests {
             let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
             commands_beside(&words, unknown).join(" ")
         };
-        assert!(beside("-o json vm explode web", "explode").starts_with("create import export list show start"));
+        assert!(
+            beside("-o json vm explode web", "explode")
+                .starts_with("create import export list show start")
+        );
         assert!(beside("vm snapshot undo", "undo").starts_with("create list restore delete"));
         assert!(beside("status", "status").contains("cluster") && beside("x", "x").contains("vm"));
     }

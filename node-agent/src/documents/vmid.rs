@@ -78,7 +78,8 @@ pub(super) fn of_new(
             None => plan.txn.names(&keys::vmid(id)).then(|| "another of the VMs".to_owned()),
         };
         if let Some(holder) = holder {
-            let reason = format!("the name `{id}` is the numeric ID of {holder}: choose another name");
+            let reason =
+                format!("the name `{id}` is the numeric ID of {holder}: choose another name");
             return Err(Rejection::new(path, Reason::VmExists, reason));
         }
     }

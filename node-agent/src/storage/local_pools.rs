@@ -21,7 +21,8 @@ pub(crate) struct LocalPools(PathBuf);
 impl LocalPools {
     /// Part of the refusal of [`Self::check`], and of no other error. The leader recognizes it in
     /// the message of a start that waits on another node.
-    pub(crate) const NOT_MOUNTED: &str = "(its marker file is missing): mount its file system there";
+    pub(crate) const NOT_MOUNTED: &str =
+        "(its marker file is missing): mount its file system there";
 
     pub(crate) fn of(data_dir: &Path) -> Self {
         Self(data_dir.join(DIRECTORY))

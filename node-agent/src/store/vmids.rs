@@ -51,8 +51,9 @@ impl Vmids {
     /// The `count` lowest free IDs, except those in `avoid`.
     pub(super) fn reserve(&self, count: usize, avoid: &BTreeSet<u32>) -> Reservation {
         let mut reserved = self.reserved.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_free =
-            |id: &u32| ![&self.taken, &self.names, &*reserved, avoid].iter().any(|it| it.contains(id));
+        let is_free = |id: &u32| {
+            ![&self.taken, &self.names, &*reserved, avoid].iter().any(|it| it.contains(id))
+        };
         let ids: Vec<u32> = (self.lowest..=*VMIDS.end()).filter(is_free).take(count).collect();
         reserved.extend(ids.iter().copied());
         Reservation { ids, reserved: self.reserved.clone() }

@@ -285,7 +285,8 @@ fn copy(
         let length = usize::try_from(range.end - offset).unwrap_or(PIECE).min(PIECE);
         let piece = &mut piece[..length];
         read(piece, offset)?;
-        let used: Vec<bool> = piece.chunks(HOLE).map(|block| block != &ZEROS[..block.len()]).collect();
+        let used: Vec<bool> =
+            piece.chunks(HOLE).map(|block| block != &ZEROS[..block.len()]).collect();
         let mut start = 0;
         for run in used.chunk_by(|one, next| one == next) {
             let end = length.min(start + run.len() * HOLE);

@@ -136,7 +136,8 @@ impl<'a> Reader<'a> {
         for image in &mut plan.images {
             // Opening a pipe that the user gave would consume it.
             if matches!(image.source, Source::Sibling(_) | Source::Host(_)) {
-                let (own, mut names) = (sibling(&image.source), self.names(&image.key, &image.source));
+                let (own, mut names) =
+                    (sibling(&image.source), self.names(&image.key, &image.source));
                 // VOLUME.raw may be another volume, of another storage.
                 names.retain(|name| own.is_none_or(|own| own == name || !siblings.contains(name)));
                 match find(files, &names)? {

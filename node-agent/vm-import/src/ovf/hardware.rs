@@ -203,8 +203,7 @@ fn configs(draft: &mut Draft<'_>, item: &Item<'_, '_>, device: &str) {
 }
 
 fn device(draft: &mut Draft<'_>, item: &Item<'_, '_>) {
-    let (quantity, units) =
-        (item.text("VirtualQuantity"), item.text("AllocationUnits"));
+    let (quantity, units) = (item.text("VirtualQuantity"), item.text("AllocationUnits"));
     let subtype = item.text("ResourceSubType");
     let key = format!("item{}", item.text("InstanceID"));
     let label = Some(item.text("ElementName")).filter(|name| !name.is_empty());

@@ -21,7 +21,9 @@ pub(crate) fn read<'a>(source: &str, options: &'a Options) -> Result<Draft<'a>, 
         [system] => *system,
         [] => return Err(Error::invalid("the OVF descriptor has no VirtualSystem")),
         _ => {
-            return Err(Error::invalid("the OVF descriptor has several VMs: export each by itself"));
+            return Err(Error::invalid(
+                "the OVF descriptor has several VMs: export each by itself",
+            ));
         }
     };
     let hardware = xml::child(system, "VirtualHardwareSection");
