@@ -270,7 +270,9 @@ impl View {
     /// and numbers that only grow would fill it.
     fn line(&self, text: &str) {
         if *self.shown.borrow() != text {
-            eprintln!("{text}");
+            // One write: `eprintln!` makes two, and a relay such as ssh can put stdout between them.
+            let line = format!("{text}\n");
+            eprint!("{line}");
             self.shown.replace(text.to_owned());
         }
     }

@@ -64,6 +64,7 @@ fn copies_progress_and_risk_are_shown() {
         }
     }
     assert!(run(&mock, "storage show data").stdout.contains("unavailable: install drbd-utils"));
+    assert!(run(&mock, "vm show replicated").stdout.contains("risk: if node1 fails"));
 }
 
 #[test]

@@ -43,9 +43,18 @@ pub(super) fn is_lost(copy: &DiskCopyStatus) -> bool {
 pub(super) fn describe(
     image: &str,
     record: &VolumeRecord,
-    copies: [DiskCopyStatus; 2],
+    mut copies: [DiskCopyStatus; 2],
 ) -> ReplicatedDisk {
     let (state, mut risk) = assess(image, record, &copies);
+    // Both nodes report a resync. It is shown on the copy that receives it.
+    if copies.iter().any(|copy| copy.state == SYNCING) {
+        for source in copies.iter_mut().filter(|copy| copy.state != SYNCING) {
+            (source.progress_percent, source.out_of_sync_bytes) = (None, 0);
+        }
+    }
+    // A copy that was made after the last comparison has never been compared.
+    let is_compared =
+        record.copies.iter().all(|copy| copy.created_unix_ms <= record.verified_unix_ms);
     if record.differing_bytes > 0 {
         risk = format!(
             "the last comparison found {} differing bytes: see `clusterctl storage copy verify \
@@ -60,7 +69,7 @@ pub(super) fn describe(
         state: state.to_owned(),
         copies: copies.into(),
         risk,
-        verified_unix_ms: record.verified_unix_ms,
+        verified_unix_ms: if is_compared { record.verified_unix_ms } else { 0 },
         differing_bytes: record.differing_bytes,
     }
 }
@@ -95,17 +104,30 @@ fn assess(
     }
     let is_syncing = own.connected && (own.state == SYNCING || other.state == SYNCING)
         || own.connected && other.connected && is_consistent(other);
-    let cost = if is_consistent(other)
-        || other.state == "unreachable" && !record.copies[1 - good].incomplete
-    {
+    let is_unreachable = other.state == "unreachable";
+    let cost = if is_consistent(other) || is_unreachable && !record.copies[1 - good].incomplete {
         format!("the writes that {} lacks are lost", other.node)
     } else {
         "all data on the disk is lost".to_owned()
     };
-    let risk = format!(
-        "only {0} has a current copy: if {0} fails, the VM waits for it; if its storage fails, {cost}",
-        own.node
-    );
+    let (here, there) = (&own.node, &other.node);
+    let mut risk = if is_unreachable && record.copies[1 - good].is_current() {
+        format!(
+            "{there} is unreachable, but its copy is still recorded as current: if {here} or its \
+             storage fails too, the VM waits"
+        )
+    } else {
+        format!(
+            "only {here} has a current copy: if {here} fails, the VM waits for it; if its storage \
+             fails, {cost}"
+        )
+    };
+    if is_unreachable {
+        risk = format!(
+            "{risk}. If {there} stays down and another node has room, a new copy is made after the \
+             pool's `replace_after`; `clusterctl storage copy move {image} NODE` makes it now"
+        );
+    }
     (if is_syncing { SYNCING } else { DEGRADED }, risk)
 }
 
@@ -154,7 +176,10 @@ mod tests {
     fn the_state_needs_both_the_record_and_the_nodes() {
         for (standings, states, state, risk) in [
             ([Current, Current], ["up-to-date+", "verifying+"], IN_SYNC, "none"),
-            ([Current, Current], ["up-to-date+", "unreachable"], DEGRADED, "only n1 has"),
+            ([Current, Current], ["up-to-date+", "unreachable"], DEGRADED, "recorded as current"),
+            ([Current, Current], ["unreachable", "up-to-date"], DEGRADED, "n1 is unreachable"),
+            ([Current, Stale], ["up-to-date", "unreachable"], DEGRADED, "`replace_after`"),
+            ([Current, Stale], ["up-to-date", "unreachable"], DEGRADED, "move data/web NODE"),
             ([Current, Current], ["failed+", "up-to-date+"], DEGRADED, "only n2 has"),
             ([Current, Current], ["up-to-date", "up-to-date"], DEGRADED, "only n1 has"),
             ([Current, Unconfirmed], ["up-to-date+", "syncing+"], SYNCING, "all data on the disk"),
@@ -169,5 +194,30 @@ mod tests {
             assert_eq!(disk.state, state, "{standings:?} {states:?}");
             assert!(disk.risk.contains(risk), "{standings:?} {states:?}: {}", disk.risk);
         }
+    }
+
+    #[test]
+    fn a_copy_that_is_newer_than_the_comparison_is_not_verified() {
+        let mut record = VolumeRecord::new("x", 1000, 512, NodeId(1), NodeId(2));
+        (record.copies[0].created_unix_ms, record.verified_unix_ms) = (1, 5);
+        for (created_unix_ms, shown) in [(4, 5), (6, 0)] {
+            record.copies[1].created_unix_ms = created_unix_ms;
+            let disk = describe("data/web", &record, Default::default());
+            assert_eq!(disk.verified_unix_ms, shown);
+        }
+    }
+
+    #[test]
+    fn a_resync_is_shown_only_on_its_target() {
+        let record = VolumeRecord::new("x", 1000, 512, NodeId(1), NodeId(2));
+        let copies = ["up-to-date", "syncing"].map(|state| DiskCopyStatus {
+            state: state.to_owned(),
+            progress_percent: Some(29),
+            out_of_sync_bytes: 512,
+            ..DiskCopyStatus::default()
+        });
+        let shown = describe("data/web", &record, copies).copies;
+        assert_eq!((shown[0].progress_percent, shown[0].out_of_sync_bytes), (None, 0));
+        assert_eq!((shown[1].progress_percent, shown[1].out_of_sync_bytes), (Some(29), 512));
     }
 }

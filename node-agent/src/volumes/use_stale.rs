@@ -70,6 +70,13 @@ async fn check_copies(handles: &Replication, disk: &Disk, node: NodeId) -> Resul
     }
     let wanted = other.into_iter().chain([node]).map(|it| (disk.pool.clone(), it)).collect();
     let reports = report::collect(handles, wanted, Detail::Copies).await;
+    if let Some(other) = other.filter(|other| record.is_current_on(*other)) {
+        let theirs = reports.copy(disk, other);
+        if theirs.primary && is_consistent(&theirs) {
+            let other_name = handles.node_name(other);
+            return Err(refuse(format!("the copy on {other_name} is current and in use")));
+        }
+    }
     let own = reports.copy(disk, node);
     if !is_consistent(&own) {
         let why = format!("it is {}, and only a consistent copy can be used", own.state);

@@ -65,7 +65,7 @@ pub(crate) fn disk_lines(disk: &v1::ReplicatedDisk) -> String {
         lines.push(format!("verified {}", verified(disk)));
     }
     if !disk.risk.is_empty() {
-        lines.push(disk.risk.clone());
+        lines.push(format!("risk: {}", disk.risk));
     }
     lines.join("\n  ")
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use cluster::{Consistency, Txn};
 use ha_manager::replication::{self as decide, Denied, Standing, Writer};
+use proto::record::NodeRecord;
 use proto::{Generation, NodeId, keys};
 use serde::de::IgnoredAny;
 use tokio::net::TcpSocket;
@@ -259,7 +260,7 @@ impl Turn<'_> {
                 None => Ok(record),
             })
             .map_err(|denied| self.denied(denied))?;
-        let txn = self.placement_guard(seen)?;
+        let txn = self.placement_guard(seen, replacement)?;
         if !self.commit(seen, &record, txn)? {
             return Ok(false);
         }
@@ -275,7 +276,7 @@ impl Turn<'_> {
 
     /// Compares the placement, and rewrites it if the peer becomes stale. A change of the owner to
     /// the peer compares it too, so only one of the two succeeds.
-    fn placement_guard(&self, seen: &Seen) -> Result<Txn> {
+    fn placement_guard(&self, seen: &Seen, replacement: Option<NodeId>) -> Result<Txn> {
         let Some(key) = seen.record.vm.as_ref().map(keys::placement) else { return Ok(Txn::new()) };
         let Some((placement, revision)) = &seen.placement else {
             return Ok(Txn::new().if_absent(key));
@@ -286,12 +287,33 @@ impl Turn<'_> {
             Standing::Stale => return Ok(txn),
             Standing::Unconfirmed => {}
             Standing::Current => placement.note(format!(
-                "{} disk {} continues with one copy",
+                "{} disk {} continues with one copy: {}",
                 humantime::format_rfc3339_seconds(SystemTime::now()),
-                self.context.reference(self.name)
+                self.context.reference(self.name),
+                self.why_alone(seen, replacement)
             )),
         }
         Ok(txn.put(key, to_json(&placement)?))
+    }
+
+    /// What happens to the other copy, for the VM's events.
+    fn why_alone(&self, seen: &Seen, replacement: Option<NodeId>) -> String {
+        let peer = self.node_name(seen.peer.node);
+        let what = match replacement {
+            _ if !seen.device.is_connected() => "is disconnected".to_owned(),
+            Some(node) if node == seen.peer.node => "is made again".to_owned(),
+            Some(node) => format!("moves to {}", self.node_name(node)),
+            None => "is left out until it is synchronized".to_owned(),
+        };
+        format!("the copy on {peer} {what}")
+    }
+
+    /// Never fails, because frozen I/O may wait for the caller.
+    fn node_name(&self, node: NodeId) -> String {
+        match self.context.get::<NodeRecord>(&keys::node(node), Consistency::Stale) {
+            Ok(Some((record, _))) => record.name.to_string(),
+            _ => format!("node {}", node.0),
+        }
     }
 
     fn allow_resync(&mut self, seen: &Seen) -> Result<()> {
