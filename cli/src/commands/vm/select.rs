@@ -27,7 +27,9 @@ fn not_empty(text: &str) -> Result<String, &'static str> {
 
 impl Filters {
     pub(crate) async fn list(self, session: &Session) -> Result<v1::ListVmsResponse, Failure> {
-        let mut client = VmsClient::new(session.channel.clone());
+        // With their documents and usage, a few thousand VMs exceed the default limit of 4 MiB.
+        let mut client =
+            VmsClient::new(session.channel.clone()).max_decoding_message_size(usize::MAX);
         let request = v1::SelectVmsRequest {
             tags: self.tag,
             node: self.node.unwrap_or_default(),
