@@ -48,6 +48,8 @@ const ADDED_FIELDS: &[&str] = &[
     "Vm.template",
     "Vm.protected",
     "Vm.stale",
+    "Vm.display",
+    "PlugRequest.bus",
     "GuestAgent.interface_addresses",
     "CopyVmRequest.vmid",
     "CopyVmRequest.node",
@@ -104,6 +106,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "audit",
         "config",
+        "display",
         "raft",
         "membership",
         "monitoring",

@@ -30,6 +30,10 @@ mod values;
 pub use documents::parse as document;
 pub use documents::parse::DocumentError;
 pub use documents::{
+    BootDevice, CdromBus, DiskBus, DisplayKind, GuestOs, MachineType, NicModel, NumaSpec,
+    Passthrough, RtcBase, SmbiosSpec, TopologySpec,
+};
+pub use documents::{
     BootSpec, CMDLINE_MAX, CPUS_MAX, CloudInitAddress, CloudInitSpec, CpuModel, DiskCache,
     DiskFormat, DiskSpec, HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, StartupSpec, VMIDS,
     ValidatedVmSpec, VmSpec, is_tag, parse_mac,

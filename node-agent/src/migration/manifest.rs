@@ -131,6 +131,7 @@ mod tests {
             incoming: None,
             saved: Vec::new(),
             fenced_locks: Vec::new(),
+            pc: Default::default(),
             spec: spec_then,
         };
         let then = Manifest::of(launch);

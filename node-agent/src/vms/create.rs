@@ -117,6 +117,7 @@ fn checked(spec: &VmSpec, node: String, document: String) -> proto::v1::Vm {
         tags: spec.tags.clone(),
         template: spec.template,
         protected: spec.protected,
+        display: spec.has_display(),
         message: "checked only, nothing was created".to_owned(),
         ..proto::v1::Vm::default()
     }

@@ -556,6 +556,7 @@ mod tests {
                 incoming: None,
                 saved: Vec::new(),
                 fenced_locks: Vec::new(),
+                pc: Default::default(),
             }
         };
         // Its first card has gone; the second one is the first now, and has kept its address.

@@ -62,6 +62,7 @@ fn view(
         template: false,
         protected: false,
         stale: false,
+        display: false,
         replicated_disks: Vec::new(),
         usage: vms.supervisor.usage(name).filter(|_| value.owner == vms.node_id),
     }
@@ -71,6 +72,7 @@ fn view(
 fn describe(vm: &mut v1::Vm, spec: &VmSpec) {
     vm.description.clone_from(&spec.description);
     vm.tags.clone_from(&spec.tags);
+    vm.display = spec.has_display();
     (vm.template, vm.protected) = (spec.template, spec.protected);
 }
 

@@ -127,6 +127,7 @@ fn add_disk(wanted: &mut Launch, path: PathBuf, format: DiskFormat) {
         format,
         readonly: false,
         cache: DiskCache::default(),
+        bus: None,
         iops: None,
         bandwidth: None,
         slot: None,

@@ -97,6 +97,29 @@ pub struct Launch {
     /// The disk locks of fenced generations that it may pass.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fenced_locks: Vec<FencedLock>,
+    /// What a Q35 machine needs in addition.
+    #[serde(default, skip_serializing_if = "PcLaunch::is_default")]
+    pub pc: PcLaunch,
+}
+
+/// The files and values of a Q35 machine that its document does not contain.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PcLaunch {
+    /// The VM generation ID; absent: derived from the VM's ID.
+    pub generation_id: Option<[u8; 16]>,
+    /// The video BIOS.
+    pub vga_rom: Option<PathBuf>,
+    /// The PXE ROM for virtio NICs.
+    pub virtio_net_rom: Option<PathBuf>,
+    /// The PXE ROM for e1000 NICs.
+    pub e1000_rom: Option<PathBuf>,
+}
+
+impl PcLaunch {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// Boot files as paths of this node.
@@ -343,6 +366,7 @@ mod tests {
             incoming: None,
             saved: Vec::new(),
             fenced_locks: Vec::new(),
+            pc: Default::default(),
             spec,
         };
         let has = ["/pool/p/c", "/pool/p/a", "cloud-init"].map(|path| Backing::Disk(path.into()));

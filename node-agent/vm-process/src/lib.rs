@@ -77,6 +77,7 @@ use startup::StartupChannel;
 pub use discs::no_disc;
 pub use exit::ExitRecord;
 pub use folder::Folder;
+pub use launch::PcLaunch;
 pub use launch::{
     BootFiles, CpuidLeaf, DiskFile, IncomingLaunch, Launch, Nic, ProcessLaunch, Startup,
 };

@@ -11,6 +11,8 @@ mod node;
 mod notifications;
 pub mod parse;
 mod path;
+mod pc;
+mod pc_rules;
 mod realm;
 mod rules;
 mod spellings;
@@ -32,6 +34,10 @@ pub use notifications::{
     MailSecurity, MailTarget, NotificationEvent, NotificationSettings, WebhookTarget,
 };
 pub use path::{DocumentPath, PATH_MAX, PathKind, PathRefused, SEGMENT_MAX, classify};
+pub use pc::{
+    BootDevice, CdromBus, DiskBus, DisplayKind, GuestOs, MachineType, NicModel, NumaSpec,
+    Passthrough, RtcBase, SmbiosSpec, TopologySpec,
+};
 pub use realm::{RealmDocument, RealmKind, is_realm_name};
 pub use rules::{RuleKind, RuleSpec, RulesDocument, WEIGHT_MAX};
 pub use spellings::{BareSize, NewSpelling, SPELLINGS_LEVEL, bare_sizes, new_spellings};

@@ -8,6 +8,10 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::cloud_init::CloudInitSpec;
 use super::parse::{Document, DocumentError, Faults, check, parse};
+use super::pc::{
+    CdromBus, DiskBus, DisplayKind, GuestOs, MachineType, NicModel, NumaSpec, Passthrough, RtcBase,
+    SmbiosSpec, TopologySpec, boot_entry,
+};
 use crate::schema::{Described, Shape, table};
 use crate::{ByteSize, LifeSign, Name, TimeSpan, VLAN_IDS, VlanRange, parse_image, parse_mac};
 
@@ -27,7 +31,7 @@ table! {
         /// Maximum number of vCPUs for hot-plug, fixed when the VM starts. Each vCPU that is not
         /// plugged in uses about 200 KiB of a Linux guest's memory.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        cpus_max: Option<u32>, otherwise "8, or `cpus` at start if that is higher",
+        cpus_max: Option<u32>, otherwise "8, or `cpus` at start if that is higher; `cpus` if `os` is not `linux`, or with `topology`",
             where "1 to 64, and at least `cpus`" => |cpus| {
                 cpus.is_none_or(|cpus| (1..=CPUS_MAX).contains(&cpus))
             };
@@ -50,6 +54,51 @@ table! {
         /// CPU; the VM cannot be live-migrated.
         #[serde(default, skip_serializing_if = "is_default")]
         cpu: CpuModel, default "\"baseline\"";
+        /// Machine type. `virt`: a minimal machine with virtio devices and a serial console.
+        /// `q35-1`: a PC with a graphical console and devices that need no extra drivers.
+        /// `vm create` replaces `q35` with its newest version, so that upgrades do not change the
+        /// guest's hardware.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        machine: Option<MachineType>, otherwise "`q35` if `os` is set, else `virt`";
+        /// Guest operating system. It selects the defaults of the other hardware keys.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        os: Option<GuestOs>, otherwise "the devices for `linux`";
+        /// Display adapter for the graphical console. `vga` needs a Q35 machine.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        display: Option<DisplayKind>, otherwise "`vga` on a Q35 machine, else `none`";
+        /// Add a USB tablet, so that the guest's pointer follows the pointer of the console.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        tablet: Option<bool>, otherwise "true if the VM has a display";
+        /// Time that the real-time clock shows when the VM starts: UTC, or the node's local time.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        rtc: Option<RtcBase>, otherwise "`local` for Windows, else `utc`";
+        /// Offer the Hyper-V enlightenments, which make Windows faster. Needs a Q35 machine.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        hyperv: Option<bool>, otherwise "true for Windows";
+        /// Let the guest run VMs of its own. Needs a Q35 machine.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        nested: bool, default "false";
+        /// Add a TPM 2.0. Its state is stored in the pool of the first disk. Needs a Q35 machine.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        tpm: Option<bool>, otherwise "true for Windows with UEFI and a disk";
+        /// Boot only signed boot loaders. Needs a Q35 machine, `boot.uefi` and a disk, and rules
+        /// out vCPU hot-plug.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        secure_boot: Option<bool>, otherwise "true for Windows with UEFI and a disk";
+        /// Back guest memory with huge pages of this size, which must be reserved on the node.
+        /// Needs a Q35 machine, and rules out the balloon and memory hot-plug.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        hugepages: Option<ByteSize>, otherwise "transparent huge pages",
+            where "2MiB or 1GiB" => |size| size.is_none_or(|it| it.0 == 2 << 20 || it.0 == 1 << 30);
+        /// For each vCPU, the host CPU that it runs on. Needs a Q35 machine, and rules out vCPU
+        /// hot-plug.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        cpu_pins: Vec<u32>, default "[]",
+            where "CPU numbers from 0 to 1023" => |pins| pins.iter().all(|cpu| *cpu < 1024);
+        /// Controller of the CD-ROM drives: `scsi` (virtio-scsi), or `sata`, which needs a Q35
+        /// machine.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        cdrom_bus: Option<CdromBus>, otherwise "`sata` on a Q35 machine, else `scsi`";
         /// CD-ROM images, such as an installer ISO. Each image gets its own drive. If the VM's
         /// disks are empty, it boots from the first CD-ROM. The entry "none" is an empty drive, and
         /// needs feature level 1. Replacing an entry changes the disc of a running VM.
@@ -69,6 +118,22 @@ table! {
         /// Network interfaces (NICs), in the order that the guest sees them.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         nics: Vec<NicSpec>, default "[]", where "at most 8 NICs" => |nics| nics.len() <= 8;
+        /// PCI devices that are passed through. Needs a Q35 machine, and rules out live migration,
+        /// snapshots with memory, the balloon and memory hot-plug.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        pci: Vec<Passthrough>, default "[]", where "at most 8 devices" => |pci| pci.len() <= 8;
+        /// USB devices that are passed through. Needs a Q35 machine.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        usb: Vec<Passthrough>, default "[]", where "at most 4 devices" => |usb| usb.len() <= 4;
+        /// Sockets and threads. Needs a Q35 machine.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        topology: Option<TopologySpec>, otherwise "one socket for each NUMA node, and one thread in a core";
+        /// NUMA nodes. Needs a Q35 machine, and rules out vCPU and memory hot-plug.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        numa: Option<NumaSpec>, otherwise "none";
+        /// System UUID, serial number and product names. Needs a Q35 machine.
+        #[serde(default, skip_serializing_if = "is_default")]
+        smbios: SmbiosSpec, otherwise "the default of each key";
         /// cloud-init data for the guest's first boot. The guest receives it, together with the VM
         /// name, on a small extra disk after the other disks.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -139,6 +204,14 @@ table! {
         /// disk. Cannot be combined with `kernel` or `firmware`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         uefi: bool, default "false";
+        /// Devices to boot from, in order, for example `["cdrom", "disk1", "nic0"]`. A number
+        /// selects one device, counted from 0; without a number, all devices of that kind are
+        /// tried. A NIC boots by PXE. Entries for missing devices are skipped. Needs a Q35 machine.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        order: Vec<String>, default "[]",
+            where "at most 32 entries: disk, cdrom or nic, each with an optional number" => |order| {
+                order.len() <= 32 && order.iter().all(|entry| boot_entry(entry).is_some())
+            };
         /// Name of the image with the UEFI variables, in the pool of the first disk. `vm rename`
         /// sets it, so that the VM keeps its boot entries.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -166,6 +239,10 @@ table! {
         /// disk is limited to 4 TiB.
         #[serde(default, skip_serializing_if = "is_default")]
         format: DiskFormat, default "\"raw\"";
+        /// Controller of the disk: `virtio` (virtio-blk), `scsi` (virtio-scsi) or `sata` (AHCI).
+        /// The last two need a Q35 machine.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        bus: Option<DiskBus>, otherwise "`sata` if `os` is `windows`, `bsd` or `other`, else `virtio`";
         /// Attach the disk read-only. Several VMs can share a read-only image.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         readonly: bool, default "false";
@@ -201,6 +278,9 @@ table! {
             where "a unicast MAC address: six octets, for example 52:54:00:12:34:56" => |mac| {
                 mac.as_deref().is_none_or(|mac| parse_mac(mac).is_some())
             };
+        /// Model of the NIC. `e1000` needs a Q35 machine, and has one queue.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        model: Option<NicModel>, otherwise "`e1000` if `os` is `windows`, `bsd` or `other`, else `virtio`";
         /// Number of receive/transmit queue pairs, which is how many vCPUs can process packets in
         /// parallel. Hot-plugging vCPUs does not change the number of queues.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -323,7 +403,8 @@ impl Document for VmSpec {
             });
         }
         faults.within("boot", |faults| self.boot.check_whole(faults));
-        let nothing = self.disks.is_empty() && self.cdroms.is_empty();
+        self.check_hardware(faults);
+        let nothing = self.disks.is_empty() && self.cdroms.is_empty() && !self.boots_from_network();
         if self.boot.kernel.is_none() && self.boot.firmware.is_none() && nothing {
             faults.add(
                 "there is nothing to boot: it needs a disk in [[disks]], an image in `cdroms`, or [boot] `kernel`",
@@ -360,6 +441,7 @@ impl NicSpec {
         Self {
             network,
             mac: None,
+            model: None,
             queues: None,
             bandwidth: None,
             vlan: None,
@@ -538,10 +620,27 @@ impl VmSpec {
             memory,
             memory_max: None,
             cpu: CpuModel::default(),
+            machine: None,
+            os: None,
+            display: None,
+            tablet: None,
+            rtc: None,
+            hyperv: None,
+            nested: false,
+            tpm: None,
+            secure_boot: None,
+            hugepages: None,
+            cpu_pins: Vec::new(),
+            cdrom_bus: None,
             cdroms: Vec::new(),
             boot: BootSpec::default(),
             disks: Vec::new(),
             nics: Vec::new(),
+            pci: Vec::new(),
+            usb: Vec::new(),
+            topology: None,
+            numa: None,
+            smbios: SmbiosSpec::default(),
             cloud_init: None,
             ha: HaSpec::default(),
             description: String::new(),
@@ -579,13 +678,17 @@ impl VmSpec {
     /// How many vCPUs it can have while it runs, if it is started now.
     #[must_use]
     pub fn cpus_room(&self) -> u32 {
-        self.cpus_max.unwrap_or(CPUS_ROOM).max(self.cpus)
+        let room = if self.has_spare_cpus() { CPUS_ROOM } else { self.cpus };
+        self.cpus_max.unwrap_or(room).max(self.cpus)
     }
 
     /// How many pairs of queues one of its network cards has, if it is started now.
     #[must_use]
     pub fn queues_of(&self, nic: &NicSpec) -> u32 {
-        nic.queues.unwrap_or(self.cpus.min(NIC_QUEUES_MAX))
+        match self.model_of(nic) {
+            NicModel::Virtio => nic.queues.unwrap_or(self.cpus.min(NIC_QUEUES_MAX)),
+            NicModel::E1000 => 1,
+        }
     }
 
     /// What `memory` can be while the VM runs, if it is started now.

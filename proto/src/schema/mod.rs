@@ -5,10 +5,12 @@
 mod explain;
 #[cfg(test)]
 mod tests;
+mod word_enum;
 
 use std::collections::BTreeMap;
 
 pub use explain::{Explanation, explain};
+pub(crate) use word_enum::words;
 
 use crate::documents::parse::Faults;
 

@@ -87,6 +87,26 @@ const BLOCK_POOLS: [&str; 5] = [
     "kind = 'lvm-thin'\nvg = 'local'\nthin_pool = 'data'\n",
 ];
 
+/// The hardware keys, several of which conflict with the example of a VM.
+const PC: &str = "name = 'a'\ncpus = 2\nmemory = '1GiB'\nmachine = 'q35'\nos = 'linux'\n\
+    display = 'vga'\ntablet = true\nrtc = 'local'\nhyperv = true\nnested = true\ntpm = true\n\
+    secure_boot = true\nhugepages = '2MiB'\ncpu_pins = [2, 3]\ncdrom_bus = 'sata'\n\
+    boot = { uefi = true, order = ['disk'] }\ndisks = [{ image = 'p/a', bus = 'sata' }]\n\
+    nics = [{ network = 'lan', model = 'e1000' }]\npci = [{ mapping = 'a' }]\n\
+    usb = [{ mapping = 'b' }]\ntopology = { sockets = 1, threads = 2 }\n\
+    numa = { nodes = 1, host_nodes = [0] }\n\
+    [smbios]\nuuid = '7b10d7af-b932-4c66-b2c3-3996152ec465'\nserial = 'a'\nmanufacturer = 'a'\n\
+    product = 'a'\nversion = 'a'\nsku = 'a'\nfamily = 'a'\n";
+
+/// [`PC`], for a key of a VM that the example of a VM lacks.
+fn pc_example(kind: DocumentKind, path: &[&str], key: &str) -> Option<Toml> {
+    let mut plain: Toml = example(kind).parse().unwrap();
+    let lacks = kind == DocumentKind::Vm
+        && (path.first().is_some_and(|first| !plain.contains_key(*first))
+            || !holder(&mut plain, path).contains_key(key));
+    lacks.then(|| PC.parse().unwrap())
+}
+
 /// The keys without which the example of a pool is incomplete.
 const NEEDED_BY_KIND: [&str; 9] =
     ["server", "export", "monitors", "ceph_pool", "device", "portal", "target", "lun", "thin_pool"];
@@ -154,8 +174,9 @@ fn the_declared_presence_is_what_serde_does() {
             if kind == DocumentKind::Realm && field.name != "kind" {
                 return; // they depend on `kind`: see the tests in realm.rs
             }
-            let mut without =
-                example_where(kind, |pool| pool.contains(&format!("\n{} =", field.name)));
+            let mut without = pc_example(kind, path, field.name).unwrap_or_else(|| {
+                example_where(kind, |pool| pool.contains(&format!("\n{} =", field.name)))
+            });
             if kind == DocumentKind::Storage {
                 parse(kind, &without).unwrap();
             }
@@ -198,8 +219,10 @@ fn every_word_is_read_and_no_other() {
                 return; // each word needs other keys: see the tests in realm.rs
             }
             for word in words.iter().chain([&"no-such-word"]) {
-                let mut document =
-                    example_where(kind, |pool| pool.starts_with(&format!("kind = '{word}'")));
+                let pc = pc_example(kind, path, field.name).filter(|_| *word != "virt");
+                let mut document = pc.unwrap_or_else(|| {
+                    example_where(kind, |pool| pool.starts_with(&format!("kind = '{word}'")))
+                });
                 holder(&mut document, path).insert(field.name.to_owned(), Value::from(*word));
                 if kind == DocumentKind::Storage && field.name == "kind" && word.ends_with("-dir") {
                     holder(&mut document, path).retain(|key, _| ["kind", "path"].contains(&key));

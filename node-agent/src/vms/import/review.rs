@@ -101,6 +101,7 @@ fn without_images(spec: &VmSpec, pool: &str) -> VmSpec {
             format: DiskFormat::Raw,
             readonly: false,
             cache: DiskCache::Writeback,
+            bus: None,
             iops: None,
             bandwidth: None,
             slot: None,

@@ -79,6 +79,7 @@ pub(super) fn placeholder() -> DiskSpec {
         format: DiskFormat::Raw,
         readonly: false,
         cache: DiskCache::Writeback,
+        bus: None,
         iops: None,
         bandwidth: None,
         slot: None,

@@ -44,6 +44,7 @@ fn process(folder: &Path) -> ProcessLaunch {
         incoming: None,
         saved: Vec::new(),
         fenced_locks: Vec::new(),
+        pc: Default::default(),
         spec,
     };
     ProcessLaunch { launch, folder: Folder::new(folder.to_owned()), uid: None, cgroup: None }

@@ -276,6 +276,7 @@ fn plain_disk(image: String, format: DiskFormat, bytes: Option<u64>) -> DiskSpec
         format,
         readonly: false,
         cache,
+        bus: None,
         iops: None,
         bandwidth: None,
         slot: None,
