@@ -16,6 +16,7 @@ pub mod machine;
 pub mod memory;
 pub mod migrate;
 pub mod pci;
+pub mod rfb;
 pub mod saved;
 pub mod sockets;
 pub mod state;
