@@ -353,6 +353,7 @@ fn at_rest(mut placement: Placement, owner: NodeId) -> Result<Placement, String>
     placement.home = None;
     placement.disks_failed = None;
     placement.lock = None;
+    placement.handover = None;
     placement.retry_at_unix_ms = None;
     // It may have run since, and its disks are others then.
     placement.resume = None;

@@ -19,7 +19,9 @@ pub use self::ha::{
 };
 pub use self::network::NetworkRecord;
 pub use self::node::{Absence, AbsenceKind, CpuidRecord, NodeRecord, RemovalRecord, RemovalState};
-pub use self::placement::{DisksFailed, Ignored, Phase, Placement, Requested, Resume, VmidRecord};
+pub use self::placement::{
+    DisksFailed, Handover, Ignored, Phase, Placement, Requested, Resume, VmidRecord,
+};
 pub use self::snapshot::{SnapshotDisk, SnapshotMemory, SnapshotRecord};
 pub use self::start::{EndProof, FencedWriter, WaitCause, Waiting};
 pub use self::storage::{DiskClaim, PoolRecord};

@@ -69,6 +69,9 @@ pub struct Placement {
     /// Its generations that were fenced while they may have held disk locks, the latest last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fenced_writers: Vec<FencedWriter>,
+    /// Its migration's source may give it away; see [`Placement::handed_to`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover: Option<Handover>,
     /// Why it is in this phase, where that needs saying.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
@@ -105,6 +108,7 @@ impl Placement {
             ignored: None,
             waiting: None,
             fenced_writers: Vec::new(),
+            handover: None,
             message: None,
             events: Vec::new(),
             unknown: Unknown::default(),
@@ -116,6 +120,13 @@ impl Placement {
     pub fn waits_for(&self) -> Option<WaitCause> {
         let waiting = self.waiting.filter(|waiting| waiting.generation == self.generation)?;
         (self.phase == Phase::Starting).then_some(waiting.cause)
+    }
+
+    /// The target of an open handover. That node may already run the VM, at the next generation.
+    #[must_use]
+    pub fn handed_to(&self) -> Option<NodeId> {
+        let Phase::Migrating { target } = self.phase else { return None };
+        self.handover.as_ref().filter(|it| it.generation == self.generation).map(|_| target)
     }
 
     /// In [`lock`](Self::lock), before the name of the snapshot that the disks are being replaced by.
@@ -141,6 +152,18 @@ impl Placement {
         let excess = self.events.len().saturating_sub(Self::EVENTS_MAX);
         self.events.drain(..excess);
     }
+}
+
+/// Allows the source of a migration to give the VM to the target with one message. Needs feature level 1.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Handover {
+    /// The source's generation.
+    pub generation: Generation,
+    /// Who asked for the migration, and why.
+    pub by: String,
+    /// Fields of a newer release.
+    #[serde(flatten)]
+    pub unknown: Unknown,
 }
 
 /// Reserves a numeric ID for one VM.
