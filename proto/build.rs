@@ -110,6 +110,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "config",
         "display",
         "raft",
+        "mappings",
         "membership",
         "monitoring",
         "node",

@@ -124,6 +124,9 @@ pub(crate) enum Noun {
     /// Manage VM networks
     #[command(subcommand)]
     Network(network::Command),
+    /// Manage mappings: names for the PCI and USB devices that VMs are given
+    #[command(subcommand)]
+    Mapping(crate::commands::mapping::Command),
     /// Read and change the cluster configuration, and show its history
     #[command(subcommand)]
     Config(config::Command),

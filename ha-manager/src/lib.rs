@@ -25,6 +25,7 @@
 pub mod admission;
 pub mod by_hand;
 pub mod detector;
+mod devices;
 pub mod edit;
 pub mod lease;
 mod load;
@@ -46,6 +47,7 @@ mod unreadable;
 pub use admission::{Admitted, GrowthDenied, StartDenied, admit, admit_memory, admit_running};
 pub use by_hand::{ByHand, FenceDenied, plan_by_hand};
 pub use detector::{Detector, NodeState, Verdict};
+pub use devices::Devices;
 pub use edit::{Edit, edits, edits_confirmed_off};
 pub use lease::{Ack, InvalidLease, LeaseState, NodeLease, Timing, UnfitWatchdog};
 pub use outages::note_lost_pools;

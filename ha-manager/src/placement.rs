@@ -94,6 +94,12 @@ pub enum Denied {
     /// See [`crate::Unreadable::nodes`].
     #[error("the node's record is unreadable; see `clusterctl ha status`")]
     UnreadableNode,
+    /// The VM's mappings list too few devices for the node.
+    #[error("the node lacks a PCI or USB device that the VM needs; see `clusterctl mapping list`")]
+    NoDevice,
+    /// Other VMs on the node have the devices of a mapping.
+    #[error("other VMs use the node's PCI or USB devices that the VM needs")]
+    DeviceTaken,
 }
 
 /// No node can take the VM; each with its reason.
@@ -226,6 +232,7 @@ impl<'a> Placer<'a> {
             return Err(Denied::StorageLost);
         }
         self.check_node(wanted.vm, view, node, wanted.runs)?;
+        self.check_devices(wanted.name, node, wanted.runs)?;
         // An HA VM that cannot stay is restarted there instead.
         if self.changes_vendor(wanted, view) && !(wanted.flees && wanted.vm.managed()) {
             return Err(Denied::OtherVendor);
@@ -238,6 +245,19 @@ impl<'a> Placer<'a> {
             Some(mates) => self.check_rules(wanted, takes, (node, view), mates),
             None => self.check_memory(wanted, takes.memory_bytes(), (node, view)),
         }
+    }
+
+    /// A VM that stays stopped takes no device.
+    fn check_devices(&self, name: &Name, node: NodeId, runs: bool) -> Result<(), Denied> {
+        let devices = self.state.rules.devices();
+        if !devices.suffice(name, node, |_| false) {
+            return Err(Denied::NoDevice);
+        }
+        let is_there = |other: &Name| {
+            let places = self.load.places(other);
+            runs && (places.at == Some(node) || places.to == Some(node))
+        };
+        devices.suffice(name, node, is_there).then_some(()).ok_or(Denied::DeviceTaken)
     }
 
     /// Whether this would be a live migration to a CPU of another vendor.
@@ -324,6 +344,7 @@ impl<'a> Placer<'a> {
         }
         for name in &along {
             self.check_apart(name, node)?;
+            self.check_devices(name, node, wanted.runs)?;
         }
         let needed_bytes = takes.memory_bytes().saturating_add(mates.bytes);
         self.check_memory(wanted, needed_bytes, (node, view))
@@ -449,6 +470,7 @@ impl<'a> Placer<'a> {
             };
             let is_well_there = self.check_node(vm, view, node, true).is_ok()
                 && self.state.rules.is_eligible(name, node)
+                && self.check_devices(name, node, true).is_ok()
                 && self.check_node_affinity(name, view).is_ok()
                 && self.observations.cut_off(node, vm).is_none()
                 && !vm.disks_failed_on(node);

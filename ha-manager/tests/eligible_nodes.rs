@@ -195,3 +195,41 @@ fn the_reserve_keeps_room_beside_a_copy_that_is_synchronizing() {
     assert!(short("node3 alive 1MiB"));
     assert!(!short("node3 dead fenced"), "no amount of memory would help");
 }
+
+/// Gives each of `nodes` one device of a mapping that each of `vms` needs.
+fn share_devices(cluster: &mut Cluster, nodes: &[&str], vms: &[&str]) {
+    let mut devices = ha_manager::Devices::default();
+    for node in nodes {
+        devices.set_supply(name("hba"), id(node), 1);
+    }
+    for vm in vms {
+        devices.set_needs(&name(vm), vec![name("hba")]);
+    }
+    cluster.state.rules = Arc::new(Rules::default().with_devices(devices));
+}
+
+#[test]
+fn one_device_recovers_one_vm() {
+    let vms = ["a", "b", "c"].map(|vm| format!("vm {vm} on node1 recovering ha")).join("\n");
+    let mut cluster = Cluster::new(&format!("node1 dead fenced\n{OTHERS}\n{vms}"));
+    share_devices(&mut cluster, &["node1", "node3"], &["a", "b"]);
+    let actions = cluster.actions();
+    assert_eq!(actions[0], "start a g3 r40 on node3");
+    assert!(actions[1].starts_with("unplaceable b "), "{actions:?}");
+    assert_eq!(actions[2..], ["start c g3 r40 on node2"]);
+}
+
+#[test]
+fn a_drain_restarts_a_vm_only_where_its_device_is_free() {
+    let vms = "vm a on node1 started ha cold\nvm b on node2 started cold";
+    let mut cluster = Cluster::new(&format!("node1 alive drained\n{OTHERS}\n{vms}"));
+    share_devices(&mut cluster, &["node1", "node2"], &["a", "b"]);
+    assert!(cluster.plan().actions.is_empty());
+    let Cluster { state, observations, policy, .. } = &cluster;
+    let (a, vm) = (name("a"), &state.vms[&name("a")]);
+    let to = |node: &str| check_target(state, observations, policy, &a, vm, id(node));
+    assert_eq!((to("node2"), to("node3")), (Err(Denied::DeviceTaken), Err(Denied::NoDevice)));
+    share_devices(&mut cluster, &["node1", "node2", "node3"], &["a", "b"]);
+    let actions = cluster.plan().actions;
+    assert!(matches!(actions[..], [Action::Relocate { to, .. }] if to == id("node3")), "{actions:?}");
+}

@@ -27,6 +27,8 @@ pub const SESSION_EPOCHS: &str = "status/logins/epochs/";
 pub const STORAGE_DOCUMENT: &str = "storage.toml";
 /// The document of the networks.
 pub const NETWORKS_DOCUMENT: &str = "networks.toml";
+/// The names of passthrough devices.
+pub const MAPPINGS_DOCUMENT: &str = "mappings.toml";
 /// The document of the cluster's settings.
 pub const CLUSTER_DOCUMENT: &str = "cluster.toml";
 /// The document of HA's rules.

@@ -8,6 +8,7 @@ pub(crate) mod context;
 pub(crate) mod group;
 pub(crate) mod ha;
 pub(crate) mod image;
+pub(crate) mod mapping;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod notification;
@@ -41,6 +42,7 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Noun::Image(command) => image::run(&Session::open(&global).await?, command).await,
         Noun::Storage(command) => storage::run(&Session::open(&global).await?, command).await,
         Noun::Network(command) => network::run(&Session::open(&global).await?, command).await,
+        Noun::Mapping(command) => mapping::run(&Session::open(&global).await?, command).await,
         Noun::Realm(command) => realm::run(&Session::open(&global).await?, command).await,
         // The schema is known here: no cluster is asked.
         Noun::Config(config::Command::Explain { key, recursive }) => {

@@ -18,7 +18,7 @@ use proto::documents::{RuleSpec, RulesDocument};
 use proto::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::Unreadable;
+use crate::{Devices, Unreadable};
 
 pub use conflicts::Conflict;
 pub use proto::documents::{RuleKind as Kind, WEIGHT_MAX};
@@ -81,6 +81,7 @@ pub struct Rules {
     eligible: BTreeMap<Name, BTreeSet<NodeId>>,
     /// See [`Rules::with_copies`].
     copies: BTreeMap<Name, BTreeSet<NodeId>>,
+    devices: Devices,
     pub(crate) unreadable: Unreadable,
 }
 
@@ -145,6 +146,22 @@ impl Rules {
     #[must_use]
     pub fn with_copies(self, copies: BTreeMap<Name, BTreeSet<NodeId>>) -> Self {
         Self { copies, ..self }
+    }
+
+    /// Limits the VMs with passthrough devices to nodes where these are free. Such a VM counts as
+    /// one that a rule names, so a plan tracks where it is.
+    #[must_use]
+    pub fn with_devices(mut self, devices: Devices) -> Self {
+        for vm in devices.vms() {
+            self.of.entry(vm.clone()).or_default();
+        }
+        Self { devices, ..self }
+    }
+
+    /// See [`Self::with_devices`].
+    #[must_use]
+    pub fn devices(&self) -> &Devices {
+        &self.devices
     }
 
     /// The VM's entry in [`Self::with_copies`].

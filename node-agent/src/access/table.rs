@@ -173,6 +173,15 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("ListLosses", VIEWER, ""),
         ],
     ),
+    (
+        "Mappings",
+        &[
+            ("List", VIEWER, ""),
+            ("Create", ADMIN, ""),
+            ("Delete", ADMIN, ""),
+            ("ListDevices", ADMIN, ""),
+        ],
+    ),
     ("Notifications", &[("List", ADMIN, ""), ("Test", ADMIN, "")]),
     (
         "Tasks",

@@ -11,6 +11,7 @@ mod guest;
 mod ha;
 mod https;
 mod imports;
+mod mappings;
 mod membership;
 mod monitoring;
 mod node;

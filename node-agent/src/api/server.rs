@@ -11,6 +11,7 @@ use proto::v1::guests_server::GuestsServer;
 use proto::v1::ha_operations_server::HaOperationsServer;
 use proto::v1::ha_server::HaServer;
 use proto::v1::imports_server::ImportsServer;
+use proto::v1::mappings_server::MappingsServer;
 use proto::v1::membership_server::MembershipServer;
 use proto::v1::monitoring_server::MonitoringServer;
 use proto::v1::nodes_server::NodesServer;
@@ -64,6 +65,7 @@ fn client_routes(api: &Api, former: Option<Arc<dyn Former>>) -> Routes {
         .add_service(NodesServer::new(api.clone()))
         .add_service(VmsServer::new(api.clone()))
         .add_service(GuestsServer::new(api.clone()))
+        .add_service(MappingsServer::new(api.clone()))
         .add_service(HaServer::new(api.clone()))
         .add_service(HaOperationsServer::new(api.clone()))
         .add_service(UpgradesServer::new(api.clone()))

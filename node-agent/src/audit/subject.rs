@@ -14,6 +14,7 @@ pub(super) fn is_recorded(rule: &Rule) -> bool {
         ("Vms", "CheckMigration")
         | ("Guests", "PollCommand")
         | ("Nodes", "Check")
+        | ("Mappings", "ListDevices")
         | ("Audit" | "Users" | "Notifications", "List") => false,
         _ => rule.changes() || rule.needs == Needs::Root || Reach::of(rule) == Reach::Own,
     }
@@ -82,6 +83,7 @@ pub(super) fn of_request(rule: &Rule, bytes: &[u8]) -> Option<String> {
         ("Nodes", "Drain" | "Resume" | "Shutdown" | "Reset" | "Fence" | "TestFencing")
         | ("Nodes", "SetSecret" | "DeleteSecret")
         | ("Storage", "DeletePool" | "DeleteNetwork")
+        | ("Mappings", "Create" | "Delete")
         | ("Membership", "Init" | "RemoveNode" | "TransferLeader" | "IssueClient")
         | ("Membership", "RenewCertificates" | "RevokeCertificates")
         | (

@@ -221,6 +221,12 @@ fn reserved_key(before: Option<&VmSpec>, after: &VmSpec) -> Option<&'static str>
     if probes(after).iter().any(|probe| !old_probes.contains(probe)) {
         return Some("a TCP probe in `ha.ready` or `ha.heartbeat`");
     }
+    let had = before.map(crate::store::mappings::needs).unwrap_or_default();
+    let has = crate::store::mappings::needs(after);
+    let count = |names: &[Name], name: &Name| names.iter().filter(|it| *it == name).count();
+    if has.iter().any(|name| count(&has, name) > count(&had, name)) {
+        return Some("`pci` or `usb`");
+    }
     if after.ha.priority != before.map_or(0, |it| it.ha.priority) {
         return Some("`ha.priority`");
     }

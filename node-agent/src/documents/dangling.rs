@@ -11,7 +11,7 @@ use proto::{Name, Reason, keys};
 use toml_edit::{Array, DocumentMut, Item};
 
 use super::plan::{Plan, Present, extend};
-use super::renamed::{in_uplinks, rewrite};
+use super::renamed::{in_mappings, in_uplinks, rewrite};
 use crate::failure::Failure;
 use crate::store::{RecordError, Store, lenient};
 
@@ -111,6 +111,8 @@ pub(crate) async fn check_node(store: &Store, node: &str) -> Result<(), Failure>
 /// Removes the references to a node that has left the cluster.
 pub(crate) async fn remove_node(store: &Store, node: &str, author: &str) -> Result<(), Failure> {
     rewrite(store, keys::RULES_DOCUMENT, author, |text| without_node(text, node)).await?;
+    let devices = |text: &str| in_mappings(text, |nodes| nodes.remove(node).is_some());
+    rewrite(store, keys::MAPPINGS_DOCUMENT, author, devices).await?;
     let uplinks = |text: &str| in_uplinks(text, |nodes| nodes.remove(node).is_some());
     rewrite(store, keys::NETWORKS_DOCUMENT, author, uplinks).await
 }

@@ -18,6 +18,7 @@ pub(crate) mod dangling;
 pub(crate) mod definitions;
 mod entry;
 mod handles;
+pub(crate) mod mappings;
 mod memory;
 mod paths;
 mod plan;

@@ -322,6 +322,7 @@ fn follow(
         (DocumentPath::Vm(name), _) => vm::remove(plan, present, path, &name),
         (DocumentPath::Storage, _) => shared::storage(plan, present, after),
         (DocumentPath::Networks, _) => shared::networks(present, after),
+        (DocumentPath::Mappings, _) => super::mappings::check_change(present, after),
         (DocumentPath::Rules, _) => rules::rules(present, after),
         (DocumentPath::Node(_), Some(AnyDocument::Node(said))) => fencing(after, path, &said),
         (

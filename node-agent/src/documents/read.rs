@@ -43,7 +43,12 @@ pub(super) async fn read(
         }
     }
     if documents {
-        let shared = [keys::STORAGE_DOCUMENT, keys::NETWORKS_DOCUMENT, keys::RULES_DOCUMENT];
+        let shared = [
+            keys::STORAGE_DOCUMENT,
+            keys::NETWORKS_DOCUMENT,
+            keys::MAPPINGS_DOCUMENT,
+            keys::RULES_DOCUMENT,
+        ];
         wanted.extend(shared.map(str::to_owned));
         read_folder(store, keys::ACCESS, &mut present).await?;
         // Any VM may depend on these documents.

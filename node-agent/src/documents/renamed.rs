@@ -34,6 +34,8 @@ pub(crate) async fn rename_node(
             .await?;
         let uplinks = |text: &str| in_uplinks(text, |nodes| add_new(nodes, old, name));
         rewrite(store, keys::NETWORKS_DOCUMENT, author, uplinks).await?;
+        let devices = |text: &str| in_mappings(text, |nodes| add_new(nodes, old, name));
+        rewrite(store, keys::MAPPINGS_DOCUMENT, author, devices).await?;
     }
     store.cluster().rename_node(id, name, author).await.map_err(Status::from)?;
     // The node does it too; one that is down does not.
@@ -47,6 +49,8 @@ pub(crate) async fn rename_node(
             .await?;
         let uplinks = |text: &str| in_uplinks(text, |nodes| remove_old(nodes, old, name));
         rewrite(store, keys::NETWORKS_DOCUMENT, author, uplinks).await?;
+        let devices = |text: &str| in_mappings(text, |nodes| remove_old(nodes, old, name));
+        rewrite(store, keys::MAPPINGS_DOCUMENT, author, devices).await?;
     }
     Ok(())
 }
@@ -106,6 +110,11 @@ fn edited(text: &str, edit: impl Fn(&mut dyn TableLike) -> bool) -> Option<Strin
 /// The same for each network's `uplinks`.
 pub(super) fn in_uplinks(text: &str, edit: impl Fn(&mut dyn TableLike) -> bool) -> Option<String> {
     in_entries(text, ("networks", "uplinks"), edit)
+}
+
+/// The same for each mapping's `nodes`.
+pub(super) fn in_mappings(text: &str, edit: impl Fn(&mut dyn TableLike) -> bool) -> Option<String> {
+    in_entries(text, ("mappings", "nodes"), edit)
 }
 
 fn in_entries(

@@ -760,3 +760,24 @@ fn a_rejected_change_has_a_specific_reason() {
         assert_eq!(refusal(&present, change).failure().reason(), reason);
     }
 }
+
+#[test]
+fn a_vm_names_only_mappings_that_exist_and_keeps_them() {
+    let mapping = |kind: &str| format!("[mappings.hba]\nkind = '{kind}'\nid = '1000:0097'\n");
+    let write = |text: String| FileChange::write(keys::MAPPINGS_DOCUMENT, text);
+    assert_eq!(refusal(&empty(), write(mapping("pci"))).reason, Reason::FeatureLevelTooLow);
+    let mut present = Present { level: Level(1), ..empty() };
+    let text = format!("machine = 'q35-1'\n{}[[pci]]\nmapping = 'hba'\n", web("shared/web.raw"));
+    let vm = || FileChange::write("vms/web.toml", text.clone());
+    let file = |text: String| Versioned { value: text.into_bytes(), revision: Revision(3) };
+    assert_eq!(refusal(&present, vm()).reason, Reason::MappingNotFound);
+    present.files.insert(keys::MAPPINGS_DOCUMENT.to_owned(), file(mapping("usb")));
+    assert_eq!(refusal(&present, vm()).reason, Reason::MappingNotFound);
+    present.files.insert(keys::MAPPINGS_DOCUMENT.to_owned(), file(mapping("pci")));
+    assert!(judge(&present, &[vm()]).unwrap().txn.names(keys::MAPPINGS_DOCUMENT));
+    present.files.insert("vms/web.toml".to_owned(), file(text.clone()));
+    for changed in [String::new(), mapping("usb")] {
+        assert_eq!(refusal(&present, write(changed)).reason, Reason::InUse);
+    }
+    assert!(judge(&present, &[write(mapping("pci") + "nodes.n1 = ['0000:01:00.0']")]).is_ok());
+}

@@ -44,6 +44,7 @@ pub(super) fn write(
         return Ok(());
     }
     references(after, path, &spec)?;
+    super::mappings::check_vm(plan, present, after, path, &spec)?;
     rules::start_order(plan, present, after, path, (before.as_ref(), &spec))?;
     let sizes = |spec: &VmSpec| (spec.memory, spec.most_memory());
     if before.as_ref().is_none_or(|before| sizes(before) != sizes(&spec)) {
@@ -300,6 +301,14 @@ fn claims(
         let key = keys::disk_claim(&image);
         match present.claims.get(&*image) {
             Some(held) if held.value.vm_id == vm_id => {}
+            Some(held) if spec.tpm_state().as_deref() == Some(&*image) => {
+                let reason = format!(
+                    "the TPM state `{image}` belongs to VM `{}`: set `boot.variables`, after which \
+                     it is named, to another image name",
+                    held.value.vm
+                );
+                return Err(Rejection::new(path, Reason::InUse, reason));
+            }
             Some(held) if spec.uefi_variables().as_deref() == Some(&*image) => {
                 let reason = format!(
                     "the UEFI variables `{image}` belong to VM `{}`: set `boot.variables` to \

@@ -8,6 +8,7 @@ pub(crate) mod counters;
 pub mod hardware;
 pub(crate) mod ksm;
 pub(crate) mod kvm;
+pub(crate) mod passthrough;
 pub(crate) mod systemd;
 pub mod telemetry;
 pub mod watchdog;

@@ -80,7 +80,7 @@ impl Manifest {
         let machine = |spec: &VmSpec| {
             let mut spec = spec.with_metadata_of(&self.spec);
             // A rename changes these two.
-            spec.boot.variables = spec.uefi_variables();
+            spec.boot.variables = (!spec.state_images().is_empty()).then(|| spec.variables_name());
             spec.name.clone_from(&self.spec.name);
             spec.ha = HaSpec::default();
             spec.cpus_max = Some(spec.cpus_room());
@@ -131,6 +131,7 @@ mod tests {
             incoming: None,
             saved: Vec::new(),
             fenced_locks: Vec::new(),
+            passthrough: Default::default(),
             pc: Default::default(),
             spec: spec_then,
         };

@@ -109,6 +109,7 @@ pub async fn make_launch(
         CpuModel::Baseline => baseline(node).await?,
         CpuModel::Host => (Vec::new(), None),
     };
+    let passthrough = crate::store::mappings::wanted(&node.store, &node.name(), &spec).await?;
     let (vm_id, generation) = (placement.vm_id, placement.generation);
     let firmware = node.supervisor.firmware().clone();
     let resolved = move || {
@@ -117,6 +118,7 @@ pub async fn make_launch(
     };
     let mut launch = in_time(STORAGE_LIMIT, resolved).await??;
     launch.ha = placement.ha;
+    launch.passthrough = passthrough;
     launch.cpuid = cpuid;
     launch.arch_capabilities = arch_capabilities;
     Ok(launch)

@@ -21,9 +21,10 @@ use super::index::{ImageAccess, Index};
 use super::{RecordError, Reservation, Snapshot, Store};
 
 /// The prefixes of all keys that the index needs.
-const PREFIXES: [&str; 7] = [
+const PREFIXES: [&str; 8] = [
     keys::STORAGE_DOCUMENT,
     keys::NETWORKS_DOCUMENT,
+    keys::MAPPINGS_DOCUMENT,
     keys::CLUSTER_DOCUMENT,
     keys::RULES_DOCUMENT,
     keys::NODE_DOCUMENTS,

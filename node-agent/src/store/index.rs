@@ -8,8 +8,8 @@ use std::mem::take;
 use std::sync::Arc;
 
 use cluster::KeyValue;
-use ha_manager::{ClusterState, Mobility, Policy, Timing, VmView};
-use proto::documents::{NetworksDocument, StorageDocument};
+use ha_manager::{ClusterState, Devices, Mobility, Policy, Timing, VmView};
+use proto::documents::{MappingsDocument, NetworksDocument, StorageDocument};
 use proto::record::{DiskClaim, Placement, SnapshotRecord};
 use proto::v1::HaUnreadable;
 use proto::{Name, NodeId, Revision, ValidatedVmSpec, VmSpec, keys};
@@ -22,7 +22,7 @@ use super::replicas::Replicas;
 use super::salvage::UnreadablePlacement;
 use super::snapshot::{ClusterKeys, Findings, mobility, wishes};
 use super::vmids::Vmids;
-use super::{Snapshot, unreadable};
+use super::{Snapshot, mappings, unreadable};
 use crate::storage::{Pools, image_uses};
 
 /// An image as `pool/name`, and whether it is written.
@@ -46,6 +46,8 @@ pub(super) struct Index {
     users: BTreeMap<ImageAccess, BTreeSet<Name>>,
     /// For the VMs whose storage only some nodes reach.
     eligible: BTreeMap<Name, BTreeSet<NodeId>>,
+    /// What the VMs need of passthrough devices, without the supply.
+    devices: Devices,
     replicas: Replicas,
     addresses: Addresses,
     pub(super) vmids: Vmids,
@@ -81,6 +83,7 @@ impl Default for Index {
             created: BTreeMap::new(),
             users: BTreeMap::new(),
             eligible: BTreeMap::new(),
+            devices: Devices::default(),
             replicas: Replicas::default(),
             addresses: Addresses::default(),
             vmids: Vmids::default(),
@@ -151,6 +154,10 @@ impl Index {
             let reach =
                 self.replicas.reach(eligible, &self.storage.value, &wanted.0, &mut findings);
             let mut new = self.cluster_keys.snapshot(&wanted.0, timing, reach, &mut findings);
+            let read = self.cluster_keys.entries::<MappingsDocument>(keys::MAPPINGS_DOCUMENT);
+            findings.add(keys::MAPPINGS_DOCUMENT, &read.skipped, unreadable::MAPPING);
+            let devices = mappings::with_supply(self.devices.clone(), &read.value, &wanted.0);
+            new.state.rules = Arc::new(Arc::unwrap_or_clone(new.state.rules).with_devices(devices));
             new.pools = self.storage.value.records();
             let old = Arc::make_mut(&mut self.snapshot);
             new.state.vms = take(&mut old.state.vms);
@@ -239,6 +246,9 @@ impl Index {
             self.derived_for = None;
         }
         self.addresses.set(&name, Vec::new());
+        if self.devices.set_needs(&name, Vec::new()) {
+            self.derived_for = None;
+        }
         self.set_eligible(&name, None);
         self.set_held(&name, false);
         Arc::make_mut(&mut self.snapshot).state.vms.remove(&name);
@@ -300,6 +310,9 @@ impl Index {
             None => self.invalid_documents.contains_key(&name),
         };
         if self.replicas.set_vm(&name, spec, &self.storage.value) {
+            self.derived_for = None;
+        }
+        if self.devices.set_needs(&name, spec.map(mappings::needs).unwrap_or_default()) {
             self.derived_for = None;
         }
         self.set_eligible(&name, eligible);

@@ -17,6 +17,7 @@ mod index;
 #[cfg(test)]
 mod index_tests;
 pub(crate) mod lenient;
+pub(crate) mod mappings;
 mod records;
 mod replicas;
 mod salvage;

@@ -64,9 +64,10 @@ pub(super) struct ClusterKeys(BTreeMap<String, KeyValue>);
 
 impl ClusterKeys {
     pub(super) fn covers(key: &str) -> bool {
-        const KEYS: [&str; 5] = [
+        const KEYS: [&str; 6] = [
             keys::STORAGE_DOCUMENT,
             keys::NETWORKS_DOCUMENT,
+            keys::MAPPINGS_DOCUMENT,
             keys::CLUSTER_DOCUMENT,
             keys::RULES_DOCUMENT,
             keys::HA_DISARMED,
@@ -206,6 +207,9 @@ pub(super) fn mobility(
     let eligible = pools.eligible_nodes(spec, owner);
     if eligible.as_ref().is_some_and(|nodes| nodes.iter().all(|node| *node == owner)) {
         return (Mobility::Bound, None);
+    }
+    if !(spec.pci.is_empty() && spec.usb.is_empty()) {
+        return (Mobility::Cold, eligible);
     }
     match spec.cpu {
         // Another processor may lack what the guest has found.

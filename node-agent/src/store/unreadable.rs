@@ -13,6 +13,7 @@ const TEXT_BYTES_MAX: usize = 500;
 
 pub(super) const POOL: &str =
     "this part is not used: VMs that need a pool in it keep running, but are not started or moved";
+pub(super) const MAPPING: &str = "VMs that use the mapping cannot start";
 pub(super) const NETWORK: &str = "this part is not used: VMs that need a network in it keep \
     running, but are not started or moved";
 pub(super) const SETTING: &str = "this part is ignored, and the defaults apply";

@@ -185,6 +185,7 @@ pub fn resolve(
         incoming: None,
         saved: Vec::new(),
         fenced_locks: Vec::new(),
+        passthrough: Default::default(),
         pc: Default::default(),
     })
 }

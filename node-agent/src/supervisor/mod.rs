@@ -34,6 +34,7 @@ mod in_flight;
 mod launch;
 mod left;
 mod memory;
+mod passthrough;
 mod process;
 mod program;
 mod rebuild;

@@ -130,7 +130,7 @@ impl Supervisor {
 
     async fn start_reserved(
         &self,
-        launch: Launch,
+        mut launch: Launch,
         uid: Option<u32>,
         attempt: &mut Attempt,
     ) -> Result<Started, StartError> {
@@ -153,6 +153,7 @@ impl Supervisor {
         let files = self.files(&name);
         files.prepare()?;
         files.clear_log_of_another(launch.vm_id)?;
+        self.claim_devices(&mut launch).await?;
         let cgroup = self.shared.config.cgroups.then(|| {
             let memory_bytes = vm_needs_bytes(launch.spec.memory.0);
             cgroup::make(&self.shared.config.run_dir, &name, memory_bytes, launch.spec.cpus)

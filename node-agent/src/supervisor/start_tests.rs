@@ -57,6 +57,7 @@ pub(super) fn launch(name: &Name, ha: bool) -> Launch {
         incoming: None,
         saved: Vec::new(),
         fenced_locks: Vec::new(),
+        passthrough: Default::default(),
         pc: Default::default(),
     }
 }

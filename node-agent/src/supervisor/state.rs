@@ -95,6 +95,12 @@ impl Files {
         self.path().join("state.json")
     }
 
+    /// The VM's passthrough devices. All claims are in one directory, so none is searched for.
+    fn device_claim(&self) -> PathBuf {
+        let run_dir = self.path().ancestors().nth(2).unwrap_or(self.path());
+        run_dir.join(super::passthrough::CLAIMS).join(self.path().file_name().unwrap_or_default())
+    }
+
     /// Makes the folder, and clears what an earlier process of this VM left, except its logs.
     pub(super) fn prepare(&self) -> Result<(), VmError> {
         make_private_folder(self.path())?;
@@ -145,6 +151,7 @@ impl Files {
             self.device_socket(),
             self.migration_socket(),
             self.probe_socket(),
+            self.device_claim(),
         ];
         stale.iter().try_for_each(|path| remove_if_there(path))
     }

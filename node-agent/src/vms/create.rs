@@ -137,6 +137,8 @@ pub(crate) fn choose(
     spec: &VmSpec,
     wanted: &str,
 ) -> Result<NodeId, Failure> {
+    let with_devices = with_devices(snapshot, spec);
+    let snapshot = with_devices.as_ref().unwrap_or(snapshot);
     if wanted.is_empty() {
         let nowhere = nowhere(spec);
         return place_stopped(
@@ -153,6 +155,16 @@ pub(crate) fn choose(
         Failure::new(Reason::NoPlacement, format!("node `{wanted}` cannot take the VM: {denied}"))
     })?;
     Ok(id)
+}
+
+/// The configuration with the passthrough devices of a VM that is not in it yet, if it has any.
+fn with_devices(snapshot: &Snapshot, spec: &VmSpec) -> Option<Snapshot> {
+    let needs = Some(crate::store::mappings::needs(spec)).filter(|needs| !needs.is_empty())?;
+    let mut devices = snapshot.state.rules.devices().clone();
+    devices.set_needs(&spec.name, needs);
+    let mut snapshot = snapshot.clone();
+    snapshot.state.rules = Arc::new(Arc::unwrap_or_clone(snapshot.state.rules).with_devices(devices));
+    Some(snapshot)
 }
 
 /// Whether `node` can take a VM of this size that runs nowhere.
@@ -203,10 +215,10 @@ pub(crate) async fn check_images(
     spec: &ValidatedVmSpec,
     owner: NodeId,
 ) -> Result<(), Failure> {
-    let variables = spec.uefi_variables();
+    let state = spec.state_images();
     let made = |image: &str| {
         let disk = |disk: &DiskSpec| disk.image == image && disk.size.is_some();
-        variables.as_deref() == Some(image) || spec.disks.iter().any(disk)
+        state.iter().any(|state| state == image) || spec.disks.iter().any(disk)
     };
     let uses = image_uses(spec).map(|ImageUse { image, kind, .. }| {
         let is_made = made(&image);

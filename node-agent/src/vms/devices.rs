@@ -102,8 +102,8 @@ impl Exchange {
             nics: after.nics.clone(),
             ..before.with_metadata_of(after)
         };
-        // The file with the variables of its firmware lies beside its first disk, and stays open.
-        if same != *after || before.uefi_variables() != after.uefi_variables() {
+        // Its UEFI variables and TPM state are beside its first disk, and stay open.
+        if same != *after || before.state_images() != after.state_images() {
             return None;
         }
         // With as many drives as before, only the discs change.
@@ -556,6 +556,7 @@ mod tests {
                 incoming: None,
                 saved: Vec::new(),
                 fenced_locks: Vec::new(),
+                passthrough: Default::default(),
                 pc: Default::default(),
             }
         };

@@ -59,6 +59,11 @@ pub(crate) async fn create_snapshot(
             .with_remedy("take a snapshot without `--memory`"));
     }
     let spec = parse(vm, &source.document.value)?;
+    if with_memory && !(spec.pci.is_empty() && spec.usb.is_empty()) {
+        let cause = format!("VM `{vm}` has a passthrough device, whose state cannot be saved");
+        return Err(Failure::new(Reason::NotMigratable, cause)
+            .with_remedy("take a snapshot without `--memory`"));
+    }
     let memory = SnapshotMemory {
         size_bytes: spec.memory.0,
         machine: String::new(),

@@ -9,10 +9,11 @@ use proto::{
 };
 use serde::{Deserialize, Serialize};
 use vmm_core::cpuid::{Cpu, CpuMismatch, CpuidEntry, CpuidList, CpuidPolicy};
-use vmm_core::machine::VARIABLES_IMAGE;
+use vmm_core::machine::{TPM_IMAGE, VARIABLES_IMAGE};
 use vmm_core::virtio::{Backing, FencedLock, RateLimits, Writer};
 
 use super::folder::Folder;
+use super::passthrough::Passthrough;
 use super::tap::Port;
 
 /// The content of the launch file.
@@ -97,6 +98,9 @@ pub struct Launch {
     /// The disk locks of fenced generations that it may pass.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fenced_locks: Vec<FencedLock>,
+    /// Its PCI and USB devices of this node.
+    #[serde(default, skip_serializing_if = "Passthrough::is_default")]
+    pub passthrough: Passthrough,
     /// What a Q35 machine needs in addition.
     #[serde(default, skip_serializing_if = "PcLaunch::is_default")]
     pub pc: PcLaunch,
@@ -114,6 +118,8 @@ pub struct PcLaunch {
     pub virtio_net_rom: Option<PathBuf>,
     /// The PXE ROM for e1000 NICs.
     pub e1000_rom: Option<PathBuf>,
+    /// The state of its TPM.
+    pub tpm: Option<DiskFile>,
 }
 
 impl PcLaunch {
@@ -257,10 +263,11 @@ impl Launch {
         model.cpuid.check_memory(self.memory_start.0, self.spec.memory.0)
     }
 
-    /// The images that its process knows by numbers: its disks' from 0 on, and that of its UEFI variables.
+    /// The images that its process knows by numbers: its disks' from 0 on, and those of its UEFI variables and TPM.
     pub fn images(&self) -> impl Iterator<Item = (u16, &DiskFile)> {
         let variables = self.variables.iter().map(|file| (VARIABLES_IMAGE, file));
-        (0..).zip(&self.disks).chain(variables)
+        let tpm = self.pc.tpm.iter().map(|file| (TPM_IMAGE, file));
+        (0..).zip(&self.disks).chain(variables).chain(tpm)
     }
 
     /// Whether each write to a disk is to be on the storage when it is done, also without HA.
@@ -366,6 +373,7 @@ mod tests {
             incoming: None,
             saved: Vec::new(),
             fenced_locks: Vec::new(),
+            passthrough: Default::default(),
             pc: Default::default(),
             spec,
         };

@@ -37,6 +37,7 @@ mod launch;
 mod log;
 mod memory;
 mod outgoing;
+mod passthrough;
 mod rarp;
 mod saving;
 mod service;
@@ -81,6 +82,7 @@ pub use launch::PcLaunch;
 pub use launch::{
     BootFiles, CpuidLeaf, DiskFile, IncomingLaunch, Launch, Nic, ProcessLaunch, Startup,
 };
+pub use passthrough::{HostDevice, Passthrough, ReservedByNode, WantedDevice};
 pub use rarp::rarp_frame;
 pub use startup::{GO, send_go};
 pub use tap::{Port, Tap, TapError, TapFiles, VNET_HEADER_BYTES};

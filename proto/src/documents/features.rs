@@ -93,6 +93,7 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "user", word: None, since: Level(1) },
     Feature { key: "group", word: None, since: Level(1) },
     Feature { key: "realm", word: None, since: Level(1) },
+    Feature { key: "mappings.mappings", word: None, since: Level(1) },
     Feature { key: "cluster.memory", word: None, since: Level(1) },
     Feature { key: "cluster.notifications", word: None, since: Level(1) },
 ];

@@ -5,6 +5,7 @@ mod block_pool;
 mod cloud_init;
 mod cluster;
 mod features;
+mod mappings;
 mod networks;
 mod nfs;
 mod node;
@@ -27,6 +28,7 @@ pub use cluster::{
     MemorySettings, MigrationSettings, ShutdownPolicy,
 };
 pub use features::{FEATURES, Feature, FeatureUse, features_above, word_level};
+pub use mappings::{MappingKind, MappingSpec, MappingsDocument};
 pub use networks::{NetworkSpec, NetworksDocument};
 pub use nfs::{NfsShare, NfsVersion};
 pub use node::{FencingAgent, FencingLevel, NodeDocument};
@@ -76,11 +78,13 @@ pub enum DocumentKind {
     Group,
     /// A directory or an identity provider.
     Realm,
+    /// The names of passthrough devices.
+    Mappings,
 }
 
 impl DocumentKind {
     /// All of them, in the order that people learn them in.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Vm,
         Self::Storage,
         Self::Networks,
@@ -91,6 +95,7 @@ impl DocumentKind {
         Self::User,
         Self::Group,
         Self::Realm,
+        Self::Mappings,
     ];
 
     /// The word it is explained under.
@@ -107,6 +112,7 @@ impl DocumentKind {
             Self::User => "user",
             Self::Group => "group",
             Self::Realm => "realm",
+            Self::Mappings => "mappings",
         }
     }
 
@@ -124,6 +130,7 @@ impl DocumentKind {
             Self::User => "access/users/NAME.toml",
             Self::Group => "access/groups/NAME.toml",
             Self::Realm => "access/realms/NAME.toml",
+            Self::Mappings => "mappings.toml",
         }
     }
 
@@ -148,6 +155,7 @@ impl DocumentKind {
             Self::User => &UserDocument::SHAPE,
             Self::Group => &GroupDocument::SHAPE,
             Self::Realm => &RealmDocument::SHAPE,
+            Self::Mappings => &MappingsDocument::SHAPE,
         }
     }
 }
@@ -175,6 +183,8 @@ pub enum AnyDocument {
     Group(GroupDocument),
     /// `access/realms/NAME.toml`
     Realm(Box<RealmDocument>),
+    /// `mappings.toml`
+    Mappings(MappingsDocument),
 }
 
 impl AnyDocument {
@@ -194,6 +204,7 @@ impl AnyDocument {
             DocumentKind::User => Self::User(parse::parse(text)?),
             DocumentKind::Group => Self::Group(parse::parse(text)?),
             DocumentKind::Realm => Self::Realm(Box::new(parse::parse(text)?)),
+            DocumentKind::Mappings => Self::Mappings(parse::parse(text)?),
         })
     }
 }

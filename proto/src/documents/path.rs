@@ -31,6 +31,8 @@ pub enum DocumentPath {
     Group(Name),
     /// `access/realms/NAME.toml`
     Realm(Name),
+    /// `mappings.toml`
+    Mappings,
 }
 
 impl DocumentPath {
@@ -57,6 +59,7 @@ impl DocumentPath {
             Self::User(_) => DocumentKind::User,
             Self::Group(_) => DocumentKind::Group,
             Self::Realm(_) => DocumentKind::Realm,
+            Self::Mappings => DocumentKind::Mappings,
         }
     }
 }
@@ -119,6 +122,7 @@ pub fn classify(path: &str) -> Result<PathKind, PathRefused> {
         ("storage.toml", None) => DocumentPath::Storage,
         ("networks.toml", None) => DocumentPath::Networks,
         ("cluster.toml", None) => DocumentPath::Cluster,
+        ("mappings.toml", None) => DocumentPath::Mappings,
         ("vms", Some(file)) => return named(path, file, DocumentPath::Vm),
         ("nodes", Some(file)) => return named(path, file, DocumentPath::Node),
         ("access", Some(file)) => return under_access(path, file),
@@ -208,6 +212,7 @@ impl std::fmt::Display for DocumentPath {
             Self::User(name) => f.write_str(&keys::user_document(name)),
             Self::Group(name) => f.write_str(&keys::group_document(name)),
             Self::Realm(name) => f.write_str(&keys::realm_document(name)),
+            Self::Mappings => f.write_str(keys::MAPPINGS_DOCUMENT),
         }
     }
 }

@@ -89,14 +89,6 @@ impl VmSpec {
                 add(faults, &format!("nics.{index}.queues"), reason.to_owned());
             }
         }
-        for (key, devices) in [("pci", &self.pci), ("usb", &self.usb)] {
-            for (index, device) in devices.iter().enumerate().take(16) {
-                if devices[..index].contains(device) {
-                    let reason = format!("mapping `{}` is listed twice", device.mapping);
-                    add(faults, &format!("{key}.{index}.mapping"), reason);
-                }
-            }
-        }
     }
 
     fn check_cpus(&self, faults: &mut Faults) {
@@ -233,7 +225,6 @@ mod tests {
             ("numa.nodes = 2\nhugepages = '1GiB'", "a multiple of 2GiB"),
             ("hugepages = '4MiB'", "2MiB or 1GiB"),
             ("pci = [{ mapping = 'a' }]\nmemory_max = '2GiB'", "does not work with `pci`"),
-            ("usb = [{ mapping = 'a' }, { mapping = 'a' }]", "listed twice"),
             ("smbios.uuid = 'x'", "a UUID"),
             ("boot.order = ['floppy']", "disk, cdrom or nic"),
         ] {

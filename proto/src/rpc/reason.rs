@@ -184,6 +184,8 @@ reasons! {
     UplinkMissing = "uplink-missing", FailedPrecondition;
     /// A node uses the network's uplink interface itself, or its previous uplink is still in the bridge.
     UplinkInUse = "uplink-in-use", FailedPrecondition;
+    /// A VM names a mapping that does not exist, or that is of the other kind.
+    MappingNotFound = "mapping-not-found", NotFound;
     /// The change would leave the cluster without an administrator.
     LastAdministrator = "last-administrator", FailedPrecondition;
     /// There is no such secret.

@@ -73,6 +73,9 @@ fn example(kind: DocumentKind) -> &'static str {
             "role = 'viewer'\ngrants = [{ role = 'viewer', tag = 'web' }]\n\
              quota = { cpus = 1, memory = 1, disk = 1 }\n"
         }
+        DocumentKind::Mappings => {
+            "[mappings.a]\nkind = 'pci'\nid = '8086:10d3'\nnodes = { n1 = [] }\nnotes = 'rack 4'\n"
+        }
         DocumentKind::Realm => "kind = 'ldap'\nservers = ['ldaps://a']\nbase_dn = 'dc=a'\n",
     }
 }

@@ -45,6 +45,8 @@ const ADDED: &[(&str, u32)] = &[
     ("RealmKind::Ldap", 1),
     ("RealmKind::Ad", 1),
     ("RealmKind::Oidc", 1),
+    ("MappingKind::Pci", 1),
+    ("MappingKind::Usb", 1),
     ("PoolKind::Nfs", 1),
     ("PoolKind::Replicated", 1),
     ("PoolKind::Rbd", 1),

@@ -165,6 +165,11 @@ async fn find_target(
         return Err(super::why_missing(store, vm).await);
     };
     check_phase(peers, vm, view.placement.phase)?;
+    if let Some(mapping) = snapshot.state.rules.devices().needs(vm).first() {
+        let cause = format!("VM `{vm}` has a device of mapping `{mapping}`, which cannot migrate");
+        let remedy = "shut the VM down and drain this node, or remove the device";
+        return Err(Failure::new(Reason::NotMigratable, cause).with_remedy(remedy));
+    }
     let refuse = |target: &str, why: Denied| {
         Failure::new(Reason::NoPlacement, format!("VM `{vm}` cannot move to {target}: {why}"))
     };

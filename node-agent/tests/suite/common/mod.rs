@@ -152,6 +152,7 @@ pub(crate) fn launch(folder: &Path, vm: &str) -> Launch {
         incoming: None,
         saved: Vec::new(),
         fenced_locks: Vec::new(),
+        passthrough: Default::default(),
         pc: Default::default(),
     }
 }

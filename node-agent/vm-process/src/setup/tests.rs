@@ -44,6 +44,7 @@ fn process(folder: &Path) -> ProcessLaunch {
         incoming: None,
         saved: Vec::new(),
         fenced_locks: Vec::new(),
+        passthrough: Default::default(),
         pc: Default::default(),
         spec,
     };

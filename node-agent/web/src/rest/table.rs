@@ -127,6 +127,12 @@ pub(crate) static TABLE: &[(&str, &[Route])] = &[
         post("/networks", "Storage.CreateNetwork", "Create a network"),
         delete("/networks/{name}", "Storage.DeleteNetwork", "Delete a network"),
     ]),
+    ("Passthrough", &[
+        get("/mappings", "Mappings.List", "List mappings of PCI and USB devices"),
+        post("/mappings", "Mappings.Create", "Create a mapping"),
+        delete("/mappings/{name}", "Mappings.Delete", "Delete a mapping"),
+        get("/nodes/{node}/devices", "Mappings.ListDevices", "List a node's PCI and USB devices"),
+    ]),
     ("Monitoring", &[
         get("/events", "Monitoring.Events", "Stream notices of what has changed").kind(Kind::Events),
         get("/vms/{vm}/usage", "Monitoring.UsageHistory", "Show a VM's recent usage"),
