@@ -26,6 +26,7 @@ mod devices;
 mod discs;
 mod disk_move;
 mod disks;
+mod display;
 mod exit;
 mod folder;
 mod guest_agent;
@@ -64,6 +65,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
 use nix::sys::prctl::set_name;
+use proto::v1::vm_display_server::VmDisplayServer;
 use proto::v1::vm_process_server::VmProcessServer;
 use tokio_stream::wrappers::UnixListenerStream;
 use vmm_core::machine::{Machine, MachineError, MachineEvent};
@@ -271,6 +273,7 @@ impl Started {
             let service = VmProcessServer::new(service::Service(Arc::clone(&control)));
             tonic::transport::Server::builder()
                 .add_service(service)
+                .add_service(VmDisplayServer::new(display::Service(Arc::clone(&control))))
                 .serve_with_incoming(UnixListenerStream::new(listener))
                 .await?;
             Ok::<(), BoxError>(())

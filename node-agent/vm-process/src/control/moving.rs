@@ -41,6 +41,10 @@ impl Control {
         if let Some(vsock) = self.machine.vsock() {
             vsock.break_off();
         }
+        // Viewers reconnect to the target, while this process may still serve memory.
+        if let Some(display) = self.machine.display() {
+            display.close();
+        }
         let phase = std::mem::replace(&mut state.phase, Phase::Ending);
         if let Phase::AwaitingCommit { id, decide, serves } = phase {
             state.phase = Phase::Migrated { id, serves };
