@@ -15,6 +15,7 @@ pub mod legacy;
 pub mod machine;
 pub mod memory;
 pub mod migrate;
+pub mod pc;
 pub mod pci;
 pub mod rfb;
 pub mod saved;

@@ -6,9 +6,11 @@
 //! after them.
 
 mod kvm;
+mod lines;
 mod routing;
 
 pub use kvm::KvmPlatform;
+pub use lines::{IrqLine, IrqLines};
 pub use routing::{Gsi, GsiRouter};
 
 use vmm_sys_util::eventfd::EventFd;

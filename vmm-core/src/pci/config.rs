@@ -23,14 +23,19 @@ const STATUS_CAPABILITIES: u16 = 1 << 4;
 
 /// Who a function is.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Identity {
-    pub(crate) vendor: u16,
-    pub(crate) device: u16,
-    pub(crate) revision: u8,
+pub struct Identity {
+    /// Vendor ID.
+    pub vendor: u16,
+    /// Device ID.
+    pub device: u16,
+    /// Revision ID.
+    pub revision: u8,
     /// Base class, subclass, programming interface.
-    pub(crate) class: [u8; 3],
-    pub(crate) subsystem_vendor: u16,
-    pub(crate) subsystem: u16,
+    pub class: [u8; 3],
+    /// Subsystem vendor ID.
+    pub subsystem_vendor: u16,
+    /// Subsystem ID.
+    pub subsystem: u16,
 }
 
 /// The one memory BAR (BAR 0, 32 bits) that a function has.
@@ -105,7 +110,17 @@ impl ConfigSpace {
         self.bytes[offset..offset + bytes.len()].copy_from_slice(bytes);
     }
 
-    fn allow(&mut self, offset: usize, mask: &[u8]) {
+    /// Sets registers and their power-on value.
+    pub(crate) fn set(&mut self, offset: usize, bytes: &[u8]) {
+        self.put(offset, bytes);
+        self.initial[offset..offset + bytes.len()].copy_from_slice(bytes);
+    }
+
+    pub(crate) fn place_next_capability(&mut self, offset: usize) {
+        self.next_capability = offset;
+    }
+
+    pub(crate) fn allow(&mut self, offset: usize, mask: &[u8]) {
         self.writable[offset..offset + mask.len()].copy_from_slice(mask);
     }
 

@@ -19,17 +19,23 @@
 mod access;
 mod chipset;
 mod config;
+mod function;
+mod header;
+mod irq;
 mod msix;
 mod root;
 
-pub use config::ConfigState;
+pub use config::{ConfigState, Identity};
+pub use function::PciFunction;
+pub use header::{Bar, PciConfig, ROM_BAR};
+pub use irq::{IrqMode, PciIrq};
 pub use msix::{Msix, MsixState, NO_VECTOR};
 pub use root::{
     NewDevice, PciError, PciLayout, PciRoot, SECTION_CHIP, SECTION_DEVICE, SECTION_ROOT,
     SECTION_TRANSPORT,
 };
 
-pub(crate) use config::{BarSpec, ConfigSpace, Identity};
+pub(crate) use config::{BarSpec, ConfigSpace};
 
 /// Slots on the bus; slot 0 is the host bridge, slot 1 the rest of the chipset where there is one, and the last is
 /// for a disk that stays behind all others.

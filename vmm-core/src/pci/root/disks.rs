@@ -37,6 +37,7 @@ impl PciRoot {
     pub(crate) fn announce_size(&self, image: &Arc<Image>) {
         let mut functions = self.lock();
         if let Some(disk) = disk_with(&mut functions, image) {
+            disk.device_mut().size_changed();
             disk.config_changed();
         }
     }

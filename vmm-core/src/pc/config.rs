@@ -1,0 +1,42 @@
+//! What a Q35 machine has in addition to its [`MachineConfig`](crate::machine::MachineConfig).
+
+/// How a disk or a CD-ROM drive is attached.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum DriveBus {
+    /// virtio-blk for a disk, virtio-scsi for a CD-ROM drive.
+    #[default]
+    Virtio,
+    /// A virtio-scsi controller of its own.
+    Scsi,
+    /// A port of the AHCI controller.
+    Sata,
+}
+
+/// The model of a NIC.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum NicModel {
+    /// virtio-net.
+    #[default]
+    Virtio,
+    /// Intel 82540EM.
+    E1000,
+}
+
+/// The devices and options of a Q35 machine. Start from [`PcConfig::default`] and set fields.
+/// Files are open already.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct PcConfig {
+    /// The bus of each of `MachineConfig::disks`; virtio where the list ends.
+    pub disk_buses: Vec<DriveBus>,
+    /// The bus of `MachineConfig::last_disk`.
+    pub last_disk_bus: DriveBus,
+    /// The bus of each of `MachineConfig::cdroms`; virtio where the list ends.
+    pub cdrom_buses: Vec<DriveBus>,
+    /// The model of each of `MachineConfig::nics`; virtio where the list ends.
+    pub nic_models: Vec<NicModel>,
+    /// A standard VGA adapter.
+    pub display: bool,
+    /// A USB tablet.
+    pub tablet: bool,
+}

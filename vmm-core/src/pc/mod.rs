@@ -1,0 +1,35 @@
+//! The Q35 machine (`q35-1`): a PC with the devices that stock firmware, installers and operating
+//! systems have drivers for.
+//!
+//! [`PcConfig`] says what it has, [`layout`] where that is, and [`Device`] how each device lives.
+//! `build.rs` assembles it. It runs as a [`Machine`](crate::machine::Machine).
+//!
+//! Invariant: what a guest sees of a released machine type never changes.
+
+mod board;
+mod build;
+mod chipset;
+mod config;
+mod device;
+pub mod fake;
+pub mod layout;
+mod map;
+
+pub mod acpi;
+pub mod ahci;
+pub mod e1000;
+pub mod platform;
+pub mod ps2;
+pub mod smm;
+pub mod tpm;
+pub mod usb;
+pub mod vfio;
+pub mod vga;
+
+pub use chipset::{Chipset, ConfigRegisters};
+pub use config::{DriveBus, NicModel, PcConfig};
+pub use device::{Backend, Device, DeviceState, Resources};
+pub use map::DeviceRam;
+
+pub(crate) use board::{Board, Loader, PowerManagement};
+pub(crate) use build::Pc;
