@@ -11,6 +11,7 @@
 //! - [`replication`]: which copy of a replicated disk may be used without the other.
 //! - [`requested`]: what people ask for a VM, and what it means that HA leaves one alone.
 //! - [`owner`]: what a node does about the VMs that the placements say are its own.
+//! - [`handover`]: how a migration gives a VM away with one message.
 //! - [`transition`]: how a start, stop, migration or snapshot restore changes a placement.
 //!
 //! For safety the three parties never compare absolute clocks: each `now_ms` is milliseconds of the caller's
@@ -27,6 +28,7 @@ pub mod by_hand;
 pub mod detector;
 mod devices;
 pub mod edit;
+pub mod handover;
 pub mod lease;
 mod load;
 pub mod locks;

@@ -15,7 +15,7 @@
 //! A process that does not answer is ended where it must not run, and left alone otherwise.
 //! Receiving processes and sources that wait for a commit are told by the placement as well:
 //! RunIncoming, ResolveCommit, Kill. A source that still has memory of a VM that runs elsewhere by now is kept for as
-//! long as that VM may need it.
+//! long as that VM may need it. An open handover has its own rules, in [`crate::handover`].
 
 use proto::record::{Disarm, Phase, Placement, Requested, WaitCause, Waiting};
 use proto::{Generation, NodeId, VmId};
@@ -85,9 +85,11 @@ pub enum Step {
     },
     /// A target that has received everything, and the commit is there: run it.
     RunIncoming,
-    /// The phase says migrating, and no task of this agent is at it: the VM runs on here.
+    /// The phase says migrating, and no task of this agent is at it: the VM runs on here. If a handover is open, the
+    /// process must first confirm that it will never send the message.
     SettleMigration,
-    /// It is to be another node's, and runs no more: give it to that.
+    /// It is to be another node's, and runs no more at its owner: give it to that. Also closes an open handover, at
+    /// either end ([`crate::handover::close`]).
     HandOver,
 }
 
@@ -103,6 +105,10 @@ pub fn decide(
     starting: bool,
     may_start: bool,
 ) -> Step {
+    let handover = |placement| crate::handover::step(me, placement, process, may_start && !starting);
+    if let Some(step) = placement.and_then(handover) {
+        return step;
+    }
     let mine = placement.filter(|placement| placement.owner == me);
     match process {
         Some(process) if process.state == ProcessState::Silent => {

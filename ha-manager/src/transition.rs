@@ -112,8 +112,10 @@ pub fn begin_migration(placement: &mut Placement, target: NodeId, by: MovedBy) {
     begin_move(placement, Phase::Migrating { target }, by);
 }
 
-/// Records that a migration ended before its commit, and that the VM keeps running on its owner.
+/// Records that a migration ended before its commit, and that the VM keeps running on its owner. If a handover is
+/// open, the source's process must have confirmed that it will never send the message.
 pub fn abort_migration(placement: &mut Placement) {
+    placement.handover = None;
     placement.phase = Phase::Started;
 }
 
