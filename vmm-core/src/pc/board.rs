@@ -10,20 +10,11 @@ use crate::boot::{BootError, BootRegisters, BootSource};
 use crate::bus::{Bus, BusDevice};
 use crate::interrupt::IrqLines;
 use crate::legacy::Notify;
-use crate::legacy::slots::Slots;
+use crate::legacy::power::Power;
 use crate::machine::{MachineError, VcpuCount};
 use crate::memory::GuestMemory;
 use crate::memory::dirty::DirtyLog;
 use crate::pci::PciRoot;
-
-/// ICH9 power management. As a [`BusDevice`] it answers at the 128 ports from PMBASE.
-pub(crate) trait PowerManagement: BusDevice {
-    /// Presses the power button. False if the guest does not listen to it.
-    fn press_button(&mut self) -> bool;
-
-    /// Reads or changes the hot-plug registers, then updates the SCI. The device saves them.
-    fn change_slots(&mut self, change: &mut dyn FnMut(&mut Slots));
-}
 
 /// Loads what the machine boots, with the tables that describe the machine.
 pub(crate) trait Loader: Send + Sync {
@@ -68,8 +59,11 @@ pub(crate) struct Board<'a> {
     pub(crate) mmio: &'a mut Bus,
     /// More files for fw_cfg, by name, such as a video BIOS.
     pub(crate) firmware_files: Vec<(String, Vec<u8>)>,
-    /// Set by the platform.
-    pub(crate) power: Option<Arc<Mutex<dyn PowerManagement>>>,
+    /// The power button, sleep control and hot-plug registers, with the SCI. The machine saves and
+    /// resets them; they are on no bus.
+    pub(crate) power: Arc<Mutex<Power>>,
+    /// What answers at the 128 ports from PMBASE. Set by the platform.
+    pub(crate) pm_ports: Option<Arc<Mutex<dyn BusDevice>>>,
     /// Set by the platform.
     pub(crate) loader: Option<Box<dyn Loader>>,
     pub(super) devices: Vec<(u16, Arc<Mutex<dyn Device>>)>,

@@ -8,7 +8,7 @@ pub enum DriveBus {
     Virtio,
     /// A virtio-scsi controller of its own.
     Scsi,
-    /// A port of the AHCI controller.
+    /// An AHCI controller of its own.
     Sata,
 }
 

@@ -2,7 +2,7 @@
 //! once it is released.
 //!
 //! ```text
-//! 0x0000_0000  RAM, up to 2 GiB; the guest sees the VGA window at 0xa_0000..0xc_0000
+//! 0x0000_0000  RAM, up to 2 GiB; the guest sees the VGA window at 0xa_0000..0xb_0000
 //! 0x8000_0000  32-bit PCI window, with 256 MiB of ECAM wherever firmware puts it
 //! 0xfec0_0000  I/O APIC, HPET, TPM, local APICs
 //! 0xff00_0000  flash and firmware, ending at 4 GiB
@@ -13,10 +13,10 @@ use crate::memory::{MemoryError, layout};
 
 /// The most RAM below 4 GiB.
 pub const LOW_RAM_MAX: u64 = 0x8000_0000;
-/// The legacy VGA window. RAM behind it is in guest memory, but vCPUs reach it only in SMM.
+/// The legacy VGA graphics window, MMIO if there is a display. The text window behind it is RAM.
 pub const VGA_WINDOW_START: u64 = 0xa_0000;
 /// Size of the legacy VGA window.
-pub const VGA_WINDOW_BYTES: u64 = 0x2_0000;
+pub const VGA_WINDOW_BYTES: u64 = 0x1_0000;
 /// Start of the 32-bit PCI window. ECAM takes a part of it.
 pub const PCI_WINDOW_START: u64 = LOW_RAM_MAX;
 /// End of the 32-bit PCI window, exclusive.
@@ -60,7 +60,7 @@ pub const PIRQ_GSI: u32 = 16;
 pub const SLOT_VGA: u8 = 1;
 /// Slot of the xHCI controller.
 pub const SLOT_XHCI: u8 = 2;
-/// Slots of virtio devices and NICs. They are hot-pluggable.
+/// Slots of disks, CD-ROM drives, NICs and other virtio devices. They are hot-pluggable.
 pub const SLOTS_PLUGGABLE: std::ops::Range<u8> = 3..29;
 /// Slot of `MachineConfig::last_disk`.
 pub const SLOT_LAST_DISK: u8 = 29;
@@ -68,10 +68,6 @@ pub const SLOT_LAST_DISK: u8 = 29;
 pub const SLOT_ROOT_PORTS: u8 = 30;
 /// Slot of the ICH9: the LPC bridge is function 0.
 pub const SLOT_ICH9: u8 = 31;
-/// The AHCI controller's function in [`SLOT_ICH9`].
-pub const FUNCTION_AHCI: u8 = 2;
-/// `PciRoot::backings` lists the drive at SATA port N under this number plus N.
-pub const FIRST_SATA_HANDLE: u8 = 32;
 
 /// The PIRQ (0 is PIRQA) of a pin (0 is INTA) of a slot on bus 0. SeaBIOS and OVMF assume this.
 #[must_use]
@@ -81,20 +77,12 @@ pub const fn pirq(slot: u8, pin: u8) -> u8 {
 
 /// KVM memory slots. Those below 64 belong to the regions of guest memory, 64 to the flash.
 pub mod memory_slot {
-    /// RAM below the VGA window.
-    pub const BASE_RAM: u32 = 65;
-    /// RAM from the end of the VGA window to the end of low RAM.
-    pub const LOW_RAM: u32 = 66;
+    /// Low RAM above the VGA window.
+    pub const ABOVE_VGA_WINDOW: u32 = 65;
     /// Video memory at its BAR.
-    pub const VIDEO_RAM: u32 = 67;
-    /// Video memory in the VGA window.
-    pub const VGA_WINDOW: u32 = 68;
-    /// TSEG while it is open.
-    pub const TSEG: u32 = 69;
+    pub const VIDEO_RAM: u32 = 66;
     /// The first slot for BARs of devices that are passed through.
     pub const PASSTHROUGH: u32 = 128;
-    /// Added to a slot's number: the slot is in the address space of SMM.
-    pub const SMM: u32 = 1 << 16;
 }
 
 /// Kinds of sections in a saved state. PCI functions need none: the bus saves them.

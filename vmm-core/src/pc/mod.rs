@@ -31,5 +31,5 @@ pub use config::{DriveBus, NicModel, PcConfig};
 pub use device::{Backend, Device, DeviceState, Resources};
 pub use map::DeviceRam;
 
-pub(crate) use board::{Board, Loader, PowerManagement};
+pub(crate) use board::{Board, Loader};
 pub(crate) use build::Pc;

@@ -38,9 +38,9 @@ pub trait PciFunction: Device {
     /// The guest writes 1 to 8 bytes, at any alignment, inside BAR `bar`.
     fn write_bar(&mut self, bar: usize, offset: u64, data: &[u8]);
 
-    /// Its disks, CD-ROM drives or NIC, in the order in which it was given them.
-    fn backends(&mut self) -> Vec<&mut dyn Backend> {
-        Vec::new()
+    /// Its disk, CD-ROM drive or NIC.
+    fn backend(&mut self) -> Option<&mut dyn Backend> {
+        None
     }
 }
 
