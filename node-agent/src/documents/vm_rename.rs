@@ -169,8 +169,8 @@ async fn with_references(
     Ok(txn)
 }
 
-/// The VM's own document. The image of the UEFI variables is named after the VM by default, so the
-/// document has to name it from now on.
+/// The VM's own document. The images of the UEFI variables and of the TPM are named after the VM
+/// by default, so the document has to name them from now on.
 fn with_name(text: &str, spec: &VmSpec, new: &Name) -> Result<String, toml_edit::TomlError> {
     let mut document: DocumentMut = text.parse()?;
     if let Some(name) = document.get_mut("name").and_then(Item::as_value_mut) {
@@ -181,11 +181,10 @@ fn with_name(text: &str, spec: &VmSpec, new: &Name) -> Result<String, toml_edit:
         after.retain(|name| name.as_str() != Some(new.as_str()));
     }
     if spec.boot.variables.is_none()
-        && let Some(image) = spec.uefi_variables()
-        && let Some((_, name)) = image.split_once('/')
-        && let Some(boot) = document.get_mut("boot").and_then(Item::as_table_like_mut)
+        && !spec.state_images().is_empty()
+        && let Some(boot) = document.entry("boot").or_insert(toml_edit::table()).as_table_like_mut()
     {
-        boot.insert("variables", toml_edit::value(name));
+        boot.insert("variables", toml_edit::value(spec.variables_name()));
     }
     Ok(document.to_string())
 }
@@ -237,6 +236,15 @@ mod tests {
 
     fn name(text: &str) -> Name {
         text.parse().unwrap()
+    }
+
+    #[test]
+    fn a_vm_without_uefi_keeps_its_tpm() {
+        let text = "name = \"web\"\nmemory = \"64MiB\"\nmachine = \"q35\"\ntpm = true\n\
+                    [[disks]]\nimage = \"p/disk\"\n";
+        let spec = VmSpec::parse(text).unwrap();
+        let renamed = with_name(text, &spec, &"shop".parse().unwrap()).unwrap();
+        assert_eq!(VmSpec::parse(&renamed).unwrap().state_images(), ["p/web.tpm"], "{renamed}");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::Instant;
 use proto::record::NetworkRecord;
 use proto::v1::{FinishMigrationResponse, PrepareMigrationRequest, PrepareMigrationResponse};
 use proto::{CPUS_MAX, Generation, LifeSign, NIC_QUEUES_MAX, Name, VmId, VmSpec};
-use vmm_core::machine::VARIABLES_IMAGE;
+use vmm_core::machine::{TPM_IMAGE, VARIABLES_IMAGE};
 use vmm_core::memory::fault::Userfault;
 use vmm_core::virtio::FencedLock;
 
@@ -353,6 +353,7 @@ impl Disks {
 fn image_of(spec: &VmSpec, index: u16) -> Option<String> {
     match index {
         VARIABLES_IMAGE => spec.uefi_variables(),
+        TPM_IMAGE => spec.tpm_state(),
         index => spec.disks.get(usize::from(index)).map(|disk| disk.image.clone()),
     }
 }

@@ -34,6 +34,9 @@ pub(crate) struct Manifest {
     /// The sign of life that its guest is to give, once it has.
     #[serde(default)]
     pub(super) heard: Option<LifeSign>,
+    /// The VM generation ID of a Q35 machine that was restored from a snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) generation_id: Option<[u8; 16]>,
 }
 
 impl Manifest {
@@ -52,6 +55,7 @@ impl Manifest {
             queues,
             local: LocalFiles::default(),
             heard: None,
+            generation_id: launch.pc.generation_id,
         }
     }
 
@@ -71,6 +75,7 @@ impl Manifest {
         launch.ha = self.ha.unwrap_or(launch.ha);
         launch.cpuid.clone_from(&self.cpuid);
         launch.arch_capabilities = self.arch_capabilities;
+        launch.pc.generation_id = self.generation_id;
         (launch.cpus_max, launch.memory_start) = (self.cpus_room(), self.memory_start);
     }
 
@@ -83,6 +88,7 @@ impl Manifest {
             spec.boot.variables = (!spec.state_images().is_empty()).then(|| spec.variables_name());
             spec.name.clone_from(&self.spec.name);
             spec.ha = HaSpec::default();
+            spec.machine = Some(spec.machine_type());
             spec.cpus_max = Some(spec.cpus_room());
             spec.memory_max = Some(spec.most_memory());
             for disk in &mut spec.disks {

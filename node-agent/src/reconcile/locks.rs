@@ -69,7 +69,7 @@ pub(super) async fn check_disks(
     launch: &Launch,
     placement: &Placement,
 ) -> Result<(), NotLaunched> {
-    let disks: Vec<_> = launch.disks.iter().chain(&launch.variables).cloned().collect();
+    let disks: Vec<_> = launch.images().map(|(_, file)| file.clone()).collect();
     let writer = launch.writer();
     let found = in_time(STORAGE_LIMIT, move || {
         disks.into_iter().find_map(|disk| {

@@ -31,7 +31,7 @@ impl fmt::Display for ImageUse<'_> {
     }
 }
 
-/// All that a VM boots from, then its disks in order, the variables of its firmware, and its CD-ROMs.
+/// All that a VM boots from, then its disks in order, its UEFI variables and TPM state, and its CD-ROMs.
 pub fn image_uses(spec: &VmSpec) -> impl Iterator<Item = ImageUse<'_>> {
     let boot = [
         (&spec.boot.kernel, ImageKind::Kernel),
@@ -46,7 +46,7 @@ pub fn image_uses(spec: &VmSpec) -> impl Iterator<Item = ImageUse<'_>> {
         kind: ImageKind::of_disk(it.format),
         ..disk(it.image.as_str().into(), !it.readonly)
     });
-    let variables = spec.uefi_variables().map(|image| disk(image.into(), true));
+    let variables = spec.state_images().into_iter().map(move |image| disk(image.into(), true));
     let cdroms = spec.discs().map(move |image| disk(image.as_str().into(), false));
     boot.chain(disks).chain(variables).chain(cdroms)
 }

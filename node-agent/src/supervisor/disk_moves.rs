@@ -124,7 +124,7 @@ fn follow(launch: &mut Launch, moved: &MovedImage) {
         launch.disks.remove(number);
         launch.spec.disks.remove(number);
     }
-    for file in launch.disks.iter_mut().chain(&mut launch.variables) {
+    for file in launch.disks.iter_mut().chain(&mut launch.variables).chain(&mut launch.pc.tpm) {
         if file.image == moved.from_image {
             file.image.clone_from(&moved.to_image);
             file.path = moved.to_path.clone().into();

@@ -126,7 +126,10 @@ pub fn resolve(
         firmware: boot_file(&spec.boot.firmware, ImageKind::Firmware)?,
     };
     if boot.kernel.is_none() && boot.firmware.is_none() {
-        boot.firmware = Some(firmware.of(&spec.boot)?);
+        boot.firmware = Some(match spec.has_secure_boot() {
+            true => installed(&firmware.uefi.with_extension("secboot.fd"), "ovmf", "uefi")?,
+            false => firmware.of(&spec.boot)?,
+        });
     }
     let reading = pools.reading();
     let mut disks = Vec::with_capacity(spec.disks.len());
@@ -188,6 +191,27 @@ pub fn resolve(
         passthrough: Default::default(),
         pc: Default::default(),
     })
+}
+
+/// A new TPM's image is all zeros. One that was lost is refused, as a lost disk is.
+fn tpm_file(
+    spec: &VmSpec,
+    pools: &Pools,
+    purpose: Purpose<'_>,
+) -> Result<Option<DiskFile>, ResolveError> {
+    let image = spec.tpm_state().filter(|image| purpose.needs(image));
+    let (Some(image), Some(first)) = (image, spec.disks.first()) else { return Ok(None) };
+    let path = match purpose {
+        Purpose::Boot => pools.boot_disk(&proto::DiskSpec {
+            image: image.clone(),
+            size: Some(proto::ByteSize(vmm_core::pc::tpm::STATE_BYTES)),
+            format: proto::DiskFormat::Raw,
+            readonly: false,
+            ..first.clone()
+        })?,
+        Purpose::Receive { .. } => pools.existing(&image)?,
+    };
+    Ok(Some(DiskFile { path, readonly: false, image }))
 }
 
 fn variables_file(

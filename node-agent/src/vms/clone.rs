@@ -10,7 +10,7 @@ use proto::record::PoolKind;
 use proto::v1::{CopyVmRequest, CreateVmRequest};
 use proto::{LifeSign, Name, Reason, VmSpec, parse_image};
 use toml_edit::{DocumentMut, value};
-use vmm_core::machine::VARIABLES_IMAGE;
+use vmm_core::machine::{TPM_IMAGE, VARIABLES_IMAGE};
 
 use super::copying::{Source, blocking, parse};
 use super::create::{create_on_leader, free_vmid};
@@ -68,10 +68,14 @@ pub(crate) async fn copy(
     let create = request.create;
     let spec = parse(vm, &source.document.value)?;
     let document = for_grants(vms, documents, caller, (&spec, name), document, create).await?;
-    let own = parse(name, &document)?.uefi_variables();
-    let copy_of = |(index, image): &(u32, String)| match &own {
-        Some(variables) if *index == u32::from(VARIABLES_IMAGE) => variables.clone(),
-        _ => image_of(image, vm, name),
+    let own = parse(name, &document)?;
+    let copy_of = |(index, image): &(u32, String)| {
+        let state = match u16::try_from(*index) {
+            Ok(VARIABLES_IMAGE) => own.uefi_variables(),
+            Ok(TPM_IMAGE) => own.tpm_state(),
+            _ => None,
+        };
+        state.unwrap_or_else(|| image_of(image, vm, name))
     };
     let images = source.disks.iter().map(copy_of).collect();
     source.concurrent = spec.template && !source.running;
@@ -297,7 +301,10 @@ fn document_of(
     if let Some(boot) = document.get_mut("boot").and_then(|it| it.as_table_like_mut()) {
         boot.remove("variables");
     }
-    let is_disk = |(index, _): &&(u32, String)| *index != u32::from(VARIABLES_IMAGE);
+    if let Some(smbios) = document.get_mut("smbios").and_then(|it| it.as_table_like_mut()) {
+        smbios.remove("uuid");
+    }
+    let is_disk = |(index, _): &&(u32, String)| *index < u32::from(VARIABLES_IMAGE);
     for (index, image) in source.disks.iter().filter(is_disk) {
         let index = usize::try_from(*index).unwrap_or(usize::MAX);
         document["disks"][index]["image"] = value(renamed(image));
@@ -324,6 +331,7 @@ fn document_of(
         }
     }
     let document = document.to_string();
+    let document = super::create::pinned(&document, &spec, spec.machine_type()).unwrap_or(document);
     VmSpec::parse(&document).map_err(|error| broken(error.to_string()))?;
     Ok(document)
 }
@@ -364,6 +372,18 @@ mod tests {
         let copy = VmSpec::parse(&copied).unwrap().uefi_variables();
         assert_eq!(copy, Some(image_of(&variables, &web, &shop)));
         assert_eq!(image_of("p/website.raw", &web, &shop), "p/shop-website.raw");
+    }
+
+    #[test]
+    fn the_clone_of_a_pc_keeps_its_machine_version_but_not_its_uuid() {
+        let text = "name = \"a\"\nmemory = \"64MiB\"\nmachine = \"q35\" # PC\ncdroms = [\"p/iso\"]\n\
+                    [smbios]\nuuid = \"7b10d7af-b932-4c66-b2c3-3996152ec465\"\nsku = \"x\"\n";
+        let (a, b): (Name, Name) = ("a".parse().unwrap(), "b".parse().unwrap());
+        let document = Versioned { value: text.to_owned(), revision: Revision(1) };
+        let source = Source::of(a, false, Generation(1), document, Vec::new());
+        let expected = "name = \"b\"\nmemory = \"64MiB\"\nmachine = \"q35-1\" # PC\n\
+                        cdroms = [\"p/iso\"]\n[smbios]\nsku = \"x\"\n";
+        assert_eq!(document_of(&source, &b, str::to_owned).unwrap(), expected);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use cluster::Consistency;
 use proto::record::{Phase, SnapshotMemory};
 use proto::v1::PageRange;
 use proto::{Generation, Name, Reason, VmSpec};
-use vmm_core::machine::VARIABLES_IMAGE;
+use vmm_core::machine::{TPM_IMAGE, VARIABLES_IMAGE};
 
 use super::Vms;
 use super::snapshots::restore_in_progress;
@@ -118,7 +118,8 @@ impl Source {
         let document = vms.store.document(vm, Consistency::Linearizable).await?;
         let document = document.ok_or_else(|| Failure::vm_not_found(vm))?;
         let spec = parse(vm, &document.value)?;
-        let variables = variables(vms, &spec).await?;
+        let variables = if_created(vms, spec.uefi_variables()).await?;
+        let tpm = if_created(vms, spec.tpm_state()).await?;
         let written = (0..).zip(spec.disks).filter(|(_, disk)| !disk.readonly);
         let mut disks: Vec<_> = written.map(|(index, disk)| (index, disk.image)).collect();
         if disks.is_empty() {
@@ -126,6 +127,7 @@ impl Source {
             return Err(Failure::new(Reason::FailedPrecondition, cause));
         }
         disks.extend(variables.map(|image| (u32::from(VARIABLES_IMAGE), image)));
+        disks.extend(tpm.map(|image| (u32::from(TPM_IMAGE), image)));
         let generation = placement.generation;
         Ok(Self { vm: vm.clone(), running, generation, document, disks, concurrent: false })
     }
@@ -277,9 +279,9 @@ impl Source {
     }
 }
 
-/// The image with the variables of a VM's firmware, if it has one. The first start makes it.
-async fn variables(vms: &Vms, spec: &VmSpec) -> Result<Option<String>, Failure> {
-    let Some(image) = spec.uefi_variables() else { return Ok(None) };
+/// The image with a VM's UEFI variables or TPM state, if it exists. The first start creates it.
+async fn if_created(vms: &Vms, image: Option<String>) -> Result<Option<String>, Failure> {
+    let Some(image) = image else { return Ok(None) };
     let pools = vms.store.open_pools(Consistency::Stale).await?;
     let look = move || match pools.existing(&image) {
         Err(StorageError::MissingImage { .. }) => Ok(None),

@@ -8,7 +8,7 @@ use ha_manager::{Mobility, Observations, VmView, check_stopped, place_stopped};
 use proto::record::{Phase, Placement, PoolRecord};
 use proto::v1::{CreateVmRequest, CreateVmResponse};
 use proto::{
-    DiskSpec, Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, VmSpec, keys, parse_image,
+    DiskSpec, MachineType, Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, VmSpec, keys, parse_image,
 };
 
 use super::start::start;
@@ -44,10 +44,13 @@ pub(super) async fn create(
     vms: &Vms,
     documents: &Documents,
     caller: &Caller,
-    request: CreateVmRequest,
+    mut request: CreateVmRequest,
 ) -> Result<CreateVmResponse, Failure> {
     let invalid = |error: proto::DocumentError| Failure::new(Reason::InvalidDocument, error);
     let spec = VmSpec::parse(&request.document).map_err(invalid)?;
+    if let Some(pinned) = pinned(&request.document, &spec, MachineType::NEWEST_Q35) {
+        request.document = pinned;
+    }
     let path = keys::vm_document(&spec.name);
     let change = FileChange::write(path, request.document.clone()).if_revision(Revision(0));
     let no_id = || Failure::new(Reason::InvalidArgument, "`id` is not a valid VM ID (a UUID)");
@@ -82,6 +85,20 @@ pub(super) async fn create(
         false => String::new(),
     };
     Ok(CreateVmResponse { vm: Some(show(vms, &spec.name).await?), task_id })
+}
+
+/// The document with `version` as its machine, if it has a Q35 machine without a version.
+pub(super) fn pinned(document: &str, spec: &VmSpec, version: MachineType) -> Option<String> {
+    if !spec.is_pc() || !matches!(spec.machine, None | Some(MachineType::Q35)) {
+        return None;
+    }
+    let mut document: toml_edit::DocumentMut = document.parse().ok()?;
+    let mut word = toml_edit::Value::from(version.word());
+    if let Some(present) = document.get("machine").and_then(toml_edit::Item::as_value) {
+        *word.decor_mut() = present.decor().clone();
+    }
+    document["machine"] = toml_edit::Item::Value(word);
+    Some(document.to_string())
 }
 
 /// `wanted` if no VM has that numeric ID, or without it the lowest free one. Reserves nothing.

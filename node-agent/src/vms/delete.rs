@@ -51,7 +51,7 @@ pub(crate) async fn with_disks(
 /// Read-only disks, CD-ROMs and boot files are not among them: they are meant to be shared.
 fn own_images(spec: &VmSpec) -> Vec<String> {
     let disks = spec.disks.iter().filter(|disk| !disk.readonly).map(|disk| disk.image.clone());
-    disks.chain(spec.uefi_variables()).collect()
+    disks.chain(spec.state_images()).collect()
 }
 
 struct Deletion {

@@ -92,8 +92,11 @@ impl Exchange {
     pub(crate) fn between(before: &VmSpec, after: &VmSpec) -> Option<Self> {
         // The machine stays as it was made, whatever its guest is to have of its memory.
         let of_memory = if before.most_memory() == after.most_memory() { after } else { before };
+        let of_machine = if before.machine_type() == after.machine_type() { after } else { before };
+        let of_cpus = if before.fixes_cpus().is_none() { after } else { before };
         let same = VmSpec {
-            cpus: after.cpus,
+            machine: of_machine.machine,
+            cpus: of_cpus.cpus,
             memory: of_memory.memory,
             memory_max: of_memory.memory_max,
             ha: after.ha.clone(),
@@ -417,6 +420,22 @@ mod tests {
             text.push_str(&format!("[[nics]]\nnetwork = \"{network}\"\n"));
         }
         VmSpec::parse(&text).unwrap().get().clone()
+    }
+
+    #[test]
+    fn a_running_pc_keeps_its_hardware() {
+        let pc = VmSpec { machine: Some(proto::MachineType::Q35V1), cpus: 4, ..spec("a", "lan") };
+        let changes = |before: &VmSpec, change: fn(&mut VmSpec)| {
+            let mut after = before.clone();
+            change(&mut after);
+            Exchange::between(before, &after).is_some()
+        };
+        assert!(changes(&pc, |it| it.machine = Some(proto::MachineType::Q35)));
+        assert!(!changes(&pc, |it| it.machine = None));
+        assert!(!changes(&pc, |it| it.disks[0].bus = Some(proto::DiskBus::Sata)));
+        assert!(changes(&pc, |it| it.cpus = 2));
+        let numa = Some(proto::NumaSpec { nodes: 2, host_nodes: Vec::new() });
+        assert!(!changes(&VmSpec { numa, ..pc }, |it| it.cpus = 2));
     }
 
     #[test]

@@ -92,7 +92,7 @@ impl Export {
                 continue;
             }
             let opened = match self.pools_for(used.written).open_image(&image) {
-                // The first start creates the UEFI variables.
+                // The first start creates the UEFI variables and the TPM state.
                 Err(StorageError::MissingImage { .. }) if used.written => continue,
                 opened => opened?,
             };

@@ -150,6 +150,8 @@ pub enum ImageKind {
     Firmware,
     /// The UEFI variables of a VM that Holdfast exported.
     UefiVariables,
+    /// The TPM state of a VM that Holdfast exported.
+    TpmState,
 }
 
 /// Where the content of an image is.

@@ -282,6 +282,12 @@ impl Launch {
         self.said_of(disk).map_or(DiskFormat::Raw, |said| said.format)
     }
 
+    /// The controller of a disk.
+    #[must_use]
+    pub fn bus(&self, disk: &DiskFile) -> proto::DiskBus {
+        self.said_of(disk).map_or(self.spec.default_bus(), |said| self.spec.bus_of(said))
+    }
+
     /// What the document says of a disk: of the firmware's variables, nothing.
     fn said_of(&self, disk: &DiskFile) -> Option<&DiskSpec> {
         self.spec.disks.iter().find(|said| said.image == disk.image)

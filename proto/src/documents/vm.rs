@@ -213,7 +213,8 @@ table! {
                 order.len() <= 32 && order.iter().all(|entry| boot_entry(entry).is_some())
             };
         /// Name of the image with the UEFI variables, in the pool of the first disk. `vm rename`
-        /// sets it, so that the VM keeps its boot entries.
+        /// sets it, so that the VM keeps its boot entries. A TPM's state has the same name, with
+        /// `.tpm` in place of `.efivars`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         variables: Option<String>, otherwise "NAME.efivars",
             where "an image name without the pool" => |name| {
@@ -707,6 +708,27 @@ impl VmSpec {
             Some(name) => format!("{pool}/{name}"),
             None => format!("{pool}/{}.efivars", self.name),
         })
+    }
+
+    /// The value of `boot.variables`, with its default.
+    #[must_use]
+    pub fn variables_name(&self) -> String {
+        self.boot.variables.clone().unwrap_or_else(|| format!("{}.efivars", self.name))
+    }
+
+    /// The image, as `pool/name`, with the state of the VM's TPM. It is named after the UEFI
+    /// variables, whether or not the VM has any: `web.tpm` goes with `web.efivars`.
+    #[must_use]
+    pub fn tpm_state(&self) -> Option<String> {
+        let (pool, _) = self.disks.first().filter(|_| self.has_tpm())?.image.split_once('/')?;
+        let name = self.variables_name();
+        Some(format!("{pool}/{}.tpm", name.strip_suffix(".efivars").unwrap_or(&name)))
+    }
+
+    /// The images that the VM writes besides its disks: its UEFI variables and its TPM's state.
+    #[must_use]
+    pub fn state_images(&self) -> Vec<String> {
+        self.uefi_variables().into_iter().chain(self.tpm_state()).collect()
     }
 
     /// Checks everything that can be checked without knowing the cluster.

@@ -9,6 +9,7 @@ use kvm_ioctls::VmFd;
 use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryRegion};
 
 use crate::memory::{GuestMemory, MemoryError, layout};
+use crate::pc::layout::memory_slot;
 
 /// The cells.
 #[derive(Debug)]
@@ -18,6 +19,8 @@ pub(crate) struct Cells {
     /// Whose guest sees them through a window. `None`: each of its reads is an exit.
     vm: Option<Arc<VmFd>>,
     is_shown: bool,
+    /// Only system management mode can write, and only its window closes.
+    pub(super) is_protected: bool,
 }
 
 impl Cells {
@@ -30,7 +33,14 @@ impl Cells {
         let length = usize::try_from(bytes).unwrap_or(usize::MAX);
         let memory = GuestMemory::from_ranges(&[(start, length)])
             .map_err(|source| MemoryError::Map { bytes, source })?;
-        Ok(Self { memory, start, vm, is_shown: false })
+        Ok(Self { memory, start, vm, is_shown: false, is_protected: false })
+    }
+
+    /// Reserves the chip's commands for system management mode. Other code always reads the cells.
+    pub(super) fn protect(&mut self) {
+        self.show(true);
+        (self.is_protected, self.is_shown) = (true, false);
+        self.show(true);
     }
 
     fn at(&self, offset: u64) -> GuestAddress {
@@ -59,7 +69,7 @@ impl Cells {
         let vm = self.vm.as_ref().filter(|_| shown != self.is_shown);
         let (Some(vm), Some(region)) = (vm, self.memory.iter().next()) else { return };
         let window = kvm_userspace_memory_region {
-            slot: layout::VARIABLES_SLOT,
+            slot: layout::VARIABLES_SLOT | if self.is_protected { memory_slot::SMM } else { 0 },
             flags: KVM_MEM_READONLY,
             guest_phys_addr: self.start.0,
             // Without any it is taken away.

@@ -13,6 +13,8 @@
 
 mod cells;
 mod commands;
+mod keys;
+mod store;
 mod writes;
 
 use std::io;
@@ -25,6 +27,7 @@ use self::commands::Change;
 use self::writes::{BLOCK, Writes};
 use crate::bus::BusDevice;
 use crate::gate::WriteGate;
+use crate::vcpu::smm;
 use crate::virtio::{Image, ImageError};
 
 const ERASED: [u8; BLOCK] = [0xff; BLOCK];
@@ -40,9 +43,20 @@ impl Flash {
     /// A chip whose content is in `image`, which is as large. It has none before [`Self::lock`], and nothing is written
     /// before [`Self::start`].
     pub(crate) fn new(image: Image, cells: Cells) -> Self {
-        let mut chip = Chip { commands: Commands::default(), cells, writes: Writes::default() };
+        let (commands, writes) = (Commands::default(), Writes::default());
+        let mut chip = Chip { commands, cells, writes, secure_boot: None };
         chip.cells.show(true);
         Self { chip: Arc::new(Mutex::new(chip)), image: Arc::new(Mutex::new(Arc::new(image))) }
+    }
+
+    /// Lets only system management mode write to the chip. Before the VM runs.
+    pub(crate) fn protect(&self) {
+        self.chip().cells.protect();
+    }
+
+    /// Has the first [`lock`](Self::lock) turn Secure Boot on or off. For a VM that is to boot.
+    pub(crate) fn set_secure_boot(&self, is_on: bool) {
+        self.chip().secure_boot = Some(is_on);
     }
 
     /// Starts the thread that writes to the file as long as `gate` is open, unless there is one. Before the VM runs.
@@ -84,11 +98,11 @@ impl Flash {
         let image = self.image();
         image.lock()?;
         let mut content = vec![0; usize::try_from(image.bytes()).unwrap_or(0)];
-        if let Err(source) = image.read_pages(0, &mut content) {
+        let read = image.read_pages(0, &mut content);
+        if let Err(source) = read.and_then(|()| self.chip().load(&content)) {
             image.unlock()?;
             return Err(ImageError::Read { path: image.path().to_owned(), source });
         }
-        self.chip().cells.write(0, &content);
         Ok(())
     }
 
@@ -130,9 +144,23 @@ struct Chip {
     commands: Commands,
     cells: Cells,
     writes: Writes,
+    /// The setting that is yet to be applied to the variables.
+    secure_boot: Option<bool>,
 }
 
 impl Chip {
+    fn load(&mut self, content: &[u8]) -> io::Result<()> {
+        self.cells.write(0, content);
+        let Some(is_on) = self.secure_boot.take() else { return Ok(()) };
+        for (offset, bytes) in keys::plan(content, is_on)? {
+            if !self.change(offset as u64, &bytes) {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            self.writes.end();
+        }
+        Ok(())
+    }
+
     fn take(&mut self, offset: u64, byte: u8) {
         if let Some(change) = self.commands.take(byte) {
             let is_made = match change {
@@ -171,6 +199,9 @@ impl BusDevice for Chip {
 
     /// The chip is one byte wide: what is wider comes to it in several writes.
     fn write(&mut self, offset: u64, data: &[u8]) {
+        if self.cells.is_protected && !smm::in_smm() {
+            return;
+        }
         for (index, byte) in (0_u64..).zip(data) {
             self.take(offset.saturating_add(index), *byte);
         }

@@ -128,3 +128,30 @@ fn any_access_is_answered() {
     }
     flash.flush().unwrap();
 }
+
+#[test]
+fn a_protected_chip_is_written_only_in_system_management_mode() {
+    let (file, flash) = flash();
+    flash.protect();
+    for (in_smm, expected) in [(false, 0), (true, 0x5a)] {
+        smm::set_in_smm(in_smm);
+        write(&flash, 7, &[0x10, 0x5a, 0xff]);
+        flash.flush().unwrap();
+        assert_eq!((read(&flash, 7), in_file(&file, 7)), (expected, expected));
+    }
+}
+
+#[test]
+fn secure_boot_keys_reach_the_file() {
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), store::empty(0x1_0000 - 72)).unwrap();
+    let image = Image::open(file.path(), false).unwrap();
+    let flash = Flash::new(image, Cells::new(0xffc0_0000, 0x1_0000, None).unwrap());
+    flash.set_secure_boot(true);
+    flash.start(&WriteGate::default()).unwrap();
+    flash.lock().unwrap();
+    flash.flush().unwrap();
+    let content = std::fs::read(file.path()).unwrap();
+    assert!(content.windows(20).any(|text| text == b"Windows UEFI CA 2023"));
+    assert!(keys::plan(&content, true).unwrap().is_empty());
+}

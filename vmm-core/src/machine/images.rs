@@ -1,15 +1,19 @@
-//! The images that a machine's guest may write: its disks', and the one with its firmware's variables.
+//! The images that a machine's guest may write: its disks', and those with its firmware's variables and its TPM's state.
 
 use std::io;
 use std::sync::Arc;
 
 use super::build::lock;
 use super::{Machine, MachineError, RunState};
+use crate::pc::tpm::Tpm;
+use crate::pci::PciError;
 use crate::virtio::{Image, ImageTransfer};
 
 /// The number that the image with UEFI variables has among a machine's. Disks have those from 0 on, of which a bus
 /// has fewer.
 pub const VARIABLES_IMAGE: u16 = 256;
+/// The number of the image with the TPM's state.
+pub const TPM_IMAGE: u16 = 257;
 
 impl Machine {
     /// The images with their numbers.
@@ -17,7 +21,8 @@ impl Machine {
     pub fn images(&self) -> Vec<(u16, Arc<Image>)> {
         let variables = self.legacy.flash.iter();
         let variables = variables.map(|flash| (VARIABLES_IMAGE, flash.image()));
-        (0..).zip(self.pci.images()).chain(variables).collect()
+        let tpm = self.part::<Tpm>().map(|tpm| (TPM_IMAGE, tpm.image()));
+        (0..).zip(self.pci.images()).chain(variables).chain(tpm).collect()
     }
 
     /// Replaces an image by its complete copy. The guest notices nothing.
@@ -33,6 +38,8 @@ impl Machine {
         let flash = self.legacy.flash.as_ref().filter(|flash| Arc::ptr_eq(&flash.image(), old));
         if let Some(flash) = flash {
             flash.replace_image(new);
+        } else if let Some(tpm) = self.part::<Tpm>().filter(|tpm| Arc::ptr_eq(&tpm.image(), old)) {
+            tpm.replace_image(new);
         } else if !self.pci.replace_image(old, new) {
             return Err(MachineError::WrongState { is: *state, wanted: "using the copied image" });
         }
@@ -57,12 +64,19 @@ impl Machine {
     /// [`MachineError::is_in_use`] tells whether another has it.
     pub fn lock_images(&self) -> Result<(), MachineError> {
         self.pci.lock_disks()?;
-        let Some(flash) = &self.legacy.flash else { return Ok(()) };
-        if let Err(error) = flash.lock() {
-            self.pci.unlock_disks()?;
-            return Err(error.into());
+        let locked = self.lock_state_images();
+        if locked.is_err() {
+            self.unlock_images()?;
         }
-        Ok(())
+        locked
+    }
+
+    fn lock_state_images(&self) -> Result<(), MachineError> {
+        if let Some(tpm) = self.part::<Tpm>() {
+            tpm.lock_image().map_err(PciError::Image)?;
+        }
+        // Last, because it may write.
+        Ok(self.legacy.flash.as_ref().map_or(Ok(()), |flash| flash.lock())?)
     }
 
     /// Gives the locks up.
@@ -71,6 +85,9 @@ impl Machine {
     /// [`MachineError::Pci`], [`MachineError::Variables`].
     pub fn unlock_images(&self) -> Result<(), MachineError> {
         self.pci.unlock_disks()?;
+        if let Some(tpm) = self.part::<Tpm>() {
+            tpm.unlock_image().map_err(PciError::Image)?;
+        }
         let flash = self.legacy.flash.as_ref();
         Ok(flash.map_or(Ok(()), |flash| flash.unlock())?)
     }

@@ -51,7 +51,7 @@ use crate::virtio::{BalloonControl, MemControl, VsockHost};
 pub use config::{MachineConfig, VCPUS_MAX, VcpuCount};
 pub use error::MachineError;
 pub use event::{MachineEvent, ResetCause};
-pub use images::VARIABLES_IMAGE;
+pub use images::{TPM_IMAGE, VARIABLES_IMAGE};
 pub use saved::Saving;
 pub use trial::{sample_new_vcpu, try_tsc_rate, try_vcpu_sample};
 

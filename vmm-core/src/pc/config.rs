@@ -39,4 +39,9 @@ pub struct PcConfig {
     pub display: bool,
     /// A USB tablet.
     pub tablet: bool,
+    /// A TPM 2.0.
+    pub tpm: Option<std::sync::Arc<super::tpm::Tpm>>,
+    /// Secure Boot: system management mode, which alone can write the UEFI variables. The firmware
+    /// must be built for it.
+    pub secure_boot: bool,
 }

@@ -7,6 +7,7 @@ mod control;
 pub(crate) mod msr;
 mod pulse;
 mod run;
+pub(crate) mod smm;
 mod state;
 mod throttle;
 

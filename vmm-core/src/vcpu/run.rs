@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
+use kvm_bindings::KVM_RUN_X86_SMM;
 use kvm_ioctls::{VcpuExit, VcpuFd};
 
 use super::control::{Goal, KickTarget, VcpuControl, install_kick_handler};
+use super::smm;
 use crate::bus::Bus;
 use crate::gate::WriteGate;
 use crate::legacy::Notify;
@@ -142,7 +144,12 @@ impl VcpuContext {
         };
         match exit {
             VcpuExit::MmioRead(address, data) => self.buses.memory.read(address, data),
-            VcpuExit::MmioWrite(address, data) => self.buses.memory.write(address, data),
+            VcpuExit::MmioWrite(address, data) => {
+                let (mut copy, length) = ([0; 8], data.len().min(8));
+                copy[..length].copy_from_slice(&data[..length]);
+                smm::set_in_smm(u32::from(vcpu.get_kvm_run().flags) & KVM_RUN_X86_SMM != 0);
+                self.buses.memory.write(address, &copy[..length]);
+            }
             VcpuExit::IoIn(port, data) => {
                 let (pointer, length) = (data.as_mut_ptr(), data.len());
                 let size = io_size(vcpu);
@@ -160,6 +167,11 @@ impl VcpuContext {
                 let data = unsafe { std::slice::from_raw_parts(pointer, length) };
                 for element in data.chunks(size) {
                     self.buses.port.write(u64::from(port), element);
+                }
+                if smm::take_smi_request()
+                    && let Err(error) = vcpu.smi()
+                {
+                    return self.crashed(vcpu, &|_| format!("KVM_SMI failed: {error}"));
                 }
             }
             VcpuExit::Shutdown => {

@@ -223,7 +223,7 @@ impl VcpuState {
     }
 
     /// A guest can send an SMI to a vCPU that waits for its SIPI. KVM reports both, but does not take them together. The
-    /// SMI is dropped: these machines have no use for system management mode.
+    /// SMI is dropped: firmware sends none to such a vCPU.
     fn valid_events(&self) -> kvm_vcpu_events {
         let mut events = self.events;
         if self.mp_state.mp_state == KVM_MP_STATE_INIT_RECEIVED {

@@ -223,7 +223,9 @@ async fn create(vms: &Vms, work: &Move, targets: &mut Vec<Arc<Target>>) -> Resul
         Ok(())
     });
     noted.await?;
-    for (from, image) in originals.into_iter().zip(names) {
+    for from in originals {
+        let planned = plan.images().into_iter().find(|(image, _)| *image == from.image);
+        let Some((_, image)) = planned else { continue };
         let format = if image == plan.to.image { plan.to.format } else { DiskFormat::Raw };
         let (pools, to) = (pools.clone(), DiskSpec { image, format, ..plan.to.clone() });
         targets.push(Arc::new(blocking(move || Target::create(&pools, &from, &to)).await??));
@@ -231,27 +233,29 @@ async fn create(vms: &Vms, work: &Move, targets: &mut Vec<Arc<Target>>) -> Resul
     Ok(())
 }
 
-/// The disk, then the UEFI variables if they follow it. A VM that never ran has none yet.
+/// The disk, then the UEFI variables and TPM state if they follow it. A VM that never ran has none yet.
 async fn originals(vms: &Vms, work: &Move, pools: &Pools) -> Result<Vec<Original>, Failure> {
     let (subject, from) = (&work.subject, work.plan.from.clone());
-    let variables = work.plan.variables.clone().map(|(from, _)| from);
-    let (disk, variables_path) = if subject.running {
+    let state: Vec<String> = work.plan.variables.iter().map(|(from, _)| from.clone()).collect();
+    let (disk, state_paths) = if subject.running {
         let launch = vms.supervisor.launch_of(&subject.vm).await?;
-        let path = variables.as_ref().map(|image| subject.path_in(&launch, image)).transpose()?;
-        (subject.path_in(&launch, &from.image)?, path)
+        let paths = state.iter().map(|image| subject.path_in(&launch, image).map(Some));
+        (subject.path_in(&launch, &from.image)?, paths.collect::<Result<Vec<_>, _>>()?)
     } else {
-        let (pools, from, variables) = (pools.clone(), from.clone(), variables.clone());
+        let (pools, from, state) = (pools.clone(), from.clone(), state.clone());
         let find = move || -> Result<_, StorageError> {
-            let path = match variables.map(|image| pools.existing(&image)) {
-                Some(Err(StorageError::MissingImage { .. })) => None,
-                found => found.transpose()?,
-            };
-            Ok((pools.boot_disk(&from)?, path))
+            let paths = state.iter().map(|image| match pools.existing(image) {
+                Err(StorageError::MissingImage { .. }) => Ok(None),
+                found => found.map(Some),
+            });
+            let paths = paths.collect::<Result<Vec<_>, _>>()?;
+            Ok((pools.boot_disk(&from)?, paths))
         };
         blocking(find).await??
     };
     let mut found = vec![Original { image: from.image, path: disk, format: from.format }];
-    let variables = variables.zip(variables_path);
-    found.extend(variables.map(|(image, path)| Original { image, path, format: DiskFormat::Raw }));
+    for (image, path) in state.into_iter().zip(state_paths) {
+        found.extend(path.map(|path| Original { image, path, format: DiskFormat::Raw }));
+    }
     Ok(found)
 }

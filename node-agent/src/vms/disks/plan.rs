@@ -17,8 +17,8 @@ pub(super) struct Plan {
     pub(super) pool: PoolRecord,
     pub(super) from: DiskSpec,
     pub(super) to: DiskSpec,
-    /// The UEFI variables before and after, if they follow the disk.
-    pub(super) variables: Option<(String, String)>,
+    /// The UEFI variables and the TPM state before and after, if they follow the disk.
+    pub(super) variables: Vec<(String, String)>,
 }
 
 impl Plan {
@@ -41,7 +41,7 @@ impl Plan {
         }
         let format = if pool.kind.capabilities().block { DiskFormat::Raw } else { from.format };
         let to = DiskSpec { image, format, ..from.clone() };
-        let mut plan = Self { vm: vm.clone(), pool, from, to, variables: None };
+        let mut plan = Self { vm: vm.clone(), pool, from, to, variables: Vec::new() };
         plan.variables = plan.apply(document)?.1;
         Ok(plan)
     }
@@ -68,7 +68,7 @@ impl Plan {
         Ok(text)
     }
 
-    fn apply(&self, present: &str) -> Result<(String, Option<(String, String)>), Failure> {
+    fn apply(&self, present: &str) -> Result<(String, Vec<(String, String)>), Failure> {
         let (text, after) = edit_disk(&self.vm, present, &self.from.image, |disk| {
             replace(disk, "image", &self.to.image);
             if self.to.format != self.from.format {
@@ -84,8 +84,8 @@ impl Plan {
         }
         check_sharing(&after, std::iter::empty())
             .map_err(|error| Failure::new(Reason::InUse, error))?;
-        let variables = parse(&self.vm, present)?.uefi_variables().zip(after.uefi_variables());
-        Ok((text, variables.filter(|(before, after)| before != after)))
+        let state = parse(&self.vm, present)?.state_images().into_iter().zip(after.state_images());
+        Ok((text, state.filter(|(before, after)| before != after).collect()))
     }
 }
 
@@ -115,8 +115,8 @@ mod tests {
     #[test]
     fn the_variables_follow_the_first_disk() {
         let variables = |disk| plan(DOCUMENT, disk, PoolKind::SharedDir).unwrap().variables;
-        assert_eq!(variables("0"), Some(("old/web.efivars".into(), "new/web.efivars".into())));
-        assert_eq!(variables("1"), None);
+        assert_eq!(variables("0"), [("old/web.efivars".to_owned(), "new/web.efivars".to_owned())]);
+        assert!(variables("1").is_empty());
     }
 
     #[test]

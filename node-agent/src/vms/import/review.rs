@@ -19,15 +19,25 @@ pub(super) fn choose_names(plan: &mut Plan, destination: &Destination) -> Result
         let (stem, extension) =
             image.name.split_at(image.name.rfind('.').unwrap_or(image.name.len()));
         let (mut name, mut number) = (image.name.clone(), 1_u32);
-        while stored(destination, &name)?.is_some() {
+        // The TPM state is named after the UEFI variables, so both get the same number.
+        let is_state = matches!(image.kind, ImageKind::UefiVariables | ImageKind::TpmState);
+        let is_taken = |name: &str| -> Result<bool, Failure> {
+            let stem = name.strip_suffix(extension).unwrap_or(name);
+            let exists = |extension: &str| stored(destination, &format!("{stem}{extension}"));
+            Ok(match is_state {
+                true => exists(".efivars")?.is_some() || exists(".tpm")?.is_some(),
+                false => exists(extension)?.is_some(),
+            })
+        };
+        while is_taken(&name)? {
             number += 1;
             name = format!("{stem}-{number}{extension}");
         }
         if name == image.name {
             continue;
         }
-        if image.kind == ImageKind::UefiVariables {
-            spec.boot.variables = Some(name.clone());
+        if is_state {
+            spec.boot.variables = Some(format!("{stem}-{number}.efivars"));
         }
         let (old, new) = (format!("{pool}/{}", image.name), format!("{pool}/{name}"));
         let boot = [&mut spec.boot.kernel, &mut spec.boot.initrd, &mut spec.boot.firmware];

@@ -153,12 +153,14 @@ impl Reader<'_> {
     fn wanted(&self, image: &Image) -> Wanted {
         let kind = match image.kind {
             ImageKind::Disk => storage::ImageKind::of_disk(self.options.disk_format),
-            ImageKind::Cdrom | ImageKind::UefiVariables => storage::ImageKind::Disk,
+            ImageKind::Cdrom | ImageKind::UefiVariables | ImageKind::TpmState => {
+                storage::ImageKind::Disk
+            }
             ImageKind::Kernel => storage::ImageKind::Kernel,
             ImageKind::Initrd => storage::ImageKind::Initrd,
             ImageKind::Firmware => storage::ImageKind::Firmware,
         };
-        let raw = image.raw || image.kind == ImageKind::UefiVariables;
+        let raw = image.raw || matches!(image.kind, ImageKind::UefiVariables | ImageKind::TpmState);
         let max_bytes = self.import.header.max_bytes;
         Wanted { name: image.name.clone(), kind: Some(kind), raw, max_bytes, ..Wanted::default() }
     }

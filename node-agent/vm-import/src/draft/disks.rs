@@ -133,6 +133,7 @@ impl Draft<'_> {
             ImageKind::Initrd => format!("{vm}-initrd"),
             ImageKind::Firmware => format!("{vm}-firmware"),
             ImageKind::UefiVariables => format!("{vm}.efivars"),
+            ImageKind::TpmState => format!("{vm}.tpm"),
         };
         let image = format!("{}/{name}", self.options.pool);
         let key = key.to_owned();

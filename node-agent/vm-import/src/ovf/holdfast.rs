@@ -84,6 +84,12 @@ fn boot(
             draft.ignore("cdroms", image, "the image is not in the package");
         }
     }
+    if let Some(image) = original.tpm_state()
+        && let Some(source) = packed(&image)
+        && let Some(placed) = draft.file("tpm_state", ImageKind::TpmState, source)
+    {
+        draft.mapped("tpm_state", &image, &placed);
+    }
     if original.boot == BootSpec::default() || draft.dropped("boot", "") {
         return;
     }

@@ -8,6 +8,7 @@
 //! Owns the order of these steps; knows nothing of VMs.
 
 mod files;
+pub(crate) mod helper;
 pub mod seccomp;
 
 use std::io;
