@@ -45,7 +45,7 @@ impl Service {
             if !runs_here {
                 return Err(Status::unavailable("the VM is migrating or stopping: try again"));
             }
-            action(&control, display)
+            action(&control, &display)
         });
         done.await.map_err(|error| internal(&error))?
     }
