@@ -37,6 +37,8 @@ pub struct PcConfig {
     pub nic_models: Vec<NicModel>,
     /// A standard VGA adapter.
     pub display: bool,
+    /// The adapter's option ROM for SeaBIOS: `vgabios-stdvga.bin`. OVMF needs none.
+    pub video_bios: Option<std::fs::File>,
     /// A USB tablet.
     pub tablet: bool,
     /// A TPM 2.0.

@@ -38,7 +38,6 @@ const NAME: &str = "vga";
 const VERSION: u16 = 1;
 
 const WINDOW_BYTES: u64 = 0x1_0000;
-const TEXT_START: u64 = VGA_WINDOW_START + WINDOW_BYTES;
 const VGA_PORT: u16 = 0x3b0;
 const VGA_PORTS: u16 = 0x30;
 /// The index; the data is at both of the next two ports.
@@ -65,8 +64,6 @@ pub(crate) fn attach(board: &mut Board<'_>, config: &mut PcConfig) -> Result<(),
         read.map_err(|source| MachineError::Os { what: "read the video BIOS", source })?;
         board.firmware_files.push((BIOS_FILE.to_owned(), bios));
     }
-    let text = View { guest: TEXT_START, home: TEXT_START, bytes: WINDOW_BYTES, read_only: false };
-    board.dirty.set_view(memory_slot::VGA_TEXT, Some(text))?;
     let vga = Vga::new(ram, board.resources.memory.clone());
     let legacy = |range| Arc::new(Mutex::new(vga.legacy(range)));
     board.mmio.insert(VGA_WINDOW_START, WINDOW_BYTES, legacy(LegacyRange::Window))?;
