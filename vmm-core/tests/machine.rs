@@ -2,6 +2,8 @@
 
 #[path = "machine/cpu.rs"]
 mod cpu;
+#[path = "machine/display.rs"]
+mod display;
 #[path = "machine/flash.rs"]
 mod flash;
 #[path = "flat/mod.rs"]

@@ -81,6 +81,8 @@ pub mod memory_slot {
     pub const ABOVE_VGA_WINDOW: u32 = 65;
     /// Video memory at its BAR.
     pub const VIDEO_RAM: u32 = 66;
+    /// A bank of video memory in the VGA window.
+    pub const VGA_WINDOW: u32 = 100;
     /// The first slot for BARs of devices that are passed through.
     pub const PASSTHROUGH: u32 = 128;
 }
