@@ -51,6 +51,8 @@ const ADDED_FIELDS: &[&str] = &[
     "Vm.protected",
     "Vm.stale",
     "Vm.display",
+    "VmCreateHeader.disk_bus",
+    "VmCreateHeader.nic_model",
     "PlugRequest.bus",
     "GuestAgent.interface_addresses",
     "CopyVmRequest.vmid",

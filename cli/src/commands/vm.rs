@@ -10,6 +10,7 @@ mod disk;
 mod exec;
 mod export;
 mod from_image;
+mod hardware;
 mod import;
 mod migrate;
 mod select;
@@ -37,7 +38,7 @@ pub(crate) enum Command {
     /// or a catalogue image itself. With --iso alone, the disk is empty. If the command fails, it
     /// removes the images that it made, except a cached download.
     #[command(
-        after_help = "Examples:\n  clusterctl vm create web --image debian-13 --cpus 2 --memory 2G --disk 20G --ssh-key ~/.ssh/id_ed25519.pub --ha --start\n  clusterctl vm create db --image shared/base.raw --address 192.0.2.10/24 --gateway 192.0.2.1 --dry-run\n  clusterctl vm create test --iso installer.iso --disk 40G --uefi\n  clusterctl vm create web.toml --start\n  clusterctl vm create -f web.toml --dry-run\n  clusterctl vm create - --node node2 < web.toml\n\nExample document:\n  name = \"web\"\n  cpus = 2\n  memory = \"512MiB\"\n  [[disks]]\n  image = \"shared/web.raw\"\n  [[nics]]\n  network = \"lan\"\n  [ha]\n  enabled = true\nRun `clusterctl config explain vm` to list all keys."
+        after_help = "Examples:\n  clusterctl vm create web --image debian-13 --cpus 2 --memory 2G --disk 20G --ssh-key ~/.ssh/id_ed25519.pub --ha --start\n  clusterctl vm create db --image shared/base.raw --address 192.0.2.10/24 --gateway 192.0.2.1 --dry-run\n  clusterctl vm create test --iso installer.iso --disk 40G --os linux --uefi\n  clusterctl vm create desk --iso windows.iso --os windows --cpus 2 --memory 4G --disk 64G\n  clusterctl vm create web.toml --start\n  clusterctl vm create -f web.toml --dry-run\n  clusterctl vm create - --node node2 < web.toml\n\nExample document:\n  name = \"web\"\n  cpus = 2\n  memory = \"512MiB\"\n  [[disks]]\n  image = \"shared/web.raw\"\n  [[nics]]\n  network = \"lan\"\n  [ha]\n  enabled = true\nRun `clusterctl config explain vm` to list all keys."
     )]
     Create(Box<create::Args>),
     /// Import a VM from Proxmox, VMware, libvirt or an OVA
@@ -313,9 +314,9 @@ pub(crate) enum Command {
     /// disk and NIC rate limits, and hot-plug or hot-unplug of
     /// disks, CD-ROMs and NICs. Stop the VM to change anything else.
     #[command(
-        after_help = "Examples:\n  clusterctl vm set web memory=2GiB cpus=4\n  clusterctl vm set web 'disks[0].iops=2000' 'nics[0].bandwidth=50MiB' --dry-run\n  clusterctl vm set web 'disks[+].image=shared/data.raw' 'disks[1].size=10GiB'\n  clusterctl vm set web --unset 'nics[1]'\n  clusterctl vm set web --ssh-key ann.pub --user-data user-data.yaml"
+        after_help = "Examples:\n  clusterctl vm set web memory=2GiB cpus=4\n  clusterctl vm set web 'disks[0].iops=2000' 'nics[0].bandwidth=50MiB' --dry-run\n  clusterctl vm set web 'disks[+].image=shared/data.raw' 'disks[1].size=10GiB'\n  clusterctl vm set web --unset 'nics[1]'\n  clusterctl vm set web --ssh-key ann.pub --user-data user-data.yaml\n  clusterctl vm set web --machine q35 --boot-order cdrom,disk 'disks[0].bus=scsi'"
     )]
-    #[command(mut_arg("assignments", |keys| keys.required_unless_present("cloud-init")))]
+    #[command(mut_arg("assignments", |keys| keys.required_unless_present("cloud-init").required_unless_present("hardware")))]
     Set {
         /// Name or numeric ID of the VM
         vm: String,
@@ -323,6 +324,8 @@ pub(crate) enum Command {
         keys: config::Assignments,
         #[command(flatten)]
         cloud_init: Box<cloud_init::Flags>,
+        #[command(flatten)]
+        hardware: Box<hardware::Flags>,
     },
     /// Rename a stopped VM
     ///
@@ -453,7 +456,8 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         Command::Edit { vm } => {
             config::edit(session, &document_path(&name_of(session, vm).await?)?).await
         }
-        Command::Set { vm, mut keys, cloud_init } => {
+        Command::Set { vm, mut keys, cloud_init, hardware } => {
+            keys.assignments.extend(hardware.assignments());
             keys.assignments.extend(cloud_init.assignments()?);
             config::set(session, &document_path(&name_of(session, vm).await?)?, &keys).await
         }

@@ -118,6 +118,7 @@ pub async fn make_launch(
     };
     let mut launch = in_time(STORAGE_LIMIT, resolved).await??;
     launch.ha = placement.ha;
+    launch.pc.generation_id = placement.generation_id.map(uuid::Uuid::into_bytes);
     launch.passthrough = passthrough;
     launch.cpuid = cpuid;
     launch.arch_capabilities = arch_capabilities;

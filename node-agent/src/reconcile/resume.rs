@@ -54,5 +54,6 @@ pub(super) async fn make_launch(
     };
     let mut launch = in_time(STORAGE_LIMIT, resolved).await??;
     launch.ha = placement.ha;
+    launch.pc.generation_id = placement.generation_id.map(uuid::Uuid::into_bytes);
     Ok(launch)
 }

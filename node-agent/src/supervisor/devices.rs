@@ -62,15 +62,19 @@ impl Supervisor {
         live.files.change_launch(launch)?;
         let refused =
             |error: String| live.refused("plugging in", Status::failed_precondition(error));
-        for nic in launch.nics.iter().skip(has.nics.len()) {
+        for (nic, said) in launch.nics.iter().zip(&launch.spec.nics).skip(has.nics.len()) {
+            let model = launch.spec.model_of(said);
             let network = driver_of_nic(nic);
             network.ensure().await.map_err(|error| refused(error.to_string()))?;
             let tap = network.create_tap(nic.queues).await;
             let tap = tap.map_err(|error| refused(error.to_string()))?;
             let mtu = self.guest_mtu(tap.guest_mtu).map_or(0, u32::from);
             let mut files = tap.queues;
-            files.extend(open_vhost(files.len()));
-            let request = PlugRequest { queues: nic.queues.into(), mtu, ..PlugRequest::default() };
+            if model == proto::NicModel::Virtio {
+                files.extend(open_vhost(files.len()));
+            }
+            let bus = model.word().to_owned();
+            let request = PlugRequest { queues: nic.queues.into(), mtu, bus, ..PlugRequest::default() };
             live.plug(files, &Backing::Nic(nic.mac), request).await?;
         }
         for (number, disk) in (0..).zip(&launch.disks).skip(has.disks.len()) {
@@ -86,6 +90,7 @@ impl Supervisor {
                 number,
                 write_through: launch.writes_through(disk),
                 qcow2: launch.format(disk) == DiskFormat::Qcow2,
+                bus: launch.bus(disk).word().to_owned(),
                 ..PlugRequest::default()
             };
             live.plug(files, &device, request).await?;
@@ -93,7 +98,9 @@ impl Supervisor {
         live.insert_discs(&has.cdroms, &launch.cdroms).await?;
         for path in launch.cdroms.iter().skip(has.cdroms.len()) {
             let files = vec![live.open_disc(path).await?];
-            live.plug(files, &Backing::Cdrom(path.clone()), PlugRequest::default()).await?;
+            let bus = launch.spec.bus_of_cdroms().word().to_owned();
+            let request = PlugRequest { bus, ..PlugRequest::default() };
+            live.plug(files, &Backing::Cdrom(path.clone()), request).await?;
         }
         live.limit(launch).await?;
         if launch.spec.cpus > has.spec.cpus {

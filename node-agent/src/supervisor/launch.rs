@@ -189,7 +189,7 @@ pub fn resolve(
         saved: Vec::new(),
         fenced_locks: Vec::new(),
         passthrough: Default::default(),
-        pc: Default::default(),
+        pc: super::roms::find(spec, &firmware.bios)?,
     })
 }
 

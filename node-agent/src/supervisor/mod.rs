@@ -32,6 +32,7 @@ mod health;
 mod heartbeat;
 mod in_flight;
 mod launch;
+mod roms;
 mod left;
 mod memory;
 mod passthrough;

@@ -313,16 +313,17 @@ fn stopped(vms: &Vms, vm: &Name, placement: &Placement) -> Result<(), Failure> {
     }
 }
 
-/// The snapshot's disks, with the sizes that the VM's document gives them.
+/// The snapshot's disks, with the sizes that the VM's document gives them, and whether the VM is a PC.
 async fn sizes_in_document(
     vms: &Vms,
     vm: &Name,
     record: &SnapshotRecord,
-) -> Result<Vec<DiskSpec>, Failure> {
+) -> Result<(Vec<DiskSpec>, bool), Failure> {
     let document = vms.store.document(vm, Consistency::Linearizable).await?;
     let spec = parse(vm, &document.ok_or_else(|| Failure::vm_not_found(vm))?.value)?;
     let is_restored = |disk: &DiskSpec| record.disks.iter().any(|it| it.image == disk.image);
-    Ok(spec.disks.into_iter().filter(is_restored).collect())
+    let is_pc = spec.is_pc();
+    Ok((spec.disks.into_iter().filter(is_restored).collect(), is_pc))
 }
 
 async fn restore(
@@ -343,7 +344,7 @@ async fn restore(
     let owner = User { vm: vm.clone(), generation: placement.generation, role: Role::Owner };
     let every_pool = vms.store.open_pools(Consistency::Stale).await?;
     let pools = every_pool.for_user(owner);
-    let sizes = sizes_in_document(vms, vm, &record).await?;
+    let (sizes, is_pc) = sizes_in_document(vms, vm, &record).await?;
     let (disks, tag) = (record.disks.clone(), record.tag.clone());
     // All copies are there, and no VM has a disk: held until the VM is free again.
     let has_memory = resume.is_some();
@@ -359,6 +360,7 @@ async fn restore(
     let begin_restore = |placement: &mut Placement| -> Result<(), Failure> {
         stopped(vms, vm, placement)?;
         transition::begin_restore(placement, &lock);
+        placement.generation_id = is_pc.then(uuid::Uuid::new_v4);
         placement.note(stamped(&format!("restore of snapshot {snapshot} asked by {user}")));
         Ok(())
     };

@@ -140,6 +140,7 @@ async fn take_vm(
     placement.generation = placement.generation.next();
     // Saved memory does not fit an older disk.
     placement.resume = None;
+    placement.generation_id = Some(uuid::Uuid::new_v4());
     placement.note(stamped(event));
     let key = keys::placement(vm);
     Ok(txn.if_revision(key.clone(), view.mod_revision).put(key, json(&placement)))

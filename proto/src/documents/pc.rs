@@ -271,7 +271,8 @@ impl VmSpec {
     }
 
     /// The key that rules out vCPU hot-plug.
-    pub(super) fn fixes_cpus(&self) -> Option<&'static str> {
+    #[must_use]
+    pub fn fixes_cpus(&self) -> Option<&'static str> {
         let keys = [
             ("secure_boot", self.has_secure_boot()),
             ("cpu_pins", !self.cpu_pins.is_empty()),

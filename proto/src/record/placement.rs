@@ -53,6 +53,10 @@ pub struct Placement {
     /// Where it goes on from when it starts next, in place of booting: once, since its disks are others from then on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resume: Option<Resume>,
+    /// The VM generation ID that a Q35 machine shows its guest. It is replaced whenever the disks
+    /// are set back to an earlier state. Absent: derived from `vm_id`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation_id: Option<uuid::Uuid>,
     /// It runs, and has not answered yet where its document says (`ha.ready`): VMs that are started after
     /// it wait.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -103,6 +107,7 @@ impl Placement {
             lock: None,
             retry_at_unix_ms: None,
             resume: None,
+            generation_id: None,
             unready: false,
             disks_failed: None,
             ignored: None,

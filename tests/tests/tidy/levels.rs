@@ -39,6 +39,7 @@ const ADDED: &[(&str, u32)] = &[
     ("NetworkRecord.node_address", 1),
     ("LevelRecord.level", 1),
     ("Placement.vmid", 1),
+    ("Placement.generation_id", 1),
     ("SnapshotRecord.description", 1),
     ("SnapshotRecord.alias", 1),
     ("VmidRecord.vm", 1),

@@ -6,7 +6,7 @@ use proto::v1;
 use proto::v1::vms_client::VmsClient;
 use tonic::transport::Channel;
 
-use super::{cloud_init, from_image};
+use super::{cloud_init, from_image, hardware};
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, or_dash};
@@ -14,6 +14,7 @@ use crate::wait::OnInterrupt;
 
 #[derive(Debug, clap::Args)]
 #[command(mut_group("cloud-init", |group| group.requires("source")))]
+#[command(mut_group("hardware", |group| group.requires("source")))]
 pub(crate) struct Args {
     /// With --image or --iso, the name of the VM. Otherwise a VM document (TOML), or `-` for standard
     /// input
@@ -37,6 +38,8 @@ pub(crate) struct Args {
     settings: from_image::Settings,
     #[command(flatten)]
     cloud_init: cloud_init::Flags,
+    #[command(flatten)]
+    hardware: hardware::Flags,
 }
 
 pub(super) async fn run(
@@ -44,11 +47,11 @@ pub(super) async fn run(
     client: &mut VmsClient<Channel>,
     args: Args,
 ) -> Result<(), Failure> {
-    let Args { document, file, start, node, dry_run, sources, settings, cloud_init } = args;
+    let Args { document, file, start, node, dry_run, sources, settings, cloud_init, hardware } = args;
     let file = document.or(file).unwrap_or_default();
     if sources.are_given() {
         let header = v1::VmCreateHeader { start, node, dry_run, ..v1::VmCreateHeader::default() };
-        let (name, flags) = (file.to_string_lossy(), (&sources, &settings, &cloud_init));
+        let (name, flags) = (file.to_string_lossy(), (&sources, &settings, &cloud_init, &hardware));
         let made = from_image::create(session, &name, flags, header).await?;
         if !dry_run {
             return print_created(session, client, made, false).await;

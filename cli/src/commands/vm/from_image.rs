@@ -3,12 +3,13 @@
 
 use std::path::{Path, PathBuf};
 
+use clap::builder::PossibleValuesParser;
 use proto::v1::imports_client::ImportsClient;
-use proto::{ByteSize, v1};
+use proto::{ByteSize, DiskBus, NicModel, v1};
 use toml_edit::{Array, DocumentMut, Item, Table, value};
 use tonic::Code;
 
-use super::cloud_init;
+use super::{cloud_init, hardware};
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
 use crate::transfer;
@@ -53,9 +54,18 @@ pub(super) struct Settings {
     /// VLAN of the NIC
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u32).range(1..=4094))]
     vlan: Option<u32>,
-    /// Boot with UEFI instead of a BIOS
+    /// Controller of the disk [default: chosen by --os]
+    #[arg(long, value_name = "BUS", value_parser = PossibleValuesParser::new(DiskBus::WORDS))]
+    disk_bus: Option<String>,
+    /// Model of the NIC [default: chosen by --os]
+    #[arg(long, value_name = "MODEL", conflicts_with = "no_network", value_parser = PossibleValuesParser::new(NicModel::WORDS))]
+    nic_model: Option<String>,
+    /// Boot with UEFI instead of a BIOS. This is the default with --os windows or --secure-boot
     #[arg(long)]
     uefi: bool,
+    /// Boot with a BIOS, also with --os windows
+    #[arg(long, conflicts_with = "uefi")]
+    bios: bool,
     /// Restart the VM on another node if its node fails
     #[arg(long)]
     ha: bool,
@@ -84,7 +94,7 @@ const ISO_PREFIX: &str = "iso/";
 pub(super) async fn create(
     session: &Session,
     name: &str,
-    (sources, settings, cloud_init): (&Sources, &Settings, &cloud_init::Flags),
+    (sources, settings, cloud_init, hardware): (&Sources, &Settings, &cloud_init::Flags, &hardware::Flags),
     header: v1::VmCreateHeader,
 ) -> Result<v1::CreateVmResponse, Failure> {
     if let Err(error) = name.parse::<proto::Name>() {
@@ -114,13 +124,15 @@ pub(super) async fn create(
         }
     };
     let header = v1::VmCreateHeader {
-        document: document(name, settings, cloud_init.keys()?, image.is_some()),
+        document: document(name, settings, hardware, cloud_init.keys()?, image.is_some()),
         image,
         iso,
         disk_bytes: settings.disk.map(|size| size.0),
         pool: settings.pool.clone().unwrap_or_default(),
         network: settings.no_network.then(String::new).or_else(|| settings.network.clone()),
         vlan: settings.vlan,
+        disk_bus: settings.disk_bus.clone().unwrap_or_default(),
+        nic_model: settings.nic_model.clone().unwrap_or_default(),
         ..header
     };
     let first = v1::VmCreateRequest { header: Some(header), piece: None };
@@ -166,6 +178,7 @@ fn source_of(text: &str, prefix: &str, sha256: String) -> Result<v1::ImageSource
 fn document(
     name: &str,
     settings: &Settings,
+    hardware: &hardware::Flags,
     cloud_init: Vec<(&str, toml_edit::Value)>,
     has_image: bool,
 ) -> String {
@@ -184,9 +197,11 @@ fn document(
     }
     document["cpus"] = value(i64::from(settings.cpus.unwrap_or(1)));
     document["memory"] = value(settings.memory.unwrap_or(DEFAULT_MEMORY).to_string());
-    if settings.uefi {
+    if settings.uefi || (hardware.prefers_uefi() && !settings.bios) {
         document["boot"] = table(vec![("uefi", true.into())]);
     }
+    let needs_pc = settings.disk_bus.iter().chain(&settings.nic_model).any(|word| word != "virtio");
+    hardware.write(&mut document, needs_pc);
     if has_image || !cloud_init.is_empty() {
         document["cloud_init"] = table(cloud_init);
     }

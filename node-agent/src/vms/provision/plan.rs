@@ -132,8 +132,14 @@ impl Plan {
         let cdrom = iso.as_ref().map(|iso| iso.cdrom(&pool)).transpose()?;
         let mut disk_table = Table::new();
         disk_table["image"] = value(format!("{pool}/{disk}"));
+        if !header.disk_bus.is_empty() {
+            disk_table["bus"] = value(&header.disk_bus);
+        }
         base["disks"] = tables(disk_table);
-        if let Some(nic) = nic(header, networks)? {
+        if let Some(mut nic) = nic(header, networks)? {
+            if !header.nic_model.is_empty() {
+                nic["model"] = value(&header.nic_model);
+            }
             base["nics"] = tables(nic);
         }
         let with = |size: Option<ByteSize>, cdrom: Option<&String>| {
