@@ -72,6 +72,9 @@ impl Export {
         for (index, nic) in spec.nics.iter_mut().enumerate() {
             nic.mac.get_or_insert_with(|| format_mac(mac_of(placement.vm_id, index)));
         }
+        if spec.is_pc() {
+            spec.smbios.uuid = Some(spec.system_uuid(placement.vm_id).to_string());
+        }
         let generation = placement.generation;
         let owner = User { vm: vm.clone(), generation, role: Role::Owner };
         let pools = vms.store.open_pools(Consistency::Stale).await?.for_user(owner);

@@ -81,6 +81,8 @@ pub struct Options {
     pub storage_cfg: Option<Vec<u8>>,
     /// The content of each [`Snippet`] that was found, by its key.
     pub snippets: BTreeMap<String, Vec<u8>>,
+    /// The cluster has Q35 machines, so the VM keeps its buses, NIC models and identity.
+    pub pc: bool,
 }
 
 impl Options {
@@ -99,6 +101,7 @@ impl Options {
             given: BTreeMap::new(),
             storage_cfg: None,
             snippets: BTreeMap::new(),
+            pc: false,
         }
     }
 }

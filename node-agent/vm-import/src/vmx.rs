@@ -5,7 +5,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use crate::draft::{self, Disk, Draft};
+use crate::draft::{self, Disk, Draft, Sockets};
 use crate::{Error, Options, text};
 
 const BUSES: [&str; 4] = ["ide", "scsi", "sata", "nvme"];
@@ -145,9 +145,24 @@ pub(crate) fn setting(draft: &mut Draft<'_>, key: &str, value: &str) {
             draft.guest_os(key, value, word.starts_with("win") || word.starts_with("longhorn"))
         }
         ("uefi.secureboot", "enabled") | ("bootoptions", "efisecurebootenabled") if on => {
-            draft.block(key, value, draft::SECURE_BOOT);
+            draft.secure_boot(key, value);
         }
-        ("vtpm", "present") if on => draft.block(key, value, draft::TPM),
+        ("vtpm", "present") if on => draft.tpm(key, value),
+        ("uuid", "bios") => draft.smbios(key, value, |spec| spec.uuid = Some(uuid(value))),
+        ("cpuid", "corespersocket") => {
+            draft.topology(key, value, Sockets::OfCores(value.parse().unwrap_or(0)), 1);
+        }
+        ("bios", "bootorder") if draft.is_pc() => {
+            for entry in word.split(',').map(str::trim) {
+                match entry {
+                    "hdd" => draft.boot_kind("disk"),
+                    "cdrom" => draft.boot_kind("cdrom"),
+                    _ if entry.starts_with("ethernet") => draft.boot_kind("nic"),
+                    _ => {}
+                }
+            }
+            draft.mapped(key, value, "boot.order");
+        }
         ("pcipassthru", "present") if on => draft.block(key, value, draft::PASSTHROUGH),
         ("sharedfolder", "present") if on => draft.block(key, value, draft::SHARED_DIRECTORY),
         ("nvdimm", "present") if on => draft.block(key, value, "persistent memory is not imported"),
@@ -179,11 +194,22 @@ pub(crate) fn setting(draft: &mut Draft<'_>, key: &str, value: &str) {
     }
 }
 
+/// VMware lists the bytes as SMBIOS stores them, where the first three fields are little-endian.
+fn uuid(value: &str) -> String {
+    let mut octets: Vec<&str> = value.split([' ', '-']).filter(|it| !it.is_empty()).collect();
+    if octets.len() != 16 {
+        return value.to_owned();
+    }
+    for field in [0..4, 4..6, 6..8] {
+        octets[field].reverse();
+    }
+    [0..4, 4..6, 6..8, 8..10, 10..16].map(|field| octets[field].concat()).join("-")
+}
+
 fn consequence(device: &str, property: &str) -> &'static str {
     match (device, property) {
-        ("uuid", "bios") => draft::SMBIOS,
         ("virtualhw", _) | (_, "pcislotnumber") => draft::MACHINE,
-        ("cpuid", "corespersocket") | ("numa", _) => draft::TOPOLOGY,
+        ("numa", _) => draft::TOPOLOGY,
         ("ide" | "scsi" | "sata" | "nvme", "virtualdev") => draft::CONTROLLER,
         ("svga" | "mks", _) => draft::DISPLAY,
         ("serial", _) => draft::SERIAL,

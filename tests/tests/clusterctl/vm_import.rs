@@ -81,6 +81,7 @@ fn pool_files(node: &Node) -> usize {
 fn assert_is_shop(node: &Node) {
     let shop = spec(node, "shop");
     assert_eq!((shop.cpus, shop.memory, shop.vmid), (2, ByteSize(128 << 20), Some(105)));
+    assert_eq!(shop.machine, Some(proto::MachineType::Q35V1));
     let nic = &shop.nics[0];
     let found = (nic.network.as_str(), nic.mac.as_deref(), nic.vlan);
     assert_eq!(found, ("lan", Some("bc:24:11:aa:bb:cc"), Some(20)));
@@ -101,9 +102,9 @@ fn a_proxmox_vm_keeps_its_settings_and_disks() {
     assert_eq!(blocking(&import(&node, &format!("{conf} --dry-run"))), ["hostpci0"]);
     let line = format!("{conf} --drop hostpci0");
     let report = import(&node, &format!("{line} --dry-run")).json();
-    assert!(
-        ["hostpci0", "vga"].iter().all(|key| keys(&report, "ignored").iter().any(|it| it == key))
-    );
+    for (list, key) in [("ignored", "hostpci0"), ("mapped", "vga"), ("mapped", "machine")] {
+        assert!(keys(&report, list).iter().any(|it| it == key), "{report}");
+    }
     assert_eq!(blocking(&import(&node, &line)), ["virtio1", "virtio0"]);
     assert_eq!(pool_files(&node), before);
 

@@ -87,6 +87,7 @@ impl Import {
             drop: header.drop.iter().cloned().collect(),
             given: header.disks.clone().into_iter().collect(),
             storage_cfg: header.storage_cfg.clone(),
+            pc: !vms.store.cluster().level().is_first_release(),
             ..Options::new(pool, &header.file)
         };
         let other_host = Some(host).filter(|host| *host != vms.node_id);

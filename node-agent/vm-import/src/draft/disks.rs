@@ -1,6 +1,6 @@
 //! The disks, CD-ROMs and boot files of a draft.
 
-use proto::{DiskCache, DiskFormat, DiskSpec};
+use proto::{DiskBus, DiskCache, DiskFormat, DiskSpec};
 
 use super::Draft;
 use crate::{Image, ImageKind, Source, text};
@@ -21,6 +21,8 @@ pub(crate) struct Disk {
     pub(crate) value: String,
     /// `virtio` means virtio-blk.
     pub(crate) bus: String,
+    /// The bus of a Q35 machine that has the same controller.
+    pub(crate) same_bus: Option<DiskBus>,
     /// Or why the user has to give the content.
     pub(crate) source: Result<Source, String>,
     pub(crate) raw: bool,
@@ -38,6 +40,7 @@ impl Disk {
             key: key.to_owned(),
             value: value.to_owned(),
             bus: bus.to_owned(),
+            same_bus: DiskBus::from_word(bus).filter(|bus| *bus != DiskBus::Scsi),
             source,
             raw: false,
             capacity_bytes: None,
@@ -108,6 +111,7 @@ impl Draft<'_> {
             let image = self.file(key, ImageKind::Cdrom, source);
             if let Some(image) = image {
                 self.set(key, medium, &format!("CD-ROM {image}"), |spec| spec.cdroms.push(image));
+                self.pending.cdrom_keys.resize(self.spec.cdroms.len(), key.to_owned());
             } else {
                 self.dropped(key, medium);
             }
@@ -152,8 +156,8 @@ impl Draft<'_> {
     /// Puts the disks into the document, the boot disk first.
     pub(super) fn place_disks(&mut self) -> Vec<Image> {
         let mut disks = std::mem::take(&mut self.disks);
-        let ranks = disks.iter().enumerate().filter_map(|(index, disk)| Some((disk.boot?, index)));
-        if let Some((_, first)) = ranks.min() {
+        let bootable = disks.iter().enumerate().filter_map(|(index, disk)| Some((disk.boot?, index)));
+        if let Some((_, first)) = bootable.min() {
             disks[..=first].rotate_right(1);
         }
         let needs = if self.windows.is_some() {
@@ -162,7 +166,7 @@ impl Draft<'_> {
             "Linux needs virtio_blk in its initramfs, and must mount by UUID or label"
         };
         self.check_windows(disks.first());
-        let mut images = Vec::new();
+        let (mut images, mut ranks) = (Vec::new(), Vec::new());
         for disk in &disks {
             match disk.source.clone() {
                 Ok(mut source) => {
@@ -172,6 +176,7 @@ impl Draft<'_> {
                         location.sibling = None;
                     }
                     images.push(self.place(disk, source, needs));
+                    ranks.push(disk.boot);
                 }
                 Err(cause) => {
                     let cause = format!("{cause}: give its content with --disk {}=PATH", disk.key);
@@ -179,6 +184,7 @@ impl Draft<'_> {
                 }
             }
         }
+        self.finish_hardware(&ranks);
         images
     }
 
@@ -189,11 +195,16 @@ impl Draft<'_> {
         let name = format!("{}-disk{index}.{extension}", self.spec.name);
         let image = format!("{}/{name}", self.options.pool);
         let mut detail = format!("disks.{index} = {image}");
-        if disk.bus != "virtio" {
+        let mut bus = disk.spec.bus;
+        if self.pc {
+            let (chosen, note) = self.bus_for(disk);
+            bus = Some(chosen);
+            detail += &note;
+        } else if disk.bus != "virtio" {
             detail += &format!("; the bus changes from {} to virtio-blk, so {needs}", disk.bus);
         }
         self.mapped(&disk.key, &disk.value, &detail);
-        self.spec.disks.push(DiskSpec { image, size: None, format, ..disk.spec.clone() });
+        self.spec.disks.push(DiskSpec { image, size: None, format, bus, ..disk.spec.clone() });
         let capacity_bytes = disk.capacity_bytes;
         Image {
             key: disk.key.clone(),

@@ -3,12 +3,14 @@
 
 mod cloud_init;
 mod disks;
+mod hardware;
 mod nics;
 mod notes;
 
-use proto::{ByteSize, CPUS_MAX, CpuModel, VmSpec};
+use proto::{ByteSize, CPUS_MAX, CpuModel, MachineType, VmSpec};
 
 pub(crate) use self::disks::Disk;
+pub(crate) use self::hardware::Sockets;
 pub(crate) use self::notes::*;
 use crate::{Error, Image, Options, Plan, Report, Setting, Snippet, text};
 
@@ -33,6 +35,9 @@ pub(crate) struct Draft<'a> {
     snippets: Vec<Snippet>,
     /// The key and the value that say that the guest is Windows.
     windows: Option<(String, String)>,
+    /// The source's hardware is translated to a Q35 machine.
+    pc: bool,
+    pending: hardware::Pending,
 }
 
 impl<'a> Draft<'a> {
@@ -55,7 +60,10 @@ impl<'a> Draft<'a> {
             nic_keys: Vec::new(),
             snippets: Vec::new(),
             windows: None,
+            pc: options.pc && !options.drop.contains(hardware::MACHINE_KEY),
+            pending: hardware::Pending::default(),
         };
+        draft.spec.machine = draft.pc.then_some(MachineType::NEWEST_Q35);
         draft.mapped(key, name, &format!("name = {chosen}"));
         Ok(draft)
     }
@@ -85,6 +93,7 @@ impl<'a> Draft<'a> {
     }
 
     pub(crate) fn ignore(&mut self, key: &str, value: &str, consequence: &str) {
+        let consequence = if self.spec.is_pc() { on_pc(consequence) } else { consequence };
         let line = self.line(key, value, consequence);
         self.report.ignored.extend(line);
     }
@@ -185,14 +194,6 @@ impl<'a> Draft<'a> {
         }
     }
 
-    pub(crate) fn guest_os(&mut self, key: &str, value: &str, is_windows: bool) {
-        if is_windows {
-            self.windows = Some((key.to_owned(), value.to_owned()));
-        } else {
-            self.ignore(key, value, "every guest gets the same virtual hardware");
-        }
-    }
-
     /// Appends a paragraph to the description.
     pub(crate) fn describe(&mut self, key: &str, paragraph: &str) {
         let paragraph = paragraph.replace('\0', "");
@@ -226,7 +227,8 @@ impl<'a> Draft<'a> {
         let unbootable = self.spec.disks.is_empty()
             && self.spec.discs().next().is_none()
             && self.spec.boot.kernel.is_none()
-            && self.spec.boot.firmware.is_none();
+            && self.spec.boot.firmware.is_none()
+            && !self.spec.boots_from_network();
         if unbootable {
             let cause = "the VM has no disk to boot from: keep a disk, give a CD-ROM's image with \
                 --disk KEY=PATH, or make a new VM with `clusterctl vm create`";

@@ -1,7 +1,8 @@
 //! The NICs of a draft.
 
-use proto::{ByteSize, NIC_QUEUES_MAX, NicSpec, VlanRange, parse_mac};
+use proto::{ByteSize, NIC_QUEUES_MAX, NicModel, NicSpec, VlanRange, parse_mac};
 
+use super::hardware::same_model;
 use super::{Draft, NOT_A_NUMBER};
 use crate::text;
 
@@ -23,9 +24,15 @@ impl Draft<'_> {
         let networks = &self.options.networks;
         let similar = || networks.get(text::to_name(network)?.as_str());
         let target = networks.get(network).or_else(similar).cloned();
+        let kept = same_model(model).filter(|_| self.pc);
         if let Some(target) = &target {
             let mut detail = format!("nics.{index} on network {target}");
-            if !model.to_ascii_lowercase().starts_with("virtio") {
+            if let Some(kept) = kept {
+                detail += &format!("; model = {}", kept.word());
+            } else if self.pc {
+                detail += "; the model changes to virtio for Linux or an unknown system, else to \
+                    e1000, so the guest can give the NIC another name";
+            } else if !model.to_ascii_lowercase().starts_with("virtio") {
                 detail += "; the model changes to virtio-net, so the guest needs that driver and \
                     can give the NIC another name";
             }
@@ -39,7 +46,8 @@ impl Draft<'_> {
         }
         // Without a network the NIC still goes in, so that its other settings are reported.
         let network = target.or_else(|| text::to_name(network));
-        self.spec.nics.push(NicSpec::new(network.unwrap_or_else(|| self.spec.name.clone())));
+        let nic = NicSpec::new(network.unwrap_or_else(|| self.spec.name.clone()));
+        self.spec.nics.push(NicSpec { model: kept, ..nic });
         self.nic_keys.push(key.to_owned());
         self.nic_mac(&format!("{key}.mac"), mac);
         true
@@ -98,6 +106,9 @@ impl Draft<'_> {
     }
 
     pub(crate) fn nic_queues(&mut self, key: &str, value: &str) {
+        if self.spec.nics.last().is_some_and(|nic| nic.model == Some(NicModel::E1000)) {
+            return self.ignore(key, value, "an e1000 NIC has one queue");
+        }
         match value.trim().parse::<u32>().map(|queues| queues.clamp(1, NIC_QUEUES_MAX)) {
             Ok(queues) => {
                 self.nic_set(key, value, &format!("queues = {queues}"), |nic| {

@@ -10,6 +10,8 @@ pub(crate) const SERIAL: &str = "the VM has one serial port, for `clusterctl vm 
 pub(crate) const GUEST_AGENT: &str = "every VM has a channel for qemu-guest-agent";
 pub(crate) const MACHINE: &str =
     "the VM gets Holdfast's machine type, so PCI addresses and NIC names can change";
+pub(crate) const OWN_SLOTS: &str =
+    "each disk and NIC gets a PCI slot of its own, so PCI addresses and NIC names can change";
 pub(crate) const TOPOLOGY: &str = "the number of vCPUs is kept, but not their topology";
 pub(crate) const SMBIOS: &str =
     "the guest does not see this SMBIOS data; licenses that are bound to it need activation";
@@ -17,10 +19,11 @@ pub(crate) const CLOCK: &str = "the guest's real-time clock runs in UTC";
 pub(crate) const UEFI: &str = "boot.uefi = true";
 pub(crate) const UEFI_VARIABLES: &str =
     "UEFI variables and boot entries are not imported: the disk needs EFI/BOOT/BOOTX64.EFI";
-pub(crate) const SECURE_BOOT: &str = "Holdfast has no Secure Boot";
+pub(crate) const SECURE_BOOT: &str = "Secure Boot needs a Q35 machine";
 pub(crate) const TPM: &str =
-    "Holdfast has no TPM: keys that are sealed to it, such as BitLocker's, become unavailable";
-pub(crate) const PASSTHROUGH: &str = "Holdfast cannot pass a host device through to a guest";
+    "a TPM needs a Q35 machine: keys that are sealed to it, such as BitLocker's, become unavailable";
+pub(crate) const PASSTHROUGH: &str = "host devices are not imported: to pass a PCI or USB device \
+    through, create a mapping and add it to the VM afterwards";
 pub(crate) const SHARED_DIRECTORY: &str = "Holdfast cannot share a host directory with a guest";
 pub(crate) const SHARED_DISK: &str =
     "VMs cannot share a writable disk: this VM would get its own copy";
@@ -38,3 +41,13 @@ pub(crate) const SUSPENDED: &str =
 pub(crate) const ARCHITECTURE: &str = "Holdfast runs only x86 guests";
 pub(crate) const CLOUD_INIT: &str = "cloud_init; the guest sees a new instance, so cloud-init runs \
     its first-boot steps again and creates new SSH host keys";
+
+/// The text that applies instead on a Q35 machine.
+pub(super) fn on_pc(text: &str) -> &str {
+    match text {
+        CONTROLLER => "each disk gets a controller of its own",
+        DISPLAY => "the graphical console has standard VGA, a PS/2 keyboard and a USB tablet",
+        CLOCK => "the guest's real-time clock follows `rtc`",
+        other => other,
+    }
+}

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use base64::Engine as _;
-use proto::VmSpec;
+use proto::{GuestOs, VmSpec};
 
 use super::ExportFile;
 use crate::Error;
@@ -47,6 +47,13 @@ pub(super) fn write(
         lines.push(format!(r#"    <Network ovf:name="{network}"/>"#));
     }
     let name = &spec.name;
+    // The numbers are CIM's operating system types.
+    let (os_id, os_type) = match spec.os.filter(|_| spec.is_pc()) {
+        Some(GuestOs::Windows) => (1, "windows9_64Guest"),
+        Some(GuestOs::Linux) => (101, "otherLinux64Guest"),
+        Some(GuestOs::Bsd) => (78, "freebsd64Guest"),
+        Some(GuestOs::Other) | None => (102, "otherGuest64"),
+    };
     lines.push(format!(
         r#"  </NetworkSection>
   <VirtualSystem ovf:id="{name}">
@@ -56,7 +63,7 @@ pub(super) fn write(
       <Info>Description</Info>
       <Annotation>{}</Annotation>
     </AnnotationSection>
-    <OperatingSystemSection ovf:id="102" vmw:osType="otherGuest64">
+    <OperatingSystemSection ovf:id="{os_id}" vmw:osType="{os_type}">
       <Info>The guest operating system</Info>
     </OperatingSystemSection>"#,
         escape(&spec.description)

@@ -130,3 +130,21 @@ fn an_ova_that_was_packed_by_hand_is_read() {
     manifest.verify(&long, b"abc".as_slice()).unwrap();
     manifest.verify(&long, b"abd".as_slice()).unwrap_err();
 }
+
+#[test]
+fn an_exported_pc_keeps_its_hardware() {
+    let document = "name = 'web'\nmemory = '1GiB'\nmachine = 'q35-1'\nos = 'windows'\ntpm = false\n\
+        rtc = 'utc'\nhugepages = '2MiB'\nboot = { uefi = true, order = ['nic', 'disk'] }\n\
+        smbios.uuid = '7b10d7af-b932-4c66-b2c3-3996152ec465'\n\
+        disks = [{ image = 'pool/web-disk0.raw', bus = 'scsi' }]\n\
+        nics = [{ network = 'lan', model = 'e1000' }]\n";
+    let image = "pool/web-disk0.raw".to_owned();
+    let files = [ExportFile { image, size_bytes: 1, capacity_bytes: 1 << 20 }];
+    let mut ova = Vec::new();
+    let open = |_: &ExportFile| Ok(io::Cursor::new("x"));
+    write_ova(&mut ova, VmSpec::parse(document).unwrap().get(), &files, open).unwrap();
+    let options = crate::Options { pc: true, ..options("web.ova") };
+    assert_imports_as(&planned(&unpacked(&ova).unwrap().0, &options), document);
+    let released = planned(&unpacked(&exported()).unwrap().0, &options);
+    assert_imports_as(&released, &WEB.replace("old/", "pool/"));
+}

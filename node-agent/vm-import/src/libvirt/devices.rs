@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::{ByteSize, DiskCache};
+use proto::{ByteSize, DiskBus, DiskCache};
 use roxmltree::Node;
 
 use crate::draft::{self, Disk, Draft};
@@ -19,8 +19,15 @@ pub(super) fn read(draft: &mut Draft<'_>, devices: Node<'_, '_>) {
             (child_attribute(*disk, "target", "bus"), child_attribute(*disk, "target", "dev"));
         (buses.iter().position(|other| *other == bus), name.len(), name)
     });
+    let controllers = xml::children(devices, "controller");
+    let virtio_scsi = controllers.iter().any(|node| {
+        attribute(*node, "type") == "scsi" && attribute(*node, "model").starts_with("virtio")
+    });
     for (index, node) in disks.into_iter().enumerate() {
-        drive(draft, node, index);
+        drive(draft, node, index, virtio_scsi);
+    }
+    if draft.is_pc() && ["video", "graphics"].iter().all(|tag| xml::child(devices, tag).is_none()) {
+        draft.display("video", "", false);
     }
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for node in xml::elements(devices) {
@@ -32,7 +39,7 @@ pub(super) fn read(draft: &mut Draft<'_>, devices: Node<'_, '_>) {
         match kind {
             "disk" => {}
             "interface" => nic(draft, node, &format!("net{index}")),
-            "tpm" => draft.block(&key, &value, draft::TPM),
+            "tpm" => draft.tpm(&key, &value),
             "hostdev" | "smartcard" => draft.block(&key, &value, draft::PASSTHROUGH),
             "serial" | "parallel" if is_host => draft.block(&key, &value, draft::PASSTHROUGH),
             "filesystem" => draft.block(&key, &value, draft::SHARED_DIRECTORY),
@@ -42,7 +49,8 @@ pub(super) fn read(draft: &mut Draft<'_>, devices: Node<'_, '_>) {
             "channel" if child_attribute(node, "target", "name") == "org.qemu.guest_agent.0" => {
                 draft.mapped(&key, &value, draft::GUEST_AGENT);
             }
-            "graphics" | "video" | "input" => draft.ignore(&key, &value, draft::DISPLAY),
+            "video" => draft.display(&key, &value, child_attribute(node, "model", "type") != "none"),
+            "graphics" | "input" => draft.ignore(&key, &value, draft::DISPLAY),
             "watchdog" => {
                 draft.ignore(&key, &value, "the guest gets an ACPI watchdog (wdat_wdt) instead")
             }
@@ -55,12 +63,16 @@ pub(super) fn read(draft: &mut Draft<'_>, devices: Node<'_, '_>) {
     }
 }
 
-fn drive(draft: &mut Draft<'_>, node: Node<'_, '_>, index: usize) {
+fn drive(draft: &mut Draft<'_>, node: Node<'_, '_>, index: usize, virtio_scsi: bool) {
     let target = child_attribute(node, "target", "dev");
     let key = if target.is_empty() { format!("disk{index}") } else { target.to_owned() };
     let names =
         ["file", "dev", "volume", "name", "dir"].map(|name| child_attribute(node, "source", name));
     let path = names.into_iter().find(|name| !name.is_empty()).unwrap_or_default();
+    let rank: Option<usize> = child_attribute(node, "boot", "order").parse().ok();
+    if let Some(rank) = rank {
+        draft.boot_rank(&key, rank);
+    }
     match attribute(node, "device") {
         "cdrom" => return draft.cdrom(&key, path, None),
         "floppy" => return draft.ignore(&key, path, draft::NO_DEVICE),
@@ -87,7 +99,10 @@ fn drive(draft: &mut Draft<'_>, node: Node<'_, '_>, index: usize) {
     let mut disk = Disk::new(&key, path, bus, source);
     // libvirt never probes: without a type, the disk is raw.
     disk.raw = matches!(child_attribute(node, "driver", "type"), "" | "raw");
-    disk.boot = child_attribute(node, "boot", "order").parse().ok();
+    disk.boot = rank;
+    if bus == "scsi" && virtio_scsi {
+        disk.same_bus = Some(DiskBus::Scsi);
+    }
     if !draft.options.drop.contains(&key) {
         for inner in xml::elements(node) {
             disk_setting(draft, &mut disk, inner);
@@ -220,7 +235,10 @@ fn nic(draft: &mut Draft<'_>, node: Node<'_, '_>, key: &str) {
             }
             "filterref" => draft.ignore(&setting, &value, draft::FIREWALL),
             "mtu" => draft.ignore(&setting, &value, draft::NIC_MTU),
-            "boot" => draft.ignore(&setting, &value, draft::NETWORK_BOOT),
+            "boot" => {
+                draft.boot_rank(key, attribute(inner, "order").parse().unwrap_or(usize::MAX));
+                draft.network_boot(&setting, &value);
+            }
             _ => draft.ignore(&setting, &value, draft::NO_EQUIVALENT),
         }
     }

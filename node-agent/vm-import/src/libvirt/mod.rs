@@ -6,7 +6,7 @@ mod tests;
 
 use roxmltree::Node;
 
-use crate::draft::{self, Draft};
+use crate::draft::{self, Draft, Sockets};
 use crate::xml::{self, attribute, child_attribute, child_text, content, summary};
 use crate::{Error, Options, text};
 
@@ -55,8 +55,13 @@ fn setting(draft: &mut Draft<'_>, node: Node<'_, '_>) {
             );
             for inner in xml::elements(node) {
                 let name = xml::name(inner);
-                let is_topology = matches!(name, "topology" | "numa");
-                let detail = if is_topology {
+                if name == "topology" {
+                    let count = |name: &str| attribute(inner, name).parse::<u32>().unwrap_or(1);
+                    let sockets = Sockets::Count(count("sockets"));
+                    draft.topology("cpu.topology", &summary(inner), sockets, count("threads"));
+                    continue;
+                }
+                let detail = if name == "numa" {
                     draft::TOPOLOGY
                 } else {
                     "CPU models and features cannot be set one by one"
@@ -78,13 +83,21 @@ fn setting(draft: &mut Draft<'_>, node: Node<'_, '_>) {
                     "acpi" | "apic" | "pae" => draft.mapped(&key, &value, "every VM has it"),
                     // Only Windows uses these, and many definitions do not name their guest.
                     "hyperv" if !names_guest(node) => draft.guest_os(&key, &value, true),
+                    "hyperv" if draft.is_pc() => {
+                        draft.set(&key, &value, "hyperv = true", |spec| spec.hyperv = Some(true));
+                    }
                     _ => draft.ignore(&key, &value, draft::NO_EQUIVALENT),
                 }
             }
         }
+        "clock" if draft.is_pc() => {
+            let is_local = matches!(attribute(node, "offset"), "localtime" | "timezone");
+            draft.clock(key, &value, is_local || attribute(node, "basis") == "localtime");
+        }
         "clock" if attribute(node, "offset") == "utc" => draft.mapped(key, &value, draft::CLOCK),
         "clock" => draft.ignore(key, &value, draft::CLOCK),
-        "uuid" | "sysinfo" => draft.ignore(key, &value, draft::SMBIOS),
+        "uuid" => draft.smbios(key, &value, |spec| spec.uuid = Some(content(node).to_owned())),
+        "sysinfo" => draft.smbios(key, &value, |spec| sysinfo(spec, node)),
         "currentMemory" => draft.ignore(key, &value, "the guest always has all of its memory"),
         "maxMemory" => draft.ignore(key, &value, "set `memory_max` to allow memory hot-plug"),
         "cputune" | "numatune" => {
@@ -98,6 +111,22 @@ fn setting(draft: &mut Draft<'_>, node: Node<'_, '_>) {
             draft.block(key, &value, "the VM boots from its disk, without a host program")
         }
         _ => draft.ignore(key, &value, draft::NO_EQUIVALENT),
+    }
+}
+
+fn sysinfo(spec: &mut proto::SmbiosSpec, node: Node<'_, '_>) {
+    for entry in xml::child(node, "system").map(xml::elements).unwrap_or_default() {
+        let field = match attribute(entry, "name") {
+            "uuid" => &mut spec.uuid,
+            "serial" => &mut spec.serial,
+            "manufacturer" => &mut spec.manufacturer,
+            "product" => &mut spec.product,
+            "version" => &mut spec.version,
+            "sku" => &mut spec.sku,
+            "family" => &mut spec.family,
+            _ => continue,
+        };
+        *field = Some(content(entry).to_owned()).filter(|text| !text.is_empty());
     }
 }
 
@@ -142,7 +171,7 @@ fn os(draft: &mut Draft<'_>, os: Node<'_, '_>) {
     };
     let capable = child_attribute(os, "loader", "secure") == "yes" || feature("secure-boot", "yes");
     if feature("enrolled-keys", "yes") || (capable && !feature("enrolled-keys", "no")) {
-        draft.block("os.secure-boot", "yes", draft::SECURE_BOOT);
+        draft.secure_boot("os.secure-boot", "yes");
     }
     for node in xml::elements(os) {
         let (key, value) = (format!("os.{}", xml::name(node)), summary(node));
@@ -164,6 +193,16 @@ fn os(draft: &mut Draft<'_>, os: Node<'_, '_>) {
                 draft.block(&key, &value, cause);
             }
             "initrd" | "cmdline" => draft.ignore(&key, &value, "it belongs to `os.kernel`"),
+            "boot" if draft.is_pc() => {
+                match attribute(node, "dev") {
+                    "hd" => draft.boot_kind("disk"),
+                    "cdrom" => draft.boot_kind("cdrom"),
+                    "network" => draft.boot_kind("nic"),
+                    _ => {}
+                }
+                draft.mapped(&key, &value, "boot.order");
+            }
+            "smbios" if draft.is_pc() => draft.mapped(&key, &value, "smbios"),
             "boot" if attribute(node, "dev") == "network" => {
                 draft.ignore(&key, &value, draft::NETWORK_BOOT)
             }

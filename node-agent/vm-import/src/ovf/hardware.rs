@@ -1,11 +1,11 @@
 //! The `VirtualHardwareSection` of an OVF descriptor. The numbers are CIM resource types.
 
-use proto::{NicSpec, VmSpec};
+use proto::{DiskBus, NicSpec, VmSpec};
 use roxmltree::Node;
 
 use super::package::{Package, unit};
 use super::virtualbox;
-use crate::draft::{self, Draft};
+use crate::draft::{self, Draft, Sockets};
 use crate::xml::{self, attribute, child_text};
 use crate::{Error, text, vmx};
 
@@ -124,7 +124,8 @@ fn disks(
     });
     let boot = xml::children(package.system, "BootOrderSection");
     if boot.first().is_some_and(|first| attribute(*first, "type") == "net") {
-        draft.ignore("BootOrderSection", "net", draft::NETWORK_BOOT);
+        draft.boot_kind("nic");
+        draft.network_boot("BootOrderSection", "net");
     }
     let mut used = Vec::new();
     for (index, item) in disks.into_iter().enumerate() {
@@ -137,6 +138,12 @@ fn disks(
             _ => "SATA or NVMe",
         };
         let mut disk = package.disk(item.text("HostResource"), bus);
+        let subtype = controller.map_or("", |it| it.text("ResourceSubType")).to_ascii_lowercase();
+        if subtype.contains("ahci") {
+            disk.same_bus = Some(DiskBus::Sata);
+        } else if subtype.contains("virtio") {
+            disk.same_bus = Some(DiskBus::Scsi);
+        }
         let id = item.text("InstanceID");
         disk.boot = boot.iter().position(|entry| attribute(*entry, "instanceId") == id);
         if let Some(spec) = original.and_then(|spec| spec.disks.get(index)) {
@@ -214,21 +221,23 @@ fn device(draft: &mut Draft<'_>, item: &Item<'_, '_>) {
         "3" => {
             draft.cpus("cpus", quantity, quantity.parse().ok());
             if let Some(cores) = item.child("CoresPerSocket") {
-                draft.ignore("CoresPerSocket", xml::content(cores), draft::TOPOLOGY);
+                let cores = xml::content(cores);
+                let sockets = Sockets::OfCores(cores.parse().unwrap_or(0));
+                draft.topology("CoresPerSocket", cores, sockets, 1);
             }
         }
         "4" => {
             let bytes = unit(units, 1 << 20).and_then(|unit| text::scaled(quantity, unit));
             draft.memory("memory", format!("{quantity} {units}").trim(), bytes);
         }
-        _ if subtype.contains("tpm") => draft.block("tpm", value, draft::TPM),
+        _ if subtype.contains("tpm") => draft.tpm("tpm", value),
         _ if subtype.contains("pcipassthrough") => draft.block(&key, value, draft::PASSTHROUGH),
         _ if subtype.contains("nvdimm") => {
             draft.block(&key, value, "persistent memory is not imported")
         }
         "5" | "6" | "20" => draft.ignore(&key, value, draft::CONTROLLER),
         "21" => draft.mapped(&key, value, draft::SERIAL),
-        "24" => draft.ignore(&key, value, draft::DISPLAY),
+        "24" => draft.display(&key, value, true),
         _ => draft.ignore(&key, value, draft::NO_DEVICE),
     }
 }

@@ -21,6 +21,9 @@ pub(super) fn original(system: Node<'_, '_>) -> Result<Option<VmSpec>, Error> {
     Ok(Some(spec.get().clone()))
 }
 
+/// Copies one key from the second document to the first.
+type CopyKey = fn(&mut VmSpec, &VmSpec);
+
 pub(super) fn restore(
     draft: &mut Draft<'_>,
     package: &Package<'_, '_>,
@@ -28,9 +31,20 @@ pub(super) fn restore(
     original: &VmSpec,
 ) {
     let detail = "description, tags, CPU model, hot-plug limits, startup, protection and template";
+    let uuid = original.smbios.uuid.clone().filter(|_| !draft.options.unique);
     draft.set("document", original.name.as_str(), detail, |spec| {
         *spec = VmSpec {
             cpu: original.cpu,
+            display: original.display,
+            tablet: original.tablet,
+            rtc: original.rtc,
+            hyperv: original.hyperv,
+            nested: original.nested,
+            tpm: original.tpm,
+            secure_boot: original.secure_boot,
+            cdrom_bus: original.cdrom_bus,
+            topology: original.topology.clone(),
+            smbios: proto::SmbiosSpec { uuid, ..original.smbios.clone() },
             cpus_max: original.cpus_max.map(|most| most.max(spec.cpus)),
             memory_max: original.memory_max.map(|most| most.max(spec.memory)),
             template: original.template,
@@ -40,6 +54,17 @@ pub(super) fn restore(
             ..spec.with_metadata_of(original)
         };
     });
+    // These depend on the nodes, so each can be dropped.
+    let node_keys: [(&str, bool, CopyKey); 5] = [
+        ("hugepages", original.hugepages.is_some(), |to, from| to.hugepages = from.hugepages),
+        ("cpu_pins", !original.cpu_pins.is_empty(), |to, from| to.cpu_pins.clone_from(&from.cpu_pins)),
+        ("numa", original.numa.is_some(), |to, from| to.numa.clone_from(&from.numa)),
+        ("pci", !original.pci.is_empty(), |to, from| to.pci.clone_from(&from.pci)),
+        ("usb", !original.usb.is_empty(), |to, from| to.usb.clone_from(&from.usb)),
+    ];
+    for (key, _, copy) in node_keys.into_iter().filter(|(_, is_set, _)| *is_set) {
+        draft.set(key, "", key, |spec| copy(spec, original));
+    }
     if let Some(id) = original.vmid {
         draft.vmid(id);
     }

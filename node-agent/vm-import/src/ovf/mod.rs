@@ -33,6 +33,9 @@ pub(crate) fn read<'a>(source: &str, options: &'a Options) -> Result<Draft<'a>, 
     let mut draft = Draft::new(options, "Name", name.unwrap_or(attribute(system, "id")))?;
     let package = Package::new(envelope, system);
     let original = holdfast::original(system)?;
+    if let Some(original) = &original {
+        draft.keep_machine(original);
+    }
     hardware::read(&mut draft, &package, hardware, original.as_ref())?;
     for section in xml::elements(envelope).into_iter().chain(xml::elements(system)) {
         let key = xml::name(section);

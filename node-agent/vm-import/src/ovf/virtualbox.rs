@@ -18,6 +18,10 @@ pub(super) fn adapter<'a>(system: Node<'a, '_>, index: usize, name: &str) -> &'a
 }
 
 pub(super) fn read(draft: &mut Draft<'_>, machine: Node<'_, '_>) {
+    let uuid = attribute(machine, "uuid").trim_matches(['{', '}']);
+    if draft.is_pc() && !uuid.is_empty() {
+        draft.smbios("vbox.uuid", uuid, |spec| spec.uuid = Some(uuid.to_owned()));
+    }
     for node in xml::child(machine, "Hardware").map(xml::elements).unwrap_or_default() {
         let (key, value) = (format!("vbox.{}", xml::name(node)), summary(node));
         match xml::name(node) {
@@ -34,13 +38,13 @@ pub(super) fn read(draft: &mut Draft<'_>, machine: Node<'_, '_>) {
             }
             "Firmware" => draft.firmware(&key, &value, attribute(node, "type").starts_with("EFI")),
             "TrustedPlatformModule" if !matches!(attribute(node, "type"), "" | "None") => {
-                draft.block(&key, &value, draft::TPM);
+                draft.tpm(&key, &value);
             }
             "SharedFolders" if !xml::elements(node).is_empty() => {
                 draft.block(&key, &value, draft::SHARED_DIRECTORY)
             }
             "Display" | "RemoteDisplay" | "HID" => draft.ignore(&key, &value, draft::DISPLAY),
-            "RTC" => draft.ignore(&key, &value, draft::CLOCK),
+            "RTC" => draft.clock(&key, &value, attribute(node, "localOrUTC") != "UTC"),
             _ => draft.ignore(&key, &value, draft::NO_EQUIVALENT),
         }
     }

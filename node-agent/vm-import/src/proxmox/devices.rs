@@ -1,6 +1,6 @@
 //! The drives and NICs of a Proxmox VM.
 
-use proto::{ByteSize, DiskCache};
+use proto::{ByteSize, DiskBus, DiskCache};
 
 use super::config::{Config, properties, property};
 use super::storage::Storages;
@@ -19,6 +19,10 @@ pub(super) fn drives<'c>(
 ) -> Option<(&'c str, &'c str)> {
     let order = boot_order(draft, config);
     let storages = Storages::of(draft.options);
+    for (rank, key) in order.iter().enumerate() {
+        draft.boot_rank(key, rank);
+    }
+    let virtio_scsi = config.settings.get("scsihw").is_some_and(|it| it.starts_with("virtio-scsi"));
     let mut cloud_init = None;
     for bus in BUSES {
         for (key, value) in config.take_numbered(bus) {
@@ -36,6 +40,9 @@ pub(super) fn drives<'c>(
                 draft.cdrom(key, if volume == "none" { "" } else { volume }, None);
             } else {
                 let mut disk = Disk::new(key, value, bus, host_source(&storages, volume));
+                if bus == "scsi" && virtio_scsi {
+                    disk.same_bus = Some(DiskBus::Scsi);
+                }
                 let extension = text::extension(volume);
                 let format = property(value, "file", "format").unwrap_or(extension.as_str());
                 disk.raw = !matches!(format, "qcow2" | "qcow" | "qed" | "vmdk" | "cloop");
@@ -93,7 +100,15 @@ fn boot_order<'c>(draft: &mut Draft<'_>, config: &mut Config<'c>) -> Vec<&'c str
         draft.mapped("boot", value, "the first disk of the boot order becomes disks.0");
         let legacy = property(value, "legacy", "legacy").unwrap_or_default();
         if order.first().is_some_and(|first| first.starts_with("net")) || legacy.starts_with('n') {
-            draft.ignore("boot.network", value, draft::NETWORK_BOOT);
+            draft.network_boot("boot.network", value);
+        }
+        for letter in legacy.chars().filter(|_| order.is_empty()) {
+            match letter {
+                'c' => draft.boot_kind("disk"),
+                'd' => draft.boot_kind("cdrom"),
+                'n' => draft.boot_kind("nic"),
+                _ => {}
+            }
         }
     }
     if let Some(key) = config.take("bootdisk") {

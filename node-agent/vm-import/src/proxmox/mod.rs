@@ -9,10 +9,10 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-use proto::{TimeSpan, is_tag};
+use proto::{SmbiosSpec, TimeSpan, is_tag};
 
 use self::config::{Config, properties};
-use crate::draft::{self, Draft};
+use crate::draft::{self, Draft, Sockets};
 use crate::vma::Device;
 use crate::{Error, Options, text};
 
@@ -83,8 +83,12 @@ fn cpus(draft: &mut Draft<'_>, config: &mut Config<'_>) {
         }
         _ => draft.cpus("cores", cores, total),
     }
-    if let Some(sockets) = sockets {
-        draft.mapped("sockets", sockets, draft::TOPOLOGY);
+    match (sockets, counts) {
+        (Some(sockets), Some((count, _))) if draft.is_pc() => {
+            draft.topology("sockets", sockets, Sockets::Count(count), 1);
+        }
+        (Some(sockets), _) => draft.mapped("sockets", sockets, draft::TOPOLOGY),
+        (None, _) => {}
     }
 }
 
@@ -112,10 +116,21 @@ fn setting(draft: &mut Draft<'_>, key: &str, value: &str) {
         "efidisk" => {
             draft.ignore(key, value, draft::UEFI_VARIABLES);
             if config::property(value, "file", "pre-enrolled-keys").is_some_and(text::is_true) {
-                draft.block(&format!("{key}.pre-enrolled-keys"), "1", draft::SECURE_BOOT);
+                draft.secure_boot(&format!("{key}.pre-enrolled-keys"), "1");
             }
         }
-        "tpmstate" => draft.block(key, value, draft::TPM),
+        "tpmstate" => draft.tpm(key, value),
+        "smbios" => draft.smbios(key, value, |spec| smbios(spec, value)),
+        "localtime" => draft.clock(key, value, on),
+        "vga" => {
+            let kind = config::property(value, "type", "type").unwrap_or_default();
+            draft.display(key, value, kind != "none" && !kind.starts_with("serial"));
+        }
+        "tablet" if draft.is_pc() => {
+            draft.set(key, value, &format!("tablet = {on}"), |spec| spec.tablet = Some(on));
+        }
+        "vmgenid" if draft.is_pc() => draft.ignore(key, value, "the VM gets a new generation ID"),
+        "machine" | "scsihw" if draft.is_pc() => draft.mapped(key, value, draft::OWN_SLOTS),
         "usb" if config::property(value, "host", "host") == Some("spice") => {
             draft.ignore(key, value, draft::NO_DEVICE);
         }
@@ -137,13 +152,12 @@ fn setting(draft: &mut Draft<'_>, key: &str, value: &str) {
 
 fn consequence(key: &str) -> &'static str {
     match key.trim_end_matches(|letter: char| letter.is_ascii_digit()) {
-        "smbios" => draft::SMBIOS,
         "machine" => draft::MACHINE,
         "scsihw" => draft::CONTROLLER,
-        "vga" | "keyboard" | "tablet" | "spice_enhancements" => draft::DISPLAY,
+        "keyboard" | "tablet" | "spice_enhancements" => draft::DISPLAY,
         "audio" | "vmgenid" => draft::NO_DEVICE,
         "numa" => draft::TOPOLOGY,
-        "localtime" | "startdate" => draft::CLOCK,
+        "startdate" => draft::CLOCK,
         "balloon" | "shares" => "the guest always has all of its memory",
         "cpulimit" | "cpuunits" | "affinity" => "vCPUs are not limited, weighted or pinned",
         "hookscript" => "the script is not run",
@@ -152,6 +166,24 @@ fn consequence(key: &str) -> &'static str {
         "meta" | "parent" | "digest" | "lock" | "arch" => draft::BOOKKEEPING,
         _ => draft::NO_EQUIVALENT,
     }
+}
+
+fn smbios(spec: &mut SmbiosSpec, value: &str) {
+    let find = |name: &str| config::property(value, "uuid", name).filter(|text| !text.is_empty());
+    let is_encoded = find("base64").is_some_and(text::is_true);
+    let field = |name: &str| {
+        let given = find(name)?;
+        if is_encoded { text::from_base64(given) } else { Some(given.to_owned()) }
+    };
+    *spec = SmbiosSpec {
+        uuid: find("uuid").map(str::to_owned),
+        serial: field("serial"),
+        manufacturer: field("manufacturer"),
+        product: field("product"),
+        version: field("version"),
+        sku: field("sku"),
+        family: field("family"),
+    };
 }
 
 fn tags(draft: &mut Draft<'_>, value: &str) {
