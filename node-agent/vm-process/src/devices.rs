@@ -50,7 +50,8 @@ impl Control {
         })?;
         let device = new_device(request, file, files, state.writes_through, &self.writer);
         let device = device.map_err(|error| internal(error.as_ref()))?;
-        self.machine.plug(device).map_err(|error| internal(&error))
+        let (bus, model) = super::pc::attachment(&request.bus);
+        self.machine.plug_on(device, bus, model).map_err(|error| internal(&error))
     }
 
     /// Waits until the guest has let go of a device, and takes it out. One that is not there is no error: whoever asked

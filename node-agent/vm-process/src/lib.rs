@@ -39,6 +39,7 @@ mod log;
 mod memory;
 mod outgoing;
 mod passthrough;
+mod pc;
 mod rarp;
 mod saving;
 mod service;

@@ -89,9 +89,12 @@ pub(super) fn open(process: &ProcessLaunch, taps: Vec<TapFiles>) -> Result<Opene
         )
     })?;
     launch.check_cpu(&Cpu::of_host(&kvm)?, launch.goes_on())?;
-    let (machine, events) = match launch.goes_on() {
-        true => Machine::create_incoming(&kvm, config)?,
-        false => Machine::create(&kvm, config)?,
+    let pc = launch.spec.is_pc().then(|| super::pc::config(launch)).transpose()?;
+    let (machine, events) = match (pc, launch.goes_on()) {
+        (None, true) => Machine::create_incoming(&kvm, config)?,
+        (None, false) => Machine::create(&kvm, config)?,
+        (Some(pc), true) => Machine::create_pc_incoming(&kvm, config, pc)?,
+        (Some(pc), false) => Machine::create_pc(&kvm, config, pc)?,
     };
     if let Some(value) = launch.arch_capabilities {
         machine.set_arch_capabilities(value)?;
@@ -148,7 +151,9 @@ fn machine_config(
     let mut config = MachineConfig::new(vcpus, launch.memory_start.0, boot_source(launch)?);
     config.vcpus_max = u8::try_from(launch.cpus_max)?;
     config.memory_max_bytes = launch.spec.most_memory().0;
-    config.balloon = Some(BalloonControl::new()?);
+    if !launch.spec.has_fixed_memory() {
+        config.balloon = Some(BalloonControl::new()?);
+    }
     config.vsock = Some(VsockHost::new()?);
     config.gate = gate;
     config.cpuid = launch.cpuid_policy();
@@ -179,13 +184,15 @@ fn machine_config(
         config.cdroms.push(super::discs::open(disc)?);
     }
     let mut announced = Vec::new();
-    for (nic, tap) in launch.nics.iter().zip(taps_of(launch, taps)?) {
+    for (index, (nic, tap)) in launch.nics.iter().zip(taps_of(launch, taps)?).enumerate() {
         let TapFiles { queues: files, guest_mtu: mtu } = tap;
         // Only a VM that may have been elsewhere is announced: a second descriptor keeps the tap.
         if let Some(first) = files.first().filter(|_| launch.goes_on()) {
             announced.push((first.try_clone()?, nic.mac));
         }
-        let vhost = vhost::open_vhost(files.len());
+        let model = launch.spec.nics.get(index).map(|said| launch.spec.model_of(said));
+        let is_e1000 = model == Some(proto::NicModel::E1000);
+        let vhost = if is_e1000 { Vec::new() } else { vhost::open_vhost(files.len()) };
         let tap = Tap::from_files(files.into_iter().map(Into::into).collect())?;
         config.nics.push(NetConfig { tap, vhost, mac: nic.mac, mtu });
     }
