@@ -11,6 +11,7 @@ mod build;
 mod chipset;
 mod config;
 mod device;
+mod dwords;
 pub mod fake;
 pub mod layout;
 mod map;

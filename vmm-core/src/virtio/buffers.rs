@@ -89,7 +89,7 @@ pub fn split_chain(
 }
 
 impl Buffers {
-    fn push(&mut self, address: GuestAddress, length: usize) {
+    pub(crate) fn push(&mut self, address: GuestAddress, length: usize) {
         // A chain is at most 2^32 bytes (virtio-queue), so this cannot overflow on 64 bits.
         self.length += length;
         self.parts.push_back((address, length));

@@ -185,6 +185,8 @@ pub trait VirtioDevice: Send + std::fmt::Debug {
     }
     /// Replaces the image that [`Self::image`] gives by a copy of it; only called while stopped.
     fn replace_image(&mut self, _image: Arc<super::Image>) {}
+    /// The image that [`Self::image`] gives has grown.
+    fn size_changed(&mut self) {}
     /// Replaces the disc of a CD-ROM drive; only called while stopped.
     fn change_disc(&mut self, _disc: super::Image) {}
     /// How the host's storage serves the image of a disk or a CD-ROM.

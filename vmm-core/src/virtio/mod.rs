@@ -27,7 +27,7 @@ mod scsi;
 mod signal;
 mod transport;
 mod vsock;
-mod worker;
+pub(crate) mod worker;
 
 #[cfg(test)]
 pub(crate) mod testing;
@@ -52,12 +52,13 @@ pub use transport::{TransportState, VirtioPci};
 pub use vsock::{VsockError, VsockHost, VsockStream};
 
 pub(crate) use balloon::Balloon;
-pub(crate) use block::Block;
+pub(crate) use block::{Access, Block, Fault, Operation, Reporter, Spare};
 pub(crate) use console::Console;
+pub(crate) use limit::Throttle;
 pub(crate) use mem::Mem;
-pub(crate) use net::Net;
+pub(crate) use net::{Net, TAP_HEADER_BYTES, TapQueue};
 pub(crate) use rng::Rng;
-pub(crate) use scsi::Cdrom;
+pub(crate) use scsi::{Answer, Cdrom, Drive, ScsiDisk, Sense};
 pub(crate) use transport::BAR_BYTES;
 pub(crate) use vsock::Vsock;
 

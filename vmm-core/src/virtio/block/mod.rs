@@ -19,7 +19,9 @@
 mod health;
 mod image;
 mod nfs;
+mod operation;
 mod request;
+mod task;
 mod threads;
 mod uring;
 
@@ -27,17 +29,21 @@ pub use health::DiskHealth;
 pub(super) use image::SECTOR;
 pub use image::{FencedLock, Image, ImageError, ImageTransfer, LockHolder, Qcow2Header, Writer};
 pub use nfs::{is_on_nfs, open_undelegated};
+pub(crate) use operation::{Fault, Operation, Reporter};
+pub(crate) use request::Access;
+pub(crate) use threads::Spare;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use self::request::{Access, Limits};
+use self::request::Limits;
 use self::threads::ServedQueue;
 use super::limit::Throttle;
+use super::scsi::Unit;
 use super::{
-    Backing, DeviceError, DeviceQueue, KernelAccess, RateLimits, Run, Signal, VirtioDevice,
+    Backing, DeviceError, DeviceQueue, KernelAccess, RateLimits, Run, VirtioDevice,
 };
 use crate::gate::WriteGate;
 
@@ -45,7 +51,7 @@ const ID: u16 = 2;
 const QUEUE_SIZE: u16 = 256;
 /// Queues of each disk. A guest uses as many as it has vCPUs; their number is the same whatever that is, so that a saved
 /// state fits a machine with more of them.
-const QUEUES: u16 = 4;
+pub(super) const QUEUES: u16 = 4;
 /// Most threads of a queue, and so requests of it that wait for the storage. As many have to end before a machine stands
 /// still.
 const THREADS_MAX: u16 = 16;
@@ -118,6 +124,39 @@ impl Block {
     fn name(&self) -> String {
         format!("disk {}", self.image.path().display())
     }
+
+    /// The disk's present image and settings, for the threads that serve it on any bus.
+    pub(crate) fn access(&self, signal: Arc<dyn Reporter>, scsi: Option<Arc<Unit>>) -> Arc<Access> {
+        Arc::new(Access {
+            image: self.image.clone(),
+            gate: self.gate.clone(),
+            serial: self.serial,
+            writeback: self.writeback.clone(),
+            throttle: self.throttle.clone(),
+            signal,
+            scsi,
+            complained: AtomicBool::new(false),
+        })
+    }
+
+    /// Serves request queues until [`VirtioDevice::stop`].
+    pub(super) fn serve(
+        &mut self,
+        queues: impl Iterator<Item = DeviceQueue>,
+        access: &Arc<Access>,
+    ) -> Result<(), DeviceError> {
+        for queue in queues {
+            let served = ServedQueue::start(queue, access.clone())
+                .map_err(|source| DeviceError::Worker { device: self.name(), source })?;
+            self.queues.push(served);
+        }
+        Ok(())
+    }
+
+    /// Whether the image is larger than in the restored state. True only once.
+    pub(super) fn take_growth(&mut self) -> bool {
+        std::mem::take(&mut self.has_grown)
+    }
 }
 
 impl VirtioDevice for Block {
@@ -167,24 +206,11 @@ impl VirtioDevice for Block {
         if run.features & F_FLUSH == 0 {
             self.writeback.store(false, Ordering::Release);
         }
-        if std::mem::take(&mut self.has_grown) {
+        if self.take_growth() {
             run.signal.config_changed();
         }
-        let access = Arc::new(Access {
-            image: self.image.clone(),
-            gate: self.gate.clone(),
-            serial: self.serial,
-            writeback: self.writeback.clone(),
-            throttle: self.throttle.clone(),
-            signal: run.signal,
-            complained: AtomicBool::new(false),
-        });
-        for queue in run.queues.into_iter().flatten() {
-            let served = ServedQueue::start(queue, access.clone())
-                .map_err(|source| DeviceError::Worker { device: self.name(), source })?;
-            self.queues.push(served);
-        }
-        Ok(())
+        let access = self.access(run.signal, None);
+        self.serve(run.queues.into_iter().flatten(), &access)
     }
 
     fn stop(&mut self) -> Vec<DeviceQueue> {

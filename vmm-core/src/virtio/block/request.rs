@@ -9,13 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use vm_memory::{Bytes, GuestAddress};
 
-use super::Signal;
 use super::image::{Image, SECTOR};
+use super::operation::Reporter;
 use crate::gate::WriteGate;
 use crate::memory::GuestMemory;
 use crate::virtio::Buffers;
 use crate::virtio::limit::Throttle;
 use crate::virtio::queue::Request;
+use crate::virtio::scsi::Unit;
 
 /// Bytes of the answer to a get-id request.
 pub(crate) const ID_BYTES: usize = 20;
@@ -57,9 +58,7 @@ enum Status {
 
 /// A request, taken apart.
 #[derive(Debug)]
-pub(crate) struct Task {
-    /// What goes back into the used ring.
-    pub(crate) head: u16,
+pub(super) struct BlockRequest {
     /// What it asks for, and its first sector; `None`: the guest wrote no whole header.
     header: Option<(u32, u64)>,
     readable: Buffers,
@@ -67,26 +66,27 @@ pub(crate) struct Task {
     status_at: GuestAddress,
 }
 
-impl Task {
+impl BlockRequest {
     /// Says why the device is broken, if there is no room for a status.
-    pub(crate) fn new(memory: &GuestMemory, request: Request) -> Result<Self, String> {
-        let Request { head, mut readable, mut writable } = request;
+    pub(super) fn new(memory: &GuestMemory, request: Request) -> Result<Self, String> {
+        let Request { mut readable, mut writable, .. } = request;
         let status_at = writable
             .take_last_byte()
             .map_err(|_| "a block request has no room for its status".to_owned())?;
         let mut bytes = [0; HEADER_BYTES];
         let read = readable.read(memory, &mut bytes);
         let header = read.ok().map(|()| (u32_at(&bytes, 0), u64_at(&bytes, 8)));
-        Ok(Self { head, header, readable, writable, status_at })
+        Ok(Self { header, readable, writable, status_at })
     }
 
-    /// What the device may fill, less the status.
-    pub(crate) fn writable(&self) -> &Buffers {
-        &self.writable
+    /// The first sector and the buffers, if it is a read.
+    pub(super) fn read(&self) -> Option<(u64, &Buffers)> {
+        let (_, sector) = self.header.filter(|(kind, _)| *kind == T_IN)?;
+        Some((sector, &self.writable))
     }
 
     /// Bytes that it reads from the disk, or writes to it.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         match self.header {
             Some((T_IN, _)) => self.writable.len() as u64,
             Some((T_OUT, _)) => self.readable.len() as u64,
@@ -96,7 +96,7 @@ impl Task {
 }
 
 /// Why a request did not succeed.
-enum Failure {
+pub(super) enum Failure {
     /// The guest asked for what cannot be.
     Invalid,
     Unsupported,
@@ -125,53 +125,41 @@ pub(crate) struct Access {
     pub(crate) serial: [u8; ID_BYTES],
     pub(crate) writeback: Arc<AtomicBool>,
     pub(crate) throttle: Arc<Throttle>,
-    pub(crate) signal: Arc<Signal>,
+    pub(crate) signal: Arc<dyn Reporter>,
+    /// Set if the queues carry SCSI commands instead of block requests.
+    pub(crate) scsi: Option<Arc<Unit>>,
     /// A failure of the backend or the gate was reported.
     pub(crate) complained: AtomicBool,
 }
 
 impl Access {
-    /// Does a request that need not wait for the storage; `None`: this one has to. Gives the number of bytes written to
-    /// guest memory, or says why the device is broken.
-    pub(crate) fn do_at_once(
+    /// Does a request. `None`: it would have to wait for the storage, and `may_wait` is not set.
+    pub(super) fn run(
         &self,
         memory: &GuestMemory,
-        task: &mut Task,
+        task: &mut BlockRequest,
+        may_wait: bool,
     ) -> Option<Result<u32, String>> {
-        match self.execute(memory, task, false) {
+        match self.execute(memory, task, may_wait) {
             Err(Failure::MustWait) => None,
             done => Some(self.answer(memory, task, done)),
         }
     }
 
-    /// Does a request, however long that takes.
-    pub(crate) fn do_in_time(&self, memory: &GuestMemory, task: &mut Task) -> Result<u32, String> {
-        let done = self.execute(memory, task, true);
-        self.answer(memory, task, done)
-    }
-
-    /// Where a request begins in the image's file, if it is a read that io_uring can do.
-    pub(crate) fn place_for_uring(&self, task: &Task) -> Option<u64> {
-        let (_, sector) = task.header.filter(|(kind, _)| *kind == T_IN)?;
-        let offset = self.range(sector, task.writable.len()).ok()?;
-        self.image.place_for_uring(offset, task.bytes())
-    }
-
-    /// Ends a read that another has done; gives what [`Self::do_in_time`] does.
-    pub(crate) fn answer_read(
-        &self,
-        memory: &GuestMemory,
-        task: &Task,
-        read: io::Result<()>,
-    ) -> Result<u32, String> {
-        self.answer(memory, task, read.map(|()| task.writable.len()).map_err(Failure::from))
+    /// Counts a failure of the storage, and reports the first one.
+    pub(super) fn note_backend(&self, error: &io::Error) {
+        self.image.health().note(error);
+        if !self.complained.swap(true, Ordering::AcqRel) {
+            let path = self.image.path().display();
+            self.signal.backend_failed(&format!("disk image {path}: {error}"));
+        }
     }
 
     /// Writes the status.
-    fn answer(
+    pub(super) fn answer(
         &self,
         memory: &GuestMemory,
-        task: &Task,
+        task: &BlockRequest,
         done: Result<usize, Failure>,
     ) -> Result<u32, String> {
         let (status, filled) = match done {
@@ -186,11 +174,7 @@ impl Access {
             Err(Failure::Unsupported) => (Status::Unsupported, 0),
             Err(Failure::Invalid | Failure::Refused | Failure::MustWait) => (Status::IoError, 0),
             Err(Failure::Backend(error)) => {
-                self.image.health().note(&error);
-                if !self.complained.swap(true, Ordering::AcqRel) {
-                    let path = self.image.path().display();
-                    self.signal.backend_failed(&format!("disk image {path}: {error}"));
-                }
+                self.note_backend(&error);
                 (Status::IoError, 0)
             }
         };
@@ -204,12 +188,12 @@ impl Access {
     fn execute(
         &self,
         memory: &GuestMemory,
-        task: &mut Task,
+        task: &mut BlockRequest,
         may_wait: bool,
     ) -> Result<usize, Failure> {
         let _under_way = self.image.health().begin();
         let (kind, sector) = task.header.ok_or(Failure::Invalid)?;
-        let Task { readable, writable, .. } = task;
+        let BlockRequest { readable, writable, .. } = task;
         match kind {
             T_IN => {
                 let offset = self.range(sector, writable.len())?;
@@ -219,7 +203,7 @@ impl Access {
             }
             T_OUT => {
                 self.refuse_readonly()?;
-                self.write(memory, sector, readable, may_wait)
+                self.write(memory, sector, readable, false, may_wait)
             }
             T_GET_ID => {
                 let length = writable.len().min(ID_BYTES);
@@ -240,15 +224,18 @@ impl Access {
     }
 
     /// What need not be on the storage when it is done is for the page cache, which takes it at once, as a rule.
-    fn write(
+    /// `durable`: this write must be on the storage when it is done (FUA).
+    pub(super) fn write(
         &self,
         memory: &GuestMemory,
         sector: u64,
         data: &Buffers,
+        durable: bool,
         may_wait: bool,
     ) -> Result<usize, Failure> {
         let offset = self.range(sector, data.len())?;
         let (writing, through) = self.image.begin_write();
+        let through = through || durable;
         let waits = through
             || self.image.is_cache_full()
             || !self.writeback.load(Ordering::Acquire)
@@ -265,12 +252,12 @@ impl Access {
         self.written(result)
     }
 
-    fn refuse_readonly(&self) -> Result<(), Failure> {
+    pub(super) fn refuse_readonly(&self) -> Result<(), Failure> {
         if self.image.readonly() { Err(Failure::Invalid) } else { Ok(()) }
     }
 
     /// The byte offset of a transfer that lies on the disk.
-    fn range(&self, sector: u64, length: usize) -> Result<u64, Failure> {
+    pub(super) fn range(&self, sector: u64, length: usize) -> Result<u64, Failure> {
         let length = length as u64;
         let end = sector.checked_add(length / SECTOR).ok_or(Failure::Invalid)?;
         if !length.is_multiple_of(SECTOR) || end > self.image.sectors() {
@@ -315,15 +302,24 @@ impl Access {
             readable.read(memory, &mut bytes).map_err(|_| Failure::Invalid)?;
             segments.push(self.segment(kind, &bytes, &limits)?);
         }
+        self.erase_ranges(&segments, kind == T_WRITE_ZEROES)
+    }
+
+    /// Erases checked ranges: offset, length, and whether to free the space. `zero`: they must read as zeros afterwards.
+    pub(super) fn erase_ranges(
+        &self,
+        segments: &[(u64, u64, bool)],
+        zero: bool,
+    ) -> Result<usize, Failure> {
         let check = || self.gate.check().map_err(io::Error::other);
         let (writing, through) = self.image.begin_write();
         let result = segments.iter().try_for_each(|(offset, length, unmap)| {
             let punched = unmap.then(|| self.image.punch(*offset, *length, check));
             match punched {
-                Some(Err(error)) if error.kind() == io::ErrorKind::Unsupported => match kind {
-                    T_WRITE_ZEROES => self.image.zero(*offset, *length, through, check),
+                Some(Err(error)) if error.kind() == io::ErrorKind::Unsupported => match zero {
+                    true => self.image.zero(*offset, *length, through, check),
                     // A discard is only a hint, and guests log a refusal as a disk error.
-                    _ => self.image.discard(*offset, *length, check),
+                    false => self.image.discard(*offset, *length, check),
                 },
                 Some(result) => result,
                 None => self.image.zero(*offset, *length, through, check),

@@ -22,9 +22,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId};
 use std::time::Instant;
 
-use super::request::{Access, Task};
+use super::request::Access;
+use super::task::Task;
 use super::uring::{Done, Reader};
-use super::{READS_MAX, THREADS_MAX};
+use super::{QUEUES, READS_MAX, THREADS_MAX};
 use crate::gate::boottime_ns;
 use crate::memory::GuestMemory;
 use crate::virtio::DeviceQueue;
@@ -40,10 +41,10 @@ static SPARE: AtomicU16 = AtomicU16::new(0);
 
 /// The right to be one of them.
 #[derive(Debug)]
-struct Spare;
+pub(crate) struct Spare;
 
 impl Spare {
-    fn take() -> Option<Self> {
+    pub(crate) fn take() -> Option<Self> {
         let more = |count: u16| (count < SPARE_MAX).then_some(count + 1);
         SPARE.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).ok().map(|_| Self)
     }
@@ -102,6 +103,7 @@ impl Drop for ServedQueue {
 /// What a queue's threads have in common.
 #[derive(Debug)]
 struct Shared {
+    /// Which of the image's io_urings it uses.
     index: u16,
     name: String,
     /// The queue's, open as long as that is here.
@@ -164,7 +166,7 @@ impl Ring {
             Some(held) => held.task,
             None => {
                 let Some(request) = self.queue.pop()? else { return Ok(Next::Nothing) };
-                let task = Task::new(memory, request);
+                let task = Task::new(memory, request, access);
                 let task = task.map_err(|reason| self.queue.fail(&reason))?;
                 if let Some(begin_ns) = access.throttle.take(task.bytes(), boottime_ns) {
                     let keeper = thread::current().id();
@@ -189,7 +191,8 @@ impl Ring {
 impl Shared {
     fn new(queue: DeviceQueue, access: Arc<Access>) -> Self {
         Self {
-            index: queue.index(),
+            // The request queues of a SCSI controller do not start at 0.
+            index: queue.index() % QUEUES,
             name: format!("blk-{}", queue.index()),
             doorbell: queue.doorbell().as_raw_fd(),
             memory: queue.memory().clone(),
@@ -423,6 +426,7 @@ mod tests {
             writeback: Arc::new(AtomicBool::new(true)),
             throttle: Arc::default(),
             signal: bench.signal.clone(),
+            scsi: None,
             complained: AtomicBool::new(false),
         })
     }

@@ -26,7 +26,8 @@ use io_uring::{IoUring, opcode, types};
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 
 use super::health::UnderWay;
-use super::request::{Access, Task};
+use super::request::Access;
+use super::task::Task;
 use super::{QUEUES, READS_MAX};
 use crate::memory::GuestMemory;
 use crate::threads::{self, Kind};
@@ -175,7 +176,7 @@ impl<'a> Flight<'a> {
             let is_closed = loop {
                 match reads.try_recv() {
                     Ok((task, at)) => {
-                        let (rest, iovecs) = (task.writable().clone(), Vec::new());
+                        let (rest, iovecs) = (task.read_buffers(), Vec::new());
                         let _under_way = self.access.image.health().begin();
                         done.extend(self.begin(Slot { task, rest, at, iovecs, _under_way }));
                     }

@@ -18,6 +18,7 @@ mod pairs;
 mod receive;
 mod tap;
 
+pub(crate) use tap::{HEADER_BYTES as TAP_HEADER_BYTES, TapQueue};
 pub use tap::{Tap, TapError};
 
 use std::fs::File;

@@ -9,7 +9,7 @@ use vmm_sys_util::ioctl::{ioctl_with_mut_ref, ioctl_with_ref, ioctl_with_val};
 use vmm_sys_util::{ioctl_ior_nr, ioctl_iow_nr};
 
 /// Bytes of the header before each frame: `struct virtio_net_hdr_v1`.
-pub(super) const HEADER_BYTES: usize = 12;
+pub(crate) const HEADER_BYTES: usize = 12;
 
 const TUN: u32 = b'T' as u32;
 ioctl_iow_nr!(TUNSETIFF, TUN, 202, libc::c_int);
@@ -113,14 +113,14 @@ impl Tap {
         Self(files.into_iter().map(queue).collect())
     }
 
-    pub(super) fn into_queues(self) -> Vec<TapQueue> {
+    pub(crate) fn into_queues(self) -> Vec<TapQueue> {
         self.0
     }
 }
 
 /// A queue of a tap.
 #[derive(Debug)]
-pub(super) struct TapQueue {
+pub(crate) struct TapQueue {
     file: File,
     /// It is one in truth.
     is_tap: bool,
@@ -156,7 +156,7 @@ impl TapQueue {
     ///
     /// # Errors
     /// What the system says.
-    pub(super) fn set_offload(&self, offload: libc::c_uint) -> io::Result<()> {
+    pub(crate) fn set_offload(&self, offload: libc::c_uint) -> io::Result<()> {
         if !self.is_tap {
             return Ok(());
         }
@@ -170,7 +170,7 @@ impl TapQueue {
     ///
     /// # Errors
     /// What the system says; also when it is so already.
-    pub(super) fn attach(&self, attached: bool) -> io::Result<()> {
+    pub(crate) fn attach(&self, attached: bool) -> io::Result<()> {
         if !self.is_tap {
             return Ok(());
         }
@@ -180,7 +180,11 @@ impl TapQueue {
         check(unsafe { ioctl_with_ref(&self.file, TUNSETQUEUE(), &request) })
     }
 
-    pub(super) fn fd(&self) -> RawFd {
+    pub(crate) fn file(&self) -> &File {
+        &self.file
+    }
+
+    pub(crate) fn fd(&self) -> RawFd {
         self.file.as_raw_fd()
     }
 }

@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
+use serde::{Deserialize, Serialize};
+
 use crate::virtio::Image;
 use crate::virtio::block::SECTOR;
 
@@ -52,7 +54,7 @@ mod op {
 
 /// What comes back with success.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(crate) enum Answer {
     /// These bytes, perhaps none.
     Bytes(Vec<u8>),
     /// So many bytes of the image.
@@ -60,21 +62,21 @@ pub(super) enum Answer {
 }
 
 /// Why a command has failed: sense key, additional sense code and its qualifier (SPC-4, 4.5).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Sense(u8, u8, u8);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Sense(pub(crate) u8, pub(crate) u8, pub(crate) u8);
 
 impl Sense {
-    const NONE: Self = Self(0x0, 0x00, 0x00);
+    pub(crate) const NONE: Self = Self(0x0, 0x00, 0x00);
     const NO_DISC: Self = Self(0x2, 0x3a, 0x02);
     const EMPTY: Self = Self(0x2, 0x3a, 0x01);
     const NEW_DISC: Self = Self(0x6, 0x28, 0x00);
-    pub(super) const UNREADABLE: Self = Self(0x3, 0x11, 0x00);
-    const UNKNOWN_COMMAND: Self = Self(0x5, 0x20, 0x00);
-    const OUT_OF_RANGE: Self = Self(0x5, 0x21, 0x00);
-    const INVALID_FIELD: Self = Self(0x5, 0x24, 0x00);
+    pub(crate) const UNREADABLE: Self = Self(0x3, 0x11, 0x00);
+    pub(super) const UNKNOWN_COMMAND: Self = Self(0x5, 0x20, 0x00);
+    pub(super) const OUT_OF_RANGE: Self = Self(0x5, 0x21, 0x00);
+    pub(crate) const INVALID_FIELD: Self = Self(0x5, 0x24, 0x00);
 
     /// In the fixed format (SPC-4, 4.5.3).
-    pub(super) fn bytes(self) -> [u8; 18] {
+    pub(crate) fn bytes(self) -> [u8; 18] {
         let Self(key, code, qualifier) = self;
         let mut bytes = [0; 18];
         (bytes[0], bytes[2], bytes[7], bytes[12], bytes[13]) = (0x70, key, 10, code, qualifier);
@@ -84,9 +86,9 @@ impl Sense {
 
 /// A drive and the disc in it.
 #[derive(Debug, Clone)]
-pub(super) struct Drive {
+pub(crate) struct Drive {
     /// With an empty path, it stands for no disc.
-    pub(super) image: Arc<Image>,
+    pub(crate) image: Arc<Image>,
     /// The ways in which the guest has yet to learn that the host changed the disc.
     pub(super) unreported: Arc<AtomicU8>,
     /// The guest has opened the tray: it finds no disc.
@@ -99,7 +101,7 @@ impl Drive {
     }
 
     /// Answers a command; what is behind its end counts as zeroes.
-    pub(super) fn answer(&self, command: &[u8]) -> Result<Answer, Sense> {
+    pub(crate) fn answer(&self, command: &[u8]) -> Result<Answer, Sense> {
         let mut bytes = [0; 12];
         for (byte, given) in bytes.iter_mut().zip(command) {
             *byte = *given;

@@ -6,9 +6,15 @@
 //! queue 1  events           there are none; the driver's buffers rest
 //! queue 2  commands         answered one after the other by `Drive`
 //! ```
+//!
+//! [`disk`] is the same kind of controller with a disk.
 
+mod disk;
 mod drive;
 mod request;
+
+pub(crate) use disk::{Command, ScsiDisk, Unit};
+pub(crate) use drive::{Answer, Drive, Sense};
 
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -16,7 +22,7 @@ use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-use self::drive::{DISC_CHANGED, Drive};
+use self::drive::DISC_CHANGED;
 use self::request::{Controller, Sizes, manage};
 use super::block::{DiskHealth, Image, ImageError};
 use super::worker::{Engine, Source, Worker};
@@ -57,6 +63,11 @@ impl Cdrom {
         Self { drive: Drive::new(image), sizes: Sizes::default(), worker: None }
     }
 
+    /// The drive, for a controller of another kind.
+    pub(crate) fn drive(&self) -> Drive {
+        self.drive.clone()
+    }
+
     fn name(&self) -> String {
         format!("CD-ROM {}", self.drive.image.path().display())
     }
@@ -92,15 +103,8 @@ impl VirtioDevice for Cdrom {
     }
 
     fn write_config(&mut self, offset: u64, data: &[u8]) {
-        // A size that no command or sense data has is not taken.
-        if let (Ok(size), true) = (<[u8; 4]>::try_from(data), self.worker.is_none())
-            && let Ok(size) = u8::try_from(u32::from_le_bytes(size))
-        {
-            match offset {
-                SENSE_BYTES => self.sizes.sense = size,
-                COMMAND_BYTES => self.sizes.command = size,
-                _ => {}
-            }
+        if self.worker.is_none() {
+            self.sizes.write(offset, data);
         }
     }
 

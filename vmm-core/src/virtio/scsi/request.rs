@@ -6,12 +6,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::drive::{Answer, Drive, Sense};
+use super::{COMMAND_BYTES, SENSE_BYTES};
 use crate::memory::GuestMemory;
 use crate::virtio::queue::Request;
 use crate::virtio::{Buffers, Signal};
 
 /// Bytes of a request before its command: logical unit, id, and how to order it.
-const HEADER: usize = 19;
+pub(super) const HEADER: usize = 19;
 /// Bytes of a response before its sense data.
 const RESPONSE: usize = 12;
 /// The logical unit that there is: the first one of target 0, in the first byte's way of saying so.
@@ -23,7 +24,7 @@ const CHECK_CONDITION: u8 = 2;
 
 /// What became of a request, before SCSI has a say.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+pub(super) enum Outcome {
     Ok = 0,
     /// The command's data is longer than the driver's buffers.
     Overrun = 1,
@@ -43,6 +44,45 @@ impl Default for Sizes {
     }
 }
 
+impl Sizes {
+    /// The driver writes to the configuration. A size that no command or sense data has is ignored.
+    pub(super) fn write(&mut self, offset: u64, data: &[u8]) {
+        if let Ok(size) = <[u8; 4]>::try_from(data)
+            && let Ok(size) = u8::try_from(u32::from_le_bytes(size))
+        {
+            match offset {
+                SENSE_BYTES => self.sense = size,
+                COMMAND_BYTES => self.command = size,
+                _ => {}
+            }
+        }
+    }
+
+    /// Bytes of a response.
+    pub(super) fn response(self) -> usize {
+        RESPONSE + usize::from(self.sense)
+    }
+}
+
+/// The response to a command that had buffers for `wanted` bytes, and transferred as many as `result` says.
+pub(super) fn response(sizes: Sizes, wanted: usize, result: &Result<usize, Failure>) -> Vec<u8> {
+    let (status, outcome, sense) = match result {
+        Ok(_) => (0, Outcome::Ok, None),
+        Err(Failure::Outcome(outcome)) => (0, *outcome, None),
+        Err(Failure::Sense(sense)) => (CHECK_CONDITION, Outcome::Ok, Some(sense.bytes())),
+    };
+    let mut response = vec![0; sizes.response()];
+    for (byte, said) in response[RESPONSE..].iter_mut().zip(sense.iter().flatten()) {
+        *byte = *said;
+    }
+    let number = |value: usize| u32::try_from(value).unwrap_or(u32::MAX).to_le_bytes();
+    let sense_bytes = sense.map_or(0, |sense| sense.len()).min(sizes.sense.into());
+    response[0..4].copy_from_slice(&number(sense_bytes));
+    response[4..8].copy_from_slice(&number(wanted.saturating_sub(*result.as_ref().unwrap_or(&0))));
+    response[10..12].copy_from_slice(&[status, outcome as u8]);
+    response
+}
+
 /// What commands are done with.
 #[derive(Debug)]
 pub(super) struct Controller {
@@ -54,7 +94,7 @@ pub(super) struct Controller {
 }
 
 /// Why there is no data.
-enum Failure {
+pub(super) enum Failure {
     Outcome(Outcome),
     Sense(Sense),
 }
@@ -71,7 +111,7 @@ impl Controller {
         let mut command = vec![0; self.sizes.command.into()];
         readable.read(memory, &mut header).map_err(|error| error.to_string())?;
         readable.read(memory, &mut command).map_err(|error| error.to_string())?;
-        let size = RESPONSE + usize::from(self.sizes.sense);
+        let size = self.sizes.response();
         let mut answer_to = writable.take(size).map_err(|error| error.to_string())?;
         let wanted = writable.len();
         let result = match is_there(&header) {
@@ -79,20 +119,7 @@ impl Controller {
             false => Err(Failure::Outcome(Outcome::BadTarget)),
         };
         let filled = *result.as_ref().unwrap_or(&0);
-        let (status, outcome, sense) = match result {
-            Ok(_) => (0, Outcome::Ok, None),
-            Err(Failure::Outcome(outcome)) => (0, outcome, None),
-            Err(Failure::Sense(sense)) => (CHECK_CONDITION, Outcome::Ok, Some(sense.bytes())),
-        };
-        let mut response = vec![0; size];
-        for (byte, said) in response[RESPONSE..].iter_mut().zip(sense.iter().flatten()) {
-            *byte = *said;
-        }
-        let number = |value: usize| u32::try_from(value).unwrap_or(u32::MAX).to_le_bytes();
-        let sense_bytes = sense.map_or(0, |sense| sense.len()).min(self.sizes.sense.into());
-        response[0..4].copy_from_slice(&number(sense_bytes));
-        response[4..8].copy_from_slice(&number(wanted - filled));
-        response[10..12].copy_from_slice(&[status, outcome as u8]);
+        let response = response(self.sizes, wanted, &result);
         answer_to.write(memory, &response).map_err(|error| error.to_string())?;
         Ok(u32::try_from(size + filled).unwrap_or(u32::MAX))
     }
@@ -142,7 +169,7 @@ impl Controller {
     }
 }
 
-fn is_there(header: &[u8; HEADER]) -> bool {
+pub(super) fn is_there(header: &[u8; HEADER]) -> bool {
     let [kind, target, flat, unit, ..] = *header;
     [kind, target, flat & !FLAT, unit] == UNIT
 }

@@ -1,0 +1,142 @@
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use super::*;
+use crate::virtio::DeviceEvent;
+use crate::virtio::testing::{Bench, DESC_WRITE, wait};
+
+const REQUEST: u64 = 0x1_0000;
+const RESPONSE: u64 = 0x1_1000;
+const DATA: u64 = 0x2_0000;
+const GOOD: [u8; 3] = [0; 3];
+
+struct Rig {
+    bench: Bench,
+    disk: ScsiDisk,
+    file: File,
+    gate: WriteGate,
+}
+
+impl Rig {
+    /// A started disk of 64 sectors, filled with 0x55.
+    fn new(readonly: bool) -> Self {
+        let file = tempfile::tempfile().unwrap();
+        file.write_all_at(&[0x55; 64 * 512], 0).unwrap();
+        let image = Image::from_file(file.try_clone().unwrap(), Path::new("disk"), readonly);
+        let config = BlockConfig { image: image.unwrap(), serial: "disk3".to_owned() };
+        let (bench, gate) = (Bench::new(6), WriteGate::default());
+        let mut disk = ScsiDisk::new(config, gate.clone());
+        bench.start(&mut disk, F_HOTPLUG | F_CHANGE);
+        Self { bench, disk, file, gate }
+    }
+
+    fn submit(&mut self, cdb: &[u8], data_out: &[u8], in_bytes: u32) {
+        self.bench.write(REQUEST, &[0; 51]);
+        self.bench.write(REQUEST, &[1, 0, 0x40, 0]);
+        self.bench.write(REQUEST + 19, cdb);
+        self.bench.write(REQUEST + 51, data_out);
+        let out_bytes = 51 + u32::try_from(data_out.len()).unwrap();
+        let parts =
+            [(REQUEST, out_bytes, 0), (RESPONSE, 108, DESC_WRITE), (DATA, in_bytes, DESC_WRITE)];
+        self.bench.push(5, &parts[..if in_bytes == 0 { 2 } else { 3 }]);
+    }
+
+    /// Gives the sense key and codes, and the data.
+    fn ask(&mut self, cdb: &[u8], data_out: &[u8], in_bytes: u32) -> ([u8; 3], Vec<u8>) {
+        self.submit(cdb, data_out, in_bytes);
+        let filled = self.bench.wait_used(5, 1)[0].1 as usize - 108;
+        let response = self.bench.read(RESPONSE, 108);
+        assert_eq!(response[11], 0, "the transport's verdict");
+        ([response[14], response[24], response[25]], self.bench.read(DATA, filled))
+    }
+
+    fn sector(&self, sector: u64) -> [u8; 512] {
+        let mut bytes = [0; 512];
+        self.file.read_exact_at(&mut bytes, sector * 512).unwrap();
+        bytes
+    }
+}
+
+#[test]
+fn the_disk_describes_itself() {
+    let mut rig = Rig::new(false);
+    assert_eq!(&rig.ask(&[0x12, 0, 0, 0, 96], &[], 96).1[8..20], b"HOLDFASTDISK");
+    assert_eq!(rig.ask(&[0x12, 1, 0x80, 0, 96], &[], 96).1, b"\0\x80\0\x05disk3");
+    let limits = rig.ask(&[0x12, 1, 0xb0, 0, 96], &[], 96).1;
+    assert_eq!(limits[20..28], [0, 0x40, 0, 0, 0, 0, 0, 16]);
+    assert_eq!(limits[36..44], (1_u64 << 16).to_be_bytes());
+    assert_eq!(rig.ask(&[0x25], &[], 8).1, [0, 0, 0, 63, 0, 0, 2, 0]);
+    assert_eq!(rig.ask(&[0x1a, 0, 8, 0, 7], &[], 7).1, [23, 0, 0x10, 0, 8, 18, 4]);
+    assert_eq!(rig.ask(&[0x15, 0x10, 0, 0, 7], &[0, 0, 0, 0, 8, 18, 0], 0).0, GOOD);
+    assert_eq!(rig.ask(&[0x1a, 0, 8, 0, 7], &[], 7).1[6], 0, "the write cache is off");
+    assert_eq!(rig.ask(&[0xff], &[], 0).0, [5, 0x20, 0]);
+    assert_eq!(rig.disk.stop().len(), 6);
+}
+
+#[test]
+fn sectors_are_written_read_and_erased() {
+    let mut rig = Rig::new(false);
+    assert_eq!(rig.ask(&[0x2a, 0x08, 0, 0, 0, 9, 0, 0, 1], &[7; 512], 0).0, GOOD);
+    let read_16 = [0x88, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 2];
+    assert_eq!(rig.ask(&read_16, &[], 1024).1, [[0x55; 512], [7; 512]].concat());
+    assert_eq!(rig.ask(&[0x28, 0, 0, 0, 0, 63, 0, 0, 2], &[], 1024).0, [5, 0x21, 0]);
+    assert_eq!(rig.ask(&[0x35], &[], 0).0, GOOD);
+    assert_eq!(rig.ask(&[0x41, 0, 0, 0, 0, 9, 0, 0, 1], &[0; 512], 0).0, GOOD);
+    assert_eq!(rig.ask(&[0x41, 0, 0, 0, 0, 8, 0, 0, 1], &[1; 512], 0).0, [5, 0x24, 0]);
+    let mut list = [0; 24];
+    (list[1], list[3], list[15], list[19]) = (22, 16, 16, 8);
+    assert_eq!(rig.ask(&[0x42, 0, 0, 0, 0, 0, 0, 0, 24], &list, 0).0, GOOD);
+    assert_eq!([8, 9, 15, 16, 23, 24].map(|at| rig.sector(at)[0]), [0x55, 0, 0x55, 0, 0, 0x55]);
+    let health = rig.disk.health().unwrap();
+    assert_eq!((health.reads(), health.writes()), ((1, 1024), (1, 512)));
+}
+
+#[test]
+fn a_closed_gate_and_a_read_only_image_stop_writes() {
+    let (write, zero) = ([0x2a, 0, 0, 0, 0, 1, 0, 0, 1], [0x41, 0, 0, 0, 0, 1, 0, 0, 1]);
+    let mut rig = Rig::new(false);
+    rig.gate.close();
+    assert_eq!(rig.ask(&write, &[7; 512], 0).0, [3, 0x0c, 0]);
+    assert_eq!(rig.ask(&zero, &[0; 512], 0).0, [3, 0x0c, 0]);
+    assert_eq!(rig.sector(1), [0x55; 512]);
+    let events = rig.bench.events.lock().unwrap().clone();
+    assert!(matches!(events[..], [DeviceEvent::WriteRefused { .. }]), "{events:?}");
+    assert_eq!(Rig::new(true).ask(&write, &[7; 512], 0).0, [7, 0x27, 0]);
+}
+
+#[test]
+fn growth_is_reported_by_an_event_and_a_unit_attention_that_survives_a_restore() {
+    let mut rig = Rig::new(false);
+    rig.bench.push(1, &[(DATA, 16, DESC_WRITE)]);
+    rig.file.set_len(128 * 512).unwrap();
+    rig.disk.image().unwrap().grow(0).unwrap();
+    rig.disk.size_changed();
+    rig.bench.wait_used(1, 1);
+    assert_eq!(rig.bench.read(DATA, 14), [3, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0x2a, 9]);
+    let queues = rig.disk.stop();
+    rig.bench.take_back(&queues);
+    let state = rig.disk.save();
+    assert!(Rig::new(false).disk.restore(1, &state).is_err(), "that image is smaller");
+    rig.disk.reset();
+    rig.disk.restore(1, &state).unwrap();
+    rig.bench.start(&mut rig.disk, F_CHANGE);
+    assert_eq!(rig.ask(&[0x25], &[], 8).0, [6, 0x2a, 9]);
+    assert_eq!(rig.ask(&[0x25], &[], 8).1[3], 127);
+}
+
+#[test]
+fn an_abort_is_answered_after_the_command() {
+    let mut rig = Rig::new(false);
+    let image = rig.disk.image().unwrap();
+    let stall = image.stall.lock().unwrap();
+    rig.submit(&[0x35], &[], 0);
+    rig.bench.push(0, &[(DATA, 24, 0), (DATA + 24, 1, DESC_WRITE)]);
+    let long = std::time::Duration::from_nanos(5 * POLL_NS);
+    wait("the flush to outlast several polls", || image.health().oldest() > long);
+    let answered = rig.bench.used_index(0);
+    drop(stall);
+    assert_eq!(answered, 0);
+    rig.bench.wait_used(0, 1);
+    assert_eq!(rig.bench.used_index(5), 1);
+}
