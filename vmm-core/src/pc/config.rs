@@ -41,6 +41,13 @@ pub struct PcConfig {
     pub video_bios: Option<std::fs::File>,
     /// A USB tablet.
     pub tablet: bool,
+    /// USB devices of the host, at most 4: their files under `/dev/bus/usb`.
+    pub usb_devices: Vec<std::fs::File>,
+    /// PCI functions of the host, at most 8. The machine must have no balloon and no hot-plugged
+    /// memory.
+    pub vfio: Option<super::vfio::VfioConfig>,
+    /// Identity, clock and boot settings.
+    pub platform: super::platform::PlatformConfig,
     /// A TPM 2.0.
     pub tpm: Option<std::sync::Arc<super::tpm::Tpm>>,
     /// Secure Boot: system management mode, which alone can write the UEFI variables. The firmware

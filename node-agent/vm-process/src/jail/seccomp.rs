@@ -245,6 +245,10 @@ fn allowlist() -> Result<Rules, FilterError> {
         let condition = SeccompCondition::new(1, Dword, MaskedEq(0xff00), kind << 8)?;
         rule(libc::SYS_ioctl, vec![condition])?;
     }
+    // Of VFIO and usbfs, only what a running device needs: no new DMA mapping, for example.
+    for request in vmm_core::pc::vfio::IOCTLS.into_iter().chain(vmm_core::pc::usb::IOCTLS) {
+        rule(libc::SYS_ioctl, vec![SeccompCondition::new(1, Dword, Eq, request)?])?;
+    }
     // A thread may give up more.
     let add_filter = u64::from(libc::SECCOMP_SET_MODE_FILTER);
     rule(libc::SYS_seccomp, vec![SeccompCondition::new(0, Dword, Eq, add_filter)?])?;
