@@ -24,9 +24,9 @@ pub(super) const EJECT_REQUEST: u8 = 3;
 /// The DSDT of a VM with these vCPUs, and maybe with the third PCI window.
 pub(super) fn dsdt(vcpus: VcpuCount, low_window: bool) -> Sdt {
     let mut aml = Vec::new();
-    processors(&mut aml, vcpus);
+    processors(&mut aml, 0..vcpus.possible(), layout::PROCESSORS_PORT);
     host_bridge(&mut aml, low_window);
-    pci_slots(&mut aml);
+    pci_slots(&mut aml, 1..SLOTS, layout::PM_PORT + slots::NEW_OFFSET);
     motherboard(&mut aml);
     serial_and_clock(&mut aml);
     let s5 = Package::new(vec![&SLEEP_TYPE_S5, &SLEEP_TYPE_S5, &ZERO, &ZERO]);
@@ -72,10 +72,9 @@ fn host_bridge(aml: &mut Vec<u8>, low_window: bool) {
 }
 
 /// The slots, which devices are plugged into and taken out of while the guest runs, and the event by which it hears
-/// of that. The registers are those of [`slots`].
-fn pci_slots(aml: &mut Vec<u8>) {
+/// of that. The registers are those of [`slots`], from `port`.
+pub(crate) fn pci_slots(aml: &mut Vec<u8>, numbers: std::ops::Range<u8>, port: u16) {
     let (new, leaving) = (Path::new("\\_SB_.PCI0.SNEW"), Path::new("\\_SB_.PCI0.SOUT"));
-    let port = layout::PM_PORT + slots::NEW_OFFSET;
     let mut devices = Vec::new();
     OpRegion::new(Path::new("SLTS"), OpRegionSpace::SystemIO, &port, &8_u8)
         .to_aml_bytes(&mut devices);
@@ -86,7 +85,7 @@ fn pci_slots(aml: &mut Vec<u8>) {
         .to_aml_bytes(&mut devices);
 
     let mut notices = Vec::new();
-    for slot in 1..SLOTS {
+    for slot in numbers {
         let (name, bit) = (format!("S{slot:02X}_"), 1_u32 << slot);
         let address = Name::new(Path::new("_ADR"), &(u32::from(slot) << 16));
         let number = Name::new(Path::new("_SUN"), &slot);

@@ -12,9 +12,9 @@
 //!
 //! Facts: ACPI specification 6.5, chapters 5 (tables), 6.4 (resources), 19 (AML).
 
-mod dsdt;
-mod processors;
-mod wdat;
+pub(crate) mod dsdt;
+pub(crate) mod processors;
+pub(crate) mod wdat;
 
 use acpi_tables::fadt::{FADTBuilder, Flags};
 use acpi_tables::gas::{AccessSize, AddressSpace, GAS};
@@ -29,9 +29,9 @@ use crate::legacy::{power, rtc, slots};
 use crate::machine::VcpuCount;
 use crate::memory::layout;
 
-const OEM_ID: [u8; 6] = *b"HLDFST";
-const OEM_TABLE_ID: [u8; 8] = *b"HOLDFAST";
-const OEM_REVISION: u32 = 1;
+pub(crate) const OEM_ID: [u8; 6] = *b"HLDFST";
+pub(crate) const OEM_TABLE_ID: [u8; 8] = *b"HOLDFAST";
+pub(crate) const OEM_REVISION: u32 = 1;
 
 /// Legacy devices (serial line, timer) are there; no VGA; no keyboard controller.
 const BOOT_ARCH: u16 = 0b101;
@@ -43,9 +43,9 @@ pub(crate) const CHECKSUM: usize = 9;
 /// Where the RSDP names the XSDT (8 bytes).
 pub(crate) const RSDP_XSDT: usize = 24;
 /// Where the FADT names FACS and DSDT: offset and bytes.
-const FADT_ADDRESSES: [(usize, usize); 3] = [(36, 4), (40, 4), (140, 8)];
+pub(crate) const FADT_ADDRESSES: [(usize, usize); 3] = [(36, 4), (40, 4), (140, 8)];
 /// Bytes before a table's contents: the XSDT's are addresses.
-const HEADER_BYTES: usize = 36;
+pub(crate) const HEADER_BYTES: usize = 36;
 
 /// The tables of a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl Placer {
 }
 
 /// Bytes that are a table already.
-struct Raw<'a>(&'a [u8]);
+pub(crate) struct Raw<'a>(pub(crate) &'a [u8]);
 
 impl Aml for Raw<'_> {
     fn to_aml_bytes(&self, sink: &mut dyn AmlSink) {
@@ -114,7 +114,7 @@ pub fn tables(vcpus: VcpuCount, low_window: bool, origin: u64) -> AcpiTables {
     let mut mcfg = MCFG::new(OEM_ID, OEM_TABLE_ID, OEM_REVISION);
     mcfg.add_ecam(layout::PCI_ECAM_START, 0, 0, 0);
     let mcfg = placer.place(&mcfg);
-    let wdat = placer.place(&Raw(wdat::wdat().as_slice()));
+    let wdat = placer.place(&Raw(wdat::wdat(layout::WATCHDOG_PORT).as_slice()));
     let mut xsdt = XSDT::new(OEM_ID, OEM_TABLE_ID, OEM_REVISION);
     let mut addresses = Vec::new();
     for address in [fadt, madt, mcfg, wdat] {
@@ -128,7 +128,7 @@ pub fn tables(vcpus: VcpuCount, low_window: bool, origin: u64) -> AcpiTables {
 }
 
 /// The firmware control structure: nothing but its name and length.
-fn facs() -> [u8; 64] {
+pub(crate) fn facs() -> [u8; 64] {
     let mut facs = [0; 64];
     facs[..4].copy_from_slice(b"FACS");
     facs[4] = 64;

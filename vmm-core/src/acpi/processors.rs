@@ -11,7 +11,6 @@ use acpi_tables::madt::{EnabledStatus, ProcessorLocalApic};
 
 use super::Raw;
 use super::dsdt::{DEVICE_CHECK, EJECT_REQUEST};
-use crate::machine::VcpuCount;
 use crate::memory::layout;
 
 /// `_STA`: present, enabled, shown, working.
@@ -19,9 +18,9 @@ const IS_THERE: u8 = 0xf;
 /// `_OST`: the guest is about to let go of it (ACPI 6.5 section 6.3.5).
 const IN_PROGRESS: u8 = 0x84;
 
-/// The first vCPU stays for as long as the machine runs.
-pub(super) fn processors(aml: &mut Vec<u8>, vcpus: VcpuCount) {
-    let (port, bytes) = (layout::PROCESSORS_PORT, layout::PROCESSORS_PORTS);
+/// The first vCPU stays for as long as the machine runs. `apic_ids` has one for each possible vCPU.
+pub(crate) fn processors(aml: &mut Vec<u8>, apic_ids: impl Iterator<Item = u8>, port: u16) {
+    let bytes = layout::PROCESSORS_PORTS;
     let mut devices = Vec::new();
     OpRegion::new(Path::new("CPUS"), OpRegionSpace::SystemIO, &port, &bytes)
         .to_aml_bytes(&mut devices);
@@ -32,11 +31,11 @@ pub(super) fn processors(aml: &mut Vec<u8>, vcpus: VcpuCount) {
         .to_aml_bytes(&mut devices);
 
     let mut notices = Vec::new();
-    for vcpu in 0..vcpus.possible() {
+    for (vcpu, apic_id) in (0_u8..).zip(apic_ids) {
         let hid = Name::new(Path::new("_HID"), &"ACPI0007");
         let uid = Name::new(Path::new("_UID"), &vcpu);
         let name = format!("CP{vcpu:02X}");
-        let more = if vcpu > 0 { coming_and_going(vcpu) } else { Vec::new() };
+        let more = if vcpu > 0 { coming_and_going(vcpu, apic_id) } else { Vec::new() };
         Device::new(Path::new(&name), vec![&hid, &uid, &Raw(&more)]).to_aml_bytes(&mut devices);
         let device = Path::new(&format!("\\_SB_.{name}"));
         for (those, notice) in [(Local(0), DEVICE_CHECK), (Local(1), EJECT_REQUEST)] {
@@ -56,13 +55,13 @@ pub(super) fn processors(aml: &mut Vec<u8>, vcpus: VcpuCount) {
 
 /// What the device of a vCPU has that may come and go: its entry in the MADT, which said at the start whether it was
 /// there then; whether it is there; and how the guest lets go of it, or says that it does not.
-fn coming_and_going(vcpu: u8) -> Vec<u8> {
+fn coming_and_going(vcpu: u8, apic_id: u8) -> Vec<u8> {
     let mut aml = Vec::new();
     let bit = 1_u64 << vcpu;
     let (present, new, leaving) = (Path::new("CHER"), Path::new("CNEW"), Path::new("COUT"));
 
     let mut entry = Vec::new();
-    ProcessorLocalApic::new(vcpu, vcpu, EnabledStatus::Enabled).to_aml_bytes(&mut entry);
+    ProcessorLocalApic::new(vcpu, apic_id, EnabledStatus::Enabled).to_aml_bytes(&mut entry);
     Name::new(Path::new("_MAT"), &BufferData::new(entry)).to_aml_bytes(&mut aml);
 
     let (is_there, yes, no) =

@@ -7,7 +7,6 @@ use acpi_tables::sdt::Sdt;
 
 use super::{OEM_ID, OEM_REVISION, OEM_TABLE_ID};
 use crate::legacy::watchdog::{COUNT_MAX, COUNTDOWN_OFFSET, RESET_OFFSET, UNIT};
-use crate::memory::layout;
 
 /// The header of every table.
 const SDT_BYTES: u32 = 36;
@@ -54,7 +53,8 @@ const ENTRIES: [(Action, Instruction, u16, u32); 8] = [
     (Action::SetStoppedState, Instruction::WriteValue, 0, 0),
 ];
 
-pub(super) fn wdat() -> Sdt {
+/// The table of the watchdog at `port`.
+pub(crate) fn wdat(port: u16) -> Sdt {
     let mut bytes = Vec::new();
     bytes.extend(HEADER_BYTES.to_le_bytes());
     bytes.extend([NOT_PCI, 0, NOT_PCI, NOT_PCI, NOT_PCI, 0, 0, 0]);
@@ -68,7 +68,7 @@ pub(super) fn wdat() -> Sdt {
         bytes.extend([action as u8, instruction as u8, 0, 0]);
         // A generic address: I/O space, 32 bits, from bit 0, accessed as a double word.
         bytes.extend([1, 32, 0, 3]);
-        bytes.extend(u64::from(layout::WATCHDOG_PORT + offset).to_le_bytes());
+        bytes.extend(u64::from(port + offset).to_le_bytes());
         bytes.extend(value.to_le_bytes());
         bytes.extend(u32::MAX.to_le_bytes());
     }

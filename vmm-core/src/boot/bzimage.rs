@@ -33,6 +33,7 @@ pub(super) fn load(
     mut kernel: &File,
     initrd: Option<&File>,
     cmdline: &str,
+    ecam: std::ops::Range<u64>,
 ) -> Result<BootRegisters, BootError> {
     // The address is only known from the header, so the header is read before the kernel.
     let header = read_header(kernel)?;
@@ -69,7 +70,7 @@ pub(super) fn load(
         header.ramdisk_image = low32(loaded.start);
         header.ramdisk_size = low32(loaded.bytes);
     }
-    let params = zero_page(header, &linux::memory_map(memory));
+    let params = zero_page(header, &linux::memory_map(memory, ecam));
     memory
         .write_obj(params, GuestAddress(ZERO_PAGE))
         .map_err(|source| BootError::Write { what: "boot parameters", source })?;
@@ -168,7 +169,7 @@ mod tests {
     #[test]
     fn loads_a_kernel_and_fills_the_zero_page() {
         let memory = crate::memory::create(64 << 20, 0).unwrap();
-        let registers = load(&memory, &image(|_| {}), None, "quiet").unwrap();
+        let registers = load(&memory, &image(|_| {}), None, "quiet", linux::ECAM).unwrap();
         let entry = (16 << 20) + 0x200;
         assert_eq!(registers, BootRegisters::Long { entry, zero_page: ZERO_PAGE });
         let params: boot_params = memory.read_obj(GuestAddress(ZERO_PAGE)).unwrap();
@@ -191,7 +192,7 @@ mod tests {
         });
         file.set_len(8200).unwrap();
         let entry = layout::HIGH_MEMORY + ENTRY_64;
-        let registers = load(&memory, &file, None, "console=ttyS0").unwrap();
+        let registers = load(&memory, &file, None, "console=ttyS0", linux::ECAM).unwrap();
         assert_eq!(registers, BootRegisters::Long { entry, zero_page: ZERO_PAGE });
         let params: boot_params = memory.read_obj(GuestAddress(ZERO_PAGE)).unwrap();
         assert_eq!(({ params.hdr.handover_offset }, { params.hdr.kernel_info_offset }), (0x10, 0));
@@ -200,7 +201,7 @@ mod tests {
     #[test]
     fn hostile_headers_are_refused() {
         let memory = crate::memory::create(64 << 20, 0).unwrap();
-        let refused = |file: File| load(&memory, &file, None, "").unwrap_err();
+        let refused = |file: File| load(&memory, &file, None, "", linux::ECAM).unwrap_err();
         let damaged = refused(image(|header| header.pref_address = 0));
         assert!(matches!(damaged, BootError::Damaged(_)));
         let large = refused(image(|header| header.init_size = u32::MAX));
@@ -218,7 +219,7 @@ mod tests {
         // 8192 bytes are two sectors and 448 units of 16 bytes.
         let cut_off = refused(image(|header| header.syssize = 449));
         assert!(matches!(cut_off, BootError::Damaged(_)));
-        load(&memory, &image(|header| header.syssize = 448), None, "").unwrap();
+        load(&memory, &image(|header| header.syssize = 448), None, "", linux::ECAM).unwrap();
         assert!(matches!(refused(tempfile::tempfile().unwrap()), BootError::NotAKernel));
     }
 }

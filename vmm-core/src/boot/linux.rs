@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
+use std::ops::Range;
 
 use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryRegion};
 
@@ -16,6 +17,10 @@ pub(super) const CMDLINE_START: u64 = 0x2_0000;
 /// Bytes that there are for it.
 pub(super) const CMDLINE_ROOM: usize = 0x1_0000;
 
+/// The PCI configuration space of the machine without a chipset.
+pub(super) const ECAM: Range<u64> =
+    layout::PCI_ECAM_START..layout::PCI_ECAM_START + layout::PCI_ECAM_SIZE;
+
 const INITRD: &str = "initial RAM disk";
 
 /// A range of the memory map that the kernel is given.
@@ -27,7 +32,7 @@ pub(super) struct MapEntry {
 }
 
 /// The memory map: RAM without the legacy areas, and the reserved PCI configuration space.
-pub(super) fn memory_map(memory: &GuestMemory) -> Vec<MapEntry> {
+pub(super) fn memory_map(memory: &GuestMemory, ecam: Range<u64>) -> Vec<MapEntry> {
     let entry = |start, end: u64, ram| MapEntry { start, bytes: end - start, ram };
     let mut map = vec![
         entry(0, layout::EBDA_START, true),
@@ -41,8 +46,7 @@ pub(super) fn memory_map(memory: &GuestMemory) -> Vec<MapEntry> {
             map.push(entry(start, end, true));
         }
     }
-    let ecam_end = layout::PCI_ECAM_START + layout::PCI_ECAM_SIZE;
-    map.push(entry(layout::PCI_ECAM_START, ecam_end, false));
+    map.push(entry(ecam.start, ecam.end, false));
     map.sort_unstable_by_key(|entry| entry.start);
     map
 }
@@ -117,10 +121,21 @@ pub(super) fn load(
             .write_slice(bytes, GuestAddress(address))
             .map_err(|source| BootError::Write { what: "ACPI tables", source })?;
     }
+    load_kernel(memory, kernel, initrd, cmdline, ECAM)
+}
+
+/// Loads a kernel whose RSDP is at [`layout::ACPI_START`] and whose PCI configuration space is `ecam`.
+pub(crate) fn load_kernel(
+    memory: &GuestMemory,
+    kernel: &File,
+    initrd: Option<&File>,
+    cmdline: &str,
+    ecam: Range<u64>,
+) -> Result<BootRegisters, BootError> {
     if is_elf(kernel)? {
-        pvh::load(memory, kernel, initrd, cmdline)
+        pvh::load(memory, kernel, initrd, cmdline, ecam)
     } else {
-        bzimage::load(memory, kernel, initrd, cmdline)
+        bzimage::load(memory, kernel, initrd, cmdline, ecam)
     }
 }
 
@@ -140,7 +155,7 @@ mod tests {
     fn the_map_has_no_overlaps_and_names_all_ram() {
         for size in [1u64 << 20, 64 << 20, 3 << 30, 5 << 30] {
             let memory = crate::memory::create(size, 0).unwrap();
-            let map = memory_map(&memory);
+            let map = memory_map(&memory, ECAM);
             for pair in map.windows(2) {
                 assert!(pair[0].start + pair[0].bytes <= pair[1].start, "{map:x?}");
             }

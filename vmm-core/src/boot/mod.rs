@@ -15,6 +15,7 @@ mod registers;
 use std::fs::File;
 use std::io;
 
+pub(crate) use linux::load_kernel;
 pub use registers::{BootRegisters, RegistersError, set_boot_registers};
 
 use crate::legacy::fw_cfg::FwCfg;

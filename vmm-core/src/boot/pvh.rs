@@ -27,6 +27,7 @@ pub(super) fn load(
     kernel: &File,
     initrd: Option<&File>,
     cmdline: &str,
+    ecam: std::ops::Range<u64>,
 ) -> Result<BootRegisters, BootError> {
     let image = ElfImage::read(kernel)?;
     let available = linux::low_ram_end(memory);
@@ -55,7 +56,7 @@ pub(super) fn load(
         info.nr_modules = 1;
         info.modlist_paddr = MODULE_LIST;
     }
-    for (slot, entry) in (0u32..).zip(linux::memory_map(memory)) {
+    for (slot, entry) in (0u32..).zip(linux::memory_map(memory, ecam)) {
         let entry = hvm_memmap_table_entry {
             addr: entry.start,
             size: entry.bytes,
