@@ -5,6 +5,7 @@
 mod apply;
 mod bad_input;
 mod boot;
+mod buses;
 mod check;
 mod clocks;
 mod create;

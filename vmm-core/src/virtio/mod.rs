@@ -74,6 +74,12 @@ pub(crate) mod feature {
     pub(crate) const TRANSPORT: u64 = INDIRECT_DESC | EVENT_IDX | VERSION_1;
 }
 
+/// A virtio-scsi controller with one disk, which writes only while `gate` is open.
+#[must_use]
+pub fn scsi_disk(config: BlockConfig, gate: crate::gate::WriteGate) -> Box<dyn VirtioDevice> {
+    Box::new(ScsiDisk::new(config, gate))
+}
+
 /// An event sink that drops everything; for tests and tools.
 #[must_use]
 pub fn no_events() -> EventSink {
