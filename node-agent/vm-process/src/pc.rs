@@ -29,6 +29,8 @@ pub(super) fn config(launch: &Launch) -> Result<PcConfig, BoxError> {
     config.display = spec.has_display();
     config.video_bios = launch.pc.vga_rom.as_deref().map(open_rom).transpose()?;
     config.tablet = spec.has_tablet();
+    (config.vfio, config.usb_devices) = launch.passthrough.open(spec.pci.len() + spec.usb.len())?;
+    config.secure_boot = spec.has_secure_boot();
 
     let platform = &mut config.platform;
     let smbios = &mut platform.smbios;

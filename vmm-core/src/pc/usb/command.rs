@@ -115,7 +115,7 @@ impl Controller {
 
     /// Disables the endpoints of these flags, also in the device context.
     fn disable_endpoints(&mut self, id: u8, flags: u32) {
-        for index in (2..32).filter(|index| flags & 1 << index != 0) {
+        for index in (2..32_u8).filter(|index| flags >> *index & 1 != 0) {
             self.set_endpoint_state((id, index), 0);
         }
         self.drop_endpoints(id, flags & DATA_ENDPOINTS);
@@ -136,7 +136,7 @@ impl Controller {
         let [dropped, added, ..] = self.context(input, 0)?;
         let (mut slot, wanted) = (self.context(output, 0)?, self.context(input, 1)?);
         let mut contexts = Vec::new();
-        for index in (2..32_u8).filter(|index| added & 1 << index != 0) {
+        for index in (2..32_u8).filter(|index| added >> *index & 1 != 0) {
             let context = self.context(input, index + 1)?;
             let is_isochronous = context[1] >> 3 & 3 == 1;
             // Default interface settings have isochronous endpoints with a packet size of 0.
@@ -165,7 +165,7 @@ impl Controller {
     fn evaluate(&mut self, id: u8, input: u64) -> Result<(), Code> {
         let (output, added) = (self.output(id)?, self.context(input, 0)?[1]);
         for (index, mask) in [(0_u8, 0xffff_u32), (1, 0xffff_0000)] {
-            if added & 1 << index != 0 {
+            if added >> index & 1 != 0 {
                 let mut context = self.context(output, index)?;
                 context[1] = context[1] & !mask | self.context(input, index + 1)?[1] & mask;
                 write(&self.memory, context_at(output, index), &context);

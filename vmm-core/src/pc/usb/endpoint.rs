@@ -87,7 +87,7 @@ impl Controller {
 
     /// Forgets the slot's endpoints whose bits are set.
     pub(super) fn drop_endpoints(&mut self, slot: u8, flags: u32) {
-        for index in (1..32_u8).filter(|index| flags & 1 << index != 0) {
+        for index in (1..32_u8).filter(|index| flags >> *index & 1 != 0) {
             self.cancel((slot, index));
             if let Some(slot) = self.state.slots.get_mut(&slot) {
                 slot.endpoints.remove(&index);

@@ -16,7 +16,6 @@ use vm_memory::{GuestMemoryBackend, GuestMemoryRegion};
 
 use super::VfioConfig;
 use crate::memory::GuestMemory;
-use crate::pc::layout::LOW_RAM_MAX;
 
 // linux/vfio.h
 const SET_IOMMU: libc::c_ulong = 0x3b66;
@@ -53,7 +52,8 @@ fn explained(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> io::Erro
 }
 
 /// Puts the groups into the container, and lets their devices reach the guest's RAM and nothing else.
-pub(super) fn set_up(config: &VfioConfig, ram: &GuestMemory) -> io::Result<()> {
+/// Below 4 GiB, they reach only what is below `low_end`.
+pub(super) fn set_up(config: &VfioConfig, ram: &GuestMemory, low_end: u64) -> io::Result<()> {
     for group in &config.groups {
         let device = group.devices.first().map_or("a device", |(_, address)| address.as_str());
         let mut status = vfio_group_status { argsz: size::<vfio_group_status>(), flags: 0 };
@@ -74,13 +74,18 @@ pub(super) fn set_up(config: &VfioConfig, ram: &GuestMemory) -> io::Result<()> {
         "the IOMMU is unusable (it needs interrupt remapping and the module vfio_iommu_type1; see \
          `dmesg`)",
     ))?;
-    for region in ram.iter().filter(|it| !(LOW_RAM_MAX..1 << 32).contains(&it.start_addr().0)) {
+    for region in ram.iter() {
+        let iova = region.start_addr().0;
+        let most = if iova < 1 << 32 { low_end.saturating_sub(iova) } else { u64::MAX };
+        if most == 0 {
+            continue;
+        }
         let mut map = vfio_iommu_type1_dma_map {
             argsz: size::<vfio_iommu_type1_dma_map>(),
             flags: VFIO_DMA_MAP_FLAG_READ | VFIO_DMA_MAP_FLAG_WRITE,
             vaddr: region.as_ptr() as u64,
-            iova: region.start_addr().0,
-            size: region.len(),
+            iova,
+            size: region.len().min(most),
         };
         // SAFETY: it takes this struct. The memory is the guest's, and the kernel pins its pages.
         unsafe { ioctl(&config.container, IOMMU_MAP_DMA, (&raw mut map).cast()) }.map_err(

@@ -19,7 +19,7 @@ use self::host::{CONFIG, HostFunction, Region};
 use self::interrupts::Interrupts;
 use self::space::Space;
 use self::windows::{WINDOWS_MAX, Window};
-use super::layout::memory_slot;
+use super::layout::{LOW_RAM_MAX, memory_slot};
 use super::{Board, Device, DeviceState, PcConfig, Resources};
 use crate::interrupt::InterruptError;
 use crate::machine::MachineError;
@@ -52,7 +52,12 @@ pub struct VfioGroup {
 pub(crate) fn attach(board: &mut Board<'_>, config: &mut PcConfig) -> Result<(), MachineError> {
     let Some(files) = config.vfio.take().map(Arc::new) else { return Ok(()) };
     let failed = |source: io::Error| MachineError::Os { what: "pass a PCI device through", source };
-    host::set_up(&files, &board.ram).map_err(failed)?;
+    // A device must not reach the memory of system management mode.
+    let low_end = match config.secure_boot {
+        true => super::smm::tseg_start(board.memory_bytes)?,
+        false => LOW_RAM_MAX,
+    };
+    host::set_up(&files, &board.ram, low_end).map_err(failed)?;
     let mut devices = Vec::new();
     for group in &files.groups {
         devices.extend(group.devices.iter().map(|(order, address)| (*order, address, &group.file)));

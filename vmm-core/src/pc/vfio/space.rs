@@ -155,9 +155,7 @@ impl Space {
         if !is_emulated || offset & !3 == COMMAND {
             host.write(CONFIG, offset as u64, data);
         }
-        if is_emulated {
-            self.config.write(offset, data);
-        }
+        self.config.write(offset, data);
     }
 }
 
