@@ -41,7 +41,7 @@ pub(super) const SOURCES: [Source; 2] = [
         trunk: None,
         user: "debian",
         file: "appliance.ova",
-        options: &[],
+        options: &["--drop", "machine"],
         write: write_ova,
     },
     Source {
@@ -53,7 +53,7 @@ pub(super) const SOURCES: [Source; 2] = [
         trunk: Some(31),
         user: "ann",
         file: "4711.conf",
-        options: &["--network", "vmbr0=lan"],
+        options: &["--network", "vmbr0=lan", "--drop", "machine"],
         write: write_proxmox,
     },
 ];

@@ -56,7 +56,7 @@ pub(super) fn set(
     let given =
         options.iter().find(|(name, _)| matches!(*name, "virtio" | "macaddr")).map(|it| it.1);
     if !options.iter().any(|option| option.0 == "virtio" || *option == ("model", "virtio")) {
-        return Err("Holdfast has only the NIC model virtio".to_owned());
+        return Err("this API has only the NIC model virtio".to_owned());
     }
     options.retain(|(name, _)| !matches!(*name, "virtio" | "macaddr" | "model"));
     let mut nic = parse(&options, &context.networks)?;
@@ -81,6 +81,11 @@ pub(super) fn set(
         }
     };
     nic.slot = Some(slot.to_owned());
+    // A client that writes back what it read must not change the guest's hardware.
+    nic.model = match index {
+        Some(index) => spec.nics[index].model,
+        None => spec.is_pc().then_some(proto::NicModel::Virtio),
+    };
     match index {
         Some(index) => spec.nics[index] = nic,
         None => spec.nics.push(nic),
@@ -138,7 +143,7 @@ fn parse(options: &[(&str, &str)], networks: &[Network]) -> Result<NicSpec, Stri
 /// The client's own options if they still describe the NIC.
 fn shown_options(spec: &VmSpec, context: &Context, slot: &str, nic: &NicSpec) -> String {
     let given = stored(spec, slot);
-    let bare = NicSpec { mac: None, slot: None, ..nic.clone() };
+    let bare = NicSpec { mac: None, model: None, slot: None, ..nic.clone() };
     if parse(&properties(given, ""), &context.networks) == Ok(bare) {
         return given.to_owned();
     }

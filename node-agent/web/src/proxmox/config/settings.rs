@@ -127,7 +127,7 @@ pub(super) fn set(spec: &mut VmSpec, key: &str, value: Option<&str>) -> Result<(
                 *name == "pre-enrolled-keys" && flag(value) != Ok(false)
             };
             if properties(text, "file").iter().any(is_secure) {
-                return Err("Holdfast has no Secure Boot: set pre-enrolled-keys=0".to_owned());
+                return Err("set pre-enrolled-keys=0; for Secure Boot, set `secure_boot` in the VM's document".to_owned());
             }
             store(spec, key, text);
         }
@@ -135,7 +135,7 @@ pub(super) fn set(spec: &mut VmSpec, key: &str, value: Option<&str>) -> Result<(
             if text.trim_start_matches("order=").trim_start_matches("legacy=").starts_with('n') =>
         {
             return Err(
-                "Holdfast cannot boot from the network: put a disk or a CD-ROM first".to_owned()
+                "put a disk or a CD-ROM first; to boot from the network, set `boot.order` in the VM's document".to_owned()
             );
         }
         "boot" => store(spec, key, text),
@@ -156,9 +156,9 @@ pub(super) fn set(spec: &mut VmSpec, key: &str, value: Option<&str>) -> Result<(
 fn why_not(key: &str) -> &'static str {
     match numbered(key).0 {
         "hostpci" | "usb" | "parallel" | "serial" => {
-            "Holdfast cannot pass a node's devices to a VM"
+            "this API passes no devices through: set `pci` or `usb` in the VM's document"
         }
-        "tpmstate" => "Holdfast has no TPM",
+        "tpmstate" => "for a TPM, set `tpm` in the VM's document",
         "args" => "Holdfast does not run QEMU",
         "archive" => "restore a backup with `clusterctl vm import`",
         "cicustom" => "set `cloud_init.user_data` or `cloud_init.network` in the VM's document",

@@ -12,6 +12,7 @@ import { useResource } from "../../../live/resource";
 import { can, session } from "../../../session";
 import { hashPassword } from "../crypt";
 import { cloudInitOf, GuestFields, guestValues, isGuestValid } from "../hardware/cloud-init";
+import { SYSTEMS } from "../hardware/machine";
 import { FIRMWARE } from "../hardware/settings";
 import { NodeField } from "../migrate";
 import { Columns, imageId, imageOptions, More, poolOption, SizeField, useImages } from "../parts";
@@ -39,6 +40,7 @@ const initial = (iso: boolean) => ({
   pool: "",
   network: "",
   vlan: NaN,
+  os: iso ? "linux" : "",
   firmware: "bios",
   ha: false,
   start: true,
@@ -48,9 +50,9 @@ const initial = (iso: boolean) => ({
 type Values = ReturnType<typeof initial>;
 
 function documentOf(values: Values, iso: boolean, password_hash?: string): string {
-  const { name, vmid, description, cpus, memory } = values;
+  const { name, vmid, description, os, cpus, memory } = values;
   return [
-    tomlLines({ name, vmid, description, tags: listOf(values.tags), cpus, memory }),
+    tomlLines({ name, vmid, description, tags: listOf(values.tags), os, cpus, memory }),
     values.firmware === "uefi" ? ["", "[boot]", "uefi = true"] : [],
     iso ? [] : ["", "[cloud_init]", ...tomlLines({ ...cloudInitOf(values.guest), password_hash })],
     values.ha ? ["", "[ha]", "enabled = true"] : [],
@@ -88,6 +90,7 @@ function commandOf(values: Values, iso: boolean): string {
     [option("--sha256", values.sha256), option("--cpus", values.cpus), option("--memory", values.memory)],
     [option("--disk", values.disk), option("--pool", values.pool)],
     network === NO_NETWORK ? "--no-network" : [option("--network", network), option("--vlan", values.vlan)],
+    [option("--os", values.os), values.os === "windows" && values.firmware === "bios" && "--bios"],
     [values.firmware === "uefi" && "--uefi", values.ha && "--ha", each("--tag", values.tags)],
     [option("--description", values.description), option("--vmid", values.vmid), option("--node", values.node)],
     [option("--user", guest.user.trim()), !!guest.password && "--ask-password"],
@@ -185,7 +188,7 @@ export function FromImage({ iso }: { iso: boolean }) {
               from === "Catalogue"
                 ? "The node downloads the image, and keeps it for the next VM."
                 : iso
-                  ? "The VM's screen is its serial console, so the installer must be able to use that."
+                  ? "Choose its guest system under Hardware."
                   : "The VM gets a copy of it."
             }
             options={[
@@ -217,6 +220,13 @@ export function FromImage({ iso }: { iso: boolean }) {
         </More>
       </Card>
       <Card title="Hardware">
+        <SelectField
+          label="Guest system"
+          hint="Selects a PC with a display, and devices that the system has drivers for."
+          options={[{ value: "", label: "Not set: serial console and virtio only" }, ...SYSTEMS]}
+          value={values.os}
+          onChange={(os) => form.set(os === "windows" ? { os, firmware: "uefi" } : { os })}
+        />
         <Columns>
           <NumberField label="vCPUs" required min={1} max={64} {...form.bind("cpus")} />
           <SizeField label="Memory" required {...form.bind("memory")} />

@@ -11,6 +11,7 @@ import { can } from "../../../session";
 import { Columns, imageOptions, SizeField, useImages } from "../parts";
 import { listOf, parseSize, type Nic } from "../spec";
 import { edit, type Subject } from "./edit";
+import { isPc, MODELS } from "./machine";
 import { sizeText } from "./settings";
 
 /** Adds a NIC if `at` is the number of NICs. */
@@ -25,6 +26,7 @@ function editNic(subject: Subject, at: number, networks: string[]) {
     initial: {
       network: nic?.network ?? networks[0] ?? "",
       mac: nic?.mac ?? "",
+      model: nic?.model ?? "",
       vlan: nic?.vlan ?? NaN,
       trunks: nic?.trunks?.join(", ") ?? "",
       bandwidth: sizeText(nic?.bandwidth),
@@ -32,6 +34,7 @@ function editNic(subject: Subject, at: number, networks: string[]) {
     form: (form) => (
       <>
         <SelectField label="Network" options={networks} {...form.bind("network")} />
+        {isPc(subject.spec) && <SelectField label="Model" options={MODELS} {...form.bind("model")} />}
         <Columns>
           <TextField label="MAC address" placeholder="Automatic" {...form.bind("mac")} />
           <SizeField label="Bytes per second" placeholder="No limit" {...form.bind("bandwidth")} />
@@ -47,6 +50,7 @@ function editNic(subject: Subject, at: number, networks: string[]) {
     edits: (values) => ({
       [`${key}.network`]: values.network,
       [`${key}.mac`]: values.mac.trim(),
+      [`${key}.model`]: values.model,
       [`${key}.vlan`]: values.vlan,
       [`${key}.trunks`]: listOf(values.trunks).map((id) => (/^\d+$/.test(id) ? Number(id) : id)),
       [`${key}.bandwidth`]: values.bandwidth,
@@ -67,6 +71,7 @@ const unplug = (subject: Subject, key: string, what: string, confirm: string) =>
 
 const settingsOf = (nic: Nic) =>
   [
+    nic.model,
     nic.vlan && `VLAN ${nic.vlan}`,
     nic.trunks?.length && `tagged ${nic.trunks.join(", ")}`,
     nic.bandwidth && rate(parseSize(nic.bandwidth)),

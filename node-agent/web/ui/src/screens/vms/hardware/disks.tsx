@@ -11,6 +11,7 @@ import { mustDeleteDisks, post } from "../lifecycle";
 import { Columns, imageId, imageOptions, poolOption, SizeField, useImages } from "../parts";
 import { parseSize, unlessDefault, type Disk } from "../spec";
 import { edit, type Subject } from "./edit";
+import { BUSES, isPc } from "./machine";
 import { sizeText } from "./settings";
 
 interface Row extends Disk {
@@ -34,9 +35,18 @@ function PoolField({ form, except }: { form: Pick<Form<{ pool: string }>, "value
   );
 }
 
-const NEW_DISK = { source: "New disk", pool: "", name: "", size: "32GiB", format: "raw", image: "", readonly: false };
+const NEW_DISK = {
+  source: "New disk",
+  pool: "",
+  name: "",
+  size: "32GiB",
+  format: "raw",
+  image: "",
+  readonly: false,
+  bus: "",
+};
 
-function AddFields({ form }: { form: Form<typeof NEW_DISK> }) {
+function AddFields({ form, hasBuses }: { form: Form<typeof NEW_DISK>; hasBuses: boolean }) {
   const isNew = form.values.source === NEW_DISK.source;
   const images = imageOptions(useImages(!isNew), "disk");
   return (
@@ -62,6 +72,7 @@ function AddFields({ form }: { form: Form<typeof NEW_DISK> }) {
         </>
       )}
       <SelectField label="Format" options={["raw", "qcow2"]} {...form.bind("format")} />
+      {hasBuses && <SelectField label="Bus" options={BUSES} {...form.bind("bus")} />}
     </>
   );
 }
@@ -78,7 +89,7 @@ function add(subject: Subject, pool: string, taken: readonly string[]) {
     submit: "Add",
     icon: Plus,
     initial: { ...NEW_DISK, pool, name: name() },
-    form: (form) => <AddFields form={form} />,
+    form: (form) => <AddFields form={form} hasBuses={isPc(spec)} />,
     valid: (it) => (it.source === NEW_DISK.source ? !!it.pool && !!it.name && parseSize(it.size) > 0 : !!it.image),
     edits: (values) => {
       const isNew = values.source === NEW_DISK.source;
@@ -87,6 +98,7 @@ function add(subject: Subject, pool: string, taken: readonly string[]) {
         [`disks[${at}].image`]: isNew ? `${values.pool}/${file}` : values.image,
         [`disks[${at}].size`]: isNew ? values.size : undefined,
         [`disks[${at}].format`]: unlessDefault(values.format, "raw", undefined),
+        [`disks[${at}].bus`]: values.bus,
         [`disks[${at}].readonly`]: (!isNew && values.readonly) || undefined,
       };
     },
@@ -97,7 +109,12 @@ const change = (subject: Subject, disk: Row) =>
   edit(subject, {
     label: "Edit",
     title: `Settings of ${disk.image}`,
-    initial: { cache: disk.cache ?? "writeback", iops: disk.iops ?? NaN, bandwidth: sizeText(disk.bandwidth) },
+    initial: {
+      bus: disk.bus ?? "",
+      cache: disk.cache ?? "writeback",
+      iops: disk.iops ?? NaN,
+      bandwidth: sizeText(disk.bandwidth),
+    },
     form: (form) => (
       <>
         <Columns>
@@ -110,9 +127,11 @@ const change = (subject: Subject, disk: Row) =>
           options={["writeback", "writethrough"]}
           {...form.bind("cache")}
         />
+        {isPc(subject.spec) && <SelectField label="Bus" options={BUSES} {...form.bind("bus")} />}
       </>
     ),
     edits: (values) => ({
+      [`disks[${disk.at}].bus`]: values.bus,
       [`disks[${disk.at}].iops`]: values.iops,
       [`disks[${disk.at}].bandwidth`]: values.bandwidth,
       [`disks[${disk.at}].cache`]: unlessDefault(values.cache, "writeback", disk.cache),

@@ -11,6 +11,7 @@ import { editCloudInit, guestValues } from "./cloud-init";
 import { Drives, Nics } from "./devices";
 import { Disks } from "./disks";
 import type { Subject } from "./edit";
+import { editMachine, machineFacts } from "./machine";
 import { editCompute, editHa, editOptions, ON_BOOT } from "./settings";
 
 function Settings(props: { title: string; edit: Action; items: [string, ComponentChildren][] }) {
@@ -52,6 +53,7 @@ function Cards({ subject }: { subject: Subject }) {
             ["CPU model", spec.cpu === "host" ? "Host" : "Baseline"],
           ]}
         />
+        <Settings title="Machine" edit={editMachine(subject)} items={machineFacts(spec)} />
         <Disks subject={subject} />
         <Nics subject={subject} />
         <Drives subject={subject} />
