@@ -28,7 +28,7 @@ fn a_guest_draws_through_banks_and_reads_typed_keys() {
         for bank in [1_u32, 2] {
             dispi(a, 5, bank)?;
             a.mov(dword_ptr(0xa0000), 0x10 + bank)?;
-            a.mov(dword_ptr(0xa0004), 0x20 + bank)?;
+            a.mov(dword_ptr(0xa1000), 0x20 + bank)?;
         }
         print(a, b'>')?;
         let mut poll = a.create_label();
@@ -53,10 +53,11 @@ fn a_guest_draws_through_banks_and_reads_typed_keys() {
     let display = guest.machine.display().unwrap();
     let frame = display.screenshot();
     assert_eq!((frame.width, frame.height), (512, 256));
-    assert_eq!(frame.pixels[32 * 512..][..3], [0x11, 0x21, 0]);
-    assert_eq!(frame.pixels[64 * 512..][..3], [0x12, 0x22, 0]);
+    let first_pixels = [32, 34, 64, 66].map(|row: usize| frame.pixels[512 * row]);
+    assert_eq!(first_pixels, [0x11, 0x21, 0x12, 0x22]);
+    // Written through a mapping that no longer exists.
     let dirty = guest.machine.take_dirty().unwrap();
-    let page = (vmm_core::pc::layout::VIDEO_RAM_HOME + 0x1_0000) / 4096;
+    let page = (vmm_core::pc::layout::VIDEO_RAM_HOME + 0x1_1000) / 4096;
     assert!(dirty.runs().any(|run| (run.first..run.end()).contains(&page)));
 
     display.send_keys(&rfb::chords_of_text("A").unwrap(), rfb::HOLD, &|| false).unwrap();
