@@ -117,9 +117,9 @@ pub fn by_word_alone(state: &ClusterState, view: &NodeView) -> bool {
 }
 
 /// A VM that is not highly available is not started by itself: it is stopped, for a person to
-/// start where it can run.
+/// start where it can run. One whose handover is open goes to the target.
 fn phase_by_hand(node_state: NodeState, placement: &Placement) -> Option<Phase> {
-    if placement.ha {
+    if placement.ha || placement.handed_to().is_some() {
         return phase_after_fencing(node_state, placement);
     }
     match placement.phase {

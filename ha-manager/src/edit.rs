@@ -3,6 +3,7 @@
 use proto::record::{EndProof, Phase, Placement, Requested};
 use proto::{Name, NodeId, Revision};
 
+use crate::handover::{self, Message};
 use crate::locks;
 use crate::plan::Action;
 use crate::state::{ClusterState, VmRef, VmView};
@@ -108,8 +109,13 @@ type Change<'a> = &'a dyn Fn(&mut Placement, &VmView);
 
 fn fence(placement: &mut Placement, phase: Phase, proof: EndProof) {
     locks::note_fenced(placement, proof);
-    placement.generation = placement.generation.next();
-    placement.phase = phase;
+    if placement.handed_to().is_some() {
+        // The event is the fencing's.
+        handover::close(placement, Message::Unknown, "", "");
+    } else {
+        placement.generation = placement.generation.next();
+        placement.phase = phase;
+    }
     // What held it has died with the node; disks that are half restored stay so.
     if placement.restoring().is_none() {
         placement.lock = None;

@@ -52,6 +52,39 @@ fn the_vms_of_a_lost_node_are_released() {
     assert_eq!(done.released()[&name("shared")], (Phase::Stopped, false));
 }
 
+fn with_open_handover(text: &str) -> Cluster {
+    let mut cluster = Cluster::new(text);
+    let vm = cluster.state.vms.get_mut(&name("web")).unwrap();
+    ha_manager::handover::open(&mut vm.placement, "ann");
+    cluster
+}
+
+#[test]
+fn a_fenced_source_leaves_an_open_handover_to_the_target() {
+    for ha in ["ha", ""] {
+        let text = format!("node1 dead\nnode2 alive\nvm web on node1 migrating->node2 {ha}");
+        let cluster = with_open_handover(&text);
+        let mut fencings = vec![by_hand(&cluster, "node1", true).unwrap().action];
+        if !ha.is_empty() {
+            fencings.push(cluster.plan().actions.remove(0));
+        }
+        for action in fencings {
+            let after = ha_manager::edits(&cluster.state, &action).remove(0).placement;
+            let found = (after.owner, after.generation.0, after.phase, after.handover);
+            assert_eq!(found, (id("node2"), 4, Phase::Starting, None), "{action:?}");
+            assert_eq!(after.fenced_writers[0].node, id("node1"));
+        }
+    }
+}
+
+#[test]
+fn the_target_of_an_open_handover_is_not_fenced_while_it_may_hang() {
+    let text = "node1 alive\nnode2 dead unguarded\nvm web on node1 migrating->node2 ha";
+    let is_fenced = |cluster: Cluster| cluster.actions().iter().any(|it| it.starts_with("fence"));
+    assert!(is_fenced(Cluster::new(text)));
+    assert!(!is_fenced(with_open_handover(text)));
+}
+
 #[test]
 fn a_node_that_was_fenced_already_gives_up_the_rest() {
     let cluster = Cluster::new(

@@ -2,6 +2,7 @@
 //! sets how many, `HOLDFAST_HA_SEED` plays one and shows what happened in it. What fails is printed
 //! as a scenario, as small as it gets: to be kept in `tests/scenarios/found/`.
 
+mod handover;
 mod replicated;
 
 use ha_simulator::{Checked, Mistake, Outcome, Scenario, generate, run, run_with, shrink};

@@ -144,9 +144,13 @@ impl Planner<'_> {
         }
     }
 
-    /// An unreadable placement counts: once it is repaired, its VM is taken from a fenced node at once.
+    /// An unreadable placement counts: once it is repaired, its VM is taken from a fenced node at once. So does a VM
+    /// that is being handed over to the node.
     fn may_run_vms(&self, node: NodeId, owned: &[(&proto::Name, &VmView)]) -> bool {
-        may_run_any(owned) || self.state().rules.unreadable.may_run_any(node)
+        let is_handed = |it: &Placement| it.ha && it.handed_to() == Some(node);
+        may_run_any(owned)
+            || self.state().rules.unreadable.may_run_any(node)
+            || self.unsettled.iter().any(|it| is_handed(&it.vm.placement))
     }
 
     /// Whether the silence of a dead node leaves open that it hangs, with VMs in it, and wakes again:
@@ -183,6 +187,8 @@ fn may_run_any(owned: &[(&proto::Name, &VmView)]) -> bool {
 pub(crate) fn phase_after_fencing(state: NodeState, placement: &Placement) -> Option<Phase> {
     let wanted = placement.requested == Requested::Started;
     match placement.phase {
+        // On the target, which may already run it.
+        Phase::Migrating { .. } if placement.handed_to().is_some() => Some(Phase::Starting),
         Phase::Starting
         | Phase::Started
         | Phase::Stopping

@@ -9,6 +9,15 @@
 //!     │ ResolveCommit ─► source process, and at the same time:
 //!     └─ Finish ────────────────────────────────► reads the placement itself, then run
 //! ```
+//! With a handover record, the agents have no part in the pause:
+//! ```text
+//!     │ ◄─ handover_wanted (the guest runs)
+//!     │ open(): the handover record; SetHandover ─► source process
+//!     │               source process ═ pause, the rest, one message ═► receiving process runs the VM
+//!     │ ◄─ commit_wanted (handed over)
+//!     │ close(): the new owner, until that is written
+//!     └─ Finish ────────────────────────────────► runs the VM if the message was lost
+//! ```
 //! Post-copy: the VM may run before all of its memory is there. The source process lives on until the target has
 //! fetched that, whatever becomes of the agents meanwhile; it ends sooner if the placement says that the VM has ended.
 //! Should it be lost itself, the VM's memory is, too.
@@ -16,8 +25,8 @@
 //! Decides nothing about ownership: `commit` is the caller's transaction, and the caller reads the
 //! placement before it calls [`Incoming::run`].
 //!
-//! Invariants: a failure before the commit leaves the VM running at the source and no process at
-//! the target; after it the source process never resumes, and the target runs the VM only at the
+//! Invariants: a failure before the commit or the message leaves the VM running at the source and no process at
+//! the target; after either, the source process never resumes, and the target runs the VM only at the
 //! generation of the commit.
 
 mod cpu;
@@ -88,6 +97,15 @@ impl TargetPeer for PeerClient<Channel> {
     async fn abort(&self, request: AbortMigrationRequest) -> Result<(), Status> {
         self.clone().abort_migration(request).await.map(drop)
     }
+}
+
+/// The record under which the source's process gives the VM away with one message.
+#[async_trait]
+pub(crate) trait Handover: Send + Sync {
+    /// Commits the record. After an error it may still be committed.
+    async fn open(&self) -> Result<(), String>;
+    /// After the message: makes the target the owner, however long that takes.
+    async fn close(&self) -> CommitOutcome;
 }
 
 /// How a migration is to be done.

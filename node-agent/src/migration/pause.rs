@@ -12,6 +12,8 @@ use crate::supervisor::Supervisor;
 /// Stopping, restoring and starting a VM, and the calls between the agents and its processes, are assumed to take as
 /// long as this many status calls to its process. Both consist of system calls and thread wake-ups.
 const STATUS_CALLS: u32 = 10;
+/// The same with a handover, which has no such calls.
+const STATUS_CALLS_HANDOVER: u32 = 7;
 /// How far the last migration's overhead may be from the probes and still be believed.
 const TRUSTED_FACTOR: u32 = 3;
 
@@ -22,11 +24,12 @@ pub(crate) struct Step {
     us: u64,
 }
 
-/// The expected pause without the copying. `commit_takes` is the time of a recent write of the placement.
+/// The expected pause without the copying. `commit_takes` is the time of a recent write of the placement;
+/// `None` if the VM is handed over.
 pub(super) async fn overhead(
     supervisor: &Supervisor,
     vm: &Name,
-    commit_takes: Duration,
+    commit_takes: Option<Duration>,
 ) -> Duration {
     let mut calls = [Duration::ZERO; 3];
     for call in &mut calls {
@@ -37,7 +40,11 @@ pub(super) async fn overhead(
     }
     calls.sort_unstable();
     let last = Duration::from_micros(supervisor.pause_overhead_us().load(Ordering::Relaxed));
-    expected(commit_takes + calls[1] * STATUS_CALLS, last)
+    let probed = match commit_takes {
+        Some(commit_takes) => commit_takes + calls[1] * STATUS_CALLS,
+        None => calls[1] * STATUS_CALLS_HANDOVER,
+    };
+    expected(probed, last)
 }
 
 fn expected(probed: Duration, last: Duration) -> Duration {
@@ -83,7 +90,8 @@ pub(crate) fn steps(done: &MigrationDone) -> Vec<Step> {
     let measured: &[(&'static str, u64)] = if times.asked_ns == 0 { &few } else { &all };
     let mut left = done.downtime_us.max(done.downtime_ms.saturating_mul(1000));
     let mut steps = Vec::new();
-    for &(name, us) in measured {
+    let is_in_pause = |name: &str| !(times.handed_over && ["notify", "commit"].contains(&name));
+    for &(name, us) in measured.iter().filter(|(name, _)| is_in_pause(name)) {
         let us = us.min(left);
         left -= us;
         steps.push(Step { name, us });
@@ -119,6 +127,7 @@ mod tests {
             commit_us: 6000,
             handover_us: 700,
             asked_ns: 1,
+            handed_over: false,
         };
         let done = |downtime_us: u64, pause| MigrationDone {
             downtime_ms: downtime_us / 1000,
@@ -133,6 +142,11 @@ mod tests {
         );
         let short: Vec<u64> = steps(&done(11_200, times)).iter().map(|step| step.us).collect();
         assert_eq!(short, [1000, 200, 3000, 400, 500, 6000, 100, 0]);
+        assert_eq!(
+            describe(&done(6100, PauseTimes { handed_over: true, ..times })),
+            "pause: stop 1.0 ms, save 0.2 ms, copy 3.0 ms, restore 0.4 ms, handover 0.7 ms, \
+             resume 0.8 ms"
+        );
         let old = done(9000, PauseTimes { commit_us: 6000, ..PauseTimes::default() });
         let old = MigrationDone { downtime_us: 0, ..old };
         assert_eq!(describe(&old), "pause: commit 6.0 ms, other 3.0 ms");

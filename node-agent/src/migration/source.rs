@@ -18,7 +18,7 @@ use vmm_core::gate::boottime_ns;
 
 use super::pause::{self, micros};
 use super::{
-    CommitOutcome, LocalFiles, Manifest, MigrationError, PROTOCOL, SourceOptions, TargetPeer, cpu,
+    CommitOutcome, Handover, LocalFiles, Manifest, MigrationError, PROTOCOL, SourceOptions, TargetPeer, cpu,
 };
 use crate::supervisor::{Stop, Supervisor, VmError, VmState};
 
@@ -27,6 +27,10 @@ use crate::supervisor::{Stop, Supervisor, VmError, VmState};
 const FINISH_LIMIT: Duration = Duration::from_secs(15);
 /// How long the source process may take to say how it went once the target runs.
 const DONE_LIMIT: Duration = Duration::from_secs(15);
+
+/// After the handover record is committed, the pause waits as long as that took, up to this. The other agents apply the
+/// record meanwhile.
+const SETTLE_MAX: Duration = Duration::from_millis(250);
 
 /// A VM that is another node's now.
 #[derive(Debug)]
@@ -64,7 +68,7 @@ impl Rest {
                          not yet fetched"
                     ));
                 }
-                Some(Event::CommitWanted(_) | Event::Failed(_)) => {}
+                Some(Event::HandoverWanted(_) | Event::CommitWanted(_) | Event::Failed(_)) => {}
                 None => {
                     return Err(
                         "the VM or its source process ended before all memory was transferred"
@@ -95,16 +99,17 @@ where
     F: Future<Output = CommitOutcome> + Send,
     P: FnMut(MigrationProgress) + Send,
 {
-    let options = (options, Duration::ZERO);
+    let options = (options, Duration::ZERO, None);
     run_source_timed(supervisor, name, target, options, commit, progress, cancel).await
 }
 
 /// As [`run_source`], with the time that `commit` is expected to take. It counts towards the expected downtime.
+/// A `handover` takes the place of `commit`, unless the VM's process is of an earlier release.
 pub(crate) async fn run_source_timed<C, F, P>(
     supervisor: &Supervisor,
     name: &Name,
     target: &dyn TargetPeer,
-    (options, commit_takes): (SourceOptions, Duration),
+    (options, commit_takes, handover): (SourceOptions, Duration, Option<&dyn Handover>),
     commit: C,
     progress: P,
     cancel: CancellationToken,
@@ -118,8 +123,10 @@ where
     if vm.state != VmState::Running {
         return Err(MigrationError::State { name: name.clone(), state: vm.state.word() });
     }
+    let commit_takes = handover.is_none().then_some(commit_takes);
     let overhead = pause::overhead(supervisor, name, commit_takes).await;
-    let source = Source { supervisor, name, target, options, generation: vm.generation, overhead };
+    let generation = vm.generation;
+    let source = Source { supervisor, name, target, options, generation, overhead, handover };
     let prepared = source.prepare(vm.vm_id).await?;
     let result = source.drive(prepared, commit, progress, cancel).await;
     if let Err(error) = &result {
@@ -183,6 +190,7 @@ struct Source<'a> {
     generation: Generation,
     /// See [`pause::overhead`].
     overhead: Duration,
+    handover: Option<&'a dyn Handover>,
 }
 
 impl Source<'_> {
@@ -247,6 +255,7 @@ impl Source<'_> {
             post_copy: self.options.post_copy,
             throttle_limit_percent: self.options.throttle_limit_percent.map(u32::from),
             overhead_us: micros(self.overhead),
+            handover: self.handover.is_some(),
         };
         let mut events = match client.migrate_out(request).await {
             Ok(events) => events.into_inner(),
@@ -256,7 +265,7 @@ impl Source<'_> {
             }
             Err(status) => return Err(self.refused("migrate", status)),
         };
-        let mut cancelled = false;
+        let (mut cancelled, mut refusal) = (false, None);
         let mut wanted = loop {
             let event = tokio::select! {
                 event = events.message() => event,
@@ -269,6 +278,13 @@ impl Source<'_> {
             };
             match self.event(event).await? {
                 Event::Progress(now) => progress(pause::with_overhead(now, self.overhead)),
+                Event::HandoverWanted(_) if cancelled => {}
+                Event::HandoverWanted(_) => {
+                    refusal = self.open_handover().await.err();
+                    if refusal.is_some() {
+                        let _ = client.cancel_migration(VmProcessEmpty {}).await;
+                    }
+                }
                 Event::CommitWanted(wanted) => break wanted,
                 Event::Done(_) => {
                     return Err(self.failed("the migration ended without a commit".into()));
@@ -276,16 +292,21 @@ impl Source<'_> {
                 Event::Failed(_) if cancelled => {
                     return Err(MigrationError::Cancelled(self.name.clone()));
                 }
-                Event::Failed(reason) => return Err(self.failed(reason)),
+                Event::Failed(reason) => return Err(self.failed(refusal.unwrap_or(reason))),
             }
         };
+        let is_handed_over = wanted.pause.is_some_and(|times| times.handed_over);
         let (heard_ns, heard) = (boottime_ns(), Instant::now());
-        let outcome = if cancelled {
-            CommitOutcome::Refused("the migration was cancelled".into())
-        } else {
-            commit().await
+        let outcome = match self.handover {
+            Some(handover) if is_handed_over => handover.close().await,
+            _ if cancelled => CommitOutcome::Refused("the migration was cancelled".into()),
+            _ => commit().await,
         };
         match outcome {
+            CommitOutcome::Committed(generation) if is_handed_over => {
+                let is_confirmed = self.finish_target(generation).await.is_some();
+                Ok(Moved { figures: final_figures(wanted, events).await, is_confirmed, rest: None })
+            }
             CommitOutcome::Committed(generation) => {
                 let times = wanted.pause.get_or_insert_default();
                 times.notify_us = heard_ns.saturating_sub(times.asked_ns) / 1000;
@@ -306,6 +327,14 @@ impl Source<'_> {
                 Err(MigrationError::Lost { name: self.name.clone(), reason })
             }
         }
+    }
+
+    /// Commits the handover record, and lets the process go on to the pause.
+    async fn open_handover(&self) -> Result<(), String> {
+        let (begin, id) = (Instant::now(), &self.options.migration_id);
+        self.handover.ok_or("the VM process asked for a handover")?.open().await?;
+        tokio::time::sleep(begin.elapsed().min(SETTLE_MAX)).await;
+        self.supervisor.allow_handover(self.name, id).await.map_err(|error| error.to_string())
     }
 
     /// The VM is not this node's any more: its process here never runs it again. `is_needed`: it still has memory that
@@ -362,9 +391,7 @@ impl Source<'_> {
         if is_needed {
             return Moved { figures: wanted, is_confirmed, rest: Some(Rest(events)) };
         }
-        let done = tokio::time::timeout(DONE_LIMIT, last_word(events)).await;
-        let done = done.ok().flatten().unwrap_or(wanted);
-        Moved { figures: MigrationDone { pause: wanted.pause, ..done }, is_confirmed, rest: None }
+        Moved { figures: final_figures(wanted, events).await, is_confirmed, rest: None }
     }
 
     /// Asks the target to run the VM. Returns how long that took, without the resumption itself; `None` if the target
@@ -439,6 +466,11 @@ impl Source<'_> {
     fn refused(&self, action: &'static str, status: Status) -> MigrationError {
         VmError::Process { name: self.name.clone(), action, status }.into()
     }
+}
+
+async fn final_figures(wanted: MigrationDone, events: Streaming<MigrateOutEvent>) -> MigrationDone {
+    let done = tokio::time::timeout(DONE_LIMIT, last_word(events)).await;
+    MigrationDone { pause: wanted.pause, ..done.ok().flatten().unwrap_or(wanted) }
 }
 
 async fn last_word(mut events: Streaming<MigrateOutEvent>) -> Option<MigrationDone> {

@@ -1,8 +1,9 @@
 //! Carries out one [`Step`] for one VM, whose job the caller holds.
 
+use ha_manager::handover::{self, Message};
 use ha_manager::locks::{delay_has_passed, pass_after_ms};
 use ha_manager::owner::{self, Ended, Step};
-use proto::Name;
+use proto::{Name, NodeId};
 use proto::record::{EndProof, Phase, Placement, WaitCause};
 
 use super::readiness;
@@ -285,6 +286,9 @@ impl Acting<'_> {
     /// It was stopped to be another node's: gives it to that.
     async fn hand_over(&self) -> Result<(), ActError> {
         let Some(present) = self.placement else { return Ok(()) };
+        if let Some(target) = present.value.handed_to() {
+            return self.close_handover(&present.value, target).await;
+        }
         let Phase::Relocating { target } = present.value.phase else { return Ok(()) };
         let to = self.node.name_of(target);
         let mut placement = present.value.clone();
@@ -299,6 +303,19 @@ impl Acting<'_> {
         }
         // If that is for the VM's own change, this comes to nothing as well.
         self.put_event(|placement| owner::not_handed_over(placement, &to)).await
+    }
+
+    /// At either end of an open handover.
+    async fn close_handover(&self, open: &Placement, target: NodeId) -> Result<(), ActError> {
+        let seen = self.process.map(RunningVm::seen);
+        let message = match self.memory.exit(self.vm, open.generation).filter(|_| seen.is_none()) {
+            // A process that has accepted its guest's shutdown sends nothing.
+            Some(ExitReason::GuestShutdown) => return self.mark_lost().await,
+            Some(ExitReason::Migrated) => Message::Sent,
+            _ => handover::message(seen.as_ref()),
+        };
+        let (from, to) = (self.node.name_of(open.owner), self.node.name_of(target));
+        self.put_event(|placement| handover::close(placement, message, &from, &to)).await
     }
 
     async fn kill(&self) -> Result<(), ActError> {
@@ -343,6 +360,9 @@ impl Acting<'_> {
 
     /// An agent restart in the middle of a migration: the VM stays here.
     async fn settle_migration(&self) -> Result<(), ActError> {
+        if self.placement.is_some_and(|present| present.value.handed_to().is_some()) {
+            self.node.supervisor.forbid_handover(self.vm).await?;
+        }
         self.put(|placement| {
             ha_manager::transition::abort_migration(placement);
             placement.note(stamped("the migration was interrupted; the VM runs on here"));

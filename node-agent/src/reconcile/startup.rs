@@ -153,7 +153,8 @@ async fn find(node: &Node) -> Result<Vec<Found>, RecordError> {
     let mut found = Vec::new();
     for (name, placement) in placements {
         let placement = placement.value;
-        if placement.owner != node.id || placement.ha || node.supervisor.is_busy(&name) {
+        let is_mine = placement.owner == node.id && placement.handed_to().is_none();
+        if !is_mine || placement.ha || node.supervisor.is_busy(&name) {
             continue;
         }
         let document = node.store.document(&name, Consistency::Stale).await?;
@@ -180,6 +181,7 @@ async fn apply(node: &Node, vm: &Found) -> Result<Revision, RecordError> {
         if (placement.vm_id, placement.owner, placement.phase) != (was.vm_id, was.owner, was.phase)
             || placement.ha
             || placement.lock != was.lock
+            || placement.handed_to().is_some()
         {
             return Ok(Revision(0));
         }

@@ -13,7 +13,7 @@ use proto::Generation;
 use proto::v1::vm_process_client::VmProcessClient;
 use proto::v1::{
     BindDeadlineRequest, ConsoleInput, ConsoleOutput, ResolveCommitRequest, RunIncomingRequest,
-    VmProcessEmpty, VmProcessStatus, VmProcessStatusRequest,
+    SetHandoverRequest, VmProcessEmpty, VmProcessStatus, VmProcessStatusRequest,
 };
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -99,11 +99,17 @@ impl Live {
         last.guest_memory = status.guest_memory;
         last.network_cards.clone_from(&status.network_cards);
         last.heard = status.heartbeat_heard.parse().ok();
+        let generation = last.generation;
+        let has_arrived = last.incoming.is_some() && generation > self.state.generation;
         if !matches!(last.state, VmState::Incoming | VmState::IncomingComplete | VmState::Unknown) {
             last.incoming = None;
         }
         let serves = last.state == VmState::Serving;
         drop(last);
+        // After a handover, the process has started the VM by itself.
+        if has_arrived && let Err(error) = self.note_arrival(generation) {
+            tracing::warn!(vm = %self.state.name, %error, "cannot record the VM's new generation");
+        }
         if serves && self.ha.swap(false, Ordering::AcqRel) {
             // The next agent knows it before it has asked: a lease that ran out ends HA VMs at once.
             if let Err(error) = self.files.change_state(|state| state.ha = false) {
@@ -176,7 +182,17 @@ impl Live {
             last.state = VmState::Running;
             last.incoming = None;
         }
+        self.note_arrival(generation)
+    }
+
+    fn note_arrival(&self, generation: Generation) -> Result<(), VmError> {
         self.files.change_state(|state| (state.generation, state.migration_id) = (generation, None))
+    }
+
+    pub(super) async fn set_handover(&self, migration_id: &str, open: bool) -> Result<(), VmError> {
+        let request = SetHandoverRequest { migration_id: migration_id.to_owned(), open };
+        let mut client = self.client.clone();
+        self.ask("set handover", ANSWER_TIMEOUT, client.set_handover(request)).await
     }
 
     pub(super) async fn console(

@@ -680,6 +680,16 @@ impl Supervisor {
         self.live(name)?.resolve_commit(migration_id, committed).await
     }
 
+    /// Source side: the handover record is committed, so the process may give the VM away.
+    pub(crate) async fn allow_handover(&self, name: &Name, migration_id: &str) -> Result<(), VmError> {
+        self.live(name)?.set_handover(migration_id, true).await
+    }
+
+    /// Source side: cancels the migration. Success proves that the process has not given the VM away, and never will.
+    pub(crate) async fn forbid_handover(&self, name: &Name) -> Result<(), VmError> {
+        self.live(name)?.set_handover("", false).await
+    }
+
     /// The pause of the last migration from this node, without its copying; 0 before the first.
     pub(crate) fn pause_overhead_us(&self) -> &AtomicU64 {
         &self.shared.pause_overhead_us

@@ -231,10 +231,10 @@ async fn a_vm_moves_live_and_a_crash_is_told() {
     assert!(result["bytes"].as_u64().is_some() && result["rounds"].as_u64() >= Some(1), "{result}");
     let steps = result["pause_steps"].as_array().unwrap();
     let names: Vec<_> = steps.iter().map(|step| step["name"].as_str().unwrap()).collect();
-    let all = ["stop", "save", "copy", "restore", "notify", "commit", "handover", "resume"];
+    let all = ["stop", "save", "copy", "restore", "handover", "resume"];
     assert_eq!(names, all);
     let times: Vec<_> = steps.iter().map(|step| step["us"].as_u64().unwrap()).collect();
-    assert!(times[..7].iter().all(|us| *us > 0), "{result}");
+    assert!(times[..4].iter().all(|us| *us > 0), "{result}");
     assert_eq!(Some(times.iter().sum::<u64>() / 1000), result["downtime_ms"].as_u64(), "{result}");
     let vm = rig.vm("web").await;
     assert_eq!((vm.node.as_str(), vm.phase.as_str()), ("n2", "started"), "{vm:?}");

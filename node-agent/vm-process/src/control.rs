@@ -1,17 +1,19 @@
 //! The VM's life as its agent sees it: one state, changed here only.
 //!
 //! ```text
+//!                            ┌────────────────────── handed over ──────────────────────┐
 //!  Live ──migrate_out──► MovingOut ──commit wanted──► AwaitingCommit ──committed──► Migrated ─► end
 //!   (Migrated lasts until the target has fetched all memory, if some was left out)
 //!   ▲ ▲                      │ failed, cancelled            │ refused
 //!   │ └──────────────────────┴──────────────────────────────┘
-//!   └──run_incoming── IncomingComplete ◄──all received── Incoming
+//!   └──run_incoming, take_over── IncomingComplete ◄──all received── Incoming
 //! ```
 //!
 //! Invariant: a process that was told of a commit has closed its write gate for good. So it may outlive its node's lease
 //! and give away memory, however long that takes: no deadline ends it, since it can do no harm. It writes to no disk, has
 //! given up their locks, and no vCPU runs.
 
+mod giving;
 mod moving;
 mod state;
 

@@ -1,4 +1,4 @@
-//! The target's end of a live migration: receives the VM, and waits for the agent to run it.
+//! The target's end of a live migration: receives the VM, and runs it when the source hands it over or the agent says so.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use super::launch::IncomingLaunch;
 use super::standby::Standby;
 use super::{BoxError, moved_disks, settle, text};
 
-/// How long the source's word about the commit is waited for. A hint only: what counts is what the
-/// agent reads.
+/// How long the source's word about the commit is waited for. Without it, the agent's reading of the
+/// placement counts.
 const OUTCOME_LIMIT: Duration = Duration::from_secs(60);
 /// How long the resumed guest has the processors to itself before this process frees what the migration needed.
 const SETTLE_AFTER: Duration = Duration::from_secs(1);
@@ -78,11 +78,6 @@ fn run(control: &Arc<Control>, mut acceptor: TlsAcceptor, options: &TargetOption
         Ok(ready) => ready,
         Err(error) => control.end(&ExitRecord::IncomingAborted(chain(&error))),
     };
-    tracing::info!(
-        rounds = ready.rounds,
-        pages = ready.pages,
-        "received the VM; waiting for the commit"
-    );
     if let Some(missing) = ready.missing.take() {
         fetch(control, missing, acceptor);
     }
@@ -91,9 +86,15 @@ fn run(control: &Arc<Control>, mut acceptor: TlsAcceptor, options: &TargetOption
     if !control.set_phase(Phase::IncomingComplete { id, running }) {
         return;
     }
-    // While the source commits.
+    // While the source releases the disks or commits.
     control.machine.pci().prepare_resume();
     match ready.wait_outcome(OUTCOME_LIMIT) {
+        Outcome::Committed if ready.is_handed_over() => {
+            if let Err(status) = control.take_over() {
+                // The agent tries again when it has read the commit.
+                tracing::warn!(error = status.message(), "cannot resume the VM yet");
+            }
+        }
         Outcome::Committed | Outcome::Unknown => {}
         Outcome::Abandoned(reason) => {
             let waits = matches!(control.state().phase, Phase::IncomingComplete { .. });
@@ -102,9 +103,10 @@ fn run(control: &Arc<Control>, mut acceptor: TlsAcceptor, options: &TargetOption
             }
         }
     }
-    // Ends when the agent runs the VM, and with the process otherwise.
+    // Ends when the VM runs, and with the process otherwise.
     if runs.recv().is_ok() {
         ready.announce_running();
+        tracing::info!(rounds = ready.rounds, pages = ready.pages, "received the VM");
         std::thread::sleep(SETTLE_AFTER);
     }
     // With the last connection, which has large buffers.

@@ -2,19 +2,22 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
-use std::sync::mpsc::sync_channel;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use proto::v1::migrate_out_event::Event;
-use proto::v1::{MigrateOutEvent, MigrateOutRequest, MigrationDone, MigrationProgress, PauseTimes};
+use proto::v1::{
+    MigrateOutEvent, MigrateOutRequest, MigrationDone, MigrationProgress, PauseTimes,
+    VmProcessEmpty,
+};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tonic::Status;
 use vmm_core::gate::boottime_ns;
 use vmm_core::migrate::tls::{Fingerprint, TlsConnector};
 use vmm_core::migrate::{
-    CancelToken, Commit, CommitWanted, Migrated, PauseSteps, Progress, SourceError, SourceHooks,
-    SourceOptions, Subject, migrate,
+    CancelToken, Commit, CommitWanted, Migrated, PauseSteps, Phase as MigrationPhase, Progress,
+    SourceError, SourceHooks, SourceOptions, Subject, migrate,
 };
 use vmm_core::threads::{self, Kind};
 
@@ -28,6 +31,25 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 const LAST_WORD_LIMIT: Duration = Duration::from_secs(2);
 /// Where no limit is given.
 const DOWNTIME_LIMIT: Duration = Duration::from_millis(50);
+
+/// A pause that ends in a handover reports no progress for this long, because reports keep the agents busy.
+const QUIET_PAUSE: Duration = Duration::from_millis(500);
+/// After a handover the commit waits as long as the pause took, up to this, so that the guest catches up first.
+const CATCH_UP_MAX: Duration = Duration::from_millis(250);
+/// How often a wait for the handover record checks for a cancellation.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// How far the migration is with giving the VM away by one message.
+#[derive(Debug, Clone, Copy)]
+enum Handover {
+    /// The agent commits in the pause.
+    No,
+    Wanted,
+    /// The record is committed. `paused`: since when the VM is.
+    Open { paused: Option<Instant> },
+    /// The agent is still to be told this.
+    Given(MigrationDone),
+}
 
 type Events = UnboundedSender<Result<MigrateOutEvent, Status>>;
 
@@ -59,9 +81,10 @@ pub(super) fn begin(
     let options = enter(control, &request)?;
     let (events, receiver) = unbounded_channel();
     let overhead = Duration::from_micros(request.overhead_us);
+    let handover = if request.handover && !request.post_copy { Handover::Wanted } else { Handover::No };
     let (moving, id) = (Arc::clone(control), request.migration_id);
     let spawned = threads::spawn(Kind::Outgoing, "migrate-out", move || {
-        run(&moving, id, connector, &options, overhead, events)
+        run(&moving, id, connector, &options, (overhead, handover), events)
     });
     if let Err(error) = spawned {
         control.set_phase(Phase::Live);
@@ -124,12 +147,12 @@ fn run(
     id: String,
     mut connector: TlsConnector,
     options: &SourceOptions,
-    overhead: Duration,
+    (overhead, handover): (Duration, Handover),
     events: Events,
 ) {
     text::bring_back();
     let (cancel, steps) = (options.cancel.clone(), PauseSteps::default());
-    let mut hooks = Hooks { control, id, cancel, events: events.clone(), overhead, steps };
+    let mut hooks = Hooks { control, id, cancel, events: events.clone(), overhead, steps, handover };
     match migrate(&control.moving(), &mut connector, options, &mut hooks) {
         Ok(migrated) => {
             let (bytes, rounds) = (migrated.bytes, migrated.rounds);
@@ -161,10 +184,17 @@ struct Hooks<'a> {
     events: Events,
     overhead: Duration,
     steps: PauseSteps,
+    handover: Handover,
 }
 
 impl SourceHooks for Hooks<'_> {
     fn progress(&mut self, progress: &Progress) {
+        if let Handover::Open { paused } = &mut self.handover
+            && matches!(progress.phase, MigrationPhase::StopAndCopy | MigrationPhase::Commit)
+            && paused.get_or_insert_with(Instant::now).elapsed() < QUIET_PAUSE
+        {
+            return;
+        }
         let heard = send(
             &self.events,
             Event::Progress(MigrationProgress {
@@ -192,35 +222,52 @@ impl SourceHooks for Hooks<'_> {
         self.steps = steps;
     }
 
-    /// Blocks until the agent, or the one after it, has told the outcome. Before the agent was asked
+    /// Waits, while the guest runs, until the agent has committed the handover record.
+    fn before_pause(&mut self) {
+        if !matches!(self.handover, Handover::Wanted) {
+            return;
+        }
+        let granted = self.control.ask_for_handover(&self.id);
+        send(&self.events, Event::HandoverWanted(VmProcessEmpty {}));
+        while !self.cancel.is_cancelled() && !self.events.is_closed() {
+            match granted.recv_timeout(CHECK_EVERY) {
+                Ok(()) => {
+                    self.handover = Handover::Open { paused: None };
+                    return;
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        // It succeeds: the commit has not begun.
+        let _ = self.cancel.cancel();
+    }
+
+    fn hands_over(&self) -> bool {
+        matches!(self.handover, Handover::Given(_))
+    }
+
+    fn handed_over(&mut self, downtime: Option<Duration>) {
+        let Handover::Given(so_far) = self.handover else { return };
+        let downtime = downtime.unwrap_or_default();
+        std::thread::sleep(downtime.min(CATCH_UP_MAX));
+        let (downtime_ms, downtime_us) = (millis(downtime), micros(downtime));
+        // An agent that misses this finds the process in the phase `Migrated`, or its exit record.
+        send(&self.events, Event::CommitWanted(MigrationDone { downtime_ms, downtime_us, ..so_far }));
+    }
+
+    /// Without a handover, blocks until the agent, or the one after it, has told the outcome. Before the agent was asked
     /// nobody can have committed, so an agent that is gone already is a refusal for certain.
     fn commit(&mut self, wanted: &CommitWanted) -> Commit {
+        if matches!(self.handover, Handover::Open { .. }) {
+            return self.give_away(wanted);
+        }
         let (decide, decision) = sync_channel(1);
         let (id, serves) = (self.id.clone(), wanted.missing_bytes > 0);
         if !self.control.set_phase(Phase::AwaitingCommit { id, decide, serves }) {
             return Commit::Refused("the VM is stopping".into());
         }
-        let PauseSteps { stop, save, copy } = self.steps;
-        let pause = PauseTimes {
-            stop_us: micros(stop),
-            save_us: micros(save),
-            copy_us: micros(copy),
-            restore_us: micros(wanted.paused.saturating_sub(stop + save + copy)),
-            asked_ns: boottime_ns(),
-            ..PauseTimes::default()
-        };
-        let asked = send(
-            &self.events,
-            Event::CommitWanted(MigrationDone {
-                total_ms: millis(wanted.elapsed),
-                downtime_ms: 0,
-                bytes: wanted.bytes,
-                rounds: wanted.rounds,
-                missing_bytes: wanted.missing_bytes,
-                downtime_us: 0,
-                pause: Some(pause),
-            }),
-        );
+        let asked = send(&self.events, Event::CommitWanted(self.so_far(wanted)));
         if !asked {
             return Commit::Refused("the agent disconnected before it was asked to commit".into());
         }
@@ -237,6 +284,39 @@ impl SourceHooks for Hooks<'_> {
 }
 
 impl Hooks<'_> {
+    fn give_away(&mut self, wanted: &CommitWanted) -> Commit {
+        let (mut so_far, begin) = (self.so_far(wanted), Instant::now());
+        if !self.control.give_away(&self.id) {
+            return Commit::Refused("the agent has withdrawn the handover".into());
+        }
+        let pause = so_far.pause.get_or_insert_default();
+        (pause.handover_us, pause.handed_over) = (micros(begin.elapsed()), true);
+        self.handover = Handover::Given(so_far);
+        Commit::Committed
+    }
+
+    /// The figures when the target has restored the state.
+    fn so_far(&self, wanted: &CommitWanted) -> MigrationDone {
+        let PauseSteps { stop, save, copy } = self.steps;
+        let pause = PauseTimes {
+            stop_us: micros(stop),
+            save_us: micros(save),
+            copy_us: micros(copy),
+            restore_us: micros(wanted.paused.saturating_sub(stop + save + copy)),
+            asked_ns: boottime_ns(),
+            ..PauseTimes::default()
+        };
+        MigrationDone {
+            total_ms: millis(wanted.elapsed),
+            downtime_ms: 0,
+            bytes: wanted.bytes,
+            rounds: wanted.rounds,
+            missing_bytes: wanted.missing_bytes,
+            downtime_us: 0,
+            pause: Some(pause),
+        }
+    }
+
     /// The agent hangs up when it has heard the last word.
     fn wait_until_heard(&self) {
         let begin = Instant::now();

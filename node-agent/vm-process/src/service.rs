@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::Stream;
 use proto::Generation;
+use proto::v1::SetHandoverRequest;
 use proto::v1::vm_process_server::VmProcess;
 use proto::v1::{
     BindDeadlineRequest, ConsoleInput, ConsoleOutput, DeviceList, DiskMoveStatus, GrowDiskRequest,
@@ -131,6 +132,11 @@ impl VmProcess for Service {
     async fn resolve_commit(&self, request: Request<ResolveCommitRequest>) -> Answer {
         let ResolveCommitRequest { migration_id, committed } = request.into_inner();
         self.act(move |control| control.resolve_commit(&migration_id, committed)).await
+    }
+
+    async fn set_handover(&self, request: Request<SetHandoverRequest>) -> Answer {
+        let SetHandoverRequest { migration_id, open } = request.into_inner();
+        self.act(move |control| control.set_handover(&migration_id, open)).await
     }
 
     async fn cancel_migration(&self, _: Request<VmProcessEmpty>) -> Answer {

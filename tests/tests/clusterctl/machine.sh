@@ -3,6 +3,7 @@
 #   machine.sh NUMBER FOLDER AGENT ARGUMENT...
 # With SMALL_DISK, the agent's data are in a file system of that size, which ends with the machine.
 # LOOP_DISK is the same with ext4, which can be frozen.
+# With RESTART_AGENT, the agent is a child of this script, which restarts it.
 set -eu
 number=$1 folder=$2
 shift 2
@@ -44,5 +45,8 @@ mount --rbind "$folder/class" /sys/class
 for program in reboot poweroff; do
     printf '#!/bin/sh\nkill -TERM $PPID\n' >"$folder/bin/$program"
     chmod +x "$folder/bin/$program"
+done
+while [ -n "${RESTART_AGENT:-}" ]; do
+    PATH=$folder/bin "$@" || true
 done
 PATH=$folder/bin exec "$@"

@@ -37,6 +37,11 @@ impl Machines {
         Self::with_disks(&[("SMALL_DISK", "512m")])
     }
 
+    /// The same with agents that restart when they are killed, while their VMs keep running.
+    pub(crate) fn with_restarting_agents() -> Option<Self> {
+        Self::with_disks(&[("RESTART_AGENT", "1")])
+    }
+
     /// The same with disks that can be frozen, and do not outlast their power.
     pub(crate) fn with_loop_disks() -> Option<Self> {
         if !Path::new("/dev/loop-control").exists() {

@@ -4,6 +4,7 @@
 #[allow(dead_code, reason = "the benchmark needs more of it")]
 #[path = "../../benches/bench/migration/guest.rs"]
 mod guest;
+mod handover;
 
 use std::fs;
 use std::path::Path;
@@ -75,14 +76,18 @@ fn move_and(
     let mut command = machines.node("n1").command();
     command.args(format!("vm migrate web {to} --bandwidth 1MiB --post-copy").split(' '));
     let moving = std::thread::spawn(move || ran(&mut command));
+    wait_phase(machines, phase);
+    then(machines);
+    moving.join().unwrap()
+}
+
+fn wait_phase(machines: &Machines, phase: &str) {
     wait(&format!("it is in {phase}"), || {
         let listed = serde_json::from_value(machines.ctl("task list -o json").json());
         let ListTasksResponse { tasks, .. } = listed.unwrap();
         let running = tasks.into_iter().filter(|task| task.state == "running");
         running.filter_map(|task| task.progress).any(|now| now.text.starts_with(phase))
     });
-    then(machines);
-    moving.join().unwrap()
 }
 
 fn process_on(machines: &Machines, node: &str) -> Pid {

@@ -1,5 +1,5 @@
-//! Nodes, agents and links break while the cluster commits a migration: the source has paused the guest, the target has all
-//! of it. The leader is lost at earlier moments, too. What else breaks sooner is in `at_once`, and, with processes in place of
+//! Nodes, agents and links break when a migration's handover opens, and while the cluster records the new owner after
+//! it. The leader is lost at earlier moments, too. What else breaks sooner is in `at_once`, and, with processes in place of
 //! nodes, at each moment in `node-agent`'s tests.
 
 use anyhow::{Context, ensure};
@@ -28,8 +28,11 @@ enum Fault {
 enum Moment {
     /// The migration is in the configuration, and the target makes a process for it.
     Prepare,
+    /// The handover record is committed, and the message may be sent at any time.
+    Handover,
     /// The guest stands still for the rest of its memory.
     StopAndCopy,
+    /// The message is sent, and the source is still the owner.
     Commit,
 }
 
@@ -38,6 +41,7 @@ impl Moment {
     fn between(self) -> (&'static str, Option<&'static str>) {
         match self {
             Self::Prepare => ("moving web from", Some("precopy, round")),
+            Self::Handover => ("the handover to", None),
             Self::StopAndCopy => ("stop-and-copy, round", Some("committing")),
             Self::Commit => ("committing", None),
         }
@@ -46,7 +50,7 @@ impl Moment {
     /// For `vm migrate`.
     fn options(self) -> &'static [&'static str] {
         match self {
-            Self::Prepare | Self::Commit => &HASTY,
+            Self::Prepare | Self::Handover | Self::Commit => &HASTY,
             // Half of what the guest holds is left for it, or more: seconds, however fast the machine is.
             Self::StopAndCopy => &["--bandwidth", "8MiB", "--limit", "4s", "--on-timeout", "force"],
         }
@@ -54,6 +58,12 @@ impl Moment {
 }
 
 pub(super) const SCENARIOS: &[Scenario<Moves>] = &[
+    ("the source's agent is killed when the handover opens", |stage| {
+        break_migration(stage, Moment::Handover, Fault::SourceAgentKilled)
+    }),
+    ("the source loses power when the handover opens", |stage| {
+        break_migration(stage, Moment::Handover, Fault::SourceLosesPower)
+    }),
     ("the source's agent is killed at the commit", |stage| {
         break_migration(stage, Moment::Commit, Fault::SourceAgentKilled)
     }),

@@ -13,7 +13,7 @@
 //!   stop-and-copy  (paused) Pages… RoundEnd, State ──►  restores the state
 //!                  ◄───────────────────────────── Ready
 //!   commit         hooks.commit(): the caller decides, elsewhere
-//!                  Committed | Abandoned ────────────►  (a hint; the target reads the commit itself)
+//!                  Committed | Abandoned ────────────►  (a hint, unless it is marked as a handover)
 //!   clean up       ◄─────────────────────────── Running  (its loss is harmless)
 //! ```
 //! Post-copy, where the caller allows it and copying does not get ahead of the guest: memory that is dirty at the pause
@@ -27,7 +27,7 @@
 //! Architecture invariants
 //! - Before [`SourceHooks::commit`] says [`Commit::Committed`], every failure leaves the VM running on the
 //!   source with dirty tracking off. After it, the source never resumes.
-//! - [`receive`] never runs a VM. The caller does, once it has read the commit.
+//! - [`receive`] never runs a VM. The caller does, once it has read the commit or [`Ready::is_handed_over`].
 //! - A VM that runs without all of its memory never sees a page as it was before, or as zero: whoever touches one that is
 //!   missing waits until it has come.
 //! - The decision when to stop ([`converge`]) is pure: no clock, no I/O.

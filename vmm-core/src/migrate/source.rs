@@ -31,6 +31,8 @@ const FAREWELL: Duration = Duration::from_secs(1);
 /// A flush of the disks that took longer than this gave the guest time to dirty memory: one more
 /// round makes up for it.
 const SHORT_FLUSH: Duration = Duration::from_millis(10);
+/// How long a handover waits for the target's confirmation before the caller is told of it.
+const HANDOVER_WAIT: Duration = Duration::from_secs(1);
 /// Guest memory for which one data connection is enough.
 const BYTES_PER_CONNECTION: u64 = 64 << 20;
 /// What the guest wrote to disks that move, once it is this little, is copied with its memory.
@@ -148,7 +150,7 @@ pub fn migrate(
         Some(missing) => session.hand_over_and_serve(&left, missing, connector, hooks),
         None => {
             let wanted = session.hand_over(&left, hooks)?;
-            Ok(session.finish(&wanted, left.stop))
+            Ok(session.finish(&wanted, left.stop, hooks))
         }
     });
     let error = match result {
@@ -305,6 +307,7 @@ impl<'a> Session<'a> {
                     );
                     let flush = Instant::now();
                     vm.flush_disks().map_err(vm_error("flush its disks"))?;
+                    hooks.before_pause();
                     if std::mem::replace(&mut flushed, true) || flush.elapsed() <= SHORT_FLUSH {
                         break (estimate.downtime, false);
                     }
@@ -551,21 +554,38 @@ impl<'a> Session<'a> {
     }
 
     /// After the commit: tells the target, and hears when it runs. Nothing here can fail the migration.
-    fn finish(&mut self, wanted: &CommitWanted, stop: Instant) -> Migrated {
+    fn finish(
+        &mut self,
+        wanted: &CommitWanted,
+        stop: Instant,
+        hooks: &mut dyn SourceHooks,
+    ) -> Migrated {
         let patience = Patience::new(self.options.running_limit, &self.options.cancel);
+        let hands_over = wanted.missing_bytes == 0 && hooks.hands_over();
         let control = self.control.as_mut();
-        let mut payload = Vec::new();
-        let running = wire::send(control, Kind::Committed, &[], patience).and_then(|()| {
-            let doing = "waiting for the target to run";
-            wire::receive(control, &mut payload, &[Kind::Running], patience, doing)
-        });
+        let word = if hands_over { wire::HANDOVER } else { &[] };
+        let sent = wire::send(control, Kind::Committed, word, patience);
+        let mut wait = |limit| {
+            let (patience, doing) = (Patience { limit, ..patience }, "waiting for the target to run");
+            wire::receive(control, &mut Vec::new(), &[Kind::Running], patience, doing)
+                .map(|_| stop.elapsed())
+        };
+        let first_limit = if hands_over { HANDOVER_WAIT } else { patience.limit };
+        let is_sent = sent.is_ok();
+        let mut running = sent.and_then(|()| wait(first_limit));
+        if hands_over {
+            hooks.handed_over(running.as_ref().ok().copied());
+            if is_sent && matches!(running, Err(StreamError::Stalled { .. })) {
+                running = wait(patience.limit);
+            }
+        }
         if let Err(error) = &running {
             tracing::warn!(%error, "the migration is committed, but the target did not confirm \
                 that the VM runs");
         }
         Migrated {
             total: self.begin.elapsed(),
-            downtime: running.is_ok().then(|| stop.elapsed()),
+            downtime: running.ok(),
             paused_before_commit: wanted.paused,
             bytes: wanted.bytes,
             rounds: wanted.rounds,

@@ -106,6 +106,7 @@ pub struct Ready<V> {
     control: Box<dyn Stream>,
     /// Data connections that are no longer needed. Closing them earlier would lengthen the pause.
     spent: Vec<Box<dyn Stream>>,
+    is_handed_over: bool,
 }
 
 impl<V> std::fmt::Debug for Ready<V> {
@@ -127,10 +128,20 @@ impl<V> Ready<V> {
         let kinds = [Kind::Committed, Kind::Abandoned];
         let doing = "waiting for the commit";
         match wire::receive(self.control.as_mut(), &mut payload, &kinds, patience, doing) {
-            Ok(Kind::Committed) => Outcome::Committed,
+            Ok(Kind::Committed) => {
+                self.is_handed_over = payload == wire::HANDOVER;
+                Outcome::Committed
+            }
             Ok(_) => Outcome::Abandoned(abandoned_reason(&payload)),
             Err(_) => Outcome::Unknown,
         }
+    }
+
+    /// Whether [`Self::wait_outcome`] has received a handover: the source has released the disks for good, and the VM
+    /// may run before the commit.
+    #[must_use]
+    pub fn is_handed_over(&self) -> bool {
+        self.is_handed_over
     }
 
     /// Tells the source that the VM runs, so that it can measure the downtime. Its loss is harmless.
@@ -144,8 +155,8 @@ impl<V> Ready<V> {
 
     /// The VM alone, and a handle to announce with while the VM is elsewhere.
     pub fn split(self) -> (V, Ready<()>) {
-        let Self { vm, rounds, pages, missing, control, spent } = self;
-        (vm, Ready { vm: (), rounds, pages, missing, control, spent })
+        let Self { vm, rounds, pages, missing, control, spent, is_handed_over } = self;
+        (vm, Ready { vm: (), rounds, pages, missing, control, spent, is_handed_over })
     }
 }
 
@@ -172,7 +183,7 @@ pub fn receive<V: IncomingVm>(
     let result = session.receive_vm(&mut vm, acceptor, &mut spent);
     let Session { rounds, pages, .. } = session;
     match result {
-        Ok(missing) => Ok(Ready { vm, rounds, pages, missing, control, spent }),
+        Ok(missing) => Ok(Ready { vm, rounds, pages, missing, control, spent, is_handed_over: false }),
         Err(error) => {
             let error = source_reason(control.as_mut(), error);
             say_farewell(control.as_mut(), &error);

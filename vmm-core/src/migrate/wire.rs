@@ -31,6 +31,9 @@ pub(crate) const MISSING_BYTES_MAX: usize = 64 << 20;
 /// Most pages that are asked for at once: all of them fit a batch.
 pub(crate) const REQUEST_PAGES_MAX: usize = 32;
 
+/// The payload of a `Committed` frame that lets the target run the VM at once. Earlier releases ignore it.
+pub(crate) const HANDOVER: &[u8] = b"handover";
+
 const CONTROL_BYTES_MAX: usize = 64 << 10;
 const REGIONS_MAX: usize = 64;
 const DISKS_MAX: u16 = 64;

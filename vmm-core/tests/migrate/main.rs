@@ -40,6 +40,10 @@ struct Hooks<'a> {
     progress: Vec<Progress>,
     at_commit: Box<dyn FnMut() + 'a>,
     on_progress: Box<dyn FnMut(&Progress) + 'a>,
+    before_pause: Box<dyn FnMut() + 'a>,
+    hands_over: bool,
+    /// What `handed_over` was told.
+    downtimes: Vec<Option<Duration>>,
 }
 
 impl Hooks<'_> {
@@ -50,6 +54,9 @@ impl Hooks<'_> {
             progress: Vec::new(),
             at_commit: Box::new(|| {}),
             on_progress: Box::new(|_| {}),
+            before_pause: Box::new(|| {}),
+            hands_over: false,
+            downtimes: Vec::new(),
         }
     }
 
@@ -62,6 +69,18 @@ impl SourceHooks for Hooks<'_> {
     fn progress(&mut self, progress: &Progress) {
         (self.on_progress)(progress);
         self.progress.push(*progress);
+    }
+
+    fn before_pause(&mut self) {
+        (self.before_pause)();
+    }
+
+    fn hands_over(&self) -> bool {
+        self.hands_over
+    }
+
+    fn handed_over(&mut self, downtime: Option<Duration>) {
+        self.downtimes.push(downtime);
     }
 
     fn commit(&mut self, wanted: &CommitWanted) -> Commit {

@@ -302,3 +302,22 @@ fn disks_are_flushed_before_the_pause_and_a_long_flush_costs_a_round_not_downtim
         assert_eq!(vm.seen().flushed, flushes);
     }
 }
+
+#[test]
+fn only_a_handover_lets_the_target_run_and_it_is_prepared_after_the_flush() {
+    for hands_over in [false, true] {
+        let vm = FakeVm::new(memory(64));
+        let asked = std::cell::Cell::new(false);
+        let mut hooks = Hooks::committing();
+        hooks.hands_over = hands_over;
+        hooks.before_pause = Box::new(|| {
+            assert!(vm.seen().flushed > 0 && !vm.seen().paused);
+            asked.set(true);
+        });
+        let (incoming, options) = (FakeIncoming::new(memory(64)), (&source_options(), &target_options()));
+        let (migrated, ready) = migrate_over(sides(), &vm, incoming, options, &mut hooks);
+        assert!(asked.get() && migrated.unwrap().downtime.is_some());
+        assert_eq!(ready.unwrap().is_handed_over(), hands_over);
+        assert_eq!(hooks.downtimes.len(), usize::from(hands_over));
+    }
+}

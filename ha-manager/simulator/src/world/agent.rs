@@ -34,15 +34,18 @@ pub(super) enum State {
     Receives { complete: bool },
     /// Has sent it, and waits for the commit.
     AwaitsCommit,
+    /// Has given it away with one message, and released its disks.
+    Migrated,
 }
 
 impl Process {
-    fn seen(&self) -> owner::Process {
+    pub(super) fn seen(&self) -> owner::Process {
         let (receives, state) = match self.state {
             State::Runs => (false, ProcessState::Answers),
             State::Receives { complete: false } => (true, ProcessState::Answers),
             State::Receives { complete: true } => (true, ProcessState::Complete),
             State::AwaitsCommit => (false, ProcessState::AwaitingCommit),
+            State::Migrated => (false, ProcessState::Migrated),
         };
         let state = if self.signs.silent { ProcessState::Silent } else { state };
         let (vm_id, generation) = (self.vm_id, self.generation);
@@ -110,7 +113,7 @@ impl World {
         }
     }
 
-    fn deadline_ms(&self, node: Index) -> Option<u64> {
+    pub(super) fn deadline_ms(&self, node: Index) -> Option<u64> {
         let deadline_ms = self.machines[node].lease.deadline_ms()?;
         let timing = self.timing;
         let more_ms = match self.mistake {
@@ -285,6 +288,12 @@ impl World {
     }
 
     fn reconcile_vm(&mut self, node: Index, name: &Name) {
+        let is_open = self.store.vms.get(name).is_some_and(|vm| vm.placement.handed_to().is_some());
+        let state = self.machines[node].processes.get(name).map(|process| process.state);
+        if state == Some(State::Migrated) && !is_open {
+            // It exits by itself.
+            self.end_process(node, name, None);
+        }
         let machine = &self.machines[node];
         let clock_ms = machine.clock(self.now_ms);
         let vm = self.store.vms.get(name).cloned();
@@ -336,6 +345,7 @@ impl World {
                 transition::abort_migration(placement);
                 "the migration was interrupted; the VM keeps running here".to_owned()
             }),
+            Step::HandOver if is_open => self.close_handover(node, name, &vm),
             Step::HandOver => self.hand_over(node, name, &vm),
         }
     }
@@ -527,6 +537,13 @@ impl World {
             Then::Nothing => {}
             Then::Copy { target } => self.copy(node, edit, target, done && asked),
             Then::Migrated { target } => self.migrated(node, edit, target, done),
+            Then::HandoverOpened { target } => {
+                self.handover_opened(node, &edit.vm, target, done && asked);
+            }
+            Then::HandoverClosed { from, target, message } if done => {
+                self.handover_closed(from, edit, target, message);
+            }
+            Then::HandoverClosed { .. } => {}
             Then::HandedOver { target } if done => {
                 let kind = self.bodies.get(&edit.vm).map(|body| body.next);
                 let kind = kind.unwrap_or(crate::outcome::Kind::Relocate);

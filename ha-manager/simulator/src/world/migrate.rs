@@ -106,15 +106,9 @@ impl World {
         self.begin_job(from, name, Job::Migrate(Migration { target }), Some(after_ms));
     }
 
-    /// The memory is copied, or the copy has failed.
-    pub(super) fn copied(&mut self, from: Index, name: &Name, migration: Migration) {
-        let target = migration.target;
-        let Some(vm) = self.store.vms.get(name).cloned() else { return };
-        let fails = self.bodies.get_mut(name).is_some_and(|body| {
-            let fails = body.fail_migrate > 0;
-            body.fail_migrate -= u32::from(fails);
-            fails
-        });
+    /// Whether both ends of the migration are still there, and reach each other.
+    pub(super) fn can_finish(&self, from: Index, name: &Name, target: Index) -> bool {
+        let Some(vm) = self.store.vms.get(name) else { return false };
         let received = self.machines[target].runs(self.now_ms)
             && self.may_receive(name, target)
             && self.connected(from, target)
@@ -128,7 +122,19 @@ impl World {
             && source.is_some_and(|process| {
                 process.state == State::Runs && !process.stuck && !process.signs.silent
             });
-        if fails || !received || !mine {
+        received && mine
+    }
+
+    /// The memory is copied, or the copy has failed.
+    pub(super) fn copied(&mut self, from: Index, name: &Name, migration: Migration) {
+        let target = migration.target;
+        let Some(vm) = self.store.vms.get(name).cloned() else { return };
+        let fails = self.bodies.get_mut(name).is_some_and(|body| {
+            let fails = body.fail_migrate > 0;
+            body.fail_migrate -= u32::from(fails);
+            fails
+        });
+        if fails || !self.can_finish(from, name, target) {
             if matches!(
                 self.machines[target].processes.get(name).map(|process| process.state),
                 Some(State::Receives { .. })
@@ -137,6 +143,9 @@ impl World {
             }
             // The reconciler settles the placement.
             return self.migration_failed(name);
+        }
+        if self.may_hand_over(name, &vm) {
+            return self.open_handover(from, name, &vm, target);
         }
         if let Some(process) = self.machines[from].processes.get_mut(name) {
             process.state = State::AwaitsCommit;
@@ -187,7 +196,7 @@ impl World {
         self.push(LOOKS_EVERY_MS, Event::MoveEnded { leader, term, name, done });
     }
 
-    fn migration_failed(&mut self, name: &Name) {
+    pub(super) fn migration_failed(&mut self, name: &Name) {
         let id = self.id_of(name);
         self.tell(format!("{id}: its migration failed"));
         self.changed();

@@ -19,6 +19,7 @@ mod agent;
 mod commands;
 mod disks;
 mod fencing;
+mod handover;
 mod hang;
 mod judge;
 mod leader;
@@ -132,6 +133,12 @@ enum Event {
         node: Index,
         asked_ms: u64,
     },
+    /// The message with which a source at this generation gives the VM away.
+    Handover {
+        target: Index,
+        name: Name,
+        generation: proto::Generation,
+    },
     Boot(Index),
     AgentUp(Index),
     GoDown(Index),
@@ -152,6 +159,7 @@ impl Event {
             | Self::JobDone(node, _)
             | Self::Plan(node)
             | Self::GoDown(node)
+            | Self::Handover { target: node, .. }
             | Self::AgentUp(node) => Some(*node),
             Self::Arrive { leader, .. }
             | Self::Confirm { leader, .. }
@@ -400,6 +408,9 @@ impl World {
             }
             Event::SwitchedOff { by, term, node, asked_ms } => {
                 self.switched_off(by, term, node, asked_ms);
+            }
+            Event::Handover { target, name, generation } => {
+                self.take_over(target, &name, generation);
             }
             Event::Boot(node) => self.boot(node),
             Event::AgentUp(node) => self.agent_up(node),

@@ -98,6 +98,15 @@ pub(super) enum Then {
     Migrated {
         target: Index,
     },
+    /// Pause the VM and send the message.
+    HandoverOpened {
+        target: Index,
+    },
+    HandoverClosed {
+        from: Index,
+        target: Index,
+        message: ha_manager::handover::Message,
+    },
     /// Given to the target.
     HandedOver {
         target: Index,
@@ -469,6 +478,9 @@ impl World {
                 for FencedVm { vm, phase } in vms {
                     let id = self.id_of(&vm.name);
                     self.tell(format!("{id}: {}", phase.word()));
+                    if *phase == proto::record::Phase::Starting {
+                        self.handover_lost(index(*node), &vm.name);
+                    }
                 }
             }
             Action::Start { vm, to, .. } => {

@@ -42,9 +42,9 @@ impl World {
     pub(super) fn note_power_loss(&mut self, node: Index) {
         let machine = &self.machines[node];
         for (name, process) in &machine.processes {
-            let receives = matches!(process.state, State::Receives { .. });
+            let is_idle = matches!(process.state, State::Receives { .. } | State::Migrated);
             let vm = self.store.vms.get(name);
-            let mine = vm.is_some_and(|vm| vm.placement.owner == machine.id) && !receives;
+            let mine = vm.is_some_and(|vm| vm.placement.owner == machine.id) && !is_idle;
             if let Some(body) = self.bodies.get_mut(name).filter(|_| mine) {
                 body.ended_with = Some(node);
             }

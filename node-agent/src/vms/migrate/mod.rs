@@ -8,6 +8,7 @@
 //! before the phase changes.
 
 mod commit;
+mod handover;
 mod local_disks;
 pub(crate) mod target;
 
@@ -28,7 +29,7 @@ use crate::access::Caller;
 use crate::failure::Failure;
 use crate::ha::{HA_USER, Snapshot, leader_observations_via};
 use crate::migration::{
-    CommitOutcome, MigrationError, Moved, Rest, SourceOptions, ask_target, pause, run_source_timed,
+    CommitOutcome, Handover, MigrationError, Moved, Rest, SourceOptions, ask_target, pause, run_source_timed,
 };
 use crate::peers::Peers;
 use crate::storage::Transit;
@@ -339,7 +340,7 @@ async fn run(
             })))
         }
         Err(error) => {
-            settle(&vms.store, task, vm, &migrating, &error.to_string()).await;
+            settle(vms, task, vm, &migrating, &error.to_string()).await;
             drop(job);
             Err(error.into())
         }
@@ -450,6 +451,16 @@ async fn copy(
     };
     let mut committed = migrating.value.clone();
     let event = owner::committed(&mut committed, target, &told.from, &told.to, &told.by);
+    let is_handed_over = handover::is_allowed(vms, vm, &migrating.value, post_copy).await;
+    let record = handover::Record {
+        vms,
+        task,
+        vm,
+        told,
+        migrating: &migrating.value,
+        committed: committed.clone(),
+    };
+    let handover = is_handed_over.then_some(&record as &dyn Handover);
     let commit = {
         let (vms, revision) = (vms.clone(), migrating.revision);
         let (vm, task, id) = (vm.clone(), task.clone(), options.migration_id.clone());
@@ -481,7 +492,7 @@ async fn copy(
             commit::commit(&vms.store, &vms.lease, vms.node_id, &vm, txn, &committed).await
         }
     };
-    let (options, progress) = ((options, commit_takes), reporter(task));
+    let (options, progress) = ((options, commit_takes, handover), reporter(task));
     let cancel = task.cancel().clone();
     let moved = run_source_timed(&vms.supervisor, vm, &peer, options, commit, progress, cancel);
     moved.await.map_err(|error| reached(&vms.peers, target, error))
@@ -532,17 +543,22 @@ fn line(now: &MigrationProgress) -> String {
 /// After a failure before the commit: the phase goes back to started, with what happened. If that
 /// cannot be written now, the reconciler does it.
 async fn settle(
-    store: &Store,
+    vms: &Vms,
     task: &TaskContext,
     vm: &Name,
     migrating: &Versioned<Placement>,
     why: &str,
 ) {
+    let store = &vms.store;
+    let may_be_given = vms.supervisor.forbid_handover(vm).await.is_err();
     // The placement may have been rewritten meanwhile, as when a replicated disk loses a copy.
     let identity = |it: &Placement| (it.vm_id, it.owner, it.generation, it.phase);
     let abort = |placement: &mut Placement| {
         if identity(placement) != identity(&migrating.value) {
             return Err(placement.phase.word().to_owned());
+        }
+        if may_be_given && placement.handed_to().is_some() {
+            return Err("being handed over, and may start on the target".to_owned());
         }
         transition::abort_migration(placement);
         placement.note(stamped(&format!("migration failed: {why}")));

@@ -10,6 +10,7 @@ use vmm_core::memory::GuestMemory;
 use vmm_core::migrate::{DirtyPages, MigrationVm, VmError};
 use vmm_core::virtio::Image;
 
+use super::giving::Permit;
 use super::{Control, Phase, State, internal};
 use crate::deadline::renew;
 use crate::exit::ExitRecord;
@@ -35,6 +36,18 @@ impl Control {
         if !committed {
             return self.run_on(state);
         }
+        self.release();
+        let phase = std::mem::replace(&mut state.phase, Phase::Ending);
+        if let Phase::AwaitingCommit { id, decide, serves } = phase {
+            state.phase = Phase::Migrated { id, serves };
+            // The migration's thread waits for this; if it is gone, the process ends anyway.
+            let _ = decide.send(true);
+        }
+        Ok(())
+    }
+
+    /// Source side: gives up the disks and the connections to the guest.
+    pub(super) fn release(&self) {
         // First nothing can write any more, then the target may take the locks.
         self.gate.close();
         let unlocked = self.machine.unlock_images();
@@ -45,18 +58,10 @@ impl Control {
         if let Some(display) = self.machine.display() {
             display.close();
         }
-        let phase = std::mem::replace(&mut state.phase, Phase::Ending);
-        if let Phase::AwaitingCommit { id, decide, serves } = phase {
-            state.phase = Phase::Migrated { id, serves };
-            // The migration's thread waits for this; if it is gone, the process ends anyway.
-            let _ = decide.send(true);
-        }
-        drop(state);
         if let Err(error) = unlocked {
             tracing::error!(%error, "cannot release the disk locks; exiting to release them");
             self.end(&ExitRecord::Migrated);
         }
-        Ok(())
     }
 
     /// The commit was refused: wait until the migration's thread has let the VM run on.
@@ -81,7 +86,7 @@ impl Control {
         generation: Generation,
         deadline_ns: Option<u64>,
     ) -> Result<(), Status> {
-        let mut state = self.state();
+        let state = self.state();
         match &state.phase {
             Phase::IncomingComplete { id: known, .. } if known == id => {}
             Phase::Live if state.generation == generation => return Ok(()),
@@ -101,6 +106,25 @@ impl Control {
             }
             _ => {}
         }
+        self.start_received(state, generation)
+    }
+
+    /// Target side: the source has handed the VM over. The lease has bound this process since its start.
+    pub(crate) fn take_over(&self) -> Result<(), Status> {
+        let state = self.state();
+        if !matches!(state.phase, Phase::IncomingComplete { .. }) {
+            // The agent was faster, or is stopping the process.
+            return Ok(());
+        }
+        let generation = state.generation.next();
+        self.start_received(state, generation)
+    }
+
+    fn start_received(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        generation: Generation,
+    ) -> Result<(), Status> {
         let begin = Instant::now();
         self.announcer.redirect();
         let locking =
@@ -127,6 +151,7 @@ impl Control {
     /// The migration has failed, and the VM runs on here (`resumed`: it does), unless its agent has
     /// learnt meanwhile that it is another node's.
     pub(crate) fn runs_on(&self, resumed: bool) {
+        self.state().permit = Permit::No;
         // Before the phase changes: until then nothing else switches the disks' mode.
         let writes_through = self.state().writes_through;
         if !writes_through {
@@ -198,9 +223,9 @@ mod tests {
 
     use super::*;
 
-    /// A VM that counts how often it was let run.
+    /// A VM that counts how often it was let run, and notes at each flush which of its disks write through.
     #[derive(Debug, Default)]
-    struct Counting(AtomicUsize);
+    struct Counting(AtomicUsize, Vec<Arc<Image>>, Mutex<Vec<bool>>);
 
     impl MigrationVm for Counting {
         fn memory(&self) -> &GuestMemory {
@@ -219,6 +244,7 @@ mod tests {
             Ok(())
         }
         fn flush_disks(&self) -> Result<(), VmError> {
+            self.2.lock().unwrap().extend(self.1.iter().map(|disk| disk.writes_through()));
             Ok(())
         }
         fn pause(&self) -> Result<(), VmError> {
@@ -235,6 +261,22 @@ mod tests {
 
     fn state(phase: Phase) -> Mutex<State> {
         Mutex::new(State::new(phase, Generation(1), false))
+    }
+
+    /// vmm-core's migration tests check that this call precedes the pause.
+    #[test]
+    fn disks_write_through_before_they_are_flushed_for_the_pause() {
+        let files = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+        let open = |file: &tempfile::NamedTempFile| {
+            file.as_file().set_len(1 << 20).unwrap();
+            Arc::new(Image::open(file.path(), false).unwrap())
+        };
+        let disks: Vec<_> = files.iter().map(open).collect();
+        assert!(!disks.iter().any(|disk| disk.writes_through()));
+        let vm = Counting(AtomicUsize::new(0), disks.clone(), Mutex::default());
+        let state = state(Phase::MovingOut { cancel: CancelToken::default() });
+        Moving { vm: &vm, state: &state, disks }.flush_disks().unwrap();
+        assert_eq!(*vm.2.lock().unwrap(), [true, true]);
     }
 
     #[test]

@@ -7,6 +7,8 @@ use proto::Generation;
 use tonic::Status;
 use vmm_core::migrate::CancelToken;
 
+use super::giving::Permit;
+
 /// What the process is doing with its VM.
 #[derive(Debug)]
 pub(crate) enum Phase {
@@ -50,6 +52,7 @@ pub(crate) struct State {
     pub(crate) generation: Generation,
     /// By a person's wish; a migration's own pause is not meant.
     pub(crate) paused: bool,
+    pub(super) permit: Permit,
     pub(crate) copying: Copying,
     /// How often that has begun.
     pub(super) copies: u64,
@@ -68,6 +71,7 @@ impl State {
             phase,
             generation,
             paused: false,
+            permit: Permit::No,
             copying: Copying::No,
             copies: 0,
             saves_memory: false,

@@ -101,6 +101,20 @@ pub trait SourceHooks {
         Duration::ZERO
     }
 
+    /// Called after the disks are flushed, while the VM still runs; perhaps more than once. If it takes long, another
+    /// round comes before the pause.
+    fn before_pause(&mut self) {}
+
+    /// Whether [`Self::commit`] has given the VM away without a transaction. The target is then told to run it at once.
+    /// This is ignored if the target still has to fetch memory.
+    fn hands_over(&self) -> bool {
+        false
+    }
+
+    /// Called after such a handover, when the target runs the VM or has not said so within a second. `downtime`: the
+    /// pause, in the first case.
+    fn handed_over(&mut self, _downtime: Option<Duration>) {}
+
     /// Called in the pause, when the last pages have been sent. Returns quickly.
     fn copied(&mut self, _steps: PauseSteps) {}
 

@@ -82,7 +82,7 @@ impl Session<'_> {
             let (wanted, served) = handed_over.inspect_err(|_| {
                 let _ = stop.cancel();
             })?;
-            let migrated = self.finish(&wanted, left.stop);
+            let migrated = self.finish(&wanted, left.stop, hooks);
             let served = served.unwrap_or_else(|| self.watch(ended, &server, &missing, hooks));
             Ok::<_, SourceError>((migrated, served))
         })?;

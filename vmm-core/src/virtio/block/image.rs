@@ -300,6 +300,12 @@ impl Image {
         }
     }
 
+    /// See [`Self::write_through`].
+    #[must_use]
+    pub fn writes_through(&self) -> bool {
+        self.through.load(Ordering::SeqCst)
+    }
+
     /// Whether a write of the guest that begins now goes through to the storage. The guard is to be held until it has
     /// ended.
     pub(crate) fn begin_write(&self) -> (RwLockReadGuard<'_, ()>, bool) {

@@ -199,6 +199,10 @@ impl World {
         })
     }
 
+    pub(in crate::world) fn is_replicated(&self, name: &Name) -> bool {
+        self.replicas.volumes.contains_key(name)
+    }
+
     /// Applies the transaction, if what it compares still holds.
     pub(in crate::world) fn change_copies(&mut self, request: &Request) -> bool {
         let name = &request.vm;

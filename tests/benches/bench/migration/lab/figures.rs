@@ -152,7 +152,7 @@ pub(crate) fn table(figures: &Figures) -> String {
     }
     let _ = match figures.commit_share {
         Some(share) => writeln!(text, "the commit takes {:.1} % of the pause", share * 100.0),
-        None => writeln!(text, "`vm migrate -o json` printed no `commit` among `pause_steps`"),
+        None => writeln!(text, "the commit is not among the steps of the pause"),
     };
     let _ = writeln!(text, "\n{}", figures.how);
     text
