@@ -181,10 +181,10 @@ fn acpica_accepts_the_tables_and_runs_their_methods() {
     }
     run("iasl", &["DSDT.dsl"], directory);
 
-    let uuid = "(5b 4d db 33 f7 1f 1c 40 96 57 74 41 c0 3d d7 66)";
+    let uuid = "(5b,4d,db,33,f7,1f,1c,40,96,57,74,41,c0,3d,d7,66)";
     let commands = format!(
         "execute \\_SB.VGEN.ADDR; execute \\_SB.LNKA._CRS; execute \\_PIC 1; \
-         execute \\_SB.PCI0._PRT; execute \\_SB.PCI0._OSC {uuid} 1 3 (0 0 0 0 1f 0 0 0 1f 0 0 0)"
+         execute \\_SB.PCI0._PRT; execute \\_SB.PCI0._OSC {uuid} 1 3 (00,00,00,00,1f,00,00,00,1f,00,00,00)"
     );
     let Some(said) = run("acpiexec", &["-b", &commands, "DSDT.dat"], directory) else { return };
     let id = format!("[Integer] = {:016X}", places[acpi::GENERATION_FILE] + 40);
