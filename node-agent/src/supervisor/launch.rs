@@ -189,7 +189,10 @@ pub fn resolve(
         saved: Vec::new(),
         fenced_locks: Vec::new(),
         passthrough: Default::default(),
-        pc: super::roms::find(spec, &firmware.bios)?,
+        pc: vm_process::PcLaunch {
+            tpm: tpm_file(spec, pools, purpose)?,
+            ..super::roms::find(spec, &firmware.bios)?
+        },
     })
 }
 

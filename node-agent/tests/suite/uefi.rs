@@ -32,6 +32,48 @@ fn counting() -> Vec<u8> {
     })
 }
 
+/// Counts its starts in the TPM instead, by defining the first free NV index, and only reports
+/// the count in the flash.
+fn counting_in_tpm() -> Vec<u8> {
+    const START: u64 = 0xfed4_004c;
+    const BUFFER: u64 = 0xfed4_0080;
+    const STARTUP: &str = "80010000000c000001440000";
+    const DEFINE: &str = "80020000002d0000012a40000001000000094000000900000000000000000e\
+                          01000000000b0202000200000008";
+    fn write(a: &mut CodeAssembler, command: &str) -> Result<(), IcedError> {
+        (BUFFER..).zip((0..command.len()).step_by(2)).try_for_each(|(address, at)| {
+            a.mov(byte_ptr(address), u32::from_str_radix(&command[at..at + 2], 16).unwrap())
+        })
+    }
+    fn execute(a: &mut CodeAssembler) -> Result<(), IcedError> {
+        let mut busy = a.create_label();
+        a.mov(dword_ptr(START), 1_u32)?;
+        a.set_label(&mut busy)?;
+        a.cmp(dword_ptr(START), 0_u32)?;
+        a.jne(busy)
+    }
+    assemble(|a| {
+        let starts = || byte_ptr(FLASH + u64::from(STARTS));
+        let (mut next, mut halt) = (a.create_label(), a.create_label());
+        write(a, STARTUP)?;
+        execute(a)?;
+        a.xor(ebx, ebx)?;
+        a.set_label(&mut next)?;
+        a.inc(bl)?;
+        write(a, DEFINE)?;
+        a.mov(byte_ptr(BUFFER + 34), bl)?;
+        execute(a)?;
+        a.cmp(word_ptr(BUFFER + 8), 0_u32)?;
+        a.jne(next)?;
+        a.mov(starts(), 0x10_u32)?;
+        a.mov(starts(), bl)?;
+        a.mov(starts(), 0xff_u32)?;
+        a.set_label(&mut halt)?;
+        a.hlt()?;
+        a.jmp(halt)
+    })
+}
+
 /// How often a VM was started, as its image says.
 fn starts(dir: &Path, vm: &str) -> Option<u8> {
     let image = std::fs::read(dir.join("shared").join(format!("{vm}.efivars"))).ok()?;
@@ -52,20 +94,29 @@ async fn create(rig: &Rig, document: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_vm_keeps_what_its_firmware_sets() {
+    the_count_follows_the_vm(counting(), "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tpm_follows_its_vm_through_restart_snapshot_and_clone() {
+    the_count_follows_the_vm(counting_in_tpm(), "machine = \"q35\"\ntpm = true\n").await;
+}
+
+async fn the_count_follows_the_vm(firmware: Vec<u8>, keys: &str) {
     if !kvm_is_here() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();
     let [uefi, uefi_variables] = ["code.fd", "variables.fd"].map(|name| dir.join(name));
-    std::fs::write(&uefi, counting()).unwrap();
+    std::fs::write(&uefi, firmware).unwrap();
     std::fs::write(&uefi_variables, [0; FLASH_BYTES]).unwrap();
     let config = node_agent::config::Config { uefi, uefi_variables, ..config(dir, 910_000) };
     let rig = first_with(dir, config).await;
     let mut vms = rig.vm_client();
     let document = "name = \"web\"\nmemory = \"64MiB\"\nboot.uefi = true\n\
                     [[disks]]\nimage = \"shared/web.raw\"\nsize = \"1MiB\"\n";
-    create(&rig, document).await;
+    create(&rig, &format!("{keys}{document}")).await;
     wait_started(dir, "web", 1).await;
     rig.done(vms.stop(request("web")).await.unwrap().into_inner()).await;
     rig.done(vms.start(request("web")).await.unwrap().into_inner()).await;

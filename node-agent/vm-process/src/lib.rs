@@ -48,6 +48,7 @@ mod standby;
 mod startup;
 mod tap;
 pub mod text;
+mod tpm;
 mod vhost;
 mod vsock;
 mod written;

@@ -89,7 +89,10 @@ pub(super) fn open(process: &ProcessLaunch, taps: Vec<TapFiles>) -> Result<Opene
         )
     })?;
     launch.check_cpu(&Cpu::of_host(&kvm)?, launch.goes_on())?;
-    let pc = launch.spec.is_pc().then(|| super::pc::config(launch)).transpose()?;
+    let mut pc = launch.spec.is_pc().then(|| super::pc::config(launch)).transpose()?;
+    if let Some(pc) = &mut pc {
+        pc.tpm = super::tpm::open(process, &gate)?;
+    }
     let (machine, events) = match (pc, launch.goes_on()) {
         (None, true) => Machine::create_incoming(&kvm, config)?,
         (None, false) => Machine::create(&kvm, config)?,
