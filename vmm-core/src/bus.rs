@@ -1,6 +1,7 @@
 //! Port and MMIO buses: which device answers at an address.
 
 use std::collections::BTreeMap;
+use std::panic::RefUnwindSafe;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// A device on a bus. Offsets are relative to the range it was added with; accesses are 1, 2, 4
@@ -10,6 +11,13 @@ pub trait BusDevice: Send {
     fn read(&mut self, offset: u64, data: &mut [u8]);
     /// Takes `data`; an access the device does not know is ignored.
     fn write(&mut self, offset: u64, data: &[u8]);
+}
+
+/// What answers at the addresses that a guest can move, where no range of a bus does.
+pub(crate) trait Fallback: Send + Sync + RefUnwindSafe {
+    /// `data` is all ones.
+    fn read(&self, address: u64, data: &mut [u8]);
+    fn write(&self, address: u64, data: &[u8]);
 }
 
 /// Why a range cannot be added.
@@ -28,6 +36,7 @@ type Entry = (u64, Arc<Mutex<dyn BusDevice>>);
 #[derive(Default, Clone)]
 pub struct Bus {
     ranges: BTreeMap<u64, Entry>,
+    fallback: Option<Arc<dyn Fallback>>,
 }
 
 impl std::fmt::Debug for Bus {
@@ -63,6 +72,10 @@ impl Bus {
         self.ranges.remove(&base).map(|(_, device)| device)
     }
 
+    pub(crate) fn set_fallback(&mut self, fallback: Arc<dyn Fallback>) {
+        self.fallback = Some(fallback);
+    }
+
     fn find(&self, address: u64, length: usize) -> Option<(u64, &Arc<Mutex<dyn BusDevice>>)> {
         let (base, (size, device)) = self.ranges.range(..=address).next_back()?;
         let offset = address - base;
@@ -76,7 +89,12 @@ impl Bus {
             Some((offset, device)) => {
                 device.lock().unwrap_or_else(PoisonError::into_inner).read(offset, data);
             }
-            None => data.fill(0xff),
+            None => {
+                data.fill(0xff);
+                if let Some(fallback) = &self.fallback {
+                    fallback.read(address, data);
+                }
+            }
         }
     }
 
@@ -84,6 +102,8 @@ impl Bus {
     pub fn write(&self, address: u64, data: &[u8]) {
         if let Some((offset, device)) = self.find(address, data.len()) {
             device.lock().unwrap_or_else(PoisonError::into_inner).write(offset, data);
+        } else if let Some(fallback) = &self.fallback {
+            fallback.write(address, data);
         }
     }
 }

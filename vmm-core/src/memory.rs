@@ -67,7 +67,15 @@ pub enum MemoryError {
 /// # Errors
 /// [`MemoryError`] if a size is impossible or the host refuses.
 pub fn create(memory_bytes: u64, firmware_bytes: u64) -> Result<GuestMemory, MemoryError> {
-    let mut ranges = layout::ram_ranges(memory_bytes)?;
+    create_ranges(layout::ram_ranges(memory_bytes)?, firmware_bytes)
+}
+
+/// As [`create`], with a region for each of these ranges (start, bytes) of RAM.
+pub(crate) fn create_ranges(
+    mut ranges: Vec<(u64, u64)>,
+    firmware_bytes: u64,
+) -> Result<GuestMemory, MemoryError> {
+    let memory_bytes: u64 = ranges.iter().map(|(_, bytes)| bytes).sum();
     ranges.extend(layout::firmware_range(firmware_bytes)?);
     ranges.sort_unstable();
     let bytes = memory_bytes.saturating_add(firmware_bytes);
@@ -78,4 +86,16 @@ pub fn create(memory_bytes: u64, firmware_bytes: u64) -> Result<GuestMemory, Mem
         regions.push(mapping::region(start, length).map_err(failed)?);
     }
     GuestMemory::from_regions(regions).map_err(|error| failed(error.into()))
+}
+
+/// `memory` with one more region.
+pub(crate) fn with_region(
+    memory: &GuestMemory,
+    start: u64,
+    bytes: u64,
+) -> Result<GuestMemory, MemoryError> {
+    let failed = |source| MemoryError::Map { bytes, source };
+    let length = usize::try_from(bytes).map_err(|_| MemoryError::Size(bytes))?;
+    let region = mapping::region(start, length).map_err(failed)?;
+    memory.insert_region(std::sync::Arc::new(region)).map_err(|error| failed(error.into()))
 }

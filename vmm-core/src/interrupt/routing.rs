@@ -32,6 +32,8 @@ struct Routes {
     messages: BTreeMap<Gsi, Option<(u64, u32)>>,
     /// Messages that KVM gets with the next change.
     staged: BTreeMap<Gsi, Option<(u64, u32)>>,
+    /// The I/O APIC pin of GSI 0, if that is not pin 0. It then has no GSI of its own.
+    timer_pin: Option<u32>,
 }
 
 /// Hands out GSIs and keeps KVM's routing table.
@@ -50,6 +52,13 @@ impl GsiRouter {
 
     pub(super) fn vm(&self) -> &VmFd {
         &self.vm
+    }
+
+    /// Wires the timer, GSI 0, to another pin of the I/O APIC, as the chipsets of PCs do.
+    pub(crate) fn move_timer(&self, pin: u32) -> Result<(), InterruptError> {
+        let mut routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        routes.timer_pin = Some(pin);
+        self.commit(&routes)
     }
 
     /// Takes the lowest free GSI behind those of the IOAPIC.
@@ -114,6 +123,11 @@ impl GsiRouter {
 
     fn commit(&self, routes: &Routes) -> Result<(), InterruptError> {
         let mut entries = default_routes();
+        if let Some(pin) = routes.timer_pin {
+            entries.retain(|entry| entry.gsi != 0 && entry.gsi != pin);
+            entries.push(chip_route(0, KVM_IRQCHIP_PIC_MASTER, 0));
+            entries.push(chip_route(0, KVM_IRQCHIP_IOAPIC, pin));
+        }
         entries.extend(
             routes
                 .messages

@@ -14,6 +14,7 @@ use super::chips::ChipState;
 use super::error::kvm;
 use super::legacy::LegacyDevices;
 use super::memory::MadeMemory;
+use super::pc::use_chipset;
 use super::vcpus::{Origin, Vcpus};
 use super::{Machine, MachineConfig, MachineError, MachineEvent, RunState, VCPUS_MAX, VcpuCount};
 use crate::boot::{BootSource, set_boot_registers};
@@ -23,9 +24,10 @@ use crate::interrupt::KvmPlatform;
 use crate::legacy::Notify;
 use crate::legacy::log_ring::LogRing;
 use crate::memory::layout;
-use crate::pci::{PciLayout, PciRoot};
+use crate::pc::{Board, DeviceRam, DriveBus, NicModel, PcConfig, assemble, irq_lines};
+use crate::pci::{NewDevice, PciLayout, PciRoot};
 use crate::vcpu::{Buses, VcpuContext, VcpuControl};
-use crate::virtio::Image;
+use crate::virtio::{Image, MemControl};
 
 impl Machine {
     /// Makes a machine and loads what it begins with. It stands still until
@@ -37,7 +39,7 @@ impl Machine {
         kvm: &Kvm,
         config: MachineConfig,
     ) -> Result<(Self, Receiver<MachineEvent>), MachineError> {
-        let (machine, events) = Self::build(kvm, config, Origin::Boot)?;
+        let (machine, events) = Self::build(kvm, config, None, Origin::Boot)?;
         machine.load_boot_source()?;
         Ok((machine, events))
     }
@@ -51,12 +53,14 @@ impl Machine {
         kvm: &Kvm,
         config: MachineConfig,
     ) -> Result<(Self, Receiver<MachineEvent>), MachineError> {
-        Self::build(kvm, config, Origin::Restore)
+        Self::build(kvm, config, None, Origin::Restore)
     }
 
-    fn build(
+    /// With `pc`, a Q35 machine.
+    pub(super) fn build(
         kvm: &Kvm,
-        config: MachineConfig,
+        mut config: MachineConfig,
+        mut pc: Option<PcConfig>,
         origin: Origin,
     ) -> Result<(Self, Receiver<MachineEvent>), MachineError> {
         let vcpus = VcpuCount::new(config.vcpus, config.vcpus_max);
@@ -66,8 +70,9 @@ impl Machine {
         }
         let vm = create_vm(kvm)?;
         let firmware_bytes = config.boot.firmware_bytes()?;
-        let MadeMemory { all: memory, ram, dirty, more: more_memory } =
-            MadeMemory::new(&vm, &config, firmware_bytes)?;
+        let made = MadeMemory::new(&vm, &config, pc.as_ref(), firmware_bytes)?;
+        let memory_end = made.end();
+        let MadeMemory { all: memory, dma, ram, dirty, more: more_memory } = made;
         // After the memory: KVM frees what these replace when a grace period is over (call_srcu), and a memory slot that
         // is set meanwhile waits for that, some milliseconds.
         create_chips(&vm)?;
@@ -87,54 +92,62 @@ impl Machine {
 
         let (mut ports, mut mmio) = (Bus::default(), Bus::default());
         let ring = LogRing::new(config.serial_ring_bytes);
-        let fw_cfg = config.boot.fw_cfg(config.memory_bytes, vcpus)?;
-        let flash = config.variables;
+        let lines = pc.is_some().then(|| irq_lines(&vm));
+        let fw_cfg = match pc {
+            Some(_) => None,
+            None => config.boot.fw_cfg(config.memory_bytes, vcpus)?,
+        };
+        let flash = config.variables.take();
         let flash = flash.map(|image| create_flash(&vm, firmware_bytes, image, &mut mmio));
         let flash = flash.transpose()?;
         let legacy =
-            LegacyDevices::new(&vm, vcpus.present(), ring, &notify, fw_cfg, flash, &mut ports)?;
+            LegacyDevices::new(&vm, vcpus.present(), ring, &notify, fw_cfg, flash, lines.as_ref())?;
+        legacy.attach(&mut ports)?;
         let platform = Arc::new(KvmPlatform::new(Arc::clone(&vm)));
         let pci = PciRoot::new(
             PciLayout::default(),
-            memory.clone(),
-            platform,
+            dma,
+            platform.clone(),
             config.gate.clone(),
-            config.device_events,
+            Arc::clone(&config.device_events),
         );
-        pci.attach(&mut ports, &mut mmio, Arc::clone(&notify))?;
-        if matches!(config.boot, BootSource::Uefi(_)) {
-            pci.use_pc_chipset();
-            let (start, length) = (layout::PIIX4_PM_PORT.into(), layout::PM_PORTS.into());
-            ports.insert(start, length, legacy.power.clone())?;
-        }
-        // Guests name a network interface by its slot: it stays where it is when there are more disks.
-        for nic in config.nics {
-            pci.add_net(nic)?;
-        }
-        for disk in config.disks {
-            pci.add_block(disk)?;
-        }
-        if config.rng {
-            pci.add_rng()?;
-        }
-        if config.console.is_some() || config.guest_agent.is_some() {
-            pci.add_console(config.console, config.guest_agent)?;
-        }
-        for disc in config.cdroms {
-            pci.add_cdrom(disc)?;
-        }
-        if let Some(balloon) = &config.balloon {
-            pci.add_balloon(Arc::clone(balloon))?;
-        }
-        if let Some(more) = &more_memory {
-            pci.add_mem(Arc::clone(more))?;
-        }
-        if let Some(vsock) = &config.vsock {
-            pci.add_vsock(Arc::clone(vsock))?;
-        }
-        if let Some(disk) = config.last_disk {
-            pci.add_last_block(disk)?;
-        }
+        let q35 = if let Some((pc, lines)) = pc.as_mut().zip(lines) {
+            let chipset = use_chipset(&pci, &platform, &lines, memory_end)?;
+            add_devices(&pci, &mut config, pc, more_memory.as_ref())?;
+            let board = Board {
+                vm: Arc::clone(&vm),
+                resources: pci.resources(),
+                ram: ram.clone(),
+                memory_bytes: config.memory_bytes,
+                memory_end,
+                dirty: Arc::clone(&dirty),
+                video_ram: pc.display.then(|| DeviceRam::video(memory.clone(), Arc::clone(&dirty))),
+                vcpus,
+                boot: &config.boot,
+                notify: Arc::clone(&notify),
+                lines,
+                chipset,
+                pci: pci.clone(),
+                ports: &mut ports,
+                mmio: &mut mmio,
+                firmware_files: Vec::new(),
+                power: Arc::clone(&legacy.power),
+                pm_ports: None,
+                loader: None,
+                devices: Vec::new(),
+                parts: Vec::new(),
+            };
+            Some(assemble(board, pc)?)
+        } else {
+            pci.attach(&mut ports, &mut mmio, Arc::clone(&notify))?;
+            if matches!(config.boot, BootSource::Uefi(_)) {
+                pci.use_pc_chipset();
+                let (start, length) = (layout::PIIX4_PM_PORT.into(), layout::PM_PORTS.into());
+                ports.insert(start, length, legacy.power.clone())?;
+            }
+            add_devices(&pci, &mut config, &PcConfig::default(), more_memory.as_ref())?;
+            None
+        };
 
         let vcpus = Vcpus::create(kvm, &vm, vcpus, &config.cpuid, origin)?;
         let xsave_size = xsave_size(&vm);
@@ -158,6 +171,7 @@ impl Machine {
             serial_log: Mutex::new(config.serial_log),
             halted,
             pci,
+            pc: q35,
             legacy,
             dirty,
             memory,
@@ -182,12 +196,62 @@ impl Machine {
     /// Loads what the machine begins with, and sets the registers for it.
     pub(super) fn load_boot_source(&self) -> Result<(), MachineError> {
         let vcpus = lock(&self.vcpus);
-        let registers = self.boot.load(&self.ram, vcpus.count)?;
+        let registers = match &self.pc {
+            Some(pc) => {
+                if matches!(self.boot, BootSource::Linux { .. }) {
+                    self.pci.assign_resources();
+                }
+                pc.loader.load(&self.boot, &self.ram, vcpus.count)?
+            }
+            None => self.boot.load(&self.ram, vcpus.count)?,
+        };
         for (index, vcpu) in (0u8..).zip(vcpus.present()) {
             set_boot_registers(&lock(&vcpu.fd), index, &self.memory, registers)?;
         }
         Ok(())
     }
+}
+
+/// Moves the devices of `config` into the hot-pluggable slots, on the buses that `pc` names.
+fn add_devices(
+    pci: &PciRoot,
+    config: &mut MachineConfig,
+    pc: &PcConfig,
+    more_memory: Option<&Arc<MemControl>>,
+) -> Result<(), MachineError> {
+    let add_drive = |drive: NewDevice, bus: Option<&DriveBus>| {
+        pci.add_on(drive, bus.copied().unwrap_or_default(), NicModel::Virtio)
+    };
+    // Guests name a network interface by its slot: it stays where it is when there are more disks.
+    for (index, nic) in config.nics.drain(..).enumerate() {
+        let model = pc.nic_models.get(index).copied().unwrap_or_default();
+        pci.add_on(NewDevice::Nic(nic), DriveBus::Virtio, model)?;
+    }
+    for (index, disk) in config.disks.drain(..).enumerate() {
+        add_drive(NewDevice::Disk(disk), pc.disk_buses.get(index))?;
+    }
+    if config.rng {
+        pci.add_rng()?;
+    }
+    if config.console.is_some() || config.guest_agent.is_some() {
+        pci.add_console(config.console.take(), config.guest_agent.take())?;
+    }
+    for (index, disc) in config.cdroms.drain(..).enumerate() {
+        add_drive(NewDevice::Cdrom(disc), pc.cdrom_buses.get(index))?;
+    }
+    if let Some(balloon) = &config.balloon {
+        pci.add_balloon(Arc::clone(balloon))?;
+    }
+    if let Some(more) = more_memory {
+        pci.add_mem(Arc::clone(more))?;
+    }
+    if let Some(vsock) = &config.vsock {
+        pci.add_vsock(Arc::clone(vsock))?;
+    }
+    if let Some(disk) = config.last_disk.take() {
+        pci.add_last_on(disk, pc.last_disk_bus)?;
+    }
+    Ok(())
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -10,6 +10,7 @@ use super::MachineError;
 use super::error::{kvm, os};
 use crate::bus::Bus;
 use crate::flash::{Commands, Flash};
+use crate::interrupt::IrqLines;
 use crate::legacy::Notify;
 use crate::legacy::fw_cfg::{self, FwCfg, SavedFwCfg};
 use crate::legacy::i8042::{self, I8042};
@@ -21,6 +22,7 @@ use crate::legacy::serial::{SavedSerial, SerialLine};
 use crate::legacy::slots::{PROCESSORS_CHANGED, Slots};
 use crate::legacy::watchdog::Watchdog;
 use crate::memory::layout;
+use crate::pc;
 use crate::state::{Section, StateError, find_section};
 
 const SECTION_SERIAL: u16 = 0x0030;
@@ -48,6 +50,8 @@ pub(super) struct LegacyDevices {
     pub(super) flash: Option<Flash>,
     /// The serial line's state at power-on.
     serial_at_power_on: SavedSerial,
+    /// A Q35 machine has a clock and a keyboard controller of its own, and wraps `power`.
+    is_q35: bool,
 }
 
 fn with<T, R>(device: &Mutex<T>, f: impl FnOnce(&mut T) -> R) -> R {
@@ -63,7 +67,7 @@ fn later<T: DeserializeOwned + Default>(sections: &[Section], kind: u16) -> Resu
 }
 
 impl LegacyDevices {
-    /// Those of a machine that begins with so many vCPUs.
+    /// Those of a machine that begins with so many vCPUs. A Q35 machine has `lines`.
     pub(super) fn new(
         vm: &Arc<VmFd>,
         vcpus: u8,
@@ -71,20 +75,24 @@ impl LegacyDevices {
         notify: &Notify,
         fw_cfg: Option<FwCfg>,
         flash: Option<Flash>,
-        ports: &mut Bus,
+        lines: Option<&IrqLines>,
     ) -> Result<Self, MachineError> {
         let irq = EventFd::new(libc::EFD_NONBLOCK | libc::EFD_CLOEXEC)
             .map_err(os("create the serial port's interrupt"))?;
         vm.register_irqfd(&irq, layout::SERIAL_GSI)
             .map_err(kvm("connect the serial port's interrupt"))?;
         let serial = SerialLine::new(irq, ring);
-        let line = Arc::clone(vm);
-        let sci: SciLine = Arc::new(move |level| {
-            if let Err(error) = line.set_irq_line(layout::SCI_GSI, level) {
-                tracing::warn!(%error, "the ACPI interrupt cannot be set");
-            }
-        });
-        let devices = Self {
+        let vm = Arc::clone(vm);
+        let sci: SciLine = match lines.map(|lines| lines.line(layout::SCI_GSI)) {
+            Some(line) => Arc::new(move |level| line.set(level)),
+            None => Arc::new(move |level| {
+                if let Err(error) = vm.set_irq_line(layout::SCI_GSI, level) {
+                    tracing::warn!(%error, "the ACPI interrupt cannot be set");
+                }
+            }),
+        };
+        Ok(Self {
+            is_q35: lines.is_some(),
             serial_at_power_on: serial.save(),
             serial,
             power: Arc::new(Mutex::new(Power::new(sci, Arc::clone(notify)))),
@@ -94,14 +102,21 @@ impl LegacyDevices {
             processors: Arc::new(Mutex::new(Processors::new(vcpus))),
             fw_cfg: fw_cfg.map(|device| Arc::new(Mutex::new(device))),
             flash,
-        };
-        devices.attach(ports)?;
-        Ok(devices)
+        })
     }
 
-    fn attach(&self, ports: &mut Bus) -> Result<(), MachineError> {
+    pub(super) fn attach(&self, ports: &mut Bus) -> Result<(), MachineError> {
         let serial = Arc::new(Mutex::new(self.serial.clone()));
         ports.insert(u64::from(layout::SERIAL_PORT), 8, serial)?;
+        let (watchdog, processors) = match self.is_q35 {
+            true => (pc::layout::WATCHDOG_PORT, pc::layout::PROCESSORS_PORT),
+            false => (layout::WATCHDOG_PORT, layout::PROCESSORS_PORT),
+        };
+        ports.insert(watchdog.into(), layout::WATCHDOG_PORTS.into(), self.watchdog.clone())?;
+        ports.insert(processors.into(), layout::PROCESSORS_PORTS.into(), self.processors.clone())?;
+        if self.is_q35 {
+            return Ok(());
+        }
         ports.insert(u64::from(rtc::PORT), 2, self.rtc.clone())?;
         ports.insert(u64::from(i8042::PORT), 1, self.i8042.clone())?;
         // Port 0x61 in between is KVM's timer.
@@ -109,10 +124,6 @@ impl LegacyDevices {
         ports.insert(u64::from(i8042::COMMAND_PORT), 1, Arc::new(Mutex::new(command)))?;
         let (pm, length) = (u64::from(layout::PM_PORT), u64::from(layout::PM_PORTS));
         ports.insert(pm, length, self.power.clone())?;
-        let (start, length) = (u64::from(layout::WATCHDOG_PORT), u64::from(layout::WATCHDOG_PORTS));
-        ports.insert(start, length, self.watchdog.clone())?;
-        let (start, length) = (layout::PROCESSORS_PORT, layout::PROCESSORS_PORTS);
-        ports.insert(start.into(), length.into(), self.processors.clone())?;
         if let Some(fw_cfg) = &self.fw_cfg {
             ports.insert(u64::from(fw_cfg::PORT), 2, fw_cfg.clone())?;
         }
@@ -142,6 +153,9 @@ impl LegacyDevices {
             Section::encode(SECTION_SLOTS, 0, VERSION, &slots)?,
             Section::encode(SECTION_PROCESSORS, 0, VERSION, &with(&self.processors, |it| *it))?,
         ];
+        if self.is_q35 {
+            sections.retain(|section| ![SECTION_RTC, SECTION_I8042].contains(&section.kind));
+        }
         if let Some(fw_cfg) = &self.fw_cfg {
             let saved = with(fw_cfg, |it| it.save());
             sections.push(Section::encode(SECTION_FW_CFG, 0, VERSION, &saved)?);
@@ -155,15 +169,17 @@ impl LegacyDevices {
     pub(super) fn restore(&self, sections: &[Section]) -> Result<(), MachineError> {
         let find = |kind| find_section(sections, kind, 0);
         let serial: SavedSerial = find(SECTION_SERIAL)?.decode_exact(VERSION)?;
-        let rtc: Rtc = find(SECTION_RTC)?.decode_exact(VERSION)?;
-        let i8042 = find(SECTION_I8042)?.decode_exact(VERSION)?;
+        if !self.is_q35 {
+            let rtc: Rtc = find(SECTION_RTC)?.decode_exact(VERSION)?;
+            let i8042 = find(SECTION_I8042)?.decode_exact(VERSION)?;
+            with(&self.rtc, |it| *it = rtc);
+            with(&self.i8042, |it| it.restore(i8042));
+        }
         let power = find(SECTION_POWER)?.decode_exact(VERSION)?;
         let watchdog: Watchdog = later(sections, SECTION_WATCHDOG)?;
         let slots: Slots = later(sections, SECTION_SLOTS)?;
         let processors: Processors = find(SECTION_PROCESSORS)?.decode_exact(VERSION)?;
         self.serial.restore(&serial).map_err(os("restore the serial port"))?;
-        with(&self.rtc, |it| *it = rtc);
-        with(&self.i8042, |it| it.restore(i8042));
         with(&self.power, |it| it.restore(power));
         with(&self.power, |it| it.with_slots(|here| *here = slots));
         with(&self.watchdog, |it| *it = watchdog);

@@ -57,6 +57,10 @@ impl Machine {
         if let Some(flash) = &self.legacy.flash {
             flash.start(&self.gate).map_err(os("start a thread"))?;
         }
+        if let Some(pc) = &self.pc {
+            pc.start_threads()?;
+            self.pci.start_threads()?;
+        }
         let mut vcpus = lock(&self.vcpus);
         let present = vcpus.count.present();
         self.begin_threads(&mut vcpus, present)
@@ -81,7 +85,8 @@ impl Machine {
 
     fn run(&self, state: &mut MutexGuard<'_, RunState>) -> Result<(), MachineError> {
         self.start_threads()?;
-        self.pci.resume()?;
+        let platform = self.pc.as_ref().map_or(Ok(()), |pc| pc.resume());
+        platform.and_then(|()| self.pci.resume()).inspect_err(|_| self.pause_platform())?;
         for vcpu in lock(&self.vcpus).present() {
             // Refused where the guest does not use KVM's clock: nobody to tell then.
             if let Err(error) = lock(&vcpu.fd).kvmclock_ctrl() {
@@ -130,6 +135,7 @@ impl Machine {
             return Err(error.into());
         }
         *state = RunState::Paused;
+        self.pause_platform();
         let disks = self.pci.pause();
         self.flush_variables()?;
         Ok(disks?)
@@ -147,11 +153,15 @@ impl Machine {
         self.control.request_pause();
         self.control.wait_paused()?;
         *state = RunState::Paused;
+        self.pause_platform();
         self.pci.reset();
         if let Some(more) = self.more_memory() {
             more.reset();
         }
         self.legacy.reset()?;
+        if let Some(pc) = &self.pc {
+            pc.reset();
+        }
         self.power_on.restore_chips(&self.vm)?;
         lock(&self.vcpus).reset(self.xsave_size)?;
         self.load_boot_source()?;
@@ -170,6 +180,7 @@ impl Machine {
         self.control.exit();
         self.control.wait_paused()?;
         *state = RunState::Paused;
+        self.pause_platform();
         self.pci.stop();
         Ok(())
     }
@@ -189,6 +200,7 @@ impl Machine {
         if *state != RunState::Paused {
             return Err(MachineError::WrongState { is: *state, wanted: "paused" });
         }
+        self.check_saveable()?;
         let mut sections = vec![Section::encode(SECTION_SHAPE, 0, SHAPE_VERSION, &self.shape())?];
         for (index, vcpu) in (0u16..).zip(self.save_vcpus()?) {
             sections.push(Section::encode(SECTION_VCPU, index, VERSION, &vcpu)?);
@@ -196,6 +208,9 @@ impl Machine {
         let chips = ChipState::save(&self.vm)?;
         sections.push(Section::encode(SECTION_CHIPS, 0, VERSION, &chips)?);
         sections.extend(self.legacy.save()?);
+        if let Some(pc) = &self.pc {
+            sections.extend(pc.save()?);
+        }
         sections.extend(self.pci.save()?);
         Ok(write_sections(&sections)?)
     }
@@ -211,6 +226,7 @@ impl Machine {
 
     /// Whether a saved state is of a machine with as many vCPUs, and as much memory.
     pub(super) fn check_shape(&self, sections: &[Section]) -> Result<(), MachineError> {
+        self.pci.check_machine_type(sections)?;
         let saved: Shape = find_section(sections, SECTION_SHAPE, 0)?.decode_exact(SHAPE_VERSION)?;
         let shape = self.shape();
         if saved == shape {
@@ -246,6 +262,9 @@ impl Machine {
         self.restore_vcpus(&vcpus)?;
         chips.restore_clock(&self.vm)?;
         self.legacy.restore(&sections)?;
+        if let Some(pc) = &self.pc {
+            pc.restore(&sections)?;
+        }
         self.pci.restore(&sections)?;
         *state = RunState::Paused;
         Ok(())

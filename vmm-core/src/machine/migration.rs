@@ -16,6 +16,7 @@ impl MigrationVm for Machine {
     }
 
     fn start_dirty_tracking(&self) -> Result<(), VmError> {
+        self.check_saveable()?;
         self.pci.record_kernel_writes()?;
         Ok(self.dirty.start()?)
     }

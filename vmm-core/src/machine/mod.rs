@@ -25,6 +25,7 @@ mod legacy;
 mod life;
 mod memory;
 mod migration;
+mod pc;
 mod plug;
 mod saved;
 mod trial;
@@ -44,6 +45,7 @@ use crate::legacy::log_ring::LogFile;
 use crate::legacy::serial::SerialLine;
 use crate::memory::GuestMemory;
 use crate::memory::dirty::DirtyLog;
+use crate::pc::Pc;
 use crate::pci::PciRoot;
 use crate::vcpu::{MsrIndices, Pulse, Throttle, VcpuContext, VcpuControl};
 use crate::virtio::{BalloonControl, MemControl, VsockHost};
@@ -100,6 +102,8 @@ pub struct Machine {
     serial_log: Mutex<Option<LogFile>>,
     halted: Arc<AtomicBool>,
     pci: PciRoot,
+    /// What only a Q35 machine has.
+    pc: Option<Pc>,
     legacy: LegacyDevices,
     dirty: Arc<DirtyLog>,
     memory: GuestMemory,
@@ -156,7 +160,7 @@ impl Machine {
         &self.legacy.serial
     }
 
-    /// The PCI bus with the virtio devices.
+    /// The PCI bus with the disks, CD-ROM drives and NICs.
     #[must_use]
     pub fn pci(&self) -> &PciRoot {
         &self.pci
@@ -214,6 +218,7 @@ impl Drop for Machine {
             watch.stop();
         }
         self.vcpus.get_mut().unwrap_or_else(PoisonError::into_inner).join_threads();
+        self.pause_platform();
         self.pci.stop();
         let log = self.legacy.serial.output();
         log.close();

@@ -2,6 +2,7 @@
 
 use super::build::lock;
 use super::{Machine, MachineError};
+use crate::pc::{DriveBus, NicModel};
 use crate::pci::NewDevice;
 
 impl Machine {
@@ -10,7 +11,20 @@ impl Machine {
     /// # Errors
     /// [`MachineError::Pci`]: no slot is free, or its image is in use.
     pub fn plug(&self, device: NewDevice) -> Result<(), MachineError> {
-        let slot = self.pci.plug(device)?;
+        self.plug_on(device, DriveBus::Virtio, NicModel::Virtio)
+    }
+
+    /// As [`plug`](Self::plug), with the bus of a drive or the model of a NIC.
+    ///
+    /// # Errors
+    /// [`MachineError::Pci`], also if only a Q35 machine can have such a device.
+    pub fn plug_on(
+        &self,
+        device: NewDevice,
+        bus: DriveBus,
+        model: NicModel,
+    ) -> Result<(), MachineError> {
+        let slot = self.pci.plug_on(device, bus, model)?;
         lock(&self.legacy.power).with_slots(|slots| slots.fill(slot));
         Ok(())
     }

@@ -48,6 +48,7 @@ impl Machine {
     /// # Errors
     /// [`MachineError::Saved`] without files for memory.
     pub fn begin_saving(&self, files: SavedFiles) -> Result<Saving, MachineError> {
+        self.check_saveable()?;
         let memory = SavedMemory::new(self.memory(), files.memory).map_err(not_written)?;
         Ok(Saving { memory, state: files.state })
     }

@@ -295,7 +295,10 @@ impl Machine {
     fn set_present(&self, vcpus: &mut Vcpus, present: u8) -> Result<(), MachineError> {
         let count = VcpuCount::new(present, vcpus.count.possible());
         // Firmware that begins anew waits for as many.
-        self.legacy.describe(self.boot.fw_cfg(self.memory_bytes, count)?);
+        match &self.pc {
+            Some(pc) => pc.loader.set_vcpus(count),
+            None => self.legacy.describe(self.boot.fw_cfg(self.memory_bytes, count)?),
+        }
         self.control.set_present(present);
         vcpus.count = count;
         Ok(())

@@ -21,6 +21,8 @@
 //!   checkpoints, and for huge memory in which little is written (its commit fb04a1eddb1a).
 //! - With 1.5 GiB neither the guest nor collecting is faster with it (`tests/bench tracking`, on an emulated processor).
 
+mod views;
+
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,6 +39,8 @@ use vm_memory::{GuestMemoryBackend, GuestMemoryRegion};
 use super::{GuestMemory, PAGE_SIZE};
 use crate::kvm_ext;
 use crate::migrate::DirtyPages;
+
+pub(crate) use views::View;
 
 /// Pages that are protected again in one ioctl: bounds how long KVM's memory lock is held.
 const CLEAR_STEP_PAGES: u64 = 32768;
@@ -85,6 +89,8 @@ pub struct DirtyLog {
     vm: Arc<VmFd>,
     memory: GuestMemory,
     slots: Vec<Slot>,
+    /// Locked after `tracking`.
+    views: Mutex<Vec<(View, Slot)>>,
     manual_protect: bool,
     tracking: Mutex<bool>,
 }
@@ -142,7 +148,8 @@ impl DirtyLog {
                 is_given: AtomicBool::new(flags.is_some()),
             });
         }
-        let log = Self { vm, memory, slots, manual_protect, tracking: Mutex::new(false) };
+        let (views, tracking) = (Mutex::default(), Mutex::new(false));
+        let log = Self { vm, memory, slots, views, manual_protect, tracking };
         for slot in log.given() {
             log.set_slot(slot, 0, "prepare")?;
         }
@@ -216,12 +223,14 @@ impl DirtyLog {
             self.set_slot(slot, KVM_MEM_LOG_DIRTY_PAGES, "start")?;
             self.take_slot(slot)?;
         }
+        self.start_views()?;
         let _forgotten = DirtyPages::take_vmm_writes(&self.memory);
         Ok(())
     }
 
     fn stop_slots(&self) -> Result<(), DirtyError> {
-        self.given().try_for_each(|slot| self.set_slot(slot, 0, "stop"))
+        self.given().try_for_each(|slot| self.set_slot(slot, 0, "stop"))?;
+        self.stop_views()
     }
 
     /// Stops tracking. Takes longer the larger the memory is (KVM rebuilds its mappings), so not
@@ -250,6 +259,7 @@ impl DirtyLog {
             let bitmap = self.take_slot(slot)?;
             pages.add_region(slot.start / PAGE_SIZE, slot.bytes / PAGE_SIZE, bitmap);
         }
+        self.take_views()?;
         pages.merge(DirtyPages::take_vmm_writes(&self.memory));
         Ok(pages)
     }
@@ -265,6 +275,9 @@ impl DirtyLog {
             return Err(DirtyError::NotTracking);
         }
         let Some((&first, &last)) = frames.first().zip(frames.last()) else { return Ok(()) };
+        if self.manual_protect {
+            self.forget_in_views(frames)?;
+        }
         let slot =
             self.given().find(|slot| [first, last].iter().all(|it| slot.frames().contains(it)));
         let Some(slot) = slot.filter(|_| self.manual_protect) else { return Ok(()) };

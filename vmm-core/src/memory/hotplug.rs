@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use vm_memory::mmap::FromRangesError;
 
-use super::layout::{HIGH_RAM_START, ram_ranges};
+use super::layout::{HIGH_RAM_START, HOLE_START, ram_ranges_below};
 use super::{GuestMemory, MemoryError, mapping};
 
 /// Bytes of a block, which the guest plugs and unplugs as a whole. Some versions of Linux take no less.
@@ -47,6 +47,15 @@ impl HotplugRegion {
     /// # Errors
     /// [`MemoryError::Size`] for a size that no VM can have.
     pub fn new(ram_bytes: u64, most_bytes: u64) -> Result<Option<Self>, MemoryError> {
+        Self::with_hole(ram_bytes, most_bytes, HOLE_START)
+    }
+
+    /// As [`Self::new`], for a machine whose RAM below 4 GiB ends at `hole_start`.
+    pub(crate) fn with_hole(
+        ram_bytes: u64,
+        most_bytes: u64,
+        hole_start: u64,
+    ) -> Result<Option<Self>, MemoryError> {
         let room_bytes = whole_blocks(most_bytes.saturating_sub(ram_bytes));
         if room_bytes == 0 {
             return Ok(None);
@@ -54,7 +63,8 @@ impl HotplugRegion {
         if most_bytes > ADDRESSES_END {
             return Err(MemoryError::Size(most_bytes));
         }
-        let ram_end = ram_ranges(ram_bytes)?.last().map_or(0, |(start, bytes)| start + bytes);
+        let ram = ram_ranges_below(ram_bytes, hole_start)?;
+        let ram_end = ram.last().map_or(0, |(start, bytes)| start + bytes);
         let least = if ram_end < LARGE_RAM_END { SLOT_BYTES_MIN } else { LARGE_BLOCK_BYTES };
         let slot_bytes = room_bytes.div_ceil(SLOTS_MAX).next_power_of_two().max(least);
         let start = ram_end.max(HIGH_RAM_START).next_multiple_of(LARGE_BLOCK_BYTES);

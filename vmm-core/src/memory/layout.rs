@@ -98,11 +98,19 @@ pub const SCI_GSI: u32 = 9;
 /// [`MemoryError::Size`] if the size is below [`MIN_MEMORY`], no multiple of a page, or would
 /// reach beyond what physical addresses of 46 bits can name.
 pub fn ram_ranges(memory_bytes: u64) -> Result<Vec<(u64, u64)>, MemoryError> {
+    ram_ranges_below(memory_bytes, HOLE_START)
+}
+
+/// As [`ram_ranges`], with a hole that begins at `hole_start`.
+pub(crate) fn ram_ranges_below(
+    memory_bytes: u64,
+    hole_start: u64,
+) -> Result<Vec<(u64, u64)>, MemoryError> {
     let too_large = memory_bytes > (1 << 45);
     if memory_bytes < MIN_MEMORY || !memory_bytes.is_multiple_of(PAGE_SIZE) || too_large {
         return Err(MemoryError::Size(memory_bytes));
     }
-    let low = memory_bytes.min(HOLE_START);
+    let low = memory_bytes.min(hole_start);
     let mut ranges = vec![(0, low)];
     if memory_bytes > low {
         ranges.push((HIGH_RAM_START, memory_bytes - low));

@@ -66,8 +66,8 @@ pub(crate) struct Board<'a> {
     pub(crate) pm_ports: Option<Arc<Mutex<dyn BusDevice>>>,
     /// Set by the platform.
     pub(crate) loader: Option<Box<dyn Loader>>,
-    pub(super) devices: Vec<(u16, Arc<Mutex<dyn Device>>)>,
-    pub(super) parts: Vec<Arc<dyn Any + Send + Sync>>,
+    pub(crate) devices: Vec<(u16, Arc<Mutex<dyn Device>>)>,
+    pub(crate) parts: Vec<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Board<'_> {

@@ -77,18 +77,30 @@ pub const fn pirq(slot: u8, pin: u8) -> u8 {
 
 /// KVM memory slots. Those below 64 belong to the regions of guest memory, 64 to the flash.
 pub mod memory_slot {
-    /// Low RAM above the VGA window.
-    pub const ABOVE_VGA_WINDOW: u32 = 65;
+    /// RAM below the VGA window, in a machine with a display or SMM.
+    pub const BASE_RAM: u32 = 65;
+    /// Low RAM above the VGA window, in such a machine.
+    pub const LOW_RAM: u32 = 66;
     /// Video memory at its BAR.
-    pub const VIDEO_RAM: u32 = 66;
+    pub const VIDEO_RAM: u32 = 67;
+    /// TSEG while it is open.
+    pub const TSEG: u32 = 68;
     /// A bank of video memory in the VGA window.
     pub const VGA_WINDOW: u32 = 100;
     /// The first slot for BARs of devices that are passed through.
     pub const PASSTHROUGH: u32 = 128;
+    /// Added to a slot's number: the slot is in the address space of SMM.
+    pub const SMM: u32 = 1 << 16;
 }
 
-/// Kinds of sections in a saved state. PCI functions need none: the bus saves them.
+/// Kinds of sections in a saved state.
 pub mod section {
+    /// The chipset, and which PCI function is where.
+    pub const PCI_BUS: u16 = 0x0210;
+    /// A PCI function other than a virtio device; the instance is its place.
+    pub const PCI_FUNCTION: u16 = 0x0211;
+    /// The kinds of the sections of the devices that are no PCI functions.
+    pub const DEVICES: u16 = 0x02ff;
     /// Power management.
     pub const POWER: u16 = 0x0300;
     /// The real-time clock.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use vm_memory::GuestAddress;
 
+use super::layout;
 use crate::memory::GuestMemory;
 use crate::memory::dirty::{DirtyLog, View};
 
@@ -19,6 +20,12 @@ pub struct DeviceRam {
 }
 
 impl DeviceRam {
+    /// The video memory in `memory`.
+    pub(crate) fn video(memory: GuestMemory, slots: Arc<DirtyLog>) -> Self {
+        let slot = Some((slots, layout::memory_slot::VIDEO_RAM));
+        Self { memory, home: layout::VIDEO_RAM_HOME, bytes: layout::VIDEO_RAM_BYTES, slot }
+    }
+
     /// The memory that holds it, at [`Self::address`]. Writes through it are tracked.
     #[must_use]
     pub fn memory(&self) -> &GuestMemory {

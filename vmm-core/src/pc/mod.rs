@@ -14,6 +14,7 @@ mod device;
 mod dwords;
 pub mod fake;
 pub mod layout;
+mod life;
 mod map;
 
 pub mod acpi;
@@ -33,4 +34,6 @@ pub use device::{Backend, Device, DeviceState, Resources};
 pub use map::DeviceRam;
 
 pub(crate) use board::{Board, Loader};
-pub(crate) use build::Pc;
+pub(crate) use build::{assemble, irq_lines};
+pub(crate) use chipset::Bridge;
+pub(crate) use life::Pc;

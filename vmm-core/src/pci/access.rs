@@ -3,9 +3,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::root::Functions;
-use crate::bus::BusDevice;
+use crate::bus::{BusDevice, Fallback};
 use crate::legacy::Notify;
 use crate::machine::{MachineEvent, ResetCause};
+use crate::pc::{Chipset, layout};
 
 /// First configuration port.
 pub(crate) const PORTS_BASE: u64 = 0xcf8;
@@ -33,6 +34,21 @@ pub(crate) struct Window {
     pub(crate) functions: Arc<Mutex<Functions>>,
     pub(crate) start: u64,
 }
+
+/// The ports of a Q35 machine that its guest places: power management and I/O BARs.
+pub(crate) struct Q35Ports {
+    pub(crate) functions: Arc<Mutex<Functions>>,
+    pub(crate) chipset: Chipset,
+    pub(crate) pm_ports: Arc<Mutex<dyn BusDevice>>,
+}
+/// The memory of a Q35 machine that its guest places: ECAM and memory BARs.
+pub(crate) struct Q35Memory {
+    pub(crate) functions: Arc<Mutex<Functions>>,
+    pub(crate) chipset: Chipset,
+}
+
+/// Ports below this are no BARs. Guests write to some as a delay, which must not wait for the bus.
+const FIRST_BAR_PORT: u64 = 0x100;
 
 fn with<T>(functions: &Mutex<Functions>, act: impl FnOnce(&mut Functions) -> T) -> T {
     act(&mut functions.lock().unwrap_or_else(PoisonError::into_inner))
@@ -99,19 +115,64 @@ impl BusDevice for Ecam {
 
 impl BusDevice for Window {
     fn read(&mut self, offset: u64, data: &mut [u8]) {
+        data.fill(0xff);
         let address = self.start.saturating_add(offset);
-        with(&self.functions, |functions| match functions.at(address, data.len()) {
-            Some((function, at)) => function.read_bar(at, data),
-            None => data.fill(0xff),
-        });
+        with(&self.functions, |functions| functions.read_bar(false, address, data));
     }
 
     fn write(&mut self, offset: u64, data: &[u8]) {
         let address = self.start.saturating_add(offset);
-        with(&self.functions, |functions| {
-            if let Some((function, at)) = functions.at(address, data.len()) {
-                function.write_bar(at, data);
-            }
+        with(&self.functions, |functions| functions.write_bar(false, address, data));
+    }
+}
+
+impl Q35Ports {
+    fn pm_offset(&self, port: u64, length: usize) -> Option<u64> {
+        let base = self.chipset.pm_base();
+        let offset = port.checked_sub(base.into())?;
+        (base != 0 && offset + length as u64 <= u64::from(layout::PM_PORTS)).then_some(offset)
+    }
+}
+
+impl Fallback for Q35Ports {
+    fn read(&self, port: u64, data: &mut [u8]) {
+        if let Some(offset) = self.pm_offset(port, data.len()) {
+            self.pm_ports.lock().unwrap_or_else(PoisonError::into_inner).read(offset, data);
+        } else if port >= FIRST_BAR_PORT {
+            with(&self.functions, |functions| functions.read_bar(true, port, data));
+        }
+    }
+
+    fn write(&self, port: u64, data: &[u8]) {
+        if let Some(offset) = self.pm_offset(port, data.len()) {
+            self.pm_ports.lock().unwrap_or_else(PoisonError::into_inner).write(offset, data);
+        } else if port >= FIRST_BAR_PORT {
+            with(&self.functions, |functions| functions.write_bar(true, port, data));
+        }
+    }
+}
+
+impl Q35Memory {
+    /// Bus, slot, function and register, if the address is in ECAM.
+    fn target(&self, address: u64) -> Option<(u8, u8, u8, usize)> {
+        let offset = self.chipset.ecam_offset(address)?;
+        let (slot, function, at) = ecam_target(offset);
+        Some((u8::try_from(offset / ECAM_BYTES).ok()?, slot, function, at))
+    }
+}
+
+impl Fallback for Q35Memory {
+    fn read(&self, address: u64, data: &mut [u8]) {
+        with(&self.functions, |functions| match self.target(address) {
+            Some((bus, slot, function, at)) => functions.read_config(bus, slot, function, at, data),
+            None => functions.read_bar(false, address, data),
+        });
+    }
+
+    fn write(&self, address: u64, data: &[u8]) {
+        with(&self.functions, |functions| match self.target(address) {
+            Some((bus, slot, number, at)) => functions.write_config(bus, slot, number, at, data),
+            None => functions.write_bar(false, address, data),
         });
     }
 }

@@ -10,6 +10,9 @@
 //! memory window ──────┘                     └─ …                        ◄─ ioeventfd (doorbells)
 //! ```
 //!
+//! The bus of a Q35 machine also has INTx, root ports, and other functions ([`PciFunction`]) with any
+//! kind of BAR. Its ECAM and BARs answer wherever the guest puts them.
+//!
 //! Invariants
 //! - One lock guards all functions; worker threads never take it, so a vCPU that holds it may wait
 //!   for them.
@@ -17,12 +20,14 @@
 //!   or nothing.
 
 mod access;
+mod card;
 mod chipset;
 mod config;
 mod function;
 mod header;
 mod irq;
 mod msix;
+mod port;
 mod root;
 
 pub use config::{ConfigState, Identity};
@@ -36,6 +41,7 @@ pub use root::{
 };
 
 pub(crate) use config::{BarSpec, ConfigSpace};
+pub(crate) use root::{Attachment, BootDevice};
 
 /// Slots on the bus; slot 0 is the host bridge, slot 1 the rest of the chipset where there is one, and the last is
 /// for a disk that stays behind all others.

@@ -111,6 +111,10 @@ impl Msix {
         Some(event)
     }
 
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.enabled
+    }
+
     /// Takes the two control bits of the capability.
     pub(crate) fn set_control(&mut self, control: u16) {
         self.enabled = control & CONTROL_ENABLE != 0;

@@ -4,17 +4,22 @@
 //! again in a saved state, whatever came and went meanwhile.
 
 mod disks;
+mod functions;
 mod kernel;
 mod plug;
+mod q35;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
 use serde::{Deserialize, Serialize};
 
 pub use plug::NewDevice;
 
+pub(crate) use functions::Functions;
+pub(crate) use plug::{Attachment, BootDevice};
+
 use super::access::{ConfigPorts, ECAM_BYTES, Ecam, PORTS_BASE, PORTS_COUNT, Window};
+use super::card::{Card, Kind};
 use super::chipset::Chipset;
 use super::{ConfigState, SLOTS};
 use crate::bus::{Bus, RangeTaken};
@@ -22,10 +27,11 @@ use crate::gate::WriteGate;
 use crate::interrupt::{InterruptError, Platform};
 use crate::legacy::Notify;
 use crate::memory::{self, GuestMemory};
+use crate::pc::DriveBus;
 use crate::state::{Section, StateError, find_section};
 use crate::virtio::{
     Balloon, BalloonControl, Block, BlockConfig, Cdrom, Console, ConsolePort, DeviceError,
-    DiskHealth, EventSink, Image, ImageError, KernelAccess, Mem, MemControl, Net, NetConfig, Rng,
+    DiskHealth, EventSink, Image, ImageError, Mem, MemControl, Net, NetConfig, Rng,
     TransportState, VirtioDevice, VirtioPci, Vsock, VsockHost,
 };
 
@@ -40,8 +46,6 @@ pub const SECTION_DEVICE: u16 = 0x0202;
 pub const SECTION_CHIP: u16 = 0x0203;
 const VERSION: u16 = 1;
 
-/// For a disk that stays behind all others, whatever is plugged in.
-const LAST_SLOT: u8 = SLOTS - 1;
 /// Distance of two BARs at power-on.
 const BAR_STEP: u64 = crate::virtio::BAR_BYTES as u64;
 
@@ -125,50 +129,6 @@ struct RootState {
     slots: Vec<u8>,
 }
 
-/// What the one lock guards.
-pub(crate) struct Functions {
-    pub(crate) port_address: u32,
-    chipset: Chipset,
-    slots: BTreeMap<u8, VirtioPci>,
-    /// What the kernel may do for devices, also for those that come.
-    access: KernelAccess,
-}
-
-impl Functions {
-    pub(crate) fn read_config(
-        &mut self,
-        bus: u8,
-        slot: u8,
-        function: u8,
-        at: usize,
-        data: &mut [u8],
-    ) {
-        match (bus, self.chipset.function(slot, function), function, self.slots.get_mut(&slot)) {
-            (0, Some(chip), ..) => chip.read(at, data),
-            (0, None, 0, Some(device)) => device.read_config(at, data),
-            _ => data.fill(0xff),
-        }
-    }
-
-    pub(crate) fn write_config(&mut self, bus: u8, slot: u8, function: u8, at: usize, data: &[u8]) {
-        match (bus, self.chipset.function(slot, function), function, self.slots.get_mut(&slot)) {
-            (0, Some(chip), ..) => chip.write(at, data),
-            (0, None, 0, Some(device)) => device.write_config(at, data),
-            _ => (),
-        }
-    }
-
-    /// The function whose BAR holds `length` bytes at `address`, and the offset in it.
-    pub(crate) fn at(&mut self, address: u64, length: usize) -> Option<(&mut VirtioPci, u64)> {
-        self.slots.values_mut().find_map(|function| {
-            let (base, size) = function.bar()?;
-            let offset = address.checked_sub(base)?;
-            let fits = offset.checked_add(length as u64)? <= size;
-            fits.then_some((function, offset))
-        })
-    }
-}
-
 /// The root bus with its functions. Clones are the same bus.
 #[derive(Clone)]
 pub struct PciRoot {
@@ -197,13 +157,7 @@ impl PciRoot {
         gate: WriteGate,
         events: EventSink,
     ) -> Self {
-        let functions = Functions {
-            port_address: 0,
-            chipset: Chipset::plain(),
-            slots: BTreeMap::new(),
-            access: KernelAccess::default(),
-        };
-        let functions = Arc::new(Mutex::new(functions));
+        let functions = Arc::new(Mutex::new(Functions::new()));
         Self { functions, layout, memory, platform, gate, events }
     }
 
@@ -257,12 +211,8 @@ impl PciRoot {
         kind: &str,
         device: Box<dyn VirtioDevice>,
     ) -> Result<u8, PciError> {
-        let id = device.id();
-        let mut others = functions.slots.range(..LAST_SLOT).rev();
-        let last = others.find(|(_, other)| other.id() == id).map(|(slot, _)| *slot);
-        let first = last.unwrap_or_else(|| functions.chipset.last_slot()) + 1;
-        let free = (first..LAST_SLOT).find(|slot| !functions.slots.contains_key(slot));
-        self.insert_at(functions, free.ok_or(PciError::Full)?, kind, device)
+        let slot = functions.free_slot(Kind::of(device.backing().as_ref(), device.id()))?;
+        self.insert_at(functions, slot, kind, device)
     }
 
     fn insert_at(
@@ -276,12 +226,12 @@ impl PciRoot {
         let function = VirtioPci::new(
             name(kind, slot),
             device,
-            self.home(slot)?,
+            if functions.q35.is_some() { 0 } else { self.home(slot)? },
             self.memory.clone(),
             self.platform.clone(),
             self.events.clone(),
         )?;
-        functions.slots.insert(slot, function);
+        functions.fill(slot, Card::Virtio(Box::new(function)));
         Ok(slot)
     }
 
@@ -306,8 +256,7 @@ impl PciRoot {
     /// # Errors
     /// See [`Self::add`].
     pub fn add_last_block(&self, config: BlockConfig) -> Result<u8, PciError> {
-        let device = Box::new(Block::new(config, self.gate.clone()));
-        self.insert_at(&mut self.lock(), LAST_SLOT, "block", device)
+        self.add_last_on(config, DriveBus::Virtio)
     }
 
     /// Adds a CD-ROM drive with this disc in it.
@@ -376,11 +325,9 @@ impl PciRoot {
     /// [`PciError::Image`] names the image that another holds.
     pub fn lock_disks(&self) -> Result<(), PciError> {
         let mut functions = self.lock();
-        let result = functions.slots.values_mut().try_for_each(|slot| slot.device_mut().lock());
+        let result = functions.backends().try_for_each(|device| device.lock());
         if result.is_err() {
-            for slot in functions.slots.values_mut() {
-                slot.device_mut().unlock()?;
-            }
+            functions.backends().try_for_each(|device| device.unlock())?;
         }
         result.map_err(PciError::from)
     }
@@ -391,16 +338,14 @@ impl PciRoot {
     /// [`PciError::Image`].
     pub fn unlock_disks(&self) -> Result<(), PciError> {
         let mut functions = self.lock();
-        functions.slots.values_mut().try_for_each(|slot| slot.device_mut().unlock())?;
+        functions.backends().try_for_each(|device| device.unlock())?;
         Ok(())
     }
 
     /// The images of the disks, in order.
     #[must_use]
     pub fn images(&self) -> Vec<Arc<Image>> {
-        let mut functions = self.lock();
-        let devices = functions.slots.values_mut();
-        devices.filter_map(|slot| slot.device_mut().image()).collect()
+        self.lock().backends().filter_map(|device| device.image()).collect()
     }
 
     /// How the host's storage serves the disks and CD-ROMs. `None`: the bus is busy, for as long as a device
@@ -408,8 +353,7 @@ impl PciRoot {
     #[must_use]
     pub fn disk_health(&self) -> Option<Vec<Arc<DiskHealth>>> {
         let mut functions = self.try_lock()?;
-        let devices = functions.slots.values_mut();
-        Some(devices.filter_map(|slot| slot.device_mut().health()).collect())
+        Some(functions.backends().filter_map(|device| device.health()).collect())
     }
 
     /// Makes all disk writes that were completed so far durable. The devices run on meanwhile.
@@ -428,7 +372,10 @@ impl PciRoot {
     /// # Errors
     /// [`PciError::Image`] when a disk cannot be flushed; all devices are paused anyway.
     pub fn pause(&self) -> Result<(), PciError> {
-        self.lock().slots.values_mut().for_each(VirtioPci::pause);
+        let mut functions = self.lock();
+        functions.is_running = false;
+        functions.cards().for_each(Card::pause);
+        drop(functions);
         self.flush()
     }
 
@@ -438,13 +385,14 @@ impl PciRoot {
     /// [`PciError::Device`] when a worker does not start; those before it run.
     pub fn resume(&self) -> Result<(), PciError> {
         let mut functions = self.lock();
-        functions.slots.values_mut().try_for_each(VirtioPci::resume)?;
+        functions.cards().try_for_each(Card::resume)?;
+        functions.is_running = true;
         Ok(())
     }
 
     /// Asks the guest's network stacks to announce themselves: after a migration.
     pub fn announce(&self) {
-        self.lock().slots.values_mut().for_each(VirtioPci::announce);
+        self.lock().backends().for_each(|device| device.announce());
     }
 
     /// Resets all functions to their power-on state: a reset of the machine.
@@ -452,13 +400,22 @@ impl PciRoot {
         let mut functions = self.lock();
         functions.port_address = 0;
         functions.chipset.reset();
-        functions.slots.values_mut().for_each(VirtioPci::reset);
+        functions.is_running = false;
+        functions.cards().for_each(Card::reset);
+        if let Some(q35) = &functions.q35 {
+            q35.chipset.reset();
+        }
     }
 
     /// Ends all workers and takes all functions off the bus.
     pub fn stop(&self) {
-        let slots = std::mem::take(&mut self.lock().slots);
-        drop(slots);
+        let mut functions = self.lock();
+        let slots = std::mem::take(&mut functions.slots);
+        let fixed = functions.q35.as_mut().map(|q35| std::mem::take(&mut q35.fixed));
+        drop(functions);
+        for mut card in slots.into_values().chain(fixed.unwrap_or_default().into_values()) {
+            card.pause();
+        }
     }
 
     /// The state of the bus and its functions, which are paused.
@@ -466,8 +423,11 @@ impl PciRoot {
     /// # Errors
     /// [`PciError::NotPaused`], or [`PciError::State`] when it cannot be encoded.
     pub fn save(&self) -> Result<Vec<Section>, PciError> {
-        let functions = self.lock();
-        check_quiet(&functions)?;
+        let mut functions = self.lock();
+        check_quiet(&mut functions)?;
+        if functions.q35.is_some() {
+            return functions.save_q35();
+        }
         let root = RootState {
             port_address: functions.port_address,
             bridge: functions.chipset.bridge.save(),
@@ -478,7 +438,8 @@ impl PciRoot {
             let instance = chip_instance(*place);
             sections.push(Section::encode(SECTION_CHIP, instance, VERSION, &chip.save())?);
         }
-        for (slot, function) in &functions.slots {
+        for (slot, card) in &functions.slots {
+            let Card::Virtio(function) = card else { continue };
             let instance = u16::from(*slot);
             let transport = function.save();
             sections.push(Section::encode(SECTION_TRANSPORT, instance, VERSION, &transport)?);
@@ -495,7 +456,10 @@ impl PciRoot {
     /// [`PciError`] says what does not fit. The bus is then in no defined state: drop it.
     pub fn restore(&self, sections: &[Section]) -> Result<(), PciError> {
         let mut functions = self.lock();
-        check_quiet(&functions)?;
+        check_quiet(&mut functions)?;
+        if functions.q35.is_some() {
+            return functions.restore_q35(sections);
+        }
         let root: RootState = find_section(sections, SECTION_ROOT, 0)?.decode_exact(VERSION)?;
         let chips = sections.iter().filter(|section| section.kind == SECTION_CHIP).count();
         if chips != functions.chipset.others.len() {
@@ -515,13 +479,13 @@ impl PciRoot {
             chip.restore(&saved.decode_exact(VERSION)?);
         }
         for (slot, transport) in &transports {
-            if let Some(function) = functions.slots.get(slot) {
+            if let Some(Card::Virtio(function)) = functions.slots.get(slot) {
                 function.stage_routes(transport);
             }
         }
         for (slot, transport) in &transports {
             let device = find_section(sections, SECTION_DEVICE, u16::from(*slot))?;
-            if let Some(function) = functions.slots.get_mut(slot) {
+            if let Some(Card::Virtio(function)) = functions.slots.get_mut(slot) {
                 function.restore(transport, device.version, &device.bytes)?;
             }
         }
@@ -536,21 +500,22 @@ impl PciRoot {
     ) -> Result<(), PciError> {
         let other = PciError::OtherDevices {
             saved: saved.iter().map(|(_, transport)| transport.device_id()).collect(),
-            here: functions.slots.values().map(VirtioPci::id).collect(),
+            here: functions.virtio().map(|function| function.id()).collect(),
         };
         let mut waiting = std::mem::take(&mut functions.slots);
         for (slot, transport) in saved {
             let is_free = (functions.chipset.last_slot() + 1..SLOTS).contains(slot)
                 && !functions.slots.contains_key(slot);
-            let next = waiting.iter().find(|(_, function)| function.id() == transport.device_id());
+            let is_same = |it: &Card| matches!(it, Card::Virtio(it) if it.id() == transport.device_id());
+            let next = waiting.iter().find(|(_, card)| is_same(card));
             let next = next.map(|(slot, _)| *slot).filter(|_| is_free);
-            let Some(mut function) = next.and_then(|slot| waiting.remove(&slot)) else {
+            let Some(Card::Virtio(mut function)) = next.and_then(|slot| waiting.remove(&slot)) else {
                 return Err(other);
             };
             let kind = function.name().split(' ').next().unwrap_or_default();
             let (name, home) = (name(kind, *slot), self.home(*slot)?);
             function.settle(name, home);
-            functions.slots.insert(*slot, function);
+            functions.slots.insert(*slot, Card::Virtio(function));
         }
         if waiting.is_empty() { Ok(()) } else { Err(other) }
     }
@@ -569,8 +534,8 @@ fn flush(image: &Image) -> Result<(), ImageError> {
     image.flush().map_err(|source| ImageError::Flush { path: image.path().to_owned(), source })
 }
 
-fn check_quiet(functions: &Functions) -> Result<(), PciError> {
-    match functions.slots.values().find(|function| !function.is_quiet()) {
+fn check_quiet(functions: &mut Functions) -> Result<(), PciError> {
+    match functions.cards().find(|function| !function.is_quiet()) {
         None => Ok(()),
         Some(function) => Err(PciError::NotPaused { device: function.name().to_owned() }),
     }

@@ -1,13 +1,13 @@
 //! How a device reaches its driver: interrupts, the ISR register, the status bits it sets itself.
 
 use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use vmm_sys_util::eventfd::EventFd;
 
 use super::{DeviceEvent, EventSink};
 use crate::gate::Refused;
-use crate::pci::{Msix, NO_VECTOR};
+use crate::pci::{Msix, NO_VECTOR, PciIrq};
 
 /// Status: the device has met an error it cannot go on from (virtio 1.2 §2.1).
 pub(crate) const STATUS_NEEDS_RESET: u8 = 0x40;
@@ -21,6 +21,8 @@ const ISR_CONFIG: u8 = 2;
 pub struct Signal {
     name: String,
     msix: Mutex<Msix>,
+    /// Its pin, on a machine that has INTx. Its level changes only while `msix` is locked.
+    intx: OnceLock<PciIrq>,
     queue_vectors: Vec<AtomicU16>,
     config_vector: AtomicU16,
     isr: AtomicU8,
@@ -45,6 +47,7 @@ impl Signal {
         Arc::new(Self {
             name,
             msix: Mutex::new(msix),
+            intx: OnceLock::new(),
             queue_vectors: (0..queues).map(|_| AtomicU16::new(NO_VECTOR)).collect(),
             config_vector: AtomicU16::new(NO_VECTOR),
             isr: AtomicU8::new(0),
@@ -67,7 +70,42 @@ impl Signal {
     /// Tells the driver that queue `index` has used buffers.
     pub fn queue(&self, index: u16) {
         self.isr.fetch_or(ISR_QUEUE, Ordering::AcqRel);
-        self.with_msix(|msix| msix.trigger(self.queue_vector(index)));
+        self.interrupt(self.queue_vector(index));
+    }
+
+    fn interrupt(&self, vector: u16) {
+        self.with_msix(|msix| {
+            if msix.is_enabled() { msix.trigger(vector) } else { self.drive_pin(msix) }
+        });
+    }
+
+    /// Without MSI-X the pin is asserted while the ISR is not zero (virtio 1.2 §4.1.4.5).
+    fn drive_pin(&self, msix: &Msix) {
+        if let Some(intx) = self.intx.get() {
+            intx.set_level(!msix.is_enabled() && self.isr() != 0);
+        }
+    }
+
+    /// Its pin, which it has from now on.
+    pub(super) fn add_intx(&self) -> &PciIrq {
+        self.intx.get_or_init(PciIrq::default)
+    }
+
+    pub(super) fn intx(&self) -> Option<&PciIrq> {
+        self.intx.get()
+    }
+
+    /// Takes the control bits of the MSI-X capability.
+    pub(super) fn set_msix_control(&self, control: u16) {
+        self.with_msix(|msix| {
+            let was_enabled = msix.is_enabled();
+            msix.set_control(control);
+            if was_enabled && !msix.is_enabled() && self.intx.get().is_some() {
+                // Messages have announced what the ISR holds. No driver would clear it.
+                self.isr.store(0, Ordering::Release);
+            }
+            self.drive_pin(msix);
+        });
     }
 
     /// What the kernel's own devices interrupt the driver by for queue `index`, past [`Self::queue`]. `None`: that queue
@@ -80,7 +118,7 @@ impl Signal {
     pub fn config_changed(&self) {
         self.generation.fetch_add(1, Ordering::AcqRel);
         self.isr.fetch_or(ISR_CONFIG, Ordering::AcqRel);
-        self.with_msix(|msix| msix.trigger(self.config_vector()));
+        self.interrupt(self.config_vector());
     }
 
     /// Marks the device as broken until its reset; tells the driver and the agent the first time.
@@ -141,7 +179,9 @@ impl Signal {
 
     /// Reads and clears the ISR register.
     pub(crate) fn take_isr(&self) -> u8 {
-        self.isr.swap(0, Ordering::AcqRel)
+        let isr = self.isr.swap(0, Ordering::AcqRel);
+        self.with_msix(|msix| self.drive_pin(msix));
+        isr
     }
 
     pub(crate) fn isr(&self) -> u8 {
@@ -150,6 +190,7 @@ impl Signal {
 
     pub(crate) fn set_isr(&self, isr: u8) {
         self.isr.store(isr & (ISR_QUEUE | ISR_CONFIG), Ordering::Release);
+        self.with_msix(|msix| self.drive_pin(msix));
     }
 
     pub(crate) fn status(&self) -> u8 {
@@ -176,7 +217,7 @@ impl Signal {
     /// What a device reset clears: status, ISR, vector numbers. The MSI-X table stays.
     pub(crate) fn reset(&self) {
         self.set_status(0);
-        self.isr.store(0, Ordering::Release);
+        self.set_isr(0);
         self.config_vector.store(NO_VECTOR, Ordering::Release);
         for vector in &self.queue_vectors {
             vector.store(NO_VECTOR, Ordering::Release);

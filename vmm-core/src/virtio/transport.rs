@@ -18,7 +18,7 @@ use super::common::{COMMON_BYTES, CommonConfig, DEVICE_STATUS, QUEUE_VECTOR, STA
 use super::queue::doorbell;
 use super::signal::STATUS_DRIVER_OK;
 use super::{DeviceError, DeviceQueue, EventSink, Run, Signal, VirtioDevice, feature};
-use crate::interrupt::{InterruptError, Platform};
+use crate::interrupt::{InterruptError, IrqLine, Platform};
 use crate::memory::GuestMemory;
 use crate::pci::{BarSpec, ConfigSpace, ConfigState, Identity, Msix, MsixState};
 
@@ -34,6 +34,10 @@ const PENDING: u64 = 0x5000;
 const AREA_BYTES: u64 = 0x1000;
 /// Distance of two doorbells (`notify_off_multiplier`).
 const DOORBELL_STEP: u32 = 4;
+
+const COMMAND: usize = 0x04;
+const COMMAND_INTX_DISABLE: u16 = 1 << 10;
+const INTERRUPT_PIN: usize = 0x3d;
 
 const VENDOR: u16 = 0x1af4;
 /// PCI device ids of modern devices begin here (virtio 1.2 §4.1.2).
@@ -163,6 +167,24 @@ impl VirtioPci {
         self.config.set_home(bar_base);
     }
 
+    /// Gives it the pin INTA on this line, before a driver has begun with it. Like any function of
+    /// a Q35 machine, it then decodes nothing at power-on.
+    pub(crate) fn connect_intx(&mut self, line: IrqLine) {
+        self.config.set(INTERRUPT_PIN, &[1]);
+        self.config.set(COMMAND, &[0, 0]);
+        self.signal.add_intx().connect(line);
+    }
+
+    fn apply_intx_disable(&self) {
+        if let Some(intx) = self.signal.intx() {
+            intx.disable_intx(self.config.read_u16(COMMAND) & COMMAND_INTX_DISABLE != 0);
+        }
+    }
+
+    pub(crate) fn device(&self) -> &dyn VirtioDevice {
+        self.device.as_ref()
+    }
+
     /// The device.
     pub fn device_mut(&mut self) -> &mut dyn VirtioDevice {
         self.device.as_mut()
@@ -189,6 +211,9 @@ impl VirtioPci {
             return;
         }
         self.config.read(offset, data);
+        if let Some(intx) = self.signal.intx() {
+            intx.show_status(offset, data);
+        }
     }
 
     /// The guest writes configuration space.
@@ -204,7 +229,8 @@ impl VirtioPci {
         }
         self.config.write(offset, data);
         let control = self.config.read_u16(self.msix_capability + 2);
-        self.signal.with_msix(|msix| msix.set_control(control));
+        self.signal.set_msix_control(control);
+        self.apply_intx_disable();
         self.place_doorbells();
     }
 
@@ -421,6 +447,7 @@ impl VirtioPci {
         self.reset_device();
         self.config.reset();
         self.signal.with_msix(Msix::reset);
+        self.apply_intx_disable();
     }
 
     /// Asks the guest's network stack to announce itself, if this is a network device.
@@ -588,6 +615,7 @@ impl VirtioPci {
             let count = state.msix.entries.len();
             return Err(refuse(format!("it has {count} interrupt vectors")));
         }
+        self.apply_intx_disable();
         self.common = state.common.clone();
         self.signal.set_config_vector(state.config_vector);
         for (index, vector) in (0_u16..).zip(&state.queue_vectors) {

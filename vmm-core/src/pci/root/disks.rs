@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use super::{Functions, PciError, PciRoot};
-use crate::virtio::{Image, VirtioPci};
+use crate::pci::card::Card;
+use crate::virtio::Image;
 
 impl PciRoot {
     /// Puts `new` behind the disk that has `old`. `false`: no paused disk has it.
     pub(crate) fn replace_image(&self, old: &Arc<Image>, new: Arc<Image>) -> bool {
         let mut functions = self.lock();
         let disk = disk_with(&mut functions, old).filter(|disk| disk.is_quiet());
-        let Some(disk) = disk else { return false };
-        disk.device_mut().replace_image(new);
+        let Some(disk) = disk.and_then(Card::backend) else { return false };
+        disk.replace_image(new);
         true
     }
 
@@ -23,29 +24,22 @@ impl PciRoot {
     pub fn change_disc(&self, slot: u8, disc: Image) -> Result<(), PciError> {
         disc.lock()?;
         let mut functions = self.lock();
-        let Some(drive) = functions.slots.get_mut(&slot) else { return Ok(()) };
-        let was_running = !drive.is_quiet();
-        drive.pause();
-        drive.device_mut().change_disc(disc);
-        if was_running {
-            drive.resume()?;
-        }
-        Ok(())
+        let drive = functions.slots.get_mut(&slot).and_then(Card::backend);
+        Ok(drive.map_or(Ok(()), |drive| drive.change_disc(disc))?)
     }
 
     /// Has the guest read the size of the disk with this image again.
     pub(crate) fn announce_size(&self, image: &Arc<Image>) {
         let mut functions = self.lock();
-        if let Some(disk) = disk_with(&mut functions, image) {
-            disk.device_mut().size_changed();
-            disk.config_changed();
+        if let Some(disk) = disk_with(&mut functions, image).and_then(Card::backend) {
+            disk.announce_size();
         }
     }
 }
 
-fn disk_with<'a>(functions: &'a mut Functions, image: &Arc<Image>) -> Option<&'a mut VirtioPci> {
-    functions.slots.values_mut().find_map(|function| {
-        let own = function.device_mut().image()?;
-        Arc::ptr_eq(&own, image).then_some(function)
+fn disk_with<'a>(functions: &'a mut Functions, image: &Arc<Image>) -> Option<&'a mut Card> {
+    functions.slots.values_mut().find_map(|card| {
+        let own = card.backend()?.image()?;
+        Arc::ptr_eq(&own, image).then_some(card)
     })
 }

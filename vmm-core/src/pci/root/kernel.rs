@@ -44,7 +44,7 @@ impl PciRoot {
         let mut functions = self.lock();
         let mut access = functions.access.clone();
         change(&mut access);
-        for function in functions.slots.values_mut() {
+        for function in functions.virtio() {
             function.device_mut().set_kernel_access(&access);
         }
         functions.access = access;
@@ -54,17 +54,17 @@ impl PciRoot {
     /// stands still then.
     pub fn prepare(&self) {
         let mut functions = self.lock();
-        functions.slots.values_mut().for_each(|function| function.device_mut().prepare());
+        functions.virtio().for_each(|function| function.device_mut().prepare());
         // A guest that was booted directly keeps the BARs where they are. UEFI firmware moves them.
         if functions.chipset.others.is_empty() {
-            functions.slots.values_mut().for_each(VirtioPci::place_doorbells_ahead);
+            functions.virtio().for_each(VirtioPci::place_doorbells_ahead);
         }
     }
 
     /// After [`Self::restore`], does the part of [`Self::resume`] that has no effect outside this process.
     pub fn prepare_resume(&self) {
         let mut functions = self.lock();
-        let paused = functions.slots.values_mut().filter(|function| function.is_paused());
+        let paused = functions.virtio().filter(|function| function.is_paused());
         paused.for_each(VirtioPci::place_doorbells_ahead);
     }
 
@@ -72,7 +72,6 @@ impl PciRoot {
     #[must_use]
     pub fn nics(&self) -> Option<Vec<NicStatus>> {
         let mut functions = self.try_lock()?;
-        let devices = functions.slots.values_mut();
-        Some(devices.filter_map(|function| function.device_mut().nic()).collect())
+        Some(functions.backends().filter_map(|device| device.nic()).collect())
     }
 }

@@ -1,8 +1,15 @@
 //! Devices that come and go while the machine runs. What tells the guest of them is `legacy/slots.rs`.
 
-use super::{PciError, PciRoot, flush};
+use std::io;
+
+use super::{Functions, PciError, PciRoot, flush};
+use crate::pc::{self, DriveBus, NicModel, Resources};
+use crate::pci::PciFunction;
+use crate::pci::card::Card;
+use crate::pci::header::{BAR0, COMMAND};
 use crate::virtio::{
-    Backing, Block, BlockConfig, Cdrom, Image, Net, NetConfig, RateLimits, VirtioDevice,
+    Backing, Block, BlockConfig, Cdrom, DeviceError, Image, ImageError, Net, NetConfig, RateLimits,
+    ScsiDisk, VirtioDevice,
 };
 
 /// A device to plug in.
@@ -16,8 +23,44 @@ pub enum NewDevice {
     Nic(NetConfig),
 }
 
-const COMMAND: usize = 0x04;
-const BAR0: usize = 0x10;
+/// The controller of a drive, or the model of a NIC.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Attachment {
+    /// virtio-blk or virtio-net.
+    Virtio,
+    /// Target 0, LUN 0 of a virtio-scsi controller.
+    Scsi,
+    /// Port 0 of an AHCI controller.
+    Sata,
+    E1000,
+}
+
+/// A disk, CD-ROM drive or NIC, and where firmware finds it on bus 0.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct BootDevice {
+    pub(crate) backing: Backing,
+    pub(crate) slot: u8,
+    pub(crate) function: u8,
+    pub(crate) attachment: Attachment,
+}
+
+/// A device that has no slot yet.
+enum Loose {
+    Virtio(&'static str, Box<dyn VirtioDevice>),
+    Other(Box<dyn PciFunction>),
+}
+
+impl Loose {
+    fn lock(&mut self) -> Result<(), ImageError> {
+        match self {
+            Self::Virtio(_, device) => device.lock(),
+            Self::Other(function) => function.backend().map_or(Ok(()), |backend| backend.lock()),
+        }
+    }
+}
+
+/// The virtio device ID of a SCSI controller.
+const VIRTIO_SCSI: u16 = 8;
 
 impl PciRoot {
     /// The devices that can be taken out, by slot.
@@ -25,43 +68,146 @@ impl PciRoot {
     pub fn backings(&self) -> Vec<(u8, Backing)> {
         let mut functions = self.lock();
         let devices = functions.slots.iter_mut();
-        devices.filter_map(|(slot, it)| Some((*slot, it.device_mut().backing()?))).collect()
+        devices.filter_map(|(slot, card)| Some((*slot, card.backend()?.backing()?))).collect()
+    }
+
+    /// The same devices, with how they are attached.
+    pub(crate) fn boot_devices(&self) -> Vec<BootDevice> {
+        let mut functions = self.lock();
+        let devices = functions.slots.iter_mut().filter_map(|(slot, card)| {
+            let backing = card.backend()?.backing()?;
+            let attachment = match (card.virtio().map(|virtio| virtio.id()), &backing) {
+                (Some(VIRTIO_SCSI), _) => Attachment::Scsi,
+                (Some(_), _) => Attachment::Virtio,
+                (None, Backing::Nic(_)) => Attachment::E1000,
+                (None, _) => Attachment::Sata,
+            };
+            Some(BootDevice { backing, slot: *slot, function: 0, attachment })
+        });
+        devices.collect()
     }
 
     /// Has the device behind which that stands do no more than this from now on. `false`: there is none.
     pub fn limit(&self, backing: &Backing, limits: RateLimits) -> bool {
         let mut functions = self.lock();
-        for function in functions.slots.values_mut() {
-            let device = function.device_mut();
-            if device.backing().as_ref() == Some(backing) {
-                device.limit(limits);
-                return true;
-            }
-        }
-        false
+        let device = functions.backends().find(|it| it.backing().as_ref() == Some(backing));
+        let Some(device) = device else { return false };
+        device.limit(limits);
+        true
     }
 
     /// How often the limits of network cards were reached, so that frames had to wait. `None`: the bus is busy.
     #[must_use]
     pub fn limits_reached(&self) -> Option<u64> {
         let mut functions = self.try_lock()?;
-        Some(functions.slots.values_mut().map(|slot| slot.device_mut().limits_reached()).sum())
+        Some(functions.backends().map(|device| device.limits_reached()).sum())
+    }
+
+    /// What the functions of this bus may use.
+    pub(crate) fn resources(&self) -> Resources {
+        Resources {
+            memory: self.memory.clone(),
+            platform: self.platform.clone(),
+            gate: self.gate.clone(),
+            events: self.events.clone(),
+        }
+    }
+
+    /// `bus` applies to a drive, `model` to a NIC.
+    fn create(&self, device: NewDevice, bus: DriveBus, model: NicModel) -> Result<Loose, PciError> {
+        let (resources, gate) = (self.resources(), self.gate.clone());
+        let is_q35 = self.lock().q35.is_some();
+        Ok(match (device, bus, model) {
+            (NewDevice::Disk(config), DriveBus::Virtio, _) => {
+                Loose::Virtio("block", Box::new(Block::new(config, gate)))
+            }
+            (NewDevice::Cdrom(disc), DriveBus::Virtio | DriveBus::Scsi, _) => {
+                Loose::Virtio("cdrom", Box::new(Cdrom::new(disc)))
+            }
+            (NewDevice::Nic(config), _, NicModel::Virtio) => {
+                Loose::Virtio("net", Box::new(Net::new(config)))
+            }
+            _ if !is_q35 => return Err(needs_q35().into()),
+            (NewDevice::Disk(config), DriveBus::Scsi, _) => {
+                Loose::Virtio("scsi", Box::new(ScsiDisk::new(config, gate)))
+            }
+            (NewDevice::Disk(config), DriveBus::Sata, _) => {
+                Loose::Other(pc::ahci::disk(&resources, config)?)
+            }
+            (NewDevice::Cdrom(disc), DriveBus::Sata, _) => {
+                Loose::Other(pc::ahci::cdrom(&resources, disc)?)
+            }
+            (NewDevice::Nic(config), _, NicModel::E1000) => {
+                Loose::Other(pc::e1000::card(&resources, config)?)
+            }
+        })
+    }
+
+    /// Puts a device into `slot`, or into the first free one behind the others of its kind.
+    fn seat(
+        &self,
+        functions: &mut Functions,
+        device: Loose,
+        slot: Option<u8>,
+    ) -> Result<u8, PciError> {
+        match (device, slot) {
+            (Loose::Virtio(kind, device), None) => self.insert(functions, kind, device),
+            (Loose::Virtio(kind, device), Some(at)) => self.insert_at(functions, at, kind, device),
+            (Loose::Other(function), slot) => {
+                let mut card = Card::other(function);
+                let kind = card.kind();
+                let slot = slot.map_or_else(|| functions.free_slot(kind), Ok)?;
+                functions.fill(slot, card);
+                Ok(slot)
+            }
+        }
+    }
+
+    /// Adds a device to a machine that is being assembled. Its image is not locked yet.
+    pub(crate) fn add_on(
+        &self,
+        device: NewDevice,
+        bus: DriveBus,
+        model: NicModel,
+    ) -> Result<u8, PciError> {
+        let device = self.create(device, bus, model)?;
+        self.seat(&mut self.lock(), device, None)
+    }
+
+    /// Adds a disk behind all other devices, also those that are plugged in later.
+    pub(crate) fn add_last_on(&self, disk: BlockConfig, bus: DriveBus) -> Result<u8, PciError> {
+        let device = self.create(NewDevice::Disk(disk), bus, NicModel::Virtio)?;
+        let mut functions = self.lock();
+        let slot = functions.pluggable().end;
+        self.seat(&mut functions, device, Some(slot))
+    }
+
+    /// Plugs a virtio device in.
+    #[cfg(test)]
+    pub(super) fn plug(&self, device: NewDevice) -> Result<u8, PciError> {
+        self.plug_on(device, DriveBus::Virtio, NicModel::Virtio)
     }
 
     /// Plugs a device in, with its image locked; gives the slot. It answers nowhere before the guest has given it an
     /// address, as any whose slot is switched on.
-    pub(crate) fn plug(&self, device: NewDevice) -> Result<u8, PciError> {
-        let (kind, mut device): (&str, Box<dyn VirtioDevice>) = match device {
-            NewDevice::Disk(config) => ("block", Box::new(Block::new(config, self.gate.clone()))),
-            NewDevice::Cdrom(disc) => ("cdrom", Box::new(Cdrom::new(disc))),
-            NewDevice::Nic(config) => ("net", Box::new(Net::new(config))),
-        };
+    pub(crate) fn plug_on(
+        &self,
+        device: NewDevice,
+        bus: DriveBus,
+        model: NicModel,
+    ) -> Result<u8, PciError> {
+        let mut device = self.create(device, bus, model)?;
         device.lock()?;
         let mut functions = self.lock();
-        let slot = self.insert(&mut functions, kind, device)?;
-        if let Some(function) = functions.slots.get_mut(&slot) {
-            function.write_config(COMMAND, &[0, 0]);
-            function.write_config(BAR0, &[0; 4]);
+        let slot = self.seat(&mut functions, device, None)?;
+        let is_running = functions.is_running;
+        if let Some(card) = functions.slots.get_mut(&slot) {
+            card.write_config(COMMAND, &[0, 0]);
+            card.write_config(BAR0, &[0; 4]);
+            if is_running && let Err(error) = card.resume() {
+                functions.slots.remove(&slot);
+                return Err(error.into());
+            }
         }
         Ok(slot)
     }
@@ -75,19 +221,29 @@ impl PciRoot {
     }
 
     pub(super) fn remove(&self, slot: u8) -> Result<(), PciError> {
-        let function = self.lock().slots.remove(&slot);
+        let card = self.lock().slots.remove(&slot);
         // Without the bus's lock: a request may be under way.
-        if let Some(mut function) = function {
-            function.pause();
+        if let Some(mut card) = card {
+            card.pause();
             // A guest may say that it has let go of a disk, and write on.
-            if let Some(Err(error)) = function.device_mut().image().map(|image| flush(&image)) {
-                let resumed = function.resume();
-                self.lock().slots.insert(slot, function);
+            let image = card.backend().and_then(|backend| backend.image());
+            if let Some(Err(error)) = image.map(|image| flush(&image)) {
+                let resumed = card.resume();
+                self.lock().slots.insert(slot, card);
                 resumed?;
                 return Err(error.into());
             }
-            function.device_mut().unlock()?;
+            card.backend().map_or(Ok(()), |backend| backend.unlock())?;
         }
         Ok(())
+    }
+}
+
+fn needs_q35() -> DeviceError {
+    let reason = "only the machine type q35 has SATA and SCSI disks and e1000 NICs";
+    DeviceError::Backend {
+        device: "the new device".to_owned(),
+        what: "attaching it",
+        source: io::Error::new(io::ErrorKind::Unsupported, reason),
     }
 }

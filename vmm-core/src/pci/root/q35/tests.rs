@@ -1,0 +1,1 @@
+//! The bus of a Q35 machine without KVM.
