@@ -54,7 +54,7 @@ impl Flash {
         self.chip().cells.protect();
     }
 
-    /// Has the first [`lock`](Self::lock) turn Secure Boot on or off. For a VM that is to boot.
+    /// Makes the first [`lock`](Self::lock) turn Secure Boot on or off. For a VM that is to boot.
     pub(crate) fn set_secure_boot(&self, is_on: bool) {
         self.chip().secure_boot = Some(is_on);
     }

@@ -100,6 +100,14 @@ impl Machine {
         let flash = config.variables.take();
         let flash = flash.map(|image| create_flash(&vm, firmware_bytes, image, &mut mmio));
         let flash = flash.transpose()?;
+        if let Some((flash, pc)) = flash.as_ref().zip(pc.as_ref()) {
+            if pc.secure_boot {
+                flash.protect();
+            }
+            if matches!(origin, Origin::Boot) {
+                flash.set_secure_boot(pc.secure_boot);
+            }
+        }
         let legacy =
             LegacyDevices::new(&vm, vcpus.present(), ring, &notify, fw_cfg, flash, lines.as_ref())?;
         legacy.attach(&mut ports)?;

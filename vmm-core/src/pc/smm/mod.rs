@@ -87,7 +87,6 @@ pub(crate) fn attach(board: &mut Board<'_>, config: &mut PcConfig) -> Result<(),
     let tseg = ram(start, start + TSEG_BYTES);
     let low = ram(layout::VGA_WINDOW_START + layout::VGA_WINDOW_BYTES, start);
     let mut views = vec![
-        (memory_slot::LOW_RAM, low),
         (memory_slot::TSEG, tseg),
         (memory_slot::SMM | memory_slot::BASE_RAM, ram(0, layout::VGA_WINDOW_START)),
         (memory_slot::SMM | memory_slot::LOW_RAM, low),
