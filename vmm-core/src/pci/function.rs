@@ -38,6 +38,9 @@ pub trait PciFunction: Device {
     /// The guest writes 1 to 8 bytes, at any alignment, inside BAR `bar`.
     fn write_bar(&mut self, bar: usize, offset: u64, data: &[u8]);
 
+    /// Offers an option ROM for functions with this vendor and device ID, before the machine runs.
+    fn offer_rom(&mut self, _ids: (u16, u16), _rom: &[u8]) {}
+
     /// Its disk, CD-ROM drive or NIC.
     fn backend(&mut self) -> Option<&mut dyn Backend> {
         None

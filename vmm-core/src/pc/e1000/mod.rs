@@ -22,7 +22,7 @@ use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 use self::engine::{Card, Mover, State};
 use self::registers::{Registers, TAIL, TCTL, TRANSMIT_RING};
 use super::{Backend, Device, DeviceState, Resources, dwords};
-use crate::pci::{Bar, Identity, PciConfig, PciError, PciFunction};
+use crate::pci::{Bar, Identity, PciConfig, PciError, PciFunction, ROM_BAR};
 use crate::virtio::worker::Worker;
 use crate::virtio::{Backing, DeviceError, NetConfig, NicStatus, RateLimits, Throttle};
 
@@ -39,6 +39,8 @@ const MEMORY_BAR: usize = 0;
 const IO_BAR: usize = 1;
 const IO_ADDRESS: u64 = 0;
 const IO_DATA: u64 = 4;
+/// The same for every option ROM, since nodes may have different ones.
+const ROM_BYTES: u32 = 1 << 20;
 
 /// A card on the first queue of the tap. It uses no vhost-net, and cannot tell its guest an MTU.
 ///
@@ -76,7 +78,7 @@ pub fn card(resources: &Resources, config: NetConfig) -> Result<Box<dyn PciFunct
         transmit_limit: Throttle::default(),
         limits_reached: AtomicU64::new(0),
     });
-    Ok(Box::new(E1000 { config, mac, card, worker: None }))
+    Ok(Box::new(E1000 { config, mac, card, worker: None, rom: Vec::new() }))
 }
 
 #[derive(Debug)]
@@ -85,6 +87,8 @@ struct E1000 {
     mac: [u8; 6],
     card: Arc<Card>,
     worker: Option<Worker<Mover>>,
+    /// The driver for UEFI firmware, which has none of its own. Empty without one.
+    rom: Vec<u8>,
 }
 
 /// The register that an access reaches, if it is not the I/O window's own.
@@ -151,7 +155,18 @@ impl PciFunction for E1000 {
         self.card.wake();
     }
 
+    fn offer_rom(&mut self, ids: (u16, u16), rom: &[u8]) {
+        if ids == (VENDOR, DEVICE) {
+            self.config.add_bar(ROM_BAR, Bar::Rom(ROM_BYTES));
+            self.rom = rom.to_vec();
+        }
+    }
+
     fn read_bar(&mut self, bar: usize, offset: u64, data: &mut [u8]) {
+        if bar == ROM_BAR {
+            let rom = self.rom.iter().skip(usize::try_from(offset).unwrap_or(usize::MAX));
+            return data.iter_mut().zip(rom).for_each(|(to, from)| *to = *from);
+        }
         self.card.change(|State { registers, .. }| {
             dwords::read(offset, data, |at| match register_at(registers, bar, at) {
                 Some(register) => registers.read(register),
@@ -162,6 +177,9 @@ impl PciFunction for E1000 {
     }
 
     fn write_bar(&mut self, bar: usize, offset: u64, data: &[u8]) {
+        if bar == ROM_BAR {
+            return;
+        }
         let mut has_work = false;
         self.card.change(|State { registers, starved }| {
             for (at, value) in dwords::written(offset, data) {

@@ -30,6 +30,22 @@ fn new_card(board: &FakeBoard, mac: [u8; 6]) -> (Box<dyn PciFunction>, UnixDatag
     (function, wire)
 }
 
+#[test]
+fn only_its_own_option_rom_is_shown() {
+    let board = FakeBoard::new(1 << 20).unwrap();
+    let (mut function, _wire) = new_card(&board, MAC);
+    for (ids, expected) in [((0x1af4, 0x1041), [0; 4]), ((0x8086, 0x100e), [1, 0, 0xf0, 0xff])] {
+        function.offer_rom(ids, &[0x55, 0xaa, 7]);
+        function.bus_write_config(0x30, &[0xff; 4]);
+        let mut register = [0; 4];
+        function.read_config(0x30, &mut register);
+        assert_eq!(register, expected);
+    }
+    let mut data = [0; 4];
+    function.bus_read(crate::pci::ROM_BAR, 1, &mut data);
+    assert_eq!(data, [0xaa, 7, 0xff, 0xff]);
+}
+
 struct Rig {
     board: FakeBoard,
     function: Box<dyn PciFunction>,

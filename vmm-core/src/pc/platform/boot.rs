@@ -40,8 +40,8 @@ fn path(device: &pci::BootDevice) -> String {
     format!("/pci@i0cf8/{name}@{:x}/{below}", device.slot)
 }
 
-/// An option ROM, with the name under which SeaBIOS looks for the ROM of the device in its header.
-pub(super) fn option_rom(file: &File) -> io::Result<(String, Vec<u8>)> {
+/// An option ROM, with the vendor and device ID in its header.
+pub(super) fn option_rom(file: &File) -> io::Result<((u16, u16), Vec<u8>)> {
     let invalid = || {
         let text = "it is not a PCI option ROM of at most 1 MiB; reinstall the package ipxe-qemu";
         io::Error::new(io::ErrorKind::InvalidData, text)
@@ -49,8 +49,7 @@ pub(super) fn option_rom(file: &File) -> io::Result<(String, Vec<u8>)> {
     let size = Some(file.metadata()?.len()).filter(|size| *size <= ROM_BYTES_MAX);
     let mut rom = vec![0; size.and_then(|size| usize::try_from(size).ok()).ok_or_else(invalid)?];
     file.read_exact_at(&mut rom, 0)?;
-    let (vendor, device) = pci_ids(&rom).ok_or_else(invalid)?;
-    Ok((format!("pci{vendor:04x},{device:04x}.rom"), rom))
+    Ok((pci_ids(&rom).ok_or_else(invalid)?, rom))
 }
 
 fn pci_ids(rom: &[u8]) -> Option<(u16, u16)> {

@@ -355,7 +355,7 @@ fn the_boot_order_names_each_bus_as_firmware_does() {
 }
 
 #[test]
-fn an_option_rom_is_named_after_the_device_in_its_header() {
+fn an_option_rom_belongs_to_the_device_in_its_header() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let mut rom = vec![0_u8; 512];
     std::fs::write(file.path(), &rom).unwrap();
@@ -364,5 +364,5 @@ fn an_option_rom_is_named_after_the_device_in_its_header() {
     rom[0x18] = 0x1c;
     rom[0x1c..0x24].copy_from_slice(b"PCIR\x86\x80\x0e\x10");
     std::fs::write(file.path(), &rom).unwrap();
-    assert_eq!(boot::option_rom(file.as_file()).unwrap(), ("pci8086,100e.rom".to_owned(), rom));
+    assert_eq!(boot::option_rom(file.as_file()).unwrap(), ((0x8086, 0x100e), rom));
 }

@@ -71,6 +71,15 @@ impl PciRoot {
         devices.filter_map(|(slot, card)| Some((*slot, card.backend()?.backing()?))).collect()
     }
 
+    /// See [`PciFunction::offer_rom`](crate::pci::PciFunction::offer_rom).
+    pub(crate) fn offer_rom(&self, ids: (u16, u16), rom: &[u8]) {
+        for card in self.lock().slots.values_mut() {
+            if let Card::Other { function, .. } = card {
+                function.offer_rom(ids, rom);
+            }
+        }
+    }
+
     /// The same devices, with how they are attached.
     pub(crate) fn boot_devices(&self) -> Vec<BootDevice> {
         let mut functions = self.lock();
