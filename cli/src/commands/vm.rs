@@ -7,6 +7,7 @@ pub(super) mod cloud_init;
 mod connect;
 mod create;
 mod disk;
+mod display;
 mod exec;
 mod export;
 mod from_image;
@@ -17,6 +18,7 @@ mod select;
 mod snapshot;
 mod ssh;
 mod view;
+mod vnc;
 
 use clap::Subcommand;
 use proto::v1;
@@ -253,6 +255,30 @@ pub(crate) enum Command {
         /// Name or numeric ID of the VM
         vm: String,
     },
+    /// Serve a VM's graphical console to a VNC viewer on this machine
+    ///
+    /// Listens on a loopback port, prints the address and a random password, and runs until
+    /// Ctrl-C. The VM needs a display. A migration disconnects the viewer; connect again to the
+    /// same address.
+    #[command(
+        after_help = "Examples:\n  clusterctl vm vnc desk\n  clusterctl vm vnc desk --listen 127.0.0.1:5901\n  clusterctl vm vnc desk --unix desk.sock"
+    )]
+    Vnc(vnc::Args),
+    /// Save a VM's screen as a PNG image
+    #[command(
+        after_help = "Examples:\n  clusterctl vm screenshot desk\n  clusterctl vm screenshot desk boot.png"
+    )]
+    Screenshot(display::Screenshot),
+    /// Press keys or type text on a VM's keyboard
+    ///
+    /// A key is one character or a name: enter, esc, tab, space, backspace, delete, insert, up,
+    /// down, left, right, home, end, pageup, pagedown, f1 to f12, ctrl, alt, shift, super or sysrq.
+    /// Join keys with `-` to press them together. The VM needs a display. Use --text-file for
+    /// passwords, because other users can see command lines.
+    #[command(
+        after_help = "Examples:\n  clusterctl vm send-keys desk ctrl-alt-delete\n  clusterctl vm send-keys desk down down enter\n  clusterctl vm send-keys desk --text root enter"
+    )]
+    SendKeys(display::SendKeys),
     /// Connect standard input and output to a vsock port in the guest
     ///
     /// Works from any client and through any node, and needs no guest networking. The guest needs a
@@ -432,6 +458,9 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             migrate::run(session, &mut client, request).await
         }
         Command::Console { vm } => console::attach(&mut client, vm).await,
+        Command::Vnc(args) => vnc::run(session, args).await,
+        Command::Screenshot(args) => display::screenshot(session, args).await,
+        Command::SendKeys(args) => display::send_keys(session, args).await,
         Command::Connect { vm, port } => connect::run(session, &mut client, vm, port).await,
         Command::Ssh { vm, user, command } => {
             ssh::run(session, &mut client, vm, user, command).await

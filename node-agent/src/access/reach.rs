@@ -36,6 +36,7 @@ impl Reach {
             | ("Vms", "Start" | "Shutdown" | "Stop" | "Reset" | "Reboot" | "Pause" | "Resume")
             | ("Vms", "Migrate" | "CheckMigration" | "Delete" | "DeleteWithDisks")
             | ("Vms", "CreateSnapshot" | "ListSnapshots" | "RestoreSnapshot" | "DeleteSnapshot")
+            | ("Displays", "ConnectDisplay" | "Screenshot" | "SendKeys")
             | ("Guests", "StartCommand" | "PollCommand")
             | ("Ha", "Explain" | "Ignore" | "Manage")
             | ("Imports", "ExportVm")

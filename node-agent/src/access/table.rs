@@ -161,6 +161,15 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
         ],
     ),
     ("Audit", &[("List", ADMIN, "")]),
+    (
+        "Displays",
+        &[
+            ("ConnectDisplay", OPERATOR, ""),
+            // Unlike the console log, a screen shows the session of whoever uses the guest.
+            ("Screenshot", OPERATOR, ""),
+            ("SendKeys", OPERATOR, ""),
+        ],
+    ),
     ("Guests", &[("StartCommand", OPERATOR, ""), ("PollCommand", OPERATOR, "")]),
     ("HaOperations", &[("ListEvents", VIEWER, ""), ("Rehearse", ADMIN, "")]),
     (

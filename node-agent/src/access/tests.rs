@@ -14,9 +14,10 @@ use super::{Has, Needs, Refused, Roles, judge, may_cancel, may_issue, may_write,
 use crate::access::Caller;
 
 /// Services of the .proto files that the guard does not stand before, and why.
-const ELSEWHERE: [&str; 2] = [
+const ELSEWHERE: [&str; 3] = [
     "Enrolment", // a port of its own; a join token is asked for
     "VmProcess", // a VM process's own socket, for its agent
+    "VmDisplay", // the same socket
 ];
 
 fn roles(documents: &[(&str, Option<Role>)]) -> Roles {
@@ -88,7 +89,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
                 Vms.Log Vms.NextVmid Vms.Select Vms.Show Volumes.ListReplicated Volumes.ShowPool \
                 Web.GetCa Web.List Web.Show";
     assert_eq!(viewer.iter().cloned().collect::<Vec<_>>().join(" "), sees);
-    let works = "Config.Commit Config.Txn Guests.PollCommand Guests.StartCommand Ha.Ignore \
+    let works = "Config.Commit Config.Txn Displays.ConnectDisplay Displays.Screenshot \
+                 Displays.SendKeys Guests.PollCommand Guests.StartCommand Ha.Ignore \
                  Ha.Manage Imports.CreateVm Imports.ExportVm Imports.ImportImage \
                  Imports.ImportVm Storage.DeleteImage Storage.ImportImage Tasks.Cancel \
                  Vms.CheckMigration Vms.ConnectPort Vms.Console Vms.Copy Vms.Create \

@@ -6,6 +6,7 @@
 
 mod audit;
 mod config;
+mod display;
 mod fence;
 mod guest;
 mod ha;

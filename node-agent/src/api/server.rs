@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use proto::v1::audit_server::AuditServer;
 use proto::v1::config_server::ConfigServer;
+use proto::v1::displays_server::DisplaysServer;
 use proto::v1::guests_server::GuestsServer;
 use proto::v1::ha_operations_server::HaOperationsServer;
 use proto::v1::ha_server::HaServer;
@@ -64,6 +65,7 @@ fn client_routes(api: &Api, former: Option<Arc<dyn Former>>) -> Routes {
         .add_service(ConfigServer::new(api.clone()))
         .add_service(NodesServer::new(api.clone()))
         .add_service(VmsServer::new(api.clone()))
+        .add_service(DisplaysServer::new(api.clone()))
         .add_service(GuestsServer::new(api.clone()))
         .add_service(MappingsServer::new(api.clone()))
         .add_service(HaServer::new(api.clone()))

@@ -235,7 +235,7 @@ async fn finish(
         pending.entry.credential.clear();
     }
     // These stay open for hours, and belong in the log from their start.
-    if matches!(rule.call.as_str(), "Vms.Console" | "Vms.ConnectPort") {
+    if matches!(rule.call.as_str(), "Vms.Console" | "Vms.ConnectPort" | "Displays.ConnectDisplay") {
         pending.end(&Status::ok(""));
         return response;
     }

@@ -37,13 +37,17 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 
 /// A client of the process behind a control socket. Connects when it is first used.
 pub(super) fn connect(socket: PathBuf) -> VmProcessClient<Channel> {
+    VmProcessClient::new(channel(socket))
+}
+
+pub(super) fn channel(socket: PathBuf) -> Channel {
     let connector = tower::service_fn(move |_: Uri| {
         let socket = socket.clone();
         async move { UnixStream::connect(socket).await.map(TokioIo::new) }
     });
     // The authority is only a label: the connector goes to the socket whatever it says.
     let endpoint = Endpoint::from_static("http://vm-process");
-    VmProcessClient::new(endpoint.connect_with_connector_lazy(connector))
+    endpoint.connect_with_connector_lazy(connector)
 }
 
 impl Live {

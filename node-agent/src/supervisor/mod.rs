@@ -24,6 +24,7 @@ mod devices;
 mod discs;
 mod disk_moves;
 mod disks;
+mod display;
 mod fenced_storage;
 mod ha;
 #[cfg(test)]

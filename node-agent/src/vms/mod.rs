@@ -15,6 +15,7 @@ pub(crate) mod create;
 pub(crate) mod delete;
 mod devices;
 pub(crate) mod disks;
+pub(crate) mod display;
 pub(crate) mod export;
 mod handles;
 pub(crate) mod ignored;

@@ -54,6 +54,10 @@ fn description(route: &Route) -> String {
         Kind::PutDocument => "Checks the document, then replaces the file.",
         Kind::PatchDocument => "Applies a JSON merge patch (RFC 7396). Comments are kept.",
         Kind::DeleteDocument => "Removes the file. Removing a VM's document deletes the VM.",
+        Kind::Pipe if route.call == "Displays.ConnectDisplay" => {
+            "A WebSocket that carries one RFB (VNC) session in binary frames, with the security \
+             type None. It closes when the VM stops or migrates."
+        }
         Kind::Pipe => "A WebSocket that carries raw bytes in binary frames.",
         Kind::Transfer => {
             "A WebSocket. Text frames are JSON messages, and the client's first has the `header`. \
@@ -175,6 +179,7 @@ fn responses(route: &Route, schemas: &mut Schemas) -> Value {
             "text/plain": { "schema": { "type": "string" } },
             "text/event-stream": events(),
         }),
+        Kind::Screenshot => content("image/png", &binary()),
         Kind::Export => content("application/x-tar", &binary()),
         Kind::ListDocuments => content(JSON, &reference("DocumentList")),
         Kind::GetDocument => {

@@ -71,6 +71,7 @@ async fn dispatch(gateway: Gateway, request: Request) -> Result<Response, Proble
         Kind::Events => streams::events(call).await,
         Kind::Log => streams::log(call).await,
         Kind::Export => streams::export(call).await,
+        Kind::Screenshot => unary::screenshot(call).await,
         Kind::Pipe | Kind::Transfer => socket::open(call).await,
         Kind::Upload => upload::upload(call, body).await,
         Kind::Provision => upload::provision(call, body).await,

@@ -39,6 +39,8 @@ pub(crate) enum Kind {
     Log,
     /// A file to download.
     Export,
+    /// A PNG image.
+    Screenshot,
     /// A WebSocket of raw bytes.
     Pipe,
     /// A WebSocket of the messages of an import.

@@ -32,6 +32,9 @@ pub(crate) static TABLE: &[(&str, &[Route])] = &[
         get("/vms/{vm}/commands/{pid}", "Guests.PollCommand", "Get the result of a command"),
         get("/vms/{vm}/log", "Vms.Log", "Read the console log").kind(Kind::Log),
         get("/vms/{vm}/console", "Vms.Console", "Open the serial console").kind(Kind::Pipe),
+        get("/vms/{vm}/display", "Displays.ConnectDisplay", "Open the graphical console").kind(Kind::Pipe),
+        get("/vms/{vm}/screenshot", "Displays.Screenshot", "Take a screenshot").kind(Kind::Screenshot),
+        post("/vms/{vm}/send-keys", "Displays.SendKeys", "Press keys or type text"),
         get("/vms/{vm}/ports/{port}", "Vms.ConnectPort", "Connect to a vsock port").kind(Kind::Pipe),
         get("/vms/{vm}/export", "Imports.ExportVm", "Download a VM as an OVA").kind(Kind::Export),
     ]),
@@ -193,5 +196,6 @@ pub(super) static EXCLUDED: &[(&str, &str)] = &[
     ("Peer", "between agents"),
     ("PoolPeer", "between agents"),
     ("Raft", "between agents"),
+    ("VmDisplay", "between an agent and its VM processes"),
     ("VmProcess", "between an agent and its VM processes"),
 ];

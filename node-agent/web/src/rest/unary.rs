@@ -3,11 +3,11 @@
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, LOCATION, SET_COOKIE};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, SET_COOKIE};
 use http::{HeaderValue, StatusCode};
 use prost::Message as _;
 use prost_reflect::DynamicMessage;
-use proto::v1::{CommitResponse, LoginResponse, TaskRef};
+use proto::v1::{CommitResponse, LoginResponse, ScreenshotResponse, TaskRef};
 
 use super::call::{Call, convert};
 use super::problem::Problem;
@@ -38,6 +38,12 @@ pub(super) async fn serve(mut call: Call, body: Body) -> Result<Response, Proble
         }
     }
     Ok(response)
+}
+
+pub(super) async fn screenshot(call: Call) -> Result<Response, Problem> {
+    let request = call.message_of_url()?.encode_to_vec();
+    let answer = backend::unary(&call.client, call.route.call, request).await?;
+    Ok(([(CONTENT_TYPE, "image/png")], ScreenshotResponse::decode(answer)?.png).into_response())
 }
 
 /// A login or a renewal.
