@@ -2,18 +2,22 @@
 //! topology of this VM.
 //!
 //! Owns which features a guest sees. Never shows a feature whose state this VMM does not save:
-//! nested virtualization, the performance counters and control-flow enforcement (CET) are hidden.
+//! the performance counters and control-flow enforcement (CET) are hidden, and so is nested
+//! virtualization unless a machine asks for it.
 //!
 //! Facts: Intel SDM volume 2A "CPUID", AMD APM volume 3 appendix E, the kernel's
 //! Documentation/virt/kvm/x86/cpuid.rst.
 
 mod addresses;
+mod hyperv;
 mod masks;
 mod model;
 #[cfg(test)]
 mod model_tests;
+mod nested;
 #[cfg(test)]
 mod tables;
+mod topology;
 
 use kvm_bindings::{
     CpuId, KVM_CPUID_FLAG_SIGNIFCANT_INDEX, KVM_MAX_CPUID_ENTRIES, kvm_cpuid_entry2,
@@ -22,6 +26,7 @@ use kvm_ioctls::{Cap, Kvm};
 use serde::{Deserialize, Serialize};
 
 pub use model::{Cpu, CpuMismatch, host_arch_capabilities};
+pub(crate) use topology::Topology;
 
 /// One answer of the CPUID instruction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -202,10 +207,7 @@ impl CpuidList {
     /// # Errors
     /// [`CpuidError::Supported`] if KVM does not answer.
     pub fn supported(kvm: &Kvm) -> Result<Self, CpuidError> {
-        let supported =
-            kvm.get_supported_cpuid(KVM_MAX_CPUID_ENTRIES).map_err(CpuidError::Supported)?;
-        let mut list =
-            Self { entries: supported.as_slice().iter().map(CpuidEntry::from).collect() };
+        let mut list = Self::unmasked(kvm)?;
         let tsc_deadline = kvm.check_extension(Cap::TscDeadlineTimer);
         for entry in &mut list.entries {
             entry.hide_unsaved();
@@ -294,9 +296,15 @@ impl CpuidList {
     /// The answers for one vCPU of a VM with `vcpus` cores in one package, one thread each.
     #[must_use]
     pub fn for_vcpu(&self, vcpu: u8, vcpus: u8) -> Self {
-        let apic_id = u32::from(vcpu);
-        let cores = u32::from(vcpus.max(1));
-        let core_bits = cores.next_power_of_two().trailing_zeros();
+        self.for_vcpu_in(vcpu, Topology::flat(vcpus))
+    }
+
+    /// The answers for one vCPU of a VM with that topology. Each socket has its own L3 cache.
+    pub(crate) fn for_vcpu_in(&self, vcpu: u8, topology: Topology) -> Self {
+        let apic_id = u32::from(topology.apic_id(vcpu));
+        let (threads, in_socket) = (u32::from(topology.threads), topology.vcpus_in_socket());
+        let (thread_bits, core_bits) = (topology.thread_bits(), topology.core_bits());
+        let socket_bits = core_bits + thread_bits;
         let amd = matches!(self.vendor().as_str(), "AuthenticAMD" | "HygonGenuine");
         let mut list = self.clone();
         list.entries.retain(|entry| !matches!(entry.leaf, 0xb | 0x1f));
@@ -304,36 +312,37 @@ impl CpuidList {
             match entry.leaf {
                 0 => entry.eax = entry.eax.max(0xb),
                 1 => {
-                    let count = cores.next_power_of_two();
+                    let count = in_socket.next_power_of_two();
                     entry.ebx = entry.ebx & 0xffff | count << 16 | apic_id << 24;
                     entry.edx &= !LEAF1_EDX_HTT;
-                    if cores > 1 {
+                    if in_socket > 1 {
                         entry.edx |= LEAF1_EDX_HTT;
                     }
                 }
                 4 if entry.eax & 0x1f != 0 => {
                     let level = entry.eax >> 5 & 7;
-                    let sharing = if level >= 3 { (1 << core_bits) - 1 } else { 0 };
+                    let sharing = if level >= 3 { (1 << socket_bits) - 1 } else { threads - 1 };
                     entry.eax = entry.eax & 0x3fff | sharing << 14 | ((1 << core_bits) - 1) << 26;
                 }
                 0x8000_0001 if amd => {
                     entry.ecx &= !EXT1_ECX_CMP_LEGACY;
-                    if cores > 1 {
+                    if in_socket > 1 {
                         entry.ecx |= EXT1_ECX_CMP_LEGACY;
                     }
                 }
                 0x8000_0008 if amd => {
-                    entry.ecx = entry.ecx & !0xf0ff | core_bits << 12 | (cores - 1);
+                    entry.ecx = entry.ecx & !0xf0ff | socket_bits << 12 | (in_socket - 1);
                 }
                 0x8000_001d if entry.eax & 0x1f != 0 => {
                     let level = entry.eax >> 5 & 7;
-                    let sharing = if level >= 3 { cores - 1 } else { 0 };
+                    let sharing = if level >= 3 { in_socket - 1 } else { threads - 1 };
                     entry.eax = entry.eax & 0x3fff | sharing << 14;
                 }
                 0x8000_001e => {
                     entry.eax = apic_id;
-                    entry.ebx = apic_id;
-                    entry.ecx = 0;
+                    let core = (apic_id % (1 << socket_bits)) >> thread_bits;
+                    entry.ebx = (threads - 1) << 8 | core;
+                    entry.ecx = apic_id >> socket_bits;
                 }
                 // No guest's memory is encrypted. One that reads of SEV here asks a register that KVM refuses, and
                 // UEFI firmware does so before it can take an exception.
@@ -341,9 +350,9 @@ impl CpuidList {
                 _ => {}
             }
         }
-        // Extended topology: one thread a core, all cores in one package.
-        let topology = [(0, 0, 1, 1), (1, core_bits, cores, 2), (2, 0, 0, 0)];
-        for (level, shift, count, kind) in topology {
+        // Extended topology: the threads of a core, then those of a socket.
+        let levels = [(0, thread_bits, threads, 1), (1, socket_bits, in_socket, 2), (2, 0, 0, 0)];
+        for (level, shift, count, kind) in levels {
             list.entries.push(CpuidEntry {
                 leaf: 0xb,
                 subleaf: Some(level),

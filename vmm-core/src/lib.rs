@@ -4,6 +4,7 @@
 //! file sends is never a bug: no panic is reachable from it.
 
 pub mod acpi;
+mod affinity;
 pub mod boot;
 pub mod bus;
 pub mod cpuid;

@@ -6,12 +6,14 @@
 
 pub mod dirty;
 pub mod fault;
+mod host;
 pub mod hotplug;
 mod kernel_writes;
 pub mod layout;
 mod mapping;
 mod unused;
 
+pub(crate) use host::HostMemory;
 pub use kernel_writes::KernelWrites;
 pub use mapping::Written;
 pub(crate) use unused::{discard, release};
@@ -67,23 +69,30 @@ pub enum MemoryError {
 /// # Errors
 /// [`MemoryError`] if a size is impossible or the host refuses.
 pub fn create(memory_bytes: u64, firmware_bytes: u64) -> Result<GuestMemory, MemoryError> {
-    create_ranges(layout::ram_ranges(memory_bytes)?, firmware_bytes)
+    create_ranges_in(layout::ram_ranges(memory_bytes)?, firmware_bytes, None)
 }
 
-/// As [`create`], with a region for each of these ranges (start, bytes) of RAM.
-pub(crate) fn create_ranges(
+/// As [`create`], with a region for each of these ranges (start, bytes) of RAM, in `host` if given.
+pub(crate) fn create_ranges_in(
     mut ranges: Vec<(u64, u64)>,
     firmware_bytes: u64,
+    mut host: Option<HostMemory>,
 ) -> Result<GuestMemory, MemoryError> {
     let memory_bytes: u64 = ranges.iter().map(|(_, bytes)| bytes).sum();
-    ranges.extend(layout::firmware_range(firmware_bytes)?);
+    let firmware = layout::firmware_range(firmware_bytes)?;
+    ranges.extend(firmware);
     ranges.sort_unstable();
     let bytes = memory_bytes.saturating_add(firmware_bytes);
     let failed = |source| MemoryError::Map { bytes, source };
     let mut regions = Vec::new();
     for (start, length) in ranges {
         let length = usize::try_from(length).map_err(|_| MemoryError::Size(memory_bytes))?;
-        regions.push(mapping::region(start, length).map_err(failed)?);
+        let is_ram = firmware.is_none_or(|(first, _)| first != start);
+        let region = match &mut host {
+            Some(host) if is_ram => host.region(start, length),
+            _ => mapping::region(start, length),
+        };
+        regions.push(region.map_err(failed)?);
     }
     GuestMemory::from_regions(regions).map_err(|error| failed(error.into()))
 }

@@ -99,7 +99,11 @@ pub fn spawn<T: Send + 'static>(
         let why = "the calling thread is not allowed to start a vCPU thread";
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
     }
+    let unpinned = crate::affinity::before_pin();
     Builder::new().name(name.to_owned()).spawn(move || {
+        if let Some(Err(error)) = unpinned.map(|cpus| cpus.apply()) {
+            tracing::warn!(%error, "a device thread stays on the host CPU of a vCPU");
+        }
         if let Some(confine) = CONFINE.get() {
             if inherited & own == 0 {
                 confine(kind);

@@ -157,7 +157,8 @@ impl Machine {
             None
         };
 
-        let vcpus = Vcpus::create(kvm, &vm, vcpus, &config.cpuid, origin)?;
+        let tuning = pc.as_ref().map(|pc| pc.tuning.clone()).unwrap_or_default();
+        let vcpus = Vcpus::create(kvm, &vm, vcpus, &config.cpuid, &tuning, origin)?;
         let xsave_size = xsave_size(&vm);
         let msrs = vcpus.probe_msrs(kvm)?;
         let buses = Buses { port: Arc::new(ports), memory: Arc::new(mmio) };

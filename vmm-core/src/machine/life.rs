@@ -10,6 +10,7 @@ use super::chips::{ChipState, drop_missed_ticks};
 use super::error::os;
 use super::watch::DeadlineWatch;
 use super::{Machine, MachineError, RunState, VcpuCount};
+use crate::pc::layout::section::VCPU_EXTRA;
 use crate::state::{Section, find_section, read_sections, write_sections};
 use crate::vcpu::VcpuState;
 
@@ -26,6 +27,14 @@ struct Shape {
     vcpus: u8,
     memory_bytes: u64,
     vcpus_max: u8,
+}
+
+fn saved_vcpu(sections: &[Section], index: u16) -> Result<VcpuState, MachineError> {
+    let mut vcpu: VcpuState = find_section(sections, SECTION_VCPU, index)?.decode_exact(VERSION)?;
+    if vcpu.cpuid().has_nested() {
+        vcpu.nested = Some(find_section(sections, VCPU_EXTRA, index)?.decode_exact(VERSION)?);
+    }
+    Ok(vcpu)
 }
 
 impl Machine {
@@ -204,6 +213,9 @@ impl Machine {
         let mut sections = vec![Section::encode(SECTION_SHAPE, 0, SHAPE_VERSION, &self.shape())?];
         for (index, vcpu) in (0u16..).zip(self.save_vcpus()?) {
             sections.push(Section::encode(SECTION_VCPU, index, VERSION, &vcpu)?);
+            if let Some(bytes) = vcpu.nested {
+                sections.push(Section::encode(VCPU_EXTRA, index, VERSION, &bytes)?);
+            }
         }
         let chips = ChipState::save(&self.vm)?;
         sections.push(Section::encode(SECTION_CHIPS, 0, VERSION, &chips)?);
@@ -253,9 +265,7 @@ impl Machine {
         let sections = read_sections(bytes)?;
         self.check_shape(&sections)?;
         let chips: ChipState = find_section(&sections, SECTION_CHIPS, 0)?.decode_exact(VERSION)?;
-        let vcpus = (0..u16::from(self.vcpus().present())).map(|index| {
-            find_section(&sections, SECTION_VCPU, index)?.decode_exact::<VcpuState>(VERSION)
-        });
+        let vcpus = (0..u16::from(self.vcpus().present())).map(|index| saved_vcpu(&sections, index));
         let vcpus = vcpus.collect::<Result<Vec<_>, _>>()?;
 
         chips.restore_chips(&self.vm)?;

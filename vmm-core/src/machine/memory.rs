@@ -52,7 +52,8 @@ impl MadeMemory {
             ranges.push((start, bytes));
         }
         let low_end = ranges[0].1;
-        let ram = memory::create_ranges(ranges, firmware_bytes)?;
+        let host = pc.map_or(Ok(None), |pc| pc.tuning.host_memory(least))?;
+        let ram = memory::create_ranges_in(ranges, firmware_bytes, host)?;
         let region = HotplugRegion::with_hole(least, most, hole_start)?;
         let mut all = match &region {
             Some(region) => region.add_to(&ram)?,

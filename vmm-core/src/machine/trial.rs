@@ -11,6 +11,7 @@ use super::life::{SECTION_VCPU, VERSION};
 use super::vcpus::{Origin, Vcpus};
 use super::{Machine, MachineError, VcpuCount};
 use crate::cpuid::CpuidPolicy;
+use crate::pc::Tuning;
 use crate::state::{Section, find_section, read_sections, write_sections};
 use crate::vcpu::VcpuState;
 
@@ -33,10 +34,16 @@ impl Machine {
 }
 
 /// A temporary VM's only vCPU, which keeps the VM alive, and the size of its XSAVE area.
-fn temporary(kvm: &Kvm, vcpus_max: u8, cpu: &CpuidPolicy) -> Result<(Vcpus, usize), MachineError> {
+fn temporary(
+    kvm: &Kvm,
+    vcpus_max: u8,
+    cpu: &CpuidPolicy,
+    nested: bool,
+) -> Result<(Vcpus, usize), MachineError> {
     let vm = create_vm(kvm)?;
     vm.create_irq_chip().map_err(kvm_error("create the interrupt controllers"))?;
-    let vcpus = Vcpus::create(kvm, &vm, VcpuCount::new(1, vcpus_max), cpu, Origin::Restore)?;
+    let (count, tuning) = (VcpuCount::new(1, vcpus_max), Tuning { nested, ..Tuning::default() });
+    let vcpus = Vcpus::create(kvm, &vm, count, cpu, &tuning, Origin::Restore)?;
     Ok((vcpus, xsave_size(&vm)))
 }
 
@@ -50,7 +57,7 @@ pub fn sample_new_vcpu(
     vcpus_max: u8,
     cpu: &CpuidPolicy,
 ) -> Result<Vec<u8>, MachineError> {
-    let (vcpus, xsave_size) = temporary(kvm, vcpus_max, cpu)?;
+    let (vcpus, xsave_size) = temporary(kvm, vcpus_max, cpu, false)?;
     encode(&vcpus.present()[0].save(0, &vcpus.probe_msrs(kvm)?, xsave_size)?)
 }
 
@@ -61,8 +68,9 @@ pub fn sample_new_vcpu(
 pub fn try_vcpu_sample(kvm: &Kvm, vcpus_max: u8, sample: &[u8]) -> Result<(), MachineError> {
     let sections = read_sections(sample)?;
     let saved: VcpuState = find_section(&sections, SECTION_VCPU, 0)?.decode_exact(VERSION)?;
-    let (mut vcpus, xsave_size) = temporary(kvm, vcpus_max, &CpuidPolicy::Host)?;
-    vcpus.present_mut()[0].restore(0, &saved, xsave_size)
+    let nested = saved.cpuid().has_nested();
+    let (mut vcpus, xsave_size) = temporary(kvm, vcpus_max, &CpuidPolicy::Host, nested)?;
+    vcpus.present_mut()[0].restore(0, &saved.without_hyperv_msrs(), xsave_size)
 }
 
 /// Whether this host can give the sampled guest its TSC rate, if the guest relies on it. A restore only warns of that.

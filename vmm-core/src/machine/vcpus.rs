@@ -14,14 +14,17 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use kvm_bindings::{KVM_CAP_EXCEPTION_PAYLOAD, KVM_CAP_NESTED_STATE, kvm_enable_cap};
 use kvm_ioctls::{Kvm, VcpuFd, VmFd};
 
 use super::build::lock;
 use super::error::{kvm, os};
 use super::{Answer, Machine, MachineError, RunState, VcpuCount};
-use crate::cpuid::{CpuidList, CpuidPolicy};
+use crate::affinity;
+use crate::cpuid::{CpuidList, CpuidPolicy, Topology};
 use crate::legacy::slots::PROCESSORS_CHANGED;
-use crate::vcpu::{self, MsrIndices, VcpuContext, VcpuState, msr};
+use crate::pc::tuning::{Tuning, invalid};
+use crate::vcpu::{self, MsrIndices, VcpuContext, VcpuState, hyperv, msr, nested};
 
 /// How long all vCPUs may stand still because one of them does not leave the guest: it may wait for a device, which waits
 /// for its storage.
@@ -50,13 +53,21 @@ impl Vcpu {
     fn create(
         vm: &VmFd,
         index: u8,
-        host_cpuid: CpuidList,
-        cpuid: CpuidList,
+        topology: Topology,
+        host: &CpuidList,
+        model: &CpuidList,
     ) -> Result<Self, MachineError> {
-        let fd = vm.create_vcpu(u64::from(index)).map_err(kvm("create a vCPU"))?;
+        let [host_cpuid, cpuid] = [host, model].map(|list| list.for_vcpu_in(index, topology));
+        let fd = vm.create_vcpu(topology.apic_id(index).into()).map_err(kvm("create a vCPU"))?;
         fd.set_cpuid2(&cpuid.to_kvm()?).map_err(kvm("set a vCPU's CPUID"))?;
-        msr::initialize(&fd)
-            .map_err(|source| MachineError::Vcpu { index: index.into(), source })?;
+        let failed = |source| MachineError::Vcpu { index: index.into(), source };
+        msr::initialize(&fd).map_err(failed)?;
+        if cpuid.has_hyperv() {
+            hyperv::enable(&fd).map_err(failed)?;
+        }
+        if cpuid.has_vmx() {
+            nested::enable_vmx(&fd).map_err(failed)?;
+        }
         Ok(Self { fd: Arc::new(Mutex::new(fd)), host_cpuid, cpuid })
     }
 
@@ -77,7 +88,7 @@ impl Vcpu {
         saved: &VcpuState,
         xsave_size: usize,
     ) -> Result<(), MachineError> {
-        self.host_cpuid.covers(saved.cpuid())?;
+        self.host_cpuid.covers(&saved.cpuid().without_hyperv())?;
         saved
             .restore(&lock(&self.fd), xsave_size, false)
             .map_err(|source| MachineError::Vcpu { index, source })?;
@@ -94,6 +105,33 @@ pub(super) struct Vcpus {
     power_on: Vec<VcpuState>,
     threads: Vec<JoinHandle<()>>,
     pub(super) count: VcpuCount,
+    topology: Topology,
+    /// The host CPU of each, if they are pinned.
+    pins: Vec<u32>,
+}
+
+/// Prepares a VM without vCPUs for nested guests. Returns the CPUID to take VMX or SVM from.
+fn enable_nested(host: &Kvm, vm: &VmFd) -> Result<CpuidList, MachineError> {
+    let unmasked = CpuidList::unmasked(host)?;
+    if !unmasked.has_nested() || host.check_extension_raw(KVM_CAP_NESTED_STATE.into()) <= 0 {
+        let reason = "this host's KVM does not offer it: load kvm_intel or kvm_amd with nested=1";
+        return Err(invalid("enable nested virtualization", reason.to_owned()));
+    }
+    // Without it, a saved exception does not tell whether the guest's hypervisor may intercept it.
+    let mut payload = kvm_enable_cap { cap: KVM_CAP_EXCEPTION_PAYLOAD, ..Default::default() };
+    payload.args[0] = 1;
+    vm.enable_cap(&payload).map_err(kvm("enable nested virtualization"))?;
+    Ok(unmasked)
+}
+
+fn check_pins(pins: &[u32]) -> Result<(), MachineError> {
+    for cpu in pins {
+        if !affinity::can_pin(*cpu).map_err(os("pin a vCPU"))? {
+            let reason = format!("host CPU {cpu} is missing, offline or not allowed: change `cpu_pins`");
+            return Err(invalid("pin a vCPU", reason));
+        }
+    }
+    Ok(())
 }
 
 impl Vcpus {
@@ -103,9 +141,12 @@ impl Vcpus {
         vm: &VmFd,
         count: VcpuCount,
         policy: &CpuidPolicy,
+        tuning: &Tuning,
         origin: Origin,
     ) -> Result<Self, MachineError> {
-        let host = CpuidList::supported(kvm)?;
+        let topology = tuning.topology(count)?;
+        check_pins(&tuning.cpu_pins)?;
+        let mut host = CpuidList::supported(kvm)?;
         let model = match policy {
             CpuidPolicy::Host => &host,
             CpuidPolicy::Baseline(baseline) => {
@@ -113,24 +154,28 @@ impl Vcpus {
                 baseline
             }
         };
-        let model = match origin {
+        let mut model = match origin {
             Origin::Boot => model.for_boot(),
             Origin::Restore => model.clone(),
         };
-        let create = |index| {
-            let of = |list: &CpuidList| list.for_vcpu(index, count.possible());
-            Vcpu::create(vm, index, of(&host), of(&model))
-        };
+        if tuning.nested {
+            let unmasked = enable_nested(kvm, vm)?;
+            (host, model) = (host.with_nested(&unmasked), model.with_nested(&unmasked));
+        }
+        if tuning.hyperv {
+            model = model.with_hyperv();
+        }
+        let create = |index| Vcpu::create(vm, index, topology, &host, &model);
         let all = (0..count.present()).map(create).collect::<Result<_, _>>()?;
-        Ok(Self { all, power_on: Vec::new(), threads: Vec::new(), count })
+        let pins = tuning.cpu_pins.clone();
+        Ok(Self { all, power_on: Vec::new(), threads: Vec::new(), count, topology, pins })
     }
 
     /// Makes what is missing of so many, like the first one.
     fn create_more(&mut self, vm: &VmFd, present: u8) -> Result<(), MachineError> {
         for index in (0..present).skip(self.all.len()) {
             let Vcpu { host_cpuid, cpuid, .. } = &self.all[0];
-            let of = |list: &CpuidList| list.for_vcpu(index, self.count.possible());
-            let vcpu = Vcpu::create(vm, index, of(host_cpuid), of(cpuid))?;
+            let vcpu = Vcpu::create(vm, index, self.topology, host_cpuid, cpuid)?;
             self.all.push(vcpu);
         }
         Ok(())
@@ -316,11 +361,12 @@ impl Machine {
 
     /// Starts the threads of those among the first `count` that have none yet. They wait until the machine runs.
     pub(super) fn begin_threads(&self, vcpus: &mut Vcpus, count: u8) -> Result<(), MachineError> {
-        let Vcpus { all, threads, .. } = vcpus;
+        let Vcpus { all, threads, pins, .. } = vcpus;
         for (index, vcpu) in (0..count).zip(all.iter()).skip(threads.len()) {
             let vcpu = Arc::clone(&vcpu.fd);
             let context = VcpuContext { index, vcpu, ..self.context.clone() };
-            threads.push(vcpu::spawn(context).map_err(os("start a vCPU's thread"))?);
+            let pin = pins.get(usize::from(index)).copied();
+            threads.push(vcpu::spawn_pinned(context, pin).map_err(os("start a vCPU's thread"))?);
         }
         Ok(())
     }

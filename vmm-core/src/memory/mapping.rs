@@ -6,13 +6,14 @@
 //! 6.12 only those of whole huge pages. So a huge page more is mapped, and the region lies at the right place in that.
 
 use std::ops::Deref;
+use std::sync::Arc;
 
 use vm_memory::bitmap::{AtomicBitmap, Bitmap, NewBitmap, RefSlice, WithBitmapSlice};
 use vm_memory::mmap::{FromRangesError, MmapRegionBuilder};
 use vm_memory::{GuestAddress, GuestRegionMmap, MmapRegion};
 
 /// Bytes of a transparent huge page.
-const HUGE_PAGE: usize = 2 << 20;
+pub(super) const HUGE_PAGE: usize = 2 << 20;
 
 /// A region's dirty bitmap: one bit for each page, set by the VMM's own writes.
 ///
@@ -21,7 +22,7 @@ const HUGE_PAGE: usize = 2 << 20;
 #[derive(Debug, Default)]
 pub struct Written {
     pages: AtomicBitmap,
-    _around: Option<MmapRegion>,
+    _around: Option<Arc<MmapRegion>>,
 }
 
 impl Deref for Written {
@@ -68,13 +69,27 @@ pub(super) fn region(
 ) -> Result<GuestRegionMmap<Written>, FromRangesError> {
     let with_room = length.checked_add(HUGE_PAGE).ok_or(FromRangesError::InvalidGuestRegion)?;
     let around = MmapRegion::<()>::new(with_room)?;
-    let first = around.as_ptr().wrapping_add(distance(around.as_ptr().addr(), start));
+    let offset = distance(around.as_ptr().addr(), start);
+    region_in(Arc::new(around), offset, start, length)
+}
+
+/// The region of `length` bytes from `offset` on in a mapping.
+pub(super) fn region_in(
+    around: Arc<MmapRegion>,
+    offset: usize,
+    start: u64,
+    length: usize,
+) -> Result<GuestRegionMmap<Written>, FromRangesError> {
+    if offset.checked_add(length).is_none_or(|end| end > around.size()) {
+        return Err(FromRangesError::InvalidGuestRegion);
+    }
+    let first = around.as_ptr().wrapping_add(offset);
     let (protection, flags) = (around.prot(), around.flags());
     let written = Written { pages: AtomicBitmap::with_len(length), _around: Some(around) };
     let builder = MmapRegionBuilder::new_with_bitmap(length, written)
         .with_mmap_prot(protection)
         .with_mmap_flags(flags);
-    // SAFETY: less than a huge page and `length` bytes behind it lie in `around`, which has this protection and these flags.
+    // SAFETY: `length` bytes from `first` on lie in `around`, which has this protection and these flags.
     // The region owns it, by its bitmap, and hands out no more than a shared reference to that.
     let mapping = unsafe { builder.with_raw_mmap_pointer(first) }.build()?;
     // SAFETY: the range is that of `mapping`; the advice changes the size of its pages and nothing that is in them.
@@ -83,7 +98,7 @@ pub(super) fn region(
 }
 
 /// Bytes from an address here to the next one that is as far into its huge page as a guest's address is.
-fn distance(here: usize, guest: u64) -> usize {
+pub(super) fn distance(here: usize, guest: u64) -> usize {
     let within = usize::try_from(guest % HUGE_PAGE as u64).unwrap_or(0);
     within.wrapping_sub(here) % HUGE_PAGE
 }

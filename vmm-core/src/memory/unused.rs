@@ -52,6 +52,12 @@ pub(super) fn parts(
 /// `offset` and `bytes` are of whole pages of the region.
 fn discard_in(region: &Region, offset: usize, bytes: usize) -> io::Result<()> {
     let start = region.as_ptr().wrapping_add(offset);
+    if region.flags() & libc::MAP_HUGETLB != 0 {
+        // Reserved huge pages can only be freed whole, and are of no use to the host.
+        // SAFETY: as below.
+        unsafe { start.write_bytes(0, bytes) };
+        return Ok(());
+    }
     // SAFETY: the range lies in this region's own mapping, which lives for as long as the region, and of which there are
     // no references: only its content changes, as if the guest had written.
     let result = unsafe { libc::madvise(start.cast(), bytes, libc::MADV_DONTNEED) };

@@ -48,6 +48,8 @@ pub struct PcConfig {
     pub vfio: Option<super::vfio::VfioConfig>,
     /// Identity, clock and boot settings.
     pub platform: super::platform::PlatformConfig,
+    /// CPU topology and features, pinning, huge pages and NUMA.
+    pub tuning: super::Tuning,
     /// A TPM 2.0.
     pub tpm: Option<std::sync::Arc<super::tpm::Tpm>>,
     /// Secure Boot: system management mode, which alone can write the UEFI variables. The firmware

@@ -16,6 +16,7 @@ pub mod fake;
 pub mod layout;
 mod life;
 mod map;
+pub(crate) mod tuning;
 
 pub mod acpi;
 pub mod ahci;
@@ -32,6 +33,7 @@ pub use chipset::{Chipset, ConfigRegisters};
 pub use config::{DriveBus, NicModel, PcConfig};
 pub use device::{Backend, Device, DeviceState, Resources};
 pub use map::DeviceRam;
+pub use tuning::Tuning;
 
 pub(crate) use board::{Board, Loader};
 pub(crate) use build::{assemble, irq_lines};

@@ -4,7 +4,9 @@
 //! port and memory accesses go to the buses it is given.
 
 mod control;
+pub(crate) mod hyperv;
 pub(crate) mod msr;
+pub(crate) mod nested;
 mod pulse;
 mod run;
 pub(crate) mod smm;
@@ -12,7 +14,9 @@ mod state;
 mod throttle;
 
 pub use control::{PauseTimeout, VcpuControl};
+pub use hyperv::host_has_hyperv;
 pub use pulse::Pulse;
 pub use run::{Buses, VcpuContext, spawn};
+pub(crate) use run::spawn_pinned;
 pub use state::{MsrIndices, VcpuState, VcpuStateError, join_tsc};
 pub use throttle::Throttle;

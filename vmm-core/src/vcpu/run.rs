@@ -9,7 +9,8 @@ use kvm_bindings::KVM_RUN_X86_SMM;
 use kvm_ioctls::{VcpuExit, VcpuFd};
 
 use super::control::{Goal, KickTarget, VcpuControl, install_kick_handler};
-use super::smm;
+use super::{hyperv, smm};
+use crate::affinity;
 use crate::bus::Bus;
 use crate::gate::WriteGate;
 use crate::legacy::Notify;
@@ -63,11 +64,22 @@ enum After {
 /// # Errors
 /// What the operating system says.
 pub fn spawn(context: VcpuContext) -> io::Result<JoinHandle<()>> {
+    spawn_pinned(context, None)
+}
+
+/// Like [`spawn`], on one host CPU.
+pub(crate) fn spawn_pinned(context: VcpuContext, cpu: Option<u32>) -> io::Result<JoinHandle<()>> {
     install_kick_handler();
     let name = format!("vcpu{}", context.index);
     let control = context.control.clone();
     control.expect_thread();
-    let spawned = threads::spawn(Kind::Vcpu, &name, move || context.thread());
+    let spawned = threads::spawn(Kind::Vcpu, &name, move || {
+        // The CPU was usable when the machine was created.
+        if let Some(Err(error)) = cpu.map(affinity::pin) {
+            tracing::warn!(vcpu = context.index, cpu, %error, "cannot pin a vCPU");
+        }
+        context.thread();
+    });
     spawned.inspect_err(|_| control.forget_thread())
 }
 
@@ -177,6 +189,7 @@ impl VcpuContext {
             VcpuExit::Shutdown => {
                 return After::Stop(MachineEvent::Reset(ResetCause::TripleFault));
             }
+            VcpuExit::Hyperv => hyperv::handle_exit(vcpu),
             VcpuExit::Intr => return After::Interrupted,
             VcpuExit::IrqWindowOpen | VcpuExit::Hlt | VcpuExit::Nmi | VcpuExit::IoapicEoi(_) => {}
             VcpuExit::InternalError => return self.crashed(vcpu, &internal_error),

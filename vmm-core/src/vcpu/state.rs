@@ -6,7 +6,8 @@
 //!
 //! Order when writing: CPUID, TSC frequency, SREGS, REGS, XCRS, XSAVE, LAPIC, MSRs with the TSC
 //! first and TSC_DEADLINE last (it is dropped if the LAPIC's timer is not yet in that mode; a 0
-//! stays a 0: no timer was armed), debug registers, events, mp_state.
+//! stays a 0: no timer was armed), debug registers, events, mp_state. Nested state comes last: KVM
+//! checks it against EFER, the VMX capabilities and system management mode.
 //!
 //! The offsets between the vCPUs' TSCs are kept exactly, see [`VcpuState::restore_tsc_offset`].
 
@@ -19,7 +20,7 @@ use kvm_bindings::{
 use kvm_ioctls::{Kvm, VcpuFd};
 use serde::{Deserialize, Serialize};
 
-use super::msr;
+use super::{hyperv, msr, nested};
 use crate::cpuid::{CpuidError, CpuidList};
 use crate::kvm_ext;
 
@@ -105,6 +106,17 @@ impl MsrIndices {
         let readable = get_msrs(vcpu, &Self(indices))?;
         Ok(Self(readable.into_iter().map(|(index, _)| index).collect()))
     }
+
+    /// These, and those that only a vCPU with this CPUID has.
+    fn for_cpu(&self, cpuid: &CpuidList) -> Self {
+        let mut indices = self.0.clone();
+        if cpuid.has_hyperv() {
+            indices.extend(hyperv::SYNIC_MSRS.into_iter().flatten());
+            indices.sort_unstable_by_key(|index| msr_order(*index));
+            indices.dedup();
+        }
+        Self(indices)
+    }
 }
 
 /// The TSC first, its deadline last.
@@ -131,6 +143,9 @@ pub struct VcpuState {
     lapic: kvm_lapic_state,
     msrs: Vec<(u32, u64)>,
     debug_regs: kvm_debugregs,
+    /// Of a vCPU with VMX or SVM. It is saved in a section of its own.
+    #[serde(skip)]
+    pub(crate) nested: Option<Vec<u8>>,
 }
 
 impl VcpuState {
@@ -155,7 +170,9 @@ impl VcpuState {
         let xcrs = vcpu.get_xcrs().ok().filter(|xcrs| xcrs.nr_xcrs > 0);
         let xsave = kvm_ext::get_xsave(vcpu, xsave_size).map_err(part("save", "XSAVE area"))?;
         let lapic = vcpu.get_lapic().map_err(failed("local APIC"))?;
-        let msrs = get_msrs(vcpu, indices)?;
+        let msrs = get_msrs(vcpu, &indices.for_cpu(cpuid))?;
+        let nested = cpuid.has_nested().then(|| nested::save(vcpu));
+        let nested = nested.transpose().map_err(part("save", "nested state"))?;
         let tsc_offset = kvm_ext::tsc_offset(vcpu).map_err(part("save", "TSC offset"))?;
         let tsc_khz = vcpu.get_tsc_khz().ok();
         let cpuid = cpuid.clone();
@@ -172,6 +189,7 @@ impl VcpuState {
             lapic,
             msrs,
             debug_regs,
+            nested,
         })
     }
 
@@ -198,6 +216,12 @@ impl VcpuState {
             vcpu.set_cpuid2(&cpuid).map_err(failed("CPUID"))?;
             // Logged, and no reason to lose the VM: earlier releases showed every guest an invariant TSC.
             let _ = set_tsc_frequency(vcpu, self.tsc_khz);
+            if self.cpuid.has_hyperv() {
+                hyperv::enable(vcpu)?;
+            }
+        } else {
+            // KVM refuses the power-on registers until the vCPU has left VMX operation.
+            self.restore_nested(vcpu)?;
         }
         vcpu.set_sregs(&self.valid_sregs()).map_err(failed("system registers"))?;
         vcpu.set_regs(&self.regs).map_err(failed("registers"))?;
@@ -209,7 +233,19 @@ impl VcpuState {
         self.restore_msrs(vcpu, reset)?;
         vcpu.set_debug_regs(&self.debug_regs).map_err(failed("debug registers"))?;
         vcpu.set_vcpu_events(&self.valid_events()).map_err(failed("events"))?;
-        vcpu.set_mp_state(self.mp_state).map_err(failed("run state"))
+        vcpu.set_mp_state(self.mp_state).map_err(failed("run state"))?;
+        self.restore_nested(vcpu)
+    }
+
+    fn restore_nested(&self, vcpu: &VcpuFd) -> Result<(), VcpuStateError> {
+        let Some(state) = &self.nested else { return Ok(()) };
+        nested::restore(vcpu, state).map_err(part("restore", "nested state"))
+    }
+
+    /// The state for a VM without memory, in which KVM refuses the pages of Hyper-V.
+    pub(crate) fn without_hyperv_msrs(mut self) -> Self {
+        self.msrs.retain(|(index, _)| !hyperv::MSRS.contains(index));
+        self
     }
 
     /// Outside long mode a guest can load a code segment with the bit L, which means nothing there. KVM reports it, but
@@ -233,11 +269,12 @@ impl VcpuState {
     }
 
     /// The state as that of a vCPU that joins others: whenever it is restored, its TSC goes on with theirs. KVM sees to
-    /// that where 0 is written.
+    /// that where 0 is written. The Hyper-V MSRs that all vCPUs share are left to the first one.
     #[must_use]
     pub fn joining(mut self) -> Self {
         let tsc = self.msrs.iter_mut().filter(|(index, _)| *index == MSR_TSC);
         tsc.for_each(|(_, value)| *value = 0);
+        self.msrs.retain(|(index, _)| !hyperv::is_shared(*index));
         self
     }
 
@@ -251,6 +288,7 @@ impl VcpuState {
         ordered.retain(|(index, _)| {
             *index != msr::PERF_CAPABILITIES && !(reset && *index == msr::ARCH_CAPABILITIES)
         });
+        ordered.retain(|(index, _)| !nested::keeps_msr(*index, reset));
         ordered.sort_by_key(|(index, _)| msr_order(*index));
         let mut rest = ordered.as_slice();
         while !rest.is_empty() {
@@ -391,5 +429,16 @@ mod tests {
         let mut indices = [MSR_TSC_DEADLINE, 0xc000_0080, 0x4b56_4d01, MSR_TSC, 1];
         indices.sort_unstable_by_key(|index| msr_order(*index));
         assert_eq!(indices, [MSR_TSC, 1, 0x4b56_4d01, 0xc000_0080, MSR_TSC_DEADLINE]);
+    }
+
+    #[test]
+    fn the_synic_is_saved_between_the_hypercall_page_and_the_timers() {
+        let listed = vec![MSR_TSC, 0x4000_0000, 0x4000_0001, 0x4000_00b0, MSR_TSC_DEADLINE];
+        let listed = MsrIndices(listed);
+        assert_eq!(listed.for_cpu(&CpuidList::default()).0, listed.0);
+        let all = listed.for_cpu(&CpuidList::default().with_hyperv()).0;
+        assert_eq!(all[2..7], [0x4000_0001, 0x4000_0080, 0x4000_0082, 0x4000_0083, 0x4000_0090]);
+        assert_eq!(all[21..24], [0x4000_009f, 0x4000_00b0, 0x4000_00b1]);
+        assert_eq!(all[29..], [0x4000_00b7, MSR_TSC_DEADLINE]);
     }
 }

@@ -99,13 +99,15 @@ fn describe(board: &mut Board<'_>, config: &PcConfig) -> Result<Description, Mac
 }
 
 fn hardware(board: &Board<'_>, config: &PcConfig) -> Result<Hardware, MachineError> {
+    let topology = config.tuning.topology(board.vcpus)?;
+    let ram = layout::ram_ranges(board.memory_bytes)?;
     Ok(Hardware {
         vcpus: board.vcpus,
-        apic_ids: (0..board.vcpus.possible()).collect(),
-        sockets: 1,
-        threads_per_core: 1,
-        ram: layout::ram_ranges(board.memory_bytes)?,
-        nodes: Vec::new(),
+        apic_ids: (0..board.vcpus.possible()).map(|vcpu| topology.apic_id(vcpu)).collect(),
+        sockets: topology.sockets,
+        threads_per_core: topology.threads,
+        nodes: config.tuning.nodes(board.vcpus, &ram)?,
+        ram,
         has_firmware: !matches!(board.boot, BootSource::Linux { .. }),
         has_display: config.display,
         has_tpm: config.tpm.is_some(),
