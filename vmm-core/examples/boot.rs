@@ -5,20 +5,28 @@
 //! boot --kernel vmlinuz --initrd initrd.img --cmdline 'console=ttyS0' --cpus 4 --memory 256
 //! boot --firmware test.bin --memory 16
 //! boot --uefi /usr/share/OVMF/OVMF_CODE_4M.fd --variables copy-of-OVMF_VARS_4M.fd --disk installed.raw
+//! boot --q35 --firmware /usr/share/seabios/bios-256k.bin --cdrom install.iso:sata --restore-every 2000
 //! ```
 //! Memory is in MiB; with `--memory-max` the guest comes to that while it runs. A kernel is a bzImage, or an ELF image with
 //! a PVH entry. `--disk FILE[:ro]` may be given more than once, as may `--tap INTERFACE`; `--console` adds a virtio console
 //! that echoes. `--save FOLDER --save-at TEXT` saves the VM, in a new folder, when it has printed TEXT on its serial line,
 //! and ends; `--restore FOLDER` goes on with it. `--power-button-at TEXT` presses the button.
+//! `--restore-every MS` saves the running VM to temporary files, and goes on in a new machine, again and again.
+//! `--cdrom FILE` adds a CD-ROM drive. The flags of the Q35 machine are in `boot/pc.rs` and `boot/display.rs`.
 //! Exit status: 0 after a shutdown, 3 after a reset with `--no-reboot`, 1 after anything else.
 
+#[path = "boot/display.rs"]
+mod display;
+#[path = "boot/pc.rs"]
+mod pc;
+#[path = "boot/terminal.rs"]
+mod terminal;
+
 use std::fs::{File, OpenOptions};
-use std::io::{Read, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::RecvTimeoutError;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use kvm_ioctls::Kvm;
@@ -28,6 +36,8 @@ use vmm_core::memory::fault::Userfault;
 use vmm_core::migrate::Pagemap;
 use vmm_core::saved::{Loading, MEMORY_FILES, SavedFiles};
 use vmm_core::virtio::{BalloonControl, BlockConfig, ConsolePort, Image, NetConfig, Tap};
+
+use terminal::{Awaited, Terminal};
 
 type AnyError = Box<dyn std::error::Error>;
 
@@ -43,6 +53,7 @@ struct Options {
     memory_mib: u64,
     memory_max_mib: u64,
     disks: Vec<String>,
+    cdroms: Vec<String>,
     taps: Vec<String>,
     console: bool,
     save: Option<String>,
@@ -50,6 +61,8 @@ struct Options {
     restore: Option<String>,
     button_at: Option<String>,
     no_reboot: bool,
+    restore_every: Option<Duration>,
+    pc: pc::Options,
 }
 
 fn options() -> Result<Options, AnyError> {
@@ -59,6 +72,7 @@ fn options() -> Result<Options, AnyError> {
         match name.as_str() {
             "--no-reboot" => options.no_reboot = true,
             "--console" => options.console = true,
+            _ if options.pc.switch(&name) => (),
             _ => set(&mut options, &name, &mut arguments)?,
         }
     }
@@ -81,13 +95,15 @@ fn set(
         "--cpus" => options.cpus = value.parse()?,
         "--memory" => options.memory_mib = value.parse()?,
         "--memory-max" => options.memory_max_mib = value.parse()?,
-        "--disk" => options.disks.push(value),
-        "--tap" => options.taps.push(value),
+        "--disk" => options.disks.push(options.pc.disk(&value)),
+        "--cdrom" => options.cdroms.push(options.pc.cdrom(&value)),
+        "--tap" => options.taps.push(options.pc.nic(&value)),
         "--save" => options.save = Some(value),
         "--save-at" => options.save_at = Some(value),
         "--restore" => options.restore = Some(value),
         "--power-button-at" => options.button_at = Some(value),
-        _ => return Err(format!("unknown option {name}").into()),
+        "--restore-every" => options.restore_every = Some(Duration::from_millis(value.parse()?)),
+        _ => options.pc.set(name, value)?,
     }
     Ok(())
 }
@@ -119,6 +135,9 @@ fn config(options: &Options) -> Result<MachineConfig, AnyError> {
         let image = Image::from_file(file, Path::new(path), read_only)?;
         config.disks.push(BlockConfig { image, serial: format!("disk{index}") });
     }
+    for path in &options.cdroms {
+        config.cdroms.push(Image::from_file(open(path)?, Path::new(path), true)?);
+    }
     if options.console {
         let port = ConsolePort::new()?;
         config.console = Some(port.clone());
@@ -144,50 +163,43 @@ fn echo_console(port: &ConsolePort) {
     }
 }
 
-/// A text that the guest is to print, and whether it has.
-struct Awaited {
-    text: String,
-    printed: AtomicBool,
+/// A machine that boots, or one for a saved state.
+fn create(
+    kvm: &Kvm,
+    options: &Options,
+    is_incoming: bool,
+) -> Result<(Arc<Machine>, Receiver<MachineEvent>), AnyError> {
+    let config = config(options)?;
+    let (machine, events) = match (options.pc.config(&config)?, is_incoming) {
+        (None, false) => Machine::create(kvm, config),
+        (None, true) => Machine::create_incoming(kvm, config),
+        (Some(pc), false) => Machine::create_pc(kvm, config, pc),
+        (Some(pc), true) => Machine::create_pc_incoming(kvm, config, pc),
+    }?;
+    Ok((Arc::new(machine), events))
 }
 
-impl Awaited {
-    fn new(text: Option<&String>) -> Option<Arc<Self>> {
-        let text = text?.clone();
-        Some(Arc::new(Self { text, printed: AtomicBool::new(false) }))
+/// Lets a machine run that was created or restored.
+fn start(machine: &Machine, options: &Options, terminal: &mut Terminal) -> Result<(), AnyError> {
+    if options.memory_max_mib > 0 {
+        machine.set_memory(options.memory_max_mib << 20)?;
     }
-
-    fn look(&self, printed: &str) {
-        if printed.contains(&self.text) {
-            self.printed.store(true, Ordering::Relaxed);
-        }
-    }
+    machine.lock_images()?;
+    terminal.connect(machine);
+    machine.resume()?;
+    Ok(options.pc.display.serve(machine)?)
 }
 
-/// Prints what the guest prints, looks for what is awaited, and types what is typed here.
-fn connect(machine: &Arc<Machine>, awaited: Vec<Arc<Awaited>>) {
-    let output = machine.serial().output().clone();
-    std::thread::spawn(move || {
-        let mut offset = 0;
-        let mut line = String::new();
-        loop {
-            let chunk = output.wait(offset, 65536, Duration::from_secs(60));
-            offset = chunk.next_offset();
-            line.push_str(&String::from_utf8_lossy(&chunk.bytes));
-            awaited.iter().for_each(|awaited| awaited.look(&line));
-            line.drain(..line.rfind('\n').map_or(0, |end| end + 1));
-            let mut stdout = std::io::stdout();
-            if stdout.write_all(&chunk.bytes).and_then(|()| stdout.flush()).is_err() {
-                return;
-            }
-        }
-    });
-    let serial = machine.serial().clone();
-    std::thread::spawn(move || {
-        let mut buffer = [0; 256];
-        while let Ok(count @ 1..) = std::io::stdin().read(&mut buffer) {
-            serial.type_input(&buffer[..count]);
-        }
-    });
+/// Saves a paused machine to temporary files, and ends it: its images and taps are free then.
+fn save_and_end(machine: Arc<Machine>) -> Result<SavedFiles, AnyError> {
+    let memory: Result<_, _> = (0..MEMORY_FILES).map(|_| tempfile::tempfile()).collect();
+    let files = SavedFiles { memory: memory?, state: tempfile::tempfile()? };
+    let memory: Result<_, _> = files.memory.iter().map(File::try_clone).collect();
+    let same = SavedFiles { memory: memory?, state: files.state.try_clone()? };
+    machine.save(same, Pagemap::open().ok().as_ref())?;
+    machine.unlock_images()?;
+    machine.stop()?;
+    Ok(files)
 }
 
 /// The files of a saved VM.
@@ -215,31 +227,25 @@ fn main() -> Result<ExitCode, AnyError> {
     let options = options()?;
     let kvm = Kvm::new().map_err(|error| format!("/dev/kvm: {error}"))?;
     let begun = Instant::now();
+    let (mut machine, mut events) = create(&kvm, &options, options.restore.is_some())?;
     let mut loading = None;
-    let (machine, events) = match &options.restore {
-        None => Machine::create(&kvm, config(&options)?)?,
-        Some(folder) => {
-            let (machine, events) = Machine::create_incoming(&kvm, config(&options)?)?;
-            // Who may not answer page faults reads all of it first.
-            let faults = Userfault::open().ok().map(Arc::new);
-            loading = machine.restore(saved_files(folder, File::options().read(true))?, faults)?;
-            (machine, events)
-        }
-    };
-    if options.memory_max_mib > 0 {
-        machine.set_memory(options.memory_max_mib << 20)?;
+    if let Some(folder) = &options.restore {
+        // Who may not answer page faults reads all of it first, and so does who saves it again.
+        let faults = Userfault::open().ok().filter(|_| options.restore_every.is_none());
+        let files = saved_files(folder, File::options().read(true))?;
+        loading = machine.restore(files, faults.map(Arc::new))?;
     }
-    machine.lock_images()?;
-    let machine = Arc::new(machine);
     let save_at = Awaited::new(options.save_at.as_ref());
     let button_at = Awaited::new(options.button_at.as_ref());
-    connect(&machine, [&save_at, &button_at].into_iter().flatten().cloned().collect());
-    machine.resume()?;
+    let awaited = [&save_at, &button_at].into_iter().flatten().cloned();
+    let mut terminal = Terminal::new(awaited.collect());
+    start(&machine, &options, &mut terminal)?;
     eprintln!("boot: running after {} ms", begun.elapsed().as_millis());
     if options.restore.is_some() {
         wait_loaded(&machine, loading, begun);
     }
     let mut button = button_at;
+    let (mut resumed, mut restores) = (Instant::now(), 0_u64);
     loop {
         match events.recv_timeout(Duration::from_millis(20)) {
             Ok(MachineEvent::Reset(cause)) => {
@@ -257,7 +263,7 @@ fn main() -> Result<ExitCode, AnyError> {
             Err(RecvTimeoutError::Disconnected) => return Err("the machine is gone".into()),
             Err(RecvTimeoutError::Timeout) => {}
         }
-        let printed = |awaited: &Arc<Awaited>| awaited.printed.load(Ordering::Relaxed);
+        let printed = |awaited: &Arc<Awaited>| awaited.is_printed();
         if button.take_if(|button| printed(button)).is_some() {
             eprintln!("boot: power button, listened to: {}", machine.press_power_button());
         }
@@ -271,6 +277,21 @@ fn main() -> Result<ExitCode, AnyError> {
             machine.save(files, Pagemap::open().ok().as_ref())?;
             eprintln!("boot: saved in {} ms", asked.elapsed().as_millis());
             return Ok(ExitCode::SUCCESS);
+        }
+        if options.restore_every.is_some_and(|every| resumed.elapsed() >= every) {
+            let asked = Instant::now();
+            machine.pause()?;
+            // The event that has halted it comes first.
+            if machine.is_halted() {
+                continue;
+            }
+            terminal.disconnect();
+            let files = save_and_end(machine)?;
+            (machine, events) = create(&kvm, &options, true)?;
+            machine.restore(files, None)?;
+            start(&machine, &options, &mut terminal)?;
+            (resumed, restores) = (Instant::now(), restores + 1);
+            eprintln!("boot: restore {restores} took {} ms", asked.elapsed().as_millis());
         }
     }
 }

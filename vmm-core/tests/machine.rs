@@ -10,6 +10,8 @@ mod flash;
 mod flat;
 #[path = "machine/memory.rs"]
 mod memory;
+#[path = "machine/pc.rs"]
+mod pc;
 #[path = "machine/pvh.rs"]
 mod pvh;
 #[path = "machine/rubbish.rs"]

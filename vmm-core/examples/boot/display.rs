@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::net::UnixListener;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use flate2::Compression;
@@ -23,6 +23,14 @@ pub(crate) struct Options {
     vnc: Option<String>,
     screenshot: Option<String>,
     video_bios: Option<String>,
+    /// The display of the machine that runs.
+    shown: Shown,
+}
+
+type Shown = Arc<Mutex<Option<Arc<Display>>>>;
+
+fn current(shown: &Shown) -> Arc<Display> {
+    shown.lock().unwrap().clone().expect("it is set before the threads start")
 }
 
 impl Options {
@@ -48,22 +56,26 @@ impl Options {
         Ok(())
     }
 
-    /// To be called once the machine runs.
+    /// To be called for each machine, once it runs.
     pub(crate) fn serve(&self, machine: &Machine) -> io::Result<()> {
         let Some(display) = machine.display() else { return Ok(()) };
+        if self.shown.lock().unwrap().replace(display).is_some() {
+            return Ok(());
+        }
         if let Some(path) = &self.vnc {
-            let (listener, display) = (UnixListener::bind(path)?, Arc::clone(&display));
+            let (listener, shown) = (UnixListener::bind(path)?, Arc::clone(&self.shown));
             std::thread::spawn(move || {
                 for stream in listener.incoming().map_while(Result::ok) {
-                    if let Err(error) = display.serve(stream, "boot") {
+                    if let Err(error) = current(&shown).serve(stream, "boot") {
                         eprintln!("boot: {error}");
                     }
                 }
             });
         }
         if let Some(path) = self.screenshot.clone() {
+            let shown = Arc::clone(&self.shown);
             std::thread::spawn(move || {
-                if let Err(error) = keep_screenshot(&display, &path) {
+                if let Err(error) = keep_screenshot(&shown, &path) {
                     eprintln!("boot: {path}: {error}");
                 }
             });
@@ -72,10 +84,10 @@ impl Options {
     }
 }
 
-fn keep_screenshot(display: &Display, path: &str) -> io::Result<()> {
+fn keep_screenshot(shown: &Shown, path: &str) -> io::Result<()> {
     let (partial, mut written) = (format!("{path}.partial"), Frame::default());
     loop {
-        let frame = display.screenshot();
+        let frame = current(shown).screenshot();
         if frame != written {
             std::fs::write(&partial, png(&frame)?)?;
             std::fs::rename(&partial, path)?;

@@ -13,6 +13,8 @@ use crate::interrupt::fake::FakePlatform;
 use crate::machine::{MachineEvent, ResetCause};
 use crate::memory::layout;
 use crate::virtio::testing::wait;
+
+const LAST_SLOT: u8 = SLOTS - 1;
 use crate::virtio::{Backing, DeviceQueue, Run, no_events};
 
 const WINDOW: u64 = 0xc000_0000;
