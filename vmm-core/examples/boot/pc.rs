@@ -1,9 +1,11 @@
 //! The Q35 machine. `--q35` selects it, and so does each of its other flags:
 //!
 //! - `--disk FILE:sata`, `--disk FILE:scsi`, `--cdrom FILE:sata` and `--tap INTERFACE:e1000`
-//! - `--display`, `--tablet`, and those of [`super::display`]
+//! - `--display`, `--tablet`, `--usb /dev/bus/usb/BUS/DEVICE` (repeatable), and those of [`super::display`]
 //! - `--boot-order cdrom0,disk0,nic0`, `--pxe-rom FILE` (repeatable), `--rtc-offset SECONDS`
 //! - `--tpm FILE`, whose state file is created if it is missing, and `--secure-boot`
+//! - `--sockets N`, `--threads N`, `--numa N`, `--hugepages BYTES`, `--hyperv`, `--nested`, and
+//!   `--pin CPU` and `--host-node N` (repeatable)
 
 use std::fs::File;
 use std::path::Path;
@@ -12,7 +14,7 @@ use uuid::Uuid;
 use vmm_core::machine::MachineConfig;
 use vmm_core::pc::platform::BootDevice;
 use vmm_core::pc::tpm::{STATE_BYTES, Swtpm, Tpm};
-use vmm_core::pc::{DriveBus, NicModel, PcConfig};
+use vmm_core::pc::{DriveBus, NicModel, PcConfig, Tuning};
 use vmm_core::virtio::Image;
 
 use super::{AnyError, display};
@@ -28,8 +30,10 @@ pub(crate) struct Options {
     nic_models: Vec<NicModel>,
     boot_order: Vec<BootDevice>,
     pxe_roms: Vec<String>,
+    usb_devices: Vec<String>,
     rtc_offset: i32,
     tpm: Option<String>,
+    tuning: Tuning,
     pub(crate) display: display::Options,
 }
 
@@ -38,6 +42,8 @@ impl Options {
     pub(crate) fn switch(&mut self, name: &str) -> bool {
         match name {
             "--q35" => (),
+            "--hyperv" => self.tuning.hyperv = true,
+            "--nested" => self.tuning.nested = true,
             "--display" => self.has_display = true,
             "--tablet" => self.tablet = true,
             "--secure-boot" => self.secure_boot = true,
@@ -53,7 +59,14 @@ impl Options {
                 self.boot_order = value.split(',').map(boot_device).collect::<Result<_, _>>()?;
             }
             "--pxe-rom" => self.pxe_roms.push(value),
+            "--usb" => self.usb_devices.push(value),
             "--rtc-offset" => self.rtc_offset = value.parse()?,
+            "--sockets" => self.tuning.sockets = value.parse()?,
+            "--threads" => self.tuning.threads = value.parse()?,
+            "--numa" => self.tuning.numa_nodes = value.parse()?,
+            "--hugepages" => self.tuning.huge_page_bytes = Some(value.parse()?),
+            "--pin" => self.tuning.cpu_pins.push(value.parse()?),
+            "--host-node" => self.tuning.host_nodes.push(value.parse()?),
             "--tpm" => self.tpm = Some(value),
             _ if self.display.set(name, &value) => (),
             _ => return Err(format!("unknown option {name}").into()),
@@ -105,12 +118,16 @@ impl Options {
         config.nic_models.clone_from(&self.nic_models);
         (config.display, config.tablet) = (self.has_display, self.tablet);
         config.secure_boot = self.secure_boot;
+        config.tuning = self.tuning.clone();
         self.display.configure(&mut config)?;
         config.platform.smbios.uuid = Uuid::from_bytes(*b"holdfast-example");
         config.platform.generation_id = Some(Uuid::from_bytes(*b"first-generation"));
         config.platform.rtc_offset_seconds = self.rtc_offset;
         config.platform.boot_order.clone_from(&self.boot_order);
         config.platform.pxe_roms = self.pxe_roms.iter().map(File::open).collect::<Result<_, _>>()?;
+        for path in &self.usb_devices {
+            config.usb_devices.push(File::options().read(true).write(true).open(path)?);
+        }
         if let Some(path) = &self.tpm {
             let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
             if file.metadata()?.len() == 0 {

@@ -13,10 +13,9 @@ use crate::interrupt::fake::FakePlatform;
 use crate::machine::{MachineEvent, ResetCause};
 use crate::memory::layout;
 use crate::virtio::testing::wait;
-
-const LAST_SLOT: u8 = SLOTS - 1;
 use crate::virtio::{Backing, DeviceQueue, Run, no_events};
 
+const LAST_SLOT: u8 = SLOTS - 1;
 const WINDOW: u64 = 0xc000_0000;
 const ECAM: u64 = 0xe000_0000;
 const MESSAGE: u64 = 0xfee0_0000;
