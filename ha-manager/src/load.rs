@@ -21,8 +21,10 @@ pub(crate) const WHOLE: Share = 1 << 32;
 /// What VMs take of one node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Taken {
-    /// By configuration; this is what admission counts.
+    /// By configuration, without huge pages; this is what admission counts.
     pub(crate) memory_bytes: u64,
+    /// Of each of the node's pools of huge pages.
+    pub(crate) huge_bytes: [u64; 2],
     pub(crate) cpus: u64,
     pub(crate) vms: u64,
     used_cpu_milli: u64,
@@ -37,10 +39,15 @@ impl Takes {
     pub(crate) fn of(
         name: &Name,
         vm: &VmView,
+        state: &ClusterState,
         observations: &Observations,
         balance: Balance,
     ) -> Self {
-        let memory_bytes = vm_needs_bytes(vm.placement.memory_bytes);
+        let (mut memory_bytes, mut huge_bytes) = (vm_needs_bytes(vm.placement.memory_bytes), [0; 2]);
+        if let Some(pool) = state.rules.huge_pool(name) {
+            huge_bytes[pool] = vm.placement.memory_bytes;
+            memory_bytes = memory_bytes.saturating_sub(vm.placement.memory_bytes);
+        }
         let cpus = u64::from(vm.placement.cpus);
         // Nobody else asks for it.
         let used = match balance {
@@ -49,6 +56,7 @@ impl Takes {
         };
         Self(Taken {
             memory_bytes,
+            huge_bytes,
             cpus,
             vms: 1,
             used_cpu_milli: used.map_or(cpus.saturating_mul(1000), |used| used.cpu_milli),
@@ -59,12 +67,17 @@ impl Takes {
     pub(crate) fn memory_bytes(self) -> u64 {
         self.0.memory_bytes
     }
+
+    pub(crate) fn huge_bytes(self) -> [u64; 2] {
+        self.0.huge_bytes
+    }
 }
 
 impl Taken {
     pub(crate) fn plus(mut self, takes: Takes) -> Self {
         let Takes(more) = takes;
         self.memory_bytes = self.memory_bytes.saturating_add(more.memory_bytes);
+        self.huge_bytes = [0, 1].map(|at| self.huge_bytes[at].saturating_add(more.huge_bytes[at]));
         self.cpus = self.cpus.saturating_add(more.cpus);
         self.vms += more.vms;
         self.used_cpu_milli = self.used_cpu_milli.saturating_add(more.used_cpu_milli);
@@ -75,6 +88,7 @@ impl Taken {
     pub(crate) fn minus(mut self, takes: Takes) -> Self {
         let Takes(less) = takes;
         self.memory_bytes = self.memory_bytes.saturating_sub(less.memory_bytes);
+        self.huge_bytes = [0, 1].map(|at| self.huge_bytes[at].saturating_sub(less.huge_bytes[at]));
         self.cpus = self.cpus.saturating_sub(less.cpus);
         self.vms = self.vms.saturating_sub(less.vms);
         self.used_cpu_milli = self.used_cpu_milli.saturating_sub(less.used_cpu_milli);
@@ -154,7 +168,7 @@ impl Load {
                 places.to = Some(to);
                 load.begin_move(vm.placement.owner, to);
             }
-            let takes = Takes::of(name, vm, observations, balance);
+            let takes = Takes::of(name, vm, state, observations, balance);
             for node in [places.at, places.to].into_iter().flatten() {
                 load.take(node, takes);
             }

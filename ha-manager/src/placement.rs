@@ -100,6 +100,9 @@ pub enum Denied {
     /// Other VMs on the node have the devices of a mapping.
     #[error("other VMs use the node's PCI or USB devices that the VM needs")]
     DeviceTaken,
+    /// Too few of its reserved huge pages are left.
+    #[error("the node does not have enough free huge pages of the VM's size: reserve more")]
+    NoHugePages,
 }
 
 /// No node can take the VM; each with its reason.
@@ -198,7 +201,7 @@ impl<'a> Placer<'a> {
     }
 
     pub(crate) fn takes(&self, name: &Name, vm: &VmView) -> Takes {
-        Takes::of(name, vm, self.observations, self.policy.balance)
+        Takes::of(name, vm, self.state, self.observations, self.policy.balance)
     }
 
     /// Whether `node` can take the VM.
@@ -233,6 +236,9 @@ impl<'a> Placer<'a> {
         }
         self.check_node(wanted.vm, view, node, wanted.runs)?;
         self.check_devices(wanted.name, node, wanted.runs)?;
+        if wanted.runs {
+            self.check_huge_pages([takes], (node, view))?;
+        }
         // An HA VM that cannot stay is restarted there instead.
         if self.changes_vendor(wanted, view) && !(wanted.flees && wanted.vm.managed()) {
             return Err(Denied::OtherVendor);
@@ -245,6 +251,23 @@ impl<'a> Placer<'a> {
             Some(mates) => self.check_rules(wanted, takes, (node, view), mates),
             None => self.check_memory(wanted, takes.memory_bytes(), (node, view)),
         }
+    }
+
+    /// Whether the node has the huge pages for all of these VMs.
+    fn check_huge_pages(
+        &self,
+        all: impl IntoIterator<Item = Takes>,
+        (node, view): (NodeId, &NodeView),
+    ) -> Result<(), Denied> {
+        let mut needed = [0_u64; 2];
+        for takes in all {
+            needed = [0, 1].map(|pool| needed[pool].saturating_add(takes.huge_bytes()[pool]));
+        }
+        let fits = |pool: usize| {
+            let reserved = view.record.huge_bytes.unwrap_or_default()[pool];
+            needed[pool] <= reserved.saturating_sub(self.load.get(node).huge_bytes[pool])
+        };
+        (needed == [0, 0] || fits(0) && fits(1)).then_some(()).ok_or(Denied::NoHugePages)
     }
 
     /// A VM that stays stopped takes no device.
@@ -345,6 +368,10 @@ impl<'a> Placer<'a> {
         for name in &along {
             self.check_apart(name, node)?;
             self.check_devices(name, node, wanted.runs)?;
+        }
+        if wanted.runs {
+            let of = |name: &&Name| Some(self.takes(name, self.state.vms.get(*name)?));
+            self.check_huge_pages(mates.along.iter().filter_map(of).chain([takes]), (node, view))?;
         }
         let needed_bytes = takes.memory_bytes().saturating_add(mates.bytes);
         self.check_memory(wanted, needed_bytes, (node, view))

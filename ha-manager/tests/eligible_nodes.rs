@@ -233,3 +233,26 @@ fn a_drain_restarts_a_vm_only_where_its_device_is_free() {
     let actions = cluster.plan().actions;
     assert!(matches!(actions[..], [Action::Relocate { to, .. }] if to == id("node3")), "{actions:?}");
 }
+
+#[test]
+fn huge_pages_are_counted_by_size_and_apart_from_other_memory() {
+    let vms = ["a", "b", "c", "d"].map(|vm| format!("vm {vm} on node1 recovering ha")).join("\n");
+    let mut cluster = Cluster::new(&format!("node1 dead fenced\n{OTHERS}\n{vms}"));
+    // More than the ordinary memory of node3.
+    for vm in ["a", "b", "c"] {
+        cluster.state.vms.get_mut(&name(vm)).unwrap().placement.memory_bytes = 2 << 30;
+    }
+    cluster.state.nodes.get_mut(&id("node3")).unwrap().record.huge_bytes = Some([3 << 30, 0]);
+    let sizes = [("a", 1 << 30), ("b", 2 << 20), ("c", 2 << 20)];
+    let sizes = sizes.map(|(vm, bytes)| (name(vm), proto::ByteSize(bytes)));
+    cluster.state.rules = Arc::new(Rules::default().with_huge_pages(sizes));
+    let mut actions = cluster.actions();
+    actions.sort();
+    assert_eq!(actions[..2], ["start b g3 r40 on node3", "start d g3 r40 on node2"]);
+    assert!(actions[2].starts_with("unplaceable a "), "{actions:?}");
+    assert!(actions[3].starts_with("unplaceable c "), "{actions:?}");
+    let Cluster { state, observations, policy, .. } = &cluster;
+    let (a, vm) = (name("a"), &state.vms[&name("a")]);
+    let on_node3 = check_start(state, observations, policy, &a, vm, id("node3"));
+    assert_eq!(on_node3, Err(Denied::NoHugePages));
+}

@@ -176,12 +176,15 @@ impl Node {
         let watchdog = self.watchdog.borrow().clone();
         // A watchdog that could take longer is never accepted, so the value holds across a change of device.
         let reset_ms = self.lease.timing().watchdog_timeout_s() * 1000;
+        let huge_bytes = crate::host::hardware::huge_bytes().filter(|_| !self.config.node.witness);
+        let reserved_bytes: u64 = huge_bytes.iter().flatten().sum();
         NodeRecord {
             node_id: self.id,
             name: self.name(),
             api_address: self.config.advertised_api(),
             cpus: self.hardware.cpus,
-            memory_bytes: self.hardware.memory_bytes,
+            memory_bytes: self.hardware.memory_bytes.saturating_sub(reserved_bytes),
+            huge_bytes,
             maintenance: present.is_some_and(|record| record.maintenance),
             cpuid: hardware.cpuid,
             watchdog_reset_ms: if watchdog.is_empty() { 0 } else { reset_ms },

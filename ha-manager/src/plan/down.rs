@@ -197,7 +197,10 @@ impl<'a> Planner<'a> {
 
     fn is_constrained(&self, name: &Name) -> bool {
         let rules = &self.state().rules;
-        rules.mention(name) || rules.unreadable.holds(name) || rules.copies(name).is_some()
+        rules.mention(name)
+            || rules.unreadable.holds(name)
+            || rules.copies(name).is_some()
+            || rules.huge_pool(name).is_some()
     }
 
     fn remember_no_place(&mut self, name: &Name, vm: &'a VmView, no_place: &NoPlace) {

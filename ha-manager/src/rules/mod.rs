@@ -15,7 +15,7 @@ use std::fmt;
 use std::iter::Peekable;
 
 use proto::documents::{RuleSpec, RulesDocument};
-use proto::{Name, NodeId};
+use proto::{ByteSize, Name, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::{Devices, Unreadable};
@@ -82,6 +82,8 @@ pub struct Rules {
     /// See [`Rules::with_copies`].
     copies: BTreeMap<Name, BTreeSet<NodeId>>,
     devices: Devices,
+    /// The page size of each VM with huge pages.
+    huge_pages: BTreeMap<Name, ByteSize>,
     pub(crate) unreadable: Unreadable,
 }
 
@@ -156,6 +158,18 @@ impl Rules {
             self.of.entry(vm.clone()).or_default();
         }
         Self { devices, ..self }
+    }
+
+    /// Adds VMs whose memory consists of a node's reserved huge pages, each with its page size.
+    #[must_use]
+    pub fn with_huge_pages(mut self, vms: impl IntoIterator<Item = (Name, ByteSize)>) -> Self {
+        self.huge_pages.extend(vms);
+        self
+    }
+
+    /// The index in a node's `huge_bytes` of the pages that the VM needs, if it needs any.
+    pub(crate) fn huge_pool(&self, vm: &Name) -> Option<usize> {
+        self.huge_pages.get(vm).map(|size| usize::from(size.0 > 2 << 20))
     }
 
     /// See [`Self::with_devices`].

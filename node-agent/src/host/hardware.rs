@@ -37,6 +37,16 @@ pub fn memory_total_bytes() -> u64 {
     meminfo_bytes("MemTotal")
 }
 
+/// Bytes of reserved huge pages, used or not: those of 2 MiB, and those of 1 GiB. `None`: there are none.
+pub(crate) fn huge_bytes() -> Option<[u64; 2]> {
+    let reserved = |kib: u64| {
+        let path = format!("/sys/kernel/mm/hugepages/hugepages-{kib}kB/nr_hugepages");
+        let pages = std::fs::read_to_string(path).unwrap_or_default();
+        pages.trim().parse::<u64>().unwrap_or(0).saturating_mul(kib << 10)
+    };
+    Some([2 << 10, 1 << 20].map(reserved)).filter(|bytes| *bytes != [0, 0])
+}
+
 /// What could be used now.
 #[must_use]
 pub fn memory_available_bytes() -> u64 {

@@ -164,6 +164,7 @@ impl Incoming {
             )));
         }
         if request.post_copy {
+            vm_process::check_post_copy(spec.get()).map_err(MigrationError::Request)?;
             // The VM's process opens its own, with the same rights.
             drop(Userfault::open().map_err(MigrationError::NoPostCopy)?);
         }

@@ -12,7 +12,7 @@ use ha_manager::{ClusterState, Devices, Mobility, Policy, Timing, VmView};
 use proto::documents::{MappingsDocument, NetworksDocument, StorageDocument};
 use proto::record::{DiskClaim, Placement, SnapshotRecord};
 use proto::v1::HaUnreadable;
-use proto::{Name, NodeId, Revision, ValidatedVmSpec, VmSpec, keys};
+use proto::{ByteSize, Name, NodeId, Revision, ValidatedVmSpec, VmSpec, keys};
 use serde::de::DeserializeOwned;
 
 use super::addresses::{Addresses, GuestAddress};
@@ -48,6 +48,8 @@ pub(super) struct Index {
     eligible: BTreeMap<Name, BTreeSet<NodeId>>,
     /// What the VMs need of passthrough devices, without the supply.
     devices: Devices,
+    /// The page size of each VM with huge pages.
+    huge_pages: BTreeMap<Name, ByteSize>,
     replicas: Replicas,
     addresses: Addresses,
     pub(super) vmids: Vmids,
@@ -84,6 +86,7 @@ impl Default for Index {
             users: BTreeMap::new(),
             eligible: BTreeMap::new(),
             devices: Devices::default(),
+            huge_pages: BTreeMap::new(),
             replicas: Replicas::default(),
             addresses: Addresses::default(),
             vmids: Vmids::default(),
@@ -157,7 +160,8 @@ impl Index {
             let read = self.cluster_keys.entries::<MappingsDocument>(keys::MAPPINGS_DOCUMENT);
             findings.add(keys::MAPPINGS_DOCUMENT, &read.skipped, unreadable::MAPPING);
             let devices = mappings::with_supply(self.devices.clone(), &read.value, &wanted.0);
-            new.state.rules = Arc::new(Arc::unwrap_or_clone(new.state.rules).with_devices(devices));
+            let rules = Arc::unwrap_or_clone(new.state.rules).with_devices(devices);
+            new.state.rules = Arc::new(rules.with_huge_pages(self.huge_pages.clone()));
             new.pools = self.storage.value.records();
             let old = Arc::make_mut(&mut self.snapshot);
             new.state.vms = take(&mut old.state.vms);
@@ -249,6 +253,7 @@ impl Index {
         if self.devices.set_needs(&name, Vec::new()) {
             self.derived_for = None;
         }
+        self.set_huge_pages(&name, None);
         self.set_eligible(&name, None);
         self.set_held(&name, false);
         Arc::make_mut(&mut self.snapshot).state.vms.remove(&name);
@@ -315,10 +320,22 @@ impl Index {
         if self.devices.set_needs(&name, spec.map(mappings::needs).unwrap_or_default()) {
             self.derived_for = None;
         }
+        let page_size = spec.and_then(|spec| spec.hugepages);
+        self.set_huge_pages(&name, page_size);
         self.set_eligible(&name, eligible);
         self.set_held(&name, is_held);
         let view = VmView { placement, mod_revision, mobility, wishes };
         Arc::make_mut(&mut self.snapshot).state.vms.insert(name, view);
+    }
+
+    fn set_huge_pages(&mut self, name: &Name, page_size: Option<ByteSize>) {
+        let before = match page_size {
+            Some(size) => self.huge_pages.insert(name.clone(), size),
+            None => self.huge_pages.remove(name),
+        };
+        if before != page_size {
+            self.derived_for = None;
+        }
     }
 
     fn set_held(&mut self, name: &Name, is_held: bool) {

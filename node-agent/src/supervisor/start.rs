@@ -315,7 +315,7 @@ impl Supervisor {
         let reserve = self.shared.config.reserve_memory_bytes;
         let percent = self.shared.overcommit.load(Ordering::Acquire);
         let available_bytes = HostMemory::read().left(reserve, promised, starting, percent);
-        let needed_bytes = vm_needs_bytes(launch.spec.memory.0);
+        let needed_bytes = ordinary_bytes(launch);
         if needed_bytes > available_bytes {
             return Err(StartError::Memory { name, needed_bytes, available_bytes });
         }
@@ -324,7 +324,7 @@ impl Supervisor {
 
     /// Takes the name, a user id and the memory, or says why not.
     fn reserve(&self, launch: &Launch) -> Result<Option<u32>, StartError> {
-        let memory_bytes = vm_needs_bytes(launch.spec.memory.0);
+        let memory_bytes = ordinary_bytes(launch);
         let mut vms = self.vms();
         self.check_room_beside(&vms, launch)?;
         let base = self.shared.config.uid_base.filter(|_| nix::unistd::geteuid().is_root());
@@ -433,6 +433,12 @@ impl Entry {
             Self::Live(live) => live.state.uid,
         }
     }
+}
+
+/// What a VM needs of the available memory. Huge pages are no part of that: its process reserves them.
+fn ordinary_bytes(launch: &Launch) -> u64 {
+    let memory_bytes = launch.spec.memory.0;
+    vm_needs_bytes(memory_bytes).saturating_sub(launch.spec.hugepages.map_or(0, |_| memory_bytes))
 }
 
 /// The same VM gets the same user as long as no other VM here has it.

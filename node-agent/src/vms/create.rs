@@ -174,13 +174,18 @@ pub(crate) fn choose(
     Ok(id)
 }
 
-/// The configuration with the passthrough devices of a VM that is not in it yet, if it has any.
+/// The configuration with the passthrough devices and huge pages of a VM that is not in it yet, if it has any.
 fn with_devices(snapshot: &Snapshot, spec: &VmSpec) -> Option<Snapshot> {
-    let needs = Some(crate::store::mappings::needs(spec)).filter(|needs| !needs.is_empty())?;
+    let needs = crate::store::mappings::needs(spec);
+    if needs.is_empty() && spec.hugepages.is_none() {
+        return None;
+    }
     let mut devices = snapshot.state.rules.devices().clone();
     devices.set_needs(&spec.name, needs);
     let mut snapshot = snapshot.clone();
-    snapshot.state.rules = Arc::new(Arc::unwrap_or_clone(snapshot.state.rules).with_devices(devices));
+    let rules = Arc::unwrap_or_clone(snapshot.state.rules).with_devices(devices);
+    let huge_pages = spec.hugepages.map(|size| (spec.name.clone(), size));
+    snapshot.state.rules = Arc::new(rules.with_huge_pages(huge_pages));
     Some(snapshot)
 }
 

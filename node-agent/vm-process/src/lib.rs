@@ -49,6 +49,7 @@ mod startup;
 mod tap;
 pub mod text;
 mod tpm;
+mod tuning;
 mod vhost;
 mod vsock;
 mod written;
@@ -90,6 +91,7 @@ pub use passthrough::{HostDevice, Passthrough, ReservedByNode, WantedDevice};
 pub use rarp::rarp_frame;
 pub use startup::{GO, send_go};
 pub use tap::{Port, Tap, TapError, TapFiles, VNET_HEADER_BYTES};
+pub use tuning::check_post_copy;
 pub use vhost::open_vhost;
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -175,7 +177,7 @@ fn start(launch_file: &Path, startup: &StartupChannel) -> Result<Started, BoxErr
     jail::enter_namespaces()?;
     let opened = setup::open(&process, taps)?;
     jail::drop_privileges(&opened.root, process.uid)?;
-    jail::seccomp::install()?;
+    jail::seccomp::install_for(!process.launch.spec.cpu_pins.is_empty())?;
     threads::confine_with(jail::seccomp::confine);
     run(&process, opened)
 }

@@ -31,6 +31,7 @@ use super::folder::Folder;
 use super::handover::Arrivals;
 use super::launch::{Launch, ProcessLaunch};
 use super::tap::TapFiles;
+use super::tuning::check_post_copy;
 use super::{BoxError, tap, vhost};
 
 /// The console's log on disk is cut at this size.
@@ -91,6 +92,7 @@ pub(super) fn open(process: &ProcessLaunch, taps: Vec<TapFiles>) -> Result<Opene
     launch.check_cpu(&Cpu::of_host(&kvm)?, launch.goes_on())?;
     let mut pc = launch.spec.is_pc().then(|| super::pc::config(launch)).transpose()?;
     if let Some(pc) = &mut pc {
+        pc.tuning = super::tuning::of(&launch.spec, launch.cpus_max, &kvm)?;
         pc.tpm = super::tpm::open(process, &gate)?;
     }
     let (machine, events) = match (pc, launch.goes_on()) {
@@ -110,11 +112,12 @@ pub(super) fn open(process: &ProcessLaunch, taps: Vec<TapFiles>) -> Result<Opene
     // missing memory, among them threads of KVM's, for which its end waits.
     let faults = match &launch.incoming {
         Some(incoming) if incoming.post_copy => {
+            check_post_copy(&launch.spec)?;
             let opened = Userfault::open();
             Some(opened.map_err(|error| format!("post-copy needs userfaultfd: {error}"))?)
         }
         // Without, all of its memory is read before it goes on.
-        None if launch.goes_on() => Userfault::open().ok(),
+        None if launch.goes_on() && check_post_copy(&launch.spec).is_ok() => Userfault::open().ok(),
         _ => None,
     };
     let saved = saved_files(&launch.saved)?;

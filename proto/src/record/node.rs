@@ -16,8 +16,11 @@ pub struct NodeRecord {
     pub api_address: String,
     /// Logical CPUs.
     pub cpus: u32,
-    /// Memory that VMs may use, bytes.
+    /// Memory that VMs may use, bytes, without the reserved huge pages.
     pub memory_bytes: u64,
+    /// Bytes of reserved huge pages, used or not: those of 2 MiB, and those of 1 GiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub huge_bytes: Option<[u64; 2]>,
     /// Set by `node drain`, cleared by `node resume`: takes no VMs, gives its VMs away.
     #[serde(default)]
     pub maintenance: bool,

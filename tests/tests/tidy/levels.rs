@@ -17,6 +17,7 @@ const ADDED: &[(&str, u32)] = &[
     // If they are lost, they count as not reported until the node has published them again.
     ("NodeRecord.arch_capabilities", 0),
     ("NodeRecord.watchdog_reset_ms", 0),
+    ("NodeRecord.huge_bytes", 0),
     // If it is lost, a start shows no cause while it waits.
     ("Placement.waiting", 0),
     ("Waiting.generation", 0),

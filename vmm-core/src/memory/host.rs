@@ -12,6 +12,8 @@ use vm_memory::{GuestRegionMmap, MmapRegion};
 use super::mapping::{self, HUGE_PAGE, Written};
 
 const MPOL_BIND: libc::c_long = 2;
+/// Where mmap's flags have the logarithm of the page size.
+const MAP_HUGE_SHIFT: u32 = 26;
 
 /// The mapping, and how much of it has been given to regions.
 #[derive(Debug)]
@@ -65,7 +67,7 @@ impl HostMemory {
 
 /// Without MAP_NORESERVE the kernel reserves the pages now, so no later fault fails.
 fn map_huge(length: usize, page_bytes: u64) -> io::Result<MmapRegion> {
-    let size = page_bytes.trailing_zeros().cast_signed() << libc::MAP_HUGE_SHIFT;
+    let size = page_bytes.trailing_zeros().cast_signed() << MAP_HUGE_SHIFT;
     let builder = MmapRegionBuilder::<()>::new(length)
         .with_mmap_prot(libc::PROT_READ | libc::PROT_WRITE)
         .with_mmap_flags(libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_HUGETLB | size);

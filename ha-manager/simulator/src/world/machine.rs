@@ -160,6 +160,7 @@ impl World {
             maintenance: false,
             cpuid: Vec::new(),
             arch_capabilities: None,
+            huge_bytes: None,
             watchdog: if spec.watchdog { "model".to_owned() } else { String::new() },
             watchdog_reset_ms: self.timing.watchdog_timeout_s() * 1000,
             ha_without_watchdog: spec.ha_without_watchdog,

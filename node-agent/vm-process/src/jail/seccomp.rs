@@ -163,9 +163,14 @@ const KVM_TYPE: u64 = 0xae;
 /// # Errors
 /// [`FilterError`]; the process must not run its guest then.
 pub fn install() -> Result<(), FilterError> {
+    install_for(false)
+}
+
+/// Like [`install`]. With `pins`, each thread may choose its own host CPUs.
+pub(crate) fn install_for(pins: bool) -> Result<(), FilterError> {
     // Made once: threads of devices begin while a guest waits for them.
     let _ = OF_KINDS.set(Kind::ALL.into_iter().map(of_kind).collect::<Result<_, _>>()?);
-    for program in programs()? {
+    for program in programs(pins)? {
         apply_filter_all_threads(&program)?;
     }
     Ok(())
@@ -205,11 +210,15 @@ fn of_kind(kind: Kind) -> Result<BpfProgram, FilterError> {
     Ok(BpfProgram::try_from(filter)?)
 }
 
-fn programs() -> Result<Vec<BpfProgram>, FilterError> {
+fn programs(pins: bool) -> Result<Vec<BpfProgram>, FilterError> {
     let mut programs = Vec::new();
     for errno in [libc::ENOSYS, libc::EACCES] {
         let calls = REFUSED.iter().filter(|(_, answer)| *answer == errno);
-        let rules: Rules = calls.map(|(call, _)| (*call, Vec::new())).collect();
+        let mut rules: Rules = calls.map(|(call, _)| (*call, Vec::new())).collect();
+        if let Some(refused) = rules.get_mut(&libc::SYS_sched_setaffinity).filter(|_| pins) {
+            // Only for other threads then.
+            refused.push(SeccompRule::new(vec![SeccompCondition::new(0, Dword, Ne, 0)?])?);
+        }
         let answer = SeccompAction::Errno(errno.unsigned_abs());
         let filter = SeccompFilter::new(rules, SeccompAction::Allow, answer, TargetArch::x86_64)?;
         programs.push(BpfProgram::try_from(filter)?);
@@ -275,7 +284,7 @@ mod tests {
 
     #[test]
     fn the_filters_fit_the_kernel_and_leave_dangerous_calls_out() {
-        assert!(programs().unwrap().iter().all(|program| program.len() < 4096));
+        assert!(programs(true).unwrap().iter().all(|program| program.len() < 4096));
         assert!(Kind::ALL.iter().all(|kind| of_kind(*kind).unwrap().len() < 100));
         let rules = allowlist().unwrap();
         let dangerous = [
