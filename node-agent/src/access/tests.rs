@@ -76,7 +76,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
         a.difference(b).cloned().collect()
     };
     let sees = "Config.Get Config.History Config.Range Config.Watch Ha.Explain Ha.Status \
-                HaOperations.ListEvents Imports.ListCatalogue Membership.GetCaStatus \
+                HaOperations.ListEvents Imports.ListCatalogue Mappings.List \
+                Membership.GetCaStatus \
                 Membership.IssueClient Membership.ListCertificates Membership.Status \
                 Membership.WhoAmI Monitoring.Events Monitoring.ListLosses Monitoring.Measure \
                 Monitoring.Simulate Monitoring.UsageHistory Nodes.List Nodes.Show \
@@ -98,7 +99,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
                  Vms.Migrate Vms.Pause Vms.Reboot Vms.Rename Vms.Reset Vms.RestoreSnapshot \
                  Vms.Resume Vms.Shutdown Vms.Start Vms.Stop Volumes.MoveDisk Volumes.ResizeDisk";
     assert_eq!(more(&operator, &viewer).join(" "), works);
-    let administers = "Audit.List Ha.Arm Ha.Disarm HaOperations.Rehearse Membership.CreateToken \
+    let administers = "Audit.List Ha.Arm Ha.Disarm HaOperations.Rehearse Mappings.Create \
+                       Mappings.Delete Mappings.ListDevices Membership.CreateToken \
                        Membership.RemoveNode Membership.RenewCertificates \
                        Membership.RevokeCertificates Membership.RotateCa \
                        Membership.TransferLeader Membership.Verify Nodes.Check \

@@ -17,6 +17,7 @@ const LIBRARIES = {
   preact: ["preact", "preact/hooks", "preact/jsx-runtime", "@preact/signals"],
   lucide: ["lucide-preact"],
   diff: ["diff"],
+  novnc: ["@novnc/novnc"],
   uplot: ["uplot"],
   uqr: ["uqr"],
   xterm: ["@xterm/xterm", "@xterm/addon-fit"],
@@ -55,6 +56,22 @@ const importLibraries = {
   },
 };
 
+function licence(name, version) {
+  const file = (path) => read("node_modules", name, path).replaceAll("\r", "").trim();
+  if (name !== "@novnc/novnc") return file("LICENSE");
+  // The MPL asks where the source is. The DES code has its notices only in its first comment.
+  return [
+    `The unmodified source is at https://www.npmjs.com/package/${name}/v/${version}`,
+    ...["LICENSE.txt", "AUTHORS", "docs/LICENSE.MPL-2.0", "vendor/pako/LICENSE"].map(file),
+    /\/\*(.*?)\*\//s
+      .exec(file("core/crypto/des.js"))[1]
+      .replace(/^ \* ?/gm, "")
+      .trim(),
+  ]
+    .join("\n\n")
+    .replaceAll("*/", "* /");
+}
+
 /** A comment with the licence of each package that the input files belong to. */
 function notices(inputs) {
   const packages = new Set(inputs.flatMap((path) => /node_modules\/((?:@[^/]+\/)?[^/]+)/.exec(path)?.[1] ?? []));
@@ -62,7 +79,7 @@ function notices(inputs) {
     .sort()
     .map((name) => {
       const { version } = JSON.parse(read("node_modules", name, "package.json"));
-      return `/*! ${name} ${version}\n\n${read("node_modules", name, "LICENSE").replaceAll("\r", "").trim()}\n*/\n`;
+      return `/*! ${name} ${version}\n\n${licence(name, version)}\n*/\n`;
     })
     .join("");
 }
@@ -81,7 +98,7 @@ function usedIcons() {
 function libraryEntry(specifier) {
   if (specifier === "lucide-preact") return usedIcons();
   if (specifier === "diff") return 'export { structuredPatch } from "diff";';
-  if (specifier === "uplot") return 'export { default } from "uplot";';
+  if (["uplot", "@novnc/novnc"].includes(specifier)) return `export { default } from "${specifier}";`;
   return `export * from "${specifier}";`;
 }
 

@@ -12,6 +12,7 @@ import { useTasks } from "../../live/lists";
 import { useResource } from "../../live/resource";
 import { Changes } from "../history/changes";
 import { ConsoleTab } from "./console";
+import { DisplayTab, showsDisplay } from "./display";
 import { DocumentTab } from "./document";
 import { Hardware } from "./hardware/tab";
 import { vmActions } from "./lifecycle";
@@ -58,6 +59,7 @@ function RunningTask({ id }: { id: string }) {
 
 const TABS: { id: string; label: string; Content: (props: { vm: Vm }) => ComponentChildren }[] = [
   { id: "", label: "Summary", Content: Summary },
+  { id: "display", label: "Display", Content: DisplayTab },
   { id: "console", label: "Console", Content: ConsoleTab },
   { id: "hardware", label: "Hardware", Content: Hardware },
   { id: "snapshots", label: "Snapshots", Content: Snapshots },
@@ -70,7 +72,9 @@ const TABS: { id: string; label: string; Content: (props: { vm: Vm }) => Compone
 function Body({ vm, name, tab }: { vm: Vm; name: string; tab: string }) {
   const running = tasksOf(vm, useTasks().data?.tasks).filter((task) => task.state === "running");
   const Content = TABS.find(({ id }) => id === tab)?.Content;
-  const tabs = TABS.filter(({ id }) => !vm.template || !["console", "ha"].includes(id));
+  const tabs = TABS.filter(({ id }) =>
+    id === "display" ? showsDisplay(vm) : !vm.template || !["console", "ha"].includes(id),
+  );
   const tone = toneOf(vm.phase);
   return (
     <>
