@@ -1,3 +1,4 @@
+# shellcheck shell=bash disable=SC2154 # `top` is the caller's
 # Sourced by deploy/guest/uefi and deploy/guest/pc: a disk that UEFI firmware boots.
 
 # add_shim ROOT: adds Debian's signed shim and GRUB. That GRUB reads EFI/debian/grub.cfg.

@@ -42,7 +42,12 @@ impl Devices {
     }
 
     /// Whether the node has the VM's devices, beside those of the other VMs for which `is_there` holds.
-    pub(crate) fn suffice(&self, vm: &Name, node: NodeId, is_there: impl Fn(&Name) -> bool) -> bool {
+    pub(crate) fn suffice(
+        &self,
+        vm: &Name,
+        node: NodeId,
+        is_there: impl Fn(&Name) -> bool,
+    ) -> bool {
         self.needs(vm).iter().all(|mapping| {
             let has = self.supply.get(mapping).and_then(|nodes| nodes.get(&node));
             has.is_some_and(|has| {

@@ -43,7 +43,8 @@ impl Takes {
         observations: &Observations,
         balance: Balance,
     ) -> Self {
-        let (mut memory_bytes, mut huge_bytes) = (vm_needs_bytes(vm.placement.memory_bytes), [0; 2]);
+        let (mut memory_bytes, mut huge_bytes) =
+            (vm_needs_bytes(vm.placement.memory_bytes), [0; 2]);
         if let Some(pool) = state.rules.huge_pool(name) {
             huge_bytes[pool] = vm.placement.memory_bytes;
             memory_bytes = memory_bytes.saturating_sub(vm.placement.memory_bytes);

@@ -105,7 +105,8 @@ pub fn decide(
     starting: bool,
     may_start: bool,
 ) -> Step {
-    let handover = |placement| crate::handover::step(me, placement, process, may_start && !starting);
+    let handover =
+        |placement| crate::handover::step(me, placement, process, may_start && !starting);
     if let Some(step) = placement.and_then(handover) {
         return step;
     }

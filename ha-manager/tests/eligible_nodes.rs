@@ -231,7 +231,10 @@ fn a_drain_restarts_a_vm_only_where_its_device_is_free() {
     assert_eq!((to("node2"), to("node3")), (Err(Denied::DeviceTaken), Err(Denied::NoDevice)));
     share_devices(&mut cluster, &["node1", "node2", "node3"], &["a", "b"]);
     let actions = cluster.plan().actions;
-    assert!(matches!(actions[..], [Action::Relocate { to, .. }] if to == id("node3")), "{actions:?}");
+    assert!(
+        matches!(actions[..], [Action::Relocate { to, .. }] if to == id("node3")),
+        "{actions:?}"
+    );
 }
 
 #[test]

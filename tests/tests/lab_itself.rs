@@ -65,7 +65,7 @@ fn a_volatile_disk_loses_exactly_what_was_not_flushed() -> anyhow::Result<()> {
     const KEPT: u32 = 1_000_000;
     const LOST: u32 = 1_000_100;
     let options = Options { agent: false, ..Options::temporary(1) };
-    let machines = Machines { debian: None, volatile_disks: true };
+    let machines = Machines { volatile_disks: true, ..Machines::default() };
     let mut lab = Lab::up_machines(&options, &machines, &mut |text| println!("{text}"))?;
 
     // A failed file refuses writes through a loop device that was set up earlier.

@@ -52,7 +52,8 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
     let format = session.global.output;
     match command {
         Command::List => {
-            let list = session.call("list mappings", client.list(v1::ListMappingsRequest {})).await?;
+            let list =
+                session.call("list mappings", client.list(v1::ListMappingsRequest {})).await?;
             output::print(format, &list, |list| table(&list.mappings))
         }
         Command::Devices { node } => {
@@ -69,7 +70,8 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         }
         Command::Delete { name } => {
             let what = format!("delete mapping {name}");
-            let done = session.call(&what, client.delete(v1::DeleteMappingRequest { name })).await?;
+            let done =
+                session.call(&what, client.delete(v1::DeleteMappingRequest { name })).await?;
             output::print(format, &done, |_| format!("done: {what}"))
         }
     }

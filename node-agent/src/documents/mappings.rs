@@ -181,7 +181,8 @@ async fn common_id(
                 )));
             };
             if !id.is_empty() && id != device.id {
-                let cause = format!("device {address} of {node} is {}, but another is {id}", device.id);
+                let cause =
+                    format!("device {address} of {node} is {}, but another is {id}", device.id);
                 return Err(Failure::new(Reason::InvalidArgument, cause)
                     .with_remedy("create one mapping for each model"));
             }

@@ -18,7 +18,8 @@ use vmm_core::gate::boottime_ns;
 
 use super::pause::{self, micros};
 use super::{
-    CommitOutcome, Handover, LocalFiles, Manifest, MigrationError, PROTOCOL, SourceOptions, TargetPeer, cpu,
+    CommitOutcome, Handover, LocalFiles, Manifest, MigrationError, PROTOCOL, SourceOptions,
+    TargetPeer, cpu,
 };
 use crate::supervisor::{Stop, Supervisor, VmError, VmState};
 

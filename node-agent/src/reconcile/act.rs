@@ -3,8 +3,8 @@
 use ha_manager::handover::{self, Message};
 use ha_manager::locks::{delay_has_passed, pass_after_ms};
 use ha_manager::owner::{self, Ended, Step};
-use proto::{Name, NodeId};
 use proto::record::{EndProof, Phase, Placement, WaitCause};
+use proto::{Name, NodeId};
 
 use super::readiness;
 use super::{Memory, launch, locks, resume, wait};

@@ -74,7 +74,8 @@ impl Supervisor {
                 files.extend(open_vhost(files.len()));
             }
             let bus = model.word().to_owned();
-            let request = PlugRequest { queues: nic.queues.into(), mtu, bus, ..PlugRequest::default() };
+            let request =
+                PlugRequest { queues: nic.queues.into(), mtu, bus, ..PlugRequest::default() };
             live.plug(files, &Backing::Nic(nic.mac), request).await?;
         }
         for (number, disk) in (0..).zip(&launch.disks).skip(has.disks.len()) {

@@ -33,13 +33,13 @@ mod health;
 mod heartbeat;
 mod in_flight;
 mod launch;
-mod roms;
 mod left;
 mod memory;
 mod passthrough;
 mod process;
 mod program;
 mod rebuild;
+mod roms;
 mod sockets;
 mod start;
 #[cfg(test)]
@@ -682,7 +682,11 @@ impl Supervisor {
     }
 
     /// Source side: the handover record is committed, so the process may give the VM away.
-    pub(crate) async fn allow_handover(&self, name: &Name, migration_id: &str) -> Result<(), VmError> {
+    pub(crate) async fn allow_handover(
+        &self,
+        name: &Name,
+        migration_id: &str,
+    ) -> Result<(), VmError> {
         self.live(name)?.set_handover(migration_id, true).await
     }
 

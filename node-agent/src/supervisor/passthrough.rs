@@ -33,7 +33,8 @@ impl Supervisor {
             Err(_) => Err("a device does not leave its driver: see `dmesg` on the node".to_owned()),
         };
         let name = launch.name.clone();
-        launch.passthrough.devices = claimed.map_err(|reason| StartError::Refused { name, reason })?;
+        launch.passthrough.devices =
+            claimed.map_err(|reason| StartError::Refused { name, reason })?;
         Ok(())
     }
 

@@ -22,7 +22,10 @@ fn find_in(spec: &VmSpec, directories: &[&Path]) -> Result<PcLaunch, StorageErro
     if !spec.is_pc() || spec.boot.kernel.is_some() {
         return Ok(pc);
     }
-    let rom = |file: &str, package: &str, is_needed: bool| -> Result<Option<PathBuf>, StorageError> {
+    let rom = |file: &str,
+               package: &str,
+               is_needed: bool|
+     -> Result<Option<PathBuf>, StorageError> {
         let found = directories.iter().map(|it| it.join(file)).find(|path| path.is_file());
         if found.is_none() && is_needed {
             let cause = format!(

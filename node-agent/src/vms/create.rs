@@ -8,7 +8,8 @@ use ha_manager::{Mobility, Observations, VmView, check_stopped, place_stopped};
 use proto::record::{Phase, Placement, PoolRecord};
 use proto::v1::{CreateVmRequest, CreateVmResponse};
 use proto::{
-    DiskSpec, MachineType, Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, VmSpec, keys, parse_image,
+    DiskSpec, MachineType, Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, VmSpec, keys,
+    parse_image,
 };
 
 use super::start::start;

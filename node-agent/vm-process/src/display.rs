@@ -64,7 +64,7 @@ impl VmDisplay for Service {
         ours.set_nonblocking(true).map_err(failed)?;
         let (reader, writer) = UnixStream::from_std(ours).map_err(failed)?.into_split();
         self.with_display(move |control, display| {
-            display.serve(theirs, &control.name.to_string()).map_err(refused)
+            display.serve(theirs, control.name.as_ref()).map_err(refused)
         })
         .await?;
         // Ends when the output is dropped, which closes the socket.

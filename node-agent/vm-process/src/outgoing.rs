@@ -46,7 +46,9 @@ enum Handover {
     No,
     Wanted,
     /// The record is committed. `paused`: since when the VM is.
-    Open { paused: Option<Instant> },
+    Open {
+        paused: Option<Instant>,
+    },
     /// The agent is still to be told this.
     Given(MigrationDone),
 }
@@ -81,7 +83,8 @@ pub(super) fn begin(
     let options = enter(control, &request)?;
     let (events, receiver) = unbounded_channel();
     let overhead = Duration::from_micros(request.overhead_us);
-    let handover = if request.handover && !request.post_copy { Handover::Wanted } else { Handover::No };
+    let handover =
+        if request.handover && !request.post_copy { Handover::Wanted } else { Handover::No };
     let (moving, id) = (Arc::clone(control), request.migration_id);
     let spawned = threads::spawn(Kind::Outgoing, "migrate-out", move || {
         run(&moving, id, connector, &options, (overhead, handover), events)
@@ -152,7 +155,8 @@ fn run(
 ) {
     text::bring_back();
     let (cancel, steps) = (options.cancel.clone(), PauseSteps::default());
-    let mut hooks = Hooks { control, id, cancel, events: events.clone(), overhead, steps, handover };
+    let mut hooks =
+        Hooks { control, id, cancel, events: events.clone(), overhead, steps, handover };
     match migrate(&control.moving(), &mut connector, options, &mut hooks) {
         Ok(migrated) => {
             let (bytes, rounds) = (migrated.bytes, migrated.rounds);
@@ -253,7 +257,10 @@ impl SourceHooks for Hooks<'_> {
         std::thread::sleep(downtime.min(CATCH_UP_MAX));
         let (downtime_ms, downtime_us) = (millis(downtime), micros(downtime));
         // An agent that misses this finds the process in the phase `Migrated`, or its exit record.
-        send(&self.events, Event::CommitWanted(MigrationDone { downtime_ms, downtime_us, ..so_far }));
+        send(
+            &self.events,
+            Event::CommitWanted(MigrationDone { downtime_ms, downtime_us, ..so_far }),
+        );
     }
 
     /// Without a handover, blocks until the agent, or the one after it, has told the outcome. Before the agent was asked

@@ -78,10 +78,15 @@ impl Passthrough {
     }
 
     /// Opens the chosen devices. `expected` is how many the VM's document has.
-    pub(super) fn open(&self, expected: usize) -> Result<(Option<VfioConfig>, Vec<File>), BoxError> {
+    pub(super) fn open(
+        &self,
+        expected: usize,
+    ) -> Result<(Option<VfioConfig>, Vec<File>), BoxError> {
         if self.devices.len() != expected {
             let chosen = self.devices.len();
-            return Err(format!("the agent chose {chosen} of {expected} passthrough devices").into());
+            return Err(
+                format!("the agent chose {chosen} of {expected} passthrough devices").into()
+            );
         }
         let (mut groups, mut usb) = (BTreeMap::<u32, Vec<_>>::new(), Vec::new());
         for (position, device) in self.devices.iter().enumerate() {
@@ -118,7 +123,9 @@ fn open_usb(address: &str, path: &Path) -> Result<File, String> {
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(format!("another process has USB device {address}")),
-        Err(TryLockError::Error(error)) => Err(format!("cannot lock USB device {address}: {error}")),
+        Err(TryLockError::Error(error)) => {
+            Err(format!("cannot lock USB device {address}: {error}"))
+        }
     }
 }
 

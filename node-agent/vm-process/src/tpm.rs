@@ -10,12 +10,17 @@ use super::launch::ProcessLaunch;
 use super::{BoxError, jail};
 
 /// The VM's TPM, if it has one. The process must still have one thread.
-pub(super) fn open(process: &ProcessLaunch, gate: &WriteGate) -> Result<Option<Arc<Tpm>>, BoxError> {
+pub(super) fn open(
+    process: &ProcessLaunch,
+    gate: &WriteGate,
+) -> Result<Option<Arc<Tpm>>, BoxError> {
     let Some(state) = &process.launch.pc.tpm else { return Ok(None) };
     let image = Image::open(&state.path, false)?.with_writer(&process.launch.writer());
     let swtpm = Swtpm::start(|command| jail::helper::confine(command, process.uid));
     let swtpm = swtpm.map_err(|error| {
-        format!("cannot start swtpm for the VM's TPM: {error}; install the package swtpm on this node")
+        format!(
+            "cannot start swtpm for the VM's TPM: {error}; install the package swtpm on this node"
+        )
     })?;
     Ok(Some(Tpm::new(swtpm, image, gate.clone())))
 }

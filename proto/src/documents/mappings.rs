@@ -128,7 +128,9 @@ mod tests {
     fn an_address_is_a_sysfs_name_and_never_a_path() {
         assert_eq!(MappingKind::of_address("0000:af:1f.7"), Some(MappingKind::Pci));
         assert_eq!(MappingKind::of_address("3-10.4"), Some(MappingKind::Usb));
-        for bad in ["", "01:00.0", "0000:AF:00.0", "1-", "1-02", "1-+2", "1-2:1.0", "usb1", "1-../x"] {
+        for bad in
+            ["", "01:00.0", "0000:AF:00.0", "1-", "1-02", "1-+2", "1-2:1.0", "usb1", "1-../x"]
+        {
             assert_eq!(MappingKind::of_address(bad), None, "{bad}");
         }
     }

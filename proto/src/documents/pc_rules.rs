@@ -64,7 +64,8 @@ impl VmSpec {
 
     fn check_devices(&self, faults: &mut Faults) {
         if self.has_secure_boot() && self.uefi_variables().is_none() {
-            let reason = "`secure_boot` needs [boot] `uefi = true` and a disk, whose pool stores the keys";
+            let reason =
+                "`secure_boot` needs [boot] `uefi = true` and a disk, whose pool stores the keys";
             add(faults, "secure_boot", reason.to_owned());
         }
         if self.has_tpm() && self.disks.is_empty() {
@@ -85,7 +86,8 @@ impl VmSpec {
         }
         for (index, nic) in self.nics.iter().enumerate() {
             if self.model_of(nic) == NicModel::E1000 && nic.queues.is_some_and(|it| it > 1) {
-                let reason = "an e1000 NIC has one queue: remove `queues`, or set `model = \"virtio\"`";
+                let reason =
+                    "an e1000 NIC has one queue: remove `queues`, or set `model = \"virtio\"`";
                 add(faults, &format!("nics.{index}.queues"), reason.to_owned());
             }
         }
@@ -99,11 +101,13 @@ impl VmSpec {
         }
         let pins = self.cpu_pins.len();
         if pins > 0 && u32::try_from(pins) != Ok(cpus) {
-            let reason = format!("`cpu_pins` needs one host CPU for each of {cpus} vCPUs, and has {pins}");
+            let reason =
+                format!("`cpu_pins` needs one host CPU for each of {cpus} vCPUs, and has {pins}");
             add(faults, "cpu_pins", reason);
         }
         let (sockets, cores, threads) = self.cpu_topology(room);
-        if self.topology.is_some() && sockets.saturating_mul(threads).saturating_mul(cores) != room {
+        if self.topology.is_some() && sockets.saturating_mul(threads).saturating_mul(cores) != room
+        {
             let reason = format!(
                 "{room} vCPUs cannot be divided into {sockets} sockets with {threads} threads in a core"
             );
@@ -112,7 +116,8 @@ impl VmSpec {
         let Some(numa) = &self.numa else { return };
         let nodes = numa.nodes;
         if !cpus.is_multiple_of(nodes.saturating_mul(threads)) {
-            let reason = format!("the cores of {cpus} vCPUs cannot be divided among {nodes} NUMA nodes");
+            let reason =
+                format!("the cores of {cpus} vCPUs cannot be divided among {nodes} NUMA nodes");
             add(faults, "numa.nodes", reason);
         }
         if !numa.host_nodes.is_empty() && u32::try_from(numa.host_nodes.len()) != Ok(nodes) {

@@ -82,6 +82,8 @@ pub struct Machines {
     pub debian: Option<debian::Debian>,
     /// The nodes' disks lose all unflushed writes at a power cut.
     pub volatile_disks: bool,
+    /// Light nodes get what Q35 VMs need, and the last one gets devices to pass through.
+    pub pc: bool,
 }
 
 /// The lease that nodes have by default.

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -20,9 +21,22 @@ const DATA_SIZE: u64 = 4 << 30;
 /// The largest packet on the lab's network, bytes; the nodes take it over from their NIC.
 pub(super) const MTU: u32 = 9000;
 
+static PATCHED: OnceLock<PathBuf> = OnceLock::new();
+
+/// Makes this process's labs use the QEMU of `deploy/qemu-patched`. Returns whether
+/// `HOLDFAST_PATCHED_QEMU` names it.
+#[must_use]
+pub fn use_patched() -> bool {
+    let found = std::env::var_os("HOLDFAST_PATCHED_QEMU").filter(|value| !value.is_empty());
+    found.map(|path| PATCHED.get_or_init(|| path.into())).is_some()
+}
+
 /// The program that nodes run in: what `deploy/qemu` has found, or else the installed one.
 #[must_use]
 pub fn program() -> PathBuf {
+    if let Some(patched) = PATCHED.get() {
+        return patched.clone();
+    }
     let found = std::env::var_os("HOLDFAST_QEMU").filter(|value| !value.is_empty());
     found.map_or_else(|| "qemu-system-x86_64".into(), PathBuf::from)
 }
@@ -87,7 +101,8 @@ fn system_arguments(state: &State, number: u32) -> [String; 6] {
         (options, "virtconsole", "file=root.qcow2,format=qcow2")
     } else {
         let (address, agent) = (address(number), u8::from(state.agent));
-        let options = format!("hf.node={number} hf.address={address}/24 hf.agent={agent}");
+        let iommu = if state.pc { " intel_iommu=on iommu=pt" } else { "" };
+        let options = format!("hf.node={number} hf.address={address}/24 hf.agent={agent}{iommu}");
         (options, "virtserialport", "file=data.raw,format=raw")
     };
     // The host's page cache survives a kill of QEMU, as a disk survives a power cut; what the
@@ -132,12 +147,15 @@ pub fn power_on(
         true => disks::serve(&own.join("data.raw"), log("qemu.log")?)?,
         false => Stdio::null(),
     };
+    // From deploy/node/pc. An IOMMU must precede the other devices.
+    let hardware = std::fs::read_to_string(own.join("qemu.args")).unwrap_or_default();
     let mut command = Command::new(&state.qemu);
     command
         .current_dir(&own)
         // What the process is called, too, whatever has started the program.
         .args(["-name", &format!("node{number},process=qemu-node{number}")])
         .args(["-nodefaults", "-display", "none"])
+        .args(hardware.split_whitespace())
         .args(cpu_arguments(state, number))
         .args(["-smp", &state.cpus.to_string(), "-m", &state.memory_mib.to_string()])
         .arg("-kernel")

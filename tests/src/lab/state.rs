@@ -60,6 +60,9 @@ pub struct State {
     /// Whether the nodes' disks lose all unflushed writes at a power cut.
     #[serde(default)]
     pub volatile_disks: bool,
+    /// Whether `deploy/node/pc` has equipped the nodes for Q35 VMs.
+    #[serde(default)]
+    pub pc: bool,
 }
 
 /// A node of a lab.

@@ -31,7 +31,7 @@ impl Lab {
         debian: &Debian,
         say: &mut dyn FnMut(&str),
     ) -> anyhow::Result<Self> {
-        let machines = Machines { debian: Some(debian.clone()), volatile_disks: false };
+        let machines = Machines { debian: Some(debian.clone()), ..Machines::default() };
         Self::up_machines(options, &machines, say)
     }
 
@@ -66,6 +66,7 @@ impl Lab {
                 debian: machines.debian.clone(),
                 server: None,
                 volatile_disks: machines.volatile_disks,
+                pc: machines.pc,
             },
             lifetime: options.lifetime,
             _lock: Some(lock),
@@ -102,6 +103,7 @@ impl Lab {
                 debian: None,
                 server: None,
                 volatile_disks: false,
+                pc: false,
             },
             lifetime: Lifetime::WithUs, // until all is up
             _lock: Some(lock),
@@ -168,6 +170,10 @@ impl Lab {
         assets::collect_firmware(&programs)?;
         assets::collect_converters(&programs)?;
         self.write_node_files()?;
+        if self.state.pc {
+            let last = nodes.to_string();
+            assets::run_script("deploy/node/pc", &[self.folder.as_os_str(), last.as_ref()])?;
+        }
         for number in 1..=nodes {
             qemu::prepare(&self.folder, number)?;
             self.launch(number, &boot)?;

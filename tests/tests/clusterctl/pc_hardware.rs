@@ -23,7 +23,8 @@ fn flags_create_a_pinned_q35_machine_and_change_it() {
     iso[32768..32775].copy_from_slice(b"\x01CD001\x01");
     node.write("a.iso", &iso);
     ctl("image import a.iso --pool shared").good();
-    let create = |rest: &str| ctl(&format!("vm create --iso shared/a.iso --memory 128M --disk 1M {rest}"));
+    let create =
+        |rest: &str| ctl(&format!("vm create --iso shared/a.iso --memory 128M --disk 1M {rest}"));
 
     create("plain").good();
     assert!(!node.get("vms/plain").contains("machine"));
@@ -67,7 +68,9 @@ fn a_restore_renews_the_generation_id_and_a_migration_keeps_it() {
     machines.ctl("vm reboot web --limit 1s --force").good();
     assert_eq!(generation_id("n1"), seen[2]);
 
-    machines.ctl("vm set web disks[+].image=shared/b.raw disks[1].size=1MiB disks[1].bus=scsi").good();
+    machines
+        .ctl("vm set web disks[+].image=shared/b.raw disks[1].size=1MiB disks[1].bus=scsi")
+        .good();
     machines.ctl("vm migrate web n2").good();
     assert_eq!(generation_id("n2"), seen[2]);
 }

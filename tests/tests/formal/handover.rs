@@ -300,8 +300,10 @@ impl Handover {
     fn act(&self, state: &mut State, node: usize) -> Option<()> {
         let (record, is_present) = state.nodes[node].read.take()?;
         let seen = state.nodes[node].process.map(|process| self.seen(process));
-        let step = owner::decide(id(node), Some(&self.placement(record)), seen.as_ref(), false, true);
-        let lost = |it: &mut Placement| owner::lost(it, Ended::FromOutside(String::new()), "", None);
+        let step =
+            owner::decide(id(node), Some(&self.placement(record)), seen.as_ref(), false, true);
+        let lost =
+            |it: &mut Placement| owner::lost(it, Ended::FromOutside(String::new()), "", None);
         let proposal = match step {
             Step::HandOver if seen.is_none() && self.makes(Mistake::RestartsAtSource) => {
                 self.changed(record, lost)
@@ -334,7 +336,9 @@ impl Handover {
                 let process = Process { generation, doing: Doing::Runs, is_current: true };
                 (state.nodes[node].process, state.has_booted) = (Some(process), true);
             }
-            Step::Kill | Step::ResolveCommit { committed: true } => state.nodes[node].process = None,
+            Step::Kill | Step::ResolveCommit { committed: true } => {
+                state.nodes[node].process = None
+            }
             Step::ResolveCommit { committed: false } => {
                 state.turn(node, &[Doing::AwaitsCommit], Doing::Runs);
             }
@@ -574,7 +578,8 @@ impl Model for Handover {
             always(ONCE, |_, state| !(state.runs(SOURCE) && state.runs(TARGET))),
             always(CURRENT, |_, state| {
                 let is_stale = |node: &Node| {
-                    node.process.is_some_and(|it| it.runs() && (!it.is_current || node.copy_is_stale))
+                    node.process
+                        .is_some_and(|it| it.runs() && (!it.is_current || node.copy_is_stale))
                 };
                 !state.nodes.iter().any(is_stale)
             }),

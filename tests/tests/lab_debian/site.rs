@@ -136,7 +136,7 @@ impl Site {
 
     /// Boots the machines. Without [`Options::agent`], the nodes have no Holdfast.
     pub(crate) fn boot_machines(release: Release, options: &Options) -> anyhow::Result<Self> {
-        let machines = Machines { debian: Some(Debian::new(release)), volatile_disks: false };
+        let machines = Machines { debian: Some(Debian::new(release)), ..Machines::default() };
         Self::boot_with(&machines, options)
     }
 

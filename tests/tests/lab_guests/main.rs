@@ -16,7 +16,7 @@ use anyhow::{Context, ensure};
 use tests::guest::client::SecondDisk;
 use tests::lab::guest::Guest;
 use tests::lab::scenario::{Scenario, Stage, play_abreast, requested};
-use tests::lab::{Lab, Options, wait_until};
+use tests::lab::{Lab, Options, qemu, wait_until};
 
 const BOOT: Duration = Duration::from_secs(240);
 
@@ -67,6 +67,8 @@ const ON_REQUEST: &[Scenario<OneNode>] = &[
 fn guests_of_several_shapes_run_on_one_node() -> anyhow::Result<()> {
     let scenarios = [SCENARIOS, &requested(ON_REQUEST)[..]].concat();
     let has_large = scenarios.iter().any(|(name, _)| *name == LARGE);
+    // Before the nodes start. Only the UEFI scenario depends on the result.
+    let _ = qemu::use_patched();
     play_abreast(2, &scenarios, |number, program| {
         let mut options = Options::patient(1).numbered(number);
         if has_large {

@@ -4,8 +4,7 @@ use anyhow::{Context, ensure};
 use tests::lab::assets::installed_disk;
 use tests::lab::guest::Guest;
 use tests::lab::host::Accel;
-use tests::lab::scenario::CHOICE_VARIABLE;
-use tests::lab::{Lab, wait_until};
+use tests::lab::{Lab, qemu, wait_until};
 use tests::skip::skip;
 
 use super::{BOOT, OneNode};
@@ -19,13 +18,11 @@ const CPUS: u64 = 2;
 /// flash. Once it was switched off, it is started by that entry, and the variable is there.
 pub(super) fn an_installed_debian(stage: &mut OneNode) -> anyhow::Result<()> {
     let OneNode { lab } = stage;
-    // This firmware writes CR8 after each interrupt. Where the next one waits already, QEMU's emulated SVM raises
-    // it without QEMU's own lock, and aborts with the whole node: up to 11.1 at least, at every other start. Whoever
-    // asks for this scenario by its name has another QEMU, or takes that chance.
-    if Accel::detect() != Accel::Kvm && std::env::var_os(CHOICE_VARIABLE).is_none() {
+    // This firmware writes CR8 after each interrupt, which aborts the emulated SVM of an unpatched QEMU.
+    if Accel::detect() != Accel::Kvm && !qemu::use_patched() {
         skip(
             "a VM that starts by UEFI",
-            "this machine's KVM does not nest, and QEMU's emulation of it aborts",
+            "without nested KVM it needs a patched QEMU: set HOLDFAST_SCENARIOS=UEFI",
         );
         return Ok(());
     }

@@ -124,12 +124,14 @@ impl Options {
         config.platform.generation_id = Some(Uuid::from_bytes(*b"first-generation"));
         config.platform.rtc_offset_seconds = self.rtc_offset;
         config.platform.boot_order.clone_from(&self.boot_order);
-        config.platform.pxe_roms = self.pxe_roms.iter().map(File::open).collect::<Result<_, _>>()?;
+        config.platform.pxe_roms =
+            self.pxe_roms.iter().map(File::open).collect::<Result<_, _>>()?;
         for path in &self.usb_devices {
             config.usb_devices.push(File::options().read(true).write(true).open(path)?);
         }
         if let Some(path) = &self.tpm {
-            let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+            let file =
+                File::options().read(true).write(true).create(true).truncate(false).open(path)?;
             if file.metadata()?.len() == 0 {
                 file.set_len(STATE_BYTES)?;
             }

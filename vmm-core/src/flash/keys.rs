@@ -152,7 +152,8 @@ mod tests {
     fn the_first_start_enrolls_both_generations_and_later_ones_change_nothing() {
         assert!(plan(&empty(0x1_0000), false).unwrap().is_empty());
         let on = switched(&empty(0x1_0000), true);
-        let has = |key, name: &str| value(&on, key).windows(name.len()).any(|it| it == name.as_bytes());
+        let has =
+            |key, name: &str| value(&on, key).windows(name.len()).any(|it| it == name.as_bytes());
         assert!(has(DB, "Corporation UEFI CA 2011") && has(DB, "Microsoft UEFI CA 2023"));
         assert!(has(DB, "Windows Production PCA 2011") && has(DB, "Windows UEFI CA 2023"));
         assert!(has(KEK, "KEK CA 2011") && has(KEK, "KEK 2K CA 2023"));

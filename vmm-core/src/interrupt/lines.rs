@@ -158,7 +158,8 @@ mod tests {
         let board = FakeBoard::new(1 << 20).unwrap();
         let line = board.lines.pirq(0);
         line.set(true);
-        for (route, high) in [(10, vec![10, 16]), (11, vec![11, 16]), (0x8b, vec![16]), (8, vec![16])]
+        for (route, high) in
+            [(10, vec![10, 16]), (11, vec![11, 16]), (0x8b, vec![16]), (8, vec![16])]
         {
             board.lines.route_pirqs([route; 8]);
             assert_eq!((0..24).filter(|gsi| board.is_high(*gsi)).collect::<Vec<_>>(), high);

@@ -113,7 +113,11 @@ impl LegacyDevices {
             false => (layout::WATCHDOG_PORT, layout::PROCESSORS_PORT),
         };
         ports.insert(watchdog.into(), layout::WATCHDOG_PORTS.into(), self.watchdog.clone())?;
-        ports.insert(processors.into(), layout::PROCESSORS_PORTS.into(), self.processors.clone())?;
+        ports.insert(
+            processors.into(),
+            layout::PROCESSORS_PORTS.into(),
+            self.processors.clone(),
+        )?;
         if self.is_q35 {
             return Ok(());
         }

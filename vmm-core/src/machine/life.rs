@@ -265,7 +265,8 @@ impl Machine {
         let sections = read_sections(bytes)?;
         self.check_shape(&sections)?;
         let chips: ChipState = find_section(&sections, SECTION_CHIPS, 0)?.decode_exact(VERSION)?;
-        let vcpus = (0..u16::from(self.vcpus().present())).map(|index| saved_vcpu(&sections, index));
+        let vcpus =
+            (0..u16::from(self.vcpus().present())).map(|index| saved_vcpu(&sections, index));
         let vcpus = vcpus.collect::<Result<Vec<_>, _>>()?;
 
         chips.restore_chips(&self.vm)?;

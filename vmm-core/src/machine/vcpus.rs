@@ -127,7 +127,8 @@ fn enable_nested(host: &Kvm, vm: &VmFd) -> Result<CpuidList, MachineError> {
 fn check_pins(pins: &[u32]) -> Result<(), MachineError> {
     for cpu in pins {
         if !affinity::can_pin(*cpu).map_err(os("pin a vCPU"))? {
-            let reason = format!("host CPU {cpu} is missing, offline or not allowed: change `cpu_pins`");
+            let reason =
+                format!("host CPU {cpu} is missing, offline or not allowed: change `cpu_pins`");
             return Err(invalid("pin a vCPU", reason));
         }
     }

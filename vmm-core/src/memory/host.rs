@@ -93,7 +93,10 @@ fn bind(first: *mut u8, length: usize, node: u32) -> io::Result<()> {
         return Ok(());
     }
     let error = io::Error::last_os_error();
-    Err(explained(&error, &format!("the host has no NUMA node {node} with memory: change `host_nodes`")))
+    Err(explained(
+        &error,
+        &format!("the host has no NUMA node {node} with memory: change `host_nodes`"),
+    ))
 }
 
 /// A reservation is for the whole host. A shortage on one node would kill the VM at a later fault.
@@ -138,7 +141,9 @@ mod tests {
             HostMemory::new(bytes, page, nodes).unwrap_err().to_string()
         };
         assert!(error(4 * MIB, None, &[0, 63]).contains("no NUMA node 63"));
-        assert!(error(1 << 44, Some(1 << 30), &[]).contains("16384 free huge pages of 1048576 KiB"));
+        assert!(
+            error(1 << 44, Some(1 << 30), &[]).contains("16384 free huge pages of 1048576 KiB")
+        );
         assert!(error(6 * MIB, None, &[0, 0]).contains("no whole huge pages"));
     }
 }

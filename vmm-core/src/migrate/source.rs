@@ -566,7 +566,8 @@ impl<'a> Session<'a> {
         let word = if hands_over { wire::HANDOVER } else { &[] };
         let sent = wire::send(control, Kind::Committed, word, patience);
         let mut wait = |limit| {
-            let (patience, doing) = (Patience { limit, ..patience }, "waiting for the target to run");
+            let (patience, doing) =
+                (Patience { limit, ..patience }, "waiting for the target to run");
             wire::receive(control, &mut Vec::new(), &[Kind::Running], patience, doing)
                 .map(|_| stop.elapsed())
         };

@@ -183,7 +183,9 @@ pub fn receive<V: IncomingVm>(
     let result = session.receive_vm(&mut vm, acceptor, &mut spent);
     let Session { rounds, pages, .. } = session;
     match result {
-        Ok(missing) => Ok(Ready { vm, rounds, pages, missing, control, spent, is_handed_over: false }),
+        Ok(missing) => {
+            Ok(Ready { vm, rounds, pages, missing, control, spent, is_handed_over: false })
+        }
         Err(error) => {
             let error = source_reason(control.as_mut(), error);
             say_farewell(control.as_mut(), &error);

@@ -36,7 +36,8 @@ pub(crate) fn invalid(what: &'static str, reason: String) -> MachineError {
 
 impl Tuning {
     pub(crate) fn topology(&self, vcpus: VcpuCount) -> Result<Topology, MachineError> {
-        let (count, sockets, threads) = (vcpus.possible(), self.sockets.max(1), self.threads.max(1));
+        let (count, sockets, threads) =
+            (vcpus.possible(), self.sockets.max(1), self.threads.max(1));
         Topology::new(count, sockets, threads).ok_or_else(|| {
             let reason = format!(
                 "{count} vCPUs cannot be divided into {sockets} sockets with {threads} threads in a core"
@@ -51,7 +52,9 @@ impl Tuning {
             return Ok(None);
         }
         let mapped = HostMemory::new(bytes, self.huge_page_bytes, &self.host_nodes);
-        mapped.map(Some).map_err(|source| MachineError::Os { what: "allocate guest memory", source })
+        mapped
+            .map(Some)
+            .map_err(|source| MachineError::Os { what: "allocate guest memory", source })
     }
 
     /// The guest's NUMA nodes. `ram` is the start and size of each range, in rising order.

@@ -31,8 +31,8 @@ use crate::pc::DriveBus;
 use crate::state::{Section, StateError, find_section};
 use crate::virtio::{
     Balloon, BalloonControl, Block, BlockConfig, Cdrom, Console, ConsolePort, DeviceError,
-    DiskHealth, EventSink, Image, ImageError, Mem, MemControl, Net, NetConfig, Rng,
-    TransportState, VirtioDevice, VirtioPci, Vsock, VsockHost,
+    DiskHealth, EventSink, Image, ImageError, Mem, MemControl, Net, NetConfig, Rng, TransportState,
+    VirtioDevice, VirtioPci, Vsock, VsockHost,
 };
 
 /// Section: the root bus itself.
@@ -506,10 +506,12 @@ impl PciRoot {
         for (slot, transport) in saved {
             let is_free = (functions.chipset.last_slot() + 1..SLOTS).contains(slot)
                 && !functions.slots.contains_key(slot);
-            let is_same = |it: &Card| matches!(it, Card::Virtio(it) if it.id() == transport.device_id());
+            let is_same =
+                |it: &Card| matches!(it, Card::Virtio(it) if it.id() == transport.device_id());
             let next = waiting.iter().find(|(_, card)| is_same(card));
             let next = next.map(|(slot, _)| *slot).filter(|_| is_free);
-            let Some(Card::Virtio(mut function)) = next.and_then(|slot| waiting.remove(&slot)) else {
+            let Some(Card::Virtio(mut function)) = next.and_then(|slot| waiting.remove(&slot))
+            else {
                 return Err(other);
             };
             let kind = function.name().split(' ').next().unwrap_or_default();

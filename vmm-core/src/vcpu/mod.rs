@@ -16,7 +16,7 @@ mod throttle;
 pub use control::{PauseTimeout, VcpuControl};
 pub use hyperv::host_has_hyperv;
 pub use pulse::Pulse;
-pub use run::{Buses, VcpuContext, spawn};
 pub(crate) use run::spawn_pinned;
+pub use run::{Buses, VcpuContext, spawn};
 pub use state::{MsrIndices, VcpuState, VcpuStateError, join_tsc};
 pub use throttle::Throttle;

@@ -74,9 +74,11 @@ impl Signal {
     }
 
     fn interrupt(&self, vector: u16) {
-        self.with_msix(|msix| {
-            if msix.is_enabled() { msix.trigger(vector) } else { self.drive_pin(msix) }
-        });
+        self.with_msix(
+            |msix| {
+                if msix.is_enabled() { msix.trigger(vector) } else { self.drive_pin(msix) }
+            },
+        );
     }
 
     /// Without MSI-X the pin is asserted while the ISR is not zero (virtio 1.2 §4.1.4.5).

@@ -314,7 +314,8 @@ fn only_a_handover_lets_the_target_run_and_it_is_prepared_after_the_flush() {
             assert!(vm.seen().flushed > 0 && !vm.seen().paused);
             asked.set(true);
         });
-        let (incoming, options) = (FakeIncoming::new(memory(64)), (&source_options(), &target_options()));
+        let (incoming, options) =
+            (FakeIncoming::new(memory(64)), (&source_options(), &target_options()));
         let (migrated, ready) = migrate_over(sides(), &vm, incoming, options, &mut hooks);
         assert!(asked.get() && migrated.unwrap().downtime.is_some());
         assert_eq!(ready.unwrap().is_handed_over(), hands_over);

@@ -47,7 +47,8 @@ pub(super) async fn run(
     client: &mut VmsClient<Channel>,
     args: Args,
 ) -> Result<(), Failure> {
-    let Args { document, file, start, node, dry_run, sources, settings, cloud_init, hardware } = args;
+    let Args { document, file, start, node, dry_run, sources, settings, cloud_init, hardware } =
+        args;
     let file = document.or(file).unwrap_or_default();
     if sources.are_given() {
         let header = v1::VmCreateHeader { start, node, dry_run, ..v1::VmCreateHeader::default() };

@@ -94,7 +94,12 @@ const ISO_PREFIX: &str = "iso/";
 pub(super) async fn create(
     session: &Session,
     name: &str,
-    (sources, settings, cloud_init, hardware): (&Sources, &Settings, &cloud_init::Flags, &hardware::Flags),
+    (sources, settings, cloud_init, hardware): (
+        &Sources,
+        &Settings,
+        &cloud_init::Flags,
+        &hardware::Flags,
+    ),
     header: v1::VmCreateHeader,
 ) -> Result<v1::CreateVmResponse, Failure> {
     if let Err(error) = name.parse::<proto::Name>() {

@@ -119,7 +119,8 @@ impl Flags {
         for (key, names) in [("pci", &self.pci), ("usb", &self.usb)] {
             let device = |name: &proto::Name| Table::from_iter([("mapping", name.as_str())]);
             if !names.is_empty() {
-                document[key] = Item::ArrayOfTables(names.iter().map(device).collect::<ArrayOfTables>());
+                document[key] =
+                    Item::ArrayOfTables(names.iter().map(device).collect::<ArrayOfTables>());
             }
         }
     }

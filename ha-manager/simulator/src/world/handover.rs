@@ -1,7 +1,7 @@
 //! A migration that gives the VM away with one message, under a handover record.
 
-use ha_manager::handover::{self, Message};
 use ha_manager::Edit;
+use ha_manager::handover::{self, Message};
 use proto::record::Requested;
 use proto::{Generation, Name};
 
@@ -35,7 +35,8 @@ impl World {
             self.wake(from);
             return self.migration_failed(name);
         };
-        for (node, state) in [(from, State::Migrated), (target, State::Receives { complete: true })] {
+        for (node, state) in [(from, State::Migrated), (target, State::Receives { complete: true })]
+        {
             if let Some(process) = self.machines[node].processes.get_mut(name) {
                 process.state = state;
             }
@@ -51,9 +52,10 @@ impl World {
         let machine = &self.machines[node];
         let Some(process) = machine.processes.get(name) else { return };
         let is_bound = process.ha && machine.enforces;
-        let deadline_ms = self.deadline_ms(node).filter(|at_ms| *at_ms > machine.clock(self.now_ms));
-        let waits = process.state == State::Receives { complete: true }
-            && process.generation == generation;
+        let deadline_ms =
+            self.deadline_ms(node).filter(|at_ms| *at_ms > machine.clock(self.now_ms));
+        let waits =
+            process.state == State::Receives { complete: true } && process.generation == generation;
         if !waits || (is_bound && deadline_ms.is_none()) {
             return;
         }
@@ -86,7 +88,13 @@ impl World {
         self.put_edit(node, name, edit, Then::HandoverClosed { from, target, message });
     }
 
-    pub(super) fn handover_closed(&mut self, from: Index, edit: &Edit, to: Index, message: Message) {
+    pub(super) fn handover_closed(
+        &mut self,
+        from: Index,
+        edit: &Edit,
+        to: Index,
+        message: Message,
+    ) {
         match message {
             Message::Sent => self.migrated(from, edit, to, true),
             Message::Unknown => self.handover_lost(from, &edit.vm),

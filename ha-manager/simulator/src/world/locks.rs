@@ -30,7 +30,8 @@ impl World {
     /// The node's process of this VM ends, and the storage is not told.
     pub(super) fn leave_lock(&mut self, node: Index, vm: &Name) {
         let process = self.machines[node].processes.get(vm);
-        let holder = process.filter(|it| !matches!(it.state, State::Receives { .. } | State::Migrated));
+        let holder =
+            process.filter(|it| !matches!(it.state, State::Receives { .. } | State::Migrated));
         if let (Some(holder), Some(lease_ms)) = (holder, self.lock_lease_ms) {
             let (generation, until_ms) = (holder.generation, self.now_ms + lease_ms);
             self.stale_locks.push(StaleLock { vm: vm.clone(), generation, until_ms });

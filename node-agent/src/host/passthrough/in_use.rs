@@ -68,7 +68,8 @@ fn block_device(root: &Path, name: &str, reserved: &ReservedByNode) -> Option<St
     }
     // Fails for a disk that is mounted, is swap, or has another exclusive user (open(2)).
     let flags = libc::O_EXCL | libc::O_NONBLOCK;
-    let opened = OpenOptions::new().read(true).custom_flags(flags).open(root.join("dev").join(name));
+    let opened =
+        OpenOptions::new().read(true).custom_flags(flags).open(root.join("dev").join(name));
     match opened.and_then(|file| pool_on(file, &reserved.volume_groups)) {
         Ok(None) => None,
         Ok(Some(group)) => {

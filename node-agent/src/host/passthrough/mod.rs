@@ -47,7 +47,8 @@ fn link_name(link: &Path) -> String {
 /// The sorted names in a directory; none if it does not exist.
 fn names(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let mut names: Vec<String> = entries.filter_map(|it| it.file_name().into_string().ok()).collect();
+    let mut names: Vec<String> =
+        entries.filter_map(|it| it.file_name().into_string().ok()).collect();
     names.sort();
     names
 }
@@ -175,7 +176,12 @@ impl Host {
     }
 
     /// An IOMMU group is the unit of isolation. `chosen` are the devices of the same VM.
-    fn group_obstacle(&self, device: &Device, chosen: &[Device], holders: &Holders) -> Option<String> {
+    fn group_obstacle(
+        &self,
+        device: &Device,
+        chosen: &[Device],
+        holders: &Holders,
+    ) -> Option<String> {
         if device.kind == MappingKind::Usb {
             return None;
         }
@@ -191,7 +197,9 @@ impl Host {
                 continue;
             }
             if let Some(vm) = holders.get(&address) {
-                return Some(format!("VM `{vm}` has {address}, which is in its IOMMU group {group}"));
+                return Some(format!(
+                    "VM `{vm}` has {address}, which is in its IOMMU group {group}"
+                ));
             }
             let driver = self.device(&address).map(|it| it.driver()).unwrap_or_default();
             if !HARMLESS_DRIVERS.contains(&driver.as_str()) {
@@ -241,7 +249,9 @@ impl Host {
                     false => refused.join("; "),
                 };
                 let mapping = &wanted.mapping;
-                return Err(format!("mapping `{mapping}` has no usable device on this node: {why}"));
+                return Err(format!(
+                    "mapping `{mapping}` has no usable device on this node: {why}"
+                ));
             };
             chosen.push(best);
         }
@@ -249,7 +259,10 @@ impl Host {
         for (device, wanted) in chosen.iter().zip(&request.wanted) {
             let address = device.address.clone();
             if let Some(obstacle) = self.group_obstacle(device, &chosen, holders) {
-                return Err(format!("device {address} of mapping `{}`: {obstacle}", wanted.mapping));
+                return Err(format!(
+                    "device {address} of mapping `{}`: {obstacle}",
+                    wanted.mapping
+                ));
             }
             let number = |name: &str| device.attribute(name).parse::<u32>().unwrap_or_default();
             devices.push(match device.kind {
@@ -257,7 +270,8 @@ impl Host {
                     HostDevice::Pci { address, group: device.group().unwrap_or_default() }
                 }
                 MappingKind::Usb => {
-                    let file = format!("dev/bus/usb/{:03}/{:03}", number("busnum"), number("devnum"));
+                    let file =
+                        format!("dev/bus/usb/{:03}/{:03}", number("busnum"), number("devnum"));
                     HostDevice::Usb { address, file: self.0.join(file) }
                 }
             });
@@ -292,7 +306,8 @@ impl Host {
             true => Ok(()),
             false => write(device.path.join("driver/unbind"), address),
         };
-        let bound = unbound.and_then(|()| write(bus.join("drivers").join(VFIO).join("bind"), address));
+        let bound =
+            unbound.and_then(|()| write(bus.join("drivers").join(VFIO).join("bind"), address));
         match &bound {
             Ok(()) => tracing::info!(address, driver, "bound a device to {VFIO}"),
             Err(_) => {

@@ -24,7 +24,8 @@ impl Fake {
         fake.write("sys/bus/pci/drivers/vfio-pci/bind", "");
         for (address, group) in [FIRST, SECOND].into_iter().zip(groups) {
             let path = format!("sys/devices/{address}");
-            for (name, text) in [("vendor", "0x8086"), ("device", "0x10d3"), ("class", "0x020000")] {
+            for (name, text) in [("vendor", "0x8086"), ("device", "0x10d3"), ("class", "0x020000")]
+            {
                 fake.write(&format!("{path}/{name}"), &format!("{text}\n"));
             }
             fake.link(&format!("sys/bus/pci/devices/{address}"), &path);

@@ -70,7 +70,11 @@ pub(super) async fn commit(
 
 /// What became of a commit that can no longer be written, by the placement that was read after.
 /// Anything but this node's VM at the old generation must not run on here.
-pub(super) fn settled(present: Option<&Placement>, committed: &Placement, me: NodeId) -> CommitOutcome {
+pub(super) fn settled(
+    present: Option<&Placement>,
+    committed: &Placement,
+    me: NodeId,
+) -> CommitOutcome {
     let Some(present) = present.filter(|present| present.vm_id == committed.vm_id) else {
         return CommitOutcome::Gone("the VM was deleted during the migration".to_owned());
     };

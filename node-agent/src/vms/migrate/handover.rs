@@ -22,7 +22,12 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 ///
 /// A handover can end with a boot on the target, so the VM must be one that HA does not ignore, and its disks must be
 /// files that both nodes share. Block pools change a volume's writer by the commit.
-pub(super) async fn is_allowed(vms: &Vms, vm: &Name, placement: &Placement, post_copy: bool) -> bool {
+pub(super) async fn is_allowed(
+    vms: &Vms,
+    vm: &Name,
+    placement: &Placement,
+    post_copy: bool,
+) -> bool {
     let is_first_release = vms.store.cluster().level().is_first_release();
     if is_first_release || post_copy || placement.requested == Requested::Ignored {
         return false;

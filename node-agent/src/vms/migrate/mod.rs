@@ -29,7 +29,8 @@ use crate::access::Caller;
 use crate::failure::Failure;
 use crate::ha::{HA_USER, Snapshot, leader_observations_via};
 use crate::migration::{
-    CommitOutcome, Handover, MigrationError, Moved, Rest, SourceOptions, ask_target, pause, run_source_timed,
+    CommitOutcome, Handover, MigrationError, Moved, Rest, SourceOptions, ask_target, pause,
+    run_source_timed,
 };
 use crate::peers::Peers;
 use crate::storage::Transit;

@@ -156,7 +156,8 @@ impl Draft<'_> {
     /// Puts the disks into the document, the boot disk first.
     pub(super) fn place_disks(&mut self) -> Vec<Image> {
         let mut disks = std::mem::take(&mut self.disks);
-        let bootable = disks.iter().enumerate().filter_map(|(index, disk)| Some((disk.boot?, index)));
+        let bootable =
+            disks.iter().enumerate().filter_map(|(index, disk)| Some((disk.boot?, index)));
         if let Some((_, first)) = bootable.min() {
             disks[..=first].rotate_right(1);
         }

@@ -173,7 +173,8 @@ impl Draft<'_> {
             None if is_linux && !disk.bus.eq_ignore_ascii_case("ide") => DiskBus::Scsi,
             None => DiskBus::Sata,
         };
-        let bus = if wanted == DiskBus::Sata && disk.spec.readonly { DiskBus::Scsi } else { wanted };
+        let bus =
+            if wanted == DiskBus::Sata && disk.spec.readonly { DiskBus::Scsi } else { wanted };
         let note = match bus {
             _ if disk.same_bus == Some(bus) => format!("; bus = {}", bus.word()),
             DiskBus::Sata => format!(
@@ -229,7 +230,9 @@ impl Draft<'_> {
         };
         if (sockets, threads) == (1, 1) {
             self.mapped(&key, &value, "one socket");
-        } else if (1..=2).contains(&threads) && total.is_multiple_of(sockets.saturating_mul(threads)) {
+        } else if (1..=2).contains(&threads)
+            && total.is_multiple_of(sockets.saturating_mul(threads))
+        {
             let detail = format!("topology.sockets = {sockets}, topology.threads = {threads}");
             self.set(&key, &value, &detail, |spec| {
                 spec.topology = Some(TopologySpec { sockets, threads });

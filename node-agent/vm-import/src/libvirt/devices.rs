@@ -49,7 +49,9 @@ pub(super) fn read(draft: &mut Draft<'_>, devices: Node<'_, '_>) {
             "channel" if child_attribute(node, "target", "name") == "org.qemu.guest_agent.0" => {
                 draft.mapped(&key, &value, draft::GUEST_AGENT);
             }
-            "video" => draft.display(&key, &value, child_attribute(node, "model", "type") != "none"),
+            "video" => {
+                draft.display(&key, &value, child_attribute(node, "model", "type") != "none")
+            }
             "graphics" | "input" => draft.ignore(&key, &value, draft::DISPLAY),
             "watchdog" => {
                 draft.ignore(&key, &value, "the guest gets an ACPI watchdog (wdat_wdt) instead")

@@ -57,7 +57,9 @@ pub(super) fn restore(
     // These depend on the nodes, so each can be dropped.
     let node_keys: [(&str, bool, CopyKey); 5] = [
         ("hugepages", original.hugepages.is_some(), |to, from| to.hugepages = from.hugepages),
-        ("cpu_pins", !original.cpu_pins.is_empty(), |to, from| to.cpu_pins.clone_from(&from.cpu_pins)),
+        ("cpu_pins", !original.cpu_pins.is_empty(), |to, from| {
+            to.cpu_pins.clone_from(&from.cpu_pins)
+        }),
         ("numa", original.numa.is_some(), |to, from| to.numa.clone_from(&from.numa)),
         ("pci", !original.pci.is_empty(), |to, from| to.pci.clone_from(&from.pci)),
         ("usb", !original.usb.is_empty(), |to, from| to.usb.clone_from(&from.usb)),

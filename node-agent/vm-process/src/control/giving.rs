@@ -13,7 +13,10 @@ use super::{Control, Phase};
 pub(crate) enum Permit {
     No,
     /// The migration with this ID waits for the record.
-    Asked { id: String, grant: SyncSender<()> },
+    Asked {
+        id: String,
+        grant: SyncSender<()>,
+    },
     Granted,
 }
 
@@ -32,7 +35,9 @@ impl Control {
             (Phase::Migrated { .. }, _) => {
                 return Err(Status::failed_precondition("the VM has been given to the target"));
             }
-            (Phase::MovingOut { .. }, Permit::Asked { id: asked, grant }) if open && asked == id => {
+            (Phase::MovingOut { .. }, Permit::Asked { id: asked, grant })
+                if open && asked == id =>
+            {
                 let _ = grant.try_send(());
             }
             _ if open => {

@@ -69,6 +69,9 @@ enum Command {
         /// Node disks that lose unflushed writes at a power cut
         #[arg(long, conflicts_with = "backend")]
         volatile_disks: bool,
+        /// Nodes for Q35 VMs; the last one has an IOMMU and devices to pass through
+        #[arg(long, conflicts_with_all = ["backend", "debian"])]
+        pc: bool,
     },
     /// Ends the lab and removes all it made
     Down,
@@ -182,7 +185,10 @@ fn run(arguments: Arguments) -> anyhow::Result<std::process::ExitCode> {
             nfs_server,
             virtual_nodes,
             volatile_disks,
+            pc,
         } => {
+            // Firmware and installers keep emulated nodes busy: see `Options::crowded`.
+            let patience = if pc { 2 } else { 1 };
             let options = Options {
                 folder: folder.clone(),
                 nodes,
@@ -190,8 +196,8 @@ fn run(arguments: Arguments) -> anyhow::Result<std::process::ExitCode> {
                 memory_mib: memory,
                 softdog: Vec::new(),
                 agent: !bare,
-                lease_ms: tests::lab::LEASE_MS,
-                raft_heartbeat_ms: tests::lab::RAFT_HEARTBEAT_MS,
+                lease_ms: patience * tests::lab::LEASE_MS,
+                raft_heartbeat_ms: patience * tests::lab::RAFT_HEARTBEAT_MS,
                 lifetime: Lifetime::Detached,
             };
             if let Some(node) = virtual_nodes.iter().find(|node| !(1..=nodes).contains(node)) {
@@ -206,7 +212,7 @@ fn run(arguments: Arguments) -> anyhow::Result<std::process::ExitCode> {
             });
             let lab = match backend {
                 Backend::Qemu => {
-                    Lab::up_machines(&options, &Machines { debian, volatile_disks }, &mut say)?
+                    Lab::up_machines(&options, &Machines { debian, volatile_disks, pc }, &mut say)?
                 }
                 Backend::Process => Lab::up_processes(&options, &mut say)?,
             };

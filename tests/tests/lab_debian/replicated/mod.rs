@@ -103,7 +103,8 @@ fn run(
 }
 
 fn boot(release: Option<Release>, options: &Options) -> anyhow::Result<Site> {
-    Site::boot_with(&Machines { debian: release.map(Debian::new), volatile_disks: true }, options)
+    let machines = Machines { debian: release.map(Debian::new), volatile_disks: true, pc: false };
+    Site::boot_with(&machines, options)
 }
 
 /// Forms the cluster and runs a test in it.

@@ -106,7 +106,10 @@ fn generation_id() -> Vec<u8> {
     let (page, device, halves) = (Path::new("\\VGIA"), Path::new("\\_SB_.VGEN"), Local(0));
     let address = bytes(&[
         &Store::new(&halves, &Package::new(vec![&ZERO, &ZERO])),
-        &Store::new(&Index::new(&ZERO, &halves, &ZERO), &Add::new(&ZERO, &page, &GENERATION_OFFSET)),
+        &Store::new(
+            &Index::new(&ZERO, &halves, &ZERO),
+            &Add::new(&ZERO, &page, &GENERATION_OFFSET),
+        ),
         &Return::new(&halves),
     ]);
     let body = bytes(&[

@@ -67,7 +67,8 @@ impl Tables {
                 Command::Pointer { file, offset, bytes, target } => {
                     let Some(file) = self.files.get_mut(file) else { continue };
                     let field = &mut file[offset..offset + usize::from(bytes)];
-                    let value = field.iter().rev().fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
+                    let value =
+                        field.iter().rev().fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
                     let linked = (value + place(target)).to_le_bytes();
                     field.copy_from_slice(&linked[..usize::from(bytes)]);
                 }

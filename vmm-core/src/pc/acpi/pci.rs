@@ -156,8 +156,10 @@ fn link(pirq: u8) -> Vec<u8> {
         &And::new(&irq, &route, &0x0f_u8),
         &Return::new(&template),
     ]);
-    let set =
-        bytes(&[&CreateDWordField::new(&irq, &Arg(0), &FIRST_INTERRUPT), &Store::new(&route, &irq)]);
+    let set = bytes(&[
+        &CreateDWordField::new(&irq, &Arg(0), &FIRST_INTERRUPT),
+        &Store::new(&route, &irq),
+    ]);
     let body = bytes(&[
         &Name::new(Path::new("_HID"), &EISAName::new("PNP0C0F")),
         &Name::new(Path::new("_UID"), &pirq),

@@ -143,6 +143,7 @@ pub(super) fn slit(nodes: usize) -> Vec<u8> {
 pub(super) fn tpm2(has_log: bool) -> Vec<u8> {
     const START_METHOD_CRB: u32 = 7;
     let control_area = (layout::TPM_START + 0x40).to_le_bytes();
-    let log = if has_log { [&TPM_LOG_BYTES.to_le_bytes()[..], &[0; 8]].concat() } else { Vec::new() };
+    let log =
+        if has_log { [&TPM_LOG_BYTES.to_le_bytes()[..], &[0; 8]].concat() } else { Vec::new() };
     table(b"TPM2", 4, &[&[0; 4], &control_area, &START_METHOD_CRB.to_le_bytes(), &[0; 12], &log])
 }

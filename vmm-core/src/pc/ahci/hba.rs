@@ -272,7 +272,8 @@ impl Hba {
         self.abandon();
         self.resetting = self.draining;
         let Registers { list, received, .. } = self.registers;
-        self.registers = Registers { list, received, ..Self::new(self.is_cdrom, sectors).registers };
+        self.registers =
+            Registers { list, received, ..Self::new(self.is_cdrom, sectors).registers };
     }
 
     fn abandon(&mut self) {
@@ -390,7 +391,8 @@ impl Hba {
     fn post(&self, memory: &GuestMemory, offset: u64, fis: &[u8]) {
         if self.registers.command & CMD_RECEIVE != 0 {
             // A frame that is addressed to no memory is lost.
-            let _ = memory.write_slice(fis, GuestAddress(address(self.registers.received) | offset));
+            let _ =
+                memory.write_slice(fis, GuestAddress(address(self.registers.received) | offset));
         }
     }
 

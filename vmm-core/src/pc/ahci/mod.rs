@@ -171,7 +171,8 @@ impl Device for Ahci {
     }
 
     fn restore(&mut self, state: &DeviceState) -> Result<(), DeviceError> {
-        let (is_cdrom, registers, medium): (bool, Registers, Vec<u8>) = state.decode(NAME, VERSION)?;
+        let (is_cdrom, registers, medium): (bool, Registers, Vec<u8>) =
+            state.decode(NAME, VERSION)?;
         if is_cdrom != matches!(self.medium, Medium::Cdrom(_)) || !registers.is_valid() {
             let reason = "it is for another kind of drive, or names a slot that does not exist";
             return Err(DeviceState::invalid(&self.medium.name(), reason));

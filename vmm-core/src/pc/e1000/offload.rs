@@ -73,8 +73,11 @@ impl Checksum {
 impl Context {
     pub(super) fn parse(descriptor: &[u8; 16]) -> Self {
         let two = |at: usize| u16::from_le_bytes([descriptor[at], descriptor[at + 1]]);
-        let checksum =
-            |at: usize| Checksum { start: descriptor[at], at: descriptor[at + 1], last: two(at + 2) };
+        let checksum = |at: usize| Checksum {
+            start: descriptor[at],
+            at: descriptor[at + 1],
+            last: two(at + 2),
+        };
         Self {
             ip: checksum(0),
             transport: checksum(4),

@@ -108,7 +108,8 @@ impl Registers {
         let Some(to) = frame.first_chunk::<6>().filter(|_| frame.len() <= longest) else {
             return false;
         };
-        if is_set(FILTER_VLAN) && self.tag(frame).is_some_and(|tag| !self.table_has(VLAN_TABLE, tag))
+        if is_set(FILTER_VLAN)
+            && self.tag(frame).is_some_and(|tag| !self.table_has(VLAN_TABLE, tag))
         {
             return false;
         }
@@ -124,7 +125,9 @@ impl Registers {
         let high = u32::from_le_bytes([to[4], to[5], 0, 0]) | ADDRESS_VALID;
         let mut entries = (ADDRESSES..).step_by(8).take(16);
         by_kind
-            || entries.any(|at| self.get(at) == low && self.get(at + 4) & (ADDRESS_VALID | 0xffff) == high)
+            || entries.any(|at| {
+                self.get(at) == low && self.get(at + 4) & (ADDRESS_VALID | 0xffff) == high
+            })
     }
 }
 

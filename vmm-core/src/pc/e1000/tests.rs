@@ -218,7 +218,8 @@ fn frames_are_filtered_padded_untagged_and_split() {
     rig.set(MULTICAST_TABLE, 1 << 16);
     let tagged = |vlan| [&frame(MAC, 12)[..], &[0x81, 0, 0, vlan], &frame(MAC, 100)[12..]].concat();
     let group = |last| frame([1, 0, 0x5e, 0, 0, last], 60);
-    for frame in [frame([4; 6], 60), frame([0xff; 6], 42), tagged(6), tagged(5), group(2), group(1)] {
+    for frame in [frame([4; 6], 60), frame([0xff; 6], 42), tagged(6), tagged(5), group(2), group(1)]
+    {
         rig.arrive(&frame);
     }
     rig.arrive(&frame(MAC, 3000));

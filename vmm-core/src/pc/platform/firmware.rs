@@ -208,7 +208,8 @@ impl Firmware {
         let renew = |fw_cfg: &mut FwCfg| self.description.renew_tables(fw_cfg);
         if self.state.fw_cfg.transfer(&self.memory, descriptor, renew) {
             let file = self.state.fw_cfg.file(GENERATION_ADDRESS_FILE);
-            let page = file.and_then(|file| file.first_chunk::<8>().copied()).map(u64::from_le_bytes);
+            let page =
+                file.and_then(|file| file.first_chunk::<8>().copied()).map(u64::from_le_bytes);
             self.state.generation_page = page.filter(|page| *page != 0);
             self.write_generation_id();
         }

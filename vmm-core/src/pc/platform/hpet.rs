@@ -251,7 +251,8 @@ mod tests {
     #[test]
     fn a_level_interrupt_of_a_32_bit_timer_stays_until_it_is_acknowledged() {
         let (timer, config) = (TIMERS + TIMER_BYTES, ON_PIN_20 | LEVEL | MODE_32);
-        let mut hpet = with(&[(COUNTER, 0xffff_fff0), (timer, config), (timer + 8, 4), (CONFIG, 1)]);
+        let mut hpet =
+            with(&[(COUNTER, 0xffff_fff0), (timer, config), (timer + 8, 4), (CONFIG, 1)]);
         assert_eq!(hpet.deadline_ns(), Some(200));
         assert_eq!((read(&mut hpet, STATUS, 200), hpet.levels()), (2, 1 << 20));
         hpet.write(STATUS, &[2, 0, 0, 0], 300);

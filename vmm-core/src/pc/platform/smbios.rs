@@ -86,7 +86,11 @@ impl Table {
         let (sku, family) = (or(&system.sku, ""), or(&system.family, ""));
         let uuid = system.uuid.to_bytes_le();
         let (power_switch, none) = (Bytes(&[6]), Text(""));
-        self.add(1, 0, &[vendor, product, version, serial, Bytes(&uuid), power_switch, sku, family]);
+        self.add(
+            1,
+            0,
+            &[vendor, product, version, serial, Bytes(&uuid), power_switch, sku, family],
+        );
         // A motherboard that hosts the system and contains no objects.
         let (hosting, chassis, kind) = (Bytes(&[1]), Bytes(&CHASSIS), Bytes(&[0x0a, 0]));
         self.add(2, 0, &[vendor, product, version, serial, none, hosting, none, chassis, kind]);

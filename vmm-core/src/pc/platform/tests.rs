@@ -95,7 +95,8 @@ impl Guest {
     /// Runs the table loader, and returns where it has put each file.
     fn load(&mut self, files: &BTreeMap<String, (u16, usize)>) -> BTreeMap<String, u64> {
         let memory = self.board.resources.memory.clone();
-        let poke = |address, bytes: &[u8]| memory.write_slice(bytes, GuestAddress(address)).unwrap();
+        let poke =
+            |address, bytes: &[u8]| memory.write_slice(bytes, GuestAddress(address)).unwrap();
         let mut places = BTreeMap::<String, u64>::new();
         let (key, size) = files["etc/table-loader"];
         for command in self.read(key, size).chunks(128) {
@@ -137,7 +138,8 @@ impl Guest {
         };
         let rsdp = peek(memory, address, 36);
         assert_eq!((checksum(&rsdp[..20]), checksum(&rsdp)), (0, 0));
-        let mut tables: BTreeMap<_, _> = table(&rsdp[24..32]).1[36..].chunks(8).map(table).collect();
+        let mut tables: BTreeMap<_, _> =
+            table(&rsdp[24..32]).1[36..].chunks(8).map(table).collect();
         let dsdt = table(&tables["FACP"][140..148]);
         tables.extend([dsdt]);
         tables
@@ -176,7 +178,8 @@ fn acpica_accepts_the_tables_and_runs_their_methods() {
         std::fs::write(directory.join(&file), table).unwrap();
         let Some(said) = run("iasl", &["-d", &file], directory) else { return };
         let source = std::fs::read_to_string(directory.join(format!("{name}.dsl"))).unwrap();
-        let is_flawed = said.contains("Warning") || said.contains("Error") || source.contains("****");
+        let is_flawed =
+            said.contains("Warning") || said.contains("Error") || source.contains("****");
         assert!(!is_flawed, "{said}\n{source}");
     }
     run("iasl", &["DSDT.dsl"], directory);
@@ -337,7 +340,8 @@ fn power_management_switches_off_and_locks_smi_for_firmware_with_smm() {
 
 #[test]
 fn the_boot_order_names_each_bus_as_firmware_does() {
-    let device = |backing, slot, attachment| pci::BootDevice { backing, slot, function: 0, attachment };
+    let device =
+        |backing, slot, attachment| pci::BootDevice { backing, slot, function: 0, attachment };
     let devices = [
         device(Backing::Nic([2; 6]), 3, Attachment::E1000),
         device(Backing::Disk("a".into()), 4, Attachment::Virtio),

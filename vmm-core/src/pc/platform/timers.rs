@@ -207,7 +207,10 @@ impl Device for Timers {
     fn restore(&mut self, saved: &DeviceState) -> Result<(), DeviceError> {
         let (rtc, hpet, now_ns): (Rtc, Hpet, u64) = saved.decode(NAME, VERSION)?;
         if !rtc.is_valid() {
-            return Err(DeviceState::invalid(NAME, "the RTC's index, RAM or offset is out of range"));
+            return Err(DeviceState::invalid(
+                NAME,
+                "the RTC's index, RAM or offset is out of range",
+            ));
         }
         let mut state = lock(&self.shared.state);
         state.rtc = rtc;

@@ -82,7 +82,8 @@ pub(crate) fn attach(board: &mut Board<'_>, config: &mut PcConfig) -> Result<(),
              set `secure_boot = false`",
         ));
     }
-    let ram = |start, end: u64| View { guest: start, home: start, bytes: end - start, read_only: false };
+    let ram =
+        |start, end: u64| View { guest: start, home: start, bytes: end - start, read_only: false };
     let start = tseg_start(board.memory_bytes)?;
     let tseg = ram(start, start + TSEG_BYTES);
     let low = ram(layout::VGA_WINDOW_START + layout::VGA_WINDOW_BYTES, start);
@@ -115,7 +116,8 @@ impl Smm {
 
     fn map_tseg(&self) {
         let Some((slots, view)) = &self.tseg else { return };
-        if let Err(error) = slots.set_view(memory_slot::TSEG, (!self.is_closed()).then_some(*view)) {
+        if let Err(error) = slots.set_view(memory_slot::TSEG, (!self.is_closed()).then_some(*view))
+        {
             tracing::error!(%error, "cannot open or close the memory of system management mode");
         }
     }

@@ -119,7 +119,8 @@ impl Backend {
         if [permanent, volatile].iter().any(|blob| !(1..=BLOB_MAX).contains(&blob.len())) {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        let state = [(Blob::Permanent, permanent.as_slice()), (Blob::Volatile, volatile.as_slice())];
+        let state =
+            [(Blob::Permanent, permanent.as_slice()), (Blob::Volatile, volatile.as_slice())];
         self.swtpm.restart(&state)?;
         self.is_on = true;
         Ok(())

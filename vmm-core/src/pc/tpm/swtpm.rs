@@ -141,7 +141,10 @@ impl Swtpm {
             };
             let result = next()?;
             if result != 0 {
-                return Err(io::Error::other(format!("error {result:#x} for request {}", words[0])));
+                return Err(io::Error::other(format!(
+                    "error {result:#x} for request {}",
+                    words[0]
+                )));
             }
             let mut reply = [0; N];
             for word in &mut reply {

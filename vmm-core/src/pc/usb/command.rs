@@ -69,7 +69,9 @@ impl Controller {
                 Ok(())
             }
             ADDRESS_DEVICE => self.address_device(id, input, trb.has(OPTION)),
-            CONFIGURE_ENDPOINT if trb.has(OPTION) => self.deconfigure(id, ADDRESSED << 27 | u32::from(id)),
+            CONFIGURE_ENDPOINT if trb.has(OPTION) => {
+                self.deconfigure(id, ADDRESSED << 27 | u32::from(id))
+            }
             CONFIGURE_ENDPOINT => self.configure(id, input),
             EVALUATE_CONTEXT => self.evaluate(id, input),
             RESET_ENDPOINT..=SET_DEQUEUE => self.endpoint_command(id, trb),

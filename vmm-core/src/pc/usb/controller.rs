@@ -231,7 +231,8 @@ impl Controller {
             self.run_commands();
         }
         let slots = self.state.slots.iter();
-        let all = slots.flat_map(|(id, slot)| slot.endpoints.keys().map(move |index| (*id, *index)));
+        let all =
+            slots.flat_map(|(id, slot)| slot.endpoints.keys().map(move |index| (*id, *index)));
         for endpoint in all.collect::<Vec<_>>() {
             self.serve(endpoint);
         }
@@ -410,7 +411,9 @@ impl Controller {
         if effect.resets_device {
             if let Some(remote) = self.remotes.get(&number) {
                 remote.reset();
-            } else if let Some(tablet) = self.state.tablet.as_mut().filter(|_| number == TABLET_PORT) {
+            } else if let Some(tablet) =
+                self.state.tablet.as_mut().filter(|_| number == TABLET_PORT)
+            {
                 *tablet = Tablet::default();
             }
         }

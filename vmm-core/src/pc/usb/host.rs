@@ -208,8 +208,9 @@ impl HostDevice {
     /// Serves the device. Returns whether it was unplugged; if not, the controller is gone.
     pub(super) fn run(mut self, complete: &dyn Fn(u64, Outcome)) -> bool {
         loop {
-            let mut files = [(self.wake.as_raw_fd(), libc::POLLIN), (self.file.as_raw_fd(), libc::POLLOUT)]
-                .map(|(fd, events)| libc::pollfd { fd, events, revents: 0 });
+            let mut files =
+                [(self.wake.as_raw_fd(), libc::POLLIN), (self.file.as_raw_fd(), libc::POLLOUT)]
+                    .map(|(fd, events)| libc::pollfd { fd, events, revents: 0 });
             // SAFETY: `files` has two entries. After an interruption the loop only looks for work.
             unsafe { libc::poll(files.as_mut_ptr(), 2, -1) };
             let _ = self.wake.read();

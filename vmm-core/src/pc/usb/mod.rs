@@ -160,7 +160,10 @@ impl Device for Xhci {
                     }
                 });
                 if let Some(shared) = shared.upgrade().filter(|_| is_unplugged) {
-                    tracing::warn!(port, "a USB device is gone: stop and start the VM to get it back");
+                    tracing::warn!(
+                        port,
+                        "a USB device is gone: stop and start the VM to get it back"
+                    );
                     shared.with(|controller| controller.unplug(port));
                 }
             };

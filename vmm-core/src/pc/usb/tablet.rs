@@ -66,7 +66,7 @@ impl Tablet {
         let wheel = pointer.wheel.max(-127).cast_unsigned();
         let report = [pointer.buttons & 7, x[0], x[1], y[0], y[1], wheel];
         // A waiting report that only moves is replaced. A click keeps its position.
-        let mut earlier = self.queue.iter().rev().chain([&self.last]);
+        let mut earlier = self.queue.iter().rev().chain(std::iter::once(&self.last));
         let only_moves = |it: &Report| it[0] == report[0] && it[5] == 0;
         let replaces = earlier.next().is_some_and(only_moves)
             && earlier.next().is_some_and(|it| it[0] == report[0]);

@@ -67,7 +67,8 @@ pub(crate) fn attach(board: &mut Board<'_>, config: &mut PcConfig) -> Result<(),
     for (_, address, group) in devices {
         let host = HostFunction::open(group, address).map_err(failed)?;
         let mut function = Vfio::new(&board.resources, host).map_err(PciError::from)?;
-        function.windows = windows::map(&board.vm, first_slot, &function.host, &function.space.trapped);
+        function.windows =
+            windows::map(&board.vm, first_slot, &function.host, &function.space.trapped);
         function.interrupts = Some(Interrupts::new(board.vm.clone()));
         function._files = Some(files.clone());
         first_slot += WINDOWS_MAX;

@@ -41,7 +41,10 @@ fn shorts(word: u32) -> [u16; 2] {
 }
 
 impl Space {
-    pub(super) fn new(host: &HostFunction, platform: &dyn Platform) -> Result<Self, InterruptError> {
+    pub(super) fn new(
+        host: &HostFunction,
+        platform: &dyn Platform,
+    ) -> Result<Self, InterruptError> {
         let [vendor, device] = shorts(host.config_word(0));
         let [revision, interface, subclass, base] = host.config_word(8).to_le_bytes();
         let [subsystem_vendor, subsystem] = shorts(host.config_word(0x2c));

@@ -58,8 +58,9 @@ pub(super) fn map(
         let offset = i64::try_from(host.regions[bar].offset + range.start).ok()?;
         let (access, file) = (libc::PROT_READ | libc::PROT_WRITE, host.file.as_raw_fd());
         // SAFETY: a new mapping at an address of the kernel's choice. Only KVM accesses it.
-        let pointer =
-            unsafe { libc::mmap(std::ptr::null_mut(), length, access, libc::MAP_SHARED, file, offset) };
+        let pointer = unsafe {
+            libc::mmap(std::ptr::null_mut(), length, access, libc::MAP_SHARED, file, offset)
+        };
         if pointer == libc::MAP_FAILED {
             let error = std::io::Error::last_os_error();
             tracing::warn!(device = %host.address, bar, %error, "cannot map a BAR: it will be slow");
@@ -88,8 +89,13 @@ impl Window {
 
     fn set_slot(&self, guest_phys_addr: u64, memory_size: u64) -> bool {
         let (slot, userspace_addr) = (self.slot, self.pointer as u64);
-        let region =
-            kvm_userspace_memory_region { slot, flags: 0, guest_phys_addr, memory_size, userspace_addr };
+        let region = kvm_userspace_memory_region {
+            slot,
+            flags: 0,
+            guest_phys_addr,
+            memory_size,
+            userspace_addr,
+        };
         // SAFETY: the mapping stays for as long as the slot does.
         unsafe { self.vm.set_user_memory_region(region) }.is_ok()
     }
@@ -100,7 +106,9 @@ impl Drop for Window {
         self.place(None);
         if self.placed.is_none() {
             // SAFETY: the mapping is this window's, and KVM no longer uses it.
-            unsafe { libc::munmap(std::ptr::with_exposed_provenance_mut(self.pointer), self.length) };
+            unsafe {
+                libc::munmap(std::ptr::with_exposed_provenance_mut(self.pointer), self.length)
+            };
         }
     }
 }

@@ -42,9 +42,7 @@ use self::request::Limits;
 use self::threads::ServedQueue;
 use super::limit::Throttle;
 use super::scsi::Unit;
-use super::{
-    Backing, DeviceError, DeviceQueue, KernelAccess, RateLimits, Run, VirtioDevice,
-};
+use super::{Backing, DeviceError, DeviceQueue, KernelAccess, RateLimits, Run, VirtioDevice};
 use crate::gate::WriteGate;
 
 const ID: u16 = 2;

@@ -28,14 +28,25 @@ impl Reporter for Signal {
 /// What a command does to a disk. Sectors have 512 bytes.
 #[derive(Debug)]
 pub(crate) enum Operation {
-    Read { sector: u64, to: Buffers },
+    Read {
+        sector: u64,
+        to: Buffers,
+    },
     /// `durable`: the data must be on the storage when the write completes (FUA).
-    Write { sector: u64, from: Buffers, durable: bool },
+    Write {
+        sector: u64,
+        from: Buffers,
+        durable: bool,
+    },
     Flush,
     /// Frees ranges, given as first sector and count. Their contents are undefined afterwards.
     Discard(Vec<(u64, u32)>),
     /// `unmap`: the space may be freed.
-    Zero { sector: u64, sectors: u32, unmap: bool },
+    Zero {
+        sector: u64,
+        sectors: u32,
+        unmap: bool,
+    },
 }
 
 impl Operation {

@@ -37,7 +37,12 @@ fn save_card(card: &Card, instance: u16, sections: &mut Vec<Section>) -> Result<
         }
         Card::Other { function, .. } => {
             let DeviceState { version, bytes } = function.bus_save()?;
-            sections.push(Section { kind: layout::section::PCI_FUNCTION, instance, version, bytes });
+            sections.push(Section {
+                kind: layout::section::PCI_FUNCTION,
+                instance,
+                version,
+                bytes,
+            });
         }
     }
     Ok(())
@@ -133,7 +138,8 @@ impl PciRoot {
         if is_q35 == self.lock().q35.is_some() {
             return Ok(());
         }
-        let reason = "it is from another machine type; start the VM with the type it was saved with";
+        let reason =
+            "it is from another machine type; start the VM with the type it was saved with";
         Err(DeviceState::invalid("the machine", reason).into())
     }
 }
