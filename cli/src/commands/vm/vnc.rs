@@ -4,7 +4,6 @@
 //! reach a loopback port. So a TCP viewer needs a password, and a Unix viewer the same user ID.
 
 mod auth;
-mod des;
 mod relay;
 
 use std::fs::Permissions;

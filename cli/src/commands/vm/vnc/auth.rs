@@ -2,9 +2,9 @@
 
 use std::{fmt, io};
 
+use des::Des;
+use des::cipher::{BlockCipherEncrypt as _, KeyInit as _};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-
-use super::des;
 
 const VNC_AUTHENTICATION: u8 = 2;
 /// Without the characters that look alike.
@@ -35,8 +35,12 @@ impl Password {
 
     /// The key is the password with the bits of each byte in reverse order.
     fn response(&self, challenge: [u64; 2]) -> [u64; 2] {
-        let key = u64::from_be_bytes(self.0.map(u8::reverse_bits));
-        challenge.map(|block| des::encrypt(key, block))
+        let cipher = Des::new(&self.0.map(u8::reverse_bits).into());
+        challenge.map(|block| {
+            let mut block = block.to_be_bytes().into();
+            cipher.encrypt_block(&mut block);
+            u64::from_be_bytes(block.into())
+        })
     }
 }
 
