@@ -107,6 +107,11 @@ async fn for_grants(
             "cloning through a grant needs an operator grant on a tag, and `create`",
         ));
     }
+    // No quota counts devices, so clones could take all of a mapping's.
+    if !(source.pci.is_empty() && source.usb.is_empty()) {
+        let cause = format!("a grant does not allow cloning VM `{vm}`, which has `pci` or `usb`");
+        return Err(denied(cause).with_remedy("ask an operator of the cluster"));
+    }
     may_take_name(&vms.store, name).await?;
     quota::admit_copy(documents, caller, source).await?;
     let mut tags = own.clone();
