@@ -15,6 +15,19 @@ pub(super) fn choose_names(plan: &mut Plan, destination: &Destination) -> Result
     let Plan { spec, images, report, .. } = plan;
     let pool = destination.pool.name();
     spec.boot.variables = None;
+    // A TPM that comes without its state must not adopt a deleted VM's.
+    let brings_state =
+        images.iter().any(|it| matches!(it.kind, ImageKind::UefiVariables | ImageKind::TpmState));
+    if spec.has_tpm() && !brings_state {
+        let (mut stem, mut number) = (spec.name.to_string(), 1_u32);
+        while stored(destination, &format!("{stem}.tpm"))?.is_some()
+            || stored(destination, &format!("{stem}.efivars"))?.is_some()
+        {
+            number += 1;
+            stem = format!("{}-{number}", spec.name);
+        }
+        spec.boot.variables = (number > 1).then(|| format!("{stem}.efivars"));
+    }
     for image in images {
         let (stem, extension) =
             image.name.split_at(image.name.rfind('.').unwrap_or(image.name.len()));
