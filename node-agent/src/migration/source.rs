@@ -130,8 +130,11 @@ where
     let source = Source { supervisor, name, target, options, generation, overhead, handover };
     let prepared = source.prepare(vm.vm_id).await?;
     let result = source.drive(prepared, commit, progress, cancel).await;
-    if let Err(error) = &result {
-        source.abort_target(error).await;
+    match &result {
+        // The lost process may have given the VM away. The target follows the placement.
+        Err(MigrationError::Lost { .. }) if handover.is_some() => {}
+        Err(error) => source.abort_target(error).await,
+        Ok(_) => {}
     }
     result
 }
