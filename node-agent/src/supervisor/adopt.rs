@@ -137,7 +137,11 @@ impl Supervisor {
         }
         self.shared.deadlines.remove(name);
         self.clean_up(&live.files, &live.state);
-        let generation = live.last().generation;
+        let mut generation = live.last().generation;
+        // After a handover, the guest may power off before a status has reported its new generation.
+        if reason == ExitReason::GuestShutdown && live.last().incoming.is_some() {
+            generation = live.state.generation.next();
+        }
         let vm_id = live.state.vm_id;
         let exit =
             super::VmExited { name: name.clone(), vm_id, generation, reason: reason.clone() };
