@@ -131,7 +131,8 @@ impl PciRoot {
                 Loose::Virtio("block", Box::new(Block::new(config, gate)))
             }
             (NewDevice::Cdrom(disc), DriveBus::Virtio | DriveBus::Scsi, _) => {
-                Loose::Virtio("cdrom", Box::new(Cdrom::new(disc)))
+                let cdrom = if is_q35 { Cdrom::for_q35(disc) } else { Cdrom::new(disc) };
+                Loose::Virtio("cdrom", Box::new(cdrom))
             }
             (NewDevice::Nic(config), _, NicModel::Virtio) => {
                 Loose::Virtio("net", Box::new(Net::new(config)))

@@ -54,13 +54,20 @@ struct CdromState {
 pub(crate) struct Cdrom {
     drive: Drive,
     sizes: Sizes,
+    /// The highest target and LUN that it reports.
+    highest: u8,
     worker: Option<Worker<CdromEngine>>,
 }
 
 impl Cdrom {
     /// A drive with this disc in it. An image with an empty path stands for no disc.
     pub(crate) fn new(image: Image) -> Self {
-        Self { drive: Drive::new(image), sizes: Sizes::default(), worker: None }
+        Self { drive: Drive::new(image), sizes: Sizes::default(), highest: 0, worker: None }
+    }
+
+    /// The same for a Q35 machine. Its highest target and LUN are 1: Windows takes them as counts.
+    pub(crate) fn for_q35(image: Image) -> Self {
+        Self { drive: Drive::new(image), sizes: Sizes::default(), highest: 1, worker: None }
     }
 
     /// The drive, for a controller of another kind.
@@ -97,8 +104,8 @@ impl VirtioDevice for Cdrom {
         let numbers =
             [queues, SEG_MAX, MAX_SECTORS, at_a_time, EVENT_BYTES, sense.into(), command.into()];
         let mut bytes: Vec<u8> = numbers.into_iter().flat_map(u32::to_le_bytes).collect();
-        // The highest channel, target and logical unit: all 0.
-        bytes.resize(bytes.len() + 8, 0);
+        // The highest channel, target and logical unit.
+        bytes.extend([0, 0, self.highest, 0, self.highest, 0, 0, 0]);
         bytes
     }
 

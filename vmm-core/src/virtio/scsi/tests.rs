@@ -36,6 +36,14 @@ fn ask(bench: &mut Bench, unit: [u8; 4], command: &[u8], bytes: u32) -> (Vec<u8>
 const FIRST: [u8; 4] = [1, 0, 0x40, 0];
 
 #[test]
+fn only_a_q35_drive_counts_its_target_and_lun() {
+    assert_eq!(cdrom(1).config()[28..], [0; 8]);
+    let file = tempfile::tempfile().unwrap();
+    let disc = Image::from_file(file, std::path::Path::new("disc"), true).unwrap();
+    assert_eq!(Cdrom::for_q35(disc).config()[28..], [0, 0, 1, 0, 1, 0, 0, 0]);
+}
+
+#[test]
 fn blocks_are_read_and_what_is_left_is_told() {
     let mut bench = Bench::new(3);
     let mut device = cdrom(8);
