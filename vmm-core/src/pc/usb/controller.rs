@@ -206,6 +206,14 @@ impl Controller {
         self.state.interrupter &= !PENDING;
     }
 
+    /// Interrupts again if the driver has not handled the last interrupt. No other would follow it.
+    pub(super) fn repeat_interrupt(&mut self) {
+        if self.state.events.has_unread() {
+            self.state.handler_busy = false;
+            self.raise();
+        }
+    }
+
     fn raise(&mut self) {
         if !std::mem::replace(&mut self.state.handler_busy, true) {
             self.state.interrupter |= PENDING;

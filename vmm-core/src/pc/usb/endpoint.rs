@@ -179,7 +179,7 @@ impl Controller {
         if port == TABLET_PORT {
             return self.state.tablet.as_mut()?.transfer(&transfer);
         }
-        let Some(remote) = self.remotes.get(&port) else {
+        let Some(remote) = self.remotes.get(&port).filter(|remote| !remote.is_congested()) else {
             return Some(Outcome::empty(Code::TransactionError));
         };
         if !transfer.is_in() {

@@ -7,6 +7,8 @@ use std::ffi::c_void;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
@@ -40,6 +42,13 @@ pub const IOCTLS: [u64; 9] = [
 
 /// usbfs claims no interface with a higher number.
 const INTERFACES: u32 = 64;
+/// Bytes of the transfers that may wait for the thread. A guest can replace transfers faster than it takes them.
+const BACKLOG_MAX: usize = 64 << 20;
+
+/// What a waiting transfer counts against [`BACKLOG_MAX`].
+fn weight(transfer: &Transfer) -> usize {
+    transfer.data.len() + 1024
+}
 
 /// `struct usbdevfs_urb`.
 #[repr(C)]
@@ -82,6 +91,7 @@ enum Request {
 pub(super) struct HostPort {
     speed: Speed,
     requests: Sender<Request>,
+    backlog: Arc<AtomicUsize>,
     wake: EventFd,
 }
 
@@ -98,7 +108,12 @@ impl Remote for HostPort {
         self.speed
     }
 
+    fn is_congested(&self) -> bool {
+        self.backlog.load(Ordering::Relaxed) >= BACKLOG_MAX
+    }
+
     fn submit(&self, id: u64, transfer: Transfer) {
+        self.backlog.fetch_add(weight(&transfer), Ordering::Relaxed);
         self.send(Request::Submit(id, transfer));
     }
 
@@ -132,6 +147,7 @@ struct Submitted {
 pub(super) struct HostDevice {
     file: File,
     requests: Receiver<Request>,
+    backlog: Arc<AtomicUsize>,
     wake: EventFd,
     submitted: BTreeMap<u64, Submitted>,
     /// The guest has done more than read descriptors since the last reset.
@@ -142,8 +158,15 @@ pub(super) struct HostDevice {
 pub(super) fn open(file: File) -> io::Result<(HostPort, HostDevice)> {
     let (sender, requests) = channel();
     let wake = EventFd::new(EFD_NONBLOCK)?;
-    let submitted = BTreeMap::new();
-    let device = HostDevice { file, requests, wake: wake.try_clone()?, submitted, is_used: true };
+    let backlog = Arc::new(AtomicUsize::new(0));
+    let device = HostDevice {
+        file,
+        requests,
+        backlog: backlog.clone(),
+        wake: wake.try_clone()?,
+        submitted: BTreeMap::new(),
+        is_used: true,
+    };
     // `enum usb_device_speed`
     let speed = match device.ioctl(GET_SPEED, &mut ())? {
         1 => Speed::Low,
@@ -152,7 +175,7 @@ pub(super) fn open(file: File) -> io::Result<(HostPort, HostDevice)> {
         _ => Speed::Super,
     };
     device.claim()?;
-    Ok((HostPort { speed, requests: sender, wake }, device))
+    Ok((HostPort { speed, requests: sender, backlog, wake }, device))
 }
 
 fn code_of(errno: i32) -> Code {
@@ -217,6 +240,7 @@ impl HostDevice {
             while let Ok(request) = self.requests.try_recv() {
                 match request {
                     Request::Submit(id, transfer) => {
+                        self.backlog.fetch_sub(weight(&transfer), Ordering::Relaxed);
                         if let Some(outcome) = self.submit(id, transfer) {
                             complete(id, outcome);
                         }

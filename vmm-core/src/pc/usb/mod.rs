@@ -179,6 +179,8 @@ impl Device for Xhci {
     }
 
     fn resume(&mut self) -> Result<(), DeviceError> {
+        // An MSI that was sent just before the state was saved may be lost.
+        self.shared.with(Controller::repeat_interrupt);
         self.is_running = true;
         self.config_changed();
         Ok(())

@@ -232,6 +232,9 @@ fn a_waiting_transfer_survives_a_migration_and_interrupts_by_msi() {
     target.resume().unwrap();
     assert!(driver.point(7, 0));
     assert_eq!(driver.board.take_messages(), [(0xfee0_0000, 0x41)]);
+    driver.xhci.pause();
+    driver.xhci.resume().unwrap();
+    assert_eq!(driver.board.take_messages(), [(0xfee0_0000, 0x41)], "the event is still unread");
     assert_eq!((driver.events(), driver.buffer(1)), (vec![(address, 1, 0)], [7]));
     driver.xhci.reset();
     assert!(!driver.point(8, 0));

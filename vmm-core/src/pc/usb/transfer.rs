@@ -98,6 +98,10 @@ impl Outcome {
 /// A device whose transfers end later. No call blocks.
 pub(super) trait Remote: Send + std::fmt::Debug {
     fn speed(&self) -> Speed;
+    /// So many transfers wait to begin that it takes no more.
+    fn is_congested(&self) -> bool {
+        false
+    }
     /// The outcome is reported with `id`, also after a [`Self::cancel`].
     fn submit(&self, id: u64, transfer: Transfer);
     fn cancel(&self, id: u64);
