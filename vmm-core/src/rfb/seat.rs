@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 
 use super::keys::{self, ALT, CTRL, SHIFT};
 use super::{CHORDS_MAX, Display, HOLD, Key, POINTER_MAX, Pointer};
@@ -24,12 +25,14 @@ pub(super) struct Seat {
     clipboard: String,
     /// A paste goes on while this exists.
     presence: Arc<()>,
+    /// The thread of the last paste. A viewer has one at a time.
+    typist: Option<JoinHandle<()>>,
 }
 
 impl Seat {
     pub(super) fn new(display: Display) -> Self {
         let (held, clipboard) = (BTreeSet::new(), String::new());
-        Self { display, held, pointer: None, clipboard, presence: Arc::new(()) }
+        Self { display, held, pointer: None, clipboard, presence: Arc::new(()), typist: None }
     }
 
     /// A key by its position `code`, or by `keysym` on a US keyboard if that is 0.
@@ -95,6 +98,9 @@ impl Seat {
 
     fn paste(&mut self) {
         self.release_keys();
+        if self.typist.as_ref().is_some_and(|typist| !typist.is_finished()) {
+            return;
+        }
         // The text may be a password, and is not logged.
         let Ok(chords) = keys::chords_of_text(&self.clipboard) else {
             tracing::info!("the viewer's clipboard has characters that a US keyboard lacks");
@@ -106,8 +112,11 @@ impl Seat {
                 tracing::debug!(%error, "cannot type the viewer's clipboard");
             }
         });
-        if let Err(error) = spawned {
-            tracing::warn!(%error, "cannot start a thread to type the viewer's clipboard");
+        match spawned {
+            Ok(typist) => self.typist = Some(typist),
+            Err(error) => {
+                tracing::warn!(%error, "cannot start a thread to type the viewer's clipboard");
+            }
         }
     }
 }
