@@ -252,15 +252,16 @@ impl Launch {
         if let Some(guest) = &guest {
             host.can_run(guest)?;
         }
+        let check =
+            if self.spec.is_pc() { CpuidList::check_pc_memory } else { CpuidList::check_memory };
         if resumes {
-            return host.cpuid.check_memory(self.memory_start.0, self.spec.memory.0);
+            return check(&host.cpuid, self.memory_start.0, self.spec.memory.0);
         }
         let model = guest.as_ref().unwrap_or(host);
-        if let Err(error) = model.cpuid.check_memory(self.memory_start.0, self.spec.most_memory().0)
-        {
+        if let Err(error) = check(&model.cpuid, self.memory_start.0, self.spec.most_memory().0) {
             tracing::warn!("the VM cannot grow to its `memory_max`: {error}");
         }
-        model.cpuid.check_memory(self.memory_start.0, self.spec.memory.0)
+        check(&model.cpuid, self.memory_start.0, self.spec.memory.0)
     }
 
     /// The images that its process knows by numbers: its disks' from 0 on, and those of its UEFI variables and TPM.

@@ -2,7 +2,8 @@
 
 use super::{CpuMismatch, CpuidList};
 use crate::memory::hotplug::HotplugRegion;
-use crate::memory::layout::ram_ranges;
+use crate::memory::layout::{HOLE_START, ram_ranges_below};
+use crate::pc::layout::LOW_RAM_MAX;
 
 pub(super) const LEAF: u32 = 0x8000_0008;
 /// What KVM assumes without that leaf (`cpuid_query_maxphyaddr`).
@@ -31,8 +32,25 @@ impl CpuidList {
     /// # Errors
     /// [`CpuMismatch::Memory`]. Sizes that no VM can have are refused when its memory is mapped.
     pub fn check_memory(&self, ram_bytes: u64, total_bytes: u64) -> Result<(), CpuMismatch> {
-        let ram = ram_ranges(ram_bytes).unwrap_or_default();
-        let end = match HotplugRegion::new(ram_bytes, total_bytes) {
+        self.check_with_hole(ram_bytes, total_bytes, HOLE_START)
+    }
+
+    /// As [`Self::check_memory`], for a Q35 machine, which has less RAM below 4 GiB.
+    ///
+    /// # Errors
+    /// [`CpuMismatch::Memory`].
+    pub fn check_pc_memory(&self, ram_bytes: u64, total_bytes: u64) -> Result<(), CpuMismatch> {
+        self.check_with_hole(ram_bytes, total_bytes, LOW_RAM_MAX)
+    }
+
+    fn check_with_hole(
+        &self,
+        ram_bytes: u64,
+        total_bytes: u64,
+        hole_start: u64,
+    ) -> Result<(), CpuMismatch> {
+        let ram = ram_ranges_below(ram_bytes, hole_start).unwrap_or_default();
+        let end = match HotplugRegion::with_hole(ram_bytes, total_bytes, hole_start) {
             Ok(Some(region)) => region.start() + region.room_bytes(),
             _ => ram.last().map_or(0, |(start, bytes)| start + bytes),
         };

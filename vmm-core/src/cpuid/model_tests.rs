@@ -119,6 +119,9 @@ fn memory_must_fit_the_address_width() {
         assert!(matches!(refused, CpuMismatch::Memory { needed: 40, have: 39, .. }), "{refused}");
         skylake().cpuid.check_memory(ram, total).unwrap();
     }
+    // A Q35 machine leaves out 2 GiB.
+    desktop.check_pc_memory(510 * GIB, 510 * GIB).unwrap();
+    desktop.check_pc_memory(511 * GIB, 511 * GIB).unwrap_err();
 }
 
 #[test]
