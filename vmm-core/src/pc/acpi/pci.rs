@@ -20,6 +20,8 @@ const GRANTED: u8 = 0x10;
 const OSC_UNKNOWN_UUID: u8 = 4;
 const OSC_UNKNOWN_REVISION: u8 = 8;
 const OSC_MASKED: u8 = 0x10;
+/// What a VGA adapter claims, its text window included. Windows requires all of it from the bridge.
+const LEGACY_VGA: Range<u64> = layout::VGA_WINDOW_START..0xc_0000;
 /// The ISA IRQs that a PIRQ may have while the guest uses the PICs.
 const LINK_IRQS: [u32; 3] = [5, 10, 11];
 /// Set in a PIRQ route register: not routed to an ISA IRQ.
@@ -73,7 +75,7 @@ fn windows(addresses: &Addresses) -> Vec<u8> {
     let (start, end) = (layout::PCI_WINDOW_START, layout::PCI_WINDOW_END);
     let ecam_end = addresses.ecam_start.saturating_add(layout::ECAM_BYTES);
     let windows: [Range<u64>; 4] = [
-        layout::VGA_WINDOW_START..layout::VGA_WINDOW_START + layout::VGA_WINDOW_BYTES,
+        LEGACY_VGA,
         start..addresses.ecam_start.min(end),
         ecam_end.max(start)..end,
         addresses.window64.clone(),
