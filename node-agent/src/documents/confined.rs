@@ -227,6 +227,13 @@ fn reserved_key(before: Option<&VmSpec>, after: &VmSpec) -> Option<&'static str>
     if has.iter().any(|name| count(&has, name) > count(&had, name)) {
         return Some("`pci` or `usb`");
     }
+    let tuning = |spec: &VmSpec| {
+        let host_nodes = spec.numa.as_ref().map(|it| it.host_nodes.clone()).unwrap_or_default();
+        (spec.cpu_pins.clone(), host_nodes, spec.hugepages, spec.nested)
+    };
+    if tuning(after) != before.map(tuning).unwrap_or_default() {
+        return Some("`cpu_pins`, `numa.host_nodes`, `hugepages` or `nested`");
+    }
     if after.ha.priority != before.map_or(0, |it| it.ha.priority) {
         return Some("`ha.priority`");
     }
