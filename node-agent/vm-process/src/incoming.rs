@@ -59,11 +59,12 @@ pub(super) fn begin(
     options.disks = moved_disks(&control.machine, launch.disks.iter().copied().map(u32::from))?;
     // Written from now on, long before the VM runs and takes the locks of all its disks.
     options.disks.iter().try_for_each(|disk| disk.image.lock())?;
-    let (standby, images) = (Standby::start()?, control.machine.pci().images());
+    let (standby, pci) = (Standby::start()?, control.machine.pci().clone());
     standby.post(move || {
         text::bring_back();
+        pci.reserve_threads();
         // Pages from an earlier stay of the VM. Locking drops them too, but in the pause.
-        images.iter().for_each(|image| image.drop_cache());
+        pci.images().iter().for_each(|image| image.drop_cache());
     });
     *control.standby() = Some(standby);
     let control = Arc::clone(control);

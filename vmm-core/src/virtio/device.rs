@@ -209,6 +209,9 @@ pub trait VirtioDevice: Send + std::fmt::Debug {
     fn set_kernel_access(&mut self, _access: &KernelAccess) {}
     /// Does ahead what takes long at a start: its machine is about to come from elsewhere, and stands still then.
     fn prepare(&mut self) {}
+    /// Configures the backend of a restored device for the driver's `features`, ahead of [`Self::start`]. Touches no
+    /// queue.
+    fn prepare_start(&mut self, _features: u64) {}
     /// The driver has changed which interrupt a queue has, while the device works.
     fn vectors_changed(&mut self) {}
     /// Takes the lock of the device's backing store, if it has one.

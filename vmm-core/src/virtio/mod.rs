@@ -22,6 +22,7 @@ mod limit;
 mod mem;
 mod net;
 mod queue;
+pub(crate) mod reserve;
 mod rng;
 mod scsi;
 mod signal;

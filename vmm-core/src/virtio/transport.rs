@@ -477,6 +477,12 @@ impl VirtioPci {
         self.move_doorbells(self.config.bar().map(|(base, _)| base + DOORBELLS));
     }
 
+    /// Does the part of [`Self::resume`] that touches no queue.
+    pub(crate) fn prepare_resume(&mut self) {
+        self.place_doorbells_ahead();
+        self.device.prepare_start(self.common.driver_features);
+    }
+
     /// Whether [`Self::resume`] would start it.
     pub(crate) fn is_paused(&self) -> bool {
         self.phase == Phase::Paused

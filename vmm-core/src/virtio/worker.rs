@@ -5,6 +5,7 @@
 //! an engine has nothing in flight, so stopping drains it.
 
 use std::io;
+use std::marker::PhantomData;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -12,8 +13,8 @@ use std::thread::JoinHandle;
 use vmm_sys_util::epoll::{ControlOperation, Epoll, EpollEvent, EventSet};
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 
+use super::reserve::{self, Output};
 use crate::gate::boottime_ns;
-use crate::threads::{self, Kind};
 
 /// The token of the eventfd that ends a worker.
 const STOP: u64 = u64::MAX;
@@ -56,7 +57,9 @@ pub(crate) trait Engine: Send + 'static {
 pub(crate) struct Worker<E> {
     /// Rung once, for good.
     stop: Arc<EventFd>,
-    thread: Option<JoinHandle<Box<E>>>,
+    /// Its output is the engine.
+    thread: Option<JoinHandle<Output>>,
+    engine: PhantomData<fn() -> E>,
 }
 
 impl<E> std::fmt::Debug for Worker<E> {
@@ -83,8 +86,9 @@ impl<E: Engine> Worker<E> {
         let mut watched = Watched::default();
         watched.update(&epoll, &engine.sources())?;
         let engine = Box::new(engine);
-        let thread = threads::spawn(Kind::Device, name, move || run(&epoll, watched, engine))?;
-        Ok(Self { stop, thread: Some(thread) })
+        let work = move || -> Output { run::<E>(&epoll, watched, engine) };
+        let thread = reserve::spawn(name, Box::new(work))?;
+        Ok(Self { stop, thread: Some(thread), engine: PhantomData })
     }
 
     /// Has the thread end after what it is at, and does not wait for that.
@@ -104,7 +108,7 @@ impl<E: Engine> Worker<E> {
     pub(crate) fn stop(mut self) -> Option<Box<E>> {
         let thread = self.thread.take()?;
         self.tell_to_stop();
-        thread.join().ok()
+        thread.join().ok()?.downcast::<E>().ok()
     }
 }
 

@@ -7,7 +7,7 @@ use vm_memory::mmap::MmapRegionError;
 
 use super::PciRoot;
 use crate::memory::KernelWrites;
-use crate::virtio::{KernelAccess, NicStatus, VirtioPci};
+use crate::virtio::{KernelAccess, NicStatus, VirtioPci, reserve};
 
 impl PciRoot {
     /// From now on, what the kernel's own devices write to guest memory is in its dirty bitmap after
@@ -61,11 +61,20 @@ impl PciRoot {
         }
     }
 
+    /// Starts a waiting thread for each virtio device. A later [`Self::resume`] on the calling thread uses them before it
+    /// starts any. Those that are left end with the calling thread.
+    pub fn reserve_threads(&self) {
+        let count = self.lock().virtio().count();
+        if let Err(error) = reserve::fill(count) {
+            tracing::debug!(%error, "cannot start device threads ahead");
+        }
+    }
+
     /// After [`Self::restore`], does the part of [`Self::resume`] that has no effect outside this process.
     pub fn prepare_resume(&self) {
         let mut functions = self.lock();
         let paused = functions.virtio().filter(|function| function.is_paused());
-        paused.for_each(VirtioPci::place_doorbells_ahead);
+        paused.for_each(VirtioPci::prepare_resume);
     }
 
     /// How the network cards are served, in order, but for those where that changes just now. `None`: the bus is busy.

@@ -249,6 +249,11 @@ impl VirtioDevice for Net {
         lock(&self.pairs).prepare();
     }
 
+    fn prepare_start(&mut self, features: u64) {
+        // The kernel reconfigures the bridge only when they change. `start` sets them again and reports a failure.
+        let _ = lock(&self.pairs).set_offload(offloads(features));
+    }
+
     fn vectors_changed(&mut self) {
         lock(&self.pairs).set_vectors();
     }
