@@ -211,6 +211,22 @@ def test_the_node_connects_nowhere_for_a_grant(site):
     refused(patch(site.ann, "own", nics=[{"network": "lan", "vlan": 7}]), "`vlan`")
 
 
+@pytest.mark.parametrize("key, line, value", [
+    ("cpu_pins", "cpu_pins = [0]", [0]),
+    ("hugepages", 'hugepages = "2MiB"', "2MiB"),
+    ("nested", "nested = true", True),
+    ("pci", 'pci = [{ mapping = "hba" }]', [{"mapping": "hba"}]),
+])
+def test_a_grant_does_not_allow_host_hardware(site, key, line, value):
+    name, machine = "pc-" + key.replace("_", "-"), 'machine = "q35"\n'
+    refused(create(site.ann, name, "ann", machine + line), f"`{key}`")
+    create(site.ann, name, "ann", machine).raise_for_status()
+    path = f"/api/v1/documents/vms%2F{name}.toml"
+    before = site.ann.get(path).json()["text"]
+    refused(patch(site.ann, name, **{key: value}), f"`{key}`")
+    assert site.ann.get(path).json()["text"] == before
+
+
 def test_a_user_creates_vms_from_an_image_and_from_a_template(cluster, site):
     provision(site.ann, "made", "ann", image={"reference": "shared/base.raw"}).raise_for_status()
     done(site.ann, site.ann.post("/api/v1/vms/gold/clone", json={"name": "cloned", "create": True}))
