@@ -109,6 +109,7 @@ const POOL_FIELDS: [(&str, &[&str]); 3] = [
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "audit",
+        "backups",
         "config",
         "display",
         "raft",

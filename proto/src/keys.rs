@@ -29,6 +29,12 @@ pub const STORAGE_DOCUMENT: &str = "storage.toml";
 pub const NETWORKS_DOCUMENT: &str = "networks.toml";
 /// The names of passthrough devices.
 pub const MAPPINGS_DOCUMENT: &str = "mappings.toml";
+/// Backup repositories and jobs.
+pub const BACKUPS_DOCUMENT: &str = "backups.toml";
+/// The runs of each backup job, as `JOB/backup` and `JOB/verify`.
+pub const BACKUP_RUNS: &str = "status/backup-runs/";
+/// The last backup and the last proof of each VM, by the VM's UUID.
+pub const LAST_BACKUPS: &str = "status/last-backups/";
 /// The document of the cluster's settings.
 pub const CLUSTER_DOCUMENT: &str = "cluster.toml";
 /// The document of HA's rules.

@@ -94,6 +94,8 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "group", word: None, since: Level(1) },
     Feature { key: "realm", word: None, since: Level(1) },
     Feature { key: "mappings.mappings", word: None, since: Level(1) },
+    Feature { key: "backups.repos", word: None, since: Level(1) },
+    Feature { key: "backups.jobs", word: None, since: Level(1) },
     Feature { key: "cluster.memory", word: None, since: Level(1) },
     Feature { key: "cluster.notifications", word: None, since: Level(1) },
 ];

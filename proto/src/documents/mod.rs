@@ -1,6 +1,7 @@
 //! The documents that people write, one type each, and which path is which.
 
 mod access;
+mod backups;
 mod block_pool;
 mod cloud_init;
 mod cluster;
@@ -22,6 +23,7 @@ mod users;
 mod vm;
 
 pub use access::{AccessDocument, Role, RolesByName, roles};
+pub use backups::{BackupJobSpec, BackupKeep, BackupRepoSpec, BackupsDocument, backup_repo_kind};
 pub use cloud_init::{CloudInitAddress, CloudInitSpec};
 pub use cluster::{
     Admission, BalanceBy, ClusterDocument, HaSettings, HistorySettings, LimitSettings,
@@ -80,11 +82,13 @@ pub enum DocumentKind {
     Realm,
     /// The names of passthrough devices.
     Mappings,
+    /// Backup repositories and jobs.
+    Backups,
 }
 
 impl DocumentKind {
     /// All of them, in the order that people learn them in.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Vm,
         Self::Storage,
         Self::Networks,
@@ -96,6 +100,7 @@ impl DocumentKind {
         Self::Group,
         Self::Realm,
         Self::Mappings,
+        Self::Backups,
     ];
 
     /// The word it is explained under.
@@ -113,6 +118,7 @@ impl DocumentKind {
             Self::Group => "group",
             Self::Realm => "realm",
             Self::Mappings => "mappings",
+            Self::Backups => "backups",
         }
     }
 
@@ -131,6 +137,7 @@ impl DocumentKind {
             Self::Group => "access/groups/NAME.toml",
             Self::Realm => "access/realms/NAME.toml",
             Self::Mappings => "mappings.toml",
+            Self::Backups => "backups.toml",
         }
     }
 
@@ -156,6 +163,7 @@ impl DocumentKind {
             Self::Group => &GroupDocument::SHAPE,
             Self::Realm => &RealmDocument::SHAPE,
             Self::Mappings => &MappingsDocument::SHAPE,
+            Self::Backups => &BackupsDocument::SHAPE,
         }
     }
 }
@@ -185,6 +193,8 @@ pub enum AnyDocument {
     Realm(Box<RealmDocument>),
     /// `mappings.toml`
     Mappings(MappingsDocument),
+    /// `backups.toml`
+    Backups(BackupsDocument),
 }
 
 impl AnyDocument {
@@ -205,6 +215,7 @@ impl AnyDocument {
             DocumentKind::Group => Self::Group(parse::parse(text)?),
             DocumentKind::Realm => Self::Realm(Box::new(parse::parse(text)?)),
             DocumentKind::Mappings => Self::Mappings(parse::parse(text)?),
+            DocumentKind::Backups => Self::Backups(parse::parse(text)?),
         })
     }
 }

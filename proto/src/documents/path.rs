@@ -33,6 +33,8 @@ pub enum DocumentPath {
     Realm(Name),
     /// `mappings.toml`
     Mappings,
+    /// `backups.toml`
+    Backups,
 }
 
 impl DocumentPath {
@@ -60,6 +62,7 @@ impl DocumentPath {
             Self::Group(_) => DocumentKind::Group,
             Self::Realm(_) => DocumentKind::Realm,
             Self::Mappings => DocumentKind::Mappings,
+            Self::Backups => DocumentKind::Backups,
         }
     }
 }
@@ -123,6 +126,7 @@ pub fn classify(path: &str) -> Result<PathKind, PathRefused> {
         ("networks.toml", None) => DocumentPath::Networks,
         ("cluster.toml", None) => DocumentPath::Cluster,
         ("mappings.toml", None) => DocumentPath::Mappings,
+        ("backups.toml", None) => DocumentPath::Backups,
         ("vms", Some(file)) => return named(path, file, DocumentPath::Vm),
         ("nodes", Some(file)) => return named(path, file, DocumentPath::Node),
         ("access", Some(file)) => return under_access(path, file),
@@ -213,6 +217,7 @@ impl std::fmt::Display for DocumentPath {
             Self::Group(name) => f.write_str(&keys::group_document(name)),
             Self::Realm(name) => f.write_str(&keys::realm_document(name)),
             Self::Mappings => f.write_str(keys::MAPPINGS_DOCUMENT),
+            Self::Backups => f.write_str(keys::BACKUPS_DOCUMENT),
         }
     }
 }

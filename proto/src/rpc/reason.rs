@@ -191,6 +191,29 @@ reasons! {
     /// There is no such secret.
     SecretNotFound = "secret-not-found", NotFound;
 
+    /// There is no such backup repository.
+    RepoNotFound = "repo-not-found", NotFound;
+    /// A backup repository cannot be reached, is full, or stays locked.
+    RepoUnavailable = "repo-unavailable", FailedPrecondition;
+    /// The password does not open the backup repository.
+    RepoWrongPassword = "repo-wrong-password", FailedPrecondition;
+    /// Data in a backup repository is damaged or missing.
+    RepoDamaged = "repo-damaged", DataLoss;
+    /// There is no such backup.
+    BackupNotFound = "backup-not-found", NotFound;
+    /// A backup was not completed.
+    BackupFailed = "backup-failed", FailedPrecondition;
+    /// A backup could not be restored.
+    RestoreFailed = "restore-failed", FailedPrecondition;
+    /// A restored backup gave no sign of life.
+    VerifyFailed = "verify-failed", FailedPrecondition;
+    /// There is no such backup job.
+    BackupJobNotFound = "backup-job-not-found", NotFound;
+    /// A run of a backup job failed for at least one VM, or was interrupted.
+    BackupJobFailed = "backup-job-failed", FailedPrecondition;
+    /// A scheduled run of a backup job did not start on time.
+    BackupJobMissed = "backup-job-missed", FailedPrecondition;
+
     /// The leader is changing. The request may be repeated.
     LeaderChanging = "leader-changing", Unavailable;
     /// An HA VM has a file in a local pool.

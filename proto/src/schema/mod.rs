@@ -98,6 +98,7 @@ plain! {
     crate::Name = "name",
     crate::ByteSize = "size",
     crate::TimeSpan = "time",
+    crate::Schedule = "schedule",
     crate::VlanRange = "VLAN ID or range",
     crate::LifeSign = "\"guest-agent\" or \"ADDRESS:PORT\"",
 }

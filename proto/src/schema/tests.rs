@@ -76,6 +76,15 @@ fn example(kind: DocumentKind) -> &'static str {
         DocumentKind::Mappings => {
             "[mappings.a]\nkind = 'pci'\nid = '8086:10d3'\nnodes = { n1 = [] }\nnotes = 'rack 4'\n"
         }
+        DocumentKind::Backups => {
+            "[repos.a]\nurl = 's3:host/a'\npassword_secret = 'a'\nuser = 'a'\nsecret = 'b'\n\
+             host_key = 'a'\nregion = 'a'\nca_file = '/a.pem'\nnotes = 'a'\n\
+             [jobs.a]\nrepo = 'a'\nschedule = 'daily'\ntimezone = 'Europe/Berlin'\nvms = ['a']\n\
+             tags = ['a']\nall = true\nexclude = ['b']\nconfiguration = true\nbandwidth = '1MiB'\n\
+             keep = { last = 1, hourly = 1, daily = 1, weekly = 1, monthly = 1, yearly = 1 }\n\
+             verify = 'weekly'\nverify_timeout = '1min'\nverify_console_text = 'a'\n\
+             verify_pool = 'a'\ndisabled = true\nnotes = 'a'\n"
+        }
         DocumentKind::Realm => "kind = 'ldap'\nservers = ['ldaps://a']\nbase_dn = 'dc=a'\n",
     }
 }
