@@ -121,6 +121,9 @@ pub(crate) enum Noun {
     /// Manage storage pools
     #[command(subcommand)]
     Storage(storage::Command),
+    /// Back up, restore and verify VMs, and manage backup repositories and jobs
+    #[command(subcommand)]
+    Backup(crate::commands::backup::Command),
     /// Manage VM networks
     #[command(subcommand)]
     Network(network::Command),

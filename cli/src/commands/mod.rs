@@ -1,6 +1,7 @@
 //! One module for each noun; `run` sends a command line to its own.
 
 pub(crate) mod audit;
+pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod config;
 mod console;
@@ -41,6 +42,7 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Noun::Vm(command) => vm::run(&Session::open(&global).await?, command).await,
         Noun::Image(command) => image::run(&Session::open(&global).await?, command).await,
         Noun::Storage(command) => storage::run(&Session::open(&global).await?, command).await,
+        Noun::Backup(command) => backup::run(&Session::open(&global).await?, command).await,
         Noun::Network(command) => network::run(&Session::open(&global).await?, command).await,
         Noun::Mapping(command) => mapping::run(&Session::open(&global).await?, command).await,
         Noun::Realm(command) => realm::run(&Session::open(&global).await?, command).await,
