@@ -8,7 +8,7 @@ const DOCUMENT_FOLDERS: [&str; 4] = ["vms", "nodes", "access", "ha"];
 /// The same, below `access/`.
 const ACCESS_FOLDERS: [&str; 3] = ["users", "groups", "realms"];
 /// Documents at the top.
-const DOCUMENTS: [&str; 4] = ["storage", "networks", "mappings", "cluster"];
+const DOCUMENTS: [&str; 5] = ["storage", "networks", "mappings", "backups", "cluster"];
 /// The system's records and secrets: not people's files.
 const NOT_PEOPLES: [&str; 2] = ["status/", "priv/"];
 
