@@ -21,6 +21,9 @@ const KINDS: Record<string, string[] | undefined> = {
   images: ["pool", "task"],
   disks: ["pool", "task", "vm"],
   networks: ["network"],
+  backups: [],
+  "backup-jobs": ["document", "task", "vm"],
+  "backup-coverage": ["document", "task", "vm"],
   session: ["cluster"],
 };
 

@@ -2,6 +2,7 @@ import { LayoutDashboard, ListChecks } from "lucide-preact";
 import type { Route } from "../router";
 import { can } from "../session";
 import type { Area } from "./area";
+import { backups } from "./backups";
 import { cluster } from "./cluster";
 import { Overview } from "./overview/overview";
 import { TaskList } from "./tasks/list";
@@ -25,7 +26,7 @@ const general: Area = {
   ],
 };
 
-export const AREAS = [general, vms, cluster];
+export const AREAS = [general, vms, cluster, backups];
 export const ROUTES = AREAS.flatMap((area) => area.routes);
 
 export const isAllowed = (route: Route) => route.allowed?.() ?? true;

@@ -1,5 +1,5 @@
 import { url } from "../../api/client";
-import type { HaStatus, Node, Pool, Task } from "../../api/schema";
+import type { BackupJob, HaStatus, Node, Pool, Task } from "../../api/schema";
 import { taskTitle } from "../../components/task";
 import { bytes, percent, plural, someOf } from "../../format";
 import type { VmSummary } from "../../live/lists";
@@ -101,6 +101,19 @@ function* ofPools(pools: Pool[]): Generator<Finding> {
   }
 }
 
+function* ofBackupJobs(jobs: BackupJob[]): Generator<Finding> {
+  for (const { name, backups, verifications } of jobs) {
+    for (const [what, runs] of [
+      ["run", backups],
+      ["verification", verifications],
+    ] as const) {
+      if (runs?.state !== "failed" && runs?.state !== "missed") continue;
+      const title = `The last ${what} of backup job ${name} ${runs.state === "failed" ? "failed" : "was missed"}`;
+      yield { tone: "warn", title, detail: runs.error, href: "/backups/jobs" };
+    }
+  }
+}
+
 function* ofTasks(tasks: Task[]): Generator<Finding> {
   const failed = tasks.filter(
     (task) => task.state === "failed" && Date.now() - (task.ended_unix_ms ?? 0) < FAILED_TASK_MS,
@@ -125,6 +138,7 @@ export function findings(known: {
   vms?: VmSummary[];
   ha?: HaStatus;
   pools?: Pool[];
+  jobs?: BackupJob[];
   tasks?: Task[];
 }): Finding[] {
   return [
@@ -132,6 +146,7 @@ export function findings(known: {
     ...ofVms(known.vms ?? []),
     ...(known.ha ? ofHa(known.ha) : []),
     ...ofPools(known.pools ?? []),
+    ...ofBackupJobs(known.jobs ?? []),
     ...ofTasks(known.tasks ?? []),
   ].sort((a, b) => Number(b.tone === "danger") - Number(a.tone === "danger"));
 }

@@ -10,6 +10,7 @@ import { plural } from "../../format";
 import { connected } from "../../live/connection";
 import { USAGE_MS, useHa, useNodes, usePools, useTasks, useVms } from "../../live/lists";
 import { can, readOnly, session } from "../../session";
+import { useJobs } from "../backups/data";
 import { ClusterCapacity, NodeTable, QuotaUse, VmCount } from "./capacity";
 import { findings, type Finding } from "./findings";
 import { Losses } from "./losses";
@@ -52,6 +53,7 @@ export function Overview() {
   const me = session.value;
   const wholeCluster = can("viewer");
   const [vms, nodes, pools, ha, tasks] = [useVms(), useNodes(USAGE_MS), usePools(), useHa(), useTasks()];
+  const jobs = useJobs().data?.jobs;
   if (!can("viewer", "any")) {
     return (
       <>
@@ -68,7 +70,7 @@ export function Overview() {
   const found = findings({
     vms: vms.data?.vms,
     tasks: tasks.data?.tasks,
-    ...(wholeCluster && { nodes: nodes.data?.nodes, ha: ha.data, pools: pools.data?.pools }),
+    ...(wholeCluster && { nodes: nodes.data?.nodes, ha: ha.data, pools: pools.data?.pools, jobs }),
   });
   const sources = wholeCluster ? [vms, tasks, nodes, ha, pools] : [vms, tasks];
   const loading = sources.some((source) => !source.data && !source.error);

@@ -10,6 +10,8 @@ import { TaskTable, taskTitle } from "../../components/task";
 import { capitalize } from "../../format";
 import { useTasks } from "../../live/lists";
 import { useResource } from "../../live/resource";
+import { can } from "../../session";
+import { VmBackups } from "../backups/list";
 import { Changes } from "../history/changes";
 import { ConsoleTab } from "./console";
 import { DisplayTab, showsDisplay } from "./display";
@@ -23,7 +25,7 @@ import { documentPath } from "./spec";
 import { Summary } from "./summary";
 
 const tasksOf = (vm: Vm, tasks: readonly Task[] = []) =>
-  tasks.filter((task) => task.kind.startsWith("vm.") && task.subject === vm.name);
+  tasks.filter((task) => /^(vm\.|backup\.(create|restore|verify)$)/.test(task.kind) && task.subject === vm.name);
 
 function Tasks({ vm }: { vm: Vm }) {
   return (
@@ -63,6 +65,7 @@ const TABS: { id: string; label: string; Content: (props: { vm: Vm }) => Compone
   { id: "console", label: "Console", Content: ConsoleTab },
   { id: "hardware", label: "Hardware", Content: Hardware },
   { id: "snapshots", label: "Snapshots", Content: Snapshots },
+  { id: "backups", label: "Backups", Content: VmBackups },
   { id: "ha", label: "High availability", Content: Placement },
   { id: "history", label: "History", Content: ({ vm }) => <Changes path={documentPath(vm.name)} exact vm={vm} /> },
   { id: "document", label: "Document", Content: DocumentTab },
@@ -74,7 +77,7 @@ function Body({ vm, name, tab }: { vm: Vm; name: string; tab: string }) {
   const Content = TABS.find(({ id }) => id === tab)?.Content;
   const tabs = TABS.filter(({ id }) =>
     id === "display" ? showsDisplay(vm) : !vm.template || !["console", "ha"].includes(id),
-  );
+  ).filter(({ id }) => id !== "backups" || can("Backups.List", vm));
   const tone = toneOf(vm.phase);
   return (
     <>
