@@ -15,6 +15,7 @@ PAGES = {
     "/ha": "High availability", "/ha/events": "High availability", "/ha/rules": "High availability",
     "/storage": "Storage", "/storage/shared": "shared", "/networks": "Networks", "/history": "History",
     "/settings": "Settings", "/settings/upgrade": "Settings", "/reference": "API reference",
+    "/backups": "Backups", "/backups/vms": "Backups", "/backups/jobs": "Backups", "/backups/repositories": "Backups",
 }
 
 
