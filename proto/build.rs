@@ -22,6 +22,7 @@ const ADDED_METHODS: &[(&str, &str)] = &[
     ("VmProcess", "allow_merging"),
     ("VmProcess", "start_command"),
     ("VmProcess", "poll_command"),
+    ("VmProcess", "begin_backup"),
 ];
 
 /// Fields that released messages gained later. JSON without them stays valid.

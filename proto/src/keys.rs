@@ -85,6 +85,8 @@ pub const NOTIFIED: &str = "status/notified";
 pub const SNAPSHOTS: &str = "status/snapshots/";
 /// All disk claims.
 pub const DISKS: &str = "status/disks/";
+/// The backup versions of the disks of stopped VMs.
+pub const DISK_VERSIONS: &str = "status/disk-versions/";
 /// The records of replicated disks, as `POOL/NAME`.
 pub const VOLUMES: &str = "status/volumes/";
 /// The records of the files that are copied to every node of a block pool.
@@ -107,6 +109,11 @@ pub fn vm_document(vm: &Name) -> String {
 #[must_use]
 pub fn placement(vm: &Name) -> String {
     format!("{PLACEMENTS}{vm}")
+}
+/// The backup versions of a stopped VM's disks.
+#[must_use]
+pub fn disk_versions(vm_id: crate::VmId) -> String {
+    format!("{DISK_VERSIONS}{}", vm_id.0)
 }
 /// The record of which VM has a numeric ID.
 #[must_use]

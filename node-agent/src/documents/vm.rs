@@ -162,6 +162,9 @@ pub(super) fn remove(
     let old = before.as_ref().map(ValidatedVmSpec::get);
     claims(plan, present, path, old, None, placement.value.vm_id)?;
     vmid::release(plan, &placement.value);
+    if !present.level.is_first_release() {
+        extend(plan, |txn| txn.delete(keys::disk_versions(placement.value.vm_id)));
+    }
     put_placement(plan, name, placement, None);
     Ok(())
 }

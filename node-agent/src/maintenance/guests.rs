@@ -87,6 +87,7 @@ async fn shut_down_one(machine: &Machine, vm: RunningVm, until: Instant) -> Stri
     let name = &vm.name;
     let (reason, stopped) =
         tokio::join!(machine.supervisor.wait_gone(name), stop(machine, &vm, until));
+    crate::reconcile::disk_versions::save(&machine.store, &machine.supervisor, name).await;
     let outcome = match (reason, stopped) {
         (_, Err(error)) => return error.to_string(),
         (Some(ExitReason::GuestShutdown), _) => "was shut down",

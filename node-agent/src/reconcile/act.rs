@@ -7,7 +7,7 @@ use proto::record::{EndProof, Phase, Placement, WaitCause};
 use proto::{Name, NodeId};
 
 use super::readiness;
-use super::{Memory, launch, locks, resume, wait};
+use super::{Memory, disk_versions, launch, locks, resume, wait};
 use crate::host::clock::boottime_ns;
 use crate::node::Node;
 use crate::store::events::stamped;
@@ -59,6 +59,9 @@ pub(super) async fn act(
     let step = owner::decide(node.id, value, seen.as_ref(), starting, node.lease.may_start());
     let (placement, process) = (placement.as_ref(), process.as_ref());
     let acting = Acting { node, memory, vm, deadline_ns, placement, process };
+    if matches!(step, Step::MarkLost | Step::MarkStopped | Step::HandOver) {
+        disk_versions::save(&node.store, &node.supervisor, vm).await;
+    }
     match step {
         Step::Leave if forget_failures => acting.put(owner::forget_failures).await,
         Step::Leave => Ok(()),
@@ -155,6 +158,8 @@ impl Acting<'_> {
         let (failure, cause) = match self.with_locks(made, &present.value).await {
             Ok(launch) => {
                 let has_tries = wait::has_tries_left(&present.value, &launch.spec.ha);
+                let (store, supervisor) = (&self.node.store, &self.node.supervisor);
+                disk_versions::hand_to_start(store, supervisor, &launch, &present.value).await?;
                 let (launch, now) = self.bound(launch, &present.value).await?;
                 match self.node.supervisor.start(launch).await {
                     Ok(_) => {
@@ -275,6 +280,7 @@ impl Acting<'_> {
     /// at the next look, which finds no process.
     async fn stop(&self) -> Result<(), ActError> {
         self.node.supervisor.stop(self.vm, Stop::Graceful).await?;
+        disk_versions::save(&self.node.store, &self.node.supervisor, self.vm).await;
         let stopping = self.placement.is_some_and(|present| present.value.phase == Phase::Stopping);
         if stopping { self.mark_stopped().await } else { Ok(()) }
     }

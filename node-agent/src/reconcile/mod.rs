@@ -11,6 +11,7 @@
 mod act;
 pub(crate) mod departure;
 pub(crate) mod disk_moves;
+pub(crate) mod disk_versions;
 pub(crate) mod ha_binding;
 mod launch;
 pub mod liveness;

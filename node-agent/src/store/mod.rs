@@ -8,8 +8,10 @@
 //! `salvage.rs` the rest of a record, and `unreadable.rs` says what is disabled.
 
 mod addresses;
+pub(crate) mod backups;
 mod cache;
 mod catch_up;
+mod disk_versions;
 mod documents;
 mod error;
 pub mod events;
@@ -31,6 +33,7 @@ mod vmids;
 
 pub(crate) use addresses::GuestAddress;
 pub use cache::{Board, BoardView};
+pub(crate) use disk_versions::SavedDisks;
 pub(crate) use error::unknown_vm;
 pub use error::{RecordError, UpdateError, store_status};
 pub(crate) use records::json;

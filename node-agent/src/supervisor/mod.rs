@@ -15,6 +15,7 @@
 //! signalled through its pidfd only; a process that ends is reported exactly once.
 
 mod adopt;
+mod backup;
 mod binding;
 mod cgroup;
 mod client;
@@ -64,6 +65,7 @@ use proto::{Generation, Level, LifeSign, Name, VmId};
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 
+pub(crate) use backup::BackupReader;
 pub use disks::VmDisks;
 pub use launch::{NodeFirmware, Purpose, ResolveError, mac_of, resolve};
 pub(crate) use left::LeftRunning;

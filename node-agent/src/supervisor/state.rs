@@ -105,7 +105,13 @@ impl Files {
     pub(super) fn prepare(&self) -> Result<(), VmError> {
         make_private_folder(self.path())?;
         self.forget_process()?;
+        remove_if_there(&self.versions_at_stop())?;
         remove_if_there(&self.exit_record())
+    }
+
+    pub(super) fn write_versions(&self, saved: &impl Serialize) -> Result<(), VmError> {
+        make_private_folder(self.path())?;
+        write_whole(&self.versions_at_start(), saved)
     }
 
     /// Whether another VM with the same name was the last to start here.
@@ -151,6 +157,7 @@ impl Files {
             self.device_socket(),
             self.migration_socket(),
             self.probe_socket(),
+            self.backup_socket(),
             self.device_claim(),
         ];
         stale.iter().try_for_each(|path| remove_if_there(path))

@@ -191,6 +191,7 @@ async fn end<E: Into<Ended>>(
         drop(job);
         return Err(TaskError::Overruled(overrule.why.clone()));
     }
+    crate::reconcile::disk_versions::save(&vms.store, &vms.supervisor, vm).await;
     let still_runs = stopped.is_err() && vms.supervisor.get(vm).is_some();
     vms.store
         .update_placement(vm, |placement| {

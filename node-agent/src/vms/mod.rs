@@ -20,6 +20,7 @@ pub(crate) mod export;
 mod handles;
 pub(crate) mod ignored;
 pub(crate) mod import;
+pub(crate) mod instant;
 pub(crate) mod journal;
 pub(crate) mod lifecycle;
 mod memory;

@@ -70,6 +70,7 @@ async fn run(
         stopped = vms.supervisor.stop(vm, Stop::PowerButton { timeout, force }) => stopped?,
         gave_up = gave_up() => return Err(gave_up.into()),
     }
+    crate::reconcile::disk_versions::save(&vms.store, &vms.supervisor, vm).await;
     let restart = |placement: &mut Placement| -> Result<(), Failure> {
         let is_same = (placement.owner, placement.generation) == (before.owner, before.generation);
         if !is_same || placement.phase != Phase::Started {

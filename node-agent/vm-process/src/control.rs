@@ -35,6 +35,7 @@ use vmm_core::migrate::{Fetching, MigrationVm, Pagemap};
 use vmm_core::virtio::{ConsolePort, Writer};
 
 use super::announce::Announcer;
+use super::backup::{Backup, VersionFiles};
 use super::deadline::Binding;
 use super::disk_move::DiskMoves;
 use super::disks::Disks;
@@ -98,6 +99,8 @@ pub(super) struct Control {
     told: Mutex<VmProcessStatus>,
     pub(super) disks: Disks,
     pub(super) disk_moves: DiskMoves,
+    pub(super) backup: Backup,
+    pub(super) version_files: VersionFiles,
 }
 
 /// What the machine's guest and this process's VM are made of.
@@ -116,6 +119,7 @@ pub(super) struct Parts {
     pub(super) announcer: Announcer,
     pub(super) exit_file: File,
     pub(super) arrivals: Arrivals,
+    pub(super) version_files: VersionFiles,
     pub(super) guest_agent: Arc<ConsolePort>,
     /// It is to be received.
     pub(super) incoming: bool,
@@ -153,6 +157,8 @@ impl Control {
             told: Mutex::default(),
             disks: Disks::default(),
             disk_moves: DiskMoves::default(),
+            backup: Backup::default(),
+            version_files: parts.version_files,
         }
     }
 
@@ -278,6 +284,7 @@ impl Control {
         let begin = Instant::now();
         self.lock_images(quiet)?;
         let locking = begin.elapsed();
+        self.load_versions();
         if !self.writer.fenced.is_empty() {
             tracing::info!("locked the disks");
         }
@@ -450,9 +457,18 @@ impl Control {
 
     /// Stands still with all disk writes durable, ready for [`Control::end`].
     pub(super) fn quiesce(&self) -> Result<(), Status> {
-        self.state().begin_ending()?;
+        let mut state = self.state();
+        let owns_disks = matches!(state.phase, Phase::Live | Phase::MovingOut { .. });
+        let generation = state.generation;
+        state.begin_ending()?;
+        drop(state);
+        self.backup.abort("the VM was stopped");
         self.machine.pause().map_err(|error| internal(&error))?;
-        self.machine.flush_images().map_err(|error| internal(&error))
+        self.machine.flush_images().map_err(|error| internal(&error))?;
+        if owns_disks {
+            self.save_versions(generation);
+        }
+        Ok(())
     }
 
     /// What the guest did by itself.

@@ -89,6 +89,9 @@ impl Control {
         // Something else may have begun meanwhile, which counts on it.
         let state = self.state();
         state.must_take_devices()?;
+        if matches!(device, Backing::Disk(_)) {
+            self.backup.abort("a disk was removed from the VM");
+        }
         self.machine.take_out(slot).map_err(|error| internal(&error))
     }
 

@@ -254,6 +254,7 @@ impl Control {
     }
 
     fn switch_to(&self, transfers: &[ImageTransfer]) {
+        self.backup.abort("a disk of the VM was moved");
         for transfer in transfers {
             if let Err(error) = self.machine.replace_image(transfer) {
                 // The guest must not write to an image that its document no longer names.

@@ -58,6 +58,24 @@ impl Folder {
         self.0.join("probe.sock")
     }
 
+    /// Where the files for a backup come in.
+    #[must_use]
+    pub fn backup_socket(&self) -> PathBuf {
+        self.0.join("backup.sock")
+    }
+
+    /// The disks' backup versions, for the process that starts next.
+    #[must_use]
+    pub fn versions_at_start(&self) -> PathBuf {
+        self.0.join("versions-at-start.json")
+    }
+
+    /// The disks' backup versions, from a process that stopped cleanly.
+    #[must_use]
+    pub fn versions_at_stop(&self) -> PathBuf {
+        self.0.join("versions-at-stop.json")
+    }
+
     /// Why it ended.
     #[must_use]
     pub fn exit_record(&self) -> PathBuf {

@@ -23,6 +23,8 @@ pub(super) struct Arrivals {
     pub(super) migration: UnixDatagram,
     /// The socket by which the guest's port is looked at.
     pub(super) probe: UnixDatagram,
+    /// The scratch file and the sockets of a backup.
+    pub(super) backup: UnixDatagram,
 }
 
 /// Sends files that belong together to the process behind a socket.

@@ -16,6 +16,7 @@
 //! that its launch file's VM document contains, therefore needs a feature level.
 
 mod announce;
+mod backup;
 mod cloud_init;
 mod cloud_init_files;
 mod console;
@@ -80,6 +81,7 @@ use control::{Control, Parts};
 use setup::Opened;
 use startup::StartupChannel;
 
+pub use backup::{SavedDisk, SavedVersions, read_backup};
 pub use discs::no_disc;
 pub use exit::ExitRecord;
 pub use folder::Folder;
@@ -203,6 +205,7 @@ fn run(process: &ProcessLaunch, opened: Opened) -> Result<Started, BoxError> {
         announcer,
         exit_file,
         arrivals: opened.arrivals,
+        version_files: opened.version_files,
         guest_agent,
         incoming: launch.incoming.is_some(),
         goes_on: launch.goes_on(),

@@ -142,6 +142,7 @@ fn enter(control: &Control, request: &MigrateOutRequest) -> Result<SourceOptions
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     let cancel: CancelToken = options.cancel.clone();
     state.phase = Phase::MovingOut { cancel };
+    control.backup.abort("a migration of the VM has begun");
     Ok(options)
 }
 

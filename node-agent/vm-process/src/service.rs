@@ -17,6 +17,7 @@ use proto::v1::{
     SetMemoryResponse, UnplugRequest, VcpuSample, VmProcessEmpty, VmProcessStatus,
     VmProcessStatusRequest, WrittenPages,
 };
+use proto::v1::{BeginBackupRequest, BeginBackupResponse};
 use proto::v1::{ChangeDiscRequest, GuestCommand, PollCommandRequest, StartCommandRequest};
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
@@ -215,6 +216,14 @@ impl VmProcess for Service {
     async fn change_disc(&self, request: Request<ChangeDiscRequest>) -> Answer {
         let request = request.into_inner();
         self.act(move |control| control.change_disc(&request)).await
+    }
+
+    async fn begin_backup(
+        &self,
+        request: Request<BeginBackupRequest>,
+    ) -> Result<Response<BeginBackupResponse>, Status> {
+        let request = request.into_inner();
+        Ok(Response::new(self.blocking(move |control| control.begin_backup(&request)).await?))
     }
 
     async fn allow_merging(&self, _: Request<VmProcessEmpty>) -> Answer {

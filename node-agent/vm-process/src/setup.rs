@@ -26,6 +26,7 @@ use vmm_core::virtio::{
 };
 
 use super::announce::Announcer;
+use super::backup::VersionFiles;
 use super::cloud_init;
 use super::folder::Folder;
 use super::handover::Arrivals;
@@ -52,6 +53,7 @@ pub(super) struct Opened {
     pub(super) control: UnixListener,
     pub(super) deadlines: UnixDatagram,
     pub(super) arrivals: Arrivals,
+    pub(super) version_files: VersionFiles,
     pub(super) exit_file: File,
     pub(super) migration: Option<TcpListener>,
     /// An empty folder: the process's root from now on.
@@ -71,7 +73,9 @@ pub(super) fn open(process: &ProcessLaunch, taps: Vec<TapFiles>) -> Result<Opene
         files: bind(files.device_socket())?,
         migration: bind(files.migration_socket())?,
         probe: bind(files.probe_socket())?,
+        backup: bind(files.backup_socket())?,
     };
+    let version_files = VersionFiles::open(process);
     let migration = match &launch.incoming {
         Some(incoming) => Some(TcpListener::bind(incoming.listen).map_err(|error| {
             format!("cannot listen for the migration at {}: {error}", incoming.listen)
@@ -135,6 +139,7 @@ pub(super) fn open(process: &ProcessLaunch, taps: Vec<TapFiles>) -> Result<Opene
         control,
         deadlines,
         arrivals,
+        version_files,
         exit_file,
         migration,
         root,

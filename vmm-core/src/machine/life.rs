@@ -205,6 +205,17 @@ impl Machine {
     /// # Errors
     /// [`MachineError::WrongState`] if it is not; else what could not be read.
     pub fn save_state(&self) -> Result<Vec<u8>, MachineError> {
+        Ok(write_sections(&self.save_sections()?)?)
+    }
+
+    /// The same with the disks' backup versions, for a migration.
+    pub(super) fn save_state_to_move(&self) -> Result<Vec<u8>, MachineError> {
+        let mut sections = self.save_sections()?;
+        sections.extend(self.save_versions()?);
+        Ok(write_sections(&sections)?)
+    }
+
+    fn save_sections(&self) -> Result<Vec<Section>, MachineError> {
         let state = lock(&self.state);
         if *state != RunState::Paused {
             return Err(MachineError::WrongState { is: *state, wanted: "paused" });
@@ -224,7 +235,7 @@ impl Machine {
             sections.extend(pc.save()?);
         }
         sections.extend(self.pci.save()?);
-        Ok(write_sections(&sections)?)
+        Ok(sections)
     }
 
     fn shape(&self) -> Shape {
@@ -277,6 +288,7 @@ impl Machine {
             pc.restore(&sections)?;
         }
         self.pci.restore(&sections)?;
+        self.restore_versions(&sections);
         *state = RunState::Paused;
         Ok(())
     }

@@ -59,7 +59,7 @@ impl MigrationVm for Machine {
     }
 
     fn save_state(&self) -> Result<Vec<u8>, VmError> {
-        Ok(Self::save_state(self)?)
+        Ok(self.save_state_to_move()?)
     }
 }
 

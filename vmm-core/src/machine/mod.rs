@@ -30,6 +30,7 @@ mod plug;
 mod saved;
 mod trial;
 mod vcpus;
+mod versions;
 mod watch;
 
 use std::fmt;

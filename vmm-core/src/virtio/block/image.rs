@@ -4,6 +4,7 @@
 //! only when it runs. Taking it drops cached pages, and reads a qcow2 image's tables, since another machine may have
 //! written.
 
+mod capture;
 mod copy;
 mod dirty;
 mod erase;
@@ -14,6 +15,7 @@ mod parts;
 mod qcow2;
 mod read;
 mod transfer;
+mod versions;
 mod write;
 
 use std::fs::File;
@@ -26,6 +28,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use proto::DiskFormat;
 
+pub use self::capture::{Capture, Scratch};
 use self::copy::Written;
 use self::dirty::Dirty;
 pub use self::error::ImageError;
@@ -36,6 +39,8 @@ use self::qcow2::Qcow2;
 pub use self::qcow2::Qcow2Header;
 use self::read::Pace;
 pub use self::transfer::ImageTransfer;
+use self::versions::Tracking;
+pub use self::versions::{SEGMENT_BYTES, Versions};
 use super::DiskHealth;
 use super::uring::Urings;
 
@@ -75,6 +80,8 @@ pub struct Image {
     writing: RwLock<()>,
     /// What was written, while somebody copies the disk.
     written: RwLock<Option<Written>>,
+    /// What was changed since the last backup, and the backup under way.
+    tracking: RwLock<Tracking>,
     /// While a test holds it, no flush ends.
     #[cfg(test)]
     pub(crate) stall: std::sync::Mutex<()>,
@@ -133,6 +140,7 @@ impl Image {
             always_through: false,
             writing: RwLock::default(),
             written: RwLock::default(),
+            tracking: RwLock::default(),
             #[cfg(test)]
             stall: std::sync::Mutex::default(),
         })
@@ -229,7 +237,9 @@ impl Image {
         if found < needed {
             return refuse(format!("the image has {found} bytes, but the disk needs {needed}"));
         }
-        self.sectors.store(found / SECTOR, Ordering::Release);
+        if self.sectors.swap(found / SECTOR, Ordering::AcqRel) != found / SECTOR {
+            self.forget_versions();
+        }
         Ok(())
     }
 
@@ -353,7 +363,8 @@ impl Image {
 
     /// Does what returns when data is on the storage; an error if some was lost meanwhile, by whomever it was written.
     fn heed(&self, wait: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        self.losses.heed(wait)
+        // A backup may have read the lost data from the page cache.
+        self.losses.heed(wait).inspect_err(|_| self.forget_versions())
     }
 
     /// Puts another file behind the disk, of whatever kind.

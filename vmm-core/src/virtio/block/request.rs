@@ -238,6 +238,7 @@ impl Access {
         let through = through || durable;
         let waits = through
             || self.image.is_cache_full()
+            || self.image.must_preserve(offset, data.len() as u64)
             || !self.writeback.load(Ordering::Acquire)
             || !self.image.has_places(offset, data.len() as u64);
         if waits && !may_wait {
@@ -314,6 +315,9 @@ impl Access {
         let check = || self.gate.check().map_err(io::Error::other);
         let (writing, through) = self.image.begin_write();
         let result = segments.iter().try_for_each(|(offset, length, unmap)| {
+            if !zero && *unmap && self.image.ignores_discard(*offset, *length) {
+                return Ok(());
+            }
             let punched = unmap.then(|| self.image.punch(*offset, *length, check));
             match punched {
                 Some(Err(error)) if error.kind() == io::ErrorKind::Unsupported => match zero {

@@ -100,6 +100,7 @@ impl Image {
     pub fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let data = &data[..data.len().min(size(self.bytes().saturating_sub(offset)))];
         let length = data.len() as u64;
+        self.before_change(offset, length);
         self.make_places(offset, length, false, &|| Ok(()))?;
         let written = self.each_part(offset, length, |from, part| {
             let at = part.at.ok_or(io::ErrorKind::NotFound)?;

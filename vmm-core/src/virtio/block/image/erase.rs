@@ -27,6 +27,7 @@ impl Image {
         if !self.is_device || self.qcow2.is_some() {
             return Ok(());
         }
+        self.before_change(offset, length);
         gate()?;
         let range = [offset, length];
         // SAFETY: the kernel reads two numbers, which live across the call.
@@ -55,6 +56,7 @@ impl Image {
         length: u64,
         gate: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
+        self.before_change(offset, length);
         let punched = self.each_part(offset, length, |_, part| {
             let Some(at) = part.at else { return Ok(()) };
             gate()?;
@@ -81,6 +83,7 @@ impl Image {
         through: bool,
         gate: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
+        self.before_change(offset, length);
         let zeroed = self.each_part(offset, length, |_, part| match part.at {
             Some(at) => self.make_zero(at, part.length, through, &gate),
             None => Ok(()),

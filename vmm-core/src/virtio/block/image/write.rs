@@ -25,6 +25,7 @@ impl Image {
         if length == 0 {
             return Ok(());
         }
+        self.before_change(offset, length);
         // What Linux could not write back it does not try again. A guest that hears of that writes its data again; an
         // entry, which is written once, would be lost for good, and all that is ever written to its cluster with it.
         self.make_places(offset, length, true, gate)?;
@@ -58,6 +59,7 @@ impl Image {
     /// # Errors
     /// What pwritev2 says.
     pub(crate) fn write_durably(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.before_change(offset, data.len() as u64);
         self.heed(|| self.write_to_storage(offset, data))?;
         self.touched(offset, data.len() as u64);
         Ok(())
