@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import socket
 import subprocess
 import time
@@ -71,6 +72,11 @@ class Node:
         self.port = free_port()
         self.url = f"https://{self.host}:{self.port}"
         self.process = None
+        if machine:
+            # The PATH of its agent.
+            (self.folder / "bin").mkdir()
+            for program in filter(None, map(shutil.which, ["restic", "ssh"])):
+                (self.folder / "bin" / Path(program).name).symlink_to(program)
         web = "" if "web_listen" in config else f'web_listen = "{self.host}:{self.port}"\n'
         (self.folder / "agent.toml").write_text(
             f'node_name = "{self.name}"\nlisten = "{self.host}:{free_port()}"\n'
