@@ -67,16 +67,37 @@ pub(crate) async fn apply(
     changes: &[FileChange],
     wanted: &Wanted,
 ) -> Result<Result<Done, Vec<Rejection>>, Failure> {
-    try_commit(documents, caller, changes, wanted).await.map_err(|failed| match failed {
-        Failed::Store(error) => error.into(),
-        Failed::Other(failure) => failure,
-    })
+    try_commit(documents, caller, changes, wanted, false).await.map_err(Failure::from)
+}
+
+/// Changes or removes the document of an existing VM, only while the VM is stopped. No node is chosen,
+/// so this need not run on the leader.
+pub(crate) async fn apply_to_stopped(
+    documents: &Documents,
+    caller: &Caller,
+    change: FileChange,
+    dry_run: bool,
+) -> Result<(), Failure> {
+    let wanted = Wanted { dry_run, ..Wanted::default() };
+    let Err(refusals) = try_commit(documents, caller, &[change], &wanted, true).await? else {
+        return Ok(());
+    };
+    Err(refusals.first().map_or_else(|| Failure::internal("refused"), Rejection::failure))
 }
 
 /// Why nothing was judged, or not committed.
 enum Failed {
     Store(StoreError),
     Other(Failure),
+}
+
+impl From<Failed> for Failure {
+    fn from(failed: Failed) -> Self {
+        match failed {
+            Failed::Store(error) => error.into(),
+            Failed::Other(failure) => failure,
+        }
+    }
 }
 
 impl From<StoreError> for Failed {
@@ -99,6 +120,7 @@ async fn try_commit(
     caller: &Caller,
     changes: &[FileChange],
     wanted: &Wanted,
+    only_stopped: bool,
 ) -> Result<Result<Done, Vec<Rejection>>, Failed> {
     if changes.len() > paths::CHANGES_MAX {
         // Before each of them is read.
@@ -106,7 +128,7 @@ async fn try_commit(
             .map(|_| Done::default()));
     }
     let timing = documents.timing;
-    if need_leader(changes) {
+    if need_leader(changes) && !only_stopped {
         await_heartbeats(&documents.store, &documents.leader, timing)
             .await
             .map_err(Failed::Other)?;
@@ -147,6 +169,10 @@ async fn try_commit(
             Ok(plan) => plan,
             Err(refusals) => return Ok(Err(refusals)),
         };
+        if let Some(refit) = plan.refits.first().filter(|_| only_stopped) {
+            let reason = format!("VM `{}` was started meanwhile: stop it first", refit.spec.name);
+            return Ok(Err(vec![Rejection::new(&refit.path, Reason::WrongState, reason)]));
+        }
         if let Some(snapshot) = &snapshot {
             let (store, state) = (&documents.store, &snapshot.state);
             super::dangling::remove(store, state, &present, changes, &mut plan).await?;
@@ -372,7 +398,7 @@ pub(super) async fn route(
         false => None,
     };
     let Some(answer) = answer else {
-        return match try_commit(documents, &caller, &changes, &Wanted::default()).await {
+        return match try_commit(documents, &caller, &changes, &Wanted::default(), false).await {
             Ok(Ok(done)) => Ok(done.revision),
             Ok(Err(refusals)) => {
                 Err(first(refusals.into_iter().map(Refusal::from).map(Into::into)))

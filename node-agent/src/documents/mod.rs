@@ -12,6 +12,7 @@
 //! compared in the transaction that makes it.
 
 mod access;
+pub(crate) mod backups;
 mod commit;
 pub(crate) mod confined;
 pub(crate) mod dangling;
@@ -43,7 +44,7 @@ use async_trait::async_trait;
 use cluster::{FileChange, FileRefused, FileWriter};
 use proto::Revision;
 
-pub(crate) use commit::apply;
+pub(crate) use commit::{apply, apply_to_stopped};
 pub use commit::{Done, Wanted, need_leader};
 pub use entry::Entry;
 pub use handles::Documents;

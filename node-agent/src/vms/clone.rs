@@ -219,7 +219,7 @@ fn publish(copies: Vec<DiskCopy>) -> (usize, Result<(), StorageError>) {
 
 /// Whether a transaction that failed for this reason can still take effect. An older leader reports
 /// an unknown outcome with the general reason.
-pub(super) fn may_still_commit(reason: Reason) -> bool {
+pub(crate) fn may_still_commit(reason: Reason) -> bool {
     matches!(reason, Reason::OutcomeUnknown | Reason::DeadlineExceeded)
 }
 
@@ -233,7 +233,7 @@ async fn discard(store: &Store, task: &TaskContext, pools: &Pools, images: &[Str
     }
 }
 
-pub(super) async fn delete_unused(
+pub(crate) async fn delete_unused(
     store: &Store,
     pools: &Pools,
     image: &str,

@@ -26,23 +26,23 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 static PROCESS: LazyLock<String> = LazyLock::new(|| Uuid::new_v4().to_string());
 
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(crate) struct Journal {
     /// For [`Made::record`], which creates the file.
-    pub(super) path: PathBuf,
+    pub(crate) path: PathBuf,
 }
 
 impl Journal {
-    pub(super) fn new(store: &Store) -> Self {
+    pub(crate) fn new(store: &Store) -> Self {
         Self { path: directory(store).join(format!("{}.{}", *PROCESS, Uuid::new_v4())) }
     }
 
     /// Keeps the images.
-    pub(super) async fn close(self) {
+    pub(crate) async fn close(self) {
         drop(blocking(move || fs::remove_file(self.path)).await);
     }
 
     /// Deletes the images. If that is not possible now, the agent's next start does it.
-    pub(super) async fn discard(self, store: &Store, pools: &Pools) {
+    pub(crate) async fn discard(self, store: &Store, pools: &Pools) {
         match self.delete_images(store, pools).await {
             Ok(()) => self.close().await,
             Err(failure) => {

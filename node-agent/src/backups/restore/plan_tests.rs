@@ -1,0 +1,94 @@
+//! Plans for a VM with two disks, UEFI variables and a TPM.
+
+use std::collections::BTreeMap;
+
+use proto::record::{PoolKind, PoolRecord};
+use proto::{Name, Reason, VmId, VmSpec};
+
+use super::contents::Contents;
+use super::plan::{Found, Mode, Plan, Surroundings, Wish, plan};
+use crate::backups::manifest::{TPM_STATE, UEFI_VARIABLES};
+use crate::failure::Failure;
+
+const WEB: &str = "# the shop\nname = \"web\"\nmemory = \"64MiB\"\nmachine = \"q35-1\"\ntpm = true\n\
+    [boot]\nuefi = true\n[[disks]]\nimage = \"p/web.raw\" # system\n\
+    [[disks]]\nimage = \"p/data\"\nformat = \"qcow2\"\n\
+    [[nics]]\nnetwork = \"lan\"\nmac = \"52:54:00:12:34:56\"\n[ha]\nenabled = true\n";
+
+fn wish(name: &str, mode: Mode) -> Wish {
+    let (name, networks) = (name.parse().unwrap(), BTreeMap::new());
+    Wish { name, pool: None, disk: String::new(), networks, mode }
+}
+
+fn planned(document: &str, wish: &Wish, existing: &[&str]) -> Result<Plan, Failure> {
+    let contents = Contents {
+        vm_id: VmId(uuid::Uuid::nil()),
+        document: document.to_owned(),
+        spec: VmSpec::parse(document).unwrap().get().clone(),
+        disks: vec![(0, 512), (1, 512)],
+        files: vec![(UEFI_VARIABLES.to_owned(), 512), (TPM_STATE.to_owned(), 512)],
+    };
+    let pools = [("p", PoolKind::SharedDir), ("lv", PoolKind::LvmThin)]
+        .map(|(name, kind)| PoolRecord { name: name.parse().unwrap(), kind, path: "/p".into() });
+    let find = |image: &str| -> Result<Found, Failure> {
+        Ok(if existing.contains(&image) { Found::Image } else { Found::Nothing })
+    };
+    let has_vm = |_: &Name| false;
+    let around =
+        Surroundings { pools: &pools, find: &find, has_vm: &has_vm, is_vmid_free: true, mark: 1 };
+    plan(&contents, wish, &around)
+}
+
+fn images(plan: &Plan) -> Vec<&str> {
+    plan.items.iter().map(|item| item.image.as_str()).collect()
+}
+
+#[test]
+fn a_lost_vm_gets_its_document_back_and_never_an_existing_image() {
+    let plan = planned(WEB, &wish("web", Mode::Original), &[]).unwrap();
+    assert_eq!(plan.document, WEB);
+    assert_eq!(images(&plan), ["p/web.raw", "p/data", "p/web.efivars", "p/web.tpm"]);
+    let plan = planned(WEB, &wish("web", Mode::Original), &["p/data", "p/web.tpm"]).unwrap();
+    let expected = ["p/web.raw", "p/data-r000001", "p/web-r000001.efivars", "p/web-r000001.tpm"];
+    assert_eq!(images(&plan), expected);
+    let more = format!("{WEB}[[disks]]\nimage = \"p/other\"\n");
+    let refused = planned(&more, &wish("web", Mode::Original), &["p/other"]).unwrap_err();
+    assert_eq!(refused.reason(), Reason::RepoDamaged);
+}
+
+#[test]
+fn a_copy_in_a_local_block_pool_is_raw_and_has_no_ha_and_no_address() {
+    let wish = Wish { pool: Some("lv".parse().unwrap()), ..wish("shop", Mode::Copy) };
+    let plan = planned(WEB, &wish, &[]).unwrap();
+    let expected = WEB
+        .replace("\"web\"", "\"shop\"")
+        .replace("p/web.raw", "lv/shop.raw")
+        .replace("p/data\"\nformat = \"qcow2", "lv/shop-data")
+        .replace("mac = \"52:54:00:12:34:56\"\n", "")
+        .replace("enabled = true", "enabled = false");
+    assert_eq!(plan.document, expected);
+    assert!(plan.is_bound);
+}
+
+#[test]
+fn in_place_only_disks_with_a_version_in_the_backup_are_replaced() {
+    let present = WEB.replace("p/data", "p/data-rabcdef") + "[[disks]]\nimage = \"p/new\"\n";
+    let whole = wish("web", Mode::InPlace(present.clone()));
+    let plan = planned(WEB, &whole, &[]).unwrap();
+    assert_eq!(plan.replaced, ["p/web.raw", "p/data-rabcdef", "p/web.efivars", "p/web.tpm"]);
+    assert_eq!(plan.detached, ["p/new"]);
+    let one = Wish { disk: "data".to_owned(), ..whole };
+    let plan = planned(WEB, &one, &[]).unwrap();
+    assert_eq!(plan.document, present.replace("-rabcdef", "-r000001"));
+    assert_eq!(plan.replaced, ["p/data-rabcdef"]);
+    let moved = Wish { disk: "0".to_owned(), pool: Some("lv".parse().unwrap()), ..one };
+    assert_eq!(planned(WEB, &moved, &[]).unwrap_err().reason(), Reason::InvalidArgument);
+}
+
+#[test]
+fn a_verification_has_no_network_and_its_own_state() {
+    let plan = planned(WEB, &wish("v", Mode::Isolated(String::new())), &[]).unwrap();
+    let spec = VmSpec::parse(&plan.document).unwrap();
+    assert!(spec.nics.is_empty() && !spec.ha.enabled);
+    assert_eq!(images(&plan), ["p/v.raw", "p/v-data", "p/v.efivars", "p/v.tpm"]);
+}

@@ -1,0 +1,157 @@
+//! `backup verify`: restores a backup as a temporary VM without a network, starts it, waits for a sign
+//! of life, and deletes it.
+
+mod temporary;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use proto::record::Phase;
+use proto::v1::VerifyBackupRequest;
+use proto::{Name, NodeId, Reason, VmId};
+use uuid::Uuid;
+
+use self::temporary::Temporary;
+pub(crate) use self::temporary::remove_interrupted;
+use super::catalog;
+use super::coverage;
+use super::handles::Restores;
+use super::repo::Repo;
+use super::restore::{self, Mode, Target, Wish, Work, cancelled, is_stopped, parse_name};
+use crate::access::Caller;
+use crate::failure::Failure;
+use crate::host::clock::unix_ms;
+use crate::task::{TaskContext, TaskResult};
+
+/// The tag of a verification's VM. Jobs do not back such a VM up.
+pub(crate) const TAG: &str = "holdfast-verify";
+const TIMEOUT_DEFAULT_S: u32 = 300;
+const TIMEOUT_MAX_S: u32 = 24 * 3600;
+const TEXT_MAX: usize = 1024;
+/// Firmware and a kernel that finds no root file system also print, so not all output counts.
+const LOGIN_PROMPT: &str = "login:";
+const POLL: Duration = Duration::from_millis(250);
+
+/// The node that must run the request, if it is not this one.
+pub(crate) async fn host(
+    handles: &Restores,
+    request: &VerifyBackupRequest,
+) -> Result<Option<NodeId>, Failure> {
+    restore::choose_host(handles, &request.vm, (&request.pool, &request.node), true).await
+}
+
+/// Starts the task on this node, and returns its ID.
+pub(crate) async fn start(
+    handles: &Restores,
+    caller: &Caller,
+    request: VerifyBackupRequest,
+) -> Result<String, Failure> {
+    let vm = parse_name(&request.vm)?;
+    if request.timeout_s > TIMEOUT_MAX_S || request.console_text.len() > TEXT_MAX {
+        let cause = "a verification waits at most 24 hours, for a text of at most 1 KiB";
+        return Err(Failure::new(Reason::InvalidArgument, cause));
+    }
+    let repo = Repo::open(&handles.backups, &parse_name(&request.repo)?).await?;
+    let repo = repo.limited(request.bandwidth_bytes_s);
+    let pool = restore::known_pool(handles, &request.pool).await?;
+    let (handles_, caller_, vm_) = (handles.clone(), caller.clone(), vm.clone());
+    handles.backups.tasks.start("backup.verify", vm.as_str(), &caller.user, move |task| async move {
+        run(&handles_, &caller_, &task, (&repo, &vm_), pool, &request).await
+    })
+}
+
+async fn run(
+    handles: &Restores,
+    caller: &Caller,
+    task: &TaskContext,
+    (repo, vm): (&Repo, &Name),
+    pool: Option<Name>,
+    request: &VerifyBackupRequest,
+) -> TaskResult {
+    let entry = restore::find(task, repo, vm, (&request.id, request.at_unix_ms)).await?;
+    let (id, backup) = (Uuid::new_v4(), entry.short_id());
+    let name = parse_name(&format!("verify-{:.12}", id.simple().to_string()))?;
+    let purpose = format!("Temporary: task {} verifies backup {backup} of VM {vm}.", task.id());
+    let (disk, networks, mode) = (String::new(), BTreeMap::new(), Mode::Isolated(purpose));
+    let wish = Wish { name: name.clone(), pool, disk, networks, mode };
+    let work = Work::plan(handles, task, (repo, &entry), wish).await?;
+    let temporary = Temporary { name, id, images: work.images() };
+    temporary.record(handles).await?;
+    let target = Target::New { id: VmId(id), node: handles.backups.peers.own_name(), start: true };
+    let outcome = match work.run(caller, &target).await {
+        Ok(()) => watch(handles, task, &temporary.name, request).await,
+        Err(failure) => Err(failure),
+    };
+    task.progress("deleting the temporary VM", 0, 0);
+    if let Err(failure) = temporary.remove(handles).await {
+        task.log(format!("warning: VM {} is not deleted yet: {failure}", temporary.name));
+        tokio::spawn(temporary.keep_removing(handles.clone()));
+    }
+    let (sign, proven) = (outcome?, unix_ms());
+    task.log(format!("backup {backup} of {vm} boots: {sign}"));
+    if let Err(failure) = catalog::note_proof(repo, task, &entry, proven).await {
+        task.log(format!("warning: the repository has no record of this proof: {failure}"));
+    }
+    coverage::note_proof(&handles.backups.store, work.vm_id, &repo.name, proven).await;
+    Ok(Some(serde_json::json!({
+        "vm": vm.as_str(),
+        "id": backup,
+        "proven_unix_ms": proven,
+        "sign": sign,
+    })))
+}
+
+/// Waits for a sign of life from the VM `name`, and describes it.
+async fn watch(
+    handles: &Restores,
+    task: &TaskContext,
+    name: &Name,
+    request: &VerifyBackupRequest,
+) -> Result<String, Failure> {
+    let seconds = if request.timeout_s == 0 { TIMEOUT_DEFAULT_S } else { request.timeout_s };
+    let until = Instant::now() + Duration::from_secs(seconds.into());
+    let is_default = request.console_text.is_empty();
+    let text = if is_default { LOGIN_PROMPT } else { request.console_text.as_str() };
+    task.progress("waiting for a sign of life", 0, 0);
+    loop {
+        // Before the console, so that all output of a guest that has ended is seen.
+        let placement = handles.backups.store.placement(name).await?;
+        let placement = placement.ok_or_else(|| Failure::vm_not_found(name))?.value;
+        let console = tokio::fs::read(handles.supervisor.console_log(name)).await;
+        let console = String::from_utf8_lossy(&console.unwrap_or_default()).into_owned();
+        if console.contains(text) {
+            return Ok(format!("the console shows {text:?}"));
+        }
+        if is_default && handles.supervisor.guest_agent(name).is_some_and(|agent| agent.answers) {
+            return Ok("the guest agent answers".to_owned());
+        }
+        if placement.owner != handles.backups.node_id {
+            let cause = "the temporary VM was started on or moved to another node";
+            return Err(Failure::new(Reason::NoPlacement, cause)
+                .with_remedy("choose a node with enough free memory with --node"));
+        }
+        let message = placement.message.as_deref().unwrap_or("the guest powered off");
+        let why = if is_stopped(&placement) {
+            format!("the VM is {}: {message}", placement.phase.word())
+        } else if Instant::now() < until {
+            tokio::select! {
+                () = tokio::time::sleep(POLL) => continue,
+                () = task.cancel().cancelled() => return Err(cancelled()),
+            }
+        } else if placement.phase != Phase::Started {
+            format!("the VM is still {} after {seconds} s", placement.phase.word())
+        } else if is_default {
+            format!("no guest agent answered and the console showed no {text:?} in {seconds} s")
+        } else {
+            format!("the console did not show {text:?} in {seconds} s")
+        };
+        let lines: Vec<&str> = console.lines().collect();
+        for line in &lines[lines.len().saturating_sub(20)..] {
+            task.log(format!("console: {:.200}", line.escape_debug().to_string()));
+        }
+        let cause = format!("the backup of VM `{}` gave no sign of life: {why}", request.vm);
+        return Err(Failure::new(Reason::VerifyFailed, cause).with_remedy(
+            "restore it with `--as NEW` to see how it boots, or set --console or --boot-timeout",
+        ));
+    }
+}
