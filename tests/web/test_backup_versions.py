@@ -62,7 +62,7 @@ def test_versions_survive_starts_stops_and_migrations(repo):
     vm.do("start")
     assert vm.back_up() == 0
     here = vm.cluster.json("vm", "show", vm.name)["node"]
-    vm.do("migrate", "--to", next(node.name for node in vm.cluster.nodes if node.name != here))
+    vm.do("migrate", next(node.name for node in vm.cluster.nodes if node.name != here))
     vm.do("stop")
     assert vm.back_up() == 0
     assert vm.back_up("--full") == 4
