@@ -78,6 +78,18 @@ groups:
         annotations:
           summary: A task failed on {{ $labels.node }}. See clusterctl task list.
 
+      - alert: HoldfastBackupJobFailing
+        expr: max by (job, backup_job, action) (holdfast_backup_job_failing) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The last {{ $labels.action }} run of {{ $labels.backup_job }} failed. See clusterctl backup job list.
+
+      - alert: HoldfastBackupJobMissed
+        expr: max by (job, backup_job, action) (increase(holdfast_backup_job_missed_total[1d])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Backup job {{ $labels.backup_job }} missed a {{ $labels.action }} run within the last day.
+
       - alert: HoldfastNotificationFailed
         expr: max by (job, node) (increase(holdfast_node_notifications_failed_total[1h])) > 0
         labels: { severity: warning }

@@ -32,3 +32,15 @@ tests:
         exp_alerts:
           - exp_labels: { job: holdfast, vm: web, severity: critical }
             exp_annotations: { summary: HA VM web should run and does not. See clusterctl ha explain. }
+
+  - name: a backup job alerts until a run succeeds
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_backup_job_failing{job="holdfast",backup_job="nightly",action="backup"}', values: 1x5 0x5 }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: HoldfastBackupJobFailing
+        exp_alerts:
+          - exp_labels: { job: holdfast, backup_job: nightly, action: backup, severity: warning }
+            exp_annotations: { summary: The last backup run of nightly failed. See clusterctl backup job list. }
+      - { eval_time: 9m, alertname: HoldfastBackupJobFailing, exp_alerts: [] }

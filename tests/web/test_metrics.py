@@ -59,6 +59,9 @@ def test_the_alert_rules_are_valid_and_use_metrics_that_exist(cluster):
     promtool("check", "rules", RULES / "alerts.yml")
     promtool("test", "rules", RULES / "alerts_test.yml")
     cluster.create_vm("alerted")
+    cluster.put("backups.toml", f'repos.nas = {{ url = "{cluster.folder}/repo", password_secret = "nas" }}\n'
+                'jobs.rare = { repo = "nas", schedule = "0 0 29 2 *", all = true }\n')
+    wait("the job is scheduled", lambda: Scrape(cluster.admin).find("backup_job_failing"))
     used = set(re.findall(r"holdfast_\w+", (RULES / "alerts.yml").read_text()))
     assert used and used - {sample.name for sample in complete(cluster).samples} == set()
 

@@ -162,6 +162,27 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
     ),
     ("Audit", &[("List", ADMIN, "")]),
     (
+        "Backups",
+        &[
+            ("ListRepos", VIEWER, ""),
+            ("CreateRepo", ADMIN, ""),
+            ("DeleteRepo", ADMIN, ""),
+            ("CheckRepo", ADMIN, ""),
+            ("Prune", ADMIN, ""),
+            ("List", VIEWER, ""),
+            ("Coverage", VIEWER, ""),
+            ("Create", OPERATOR, "admin, to add the backup to a job"),
+            ("Delete", ADMIN, ""),
+            ("Restore", OPERATOR, ""),
+            ("Verify", OPERATOR, ""),
+            ("ListJobs", VIEWER, ""),
+            ("CreateJob", ADMIN, ""),
+            ("DeleteJob", ADMIN, ""),
+            // A run applies the retention, which deletes backups.
+            ("RunJob", ADMIN, ""),
+        ],
+    ),
+    (
         "Displays",
         &[
             ("ConnectDisplay", OPERATOR, ""),
@@ -372,5 +393,6 @@ pub fn to_issue(name: &str, caller: &str) -> Role {
 /// Who may cancel a task of a kind such as `vm.migrate`.
 #[must_use]
 pub fn to_cancel(kind: &str) -> Role {
-    if kind.starts_with("vm.") { Role::Operator } else { Role::Admin }
+    let is_of_backup = matches!(kind, "backup.create" | "backup.restore" | "backup.verify");
+    if kind.starts_with("vm.") || is_of_backup { Role::Operator } else { Role::Admin }
 }

@@ -75,7 +75,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
     let more = |a: &BTreeSet<String>, b: &BTreeSet<String>| -> Vec<String> {
         a.difference(b).cloned().collect()
     };
-    let sees = "Config.Get Config.History Config.Range Config.Watch Ha.Explain Ha.Status \
+    let sees = "Backups.Coverage Backups.List Backups.ListJobs Backups.ListRepos \
+                Config.Get Config.History Config.Range Config.Watch Ha.Explain Ha.Status \
                 HaOperations.ListEvents Imports.ListCatalogue Mappings.List \
                 Membership.GetCaStatus \
                 Membership.IssueClient Membership.ListCertificates Membership.Status \
@@ -90,7 +91,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
                 Vms.Log Vms.NextVmid Vms.Select Vms.Show Volumes.ListReplicated Volumes.ShowPool \
                 Web.GetCa Web.List Web.Show";
     assert_eq!(viewer.iter().cloned().collect::<Vec<_>>().join(" "), sees);
-    let works = "Config.Commit Config.Txn Displays.ConnectDisplay Displays.Screenshot \
+    let works = "Backups.Create Backups.Restore Backups.Verify \
+                 Config.Commit Config.Txn Displays.ConnectDisplay Displays.Screenshot \
                  Displays.SendKeys Guests.PollCommand Guests.StartCommand Ha.Ignore \
                  Ha.Manage Imports.CreateVm Imports.ExportVm Imports.ImportImage \
                  Imports.ImportVm Storage.DeleteImage Storage.ImportImage Tasks.Cancel \
@@ -99,7 +101,9 @@ fn each_role_may_do_what_it_may_and_no_more() {
                  Vms.Migrate Vms.Pause Vms.Reboot Vms.Rename Vms.Reset Vms.RestoreSnapshot \
                  Vms.Resume Vms.Shutdown Vms.Start Vms.Stop Volumes.MoveDisk Volumes.ResizeDisk";
     assert_eq!(more(&operator, &viewer).join(" "), works);
-    let administers = "Audit.List Ha.Arm Ha.Disarm HaOperations.Rehearse Mappings.Create \
+    let administers = "Audit.List Backups.CheckRepo Backups.CreateJob Backups.CreateRepo \
+                       Backups.Delete Backups.DeleteJob Backups.DeleteRepo Backups.Prune \
+                       Backups.RunJob Ha.Arm Ha.Disarm HaOperations.Rehearse Mappings.Create \
                        Mappings.Delete Mappings.ListDevices Membership.CreateToken \
                        Membership.RemoveNode Membership.RenewCertificates \
                        Membership.RevokeCertificates Membership.RotateCa \

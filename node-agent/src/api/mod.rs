@@ -5,6 +5,7 @@
 //! does), changes a VM itself (`vms` does), decides where one runs (`ha-manager` does).
 
 mod audit;
+mod backups;
 mod config;
 mod display;
 mod fence;

@@ -78,12 +78,15 @@ pub(super) fn of_request(rule: &Rule, bytes: &[u8]) -> Option<String> {
         | ("Vms", "CreateSnapshot" | "RestoreSnapshot" | "DeleteSnapshot")
         | ("Volumes", "MoveDisk" | "ResizeDisk" | "MoveCopy" | "UseStaleCopy")
         | ("Nodes", "Rename")
+        | ("Backups", "Create" | "Delete" | "Restore" | "Verify")
         | ("Users", "CreateToken" | "RevokeToken") => both(" ")?,
         _ if Reach::of(rule) == Reach::Vm => first()?,
         ("Nodes", "Drain" | "Resume" | "Shutdown" | "Reset" | "Fence" | "TestFencing")
         | ("Nodes", "SetSecret" | "DeleteSecret")
         | ("Storage", "DeletePool" | "DeleteNetwork")
         | ("Mappings", "Create" | "Delete")
+        | ("Backups", "CreateRepo" | "DeleteRepo" | "CheckRepo" | "Prune")
+        | ("Backups", "CreateJob" | "DeleteJob" | "RunJob")
         | ("Membership", "Init" | "RemoveNode" | "TransferLeader" | "IssueClient")
         | ("Membership", "RenewCertificates" | "RevokeCertificates")
         | (

@@ -3,6 +3,7 @@
 //! A check is a function that returns [`Finding`]s, and a line in [`run`]. Whatever waits for storage
 //! or for another node has a time limit.
 
+mod backups;
 mod block_pools;
 mod cpu;
 mod failover;
@@ -134,6 +135,8 @@ pub(crate) async fn run(
             let name = format!("network {}", network.name);
             report.add(&name, bridge(network).await);
         }
+        let document = node.store.entries(keys::BACKUPS_DOCUMENT, Consistency::Stale).await?;
+        report.add("backups", backups::check(&document.value));
     }
     for pool in &pools {
         report.add(&format!("pool {}", pool.name), pool.findings.clone());

@@ -323,6 +323,8 @@ fn follow(
         (DocumentPath::Storage, _) => shared::storage(plan, present, after),
         (DocumentPath::Networks, _) => shared::networks(present, after),
         (DocumentPath::Mappings, _) => super::mappings::check_change(present, after),
+        (DocumentPath::Backups, Some(AnyDocument::Backups(new))) => super::backups::check(&new),
+        (DocumentPath::Backups, _) => Ok(()),
         (DocumentPath::Rules, _) => rules::rules(present, after),
         (DocumentPath::Node(_), Some(AnyDocument::Node(said))) => fencing(after, path, &said),
         (

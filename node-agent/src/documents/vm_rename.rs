@@ -146,7 +146,7 @@ async fn with_snapshots(
     Ok(txn)
 }
 
-/// Rewrites the HA rules, and `ha.after` of other VMs.
+/// Rewrites the HA rules, the backup jobs, and `ha.after` of other VMs.
 async fn with_references(
     store: &Store,
     mut txn: Txn,
@@ -159,6 +159,9 @@ async fn with_references(
     });
     let mut paths = followers.await?;
     paths.push(keys::RULES_DOCUMENT.to_owned());
+    if !store.cluster().level().is_first_release() {
+        paths.push(keys::BACKUPS_DOCUMENT.to_owned());
+    }
     for path in paths {
         let Some(file) = store.text(&path, Consistency::Stale).await? else { continue };
         txn = txn.if_revision(path.clone(), file.revision);
@@ -189,7 +192,7 @@ fn with_name(text: &str, spec: &VmSpec, new: &Name) -> Result<String, toml_edit:
     Ok(document.to_string())
 }
 
-/// The rules document or another VM's document; `None` if it does not name the VM.
+/// The rules, the backup jobs or another VM's document; `None` if it does not name the VM.
 fn with_reference(text: &str, old: &Name, new: &Name) -> Option<String> {
     let mut document: DocumentMut = text.parse().ok()?;
     let mut changed = start_order(&mut document).is_some_and(|after| in_list(after, old, new));
@@ -198,6 +201,15 @@ fn with_reference(text: &str, old: &Name, new: &Name) -> Option<String> {
         for (_, rule) in rules.iter_mut() {
             let vms = rule.as_table_like_mut().and_then(|rule| rule.get_mut("vms"));
             changed |= vms.and_then(Item::as_array_mut).is_some_and(|vms| in_list(vms, old, new));
+        }
+    }
+    if let Some(jobs) = document.as_table_mut().get_mut("jobs").and_then(Item::as_table_like_mut) {
+        for (_, job) in jobs.iter_mut() {
+            for key in ["vms", "exclude"] {
+                let vms = job.as_table_like_mut().and_then(|job| job.get_mut(key));
+                changed |=
+                    vms.and_then(Item::as_array_mut).is_some_and(|vms| in_list(vms, old, new));
+            }
         }
     }
     changed.then(|| document.to_string())

@@ -7,6 +7,7 @@ use std::time::Duration;
 use cluster::Consistency;
 use ha_manager::{Explainer, Observations, Verdict};
 use proto::v1::monitoring_client::MonitoringClient;
+use proto::v1::BackupJobMeasurement;
 use proto::v1::{CertificateExpiry, MeasureRequest, Measurements, NodeMeasurement, VmMeasurement};
 use proto::{Name, NodeId, ValidatedVmSpec, keys};
 use tonic::metadata::MetadataValue;
@@ -16,7 +17,8 @@ use crate::access::Caller;
 use crate::failure::Failure;
 use crate::ha::tolerance::{Voice, no_reserve};
 use crate::node::Node;
-use crate::store::Snapshot;
+use crate::store::backups::{JobRuns, LastBackups};
+use crate::store::{Snapshot, Versioned};
 
 /// Request metadata that asks `Monitoring.Measure` for only what [`own`] returns.
 pub(crate) const OWN_NODE: &str = "holdfast-own-node";
@@ -105,6 +107,8 @@ pub(crate) async fn known_here(node: &Node) -> Result<Measurements, Failure> {
         );
     let certificates = if quorum { certificates(node).await } else { Vec::new() };
     let (_, revision) = cluster.get(keys::HA_LEADER, Consistency::Stale).await?;
+    let last_backups = node.store.last_backups(Consistency::Stale).await?;
+    let backup_jobs = backup_jobs(node.store.job_runs(Consistency::Stale).await?);
     let snapshot = node.store.observe_at(node.lease.timing(), Consistency::Stale).await?;
     let observations = node.leader.observations(&snapshot);
     let voters: Vec<Voice> =
@@ -118,8 +122,9 @@ pub(crate) async fn known_here(node: &Node) -> Result<Measurements, Failure> {
         ha_disarmed: snapshot.disarmed.is_some(),
         degraded: if quorum { degraded(node, &snapshot, &observations) } else { Vec::new() },
         nodes: nodes(node, &snapshot, &observations, quorum),
-        vms: vms(node, &snapshot),
+        vms: vms(node, &snapshot, &last_backups),
         certificates,
+        backup_jobs,
     };
     drop(snapshot);
     node.store.with_specs(Consistency::Stale, |specs| describe(&mut whole.vms, specs)).await?;
@@ -174,7 +179,27 @@ fn nodes(
     nodes
 }
 
-fn vms(node: &Node, snapshot: &Snapshot) -> Vec<VmMeasurement> {
+fn backup_jobs(records: BTreeMap<String, Versioned<JobRuns>>) -> Vec<BackupJobMeasurement> {
+    let measured = records.into_iter().filter_map(|(key, Versioned { value: runs, .. })| {
+        let (name, action) = key.split_once('/')?;
+        Some(BackupJobMeasurement {
+            name: name.to_owned(),
+            action: action.to_owned(),
+            running: runs.running().is_some(),
+            failing: runs.failing,
+            failed: runs.failed,
+            missed: runs.missed,
+            last_success_unix_ms: runs.last_success_unix_ms,
+        })
+    });
+    measured.collect()
+}
+
+fn vms(
+    node: &Node,
+    snapshot: &Snapshot,
+    last_backups: &BTreeMap<String, Versioned<LastBackups>>,
+) -> Vec<VmMeasurement> {
     let members = node.cluster().members().into_iter();
     let names: BTreeMap<NodeId, String> = members.map(|it| (it.node_id, it.name)).collect();
     let reported = node.leader.resource_usage();
@@ -186,6 +211,7 @@ fn vms(node: &Node, snapshot: &Snapshot) -> Vec<VmMeasurement> {
         } else {
             reported.get(&(placement.owner, name.to_string())).copied()
         };
+        let backups = last_backups.get(&placement.vm_id.to_string()).map(|it| &it.value);
         vms.push(VmMeasurement {
             name: name.to_string(),
             vmid: placement.vmid,
@@ -198,6 +224,8 @@ fn vms(node: &Node, snapshot: &Snapshot) -> Vec<VmMeasurement> {
             cpus: placement.cpus,
             memory_bytes: placement.memory_bytes,
             usage,
+            last_backup_unix_ms: backups.and_then(LastBackups::newest).map(|(at, _)| at),
+            last_proven_unix_ms: backups.and_then(LastBackups::proven_unix_ms),
         });
     }
     vms

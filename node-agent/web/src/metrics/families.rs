@@ -1,5 +1,6 @@
 //! The metrics. `docs/monitoring.md` lists them, and `deploy/prometheus/alerts.yml` uses them.
 
+use proto::v1::BackupJobMeasurement;
 use proto::v1::{Measurements, NodeMeasurement, PoolMeasurement, ResourceUsage, VmMeasurement};
 
 use super::text::Value::{Thousandths, Whole};
@@ -51,13 +52,37 @@ const VM: &[Row<VmMeasurement>] = &[
     ("ha", "Whether the VM is highly available.", |it| Some(it.ha.into())),
     ("cpus", "Configured vCPUs.", |it| Some(Whole(it.cpus.into()))),
     ("memory_bytes", "Configured memory.", |it| Some(Whole(it.memory_bytes))),
+    ("last_backup_timestamp_seconds", "The instant of its newest backup; 0: none.", |it| {
+        Some(timestamp(it.last_backup_unix_ms))
+    }),
+    ("last_proven_timestamp_seconds", "When a backup of it was last verified; 0: never.", |it| {
+        Some(timestamp(it.last_proven_unix_ms))
+    }),
 ];
+
+const BACKUP_JOB: &[Row<BackupJobMeasurement>] = &[
+    ("running", "Whether a run is under way.", |it| Some(it.running.into())),
+    ("failing", "Whether the last run failed.", |it| Some(it.failing.into())),
+    ("failed_total", "Runs that failed.", |it| Some(Whole(it.failed))),
+    ("missed_total", "Runs that did not start on time.", |it| Some(Whole(it.missed))),
+    ("last_success_timestamp_seconds", "When the last good run ended; 0: never.", |it| {
+        Some(timestamp(it.last_success_unix_ms))
+    }),
+];
+
+fn timestamp(unix_ms: Option<u64>) -> Value {
+    Whole(unix_ms.unwrap_or(0) / 1000)
+}
 
 pub(super) fn render(measured: &Measurements) -> String {
     let mut page = Page::default();
     cluster(&mut page, measured);
     nodes(&mut page, &measured.nodes);
     vms(&mut page, &measured.vms);
+    let jobs = measured.backup_jobs.iter().map(|it| {
+        (labels(&[("backup_job", it.name.as_str()), ("action", it.action.as_str())]), it)
+    });
+    table(&mut page, "backup_job", BACKUP_JOB, &jobs.collect::<Vec<_>>());
     page.0
 }
 

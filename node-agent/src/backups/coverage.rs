@@ -1,0 +1,140 @@
+//! Which VMs have backups, and when these were proven. The repositories are the truth; the store
+//! keeps each VM's last backup and last proof for the metrics and for quick lists.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster::{Consistency, Txn};
+use proto::{Name, Reason, Revision, VmId, keys, v1};
+
+use super::{Backups, catalog};
+use crate::failure::Failure;
+use crate::store::backups::{InRepo, LastBackups};
+use crate::store::{BoardView, Store, Versioned, json};
+
+const TRIES: usize = 8;
+
+/// Records a complete backup.
+pub(super) async fn note_backup(store: &Store, vm: VmId, repo: &Name, at_unix_ms: u64) {
+    let note = |it: &mut InRepo| it.newest_unix_ms = it.newest_unix_ms.max(Some(at_unix_ms));
+    if let Err(failure) = change(store, vm, repo, note).await {
+        tracing::warn!(%vm, %repo, "cannot record the backup: {failure}");
+    }
+}
+
+/// Records that a backup has passed a verification.
+pub(super) async fn note_proof(store: &Store, vm: VmId, repo: &Name, at_unix_ms: u64) {
+    let note = |it: &mut InRepo| it.proven_unix_ms = it.proven_unix_ms.max(Some(at_unix_ms));
+    if let Err(failure) = change(store, vm, repo, note).await {
+        tracing::warn!(%vm, %repo, "cannot record the proof: {failure}");
+    }
+}
+
+async fn change(
+    store: &Store,
+    vm: VmId,
+    repo: &Name,
+    edit: impl Fn(&mut InRepo),
+) -> Result<(), Failure> {
+    let uuid = vm.to_string();
+    let key = format!("{}{uuid}", keys::LAST_BACKUPS);
+    for _ in 0..TRIES {
+        let read = store.record_if_readable::<LastBackups>(&key, Consistency::Linearizable).await?;
+        let revision = read.as_ref().map_or(Revision(0), |it| it.revision);
+        let mut record = read.and_then(|it| it.value).unwrap_or_default();
+        edit(record.repos.entry(repo.to_string()).or_default());
+        if write(store, &uuid, revision, &record).await? {
+            return Ok(());
+        }
+    }
+    Err(Failure::new(Reason::Conflict, format!("{key} keeps being changed concurrently")))
+}
+
+async fn write(
+    store: &Store,
+    uuid: &str,
+    revision: Revision,
+    record: &LastBackups,
+) -> Result<bool, Failure> {
+    let key = format!("{}{uuid}", keys::LAST_BACKUPS);
+    let txn = Txn::new().if_revision(key.clone(), revision).by("system");
+    let txn = if record.repos.is_empty() { txn.delete(key) } else { txn.put(key, json(record)) };
+    Ok(store.cluster().txn(txn).await?.committed())
+}
+
+/// Makes the records match all the backups that a repository has `left`.
+pub(super) async fn reconcile(store: &Store, repo: &Name, left: &[v1::Backup]) {
+    if let Err(failure) = try_reconcile(store, repo, left).await {
+        tracing::warn!(%repo, "cannot update the records of the last backups: {failure}");
+    }
+}
+
+async fn try_reconcile(store: &Store, repo: &Name, left: &[v1::Backup]) -> Result<(), Failure> {
+    let mut records = store.last_backups(Consistency::Linearizable).await?;
+    let mut present: BTreeMap<String, InRepo> = BTreeMap::new();
+    for backup in left {
+        if let Ok(uuid) = backup.vm_uuid.parse::<uuid::Uuid>() {
+            let it = present.entry(uuid.to_string()).or_default();
+            it.newest_unix_ms = it.newest_unix_ms.max(Some(backup.at_unix_ms));
+            it.proven_unix_ms = it.proven_unix_ms.max(backup.proven_unix_ms);
+        }
+    }
+    for uuid in present.keys() {
+        let empty = Versioned { value: LastBackups::default(), revision: Revision(0) };
+        records.entry(uuid.clone()).or_insert(empty);
+    }
+    for (uuid, old) in records {
+        let mut new = old.value.clone();
+        match present.remove(&uuid) {
+            Some(it) => new.repos.insert(repo.to_string(), it),
+            None => new.repos.remove(repo.as_str()),
+        };
+        if new != old.value {
+            write(store, &uuid, old.revision, &new).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The backups in the repositories, and the VMs that have none.
+pub(crate) async fn list(
+    backups: &Backups,
+    board: &BoardView,
+    request: &v1::ListBackupsRequest,
+) -> Result<v1::BackupList, Failure> {
+    let mut list = catalog::list(backups, request).await?;
+    let saved: BTreeSet<&str> = list.backups.iter().map(|it| it.vm_uuid.as_str()).collect();
+    let without = board.placements.iter().filter(|(vm, placement)| {
+        (request.vm.is_empty() || request.vm == vm.as_str())
+            && !saved.contains(placement.value.vm_id.to_string().as_str())
+    });
+    let without: Vec<String> = without.map(|(vm, _)| vm.to_string()).collect();
+    list.vms_without_backup = without;
+    Ok(list)
+}
+
+/// Each VM's last backup and proof, and the jobs that select it.
+pub(crate) async fn of_vms(
+    backups: &Backups,
+    board: &BoardView,
+) -> Result<v1::BackupCoverage, Failure> {
+    let store = &backups.store;
+    let records = store.last_backups(store.freshest()).await?;
+    let jobs = store.backups().await?.jobs;
+    let vms = store.with_specs(Consistency::Stale, |specs| {
+        let vms = board.placements.iter().map(|(vm, placement)| {
+            let record = records.get(&placement.value.vm_id.to_string()).map(|it| &it.value);
+            let newest = record.and_then(LastBackups::newest);
+            let tags = specs.get(vm).map(|spec| spec.tags.as_slice()).unwrap_or_default();
+            let jobs = jobs.iter().filter(|(_, job)| !job.disabled && job.selects(vm, tags));
+            v1::VmBackupStatus {
+                vm: vm.to_string(),
+                last_backup_unix_ms: newest.map(|(at, _)| at),
+                repo: newest.map(|(_, repo)| repo.to_owned()).unwrap_or_default(),
+                last_proven_unix_ms: record.and_then(LastBackups::proven_unix_ms),
+                jobs: jobs.map(|(name, _)| name.to_string()).collect(),
+            }
+        });
+        vms.collect::<Vec<_>>()
+    });
+    Ok(v1::BackupCoverage { vms: vms.await? })
+}

@@ -1,0 +1,119 @@
+//! Backup jobs: their entries in `backups.toml` (`settings.rs`), when they are due (`calendar.rs`),
+//! the leader's loop that starts them (`scheduler.rs`), and one run (`run.rs`, `steps.rs`).
+//!
+//! Invariant: a run, and each of its steps, begins only after a transaction that compares the job's
+//! record has noted it. So none begins twice, whichever nodes believe that they lead.
+
+mod calendar;
+mod run;
+mod scheduler;
+mod settings;
+mod steps;
+
+use std::sync::Arc;
+
+use cluster::{Consistency, Txn};
+use proto::documents::BackupJobSpec;
+use proto::{Name, Reason, Revision, Schedule, keys};
+
+pub(crate) use self::run::start;
+pub(crate) use self::scheduler::schedule;
+pub(crate) use self::settings::{create, delete, list};
+use super::Backups;
+use super::restore::Restores;
+pub(super) use crate::documents::backups::edit;
+use crate::failure::Failure;
+use crate::node::Node;
+use crate::store::backups::JobRuns;
+use crate::store::{Store, json};
+
+/// The handles that jobs use. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct BackupJobs {
+    backups: Backups,
+    restores: Restores,
+}
+
+impl BackupJobs {
+    pub(crate) fn of(node: &Arc<Node>) -> Self {
+        Self { backups: Backups::of(node), restores: Restores::of(node) }
+    }
+
+    async fn job(&self, name: &Name) -> Result<BackupJobSpec, Failure> {
+        let mut document = self.backups.store.backups().await?;
+        document.jobs.remove(name).ok_or_else(|| not_found(name))
+    }
+}
+
+/// What a run does. A job has one schedule and one record for each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Backup,
+    Verify,
+}
+
+impl Action {
+    /// The record's key below [`keys::BACKUP_RUNS`].
+    fn record(self, job: &Name) -> String {
+        match self {
+            Self::Backup => format!("{job}/backup"),
+            Self::Verify => format!("{job}/verify"),
+        }
+    }
+
+    fn task_kind(self) -> &'static str {
+        match self {
+            Self::Backup => "backup.job",
+            Self::Verify => "backup.verify-job",
+        }
+    }
+
+    fn schedule(self, job: &BackupJobSpec) -> Option<&Schedule> {
+        let schedule = match self {
+            Self::Backup => Some(&job.schedule),
+            Self::Verify => job.verify.as_ref(),
+        };
+        schedule.filter(|_| !job.disabled)
+    }
+}
+
+fn not_found(job: &Name) -> Failure {
+    Failure::new(Reason::BackupJobNotFound, format!("no backup job `{job}` in this cluster"))
+        .with_remedy("see `clusterctl backup job list`")
+}
+
+async fn read_runs(store: &Store, record: &str) -> Result<(JobRuns, Revision), Failure> {
+    let key = format!("{}{record}", keys::BACKUP_RUNS);
+    let read = store.record_if_readable::<JobRuns>(&key, Consistency::Linearizable).await?;
+    let revision = read.as_ref().map_or(Revision(0), |it| it.revision);
+    Ok((read.and_then(|it| it.value).unwrap_or_default(), revision))
+}
+
+/// Replaces or deletes a record. `false`: it is no longer at `revision`.
+async fn write_runs(
+    store: &Store,
+    record: &str,
+    revision: Revision,
+    runs: Option<&JobRuns>,
+) -> Result<bool, Failure> {
+    let key = format!("{}{record}", keys::BACKUP_RUNS);
+    let txn = Txn::new().if_revision(key.clone(), revision).by("system");
+    let txn = match runs {
+        Some(runs) => txn.put(key, json(runs)),
+        None => txn.delete(key),
+    };
+    Ok(store.cluster().txn(txn).await?.committed())
+}
+
+/// The VMs that the job selects now, in order. Those that it names are included even if they are gone.
+async fn selected(store: &Store, job: &BackupJobSpec) -> Result<Vec<Name>, Failure> {
+    let matching = store.with_specs(Consistency::Stale, |specs| {
+        let matching = specs.iter().filter(|(vm, spec)| job.selects(vm, &spec.tags));
+        matching.map(|(vm, _)| vm.clone()).collect::<Vec<Name>>()
+    });
+    let mut vms = matching.await?;
+    vms.extend(job.vms.iter().filter(|vm| !job.exclude.contains(vm)).cloned());
+    vms.sort();
+    vms.dedup();
+    Ok(vms)
+}

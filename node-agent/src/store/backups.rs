@@ -1,0 +1,140 @@
+//! `backups.toml`, the runs of each job, and the last backup and proof of each VM.
+
+use std::collections::BTreeMap;
+
+use cluster::{Consistency, StoreError};
+use proto::document::parse;
+use proto::documents::BackupsDocument;
+use proto::record::Unknown;
+use proto::{Reason, keys};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{Store, Versioned};
+use crate::failure::Failure;
+
+/// The runs of one schedule of a job, under [`keys::BACKUP_RUNS`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct JobRuns {
+    /// The schedule and time zone that `handled_unix_ms` refers to. Empty: nothing is scheduled.
+    pub(crate) schedule: String,
+    /// Each scheduled time up to this one was started or reported as missed.
+    pub(crate) handled_unix_ms: u64,
+    pub(crate) last: Option<JobRun>,
+    pub(crate) last_success_unix_ms: Option<u64>,
+    pub(crate) last_missed_unix_ms: Option<u64>,
+    /// Whether the last run that ended has failed.
+    pub(crate) failing: bool,
+    pub(crate) failed: u64,
+    pub(crate) missed: u64,
+    #[serde(flatten)]
+    pub(crate) unknown: Unknown,
+}
+
+/// One run, with enough of its progress for another node to continue it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct JobRun {
+    /// A random text. Only the task that knows it may continue the run.
+    pub(crate) claim: String,
+    pub(crate) claimed_unix_ms: u64,
+    pub(crate) task_id: String,
+    pub(crate) started_unix_ms: u64,
+    pub(crate) ended_unix_ms: Option<u64>,
+    /// The last step that was begun. Steps run in alphabetical order.
+    pub(crate) step: String,
+    pub(crate) step_task_id: String,
+    pub(crate) step_ended: bool,
+    pub(crate) succeeded_steps: u64,
+    pub(crate) failed_steps: u64,
+    /// Of the first steps that failed.
+    pub(crate) errors: Vec<String>,
+}
+
+impl JobRuns {
+    pub(crate) fn running(&self) -> Option<&JobRun> {
+        self.last.as_ref().filter(|run| run.ended_unix_ms.is_none())
+    }
+}
+
+/// What the cluster knows of one VM's backups, under [`keys::LAST_BACKUPS`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LastBackups {
+    pub(crate) repos: BTreeMap<String, InRepo>,
+    #[serde(flatten)]
+    pub(crate) unknown: Unknown,
+}
+
+/// A VM's backups in one repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct InRepo {
+    pub(crate) newest_unix_ms: Option<u64>,
+    /// When one of them last passed a verification.
+    pub(crate) proven_unix_ms: Option<u64>,
+}
+
+impl LastBackups {
+    /// The time and the repository of the newest backup.
+    pub(crate) fn newest(&self) -> Option<(u64, &str)> {
+        self.repos.iter().filter_map(|(repo, it)| Some((it.newest_unix_ms?, repo.as_str()))).max()
+    }
+
+    pub(crate) fn proven_unix_ms(&self) -> Option<u64> {
+        self.repos.values().filter_map(|it| it.proven_unix_ms).max()
+    }
+}
+
+pub(crate) fn unreadable(error: impl std::fmt::Display) -> Failure {
+    let cause = format!("{} cannot be read: {error}", keys::BACKUPS_DOCUMENT);
+    Failure::new(Reason::UnreadableDocument, cause)
+        .with_remedy_after("; ", "repair it with `clusterctl config edit backups.toml`")
+}
+
+impl Store {
+    /// For reads that also work on a node without a leader.
+    pub(crate) fn freshest(&self) -> Consistency {
+        match self.cluster().leader() {
+            Some(_) => Consistency::Linearizable,
+            None => Consistency::Stale,
+        }
+    }
+
+    /// The repositories and jobs. A missing document counts as an empty one.
+    pub(crate) async fn backups(&self) -> Result<BackupsDocument, Failure> {
+        let file = self.text(keys::BACKUPS_DOCUMENT, self.freshest()).await?;
+        parse(file.as_ref().map_or("", |file| file.value.as_str())).map_err(unreadable)
+    }
+
+    /// By `JOB/backup` and `JOB/verify`.
+    pub(crate) async fn job_runs(
+        &self,
+        consistency: Consistency,
+    ) -> Result<BTreeMap<String, Versioned<JobRuns>>, StoreError> {
+        self.records_or_default(keys::BACKUP_RUNS, consistency).await
+    }
+
+    /// By the VM's UUID.
+    pub(crate) async fn last_backups(
+        &self,
+        consistency: Consistency,
+    ) -> Result<BTreeMap<String, Versioned<LastBackups>>, StoreError> {
+        self.records_or_default(keys::LAST_BACKUPS, consistency).await
+    }
+
+    /// An unreadable record counts as an empty one, so that the next write replaces it.
+    async fn records_or_default<T: DeserializeOwned + Default>(
+        &self,
+        prefix: &str,
+        consistency: Consistency,
+    ) -> Result<BTreeMap<String, Versioned<T>>, StoreError> {
+        let range = self.cluster().range(prefix, "", 0, consistency).await?;
+        let records = range.kvs.iter().map(|kv| {
+            let value = serde_json::from_slice(&kv.value).unwrap_or_default();
+            (kv.key[prefix.len()..].to_owned(), Versioned { value, revision: kv.mod_revision })
+        });
+        Ok(records.collect())
+    }
+}
