@@ -429,6 +429,8 @@ impl Agent {
             self.background(reconcile::disk_moves::follow(node.clone()));
             self.background(reconcile::local_pools::follow(node.clone()));
             self.background(crate::vms::journal::remove_interrupted(node.store.clone()));
+            let restores = crate::backups::restore::Restores::of(&node);
+            self.background(crate::backups::verify::remove_interrupted(restores));
             self.background(reconcile::pool_files::follow(node.clone()));
             self.background(reconcile::replication_link::follow(node.clone()));
             self.background(reconcile::replication::follow(node.clone()));

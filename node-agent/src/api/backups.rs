@@ -19,7 +19,6 @@ use crate::backups::{Backups, coverage, create, maintain, repos, verify};
 use crate::failure::Failure;
 use crate::node::Node;
 use crate::upgrade;
-use crate::vms::Vms;
 
 const LEVEL: Level = Level(1);
 
@@ -140,7 +139,7 @@ impl backups_server::Backups for Api {
         request: Request<v1::RestoreBackupRequest>,
     ) -> Result<Response<TaskRef>, Status> {
         let (node, caller, message) = accept(self, request).await?;
-        let Some(to) = restore::host(&Vms::of(&node), &message).await? else {
+        let Some(to) = restore::host(&Restores::of(&node), &message).await? else {
             return task(restore::start(&Restores::of(&node), &caller, message).await);
         };
         let mut client = BackupsClient::new(node.peers().channel(to)?);
@@ -153,7 +152,7 @@ impl backups_server::Backups for Api {
         request: Request<v1::VerifyBackupRequest>,
     ) -> Result<Response<TaskRef>, Status> {
         let (node, caller, message) = accept(self, request).await?;
-        let Some(to) = verify::host(&Vms::of(&node), &message).await? else {
+        let Some(to) = verify::host(&Restores::of(&node), &message).await? else {
             return task(verify::start(&Restores::of(&node), &caller, message).await);
         };
         let mut client = BackupsClient::new(node.peers().channel(to)?);

@@ -108,7 +108,9 @@ async fn write_runs(
 /// The VMs that the job selects now, in order. Those that it names are included even if they are gone.
 async fn selected(store: &Store, job: &BackupJobSpec) -> Result<Vec<Name>, Failure> {
     let matching = store.with_specs(Consistency::Stale, |specs| {
-        let matching = specs.iter().filter(|(vm, spec)| job.selects(vm, &spec.tags));
+        let matching = specs.iter().filter(|(vm, spec)| {
+            job.selects(vm, &spec.tags) && !spec.tags.iter().any(|tag| tag == super::verify::TAG)
+        });
         matching.map(|(vm, _)| vm.clone()).collect::<Vec<Name>>()
     });
     let mut vms = matching.await?;

@@ -69,7 +69,7 @@ pub(super) async fn start(run: &Run, vm: &Name) -> Result<String, Failure> {
         bandwidth_bytes_s: job.bandwidth_bytes_s,
         ..v1::VerifyBackupRequest::default()
     };
-    let Some(host) = verify::host(&backups.vms, &request).await? else {
+    let Some(host) = verify::host(&run.jobs.restores, &request).await? else {
         return verify::start(&run.jobs.restores, &run.caller, request).await;
     };
     let mut client = BackupsClient::new(backups.peers.channel(host)?);

@@ -99,10 +99,6 @@ fn dump<T>(
         Err(Stop::Read(error)) => Err(malformed(format!("{path} is incomplete: {error}"))),
         Ok(value) => Ok(value),
     };
-    // restic ends only when all of its output is taken, such as the padding of an archive.
-    if io::copy(&mut (&mut output).take(TEXT_MAX), &mut io::sink()).is_ok_and(|it| it == TEXT_MAX) {
-        return outcome.and_then(|_| Err(malformed(format!("{path} is too long"))));
-    }
     output.finish()?;
     outcome
 }
