@@ -404,7 +404,6 @@ impl Agent {
         self.background(keep_record(node.clone()));
         self.background(monitoring::events::relay(node.clone(), self.monitor.clone()));
         self.background(notify::run(node.clone(), self.outbox.clone()));
-        self.background(crate::backups::jobs::schedule(crate::backups::jobs::BackupJobs::of(&node)));
         if node.config.node.witness {
             self.background(witness::stay_small(node.clone()));
         } else {
@@ -429,6 +428,10 @@ impl Agent {
             self.background(reconcile::disk_moves::follow(node.clone()));
             self.background(reconcile::local_pools::follow(node.clone()));
             self.background(crate::vms::journal::remove_interrupted(node.store.clone()));
+            let jobs = crate::backups::jobs::BackupJobs::of(&node);
+            self.background(crate::backups::jobs::schedule(jobs));
+            let backups = crate::backups::Backups::of(&node);
+            self.background(crate::backups::repo::remove_own_locks(backups));
             let restores = crate::backups::restore::Restores::of(&node);
             self.background(crate::backups::verify::remove_interrupted(restores));
             self.background(reconcile::pool_files::follow(node.clone()));
