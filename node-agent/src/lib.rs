@@ -7,7 +7,7 @@
 //! | Layer | Modules |
 //! | --- | --- |
 //! | Entry points | [`agent`], [`api`] |
-//! | Operations | [`vms`], [`documents`], `images`, `volumes`, `maintenance`, `check`, `upgrade`, `users` |
+//! | Operations | [`vms`], [`documents`], `backups`, `images`, `volumes`, `maintenance`, `check`, `upgrade`, `users` |
 //! | Control loops | [`reconcile`], [`ha`], [`lease`], [`health`], `monitoring`, `notify`, and [`node`], their shared state |
 //! | Services | `https`, [`migration`], [`supervisor`], `peers`, `realms`, [`access`], `audit`, [`task`], [`store`] |
 //! | Drivers | [`storage`], [`network`], [`power`], `host`, [`config`], and [`failure`], the error of operations |
@@ -23,6 +23,7 @@ pub mod access;
 pub mod agent;
 pub mod api;
 mod audit;
+mod backups;
 mod check;
 pub mod config;
 pub mod documents;

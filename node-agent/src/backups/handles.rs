@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use proto::NodeId;
 
+use super::jobs::BackupJobs;
 use crate::config::Config;
 use crate::documents::Documents;
 use crate::images::Images;
@@ -58,5 +59,11 @@ impl Restores {
             images: Images::of(node),
             supervisor: node.supervisor.clone(),
         }
+    }
+}
+
+impl BackupJobs {
+    pub(crate) fn of(node: &Arc<Node>) -> Self {
+        Self { backups: Backups::of(node), restores: Restores::of(node) }
     }
 }

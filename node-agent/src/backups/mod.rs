@@ -7,8 +7,10 @@
 //! Invariant: an incomplete backup is never listed. `save` says how.
 
 pub(crate) mod catalog;
+pub(crate) mod coverage;
 pub(crate) mod create;
 mod handles;
+pub(crate) mod jobs;
 pub(crate) mod maintain;
 pub(crate) mod manifest;
 mod process;

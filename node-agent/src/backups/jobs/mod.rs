@@ -10,8 +10,6 @@ mod scheduler;
 mod settings;
 mod steps;
 
-use std::sync::Arc;
-
 use cluster::{Consistency, Txn};
 use proto::documents::BackupJobSpec;
 use proto::{Name, Reason, Revision, Schedule, keys};
@@ -23,22 +21,17 @@ use super::Backups;
 use super::restore::Restores;
 pub(super) use crate::documents::backups::edit;
 use crate::failure::Failure;
-use crate::node::Node;
 use crate::store::backups::JobRuns;
 use crate::store::{Store, json};
 
 /// The handles that jobs use. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct BackupJobs {
-    backups: Backups,
-    restores: Restores,
+    pub(super) backups: Backups,
+    pub(super) restores: Restores,
 }
 
 impl BackupJobs {
-    pub(crate) fn of(node: &Arc<Node>) -> Self {
-        Self { backups: Backups::of(node), restores: Restores::of(node) }
-    }
-
     async fn job(&self, name: &Name) -> Result<BackupJobSpec, Failure> {
         let mut document = self.backups.store.backups().await?;
         document.jobs.remove(name).ok_or_else(|| not_found(name))

@@ -1,0 +1,216 @@
+//! `backup create`, on the VM's owner, and backups of the cluster's configuration.
+
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::sync::Arc;
+
+use cluster::Consistency;
+use proto::{Name, Reason, VmSpec, v1};
+use serde_json::json;
+
+use super::catalog::{self, Entry};
+use super::manifest::{
+    CONFIGURATION, CONFIGURATION_FILE, DOCUMENT, Disk, FIRMWARE, INITRD, KERNEL, Label, StoredFile,
+    TPM_STATE, UEFI_VARIABLES, VM,
+};
+use super::repo::{Repo, digest, named};
+use super::restic::cancelled;
+use super::save::{self, Attempts, Snapshot};
+use super::view::{Content, Tree};
+use super::{Backups, coverage};
+use crate::access::Caller;
+use crate::failure::Failure;
+use crate::host::clock::unix_ms;
+use crate::storage::{Pools, StorageError};
+use crate::task::{TaskContext, TaskResult};
+use crate::vms::instant::{DiskInstant, Part, Quiescence};
+
+/// Starts the task, and returns its ID.
+pub(crate) async fn start(
+    backups: &Backups,
+    caller: &Caller,
+    vm: &Name,
+    request: v1::CreateBackupRequest,
+) -> Result<String, Failure> {
+    if !request.job.is_empty() {
+        request
+            .job
+            .parse::<Name>()
+            .map_err(|error| Failure::new(Reason::InvalidArgument, error))?;
+    }
+    let repo = named(backups, &request.repo).await?.limited(request.bandwidth_bytes_s);
+    let (own, name) = (backups.clone(), vm.clone());
+    backups.tasks.start("backup.create", vm.as_str(), &caller.user, move |task| async move {
+        run(&own, &repo, &task, &name, &request).await
+    })
+}
+
+async fn run(
+    backups: &Backups,
+    repo: &Repo,
+    task: &TaskContext,
+    vm: &Name,
+    request: &v1::CreateBackupRequest,
+) -> TaskResult {
+    let scratch = backups.config.data_dir.join("backup-scratch");
+    let mut attempts = Attempts::new(request.full);
+    let (vm_id, label, saved) = loop {
+        if task.cancel().is_cancelled() {
+            return Err(cancelled().into());
+        }
+        let instant = Arc::new(DiskInstant::take(&backups.vms, vm, &scratch, request.full).await?);
+        let mut snapshot = describe(backups, repo, task, vm, &instant).await?;
+        snapshot.label.job.clone_from(&request.job);
+        let (vm_id, label) = (instant.vm_id, snapshot.label.clone());
+        let outcome = save::attempt(repo, task, snapshot, Some(&*instant), attempts.force).await;
+        // The VM does not copy its writes while the backup waits for a lock.
+        drop(instant);
+        match outcome {
+            Ok(saved) => break (vm_id, label, saved),
+            Err(unsaved) => attempts.recover(repo, task, unsaved).await?,
+        }
+    };
+    coverage::note_backup(&backups.store, vm_id, &repo.name, label.at_unix_ms).await;
+    let backup = Entry { id: saved.id, label, proven_unix_ms: None }.describe(&repo.name);
+    task.log(format!(
+        "{vm}: backup {} is complete in repository {}: read {} MiB, added {} MiB",
+        backup.id,
+        repo.name,
+        saved.read_bytes >> 20,
+        saved.added_bytes >> 20
+    ));
+    let disks = backup.disks.iter().map(
+        |disk| json!({ "index": disk.index, "image": disk.image, "size_bytes": disk.size_bytes }),
+    );
+    Ok(Some(json!({
+        "id": backup.id,
+        "repo": backup.repo,
+        "kind": backup.kind,
+        "vm": backup.vm,
+        "vm_uuid": backup.vm_uuid,
+        "cluster": backup.cluster,
+        "at_unix_ms": backup.at_unix_ms,
+        "consistency": backup.consistency,
+        "disks": disks.collect::<Vec<_>>(),
+        "size_bytes": backup.size_bytes,
+        "job": backup.job,
+        "full": saved.full,
+        "read_bytes": saved.read_bytes,
+        "added_bytes": saved.added_bytes,
+    })))
+}
+
+async fn describe(
+    backups: &Backups,
+    repo: &Repo,
+    task: &TaskContext,
+    vm: &Name,
+    instant: &Arc<DiskInstant>,
+) -> Result<Snapshot, Failure> {
+    let parsed = crate::store::lenient::vm_spec(&instant.document);
+    let parsed = parsed.map_err(|error| Failure::new(Reason::UnreadableDocument, error))?;
+    let spec: &VmSpec = parsed.get();
+    let consistency = match instant.quiescence {
+        Quiescence::Stopped => "stopped",
+        Quiescence::Frozen => "frozen",
+        Quiescence::Crash => "crash",
+    };
+    let label = Label {
+        vm: vm.to_string(),
+        vm_uuid: instant.vm_id.to_string(),
+        consistency: consistency.to_owned(),
+        ..catalog::label(repo, VM, instant.at_unix_ms)
+    };
+    let mut snapshot = Snapshot { label, tree: Tree::default(), stored: Vec::new() };
+    snapshot.tree.files.push(save::file(DOCUMENT, instant.document.clone().into_bytes()));
+    add_disks(&mut snapshot, spec, instant);
+
+    let pools = backups.store.open_pools(Consistency::Stale).await?.reading();
+    let boot = &spec.boot;
+    for (name, image) in
+        [(KERNEL, &boot.kernel), (INITRD, &boot.initrd), (FIRMWARE, &boot.firmware)]
+    {
+        let Some(image) = image else { continue };
+        let (pools, wanted) = (pools.clone(), image.clone());
+        let opened = tokio::task::spawn_blocking(move || boot_file(&pools, name, &wanted));
+        match opened.await.map_err(Failure::internal)? {
+            Ok(content) => add_file(&mut snapshot, image, content),
+            // A running VM no longer needs it, and its disks are worth saving.
+            Err(error @ StorageError::MissingImage { .. }) => {
+                task.log(format!("{vm}: the backup has no {name}: {error}"));
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(snapshot)
+}
+
+fn add_disks(snapshot: &mut Snapshot, spec: &VmSpec, instant: &Arc<DiskInstant>) {
+    for (position, disk) in instant.disks.iter().enumerate() {
+        let (source, size_bytes) = (Arc::clone(instant), disk.size_bytes);
+        let content = |name: String, times_unix_ns: Vec<u64>| Content {
+            name,
+            size_bytes,
+            times_unix_ns,
+            read: Box::new(move |offset: u64, buffer: &mut [u8]| {
+                source.read_at(position, offset, buffer)
+            }),
+        };
+        let name = match disk.part {
+            Part::Variables => UEFI_VARIABLES,
+            Part::Tpm => TPM_STATE,
+            Part::Disk(index) => {
+                snapshot.tree.disks.push(content(index.to_string(), disk.versions.clone()));
+                snapshot.label.disks.push(Disk {
+                    index: u32::try_from(index).unwrap_or(u32::MAX),
+                    image: disk.image.clone(),
+                    size_bytes,
+                    readonly: spec.disks.get(index).is_some_and(|disk| disk.readonly),
+                });
+                continue;
+            }
+        };
+        add_file(snapshot, &disk.image, content(name.to_owned(), vec![save::now_unix_ns()]));
+    }
+}
+
+fn add_file(snapshot: &mut Snapshot, image: &str, content: Content) {
+    let (name, size_bytes) = (content.name.clone(), content.size_bytes);
+    snapshot.stored.push(StoredFile { name, image: image.to_owned(), size_bytes });
+    snapshot.tree.files.push(content);
+}
+
+/// Its time changes with the file, so that an unchanged kernel is not read again. Blocks.
+fn boot_file(pools: &Pools, name: &str, image: &str) -> Result<Content, StorageError> {
+    let opened = pools.open_image(image)?;
+    let time = match opened.file().metadata() {
+        Ok(file) if file.is_file() => {
+            // Any time before the year 2007.
+            digest(&format!("{image} {} {} {}", file.ino(), file.ctime(), file.ctime_nsec())) >> 4
+        }
+        _ => save::now_unix_ns(),
+    };
+    Ok(Content {
+        name: name.to_owned(),
+        size_bytes: opened.size_bytes(),
+        times_unix_ns: vec![time],
+        read: Box::new(move |offset: u64, buffer: &mut [u8]| {
+            opened.file().read_exact_at(buffer, offset)
+        }),
+    })
+}
+
+/// Saves the file of `cluster backup` for a job.
+pub(crate) async fn configuration(
+    backups: &Backups,
+    task: &TaskContext,
+    repo: &Name,
+    job: &Name,
+    file: Vec<u8>,
+) -> Result<(), Failure> {
+    let limit = backups.store.backups().await?.jobs.get(job).and_then(|job| job.bandwidth);
+    let repo = Repo::open(backups, repo).await?.limited(limit.map_or(0, |limit| limit.0));
+    let label = Label { job: job.to_string(), ..catalog::label(&repo, CONFIGURATION, unix_ms()) };
+    let saved = save::files(&repo, task, &label, &[(CONFIGURATION_FILE, file)]).await?;
+    task.log(format!("the configuration is backup {:.8} in repository {}", saved.id, repo.name));
+    Ok(())
+}
