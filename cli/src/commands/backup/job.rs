@@ -187,11 +187,13 @@ fn table(jobs: &[v1::BackupJob]) -> String {
             printable(&settings.schedule),
             job.selected_vms.len().to_string(),
             last_run(&runs),
+            missed(&runs),
             if settings.disabled { "disabled".to_owned() } else { next_run(&runs) },
             job.verifications.as_ref().map_or_else(|| "-".to_owned(), last_run),
         ]
     });
-    let headings = ["JOB", "REPO", "SCHEDULE", "VMS", "LAST RUN", "NEXT RUN", "LAST VERIFICATION"];
+    let headings =
+        ["JOB", "REPO", "SCHEDULE", "VMS", "LAST RUN", "MISSED", "NEXT RUN", "VERIFICATION"];
     output::columns(headings, rows)
 }
 
@@ -232,7 +234,7 @@ fn history(runs: &v1::BackupJobRuns) -> String {
         ("error", runs.error.clone()),
         ("last success", ago_or_never(runs.last_success_unix_ms)),
         ("failed", runs.failed.to_string()),
-        ("missed", runs.missed.to_string()),
+        ("missed", missed(runs)),
     ])
 }
 
@@ -241,6 +243,13 @@ fn last_run(runs: &v1::BackupJobRuns) -> String {
         ("", _) => "never".to_owned(),
         (state, Some(at)) if state != "running" => format!("{state} {}", output::ago(at)),
         (state, _) => state.to_owned(),
+    }
+}
+
+fn missed(runs: &v1::BackupJobRuns) -> String {
+    match runs.last_missed_unix_ms {
+        Some(at) => format!("{}, last {}", runs.missed, output::ago(at)),
+        None => runs.missed.to_string(),
     }
 }
 

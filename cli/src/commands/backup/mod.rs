@@ -65,8 +65,8 @@ pub(crate) enum Command {
     Status,
     /// Restore a VM or one of its disks
     ///
-    /// Without --as, an existing VM is replaced after confirmation, and a missing VM is created. A
-    /// restore that fails leaves the existing VM as it was.
+    /// Without --as, an existing VM, which must be stopped, is replaced after confirmation, and a
+    /// missing VM is created. A restore that fails leaves the existing VM as it was.
     #[command(after_help = "Examples:
   clusterctl backup restore web --repo nas
   clusterctl backup restore web --repo nas --at 2026-03-01 --as web-march --pool data

@@ -42,6 +42,12 @@ pub(crate) struct Restore {
     /// Restore only this disk: its index from 0, or its image
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     disk: Option<String>,
+    /// Attach the NICs of the backup's network OLD to the network NEW (repeatable)
+    #[arg(long, value_name = "OLD=NEW", value_parser = network)]
+    network: Vec<(String, String)>,
+    /// Give the VM a new UUID and new MAC addresses. Implied by --as while the original exists
+    #[arg(long)]
+    unique: bool,
     /// Node for a new VM [default: the node that you are connected to]
     #[arg(long)]
     node: Option<String>,
@@ -69,8 +75,9 @@ pub(crate) struct Verify {
 }
 
 pub(super) async fn restore(session: &Session, flags: Restore) -> Result<(), Failure> {
-    let mut overwrite = flags.yes && flags.new_name.is_none();
-    if !flags.yes && flags.new_name.is_none() && exists(session, &flags.source.vm).await? {
+    let in_place = flags.new_name.is_none() && !flags.unique;
+    let mut overwrite = in_place && flags.yes;
+    if in_place && !flags.yes && exists(session, &flags.source.vm).await? {
         confirmed(&warning(&flags), &flags.source.vm).await?;
         overwrite = true;
     }
@@ -88,6 +95,8 @@ pub(super) async fn restore(session: &Session, flags: Restore) -> Result<(), Fai
         pool: flags.pool.unwrap_or_default(),
         disk: flags.disk.unwrap_or_default(),
         overwrite,
+        unique: flags.unique,
+        networks: flags.network.into_iter().collect(),
         node: flags.node.unwrap_or_default(),
         bandwidth_bytes_s: bandwidth.unwrap_or(0),
     };
@@ -109,6 +118,11 @@ pub(super) async fn verify(session: &Session, flags: Verify) -> Result<(), Failu
         bandwidth_bytes_s: bandwidth.unwrap_or(0),
     };
     follow(session, &what, client(session).verify(request)).await
+}
+
+fn network(text: &str) -> Result<(String, String), String> {
+    let (old, new) = text.split_once('=').ok_or("write it as OLD=NEW")?;
+    Ok((old.to_owned(), new.to_owned()))
 }
 
 async fn exists(session: &Session, vm: &str) -> Result<bool, Failure> {

@@ -17,7 +17,7 @@ const KINDS: Record<string, string | undefined> = {
   "vm.snapshot-restore": "Restore a snapshot of",
   "backup.create": "Back up",
   "backup.verify": "Verify a backup of",
-  "backup.delete": "Delete a backup:",
+  "backup.delete": "Delete a backup from",
   "backup.check": "Check repository",
   "backup.prune": "Prune repository",
   "backup.job": "Run backup job",

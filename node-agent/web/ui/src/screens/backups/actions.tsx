@@ -5,8 +5,8 @@ import { action } from "../../actions/action";
 import { clusterctl, option } from "../../actions/command";
 import { api, url } from "../../api/client";
 import type { Backup } from "../../api/schema";
-import { Advanced, NameField } from "../../components/fields";
-import { CheckField, SelectField } from "../../components/form";
+import { Advanced, NameField, RowsField } from "../../components/fields";
+import { CheckField, SelectField, TextField } from "../../components/form";
 import { bytes, dateTime } from "../../format";
 import type { VmSummary } from "../../live/lists";
 import { bytesPerSecond, rateWord, shortId } from "./data";
@@ -53,17 +53,41 @@ function restoreAsNew(backup: Backup, vms: readonly VmSummary[], exists: boolean
     icon: CopyPlus,
     needs: "Backups.Restore",
     description: `From the backup of ${dateTime(backup.at_unix_ms)}.`,
-    initial: { name: exists ? "" : backup.vm, pool: "" },
+    initial: { name: exists ? "" : backup.vm, pool: "", unique: false, networks: [] as { from: string; to: string }[] },
     form: (form) => (
       <>
         <NameField taken={vms.map((vm) => vm.name)} {...form.bind("name")} />
         <PoolField label="Pool" {...form.bind("pool")} />
+        {!exists && (
+          <CheckField
+            label="New UUID and MAC addresses"
+            hint="Choose this if the original VM may still run elsewhere."
+            {...form.bind("unique")}
+          />
+        )}
+        <RowsField label="Networks to replace" item="network" blank={{ from: "", to: "" }} {...form.bind("networks")}>
+          {(bind) => (
+            <>
+              <TextField label="In the backup" required {...bind("from")} />
+              <TextField label="In this cluster" required {...bind("to")} />
+            </>
+          )}
+        </RowsField>
       </>
     ),
     valid: ({ name }) => !vms.some((vm) => vm.name === name),
-    command: ({ name, pool }) =>
-      clusterctl(words("restore", backup), option("--as", other(name || "NAME")), option("--pool", pool)),
-    run: ({ name, pool }) => restore(backup, { new_name: other(name), pool }),
+    command: ({ name, pool, unique, networks }) =>
+      clusterctl(
+        words("restore", backup),
+        [option("--as", other(name || "NAME")), option("--pool", pool), unique && "--unique"],
+        networks.map(({ from, to }) => option("--network", `${from}=${to}`)),
+      ),
+    run: ({ name, networks, ...rest }) =>
+      restore(backup, {
+        ...rest,
+        new_name: other(name),
+        networks: Object.fromEntries(networks.map(({ from, to }) => [from, to])),
+      }),
   });
 }
 

@@ -148,7 +148,7 @@ const remove = ({ name }: BackupJob) =>
 function LastRun({ runs }: { runs: BackupJobRuns | undefined }) {
   if (!runs?.state) return <span class="muted">Never</span>;
   const at = runs.ended_unix_ms ?? runs.started_unix_ms;
-  const status = <Status state={runs.state} tone={runs.state === "missed" ? "danger" : undefined} />;
+  const status = <Status state={runs.state} />;
   return (
     <>
       <div class="row wrap">
@@ -156,6 +156,11 @@ function LastRun({ runs }: { runs: BackupJobRuns | undefined }) {
         {!!at && <Time unixMs={at} />}
       </div>
       <div class="hint error">{runs.error}</div>
+      {!!runs.last_missed_unix_ms && (
+        <div class="hint">
+          {plural(runs.missed, "run")} missed, the last <Time unixMs={runs.last_missed_unix_ms} />
+        </div>
+      )}
     </>
   );
 }

@@ -16,6 +16,8 @@ export interface Finding {
 const LOW_SPACE = 0.1;
 /** How long a failed task stays on the list. */
 const FAILED_TASK_MS = 3600_000;
+/** How long a missed run of a backup job stays on the list. */
+const MISSED_RUN_MS = 86_400_000;
 /** More VMs than this with the same problem become one finding. */
 const SINGLE_VMS = 3;
 
@@ -107,9 +109,11 @@ function* ofBackupJobs(jobs: BackupJob[]): Generator<Finding> {
       ["run", backups],
       ["verification", verifications],
     ] as const) {
-      if (runs?.state !== "failed" && runs?.state !== "missed") continue;
-      const title = `The last ${what} of backup job ${name} ${runs.state === "failed" ? "failed" : "was missed"}`;
-      yield { tone: "warn", title, detail: runs.error, href: "/backups/jobs" };
+      const href = "/backups/jobs";
+      if (runs?.state === "failed")
+        yield { tone: "warn", title: `The last ${what} of backup job ${name} failed`, detail: runs.error, href };
+      if (Date.now() - (runs?.last_missed_unix_ms ?? 0) < MISSED_RUN_MS)
+        yield { tone: "warn", title: `Backup job ${name} missed a ${what} in the last day`, href };
     }
   }
 }
