@@ -4,6 +4,7 @@ import tomllib
 
 import pytest
 from playwright.sync_api import expect
+from proxmox import Clients
 from screens import MARKUP, button, choose, done, field, fill, look, press, row, shows_command, submit
 
 pytestmark = pytest.mark.full
@@ -138,6 +139,9 @@ def test_a_vm_is_backed_up_proven_and_restored(machines, ui):
     fill(dialog, {"Type web to confirm": "web"})
     submit(ui, "Restore", f"clusterctl backup restore {which}")
     assert disk_of(machines, "web").read_bytes() == DISK
+
+    machines.ctl("backup", "job", "create", "rare", "--repo", "nas", "--schedule", "0 3 29 2 *", "--vm", "web")
+    assert [vm["name"] for vm in Clients(machines).api.get("cluster/backup-info/not-backed-up")] == ["copy"]
 
     choose(page, menu, "Delete")
     submit(ui, "Delete", f"clusterctl backup delete --repo nas --id {short}")

@@ -1,7 +1,10 @@
 //! VMs: their status, and the operations on their disks.
 
+use std::collections::BTreeSet;
+
 use http::StatusCode;
 use proto::record::Placement;
+use proto::v1::backups_client::BackupsClient;
 use proto::v1::vms_client::VmsClient;
 use proto::v1::volumes_client::VolumesClient;
 use proto::v1::{
@@ -171,9 +174,17 @@ pub(super) async fn of_node(call: &Call, node: &str, ids_as_text: bool) -> Resul
     Ok(off_runtime(move || Value::Array(vms.iter().map(shown).collect())).await?.into())
 }
 
-/// Holdfast has no backup jobs, so this is every VM.
+/// The VMs that no enabled backup job selects. A user with only grants sees no jobs.
 pub(super) async fn not_backed_up(call: &Call) -> Result<Reply> {
-    let vms = all(call).await?;
+    let request = proto::v1::BackupCoverageRequest {};
+    let coverage = match api!(BackupsClient, call.client).coverage(request).await {
+        Err(status) if status.code() == tonic::Code::PermissionDenied => Vec::new(),
+        answer => answer?.into_inner().vms,
+    };
+    let covered: BTreeSet<String> =
+        coverage.into_iter().filter(|it| !it.jobs.is_empty()).map(|it| it.vm).collect();
+    let mut vms = all(call).await?;
+    vms.retain(|vm| !covered.contains(&vm.name));
     let entries = vms.iter().map(|vm| json!({ "type": "qemu", "vmid": vm.vmid, "name": vm.name }));
     Ok(Value::Array(entries.collect()).into())
 }
