@@ -6,6 +6,7 @@ import shutil
 import socket
 import subprocess
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import requests
@@ -42,6 +43,17 @@ def free_port():
 
 def run(*command):
     subprocess.run([str(word) for word in command], check=True)
+
+
+def descendants(pid):
+    """The processes below one, parents first."""
+    found = []
+    with suppress(OSError):
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(OSError):
+                for child in map(int, (thread / "children").read_text().split()):
+                    found += [child, *descendants(child)]
+    return found
 
 
 class Api(requests.Session):
