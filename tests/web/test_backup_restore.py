@@ -136,6 +136,13 @@ def test_a_new_cluster_needs_only_the_url_and_the_password(cluster):
             assert (now["id"], now["document"]) == (then["id"], then["document"])
             assert [(folder / f"shared/lost-{it}.raw").read_bytes() for it in ("root", "data")] == saved.content
             assert (folder / "shared/guest.bin").read_bytes() == (saved.pool / "guest.bin").read_bytes()
+            # A different VM with the same name has the newest backup in the shared repository.
+            new.ctl("vm", "delete", "lost", "--yes")
+            new.create_vm("lost", 'disks = [{ image = "shared/lost-data.raw" }]')
+            new.ctl("backup", "create", "lost", "--repo", "found")
+            saved.scribble()
+            saved.run("restore", "--yes")
+            assert saved.read() == saved.content
     finally:
         shutil.rmtree(folder, ignore_errors=True)
 

@@ -149,9 +149,12 @@ pub(crate) async fn entries(repo: &Repo) -> Result<Vec<Entry>, Failure> {
 }
 
 /// The VM's backup whose ID begins with `id`, or else its newest one at or before a time.
+///
+/// Another cluster may save a different VM with this name here. So this cluster's backups, and those
+/// of the VM that is `present` under the name, come first.
 pub(crate) async fn find(
     repo: &Repo,
-    vm: &Name,
+    (vm, present): (&Name, Option<proto::VmId>),
     id: &str,
     at_unix_ms: Option<u64>,
 ) -> Result<Entry, Failure> {
@@ -163,7 +166,11 @@ pub(crate) async fn find(
     if !id.is_empty() {
         return by_id(repo, &found, id).cloned();
     }
-    found.into_iter().next().ok_or_else(|| {
+    let present = present.map(|id| id.to_string());
+    let own = found.iter().find(|Entry { label, .. }| {
+        label.cluster_id == repo.cluster_id || present.as_ref() == Some(&label.vm_uuid)
+    });
+    own.or(found.first()).cloned().ok_or_else(|| {
         let when = if at_unix_ms.is_some() { " at or before that time" } else { "" };
         not_found(repo, &format!("of VM `{vm}`{when}"))
     })

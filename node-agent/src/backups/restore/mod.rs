@@ -98,7 +98,7 @@ pub(crate) async fn start(
     let wish = Wish { name: name.clone(), pool, disk: request.disk.clone(), networks, mode };
     let (handles, caller_) = (handles.clone(), caller.clone());
     backups.tasks.start("backup.restore", name.as_str(), &caller.user, move |task| async move {
-        let entry = find(&task, &repo, &vm, (&request.id, request.at_unix_ms)).await?;
+        let entry = find(&handles, &task, &repo, &vm, (&request.id, request.at_unix_ms)).await?;
         run(&handles, &caller_, &task, (&repo, &entry), wish, (present, request.node)).await
     })
 }
@@ -157,7 +157,7 @@ async fn run(
     work.run(caller, &target).await?;
     work.note_restored(&format!("restored from backup {id} by {}", caller.user)).await;
     let kept = match &target {
-        Target::Present(placement, _) => work.delete_replaced(placement.vm_id).await,
+        Target::Present(placement, _) => work.delete_replaced(placement).await,
         Target::New { .. } => Vec::new(),
     };
     task.log(format!("{name} is restored, and stopped"));
@@ -172,13 +172,15 @@ async fn run(
 
 /// The backup with this ID, or the newest one at or before this time.
 pub(super) async fn find(
+    handles: &Restores,
     task: &TaskContext,
     repo: &Repo,
     vm: &Name,
     (id, at_unix_ms): (&str, Option<u64>),
 ) -> Result<Entry, Failure> {
+    let present = handles.backups.store.placement(vm).await?.map(|it| it.value.vm_id);
     let entry = tokio::select! {
-        entry = catalog::find(repo, vm, id, at_unix_ms) => entry?,
+        entry = catalog::find(repo, (vm, present), id, at_unix_ms) => entry?,
         () = task.cancel().cancelled() => return Err(cancelled()),
     };
     task.log(format!("using backup {} of {vm} in repository {}", entry.short_id(), repo.name));

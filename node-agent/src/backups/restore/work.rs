@@ -12,6 +12,7 @@ use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
 use super::contents::{Contents, download};
+use super::names::split;
 use super::plan::{Found, Item, Mode, Plan, Surroundings, Wish, plan};
 use crate::access::Caller;
 use crate::backups::catalog::Entry;
@@ -231,6 +232,16 @@ impl<'a> Work<'a> {
                     return Err(Failure::new(Reason::FailedPrecondition, cause)
                         .with_remedy(format!("add `--node {owner}`")));
                 }
+                // Saved memory must never resume on other disks. Its snapshot still has it.
+                if !dry_run && then.resume.is_some() {
+                    let forget = |placement: &mut Placement| -> Result<(), String> {
+                        if is_stopped(placement) {
+                            placement.resume = None;
+                        }
+                        Ok(())
+                    };
+                    backups.store.update_placement(vm, forget).await?;
+                }
                 let change = FileChange::write(keys::vm_document(vm), document.to_owned());
                 let change = change.if_revision(*revision);
                 apply_to_stopped(&backups.documents, &caller, change, dry_run).await
@@ -254,7 +265,7 @@ impl<'a> Work<'a> {
     }
 
     /// Deletes the images that the restore has replaced. Returns the old images that remain.
-    pub(super) async fn delete_replaced(&self, present: VmId) -> Vec<String> {
+    pub(super) async fn delete_replaced(&self, present: &Placement) -> Vec<String> {
         let mut kept = Vec::new();
         for image in &self.plan.replaced {
             match self.delete_old(image, present).await {
@@ -273,9 +284,9 @@ impl<'a> Work<'a> {
         kept
     }
 
-    async fn delete_old(&self, image: &str, present: VmId) -> Result<(), Failure> {
+    async fn delete_old(&self, image: &str, present: &Placement) -> Result<(), Failure> {
         let store = &self.handles.backups.store;
-        if present != self.vm_id {
+        if present.vm_id != self.vm_id {
             return Err(Failure::new(Reason::InUse, "the backup is of another VM with this name"));
         }
         for (name, snapshot) in store.snapshots(&self.name).await? {
@@ -283,7 +294,15 @@ impl<'a> Work<'a> {
                 return Err(Failure::new(Reason::InUse, format!("snapshot `{name}` needs it")));
             }
         }
-        delete_unused(store, &store.open_pools(Consistency::Stale).await?, image).await
+        let pools = store.open_pools(Consistency::Stale).await?;
+        let pool = split(image).0;
+        let is_local =
+            pools.records().any(|it| it.name.as_str() == pool && !it.kind.capabilities().shared);
+        // This node's image with that name is another one.
+        if is_local && present.owner != self.handles.backups.node_id {
+            return Err(Failure::new(Reason::InUse, "it is in a local pool of another node"));
+        }
+        delete_unused(store, &pools, image).await
     }
 }
 

@@ -68,7 +68,7 @@ async fn run(
     pool: Option<Name>,
     request: &VerifyBackupRequest,
 ) -> TaskResult {
-    let entry = restore::find(task, repo, vm, (&request.id, request.at_unix_ms)).await?;
+    let entry = restore::find(handles, task, repo, vm, (&request.id, request.at_unix_ms)).await?;
     let (id, backup) = (Uuid::new_v4(), entry.short_id());
     let name = parse_name(&format!("verify-{:.12}", id.simple().to_string()))?;
     let purpose = format!("Temporary: task {} verifies backup {backup} of VM {vm}.", task.id());
