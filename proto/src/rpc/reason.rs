@@ -203,8 +203,6 @@ reasons! {
     BackupNotFound = "backup-not-found", NotFound;
     /// A backup was not completed.
     BackupFailed = "backup-failed", FailedPrecondition;
-    /// A backup could not be restored.
-    RestoreFailed = "restore-failed", FailedPrecondition;
     /// A restored backup gave no sign of life.
     VerifyFailed = "verify-failed", FailedPrecondition;
     /// There is no such backup job.

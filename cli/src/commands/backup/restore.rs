@@ -48,7 +48,7 @@ pub(crate) struct Restore {
     /// Give the VM a new UUID and new MAC addresses. Implied by --as while the original exists
     #[arg(long)]
     unique: bool,
-    /// Node for a new VM [default: the node that you are connected to]
+    /// Node that restores, and that gets a new VM [default: the cluster chooses]
     #[arg(long)]
     node: Option<String>,
     /// Replace an existing VM's disks without asking
