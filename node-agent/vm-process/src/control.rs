@@ -347,6 +347,15 @@ impl Control {
 
     /// Begins to record what is written to the disks' images; gives the record's number.
     pub(super) fn begin_copying(&self) -> Result<u64, Status> {
+        self.begin_copy(true)
+    }
+
+    /// The same without the record of written pages, which takes 32 MiB of the VM's memory limit for each TiB of disk.
+    pub(super) fn begin_capturing(&self) -> Result<u64, Status> {
+        self.begin_copy(false)
+    }
+
+    fn begin_copy(&self, records_pages: bool) -> Result<u64, Status> {
         self.must_have_its_memory()?;
         // What has piled up reaches the storage without the state's lock: images may wait for it once more below.
         self.machine.flush_images().map_err(|error| internal(&error))?;
@@ -362,7 +371,9 @@ impl Control {
         settled.map_err(|error| internal(&error))?;
         state.copying = Copying::Recorded;
         state.copies += 1;
-        images.iter().for_each(|(_, image)| image.start_tracking_file());
+        if records_pages {
+            images.iter().for_each(|(_, image)| image.start_tracking_file());
+        }
         Ok(state.copies)
     }
 

@@ -98,7 +98,7 @@ impl Control {
         })?;
         let scratch = Scratch::new(File::from(scratch)).map_err(|error| internal(&error))?;
         let sockets = files.map(UnixStream::from).collect();
-        let record = self.begin_copying()?;
+        let record = self.begin_capturing()?;
         let captured = self.capture(request, Arc::new(scratch), sockets);
         self.end_copying(record);
         let (session, response) = captured?;
