@@ -62,8 +62,8 @@ async fn run(
         snapshot.label.job.clone_from(&request.job);
         let (vm_id, label) = (instant.vm_id, snapshot.label.clone());
         let outcome = save::attempt(repo, task, snapshot, Some(&*instant), attempts.force).await;
-        // The VM does not copy its writes while the backup waits for a lock.
-        drop(instant);
+        // Dropping is not enough: a restic that hangs in the kernel keeps the view, and so the instant.
+        instant.end().await;
         match outcome {
             Ok(saved) => break (vm_id, label, saved),
             Err(unsaved) => attempts.recover(repo, task, unsaved).await?,

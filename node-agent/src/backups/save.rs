@@ -200,6 +200,10 @@ pub(super) async fn attempt(
             return Err(Unsaved::Failed(if gave_up { repo.failure(&exit) } else { failure }));
         }
     };
+    // The VM must not copy its writes while `forget` waits for a lock.
+    if let Some(instant) = instant {
+        instant.end().await;
+    }
     let id = summary.snapshot_id;
     let is_whole = gate.is_open() && summary.total_files_processed == count;
     if exit.code == Some(0) && is_whole && !id.is_empty() {

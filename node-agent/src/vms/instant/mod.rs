@@ -12,6 +12,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::time::Duration;
 
 use cluster::Consistency;
 use futures::future::BoxFuture;
@@ -32,6 +33,8 @@ use crate::task::vm_lock::Job;
 
 /// The unit that has a version.
 pub(crate) const SEGMENT_BYTES: u64 = vmm_core::virtio::SEGMENT_BYTES;
+/// How long the end of an instant waits for reads that are under way.
+const END_LIMIT: Duration = Duration::from_secs(10);
 
 /// What an image is to its VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -177,6 +180,12 @@ impl DiskInstant {
         let lost = self.shared.lost.borrow().clone();
         lost.map_or(Ok(()), Err)
     }
+
+    /// Lets go of the VM and its disks, even if a reader still has the instant.
+    pub(crate) async fn end(&self) {
+        let failure = failed(&self.vm, "its instant has ended");
+        let _ = tokio::time::timeout(END_LIMIT, let_go(Arc::clone(&self.shared), failure)).await;
+    }
 }
 
 impl Drop for DiskInstant {
@@ -197,6 +206,10 @@ impl Shared {
 async fn let_go_at(end: BoxFuture<'static, Failure>, shared: Weak<Shared>) {
     let failure = end.await;
     let Some(shared) = shared.upgrade() else { return };
+    let_go(shared, failure).await;
+}
+
+async fn let_go(shared: Arc<Shared>, failure: Failure) {
     shared.lose(failure);
     let close = move || *shared.source.write().unwrap_or_else(PoisonError::into_inner) = None;
     let _ = blocking(close).await;
