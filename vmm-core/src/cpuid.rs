@@ -198,6 +198,7 @@ const LEAF7_ECX_SHADOW_STACK: u32 = 1 << 7;
 const LEAF7_EDX_BRANCH_TRACKING: u32 = 1 << 20;
 const XSS_CET: u32 = 0b11 << 11;
 const EXT1_ECX_CMP_LEGACY: u32 = 1 << 1;
+const EXT1_ECX_TOPOEXT: u32 = 1 << 22;
 const EXT1_ECX_SVM: u32 = 1 << 2;
 const EXT1_ECX_PERFCTR: u32 = 0b11_1001 << 23;
 
@@ -328,6 +329,10 @@ impl CpuidList {
                     entry.ecx &= !EXT1_ECX_CMP_LEGACY;
                     if in_socket > 1 {
                         entry.ecx |= EXT1_ECX_CMP_LEGACY;
+                    }
+                    // Guests look for threads only with this bit. It needs nothing from the host.
+                    if threads > 1 && self.entries.iter().any(|it| it.leaf == 0x8000_001e) {
+                        entry.ecx |= EXT1_ECX_TOPOEXT;
                     }
                 }
                 0x8000_0008 if amd => {
