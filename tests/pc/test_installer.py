@@ -62,7 +62,7 @@ def test_migration_midway(started):
         # After the keyboard's page, the installer configures the e1000 by DHCP.
         if by_keyboard(viewer, "migrated-keyboard").shows(PAGES[3]):
             viewer.press(*"migrated")
-            viewer.wait_for("migrated", "migrated-hostname")
+            viewer.wait_for(" ?".join("migrated"), "migrated-hostname")
         by_tablet(viewer, "migrated-tablet")
 
 

@@ -91,11 +91,11 @@ function startRouter() {
 }
 
 // src/screens/login/login.tsx
-import { KeyRound } from "./lib-lucide-d608d3c3.js";
+import { KeyRound } from "./lib-lucide-b6ad05b4.js";
 import { useEffect as useEffect3, useLayoutEffect as useLayoutEffect2, useRef as useRef2, useState as useState2 } from "./lib-preact-3d10af82.js";
 
 // src/components/button.tsx
-import { LoaderCircle } from "./lib-lucide-d608d3c3.js";
+import { LoaderCircle } from "./lib-lucide-b6ad05b4.js";
 
 // src/format.ts
 var UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -153,7 +153,7 @@ function Button({ icon: Icon, children, ...props }) {
 }
 
 // src/components/form.tsx
-import { Search } from "./lib-lucide-d608d3c3.js";
+import { Search } from "./lib-lucide-b6ad05b4.js";
 import { useId, useState } from "./lib-preact-3d10af82.js";
 import { jsx as jsx2, jsxs as jsxs2 } from "./lib-preact-3d10af82.js";
 function useForm(initial2) {
@@ -282,7 +282,7 @@ function SearchBox({ label, value, onChange }) {
 }
 
 // src/components/layout.tsx
-import { ChevronLeft } from "./lib-lucide-d608d3c3.js";
+import { ChevronLeft } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment2 } from "./lib-preact-3d10af82.js";
 import { useEffect, useRef } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment3, jsx as jsx3, jsxs as jsxs3 } from "./lib-preact-3d10af82.js";
@@ -354,7 +354,7 @@ function Facts({ items }) {
 }
 
 // src/components/states.tsx
-import { CircleAlert, CircleCheck, Inbox, Info, TriangleAlert } from "./lib-lucide-d608d3c3.js";
+import { CircleAlert, CircleCheck, Inbox, Info, TriangleAlert } from "./lib-lucide-b6ad05b4.js";
 
 // src/components/prose.tsx
 import { Fragment as Fragment4, jsx as jsx4 } from "./lib-preact-3d10af82.js";
@@ -734,18 +734,18 @@ function Login() {
 }
 
 // src/shell/shell.tsx
-import { Bug, Compass as Compass2, Lock as Lock3 } from "./lib-lucide-d608d3c3.js";
-import { useEffect as useEffect18, useErrorBoundary, useRef as useRef10, useState as useState24 } from "./lib-preact-3d10af82.js";
+import { Bug, Compass as Compass2, Lock as Lock3 } from "./lib-lucide-b6ad05b4.js";
+import { useEffect as useEffect19, useErrorBoundary, useRef as useRef11, useState as useState25 } from "./lib-preact-3d10af82.js";
 
 // src/actions/action.tsx
 import { signal as signal6 } from "./lib-preact-3d10af82.js";
 
 // src/actions/dialog.tsx
-import { SquareTerminal } from "./lib-lucide-d608d3c3.js";
+import { SquareTerminal } from "./lib-lucide-b6ad05b4.js";
 import { useEffect as useEffect6, useMemo as useMemo3, useRef as useRef6, useState as useState7 } from "./lib-preact-3d10af82.js";
 
 // src/components/code.tsx
-import { Check, Copy } from "./lib-lucide-d608d3c3.js";
+import { Check, Copy } from "./lib-lucide-b6ad05b4.js";
 import { useLayoutEffect as useLayoutEffect3, useRef as useRef3, useState as useState3 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx7, jsxs as jsxs6 } from "./lib-preact-3d10af82.js";
 function CopyButton({ text, label = "Copy" }) {
@@ -797,7 +797,7 @@ function Log({ label, text }) {
 }
 
 // src/components/dialog.tsx
-import { X } from "./lib-lucide-d608d3c3.js";
+import { X } from "./lib-lucide-b6ad05b4.js";
 import { useLayoutEffect as useLayoutEffect4, useRef as useRef4 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx8, jsxs as jsxs7 } from "./lib-preact-3d10af82.js";
 function Modal(props) {
@@ -893,7 +893,7 @@ function Time({ unixMs }) {
 }
 
 // src/components/table.tsx
-import { ArrowDown, ArrowUp } from "./lib-lucide-d608d3c3.js";
+import { ArrowDown, ArrowUp } from "./lib-lucide-b6ad05b4.js";
 import { useLayoutEffect as useLayoutEffect5, useMemo as useMemo2, useRef as useRef5, useState as useState4 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment7, jsx as jsx10, jsxs as jsxs9 } from "./lib-preact-3d10af82.js";
 var ROW_HEIGHT = 44;
@@ -1129,7 +1129,7 @@ function TaskLog({ id }) {
 
 // src/components/toast.tsx
 import { signal as signal5 } from "./lib-preact-3d10af82.js";
-import { LoaderCircle as LoaderCircle2, X as X2 } from "./lib-lucide-d608d3c3.js";
+import { LoaderCircle as LoaderCircle2, X as X2 } from "./lib-lucide-b6ad05b4.js";
 import { useEffect as useEffect5, useState as useState6 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx12, jsxs as jsxs11 } from "./lib-preact-3d10af82.js";
 var MOST = 4;
@@ -1389,7 +1389,7 @@ function followNotices() {
 }
 
 // src/screens/index.tsx
-import { LayoutDashboard, ListChecks as ListChecks4 } from "./lib-lucide-d608d3c3.js";
+import { LayoutDashboard, ListChecks as ListChecks4 } from "./lib-lucide-b6ad05b4.js";
 
 // src/screens/cluster/index.tsx
 import {
@@ -1402,10 +1402,10 @@ import {
   Settings,
   ShieldCheck as ShieldCheck5,
   Users as Users2
-} from "./lib-lucide-d608d3c3.js";
+} from "./lib-lucide-b6ad05b4.js";
 
 // src/screens/audit/page.tsx
-import { ScrollText } from "./lib-lucide-d608d3c3.js";
+import { ScrollText } from "./lib-lucide-b6ad05b4.js";
 import { useEffect as useEffect7, useMemo as useMemo4, useState as useState8 } from "./lib-preact-3d10af82.js";
 
 // src/actions/command.ts
@@ -1537,13 +1537,13 @@ function AuditPage() {
 }
 
 // src/screens/ha/page.tsx
-import { ShieldCheck as ShieldCheck2, ShieldOff } from "./lib-lucide-d608d3c3.js";
+import { ShieldCheck as ShieldCheck2, ShieldOff } from "./lib-lucide-b6ad05b4.js";
 
 // src/actions/controls.tsx
 import { useEffect as useEffect8 } from "./lib-preact-3d10af82.js";
 
 // src/components/menu.tsx
-import { Check as Check2, Ellipsis } from "./lib-lucide-d608d3c3.js";
+import { Check as Check2, Ellipsis } from "./lib-lucide-b6ad05b4.js";
 import { useLayoutEffect as useLayoutEffect6, useRef as useRef7, useState as useState9 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment12, jsx as jsx17, jsxs as jsxs15 } from "./lib-preact-3d10af82.js";
 var DOTS = /* @__PURE__ */ jsx17(Ellipsis, {});
@@ -1726,7 +1726,7 @@ var useHa = () => useResource(can("Ha.Status") && "/ha", { everyMs: 15e3 });
 var useTasks = (limit = 50) => useResource(can("Tasks.List") && `/tasks?limit=${limit}`, { everyMs: 15e3 });
 
 // src/screens/ha/events.tsx
-import { Activity } from "./lib-lucide-d608d3c3.js";
+import { Activity } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment14, jsx as jsx19, jsxs as jsxs17 } from "./lib-preact-3d10af82.js";
 var LIMIT = 200;
 var COLUMNS3 = [
@@ -1762,7 +1762,7 @@ function HaEvents({ subject }) {
 }
 
 // src/screens/ha/rules.tsx
-import { Pencil, Plus as Plus2, Trash2, Waypoints } from "./lib-lucide-d608d3c3.js";
+import { Pencil, Plus as Plus2, Trash2, Waypoints } from "./lib-lucide-b6ad05b4.js";
 
 // src/actions/column.tsx
 import { jsx as jsx20 } from "./lib-preact-3d10af82.js";
@@ -1813,7 +1813,7 @@ var withSecret = (name, command) => name ? `${clusterctl("node", "secret", "set"
 ${command}` : command;
 
 // src/components/editor.tsx
-import { FilePen } from "./lib-lucide-d608d3c3.js";
+import { FilePen } from "./lib-lucide-b6ad05b4.js";
 import { useEffect as useEffect9, useState as useState10 } from "./lib-preact-3d10af82.js";
 
 // src/components/diff.tsx
@@ -1936,7 +1936,7 @@ function editDocument(path, options3) {
 }
 
 // src/components/fields.tsx
-import { Plus, X as X3 } from "./lib-lucide-d608d3c3.js";
+import { Plus, X as X3 } from "./lib-lucide-b6ad05b4.js";
 import { useState as useState11 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx23, jsxs as jsxs20 } from "./lib-preact-3d10af82.js";
 function NameField({ taken = [], ...bound }) {
@@ -2175,7 +2175,7 @@ function Rules() {
 }
 
 // src/screens/ha/simulate.tsx
-import { FlaskConical } from "./lib-lucide-d608d3c3.js";
+import { FlaskConical } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment17, jsx as jsx25, jsxs as jsxs22 } from "./lib-preact-3d10af82.js";
 var EVENTS = {
   fail: "Loses power",
@@ -2295,7 +2295,7 @@ function Simulation() {
 }
 
 // src/screens/ha/status.tsx
-import { ShieldCheck } from "./lib-lucide-d608d3c3.js";
+import { ShieldCheck } from "./lib-lucide-b6ad05b4.js";
 
 // src/screens/overview/findings.ts
 var LOW_SPACE = 0.1;
@@ -2402,7 +2402,7 @@ function findings(known) {
 }
 
 // src/screens/overview/losses.tsx
-import { ShieldQuestionMark } from "./lib-lucide-d608d3c3.js";
+import { ShieldQuestionMark } from "./lib-lucide-b6ad05b4.js";
 import { jsx as jsx26, jsxs as jsxs23 } from "./lib-preact-3d10af82.js";
 function Verdict({ loss }) {
   if (!loss.quorum) return /* @__PURE__ */ jsx26(Badge, { tone: "danger", children: "Quorum is lost" });
@@ -2628,11 +2628,11 @@ function HaPage({ tab = "" }) {
 }
 
 // src/screens/history/changes.tsx
-import { History } from "./lib-lucide-d608d3c3.js";
+import { History } from "./lib-lucide-b6ad05b4.js";
 import { useEffect as useEffect11, useState as useState14 } from "./lib-preact-3d10af82.js";
 
 // src/components/fold.tsx
-import { ChevronRight } from "./lib-lucide-d608d3c3.js";
+import { ChevronRight } from "./lib-lucide-b6ad05b4.js";
 import { useState as useState12 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx29, jsxs as jsxs26 } from "./lib-preact-3d10af82.js";
 function Fold({ summary, children }) {
@@ -2647,7 +2647,7 @@ function Fold({ summary, children }) {
 }
 
 // src/screens/history/rollback.tsx
-import { Undo2 } from "./lib-lucide-d608d3c3.js";
+import { Undo2 } from "./lib-lucide-b6ad05b4.js";
 import { useEffect as useEffect10, useState as useState13 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment20, jsx as jsx30, jsxs as jsxs27 } from "./lib-preact-3d10af82.js";
 function Preview({ version, form }) {
@@ -2815,7 +2815,7 @@ function HistoryPage() {
 }
 
 // src/screens/networks/page.tsx
-import { Network as NetworkIcon, Plus as Plus3, Trash2 as Trash22 } from "./lib-lucide-d608d3c3.js";
+import { Network as NetworkIcon, Plus as Plus3, Trash2 as Trash22 } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment23, jsx as jsx33, jsxs as jsxs30 } from "./lib-preact-3d10af82.js";
 function NetworkFields({ form }) {
   const taken = useNetworks().data?.networks.map((network) => network.name);
@@ -2942,7 +2942,7 @@ import {
   RotateCw,
   ShieldOff as ShieldOff2,
   Trash2 as Trash23
-} from "./lib-lucide-d608d3c3.js";
+} from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment24, jsx as jsx34, jsxs as jsxs31 } from "./lib-preact-3d10af82.js";
 var LIFETIMES = { "10m": 600, "1h": 3600, "24h": 86400 };
 var joinNode = () => action({
@@ -3142,7 +3142,7 @@ function nodeActions(node) {
 }
 
 // src/screens/nodes/list.tsx
-import { Server, ShieldCheck as ShieldCheck3, Vote } from "./lib-lucide-d608d3c3.js";
+import { Server, ShieldCheck as ShieldCheck3, Vote } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment25, jsx as jsx35, jsxs as jsxs32 } from "./lib-preact-3d10af82.js";
 function NodeState({ node }) {
   return /* @__PURE__ */ jsx35(Status, { state: node.draining && node.state === "online" ? "draining" : node.state });
@@ -3232,7 +3232,7 @@ function NodeList() {
 }
 
 // src/screens/nodes/node.tsx
-import { Cpu, MemoryStick, Monitor, PieChart } from "./lib-lucide-d608d3c3.js";
+import { Cpu, MemoryStick, Monitor, PieChart } from "./lib-lucide-b6ad05b4.js";
 
 // src/components/usage.tsx
 import { useMemo as useMemo6 } from "./lib-preact-3d10af82.js";
@@ -3436,7 +3436,7 @@ function UsageGraphs({ path, ...size }) {
 }
 
 // src/screens/nodes/checks.tsx
-import { RefreshCw } from "./lib-lucide-d608d3c3.js";
+import { RefreshCw } from "./lib-lucide-b6ad05b4.js";
 import { useState as useState16 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment26, jsx as jsx38, jsxs as jsxs35 } from "./lib-preact-3d10af82.js";
 var titleOf = (check) => ["kvm", "cpu"].includes(check) ? check.toUpperCase() : capitalize(check);
@@ -3606,7 +3606,7 @@ function NodePage({ name, tab = "" }) {
 }
 
 // src/screens/reference/page.tsx
-import { Download, SearchX } from "./lib-lucide-d608d3c3.js";
+import { Download, SearchX } from "./lib-lucide-b6ad05b4.js";
 
 // src/screens/reference/schema.tsx
 import { useState as useState17 } from "./lib-preact-3d10af82.js";
@@ -3770,10 +3770,10 @@ function ReferencePage() {
 }
 
 // src/screens/settings/page.tsx
-import { GitCompare, KeyRound as KeyRound2, Trash2 as Trash25 } from "./lib-lucide-d608d3c3.js";
+import { GitCompare, KeyRound as KeyRound2, Trash2 as Trash25 } from "./lib-lucide-b6ad05b4.js";
 
 // src/screens/settings/certificates.tsx
-import { Ban, CircleCheck as CircleCheck2, Download as Download2, RefreshCw as RefreshCw2, RotateCcwKey } from "./lib-lucide-d608d3c3.js";
+import { Ban, CircleCheck as CircleCheck2, Download as Download2, RefreshCw as RefreshCw2, RotateCcwKey } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment29, jsx as jsx42, jsxs as jsxs39 } from "./lib-preact-3d10af82.js";
 var SOURCES = { cluster: "The cluster's CA", file: "A file", acme: "ACME" };
 var LISTENERS = [
@@ -3911,7 +3911,7 @@ function Certificates() {
 }
 
 // src/screens/settings/general.tsx
-import { Pencil as Pencil3 } from "./lib-lucide-d608d3c3.js";
+import { Pencil as Pencil3 } from "./lib-lucide-b6ad05b4.js";
 import { jsx as jsx43, jsxs as jsxs40 } from "./lib-preact-3d10af82.js";
 var CLUSTER = "cluster.toml";
 var BALANCING = /balance/;
@@ -3997,10 +3997,10 @@ function General() {
 }
 
 // src/screens/settings/notifications.tsx
-import { Bell, Send } from "./lib-lucide-d608d3c3.js";
+import { Bell, Send } from "./lib-lucide-b6ad05b4.js";
 
 // src/screens/settings/targets.tsx
-import { Mail, Pencil as Pencil4, Trash2 as Trash24, Webhook } from "./lib-lucide-d608d3c3.js";
+import { Mail, Pencil as Pencil4, Trash2 as Trash24, Webhook } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment30, jsx as jsx44, jsxs as jsxs41 } from "./lib-preact-3d10af82.js";
 var EVENTS2 = ["fencing", "task-failed", "degraded"];
 function TargetFields(props) {
@@ -4183,7 +4183,7 @@ function Notifications() {
 }
 
 // src/screens/settings/upgrade.tsx
-import { CircleArrowUp } from "./lib-lucide-d608d3c3.js";
+import { CircleArrowUp } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment32, jsx as jsx46, jsxs as jsxs43 } from "./lib-preact-3d10af82.js";
 var COLUMNS6 = [
   { title: "Node", cell: (it) => /* @__PURE__ */ jsx46("span", { class: "name", children: it.name }) },
@@ -4289,7 +4289,7 @@ function SettingsPage({ tab = "" }) {
 }
 
 // src/screens/storage/create.tsx
-import { Plus as Plus5 } from "./lib-lucide-d608d3c3.js";
+import { Plus as Plus5 } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment34, jsx as jsx48, jsxs as jsxs45 } from "./lib-preact-3d10af82.js";
 var required = (key, label, placeholder) => ({
   key,
@@ -4490,7 +4490,7 @@ var createPool = () => action({
 
 // src/screens/storage/import.tsx
 import { signal as signal9 } from "./lib-preact-3d10af82.js";
-import { CloudDownload, Upload } from "./lib-lucide-d608d3c3.js";
+import { CloudDownload, Upload } from "./lib-lucide-b6ad05b4.js";
 
 // src/api/transfer.ts
 var PIECE_BYTES = 512 * 1024;
@@ -4657,10 +4657,10 @@ function importImage(upload, pool) {
 var importActions = (pool = "") => [importImage(true, pool), importImage(false, pool)];
 
 // src/screens/storage/pools.tsx
-import { HardDrive, Trash2 as Trash27 } from "./lib-lucide-d608d3c3.js";
+import { HardDrive, Trash2 as Trash27 } from "./lib-lucide-b6ad05b4.js";
 
 // src/screens/storage/copies.tsx
-import { ArrowRightLeft, GitCompare as GitCompare2, TriangleAlert as TriangleAlert2 } from "./lib-lucide-d608d3c3.js";
+import { ArrowRightLeft, GitCompare as GitCompare2, TriangleAlert as TriangleAlert2 } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment36, jsx as jsx50, jsxs as jsxs47 } from "./lib-preact-3d10af82.js";
 var TONES3 = { "in-sync": "ok", syncing: "info" };
 function Loss2({ image, node }) {
@@ -4744,7 +4744,7 @@ function Copies({ pool }) {
 }
 
 // src/screens/storage/images.tsx
-import { Disc3, Trash2 as Trash26 } from "./lib-lucide-d608d3c3.js";
+import { Disc3, Trash2 as Trash26 } from "./lib-lucide-b6ad05b4.js";
 import { jsx as jsx51 } from "./lib-preact-3d10af82.js";
 var deleteImage = ({ pool, name }) => action({
   label: "Delete",
@@ -4938,7 +4938,7 @@ function PoolPage({ name }) {
 }
 
 // src/screens/overview/capacity.tsx
-import { Cpu as Cpu2, HardDrive as HardDrive2, MemoryStick as MemoryStick2, Monitor as Monitor2 } from "./lib-lucide-d608d3c3.js";
+import { Cpu as Cpu2, HardDrive as HardDrive2, MemoryStick as MemoryStick2, Monitor as Monitor2 } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment38, jsx as jsx53, jsxs as jsxs49 } from "./lib-preact-3d10af82.js";
 function VmCount({ vms: vms2 }) {
   const machines = vms2?.filter((vm) => !vm.template) ?? [];
@@ -5070,11 +5070,11 @@ function NodeTable({ nodes }) {
 }
 
 // src/screens/users/credentials.tsx
-import { KeyRound as KeyRound4, ShieldCheck as ShieldCheck4, ShieldOff as ShieldOff3 } from "./lib-lucide-d608d3c3.js";
+import { KeyRound as KeyRound4, ShieldCheck as ShieldCheck4, ShieldOff as ShieldOff3 } from "./lib-lucide-b6ad05b4.js";
 import { useEffect as useEffect13, useState as useState18 } from "./lib-preact-3d10af82.js";
 
 // src/screens/users/tokens.tsx
-import { KeyRound as KeyRound3, Plus as Plus6, Trash2 as Trash28 } from "./lib-lucide-d608d3c3.js";
+import { KeyRound as KeyRound3, Plus as Plus6, Trash2 as Trash28 } from "./lib-lucide-b6ad05b4.js";
 
 // src/screens/users/rights.tsx
 import { Fragment as Fragment39, jsx as jsx54, jsxs as jsxs50 } from "./lib-preact-3d10af82.js";
@@ -5449,7 +5449,7 @@ function AccountPage() {
 }
 
 // src/screens/users/actions.tsx
-import { Link, Pencil as Pencil5, Plus as Plus7, Trash2 as Trash29, UserCheck, UserX } from "./lib-lucide-d608d3c3.js";
+import { Link, Pencil as Pencil5, Plus as Plus7, Trash2 as Trash29, UserCheck, UserX } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment43, jsx as jsx58, jsxs as jsxs54 } from "./lib-preact-3d10af82.js";
 var valuesOf = (user2) => ({
   name: user2?.name ?? "",
@@ -5572,7 +5572,7 @@ function userActions(user2) {
 }
 
 // src/screens/users/groups.tsx
-import { Pencil as Pencil6, Plus as Plus8, Trash2 as Trash210, UsersRound } from "./lib-lucide-d608d3c3.js";
+import { Pencil as Pencil6, Plus as Plus8, Trash2 as Trash210, UsersRound } from "./lib-lucide-b6ad05b4.js";
 
 // src/screens/users/header.tsx
 import { Fragment as Fragment44, jsx as jsx59, jsxs as jsxs55 } from "./lib-preact-3d10af82.js";
@@ -5667,10 +5667,10 @@ function GroupList() {
 }
 
 // src/screens/users/realms.tsx
-import { Building2, PlugZap as PlugZap2, Trash2 as Trash211 } from "./lib-lucide-d608d3c3.js";
+import { Building2, PlugZap as PlugZap2, Trash2 as Trash211 } from "./lib-lucide-b6ad05b4.js";
 
 // src/screens/users/realm-form.tsx
-import { Pencil as Pencil7, Plus as Plus9 } from "./lib-lucide-d608d3c3.js";
+import { Pencil as Pencil7, Plus as Plus9 } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment46, jsx as jsx61, jsxs as jsxs57 } from "./lib-preact-3d10af82.js";
 var REALMS = "access/realms/";
 var REALM_KINDS = {
@@ -5917,7 +5917,7 @@ function RealmList() {
 }
 
 // src/screens/users/users.tsx
-import { Users } from "./lib-lucide-d608d3c3.js";
+import { Users } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment48, jsx as jsx63, jsxs as jsxs59 } from "./lib-preact-3d10af82.js";
 var useUsers = () => useResource("/users", { everyMs: 3e4 });
 var pageOf = (user2) => url`/access/users/${shortName(user2.user)}`;
@@ -6083,7 +6083,7 @@ var cluster = {
 };
 
 // src/screens/overview/overview.tsx
-import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus10 } from "./lib-lucide-d608d3c3.js";
+import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus10 } from "./lib-lucide-b6ad05b4.js";
 import { useState as useState19 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment49, jsx as jsx65, jsxs as jsxs60 } from "./lib-preact-3d10af82.js";
 var FIRST_FINDINGS = 5;
@@ -6162,7 +6162,7 @@ function Overview() {
 }
 
 // src/screens/tasks/list.tsx
-import { ListChecks as ListChecks2, SearchX as SearchX2 } from "./lib-lucide-d608d3c3.js";
+import { ListChecks as ListChecks2, SearchX as SearchX2 } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment50, jsx as jsx66, jsxs as jsxs61 } from "./lib-preact-3d10af82.js";
 var LIMIT2 = 1e3;
 var STATES2 = ["", "running", "failed", "done"].map((value) => ({ value, label: capitalize(value || "all") }));
@@ -6190,7 +6190,7 @@ function TaskList() {
 }
 
 // src/screens/tasks/task.tsx
-import { CircleX } from "./lib-lucide-d608d3c3.js";
+import { CircleX } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment51, jsx as jsx67, jsxs as jsxs62 } from "./lib-preact-3d10af82.js";
 var cancel = (task) => action({
   label: "Cancel task",
@@ -6256,10 +6256,10 @@ function TaskPage({ id }) {
 }
 
 // src/screens/vms/index.tsx
-import { Monitor as Monitor4, Plus as Plus14 } from "./lib-lucide-d608d3c3.js";
+import { Monitor as Monitor4, Plus as Plus14 } from "./lib-lucide-b6ad05b4.js";
 
 // src/screens/vms/console.tsx
-import { ClipboardPaste, ExternalLink, Scaling } from "./lib-lucide-d608d3c3.js";
+import { ClipboardPaste, ExternalLink, Scaling } from "./lib-lucide-b6ad05b4.js";
 import { useEffect as useEffect15, useRef as useRef9, useState as useState20 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/parts.tsx
@@ -6488,10 +6488,10 @@ function ConsoleWindow({ name }) {
 }
 
 // src/screens/vms/create/page.tsx
-import { Cloud, Disc3 as Disc32, FileCode, Import, LayoutTemplate as LayoutTemplate3 } from "./lib-lucide-d608d3c3.js";
+import { Cloud, Disc3 as Disc32, FileCode, Import, LayoutTemplate as LayoutTemplate3 } from "./lib-lucide-b6ad05b4.js";
 
 // src/screens/vms/migrate.tsx
-import { ArrowRightLeft as ArrowRightLeft2 } from "./lib-lucide-d608d3c3.js";
+import { ArrowRightLeft as ArrowRightLeft2 } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment54, jsx as jsx70, jsxs as jsxs65 } from "./lib-preact-3d10af82.js";
 var INITIAL = {
   target: "",
@@ -6628,7 +6628,7 @@ import {
   RotateCcw,
   RotateCw as RotateCw2,
   Trash2 as Trash212
-} from "./lib-lucide-d608d3c3.js";
+} from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment55, jsx as jsx71, jsxs as jsxs66 } from "./lib-preact-3d10af82.js";
 var isRunning = (vm) => vm.phase === "started";
 var isStopped = (vm) => vm.phase === "stopped";
@@ -7014,7 +7014,7 @@ async function hashPassword(password) {
 }
 
 // src/screens/vms/hardware/edit.tsx
-import { Pencil as Pencil9 } from "./lib-lucide-d608d3c3.js";
+import { Pencil as Pencil9 } from "./lib-lucide-b6ad05b4.js";
 import { Fragment as Fragment56, jsx as jsx74, jsxs as jsxs69 } from "./lib-preact-3d10af82.js";
 function Preview2(props) {
   const { answer, error } = useDryRun(props.change, props.check);
@@ -7170,8 +7170,114 @@ function editCloudInit(subject) {
   });
 }
 
-// src/screens/vms/hardware/settings.tsx
+// src/screens/vms/hardware/machine.tsx
 import { Fragment as Fragment58, jsx as jsx76, jsxs as jsxs71 } from "./lib-preact-3d10af82.js";
+var DEFAULT = { value: "", label: "Default" };
+var SYSTEMS = [
+  { value: "linux", label: "Linux" },
+  { value: "windows", label: "Windows" },
+  { value: "bsd", label: "BSD" },
+  { value: "other", label: "Other" }
+];
+var BUSES = [
+  DEFAULT,
+  { value: "virtio", label: "virtio-blk" },
+  { value: "scsi", label: "virtio-scsi" },
+  { value: "sata", label: "SATA" }
+];
+var MODELS = [DEFAULT, { value: "virtio", label: "virtio-net" }, { value: "e1000", label: "Intel e1000" }];
+var MACHINES = [
+  DEFAULT,
+  { value: "virt", label: "virt: serial console and virtio" },
+  { value: "q35-1", label: "q35-1: a PC with a display" }
+];
+var SWITCH = [DEFAULT, { value: "true", label: "On" }, { value: "false", label: "Off" }];
+var isPc = (spec) => spec.machine ? spec.machine !== "virt" : !!spec.os;
+function machineFacts(spec) {
+  if (!isPc(spec)) return [["Type", "virt"]];
+  const uefiWindows = spec.os === "windows" && !!spec.boot?.uefi && !!spec.disks?.length;
+  const onOff = (on) => on ? "On" : "Off";
+  return [
+    ["Type", spec.machine ?? "q35"],
+    ["Guest system", SYSTEMS.find(({ value }) => value === spec.os)?.label],
+    ["Display", spec.display === "none" ? "None" : "VGA"],
+    ["Boot order", spec.boot?.order?.join(", ")],
+    ["TPM", onOff(spec.tpm ?? uefiWindows)],
+    ["Secure Boot", onOff(spec.secure_boot ?? uefiWindows)],
+    ["Passthrough", [...spec.pci ?? [], ...spec.usb ?? []].map(({ mapping }) => mapping).join(", ")]
+  ];
+}
+function editMachine(subject) {
+  const { vm, spec } = subject;
+  const word = (value) => String(value ?? "");
+  const flag = (value) => value && value === "true";
+  return edit(subject, {
+    label: "Edit",
+    title: `Machine of ${vm.name}`,
+    description: "The guest sees other hardware afterwards, and needs drivers for it.",
+    initial: {
+      machine: word(spec.machine === "q35" ? "q35-1" : spec.machine),
+      os: word(spec.os),
+      display: word(spec.display),
+      order: spec.boot?.order?.join(", ") ?? "",
+      tpm: word(spec.tpm),
+      secureBoot: word(spec.secure_boot),
+      cdromBus: word(spec.cdrom_bus),
+      rtc: word(spec.rtc),
+      tablet: word(spec.tablet),
+      hyperv: word(spec.hyperv),
+      nested: word(spec.nested)
+    },
+    form: (form) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
+      /* @__PURE__ */ jsxs71(Columns, { children: [
+        /* @__PURE__ */ jsx76(SelectField, { label: "Machine type", options: MACHINES, ...form.bind("machine") }),
+        /* @__PURE__ */ jsx76(
+          SelectField,
+          {
+            label: "Guest system",
+            options: [{ value: "", label: "Not set" }, ...SYSTEMS],
+            ...form.bind("os")
+          }
+        ),
+        /* @__PURE__ */ jsx76(SelectField, { label: "TPM", options: SWITCH, ...form.bind("tpm") }),
+        /* @__PURE__ */ jsx76(SelectField, { label: "Secure Boot", options: SWITCH, ...form.bind("secureBoot") })
+      ] }),
+      /* @__PURE__ */ jsx76(
+        TextField,
+        {
+          label: "Boot order",
+          hint: "Such as cdrom, disk0, nic.",
+          placeholder: "disk, cdrom",
+          ...form.bind("order")
+        }
+      ),
+      /* @__PURE__ */ jsx76(More, { children: /* @__PURE__ */ jsxs71(Columns, { children: [
+        /* @__PURE__ */ jsx76(SelectField, { label: "Display", options: [DEFAULT, "vga", "none"], ...form.bind("display") }),
+        /* @__PURE__ */ jsx76(SelectField, { label: "USB tablet", options: SWITCH, ...form.bind("tablet") }),
+        /* @__PURE__ */ jsx76(SelectField, { label: "CD-ROM bus", options: [DEFAULT, "sata", "scsi"], ...form.bind("cdromBus") }),
+        /* @__PURE__ */ jsx76(SelectField, { label: "Real-time clock", options: [DEFAULT, "utc", "local"], ...form.bind("rtc") }),
+        /* @__PURE__ */ jsx76(SelectField, { label: "Hyper-V enlightenments", options: SWITCH, ...form.bind("hyperv") }),
+        /* @__PURE__ */ jsx76(SelectField, { label: "Nested virtualization", options: SWITCH, ...form.bind("nested") })
+      ] }) })
+    ] }),
+    edits: (values) => ({
+      machine: spec.machine === "q35" && values.machine === "q35-1" ? "q35" : values.machine,
+      os: values.os,
+      display: values.display,
+      "boot.order": listOf2(values.order),
+      tpm: flag(values.tpm),
+      secure_boot: flag(values.secureBoot),
+      cdrom_bus: values.cdromBus,
+      rtc: values.rtc,
+      tablet: flag(values.tablet),
+      hyperv: flag(values.hyperv),
+      nested: flag(values.nested)
+    })
+  });
+}
+
+// src/screens/vms/hardware/settings.tsx
+import { Fragment as Fragment59, jsx as jsx77, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
 var sizeText = (size) => /^\d+$/.test(String(size)) ? `${parseSize(size) / 1024}KiB` : String(size ?? "");
 function editCompute(subject) {
   const { vm, spec } = subject;
@@ -7185,14 +7291,14 @@ function editCompute(subject) {
       memoryMax: sizeText(spec.memory_max),
       cpu: spec.cpu ?? "baseline"
     },
-    form: (form) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
-      /* @__PURE__ */ jsxs71(Columns, { children: [
-        /* @__PURE__ */ jsx76(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
-        /* @__PURE__ */ jsx76(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
-        /* @__PURE__ */ jsx76(NumberField, { label: "Hot-plug limit for vCPUs", min: 1, max: 64, placeholder: "8", ...form.bind("cpusMax") }),
-        /* @__PURE__ */ jsx76(SizeField, { label: "Hot-plug limit for memory", placeholder: "No hot-plug", ...form.bind("memoryMax") })
+    form: (form) => /* @__PURE__ */ jsxs72(Fragment59, { children: [
+      /* @__PURE__ */ jsxs72(Columns, { children: [
+        /* @__PURE__ */ jsx77(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
+        /* @__PURE__ */ jsx77(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
+        /* @__PURE__ */ jsx77(NumberField, { label: "Hot-plug limit for vCPUs", min: 1, max: 64, placeholder: "8", ...form.bind("cpusMax") }),
+        /* @__PURE__ */ jsx77(SizeField, { label: "Hot-plug limit for memory", placeholder: "No hot-plug", ...form.bind("memoryMax") })
       ] }),
-      /* @__PURE__ */ jsx76(
+      /* @__PURE__ */ jsx77(
         SelectField,
         {
           label: "CPU model",
@@ -7230,8 +7336,8 @@ function editHa(subject, label = "Edit") {
       ready: ha.ready ?? "",
       heartbeat: ha.heartbeat ?? ""
     },
-    form: (form) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
-      /* @__PURE__ */ jsx76(
+    form: (form) => /* @__PURE__ */ jsxs72(Fragment59, { children: [
+      /* @__PURE__ */ jsx77(
         CheckField,
         {
           label: "Restart on another node if its node fails",
@@ -7239,9 +7345,9 @@ function editHa(subject, label = "Edit") {
           ...form.bind("enabled")
         }
       ),
-      /* @__PURE__ */ jsx76(CheckField, { label: "Return to the node that a rule prefers", ...form.bind("failback") }),
-      /* @__PURE__ */ jsxs71(Columns, { children: [
-        /* @__PURE__ */ jsx76(
+      /* @__PURE__ */ jsx77(CheckField, { label: "Return to the node that a rule prefers", ...form.bind("failback") }),
+      /* @__PURE__ */ jsxs72(Columns, { children: [
+        /* @__PURE__ */ jsx77(
           NumberField,
           {
             label: "Priority",
@@ -7253,13 +7359,13 @@ function editHa(subject, label = "Edit") {
             ...form.bind("priority")
           }
         ),
-        /* @__PURE__ */ jsx76(TextField, { label: "Start after", hint: "Names of VMs.", ...form.bind("after") })
+        /* @__PURE__ */ jsx77(TextField, { label: "Start after", hint: "Names of VMs.", ...form.bind("after") })
       ] }),
-      /* @__PURE__ */ jsx76(More, { children: /* @__PURE__ */ jsxs71(Columns, { children: [
-        /* @__PURE__ */ jsx76(NumberField, { label: "Retries on its node", placeholder: "1", min: 0, max: 10, ...form.bind("restarts") }),
-        /* @__PURE__ */ jsx76(NumberField, { label: "Other nodes to try", placeholder: "1", min: 0, max: 10, ...form.bind("relocations") }),
-        /* @__PURE__ */ jsx76(TextField, { label: "Readiness probe", hint: probe, ...form.bind("ready") }),
-        /* @__PURE__ */ jsx76(TextField, { label: "Liveness probe", hint: probe, ...form.bind("heartbeat") })
+      /* @__PURE__ */ jsx77(More, { children: /* @__PURE__ */ jsxs72(Columns, { children: [
+        /* @__PURE__ */ jsx77(NumberField, { label: "Retries on its node", placeholder: "1", min: 0, max: 10, ...form.bind("restarts") }),
+        /* @__PURE__ */ jsx77(NumberField, { label: "Other nodes to try", placeholder: "1", min: 0, max: 10, ...form.bind("relocations") }),
+        /* @__PURE__ */ jsx77(TextField, { label: "Readiness probe", hint: probe, ...form.bind("ready") }),
+        /* @__PURE__ */ jsx77(TextField, { label: "Liveness probe", hint: probe, ...form.bind("heartbeat") })
       ] }) })
     ] }),
     edits: (values) => ({
@@ -7299,19 +7405,19 @@ function editOptions(subject) {
       order: startup.order ?? NaN,
       delay: startup.delay ?? ""
     },
-    form: (form) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
-      /* @__PURE__ */ jsx76(TextField, { label: "Notes", rows: 3, ...form.bind("description") }),
-      /* @__PURE__ */ jsx76(TextField, { label: "Tags", hint: "Separated by commas.", ...form.bind("tags") }),
-      boot.kernel && /* @__PURE__ */ jsx76(TextField, { label: "Kernel command line", mono: true, ...form.bind("cmdline") }),
-      /* @__PURE__ */ jsxs71(Columns, { children: [
-        !boot.kernel && !boot.firmware && /* @__PURE__ */ jsx76(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") }),
-        /* @__PURE__ */ jsx76(SelectField, { label: "When its node boots", options: ON_BOOT, ...form.bind("onBoot") })
+    form: (form) => /* @__PURE__ */ jsxs72(Fragment59, { children: [
+      /* @__PURE__ */ jsx77(TextField, { label: "Notes", rows: 3, ...form.bind("description") }),
+      /* @__PURE__ */ jsx77(TextField, { label: "Tags", hint: "Separated by commas.", ...form.bind("tags") }),
+      boot.kernel && /* @__PURE__ */ jsx77(TextField, { label: "Kernel command line", mono: true, ...form.bind("cmdline") }),
+      /* @__PURE__ */ jsxs72(Columns, { children: [
+        !boot.kernel && !boot.firmware && /* @__PURE__ */ jsx77(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") }),
+        /* @__PURE__ */ jsx77(SelectField, { label: "When its node boots", options: ON_BOOT, ...form.bind("onBoot") })
       ] }),
-      can("operator") && /* @__PURE__ */ jsxs71(Columns, { children: [
-        /* @__PURE__ */ jsx76(NumberField, { label: "Start order", hint: "Lower numbers start first.", min: 0, ...form.bind("order") }),
-        /* @__PURE__ */ jsx76(TextField, { label: "Delay after its start", hint: "Such as 30s.", ...form.bind("delay") })
+      can("operator") && /* @__PURE__ */ jsxs72(Columns, { children: [
+        /* @__PURE__ */ jsx77(NumberField, { label: "Start order", hint: "Lower numbers start first.", min: 0, ...form.bind("order") }),
+        /* @__PURE__ */ jsx77(TextField, { label: "Delay after its start", hint: "Such as 30s.", ...form.bind("delay") })
       ] }),
-      /* @__PURE__ */ jsx76(CheckField, { label: "Protect against deletion", ...form.bind("protected") })
+      /* @__PURE__ */ jsx77(CheckField, { label: "Protect against deletion", ...form.bind("protected") })
     ] }),
     edits: (values) => ({
       description: values.description,
@@ -7327,7 +7433,7 @@ function editOptions(subject) {
 }
 
 // src/screens/vms/create/image.tsx
-import { jsx as jsx77, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx78, jsxs as jsxs73 } from "./lib-preact-3d10af82.js";
 var NO_NETWORK = "-";
 var ownTags = () => can("Vms.Create") ? [] : session.value?.create_tags ?? [];
 var initial = (iso) => ({
@@ -7346,15 +7452,16 @@ var initial = (iso) => ({
   pool: "",
   network: "",
   vlan: NaN,
+  os: iso ? "linux" : "",
   firmware: "bios",
   ha: false,
   start: true,
   guest: guestValues()
 });
 function documentOf(values, iso, password_hash) {
-  const { name, vmid, description, cpus, memory } = values;
+  const { name, vmid, description, os, cpus, memory } = values;
   return [
-    tomlLines({ name, vmid, description, tags: listOf2(values.tags), cpus, memory }),
+    tomlLines({ name, vmid, description, tags: listOf2(values.tags), os, cpus, memory }),
     values.firmware === "uefi" ? ["", "[boot]", "uefi = true"] : [],
     iso ? [] : ["", "[cloud_init]", ...tomlLines({ ...cloudInitOf(values.guest), password_hash })],
     values.ha ? ["", "[ha]", "enabled = true"] : [],
@@ -7388,6 +7495,7 @@ function commandOf(values, iso) {
     [option("--sha256", values.sha256), option("--cpus", values.cpus), option("--memory", values.memory)],
     [option("--disk", values.disk), option("--pool", values.pool)],
     network === NO_NETWORK ? "--no-network" : [option("--network", network), option("--vlan", values.vlan)],
+    [option("--os", values.os), values.os === "windows" && values.firmware === "bios" && "--bios"],
     [values.firmware === "uefi" && "--uefi", values.ha && "--ha", each("--tag", values.tags)],
     [option("--description", values.description), option("--vmid", values.vmid), option("--node", values.node)],
     [option("--user", guest.user.trim()), !!guest.password && "--ask-password"],
@@ -7435,7 +7543,7 @@ function FromImage({ iso }) {
   const choices = from === "Pool" ? imageOptions(images, iso ? "iso" : "disk") : (catalogue.data?.images ?? []).map(({ name, description }) => ({ value: name, label: description || name }));
   const what = iso ? "ISO" : "Image";
   const imageBytes = images?.find((image) => imageId(image) === values.reference)?.size_bytes;
-  return /* @__PURE__ */ jsxs72(
+  return /* @__PURE__ */ jsxs73(
     CreateForm,
     {
       missing,
@@ -7446,14 +7554,14 @@ function FromImage({ iso }) {
         disk_bytes: parseSize(values.disk) || imageBytes
       },
       command: commandOf(values, iso),
-      options: /* @__PURE__ */ jsx77(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx78(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create,
       children: [
-        /* @__PURE__ */ jsxs72(
+        /* @__PURE__ */ jsxs73(
           Card,
           {
             title: "Source",
-            actions: sources.length > 1 && /* @__PURE__ */ jsx77(
+            actions: sources.length > 1 && /* @__PURE__ */ jsx78(
               Segmented,
               {
                 label: "Source",
@@ -7463,18 +7571,18 @@ function FromImage({ iso }) {
               }
             ),
             children: [
-              from === "Upload" ? /* @__PURE__ */ jsx77(
+              from === "Upload" ? /* @__PURE__ */ jsx78(
                 FileField,
                 {
                   label: `${what} file`,
                   hint: iso ? void 0 : "Such as raw, qcow2 or VMDK. It may be compressed.",
                   onChange: ([file]) => form.set({ file })
                 }
-              ) : from === "URL" ? /* @__PURE__ */ jsx77(TextField, { label: `${what} URL`, type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx77(
+              ) : from === "URL" ? /* @__PURE__ */ jsx78(TextField, { label: `${what} URL`, type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx78(
                 SelectField,
                 {
                   label: what,
-                  hint: from === "Catalogue" ? "The node downloads the image, and keeps it for the next VM." : iso ? "The VM's screen is its serial console, so the installer must be able to use that." : "The VM gets a copy of it.",
+                  hint: from === "Catalogue" ? "The node downloads the image, and keeps it for the next VM." : iso ? "Choose its guest system under Hardware." : "The VM gets a copy of it.",
                   options: [
                     { value: "", label: choices.length ? "Choose one" : "None available", disabled: true },
                     ...choices
@@ -7482,15 +7590,15 @@ function FromImage({ iso }) {
                   ...form.bind("reference")
                 }
               ),
-              from === "Catalogue" && /* @__PURE__ */ jsx77(ErrorNotice, { error: catalogue.error }),
-              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx77(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
+              from === "Catalogue" && /* @__PURE__ */ jsx78(ErrorNotice, { error: catalogue.error }),
+              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx78(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
             ]
           }
         ),
-        /* @__PURE__ */ jsxs72(Card, { title: "General", children: [
-          /* @__PURE__ */ jsxs72(Columns, { children: [
-            /* @__PURE__ */ jsx77(NameField2, { ...form.bind("name") }),
-            /* @__PURE__ */ jsx77(
+        /* @__PURE__ */ jsxs73(Card, { title: "General", children: [
+          /* @__PURE__ */ jsxs73(Columns, { children: [
+            /* @__PURE__ */ jsx78(NameField2, { ...form.bind("name") }),
+            /* @__PURE__ */ jsx78(
               TextField,
               {
                 label: "Tags",
@@ -7498,21 +7606,31 @@ function FromImage({ iso }) {
                 ...form.bind("tags")
               }
             ),
-            /* @__PURE__ */ jsx77(NodeField, { label: "Node", ...form.bind("node") })
+            /* @__PURE__ */ jsx78(NodeField, { label: "Node", ...form.bind("node") })
           ] }),
-          /* @__PURE__ */ jsx77(CheckField, { label: "High availability", hint: "Restart on another node if its node fails.", ...form.bind("ha") }),
-          /* @__PURE__ */ jsxs72(More, { label: "Notes and ID", children: [
-            /* @__PURE__ */ jsx77(TextField, { label: "Notes", rows: 2, ...form.bind("description") }),
-            /* @__PURE__ */ jsx77(NumberField, { label: "Numeric ID", min: 100, placeholder: "The lowest free one", ...form.bind("vmid") })
+          /* @__PURE__ */ jsx78(CheckField, { label: "High availability", hint: "Restart on another node if its node fails.", ...form.bind("ha") }),
+          /* @__PURE__ */ jsxs73(More, { label: "Notes and ID", children: [
+            /* @__PURE__ */ jsx78(TextField, { label: "Notes", rows: 2, ...form.bind("description") }),
+            /* @__PURE__ */ jsx78(NumberField, { label: "Numeric ID", min: 100, placeholder: "The lowest free one", ...form.bind("vmid") })
           ] })
         ] }),
-        /* @__PURE__ */ jsxs72(Card, { title: "Hardware", children: [
-          /* @__PURE__ */ jsxs72(Columns, { children: [
-            /* @__PURE__ */ jsx77(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
-            /* @__PURE__ */ jsx77(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
-            /* @__PURE__ */ jsx77(SizeField, { label: "Disk size", required: iso, placeholder: iso ? "" : "As the image", ...form.bind("disk") })
+        /* @__PURE__ */ jsxs73(Card, { title: "Hardware", children: [
+          /* @__PURE__ */ jsx78(
+            SelectField,
+            {
+              label: "Guest system",
+              hint: "Selects a PC with a display, and devices that the system has drivers for.",
+              options: [{ value: "", label: "Not set: serial console and virtio only" }, ...SYSTEMS],
+              value: values.os,
+              onChange: (os) => form.set(os === "windows" ? { os, firmware: "uefi" } : { os })
+            }
+          ),
+          /* @__PURE__ */ jsxs73(Columns, { children: [
+            /* @__PURE__ */ jsx78(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
+            /* @__PURE__ */ jsx78(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
+            /* @__PURE__ */ jsx78(SizeField, { label: "Disk size", required: iso, placeholder: iso ? "" : "As the image", ...form.bind("disk") })
           ] }),
-          /* @__PURE__ */ jsx77(
+          /* @__PURE__ */ jsx78(
             SelectField,
             {
               label: "Pool for the disk",
@@ -7522,8 +7640,8 @@ function FromImage({ iso }) {
               value: values.pool
             }
           ),
-          /* @__PURE__ */ jsxs72(Columns, { children: [
-            /* @__PURE__ */ jsx77(
+          /* @__PURE__ */ jsxs73(Columns, { children: [
+            /* @__PURE__ */ jsx78(
               SelectField,
               {
                 label: "Network",
@@ -7532,7 +7650,7 @@ function FromImage({ iso }) {
                 value: values.network
               }
             ),
-            /* @__PURE__ */ jsx77(
+            /* @__PURE__ */ jsx78(
               NumberField,
               {
                 label: "VLAN",
@@ -7543,15 +7661,15 @@ function FromImage({ iso }) {
                 ...form.bind("vlan")
               }
             ),
-            /* @__PURE__ */ jsx77(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") })
+            /* @__PURE__ */ jsx78(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") })
           ] })
         ] }),
-        !iso && /* @__PURE__ */ jsx77(
+        !iso && /* @__PURE__ */ jsx78(
           Card,
           {
             title: "First boot",
             description: "For images with cloud-init. Set a password or a key to be able to log in.",
-            children: /* @__PURE__ */ jsx77(GuestFields, { ...form.bind("guest") })
+            children: /* @__PURE__ */ jsx78(GuestFields, { ...form.bind("guest") })
           }
         )
       ]
@@ -7560,7 +7678,7 @@ function FromImage({ iso }) {
 }
 
 // src/screens/vms/create/import.tsx
-import { Fragment as Fragment59, jsx as jsx78, jsxs as jsxs73 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment60, jsx as jsx79, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
 var DEFINITION = /\.(ova|ovf|vmx|conf|xml|vma(\.\w+)?)$/i;
 var STORAGE_CFG = "storage.cfg";
 var DROP = "/drop";
@@ -7576,20 +7694,20 @@ var INITIAL2 = {
   remedies: {}
 };
 var COLUMNS13 = [
-  { title: "Setting", cell: (row) => /* @__PURE__ */ jsx78("code", { children: row.key }) },
-  { title: "Outcome", cell: (row) => /* @__PURE__ */ jsx78(Badge, { tone: row.tone, children: row.outcome }) },
+  { title: "Setting", cell: (row) => /* @__PURE__ */ jsx79("code", { children: row.key }) },
+  { title: "Outcome", cell: (row) => /* @__PURE__ */ jsx79(Badge, { tone: row.tone, children: row.outcome }) },
   {
     title: "Details",
     wrap: true,
-    cell: (row) => /* @__PURE__ */ jsxs73(Fragment59, { children: [
-      /* @__PURE__ */ jsx78("div", { children: row.detail }),
-      /* @__PURE__ */ jsx78("div", { class: "muted", children: row.value })
+    cell: (row) => /* @__PURE__ */ jsxs74(Fragment60, { children: [
+      /* @__PURE__ */ jsx79("div", { children: row.detail }),
+      /* @__PURE__ */ jsx79("div", { class: "muted", children: row.value })
     ] })
   }
 ];
 function Report({ result }) {
   const rows = (settings, outcome, tone) => settings.map((setting) => ({ ...setting, outcome, tone }));
-  return /* @__PURE__ */ jsx78(Card, { title: "What happens to each setting", flush: true, children: /* @__PURE__ */ jsx78(
+  return /* @__PURE__ */ jsx79(Card, { title: "What happens to each setting", flush: true, children: /* @__PURE__ */ jsx79(
     Table,
     {
       label: "Settings",
@@ -7612,7 +7730,7 @@ function Remedies({ form, blocking }) {
     { value: DROP, label: "Import without it" },
     ...files.filter(({ name }) => !DEFINITION.test(name)).map(({ name }) => ({ value: name, label: `Read from ${name}` }))
   ];
-  return /* @__PURE__ */ jsx78(Card, { title: "Settings that need a decision", children: keys.map((key) => /* @__PURE__ */ jsx78(
+  return /* @__PURE__ */ jsx79(Card, { title: "Settings that need a decision", children: keys.map((key) => /* @__PURE__ */ jsx79(
     SelectField,
     {
       label: key,
@@ -7655,7 +7773,7 @@ function FromImport() {
   const missing = !main ? "Choose the VM's files." : !!name && !isName(name) && "Correct the name.";
   const key = JSON.stringify([header, files.map((file) => [file.name, file.lastModified])]);
   const { answer, error } = useDryRun(!missing && key, (signal11) => request(true, { signal: signal11 }));
-  return /* @__PURE__ */ jsxs73(
+  return /* @__PURE__ */ jsxs74(
     CreateForm,
     {
       submit: "Import VM",
@@ -7675,7 +7793,7 @@ function FromImport() {
         return { name: result?.vm?.name ?? name };
       },
       children: [
-        /* @__PURE__ */ jsx78(Card, { title: "Source", children: /* @__PURE__ */ jsx78(
+        /* @__PURE__ */ jsx79(Card, { title: "Source", children: /* @__PURE__ */ jsx79(
           FileField,
           {
             label: "Files",
@@ -7684,16 +7802,16 @@ function FromImport() {
             onChange: (files2) => form.set({ files: files2, remedies: {} })
           }
         ) }),
-        /* @__PURE__ */ jsxs73(Card, { title: "General", children: [
-          /* @__PURE__ */ jsxs73(Columns, { children: [
-            /* @__PURE__ */ jsx78(NameField2, { placeholder: "As in the source", ...form.bind("name") }),
-            /* @__PURE__ */ jsx78(NodeField, { label: "Node", ...form.bind("node") })
+        /* @__PURE__ */ jsxs74(Card, { title: "General", children: [
+          /* @__PURE__ */ jsxs74(Columns, { children: [
+            /* @__PURE__ */ jsx79(NameField2, { placeholder: "As in the source", ...form.bind("name") }),
+            /* @__PURE__ */ jsx79(NodeField, { label: "Node", ...form.bind("node") })
           ] }),
-          /* @__PURE__ */ jsxs73(Columns, { children: [
-            /* @__PURE__ */ jsx78(SelectField, { label: "Pool for the disks", options: pools.map(poolOption), ...form.bind("pool"), value: pool }),
-            /* @__PURE__ */ jsx78(SelectField, { label: "Disk format", options: ["raw", "qcow2"], ...form.bind("format") })
+          /* @__PURE__ */ jsxs74(Columns, { children: [
+            /* @__PURE__ */ jsx79(SelectField, { label: "Pool for the disks", options: pools.map(poolOption), ...form.bind("pool"), value: pool }),
+            /* @__PURE__ */ jsx79(SelectField, { label: "Disk format", options: ["raw", "qcow2"], ...form.bind("format") })
           ] }),
-          /* @__PURE__ */ jsx78(
+          /* @__PURE__ */ jsx79(
             TextField,
             {
               label: "Networks",
@@ -7702,7 +7820,7 @@ function FromImport() {
               ...form.bind("networks")
             }
           ),
-          /* @__PURE__ */ jsx78(
+          /* @__PURE__ */ jsx79(
             CheckField,
             {
               label: "New MAC addresses and a new ID",
@@ -7711,16 +7829,16 @@ function FromImport() {
             }
           )
         ] }),
-        /* @__PURE__ */ jsx78(Remedies, { form, blocking: answer?.blocking ?? [] }),
-        answer && /* @__PURE__ */ jsx78(Report, { result: answer })
+        /* @__PURE__ */ jsx79(Remedies, { form, blocking: answer?.blocking ?? [] }),
+        answer && /* @__PURE__ */ jsx79(Report, { result: answer })
       ]
     }
   );
 }
 
 // src/screens/vms/create/template.tsx
-import { LayoutTemplate as LayoutTemplate2 } from "./lib-lucide-d608d3c3.js";
-import { jsx as jsx79, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
+import { LayoutTemplate as LayoutTemplate2 } from "./lib-lucide-b6ad05b4.js";
+import { jsx as jsx80, jsxs as jsxs75 } from "./lib-preact-3d10af82.js";
 function Choose({ vms: vms2, templates, first }) {
   const form = useForm({ template: first.name, name: "", start: true });
   const { name, start } = form.values;
@@ -7735,48 +7853,48 @@ function Choose({ vms: vms2, templates, first }) {
     if (task.state !== "done") throw new Error(task.error);
     return { name, startTask: start ? (await post(name, "start")).task_id : void 0 };
   };
-  return /* @__PURE__ */ jsxs74(
+  return /* @__PURE__ */ jsxs75(
     CreateForm,
     {
       missing: !isName(name) && "Give the VM a name.",
       check: taken ? { error: new ApiError(409, "vm-exists", `There is a VM named ${name} already.`) } : { answer: "" },
       amounts: { ...template, disk_bytes: sum(disks, (disk) => parseSize(disk.size) || 0) },
       command: clusterctl("vm", "clone", template.name, name || "NAME", start && "--start"),
-      options: /* @__PURE__ */ jsx79(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx80(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create,
       children: [
-        /* @__PURE__ */ jsxs74(Card, { title: "Source", children: [
-          /* @__PURE__ */ jsx79(SelectField, { label: "Template", options: templates.map((vm) => vm.name), ...form.bind("template") }),
-          /* @__PURE__ */ jsx79(
+        /* @__PURE__ */ jsxs75(Card, { title: "Source", children: [
+          /* @__PURE__ */ jsx80(SelectField, { label: "Template", options: templates.map((vm) => vm.name), ...form.bind("template") }),
+          /* @__PURE__ */ jsx80(
             Facts,
             {
               items: [
                 ["Size", `${plural(template.cpus, "vCPU")}, ${bytes(template.memory_bytes)}`],
                 ["Disks to copy", disks.map((disk) => disk.image).join(", ")],
                 ["Networks", spec?.nics?.map((nic) => nic.network).join(", ")],
-                ["Notes", spec?.description && /* @__PURE__ */ jsx79("span", { class: "vm-notes", children: spec.description })]
+                ["Notes", spec?.description && /* @__PURE__ */ jsx80("span", { class: "vm-notes", children: spec.description })]
               ]
             }
           )
         ] }),
-        /* @__PURE__ */ jsx79(Card, { title: "General", children: /* @__PURE__ */ jsx79(NameField2, { ...form.bind("name") }) })
+        /* @__PURE__ */ jsx80(Card, { title: "General", children: /* @__PURE__ */ jsx80(NameField2, { ...form.bind("name") }) })
       ]
     }
   );
 }
 function FromTemplate() {
-  return /* @__PURE__ */ jsx79(Loaded, { from: useVms(), children: ({ vms: vms2 }) => {
+  return /* @__PURE__ */ jsx80(Loaded, { from: useVms(), children: ({ vms: vms2 }) => {
     const templates = vms2.filter((vm) => vm.template);
-    if (templates[0]) return /* @__PURE__ */ jsx79(Choose, { vms: vms2, templates, first: templates[0] });
-    return /* @__PURE__ */ jsx79(Card, { flush: true, children: /* @__PURE__ */ jsx79(Empty, { icon: LayoutTemplate2, title: "No templates yet", children: "Prepare a VM, shut it down, and choose \u201CConvert to template\u201D in its menu." }) });
+    if (templates[0]) return /* @__PURE__ */ jsx80(Choose, { vms: vms2, templates, first: templates[0] });
+    return /* @__PURE__ */ jsx80(Card, { flush: true, children: /* @__PURE__ */ jsx80(Empty, { icon: LayoutTemplate2, title: "No templates yet", children: "Prepare a VM, shut it down, and choose \u201CConvert to template\u201D in its menu." }) });
   } });
 }
 
 // src/screens/vms/create/page.tsx
-import { Fragment as Fragment60, jsx as jsx80, jsxs as jsxs75 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment61, jsx as jsx81, jsxs as jsxs76 } from "./lib-preact-3d10af82.js";
 var WAYS = [
-  { id: "image", label: "Image", hint: "A ready-made disk", Icon: Cloud, Form: () => /* @__PURE__ */ jsx80(FromImage, { iso: false }) },
-  { id: "iso", label: "ISO", hint: "Run an installer", Icon: Disc32, Form: () => /* @__PURE__ */ jsx80(FromImage, { iso: true }) },
+  { id: "image", label: "Image", hint: "A ready-made disk", Icon: Cloud, Form: () => /* @__PURE__ */ jsx81(FromImage, { iso: false }) },
+  { id: "iso", label: "ISO", hint: "Run an installer", Icon: Disc32, Form: () => /* @__PURE__ */ jsx81(FromImage, { iso: true }) },
   { id: "template", label: "Template", hint: "Clone a prepared VM", Icon: LayoutTemplate3, Form: FromTemplate },
   { id: "import", label: "Import", hint: "Proxmox, VMware, libvirt", Icon: Import, Form: FromImport },
   { id: "document", label: "Document", hint: "Write it in TOML", Icon: FileCode, Form: FromDocument }
@@ -7784,9 +7902,9 @@ var WAYS = [
 function CreatePage() {
   const ways = WAYS.filter(({ id }) => id !== "import" || can("Imports.ImportVm"));
   const chosen = ways.find(({ id }) => id === query("from")) ?? ways[0];
-  return /* @__PURE__ */ jsxs75(Fragment60, { children: [
-    /* @__PURE__ */ jsx80(PageHeader, { title: "Create a VM", back: { label: "Virtual machines", href: "/vms" } }),
-    /* @__PURE__ */ jsx80("div", { class: "vm-ways", role: "group", "aria-label": "Create from", children: ways.map(({ id, label, hint, Icon }) => /* @__PURE__ */ jsxs75(
+  return /* @__PURE__ */ jsxs76(Fragment61, { children: [
+    /* @__PURE__ */ jsx81(PageHeader, { title: "Create a VM", back: { label: "Virtual machines", href: "/vms" } }),
+    /* @__PURE__ */ jsx81("div", { class: "vm-ways", role: "group", "aria-label": "Create from", children: ways.map(({ id, label, hint, Icon }) => /* @__PURE__ */ jsxs76(
       "button",
       {
         type: "button",
@@ -7794,40 +7912,40 @@ function CreatePage() {
         "aria-pressed": id === chosen?.id,
         onClick: () => setQuery("from", id),
         children: [
-          /* @__PURE__ */ jsx80(Icon, {}),
-          /* @__PURE__ */ jsx80("strong", { children: label }),
-          /* @__PURE__ */ jsx80("span", { class: "hint wide-only", children: hint })
+          /* @__PURE__ */ jsx81(Icon, {}),
+          /* @__PURE__ */ jsx81("strong", { children: label }),
+          /* @__PURE__ */ jsx81("span", { class: "hint wide-only", children: hint })
         ]
       },
       id
     )) }),
-    chosen && /* @__PURE__ */ jsx80(chosen.Form, {})
+    chosen && /* @__PURE__ */ jsx81(chosen.Form, {})
   ] });
 }
 
 // src/screens/vms/list.tsx
-import { Lock as Lock2, Monitor as Monitor3, Plus as Plus11, SearchX as SearchX3, ShieldCheck as ShieldCheck6, X as X4 } from "./lib-lucide-d608d3c3.js";
+import { Lock as Lock2, Monitor as Monitor3, Plus as Plus11, SearchX as SearchX3, ShieldCheck as ShieldCheck6, X as X4 } from "./lib-lucide-b6ad05b4.js";
 import { useMemo as useMemo8, useState as useState22 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/bulk.tsx
 import { signal as signal10 } from "./lib-preact-3d10af82.js";
-import { ArrowRightLeft as ArrowRightLeft3, OctagonX as OctagonX2, Pause as Pause2, Play as Play3, Power as Power3, RotateCw as RotateCw3, Tag, Trash2 as Trash213 } from "./lib-lucide-d608d3c3.js";
-import { Fragment as Fragment61, jsx as jsx81, jsxs as jsxs76 } from "./lib-preact-3d10af82.js";
+import { ArrowRightLeft as ArrowRightLeft3, OctagonX as OctagonX2, Pause as Pause2, Play as Play3, Power as Power3, RotateCw as RotateCw3, Tag, Trash2 as Trash213 } from "./lib-lucide-b6ad05b4.js";
+import { Fragment as Fragment62, jsx as jsx82, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
 function Outcome2({ total, failures }) {
-  if (failures.length === 0) return /* @__PURE__ */ jsxs76(Notice, { tone: "ok", children: [
+  if (failures.length === 0) return /* @__PURE__ */ jsxs77(Notice, { tone: "ok", children: [
     "Done for ",
     plural(total, "VM"),
     "."
   ] });
-  return /* @__PURE__ */ jsxs76(Fragment61, { children: [
-    /* @__PURE__ */ jsxs76(Notice, { tone: "danger", children: [
+  return /* @__PURE__ */ jsxs77(Fragment62, { children: [
+    /* @__PURE__ */ jsxs77(Notice, { tone: "danger", children: [
       "Failed for ",
       failures.length,
       " of ",
       plural(total, "VM"),
       "."
     ] }),
-    /* @__PURE__ */ jsx81(Facts, { items: failures })
+    /* @__PURE__ */ jsx82(Facts, { items: failures })
   ] });
 }
 function bulk(selected, spec) {
@@ -7859,26 +7977,26 @@ function bulk(selected, spec) {
     title: `${spec.title ?? spec.label} ${plural(names.length, "VM")}`,
     vm: "any",
     when: names.length > 0,
-    description: /* @__PURE__ */ jsxs76(Fragment61, { children: [
-      /* @__PURE__ */ jsx81("p", { children: someOf(names, 12) }),
-      skipped > 0 && /* @__PURE__ */ jsxs76("p", { children: [
+    description: /* @__PURE__ */ jsxs77(Fragment62, { children: [
+      /* @__PURE__ */ jsx82("p", { children: someOf(names, 12) }),
+      skipped > 0 && /* @__PURE__ */ jsxs77("p", { children: [
         "Skipped, because this does not apply to them: ",
         plural(skipped, "selected VM"),
         "."
       ] })
     ] }),
-    form: (form) => finished.value === void 0 ? spec.form?.(form) : /* @__PURE__ */ jsxs76("div", { class: "field", children: [
-      /* @__PURE__ */ jsxs76("span", { class: "hint", children: [
+    form: (form) => finished.value === void 0 ? spec.form?.(form) : /* @__PURE__ */ jsxs77("div", { class: "field", children: [
+      /* @__PURE__ */ jsxs77("span", { class: "hint", children: [
         finished.value,
         " of ",
         names.length,
         " finished. Cancel skips those that have not begun."
       ] }),
-      /* @__PURE__ */ jsx81(Progress, { label: "Progress", done: finished.value, total: names.length })
+      /* @__PURE__ */ jsx82(Progress, { label: "Progress", done: finished.value, total: names.length })
     ] }),
     command: (values) => spec.command(names, values),
     run,
-    result: (failures) => /* @__PURE__ */ jsx81(Outcome2, { total: names.length, failures })
+    result: (failures) => /* @__PURE__ */ jsx82(Outcome2, { total: names.length, failures })
   });
 }
 var simple2 = (verb) => ({
@@ -7889,7 +8007,7 @@ var simple2 = (verb) => ({
 var graceful2 = (verb) => ({
   applies: APPLIES[verb],
   initial: GRACEFUL,
-  form: (form) => /* @__PURE__ */ jsx81(GracefulFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx82(GracefulFields, { form }),
   command: (names, values) => clusterctl("vm", verb, names, gracefulFlags(values)),
   run: (name, values) => post(name, verb, values)
 });
@@ -7908,7 +8026,7 @@ var bulkActions = (vms2) => [
     applies: APPLIES.migrate,
     atOnce: 1,
     initial: { target: "" },
-    form: (form) => /* @__PURE__ */ jsx81(NodeField, { label: "Target node", ...form.bind("target") }),
+    form: (form) => /* @__PURE__ */ jsx82(NodeField, { label: "Target node", ...form.bind("target") }),
     command: (names, { target }) => names.map((name) => clusterctl("vm", "migrate", name, target || void 0)).join("\n"),
     run: (name, values) => post(name, "migrate", values)
   }),
@@ -7920,7 +8038,7 @@ var bulkActions = (vms2) => [
     applies: () => true,
     atOnce: 4,
     initial: { tag: "" },
-    form: (form) => /* @__PURE__ */ jsx81(TextField, { label: "Tag", required: true, pattern: "[\\w+.\\-]{1,64}", ...form.bind("tag") }),
+    form: (form) => /* @__PURE__ */ jsx82(TextField, { label: "Tag", required: true, pattern: "[\\w+.\\-]{1,64}", ...form.bind("tag") }),
     command: (names, { tag }) => {
       const tagged = new Set(vms2.filter((vm) => vm.tags.includes(tag)).map((vm) => vm.name));
       const commands = names.filter((name) => !tagged.has(name));
@@ -7941,43 +8059,43 @@ var bulkActions = (vms2) => [
     confirm: "These VMs are removed from the cluster. Deleted disks cannot be brought back.",
     confirmName: "delete",
     initial: { withDisks: mustDeleteDisks() },
-    form: (form) => /* @__PURE__ */ jsx81(DisksField, { form }),
+    form: (form) => /* @__PURE__ */ jsx82(DisksField, { form }),
     command: (names, { withDisks }) => clusterctl("vm", "delete", names, withDisks && "--with-disks"),
     run: (name, { withDisks }) => remove(name, withDisks)
   })
 ];
 
 // src/screens/vms/list.tsx
-import { Fragment as Fragment62, jsx as jsx82, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment63, jsx as jsx83, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
 var SHOWN_TAGS = 2;
-var HA_ICON = /* @__PURE__ */ jsx82(ShieldCheck6, { class: "muted", role: "img", "aria-label": "High availability" });
-var PROTECTED_ICON = /* @__PURE__ */ jsx82(Lock2, { class: "muted", role: "img", "aria-label": "Protected" });
+var HA_ICON = /* @__PURE__ */ jsx83(ShieldCheck6, { class: "muted", role: "img", "aria-label": "High availability" });
+var PROTECTED_ICON = /* @__PURE__ */ jsx83(Lock2, { class: "muted", role: "img", "aria-label": "Protected" });
 var cpuShare = ({ usage, cpus }) => usage ? usage.cpu_milli / (1e3 * cpus) : -1;
 var COLUMNS14 = [
   {
     title: "Name",
     sort: (vm) => vm.name,
-    cell: (vm) => /* @__PURE__ */ jsxs77("div", { class: "row", children: [
-      /* @__PURE__ */ jsx82("a", { class: "name truncate", href: url`/vms/${vm.name}`, children: vm.name }),
+    cell: (vm) => /* @__PURE__ */ jsxs78("div", { class: "row", children: [
+      /* @__PURE__ */ jsx83("a", { class: "name truncate", href: url`/vms/${vm.name}`, children: vm.name }),
       vm.ha && HA_ICON,
       vm.protected && PROTECTED_ICON
     ] })
   },
-  { title: "State", width: "124px", sort: stateOf, cell: (vm) => /* @__PURE__ */ jsx82(VmStatus, { vm }) },
+  { title: "State", width: "124px", sort: stateOf, cell: (vm) => /* @__PURE__ */ jsx83(VmStatus, { vm }) },
   {
     title: "ID",
     width: "68px",
     wideOnly: true,
     sort: (vm) => vm.vmid ?? 0,
-    cell: (vm) => /* @__PURE__ */ jsx82("span", { class: "muted number", children: vm.vmid })
+    cell: (vm) => /* @__PURE__ */ jsx83("span", { class: "muted number", children: vm.vmid })
   },
   { title: "Node", width: "8%", wideOnly: true, sort: (vm) => vm.node, cell: (vm) => vm.node },
   {
     title: "Tags",
     width: "16%",
     wideOnly: true,
-    cell: ({ tags }) => /* @__PURE__ */ jsxs77("div", { class: "row vm-tags", children: [
-      tags.slice(0, SHOWN_TAGS).map((tag, at) => /* @__PURE__ */ jsx82(
+    cell: ({ tags }) => /* @__PURE__ */ jsxs78("div", { class: "row vm-tags", children: [
+      tags.slice(0, SHOWN_TAGS).map((tag, at) => /* @__PURE__ */ jsx83(
         "button",
         {
           type: "button",
@@ -7988,7 +8106,7 @@ var COLUMNS14 = [
         },
         at
       )),
-      tags.length > SHOWN_TAGS && /* @__PURE__ */ jsxs77("span", { class: "muted", title: tags.join(", "), children: [
+      tags.length > SHOWN_TAGS && /* @__PURE__ */ jsxs78("span", { class: "muted", title: tags.join(", "), children: [
         "+",
         tags.length - SHOWN_TAGS
       ] })
@@ -7999,14 +8117,14 @@ var COLUMNS14 = [
     width: "12%",
     wideOnly: true,
     sort: cpuShare,
-    cell: (vm) => vm.usage ? /* @__PURE__ */ jsx82("div", { class: "vm-cpu", children: /* @__PURE__ */ jsx82(Meter, { label: "CPU", value: cpuShare(vm), max: 1, text: `${Math.round(100 * cpuShare(vm))}% of ${vm.cpus}` }) }) : /* @__PURE__ */ jsx82("span", { class: "muted", children: plural(vm.cpus, "vCPU") })
+    cell: (vm) => vm.usage ? /* @__PURE__ */ jsx83("div", { class: "vm-cpu", children: /* @__PURE__ */ jsx83(Meter, { label: "CPU", value: cpuShare(vm), max: 1, text: `${Math.round(100 * cpuShare(vm))}% of ${vm.cpus}` }) }) : /* @__PURE__ */ jsx83("span", { class: "muted", children: plural(vm.cpus, "vCPU") })
   },
   {
     title: "Memory",
     width: "17%",
     wideOnly: true,
     sort: (vm) => vm.usage?.memory_used_bytes ?? -1 / vm.memory_bytes,
-    cell: ({ usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx82(MemoryMeter, { used: usage.memory_used_bytes, all: memory_bytes }) : /* @__PURE__ */ jsx82("span", { class: "muted", children: bytes(memory_bytes) })
+    cell: ({ usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx83(MemoryMeter, { used: usage.memory_used_bytes, all: memory_bytes }) : /* @__PURE__ */ jsx83("span", { class: "muted", children: bytes(memory_bytes) })
   },
   {
     title: "Uptime",
@@ -8022,7 +8140,7 @@ var COLUMNS14 = [
     width: "56px",
     right: true,
     // The actions are made when the menu opens, not for each row.
-    cell: (vm) => (can("Vms.Start", vm) || mayClone(vm)) && /* @__PURE__ */ jsx82(Menu, { label: `Actions for ${vm.name}`, items: () => menuItems(vmActions(vm)) })
+    cell: (vm) => (can("Vms.Start", vm) || mayClone(vm)) && /* @__PURE__ */ jsx83(Menu, { label: `Actions for ${vm.name}`, items: () => menuItems(vmActions(vm)) })
   }
 ];
 function Filter({ name, counts }) {
@@ -8032,7 +8150,7 @@ function Filter({ name, counts }) {
 function filterSelect(name, counts, chosen) {
   const values = [.../* @__PURE__ */ new Set([...counts.keys(), chosen])].filter(Boolean).sort();
   if (values.length === 0) return null;
-  return /* @__PURE__ */ jsxs77(
+  return /* @__PURE__ */ jsxs78(
     "select",
     {
       class: "input vm-filter",
@@ -8040,12 +8158,12 @@ function filterSelect(name, counts, chosen) {
       value: chosen,
       onChange: (event) => setQuery(name, event.currentTarget.value),
       children: [
-        /* @__PURE__ */ jsxs77("option", { value: "", children: [
+        /* @__PURE__ */ jsxs78("option", { value: "", children: [
           "All ",
           name,
           "s"
         ] }),
-        values.map((value) => /* @__PURE__ */ jsxs77("option", { value, children: [
+        values.map((value) => /* @__PURE__ */ jsxs78("option", { value, children: [
           name === "state" ? capitalize(value) : value,
           " (",
           counts.get(value) ?? 0,
@@ -8077,15 +8195,15 @@ function Filtered({ all }) {
     );
   }, [vms2, text, state, node, tag]);
   const selected = keys.size > 0 ? shown.filter((vm) => keys.has(vm.name)) : [];
-  return /* @__PURE__ */ jsxs77(Fragment62, { children: [
-    /* @__PURE__ */ jsxs77("div", { class: "row wrap vm-toolbar", children: [
-      /* @__PURE__ */ jsx82(SearchBox, { label: "Search VMs", value: text, onChange: (value) => typeQuery("q", value) }),
-      /* @__PURE__ */ jsx82(Filter, { name: "state", counts: index.states }),
-      /* @__PURE__ */ jsx82(Filter, { name: "node", counts: index.nodes }),
-      /* @__PURE__ */ jsx82(Filter, { name: "tag", counts: index.tags }),
-      /* @__PURE__ */ jsx82("span", { class: "muted small-text", role: "status", children: shown.length < vms2.length && `${grouped(shown.length)} of ${plural(vms2.length, "VM")}` })
+  return /* @__PURE__ */ jsxs78(Fragment63, { children: [
+    /* @__PURE__ */ jsxs78("div", { class: "row wrap vm-toolbar", children: [
+      /* @__PURE__ */ jsx83(SearchBox, { label: "Search VMs", value: text, onChange: (value) => typeQuery("q", value) }),
+      /* @__PURE__ */ jsx83(Filter, { name: "state", counts: index.states }),
+      /* @__PURE__ */ jsx83(Filter, { name: "node", counts: index.nodes }),
+      /* @__PURE__ */ jsx83(Filter, { name: "tag", counts: index.tags }),
+      /* @__PURE__ */ jsx83("span", { class: "muted small-text", role: "status", children: shown.length < vms2.length && `${grouped(shown.length)} of ${plural(vms2.length, "VM")}` })
     ] }),
-    /* @__PURE__ */ jsx82(Card, { flush: true, children: /* @__PURE__ */ jsx82(
+    /* @__PURE__ */ jsx83(Card, { flush: true, children: /* @__PURE__ */ jsx83(
       Table,
       {
         label: "Virtual machines",
@@ -8096,34 +8214,34 @@ function Filtered({ all }) {
         sortBy: "Name",
         presorted: true,
         selection: can("Vms.Start", "any") ? { keys, onChange: setKeys } : void 0,
-        empty: /* @__PURE__ */ jsx82(
+        empty: /* @__PURE__ */ jsx83(
           Empty,
           {
             icon: SearchX3,
             title: "No VM matches",
-            action: /* @__PURE__ */ jsx82(Button, { onClick: () => navigate("/vms", { replace: true }), children: "Clear the filters" }),
+            action: /* @__PURE__ */ jsx83(Button, { onClick: () => navigate("/vms", { replace: true }), children: "Clear the filters" }),
             children: "The search covers names, IDs, nodes and tags."
           }
         )
       }
     ) }),
-    selected.length > 0 && /* @__PURE__ */ jsxs77("div", { class: "row wrap vm-selection", role: "group", "aria-label": "Selected VMs", children: [
-      /* @__PURE__ */ jsx82(Button, { variant: "ghost", small: true, icon: X4, label: "Clear the selection", onClick: () => setKeys(/* @__PURE__ */ new Set()) }),
-      /* @__PURE__ */ jsxs77("strong", { children: [
+    selected.length > 0 && /* @__PURE__ */ jsxs78("div", { class: "row wrap vm-selection", role: "group", "aria-label": "Selected VMs", children: [
+      /* @__PURE__ */ jsx83(Button, { variant: "ghost", small: true, icon: X4, label: "Clear the selection", onClick: () => setKeys(/* @__PURE__ */ new Set()) }),
+      /* @__PURE__ */ jsxs78("strong", { children: [
         grouped(selected.length),
         " selected"
       ] }),
-      /* @__PURE__ */ jsx82(ActionBar, { actions: bulkActions(selected), buttons: 3 })
+      /* @__PURE__ */ jsx83(ActionBar, { actions: bulkActions(selected), buttons: 3 })
     ] })
   ] });
 }
 function VmList() {
   const resource = useVms(USAGE_MS);
   const vms2 = resource.data?.vms ?? [];
-  const create = can("Vms.Create", "any") && /* @__PURE__ */ jsx82(Button, { variant: "primary", icon: Plus11, href: CREATE_PAGE, children: "Create VM" });
+  const create = can("Vms.Create", "any") && /* @__PURE__ */ jsx83(Button, { variant: "primary", icon: Plus11, href: CREATE_PAGE, children: "Create VM" });
   const running = vms2.filter((vm) => vm.phase === "started").length;
-  return /* @__PURE__ */ jsxs77(Fragment62, { children: [
-    /* @__PURE__ */ jsx82(
+  return /* @__PURE__ */ jsxs78(Fragment63, { children: [
+    /* @__PURE__ */ jsx83(
       PageHeader,
       {
         title: "Virtual machines",
@@ -8131,32 +8249,116 @@ function VmList() {
         children: vms2.length > 0 && create
       }
     ),
-    /* @__PURE__ */ jsx82(Loaded, { from: resource, children: ({ vms: vms3 }) => vms3.length > 0 ? /* @__PURE__ */ jsx82(Filtered, { all: vms3 }) : /* @__PURE__ */ jsx82(Card, { flush: true, children: /* @__PURE__ */ jsx82(Empty, { icon: Monitor3, title: "No VMs yet", action: create, children: create ? "Begin with a cloud image, an installer ISO, or a VM from another hypervisor." : "The VMs that you may see appear here." }) }) })
+    /* @__PURE__ */ jsx83(Loaded, { from: resource, children: ({ vms: vms3 }) => vms3.length > 0 ? /* @__PURE__ */ jsx83(Filtered, { all: vms3 }) : /* @__PURE__ */ jsx83(Card, { flush: true, children: /* @__PURE__ */ jsx83(Empty, { icon: Monitor3, title: "No VMs yet", action: create, children: create ? "Begin with a cloud image, an installer ISO, or a VM from another hypervisor." : "The VMs that you may see appear here." }) }) })
   ] });
 }
 
 // src/screens/vms/page.tsx
-import { Compass, ListChecks as ListChecks3 } from "./lib-lucide-d608d3c3.js";
+import { Compass, ListChecks as ListChecks3 } from "./lib-lucide-b6ad05b4.js";
+
+// src/screens/vms/display.tsx
+import { ClipboardPaste as ClipboardPaste2, Keyboard, Maximize } from "./lib-lucide-b6ad05b4.js";
+import { useEffect as useEffect17, useRef as useRef10, useState as useState23 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx84, jsxs as jsxs79 } from "./lib-preact-3d10af82.js";
+var LABELS2 = { connecting: "Connecting\u2026", connected: "Connected", reconnecting: "Reconnecting\u2026" };
+var pasteText = (vm) => action({
+  label: "Paste text\u2026",
+  title: `Type text into ${vm.name}`,
+  submit: "Type",
+  icon: ClipboardPaste2,
+  needs: "Displays.SendKeys",
+  vm,
+  description: "The text is typed as on a US keyboard: up to 4096 ASCII characters.",
+  initial: { text: "" },
+  form: (form) => /* @__PURE__ */ jsx84(TextField, { label: "Text", rows: 5, mono: true, required: true, ...form.bind("text") }),
+  // The text may be a password.
+  command: () => clusterctl("vm", "send-keys", vm.name, "--text-file", "-"),
+  run: (values, signal11) => api.post(url`/vms/${vm.name}/send-keys`, values, { signal: signal11 })
+});
+function Display({ vm }) {
+  const frame = useRef10(null);
+  const host = useRef10(null);
+  const [viewer, setViewer] = useState23();
+  const [{ link, problem }, setState] = useState23({ link: "connecting" });
+  const [scaled, setScaled] = useState23(true);
+  const runs = ["started", "migrating", "stopping"].includes(vm.phase);
+  useEffect17(() => {
+    if (!runs) return;
+    let made;
+    let wanted = true;
+    const leave3 = () => frame.current?.querySelector("button:enabled")?.focus();
+    import("./viewer-YLSAPIFS.js").then(
+      ({ Viewer }) => {
+        if (wanted && host.current) setViewer(made = new Viewer(host.current, vm.name, { state: setState, leave: leave3 }));
+      },
+      () => setState({ link: "connecting", problem: "The viewer could not be loaded. Reload the page." })
+    );
+    return () => {
+      wanted = false;
+      made?.close();
+      setViewer(void 0);
+      setState({ link: "connecting" });
+    };
+  }, [runs, vm.name]);
+  useEffect17(() => runs ? viewer?.follow(vm.node) : void 0, [viewer, vm]);
+  useEffect17(() => viewer?.scale(scaled), [viewer, scaled]);
+  const connected2 = runs && link === "connected";
+  const toggleFullScreen = async () => {
+    await (document.fullscreenElement ? document.exitFullscreen() : frame.current?.requestFullscreen());
+    viewer?.focus();
+  };
+  return /* @__PURE__ */ jsxs79("div", { ref: frame, class: "stack tight vm-console vm-display", children: [
+    /* @__PURE__ */ jsxs79("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsx84("span", { class: "grow nowrap vm-line", role: "status", children: /* @__PURE__ */ jsx84(
+        Status,
+        {
+          state: connected2 ? "ok" : runs ? "starting" : "stopped",
+          label: runs ? LABELS2[link] : "Not running"
+        }
+      ) }),
+      /* @__PURE__ */ jsx84(CheckField, { label: "Scale to fit", value: scaled, onChange: setScaled }),
+      connected2 && /* @__PURE__ */ jsx84(ActionButton, { action: pasteText(vm) }),
+      /* @__PURE__ */ jsx84(Button, { icon: Keyboard, disabled: !connected2, onClick: () => viewer?.pressCtrlAltDel(), children: "Ctrl-Alt-Del" }),
+      document.fullscreenEnabled && /* @__PURE__ */ jsx84(Button, { icon: Maximize, onClick: () => void toggleFullScreen(), children: "Full screen" })
+    ] }),
+    problem && /* @__PURE__ */ jsx84(Notice, { tone: "warn", children: problem }),
+    /* @__PURE__ */ jsxs79("div", { class: "vm-screen", children: [
+      /* @__PURE__ */ jsx84("div", { ref: host, role: "group", "aria-label": `Display of ${vm.name}` }),
+      !runs && /* @__PURE__ */ jsx84("p", { children: "The display connects when the VM runs." })
+    ] }),
+    /* @__PURE__ */ jsxs79("p", { class: "hint wide-only", children: [
+      /* @__PURE__ */ jsx84("kbd", { children: "Ctrl-]" }),
+      " leaves the display. For your own VNC viewer: ",
+      /* @__PURE__ */ jsx84("code", { children: clusterctl("vm", "vnc", vm.name) })
+    ] })
+  ] });
+}
+var showsDisplay = (vm) => vm.display && !vm.template && can("Displays.ConnectDisplay", vm);
+function DisplayTab({ vm }) {
+  if (showsDisplay(vm)) return /* @__PURE__ */ jsx84(Display, { vm });
+  if (vm.display && !vm.template) return /* @__PURE__ */ jsx84(Empty, { title: "Your role does not allow this display" });
+  return /* @__PURE__ */ jsx84(Empty, { title: "This VM has no display", children: "A display needs the Q35 machine. See the Hardware tab." });
+}
 
 // src/screens/vms/document.tsx
-import { jsx as jsx83 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx85 } from "./lib-preact-3d10af82.js";
 function DocumentTab({ vm }) {
   const resource = useDocument2(vm.name);
   const path = documentPath(vm.name);
-  return /* @__PURE__ */ jsx83(
+  return /* @__PURE__ */ jsx85(
     Card,
     {
       title: path,
       description: resource.data && `Revision ${resource.data.revision}. Every setting of the VM is in this file.`,
-      actions: /* @__PURE__ */ jsx83(ActionBar, { actions: [editDocument(path, { needs: "Config.Commit", vm })] }),
-      children: /* @__PURE__ */ jsx83(Loaded, { from: resource, children: ({ text }) => /* @__PURE__ */ jsx83("div", { class: "vm-document", children: /* @__PURE__ */ jsx83(CodeBlock, { text, copyLabel: "Copy document" }) }) })
+      actions: /* @__PURE__ */ jsx85(ActionBar, { actions: [editDocument(path, { needs: "Config.Commit", vm })] }),
+      children: /* @__PURE__ */ jsx85(Loaded, { from: resource, children: ({ text }) => /* @__PURE__ */ jsx85("div", { class: "vm-document", children: /* @__PURE__ */ jsx85(CodeBlock, { text, copyLabel: "Copy document" }) }) })
     }
   );
 }
 
 // src/screens/vms/hardware/devices.tsx
-import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus12, Unplug } from "./lib-lucide-d608d3c3.js";
-import { Fragment as Fragment63, jsx as jsx84, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
+import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus12, Unplug } from "./lib-lucide-b6ad05b4.js";
+import { Fragment as Fragment64, jsx as jsx86, jsxs as jsxs80 } from "./lib-preact-3d10af82.js";
 function editNic(subject, at, networks) {
   const nic = subject.spec.nics?.[at];
   const key = `nics[${at}]`;
@@ -8166,24 +8368,27 @@ function editNic(subject, at, networks) {
     initial: {
       network: nic?.network ?? networks[0] ?? "",
       mac: nic?.mac ?? "",
+      model: nic?.model ?? "",
       vlan: nic?.vlan ?? NaN,
       trunks: nic?.trunks?.join(", ") ?? "",
       bandwidth: sizeText(nic?.bandwidth)
     },
-    form: (form) => /* @__PURE__ */ jsxs78(Fragment63, { children: [
-      /* @__PURE__ */ jsx84(SelectField, { label: "Network", options: networks, ...form.bind("network") }),
-      /* @__PURE__ */ jsxs78(Columns, { children: [
-        /* @__PURE__ */ jsx84(TextField, { label: "MAC address", placeholder: "Automatic", ...form.bind("mac") }),
-        /* @__PURE__ */ jsx84(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
+    form: (form) => /* @__PURE__ */ jsxs80(Fragment64, { children: [
+      /* @__PURE__ */ jsx86(SelectField, { label: "Network", options: networks, ...form.bind("network") }),
+      isPc(subject.spec) && /* @__PURE__ */ jsx86(SelectField, { label: "Model", options: MODELS, ...form.bind("model") }),
+      /* @__PURE__ */ jsxs80(Columns, { children: [
+        /* @__PURE__ */ jsx86(TextField, { label: "MAC address", placeholder: "Automatic", ...form.bind("mac") }),
+        /* @__PURE__ */ jsx86(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
       ] }),
-      can("operator") && /* @__PURE__ */ jsxs78(Columns, { children: [
-        /* @__PURE__ */ jsx84(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "The network's", ...form.bind("vlan") }),
-        /* @__PURE__ */ jsx84(TextField, { label: "Tagged VLANs", hint: "Such as 10, 20-29.", ...form.bind("trunks") })
+      can("operator") && /* @__PURE__ */ jsxs80(Columns, { children: [
+        /* @__PURE__ */ jsx86(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "The network's", ...form.bind("vlan") }),
+        /* @__PURE__ */ jsx86(TextField, { label: "Tagged VLANs", hint: "Such as 10, 20-29.", ...form.bind("trunks") })
       ] })
     ] }),
     edits: (values) => ({
       [`${key}.network`]: values.network,
       [`${key}.mac`]: values.mac.trim(),
+      [`${key}.model`]: values.model,
       [`${key}.vlan`]: values.vlan,
       [`${key}.trunks`]: listOf2(values.trunks).map((id) => /^\d+$/.test(id) ? Number(id) : id),
       [`${key}.bandwidth`]: values.bandwidth
@@ -8200,6 +8405,7 @@ var unplug = (subject, key, what, confirm) => edit(subject, {
   edits: () => ({ [key]: void 0 })
 });
 var settingsOf3 = (nic) => [
+  nic.model,
   nic.vlan && `VLAN ${nic.vlan}`,
   nic.trunks?.length && `tagged ${nic.trunks.join(", ")}`,
   nic.bandwidth && rate(parseSize(nic.bandwidth))
@@ -8208,7 +8414,7 @@ function Nics({ subject }) {
   const networks = useNetworks().data?.networks.map(({ name }) => name) ?? [];
   const rows = (subject.spec.nics ?? []).map((nic, at) => ({ ...nic, at }));
   const columns4 = [
-    { title: "Network", cell: (nic) => /* @__PURE__ */ jsx84("span", { class: "name", children: nic.network }) },
+    { title: "Network", cell: (nic) => /* @__PURE__ */ jsx86("span", { class: "name", children: nic.network }) },
     {
       title: "MAC address",
       width: "20%",
@@ -8220,7 +8426,7 @@ function Nics({ subject }) {
       hideTitle: true,
       right: true,
       width: "56px",
-      cell: ({ at, network }) => /* @__PURE__ */ jsx84(
+      cell: ({ at, network }) => /* @__PURE__ */ jsx86(
         ActionMenu,
         {
           label: `Actions for NIC ${at}`,
@@ -8232,14 +8438,14 @@ function Nics({ subject }) {
       )
     }
   ];
-  return /* @__PURE__ */ jsx84(Card, { title: "Network interfaces", actions: /* @__PURE__ */ jsx84(ActionBar, { actions: [editNic(subject, rows.length, networks)] }), flush: true, children: /* @__PURE__ */ jsx84(
+  return /* @__PURE__ */ jsx86(Card, { title: "Network interfaces", actions: /* @__PURE__ */ jsx86(ActionBar, { actions: [editNic(subject, rows.length, networks)] }), flush: true, children: /* @__PURE__ */ jsx86(
     Table,
     {
       label: "Network interfaces",
       rows,
       columns: columns4,
       rowKey: (nic) => String(nic.at),
-      empty: /* @__PURE__ */ jsxs78("p", { class: "vm-none", children: [
+      empty: /* @__PURE__ */ jsxs80("p", { class: "vm-none", children: [
         "The VM has no NIC",
         networks.length === 0 && ", and the cluster has no network",
         "."
@@ -8251,7 +8457,7 @@ var NO_DISC = "none";
 function DiscField(field) {
   const options3 = imageOptions(useImages(), "iso");
   const unlisted = field.value !== NO_DISC && !options3.some(({ value }) => value === field.value);
-  return /* @__PURE__ */ jsx84(
+  return /* @__PURE__ */ jsx86(
     SelectField,
     {
       label: "Disc",
@@ -8266,7 +8472,7 @@ function editDrive(subject, at) {
   return edit(subject, {
     ...disc ? { label: "Change disc", title: `Change the disc of ${subject.vm.name}`, icon: Disc33 } : { label: "Add drive", title: `Add a CD-ROM drive to ${subject.vm.name}`, submit: "Add", icon: Plus12 },
     initial: { disc: disc ?? NO_DISC },
-    form: (form) => /* @__PURE__ */ jsx84(DiscField, { ...form.bind("disc") }),
+    form: (form) => /* @__PURE__ */ jsx86(DiscField, { ...form.bind("disc") }),
     edits: (values) => ({ [`cdroms[${at}]`]: values.disc })
   });
 }
@@ -8282,12 +8488,12 @@ var eject = (subject, at) => edit(subject, {
 });
 function Drives({ subject }) {
   const discs = subject.spec.cdroms ?? [];
-  return /* @__PURE__ */ jsxs78(Card, { title: "CD-ROM drives", actions: /* @__PURE__ */ jsx84(ActionBar, { actions: [editDrive(subject, discs.length)] }), flush: true, children: [
-    discs.length === 0 && /* @__PURE__ */ jsx84("p", { class: "vm-none", children: "The VM has no CD-ROM drive." }),
-    discs.map((disc, at) => /* @__PURE__ */ jsxs78("div", { class: "row vm-drive", children: [
-      /* @__PURE__ */ jsx84(Disc33, { class: "muted" }),
-      /* @__PURE__ */ jsx84("span", { class: disc === NO_DISC ? "grow muted" : "grow name", children: disc === NO_DISC ? "No disc" : disc }),
-      /* @__PURE__ */ jsx84(
+  return /* @__PURE__ */ jsxs80(Card, { title: "CD-ROM drives", actions: /* @__PURE__ */ jsx86(ActionBar, { actions: [editDrive(subject, discs.length)] }), flush: true, children: [
+    discs.length === 0 && /* @__PURE__ */ jsx86("p", { class: "vm-none", children: "The VM has no CD-ROM drive." }),
+    discs.map((disc, at) => /* @__PURE__ */ jsxs80("div", { class: "row vm-drive", children: [
+      /* @__PURE__ */ jsx86(Disc33, { class: "muted" }),
+      /* @__PURE__ */ jsx86("span", { class: disc === NO_DISC ? "grow muted" : "grow name", children: disc === NO_DISC ? "No disc" : disc }),
+      /* @__PURE__ */ jsx86(
         ActionMenu,
         {
           label: `Actions for drive ${at}`,
@@ -8303,12 +8509,12 @@ function Drives({ subject }) {
 }
 
 // src/screens/vms/hardware/disks.tsx
-import { ArrowRightLeft as ArrowRightLeft4, Maximize2, Plus as Plus13, Unplug as Unplug2 } from "./lib-lucide-d608d3c3.js";
-import { Fragment as Fragment64, jsx as jsx85, jsxs as jsxs79 } from "./lib-preact-3d10af82.js";
+import { ArrowRightLeft as ArrowRightLeft4, Maximize2, Plus as Plus13, Unplug as Unplug2 } from "./lib-lucide-b6ad05b4.js";
+import { Fragment as Fragment65, jsx as jsx87, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
 var poolOf = (disk) => disk?.image.split("/")[0];
 function PoolField({ form, except }) {
   const pools = (usePools().data?.pools ?? []).filter(({ name }) => name !== except);
-  return /* @__PURE__ */ jsx85(
+  return /* @__PURE__ */ jsx87(
     SelectField,
     {
       label: "Pool",
@@ -8319,20 +8525,29 @@ function PoolField({ form, except }) {
     }
   );
 }
-var NEW_DISK = { source: "New disk", pool: "", name: "", size: "32GiB", format: "raw", image: "", readonly: false };
-function AddFields({ form }) {
+var NEW_DISK = {
+  source: "New disk",
+  pool: "",
+  name: "",
+  size: "32GiB",
+  format: "raw",
+  image: "",
+  readonly: false,
+  bus: ""
+};
+function AddFields({ form, hasBuses }) {
   const isNew = form.values.source === NEW_DISK.source;
   const images = imageOptions(useImages(!isNew), "disk");
-  return /* @__PURE__ */ jsxs79(Fragment64, { children: [
-    /* @__PURE__ */ jsx85(Segmented, { label: "Source", options: [NEW_DISK.source, "Existing image"], ...form.bind("source") }),
-    isNew ? /* @__PURE__ */ jsxs79(Fragment64, { children: [
-      /* @__PURE__ */ jsx85(PoolField, { form }),
-      /* @__PURE__ */ jsxs79(Columns, { children: [
-        /* @__PURE__ */ jsx85(SizeField, { label: "Size", required: true, ...form.bind("size") }),
-        /* @__PURE__ */ jsx85(TextField, { label: "Name", required: true, pattern: "[\\w.\\-]+", ...form.bind("name") })
+  return /* @__PURE__ */ jsxs81(Fragment65, { children: [
+    /* @__PURE__ */ jsx87(Segmented, { label: "Source", options: [NEW_DISK.source, "Existing image"], ...form.bind("source") }),
+    isNew ? /* @__PURE__ */ jsxs81(Fragment65, { children: [
+      /* @__PURE__ */ jsx87(PoolField, { form }),
+      /* @__PURE__ */ jsxs81(Columns, { children: [
+        /* @__PURE__ */ jsx87(SizeField, { label: "Size", required: true, ...form.bind("size") }),
+        /* @__PURE__ */ jsx87(TextField, { label: "Name", required: true, pattern: "[\\w.\\-]+", ...form.bind("name") })
       ] })
-    ] }) : /* @__PURE__ */ jsxs79(Fragment64, { children: [
-      /* @__PURE__ */ jsx85(
+    ] }) : /* @__PURE__ */ jsxs81(Fragment65, { children: [
+      /* @__PURE__ */ jsx87(
         SelectField,
         {
           label: "Image",
@@ -8341,9 +8556,10 @@ function AddFields({ form }) {
           ...form.bind("image")
         }
       ),
-      /* @__PURE__ */ jsx85(CheckField, { label: "Read-only", hint: "Several VMs can share a read-only image.", ...form.bind("readonly") })
+      /* @__PURE__ */ jsx87(CheckField, { label: "Read-only", hint: "Several VMs can share a read-only image.", ...form.bind("readonly") })
     ] }),
-    /* @__PURE__ */ jsx85(SelectField, { label: "Format", options: ["raw", "qcow2"], ...form.bind("format") })
+    /* @__PURE__ */ jsx87(SelectField, { label: "Format", options: ["raw", "qcow2"], ...form.bind("format") }),
+    hasBuses && /* @__PURE__ */ jsx87(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
   ] });
 }
 function add(subject, pool, taken) {
@@ -8358,7 +8574,7 @@ function add(subject, pool, taken) {
     submit: "Add",
     icon: Plus13,
     initial: { ...NEW_DISK, pool, name: name() },
-    form: (form) => /* @__PURE__ */ jsx85(AddFields, { form }),
+    form: (form) => /* @__PURE__ */ jsx87(AddFields, { form, hasBuses: isPc(spec) }),
     valid: (it) => it.source === NEW_DISK.source ? !!it.pool && !!it.name && parseSize(it.size) > 0 : !!it.image,
     edits: (values) => {
       const isNew = values.source === NEW_DISK.source;
@@ -8367,6 +8583,7 @@ function add(subject, pool, taken) {
         [`disks[${at}].image`]: isNew ? `${values.pool}/${file}` : values.image,
         [`disks[${at}].size`]: isNew ? values.size : void 0,
         [`disks[${at}].format`]: unlessDefault(values.format, "raw", void 0),
+        [`disks[${at}].bus`]: values.bus,
         [`disks[${at}].readonly`]: !isNew && values.readonly || void 0
       };
     }
@@ -8375,13 +8592,18 @@ function add(subject, pool, taken) {
 var change2 = (subject, disk) => edit(subject, {
   label: "Edit",
   title: `Settings of ${disk.image}`,
-  initial: { cache: disk.cache ?? "writeback", iops: disk.iops ?? NaN, bandwidth: sizeText(disk.bandwidth) },
-  form: (form) => /* @__PURE__ */ jsxs79(Fragment64, { children: [
-    /* @__PURE__ */ jsxs79(Columns, { children: [
-      /* @__PURE__ */ jsx85(NumberField, { label: "Requests per second", min: 10, placeholder: "No limit", ...form.bind("iops") }),
-      /* @__PURE__ */ jsx85(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
+  initial: {
+    bus: disk.bus ?? "",
+    cache: disk.cache ?? "writeback",
+    iops: disk.iops ?? NaN,
+    bandwidth: sizeText(disk.bandwidth)
+  },
+  form: (form) => /* @__PURE__ */ jsxs81(Fragment65, { children: [
+    /* @__PURE__ */ jsxs81(Columns, { children: [
+      /* @__PURE__ */ jsx87(NumberField, { label: "Requests per second", min: 10, placeholder: "No limit", ...form.bind("iops") }),
+      /* @__PURE__ */ jsx87(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
     ] }),
-    /* @__PURE__ */ jsx85(
+    /* @__PURE__ */ jsx87(
       SelectField,
       {
         label: "Write cache",
@@ -8389,9 +8611,11 @@ var change2 = (subject, disk) => edit(subject, {
         options: ["writeback", "writethrough"],
         ...form.bind("cache")
       }
-    )
+    ),
+    isPc(subject.spec) && /* @__PURE__ */ jsx87(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
   ] }),
   edits: (values) => ({
+    [`disks[${disk.at}].bus`]: values.bus,
     [`disks[${disk.at}].iops`]: values.iops,
     [`disks[${disk.at}].bandwidth`]: values.bandwidth,
     [`disks[${disk.at}].cache`]: unlessDefault(values.cache, "writeback", disk.cache)
@@ -8409,7 +8633,7 @@ var grow = ({ vm }, disk) => action({
   form: (form) => {
     const after = disk.sizeBytes + parseSize(form.values.more);
     const hint = after ? `From ${bytes(disk.sizeBytes)} to ${bytes(after)}.` : void 0;
-    return /* @__PURE__ */ jsx85(SizeField, { label: "Size to add", required: true, hint, ...form.bind("more") });
+    return /* @__PURE__ */ jsx87(SizeField, { label: "Size to add", required: true, hint, ...form.bind("more") });
   },
   command: ({ more }) => clusterctl("vm", "disk", "resize", vm.name, disk.image, `+${more}`),
   run: ({ more }) => post(vm.name, "resize-disk", { disk: disk.image, size_bytes: parseSize(more), relative: true })
@@ -8423,9 +8647,9 @@ var move = ({ vm }, disk) => action({
   vm,
   description: "The VM can keep running while its disk is copied.",
   initial: { pool: "", delete_source: false },
-  form: (form) => /* @__PURE__ */ jsxs79(Fragment64, { children: [
-    /* @__PURE__ */ jsx85(PoolField, { form, except: poolOf(disk) }),
-    /* @__PURE__ */ jsx85(CheckField, { label: "Delete the old image afterwards", ...form.bind("delete_source") })
+  form: (form) => /* @__PURE__ */ jsxs81(Fragment65, { children: [
+    /* @__PURE__ */ jsx87(PoolField, { form, except: poolOf(disk) }),
+    /* @__PURE__ */ jsx87(CheckField, { label: "Delete the old image afterwards", ...form.bind("delete_source") })
   ] }),
   command: ({ pool, delete_source }) => clusterctl("vm", "disk", "move", vm.name, disk.image, pool || "POOL", delete_source && "--delete-source"),
   run: (values) => post(vm.name, "move-disk", { disk: disk.image, ...values }),
@@ -8457,7 +8681,7 @@ function Disks({ subject }) {
     return { ...disk, at, sizeBytes: image?.size_bytes ?? parseSize(disk.size) };
   });
   const columns4 = [
-    { title: "Image", wrap: true, cell: (disk) => /* @__PURE__ */ jsx85("span", { class: "name", children: disk.image }) },
+    { title: "Image", wrap: true, cell: (disk) => /* @__PURE__ */ jsx87("span", { class: "name", children: disk.image }) },
     { title: "Size", width: "20%", cell: (disk) => disk.sizeBytes ? bytes(disk.sizeBytes) : "\u2013" },
     { title: "Settings", width: "35%", wideOnly: true, cell: (disk) => settingsOf4(disk).join(", ") },
     {
@@ -8465,7 +8689,7 @@ function Disks({ subject }) {
       hideTitle: true,
       right: true,
       width: "56px",
-      cell: (disk) => /* @__PURE__ */ jsx85(
+      cell: (disk) => /* @__PURE__ */ jsx87(
         ActionMenu,
         {
           label: `Actions for ${disk.image}`,
@@ -8476,22 +8700,22 @@ function Disks({ subject }) {
   ];
   const taken = [...disks.map((disk) => disk.image), ...images.map(imageId)];
   const adding = add(subject, poolOf(disks[0]) ?? pools?.[0]?.name ?? "", taken);
-  return /* @__PURE__ */ jsx85(Card, { title: "Disks", actions: /* @__PURE__ */ jsx85(ActionBar, { actions: [adding] }), flush: true, children: /* @__PURE__ */ jsx85(
+  return /* @__PURE__ */ jsx87(Card, { title: "Disks", actions: /* @__PURE__ */ jsx87(ActionBar, { actions: [adding] }), flush: true, children: /* @__PURE__ */ jsx87(
     Table,
     {
       label: "Disks",
       rows,
       columns: columns4,
       rowKey: (disk) => disk.image,
-      empty: /* @__PURE__ */ jsx85("p", { class: "vm-none", children: "The VM has no disk." })
+      empty: /* @__PURE__ */ jsx87("p", { class: "vm-none", children: "The VM has no disk." })
     }
   ) });
 }
 
 // src/screens/vms/hardware/tab.tsx
-import { jsx as jsx86, jsxs as jsxs80 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx88, jsxs as jsxs82 } from "./lib-preact-3d10af82.js";
 function Settings2(props) {
-  return /* @__PURE__ */ jsx86(Card, { title: props.title, actions: /* @__PURE__ */ jsx86(ActionBar, { actions: [props.edit] }), children: /* @__PURE__ */ jsx86(Facts, { items: props.items }) });
+  return /* @__PURE__ */ jsx88(Card, { title: props.title, actions: /* @__PURE__ */ jsx88(ActionBar, { actions: [props.edit] }), children: /* @__PURE__ */ jsx88(Facts, { items: props.items }) });
 }
 function cloudInitFacts({ spec: { cloud_init: init } }) {
   if (!init) return [["State", "Not set up"]];
@@ -8511,9 +8735,9 @@ function Cards({ subject }) {
   const { vm, spec } = subject;
   const { boot = {}, ha = {}, startup = {} } = spec;
   const limit = (most) => most ? `, up to ${most} with hot-plug` : "";
-  return /* @__PURE__ */ jsxs80("div", { class: "split", children: [
-    /* @__PURE__ */ jsxs80("div", { class: "stack", children: [
-      /* @__PURE__ */ jsx86(
+  return /* @__PURE__ */ jsxs82("div", { class: "split", children: [
+    /* @__PURE__ */ jsxs82("div", { class: "stack", children: [
+      /* @__PURE__ */ jsx88(
         Settings2,
         {
           title: "Processors and memory",
@@ -8525,27 +8749,28 @@ function Cards({ subject }) {
           ]
         }
       ),
-      /* @__PURE__ */ jsx86(Disks, { subject }),
-      /* @__PURE__ */ jsx86(Nics, { subject }),
-      /* @__PURE__ */ jsx86(Drives, { subject })
+      /* @__PURE__ */ jsx88(Settings2, { title: "Machine", edit: editMachine(subject), items: machineFacts(spec) }),
+      /* @__PURE__ */ jsx88(Disks, { subject }),
+      /* @__PURE__ */ jsx88(Nics, { subject }),
+      /* @__PURE__ */ jsx88(Drives, { subject })
     ] }),
-    /* @__PURE__ */ jsxs80("div", { class: "stack", children: [
-      /* @__PURE__ */ jsx86(
+    /* @__PURE__ */ jsxs82("div", { class: "stack", children: [
+      /* @__PURE__ */ jsx88(
         Settings2,
         {
           title: "Options",
           edit: editOptions(subject),
           items: [
             ["Boots with", boot.kernel ?? boot.firmware ?? (boot.uefi ? "UEFI" : "BIOS")],
-            ["Command line", boot.cmdline && /* @__PURE__ */ jsx86("code", { children: boot.cmdline })],
+            ["Command line", boot.cmdline && /* @__PURE__ */ jsx88("code", { children: boot.cmdline })],
             ["At node boot", ON_BOOT.find(({ value }) => value === String(startup.on_boot ?? ""))?.label],
             ["Start order", startup.order],
             ["Protected", spec.protected ? "Yes" : "No"],
-            ["Tags", vm.tags.length > 0 ? /* @__PURE__ */ jsx86(Tags, { tags: vm.tags }) : "None"]
+            ["Tags", vm.tags.length > 0 ? /* @__PURE__ */ jsx88(Tags, { tags: vm.tags }) : "None"]
           ]
         }
       ),
-      /* @__PURE__ */ jsx86(
+      /* @__PURE__ */ jsx88(
         Settings2,
         {
           title: "High availability",
@@ -8559,17 +8784,17 @@ function Cards({ subject }) {
           ]
         }
       ),
-      /* @__PURE__ */ jsx86(Settings2, { title: "cloud-init", edit: editCloudInit(subject), items: cloudInitFacts(subject) })
+      /* @__PURE__ */ jsx88(Settings2, { title: "cloud-init", edit: editCloudInit(subject), items: cloudInitFacts(subject) })
     ] })
   ] });
 }
 function Hardware({ vm }) {
-  return /* @__PURE__ */ jsx86(Loaded, { from: useDocument2(vm.name), children: ({ value, revision }) => value && vm.phase !== "unreadable" ? /* @__PURE__ */ jsx86(Cards, { subject: { vm, spec: value, revision } }) : /* @__PURE__ */ jsx86(Notice, { tone: "danger", children: "The VM's document cannot be read. Repair it on the Document tab." }) });
+  return /* @__PURE__ */ jsx88(Loaded, { from: useDocument2(vm.name), children: ({ value, revision }) => value && vm.phase !== "unreadable" ? /* @__PURE__ */ jsx88(Cards, { subject: { vm, spec: value, revision } }) : /* @__PURE__ */ jsx88(Notice, { tone: "danger", children: "The VM's document cannot be read. Repair it on the Document tab." }) });
 }
 
 // src/screens/vms/placement.tsx
-import { Eye, EyeOff } from "./lib-lucide-d608d3c3.js";
-import { Fragment as Fragment65, jsx as jsx87, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
+import { Eye, EyeOff } from "./lib-lucide-b6ad05b4.js";
+import { Fragment as Fragment66, jsx as jsx89, jsxs as jsxs83 } from "./lib-preact-3d10af82.js";
 var MOBILITY = {
   live: "It can move while it runs",
   cold: "It has to be stopped to move",
@@ -8582,10 +8807,10 @@ function verdict(place, best) {
     place.together > 0 && `has ${plural(place.together, "VM")} to stay with`,
     place.apart > 0 && `has ${plural(place.apart, "VM")} to stay away from`
   ].filter(Boolean);
-  const other = place.denied ? /* @__PURE__ */ jsx87(Badge, { tone: "warn", children: "Excluded" }) : /* @__PURE__ */ jsx87(Badge, { children: best ? "Next choice" : "Possible" });
-  return /* @__PURE__ */ jsxs81("div", { class: "row wrap", children: [
-    place.here ? /* @__PURE__ */ jsx87(Badge, { tone: "ok", children: "Current node" }) : other,
-    /* @__PURE__ */ jsx87("span", { class: "muted", children: capitalize(notes.join("; ")) })
+  const other = place.denied ? /* @__PURE__ */ jsx89(Badge, { tone: "warn", children: "Excluded" }) : /* @__PURE__ */ jsx89(Badge, { children: best ? "Next choice" : "Possible" });
+  return /* @__PURE__ */ jsxs83("div", { class: "row wrap", children: [
+    place.here ? /* @__PURE__ */ jsx89(Badge, { tone: "ok", children: "Current node" }) : other,
+    /* @__PURE__ */ jsx89("span", { class: "muted", children: capitalize(notes.join("; ")) })
   ] });
 }
 function columns2(places) {
@@ -8598,11 +8823,11 @@ function columns2(places) {
       title: "Memory reserved",
       width: "26%",
       wideOnly: true,
-      cell: ({ memory_bytes: used, memory_total_bytes: all }) => /* @__PURE__ */ jsx87(MemoryMeter, { used, all })
+      cell: ({ memory_bytes: used, memory_total_bytes: all }) => /* @__PURE__ */ jsx89(MemoryMeter, { used, all })
     }
   ];
   return [
-    { title: "Node", cell: (place) => /* @__PURE__ */ jsx87(NodeLink, { node: place.node }) },
+    { title: "Node", cell: (place) => /* @__PURE__ */ jsx89(NodeLink, { node: place.node }) },
     { title: "Verdict", wrap: true, cell: (place) => verdict(place, place === best) },
     ...places.some((place) => place.cpus_total > 0) ? load : []
   ];
@@ -8622,20 +8847,20 @@ function Outlook({ vm, why }) {
   const next = why.places.find((place) => !place.here && !place.denied)?.node;
   const ignoredBy = why.resource?.ignored_by;
   if (!why.ha)
-    return /* @__PURE__ */ jsx87(Notice, { tone: "neutral", children: "HA is off. If its node fails, the VM stays down until the node is back." });
-  if (ignoredBy) return /* @__PURE__ */ jsxs81(Notice, { tone: "warn", children: [
+    return /* @__PURE__ */ jsx89(Notice, { tone: "neutral", children: "HA is off. If its node fails, the VM stays down until the node is back." });
+  if (ignoredBy) return /* @__PURE__ */ jsxs83(Notice, { tone: "warn", children: [
     "HA ignores this VM, at the request of ",
     ignoredBy,
     "."
   ] });
   if (vm.phase !== "started") return null;
-  return next ? /* @__PURE__ */ jsxs81(Notice, { tone: "ok", children: [
+  return next ? /* @__PURE__ */ jsxs83(Notice, { tone: "ok", children: [
     "If ",
     vm.node,
     " fails, the best node for a restart is now ",
     next,
     "."
-  ] }) : /* @__PURE__ */ jsxs81(Notice, { tone: "warn", children: [
+  ] }) : /* @__PURE__ */ jsxs83(Notice, { tone: "warn", children: [
     "If ",
     vm.node,
     " fails, no other node can take this VM."
@@ -8644,25 +8869,25 @@ function Outlook({ vm, why }) {
 function Placement({ vm }) {
   const stored2 = useDocument2(vm.name).data;
   const settings = stored2?.value ? [editHa({ vm, spec: stored2.value, revision: stored2.revision }, "Settings")] : [];
-  return /* @__PURE__ */ jsx87(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs81(Fragment65, { children: [
-    /* @__PURE__ */ jsx87(Outlook, { vm, why }),
-    /* @__PURE__ */ jsx87(Card, { title: "Where it can run", description: "The best nodes come first.", flush: true, children: /* @__PURE__ */ jsx87(Table, { label: "Nodes", rows: why.places, columns: columns2(why.places), rowKey: (place) => place.node }) }),
-    /* @__PURE__ */ jsxs81("div", { class: "split", children: [
-      /* @__PURE__ */ jsx87(Card, { title: "What happened, and why", flush: true, children: /* @__PURE__ */ jsx87(EventList, { events: why.events }) }),
-      /* @__PURE__ */ jsxs81(
+  return /* @__PURE__ */ jsx89(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs83(Fragment66, { children: [
+    /* @__PURE__ */ jsx89(Outlook, { vm, why }),
+    /* @__PURE__ */ jsx89(Card, { title: "Where it can run", description: "The best nodes come first.", flush: true, children: /* @__PURE__ */ jsx89(Table, { label: "Nodes", rows: why.places, columns: columns2(why.places), rowKey: (place) => place.node }) }),
+    /* @__PURE__ */ jsxs83("div", { class: "split", children: [
+      /* @__PURE__ */ jsx89(Card, { title: "What happened, and why", flush: true, children: /* @__PURE__ */ jsx89(EventList, { events: why.events }) }),
+      /* @__PURE__ */ jsxs83(
         Card,
         {
           title: "Placement",
-          actions: /* @__PURE__ */ jsx87(ActionBar, { actions: [...settings, attention(vm, !!why.resource?.ignored_by)] }),
+          actions: /* @__PURE__ */ jsx89(ActionBar, { actions: [...settings, attention(vm, !!why.resource?.ignored_by)] }),
           children: [
-            /* @__PURE__ */ jsx87(
+            /* @__PURE__ */ jsx89(
               Facts,
               {
                 items: [
                   ["Should be", capitalize(why.resource?.requested ?? "")],
                   ["Reason", why.resource?.reason],
                   ["Mobility", MOBILITY[why.mobility] ?? why.mobility],
-                  ["Rules", why.rules.length > 0 ? /* @__PURE__ */ jsx87(Lines, { lines: why.rules }) : "None"],
+                  ["Rules", why.rules.length > 0 ? /* @__PURE__ */ jsx89(Lines, { lines: why.rules }) : "None"],
                   ["Returns to", why.home],
                   ["Priority", why.ha && why.priority],
                   ["Starts after", why.after.join(", ")],
@@ -8671,11 +8896,11 @@ function Placement({ vm }) {
                     why.ha && `${why.max_restarts} here, then on ${plural(why.max_relocations, "other node")}`
                   ],
                   ["Failed starts", why.start_failures > 0 && why.start_failures],
-                  ["Next try", why.retry_at_unix_ms && /* @__PURE__ */ jsx87(Time, { unixMs: why.retry_at_unix_ms })]
+                  ["Next try", why.retry_at_unix_ms && /* @__PURE__ */ jsx89(Time, { unixMs: why.retry_at_unix_ms })]
                 ]
               }
             ),
-            /* @__PURE__ */ jsx87(Command, { text: clusterctl("ha", "explain", vm.name) })
+            /* @__PURE__ */ jsx89(Command, { text: clusterctl("ha", "explain", vm.name) })
           ]
         }
       )
@@ -8684,8 +8909,8 @@ function Placement({ vm }) {
 }
 
 // src/screens/vms/snapshots.tsx
-import { Camera, Trash2 as Trash214, Undo2 as Undo22 } from "./lib-lucide-d608d3c3.js";
-import { Fragment as Fragment66, jsx as jsx88, jsxs as jsxs82 } from "./lib-preact-3d10af82.js";
+import { Camera, Trash2 as Trash214, Undo2 as Undo22 } from "./lib-lucide-b6ad05b4.js";
+import { Fragment as Fragment67, jsx as jsx90, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
 var take = (vm) => action({
   label: "Take snapshot",
   title: `Take a snapshot of ${vm.name}`,
@@ -8693,10 +8918,10 @@ var take = (vm) => action({
   needs: "Vms.CreateSnapshot",
   vm,
   initial: { snapshot: "", description: "", memory: false },
-  form: (form) => /* @__PURE__ */ jsxs82(Fragment66, { children: [
-    /* @__PURE__ */ jsx88(TextField, { label: "Name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("snapshot") }),
-    /* @__PURE__ */ jsx88(TextField, { label: "Description", rows: 2, ...form.bind("description") }),
-    vm.phase === "started" && /* @__PURE__ */ jsx88(
+  form: (form) => /* @__PURE__ */ jsxs84(Fragment67, { children: [
+    /* @__PURE__ */ jsx90(TextField, { label: "Name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("snapshot") }),
+    /* @__PURE__ */ jsx90(TextField, { label: "Description", rows: 2, ...form.bind("description") }),
+    vm.phase === "started" && /* @__PURE__ */ jsx90(
       CheckField,
       {
         label: "Include memory",
@@ -8721,7 +8946,7 @@ function restore(vm, { name, complete, memory_bytes, taken_unix_ms }) {
     when: complete,
     confirm: `Everything that was written to the disks since ${dateTime(taken_unix_ms)} is lost.`,
     initial: { memory: true },
-    form: (form) => memory_bytes > 0 && /* @__PURE__ */ jsx88(CheckField, { label: "Resume from the saved memory at the next start", ...form.bind("memory") }),
+    form: (form) => memory_bytes > 0 && /* @__PURE__ */ jsx90(CheckField, { label: "Resume from the saved memory at the next start", ...form.bind("memory") }),
     command: ({ memory }) => clusterctl("vm", "snapshot", "restore", vm.name, name, !memory && "--disks-only"),
     run: (values) => api.post(url`/vms/${vm.name}/snapshots/${name}/restore`, values)
   });
@@ -8738,7 +8963,7 @@ var discard = (vm, { name }) => action({
   run: () => api.delete(url`/vms/${vm.name}/snapshots/${name}`)
 });
 function contents({ complete, running, frozen, memory_bytes }) {
-  if (!complete) return /* @__PURE__ */ jsx88(Badge, { tone: "warn", children: "Incomplete" });
+  if (!complete) return /* @__PURE__ */ jsx90(Badge, { tone: "warn", children: "Incomplete" });
   if (memory_bytes > 0) return "Disks and memory";
   return !running ? "Disks of the stopped VM" : frozen ? "Disks, flushed by the guest" : "Disks, as after a power cut";
 }
@@ -8747,9 +8972,9 @@ var columns3 = (vm) => [
     title: "Snapshot",
     wrap: true,
     sort: (it) => it.name,
-    cell: (it) => /* @__PURE__ */ jsxs82(Fragment66, { children: [
-      /* @__PURE__ */ jsx88("div", { class: "name", children: it.name }),
-      /* @__PURE__ */ jsx88("div", { class: "muted vm-notes", children: it.description })
+    cell: (it) => /* @__PURE__ */ jsxs84(Fragment67, { children: [
+      /* @__PURE__ */ jsx90("div", { class: "name", children: it.name }),
+      /* @__PURE__ */ jsx90("div", { class: "muted vm-notes", children: it.description })
     ] })
   },
   { title: "Contents", wideOnly: true, cell: contents },
@@ -8760,24 +8985,24 @@ var columns3 = (vm) => [
     cell: (it) => bytes(it.memory_bytes + sum(it.disks, (disk) => disk.size_bytes))
   },
   { title: "By", wideOnly: true, cell: (it) => it.by },
-  { title: "Taken", sort: (it) => it.taken_unix_ms, cell: (it) => /* @__PURE__ */ jsx88(Time, { unixMs: it.taken_unix_ms }) },
+  { title: "Taken", sort: (it) => it.taken_unix_ms, cell: (it) => /* @__PURE__ */ jsx90(Time, { unixMs: it.taken_unix_ms }) },
   {
     title: "Actions",
     hideTitle: true,
     right: true,
     width: "56px",
-    cell: (it) => /* @__PURE__ */ jsx88(ActionMenu, { label: `Actions for ${it.name}`, actions: [restore(vm, it), discard(vm, it)] })
+    cell: (it) => /* @__PURE__ */ jsx90(ActionMenu, { label: `Actions for ${it.name}`, actions: [restore(vm, it), discard(vm, it)] })
   }
 ];
 function Snapshots({ vm }) {
-  return /* @__PURE__ */ jsx88(
+  return /* @__PURE__ */ jsx90(
     Card,
     {
       title: "Snapshots",
       description: !isStopped(vm) && "To restore a snapshot, shut the VM down first.",
-      actions: /* @__PURE__ */ jsx88(ActionBar, { actions: [take(vm)] }),
+      actions: /* @__PURE__ */ jsx90(ActionBar, { actions: [take(vm)] }),
       flush: true,
-      children: /* @__PURE__ */ jsx88(Loaded, { from: useResource(url`/vms/${vm.name}/snapshots`), children: ({ snapshots }) => /* @__PURE__ */ jsx88(
+      children: /* @__PURE__ */ jsx90(Loaded, { from: useResource(url`/vms/${vm.name}/snapshots`), children: ({ snapshots }) => /* @__PURE__ */ jsx90(
         Table,
         {
           label: "Snapshots",
@@ -8786,7 +9011,7 @@ function Snapshots({ vm }) {
           rowKey: (it) => it.name,
           sortBy: "Taken",
           descending: true,
-          empty: /* @__PURE__ */ jsx88(Empty, { icon: Camera, title: "No snapshots", children: "A snapshot keeps the VM's disks as they are now, so that you can go back after a risky change." })
+          empty: /* @__PURE__ */ jsx90(Empty, { icon: Camera, title: "No snapshots", children: "A snapshot keeps the VM's disks as they are now, so that you can go back after a risky change." })
         }
       ) })
     }
@@ -8794,20 +9019,20 @@ function Snapshots({ vm }) {
 }
 
 // src/screens/vms/summary.tsx
-import { Cpu as Cpu3, HardDrive as HardDrive4, MemoryStick as MemoryStick3, Network as Network2 } from "./lib-lucide-d608d3c3.js";
-import { Fragment as Fragment67, jsx as jsx89, jsxs as jsxs83 } from "./lib-preact-3d10af82.js";
+import { Cpu as Cpu3, HardDrive as HardDrive4, MemoryStick as MemoryStick3, Network as Network2 } from "./lib-lucide-b6ad05b4.js";
+import { Fragment as Fragment68, jsx as jsx91, jsxs as jsxs85 } from "./lib-preact-3d10af82.js";
 function Current({ vm: { usage, cpus, memory_bytes } }) {
   if (!usage) return null;
-  return /* @__PURE__ */ jsxs83("div", { class: "grid small", children: [
-    /* @__PURE__ */ jsx89(Stat, { label: "CPU", icon: Cpu3, value: percent(usage.cpu_milli, 1e3 * cpus), unit: `of ${plural(cpus, "vCPU")}`, children: /* @__PURE__ */ jsx89(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" }) }),
-    /* @__PURE__ */ jsx89(Stat, { label: "Memory", icon: MemoryStick3, value: bytes(usage.memory_used_bytes), unit: `of ${bytes(memory_bytes)}`, children: /* @__PURE__ */ jsx89(Meter, { label: "Memory", value: usage.memory_used_bytes, max: memory_bytes, text: "" }) }),
-    /* @__PURE__ */ jsx89(Stat, { label: "Disk", icon: HardDrive4, value: rate(usage.disk_read_bytes_s + usage.disk_written_bytes_s), children: /* @__PURE__ */ jsxs83("span", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs85("div", { class: "grid small", children: [
+    /* @__PURE__ */ jsx91(Stat, { label: "CPU", icon: Cpu3, value: percent(usage.cpu_milli, 1e3 * cpus), unit: `of ${plural(cpus, "vCPU")}`, children: /* @__PURE__ */ jsx91(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" }) }),
+    /* @__PURE__ */ jsx91(Stat, { label: "Memory", icon: MemoryStick3, value: bytes(usage.memory_used_bytes), unit: `of ${bytes(memory_bytes)}`, children: /* @__PURE__ */ jsx91(Meter, { label: "Memory", value: usage.memory_used_bytes, max: memory_bytes, text: "" }) }),
+    /* @__PURE__ */ jsx91(Stat, { label: "Disk", icon: HardDrive4, value: rate(usage.disk_read_bytes_s + usage.disk_written_bytes_s), children: /* @__PURE__ */ jsxs85("span", { class: "hint", children: [
       bytes(usage.disk_read_bytes),
       " read, ",
       bytes(usage.disk_written_bytes),
       " written"
     ] }) }),
-    /* @__PURE__ */ jsx89(Stat, { label: "Network", icon: Network2, value: rate(usage.network_received_bytes_s + usage.network_sent_bytes_s), children: /* @__PURE__ */ jsxs83("span", { class: "hint", children: [
+    /* @__PURE__ */ jsx91(Stat, { label: "Network", icon: Network2, value: rate(usage.network_received_bytes_s + usage.network_sent_bytes_s), children: /* @__PURE__ */ jsxs85("span", { class: "hint", children: [
       bytes(usage.network_received_bytes),
       " in, ",
       bytes(usage.network_sent_bytes),
@@ -8821,27 +9046,27 @@ function agentOf({ guest_agent: agent }) {
   return agent.silent_ms === void 0 ? "Not detected" : `Silent for ${duration(agent.silent_ms)}`;
 }
 function Summary2({ vm }) {
-  const tags = vm.tags.map((tag) => /* @__PURE__ */ jsx89("a", { class: "tag", href: url`/vms?tag=${tag}`, children: tag }, tag));
-  const events2 = /* @__PURE__ */ jsx89(Card, { title: "Recent events", flush: true, children: /* @__PURE__ */ jsx89(EventList, { events: vm.events.slice(-6) }) });
-  return /* @__PURE__ */ jsxs83(Fragment67, { children: [
-    /* @__PURE__ */ jsx89(Current, { vm }),
-    /* @__PURE__ */ jsxs83("div", { class: "split", children: [
-      /* @__PURE__ */ jsxs83("div", { class: "stack", children: [
-        vm.description && /* @__PURE__ */ jsx89(Card, { title: "Notes", children: /* @__PURE__ */ jsx89("p", { class: "vm-notes", children: vm.description }) }),
-        vm.template ? /* @__PURE__ */ jsx89(Card, { title: "Template", children: /* @__PURE__ */ jsx89("p", { class: "muted", children: "A template never runs. Each clone of it is a new VM with its own copy of the disks." }) }) : /* @__PURE__ */ jsx89(UsageGraphs, { path: url`/vms/${vm.name}/usage`, cpus: vm.cpus, memoryBytes: vm.memory_bytes }),
+  const tags = vm.tags.map((tag) => /* @__PURE__ */ jsx91("a", { class: "tag", href: url`/vms?tag=${tag}`, children: tag }, tag));
+  const events2 = /* @__PURE__ */ jsx91(Card, { title: "Recent events", flush: true, children: /* @__PURE__ */ jsx91(EventList, { events: vm.events.slice(-6) }) });
+  return /* @__PURE__ */ jsxs85(Fragment68, { children: [
+    /* @__PURE__ */ jsx91(Current, { vm }),
+    /* @__PURE__ */ jsxs85("div", { class: "split", children: [
+      /* @__PURE__ */ jsxs85("div", { class: "stack", children: [
+        vm.description && /* @__PURE__ */ jsx91(Card, { title: "Notes", children: /* @__PURE__ */ jsx91("p", { class: "vm-notes", children: vm.description }) }),
+        vm.template ? /* @__PURE__ */ jsx91(Card, { title: "Template", children: /* @__PURE__ */ jsx91("p", { class: "muted", children: "A template never runs. Each clone of it is a new VM with its own copy of the disks." }) }) : /* @__PURE__ */ jsx91(UsageGraphs, { path: url`/vms/${vm.name}/usage`, cpus: vm.cpus, memoryBytes: vm.memory_bytes }),
         !vm.usage && events2
       ] }),
-      /* @__PURE__ */ jsxs83("div", { class: "stack", children: [
-        /* @__PURE__ */ jsx89(Card, { title: "Details", children: /* @__PURE__ */ jsx89(
+      /* @__PURE__ */ jsxs85("div", { class: "stack", children: [
+        /* @__PURE__ */ jsx91(Card, { title: "Details", children: /* @__PURE__ */ jsx91(
           Facts,
           {
             items: [
-              ["Node", vm.node && /* @__PURE__ */ jsx89(NodeLink, { node: vm.node })],
+              ["Node", vm.node && /* @__PURE__ */ jsx91(NodeLink, { node: vm.node })],
               ["Status", vm.message],
               ["Uptime", vm.usage && duration(1e3 * Math.max(1, vm.usage.uptime_s))],
               ["Size", `${plural(vm.cpus, "vCPU")}, ${bytes(vm.memory_bytes)}`],
               ["ID", vm.vmid],
-              ["Tags", tags.length > 0 && /* @__PURE__ */ jsx89("span", { class: "row wrap", children: tags })],
+              ["Tags", tags.length > 0 && /* @__PURE__ */ jsx91("span", { class: "row wrap", children: tags })],
               ["HA", vm.ha ? "Restarts on another node if its node fails" : "Off"],
               ["Guest agent", agentOf(vm)],
               ["Addresses", vm.guest_agent?.addresses.join(", ")],
@@ -8856,72 +9081,75 @@ function Summary2({ vm }) {
 }
 
 // src/screens/vms/page.tsx
-import { Fragment as Fragment68, jsx as jsx90, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment69, jsx as jsx92, jsxs as jsxs86 } from "./lib-preact-3d10af82.js";
 var tasksOf = (vm, tasks = []) => tasks.filter((task) => task.kind.startsWith("vm.") && task.subject === vm.name);
 function Tasks({ vm }) {
-  return /* @__PURE__ */ jsx90(Card, { flush: true, children: /* @__PURE__ */ jsx90(Loaded, { from: useTasks(1e3), children: ({ tasks }) => tasksOf(vm, tasks).length > 0 ? /* @__PURE__ */ jsx90(TaskTable, { tasks: tasksOf(vm, tasks) }) : /* @__PURE__ */ jsx90(Empty, { icon: ListChecks3, title: "No recent tasks", children: "Starts, migrations and snapshots of this VM appear here with their logs." }) }) });
+  return /* @__PURE__ */ jsx92(Card, { flush: true, children: /* @__PURE__ */ jsx92(Loaded, { from: useTasks(1e3), children: ({ tasks }) => tasksOf(vm, tasks).length > 0 ? /* @__PURE__ */ jsx92(TaskTable, { tasks: tasksOf(vm, tasks) }) : /* @__PURE__ */ jsx92(Empty, { icon: ListChecks3, title: "No recent tasks", children: "Starts, migrations and snapshots of this VM appear here with their logs." }) }) });
 }
 function RunningTask({ id }) {
   const task = useResource(url`/tasks/${id}`, { everyMs: 1e3 }).data;
   if (task?.state !== "running" || !task.progress?.total) return null;
-  return /* @__PURE__ */ jsxs84(Notice, { title: taskTitle(task), children: [
-    /* @__PURE__ */ jsxs84("p", { children: [
+  return /* @__PURE__ */ jsxs86(Notice, { title: taskTitle(task), children: [
+    /* @__PURE__ */ jsxs86("p", { children: [
       capitalize(task.progress.text),
       " \xB7 ",
-      /* @__PURE__ */ jsx90("a", { href: url`/tasks/${id}`, children: "View task" })
+      /* @__PURE__ */ jsx92("a", { href: url`/tasks/${id}`, children: "View task" })
     ] }),
-    /* @__PURE__ */ jsx90(Progress, { label: taskTitle(task), done: task.progress.done, total: task.progress.total })
+    /* @__PURE__ */ jsx92(Progress, { label: taskTitle(task), done: task.progress.done, total: task.progress.total })
   ] });
 }
 var TABS3 = [
   { id: "", label: "Summary", Content: Summary2 },
+  { id: "display", label: "Display", Content: DisplayTab },
   { id: "console", label: "Console", Content: ConsoleTab },
   { id: "hardware", label: "Hardware", Content: Hardware },
   { id: "snapshots", label: "Snapshots", Content: Snapshots },
   { id: "ha", label: "High availability", Content: Placement },
-  { id: "history", label: "History", Content: ({ vm }) => /* @__PURE__ */ jsx90(Changes, { path: documentPath(vm.name), exact: true, vm }) },
+  { id: "history", label: "History", Content: ({ vm }) => /* @__PURE__ */ jsx92(Changes, { path: documentPath(vm.name), exact: true, vm }) },
   { id: "document", label: "Document", Content: DocumentTab },
   { id: "tasks", label: "Tasks", Content: Tasks }
 ];
 function Body2({ vm, name, tab }) {
   const running = tasksOf(vm, useTasks().data?.tasks).filter((task) => task.state === "running");
   const Content = TABS3.find(({ id }) => id === tab)?.Content;
-  const tabs = TABS3.filter(({ id }) => !vm.template || !["console", "ha"].includes(id));
+  const tabs = TABS3.filter(
+    ({ id }) => id === "display" ? showsDisplay(vm) : !vm.template || !["console", "ha"].includes(id)
+  );
   const tone = toneOf(vm.phase);
-  return /* @__PURE__ */ jsxs84(Fragment68, { children: [
-    /* @__PURE__ */ jsx90(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
-    vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && /* @__PURE__ */ jsx90(Notice, { tone: tone === "danger" ? tone : "warn", children: vm.message }),
-    running.map(({ task_id }) => /* @__PURE__ */ jsx90(RunningTask, { id: task_id }, task_id)),
-    Content ? /* @__PURE__ */ jsx90(Content, { vm }, tab) : /* @__PURE__ */ jsx90(Empty, { icon: Compass, title: "A VM has no such page" })
+  return /* @__PURE__ */ jsxs86(Fragment69, { children: [
+    /* @__PURE__ */ jsx92(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
+    vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && /* @__PURE__ */ jsx92(Notice, { tone: tone === "danger" ? tone : "warn", children: vm.message }),
+    running.map(({ task_id }) => /* @__PURE__ */ jsx92(RunningTask, { id: task_id }, task_id)),
+    Content ? /* @__PURE__ */ jsx92(Content, { vm }, tab) : /* @__PURE__ */ jsx92(Empty, { icon: Compass, title: "A VM has no such page" })
   ] });
 }
 function VmPage({ name, tab }) {
   const resource = useVm(name);
   const vm = resource.data;
-  return /* @__PURE__ */ jsxs84(Fragment68, { children: [
-    /* @__PURE__ */ jsx90(
+  return /* @__PURE__ */ jsxs86(Fragment69, { children: [
+    /* @__PURE__ */ jsx92(
       PageHeader,
       {
         title: vm?.name ?? name,
         back: { label: "Virtual machines", href: "/vms" },
-        badges: vm && /* @__PURE__ */ jsxs84(Fragment68, { children: [
-          /* @__PURE__ */ jsx90(VmStatus, { vm }),
-          vm.ha && /* @__PURE__ */ jsx90(Badge, { children: "HA" }),
-          vm.protected && /* @__PURE__ */ jsx90(Badge, { title: "It cannot be deleted", children: "Protected" }),
-          vm.node && !vm.template && /* @__PURE__ */ jsxs84("span", { class: "muted", children: [
+        badges: vm && /* @__PURE__ */ jsxs86(Fragment69, { children: [
+          /* @__PURE__ */ jsx92(VmStatus, { vm }),
+          vm.ha && /* @__PURE__ */ jsx92(Badge, { children: "HA" }),
+          vm.protected && /* @__PURE__ */ jsx92(Badge, { title: "It cannot be deleted", children: "Protected" }),
+          vm.node && !vm.template && /* @__PURE__ */ jsxs86("span", { class: "muted", children: [
             "on ",
             vm.node
           ] })
         ] }),
-        children: vm && /* @__PURE__ */ jsx90(ActionBar, { actions: vmActions(vm), primary: vm.phase !== "started" || vm.paused })
+        children: vm && /* @__PURE__ */ jsx92(ActionBar, { actions: vmActions(vm), primary: vm.phase !== "started" || vm.paused })
       }
     ),
-    /* @__PURE__ */ jsx90(Loaded, { from: resource, children: (vm2) => /* @__PURE__ */ jsx90(Body2, { vm: vm2, name, tab }) })
+    /* @__PURE__ */ jsx92(Loaded, { from: resource, children: (vm2) => /* @__PURE__ */ jsx92(Body2, { vm: vm2, name, tab }) })
   ] });
 }
 
 // src/screens/vms/index.tsx
-import { jsx as jsx91 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx93 } from "./lib-preact-3d10af82.js";
 var mayList = () => can("Vms.Select");
 var openCreatePage = () => ({
   ...action({
@@ -8938,15 +9166,15 @@ var vms = {
   routes: [
     {
       path: "/vms",
-      render: () => /* @__PURE__ */ jsx91(VmList, {}),
+      render: () => /* @__PURE__ */ jsx93(VmList, {}),
       allowed: mayList,
       nav: { label: "Virtual machines", icon: Monitor4, section: "", order: 20 }
     },
-    { path: CREATE_PAGE, render: () => /* @__PURE__ */ jsx91(CreatePage, {}), allowed: () => can("Vms.Create", "any") },
-    { path: "/vms/:vm/console/window", render: ({ vm = "" }) => /* @__PURE__ */ jsx91(ConsoleWindow, { name: vm }), bare: true },
+    { path: CREATE_PAGE, render: () => /* @__PURE__ */ jsx93(CreatePage, {}), allowed: () => can("Vms.Create", "any") },
+    { path: "/vms/:vm/console/window", render: ({ vm = "" }) => /* @__PURE__ */ jsx93(ConsoleWindow, { name: vm }), bare: true },
     {
       path: "/vms/:vm/:tab?",
-      render: ({ vm = "", tab = "" }) => /* @__PURE__ */ jsx91(VmPage, { name: vm, tab }, vm),
+      render: ({ vm = "", tab = "" }) => /* @__PURE__ */ jsx93(VmPage, { name: vm, tab }, vm),
       allowed: mayList
     }
   ],
@@ -8954,21 +9182,21 @@ var vms = {
 };
 
 // src/screens/index.tsx
-import { jsx as jsx92 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx94 } from "./lib-preact-3d10af82.js";
 var general = {
   routes: [
     {
       path: "/",
-      render: () => /* @__PURE__ */ jsx92(Overview, {}),
+      render: () => /* @__PURE__ */ jsx94(Overview, {}),
       nav: { label: "Overview", icon: LayoutDashboard, section: "", order: 10 }
     },
     {
       path: "/tasks",
-      render: () => /* @__PURE__ */ jsx92(TaskList, {}),
+      render: () => /* @__PURE__ */ jsx94(TaskList, {}),
       allowed: () => can("Tasks.List"),
       nav: { label: "Tasks", icon: ListChecks4, section: "", order: 30 }
     },
-    { path: "/tasks/:id", render: ({ id = "" }) => /* @__PURE__ */ jsx92(TaskPage, { id }, id), allowed: () => can("Tasks.List") }
+    { path: "/tasks/:id", render: ({ id = "" }) => /* @__PURE__ */ jsx94(TaskPage, { id }, id), allowed: () => can("Tasks.List") }
   ]
 };
 var AREAS = [general, vms, cluster];
@@ -8977,13 +9205,13 @@ var isAllowed = (route) => route.allowed?.() ?? true;
 var navigation = () => ROUTES.filter(isAllowed).flatMap(({ nav, path }) => nav ? [{ ...nav, href: path.replace(/\/:.*/, "") }] : []).sort((a, b) => a.order - b.order);
 
 // src/shell/palette.tsx
-import { HardDrive as HardDrive5, LogOut as LogOut2, Monitor as Monitor6, Search as Search3, Server as Server3, Zap } from "./lib-lucide-d608d3c3.js";
-import { Fragment as Fragment69 } from "./lib-preact-3d10af82.js";
-import { useEffect as useEffect17, useState as useState23 } from "./lib-preact-3d10af82.js";
+import { HardDrive as HardDrive5, LogOut as LogOut2, Monitor as Monitor6, Search as Search3, Server as Server3, Zap } from "./lib-lucide-b6ad05b4.js";
+import { Fragment as Fragment70 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect18, useState as useState24 } from "./lib-preact-3d10af82.js";
 
 // src/shell/sidebar.tsx
-import { ChevronsUpDown, LogOut, UserRound } from "./lib-lucide-d608d3c3.js";
-import { jsx as jsx93, jsxs as jsxs85 } from "./lib-preact-3d10af82.js";
+import { ChevronsUpDown, LogOut, UserRound } from "./lib-lucide-b6ad05b4.js";
+import { jsx as jsx95, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
 function leave2() {
   logOut().catch((error) => toast({ title: "Logging out failed", tone: "danger", body: messageOf(error) }));
 }
@@ -8991,7 +9219,7 @@ function Account() {
   const me = session.value;
   if (!me) return null;
   const name = me.full_name || me.user.replace(/@local$/, "");
-  return /* @__PURE__ */ jsxs85(
+  return /* @__PURE__ */ jsxs87(
     Menu,
     {
       label: "Account",
@@ -9003,13 +9231,13 @@ function Account() {
         { label: "Log out", icon: LogOut, onSelect: leave2 }
       ],
       children: [
-        /* @__PURE__ */ jsx93("span", { class: "visually-hidden", children: "Account:" }),
-        /* @__PURE__ */ jsx93("span", { class: "avatar", "aria-hidden": "true", children: Array.from(name)[0] }),
-        /* @__PURE__ */ jsxs85("span", { class: "grow truncate", children: [
+        /* @__PURE__ */ jsx95("span", { class: "visually-hidden", children: "Account:" }),
+        /* @__PURE__ */ jsx95("span", { class: "avatar", "aria-hidden": "true", children: Array.from(name)[0] }),
+        /* @__PURE__ */ jsxs87("span", { class: "grow truncate", children: [
           name,
-          /* @__PURE__ */ jsx93("small", { children: capitalize(me.role) || (me.grants.length > 0 ? "Granted VMs only" : "No role") })
+          /* @__PURE__ */ jsx95("small", { children: capitalize(me.role) || (me.grants.length > 0 ? "Granted VMs only" : "No role") })
         ] }),
-        /* @__PURE__ */ jsx93(ChevronsUpDown, {})
+        /* @__PURE__ */ jsx95(ChevronsUpDown, {})
       ]
     }
   );
@@ -9017,35 +9245,35 @@ function Account() {
 function Sidebar() {
   const entries2 = navigation();
   const isCurrent = (href) => currentPath.value === href || currentPath.value.startsWith(`${href}/`);
-  return /* @__PURE__ */ jsxs85("aside", { class: "sidebar", children: [
-    /* @__PURE__ */ jsxs85("a", { class: "brand", href: "/", children: [
-      /* @__PURE__ */ jsx93("img", { src: "/favicon.svg", alt: "", width: 32, height: 32 }),
-      /* @__PURE__ */ jsxs85("span", { class: "grow", children: [
-        /* @__PURE__ */ jsx93("strong", { children: "Holdfast" }),
-        /* @__PURE__ */ jsxs85("small", { class: "truncate", children: [
+  return /* @__PURE__ */ jsxs87("aside", { class: "sidebar", children: [
+    /* @__PURE__ */ jsxs87("a", { class: "brand", href: "/", children: [
+      /* @__PURE__ */ jsx95("img", { src: "/favicon.svg", alt: "", width: 32, height: 32 }),
+      /* @__PURE__ */ jsxs87("span", { class: "grow", children: [
+        /* @__PURE__ */ jsx95("strong", { children: "Holdfast" }),
+        /* @__PURE__ */ jsxs87("small", { class: "truncate", children: [
           session.value?.cluster,
           " \xB7 ",
           session.value?.node
         ] })
       ] })
     ] }),
-    /* @__PURE__ */ jsx93("nav", { "aria-label": "Main", children: SECTIONS.map((section) => {
+    /* @__PURE__ */ jsx95("nav", { "aria-label": "Main", children: SECTIONS.map((section) => {
       const links = entries2.filter((entry) => entry.section === section);
-      return links.length > 0 && /* @__PURE__ */ jsxs85("div", { children: [
-        section && /* @__PURE__ */ jsx93("div", { class: "nav-section", children: section }),
-        links.map(({ href, label, icon: Icon }) => /* @__PURE__ */ jsxs85("a", { class: "nav-link", href, "aria-current": isCurrent(href) ? "page" : void 0, children: [
-          /* @__PURE__ */ jsx93(Icon, {}),
+      return links.length > 0 && /* @__PURE__ */ jsxs87("div", { children: [
+        section && /* @__PURE__ */ jsx95("div", { class: "nav-section", children: section }),
+        links.map(({ href, label, icon: Icon }) => /* @__PURE__ */ jsxs87("a", { class: "nav-link", href, "aria-current": isCurrent(href) ? "page" : void 0, children: [
+          /* @__PURE__ */ jsx95(Icon, {}),
           label
         ] }, href))
       ] }, section);
     }) }),
-    /* @__PURE__ */ jsx93(Account, {})
+    /* @__PURE__ */ jsx95(Account, {})
   ] });
 }
 
 // src/shell/topbar.tsx
-import { ListChecks as ListChecks5, LoaderCircle as LoaderCircle3, Menu as MenuIcon, Monitor as Monitor5, Moon, Search as Search2, Sun } from "./lib-lucide-d608d3c3.js";
-import { jsx as jsx94, jsxs as jsxs86 } from "./lib-preact-3d10af82.js";
+import { ListChecks as ListChecks5, LoaderCircle as LoaderCircle3, Menu as MenuIcon, Monitor as Monitor5, Moon, Search as Search2, Sun } from "./lib-lucide-b6ad05b4.js";
+import { jsx as jsx96, jsxs as jsxs88 } from "./lib-preact-3d10af82.js";
 var THEMES = [
   ["system", "System theme", Monitor5],
   ["light", "Light theme", Sun],
@@ -9060,7 +9288,7 @@ var themeItems = () => THEMES.map(([value, label, icon]) => ({
 function RunningTasks() {
   const running = useTasks().data?.tasks.filter((task) => task.state === "running") ?? [];
   if (running.length === 0) return null;
-  return /* @__PURE__ */ jsxs86(
+  return /* @__PURE__ */ jsxs88(
     Menu,
     {
       label: `${running.length} running`,
@@ -9073,28 +9301,28 @@ function RunningTasks() {
         { label: "All tasks", icon: ListChecks5, onSelect: () => navigate("/tasks") }
       ],
       children: [
-        /* @__PURE__ */ jsx94(LoaderCircle3, { class: "spin toned tone-info" }),
+        /* @__PURE__ */ jsx96(LoaderCircle3, { class: "spin toned tone-info" }),
         running.length,
         " ",
-        /* @__PURE__ */ jsx94("span", { class: "wide-only", children: "running" })
+        /* @__PURE__ */ jsx96("span", { class: "wide-only", children: "running" })
       ]
     }
   );
 }
 function Topbar(props) {
-  return /* @__PURE__ */ jsxs86("header", { class: "topbar", children: [
-    /* @__PURE__ */ jsx94(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
-    /* @__PURE__ */ jsxs86(Button, { class: "search-button", icon: Search2, onClick: props.onSearch, children: [
-      /* @__PURE__ */ jsx94("span", { class: "grow truncate", children: "Search or run a command" }),
-      /* @__PURE__ */ jsx94("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
+  return /* @__PURE__ */ jsxs88("header", { class: "topbar", children: [
+    /* @__PURE__ */ jsx96(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
+    /* @__PURE__ */ jsxs88(Button, { class: "search-button", icon: Search2, onClick: props.onSearch, children: [
+      /* @__PURE__ */ jsx96("span", { class: "grow truncate", children: "Search or run a command" }),
+      /* @__PURE__ */ jsx96("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
     ] }),
-    /* @__PURE__ */ jsx94(RunningTasks, {}),
-    /* @__PURE__ */ jsx94(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx94(Moon, {}) : /* @__PURE__ */ jsx94(Sun, {}) })
+    /* @__PURE__ */ jsx96(RunningTasks, {}),
+    /* @__PURE__ */ jsx96(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx96(Moon, {}) : /* @__PURE__ */ jsx96(Sun, {}) })
   ] });
 }
 
 // src/shell/palette.tsx
-import { jsx as jsx95, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx97, jsxs as jsxs89 } from "./lib-preact-3d10af82.js";
 var PER_GROUP = 8;
 var WITH_ACTIONS = 3;
 var ofActions = (actions2) => actions2.filter((action2) => action2.offered && !action2.blocked).map((action2) => ({
@@ -9145,11 +9373,11 @@ function useEntries(text) {
   ).sort((a, b) => Number(b.some(exact)) - Number(a.some(exact))).flat();
 }
 function Palette({ onClose }) {
-  const [text, setText] = useState23("");
-  const [wanted, setWanted] = useState23(0);
+  const [text, setText] = useState24("");
+  const [wanted, setWanted] = useState24(0);
   const entries2 = useEntries(text);
   const active = Math.min(wanted, entries2.length - 1);
-  useEffect17(() => document.getElementById(`palette-${active}`)?.scrollIntoView({ block: "nearest" }), [active]);
+  useEffect18(() => document.getElementById(`palette-${active}`)?.scrollIntoView({ block: "nearest" }), [active]);
   const choose = (entry) => {
     if (!entry) return;
     onClose();
@@ -9162,10 +9390,10 @@ function Palette({ onClose }) {
     else return;
     event.preventDefault();
   };
-  return /* @__PURE__ */ jsxs87(Modal, { label: "Command palette", class: "palette", light: true, onClose, children: [
-    /* @__PURE__ */ jsxs87("div", { class: "palette-input", children: [
-      /* @__PURE__ */ jsx95(Search3, { class: "muted" }),
-      /* @__PURE__ */ jsx95(
+  return /* @__PURE__ */ jsxs89(Modal, { label: "Command palette", class: "palette", light: true, onClose, children: [
+    /* @__PURE__ */ jsxs89("div", { class: "palette-input", children: [
+      /* @__PURE__ */ jsx97(Search3, { class: "muted" }),
+      /* @__PURE__ */ jsx97(
         "input",
         {
           type: "text",
@@ -9185,14 +9413,14 @@ function Palette({ onClose }) {
           }
         }
       ),
-      /* @__PURE__ */ jsx95("kbd", { children: "Esc" })
+      /* @__PURE__ */ jsx97("kbd", { children: "Esc" })
     ] }),
-    entries2.length === 0 && /* @__PURE__ */ jsxs87("p", { class: "empty muted", role: "status", children: [
+    entries2.length === 0 && /* @__PURE__ */ jsxs89("p", { class: "empty muted", role: "status", children: [
       "Nothing matches \u201C",
       text,
       "\u201D."
     ] }),
-    /* @__PURE__ */ jsx95(
+    /* @__PURE__ */ jsx97(
       "div",
       {
         id: "palette-results",
@@ -9200,9 +9428,9 @@ function Palette({ onClose }) {
         role: "listbox",
         "aria-label": "Results",
         hidden: entries2.length === 0,
-        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs87(Fragment69, { children: [
-          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx95("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
-          /* @__PURE__ */ jsxs87(
+        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs89(Fragment70, { children: [
+          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx97("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
+          /* @__PURE__ */ jsxs89(
             "div",
             {
               id: `palette-${index}`,
@@ -9211,9 +9439,9 @@ function Palette({ onClose }) {
               onPointerMove: () => setWanted(index),
               onClick: () => choose(entry),
               children: [
-                entry.icon && /* @__PURE__ */ jsx95(entry.icon, {}),
-                /* @__PURE__ */ jsx95("span", { class: "grow truncate", children: entry.label }),
-                /* @__PURE__ */ jsx95("span", { class: "muted mono truncate wide-only", children: entry.hint })
+                entry.icon && /* @__PURE__ */ jsx97(entry.icon, {}),
+                /* @__PURE__ */ jsx97("span", { class: "grow truncate", children: entry.label }),
+                /* @__PURE__ */ jsx97("span", { class: "muted mono truncate wide-only", children: entry.hint })
               ]
             }
           )
@@ -9224,52 +9452,52 @@ function Palette({ onClose }) {
 }
 
 // src/shell/shell.tsx
-import { Fragment as Fragment70, jsx as jsx96, jsxs as jsxs88 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment71, jsx as jsx98, jsxs as jsxs90 } from "./lib-preact-3d10af82.js";
 function Banner() {
   useLiveSession();
   if (!connected.value) {
-    return /* @__PURE__ */ jsx96(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
+    return /* @__PURE__ */ jsx98(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
   }
-  return readOnly.value ? /* @__PURE__ */ jsx96(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
+  return readOnly.value ? /* @__PURE__ */ jsx98(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
 }
 function Boundary({ children }) {
   const [error, reset] = useErrorBoundary((thrown) => reportError(thrown));
-  useEffect18(reset, [currentPath.value]);
-  if (!error) return /* @__PURE__ */ jsx96(Fragment70, { children });
-  return /* @__PURE__ */ jsx96(
+  useEffect19(reset, [currentPath.value]);
+  if (!error) return /* @__PURE__ */ jsx98(Fragment71, { children });
+  return /* @__PURE__ */ jsx98(
     Empty,
     {
       icon: Bug,
       tone: "danger",
       title: "This page failed",
-      action: /* @__PURE__ */ jsx96(Button, { onClick: () => location.reload(), children: "Reload" }),
+      action: /* @__PURE__ */ jsx98(Button, { onClick: () => location.reload(), children: "Reload" }),
       children: messageOf(error)
     }
   );
 }
 function currentScreen() {
-  const home = /* @__PURE__ */ jsx96(Button, { href: "/", children: "Go to the overview" });
+  const home = /* @__PURE__ */ jsx98(Button, { href: "/", children: "Go to the overview" });
   for (const route of ROUTES) {
     const params = match(route.path, currentPath.value);
     if (!params) continue;
     if (isAllowed(route)) return { content: route.render(params), bare: route.bare };
     return {
-      content: /* @__PURE__ */ jsxs88(Fragment70, { children: [
-        /* @__PURE__ */ jsx96(PageHeader, { title: "No access" }),
-        /* @__PURE__ */ jsx96(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
+      content: /* @__PURE__ */ jsxs90(Fragment71, { children: [
+        /* @__PURE__ */ jsx98(PageHeader, { title: "No access" }),
+        /* @__PURE__ */ jsx98(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
       ] })
     };
   }
   return {
-    content: /* @__PURE__ */ jsxs88(Fragment70, { children: [
-      /* @__PURE__ */ jsx96(PageHeader, { title: "Page not found" }),
-      /* @__PURE__ */ jsx96(Empty, { icon: Compass2, title: "There is nothing at this address", action: home })
+    content: /* @__PURE__ */ jsxs90(Fragment71, { children: [
+      /* @__PURE__ */ jsx98(PageHeader, { title: "Page not found" }),
+      /* @__PURE__ */ jsx98(Empty, { icon: Compass2, title: "There is nothing at this address", action: home })
     ] })
   };
 }
-var OpenDialog = () => /* @__PURE__ */ jsx96(Fragment70, { children: actionDialog.value });
+var OpenDialog = () => /* @__PURE__ */ jsx98(Fragment71, { children: actionDialog.value });
 function useShortcuts(openPalette) {
-  useEffect18(() => {
+  useEffect19(() => {
     const onKeyDown = (event) => {
       const within = (selector) => event.target instanceof Element && event.target.closest(selector);
       if (event.defaultPrevented || within("dialog, .xterm")) return;
@@ -9285,41 +9513,41 @@ function useShortcuts(openPalette) {
   }, []);
 }
 function Shell() {
-  const [overlay, setOverlay] = useState24();
-  const main = useRef10(null);
+  const [overlay, setOverlay] = useState25();
+  const main = useRef11(null);
   const close = () => setOverlay(void 0);
-  useEffect18(followNotices, []);
-  useEffect18(() => () => void (actionDialog.value = void 0), []);
-  useEffect18(close, [currentPath.value]);
+  useEffect19(followNotices, []);
+  useEffect19(() => () => void (actionDialog.value = void 0), []);
+  useEffect19(close, [currentPath.value]);
   useShortcuts(() => setOverlay("palette"));
   const { content, bare } = currentScreen();
-  return /* @__PURE__ */ jsxs88(Fragment70, { children: [
-    bare ? /* @__PURE__ */ jsxs88("main", { children: [
-      /* @__PURE__ */ jsx96(Banner, {}),
-      /* @__PURE__ */ jsx96(Boundary, { children: content })
-    ] }) : /* @__PURE__ */ jsxs88("div", { class: "shell", children: [
-      /* @__PURE__ */ jsx96(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
-      /* @__PURE__ */ jsx96(Sidebar, {}),
-      /* @__PURE__ */ jsxs88("div", { children: [
-        /* @__PURE__ */ jsx96(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
-        /* @__PURE__ */ jsxs88("main", { ref: main, class: "page stack", tabIndex: -1, children: [
-          /* @__PURE__ */ jsx96(Banner, {}),
-          /* @__PURE__ */ jsx96(Boundary, { children: content })
+  return /* @__PURE__ */ jsxs90(Fragment71, { children: [
+    bare ? /* @__PURE__ */ jsxs90("main", { children: [
+      /* @__PURE__ */ jsx98(Banner, {}),
+      /* @__PURE__ */ jsx98(Boundary, { children: content })
+    ] }) : /* @__PURE__ */ jsxs90("div", { class: "shell", children: [
+      /* @__PURE__ */ jsx98(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
+      /* @__PURE__ */ jsx98(Sidebar, {}),
+      /* @__PURE__ */ jsxs90("div", { children: [
+        /* @__PURE__ */ jsx98(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
+        /* @__PURE__ */ jsxs90("main", { ref: main, class: "page stack", tabIndex: -1, children: [
+          /* @__PURE__ */ jsx98(Banner, {}),
+          /* @__PURE__ */ jsx98(Boundary, { children: content })
         ] })
       ] })
     ] }),
-    overlay === "palette" && /* @__PURE__ */ jsx96(Palette, { onClose: close }),
-    overlay === "navigation" && /* @__PURE__ */ jsx96(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx96(Sidebar, {}) }),
-    /* @__PURE__ */ jsx96(OpenDialog, {}),
-    /* @__PURE__ */ jsx96(Toasts, {})
+    overlay === "palette" && /* @__PURE__ */ jsx98(Palette, { onClose: close }),
+    overlay === "navigation" && /* @__PURE__ */ jsx98(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx98(Sidebar, {}) }),
+    /* @__PURE__ */ jsx98(OpenDialog, {}),
+    /* @__PURE__ */ jsx98(Toasts, {})
   ] });
 }
 
 // src/main.tsx
-import { jsx as jsx97 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx99 } from "./lib-preact-3d10af82.js";
 var user = computed3(() => session.value?.user);
 function App() {
-  return user.value === void 0 ? /* @__PURE__ */ jsx97(Login, {}) : /* @__PURE__ */ jsx97(Shell, {}, user.value);
+  return user.value === void 0 ? /* @__PURE__ */ jsx99(Login, {}) : /* @__PURE__ */ jsx99(Shell, {}, user.value);
 }
 startRouter();
-render(/* @__PURE__ */ jsx97(App, {}), document.getElementById("app") ?? document.body);
+render(/* @__PURE__ */ jsx99(App, {}), document.getElementById("app") ?? document.body);
