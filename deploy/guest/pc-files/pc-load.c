@@ -157,8 +157,9 @@ static void screen(void)
         uint32_t *line = (uint32_t *)(pixels + steps % mode.yres * layout.line_length);
         for (unsigned x = 0; x < mode.xres; x++)
             line[x] = (steps + 1) * 0x9e3779 & 0xffffff;
+        /* Copies the line now. Linux's timer can copy a page in the middle of a write, and then miss the rest. */
+        fsync(frame);
     } while (step(100));
-    fsync(frame);
 }
 
 static void interrupts(int device)
@@ -178,6 +179,9 @@ static void rtc(void)
 
 static void hpet(void)
 {
+    /* Each open takes a comparator. Linux assumes that the first two use the legacy route, which this HPET lacks. */
+    open_device("/dev/hpet", O_RDONLY);
+    open_device("/dev/hpet", O_RDONLY);
     int device = open_device("/dev/hpet", O_RDONLY);
     check(!ioctl(device, HPET_IRQFREQ, 4) && !ioctl(device, HPET_IE_ON, 0), "cannot enable the interrupt");
     interrupts(device);
