@@ -159,6 +159,10 @@ fn run(
         Hooks { control, id, cancel, events: events.clone(), overhead, steps, handover };
     match migrate(&control.moving(), &mut connector, options, &mut hooks) {
         Ok(migrated) => {
+            // After post-copy, they would be too old.
+            if migrated.downtime.is_some() && !options.post_copy {
+                control.machine.pci().forward_frames();
+            }
             let (bytes, rounds) = (migrated.bytes, migrated.rounds);
             let downtime_ms = migrated.downtime.map(|downtime| downtime.as_millis());
             tracing::info!(
@@ -253,6 +257,9 @@ impl SourceHooks for Hooks<'_> {
 
     fn handed_over(&mut self, downtime: Option<Duration>) {
         let Handover::Given(so_far) = self.handover else { return };
+        if downtime.is_some() {
+            self.control.machine.pci().forward_frames();
+        }
         let downtime = downtime.unwrap_or_default();
         std::thread::sleep(downtime.min(CATCH_UP_MAX));
         let (downtime_ms, downtime_us) = (millis(downtime), micros(downtime));

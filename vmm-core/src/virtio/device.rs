@@ -228,6 +228,8 @@ pub trait VirtioDevice: Send + std::fmt::Debug {
     fn unlock(&mut self) -> Result<(), super::ImageError> {
         Ok(())
     }
+    /// Sends the frames that wait for the guest to where it runs now. Only called while stopped.
+    fn forward_frames(&mut self) {}
     /// Asks the guest's network stack to announce itself, if the device can.
     fn announce(&mut self, _signal: &Signal) {}
     /// The device's own state beside its queues; only called while stopped. Empty when it has none.

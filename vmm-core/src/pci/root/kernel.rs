@@ -77,6 +77,13 @@ impl PciRoot {
         paused.for_each(VirtioPci::prepare_resume);
     }
 
+    /// On a migration's source, once the guest runs on the target: forwards what its virtio NICs received in the pause.
+    pub fn forward_frames(&self) {
+        let mut functions = self.lock();
+        let paused = functions.virtio().filter(|function| function.is_paused());
+        paused.for_each(|function| function.device_mut().forward_frames());
+    }
+
     /// How the network cards are served, in order, but for those where that changes just now. `None`: the bus is busy.
     #[must_use]
     pub fn nics(&self) -> Option<Vec<NicStatus>> {

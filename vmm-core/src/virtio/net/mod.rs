@@ -13,6 +13,7 @@
 
 mod control;
 mod engine;
+mod forward;
 mod kernel;
 mod pairs;
 mod receive;
@@ -256,6 +257,10 @@ impl VirtioDevice for Net {
 
     fn vectors_changed(&mut self) {
         lock(&self.pairs).set_vectors();
+    }
+
+    fn forward_frames(&mut self) {
+        lock(&self.pairs).taps().for_each(|queue| forward::forward(queue, self.mac));
     }
 
     fn announce(&mut self, signal: &Signal) {

@@ -100,6 +100,11 @@ impl Pairs {
         u16::try_from(self.pairs.len()).unwrap_or(u16::MAX)
     }
 
+    /// The tap's queues that receive frames.
+    pub(super) fn taps(&self) -> impl Iterator<Item = &TapQueue> {
+        self.pairs.iter().filter(|pair| pair.attached).map(|pair| &*pair.tap)
+    }
+
     /// How many the driver uses.
     pub(super) fn used(&self) -> u16 {
         self.used
