@@ -25,8 +25,10 @@ fn ring_start(ring: u32) -> u32 {
     0x1_0000 + ring * 0x1000
 }
 
+type Submitted = Vec<(u64, Option<Transfer>)>;
+
 #[derive(Debug, Clone, Default)]
-struct FakeRemote(Arc<Mutex<Vec<(u64, Option<Transfer>)>>>);
+struct FakeRemote(Arc<Mutex<Submitted>>);
 
 impl Remote for FakeRemote {
     fn speed(&self) -> Speed {
