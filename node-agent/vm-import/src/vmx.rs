@@ -209,7 +209,7 @@ fn uuid(value: &str) -> String {
 fn consequence(device: &str, property: &str) -> &'static str {
     match (device, property) {
         ("virtualhw", _) | (_, "pcislotnumber") => draft::MACHINE,
-        ("numa", _) => draft::TOPOLOGY,
+        ("numa", _) => draft::NUMA,
         ("ide" | "scsi" | "sata" | "nvme", "virtualdev") => draft::CONTROLLER,
         ("svga" | "mks", _) => draft::DISPLAY,
         ("serial", _) => draft::SERIAL,

@@ -41,7 +41,9 @@ pub(crate) async fn resize_disk(
 ) -> Result<String, Failure> {
     let (subject, document) = Subject::find(vms, vm).await?;
     crate::vms::template::refuse(&vms.store, vm, "have a disk resized").await?;
-    let disk = find_disk(&parse(vm, &document)?, &request.disk)?.clone();
+    let spec = parse(vm, &document)?;
+    let disk = find_disk(&spec, &request.disk)?.clone();
+    let is_sata = spec.bus_of(&disk) == proto::DiskBus::Sata;
     if disk.format != DiskFormat::Raw {
         let cause = format!("disk `{}` is a qcow2 image, and only raw disks can grow", disk.image);
         return Err(Failure::new(Reason::FailedPrecondition, cause)
@@ -51,7 +53,7 @@ pub(crate) async fn resize_disk(
     let (vms_, request, user) = (vms.clone(), request.clone(), caller.user.clone());
     vms.tasks.start("vm.disk-resize", vm.as_str(), &caller.user, move |task| async move {
         let _copying = copying;
-        run(&vms_, &task, &subject, disk, request, &user).await
+        run(&vms_, &task, &subject, (disk, is_sata), request, &user).await
     })
 }
 
@@ -59,7 +61,7 @@ async fn run(
     vms: &Vms,
     task: &TaskContext,
     subject: &Subject,
-    disk: DiskSpec,
+    (disk, is_sata): (DiskSpec, bool),
     request: ResizeDiskRequest,
     user: &str,
 ) -> TaskResult {
@@ -87,7 +89,8 @@ async fn run(
         Failure::new(failure.reason(), cause)
             .with_remedy_after("; ", format!("run `clusterctl vm disk resize {vm} {image} {size}`"))
     })?;
-    task.log(format!("{vm}: disk {image} has {size}; now grow its partition and file system"));
+    let first = if running && is_sata { "reboot the guest, then" } else { "now" };
+    task.log(format!("{vm}: disk {image} has {size}; {first} grow its partition and file system"));
     Ok(None)
 }
 

@@ -13,6 +13,7 @@ pub(crate) const MACHINE: &str =
 pub(crate) const OWN_SLOTS: &str =
     "each disk and NIC gets a PCI slot of its own, so PCI addresses and NIC names can change";
 pub(crate) const TOPOLOGY: &str = "the number of vCPUs is kept, but not their topology";
+pub(crate) const NUMA: &str = "the guest sees one NUMA node";
 pub(crate) const SMBIOS: &str =
     "the guest does not see this SMBIOS data; licenses that are bound to it need activation";
 pub(crate) const CLOCK: &str = "the guest's real-time clock runs in UTC";

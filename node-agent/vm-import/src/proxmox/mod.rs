@@ -156,7 +156,7 @@ fn consequence(key: &str) -> &'static str {
         "scsihw" => draft::CONTROLLER,
         "keyboard" | "tablet" | "spice_enhancements" => draft::DISPLAY,
         "audio" | "vmgenid" => draft::NO_DEVICE,
-        "numa" => draft::TOPOLOGY,
+        "numa" => draft::NUMA,
         "startdate" => draft::CLOCK,
         "balloon" | "shares" => "the guest always has all of its memory",
         "cpulimit" | "cpuunits" | "affinity" => "vCPUs are not limited, weighted or pinned",
