@@ -760,6 +760,50 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/mappings": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List mappings of PCI and USB devices
+         * @description Lists the mappings and the VMs that use them.
+         */
+        get: operations["get_mappings"];
+        put?: never;
+        /**
+         * Create a mapping
+         * @description Adds a mapping. No device is touched until a VM starts with it.
+         */
+        post: operations["post_mappings"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/mappings/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Delete a mapping
+         * @description Removes a mapping. Refused while a VM uses it.
+         */
+        delete: operations["delete_mappings_by_name"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/networks": {
         parameters: {
             query?: never;
@@ -870,6 +914,26 @@ export interface paths {
          * @description Tests what VMs, migration and failover need of a node. Also works before the node is in a cluster.
          */
         post: operations["post_nodes_check"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/nodes/{node}/devices": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List a node's PCI and USB devices
+         * @description Lists the PCI and USB devices of a node, and whether a VM can be given each.
+         */
+        get: operations["get_nodes_devices"];
+        put?: never;
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -1720,6 +1784,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/vms/{vm}/display": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Open the graphical console
+         * @description A WebSocket that carries one RFB (VNC) session in binary frames, with the security type None. It closes when the VM stops or migrates.
+         */
+        get: operations["get_vms_display"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/vms/{vm}/explain": {
         parameters: {
             query?: never;
@@ -1976,6 +2060,46 @@ export interface paths {
         put?: never;
         /** Resume a paused VM */
         post: operations["post_vms_resume"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/vms/{vm}/screenshot": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Take a screenshot
+         * @description Returns the current screen as a PNG image.
+         */
+        get: operations["get_vms_screenshot"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/vms/{vm}/send-keys": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Press keys or type text
+         * @description Presses keys, or types text, on the VM's keyboard.
+         */
+        post: operations["post_vms_send_keys"];
         delete?: never;
         options?: never;
         head?: never;
@@ -2686,6 +2810,14 @@ export interface components {
             /** @description empty: the caller. Only administrators can name another user */
             user?: string;
         };
+        CreateMappingRequest: {
+            /** @description 1 to 256, all PCI or all USB */
+            devices?: components["schemas"]["MappedDeviceInput"][];
+            /** @description VENDOR:PRODUCT; empty: the nodes are asked, and must have the devices */
+            id?: string;
+            name?: string;
+            notes?: string;
+        };
         CreateNetworkRequest: {
             /** @description also if a node lacks the uplink, or has an address on it other than its own */
             force?: boolean;
@@ -2748,6 +2880,7 @@ export interface components {
         };
         DeleteGroupResponse: Record<string, never>;
         DeleteImageResponse: Record<string, never>;
+        DeleteMappingResponse: Record<string, never>;
         DeleteNetworkResponse: Record<string, never>;
         DeletePoolResponse: Record<string, never>;
         DeleteUserResponse: Record<string, never>;
@@ -2787,6 +2920,13 @@ export interface components {
             standing: string;
             /** @description As the node reports it: up-to-date | syncing | verifying | inconsistent | waiting | failed | missing | unreachable */
             state: string;
+        };
+        DisplayOutput: {
+            /**
+             * Format: byte
+             * @description RFB, from the server
+             */
+            data: string;
         };
         /** @description A file of the configuration. */
         Document: {
@@ -3212,6 +3352,31 @@ export interface components {
              */
             next_before_revision: number;
         };
+        HostDevice: {
+            address: string;
+            /** @description the PCI class, or the USB product name */
+            description: string;
+            /** @description the node's driver for it, if any */
+            driver: string;
+            /** @description VENDOR:PRODUCT */
+            id: string;
+            /**
+             * Format: int64
+             * @description PCI only
+             */
+            iommu_group?: number;
+            /** @description pci or usb */
+            kind: string;
+            /** @description the mapping that lists it, if any */
+            mapping: string;
+            /** @description why no VM can be given it, and the remedy; empty: none */
+            obstacle: string;
+            /** @description the VM that has it now, if any */
+            vm: string;
+        };
+        HostDeviceList: {
+            devices: components["schemas"]["HostDevice"][];
+        };
         /** @description The sensor that is closest to its limit, or beyond it. */
         HotSensor: {
             /** Format: int32 */
@@ -3434,6 +3599,57 @@ export interface components {
         LogoutResponse: Record<string, never>;
         ManageResponse: {
             requested: string;
+        };
+        MappedDevice: {
+            /** @description a PCI address such as 0000:01:00.0, or a USB port such as 1-2.4 */
+            address: string;
+            node: string;
+        };
+        MappedDeviceInput: {
+            /** @description a PCI address such as 0000:01:00.0, or a USB port such as 1-2.4 */
+            address?: string;
+            node?: string;
+        };
+        Mapping: {
+            devices: components["schemas"]["MappedDevice"][];
+            /** @description VENDOR:PRODUCT */
+            id: string;
+            /** @description pci or usb; empty: the entry is unreadable */
+            kind: string;
+            name: string;
+            notes: string;
+            /** @description the VMs whose documents name it */
+            vms: string[];
+        };
+        MappingList: {
+            mappings: components["schemas"]["Mapping"][];
+        };
+        /**
+         * mappings.toml
+         * @description Names for the PCI and USB devices of nodes. A VM asks for a mapping, and gets one of its free devices on the node where it starts.
+         */
+        MappingsDocument: {
+            /** @description One table per mapping, for example `[mappings.hba]`. Changes take effect when a VM starts. Constraint: at most 1000 mappings. Default: none. */
+            mappings?: {
+                [key: string]: {
+                    /** @description Vendor and product ID, as `clusterctl mapping devices` shows them, for example "8086:10d3". A device with another ID is never given to a VM, because addresses can change when hardware is added. Constraint: VENDOR:PRODUCT, each 4 lower-case hexadecimal digits. */
+                    id: string;
+                    /**
+                     * @description The bus that the devices are on.
+                     * @enum {string}
+                     */
+                    kind: "pci" | "usb";
+                    /** @description The devices of each node: PCI addresses such as `{ node1 = ["0000:01:00.0"] }`, or USB ports such as `{ node1 = ["1-2.4"] }`. Each device serves one VM at a time. Constraint: at most 256 devices on each node. Default: none. */
+                    nodes?: {
+                        [key: string]: string[];
+                    };
+                    /**
+                     * @description Free-form notes. Constraint: at most 4096 bytes.
+                     * @default
+                     */
+                    notes?: string;
+                };
+            };
         };
         Measurements: {
             /** @description empty without a quorum */
@@ -4333,9 +4549,24 @@ export interface components {
                 };
             };
         };
+        ScreenshotResponse: {
+            /** Format: int64 */
+            height: number;
+            /** Format: byte */
+            png: string;
+            /** Format: int64 */
+            width: number;
+        };
         SecretRef: {
             name: string;
         };
+        SendKeysRequest: {
+            /** @description pressed one after the other: a key such as `enter`, or a combination such as `ctrl-alt-delete` */
+            keys?: string[];
+            /** @description typed before `keys`, as on a US keyboard */
+            text?: string;
+        };
+        SendKeysResponse: Record<string, never>;
         /** @description Who the caller is, and the caller's rights now. A token's role limit is already applied. */
         Session: {
             /** @description allowed without a grant, such as `Vms.Start` */
@@ -4840,6 +5071,8 @@ export interface components {
             /** Format: int64 */
             cpus: number;
             description: string;
+            /** @description it has a graphical console */
+            display: boolean;
             document: string;
             /** @description newest last: what happened to it and why */
             events: string[];
@@ -4897,6 +5130,8 @@ export interface components {
             vmid?: number;
         };
         VmCreateHeader: {
+            /** @description virtio, scsi or sata; empty: the default for the document's `os` */
+            disk_bus?: string;
             /**
              * Format: int64
              * @description absent: the size of the image, or 32 GiB without one
@@ -4911,6 +5146,8 @@ export interface components {
             iso?: components["schemas"]["ImageSource"];
             /** @description absent: the only network, or the one named default; empty: no NIC */
             network?: string;
+            /** @description virtio or e1000; empty: the default for the document's `os` */
+            nic_model?: string;
             /** @description empty: the cluster chooses */
             node?: string;
             /** @description empty: the pool of `image`, else the only shared pool, else the only pool */
@@ -4946,13 +5183,23 @@ export interface components {
                 /** @description Kernel image for direct kernel boot: a bzImage, or an ELF kernel with a PVH note. Constraint: pool/name, with a-z, A-Z, 0-9, ., _ and - in the name. Default: none. */
                 kernel?: string;
                 /**
+                 * @description Devices to boot from, in order, for example `["cdrom", "disk1", "nic0"]`. A number selects one device, counted from 0; without a number, all devices of that kind are tried. A NIC boots by PXE. Entries for missing devices are skipped. Needs a Q35 machine. Constraint: at most 32 entries: disk, cdrom or nic, each with an optional number.
+                 * @default []
+                 */
+                order?: string[];
+                /**
                  * @description Boot with UEFI firmware instead of a BIOS. The firmware follows its boot entries, and falls back to EFI/BOOT/BOOTX64.EFI on the first disk's EFI system partition. Boot entries and settings are stored in the image NAME.efivars, in the same pool as the first disk. Cannot be combined with `kernel` or `firmware`.
                  * @default false
                  */
                 uefi?: boolean;
-                /** @description Name of the image with the UEFI variables, in the pool of the first disk. `vm rename` sets it, so that the VM keeps its boot entries. Constraint: an image name without the pool. Default: NAME.efivars. */
+                /** @description Name of the image with the UEFI variables, in the pool of the first disk. `vm rename` sets it, so that the VM keeps its boot entries. A TPM's state has the same name, with `.tpm` in place of `.efivars`. Constraint: an image name without the pool. Default: NAME.efivars. */
                 variables?: string;
             };
+            /**
+             * @description Controller of the CD-ROM drives: `scsi` (virtio-scsi), or `sata`, which needs a Q35 machine. Default: `sata` on a Q35 machine, else `scsi`.
+             * @enum {string}
+             */
+            cdrom_bus?: "scsi" | "sata";
             /**
              * @description CD-ROM images, such as an installer ISO. Each image gets its own drive. If the VM's disks are empty, it boots from the first CD-ROM. The entry "none" is an empty drive, and needs feature level 1. Replacing an entry changes the disc of a running VM. Constraint: at most 4 images: pool/name, with a-z, A-Z, 0-9, ., _ and - in the name.
              * @default []
@@ -5008,11 +5255,16 @@ export interface components {
              */
             cpu?: "baseline" | "host";
             /**
+             * @description For each vCPU, the host CPU that it runs on. Needs a Q35 machine, and rules out vCPU hot-plug. Constraint: CPU numbers from 0 to 1023.
+             * @default []
+             */
+            cpu_pins?: number[];
+            /**
              * @description Number of vCPUs. On a running VM, you can raise it up to `cpus_max` (hot-plug), or lower it if the guest releases the vCPUs (hot-unplug). Constraint: 1 to 64.
              * @default 1
              */
             cpus?: number;
-            /** @description Maximum number of vCPUs for hot-plug, fixed when the VM starts. Each vCPU that is not plugged in uses about 200 KiB of a Linux guest's memory. Constraint: 1 to 64, and at least `cpus`. Default: 8, or `cpus` at start if that is higher. */
+            /** @description Maximum number of vCPUs for hot-plug, fixed when the VM starts. Each vCPU that is not plugged in uses about 200 KiB of a Linux guest's memory. Constraint: 1 to 64, and at least `cpus`. Default: 8, or `cpus` at start if that is higher; `cpus` if `os` is not `linux`, or with `topology`. */
             cpus_max?: number;
             /**
              * @description Notes about the VM, as free text. Constraint: at most 8 KiB, no NUL.
@@ -5026,6 +5278,11 @@ export interface components {
             disks?: {
                 /** @description Throughput limit in bytes per second, reads and writes combined, for example "100MiB". Constraint: at least 1MiB. Default: no limit. */
                 bandwidth?: string | number;
+                /**
+                 * @description Controller of the disk: `virtio` (virtio-blk), `scsi` (virtio-scsi) or `sata` (AHCI). The last two need a Q35 machine. Default: `sata` if `os` is `windows`, `bsd` or `other`, else `virtio`.
+                 * @enum {string}
+                 */
+                bus?: "virtio" | "scsi" | "sata";
                 /**
                  * @description Write cache mode. `writeback`: a write completes once it is in the node's memory, and is durable only after the guest flushes it, as file systems and databases do. `writethrough`: a write completes only once it is on storage; use this for guests that do not flush. Disks of HA VMs always use `writethrough`.
                  * @default writeback
@@ -5052,6 +5309,11 @@ export interface components {
                 /** @description Name of the disk in the Proxmox-compatible API. It does not affect the VM. Constraint: at most 16 bytes. Default: the first free one of virtio0, virtio1 and so on. */
                 slot?: string;
             }[];
+            /**
+             * @description Display adapter for the graphical console. `vga` needs a Q35 machine. Default: `vga` on a Q35 machine, else `none`.
+             * @enum {string}
+             */
+            display?: "vga" | "none";
             /** @description High availability (HA) settings. Default: disabled. */
             ha?: {
                 /**
@@ -5094,12 +5356,26 @@ export interface components {
                 /** @description Readiness probe: the guest agent responds (`guest-agent`), or the VM accepts a TCP connection from its node, for example at `10.0.0.5:5432` or `[fd00::5]:5432`. VMs that list this VM in `after` wait up to 5 minutes for the probe to succeed. Without a probe, they wait only until this VM is running. Default: none. */
                 ready?: string;
             };
+            /** @description Back guest memory with huge pages of this size, which must be reserved on the node. Needs a Q35 machine, and rules out the balloon and memory hot-plug. Constraint: 2MiB or 1GiB. Default: transparent huge pages. */
+            hugepages?: string | number;
+            /** @description Offer the Hyper-V enlightenments, which make Windows faster. Needs a Q35 machine. Default: true for Windows. */
+            hyperv?: boolean;
+            /**
+             * @description Machine type. `virt`: a minimal machine with virtio devices and a serial console. `q35-1`: a PC with a graphical console and devices that need no extra drivers. `vm create` replaces `q35` with its newest version, so that upgrades do not change the guest's hardware. Default: `q35` if `os` is set, else `virt`.
+             * @enum {string}
+             */
+            machine?: "virt" | "q35" | "q35-1";
             /** @description Guest memory, for example "4GiB". The VM uses at most this much node memory, plus a small overhead for its process. On a running VM, you can raise it up to `memory_max` (hot-plug), or lower it again if the guest releases the memory, but not below its value at start. Constraint: at least 64MiB, in whole MiB, at most 16TiB. */
             memory: string | number;
             /** @description Maximum `memory` for hot-plug, at most 16 times `memory`. Hot-plug requires a virtio-mem driver in the guest (Linux 5.8 or later); other guests get the added memory when the VM is restarted. Some guests, including Debian 12, use added memory only if they run qemu-guest-agent or have `memhp_default_state=online_movable` on the kernel command line. That parameter also makes hot-unplug most reliable on any Linux guest. Constraint: at least `memory`, in whole MiB, at most 16TiB. Default: `memory`. */
             memory_max?: string | number;
             /** @description VM name. Must be unique in the cluster and match the file name. */
             name: string;
+            /**
+             * @description Let the guest run VMs of its own. Needs a Q35 machine.
+             * @default false
+             */
+            nested?: boolean;
             /**
              * @description Network interfaces (NICs), in the order that the guest sees them. Constraint: at most 8 NICs.
              * @default []
@@ -5109,6 +5385,11 @@ export interface components {
                 bandwidth?: string | number;
                 /** @description MAC address of the NIC. Must be unique on its network. The spellings `52-54-00-12-34-56`, `5254.0012.3456` and `525400123456` are also read. Constraint: a unicast MAC address: six octets, for example 52:54:00:12:34:56. Default: derived from the VM ID. */
                 mac?: string;
+                /**
+                 * @description Model of the NIC. `e1000` needs a Q35 machine, and has one queue. Default: `e1000` if `os` is `windows`, `bsd` or `other`, else `virtio`.
+                 * @enum {string}
+                 */
+                model?: "virtio" | "e1000";
                 /** @description Network to attach the NIC to. */
                 network: string;
                 /** @description Number of receive/transmit queue pairs, which is how many vCPUs can process packets in parallel. Hot-plugging vCPUs does not change the number of queues. Constraint: 1 to 8. Default: the number of vCPUs at start, at most 8. */
@@ -5123,6 +5404,32 @@ export interface components {
                 /** @description VLAN that the guest's untagged frames belong to. Constraint: 1 to 4094. Default: the network's VLAN. */
                 vlan?: number;
             }[];
+            /** @description NUMA nodes. Needs a Q35 machine, and rules out vCPU and memory hot-plug. Default: none. */
+            numa?: {
+                /**
+                 * @description For each NUMA node of the guest, the host's NUMA node that provides its memory. Constraint: node numbers from 0 to 63.
+                 * @default []
+                 */
+                host_nodes?: number[];
+                /**
+                 * @description Number of NUMA nodes that the guest sees. Constraint: 1 to 8.
+                 * @default 1
+                 */
+                nodes?: number;
+            };
+            /**
+             * @description Guest operating system. It selects the defaults of the other hardware keys. Default: the devices for `linux`.
+             * @enum {string}
+             */
+            os?: "linux" | "windows" | "bsd" | "other";
+            /**
+             * @description PCI devices that are passed through. Needs a Q35 machine, and rules out live migration, snapshots with memory, the balloon and memory hot-plug. Constraint: at most 8 devices.
+             * @default []
+             */
+            pci?: {
+                /** @description Name of the device's mapping in mappings.toml. Constraint: the name of a mapping. */
+                mapping: string;
+            }[];
             /**
              * @description Refuse to delete the VM.
              * @default false
@@ -5135,6 +5442,30 @@ export interface components {
             proxmox?: {
                 [key: string]: string;
             };
+            /**
+             * @description Time that the real-time clock shows when the VM starts: UTC, or the node's local time. Default: `local` for Windows, else `utc`.
+             * @enum {string}
+             */
+            rtc?: "utc" | "local";
+            /** @description Boot only signed boot loaders. Needs a Q35 machine, `boot.uefi` and a disk, and rules out vCPU hot-plug. Default: true for Windows with UEFI and a disk. */
+            secure_boot?: boolean;
+            /** @description System UUID, serial number and product names. Needs a Q35 machine. Default: the default of each key. */
+            smbios?: {
+                /** @description Product family. Constraint: 1 to 255 bytes, no control characters. Default: none. */
+                family?: string;
+                /** @description Manufacturer. Constraint: 1 to 255 bytes, no control characters. Default: Holdfast. */
+                manufacturer?: string;
+                /** @description Product name. Constraint: 1 to 255 bytes, no control characters. Default: a name for the machine type. */
+                product?: string;
+                /** @description Serial number. Constraint: 1 to 255 bytes, no control characters. Default: none. */
+                serial?: string;
+                /** @description SKU number. Constraint: 1 to 255 bytes, no control characters. Default: none. */
+                sku?: string;
+                /** @description System UUID. A clone does not inherit it. Constraint: a UUID, for example 7b10d7af-b932-4c66-b2c3-3996152ec465. Default: the ID of the VM. */
+                uuid?: string;
+                /** @description Product version. Constraint: 1 to 255 bytes, no control characters. Default: the machine type. */
+                version?: string;
+            };
             /** @description Whether and in what order the VM starts when its node boots. Default: the VM starts if it was running. */
             startup?: {
                 /** @description Time to wait after this VM has started, before VMs later in the order start. Constraint: at most 1h. Default: no delay. */
@@ -5144,6 +5475,8 @@ export interface components {
                 /** @description VMs with a lower number start first. Default: after all VMs that have an order. */
                 order?: number;
             };
+            /** @description Add a USB tablet, so that the guest's pointer follows the pointer of the console. Default: true if the VM has a display. */
+            tablet?: boolean;
             /**
              * @description Tags, for selecting VMs with `--tag`. Constraint: at most 64 different tags, each 1 to 64 letters, digits, _, -, + and ..
              * @default []
@@ -5154,6 +5487,29 @@ export interface components {
              * @default false
              */
             template?: boolean;
+            /** @description Sockets and threads. Needs a Q35 machine. Default: one socket for each NUMA node, and one thread in a core. */
+            topology?: {
+                /**
+                 * @description Number of sockets. Constraint: 1 to 64.
+                 * @default 1
+                 */
+                sockets?: number;
+                /**
+                 * @description Number of threads in a core. Constraint: 1 or 2.
+                 * @default 1
+                 */
+                threads?: number;
+            };
+            /** @description Add a TPM 2.0. Its state is stored in the pool of the first disk. Needs a Q35 machine. Default: true for Windows with UEFI and a disk. */
+            tpm?: boolean;
+            /**
+             * @description USB devices that are passed through. Needs a Q35 machine. Constraint: at most 4 devices.
+             * @default []
+             */
+            usb?: {
+                /** @description Name of the device's mapping in mappings.toml. Constraint: the name of a mapping. */
+                mapping: string;
+            }[];
             /** @description Numeric ID of the VM. Must be unique in the cluster. Constraint: 100 to 999999999. Default: assigned by the cluster. */
             vmid?: number;
         };
@@ -5382,6 +5738,7 @@ export type CopyVmRequest = components['schemas']['CopyVmRequest'];
 export type CreateApiTokenRequest = components['schemas']['CreateApiTokenRequest'];
 export type CreateGroupRequest = components['schemas']['CreateGroupRequest'];
 export type CreateLinkRequest = components['schemas']['CreateLinkRequest'];
+export type CreateMappingRequest = components['schemas']['CreateMappingRequest'];
 export type CreateNetworkRequest = components['schemas']['CreateNetworkRequest'];
 export type CreatePoolRequest = components['schemas']['CreatePoolRequest'];
 export type CreateTokenRequest = components['schemas']['CreateTokenRequest'];
@@ -5393,6 +5750,7 @@ export type CreatedApiToken = components['schemas']['CreatedApiToken'];
 export type Delete = components['schemas']['Delete'];
 export type DeleteGroupResponse = components['schemas']['DeleteGroupResponse'];
 export type DeleteImageResponse = components['schemas']['DeleteImageResponse'];
+export type DeleteMappingResponse = components['schemas']['DeleteMappingResponse'];
 export type DeleteNetworkResponse = components['schemas']['DeleteNetworkResponse'];
 export type DeletePoolResponse = components['schemas']['DeletePoolResponse'];
 export type DeleteUserResponse = components['schemas']['DeleteUserResponse'];
@@ -5402,6 +5760,7 @@ export type DisableTotpResponse = components['schemas']['DisableTotpResponse'];
 export type DisarmRequest = components['schemas']['DisarmRequest'];
 export type DisarmResponse = components['schemas']['DisarmResponse'];
 export type DiskCopyStatus = components['schemas']['DiskCopyStatus'];
+export type DisplayOutput = components['schemas']['DisplayOutput'];
 export type Document = components['schemas']['Document'];
 export type DocumentInput = components['schemas']['DocumentInput'];
 export type DocumentList = components['schemas']['DocumentList'];
@@ -5436,6 +5795,8 @@ export type HaResource = components['schemas']['HaResource'];
 export type HaStatus = components['schemas']['HaStatus'];
 export type HaUnreadable = components['schemas']['HaUnreadable'];
 export type HistoryResponse = components['schemas']['HistoryResponse'];
+export type HostDevice = components['schemas']['HostDevice'];
+export type HostDeviceList = components['schemas']['HostDeviceList'];
 export type HotSensor = components['schemas']['HotSensor'];
 export type IgnoreResponse = components['schemas']['IgnoreResponse'];
 export type Image = components['schemas']['Image'];
@@ -5472,6 +5833,11 @@ export type LoginRequest = components['schemas']['LoginRequest'];
 export type LoginResponse = components['schemas']['LoginResponse'];
 export type LogoutResponse = components['schemas']['LogoutResponse'];
 export type ManageResponse = components['schemas']['ManageResponse'];
+export type MappedDevice = components['schemas']['MappedDevice'];
+export type MappedDeviceInput = components['schemas']['MappedDeviceInput'];
+export type Mapping = components['schemas']['Mapping'];
+export type MappingList = components['schemas']['MappingList'];
+export type MappingsDocument = components['schemas']['MappingsDocument'];
 export type Measurements = components['schemas']['Measurements'];
 export type Member = components['schemas']['Member'];
 export type MemberStatus = components['schemas']['MemberStatus'];
@@ -5530,7 +5896,10 @@ export type RevokeCertificatesRequest = components['schemas']['RevokeCertificate
 export type RevokeCertificatesResponse = components['schemas']['RevokeCertificatesResponse'];
 export type RotateCaRequest = components['schemas']['RotateCaRequest'];
 export type RulesDocument = components['schemas']['RulesDocument'];
+export type ScreenshotResponse = components['schemas']['ScreenshotResponse'];
 export type SecretRef = components['schemas']['SecretRef'];
+export type SendKeysRequest = components['schemas']['SendKeysRequest'];
+export type SendKeysResponse = components['schemas']['SendKeysResponse'];
 export type Session = components['schemas']['Session'];
 export type SessionGrant = components['schemas']['SessionGrant'];
 export type SetPasswordRequest = components['schemas']['SetPasswordRequest'];
@@ -6867,6 +7236,81 @@ export interface operations {
             "5XX": components["responses"]["Problem"];
         };
     };
+    get_mappings: {
+        parameters: {
+            query?: {
+                /** @description Keep only these fields of each item, separated by commas. */
+                fields?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MappingList"] | components["schemas"]["PartialList"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_mappings: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["CreateMappingRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Mapping"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    delete_mappings_by_name: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeleteMappingResponse"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
     get_networks: {
         parameters: {
             query?: {
@@ -7058,6 +7502,33 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["CheckNodeResponse"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    get_nodes_devices: {
+        parameters: {
+            query?: {
+                /** @description Keep only these fields of each item, separated by commas. */
+                fields?: string;
+            };
+            header?: never;
+            path: {
+                node: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["HostDeviceList"] | components["schemas"]["PartialList"];
                 };
             };
             "4XX": components["responses"]["Problem"];
@@ -8456,6 +8927,29 @@ export interface operations {
             "5XX": components["responses"]["Problem"];
         };
     };
+    get_vms_display: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description first message only */
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The WebSocket is open. */
+            101: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
     get_vms_explain: {
         parameters: {
             query?: never;
@@ -8826,6 +9320,58 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["TaskRef"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    get_vms_screenshot: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "image/png": string;
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_vms_send_keys: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["SendKeysRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SendKeysResponse"];
                 };
             };
             "4XX": components["responses"]["Problem"];
