@@ -221,10 +221,10 @@ fn one_device_recovers_one_vm() {
 
 #[test]
 fn a_drain_restarts_a_vm_only_where_its_device_is_free() {
-    let vms = "vm a on node1 started ha cold\nvm b on node2 started cold";
+    let vms = "vm a on node1 started ha cold home=node1\nvm b on node2 started cold";
     let mut cluster = Cluster::new(&format!("node1 alive drained\n{OTHERS}\n{vms}"));
     share_devices(&mut cluster, &["node1", "node2"], &["a", "b"]);
-    assert!(cluster.plan().actions.is_empty());
+    assert_eq!(cluster.actions(), [""; 0]);
     let Cluster { state, observations, policy, .. } = &cluster;
     let (a, vm) = (name("a"), &state.vms[&name("a")]);
     let to = |node: &str| check_target(state, observations, policy, &a, vm, id(node));

@@ -23,7 +23,8 @@ class Guest:
 
     def __init__(self, cluster, name):
         self.cluster, self.name, self.path = cluster, name, f"/api/v1/vms/{name}"
-        document = (f'name = "{name}"\ncpus = 1\nmemory = "64MiB"\ntags = ["{name}"]\nmachine = "q35"\ndisplay = "vga"\n'
+        document = (f'name = "{name}"\ncpus = 1\nmemory = "64MiB"\ntags = ["{name}"]\n'
+                    'machine = "q35"\ndisplay = "vga"\n'
                     '[boot]\nfirmware = "shared/display.bin"\n')
         cluster.ctl("vm", "create", "-", "--node", "n2", "--start", stdin=document)
         wait("the guest paints its screen", lambda: self.colour() == FIRST_COLOUR)
@@ -69,7 +70,8 @@ def guest(machines, firmware, request):
 
 
 def vncdo(server, *words):
-    return subprocess.run(["vncdo", "--timeout", "30", "-s", server, *map(str, words)], capture_output=True, timeout=LIMIT)
+    command = ["vncdo", "--timeout", "30", "-s", server, *map(str, words)]
+    return subprocess.run(command, capture_output=True, timeout=LIMIT)
 
 
 def picture(file):

@@ -106,7 +106,7 @@ impl Document for MappingsDocument {
                             "`{shown}` is not {example}: see `clusterctl mapping devices {node}`"
                         )
                     } else if let Some(other) = seen.insert((node, address), name) {
-                        format!("device {shown} of {node} is already in mapping `{other}`")
+                        format!("device {shown} of {node} cannot be in both `{other}` and `{name}`")
                     } else {
                         continue;
                     };
@@ -145,7 +145,7 @@ mod tests {
             .map_err(|error| error.to_string())
         };
         with("nodes = { n1 = ['1-3'], n2 = ['1-2'] }").unwrap();
-        assert!(with("nodes.n1 = ['1-2']").unwrap_err().contains("already in mapping `a`"));
+        assert!(with("nodes.n1 = ['1-2']").unwrap_err().contains("cannot be in both `a` and"));
         assert!(with("nodes.n2 = ['0000:01:00.0']").unwrap_err().contains("not a USB port"));
     }
 }

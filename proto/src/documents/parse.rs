@@ -23,6 +23,7 @@ const FAULTS_MAX: usize = 16;
 /// Most characters of a reason: it travels in a message's header, and repeats parts of a document
 /// that may be anything.
 const REASON_MAX: usize = 400;
+const VALID_KEYS: &str = ": the valid keys are ";
 
 /// A place in a document, both counted from 1; columns are characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -123,7 +124,14 @@ pub fn parse<T: Document>(text: &str) -> Result<T, DocumentError> {
     if !unknown.is_empty() {
         unknown.sort_by_key(|(span, _)| span.start);
         let faults = unknown.into_iter().take(FAULTS_MAX);
-        let fault = |(span, reason): (Range<usize>, String)| {
+        // A table's valid keys are listed once.
+        let mut listed = std::collections::BTreeSet::new();
+        let fault = |(span, mut reason): (Range<usize>, String)| {
+            if let Some(at) = reason.rfind(VALID_KEYS)
+                && !listed.insert(reason[at..].to_owned())
+            {
+                reason.truncate(at);
+            }
             Fault::new(Some(position(text, span.start)), &reason)
         };
         return Err(DocumentError(faults.map(fault).collect()));
@@ -260,7 +268,7 @@ fn unknown_key(key: &str, known: &Table) -> String {
         Some(meant) => format!("unknown key `{key}`: did you mean `{meant}`?"),
         None => {
             let names: Vec<&str> = names().collect();
-            format!("unknown key `{key}`: the valid keys are {}", names.join(", "))
+            format!("unknown key `{key}`{VALID_KEYS}{}", names.join(", "))
         }
     }
 }

@@ -250,7 +250,7 @@ fn everything_is_explained() {
     assert!(kind.type_words.starts_with("\"local-dir\" or \"shared-dir\" or \"nfs\" or "));
     assert_eq!(explain("storage.pools.fast.kind"), Some(kind));
     assert_eq!(explain("vm.cpus").unwrap().default, "1");
-    assert_eq!(explain("vm.disks").unwrap().children.len(), 8);
+    assert_eq!(explain("vm.disks").unwrap().children.len(), 9);
     assert_eq!(explain("vm").unwrap().type_words, "file vms/NAME.toml");
     for nothing in ["vm.disk", "vm.cpus.x", "nothing", "vm..", "vm.disks.x.image", "ha"] {
         assert_eq!(explain(nothing).filter(|_| nothing != "vm.."), None, "{nothing}");

@@ -15,7 +15,7 @@ fn a_vm_stays_on_the_nodes_of_its_mapping() {
     create(&format!("hba --device n9={ABSENT}")).refused(3, &["no node `n9`"]);
     create(&format!("hba --device n2={ABSENT} --device n3={ABSENT}")).good();
     let twice = create(&format!("other --device n2={ABSENT}"));
-    assert!(twice.stderr.contains("already in mapping `hba`"), "{}", twice.stderr);
+    assert!(twice.stderr.contains("cannot be in both `hba` and `other`"), "{}", twice.stderr);
 
     machines.ctl("vm create vm.toml --node n1").refused(4, &["lacks a PCI or USB device"]);
     machines.ctl("vm create vm.toml --node n2").good();
