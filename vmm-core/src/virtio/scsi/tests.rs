@@ -39,6 +39,7 @@ const FIRST: [u8; 4] = [1, 0, 0x40, 0];
 fn only_a_q35_drive_counts_its_target_and_lun() {
     assert_eq!(cdrom(1).config()[28..], [0; 8]);
     let file = tempfile::tempfile().unwrap();
+    file.set_len(2048).unwrap();
     let disc = Image::from_file(file, std::path::Path::new("disc"), true).unwrap();
     assert_eq!(Cdrom::for_q35(disc).config()[28..], [0, 0, 1, 0, 1, 0, 0, 0]);
 }
