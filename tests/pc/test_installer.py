@@ -11,10 +11,10 @@ from PIL import Image
 from playwright.sync_api import expect
 from screen import Screen, Viewer, same
 
-# The tests use six steps. Two pages after the last one, the installer would contact a mirror.
+# The tests use six steps. The installer takes the lab's PXE script for a preconfiguration file, and reports an error.
 PAGES = ["Choose the language to be used", "selected location will be used", "Keymap to use",
-         "enter the hostname for this system", "domain name is the part", "goal is to find a mirror",
-         "select a Debian archive mirror"]
+         "enter the hostname for this system", "domain name is the part", "preconfiguration file",
+         "goal is to find a mirror"]
 ANY_PAGE = "|".join(PAGES)
 
 
