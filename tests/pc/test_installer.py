@@ -13,8 +13,8 @@ from screen import Screen, Viewer, same
 
 # The tests use six steps. The installer takes the lab's PXE script for a preconfiguration file, and reports an error.
 PAGES = ["Choose the language to be used", "selected location will be used", "Keymap to use",
-         "enter the hostname for this system", "domain name is the part", "preconfiguration file",
-         "goal is to find a mirror"]
+         "enter the hostname for this system", "domain name is the part", "Failed to retrieve",
+         "Installation step failed"]
 ANY_PAGE = "|".join(PAGES)
 
 
