@@ -47,4 +47,5 @@ pub use values::{
     InvalidVlanRange, LifeSign, Name, NodeId, Revision, TimeSpan, VLAN_IDS, VM_OVERHEAD_BYTES,
     VlanRange, VmId, format_mac, parse_image, vm_needs_bytes,
 };
+pub use values::MIGRATION_PORTS;
 pub use values::{InvalidSchedule, Schedule};

@@ -1,7 +1,7 @@
 //! Checks ports and clocks against the other members.
 //!
 //! This node calls `Peer.Probe` on each member, which proves the way there. The member connects back to
-//! this node's API port, its join port, and a temporary listener on an ephemeral port like those that
+//! this node's API port, its join port, and a temporary listener on a port like those that
 //! migrations use.
 
 use std::net::SocketAddr;
@@ -109,7 +109,7 @@ pub(super) async fn check(
         return Checked { clock: vec![kernel_clock()], ports: alone(config, node.is_some()).await };
     };
     let mut checked = Checked::default();
-    let listener = if config.node.witness { None } else { migration_listener(config).await };
+    let listener = if config.node.witness { None } else { migration_listener(config) };
     if listener.is_none() && !config.node.witness {
         let found = format!("cannot listen for migrations on {}", config.migration_listen());
         checked.ports.push(Finding::failed(found, "correct `migration_address`"));
@@ -141,8 +141,9 @@ pub(super) async fn check(
 }
 
 /// Listens as a receiving VM process does. Also returns the address that a source would be given.
-async fn migration_listener(config: &Config) -> Option<(TcpListener, String)> {
-    let listener = TcpListener::bind((config.migration_listen(), 0)).await.ok()?;
+fn migration_listener(config: &Config) -> Option<(std::net::TcpListener, String)> {
+    let any_port = SocketAddr::new(config.migration_listen(), 0);
+    let listener = vm_process::listen_for_migration(any_port).ok()?;
     let (host, port) = (config.advertised_migration(), listener.local_addr().ok()?.port());
     let address = match host.parse() {
         Ok(ip) => SocketAddr::new(ip, port).to_string(),
@@ -187,7 +188,8 @@ fn blocked_ports(
     migration_address: &str,
     response: &ProbeResponse,
 ) -> Vec<Finding> {
-    let ephemeral = "the TCP ports of net.ipv4.ip_local_port_range";
+    let (first, last) = proto::MIGRATION_PORTS.into_inner();
+    let range = format!("TCP ports {first} to {last}");
     let ports = [
         ("API", config.advertised_api(), &response.api_error, "that TCP port", "advertise"),
         (
@@ -201,7 +203,7 @@ fn blocked_ports(
             "migration",
             migration_address.into(),
             &response.migration_error,
-            ephemeral,
+            range.as_str(),
             "migration_address",
         ),
     ];

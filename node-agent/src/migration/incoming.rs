@@ -22,7 +22,7 @@ use crate::supervisor::{
 #[derive(Debug, Clone)]
 pub struct Incoming {
     supervisor: Supervisor,
-    /// Where receiving processes listen; each takes a port of the kernel's choice.
+    /// Where receiving processes listen; each takes one of [`proto::MIGRATION_PORTS`].
     listen: IpAddr,
     /// The host that sources reach them at.
     advertise: String,

@@ -198,7 +198,7 @@ pub struct IncomingLaunch {
     pub migration_id: String,
     /// SHA-256 of the source's one-off certificate, hexadecimal; no other peer is accepted.
     pub source_fingerprint: String,
-    /// Where to listen; port 0 lets the kernel choose.
+    /// Where to listen; port 0 stands for any free one of [`proto::MIGRATION_PORTS`].
     pub listen: SocketAddr,
     /// The wire version both sides agreed on.
     pub protocol: u32,

@@ -36,6 +36,7 @@ mod heartbeat;
 mod incoming;
 pub mod jail;
 mod launch;
+mod listen;
 mod log;
 mod memory;
 mod outgoing;
@@ -89,6 +90,7 @@ pub use launch::PcLaunch;
 pub use launch::{
     BootFiles, CpuidLeaf, DiskFile, IncomingLaunch, Launch, Nic, ProcessLaunch, Startup,
 };
+pub use listen::listen_for_migration;
 pub use passthrough::{HostDevice, Passthrough, ReservedByNode, WantedDevice};
 pub use rarp::rarp_frame;
 pub use startup::{GO, send_go};

@@ -77,8 +77,8 @@ pub(super) fn open(process: &ProcessLaunch, taps: Vec<TapFiles>) -> Result<Opene
     };
     let version_files = VersionFiles::open(process);
     let migration = match &launch.incoming {
-        Some(incoming) => Some(TcpListener::bind(incoming.listen).map_err(|error| {
-            format!("cannot listen for the migration at {}: {error}", incoming.listen)
+        Some(incoming) => Some(super::listen_for_migration(incoming.listen).map_err(|error| {
+            format!("cannot listen for the migration at {}: {error}", incoming.listen.ip())
         })?),
         None => None,
     };

@@ -3,6 +3,7 @@
 mod ids;
 mod image_ref;
 pub(crate) mod mac;
+mod ports;
 mod probe;
 mod schedule;
 mod size;
@@ -12,6 +13,7 @@ mod vlan;
 pub use ids::{Generation, InvalidName, Name, NodeId, Revision, VmId};
 pub use image_ref::{InvalidImage, parse_image};
 pub use mac::{format_mac, parse_mac};
+pub use ports::MIGRATION_PORTS;
 pub use probe::{InvalidLifeSign, LifeSign};
 pub use size::{ByteSize, InvalidSize, VM_OVERHEAD_BYTES, vm_needs_bytes};
 pub use time_span::{InvalidTimeSpan, TimeSpan};
