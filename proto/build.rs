@@ -6,6 +6,7 @@
 const ADDED_METHODS: &[(&str, &str)] = &[
     ("Nodes", "check"),
     ("Peer", "probe"),
+    ("Peer", "track_connections"),
     ("Vms", "delete_with_disks"),
     ("Vms", "reboot"),
     ("Vms", "rename"),

@@ -293,6 +293,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("Refit", NODE, ""),
             ("HasInterface", NODE, ""),
             ("Probe", NODE, ""),
+            ("TrackConnections", NODE, ""),
         ],
     ),
     (
