@@ -87,8 +87,9 @@ class Node:
         if machine:
             # The PATH of its agent.
             (self.folder / "bin").mkdir()
-            for program in filter(None, map(shutil.which, ["restic", "ssh"])):
+            for program in filter(None, map(shutil.which, ["restic", "ssh", "nft", "conntrack", "wg"])):
                 (self.folder / "bin" / Path(program).name).symlink_to(program)
+            (self.folder / "resolv.conf").write_text("nameserver 192.0.2.254\n")
         web = "" if "web_listen" in config else f'web_listen = "{self.host}:{self.port}"\n'
         (self.folder / "agent.toml").write_text(
             f'node_name = "{self.name}"\nlisten = "{self.host}:{free_port()}"\n'

@@ -3,6 +3,7 @@
 #   machine.sh NUMBER FOLDER AGENT ARGUMENT...
 # With SMALL_DISK, the agent's data are in a file system of that size, which ends with the machine.
 # LOOP_DISK is the same with ext4, which can be frozen.
+# FOLDER/resolv.conf, if there is one, replaces /etc/resolv.conf.
 # With RESTART_AGENT, the agent is a child of this script, which restarts it.
 set -eu
 number=$1 folder=$2
@@ -32,6 +33,12 @@ elif [ -n "${LOOP_DISK:-}" ]; then
     mount -o loop "$folder/disk" "$folder/data"
     rmdir "$folder/data/lost+found"
     chmod 700 "$folder/data"
+fi
+if [ -f "$folder/resolv.conf" ]; then
+    # It may be a link into /run, which is empty now.
+    resolvers=$(readlink -m /etc/resolv.conf)
+    case $resolvers in /run/*) install -D /dev/null "$resolvers" ;; esac
+    [ ! -f "$resolvers" ] || mount --bind "$folder/resolv.conf" "$resolvers"
 fi
 echo "$boot" >"$folder/boot_id"
 mount --bind "$folder/boot_id" /proc/sys/kernel/random/boot_id
