@@ -49,3 +49,4 @@ pub use values::{
 };
 pub use values::MIGRATION_PORTS;
 pub use values::{InvalidSchedule, Schedule};
+pub use values::{InvalidSubnet, Subnet};

@@ -39,6 +39,7 @@ mod tests {
     fn network(name: &str, uplink: &str) -> NetworkRecord {
         let bridge = format!("br-{name}");
         NetworkRecord {
+            overlay: false,
             name: name.parse().unwrap(),
             bridge,
             uplink: uplink.to_owned(),

@@ -11,6 +11,7 @@ mod networks;
 mod nfs;
 mod node;
 mod notifications;
+mod overlay;
 pub mod parse;
 mod path;
 mod pc;
@@ -37,6 +38,7 @@ pub use node::{FencingAgent, FencingLevel, NodeDocument};
 pub use notifications::{
     MailSecurity, MailTarget, NotificationEvent, NotificationSettings, WebhookTarget,
 };
+pub use overlay::{DEFAULT_NETWORK, ForwardProtocol, ForwardSpec, NetworkKind, Overlay, VNI_MAX};
 pub use path::{DocumentPath, PATH_MAX, PathKind, PathRefused, SEGMENT_MAX, classify};
 pub use pc::{
     BootDevice, CdromBus, DiskBus, DisplayKind, GuestOs, MachineType, NicModel, NumaSpec,

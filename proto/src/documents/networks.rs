@@ -2,27 +2,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::overlay::{ForwardSpec, NetworkKind, VNI_MAX, is_domain};
 use super::parse::{Document, Faults};
 use crate::record::NetworkRecord;
 use crate::schema::table;
-use crate::{Name, VLAN_IDS};
+use crate::{Name, Subnet, VLAN_IDS};
 
 table! {
     /// Networks that VM NICs attach to.
     #[derive(Default)]
     pub struct NetworksDocument {
-        /// One table per network, for example `[networks.lan]`. A network is a bridge with the same
-        /// name on every node. Changes take effect when a VM starts.
+        /// One table per network, for example `[networks.lan]`.
         #[serde(default)]
         networks: BTreeMap<Name, NetworkSpec>, otherwise "none",
             where "at most 1000 networks" => |networks| networks.len() <= 1000;
     }
 
-    /// A network: a bridge with the same name on every node. Changes take effect when a VM starts.
+    /// A network. Changes to a bridged network take effect when a VM starts.
     pub struct NetworkSpec {
+        /// `bridge`: a bridge with the same name on every node. `overlay`: a VXLAN network across
+        /// all nodes, with addresses, DHCP, DNS and a gateway.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        kind: Option<NetworkKind>, otherwise "`bridge`";
         /// Name of the Linux bridge on every node. The bridge is created if it does not exist.
-        bridge: String, required,
-            where "an interface name: 1 to 15 letters, digits, -, _ and ." => |name| is_interface(name);
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        bridge: String, otherwise "none: a bridged network needs it, and an overlay names its own",
+            where "an interface name: 1 to 15 letters, digits, -, _ and ." => |name| {
+                name.is_empty() || is_interface(name)
+            };
         /// Host interface that is added to the bridge on every node, to connect VMs to the network
         /// outside the node. Its IP addresses stop working, so an interface with the node's own
         /// address is refused.
@@ -45,8 +52,40 @@ table! {
             where "1 to 4094" => |vlan| vlan.is_none_or(|id| VLAN_IDS.contains(&id));
         /// MTU that is announced to guests. The MTUs of the bridge and the uplink are raised to it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        mtu: Option<u16>, otherwise "the bridge's MTU, up to 1500",
+        mtu: Option<u16>, otherwise "the bridge's MTU, up to 1500; on an overlay 1450, or 1350 with `encrypt`",
             where "576 to 65520" => |mtu| mtu.is_none_or(|mtu| (576..=65520).contains(&mtu));
+        /// IPv4 subnet of an overlay, for example "10.10.0.0/24". Its first address is the gateway.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        subnet: Option<Subnet>, otherwise "no IPv4",
+            where "an IPv4 subnet from /8 to /30" => |subnet| {
+                subnet.is_none_or(|it| it.address().is_ipv4() && (8..=30).contains(&it.prefix()))
+            };
+        /// IPv6 subnet of an overlay, for example "fd10::/64". Its first address is the gateway.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        subnet6: Option<Subnet>, otherwise "no IPv6",
+            where "an IPv6 subnet from /48 to /120" => |subnet| {
+                subnet.is_none_or(|it| it.address().is_ipv6() && (48..=120).contains(&it.prefix()))
+            };
+        /// VXLAN network identifier of an overlay.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        vni: Option<u32>, otherwise "derived from the network's name",
+            where "1 to 16777215" => |vni| vni.is_none_or(|vni| (1..=VNI_MAX).contains(&vni));
+        /// Let the VMs of an overlay reach the outside with the address of their node.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        nat: Option<bool>, otherwise "true on an overlay";
+        /// Send an overlay's traffic between nodes over their WireGuard links.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        encrypt: bool, default "false";
+        /// DNS domain of an overlay: VM `web` is `web.DOMAIN`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        domain: Option<String>, otherwise "NAME.internal",
+            where "a domain name of at most 189 characters, without a final dot" => |domain| {
+                domain.as_deref().is_none_or(is_domain)
+            };
+        /// Ports of the nodes that are forwarded to VMs on an overlay.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        forwards: Vec<ForwardSpec>, default "[]",
+            where "at most 1000 forwards" => |forwards| forwards.len() <= 1000;
     }
 }
 
@@ -65,10 +104,11 @@ impl NetworksDocument {
     pub fn records(&self) -> Vec<NetworkRecord> {
         let record = |(name, network): (&Name, &NetworkSpec)| NetworkRecord {
             name: name.clone(),
-            bridge: network.bridge.clone(),
+            bridge: network.bridge_name(name),
             uplink: network.uplink.clone(),
             vlan: network.vlan,
-            mtu: network.mtu,
+            mtu: network.overlay(name).map(|overlay| overlay.mtu).or(network.mtu),
+            overlay: network.is_overlay(),
             node_address: String::new(),
         };
         self.networks.iter().map(record).collect()
@@ -113,6 +153,7 @@ impl NetworksDocument {
 
 impl Document for NetworksDocument {
     fn check_whole(&self, faults: &mut Faults) {
+        self.check_overlays(faults);
         self.check_node_uplinks(faults);
         for (name, network) in &self.networks {
             let other =

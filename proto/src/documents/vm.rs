@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Deserializer, Serialize};
@@ -279,6 +280,16 @@ table! {
             where "a unicast MAC address: six octets, for example 52:54:00:12:34:56" => |mac| {
                 mac.as_deref().is_none_or(|mac| parse_mac(mac).is_some())
             };
+        /// IPv4 address of the NIC on an overlay network. The cluster writes it when it is missing.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ip: Option<Ipv4Addr>, otherwise "the address that the NIC has, or a free one";
+        /// IPv6 address of the NIC on an overlay network. The cluster writes it when it is missing.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ip6: Option<Ipv6Addr>, otherwise "the address that the NIC has, or a free one";
+        /// On an overlay network, drop frames with a MAC or IP address that is not the NIC's, and
+        /// DHCP replies and router advertisements. Set it to false for a VM that is a router.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        guard: Option<bool>, otherwise "true on an overlay network";
         /// Model of the NIC. `e1000` needs a Q35 machine, and has one queue.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         model: Option<NicModel>, otherwise "`e1000` if `os` is `windows`, `bsd` or `other`, else `virtio`";
@@ -442,6 +453,9 @@ impl NicSpec {
         Self {
             network,
             mac: None,
+            ip: None,
+            ip6: None,
+            guard: None,
             model: None,
             queues: None,
             bandwidth: None,

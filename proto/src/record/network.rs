@@ -23,4 +23,7 @@ pub struct NetworkRecord {
     /// `host:port` of this node's API, which the uplink must not carry. Empty: unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub node_address: String,
+    /// Whether it is an overlay network.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub overlay: bool,
 }

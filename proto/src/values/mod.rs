@@ -7,6 +7,7 @@ mod ports;
 mod probe;
 mod schedule;
 mod size;
+mod subnet;
 mod time_span;
 mod vlan;
 
@@ -16,6 +17,7 @@ pub use mac::{format_mac, parse_mac};
 pub use ports::MIGRATION_PORTS;
 pub use probe::{InvalidLifeSign, LifeSign};
 pub use size::{ByteSize, InvalidSize, VM_OVERHEAD_BYTES, vm_needs_bytes};
+pub use subnet::{InvalidSubnet, Subnet};
 pub use time_span::{InvalidTimeSpan, TimeSpan};
 pub use vlan::{InvalidVlanRange, VLAN_IDS, VlanRange};
 pub use schedule::{InvalidSchedule, Schedule};
