@@ -128,6 +128,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "backups",
         "config",
         "display",
+        "firewall",
         "raft",
         "mappings",
         "membership",

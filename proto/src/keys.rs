@@ -31,6 +31,18 @@ pub const NETWORKS_DOCUMENT: &str = "networks.toml";
 pub const MAPPINGS_DOCUMENT: &str = "mappings.toml";
 /// Backup repositories and jobs.
 pub const BACKUPS_DOCUMENT: &str = "backups.toml";
+/// All firewall documents.
+pub const FIREWALL: &str = "firewall/";
+/// The cluster's firewall rules, groups and address sets.
+pub const FIREWALL_DOCUMENT: &str = "firewall/cluster.toml";
+/// The firewall documents of nodes.
+pub const NODE_FIREWALLS: &str = "firewall/nodes/";
+/// The firewall documents of VMs.
+pub const VM_FIREWALLS: &str = "firewall/vms/";
+/// The change of node rules that awaits confirmation.
+pub const FIREWALL_TRIAL: &str = "status/firewall/trial";
+/// Compared and written by every change of a firewall document, so that references stay valid.
+pub const FIREWALL_CHANGED: &str = "status/firewall/changed";
 /// The runs of each backup job, as `JOB/backup` and `JOB/verify`.
 pub const BACKUP_RUNS: &str = "status/backup-runs/";
 /// The last backup and the last proof of each VM, by the VM's UUID.
@@ -104,6 +116,16 @@ pub const IDENTITY: [&str; 4] = ["priv/ca", "priv/tokens/", "priv/names/", "priv
 #[must_use]
 pub fn vm_document(vm: &Name) -> String {
     format!("{VMS}{vm}.toml")
+}
+/// A VM's firewall document.
+#[must_use]
+pub fn vm_firewall(vm: &Name) -> String {
+    format!("{VM_FIREWALLS}{vm}.toml")
+}
+/// A node's firewall document.
+#[must_use]
+pub fn node_firewall(node: &Name) -> String {
+    format!("{NODE_FIREWALLS}{node}.toml")
 }
 /// A VM's placement record: owner, generation, phase.
 #[must_use]

@@ -42,6 +42,7 @@ pub use formats::config_backup as backup;
 pub use level::Level;
 pub use mounts::{NfsMount, TREE_TYPE, nfs_mounts, tree_mounts};
 pub use rpc::{Reason, methods, v1};
+pub use values::{AddressRange, FirewallPeer, InvalidMatch, PortRange};
 pub use values::{
     ByteSize, Generation, InvalidImage, InvalidLifeSign, InvalidName, InvalidSize, InvalidTimeSpan,
     InvalidVlanRange, LifeSign, Name, NodeId, Revision, TimeSpan, VLAN_IDS, VM_OVERHEAD_BYTES,

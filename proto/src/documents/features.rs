@@ -107,6 +107,9 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "mappings.mappings", word: None, since: Level(1) },
     Feature { key: "backups.repos", word: None, since: Level(1) },
     Feature { key: "backups.jobs", word: None, since: Level(1) },
+    Feature { key: "firewall", word: None, since: Level(1) },
+    Feature { key: "node-firewall", word: None, since: Level(1) },
+    Feature { key: "vm-firewall", word: None, since: Level(1) },
     Feature { key: "cluster.memory", word: None, since: Level(1) },
     Feature { key: "cluster.notifications", word: None, since: Level(1) },
 ];

@@ -6,6 +6,7 @@ mod block_pool;
 mod cloud_init;
 mod cluster;
 mod features;
+mod firewall;
 mod mappings;
 mod networks;
 mod nfs;
@@ -31,6 +32,10 @@ pub use cluster::{
     MemorySettings, MigrationSettings, ShutdownPolicy,
 };
 pub use features::{FEATURES, Feature, FeatureUse, features_above, word_level};
+pub use firewall::{
+    AddressSet, FirewallAction, FirewallDirection, FirewallDocument, FirewallDocuments,
+    FirewallPolicy, FirewallProtocol, FirewallRule, FirewallScope, RuleGroup, VmFirewallDocument,
+};
 pub use mappings::{MappingKind, MappingSpec, MappingsDocument};
 pub use networks::{NetworkSpec, NetworksDocument};
 pub use nfs::{NfsShare, NfsVersion};
@@ -86,11 +91,17 @@ pub enum DocumentKind {
     Mappings,
     /// Backup repositories and jobs.
     Backups,
+    /// The cluster's firewall rules, groups and address sets.
+    Firewall,
+    /// A node's firewall rules.
+    NodeFirewall,
+    /// A VM's firewall rules.
+    VmFirewall,
 }
 
 impl DocumentKind {
     /// All of them, in the order that people learn them in.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 15] = [
         Self::Vm,
         Self::Storage,
         Self::Networks,
@@ -103,6 +114,9 @@ impl DocumentKind {
         Self::Realm,
         Self::Mappings,
         Self::Backups,
+        Self::Firewall,
+        Self::NodeFirewall,
+        Self::VmFirewall,
     ];
 
     /// The word it is explained under.
@@ -121,6 +135,9 @@ impl DocumentKind {
             Self::Realm => "realm",
             Self::Mappings => "mappings",
             Self::Backups => "backups",
+            Self::Firewall => "firewall",
+            Self::NodeFirewall => "node-firewall",
+            Self::VmFirewall => "vm-firewall",
         }
     }
 
@@ -140,6 +157,9 @@ impl DocumentKind {
             Self::Realm => "access/realms/NAME.toml",
             Self::Mappings => "mappings.toml",
             Self::Backups => "backups.toml",
+            Self::Firewall => "firewall/cluster.toml",
+            Self::NodeFirewall => "firewall/nodes/NAME.toml",
+            Self::VmFirewall => "firewall/vms/NAME.toml",
         }
     }
 
@@ -166,6 +186,9 @@ impl DocumentKind {
             Self::Realm => &RealmDocument::SHAPE,
             Self::Mappings => &MappingsDocument::SHAPE,
             Self::Backups => &BackupsDocument::SHAPE,
+            Self::Firewall => &FirewallDocument::SHAPE,
+            Self::NodeFirewall => &FirewallPolicy::SHAPE,
+            Self::VmFirewall => &VmFirewallDocument::SHAPE,
         }
     }
 }
@@ -197,6 +220,12 @@ pub enum AnyDocument {
     Mappings(MappingsDocument),
     /// `backups.toml`
     Backups(BackupsDocument),
+    /// `firewall/cluster.toml`
+    Firewall(FirewallDocument),
+    /// `firewall/nodes/NAME.toml`
+    NodeFirewall(FirewallPolicy),
+    /// `firewall/vms/NAME.toml`
+    VmFirewall(VmFirewallDocument),
 }
 
 impl AnyDocument {
@@ -218,6 +247,9 @@ impl AnyDocument {
             DocumentKind::Realm => Self::Realm(Box::new(parse::parse(text)?)),
             DocumentKind::Mappings => Self::Mappings(parse::parse(text)?),
             DocumentKind::Backups => Self::Backups(parse::parse(text)?),
+            DocumentKind::Firewall => Self::Firewall(parse::parse(text)?),
+            DocumentKind::NodeFirewall => Self::NodeFirewall(parse::parse(text)?),
+            DocumentKind::VmFirewall => Self::VmFirewall(parse::parse(text)?),
         })
     }
 }

@@ -35,6 +35,12 @@ pub enum DocumentPath {
     Mappings,
     /// `backups.toml`
     Backups,
+    /// `firewall/cluster.toml`
+    Firewall,
+    /// `firewall/nodes/NAME.toml`
+    NodeFirewall(Name),
+    /// `firewall/vms/NAME.toml`
+    VmFirewall(Name),
 }
 
 impl DocumentPath {
@@ -63,6 +69,9 @@ impl DocumentPath {
             Self::Realm(_) => DocumentKind::Realm,
             Self::Mappings => DocumentKind::Mappings,
             Self::Backups => DocumentKind::Backups,
+            Self::Firewall => DocumentKind::Firewall,
+            Self::NodeFirewall(_) => DocumentKind::NodeFirewall,
+            Self::VmFirewall(_) => DocumentKind::VmFirewall,
         }
     }
 }
@@ -130,6 +139,7 @@ pub fn classify(path: &str) -> Result<PathKind, PathRefused> {
         ("vms", Some(file)) => return named(path, file, DocumentPath::Vm),
         ("nodes", Some(file)) => return named(path, file, DocumentPath::Node),
         ("access", Some(file)) => return under_access(path, file),
+        ("firewall", Some(file)) => return Ok(under_firewall(path, file)),
         ("ha", Some("rules.toml")) => DocumentPath::Rules,
         ("ha", Some(file)) if is_document(file) => {
             return Err(PathRefused::Denied(format!(
@@ -151,6 +161,17 @@ fn under_access(path: &str, file: &str) -> Result<PathKind, PathRefused> {
         _ => return named(path, file, DocumentPath::Access),
     };
     Ok(nested.unwrap_or(PathKind::Plain))
+}
+
+/// Any other file in this directory is a plain file, as in the first release.
+fn under_firewall(path: &str, file: &str) -> PathKind {
+    let kind = match file.split_once('/') {
+        None if file == "cluster.toml" => Ok(PathKind::Document(DocumentPath::Firewall)),
+        Some(("nodes", file)) => named(path, file, DocumentPath::NodeFirewall),
+        Some(("vms", file)) => named(path, file, DocumentPath::VmFirewall),
+        _ => Ok(PathKind::Plain),
+    };
+    kind.unwrap_or(PathKind::Plain)
 }
 
 /// `NAME.toml` in a folder of documents. Editors' own files beside it are plain ones.
@@ -218,6 +239,9 @@ impl std::fmt::Display for DocumentPath {
             Self::Realm(name) => f.write_str(&keys::realm_document(name)),
             Self::Mappings => f.write_str(keys::MAPPINGS_DOCUMENT),
             Self::Backups => f.write_str(keys::BACKUPS_DOCUMENT),
+            Self::Firewall => f.write_str(keys::FIREWALL_DOCUMENT),
+            Self::NodeFirewall(name) => f.write_str(&keys::node_firewall(name)),
+            Self::VmFirewall(name) => f.write_str(&keys::vm_firewall(name)),
         }
     }
 }
@@ -236,6 +260,9 @@ mod tests {
             "cluster.toml",
             "access/ann.toml",
             "ha/rules.toml",
+            "firewall/cluster.toml",
+            "firewall/nodes/n1.toml",
+            "firewall/vms/web.toml",
         ] {
             let Ok(PathKind::Document(document)) = classify(path) else { panic!("{path}") };
             assert_eq!(document.to_string(), path);

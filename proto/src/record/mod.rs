@@ -2,6 +2,7 @@
 //! new field has a default, and a record that is changed in place keeps [`Unknown`] fields.
 
 mod access;
+mod firewall;
 mod ha;
 mod network;
 mod node;
@@ -13,6 +14,7 @@ mod store;
 mod unknown;
 
 pub use self::access::{AdministrationRecord, CertificateHolder, CertificateRecord, Revocation};
+pub use self::firewall::FirewallTrial;
 pub use self::ha::{
     Disarm, DisarmedRecord, FailuresRecord, FencedRecord, HaLeaderRecord, LeaseHolder, PowerRecord,
     UnarmedRecord,

@@ -191,6 +191,11 @@ reasons! {
     /// There is no such secret.
     SecretNotFound = "secret-not-found", NotFound;
 
+    /// A firewall rule names a group, address set or network that does not exist.
+    FirewallReference = "firewall-reference", FailedPrecondition;
+    /// No change of node rules awaits confirmation, or it has been rolled back.
+    NothingToConfirm = "nothing-to-confirm", FailedPrecondition;
+
     /// There is no such backup repository.
     RepoNotFound = "repo-not-found", NotFound;
     /// A backup repository cannot be reached, is full, or stays locked.

@@ -85,6 +85,15 @@ fn example(kind: DocumentKind) -> &'static str {
              verify = 'weekly'\nverify_timeout = '1min'\nverify_console_text = 'a'\n\
              verify_pool = 'a'\ndisabled = true\nnotes = 'a'\n"
         }
+        DocumentKind::Firewall => {
+            "confirm_within = '30s'\nsets.a = { addresses = ['::1'], comment = 'a' }\n\
+             groups.a.rules = [{ action = 'drop' }]\n\
+             vms = { default_in = 'drop', default_out = 'drop', rules = [{ action = 'drop' }] }\n\
+             nodes = { default_in = 'drop', default_out = 'drop', rules = [{ action = 'drop' }] }\n"
+        }
+        DocumentKind::NodeFirewall | DocumentKind::VmFirewall => {
+            "default_in = 'drop'\ndefault_out = 'drop'\nrules = [{ action = 'drop' }]\n"
+        }
         DocumentKind::Realm => "kind = 'ldap'\nservers = ['ldaps://a']\nbase_dn = 'dc=a'\n",
     }
 }
@@ -179,6 +188,9 @@ fn the_declared_presence_is_what_serde_does() {
         walk(kind.shape(), &mut Vec::new(), &mut |path, field| {
             if field.name == "firmware" {
                 return; // not beside `kernel`
+            }
+            if path.last() == Some(&"rules") {
+                return; // they depend on each other: see the tests in firewall/rule.rs
             }
             if path == ["grants"] && field.name != "role" {
                 return; // exactly one of `vm` and `tag`

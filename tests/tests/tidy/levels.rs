@@ -47,6 +47,8 @@ const ADDED: &[(&str, u32)] = &[
     ("SnapshotRecord.description", 1),
     ("SnapshotRecord.alias", 1),
     ("VmidRecord.vm", 1),
+    ("FirewallTrial.confirmed", 1),
+    ("FirewallTrial.timeout_ms", 1),
     ("RealmKind::Ldap", 1),
     ("RealmKind::Ad", 1),
     ("RealmKind::Oidc", 1),
