@@ -78,6 +78,19 @@ impl Peer for Api {
         Ok(Response::new(AbortMigrationResponse {}))
     }
 
+    async fn track_connections(
+        &self,
+        request: Request<proto::v1::TrackConnectionsRequest>,
+    ) -> Result<Response<proto::v1::TrackConnectionsResponse>, Status> {
+        let node = self.node()?;
+        node.cluster().require_member(&request)?;
+        let message = request.into_inner();
+        let vm = parse_name(&message.vm)?;
+        let target = MigrationTarget::of(&node);
+        crate::vms::migrate::connections::track(&target, &vm, message).await?;
+        Ok(Response::new(proto::v1::TrackConnectionsResponse {}))
+    }
+
     async fn refit(
         &self,
         request: Request<RefitRequest>,

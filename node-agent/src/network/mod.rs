@@ -5,6 +5,7 @@
 
 mod addresses;
 mod bridge;
+pub(crate) mod conntrack;
 mod driver;
 mod mtu;
 mod problems;

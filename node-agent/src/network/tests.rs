@@ -17,7 +17,7 @@ use super::bridge::{Bridge, interface, number};
 use super::driver::NetworkDriver;
 
 /// Runs a test on a thread with its own network, which has the veth pair `uplink` and `cable`.
-fn in_own_network<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
+pub(super) fn in_own_network<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
     if !nix::unistd::geteuid().is_root() {
         skip::this_test("needs root to make a network namespace");
         return;

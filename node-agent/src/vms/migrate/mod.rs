@@ -8,6 +8,7 @@
 //! before the phase changes.
 
 mod commit;
+pub(crate) mod connections;
 mod handover;
 mod local_disks;
 pub(crate) mod target;
@@ -23,6 +24,7 @@ use proto::record::{Phase, Placement};
 use proto::v1::{MigrateVmRequest, MigrationCheck, MigrationDone, MigrationProgress, OnTimeout};
 use proto::{CpuModel, Name, NodeId, Reason, keys};
 
+use self::connections::{Connections, WithConnections};
 use self::local_disks::LocalDisks;
 use super::Vms;
 use crate::access::Caller;
@@ -461,6 +463,8 @@ async fn copy(
         migrating: &migrating.value,
         committed: committed.clone(),
     };
+    let connections = &Connections::new(&vms.supervisor, task, vm, peer);
+    let record = WithConnections { handover: &record, connections };
     let handover = is_handed_over.then_some(&record as &dyn Handover);
     let commit = {
         let (vms, revision) = (vms.clone(), migrating.revision);
@@ -495,8 +499,12 @@ async fn copy(
     };
     let (options, progress) = ((options, commit_takes, handover), reporter(task));
     let cancel = task.cancel().clone();
-    let moved = run_source_timed(&vms.supervisor, vm, &peer, options, commit, progress, cancel);
-    moved.await.map_err(|error| reached(&vms.peers, target, error))
+    let commit = move || connections.beside(commit());
+    let moved =
+        run_source_timed(&vms.supervisor, vm, connections, options, commit, progress, cancel);
+    let moved = moved.await.map_err(|error| reached(&vms.peers, target, error))?;
+    connections.moved().await;
+    Ok(moved)
 }
 
 /// The error, with the words for a target that cannot be reached.
