@@ -73,6 +73,9 @@ enum Command {
         #[command(flatten)]
         flags: Box<Flags>,
     },
+    /// Serve DHCP and DNS on one overlay network (started by the agent)
+    #[command(hide = true)]
+    GuestServices,
 }
 
 fn main() -> ExitCode {
@@ -84,6 +87,7 @@ fn main() -> ExitCode {
         Some(Command::Recover { name, confirm, flags }) => {
             run(&flags, |config| node_agent::recover::run(config, &name, confirm.as_deref()))
         }
+        Some(Command::GuestServices) => guest_services::run(),
         None => run(&arguments.flags, node_agent::agent::run),
     }
 }
