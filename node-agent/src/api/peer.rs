@@ -87,7 +87,7 @@ impl Peer for Api {
         let message = request.into_inner();
         let vm = parse_name(&message.vm)?;
         let target = MigrationTarget::of(&node);
-        crate::vms::migrate::connections::track(&target, &vm, message).await?;
+        migration_target::track_connections(&target, &vm, message).await?;
         Ok(Response::new(proto::v1::TrackConnectionsResponse {}))
     }
 

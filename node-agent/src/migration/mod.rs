@@ -29,6 +29,7 @@
 //! the target; after either, the source process never resumes, and the target runs the VM only at the
 //! generation of the commit.
 
+pub(crate) mod connections;
 mod cpu;
 mod incoming;
 mod manifest;

@@ -8,7 +8,6 @@
 //! before the phase changes.
 
 mod commit;
-pub(crate) mod connections;
 mod handover;
 mod local_disks;
 pub(crate) mod target;
@@ -24,12 +23,12 @@ use proto::record::{Phase, Placement};
 use proto::v1::{MigrateVmRequest, MigrationCheck, MigrationDone, MigrationProgress, OnTimeout};
 use proto::{CpuModel, Name, NodeId, Reason, keys};
 
-use self::connections::{Connections, WithConnections};
 use self::local_disks::LocalDisks;
 use super::Vms;
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::ha::{HA_USER, Snapshot, leader_observations_via};
+use crate::migration::connections::{Connections, WithConnections};
 use crate::migration::{
     CommitOutcome, Handover, MigrationError, Moved, Rest, SourceOptions, ask_target, pause,
     run_source_timed,
@@ -463,7 +462,7 @@ async fn copy(
         migrating: &migrating.value,
         committed: committed.clone(),
     };
-    let connections = &Connections::new(&vms.supervisor, task, vm, peer);
+    let connections = &Connections::new(&vms.supervisor, vm, peer);
     let record = WithConnections { handover: &record, connections };
     let handover = is_handed_over.then_some(&record as &dyn Handover);
     let commit = {
@@ -503,7 +502,9 @@ async fn copy(
     let moved =
         run_source_timed(&vms.supervisor, vm, connections, options, commit, progress, cancel);
     let moved = moved.await.map_err(|error| reached(&vms.peers, target, error))?;
-    connections.moved().await;
+    if let Some(line) = connections.moved().await {
+        task.log(line);
+    }
     Ok(moved)
 }
 

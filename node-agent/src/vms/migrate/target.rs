@@ -6,13 +6,13 @@ use cluster::Consistency;
 use proto::record::{Phase, Placement};
 use proto::v1::{
     AbortMigrationRequest, FinishMigrationRequest, FinishMigrationResponse,
-    PrepareMigrationRequest, PrepareMigrationResponse,
+    PrepareMigrationRequest, PrepareMigrationResponse, TrackConnectionsRequest,
 };
 use proto::{Name, NodeId, Reason};
 
 use crate::failure::Failure;
 use crate::host::clock::boottime_ns;
-use crate::migration::{Incoming, vm_of};
+use crate::migration::{Incoming, connections, vm_of};
 use crate::reconcile::fenced_locks;
 use crate::storage::block::{Role, User};
 use crate::vms::MigrationTarget;
@@ -118,6 +118,19 @@ pub(crate) async fn abort(
     }
     incoming(target).abort(vm, &message.migration_id, &message.reason).await?;
     Ok(())
+}
+
+/// Adds the tracked connections of a VM that arrives or has arrived.
+pub(crate) async fn track_connections(
+    target: &MigrationTarget,
+    vm: &Name,
+    message: TrackConnectionsRequest,
+) -> Result<(), Failure> {
+    if target.supervisor.get(vm).is_none() {
+        let cause = format!("VM `{vm}` has no process on node {}", target.peers.own_name());
+        return Err(Failure::new(Reason::WrongState, cause));
+    }
+    connections::track(message).await.map_err(|why| Failure::new(Reason::MigrationFailed, why))
 }
 
 fn incoming(target: &MigrationTarget) -> Incoming {

@@ -13,23 +13,20 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use nix::ifaddrs::getifaddrs;
+use proto::Name;
 use proto::v1::peer_client::PeerClient;
 use proto::v1::{
     AbortMigrationRequest, FinishMigrationRequest, FinishMigrationResponse,
     PrepareMigrationRequest, PrepareMigrationResponse, TrackConnectionsRequest, TrackedConnection,
 };
-use proto::{Name, Reason};
 use tokio::sync::Mutex;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::failure::Failure;
-use crate::migration::{CommitOutcome, Handover, TargetPeer};
+use super::{CommitOutcome, Handover, TargetPeer};
 use crate::network::conntrack::{Entry, Flow, MARK_HALVES, TCP, Table, UDP};
 use crate::network::firewall::is_filtered;
 use crate::supervisor::Supervisor;
-use crate::task::TaskContext;
-use crate::vms::MigrationTarget;
 
 /// For a transfer while the guest runs.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -75,9 +72,8 @@ fn labels(supervisor: &Supervisor, chosen: impl Fn(&Name) -> bool) -> Vec<Label>
 }
 
 /// The source's side. As a [`TargetPeer`], it sends the first copy.
-pub(super) struct Connections<'a> {
+pub(crate) struct Connections<'a> {
     supervisor: &'a Supervisor,
-    task: &'a TaskContext,
     vm: &'a Name,
     peer: PeerClient<Channel>,
     state: Mutex<Progress>,
@@ -91,28 +87,24 @@ struct Progress {
 }
 
 impl<'a> Connections<'a> {
-    pub(super) fn new(
-        supervisor: &'a Supervisor,
-        task: &'a TaskContext,
-        vm: &'a Name,
-        peer: PeerClient<Channel>,
-    ) -> Self {
-        Self { supervisor, task, vm, peer, state: Mutex::default() }
+    pub(crate) fn new(supervisor: &'a Supervisor, vm: &'a Name, peer: PeerClient<Channel>) -> Self {
+        Self { supervisor, vm, peer, state: Mutex::default() }
     }
 
     /// Runs a commit, and sends the connections that are new meanwhile.
-    pub(super) async fn beside(
+    pub(crate) async fn beside(
         &self,
         commit: impl Future<Output = CommitOutcome>,
     ) -> CommitOutcome {
         tokio::join!(commit, self.send_new(PAUSED_LIMIT)).0
     }
 
-    /// After the VM has moved: sends all of its connections, and removes them here.
-    pub(super) async fn moved(&self) {
+    /// After the VM has moved: sends all of its connections, and removes them here. Returns a line
+    /// for the task's log, unless the VM has no rules.
+    pub(crate) async fn moved(&self) -> Option<String> {
         let leaving = self.state.lock().await.labels.clone();
         if leaving.is_empty() {
-            return;
+            return None;
         }
         let transfer = async {
             let entries = list(leaving.clone()).await?;
@@ -122,15 +114,14 @@ impl<'a> Connections<'a> {
         let entries = match within(LIMIT, transfer).await {
             Ok(entries) => entries,
             Err(why) => {
-                self.task.log(format!(
+                return Some(format!(
                     "warning: the tracked connections of {} did not all move, so its firewall \
                      may drop some until they are opened again: {why}",
                     self.vm
                 ));
-                return;
             }
         };
-        self.task.log(format!("tracked connections moved: {}", entries.len()));
+        let line = format!("tracked connections moved: {}", entries.len());
         let staying = labels(self.supervisor, |vm| vm != self.vm);
         let removed = with_table(move |table| {
             let own = own_addresses()?;
@@ -140,6 +131,7 @@ impl<'a> Connections<'a> {
         if let Err(why) = removed.await {
             tracing::warn!(vm = %self.vm, why, "its tracked connections stay until they expire");
         }
+        Some(line)
     }
 
     /// Sends what the target does not have yet. [`Self::moved`] makes up for a failure.
@@ -199,9 +191,9 @@ impl TargetPeer for Connections<'_> {
 }
 
 /// A handover that sends the new connections before the pause.
-pub(super) struct WithConnections<'a> {
-    pub(super) handover: &'a dyn Handover,
-    pub(super) connections: &'a Connections<'a>,
+pub(crate) struct WithConnections<'a> {
+    pub(crate) handover: &'a dyn Handover,
+    pub(crate) connections: &'a Connections<'a>,
 }
 
 #[async_trait]
@@ -217,16 +209,8 @@ impl Handover for WithConnections<'_> {
     }
 }
 
-/// The target's side: adds the connections of a VM that arrives or has arrived.
-pub(crate) async fn track(
-    target: &MigrationTarget,
-    vm: &Name,
-    request: TrackConnectionsRequest,
-) -> Result<(), Failure> {
-    if target.supervisor.get(vm).is_none() {
-        let cause = format!("VM `{vm}` has no process on node {}", target.peers.own_name());
-        return Err(Failure::new(Reason::WrongState, cause));
-    }
+/// The target's side: adds the connections to its table.
+pub(crate) async fn track(request: TrackConnectionsRequest) -> Result<(), String> {
     let inserted = with_table(move |table| {
         let mut result = Ok(());
         for connection in &request.connections {
@@ -239,7 +223,7 @@ pub(crate) async fn track(
         }
         result
     });
-    inserted.await.map_err(|why| Failure::new(Reason::MigrationFailed, why))
+    inserted.await
 }
 
 async fn within<T>(
