@@ -127,6 +127,9 @@ pub(crate) enum Noun {
     /// Manage VM networks
     #[command(subcommand)]
     Network(network::Command),
+    /// Manage the firewall rules of VMs and nodes
+    #[command(subcommand)]
+    Firewall(crate::commands::firewall::Command),
     /// Manage mappings: names for the PCI and USB devices that VMs are given
     #[command(subcommand)]
     Mapping(crate::commands::mapping::Command),

@@ -18,12 +18,14 @@ pub(crate) fn key(path: &str) -> String {
     let parts: Vec<&str> = path.split('/').collect();
     let short = match parts.as_slice() {
         [name] => DOCUMENTS.contains(name),
+        ["firewall", "cluster"] => true,
         [folder, name] => {
             DOCUMENT_FOLDERS.contains(folder) && !name.is_empty() && !name.contains('.')
         }
         ["access", folder, name] => {
             ACCESS_FOLDERS.contains(folder) && !name.is_empty() && !name.contains('.')
         }
+        ["firewall", "vms" | "nodes", name] => !name.is_empty() && !name.contains('.'),
         _ => false,
     };
     if short { format!("{path}.toml") } else { path.to_owned() }
@@ -53,6 +55,13 @@ pub(crate) fn is_scratch(key: &str) -> bool {
 /// Where a local file belongs: by the end of its own path, or by what it holds.
 pub(crate) fn guess(file: &std::path::Path, content: &[u8]) -> Option<String> {
     let parts: Vec<&str> = file.iter().filter_map(|part| part.to_str()).collect();
+    match parts.as_slice() {
+        [.., "firewall", "cluster.toml"] => return Some("firewall/cluster.toml".to_owned()),
+        [.., "firewall", folder @ ("vms" | "nodes"), name] if name.ends_with(".toml") => {
+            return Some(format!("firewall/{folder}/{name}"));
+        }
+        _ => {}
+    }
     if let [.., "access", folder, name] = parts.as_slice()
         && ACCESS_FOLDERS.contains(folder)
         && name.ends_with(".toml")
@@ -151,6 +160,15 @@ mod tests {
             assert_eq!(key(path), expected);
         }
         assert_eq!(prefix("/storage"), "storage");
+    }
+
+    #[test]
+    fn firewall_documents_are_not_taken_for_others() {
+        for path in ["firewall/cluster", "firewall/vms/web", "firewall/nodes/n1"] {
+            let document = format!("{path}.toml");
+            assert_eq!(key(path), document);
+            assert_eq!(guess(&std::path::Path::new("site").join(&document), b""), Some(document));
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod config;
 mod console;
 pub(crate) mod context;
+pub(crate) mod firewall;
 pub(crate) mod group;
 pub(crate) mod ha;
 pub(crate) mod image;
@@ -44,6 +45,7 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Noun::Storage(command) => storage::run(&Session::open(&global).await?, command).await,
         Noun::Backup(command) => backup::run(&Session::open(&global).await?, command).await,
         Noun::Network(command) => network::run(&Session::open(&global).await?, command).await,
+        Noun::Firewall(command) => firewall::run(&Session::open(&global).await?, command).await,
         Noun::Mapping(command) => mapping::run(&Session::open(&global).await?, command).await,
         Noun::Realm(command) => realm::run(&Session::open(&global).await?, command).await,
         // The schema is known here: no cluster is asked.

@@ -1,6 +1,11 @@
-//! `clusterctl network`: what VMs' network cards plug into.
+//! `clusterctl network`: the bridged and overlay networks that NICs attach to.
+
+mod forward;
 
 use clap::Subcommand;
+use clap::builder::PossibleValuesParser as Words;
+use proto::documents::NetworkKind;
+use proto::v1::networks_client::NetworksClient;
 use proto::v1::storage_client::StorageClient;
 use proto::{Reason, v1};
 
@@ -13,23 +18,47 @@ pub(crate) enum Command {
     /// List networks
     #[command(visible_alias = "ls", after_help = "Examples:\n  clusterctl network list")]
     List,
-    /// Create a bridged network
+    /// Show a network's settings, its NICs with their addresses, and its port forwards
+    #[command(after_help = "Examples:\n  clusterctl network show lab")]
+    Show {
+        /// Name of the network
+        name: String,
+    },
+    /// Create an overlay or a bridged network
     ///
-    /// The bridge has the same name on every node. Each node creates it when a VM first needs it.
+    /// An overlay spans all nodes and needs no switch configuration. It gives its VMs addresses,
+    /// DHCP, DNS and a gateway.
+    ///
+    /// A bridged network's bridge has the same name on every node. Each node creates it when a VM first needs it.
     /// Networks with different VLANs can share a bridge and an uplink.
     ///
     /// The IP addresses of the uplink stop working, so an interface with a node's own address is
     /// refused.
     #[command(after_help = "Examples:
+  clusterctl network create lab --kind overlay --subnet 10.10.0.0/24
+  clusterctl network create vault --subnet 10.20.0.0/24 --subnet6 fd20::/64 --encrypt --nat=false
   clusterctl network create lan --bridge hfbr0 --uplink eth1
   clusterctl network create dmz --bridge hfbr0 --uplink eth1 --vlan 20
   clusterctl network create san --bridge hfbr1 --uplink eth2 --node-uplink node3=eno2 --mtu 9000")]
     Create {
         /// Name of the network
         name: String,
+        /// Kind of network [default: overlay if a subnet is given, else bridge]
+        #[arg(long, value_parser = Words::new(NetworkKind::WORDS))]
+        kind: Option<String>,
+        #[command(flatten)]
+        overlay: Box<Overlay>,
+        /// VXLAN network identifier of an overlay [default: derived from the name]
+        #[arg(long, value_name = "ID")]
+        vni: Option<u32>,
         /// Name of the bridge interface (created if missing)
-        #[arg(long)]
-        bridge: String,
+        #[arg(
+            long,
+            required_unless_present_any = ["kind", "subnet", "subnet6"],
+            required_if_eq("kind", "bridge"),
+            conflicts_with_all = ["subnet", "subnet6", "vni", "nat", "encrypt", "domain"]
+        )]
+        bridge: Option<String>,
         /// Physical interface to add to the bridge on every node. Its IP addresses stop working
         #[arg(long, default_value = "", hide_default_value = true)]
         uplink: String,
@@ -43,16 +72,55 @@ pub(crate) enum Command {
         #[arg(long, value_parser = clap::value_parser!(u32).range(576..=65520))]
         mtu: Option<u32>,
         /// Create the network even if some nodes lack the uplink, or have other addresses on it than
-        /// their own. VMs on this network cannot start on a node without the uplink
+        /// their own. VMs on this network cannot start on a node without the uplink. For an overlay:
+        /// even if a node has a route into the subnet
         #[arg(long)]
         force: bool,
     },
+    /// Change a network's settings
+    ///
+    /// An empty value, or --mtu 0, restores the default. While a VM uses the network, a subnet must
+    /// keep its gateway and the addresses of its NICs.
+    #[command(after_help = "Examples:
+  clusterctl network set lab --subnet6 fd10::/64
+  clusterctl network set lab --nat=false --domain lab.example.com")]
+    Set {
+        /// Name of the network
+        name: String,
+        #[command(flatten)]
+        overlay: Box<Overlay>,
+        /// MTU to announce to guests (576 to 65520)
+        #[arg(long, required_unless_present_any = ["subnet", "subnet6", "nat", "encrypt", "domain"])]
+        mtu: Option<u32>,
+    },
+    /// Manage the ports of the nodes that lead to VMs on an overlay network
+    #[command(subcommand)]
+    Forward(forward::Command),
     /// Delete an unused network, keeping existing bridges
     #[command(visible_alias = "rm", after_help = "Examples:\n  clusterctl network delete lan")]
     Delete {
         /// Name of the network
         name: String,
     },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Overlay {
+    /// IPv4 subnet of an overlay, such as 10.10.0.0/24. Its first host address is the gateway
+    #[arg(long, value_name = "CIDR")]
+    subnet: Option<String>,
+    /// IPv6 subnet of an overlay, such as fd10::/64
+    #[arg(long, value_name = "CIDR")]
+    subnet6: Option<String>,
+    /// Let an overlay's VMs reach the outside with their node's address [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    nat: Option<bool>,
+    /// Encrypt an overlay's traffic between nodes with WireGuard
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    encrypt: Option<bool>,
+    /// DNS domain of an overlay's VMs [default: NAME.internal]
+    #[arg(long)]
+    domain: Option<String>,
 }
 
 pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failure> {
@@ -64,14 +132,58 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let networks = session.call("list networks", networks).await?;
             output::print(format, &networks, |networks| table(&networks.networks))
         }
-        Command::Create { name, bridge, uplink, node_uplink, vlan, mtu, force } => {
+        Command::Show { name } => {
+            let what = format!("show network {name}");
+            let mut client = NetworksClient::new(session.channel.clone());
+            let shown = session.call(&what, client.show(v1::ShowNetworkRequest { name })).await?;
+            output::print(format, &shown, details)
+        }
+        Command::Set { name, overlay, mtu } => {
+            let what = format!("change network {name}");
+            let Overlay { subnet, subnet6, nat, encrypt, domain } = *overlay;
+            let request =
+                v1::UpdateNetworkRequest { name, subnet, subnet6, nat, encrypt, domain, mtu };
+            let mut client = NetworksClient::new(session.channel.clone());
+            output::print(format, &session.call(&what, client.update(request)).await?, settings)
+        }
+        Command::Forward(command) => forward::run(session, command).await,
+        Command::Create {
+            name,
+            kind,
+            overlay,
+            vni,
+            bridge,
+            uplink,
+            node_uplink,
+            vlan,
+            mtu,
+            force,
+        } => {
             let what = format!("create network {name}");
             let uplinks = node_uplink.into_iter().collect();
-            let wanted = v1::Network { name, bridge, uplink, uplinks, vlan, mtu };
+            let Overlay { subnet, subnet6, nat, encrypt, domain } = *overlay;
+            let wanted = v1::Network {
+                name,
+                bridge: bridge.unwrap_or_default(),
+                uplink,
+                uplinks,
+                vlan,
+                mtu,
+                kind: kind.unwrap_or_default(),
+                subnet: subnet.unwrap_or_default(),
+                subnet6: subnet6.unwrap_or_default(),
+                vni,
+                nat,
+                encrypt: encrypt.unwrap_or(false),
+                domain: domain.unwrap_or_default(),
+                ..v1::Network::default()
+            };
             let request = v1::CreateNetworkRequest { network: Some(wanted.clone()), force };
             let network = session.call(&what, client.create_network(request)).await?;
             // An agent of release 0.1.0 ignores the options that it does not know.
-            if (network.vlan, network.mtu, &network.uplinks) != (vlan, mtu, &wanted.uplinks) {
+            if !is_overlay(&network)
+                && (network.vlan, network.mtu, &network.uplinks) != (vlan, mtu, &wanted.uplinks)
+            {
                 let undo = v1::DeleteNetworkRequest { name: wanted.name };
                 session.call(&what, client.delete_network(undo)).await?;
                 let old = Reason::FeatureLevelTooLow.status(
@@ -96,17 +208,74 @@ fn node_and_interface(text: &str) -> Result<(String, String), String> {
     Ok((node.to_owned(), interface.to_owned()))
 }
 
+fn is_overlay(network: &v1::Network) -> bool {
+    network.kind == NetworkKind::Overlay.word()
+}
+
+fn uplinks(network: &v1::Network) -> String {
+    let own = network.uplinks.iter();
+    let mut uplinks: Vec<String> =
+        own.map(|(node, name)| format!("{node}={}", output::or_dash(name))).collect();
+    uplinks.sort();
+    uplinks.insert(0, output::or_dash(&network.uplink));
+    uplinks.join(",")
+}
+
+fn number(number: Option<u32>) -> String {
+    number.map(|number| number.to_string()).unwrap_or_default()
+}
+
+/// The IPv4 and the IPv6 value, of which either can be empty.
+fn both(ipv4: &str, ipv6: &str) -> String {
+    format!("{ipv4},{ipv6}").trim_matches(',').to_owned()
+}
+
 fn table(networks: &[v1::Network]) -> String {
     let rows = networks.iter().map(|network| {
         let bridge = if network.bridge.is_empty() { "(unreadable)" } else { &network.bridge };
-        let own = network.uplinks.iter();
-        let mut uplinks: Vec<String> =
-            own.map(|(node, name)| format!("{node}={}", output::or_dash(name))).collect();
-        uplinks.sort();
-        uplinks.insert(0, output::or_dash(&network.uplink));
-        let [vlan, mtu] = [network.vlan, network.mtu]
-            .map(|number| number.map_or_else(|| "-".to_owned(), |number| number.to_string()));
-        [network.name.clone(), bridge.to_owned(), uplinks.join(","), vlan, mtu]
+        [
+            network.name.clone(),
+            bridge.to_owned(),
+            uplinks(network),
+            output::or_dash(&number(network.vlan)),
+            output::or_dash(&number(network.mtu)),
+            if is_overlay(network) { "overlay" } else { "bridge" }.to_owned(),
+            output::or_dash(&both(&network.subnet, &network.subnet6)),
+        ]
     });
-    output::columns(["NETWORK", "BRIDGE", "UPLINK", "VLAN", "MTU"], rows)
+    output::columns(["NETWORK", "BRIDGE", "UPLINK", "VLAN", "MTU", "KIND", "SUBNETS"], rows)
+}
+
+fn settings(network: &v1::Network) -> String {
+    let overlay = is_overlay(network);
+    output::fields([
+        ("name", network.name.clone()),
+        ("kind", network.kind.clone()),
+        ("subnets", both(&network.subnet, &network.subnet6)),
+        ("gateway", both(&network.gateway, &network.gateway6)),
+        ("domain", network.domain.clone()),
+        ("nat", network.nat.map(output::yes).unwrap_or_default()),
+        ("encrypted", if overlay { output::yes(network.encrypt) } else { String::new() }),
+        ("vni", number(network.vni)),
+        ("bridge", network.bridge.clone()),
+        ("uplink", if overlay { String::new() } else { uplinks(network) }),
+        ("vlan", number(network.vlan)),
+        ("mtu", number(network.mtu)),
+    ])
+}
+
+fn details(details: &v1::NetworkDetails) -> String {
+    let network = details.network.clone().unwrap_or_default();
+    let mut parts = vec![settings(&network)];
+    if !details.nics.is_empty() {
+        let rows = details.nics.iter().map(|nic| {
+            let (ip, ip6) = (output::or_dash(&nic.ip), output::or_dash(&nic.ip6));
+            [nic.vm.clone(), nic.nic.to_string(), nic.mac.clone(), ip, ip6]
+        });
+        parts.push(output::columns(["VM", "NIC", "MAC", "IPV4", "IPV6"], rows));
+    }
+    if !network.forwards.is_empty() {
+        parts.push(forward::table(&network.forwards));
+    }
+    parts.join("\n\n")
 }

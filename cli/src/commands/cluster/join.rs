@@ -209,7 +209,33 @@ async fn make(session: &Session, folder: &Path) -> Result<Vec<String>, Failure> 
         .map_err(|error| Failure::file("read", &file, &error.into()))?;
     make_storage(session, &kept.brings).await.map_err(|failure| later(failure, folder))?;
     make_vms(session, folder, &kept).await.map_err(|failure| later(failure, folder))?;
+    make_forwards(session, &kept.brings).await.map_err(|failure| later(failure, folder))?;
+    let firewall = folder.join("firewall");
+    if firewall.exists() {
+        eprintln!(
+            "warning: the firewall rules in {} were not imported; review them and apply them with \
+             `clusterctl config apply -f FILE` before you start the VMs",
+            firewall.display()
+        );
+    }
     Ok(kept.brings.vms)
+}
+
+/// A port forward names a VM, so the forwards come last.
+async fn make_forwards(session: &Session, brings: &v1::Brought) -> Result<(), Failure> {
+    let mut client = v1::networks_client::NetworksClient::new(session.channel.clone());
+    for network in brings.networks.iter().filter(|network| !network.forwards.is_empty()) {
+        let what = format!("add the port forwards of network {}", network.name);
+        let shown = client.show(v1::ShowNetworkRequest { name: network.name.clone() });
+        let there = session.call(&what, shown).await?.network.unwrap_or_default().forwards;
+        for forward in network.forwards.iter().filter(|forward| !there.contains(forward)) {
+            let v1::PortForward { protocol, port, vm, to_port } = forward.clone();
+            let name = network.name.clone();
+            let request = v1::AddForwardRequest { name, protocol, port, vm, to_port };
+            session.call(&what, client.add_forward(request)).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Pools and networks. Where one cannot be made no VM is: it might find other disks than its own.
@@ -231,8 +257,9 @@ async fn make_storage(session: &Session, brings: &v1::Brought) -> Result<(), Fai
     let is_new = |network: &&v1::Network| !there.iter().any(|it| it.name == network.name);
     for network in brings.networks.iter().filter(is_new) {
         // Its VMs need it here, whatever the other nodes have.
-        let request = v1::CreateNetworkRequest { network: Some(network.clone()), force: true };
         let what = format!("create network {}", network.name);
+        let network = v1::Network { forwards: Vec::new(), ..network.clone() };
+        let request = v1::CreateNetworkRequest { network: Some(network), force: true };
         session.call(&what, client.create_network(request)).await?;
     }
     Ok(())

@@ -45,7 +45,8 @@ pub(super) struct Settings {
     /// pool]
     #[arg(long)]
     pool: Option<String>,
-    /// Network of the VM's NIC [default: the only network, else the one named `default`]
+    /// Network of the VM's NIC. `default` is created as an overlay with NAT if it does not exist
+    /// [default: the only network, else the one named `default`]
     #[arg(long)]
     network: Option<String>,
     /// Create the VM without a NIC

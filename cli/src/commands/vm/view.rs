@@ -90,6 +90,7 @@ pub(super) fn vm_table(vm: &v1::Vm) -> String {
         ("network i/o", network_io),
         ("uptime", uptime),
         ("network", vm.network_cards.iter().map(network_card).collect::<Vec<_>>().join("\n")),
+        ("nics", vm.nics.iter().filter_map(assigned).collect::<Vec<_>>().join("\n")),
         ("replication", replicated.collect::<Vec<_>>().join("\n")),
         ("generation", vm.generation.to_string()),
         ("revision", vm.revision.to_string()),
@@ -107,6 +108,13 @@ fn memory_used(vm: &v1::Vm) -> String {
         }
         _ => used,
     }
+}
+
+/// The addresses that an overlay network assigned to a NIC.
+fn assigned(nic: &v1::NetworkNic) -> Option<String> {
+    let addresses = format!("{} {}", nic.ip, nic.ip6);
+    let addresses = addresses.trim();
+    (!addresses.is_empty()).then(|| format!("{} on {}: {addresses}", nic.nic, nic.network))
 }
 
 /// Its address, and who moves its frames.
