@@ -91,6 +91,8 @@ pub const VERIFICATION: &str = "status/verification";
 pub const HISTORY_AGE: &str = "status/history-age";
 /// Who administered last; every transaction that changes who does compares and writes it.
 pub const ADMINISTRATION: &str = "status/administration";
+/// Every transaction that changes an overlay network, or a VM on one, compares and writes this key.
+pub const ADDRESSES: &str = "status/addresses";
 /// The problems of the cluster that notifications have reported.
 pub const NOTIFIED: &str = "status/notified";
 /// All snapshots of VMs.

@@ -2,7 +2,7 @@
 
 use proto::document::parse;
 use proto::documents::{NetworksDocument, StorageDocument, word_level};
-use proto::{Level, Name, Reason, keys, v1};
+use proto::{Level, Name, Reason, Subnet, keys, v1};
 use tonic::Status;
 
 use crate::error::StoreError;
@@ -79,6 +79,22 @@ fn clashes(
                 pool.name, pool.kind, pool.path
             )
         }));
+    }
+    for overlay in networks.overlays() {
+        for network in &brings.networks {
+            let subnets = [&network.subnet, &network.subnet6].map(|it| it.parse::<Subnet>().ok());
+            let overlaps = |own: &Subnet| overlay.subnets().any(|there| there.overlaps(*own));
+            let conflicts = match overlay.name.as_str() == network.name {
+                true => subnets != [overlay.subnet, overlay.subnet6],
+                false => subnets.iter().flatten().any(overlaps),
+            };
+            if conflicts {
+                clashes.push(format!(
+                    "the subnets of network `{}` conflict with those of the cluster's network `{}`",
+                    network.name, overlay.name
+                ));
+            }
+        }
     }
     let networks = networks.records();
     for network in &brings.networks {

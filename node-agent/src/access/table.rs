@@ -212,6 +212,15 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("ListDevices", ADMIN, ""),
         ],
     ),
+    (
+        "Networks",
+        &[
+            ("Show", VIEWER, ""),
+            ("Update", ADMIN, ""),
+            ("AddForward", ADMIN, ""),
+            ("RemoveForward", ADMIN, ""),
+        ],
+    ),
     ("Notifications", &[("List", ADMIN, ""), ("Test", ADMIN, "")]),
     (
         "Tasks",
@@ -375,7 +384,7 @@ pub fn rules() -> impl Iterator<Item = &'static Rule> {
 pub fn to_write(path: &str) -> Result<Role, PathRefused> {
     let folder = path.split_once('/').map_or("", |(folder, _)| folder);
     Ok(match classify(path)? {
-        PathKind::Document(DocumentPath::Vm(_)) => Role::Operator,
+        PathKind::Document(DocumentPath::Vm(_) | DocumentPath::VmFirewall(_)) => Role::Operator,
         PathKind::Document(_) => Role::Admin,
         PathKind::Plain | PathKind::Folder => match folder {
             // Beside the documents there, and what their folders will hold.

@@ -81,7 +81,7 @@ fn each_role_may_do_what_it_may_and_no_more() {
                 Membership.GetCaStatus \
                 Membership.IssueClient Membership.ListCertificates Membership.Status \
                 Membership.WhoAmI Monitoring.Events Monitoring.ListLosses Monitoring.Measure \
-                Monitoring.Simulate Monitoring.UsageHistory Nodes.List Nodes.Show \
+                Monitoring.Simulate Monitoring.UsageHistory Networks.Show Nodes.List Nodes.Show \
                 Sessions.BeginOidc Sessions.CreateLink Sessions.Current Sessions.FinishOidc \
                 Sessions.Login Sessions.Logout Sessions.Methods Sessions.Renew \
                 Storage.ListImages Storage.ListNetworks Storage.ListPools Tasks.Follow Tasks.Get \
@@ -107,7 +107,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
                        Mappings.Delete Mappings.ListDevices Membership.CreateToken \
                        Membership.RemoveNode Membership.RenewCertificates \
                        Membership.RevokeCertificates Membership.RotateCa \
-                       Membership.TransferLeader Membership.Verify Nodes.Check \
+                       Membership.TransferLeader Membership.Verify Networks.AddForward \
+                       Networks.RemoveForward Networks.Update Nodes.Check \
                        Nodes.DeleteSecret Nodes.Drain Nodes.Fence Nodes.Rename Nodes.Reset \
                        Nodes.Resume Nodes.SetSecret Nodes.Shutdown Nodes.TestFencing \
                        Notifications.List Notifications.Test Storage.CreateNetwork \

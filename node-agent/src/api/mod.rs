@@ -16,6 +16,7 @@ mod imports;
 mod mappings;
 mod membership;
 mod monitoring;
+mod networks;
 mod node;
 mod peer;
 mod pool_peer;

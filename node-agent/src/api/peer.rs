@@ -123,7 +123,11 @@ impl Peer for Api {
     ) -> Result<Response<HasInterfaceResponse>, Status> {
         let node = self.node()?;
         node.cluster().require_member(&request)?;
-        let name = request.into_inner().name;
+        let HasInterfaceRequest { name, underlay } = request.into_inner();
+        if underlay {
+            let described = crate::documents::overlays::underlay::describe_own(node.cluster());
+            return Ok(Response::new(described.await?));
+        }
         Ok(Response::new(crate::documents::uplinks::describe_own(node.cluster(), name).await?))
     }
 }

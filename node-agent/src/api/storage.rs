@@ -349,8 +349,9 @@ impl Storage for Api {
         let wanted =
             wanted.ok_or_else(|| Status::invalid_argument("the request names no network"))?;
         let name = parse_name(&wanted.name)?;
-        definitions::create_network(&Documents::of(&node), &caller, &name, &wanted, force).await?;
-        Ok(Response::new(wanted))
+        let documents = Documents::of(&node);
+        definitions::create_network(&documents, &caller, &name, &wanted, force).await?;
+        Ok(Response::new(crate::documents::overlays::operations::find(&documents, &name).await?))
     }
 
     async fn delete_pool(

@@ -84,6 +84,7 @@ pub(super) fn of_request(rule: &Rule, bytes: &[u8]) -> Option<String> {
         ("Nodes", "Drain" | "Resume" | "Shutdown" | "Reset" | "Fence" | "TestFencing")
         | ("Nodes", "SetSecret" | "DeleteSecret")
         | ("Storage", "DeletePool" | "DeleteNetwork")
+        | ("Networks", "Update" | "AddForward" | "RemoveForward")
         | ("Mappings", "Create" | "Delete")
         | ("Backups", "CreateRepo" | "DeleteRepo" | "CheckRepo" | "Prune")
         | ("Backups", "CreateJob" | "DeleteJob" | "RunJob")

@@ -8,6 +8,7 @@ use proto::v1::config_client::ConfigClient;
 use proto::{Name, NodeId, Reason, Revision, VmId, keys, v1};
 use tonic::Response;
 
+use super::overlays::{self, Completed, Completion};
 use super::plan::{Largest, NewVm, Plan, Present, Refit, plan};
 use super::read::{has_documents, read};
 use super::refusal::{failure_refused, store_refused};
@@ -134,10 +135,28 @@ async fn try_commit(
             .map_err(Failed::Other)?;
     }
     let quota_turn = quota::turn(caller).await.map_err(Failed::Other)?;
+    let mut completion =
+        Completion::new(wanted.id.is_some() || only_stopped, caller.scope().is_none());
     for _ in 0..TRIES {
         let (mut present, revision) = read(&documents.store, changes).await?;
         if let Err(refusals) = confined::check_changes(documents, caller, &present, changes).await {
             return Ok(Err(refusals));
+        }
+        let (completed, notes) =
+            match completion.complete(&documents.store, &present, changes).await? {
+                Completed::AsGiven => (None, Vec::new()),
+                Completed::Changes(changes, notes) => (Some(changes), notes),
+                Completed::ReadAgain => continue,
+                Completed::Refused(refusal) => return Ok(Err(vec![refusal])),
+            };
+        let (given, changes) = (changes, completed.as_deref().unwrap_or(changes));
+        if completed.is_some() && given.iter().any(|it| it.path == keys::NETWORKS_DOCUMENT) {
+            // Other VMs may have got addresses, and their placements have not been read.
+            let (more, _) = read(&documents.store, changes).await?;
+            if changes.iter().any(|it| more.revision(&it.path) != present.revision(&it.path)) {
+                continue;
+            }
+            present = Present { addresses: present.addresses, ..more };
         }
         let snapshot = match has_documents(changes) {
             // `read` has just asked the quorum.
@@ -169,6 +188,9 @@ async fn try_commit(
             Ok(plan) => plan,
             Err(refusals) => return Ok(Err(refusals)),
         };
+        if completed.is_some() {
+            overlays::compare_addresses(&mut plan, present.addresses);
+        }
         if let Some(refit) = plan.refits.first().filter(|_| only_stopped) {
             let reason = format!("VM `{}` was started meanwhile: stop it first", refit.spec.name);
             return Ok(Err(vec![Rejection::new(&refit.path, Reason::WrongState, reason)]));
@@ -185,6 +207,10 @@ async fn try_commit(
         if let Err(refusals) = confined::check_plan(documents, caller, &present, &plan).await {
             return Ok(Err(refusals));
         }
+        let refusals = super::firewall::follow(&documents.store, &present, changes, &mut plan).await?;
+        if !refusals.is_empty() {
+            return Ok(Err(refusals));
+        }
         let values = review::values(&documents.store, &present, changes).await?;
         if !values.refusals.is_empty() {
             return Ok(Err(values.refusals));
@@ -192,7 +218,7 @@ async fn try_commit(
         let mut refusals = look(documents, caller, &present, changes, &plan, wanted).await;
         let (addresses, turn) = review::addresses(&documents.store, &present, changes).await?;
         refusals.extend(addresses.refusals);
-        let warnings = [values.warnings, addresses.warnings].concat();
+        let warnings = [values.warnings, addresses.warnings, notes].concat();
         let (effects, mut pending) = (std::mem::take(&mut plan.effects), Vec::new());
         for told in judged {
             match told {
@@ -207,12 +233,17 @@ async fn try_commit(
         if wanted.dry_run || plan.unchanged {
             return Ok(Ok(Done { revision, owner, pending: warnings.join("; "), effects }));
         }
+        if plan.refits.iter().any(Refit::precedes) {
+            // A guest may take long to release a device.
+            completion.end_turn();
+        }
         if let Err(refusal) = prepare(&documents.hot_plug, &plan.refits).await {
             return Ok(Err(vec![refusal]));
         }
         match documents.store.cluster().txn(plan.txn.by(&caller.user)).await? {
             TxnOutcome::Committed { revision } => {
                 drop((turn, quota_turn));
+                completion.end_turn();
                 tracing::info!(files = changes.len(), %revision, author = %caller.user, "files changed");
                 let failed = follow(&documents.hot_plug, plan.refits).await;
                 let effects = if failed.is_empty() { effects } else { Vec::new() };
@@ -328,6 +359,8 @@ async fn look(
     if changes.iter().any(|change| change.path == keys::NETWORKS_DOCUMENT) {
         let (old, new) = (present.networks(), present.after_networks(changes));
         let checked = super::uplinks::check_changes(documents.store.cluster(), &old, &new).await;
+        refusals.extend(checked.err().map(|it| Rejection::of(keys::NETWORKS_DOCUMENT, it)));
+        let checked = overlays::underlay::check_changes(documents.store.cluster(), &old, &new).await;
         refusals.extend(checked.err().map(|it| Rejection::of(keys::NETWORKS_DOCUMENT, it)));
     }
     for pool in &plan.retired_pools {

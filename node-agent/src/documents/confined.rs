@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use cluster::{Consistency, FileChange};
 use proto::document::parse;
-use proto::documents::{DocumentPath, GroupDocument, UserDocument};
+use proto::documents::{DocumentPath, GroupDocument, Role, UserDocument};
 use proto::v1::Image;
 use proto::{LifeSign, Name, NodeId, Reason, ValidatedVmSpec, VmSpec, keys, parse_image};
 
@@ -117,8 +117,17 @@ pub(super) async fn check_changes(
     for change in changes {
         let path = change.path.as_str();
         let refuse = |failure: Failure| vec![Rejection::of(path, failure)];
+        if let Some(DocumentPath::VmFirewall(vm)) = DocumentPath::of(path) {
+            // A VM that this commit creates is checked with its own document.
+            let document = keys::vm_document(&vm);
+            if present.files.contains_key(&document) || changes.iter().all(|it| it.path != document)
+            {
+                caller.require(&documents.store, &vm, Role::Operator).await.map_err(refuse)?;
+            }
+            continue;
+        }
         let Some(DocumentPath::Vm(name)) = DocumentPath::of(path) else {
-            return Err(refuse(denied("a grant allows only changes to vms/NAME.toml")));
+            return Err(refuse(denied("a grant allows only changes to vms/NAME.toml and firewall/vms/NAME.toml")));
         };
         let before = present.spec(&name);
         let exists = present.files.contains_key(path) || present.placements.contains_key(&name);
@@ -169,6 +178,11 @@ async fn check_vm(
         if let Some(tag) = foreign.iter().find(|tag| granted.contains(**tag)) {
             return Err(denied(format!("the tag `{tag}` gives others access to a VM"))
                 .with_remedy("ask an administrator to add or remove it"));
+        }
+        let filtered = super::firewall::tags(store).await?;
+        if let Some(tag) = foreign.iter().find(|tag| filtered.contains(**tag)) {
+            return Err(denied(format!("firewall rules depend on the tag `{tag}`"))
+                .with_remedy("ask an operator of the cluster to add or remove it"));
         }
     }
     let origin = origin(store, scope).await?;
@@ -248,6 +262,13 @@ fn reserved_key(before: Option<&VmSpec>, after: &VmSpec) -> Option<&'static str>
         {
             return Some("a NIC's `vlan` or `trunks`");
         }
+    }
+    let unguarded = |spec: &VmSpec, network: &Name| {
+        spec.nics.iter().filter(|nic| nic.network == *network && nic.guard == Some(false)).count()
+    };
+    let mut networks = after.nics.iter().map(|nic| &nic.network);
+    if networks.any(|it| unguarded(after, it) > before.map_or(0, |old| unguarded(old, it))) {
+        return Some("a NIC's `guard`");
     }
     for disk in &after.disks {
         let mut old = before.iter().flat_map(|it| &it.disks).filter(|it| it.image == disk.image);

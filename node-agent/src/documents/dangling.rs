@@ -1,4 +1,4 @@
-//! Removes a deleted VM from the HA rules and from other VMs' `ha.after`, in the transaction that
+//! Removes a deleted VM from the HA rules, the port forwards and other VMs' `ha.after`, in the transaction that
 //! deletes it. An export that named it would be refused, and a new VM of its name would inherit its rules.
 //! A removed node leaves the rules and the networks' `uplinks` after its removal.
 
@@ -34,7 +34,7 @@ pub(super) async fn remove(
     if deleted.is_empty() {
         return Ok(());
     }
-    let mut paths = vec![keys::RULES_DOCUMENT.to_owned()];
+    let mut paths = vec![keys::RULES_DOCUMENT.to_owned(), keys::NETWORKS_DOCUMENT.to_owned()];
     for (name, vm) in &state.vms {
         if vm.wishes.after.iter().any(|before| deleted.contains(before)) {
             paths.push(keys::vm_document(name));
@@ -43,9 +43,10 @@ pub(super) async fn remove(
     paths.retain(|path| changes.iter().all(|change| change.path != *path));
     for path in paths {
         let Some(file) = store.text(&path, Consistency::Stale).await? else { continue };
-        let edited = match path == keys::RULES_DOCUMENT {
-            true => in_rules(&file.value, &deleted),
-            false => in_start_order(&file.value, &deleted),
+        let edited = match path.as_str() {
+            keys::RULES_DOCUMENT => in_rules(&file.value, &deleted),
+            keys::NETWORKS_DOCUMENT => super::overlays::forwards::without_vms(&file.value, &deleted),
+            _ => in_start_order(&file.value, &deleted),
         };
         let Some(text) = edited else { continue };
         plan.effects.push(format!("References to the deleted VMs are removed from {path}."));
@@ -110,6 +111,7 @@ pub(crate) async fn check_node(store: &Store, node: &str) -> Result<(), Failure>
 
 /// Removes the references to a node that has left the cluster.
 pub(crate) async fn remove_node(store: &Store, node: &str, author: &str) -> Result<(), Failure> {
+    super::firewall::remove_node(store, node, author).await?;
     rewrite(store, keys::RULES_DOCUMENT, author, |text| without_node(text, node)).await?;
     let devices = |text: &str| in_mappings(text, |nodes| nodes.remove(node).is_some());
     rewrite(store, keys::MAPPINGS_DOCUMENT, author, devices).await?;

@@ -3,7 +3,7 @@
 
 use cluster::{Consistency, FileChange};
 use proto::{Name, Reason, Revision};
-use toml_edit::{DocumentMut, Item, Table, value};
+use toml_edit::{DocumentMut, Item, Table, TableLike, value};
 
 use super::{Documents, Rejection, Wanted, apply};
 use crate::access::Caller;
@@ -25,11 +25,15 @@ pub struct Entry<'a> {
     pub name: &'a Name,
 }
 
+/// Changes the keys of an entry.
+pub(super) type Edit<'a> = &'a (dyn Fn(&mut dyn TableLike) -> Result<(), Failure> + Sync);
+
 /// What becomes of an entry.
 pub(super) enum Change<'a> {
     Add(&'a [(&'a str, &'a str)]),
     /// Adds an entry whose values are not all texts.
     Insert(Table),
+    Edit(Edit<'a>),
     Remove,
 }
 
@@ -62,7 +66,7 @@ impl Entry<'_> {
     }
 
     /// The document's text with the entry added or removed.
-    fn edit(self, text: &str, change: &Change<'_>) -> Result<String, Failure> {
+    pub(super) fn edit(self, text: &str, change: &Change<'_>) -> Result<String, Failure> {
         let Self { document: path, section, noun, name } = self;
         let unreadable = |cause: String| Failure::new(Reason::UnreadableDocument, cause);
         let mut document: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| {
@@ -90,6 +94,12 @@ impl Entry<'_> {
             }
             Change::Insert(table) => {
                 entries.insert(name.as_str(), Item::Table(table.clone()));
+            }
+            Change::Edit(edit) => {
+                let entry = entries.get_mut(name.as_str()).and_then(Item::as_table_like_mut);
+                edit(entry.ok_or_else(|| {
+                    Failure::new(Reason::NotFound, format!("no {noun} `{name}` in this cluster"))
+                })?)?;
             }
             Change::Remove => {
                 entries.remove(name.as_str()).ok_or_else(|| {

@@ -38,6 +38,8 @@ pub(super) struct Present {
     pub(super) nodes: BTreeSet<Name>,
     /// Of the record of who administers.
     pub(super) administration: Revision,
+    /// Of [`keys::ADDRESSES`], read before the networks and the VMs.
+    pub(super) addresses: Revision,
     /// The cluster's feature level.
     pub(super) level: Level,
     /// Of the level's record.
@@ -325,6 +327,10 @@ fn follow(
         (DocumentPath::Mappings, _) => super::mappings::check_change(present, after),
         (DocumentPath::Backups, Some(AnyDocument::Backups(new))) => super::backups::check(&new),
         (DocumentPath::Backups, _) => Ok(()),
+        // See `firewall::follow`.
+        (DocumentPath::Firewall | DocumentPath::NodeFirewall(_) | DocumentPath::VmFirewall(_), _) => {
+            Ok(())
+        }
         (DocumentPath::Rules, _) => rules::rules(present, after),
         (DocumentPath::Node(_), Some(AnyDocument::Node(said))) => fencing(after, path, &said),
         (

@@ -43,6 +43,8 @@ pub(super) async fn read(
         }
     }
     if documents {
+        let (record, _) = cluster.get(keys::ADDRESSES, Consistency::Stale).await?;
+        present.addresses = record.map(|kv| kv.mod_revision).unwrap_or_default();
         let shared = [
             keys::STORAGE_DOCUMENT,
             keys::NETWORKS_DOCUMENT,

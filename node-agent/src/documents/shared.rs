@@ -108,19 +108,21 @@ fn replicating_nodes(
     Ok(())
 }
 
-/// A network that VMs use stays what it is, except for `uplinks` and `mtu`.
+/// A network that VMs use keeps its kind, its bridge, its uplink and its VLAN.
 pub(super) fn networks(present: &Present, after: &Present) -> Result<(), Rejection> {
     let stored = present.text(keys::NETWORKS_DOCUMENT).unwrap_or_default();
     let read = lenient::by_entry::<NetworksDocument>(stored);
-    let (old, new) = (&read.value.networks, after.networks().networks);
+    let document = after.networks();
+    let (old, new) = (&read.value.networks, &document.networks);
     let specs = after.specs();
     let mut removed = unreadable(&read, "networks");
     removed.retain(|name| !new.contains_key(name));
-    let segment = |network: &proto::documents::NetworkSpec| {
-        (network.bridge.clone(), network.uplink.clone(), network.vlan)
+    let segment = |(name, network): (&Name, &proto::documents::NetworkSpec)| {
+        (network.is_overlay(), network.bridge_name(name), network.uplink.clone(), network.vlan)
     };
-    let changed =
-        old.keys().filter(|name| new.get(*name).map(segment) != old.get(*name).map(segment));
+    let changed = old.keys().filter(|name| {
+        new.get_key_value(*name).map(segment) != old.get_key_value(*name).map(segment)
+    });
     for name in changed.chain(&removed) {
         let user = specs.iter().find(|(_, spec)| spec.nics.iter().any(|nic| nic.network == *name));
         if let Some((vm, _)) = user {
@@ -130,5 +132,5 @@ pub(super) fn networks(present: &Present, after: &Present) -> Result<(), Rejecti
             return refuse(keys::NETWORKS_DOCUMENT, reason);
         }
     }
-    Ok(())
+    super::overlays::checks::networks(&read.value, &document, after)
 }

@@ -13,7 +13,7 @@ use proto::v1::{HasInterfaceRequest, HasInterfaceResponse, Network};
 use crate::failure::Failure;
 use crate::network::describe_interface;
 
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
 /// The checks of `network create` that `--force` skips: each node has its uplink, without addresses.
 pub(super) async fn check_unforced(cluster: &Cluster, network: &Network) -> Result<(), Failure> {
@@ -124,7 +124,7 @@ fn refuse_node_address(
     Err(Failure::new(Reason::UplinkInUse, cause).with_remedy_after(". ", remedy))
 }
 
-fn hosts(cluster: &Cluster) -> Vec<Member> {
+pub(super) fn hosts(cluster: &Cluster) -> Vec<Member> {
     cluster.members().into_iter().filter(|member| !member.witness).collect()
 }
 

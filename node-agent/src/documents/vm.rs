@@ -397,9 +397,9 @@ fn references(after: &Present, path: &str, spec: &VmSpec) -> Result<(), Rejectio
             return refuse(Reason::UnsupportedByPool, reason);
         }
     }
-    let networks = after.networks().networks;
-    match spec.nics.iter().find(|nic| !networks.contains_key(&nic.network)) {
-        None => Ok(()),
+    let networks = after.networks();
+    match spec.nics.iter().find(|nic| !networks.networks.contains_key(&nic.network)) {
+        None => super::overlays::checks::vm(&networks, path, spec),
         Some(nic) => refuse(
             Reason::NetworkNotFound,
             format!(

@@ -74,6 +74,7 @@ async fn transaction(store: &Store, old: &Name, new: &Name, author: &str) -> Res
     }
     let txn = with_disk_records(store, txn, &spec, new).await?;
     let txn = with_snapshots(store, txn, old, new).await?;
+    let txn = super::firewall::with_renamed_vm(store, txn, old, new).await?;
     with_references(store, txn, old, new).await
 }
 
@@ -146,7 +147,7 @@ async fn with_snapshots(
     Ok(txn)
 }
 
-/// Rewrites the HA rules, the backup jobs, and `ha.after` of other VMs.
+/// Rewrites the HA rules, the backup jobs, the port forwards, and `ha.after` of other VMs.
 async fn with_references(
     store: &Store,
     mut txn: Txn,
@@ -161,11 +162,16 @@ async fn with_references(
     paths.push(keys::RULES_DOCUMENT.to_owned());
     if !store.cluster().level().is_first_release() {
         paths.push(keys::BACKUPS_DOCUMENT.to_owned());
+        paths.push(keys::NETWORKS_DOCUMENT.to_owned());
     }
     for path in paths {
         let Some(file) = store.text(&path, Consistency::Stale).await? else { continue };
         txn = txn.if_revision(path.clone(), file.revision);
-        if let Some(text) = with_reference(&file.value, old, new) {
+        let edited = match path == keys::NETWORKS_DOCUMENT {
+            true => super::overlays::forwards::with_renamed(&file.value, old, new),
+            false => with_reference(&file.value, old, new),
+        };
+        if let Some(text) = edited {
             txn = txn.put(path, text);
         }
     }

@@ -3,6 +3,8 @@
 use std::net::{IpAddr, ToSocketAddrs};
 
 use nix::ifaddrs::getifaddrs;
+use nix::sys::socket::SockaddrStorage;
+use proto::Subnet;
 use proto::v1::HasInterfaceResponse;
 
 use super::bridge::{has_interface, interface};
@@ -54,7 +56,39 @@ pub(crate) fn describe_interface(name: &str, node_address: &str) -> HasInterface
         addresses: addresses.iter().map(ToString::to_string).collect(),
         node_address: own.map(|address| address.to_string()).unwrap_or_default(),
         bridge: bridge.unwrap_or_default(),
+        ..HasInterfaceResponse::default()
     }
+}
+
+/// The MTU of the interface with the node's address, and the subnets that the node is in. Blocks
+/// while it resolves a name.
+pub(crate) fn describe_underlay(node_address: &str) -> HasInterfaceResponse {
+    let own = node_address.to_socket_addrs().into_iter().flatten().map(|address| address.ip());
+    let own: Vec<IpAddr> = own.collect();
+    let ip = |address: Option<SockaddrStorage>| {
+        let address = address?;
+        let v4 = address.as_sockaddr_in().map(|it| IpAddr::from(it.ip()));
+        v4.or_else(|| address.as_sockaddr_in6().map(|it| IpAddr::from(it.ip())))
+    };
+    let mut answer = HasInterfaceResponse::default();
+    for found in getifaddrs().into_iter().flatten() {
+        let (Some(address), Some(mask)) = (ip(found.address), ip(found.netmask)) else { continue };
+        let name = found.interface_name.split(':').next().unwrap_or_default();
+        if own.contains(&address) {
+            let mtu = std::fs::read_to_string(interface(name).join("mtu")).unwrap_or_default();
+            answer.underlay_mtu = mtu.trim().parse().unwrap_or(0);
+        }
+        let prefix = match mask {
+            IpAddr::V4(mask) => u32::from(mask).count_ones(),
+            IpAddr::V6(mask) => u128::from(mask).count_ones(),
+        };
+        let is_overlay = name.strip_prefix("hfo").is_some_and(|vni| vni.parse::<u32>().is_ok());
+        if is_routable(&address) && !is_overlay {
+            let subnet = u8::try_from(prefix).ok().and_then(|it| Subnet::around(address, it));
+            answer.subnets.extend(subnet.map(|subnet| subnet.to_string()));
+        }
+    }
+    answer
 }
 
 #[cfg(test)]

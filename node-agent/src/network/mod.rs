@@ -13,7 +13,7 @@ mod problems;
 mod tests;
 mod vlan;
 
-pub(crate) use addresses::describe_interface;
+pub(crate) use addresses::{describe_interface, describe_underlay};
 pub use bridge::{check_bridge, ensure_bridge, has_interface};
 pub(crate) use driver::{driver_of_network, driver_of_nic};
 pub use problems::{BridgeProblem, bridge_problems};

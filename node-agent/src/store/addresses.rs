@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use proto::{Name, VmId, VmSpec, format_mac, parse_mac};
 
@@ -41,11 +42,18 @@ impl GuestAddress {
         let entries = spec.cloud_init.iter().flat_map(|cloud_init| &cloud_init.addresses);
         let ips = entries.enumerate().filter_map(|(index, entry)| {
             let nic = spec.nics.get(usize::try_from(entry.nic).ok()?)?;
-            let (ip, _) = entry.fixed()?;
+            let (ip, _) = entry.fixed().filter(|(ip, _)| nic.addresses().all(|own| own != *ip))?;
             let place = vec!["cloud_init".to_owned(), "addresses".to_owned(), index.to_string()];
             Some((place, Self::Ip { network: nic.network.clone(), vlan: nic.vlan, ip }))
         });
-        macs.chain(ips).collect()
+        let assigned = spec.nics.iter().enumerate().flat_map(|(index, nic)| {
+            nic.addresses().map(move |ip| {
+                let key = if ip.is_ipv4() { "ip" } else { "ip6" };
+                let place = vec!["nics".to_owned(), index.to_string(), key.to_owned()];
+                (place, Self::Ip { network: nic.network.clone(), vlan: None, ip })
+            })
+        });
+        macs.chain(ips).chain(assigned).collect()
     }
 
     /// The stated addresses, and the MAC addresses that derive from the VM's ID if it is known.
@@ -61,14 +69,14 @@ impl GuestAddress {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Addresses {
+pub(crate) struct Addresses {
     by_vm: BTreeMap<Name, Vec<GuestAddress>>,
     users: BTreeMap<GuestAddress, BTreeSet<Name>>,
 }
 
 impl Addresses {
     /// Replaces a VM's addresses.
-    pub(super) fn set(&mut self, vm: &Name, addresses: Vec<GuestAddress>) {
+    pub(crate) fn set(&mut self, vm: &Name, addresses: Vec<GuestAddress>) {
         if self.by_vm.get(vm).map_or(addresses.is_empty(), |old| *old == addresses) {
             return;
         }
@@ -84,6 +92,20 @@ impl Addresses {
         }
         if !addresses.is_empty() {
             self.by_vm.insert(vm.clone(), addresses);
+        }
+    }
+
+    /// A VM that has this address on an overlay network.
+    pub(crate) fn holder(&self, network: &Name, ip: IpAddr) -> Option<&Name> {
+        self.users.get(&GuestAddress::Ip { network: network.clone(), vlan: None, ip })?.first()
+    }
+
+    /// The highest address of the range that a VM has on an overlay network.
+    pub(crate) fn highest(&self, network: &Name, range: &RangeInclusive<IpAddr>) -> Option<IpAddr> {
+        let key = |ip: &IpAddr| GuestAddress::Ip { network: network.clone(), vlan: None, ip: *ip };
+        match self.users.range(key(range.start())..=key(range.end())).next_back()?.0 {
+            GuestAddress::Ip { ip, .. } => Some(*ip),
+            GuestAddress::Mac { .. } => None,
         }
     }
 

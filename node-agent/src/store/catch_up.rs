@@ -184,6 +184,14 @@ impl Store {
         Ok(addresses.into_iter().map(|it| (it.clone(), replica.index.address_users(&it))).collect())
     }
 
+    /// Reads the VMs' addresses as far as this node has applied them. `read` blocks other readers.
+    pub(crate) async fn with_addresses<T>(
+        &self,
+        read: impl FnOnce(&super::Addresses) -> T,
+    ) -> Result<T, StoreError> {
+        Ok(read(&self.catch_up(Consistency::Stale).await?.index.addresses))
+    }
+
     /// Keeps the index nearly current, so that no operation has to load it. Never returns.
     pub(crate) async fn keep_index_warm(self) {
         loop {

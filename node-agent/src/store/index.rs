@@ -51,7 +51,7 @@ pub(super) struct Index {
     /// The page size of each VM with huge pages.
     huge_pages: BTreeMap<Name, ByteSize>,
     replicas: Replicas,
-    addresses: Addresses,
+    pub(super) addresses: Addresses,
     pub(super) vmids: Vmids,
     unreadable_placements: BTreeMap<Name, UnreadablePlacement>,
     /// The snapshot records and disk claims that cannot be decoded, by key.

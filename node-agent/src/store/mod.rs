@@ -15,6 +15,7 @@ mod disk_versions;
 mod documents;
 mod error;
 pub mod events;
+pub(crate) mod firewall;
 mod index;
 #[cfg(test)]
 mod index_tests;
@@ -31,7 +32,7 @@ mod unreadable;
 mod unreadable_tests;
 mod vmids;
 
-pub(crate) use addresses::GuestAddress;
+pub(crate) use addresses::{Addresses, GuestAddress};
 pub use cache::{Board, BoardView};
 pub(crate) use disk_versions::SavedDisks;
 pub(crate) use error::unknown_vm;

@@ -195,6 +195,7 @@ async fn run(
             }
             return Err(failure.into());
         }
+        crate::documents::firewall::copy_to_clone(documents, caller, vm, &name).await?;
     }
     Ok(Some(serde_json::json!({
         "document": document,
@@ -317,7 +318,9 @@ fn document_of(
     let spec = parse(&source.vm, &source.document.value)?;
     for card in 0..spec.nics.len() {
         if let Some(card) = document["nics"][card].as_table_like_mut() {
-            card.remove("mac");
+            for key in ["mac", "ip", "ip6"] {
+                card.remove(key);
+            }
         }
     }
     if let Some(table) = document.get_mut("cloud_init").and_then(|it| it.as_table_like_mut()) {

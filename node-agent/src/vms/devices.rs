@@ -71,7 +71,10 @@ impl Device for NicSpec {
         (&self.network, &self.mac) == (&other.network, &other.mac)
     }
     fn stays(&self, other: &Self) -> bool {
-        Self { bandwidth: other.bandwidth, slot: other.slot.clone(), ..self.clone() } == *other
+        // It gains an address when its network gains a subnet.
+        let (ip, ip6) = (self.ip.or(other.ip), self.ip6.or(other.ip6));
+        let Self { bandwidth, guard, .. } = *other;
+        Self { bandwidth, guard, ip, ip6, slot: other.slot.clone(), ..self.clone() } == *other
     }
 }
 

@@ -71,6 +71,7 @@ impl Export {
         let mut spec = parse(vm, &document.ok_or_else(|| Failure::vm_not_found(vm))?.value)?;
         for (index, nic) in spec.nics.iter_mut().enumerate() {
             nic.mac.get_or_insert_with(|| format_mac(mac_of(placement.vm_id, index)));
+            (nic.ip, nic.ip6, nic.guard) = (None, None, None);
         }
         if spec.is_pc() {
             spec.smbios.uuid = Some(spec.system_uuid(placement.vm_id).to_string());

@@ -10,6 +10,7 @@ use proto::{Name, Reason, VmSpec, keys, v1};
 
 use super::Vms;
 use super::migrate::resident_bytes;
+use crate::documents::overlays::operations::nic_messages;
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
 use crate::store::{RecordError, Versioned, lenient};
@@ -63,6 +64,7 @@ fn view(
         protected: false,
         stale: false,
         display: false,
+        nics: Vec::new(),
         replicated_disks: Vec::new(),
         usage: vms.supervisor.usage(name).filter(|_| value.owner == vms.node_id),
     }
@@ -73,6 +75,7 @@ fn describe(vm: &mut v1::Vm, spec: &VmSpec) {
     vm.description.clone_from(&spec.description);
     vm.tags.clone_from(&spec.tags);
     vm.display = spec.has_display();
+    vm.nics = nic_messages(spec, vm.id.parse().ok().map(proto::VmId));
     (vm.template, vm.protected) = (spec.template, spec.protected);
 }
 

@@ -3,7 +3,7 @@
 //! The user and the password go into `vendor-data`. cloud-init merges it below `user-data`, so the
 //! user's own text is never parsed or rewritten here. JSON is valid YAML, and quotes every value.
 
-use proto::{CloudInitAddress, CloudInitSpec, Name, VmId, format_mac};
+use proto::{CloudInitAddress, CloudInitSpec, Name, NicSpec, VmId, format_mac};
 use serde_json::{Map, Value, json};
 
 /// Each file's name and content. `macs` has the address of each NIC.
@@ -35,6 +35,31 @@ pub(super) fn files(
     });
     files.insert(0, ("meta-data", about.to_string()));
     files
+}
+
+/// Adds DHCP for the NICs on overlay networks that have no entry in `addresses`. The guest's default,
+/// DHCP for IPv4 on the first NIC, is left alone where it is enough.
+pub(super) fn with_overlays(spec: &CloudInitSpec, nics: &[NicSpec]) -> CloudInitSpec {
+    let mut spec = spec.clone();
+    let needs_more = nics.iter().enumerate().any(|(index, nic)| {
+        nic.ip6.is_some() || nic.ip.is_some() && (index > 0 || !spec.addresses.is_empty())
+    });
+    if spec.network.is_some() || !needs_more {
+        return spec;
+    }
+    let has_default = spec.addresses.is_empty();
+    for (number, nic) in (0_u32..).zip(nics) {
+        if spec.addresses.iter().any(|entry| entry.nic == number) {
+            continue;
+        }
+        let dhcp = nic.ip.is_some() || has_default && number == 0 && nic.ip6.is_none();
+        let methods = [("dhcp", dhcp), ("dhcp6", nic.ip6.is_some()), ("auto", nic.ip6.is_some())];
+        for (method, _) in methods.into_iter().filter(|(_, is_used)| *is_used) {
+            let address = method.to_owned();
+            spec.addresses.push(CloudInitAddress { nic: number, address, gateway: None });
+        }
+    }
+    spec
 }
 
 fn has_settings(spec: &CloudInitSpec) -> bool {
@@ -151,6 +176,20 @@ mod tests {
         let macs = [1, 2, 3].map(|last| [0x52, 0x54, 0, 0, 0, last]);
         let spec: CloudInitSpec = serde_json::from_value(spec).unwrap();
         files(&spec, &vm.parse().unwrap(), ID, &macs).into_iter().collect()
+    }
+
+    #[test]
+    fn nics_on_overlays_use_dhcp_for_each_of_their_addresses() {
+        let methods = |nics: Value| {
+            let spec: CloudInitSpec = serde_json::from_value(json!({})).unwrap();
+            let nics: Vec<NicSpec> = serde_json::from_value(nics).unwrap();
+            let entries = with_overlays(&spec, &nics).addresses;
+            entries.iter().map(|it| format!("{} {}", it.nic, it.address)).collect::<Vec<_>>()
+        };
+        let (lan, lab) = (json!({ "network": "lan" }), json!({ "network": "a", "ip": "10.0.0.2" }));
+        assert!(methods(json!([lab, lan])).is_empty());
+        assert_eq!(methods(json!([lan, lab, lan])), ["0 dhcp", "1 dhcp"]);
+        assert_eq!(methods(json!([{ "network": "a", "ip6": "fd00::2" }])), ["0 dhcp6", "0 auto"]);
     }
 
     fn parsed(text: &str) -> Value {

@@ -187,7 +187,8 @@ fn machine_config(
     }
     if let Some(spec) = &launch.spec.cloud_init {
         let macs: Vec<[u8; 6]> = launch.nics.iter().map(|nic| nic.mac).collect();
-        let image = cloud_init::disk(spec, &launch.name, launch.vm_id, &macs)?;
+        let spec = super::cloud_init_files::with_overlays(spec, &launch.spec.nics);
+        let image = cloud_init::disk(&spec, &launch.name, launch.vm_id, &macs)?;
         let serial = "cloud-init".to_owned();
         config.last_disk = Some(BlockConfig { image, serial });
     }

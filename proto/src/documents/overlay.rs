@@ -69,6 +69,8 @@ impl ForwardSpec {
     /// What the cluster itself uses the port for, at its default settings.
     fn reserved_for(&self) -> Option<&'static str> {
         match (self.protocol(), self.port) {
+            (ForwardProtocol::Tcp, 22) => Some("SSH to the nodes"),
+            (ForwardProtocol::Udp, 7799) => Some("WireGuard"),
             (ForwardProtocol::Tcp, 7400 | 7401) => Some("the cluster's API"),
             (ForwardProtocol::Tcp, port) if MIGRATION_PORTS.contains(&port) => Some("migration"),
             (ForwardProtocol::Udp, 4789) => Some("VXLAN"),

@@ -21,6 +21,7 @@ fn example(kind: DocumentKind) -> &'static str {
              cache = \"writethrough\"\niops = 500\nbandwidth = \"50MiB\"\nslot = \"scsi0\"\n\
              [[nics]]\nnetwork = \"lan\"\nmac = \"52:54:00:12:34:56\"\nqueues = 4\n\
              bandwidth = \"1MiB\"\nvlan = 10\ntrunks = [11, \"20-29\"]\nslot = \"net0\"\n\
+             ip = \"10.0.0.2\"\nip6 = \"fd00::2\"\nguard = false\n\
              [cloud_init]\nssh_keys = [\"ssh-ed25519 AAAA ann\"]\nuser_data = \"#cloud-config\"\n\
              network = \"version: 2\"\nuser = \"ann\"\npassword_hash = \"$6$salt$hash\"\n\
              hostname = \"web.example.org\"\ndns = [\"192.0.2.1\"]\nsearch = [\"example.org\"]\n\
@@ -40,7 +41,7 @@ fn example(kind: DocumentKind) -> &'static str {
              nfs_version = \"3\"\n"
         }
         DocumentKind::Networks => {
-            "[networks.lan]\nbridge = \"br0\"\nuplink = \"eno1\"\nuplinks = { n2 = \"eno2\" }\n\
+            "[networks.lan]\nkind = \"bridge\"\nbridge = \"br0\"\nuplink = \"eno1\"\nuplinks = { n2 = \"eno2\" }\n\
              vlan = 10\nmtu = 9000\n"
         }
         DocumentKind::Cluster => {
@@ -119,9 +120,18 @@ const PC: &str = "name = 'a'\ncpus = 2\nmemory = '1GiB'\nmachine = 'q35'\nos = '
     [smbios]\nuuid = '7b10d7af-b932-4c66-b2c3-3996152ec465'\nserial = 'a'\nmanufacturer = 'a'\n\
     product = 'a'\nversion = 'a'\nsku = 'a'\nfamily = 'a'\n";
 
-/// [`PC`], for a key of a VM that the example of a VM lacks.
+/// The keys that a bridged network cannot have.
+const OVERLAY: &str = "[networks.lab]\nkind = 'overlay'\nsubnet = '10.0.0.0/24'\n\
+    subnet6 = 'fd00::/64'\nvni = 7\nnat = false\nencrypt = true\ndomain = 'lab.example'\n\
+    forwards = [{ protocol = 'udp', port = 53, vm = 'dns', to_port = 5353 }]\n";
+
+/// [`PC`] or [`OVERLAY`], for a key that the example of a VM or of a network lacks.
 fn pc_example(kind: DocumentKind, path: &[&str], key: &str) -> Option<Toml> {
     let mut plain: Toml = example(kind).parse().unwrap();
+    if kind == DocumentKind::Networks {
+        let lacks = path.contains(&"forwards") || !holder(&mut plain, path).contains_key(key);
+        return lacks.then(|| OVERLAY.parse().unwrap());
+    }
     let lacks = kind == DocumentKind::Vm
         && (path.first().is_some_and(|first| !plain.contains_key(*first))
             || !holder(&mut plain, path).contains_key(key));
@@ -219,6 +229,9 @@ fn the_declared_presence_is_what_serde_does() {
                     assert_eq!(parse(kind, &stated), parsed, "{path:?} {}", field.name);
                     assert!(parsed.is_ok(), "{path:?} {}: {parsed:?}", field.name);
                 }
+                Default::Otherwise(_) if field.name == "bridge" => {
+                    assert!(parsed.unwrap_err().to_string().contains("missing field"));
+                }
                 // The example has an initrd and a command line for it.
                 Default::Otherwise(_) if field.name == "kernel" => {}
                 Default::Otherwise(_)
@@ -244,6 +257,7 @@ fn every_word_is_read_and_no_other() {
             }
             for word in words.iter().chain([&"no-such-word"]) {
                 let pc = pc_example(kind, path, field.name).filter(|_| *word != "virt");
+                let pc = if *word == "overlay" { OVERLAY.parse::<Toml>().ok() } else { pc };
                 let mut document = pc.unwrap_or_else(|| {
                     example_where(kind, |pool| pool.starts_with(&format!("kind = '{word}'")))
                 });

@@ -11,7 +11,7 @@ pub(super) fn drop_identity(spec: &mut VmSpec) {
     (spec.vmid, spec.protected, spec.smbios.uuid) = (None, false, None);
     spec.proxmox.retain(|key, _| !key.starts_with("unused"));
     for nic in &mut spec.nics {
-        nic.mac = None;
+        (nic.mac, nic.ip, nic.ip6) = (None, None, None);
     }
     if let Some(cloud_init) = &mut spec.cloud_init {
         (cloud_init.network, cloud_init.hostname) = (None, None);

@@ -128,6 +128,10 @@ fn parse(text: &str) -> Result<VmSpec, Failure> {
 /// A disk with a `size` need not exist. Boot files must, so those that are restored are left out.
 fn trial(spec: &VmSpec, items: &[Item]) -> Option<String> {
     let mut spec = spec.clone();
+    // The restore replaces an address that another VM has taken.
+    for nic in &mut spec.nics {
+        (nic.ip, nic.ip6) = (None, None);
+    }
     for disk in &mut spec.disks {
         if items.iter().any(|item| item.image == disk.image) {
             disk.size = Some(ByteSize(64 << 20));

@@ -167,7 +167,8 @@ async fn networks(vms: &Vms, header: &VmImportHeader) -> Result<BTreeMap<String,
     networks.extend(known.iter().map(|network| (network.name.to_string(), network.name.clone())));
     for (source, target) in &header.networks {
         let target = parse_name(target)?;
-        if !known.iter().any(|network| network.name == target) {
+        let is_default = target.as_str() == proto::documents::DEFAULT_NETWORK;
+        if !is_default && !known.iter().any(|network| network.name == target) {
             let cause = format!("network `{target}` does not exist");
             let failure = Failure::new(Reason::NetworkNotFound, cause);
             return Err(failure.with_remedy("see `clusterctl network list`"));

@@ -129,6 +129,10 @@ pub(crate) static TABLE: &[(&str, &[Route])] = &[
         get("/networks", "Storage.ListNetworks", "List networks"),
         post("/networks", "Storage.CreateNetwork", "Create a network"),
         delete("/networks/{name}", "Storage.DeleteNetwork", "Delete a network"),
+        get("/networks/{name}", "Networks.Show", "Show a network and its addresses"),
+        patch("/networks/{name}", "Networks.Update", "Change a network"),
+        post("/networks/{name}/forwards", "Networks.AddForward", "Forward a port to a VM"),
+        delete("/networks/{name}/forwards/{port}", "Networks.RemoveForward", "Remove a port forward"),
     ]),
     ("Passthrough", &[
         get("/mappings", "Mappings.List", "List mappings of PCI and USB devices"),

@@ -81,6 +81,9 @@ pub(super) fn set(
         }
     };
     nic.slot = Some(slot.to_owned());
+    if let Some(old) = index.map(|index| &spec.nics[index]).filter(|it| it.network == nic.network) {
+        (nic.ip, nic.ip6, nic.guard) = (old.ip, old.ip6, old.guard);
+    }
     // A client that writes back what it read must not change the guest's hardware.
     nic.model = match index {
         Some(index) => spec.nics[index].model,
@@ -144,6 +147,7 @@ fn parse(options: &[(&str, &str)], networks: &[Network]) -> Result<NicSpec, Stri
 fn shown_options(spec: &VmSpec, context: &Context, slot: &str, nic: &NicSpec) -> String {
     let given = stored(spec, slot);
     let bare = NicSpec { mac: None, model: None, slot: None, ..nic.clone() };
+    let bare = NicSpec { ip: None, ip6: None, guard: None, ..bare };
     if parse(&properties(given, ""), &context.networks) == Ok(bare) {
         return given.to_owned();
     }
