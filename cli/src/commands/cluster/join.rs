@@ -218,24 +218,7 @@ async fn make(session: &Session, folder: &Path) -> Result<Vec<String>, Failure> 
             firewall.display()
         );
     }
-    make_forwards(session, &kept.brings).await.map_err(|failure| later(failure, folder))?;
     Ok(kept.brings.vms)
-}
-
-async fn make_forwards(session: &Session, brings: &v1::Brought) -> Result<(), Failure> {
-    let mut client = v1::networks_client::NetworksClient::new(session.channel.clone());
-    for network in brings.networks.iter().filter(|network| !network.forwards.is_empty()) {
-        let what = format!("add the port forwards of network {}", network.name);
-        let shown = client.show(v1::ShowNetworkRequest { name: network.name.clone() });
-        let there = session.call(&what, shown).await?.network.unwrap_or_default().forwards;
-        for forward in network.forwards.iter().filter(|forward| !there.contains(forward)) {
-            let v1::PortForward { protocol, port, vm, to_port } = forward.clone();
-            let name = network.name.clone();
-            let request = v1::AddForwardRequest { name, protocol, port, vm, to_port };
-            session.call(&what, client.add_forward(request)).await?;
-        }
-    }
-    Ok(())
 }
 
 /// A port forward names a VM, so the forwards come last.
