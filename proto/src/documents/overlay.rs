@@ -118,7 +118,7 @@ impl Overlay {
     #[must_use]
     pub fn gateway_mac(&self) -> [u8; 6] {
         let [_, high, middle, low] = self.vni.to_be_bytes();
-        [0x06, 0x48, 0x46, high, middle, low]
+        [0x02, 0x68, 0x66, high, middle, low]
     }
 
     /// The gateway's IPv4 address, which is also the DHCP and DNS server's.
