@@ -7,7 +7,7 @@
 //! | Layer | Modules |
 //! | --- | --- |
 //! | Entry points | [`agent`], [`api`] |
-//! | Operations | [`vms`], [`documents`], `backups`, `images`, `volumes`, `maintenance`, `check`, `upgrade`, `users` |
+//! | Operations | [`vms`], [`documents`], `backups`, `firewalls`, `images`, `volumes`, `maintenance`, `check`, `upgrade`, `users` |
 //! | Control loops | [`reconcile`], [`ha`], [`lease`], [`health`], `monitoring`, `notify`, and [`node`], their shared state |
 //! | Services | `https`, [`migration`], [`supervisor`], `peers`, `realms`, [`access`], `audit`, [`task`], [`store`] |
 //! | Drivers | [`storage`], [`network`], [`power`], `host`, [`config`], and [`failure`], the error of operations |
@@ -28,6 +28,7 @@ mod check;
 pub mod config;
 pub mod documents;
 pub mod failure;
+mod firewalls;
 pub mod ha;
 pub mod health;
 mod host;

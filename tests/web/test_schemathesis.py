@@ -23,6 +23,7 @@ ENDLESS = {"Config.Watch", "Monitoring.Events"}
 REACH_OUTSIDE = {
     "Nodes.Shutdown", "Nodes.Reset", "Nodes.TestFencing", "HaOperations.Rehearse", "Storage.CreatePool",
     "Storage.CreateNetwork", "Imports.CreateVm", "Notifications.Test", "Users.CheckRealm",
+    "Firewall.AddRule", "Firewall.Update",
     "Mappings.Create", "Mappings.ListDevices", "Backups.CreateRepo", "Networks.Update", "Networks.AddForward",
 }
 # After these, the rest of the run would test a node that is out of service, or has another certificate.

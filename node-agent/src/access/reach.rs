@@ -47,6 +47,7 @@ impl Reach {
             | ("Tasks", "List" | "Get" | "Follow" | "Cancel")
             | ("Nodes", "List" | "Show")
             | ("Storage", "ListPools" | "ListImages" | "ListNetworks")
+            | ("Firewall", "Show" | "AddRule" | "RemoveRule" | "Update" | "Explain")
             | ("HaOperations", "ListEvents")
             | ("Monitoring", "Events" | "UsageHistory" | "Measure") => Self::Filtered,
             _ => Self::Role,

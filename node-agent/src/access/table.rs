@@ -50,6 +50,7 @@ const PATHS: &str = "admin, but for vms/ and files that are not documents";
 /// The call whose transaction says what it was judged by, see [`Rule::carries`].
 const CARRIES: &str = "Config.Txn";
 const OWN: &str = "admin, to act for another user";
+const ONE_VM: &str = "admin, except for the rules of one VM";
 const SECRETS: &str = "it holds the secrets under priv/";
 
 /// By service: the method, what it needs, and what else is to be said.
@@ -189,6 +190,23 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             // Unlike the console log, a screen shows the session of whoever uses the guest.
             ("Screenshot", OPERATOR, ""),
             ("SendKeys", OPERATOR, ""),
+        ],
+    ),
+    (
+        "Firewall",
+        &[
+            ("Show", VIEWER, ""),
+            ("AddRule", OPERATOR, ONE_VM),
+            ("RemoveRule", OPERATOR, ONE_VM),
+            ("Update", OPERATOR, ONE_VM),
+            ("PutSet", ADMIN, ""),
+            ("DeleteSet", ADMIN, ""),
+            ("DeleteGroup", ADMIN, ""),
+            ("Explain", VIEWER, ""),
+            ("Status", VIEWER, ""),
+            ("Confirm", ADMIN, ""),
+            ("Rollback", ADMIN, ""),
+            ("Report", NODE, ""),
         ],
     ),
     ("Guests", &[("StartCommand", OPERATOR, ""), ("PollCommand", OPERATOR, "")]),

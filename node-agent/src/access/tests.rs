@@ -75,47 +75,48 @@ fn each_role_may_do_what_it_may_and_no_more() {
     let more = |a: &BTreeSet<String>, b: &BTreeSet<String>| -> Vec<String> {
         a.difference(b).cloned().collect()
     };
-    let sees = "Backups.Coverage Backups.List Backups.ListJobs Backups.ListRepos \
-                Config.Get Config.History Config.Range Config.Watch Ha.Explain Ha.Status \
-                HaOperations.ListEvents Imports.ListCatalogue Mappings.List \
-                Membership.GetCaStatus \
-                Membership.IssueClient Membership.ListCertificates Membership.Status \
-                Membership.WhoAmI Monitoring.Events Monitoring.ListLosses Monitoring.Measure \
-                Monitoring.Simulate Monitoring.UsageHistory Networks.Show Nodes.List Nodes.Show \
-                Sessions.BeginOidc Sessions.CreateLink Sessions.Current Sessions.FinishOidc \
-                Sessions.Login Sessions.Logout Sessions.Methods Sessions.Renew \
-                Storage.ListImages Storage.ListNetworks Storage.ListPools Tasks.Follow Tasks.Get \
-                Tasks.List Upgrades.GetRelease Upgrades.Status Users.BeginTotp Users.CreateToken \
+    let sees = "Backups.Coverage Backups.List Backups.ListJobs Backups.ListRepos Config.Get \
+                Config.History Config.Range Config.Watch Firewall.Explain Firewall.Show \
+                Firewall.Status Ha.Explain Ha.Status HaOperations.ListEvents Imports.ListCatalogue \
+                Mappings.List Membership.GetCaStatus Membership.IssueClient \
+                Membership.ListCertificates Membership.Status Membership.WhoAmI Monitoring.Events \
+                Monitoring.ListLosses Monitoring.Measure Monitoring.Simulate \
+                Monitoring.UsageHistory Networks.Show Nodes.List Nodes.Show Sessions.BeginOidc \
+                Sessions.CreateLink Sessions.Current Sessions.FinishOidc Sessions.Login \
+                Sessions.Logout Sessions.Methods Sessions.Renew Storage.ListImages \
+                Storage.ListNetworks Storage.ListPools Tasks.Follow Tasks.Get Tasks.List \
+                Upgrades.GetRelease Upgrades.Status Users.BeginTotp Users.CreateToken \
                 Users.DisableTotp Users.EnableTotp Users.ListGroups Users.ListTokens \
-                Users.RevokeToken Users.SetPassword Users.Show Vms.List Vms.ListSnapshots \
-                Vms.Log Vms.NextVmid Vms.Select Vms.Show Volumes.ListReplicated Volumes.ShowPool \
-                Web.GetCa Web.List Web.Show";
+                Users.RevokeToken Users.SetPassword Users.Show Vms.List Vms.ListSnapshots Vms.Log \
+                Vms.NextVmid Vms.Select Vms.Show Volumes.ListReplicated Volumes.ShowPool Web.GetCa \
+                Web.List Web.Show";
     assert_eq!(viewer.iter().cloned().collect::<Vec<_>>().join(" "), sees);
-    let works = "Backups.Create Backups.Restore Backups.Verify \
-                 Config.Commit Config.Txn Displays.ConnectDisplay Displays.Screenshot \
-                 Displays.SendKeys Guests.PollCommand Guests.StartCommand Ha.Ignore \
-                 Ha.Manage Imports.CreateVm Imports.ExportVm Imports.ImportImage \
+    let works = "Backups.Create Backups.Restore Backups.Verify Config.Commit Config.Txn \
+                 Displays.ConnectDisplay Displays.Screenshot Displays.SendKeys Firewall.AddRule \
+                 Firewall.RemoveRule Firewall.Update Guests.PollCommand Guests.StartCommand \
+                 Ha.Ignore Ha.Manage Imports.CreateVm Imports.ExportVm Imports.ImportImage \
                  Imports.ImportVm Storage.DeleteImage Storage.ImportImage Tasks.Cancel \
                  Vms.CheckMigration Vms.ConnectPort Vms.Console Vms.Copy Vms.Create \
-                 Vms.CreateSnapshot Vms.Delete Vms.DeleteSnapshot Vms.DeleteWithDisks \
-                 Vms.Migrate Vms.Pause Vms.Reboot Vms.Rename Vms.Reset Vms.RestoreSnapshot \
-                 Vms.Resume Vms.Shutdown Vms.Start Vms.Stop Volumes.MoveDisk Volumes.ResizeDisk";
+                 Vms.CreateSnapshot Vms.Delete Vms.DeleteSnapshot Vms.DeleteWithDisks Vms.Migrate \
+                 Vms.Pause Vms.Reboot Vms.Rename Vms.Reset Vms.RestoreSnapshot Vms.Resume \
+                 Vms.Shutdown Vms.Start Vms.Stop Volumes.MoveDisk Volumes.ResizeDisk";
     assert_eq!(more(&operator, &viewer).join(" "), works);
     let administers = "Audit.List Backups.CheckRepo Backups.CreateJob Backups.CreateRepo \
                        Backups.Delete Backups.DeleteJob Backups.DeleteRepo Backups.Prune \
-                       Backups.RunJob Ha.Arm Ha.Disarm HaOperations.Rehearse Mappings.Create \
-                       Mappings.Delete Mappings.ListDevices Membership.CreateToken \
+                       Backups.RunJob Firewall.Confirm Firewall.DeleteGroup Firewall.DeleteSet \
+                       Firewall.PutSet Firewall.Rollback Ha.Arm Ha.Disarm HaOperations.Rehearse \
+                       Mappings.Create Mappings.Delete Mappings.ListDevices Membership.CreateToken \
                        Membership.RemoveNode Membership.RenewCertificates \
-                       Membership.RevokeCertificates Membership.RotateCa \
-                       Membership.TransferLeader Membership.Verify Networks.AddForward \
-                       Networks.RemoveForward Networks.Update Nodes.Check \
-                       Nodes.DeleteSecret Nodes.Drain Nodes.Fence Nodes.Rename Nodes.Reset \
-                       Nodes.Resume Nodes.SetSecret Nodes.Shutdown Nodes.TestFencing \
-                       Notifications.List Notifications.Test Storage.CreateNetwork \
-                       Storage.CreatePool Storage.DeleteNetwork Storage.DeletePool \
-                       Upgrades.Finish Users.CheckRealm Users.Create Users.CreateGroup \
-                       Users.Delete Users.DeleteGroup Users.List Users.Update Users.UpdateGroup \
-                       Volumes.MoveCopy Volumes.UseStaleCopy Volumes.VerifyCopies";
+                       Membership.RevokeCertificates Membership.RotateCa Membership.TransferLeader \
+                       Membership.Verify Networks.AddForward Networks.RemoveForward \
+                       Networks.Update Nodes.Check Nodes.DeleteSecret Nodes.Drain Nodes.Fence \
+                       Nodes.Rename Nodes.Reset Nodes.Resume Nodes.SetSecret Nodes.Shutdown \
+                       Nodes.TestFencing Notifications.List Notifications.Test \
+                       Storage.CreateNetwork Storage.CreatePool Storage.DeleteNetwork \
+                       Storage.DeletePool Upgrades.Finish Users.CheckRealm Users.Create \
+                       Users.CreateGroup Users.Delete Users.DeleteGroup Users.List Users.Update \
+                       Users.UpdateGroup Volumes.MoveCopy Volumes.UseStaleCopy \
+                       Volumes.VerifyCopies";
     assert_eq!(more(&admin, &operator).join(" "), administers);
     // Without a document, with one that does not hold, and before anything is known.
     let asks = BTreeSet::from(["Membership.WhoAmI".to_owned()]);

@@ -9,6 +9,7 @@ mod backups;
 mod config;
 mod display;
 mod fence;
+mod firewall;
 mod guest;
 mod ha;
 mod https;

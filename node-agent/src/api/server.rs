@@ -9,6 +9,7 @@ use proto::v1::audit_server::AuditServer;
 use proto::v1::backups_server::BackupsServer;
 use proto::v1::config_server::ConfigServer;
 use proto::v1::displays_server::DisplaysServer;
+use proto::v1::firewall_server::FirewallServer;
 use proto::v1::guests_server::GuestsServer;
 use proto::v1::ha_operations_server::HaOperationsServer;
 use proto::v1::ha_server::HaServer;
@@ -69,6 +70,7 @@ fn client_routes(api: &Api, former: Option<Arc<dyn Former>>) -> Routes {
         .add_service(NodesServer::new(api.clone()))
         .add_service(VmsServer::new(api.clone()))
         .add_service(DisplaysServer::new(api.clone()))
+        .add_service(FirewallServer::new(api.clone()))
         .add_service(GuestsServer::new(api.clone()))
         .add_service(MappingsServer::new(api.clone()))
         .add_service(NetworksServer::new(api.clone()))

@@ -25,6 +25,7 @@ pub(super) fn version(
     sight.is_all()
         || matches!(DocumentPath::of(path), Some(DocumentPath::Vm(vm)) if sight.sees_at(vm.as_str(), revision))
             && is_covered(caller, path, content)
+        || matches!(DocumentPath::of(path), Some(DocumentPath::VmFirewall(vm)) if sight.sees_at(vm.as_str(), revision))
 }
 
 pub(super) fn file(caller: &Caller, sight: &Sight, kv: &KeyValue) -> bool {

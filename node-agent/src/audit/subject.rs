@@ -85,6 +85,8 @@ pub(super) fn of_request(rule: &Rule, bytes: &[u8]) -> Option<String> {
         | ("Nodes", "SetSecret" | "DeleteSecret")
         | ("Storage", "DeletePool" | "DeleteNetwork")
         | ("Networks", "Update" | "AddForward" | "RemoveForward")
+        | ("Firewall", "AddRule" | "RemoveRule" | "Update" | "PutSet")
+        | ("Firewall", "DeleteSet" | "DeleteGroup")
         | ("Mappings", "Create" | "Delete")
         | ("Backups", "CreateRepo" | "DeleteRepo" | "CheckRepo" | "Prune")
         | ("Backups", "CreateJob" | "DeleteJob" | "RunJob")

@@ -29,6 +29,7 @@ pub(crate) async fn rename_node(
     // The rename is refused then: no rule is to name the other node.
     let old = old.filter(|_| peers.find(name.as_str()).is_none());
     if let Some(old) = &old {
+        super::firewall::copy_node(store, old, name, author).await?;
         change(store, author, |nodes| add_new(nodes, old, name)).await?;
         rewrite(store, keys::STORAGE_DOCUMENT, author, |text| in_pools(text, old, name, true))
             .await?;
@@ -44,6 +45,7 @@ pub(crate) async fn rename_node(
     };
     store.update_node(id, renamed).await?;
     if let Some(old) = &old {
+        super::firewall::remove_node(store, old.as_str(), author).await?;
         change(store, author, |nodes| remove_old(nodes, old, name)).await?;
         rewrite(store, keys::STORAGE_DOCUMENT, author, |text| in_pools(text, old, name, false))
             .await?;

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 
 use super::catch_up::Replica;
+use super::firewall::FirewallCache;
 use super::salvage::{self, UnreadablePlacement};
 use super::{RecordError, UpdateError};
 use crate::storage::Pools;
@@ -38,6 +39,7 @@ type Placements = BTreeMap<Name, Versioned<Placement>>;
 pub struct Store {
     cluster: Cluster,
     pub(super) replica: Arc<Mutex<Replica>>,
+    pub(super) firewall_cache: FirewallCache,
 }
 
 /// A record as JSON bytes. Records are plain structs with text keys: they always serialize.
@@ -62,7 +64,7 @@ impl Store {
     /// Over a member's handle.
     #[must_use]
     pub fn new(cluster: Cluster) -> Self {
-        Self { cluster, replica: Arc::default() }
+        Self { cluster, replica: Arc::default(), firewall_cache: FirewallCache::default() }
     }
 
     /// The untyped store below.

@@ -48,6 +48,7 @@ pub fn is_kept(key: &str) -> bool {
             keys::VOLUMES,
             keys::POOL_FILES,
             keys::RBD_WRITERS,
+            keys::FIREWALL_TRIAL,
         ]
         .iter()
         .any(|prefix| key.starts_with(prefix));

@@ -10,7 +10,7 @@ type Layers = &'static [&'static [&'static str]];
 
 const AGENT: Layers = &[
     &["agent", "api"],
-    &["vms", "documents", "images", "volumes", "maintenance", "check", "upgrade", "users", "backups"],
+    &["vms", "documents", "images", "volumes", "maintenance", "check", "upgrade", "users", "backups", "firewalls"],
     &["reconcile", "ha", "lease", "health", "monitoring", "notify", "node"],
     &["migration", "supervisor", "peers", "https", "realms", "access", "audit", "task", "store"],
     &["storage", "network", "power", "host", "config", "failure"],

@@ -33,8 +33,8 @@ pub(crate) const DISCARD: &str = "a writable disk always passes the guest's disc
 pub(crate) const LINK_DOWN: &str =
     "the NIC is disconnected, but would be connected after the import";
 pub(crate) const NIC_MTU: &str = "the guest gets the MTU of the network: set it there";
-pub(crate) const FIREWALL: &str =
-    "firewall rules are not imported: the guest's traffic is not filtered";
+pub(crate) const FIREWALL: &str = "firewall rules are not imported: only the cluster's rules apply \
+    until you add the VM's own with `clusterctl firewall add`";
 pub(crate) const NETWORK_BOOT: &str = "the VM boots from its first disk, never from the network";
 pub(crate) const SUSPENDED: &str =
     "the VM is suspended, and its memory cannot be imported: resume it and shut it down first";

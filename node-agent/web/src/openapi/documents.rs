@@ -19,8 +19,8 @@ pub(crate) fn document_schema(word: &str) -> Result<Value, String> {
 
 /// The name of a kind's schema in the OpenAPI file, such as `VmDocument`.
 pub(super) fn name(kind: DocumentKind) -> String {
-    let (first, rest) = kind.word().split_at(1);
-    format!("{}{rest}Document", first.to_uppercase())
+    let capitalized = kind.word().split('-').map(|word| word[..1].to_uppercase() + &word[1..]);
+    format!("{}Document", capitalized.collect::<String>())
 }
 
 pub(super) fn of_kind(kind: DocumentKind) -> Value {
@@ -33,7 +33,9 @@ fn of_shape(shape: &Shape) -> Value {
     match shape {
         Shape::Value("number") => json!({ "type": "integer" }),
         Shape::Value("true or false") => json!({ "type": "boolean" }),
-        Shape::Value("size" | "VLAN ID or range") => json!({ "type": ["string", "integer"] }),
+        Shape::Value("size" | "VLAN ID or range" | "port or range") => {
+            json!({ "type": ["string", "integer"] })
+        }
         Shape::Value(_) => json!({ "type": "string" }),
         Shape::Words(words) => json!({ "type": "string", "enum": words }),
         Shape::List(item) => json!({ "type": "array", "items": of_shape(item) }),

@@ -24,7 +24,7 @@ pub(super) use self::drives::{disk_in, format_word};
 use super::wire::{Error, Params, Result, items};
 
 pub(super) const NO_FIREWALL: &str =
-    "firewall=1 has no effect: Holdfast does not filter a VM's traffic";
+    "firewall=1 has no effect: a VM is filtered once it has rules; see `clusterctl firewall add`";
 const UNSUPPORTED: &str = "Holdfast does not support this setting";
 
 /// What a translation needs besides the document.
