@@ -12,15 +12,18 @@ import os
 import select
 import socket
 import subprocess
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import packets
 from cluster import LIMIT, descendants, wait
 
-CLONE_NEWNET, ETH_P_ALL, IP_MTU_DISCOVER, IP_PMTUDISC_DO = 0x40000000, 3, 10, 2
+CLONE_NEWNET, ETH_P_ALL = 0x40000000, 3
+MIGRATION_PORT = 60255
 _libc = ctypes.CDLL(None, use_errno=True)
 _numbers = itertools.count(1)
+# Each probe is a new connection.
+source_port = itertools.cycle(range(10000, 20000)).__next__
 
 
 def family(address):
@@ -111,6 +114,9 @@ class Host(Namespace):
         self.run("sysctl", "-w", "net.ipv6.conf.eth0.accept_dad=0")
         self.ip("link set lo up", "link set eth0 up")
 
+    def frame(self, peer, content):
+        return packets.ethernet(self.mac, peer.mac, content)
+
     def close(self):
         self.holder.communicate()
 
@@ -177,3 +183,171 @@ def delivered(wire, frames, last, receivers):
         arrived = arrived or any(last[0] in data for data in seen[-len(ready):])
     assert arrived, "a frame that is always allowed did not arrive"
     return {mark for mark in frames if any(mark in data for data in seen)}
+
+
+class Client(Host):
+    """A host with stock DHCP and DNS clients. They report what they are told, and configure nothing."""
+
+    def _script(self, folder):
+        script = folder / "report"
+        script.write_text('#!/bin/sh\ncase ${reason:-$1} in BOUND* | bound) /usr/bin/env; echo END ;; esac\n')
+        script.chmod(0o755)
+        return script
+
+    def _report(self, *command):
+        client = subprocess.Popen(self.command("timeout", LIMIT, *command), stdin=subprocess.DEVNULL,
+                                  stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        with client:
+            lines = list(itertools.takewhile(lambda line: line != "END\n", client.stdout))
+            client.terminate()
+        told = dict(line.rstrip().split("=", 1) for line in lines if "=" in line)
+        assert "interface" in told, f"{command[0]} got no lease:\n{''.join(lines)}"
+        return told
+
+    def udhcpc(self, folder, *options):
+        return self._report("busybox", "udhcpc", "-f", "-i", "eth0", "-T", 1, "-A", 1, "-O", "mtu", "-O", "search",
+                            "-s", self._script(folder), *options)
+
+    def dhclient(self, folder, version):
+        settings, leases = folder / "dhclient.conf", folder / "leases"
+        settings.write_text("initial-interval 1;\nrequest subnet-mask, routers, domain-name, domain-name-servers, "
+                            "host-name, interface-mtu, dhcp6.name-servers, dhcp6.domain-search;\n")
+        leases.write_text("")
+        return self._report("dhclient", f"-{version}", "-d", "--no-pid", "-cf", settings, "-lf", leases,
+                            "-sf", self._script(folder), "eth0")
+
+    def dig(self, server, *question):
+        """The status, such as NXDOMAIN or None without a reply, and the data of the answers."""
+        lines = self.run("dig", "-r", "+noall", "+comments", "+answer", "+time=3", "+tries=1", f"@{server}", *question,
+                         check=False).splitlines()
+        status = next((line.split("status: ")[1].split(",")[0] for line in lines if "status: " in line), None)
+        return status, [line.split()[-1] for line in lines if line and not line.startswith(";")]
+
+
+class Guest(Client):
+    """Stands in for the guest of a running VM, with the addresses of its first NIC on an overlay network."""
+
+    def __init__(self, cluster, name):
+        self.cluster, self.name = cluster, name
+        vm = cluster.json("vm", "show", name)
+        self.node, nic = cluster.node(vm["node"]), vm["nics"][0]
+        self.network = cluster.json("network", "show", nic["network"])["network"]
+        self.ip4, self.ip6 = nic["ip"], nic["ip6"]
+        super().__init__(kernel(self.node), nic["mac"])
+        self._splice()
+        self.ip(f"link set eth0 mtu {self.network['mtu']}")
+        for address, suffix in [(self.ip4, ""), (self.ip6, "6")]:
+            if address:
+                self.ip(f"address add {address}/{self.network['subnet' + suffix].split('/')[1]} dev eth0",
+                        f"route add default via {self.network['gateway' + suffix]} metric 1")
+
+    @classmethod
+    def create(cls, cluster, name, node, network="lab", more=""):
+        cluster.create_vm(name, f'nics = [{{ network = "{network}" }}]\n{more}', node, start=True)
+        return cls(cluster, name)
+
+    def _splice(self):
+        where, label = kernel(self.node), self.cluster.json("vm", "show", self.name)["id"]
+        self.tap = next(name for name, link in where.links("tun").items() if label in link.get("ifalias", ""))
+        splice(where, self.port, self.tap)
+
+    def migrate(self, node):
+        """The namespace follows the VM, and sends nothing to announce that."""
+        self.cluster.ctl("vm", "migrate", self.name, node)
+        kernel(self.node).ip(f"link set {self.port} netns {self.cluster.node(node).pid}")
+        self.node = self.cluster.node(node)
+        self._splice()
+
+    def delete(self):
+        kernel(self.node).ip(f"link delete {self.port}")
+        self.close()
+        self.cluster.ctl("vm", "stop", self.name)
+        self.cluster.ctl("vm", "delete", self.name)
+
+    def address(self, version):
+        return self.ip4 if version == 4 else self.ip6
+
+    def gateway(self, version=4):
+        return self.network["gateway" if version == 4 else "gateway6"]
+
+    def gateway_mac(self):
+        return kernel(self.node).links()[self.network["bridge"]]["address"]
+
+    def delivers(self, peer, frames):
+        """The tokens of those frames that reach another guest."""
+        mark = token()
+        last = self.frame(peer, packets.arp(self.mac, self.ip4, peer.ip4) + mark)
+        with self.raw() as wire, peer.raw() as receiver:
+            return delivered(wire, frames, (mark, last), [receiver])
+
+    def passes(self, peer, port, version=4):
+        """Whether the first packet of a new UDP flow reaches another guest."""
+        mark = token()
+        datagram = packets.udp(self.address(version), peer.address(version), source_port(), port, mark)
+        return bool(self.delivers(peer, {mark: self.frame(peer, datagram)}))
+
+
+def create_lab(cluster):
+    cluster.ctl("network", "create", "lab", "--kind", "overlay", "--subnet", "10.10.0.0/24", "--subnet6", "fd10::/64")
+
+
+def add_ipv6(cluster):
+    """Gives each node 2001:db8::NUMBER, and the outside 2001:db8::fe."""
+    OUTSIDE.ip("address replace 2001:db8::fe/64 dev switch nodad")
+    for node in cluster.nodes:
+        kernel(node).ip(f"address replace 2001:db8::{node.number}/64 dev eth0 nodad")
+
+
+@contextmanager
+def accepted_by(node):
+    """Raw sockets, which receive the packets that the node's input rules have accepted."""
+    kinds = [(socket.AF_INET, packets.ICMP), (socket.AF_INET6, packets.ICMPV6),
+             *itertools.product([socket.AF_INET, socket.AF_INET6], [packets.TCP, packets.UDP])]
+    with ExitStack() as stack:
+        yield [stack.enter_context(kernel(node).socket(version, socket.SOCK_RAW, protocol)) for version, protocol in kinds]
+
+
+def from_outside(node, content):
+    return packets.ethernet("02:00:00:00:00:fe", f"02:00:00:00:00:0{node.number}", content)
+
+
+def node_accepts(node, contents):
+    """The tokens of those packets from the outside that pass the node's rules."""
+    mark = token()
+    last = from_outside(node, packets.syn("192.0.2.254", node.host, source_port(), MIGRATION_PORT, mark))
+    frames = {mark: from_outside(node, content) for mark, content in contents.items()}
+    with OUTSIDE.raw("switch") as wire, accepted_by(node) as receivers:
+        return delivered(wire, frames, (mark, last), receivers)
+
+
+def is_open(node, port):
+    mark = token()
+    return bool(node_accepts(node, {mark: packets.udp("192.0.2.254", node.host, source_port(), port, mark)}))
+
+
+def settle(cluster):
+    """Waits until every node has applied the documents."""
+    for node in cluster.nodes:
+        # A node's read sees every earlier commit.
+        node.ctl("config", "ls")
+    wait("all nodes have applied the rules",
+         lambda: {node["state"] for node in cluster.json("firewall", "status")["nodes"]} == {"applied"})
+
+
+def supports(script):
+    """Whether the kernel takes these commands, in a namespace that ends with them."""
+    return subprocess.run(["unshare", "--net", "sh", "-ec", script], capture_output=True).returncode == 0
+
+
+def has_bridge_conntrack():
+    return supports("nft 'table bridge t { chain c { type filter hook forward priority 0; ct state new accept; }; }'")
+
+
+@contextmanager
+def without_program(node, name):
+    program = node.folder / "bin" / name
+    hidden = program.rename(program.with_suffix(".hidden"))
+    try:
+        yield
+    finally:
+        hidden.rename(program)
