@@ -14,7 +14,7 @@ PAGES = {
     "/": "Overview", "/tasks": "Tasks", "/nodes": "Nodes", "/nodes/n1": "n1", "/nodes/n1/vms": "n1",
     "/ha": "High availability", "/ha/events": "High availability", "/ha/rules": "High availability",
     "/storage": "Storage", "/storage/shared": "shared", "/networks": "Networks", "/history": "History",
-    "/settings": "Settings", "/settings/upgrade": "Settings", "/reference": "API reference",
+    "/firewall": "Firewall", "/settings": "Settings", "/settings/upgrade": "Settings", "/reference": "API reference",
     "/backups": "Backups", "/backups/vms": "Backups", "/backups/jobs": "Backups", "/backups/repositories": "Backups",
 }
 

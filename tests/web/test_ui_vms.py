@@ -20,7 +20,7 @@ KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh
 # The boot signature makes it a disk image.
 DISK = (b"the first sector".ljust(510) + b"\x55\xaa").ljust(1 << 20, b"\0")
 ISO = (bytes(32768) + b"\1CD001\1").ljust(1 << 20, b"\0")
-TABS = ["", "/console", "/hardware", "/snapshots", "/ha", "/history", "/document", "/tasks"]
+TABS = ["", "/console", "/hardware", "/firewall", "/snapshots", "/ha", "/history", "/document", "/tasks"]
 
 
 @pytest.fixture(scope="module")

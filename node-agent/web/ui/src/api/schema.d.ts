@@ -3800,6 +3800,16 @@ export interface components {
              * @description of the NICs that do not set their own
              */
             vlan?: number;
+            kind: string;
+            subnet: string;
+            subnet6: string;
+            vni?: number;
+            nat?: boolean;
+            encrypt: boolean;
+            domain: string;
+            forwards: components["schemas"]["PortForward"][];
+            gateway: string;
+            gateway6: string;
         };
         NetworkCard: {
             mac: string;
@@ -5128,6 +5138,7 @@ export interface components {
              * @description its numeric ID; absent at feature level 0
              */
             vmid?: number;
+            nics: components["schemas"]["NetworkNic"][];
         };
         VmCreateHeader: {
             /** @description virtio, scsi or sata; empty: the default for the document's `os` */
@@ -5403,6 +5414,9 @@ export interface components {
                 trunks?: (string | number)[];
                 /** @description VLAN that the guest's untagged frames belong to. Constraint: 1 to 4094. Default: the network's VLAN. */
                 vlan?: number;
+                ip?: string;
+                ip6?: string;
+                guard?: boolean;
             }[];
             /** @description NUMA nodes. Needs a Q35 machine, and rules out vCPU and memory hot-plug. Default: none. */
             numa?: {
@@ -5697,6 +5711,111 @@ export interface components {
             delete?: components["schemas"]["Delete"];
             put?: components["schemas"]["Put"];
         };
+        FirewallRule: {
+            direction: string;
+            action: string;
+            group: string;
+            protocol: string;
+            ports: string[];
+            source_ports: string[];
+            source: string[];
+            destination: string[];
+            tags: string[];
+            network: string;
+            disabled: boolean;
+            comment: string;
+        };
+        CountedFirewallRule: {
+            position: number;
+            rule?: components["schemas"]["FirewallRule"];
+            packets: number;
+            bytes: number;
+        };
+        FirewallRuleList: {
+            scope: string;
+            default_in: string;
+            default_out: string;
+            rules: components["schemas"]["CountedFirewallRule"][];
+            revision: number;
+        };
+        FirewallSet: {
+            name: string;
+            addresses: string[];
+            comment: string;
+        };
+        FirewallView: {
+            lists: components["schemas"]["FirewallRuleList"][];
+            sets: components["schemas"]["FirewallSet"][];
+            pending?: components["schemas"]["FirewallPending"];
+            warnings: string[];
+        };
+        FirewallPending: {
+            revision: number;
+            seconds_left: number;
+            documents: string[];
+        };
+        FirewallChange: {
+            revision: number;
+            pending?: components["schemas"]["FirewallPending"];
+            position: number;
+        };
+        FirewallName: {
+            name: string;
+        };
+        FirewallExplanation: {
+            accepted: boolean;
+            source: string;
+            destination: string;
+            decisions: components["schemas"]["FirewallDecision"][];
+        };
+        FirewallDecision: {
+            subject: string;
+            direction: string;
+            accepted: boolean;
+            cause: string;
+            scope: string;
+            position: number;
+            rule?: components["schemas"]["FirewallRule"];
+            text: string;
+        };
+        FirewallStatus: {
+            pending?: components["schemas"]["FirewallPending"];
+            nodes: components["schemas"]["FirewallNodeStatus"][];
+            warnings: string[];
+        };
+        FirewallNodeStatus: {
+            node: string;
+            state: string;
+            problem: string;
+        };
+        FirewallReport: {
+            counters: components["schemas"]["FirewallCounter"][];
+            problem: string;
+        };
+        FirewallCounter: {
+            scope: string;
+            position: number;
+            packets: number;
+            bytes: number;
+        };
+        NetworkDetails: {
+            network?: components["schemas"]["Network"];
+            nics: components["schemas"]["NetworkNic"][];
+        };
+        NetworkNic: {
+            vm: string;
+            nic: number;
+            network: string;
+            mac: string;
+            ip: string;
+            ip6: string;
+        };
+        PortForward: {
+            protocol: string;
+            port: number;
+            vm: string;
+            to_port: number;
+        };
     };
     responses: {
         /** @description An error. */
@@ -5959,6 +6078,23 @@ export type WebListener = components['schemas']['WebListener'];
 export type WebListenerList = components['schemas']['WebListenerList'];
 export type WhoAmIResponse = components['schemas']['WhoAmIResponse'];
 export type WriteOp = components['schemas']['WriteOp'];
+export type FirewallRule = components['schemas']['FirewallRule'];
+export type CountedFirewallRule = components['schemas']['CountedFirewallRule'];
+export type FirewallRuleList = components['schemas']['FirewallRuleList'];
+export type FirewallSet = components['schemas']['FirewallSet'];
+export type FirewallView = components['schemas']['FirewallView'];
+export type FirewallPending = components['schemas']['FirewallPending'];
+export type FirewallChange = components['schemas']['FirewallChange'];
+export type FirewallName = components['schemas']['FirewallName'];
+export type FirewallExplanation = components['schemas']['FirewallExplanation'];
+export type FirewallDecision = components['schemas']['FirewallDecision'];
+export type FirewallStatus = components['schemas']['FirewallStatus'];
+export type FirewallNodeStatus = components['schemas']['FirewallNodeStatus'];
+export type FirewallReport = components['schemas']['FirewallReport'];
+export type FirewallCounter = components['schemas']['FirewallCounter'];
+export type NetworkDetails = components['schemas']['NetworkDetails'];
+export type NetworkNic = components['schemas']['NetworkNic'];
+export type PortForward = components['schemas']['PortForward'];
 export type ResponseProblem = components['responses']['Problem'];
 export type $defs = Record<string, never>;
 export interface operations {

@@ -34,6 +34,7 @@ function concerns(path: string, notice: Notice): boolean {
     const about = notice.kind === "task" ? notice.subject : notice.name;
     return ["vm", "task", "ha"].includes(notice.kind) && (!about || about === name);
   }
+  if (first === "networks" && name && notice.kind === "vm") return true;
   if (first === "session" && notice.name.startsWith("access/")) return true;
   if (first === "documents" || first === "history") return ["document", "vm"].includes(notice.kind);
   return (KINDS[first] ?? ["document"]).includes(notice.kind);

@@ -37,7 +37,7 @@ export const backups: Area = {
       path: "/backups/:tab?",
       render: ({ tab = "" }) => <BackupsPage tab={tab} />,
       allowed: () => can("Backups.ListRepos"),
-      nav: { label: "Backups", icon: Archive, section: "Infrastructure", order: 44 },
+      nav: { label: "Backups", icon: Archive, section: "Infrastructure", order: 45 },
     },
   ],
   actions: ({ vms }) => [...vms.map((vm) => backUp(vm.name)), setJob(), createRepo()],

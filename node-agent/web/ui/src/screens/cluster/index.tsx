@@ -1,5 +1,6 @@
 import {
   BookOpen,
+  BrickWall,
   HardDrive,
   History,
   Network,
@@ -14,8 +15,10 @@ import type { Route, Section } from "../../router";
 import { can, type Need } from "../../session";
 import type { Area } from "../area";
 import { AuditPage } from "../audit/page";
+import { FirewallPage } from "../firewall/page";
 import { HaPage } from "../ha/page";
 import { HistoryPage } from "../history/page";
+import { NetworkPage } from "../networks/network";
 import { createNetwork, NetworkList } from "../networks/page";
 import { joinNode, nodeActions } from "../nodes/actions";
 import { NodeList } from "../nodes/list";
@@ -60,6 +63,8 @@ export const cluster: Area = {
     page("/storage", "viewer", () => <PoolList />, infrastructure(42, "Storage", HardDrive)),
     page("/storage/:name", "viewer", ({ name = "" }) => <PoolPage key={name} name={name} />),
     page("/networks", "viewer", () => <NetworkList />, infrastructure(43, "Networks", Network)),
+    page("/networks/:name", "viewer", ({ name = "" }) => <NetworkPage key={name} name={name} />),
+    page("/firewall", "viewer", () => <FirewallPage />, infrastructure(44, "Firewall", BrickWall)),
     page("/access", "Users.List", () => <UserList />, administration(50, "Users and access", Users)),
     page("/access/users/:name", "Users.List", ({ name = "" }) => <UserPage key={name} name={name} />),
     page("/access/groups", "Users.List", () => <GroupList />),

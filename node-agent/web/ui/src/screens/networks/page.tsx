@@ -7,29 +7,28 @@ import { api, url } from "../../api/client";
 import type { Network } from "../../api/schema";
 import { editDocument } from "../../components/editor";
 import { Advanced, Fieldset, NameField, numberOrAbsent } from "../../components/fields";
-import { CheckField, NumberField, TextField, type Form } from "../../components/form";
+import { CheckField, NumberField, SelectField, TextField, type Form } from "../../components/form";
 import { Card, PageHeader } from "../../components/layout";
 import { Empty, Loaded } from "../../components/states";
 import { Table, type Column } from "../../components/table";
 import { useNetworks, useNodes } from "../../live/lists";
+import { editOverlay, isOverlay, OverlayFields, type Settings } from "./overlay";
 
-interface Values {
+interface Values extends Settings {
   name: string;
+  kind: string;
   bridge: string;
   uplink: string;
   uplinks: Record<string, string>;
   vlan: number;
-  mtu: number;
   force: boolean;
 }
 
-function NetworkFields({ form }: { form: Form<Values> }) {
-  const taken = useNetworks().data?.networks.map((network) => network.name);
+function BridgeFields({ form }: { form: Form<Values> }) {
   const nodes = useNodes().data?.nodes ?? [];
   const { uplink, uplinks } = form.values;
   return (
     <>
-      <NameField taken={taken} {...form.bind("name")} />
       <div class="grid pairs">
         <TextField label="Bridge" required hint="Created on each node if it is missing." {...form.bind("bridge")} />
         <TextField
@@ -65,50 +64,92 @@ function NetworkFields({ form }: { form: Form<Values> }) {
   );
 }
 
+const KINDS = [
+  { value: "bridge", label: "Bridge: attached to your own switch" },
+  { value: "overlay", label: "Overlay: across all nodes, with DHCP, DNS and NAT" },
+];
+
+function NetworkFields({ form }: { form: Form<Values> }) {
+  const taken = useNetworks().data?.networks.map((network) => network.name);
+  return (
+    <>
+      <NameField taken={taken} {...form.bind("name")} />
+      <SelectField label="Kind" options={KINDS} {...form.bind("kind")} />
+      {form.values.kind === "overlay" ? <OverlayFields form={form} /> : <BridgeFields form={form} />}
+    </>
+  );
+}
+
 const differing = (uplinks: Record<string, string>) => Object.entries(uplinks).filter(([, nic]) => nic);
+
+const overlayWords = ({ subnet, subnet6, domain, nat, encrypt }: Values) => [
+  ["--kind", "overlay", option("--subnet", subnet), option("--subnet6", subnet6), option("--domain", domain)],
+  [!nat && "--nat=false", encrypt && "--encrypt"],
+];
+
+const bridgeWords = ({ bridge, uplink, uplinks, vlan }: Values) => [
+  [option("--bridge", bridge), option("--uplink", uplink)],
+  differing(uplinks).map(([node, nic]) => ["--node-uplink", `${node}=${nic}`]),
+  option("--vlan", vlan),
+];
+
+function requestOf({ name, kind, mtu, subnet, subnet6, domain, nat, encrypt, bridge, uplink, ...more }: Values) {
+  const common = { name, mtu: numberOrAbsent(mtu) };
+  if (kind === "overlay") return { network: { ...common, kind, subnet, subnet6, domain, nat, encrypt } };
+  const uplinks = Object.fromEntries(differing(more.uplinks));
+  return { network: { ...common, bridge, uplink, uplinks, vlan: numberOrAbsent(more.vlan) }, force: more.force };
+}
 
 export const createNetwork = () =>
   action<Values>({
     label: "Create network",
     icon: Plus,
     needs: "Storage.CreateNetwork",
-    initial: { name: "", bridge: "hfbr0", uplink: "", uplinks: {}, vlan: NaN, mtu: NaN, force: false },
+    initial: {
+      ...{ name: "", kind: "bridge", mtu: NaN },
+      ...{ bridge: "hfbr0", uplink: "", uplinks: {}, vlan: NaN, force: false },
+      ...{ subnet: "", subnet6: "", domain: "", nat: true, encrypt: false },
+    },
     form: (form) => <NetworkFields form={form} />,
-    command: ({ name, bridge, uplink, uplinks, vlan, mtu, force }) =>
+    command: (values) =>
       clusterctl(
-        ["network", "create", name || "NAME", option("--bridge", bridge), option("--uplink", uplink)],
-        differing(uplinks).map(([node, nic]) => ["--node-uplink", `${node}=${nic}`]),
-        [option("--vlan", vlan), option("--mtu", mtu), force && "--force"],
+        ["network", "create", values.name || "NAME"],
+        values.kind === "overlay" ? overlayWords(values) : bridgeWords(values),
+        [option("--mtu", values.mtu), values.kind === "bridge" && values.force && "--force"],
       ),
-    run: ({ force, uplinks, vlan, mtu, ...names }) =>
-      api.post("/networks", {
-        network: {
-          ...names,
-          uplinks: Object.fromEntries(differing(uplinks)),
-          vlan: numberOrAbsent(vlan),
-          mtu: numberOrAbsent(mtu),
-        },
-        force,
-      }),
+    run: (values) => api.post("/networks", requestOf(values)),
   });
 
-const editNetworks = () => editDocument("networks.toml", { needs: "admin" });
+export const editNetworks = () => editDocument("networks.toml", { needs: "admin" });
 
-const deleteNetwork = ({ name }: Network) =>
+const deleteNetwork = ({ name, kind }: Network) =>
   action({
     label: "Delete",
     title: `Delete network ${name}`,
     icon: Trash2,
     needs: "Storage.DeleteNetwork",
     description: "A network that a VM uses cannot be deleted.",
-    confirm: "VMs can no longer attach to this network. Its bridges stay on the nodes.",
+    confirm: `VMs can no longer attach to this network.${kind === "overlay" ? "" : " Its bridges stay on the nodes."}`,
     command: () => clusterctl("network", "delete", name),
     run: () => api.delete(url`/networks/${name}`),
   });
 
 const COLUMNS: Column<Network>[] = [
-  { title: "Network", sort: (it) => it.name, cell: (it) => <span class="name">{it.name}</span> },
-  { title: "Bridge", sort: (it) => it.bridge, cell: (it) => <span class="mono">{it.bridge}</span> },
+  {
+    title: "Network",
+    sort: (it) => it.name,
+    cell: (it) => (
+      <a class="name" href={url`/networks/${it.name}`}>
+        {it.name}
+      </a>
+    ),
+  },
+  { title: "Kind", sort: (it) => it.kind, cell: (it) => (isOverlay(it) ? "Overlay" : "Bridge") },
+  {
+    title: "Subnets or bridge",
+    wrap: true,
+    cell: (it) => <span class="mono">{[it.subnet, it.subnet6].filter(Boolean).join(", ") || it.bridge}</span>,
+  },
   {
     title: "Uplink",
     wrap: true,
@@ -124,11 +165,16 @@ const COLUMNS: Column<Network>[] = [
       </>
     ),
   },
-  { title: "VLAN", sort: (it) => it.vlan ?? 0, cell: (it) => it.vlan ?? <span class="muted">Untagged</span> },
+  {
+    title: "VLAN",
+    wideOnly: true,
+    sort: (it) => it.vlan ?? 0,
+    cell: (it) => it.vlan ?? <span class="muted">Untagged</span>,
+  },
   { title: "MTU", wideOnly: true, cell: (it) => it.mtu ?? <span class="muted">The bridge's</span> },
   actionColumn(
     (it) => it.name,
-    (it) => [editNetworks(), deleteNetwork(it)],
+    (it) => [editOverlay(it), editNetworks(), deleteNetwork(it)],
   ),
 ];
 
@@ -136,7 +182,7 @@ export function NetworkList() {
   const resource = useNetworks();
   return (
     <>
-      <PageHeader title="Networks" description="Bridges that VMs attach to, with the same name on every node.">
+      <PageHeader title="Networks" description="Overlays that span the cluster, and bridges to your own network.">
         <ActionBar primary actions={[createNetwork(), editNetworks()]} />
       </PageHeader>
       <Card flush>
@@ -147,6 +193,7 @@ export function NetworkList() {
               rows={networks}
               columns={COLUMNS}
               rowKey={(it) => it.name}
+              href={(it) => url`/networks/${it.name}`}
               sortBy="Network"
               empty={
                 <Empty icon={NetworkIcon} title="No networks yet">

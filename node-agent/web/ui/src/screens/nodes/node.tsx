@@ -12,6 +12,7 @@ import { useDocument } from "../../live/documents";
 import { USAGE_MS, useHa, useVms, type VmSummary } from "../../live/lists";
 import { useResource } from "../../live/resource";
 import { can } from "../../session";
+import { FirewallTab } from "../firewall/rules";
 import { HaEvents } from "../ha/events";
 import { nodeActions, testFencing } from "./actions";
 import { Checks } from "./checks";
@@ -142,6 +143,7 @@ export function NodePage({ name, tab = "" }: { name: string; tab?: string }) {
     { id: "", label: "Summary" },
     { id: "vms", label: "VMs", count: node?.vms.length },
     ...(can("Nodes.Check") ? [{ id: "checks", label: "Checks" }] : []),
+    { id: "firewall", label: "Firewall" },
     { id: "events", label: "Events" },
   ].map((it) => ({ ...it, href: url`/nodes/${name}` + (it.id && `/${it.id}`) }));
   const current = tabs.some(({ id }) => id === tab) ? tab : "";
@@ -173,6 +175,7 @@ export function NodePage({ name, tab = "" }: { name: string; tab?: string }) {
             {current === "" && <Summary node={node} />}
             {current === "vms" && <NodeVms name={node.name} />}
             {current === "checks" && <Checks name={node.name} />}
+            {current === "firewall" && <FirewallTab id={`node/${node.name}`} />}
             {current === "events" && <HaEvents subject={node.name} />}
           </>
         )}

@@ -12,6 +12,7 @@ import { useTasks } from "../../live/lists";
 import { useResource } from "../../live/resource";
 import { can } from "../../session";
 import { VmBackups } from "../backups/list";
+import { FirewallTab } from "../firewall/rules";
 import { Changes } from "../history/changes";
 import { ConsoleTab } from "./console";
 import { DisplayTab, showsDisplay } from "./display";
@@ -64,6 +65,7 @@ const TABS: { id: string; label: string; Content: (props: { vm: Vm }) => Compone
   { id: "display", label: "Display", Content: DisplayTab },
   { id: "console", label: "Console", Content: ConsoleTab },
   { id: "hardware", label: "Hardware", Content: Hardware },
+  { id: "firewall", label: "Firewall", Content: ({ vm }) => <FirewallTab id={`vm/${vm.name}`} vm={vm} /> },
   { id: "snapshots", label: "Snapshots", Content: Snapshots },
   { id: "backups", label: "Backups", Content: VmBackups },
   { id: "ha", label: "High availability", Content: Placement },

@@ -37,6 +37,10 @@ function agentOf({ guest_agent: agent }: Vm) {
   return agent.silent_ms === undefined ? "Not detected" : `Silent for ${duration(agent.silent_ms)}`;
 }
 
+/** The addresses that networks assigned, then those that the guest reports. */
+const addressesOf = ({ nics, guest_agent: agent }: Vm) =>
+  [...new Set([...nics.flatMap(({ ip, ip6 }) => [ip, ip6]), ...(agent?.addresses ?? [])])].filter(Boolean);
+
 export function Summary({ vm }: { vm: Vm }) {
   const tags = vm.tags.map((tag) => (
     <a key={tag} class="tag" href={url`/vms?tag=${tag}`}>
@@ -79,7 +83,7 @@ export function Summary({ vm }: { vm: Vm }) {
                 ["Tags", tags.length > 0 && <span class="row wrap">{tags}</span>],
                 ["HA", vm.ha ? "Restarts on another node if its node fails" : "Off"],
                 ["Guest agent", agentOf(vm)],
-                ["Addresses", vm.guest_agent?.addresses.join(", ")],
+                ["Addresses", addressesOf(vm).join(", ")],
                 ["VMM", vm.old_vmm && "An older release. Migrate or reboot the VM to renew it."],
               ]}
             />

@@ -10,6 +10,7 @@ import { ErrorNotice } from "../../../components/states";
 import { useNetworks, usePools } from "../../../live/lists";
 import { useResource } from "../../../live/resource";
 import { can, session } from "../../../session";
+import { isOverlay } from "../../networks/overlay";
 import { hashPassword } from "../crypt";
 import { cloudInitOf, GuestFields, guestValues, isGuestValid } from "../hardware/cloud-init";
 import { SYSTEMS } from "../hardware/machine";
@@ -20,6 +21,8 @@ import { isName, listOf, parseSize, tomlLines } from "../spec";
 import { CreateForm, FileField, NameField, type Work } from "./form";
 
 const NO_NETWORK = "-";
+/** The cluster creates this network when a VM first names it. */
+const DEFAULT_NETWORK = "default";
 
 /** The tags of which a self-service user's VM needs one. */
 const ownTags = () => (can("Vms.Create") ? [] : (session.value?.create_tags ?? []));
@@ -115,14 +118,20 @@ export function FromImage({ iso }: { iso: boolean }) {
   const images = useImages(from === "Pool");
   const catalogue = useResource<ListCatalogueResponse>(!iso && "/catalogue");
   const pools = usePools().data?.pools ?? [];
-  const networks = useNetworks().data?.networks.map(({ name }) => name) ?? [];
+  const existing = useNetworks().data?.networks;
+  const networks = existing?.map(({ name }) => name) ?? [];
+  const offersDefault = !!existing && !networks.includes(DEFAULT_NETWORK) && can("Storage.CreateNetwork");
+  const usualNetwork = networks.find((name) => name === DEFAULT_NETWORK) ?? networks[0];
+  const network = form.values.network || (usualNetwork ?? (offersDefault ? DEFAULT_NETWORK : NO_NETWORK));
+  const hasVlans = !!existing?.some((it) => it.name === network && !isOverlay(it));
 
   const sourcePool = from === "Pool" ? form.values.reference.split("/")[0] : "";
   const usualPool = pools.find(({ kind }) => !["local-dir", "lvm-thin"].includes(kind)) ?? pools[0];
   const values = {
     ...form.values,
     pool: form.values.pool || (!iso && sourcePool) || (usualPool?.name ?? ""),
-    network: form.values.network || (networks.find((name) => name === "default") ?? networks[0] ?? NO_NETWORK),
+    network,
+    vlan: hasVlans ? form.values.vlan : NaN,
   };
 
   const request = async (header: object, work: Partial<Work>) => {
@@ -242,7 +251,11 @@ export function FromImage({ iso }: { iso: boolean }) {
         <Columns>
           <SelectField
             label="Network"
-            options={[...networks, { value: NO_NETWORK, label: "No network" }]}
+            options={[
+              ...networks,
+              ...(offersDefault ? [{ value: DEFAULT_NETWORK, label: "default (new, with NAT)" }] : []),
+              { value: NO_NETWORK, label: "No network" },
+            ]}
             {...form.bind("network")}
             value={values.network}
           />
@@ -251,7 +264,7 @@ export function FromImage({ iso }: { iso: boolean }) {
             min={1}
             max={4094}
             placeholder="The network's"
-            disabled={!can("operator") || values.network === NO_NETWORK}
+            disabled={!can("operator") || !hasVlans}
             {...form.bind("vlan")}
           />
           <SelectField label="Firmware" options={FIRMWARE} {...form.bind("firmware")} />

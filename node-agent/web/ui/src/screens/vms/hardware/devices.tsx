@@ -2,12 +2,14 @@
 
 import { ArrowUpFromLine, Disc3, Plus, Unplug } from "lucide-preact";
 import { ActionBar, ActionMenu } from "../../../actions/controls";
-import { NumberField, SelectField, TextField, type Bound } from "../../../components/form";
+import type { Network } from "../../../api/schema";
+import { CheckField, NumberField, SelectField, TextField, type Bound } from "../../../components/form";
 import { Card } from "../../../components/layout";
 import { Table, type Column } from "../../../components/table";
 import { rate } from "../../../format";
 import { useNetworks } from "../../../live/lists";
 import { can } from "../../../session";
+import { isOverlay } from "../../networks/overlay";
 import { Columns, imageOptions, SizeField, useImages } from "../parts";
 import { listOf, parseSize, type Nic } from "../spec";
 import { edit, type Subject } from "./edit";
@@ -15,7 +17,9 @@ import { isPc, MODELS } from "./machine";
 import { sizeText } from "./settings";
 
 /** Adds a NIC if `at` is the number of NICs. */
-function editNic(subject: Subject, at: number, networks: string[]) {
+function editNic(subject: Subject, at: number, all: Network[]) {
+  const networks = all.map(({ name }) => name);
+  const onOverlay = ({ network }: { network: string }) => all.some((it) => it.name === network && isOverlay(it));
   const nic = subject.spec.nics?.[at];
   const key = `nics[${at}]`;
   return edit(subject, {
@@ -26,6 +30,9 @@ function editNic(subject: Subject, at: number, networks: string[]) {
     initial: {
       network: nic?.network ?? networks[0] ?? "",
       mac: nic?.mac ?? "",
+      ip: nic?.ip ?? "",
+      ip6: nic?.ip6 ?? "",
+      guard: nic?.guard ?? true,
       model: nic?.model ?? "",
       vlan: nic?.vlan ?? NaN,
       trunks: nic?.trunks?.join(", ") ?? "",
@@ -33,13 +40,27 @@ function editNic(subject: Subject, at: number, networks: string[]) {
     },
     form: (form) => (
       <>
-        <SelectField label="Network" options={networks} {...form.bind("network")} />
+        <SelectField
+          label="Network"
+          options={networks}
+          value={form.values.network}
+          onChange={(network) => form.set({ network, ip: "", ip6: "" })}
+        />
         {isPc(subject.spec) && <SelectField label="Model" options={MODELS} {...form.bind("model")} />}
         <Columns>
           <TextField label="MAC address" placeholder="Automatic" {...form.bind("mac")} />
           <SizeField label="Bytes per second" placeholder="No limit" {...form.bind("bandwidth")} />
         </Columns>
-        {can("operator") && (
+        {onOverlay(form.values) && (
+          <Columns>
+            <TextField label="IPv4 address" placeholder="Automatic" {...form.bind("ip")} />
+            <TextField label="IPv6 address" placeholder="Automatic" {...form.bind("ip6")} />
+          </Columns>
+        )}
+        {can("operator") && onOverlay(form.values) && (
+          <CheckField label="Drop spoofed packets" hint="Turn this off for a router." {...form.bind("guard")} />
+        )}
+        {can("operator") && !onOverlay(form.values) && (
           <Columns>
             <NumberField label="VLAN" min={1} max={4094} placeholder="The network's" {...form.bind("vlan")} />
             <TextField label="Tagged VLANs" hint="Such as 10, 20-29." {...form.bind("trunks")} />
@@ -51,8 +72,13 @@ function editNic(subject: Subject, at: number, networks: string[]) {
       [`${key}.network`]: values.network,
       [`${key}.mac`]: values.mac.trim(),
       [`${key}.model`]: values.model,
-      [`${key}.vlan`]: values.vlan,
-      [`${key}.trunks`]: listOf(values.trunks).map((id) => (/^\d+$/.test(id) ? Number(id) : id)),
+      [`${key}.ip`]: values.ip.trim(),
+      [`${key}.ip6`]: values.ip6.trim(),
+      [`${key}.guard`]: onOverlay(values) && !values.guard ? false : undefined,
+      [`${key}.vlan`]: onOverlay(values) ? undefined : values.vlan,
+      [`${key}.trunks`]: listOf(onOverlay(values) ? "" : values.trunks).map((id) =>
+        /^\d+$/.test(id) ? Number(id) : id,
+      ),
       [`${key}.bandwidth`]: values.bandwidth,
     }),
   });
@@ -71,6 +97,9 @@ const unplug = (subject: Subject, key: string, what: string, confirm: string) =>
 
 const settingsOf = (nic: Nic) =>
   [
+    nic.ip,
+    nic.ip6,
+    nic.guard === false && "unguarded",
     nic.model,
     nic.vlan && `VLAN ${nic.vlan}`,
     nic.trunks?.length && `tagged ${nic.trunks.join(", ")}`,
@@ -78,7 +107,7 @@ const settingsOf = (nic: Nic) =>
   ].filter(Boolean);
 
 export function Nics({ subject }: { subject: Subject }) {
-  const networks = useNetworks().data?.networks.map(({ name }) => name) ?? [];
+  const networks = useNetworks().data?.networks ?? [];
   const rows = (subject.spec.nics ?? []).map((nic, at) => ({ ...nic, at }));
   const columns: Column<Nic & { at: number }>[] = [
     { title: "Network", cell: (nic) => <span class="name">{nic.network}</span> },

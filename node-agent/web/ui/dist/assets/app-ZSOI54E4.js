@@ -91,11 +91,11 @@ function startRouter() {
 }
 
 // src/screens/login/login.tsx
-import { KeyRound } from "./lib-lucide-b6ad05b4.js";
+import { KeyRound } from "./lib-lucide-6e97b767.js";
 import { useEffect as useEffect3, useLayoutEffect as useLayoutEffect2, useRef as useRef2, useState as useState2 } from "./lib-preact-3d10af82.js";
 
 // src/components/button.tsx
-import { LoaderCircle } from "./lib-lucide-b6ad05b4.js";
+import { LoaderCircle } from "./lib-lucide-6e97b767.js";
 
 // src/format.ts
 var UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -104,7 +104,7 @@ function bytes(count) {
   for (; count >= 1024 && unit < UNITS.length - 1; unit++) count /= 1024;
   return `${Number(count.toFixed(count < 100 && unit > 0 ? 1 : 0))} ${UNITS[unit] ?? ""}`;
 }
-var rate = (bytesPerSecond) => `${bytes(bytesPerSecond)}/s`;
+var rate = (bytesPerSecond2) => `${bytes(bytesPerSecond2)}/s`;
 var percent = (part, whole) => `${whole > 0 ? Math.round(100 * part / whole) : 0}%`;
 var YEAR_S = 365 * 86400;
 function duration(ms) {
@@ -153,7 +153,7 @@ function Button({ icon: Icon, children, ...props }) {
 }
 
 // src/components/form.tsx
-import { Search } from "./lib-lucide-b6ad05b4.js";
+import { Search } from "./lib-lucide-6e97b767.js";
 import { useId, useState } from "./lib-preact-3d10af82.js";
 import { jsx as jsx2, jsxs as jsxs2 } from "./lib-preact-3d10af82.js";
 function useForm(initial2) {
@@ -282,7 +282,7 @@ function SearchBox({ label, value, onChange }) {
 }
 
 // src/components/layout.tsx
-import { ChevronLeft } from "./lib-lucide-b6ad05b4.js";
+import { ChevronLeft } from "./lib-lucide-6e97b767.js";
 import { Fragment as Fragment2 } from "./lib-preact-3d10af82.js";
 import { useEffect, useRef } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment3, jsx as jsx3, jsxs as jsxs3 } from "./lib-preact-3d10af82.js";
@@ -354,7 +354,7 @@ function Facts({ items }) {
 }
 
 // src/components/states.tsx
-import { CircleAlert, CircleCheck, Inbox, Info, TriangleAlert } from "./lib-lucide-b6ad05b4.js";
+import { CircleAlert, CircleCheck, Inbox, Info, TriangleAlert } from "./lib-lucide-6e97b767.js";
 
 // src/components/prose.tsx
 import { Fragment as Fragment4, jsx as jsx4 } from "./lib-preact-3d10af82.js";
@@ -439,6 +439,9 @@ var KINDS = {
   images: ["pool", "task"],
   disks: ["pool", "task", "vm"],
   networks: ["network"],
+  backups: [],
+  "backup-jobs": ["document", "task", "vm"],
+  "backup-coverage": ["document", "task", "vm"],
   session: ["cluster"]
 };
 function concerns(path, notice) {
@@ -448,6 +451,7 @@ function concerns(path, notice) {
     const about = notice.kind === "task" ? notice.subject : notice.name;
     return ["vm", "task", "ha"].includes(notice.kind) && (!about || about === name);
   }
+  if (first === "networks" && name && notice.kind === "vm") return true;
   if (first === "session" && notice.name.startsWith("access/")) return true;
   if (first === "documents" || first === "history") return ["document", "vm"].includes(notice.kind);
   return (KINDS[first] ?? ["document"]).includes(notice.kind);
@@ -734,18 +738,18 @@ function Login() {
 }
 
 // src/shell/shell.tsx
-import { Bug, Compass as Compass2, Lock as Lock3 } from "./lib-lucide-b6ad05b4.js";
-import { useEffect as useEffect19, useErrorBoundary, useRef as useRef11, useState as useState25 } from "./lib-preact-3d10af82.js";
+import { Bug, Compass as Compass3, Lock as Lock3 } from "./lib-lucide-6e97b767.js";
+import { useEffect as useEffect21, useErrorBoundary, useRef as useRef12, useState as useState25 } from "./lib-preact-3d10af82.js";
 
 // src/actions/action.tsx
 import { signal as signal6 } from "./lib-preact-3d10af82.js";
 
 // src/actions/dialog.tsx
-import { SquareTerminal } from "./lib-lucide-b6ad05b4.js";
+import { SquareTerminal } from "./lib-lucide-6e97b767.js";
 import { useEffect as useEffect6, useMemo as useMemo3, useRef as useRef6, useState as useState7 } from "./lib-preact-3d10af82.js";
 
 // src/components/code.tsx
-import { Check, Copy } from "./lib-lucide-b6ad05b4.js";
+import { Check, Copy } from "./lib-lucide-6e97b767.js";
 import { useLayoutEffect as useLayoutEffect3, useRef as useRef3, useState as useState3 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx7, jsxs as jsxs6 } from "./lib-preact-3d10af82.js";
 function CopyButton({ text, label = "Copy" }) {
@@ -797,7 +801,7 @@ function Log({ label, text }) {
 }
 
 // src/components/dialog.tsx
-import { X } from "./lib-lucide-b6ad05b4.js";
+import { X } from "./lib-lucide-6e97b767.js";
 import { useLayoutEffect as useLayoutEffect4, useRef as useRef4 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx8, jsxs as jsxs7 } from "./lib-preact-3d10af82.js";
 function Modal(props) {
@@ -893,7 +897,7 @@ function Time({ unixMs }) {
 }
 
 // src/components/table.tsx
-import { ArrowDown, ArrowUp } from "./lib-lucide-b6ad05b4.js";
+import { ArrowDown, ArrowUp } from "./lib-lucide-6e97b767.js";
 import { useLayoutEffect as useLayoutEffect5, useMemo as useMemo2, useRef as useRef5, useState as useState4 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment7, jsx as jsx10, jsxs as jsxs9 } from "./lib-preact-3d10af82.js";
 var ROW_HEIGHT = 44;
@@ -1037,6 +1041,13 @@ var KINDS2 = {
   "vm.disk-resize": "Resize a disk of",
   "vm.snapshot-delete": "Delete a snapshot of",
   "vm.snapshot-restore": "Restore a snapshot of",
+  "backup.create": "Back up",
+  "backup.verify": "Verify a backup of",
+  "backup.delete": "Delete a backup from",
+  "backup.check": "Check repository",
+  "backup.prune": "Prune repository",
+  "backup.job": "Run backup job",
+  "backup.verify-job": "Verify the backups of job",
   "node.shutdown": "Shut down",
   "ha.rehearse": "Rehearse the failure of",
   "storage.copy-move": "Move a copy of",
@@ -1129,7 +1140,7 @@ function TaskLog({ id }) {
 
 // src/components/toast.tsx
 import { signal as signal5 } from "./lib-preact-3d10af82.js";
-import { LoaderCircle as LoaderCircle2, X as X2 } from "./lib-lucide-b6ad05b4.js";
+import { LoaderCircle as LoaderCircle2, X as X2 } from "./lib-lucide-6e97b767.js";
 import { useEffect as useEffect5, useState as useState6 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx12, jsxs as jsxs11 } from "./lib-preact-3d10af82.js";
 var MOST = 4;
@@ -1195,11 +1206,11 @@ function effectsOf(answer) {
   const { effects, pending } = answer ?? {};
   return Array.isArray(effects) ? [...effects, pending].filter(Boolean).join(" \xB7 ") : "";
 }
-async function runInBackground(title, command, request, done) {
+async function runInBackground(title, command2, request, done) {
   let taskId;
   const body = (text = "") => /* @__PURE__ */ jsxs12(Fragment9, { children: [
     text && /* @__PURE__ */ jsx13("p", { children: /* @__PURE__ */ jsx13(Prose, { text }) }),
-    /* @__PURE__ */ jsx13(CodeBlock, { text: command, copyLabel: "Copy command" }),
+    /* @__PURE__ */ jsx13(CodeBlock, { text: command2, copyLabel: "Copy command" }),
     taskId && /* @__PURE__ */ jsx13("a", { href: url`/tasks/${taskId}`, children: "View task" })
   ] });
   const id = toast({ title, tone: "info", busy: true, body: body() });
@@ -1262,7 +1273,7 @@ function ActionDialog({
   const [state, setState] = useState7({});
   const closed = useMemo3(() => new AbortController(), []);
   useEffect6(() => () => closed.abort(), []);
-  const command = spec.command(form.values);
+  const command2 = spec.command(form.values);
   const ready = (spec.valid?.(form.values) ?? true) && (!spec.confirmName || typedName === spec.confirmName);
   const submit = async () => {
     if (!ready || state.busy || state.answered) return;
@@ -1284,7 +1295,7 @@ function ActionDialog({
       setState({ error });
       if (!closed.signal.aborted) return;
     }
-    await runInBackground(title, command, request, done);
+    await runInBackground(title, command2, request, done);
   };
   if (state.answered) {
     const taskId = taskIdOf(state.answered.answer);
@@ -1298,7 +1309,7 @@ function ActionDialog({
         children: [
           spec.result?.(state.answered.answer, form.values),
           taskId && /* @__PURE__ */ jsx14(TaskLog, { id: taskId }),
-          /* @__PURE__ */ jsx14(Command, { text: command })
+          /* @__PURE__ */ jsx14(Command, { text: command2 })
         ]
       },
       "answer"
@@ -1321,7 +1332,7 @@ function ActionDialog({
         /* @__PURE__ */ jsx14(Fields, { spec, form }),
         spec.confirmName && /* @__PURE__ */ jsx14(TextField, { label: `Type ${spec.confirmName} to confirm`, value: typedName, onChange: setTypedName }),
         !!state.error && /* @__PURE__ */ jsx14(Refusal, { error: state.error }),
-        /* @__PURE__ */ jsx14(Command, { text: command })
+        /* @__PURE__ */ jsx14(Command, { text: command2 })
       ]
     }
   );
@@ -1389,171 +1400,26 @@ function followNotices() {
 }
 
 // src/screens/index.tsx
-import { LayoutDashboard, ListChecks as ListChecks4 } from "./lib-lucide-b6ad05b4.js";
+import { LayoutDashboard, ListChecks as ListChecks4 } from "./lib-lucide-6e97b767.js";
 
-// src/screens/cluster/index.tsx
-import {
-  BookOpen,
-  HardDrive as HardDrive3,
-  History as History2,
-  Network,
-  ScrollText as ScrollText2,
-  Server as Server2,
-  Settings,
-  ShieldCheck as ShieldCheck5,
-  Users as Users2
-} from "./lib-lucide-b6ad05b4.js";
-
-// src/screens/audit/page.tsx
-import { ScrollText } from "./lib-lucide-b6ad05b4.js";
-import { useEffect as useEffect7, useMemo as useMemo4, useState as useState8 } from "./lib-preact-3d10af82.js";
-
-// src/actions/command.ts
-function quote(word) {
-  return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
-}
-function flatten(word) {
-  if (word === void 0 || word === false) return [];
-  return typeof word === "object" ? word.flatMap(flatten) : [String(word)];
-}
-var clusterctl = (...words) => ["clusterctl", ...flatten(words).map(quote)].join(" ");
-function option(name, value) {
-  if (!value && value !== 0) return void 0;
-  return String(value).startsWith("-") ? `${name}=${value}` : [name, value];
-}
-function withInput(command, text) {
-  let end2 = "EOF";
-  while (text.includes(end2)) end2 += "_";
-  return `${command} <<'${end2}'
-${text.replace(/\n$/, "")}
-${end2}`;
-}
-
-// src/screens/audit/page.tsx
-import { Fragment as Fragment11, jsx as jsx16, jsxs as jsxs14 } from "./lib-preact-3d10af82.js";
-var FIRST = 100;
-var MOST2 = 5e3;
-var TYPING_PAUSE_MS = 300;
-var PERIODS = [
-  { value: "", label: "Any time", hours: 0 },
-  { value: "1h", label: "Last hour", hours: 1 },
-  { value: "24h", label: "Last 24 hours", hours: 24 },
-  { value: "7d", label: "Last 7 days", hours: 7 * 24 }
-];
-var OUTCOMES = [
-  { value: "", label: "All" },
-  { value: "true", label: "Unsuccessful" }
-];
-var two = (main, more) => /* @__PURE__ */ jsxs14(Fragment11, { children: [
-  /* @__PURE__ */ jsx16("div", { children: main }),
-  /* @__PURE__ */ jsx16("div", { class: "hint", children: more })
-] });
-var COLUMNS2 = [
-  {
-    title: "Call",
-    wrap: true,
-    cell: ({ call, subject, task_id, user: user2, at_unix_ms }) => /* @__PURE__ */ jsxs14(Fragment11, { children: [
-      task_id ? /* @__PURE__ */ jsx16("a", { class: "name", href: url`/tasks/${task_id}`, title: "Open the task", children: call }) : /* @__PURE__ */ jsx16("span", { class: "name", children: call }),
-      /* @__PURE__ */ jsx16("div", { class: "hint", children: subject }),
-      /* @__PURE__ */ jsxs14("div", { class: "hint narrow-only", children: [
-        user2 || "Not logged in",
-        ", ",
-        dateTime(at_unix_ms)
-      ] })
-    ] })
-  },
-  {
-    title: "Outcome",
-    cell: ({ outcome, reason }) => /* @__PURE__ */ jsxs14(Fragment11, { children: [
-      /* @__PURE__ */ jsx16(
-        Status,
-        {
-          state: outcome,
-          label: outcome === "ok" ? "OK" : void 0,
-          tone: outcome === "refused" ? "warn" : void 0
-        }
-      ),
-      /* @__PURE__ */ jsx16("div", { class: "hint", children: reason })
-    ] })
-  },
-  { title: "User", wrap: true, wideOnly: true, cell: (entry) => two(entry.user || "Not logged in", entry.credential) },
-  { title: "From", wideOnly: true, cell: (entry) => two(entry.address || "On the node", `to ${entry.node}`) },
-  { title: "Time", right: true, wideOnly: true, cell: (entry) => dateTime(entry.at_unix_ms) }
-];
-function useSettled(value) {
-  const [settled, setSettled] = useState8(value);
-  useEffect7(() => {
-    const timer = setTimeout(() => setSettled(value), TYPING_PAUSE_MS);
-    return () => clearTimeout(timer);
-  }, [value]);
-  return settled;
-}
-function AuditPage() {
-  const [limit, setLimit] = useState8(FIRST);
-  const bind = (name) => ({ value: query(name), onChange: (value) => setQuery(name, value) });
-  const [user2, call, subject] = ["user", "call", "subject"].map((name) => query(name).trim());
-  const period = PERIODS.find(({ value }) => value === query("since"));
-  const since = useMemo4(() => period?.hours ? Date.now() - period.hours * 36e5 : void 0, [period]);
-  const failed = !!query("failed");
-  const path = useSettled(withQuery("/audit", { limit, user: user2, call, subject, failed, since_unix_ms: since }));
-  const resource = useResource(path, { everyMs: 1e4 });
-  return /* @__PURE__ */ jsxs14(Fragment11, { children: [
-    /* @__PURE__ */ jsx16(PageHeader, { title: "Audit log", description: "Every change and every login on all nodes, also the refused ones." }),
-    /* @__PURE__ */ jsxs14("div", { class: "filters", children: [
-      /* @__PURE__ */ jsx16(TextField, { label: "User", placeholder: "Any", ...bind("user") }),
-      /* @__PURE__ */ jsx16(TextField, { label: "Call or service", placeholder: "Such as Vms.Start", ...bind("call") }),
-      /* @__PURE__ */ jsx16(TextField, { label: "Subject", placeholder: "Such as a VM", ...bind("subject") }),
-      /* @__PURE__ */ jsx16(SelectField, { label: "Period", options: PERIODS, ...bind("since") }),
-      /* @__PURE__ */ jsx16(Segmented, { label: "Outcome", options: OUTCOMES, ...bind("failed") })
-    ] }),
-    !!resource.data?.silent_nodes.length && /* @__PURE__ */ jsxs14(Notice, { tone: "warn", title: "The log is incomplete", children: [
-      "These nodes do not answer: ",
-      resource.data.silent_nodes.join(", "),
-      "."
-    ] }),
-    /* @__PURE__ */ jsx16(Card, { flush: true, children: /* @__PURE__ */ jsx16(Loaded, { from: resource, children: ({ entries: entries2 }) => /* @__PURE__ */ jsxs14(Fragment11, { children: [
-      /* @__PURE__ */ jsx16(
-        Table,
-        {
-          label: "Audit log",
-          rows: entries2.map((entry, index) => ({ ...entry, index })),
-          columns: COLUMNS2,
-          rowKey: ({ index }) => String(entries2.length - index),
-          empty: /* @__PURE__ */ jsx16(Empty, { icon: ScrollText, title: "No entry matches" })
-        }
-      ),
-      entries2.length >= limit && limit < MOST2 && /* @__PURE__ */ jsx16("div", { class: "card-foot", children: /* @__PURE__ */ jsx16(Button, { small: true, onClick: () => setLimit(Math.min(MOST2, 3 * limit)), children: "Show older entries" }) })
-    ] }) }) }),
-    /* @__PURE__ */ jsx16(
-      Command,
-      {
-        text: clusterctl(
-          ["audit", "list", option("--user", user2), option("--call", call), option("--subject", subject)],
-          [option("--since", period?.value), failed && "--failed", limit > FIRST && ["--limit", limit]]
-        )
-      }
-    )
-  ] });
-}
-
-// src/screens/ha/page.tsx
-import { ShieldCheck as ShieldCheck2, ShieldOff } from "./lib-lucide-b6ad05b4.js";
+// src/screens/backups/index.tsx
+import { Archive as Archive3, Compass } from "./lib-lucide-6e97b767.js";
 
 // src/actions/controls.tsx
-import { useEffect as useEffect8 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect7 } from "./lib-preact-3d10af82.js";
 
 // src/components/menu.tsx
-import { Check as Check2, Ellipsis } from "./lib-lucide-b6ad05b4.js";
-import { useLayoutEffect as useLayoutEffect6, useRef as useRef7, useState as useState9 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment12, jsx as jsx17, jsxs as jsxs15 } from "./lib-preact-3d10af82.js";
-var DOTS = /* @__PURE__ */ jsx17(Ellipsis, {});
+import { Check as Check2, Ellipsis } from "./lib-lucide-6e97b767.js";
+import { useLayoutEffect as useLayoutEffect6, useRef as useRef7, useState as useState8 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment11, jsx as jsx16, jsxs as jsxs14 } from "./lib-preact-3d10af82.js";
+var DOTS = /* @__PURE__ */ jsx16(Ellipsis, {});
 function Menu(props) {
   const button = useRef7(null);
-  const [openFor, setOpenFor] = useState9();
+  const [openFor, setOpenFor] = useState8();
   const open2 = openFor === props.label;
   const setOpen = (wanted) => setOpenFor(wanted ? props.label : void 0);
-  return /* @__PURE__ */ jsxs15(Fragment12, { children: [
-    /* @__PURE__ */ jsx17(
+  return /* @__PURE__ */ jsxs14(Fragment11, { children: [
+    /* @__PURE__ */ jsx16(
       "button",
       {
         ref: button,
@@ -1566,7 +1432,7 @@ function Menu(props) {
         children: props.children ?? DOTS
       }
     ),
-    open2 && button.current && /* @__PURE__ */ jsx17(Popup, { label: props.label, anchor: button.current, entries: props.items(), onClose: () => setOpen(false) })
+    open2 && button.current && /* @__PURE__ */ jsx16(Popup, { label: props.label, anchor: button.current, entries: props.items(), onClose: () => setOpen(false) })
   ] });
 }
 function Popup({
@@ -1611,8 +1477,8 @@ function Popup({
     else return;
     event.preventDefault();
   };
-  return /* @__PURE__ */ jsx17("div", { ref, class: "menu", popover: "manual", role: "menu", "aria-label": label, onKeyDown, children: entries2.map(
-    (item, index) => item === "separator" ? /* @__PURE__ */ jsx17("hr", {}, index) : /* @__PURE__ */ jsxs15(
+  return /* @__PURE__ */ jsx16("div", { ref, class: "menu", popover: "manual", role: "menu", "aria-label": label, onKeyDown, children: entries2.map(
+    (item, index) => item === "separator" ? /* @__PURE__ */ jsx16("hr", {}, index) : /* @__PURE__ */ jsxs14(
       "button",
       {
         type: "button",
@@ -1627,9 +1493,9 @@ function Popup({
           item.onSelect();
         },
         children: [
-          item.icon && /* @__PURE__ */ jsx17(item.icon, {}),
-          /* @__PURE__ */ jsx17("span", { class: "grow truncate", children: item.label }),
-          item.checked && /* @__PURE__ */ jsx17(Check2, {})
+          item.icon && /* @__PURE__ */ jsx16(item.icon, {}),
+          /* @__PURE__ */ jsx16("span", { class: "grow truncate", children: item.label }),
+          item.checked && /* @__PURE__ */ jsx16(Check2, {})
         ]
       },
       item.label
@@ -1638,17 +1504,17 @@ function Popup({
 }
 
 // src/actions/controls.tsx
-import { Fragment as Fragment13, jsx as jsx18, jsxs as jsxs16 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment12, jsx as jsx17, jsxs as jsxs15 } from "./lib-preact-3d10af82.js";
 var pageActions = /* @__PURE__ */ new Set();
 function usePaletteActions(actions2) {
-  useEffect8(() => {
+  useEffect7(() => {
     pageActions.add(actions2);
     return () => void pageActions.delete(actions2);
   }, [actions2]);
 }
 function ActionButton({ action: action2, iconOnly, ...style }) {
   if (!action2.offered) return null;
-  return /* @__PURE__ */ jsx18(
+  return /* @__PURE__ */ jsx17(
     Button,
     {
       ...style,
@@ -1678,7 +1544,7 @@ function menuItems(actions2) {
 function ActionMenu(props) {
   const offered = props.actions.filter((action2) => action2.offered);
   if (offered.length === 0) return null;
-  return /* @__PURE__ */ jsx18(Menu, { label: props.label, class: props.class, items: () => menuItems(offered) });
+  return /* @__PURE__ */ jsx17(Menu, { label: props.label, class: props.class, items: () => menuItems(offered) });
 }
 function ActionBar({
   actions: actions2,
@@ -1687,8 +1553,8 @@ function ActionBar({
 }) {
   usePaletteActions(actions2);
   const offered = actions2.filter((action2) => action2.offered);
-  return /* @__PURE__ */ jsxs16(Fragment13, { children: [
-    offered.slice(0, buttons).map((action2, index) => /* @__PURE__ */ jsx18(
+  return /* @__PURE__ */ jsxs15(Fragment12, { children: [
+    offered.slice(0, buttons).map((action2, index) => /* @__PURE__ */ jsx17(
       ActionButton,
       {
         action: action2,
@@ -1696,9 +1562,247 @@ function ActionBar({
       },
       action2.label
     )),
-    /* @__PURE__ */ jsx18(ActionMenu, { label: "More actions", class: "icon-only", actions: offered.slice(buttons) })
+    /* @__PURE__ */ jsx17(ActionMenu, { label: "More actions", class: "icon-only", actions: offered.slice(buttons) })
   ] });
 }
+
+// src/components/editor.tsx
+import { FilePen } from "./lib-lucide-6e97b767.js";
+import { useEffect as useEffect8, useState as useState9 } from "./lib-preact-3d10af82.js";
+
+// src/actions/command.ts
+function quote(word) {
+  return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`;
+}
+function flatten(word) {
+  if (word === void 0 || word === false) return [];
+  return typeof word === "object" ? word.flatMap(flatten) : [String(word)];
+}
+var clusterctl = (...words2) => ["clusterctl", ...flatten(words2).map(quote)].join(" ");
+function option(name, value) {
+  if (!value && value !== 0) return void 0;
+  return String(value).startsWith("-") ? `${name}=${value}` : [name, value];
+}
+function withInput(command2, text) {
+  let end2 = "EOF";
+  while (text.includes(end2)) end2 += "_";
+  return `${command2} <<'${end2}'
+${text.replace(/\n$/, "")}
+${end2}`;
+}
+
+// src/live/documents.ts
+var listingOf = (path) => url`/documents?prefix=${path}&limit=1`;
+var documentIn = (list, path) => list.documents.find((document2) => document2.path === path) ?? { path, revision: 0, text: "" };
+function useDocument(path) {
+  const list = useResource(listingOf(path));
+  return { ...list, data: list.data && documentIn(list.data, path) };
+}
+
+// src/components/diff.tsx
+import { structuredPatch } from "./lib-diff-cc388a47.js";
+import { useMemo as useMemo4 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx18, jsxs as jsxs16 } from "./lib-preact-3d10af82.js";
+function Diff({ before, after }) {
+  const { hunks } = useMemo4(() => structuredPatch("", "", before, after, "", "", { context: 3 }), [before, after]);
+  if (hunks.length === 0) return /* @__PURE__ */ jsx18("p", { class: "muted", children: "No differences." });
+  return /* @__PURE__ */ jsx18("div", { class: "diff", children: hunks.flatMap((hunk, index) => {
+    let { oldStart: oldLine, newStart: newLine } = hunk;
+    const lines = hunk.lines.filter((line) => !line.startsWith("\\")).map((line) => {
+      const sign = line.charAt(0);
+      const Line = sign === "+" ? "ins" : sign === "-" ? "del" : "div";
+      return /* @__PURE__ */ jsxs16(Line, { children: [
+        /* @__PURE__ */ jsx18("span", { children: sign !== "+" && oldLine++ }),
+        /* @__PURE__ */ jsx18("span", { children: sign !== "-" && newLine++ }),
+        /* @__PURE__ */ jsx18("span", { children: sign }),
+        /* @__PURE__ */ jsx18("span", { children: line.slice(1) })
+      ] });
+    });
+    return index > 0 ? [/* @__PURE__ */ jsx18("hr", {}), ...lines] : lines;
+  }) });
+}
+
+// src/components/editor.tsx
+import { Fragment as Fragment13, jsx as jsx19, jsxs as jsxs17 } from "./lib-preact-3d10af82.js";
+function TomlEditor({
+  label,
+  value,
+  onChange,
+  wrongLines = []
+}) {
+  const rows = Math.max(12, value.split("\n").length + 1);
+  return /* @__PURE__ */ jsxs17("div", { class: "editor", children: [
+    /* @__PURE__ */ jsx19("div", { class: "editor-lines", "aria-hidden": "true", children: Array.from({ length: rows }, (_, index) => /* @__PURE__ */ jsx19("div", { class: classes(wrongLines.includes(index + 1) && "wrong"), children: index + 1 }, index)) }),
+    /* @__PURE__ */ jsx19(
+      "textarea",
+      {
+        "aria-label": label,
+        "aria-invalid": wrongLines.length > 0,
+        rows,
+        wrap: "off",
+        spellcheck: false,
+        autocapitalize: "off",
+        value,
+        onInput: (event) => onChange(event.currentTarget.value)
+      }
+    )
+  ] });
+}
+var TYPING_PAUSE_MS = 600;
+function useDryRun(key, check2) {
+  const [outcome, setOutcome] = useState9();
+  useEffect8(() => {
+    if (key === false) return;
+    const stop = new AbortController();
+    const keep = (result) => {
+      if (!stop.signal.aborted) setOutcome({ key, ...result });
+    };
+    const timer = setTimeout(() => {
+      check2(stop.signal).then(
+        (answer) => keep({ answer }),
+        (error) => keep({ error })
+      );
+    }, TYPING_PAUSE_MS);
+    return () => {
+      clearTimeout(timer);
+      stop.abort();
+    };
+  }, [key]);
+  return outcome?.key === key ? outcome : {};
+}
+function DraftFields({ path, template, form }) {
+  const { text, base } = form.values;
+  const [view, setView] = useState9("Edit");
+  const [unread, setUnread] = useState9();
+  useEffect8(() => {
+    api.get(listingOf(path)).then((list) => {
+      const base2 = documentIn(list, path);
+      form.set({ text: base2.revision > 0 ? base2.text : template ?? "", base: base2 });
+    }, setUnread);
+  }, [path]);
+  const { answer, error } = useDryRun(
+    !!base && text !== base.text && text,
+    (signal11) => api.put(url`/documents/${path}?dry_run=true`, { text }, { signal: signal11, revision: base?.revision })
+  );
+  if (!base) return unread ? /* @__PURE__ */ jsx19(ErrorNotice, { error: unread }) : /* @__PURE__ */ jsx19(Loading, {});
+  const refusals = error instanceof ApiError ? error.refusals : [];
+  return /* @__PURE__ */ jsxs17(Fragment13, { children: [
+    /* @__PURE__ */ jsx19(Segmented, { label: "View", options: ["Edit", "Changes"], value: view, onChange: setView }),
+    view === "Edit" ? /* @__PURE__ */ jsx19(
+      TomlEditor,
+      {
+        label: path,
+        ...form.bind("text"),
+        wrongLines: refusals.filter((refusal) => refusal.path === path).map(({ line }) => line)
+      }
+    ) : /* @__PURE__ */ jsx19(Diff, { before: base.text, after: text }),
+    refusals.map(({ line, reason }) => /* @__PURE__ */ jsx19(Notice, { tone: "danger", title: line ? `Line ${line}` : void 0, children: reason }, reason)),
+    refusals.length === 0 && /* @__PURE__ */ jsx19(ErrorNotice, { error }),
+    answer && /* @__PURE__ */ jsx19(Notice, { tone: "ok", title: "The document is valid", children: [...answer.effects, answer.pending].map((effect2) => /* @__PURE__ */ jsx19("p", { children: effect2 }, effect2)) })
+  ] });
+}
+function editDocument(path, options3) {
+  return action({
+    label: options3.label ?? "Edit TOML",
+    title: `Edit ${path}`,
+    submit: "Save",
+    icon: FilePen,
+    needs: options3.needs,
+    vm: options3.vm,
+    wide: true,
+    initial: { text: "" },
+    form: (form) => /* @__PURE__ */ jsx19(DraftFields, { path, template: options3.template, form }),
+    valid: ({ text, base }) => !!base && text !== base.text,
+    command: () => clusterctl("config", "edit", path),
+    run: ({ text, base }) => api.put(url`/documents/${path}`, { text }, { revision: base?.revision })
+  });
+}
+
+// src/screens/backups/actions.tsx
+import { Archive, BadgeCheck, CopyPlus, Trash2, Undo2 } from "./lib-lucide-6e97b767.js";
+
+// src/components/fields.tsx
+import { Plus, X as X3 } from "./lib-lucide-6e97b767.js";
+import { useState as useState10 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx20, jsxs as jsxs18 } from "./lib-preact-3d10af82.js";
+function NameField({ taken = [], ...bound }) {
+  return /* @__PURE__ */ jsx20(
+    TextField,
+    {
+      label: "Name",
+      required: true,
+      pattern: "[a-z0-9][a-z0-9\\-]*",
+      hint: "Lower-case letters, digits and hyphens.",
+      error: taken.includes(bound.value) ? "This name is taken." : void 0,
+      ...bound
+    }
+  );
+}
+function Fieldset(props) {
+  return /* @__PURE__ */ jsxs18("fieldset", { class: "fieldset", children: [
+    /* @__PURE__ */ jsx20("legend", { children: props.label }),
+    /* @__PURE__ */ jsxs18("div", { class: "stack tight", children: [
+      props.children,
+      props.hint && /* @__PURE__ */ jsx20("p", { class: "hint", children: props.hint })
+    ] })
+  ] });
+}
+var FEW = 24;
+function PickField(props) {
+  const { value, onChange } = props;
+  const [filter, setFilter] = useState10("");
+  const all = [.../* @__PURE__ */ new Set([...props.options, ...value])];
+  const found = new Set(all.filter((name) => name.includes(filter.trim())).slice(0, FEW));
+  return /* @__PURE__ */ jsxs18(Fieldset, { label: props.label, hint: all.length > 0 ? props.hint : props.none, children: [
+    all.length > FEW && /* @__PURE__ */ jsx20(SearchBox, { label: `Filter ${all.length} choices`, value: filter, onChange: setFilter }),
+    /* @__PURE__ */ jsx20("div", { class: "row wrap", hidden: all.length === 0, children: all.filter((name) => found.has(name) || value.includes(name)).map((name) => /* @__PURE__ */ jsxs18("label", { class: "chip", children: [
+      /* @__PURE__ */ jsx20(
+        "input",
+        {
+          type: "checkbox",
+          checked: value.includes(name),
+          onChange: () => onChange(value.includes(name) ? value.filter((it) => it !== name) : [...value, name])
+        }
+      ),
+      name
+    ] }, name)) })
+  ] });
+}
+function RowsField(props) {
+  const { value: rows, onChange } = props;
+  return /* @__PURE__ */ jsxs18(Fieldset, { label: props.label, hint: props.hint, children: [
+    rows.map((row, index) => /* @__PURE__ */ jsxs18("div", { class: "field-row", children: [
+      props.children(
+        (key) => ({ value: row[key], onChange: (value) => onChange(rows.with(index, { ...row, [key]: value })) }),
+        row
+      ),
+      /* @__PURE__ */ jsx20(
+        Button,
+        {
+          variant: "ghost",
+          icon: X3,
+          label: `Remove ${props.item} ${index + 1}`,
+          onClick: () => onChange(rows.toSpliced(index, 1))
+        }
+      )
+    ] }, index)),
+    /* @__PURE__ */ jsx20("div", { children: /* @__PURE__ */ jsxs18(Button, { small: true, icon: Plus, onClick: () => onChange([...rows, props.blank]), children: [
+      "Add ",
+      props.item
+    ] }) })
+  ] });
+}
+function Advanced({ children }) {
+  return /* @__PURE__ */ jsxs18("details", { class: "advanced", children: [
+    /* @__PURE__ */ jsx20("summary", { children: "Advanced" }),
+    /* @__PURE__ */ jsx20("div", { class: "stack", children })
+  ] });
+}
+var listOf = (text) => text.split(/[\s,]+/).filter(Boolean);
+var numberOrAbsent = (value) => Number.isNaN(value) ? void 0 : value;
+
+// src/screens/backups/data.ts
+import { useEffect as useEffect9, useRef as useRef8 } from "./lib-preact-3d10af82.js";
 
 // src/live/lists.ts
 var USAGE_MS = 5e3;
@@ -1725,34 +1829,1410 @@ var useNetworks = () => useResource(can("Storage.ListNetworks") && "/networks");
 var useHa = () => useResource(can("Ha.Status") && "/ha", { everyMs: 15e3 });
 var useTasks = (limit = 50) => useResource(can("Tasks.List") && `/tasks?limit=${limit}`, { everyMs: 15e3 });
 
-// src/screens/ha/events.tsx
-import { Activity } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment14, jsx as jsx19, jsxs as jsxs17 } from "./lib-preact-3d10af82.js";
-var LIMIT = 200;
+// src/screens/backups/data.ts
+var useRepos = () => useResource(can("Backups.ListRepos") && "/backup-repos");
+var useJobs = () => useResource(can("Backups.ListJobs") && "/backup-jobs", { everyMs: 15e3 });
+var useCoverage = () => useResource("/backup-coverage", { everyMs: 3e4 });
+function useBackups(vm) {
+  const resource = useResource(withQuery("/backups", { vm }));
+  const tasks = useTasks().data?.tasks.filter((task) => task.kind.startsWith("backup."));
+  const lastEnd = tasks && Math.max(0, ...tasks.map((task) => task.ended_unix_ms ?? 0));
+  const seen = useRef8(lastEnd);
+  useEffect9(() => {
+    if (lastEnd !== void 0 && seen.current !== void 0 && lastEnd > seen.current) resource.reload();
+    seen.current = lastEnd;
+  }, [lastEnd]);
+  return resource;
+}
+var MIB = 1 << 20;
+var bytesPerSecond = (mib) => Math.round((mib || 0) * MIB);
+var rateWord = (mib) => mib > 0 && (Number.isInteger(mib) ? `${mib}MiB` : bytesPerSecond(mib));
+var shortId = (id) => id.slice(0, 8);
+
+// src/screens/backups/fields.tsx
+import { useEffect as useEffect10 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx21 } from "./lib-preact-3d10af82.js";
+function RepoField(bound) {
+  const names = useRepos().data?.repos.map((repo) => repo.name);
+  const first = names?.[0];
+  useEffect10(() => {
+    if (first && !bound.value) bound.onChange(first);
+  }, [first]);
+  const error = names?.length === 0 ? "There is none yet. An administrator adds one under Backups." : void 0;
+  return /* @__PURE__ */ jsx21(SelectField, { label: "Repository", required: true, options: names ?? [], error, ...bound });
+}
+function PoolField(props) {
+  const names = usePools().data?.pools.map((pool) => pool.name) ?? [];
+  return /* @__PURE__ */ jsx21(SelectField, { options: [{ value: "", label: "Each disk's pool in the backup" }, ...names], ...props });
+}
+var BandwidthField = (bound) => /* @__PURE__ */ jsx21(NumberField, { label: "Bandwidth (MiB/s)", min: 0, step: "any", placeholder: "No limit", ...bound });
+var ConsoleTextField = (bound) => /* @__PURE__ */ jsx21(
+  TextField,
+  {
+    label: "Sign of life",
+    placeholder: "The guest agent, or login:",
+    hint: "Text on the serial console that proves that the guest has booted.",
+    ...bound
+  }
+);
+var BootTimeoutField = (bound) => /* @__PURE__ */ jsx21(NumberField, { label: "Wait for it (seconds)", min: 1, max: 86400, placeholder: "300", ...bound });
+var RULES = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
+var KEEP_ALL = { last: 0, hourly: 0, daily: 0, weekly: 0, monthly: 0, yearly: 0 };
+var rulesOf = (keep) => RULES.filter((rule) => keep[rule] > 0);
+var keepOptions = (keep) => rulesOf(keep).map((rule) => option(`--keep-${rule}`, keep[rule]));
+var keepText = (keep = KEEP_ALL) => rulesOf(keep).map((rule) => `${rule} ${keep[rule]}`).join(", ");
+function KeepFields({ value, onChange }) {
+  return /* @__PURE__ */ jsx21(Fieldset, { label: "Backups to keep of each VM", hint: "A backup stays if any rule keeps it. Without a rule, all stay.", children: /* @__PURE__ */ jsx21("div", { class: "grid triples", children: RULES.map((rule) => /* @__PURE__ */ jsx21(
+    NumberField,
+    {
+      label: capitalize(rule),
+      min: 0,
+      value: value[rule] || NaN,
+      onChange: (count) => onChange({ ...value, [rule]: count || 0 })
+    },
+    rule
+  )) }) });
+}
+
+// src/screens/backups/actions.tsx
+import { Fragment as Fragment14, jsx as jsx22, jsxs as jsxs19 } from "./lib-preact-3d10af82.js";
+var backUp = (vm) => action({
+  label: "Back up now",
+  title: `Back up ${vm}`,
+  submit: "Back up",
+  icon: Archive,
+  needs: "Backups.Create",
+  initial: { repo: "", full: false, bandwidth: NaN },
+  form: (form) => /* @__PURE__ */ jsxs19(Fragment14, { children: [
+    /* @__PURE__ */ jsx22(RepoField, { ...form.bind("repo") }),
+    /* @__PURE__ */ jsxs19(Advanced, { children: [
+      /* @__PURE__ */ jsx22(BandwidthField, { ...form.bind("bandwidth") }),
+      /* @__PURE__ */ jsx22(CheckField, { label: "Read the whole disks, even if their changes are known", ...form.bind("full") })
+    ] })
+  ] }),
+  valid: ({ repo }) => !!repo,
+  command: ({ repo, full, bandwidth }) => clusterctl(
+    ["backup", "create", vm, "--repo", repo || "NAME"],
+    [full && "--full", option("--bandwidth", rateWord(bandwidth))]
+  ),
+  run: ({ repo, full, bandwidth }) => api.post(url`/vms/${vm}/backups`, { repo, full, bandwidth_bytes_s: bytesPerSecond(bandwidth) })
+});
+var words = (verb, { vm, repo, id }) => ["backup", verb, vm, "--repo", repo, "--id", shortId(id)];
+var restore = ({ vm, repo, id }, request) => api.post(url`/backups/${vm}/restore`, { repo, id, ...request });
+function restoreAsNew(backup, vms2, exists) {
+  const other = (name) => name === backup.vm ? "" : name;
+  return action({
+    label: "Restore as a new VM",
+    title: `Restore ${backup.vm} as a new VM`,
+    submit: "Restore",
+    icon: CopyPlus,
+    needs: "Backups.Restore",
+    description: `From the backup of ${dateTime(backup.at_unix_ms)}.`,
+    initial: { name: exists ? "" : backup.vm, pool: "", unique: false, networks: [] },
+    form: (form) => /* @__PURE__ */ jsxs19(Fragment14, { children: [
+      /* @__PURE__ */ jsx22(NameField, { taken: vms2.map((vm) => vm.name), ...form.bind("name") }),
+      /* @__PURE__ */ jsx22(PoolField, { label: "Pool", ...form.bind("pool") }),
+      !exists && /* @__PURE__ */ jsx22(
+        CheckField,
+        {
+          label: "New UUID and MAC addresses",
+          hint: "Choose this if the original VM may still run elsewhere.",
+          ...form.bind("unique")
+        }
+      ),
+      /* @__PURE__ */ jsx22(RowsField, { label: "Networks to replace", item: "network", blank: { from: "", to: "" }, ...form.bind("networks"), children: (bind) => /* @__PURE__ */ jsxs19(Fragment14, { children: [
+        /* @__PURE__ */ jsx22(TextField, { label: "In the backup", required: true, ...bind("from") }),
+        /* @__PURE__ */ jsx22(TextField, { label: "In this cluster", required: true, ...bind("to") })
+      ] }) })
+    ] }),
+    valid: ({ name }) => !vms2.some((vm) => vm.name === name),
+    command: ({ name, pool, unique, networks }) => clusterctl(
+      words("restore", backup),
+      [option("--as", other(name || "NAME")), option("--pool", pool), unique && "--unique"],
+      networks.map(({ from, to }) => option("--network", `${from}=${to}`))
+    ),
+    run: ({ name, networks, ...rest }) => restore(backup, {
+      ...rest,
+      new_name: other(name),
+      networks: Object.fromEntries(networks.map(({ from, to }) => [from, to]))
+    })
+  });
+}
+function restoreInPlace(backup, vm) {
+  const disks = backup.disks.map(({ index, image, size_bytes }) => ({
+    value: String(index),
+    label: `Only disk ${index}: ${image}, ${bytes(size_bytes)}`
+  }));
+  const restoring = action({
+    label: "Restore in place",
+    title: `Restore ${backup.vm} in place`,
+    submit: "Restore",
+    icon: Undo2,
+    needs: "Backups.Restore",
+    when: !!vm,
+    confirm: `Everything that was written to the restored disks since ${dateTime(backup.at_unix_ms)} is lost.`,
+    confirmName: backup.vm,
+    initial: { disk: "", pool: "" },
+    form: (form) => /* @__PURE__ */ jsxs19(Fragment14, { children: [
+      /* @__PURE__ */ jsx22(
+        SelectField,
+        {
+          label: "Contents",
+          options: [{ value: "", label: "The whole VM" }, ...disks],
+          ...form.bind("disk")
+        }
+      ),
+      /* @__PURE__ */ jsx22(PoolField, { label: "Pool", ...form.bind("pool") })
+    ] }),
+    command: ({ disk, pool }) => clusterctl(words("restore", backup), option("--disk", disk), option("--pool", pool)),
+    run: (values) => restore(backup, { ...values, overwrite: true })
+  });
+  return vm?.phase === "started" ? { ...restoring, blocked: "Shut the VM down first." } : restoring;
+}
+var verify = (backup) => action({
+  label: "Verify",
+  title: `Verify the backup of ${backup.vm}`,
+  icon: BadgeCheck,
+  needs: "Backups.Verify",
+  description: "Restores a temporary copy, boots it with no network, and waits for a sign of life.",
+  initial: { text: "", seconds: NaN, pool: "" },
+  form: (form) => /* @__PURE__ */ jsxs19(Fragment14, { children: [
+    /* @__PURE__ */ jsx22(ConsoleTextField, { ...form.bind("text") }),
+    /* @__PURE__ */ jsx22(BootTimeoutField, { ...form.bind("seconds") }),
+    /* @__PURE__ */ jsx22(PoolField, { label: "Pool for the copy", ...form.bind("pool") })
+  ] }),
+  command: ({ text, seconds, pool }) => clusterctl(
+    words("verify", backup),
+    [option("--console", text), option("--boot-timeout", seconds > 0 && `${seconds}s`)],
+    option("--pool", pool)
+  ),
+  run: ({ text, seconds, pool }) => api.post(url`/backups/${backup.vm}/verify`, {
+    repo: backup.repo,
+    id: backup.id,
+    console_text: text,
+    timeout_s: seconds || 0,
+    pool
+  })
+});
+var discard = ({ repo, id, at_unix_ms }) => action({
+  label: "Delete",
+  title: `Delete backup ${shortId(id)}`,
+  icon: Trash2,
+  needs: "Backups.Delete",
+  confirm: `The backup of ${dateTime(at_unix_ms)} is deleted permanently. The next prune frees its space.`,
+  command: () => clusterctl("backup", "delete", "--repo", repo, "--id", shortId(id)),
+  run: () => api.delete(url`/backup-repos/${repo}/backups/${id}`)
+});
+function backupActions(backup, vms2) {
+  if (backup.kind !== "vm") return [discard(backup)];
+  const vm = vms2.find(({ name }) => name === backup.vm);
+  return [restoreAsNew(backup, vms2, !!vm), verify(backup), restoreInPlace(backup, vm), discard(backup)];
+}
+
+// src/screens/backups/jobs.tsx
+import { BadgeCheck as BadgeCheck2, CalendarClock, Pencil, Play, Plus as Plus2, Trash2 as Trash22 } from "./lib-lucide-6e97b767.js";
+
+// src/actions/column.tsx
+import { jsx as jsx23 } from "./lib-preact-3d10af82.js";
+var actionColumn = (name, actions2) => ({
+  title: "Actions",
+  hideTitle: true,
+  right: true,
+  width: "56px",
+  cell: (row) => /* @__PURE__ */ jsx23(ActionMenu, { label: `Actions for ${name(row)}`, actions: actions2(row) })
+});
+
+// src/screens/backups/jobs.tsx
+import { Fragment as Fragment15, jsx as jsx24, jsxs as jsxs20 } from "./lib-preact-3d10af82.js";
+var DEFAULTS = {
+  repo: "",
+  schedule: "02:30",
+  timezone: "",
+  vms: [],
+  tags: [],
+  all: false,
+  exclude: [],
+  configuration: false,
+  keep: KEEP_ALL,
+  bandwidth_bytes_s: 0,
+  verify: "",
+  verify_timeout_s: 0,
+  verify_console_text: "",
+  verify_pool: "",
+  disabled: false,
+  notes: ""
+};
+function valuesOf(job) {
+  const { bandwidth_bytes_s, verify_timeout_s, ...rest } = { ...DEFAULTS, ...job?.settings };
+  return {
+    ...rest,
+    name: job?.name ?? "",
+    bandwidth: bandwidth_bytes_s / MIB || NaN,
+    seconds: verify_timeout_s || NaN
+  };
+}
+function JobFields({ form, isNew }) {
+  const taken = useJobs().data?.jobs.map((job) => job.name);
+  const vms2 = useVms().data?.vms ?? [];
+  const names = vms2.map((vm) => vm.name);
+  const tags = [...new Set(vms2.flatMap((vm) => vm.tags))].sort();
+  const { all } = form.values;
+  return /* @__PURE__ */ jsxs20(Fragment15, { children: [
+    isNew && /* @__PURE__ */ jsx24(NameField, { taken, ...form.bind("name") }),
+    /* @__PURE__ */ jsx24(RepoField, { ...form.bind("repo") }),
+    /* @__PURE__ */ jsxs20("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx24(
+        TextField,
+        {
+          label: "Schedule",
+          required: true,
+          hint: "Such as daily, 02:30, mon..fri 22:00, every 6h, or cron.",
+          ...form.bind("schedule")
+        }
+      ),
+      /* @__PURE__ */ jsx24(TextField, { label: "Time zone", placeholder: "UTC", hint: "Such as Europe/Berlin.", ...form.bind("timezone") })
+    ] }),
+    /* @__PURE__ */ jsx24(CheckField, { label: "All VMs", ...form.bind("all") }),
+    !all && /* @__PURE__ */ jsx24(PickField, { label: "VMs", options: names, none: "There are no VMs.", ...form.bind("vms") }),
+    !all && /* @__PURE__ */ jsx24(PickField, { label: "VMs with a tag", options: tags, none: "No VM has a tag.", ...form.bind("tags") }),
+    /* @__PURE__ */ jsx24(CheckField, { label: "The cluster's configuration", ...form.bind("configuration") }),
+    /* @__PURE__ */ jsx24(KeepFields, { ...form.bind("keep") }),
+    /* @__PURE__ */ jsx24(
+      TextField,
+      {
+        label: "Verification schedule",
+        placeholder: "Never",
+        hint: "When the newest backup of each VM is restored and booted, such as sun 05:00.",
+        ...form.bind("verify")
+      }
+    ),
+    /* @__PURE__ */ jsxs20(Advanced, { children: [
+      /* @__PURE__ */ jsx24(PickField, { label: "Leave out", options: names, none: "There are no VMs.", ...form.bind("exclude") }),
+      /* @__PURE__ */ jsx24(BandwidthField, { ...form.bind("bandwidth") }),
+      /* @__PURE__ */ jsx24(ConsoleTextField, { ...form.bind("verify_console_text") }),
+      /* @__PURE__ */ jsx24(BootTimeoutField, { ...form.bind("seconds") }),
+      /* @__PURE__ */ jsx24(PoolField, { label: "Pool for verifications", ...form.bind("verify_pool") }),
+      /* @__PURE__ */ jsx24(TextField, { label: "Notes", rows: 2, ...form.bind("notes") }),
+      /* @__PURE__ */ jsx24(CheckField, { label: "Disabled", hint: "The job runs only when you start it.", ...form.bind("disabled") })
+    ] })
+  ] });
+}
+var visible = (values) => values.all ? { ...values, vms: [], tags: [] } : values;
+var command = (job, replace) => clusterctl(
+  ["backup", "job", "create", job.name || "NAME", "--repo", job.repo || "NAME"],
+  [option("--schedule", job.schedule), option("--timezone", job.timezone), job.all && "--all"],
+  [job.vms.map((vm) => option("--vm", vm)), job.tags.map((tag) => option("--tag", tag))],
+  [job.exclude.map((vm) => option("--exclude", vm)), job.configuration && "--cluster-config"],
+  [keepOptions(job.keep), option("--bandwidth", rateWord(job.bandwidth))],
+  [option("--verify-schedule", job.verify), option("--verify-console", job.verify_console_text)],
+  [option("--verify-timeout", job.seconds > 0 && `${job.seconds}s`), option("--verify-pool", job.verify_pool)],
+  [option("--notes", job.notes), job.disabled && "--disabled", replace && "--replace"]
+);
+var setJob = (job) => action({
+  label: job ? "Edit" : "Create job",
+  title: job ? `Edit job ${job.name}` : "Create a backup job",
+  submit: job && "Save",
+  icon: job ? Pencil : Plus2,
+  needs: "Backups.CreateJob",
+  initial: valuesOf(job),
+  form: (form) => /* @__PURE__ */ jsx24(JobFields, { form, isNew: !job }),
+  valid: ({ repo, all, configuration, vms: vms2, tags }) => !!repo && (all || configuration || vms2.length + tags.length > 0),
+  command: (values) => command(visible(values), !!job),
+  run: (values) => {
+    const { name, bandwidth, seconds, ...rest } = visible(values);
+    const settings = { ...rest, bandwidth_bytes_s: bytesPerSecond(bandwidth), verify_timeout_s: seconds || 0 };
+    return api.post("/backup-jobs", { name, settings, replace: !!job });
+  }
+});
+var run = ({ name }, verify2) => action({
+  label: verify2 ? "Verify now" : "Run now",
+  title: verify2 ? `Verify the backups of job ${name}` : `Run job ${name}`,
+  icon: verify2 ? BadgeCheck2 : Play,
+  needs: "Backups.RunJob",
+  command: () => clusterctl("backup", "job", "run", name, verify2 && "--verify"),
+  run: () => api.post(url`/backup-jobs/${name}/run`, { verify: verify2 })
+});
+var remove = ({ name }) => action({
+  label: "Delete",
+  title: `Delete job ${name}`,
+  icon: Trash22,
+  needs: "Backups.DeleteJob",
+  confirm: "This job makes no more backups. Those that it has made stay.",
+  command: () => clusterctl("backup", "job", "delete", name),
+  run: () => api.delete(url`/backup-jobs/${name}`)
+});
+function LastRun({ runs }) {
+  if (!runs?.state) return /* @__PURE__ */ jsx24("span", { class: "muted", children: "Never" });
+  const at = runs.ended_unix_ms ?? runs.started_unix_ms;
+  const status = /* @__PURE__ */ jsx24(Status, { state: runs.state });
+  return /* @__PURE__ */ jsxs20(Fragment15, { children: [
+    /* @__PURE__ */ jsxs20("div", { class: "row wrap", children: [
+      runs.task_id ? /* @__PURE__ */ jsx24("a", { href: url`/tasks/${runs.task_id}`, children: status }) : status,
+      !!at && /* @__PURE__ */ jsx24(Time, { unixMs: at })
+    ] }),
+    /* @__PURE__ */ jsx24("div", { class: "hint error", children: runs.error }),
+    !!runs.last_missed_unix_ms && /* @__PURE__ */ jsxs20("div", { class: "hint", children: [
+      plural(runs.missed, "run"),
+      " missed, the last ",
+      /* @__PURE__ */ jsx24(Time, { unixMs: runs.last_missed_unix_ms })
+    ] })
+  ] });
+}
+function Schedule({ job: { settings, backups: backups2 } }) {
+  if (settings?.disabled) return /* @__PURE__ */ jsx24(Badge, { tone: "warn", children: "Disabled" });
+  return /* @__PURE__ */ jsxs20(Fragment15, { children: [
+    settings?.schedule,
+    " ",
+    settings?.timezone,
+    !!backups2?.next_unix_ms && /* @__PURE__ */ jsxs20("div", { class: "hint", children: [
+      "Next: ",
+      /* @__PURE__ */ jsx24(Time, { unixMs: backups2.next_unix_ms })
+    ] })
+  ] });
+}
+var COLUMNS2 = [
+  {
+    title: "Job",
+    wrap: true,
+    sort: (it) => it.name,
+    cell: ({ name, settings, selected_vms }) => /* @__PURE__ */ jsxs20(Fragment15, { children: [
+      /* @__PURE__ */ jsx24("div", { class: "name", children: name }),
+      /* @__PURE__ */ jsxs20("div", { class: "hint", children: [
+        plural(selected_vms.length, "VM"),
+        settings?.configuration && " and the configuration",
+        " to ",
+        settings?.repo
+      ] })
+    ] })
+  },
+  { title: "Schedule", wrap: true, wideOnly: true, cell: (it) => /* @__PURE__ */ jsx24(Schedule, { job: it }) },
+  { title: "Keeps", wrap: true, wideOnly: true, cell: (it) => keepText(it.settings?.keep) || "All" },
+  { title: "Last run", wrap: true, cell: (it) => /* @__PURE__ */ jsx24(LastRun, { runs: it.backups }) },
+  { title: "Last verification", wrap: true, wideOnly: true, cell: (it) => /* @__PURE__ */ jsx24(LastRun, { runs: it.verifications }) },
+  actionColumn(
+    (it) => it.name,
+    (it) => [run(it, false), run(it, true), setJob(it), remove(it)]
+  )
+];
+function Jobs() {
+  return /* @__PURE__ */ jsx24(Card, { flush: true, children: /* @__PURE__ */ jsx24(Loaded, { from: useJobs(), children: ({ jobs }) => /* @__PURE__ */ jsx24(
+    Table,
+    {
+      label: "Jobs",
+      rows: jobs,
+      columns: COLUMNS2,
+      rowKey: (it) => it.name,
+      sortBy: "Job",
+      empty: /* @__PURE__ */ jsx24(Empty, { icon: CalendarClock, title: "No jobs yet", children: "A job backs up VMs on a schedule, deletes old backups, and proves that the newest ones boot." })
+    }
+  ) }) });
+}
+
+// src/screens/backups/list.tsx
+import { Archive as Archive2 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment16, jsx as jsx25, jsxs as jsxs21 } from "./lib-preact-3d10af82.js";
+var CONSISTENCY = {
+  frozen: "File systems frozen",
+  crash: "As after a power cut",
+  stopped: "VM stopped"
+};
+var subjectOf = (backup) => backup.kind === "vm" ? backup.vm : "Cluster configuration";
+var timeOrNever = (unixMs) => unixMs ? /* @__PURE__ */ jsx25(Time, { unixMs }) : /* @__PURE__ */ jsx25(Badge, { tone: "warn", children: "Never" });
+function Unreachable({ list }) {
+  return /* @__PURE__ */ jsx25(Fragment16, { children: list?.unreachable.map(({ repo, error }) => /* @__PURE__ */ jsx25(Notice, { tone: "danger", title: `Repository ${repo} cannot be read`, children: error }, repo)) });
+}
+function BackupTable({ backups: backups2, ofOneVm }) {
+  const vms2 = useVms().data?.vms ?? [];
+  const subject = {
+    title: "VM",
+    sort: subjectOf,
+    cell: (it) => /* @__PURE__ */ jsx25("span", { class: "name", children: subjectOf(it) })
+  };
+  const columns4 = [
+    ...ofOneVm ? [] : [subject],
+    { title: "Taken", sort: (it) => it.at_unix_ms, cell: (it) => dateTime(it.at_unix_ms) },
+    { title: "ID", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx25("span", { class: "mono", children: shortId(it.id) }) },
+    { title: "Repository", wideOnly: true, sort: (it) => it.repo, cell: (it) => it.repo },
+    { title: "Job", wideOnly: true, sort: (it) => it.job, cell: (it) => it.job },
+    { title: "Consistency", wideOnly: true, cell: (it) => it.kind === "vm" && CONSISTENCY[it.consistency] },
+    { title: "Size", wideOnly: true, right: true, cell: (it) => it.kind === "vm" && bytes(it.size_bytes) },
+    {
+      title: "Proven",
+      wideOnly: !ofOneVm,
+      sort: (it) => it.proven_unix_ms ?? 0,
+      cell: (it) => it.kind === "vm" && timeOrNever(it.proven_unix_ms)
+    },
+    actionColumn(
+      (it) => `backup ${shortId(it.id)}`,
+      (it) => backupActions(it, vms2)
+    )
+  ];
+  return /* @__PURE__ */ jsx25(
+    Table,
+    {
+      label: "Backups",
+      rows: backups2,
+      columns: columns4,
+      rowKey: (it) => `${it.repo} ${it.id}`,
+      sortBy: "Taken",
+      descending: true,
+      empty: /* @__PURE__ */ jsx25(Empty, { icon: Archive2, title: "No backups", children: "Back up a VM on its own page, or create a job that does so on a schedule." })
+    }
+  );
+}
+var Filter = ({ label }) => /* @__PURE__ */ jsxs21("div", { class: "row wrap", children: [
+  " ",
+  /* @__PURE__ */ jsx25(SearchBox, { label, value: query("q"), onChange: (text) => typeQuery("q", text) })
+] });
+var matches = (...texts) => texts.some((text) => text.includes(query("q").trim().toLowerCase()));
+function AllBackups() {
+  const resource = useBackups();
+  const without = resource.data?.vms_without_backup ?? [];
+  return /* @__PURE__ */ jsxs21(Fragment16, { children: [
+    /* @__PURE__ */ jsx25(Unreachable, { list: resource.data }),
+    without.length > 0 && /* @__PURE__ */ jsx25(Notice, { tone: "warn", title: `${plural(without.length, "VM has", "VMs have")} no backup`, children: someOf(without, 12) }),
+    /* @__PURE__ */ jsx25(Filter, { label: "Filter backups" }),
+    /* @__PURE__ */ jsx25(Card, { flush: true, children: /* @__PURE__ */ jsx25(Loaded, { from: resource, children: ({ backups: backups2 }) => /* @__PURE__ */ jsx25(BackupTable, { backups: backups2.filter((it) => matches(subjectOf(it), it.repo, it.job, shortId(it.id))) }) }) })
+  ] });
+}
+function VmBackups({ vm }) {
+  const resource = useBackups(vm.name);
+  return /* @__PURE__ */ jsxs21(Fragment16, { children: [
+    /* @__PURE__ */ jsx25(Unreachable, { list: resource.data }),
+    /* @__PURE__ */ jsx25(Card, { title: "Backups", actions: /* @__PURE__ */ jsx25(ActionBar, { actions: [backUp(vm.name)] }), flush: true, children: /* @__PURE__ */ jsx25(Loaded, { from: resource, children: ({ backups: backups2 }) => /* @__PURE__ */ jsx25(BackupTable, { backups: backups2, ofOneVm: true }) }) })
+  ] });
+}
+var COVERAGE = [
+  {
+    title: "VM",
+    sort: (it) => it.vm,
+    cell: (it) => /* @__PURE__ */ jsx25("a", { class: "name", href: url`/vms/${it.vm}/backups`, children: it.vm })
+  },
+  {
+    title: "Last backup",
+    sort: (it) => it.last_backup_unix_ms ?? 0,
+    cell: (it) => timeOrNever(it.last_backup_unix_ms)
+  },
+  { title: "Repository", wideOnly: true, cell: (it) => it.repo },
+  {
+    title: "Last proven",
+    sort: (it) => it.last_proven_unix_ms ?? 0,
+    cell: (it) => timeOrNever(it.last_proven_unix_ms)
+  },
+  { title: "Jobs", wideOnly: true, cell: (it) => it.jobs.join(", ") || /* @__PURE__ */ jsx25("span", { class: "muted", children: "None" }) },
+  actionColumn(
+    (it) => it.vm,
+    (it) => [backUp(it.vm)]
+  )
+];
+function Coverage() {
+  return /* @__PURE__ */ jsxs21(Fragment16, { children: [
+    /* @__PURE__ */ jsx25(Filter, { label: "Filter VMs" }),
+    /* @__PURE__ */ jsx25(Card, { flush: true, children: /* @__PURE__ */ jsx25(Loaded, { from: useCoverage(), children: ({ vms: vms2 }) => /* @__PURE__ */ jsx25(
+      Table,
+      {
+        label: "Last backup of each VM",
+        rows: vms2.filter((it) => matches(it.vm)),
+        columns: COVERAGE,
+        rowKey: (it) => it.vm,
+        sortBy: "Last backup",
+        empty: /* @__PURE__ */ jsx25(Empty, { icon: Archive2, title: "No VMs" })
+      }
+    ) }) })
+  ] });
+}
+
+// src/screens/backups/repos.tsx
+import { Database, Plus as Plus3, Scissors, ShieldCheck, Trash2 as Trash23 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment17, jsx as jsx26, jsxs as jsxs22 } from "./lib-preact-3d10af82.js";
+var KINDS3 = {
+  directory: { label: "Directory", example: "/mnt/nas/backups" },
+  sftp: { label: "SFTP", example: "sftp:backup@nas.example.org:/srv/restic" },
+  s3: { label: "S3", example: "s3:https://s3.example.org/bucket" },
+  rest: { label: "REST server", example: "rest:https://nas.example.org:8000/" }
+};
+var NO_ACCESS = { user: "", secret: "", host_key: "", region: "", ca_file: "" };
+var BLANK = { name: "", kind: "directory", url: "", password: "", repeated: "", notes: "", ...NO_ACCESS };
+var SECRET = { type: "password", autocomplete: "new-password" };
+function AccessFields({ form }) {
+  switch (form.values.kind) {
+    case "directory":
+      return null;
+    case "sftp":
+      return /* @__PURE__ */ jsxs22(Fragment17, { children: [
+        /* @__PURE__ */ jsx26(
+          TextField,
+          {
+            label: "Private SSH key",
+            required: true,
+            mono: true,
+            rows: 3,
+            hint: "Without a passphrase.",
+            ...form.bind("secret")
+          }
+        ),
+        /* @__PURE__ */ jsx26(
+          TextField,
+          {
+            label: "Server's host key",
+            required: true,
+            mono: true,
+            rows: 2,
+            hint: "The output of ssh-keyscan.",
+            ...form.bind("host_key")
+          }
+        )
+      ] });
+    case "s3":
+      return /* @__PURE__ */ jsxs22("div", { class: "grid pairs", children: [
+        /* @__PURE__ */ jsx26(TextField, { label: "Access key ID", required: true, ...form.bind("user") }),
+        /* @__PURE__ */ jsx26(TextField, { label: "Secret access key", required: true, ...SECRET, ...form.bind("secret") }),
+        /* @__PURE__ */ jsx26(TextField, { label: "Region", placeholder: "The server's", ...form.bind("region") })
+      ] });
+    case "rest":
+      return /* @__PURE__ */ jsxs22("div", { class: "grid pairs", children: [
+        /* @__PURE__ */ jsx26(TextField, { label: "User", placeholder: "None", ...form.bind("user") }),
+        /* @__PURE__ */ jsx26(TextField, { label: "User's password", required: !!form.values.user, ...SECRET, ...form.bind("secret") })
+      ] });
+  }
+}
+function RepoFields({ form }) {
+  const { kind, password, repeated } = form.values;
+  return /* @__PURE__ */ jsxs22(Fragment17, { children: [
+    /* @__PURE__ */ jsx26(NameField, { taken: useRepos().data?.repos.map((repo) => repo.name), ...form.bind("name") }),
+    /* @__PURE__ */ jsx26(
+      SelectField,
+      {
+        label: "Type",
+        options: Object.entries(KINDS3).map(([value, { label }]) => ({ value, label })),
+        value: kind,
+        onChange: (kind2) => form.set({ kind: kind2, ...NO_ACCESS })
+      }
+    ),
+    /* @__PURE__ */ jsx26(
+      TextField,
+      {
+        label: "Location",
+        required: true,
+        placeholder: KINDS3[kind].example,
+        hint: "Every node must reach it. An empty location is initialized, and an existing repository is opened.",
+        ...form.bind("url")
+      }
+    ),
+    /* @__PURE__ */ jsx26(AccessFields, { form }),
+    /* @__PURE__ */ jsxs22("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx26(TextField, { label: "Encryption password", required: true, ...SECRET, ...form.bind("password") }),
+      /* @__PURE__ */ jsx26(
+        TextField,
+        {
+          label: "Repeat the password",
+          required: true,
+          error: repeated && repeated !== password ? "The passwords differ." : void 0,
+          ...SECRET,
+          ...form.bind("repeated")
+        }
+      )
+    ] }),
+    /* @__PURE__ */ jsx26(Notice, { tone: "warn", children: "Keep this password outside the cluster too. Without it, no backup can be read." }),
+    /* @__PURE__ */ jsxs22(Advanced, { children: [
+      (kind === "s3" || kind === "rest") && /* @__PURE__ */ jsx26(
+        TextField,
+        {
+          label: "CA file",
+          placeholder: "The system's CAs",
+          hint: "A PEM file at this path on every node.",
+          ...form.bind("ca_file")
+        }
+      ),
+      /* @__PURE__ */ jsx26(TextField, { label: "Notes", rows: 2, ...form.bind("notes") })
+    ] })
+  ] });
+}
+var accessOptions = ({ kind, user: user2, region }) => ({
+  directory: [],
+  sftp: ["--ssh-key-file", "FILE", "--known-hosts-file", "FILE"],
+  s3: [option("--access-key-id", user2 || "ID"), "--secret-key-file", "FILE", option("--region", region)],
+  rest: user2 ? [option("--rest-user", user2), "--rest-password-file", "FILE"] : []
+})[kind];
+var shownLocation = (location2) => !location2 || /\/\/[^/@]*:.*@/.test(location2) ? "URL" : location2;
+var createRepo = () => action({
+  label: "Add repository",
+  title: "Add a backup repository",
+  icon: Plus3,
+  needs: "Backups.CreateRepo",
+  initial: BLANK,
+  form: (form) => /* @__PURE__ */ jsx26(RepoFields, { form }),
+  valid: ({ password, repeated }) => password === repeated,
+  command: (values) => clusterctl(
+    ["backup", "repo", "create", values.name || "NAME", option("--url", shownLocation(values.url))],
+    ["--password-file", "FILE", accessOptions(values)],
+    [option("--ca-file", values.ca_file), option("--notes", values.notes)]
+  ),
+  run: ({ name, kind, url: url2, password, user: user2, secret, host_key, region, ca_file, notes }) => api.post("/backup-repos", {
+    ...{ name, user: user2, host_key, region, ca_file, notes },
+    url: url2.trim(),
+    // restic drops the white space around a password in a file, and OpenSSH needs a key's last line ending.
+    password: password.trim(),
+    secret: kind === "sftp" ? `${secret.trim()}
+` : secret
+  }),
+  result: ({ initialized, warnings }) => /* @__PURE__ */ jsxs22(Fragment17, { children: [
+    /* @__PURE__ */ jsx26(Notice, { tone: "ok", children: initialized ? "A new repository was initialized." : "The existing repository was opened." }),
+    warnings.map((warning) => /* @__PURE__ */ jsx26(Notice, { tone: "warn", children: warning }, warning))
+  ] })
+});
+var check = ({ name }) => action({
+  label: "Check",
+  title: `Check ${name}`,
+  icon: ShieldCheck,
+  needs: "Backups.CheckRepo",
+  initial: { read_data: false },
+  form: (form) => /* @__PURE__ */ jsx26(CheckField, { label: "Also download and verify all data", ...form.bind("read_data") }),
+  command: ({ read_data }) => clusterctl("backup", "repo", "check", name, read_data && "--read-data"),
+  run: (values) => api.post(url`/backup-repos/${name}/check`, values)
+});
+var prune = ({ name }) => action({
+  label: "Prune",
+  title: `Prune ${name}`,
+  icon: Scissors,
+  needs: "Backups.Prune",
+  description: "Frees the space that no backup uses.",
+  confirm: "If you set a rule, the backups that no rule keeps are deleted permanently.",
+  follow: true,
+  initial: { keep: KEEP_ALL, vm: "", dry_run: false },
+  form: (form) => /* @__PURE__ */ jsxs22(Fragment17, { children: [
+    /* @__PURE__ */ jsx26(KeepFields, { ...form.bind("keep") }),
+    /* @__PURE__ */ jsx26(TextField, { label: "Only this VM", placeholder: "All VMs", ...form.bind("vm") }),
+    /* @__PURE__ */ jsx26(CheckField, { label: "Only report what would be deleted", ...form.bind("dry_run") })
+  ] }),
+  command: ({ keep, vm, dry_run }) => clusterctl("backup", "repo", "prune", name, option("--vm", vm), keepOptions(keep), dry_run && "--dry-run"),
+  run: ({ keep, ...rest }) => api.post(url`/backup-repos/${name}/prune`, { ...rest, keep: keepText(keep) ? keep : void 0 })
+});
+var remove2 = ({ name }) => action({
+  label: "Remove",
+  title: `Remove repository ${name}`,
+  icon: Trash23,
+  needs: "Backups.DeleteRepo",
+  confirm: "The cluster forgets the repository and its password. The data stays, and needs your copy of the password.",
+  confirmName: name,
+  command: () => clusterctl("backup", "repo", "delete", name),
+  run: () => api.delete(url`/backup-repos/${name}`)
+});
 var COLUMNS3 = [
-  { title: "Subject", cell: (event) => /* @__PURE__ */ jsx19("span", { class: "name", children: event.subject || "Cluster" }) },
+  {
+    title: "Repository",
+    wrap: true,
+    sort: (it) => it.name,
+    cell: (it) => /* @__PURE__ */ jsxs22(Fragment17, { children: [
+      /* @__PURE__ */ jsx26("div", { class: "name", children: it.name }),
+      /* @__PURE__ */ jsx26("div", { class: "muted vm-notes", children: it.notes })
+    ] })
+  },
+  { title: "Type", cell: ({ kind }) => kind in KINDS3 ? KINDS3[kind].label : kind },
+  { title: "Location", wrap: true, wideOnly: true, cell: (it) => /* @__PURE__ */ jsx26("span", { class: "mono", children: it.url }) },
+  { title: "Jobs", wideOnly: true, cell: (it) => it.jobs.join(", ") || /* @__PURE__ */ jsx26("span", { class: "muted", children: "None" }) },
+  actionColumn(
+    (it) => it.name,
+    (it) => [check(it), prune(it), remove2(it)]
+  )
+];
+function Repos() {
+  return /* @__PURE__ */ jsx26(Card, { flush: true, children: /* @__PURE__ */ jsx26(Loaded, { from: useRepos(), children: ({ repos }) => /* @__PURE__ */ jsx26(
+    Table,
+    {
+      label: "Repositories",
+      rows: repos,
+      columns: COLUMNS3,
+      rowKey: (it) => it.name,
+      sortBy: "Repository",
+      empty: /* @__PURE__ */ jsx26(Empty, { icon: Database, title: "No repositories yet", children: "A repository holds encrypted backups in a directory, or on an SFTP, S3 or REST server." })
+    }
+  ) }) });
+}
+
+// src/screens/backups/index.tsx
+import { Fragment as Fragment18, jsx as jsx27, jsxs as jsxs23 } from "./lib-preact-3d10af82.js";
+var TABS = [
+  { id: "", label: "Backups", href: "/backups", Content: AllBackups },
+  { id: "vms", label: "VMs", href: "/backups/vms", Content: Coverage },
+  { id: "jobs", label: "Jobs", href: "/backups/jobs", Content: Jobs },
+  { id: "repositories", label: "Repositories", href: "/backups/repositories", Content: Repos }
+];
+function BackupsPage({ tab }) {
+  const Content2 = TABS.find(({ id }) => id === tab)?.Content;
+  const create = tab === "repositories" ? [createRepo(), setJob()] : [setJob(), createRepo()];
+  return /* @__PURE__ */ jsxs23(Fragment18, { children: [
+    /* @__PURE__ */ jsx27(PageHeader, { title: "Backups", description: "Encrypted, incremental copies of VMs in restic repositories.", children: /* @__PURE__ */ jsx27(ActionBar, { primary: true, actions: [...create, editDocument("backups.toml", { needs: "admin" })] }) }),
+    /* @__PURE__ */ jsx27(Tabs, { current: tab, tabs: TABS }),
+    Content2 ? /* @__PURE__ */ jsx27(Content2, {}, tab) : /* @__PURE__ */ jsx27(Empty, { icon: Compass, title: "There is no such page" })
+  ] });
+}
+var backups = {
+  routes: [
+    {
+      path: "/backups/:tab?",
+      render: ({ tab = "" }) => /* @__PURE__ */ jsx27(BackupsPage, { tab }),
+      allowed: () => can("Backups.ListRepos"),
+      nav: { label: "Backups", icon: Archive3, section: "Infrastructure", order: 45 }
+    }
+  ],
+  actions: ({ vms: vms2 }) => [...vms2.map((vm) => backUp(vm.name)), setJob(), createRepo()]
+};
+
+// src/screens/cluster/index.tsx
+import {
+  BookOpen,
+  BrickWall as BrickWall2,
+  HardDrive as HardDrive3,
+  History as History2,
+  Network,
+  ScrollText as ScrollText2,
+  Server as Server2,
+  Settings,
+  ShieldCheck as ShieldCheck6,
+  Users as Users2
+} from "./lib-lucide-6e97b767.js";
+
+// src/screens/audit/page.tsx
+import { ScrollText } from "./lib-lucide-6e97b767.js";
+import { useEffect as useEffect11, useMemo as useMemo5, useState as useState11 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment19, jsx as jsx28, jsxs as jsxs24 } from "./lib-preact-3d10af82.js";
+var FIRST = 100;
+var MOST2 = 5e3;
+var TYPING_PAUSE_MS2 = 300;
+var PERIODS = [
+  { value: "", label: "Any time", hours: 0 },
+  { value: "1h", label: "Last hour", hours: 1 },
+  { value: "24h", label: "Last 24 hours", hours: 24 },
+  { value: "7d", label: "Last 7 days", hours: 7 * 24 }
+];
+var OUTCOMES = [
+  { value: "", label: "All" },
+  { value: "true", label: "Unsuccessful" }
+];
+var two = (main, more) => /* @__PURE__ */ jsxs24(Fragment19, { children: [
+  /* @__PURE__ */ jsx28("div", { children: main }),
+  /* @__PURE__ */ jsx28("div", { class: "hint", children: more })
+] });
+var COLUMNS4 = [
+  {
+    title: "Call",
+    wrap: true,
+    cell: ({ call, subject, task_id, user: user2, at_unix_ms }) => /* @__PURE__ */ jsxs24(Fragment19, { children: [
+      task_id ? /* @__PURE__ */ jsx28("a", { class: "name", href: url`/tasks/${task_id}`, title: "Open the task", children: call }) : /* @__PURE__ */ jsx28("span", { class: "name", children: call }),
+      /* @__PURE__ */ jsx28("div", { class: "hint", children: subject }),
+      /* @__PURE__ */ jsxs24("div", { class: "hint narrow-only", children: [
+        user2 || "Not logged in",
+        ", ",
+        dateTime(at_unix_ms)
+      ] })
+    ] })
+  },
+  {
+    title: "Outcome",
+    cell: ({ outcome, reason }) => /* @__PURE__ */ jsxs24(Fragment19, { children: [
+      /* @__PURE__ */ jsx28(
+        Status,
+        {
+          state: outcome,
+          label: outcome === "ok" ? "OK" : void 0,
+          tone: outcome === "refused" ? "warn" : void 0
+        }
+      ),
+      /* @__PURE__ */ jsx28("div", { class: "hint", children: reason })
+    ] })
+  },
+  { title: "User", wrap: true, wideOnly: true, cell: (entry) => two(entry.user || "Not logged in", entry.credential) },
+  { title: "From", wideOnly: true, cell: (entry) => two(entry.address || "On the node", `to ${entry.node}`) },
+  { title: "Time", right: true, wideOnly: true, cell: (entry) => dateTime(entry.at_unix_ms) }
+];
+function useSettled(value) {
+  const [settled, setSettled] = useState11(value);
+  useEffect11(() => {
+    const timer = setTimeout(() => setSettled(value), TYPING_PAUSE_MS2);
+    return () => clearTimeout(timer);
+  }, [value]);
+  return settled;
+}
+function AuditPage() {
+  const [limit, setLimit] = useState11(FIRST);
+  const bind = (name) => ({ value: query(name), onChange: (value) => setQuery(name, value) });
+  const [user2, call, subject] = ["user", "call", "subject"].map((name) => query(name).trim());
+  const period = PERIODS.find(({ value }) => value === query("since"));
+  const since = useMemo5(() => period?.hours ? Date.now() - period.hours * 36e5 : void 0, [period]);
+  const failed = !!query("failed");
+  const path = useSettled(withQuery("/audit", { limit, user: user2, call, subject, failed, since_unix_ms: since }));
+  const resource = useResource(path, { everyMs: 1e4 });
+  return /* @__PURE__ */ jsxs24(Fragment19, { children: [
+    /* @__PURE__ */ jsx28(PageHeader, { title: "Audit log", description: "Every change and every login on all nodes, also the refused ones." }),
+    /* @__PURE__ */ jsxs24("div", { class: "filters", children: [
+      /* @__PURE__ */ jsx28(TextField, { label: "User", placeholder: "Any", ...bind("user") }),
+      /* @__PURE__ */ jsx28(TextField, { label: "Call or service", placeholder: "Such as Vms.Start", ...bind("call") }),
+      /* @__PURE__ */ jsx28(TextField, { label: "Subject", placeholder: "Such as a VM", ...bind("subject") }),
+      /* @__PURE__ */ jsx28(SelectField, { label: "Period", options: PERIODS, ...bind("since") }),
+      /* @__PURE__ */ jsx28(Segmented, { label: "Outcome", options: OUTCOMES, ...bind("failed") })
+    ] }),
+    !!resource.data?.silent_nodes.length && /* @__PURE__ */ jsxs24(Notice, { tone: "warn", title: "The log is incomplete", children: [
+      "These nodes do not answer: ",
+      resource.data.silent_nodes.join(", "),
+      "."
+    ] }),
+    /* @__PURE__ */ jsx28(Card, { flush: true, children: /* @__PURE__ */ jsx28(Loaded, { from: resource, children: ({ entries: entries2 }) => /* @__PURE__ */ jsxs24(Fragment19, { children: [
+      /* @__PURE__ */ jsx28(
+        Table,
+        {
+          label: "Audit log",
+          rows: entries2.map((entry, index) => ({ ...entry, index })),
+          columns: COLUMNS4,
+          rowKey: ({ index }) => String(entries2.length - index),
+          empty: /* @__PURE__ */ jsx28(Empty, { icon: ScrollText, title: "No entry matches" })
+        }
+      ),
+      entries2.length >= limit && limit < MOST2 && /* @__PURE__ */ jsx28("div", { class: "card-foot", children: /* @__PURE__ */ jsx28(Button, { small: true, onClick: () => setLimit(Math.min(MOST2, 3 * limit)), children: "Show older entries" }) })
+    ] }) }) }),
+    /* @__PURE__ */ jsx28(
+      Command,
+      {
+        text: clusterctl(
+          ["audit", "list", option("--user", user2), option("--call", call), option("--subject", subject)],
+          [option("--since", period?.value), failed && "--failed", limit > FIRST && ["--limit", limit]]
+        )
+      }
+    )
+  ] });
+}
+
+// src/screens/firewall/page.tsx
+import { List } from "./lib-lucide-6e97b767.js";
+
+// src/screens/firewall/actions.tsx
+import { ListPlus, Pencil as Pencil2, Plus as Plus4, Settings2, Trash2 as Trash24 } from "./lib-lucide-6e97b767.js";
+
+// src/screens/firewall/scope.ts
+function scopeOf(id, vm) {
+  const [kind = "", name = ""] = id.split("/");
+  return {
+    id,
+    kind,
+    name,
+    title: name ? `${kind === "vm" ? "VM" : kind} ${name}` : kind === "vms" ? "all VMs" : "all nodes",
+    words: name ? [`--${kind}`, name] : `--all-${kind}`,
+    document: kind === "vm" || kind === "node" ? `firewall/${kind}s/${name}.toml` : "firewall/cluster.toml",
+    rights: kind === "vm" ? { needs: "Firewall.AddRule", vm } : { needs: "admin" }
+  };
+}
+
+// src/screens/firewall/actions.tsx
+import { Fragment as Fragment20, jsx as jsx29, jsxs as jsxs25 } from "./lib-preact-3d10af82.js";
+var PROTOCOLS = ["tcp", "udp", "icmp", "sctp", "gre", "esp", "ah", "vrrp"];
+var hasPorts = (protocol) => ["tcp", "udp", "sctp"].includes(protocol);
+var DIRECTIONS = [
+  { value: "in", label: "Incoming" },
+  { value: "out", label: "Outgoing" }
+];
+var ACTIONS = ["accept", "drop", "reject"];
+var BLANK2 = {
+  name: "",
+  group: "",
+  direction: "in",
+  action: "accept",
+  protocol: "tcp",
+  ports: "",
+  source_ports: "",
+  source: "",
+  destination: "",
+  tags: "",
+  network: "",
+  comment: "",
+  position: NaN
+};
+var listOption = (name, items) => option(name, items.join(","));
+var noteFor = ({ kind }) => kind.startsWith("node") ? "The change is rolled back unless you confirm it afterwards." : void 0;
+function MatchFields({ form }) {
+  const peers = "Addresses, subnets, ranges, set:NAME, tag:TAG or network:NAME.";
+  return /* @__PURE__ */ jsxs25("div", { class: "grid pairs", children: [
+    /* @__PURE__ */ jsx29(SelectField, { label: "Direction", options: DIRECTIONS, ...form.bind("direction") }),
+    /* @__PURE__ */ jsx29(SelectField, { label: "Action", options: ACTIONS, ...form.bind("action") }),
+    /* @__PURE__ */ jsx29(SelectField, { label: "Protocol", options: [{ value: "", label: "Any" }, ...PROTOCOLS], ...form.bind("protocol") }),
+    /* @__PURE__ */ jsx29(
+      TextField,
+      {
+        label: "Ports",
+        placeholder: "Any",
+        hint: "Such as 22, 8000-8099.",
+        disabled: !hasPorts(form.values.protocol),
+        ...form.bind("ports")
+      }
+    ),
+    /* @__PURE__ */ jsx29(TextField, { label: "Source", placeholder: "Any", hint: peers, ...form.bind("source") }),
+    /* @__PURE__ */ jsx29(TextField, { label: "Destination", placeholder: "Any", ...form.bind("destination") })
+  ] });
+}
+function PlacementFields({ form, scope }) {
+  const { group, protocol } = form.values;
+  return /* @__PURE__ */ jsxs25(Fragment20, { children: [
+    scope.kind === "vms" && /* @__PURE__ */ jsx29(TextField, { label: "Only VMs with a tag", placeholder: "All VMs", ...form.bind("tags") }),
+    /* @__PURE__ */ jsx29(TextField, { label: "Comment", ...form.bind("comment") }),
+    /* @__PURE__ */ jsxs25(Advanced, { children: [
+      /* @__PURE__ */ jsx29(NumberField, { label: "Position", min: 1, placeholder: "Last", ...form.bind("position") }),
+      scope.kind.startsWith("vm") && /* @__PURE__ */ jsx29(TextField, { label: "Only NICs on a network", placeholder: "All NICs", ...form.bind("network") }),
+      !group && hasPorts(protocol) && /* @__PURE__ */ jsx29(TextField, { label: "Source ports", placeholder: "Any", ...form.bind("source_ports") })
+    ] })
+  ] });
+}
+function matchOf({ direction, action: action2, protocol, ...lists }) {
+  return {
+    direction,
+    action: action2,
+    protocol,
+    ports: hasPorts(protocol) ? listOf(lists.ports) : [],
+    source_ports: hasPorts(protocol) ? listOf(lists.source_ports) : [],
+    source: listOf(lists.source),
+    destination: listOf(lists.destination)
+  };
+}
+function ruleCommand(scope, values) {
+  const match2 = matchOf(values);
+  const words2 = values.group ? ["include", values.group, scope.words] : [
+    ["add", scope.words, match2.direction, match2.action, option("--protocol", match2.protocol)],
+    [listOption("--port", match2.ports), listOption("--source-port", match2.source_ports)],
+    [listOption("--source", match2.source), listOption("--destination", match2.destination)]
+  ];
+  return clusterctl(
+    ["firewall", words2, listOption("--tag", listOf(values.tags)), option("--network", values.network.trim())],
+    [option("--position", values.position), option("--comment", values.comment)]
+  );
+}
+function postRule(scope, values) {
+  const { group, tags, network, comment, position } = values;
+  const rule = { ...group ? { group } : matchOf(values), tags: listOf(tags), network: network.trim(), comment };
+  return api.post("/firewall/rules", { scope: scope.id, rule, position: position || 0 });
+}
+var addRule = (scope) => action({
+  label: "Add rule",
+  title: `Add a rule for ${scope.title}`,
+  submit: "Add",
+  icon: Plus4,
+  ...scope.rights,
+  description: noteFor(scope),
+  initial: BLANK2,
+  form: (form) => /* @__PURE__ */ jsxs25(Fragment20, { children: [
+    /* @__PURE__ */ jsx29(MatchFields, { form }),
+    /* @__PURE__ */ jsx29(PlacementFields, { form, scope })
+  ] }),
+  command: (values) => ruleCommand(scope, values),
+  run: (values) => postRule(scope, values)
+});
+var includeGroup = (scope, groups) => action({
+  label: "Include group",
+  title: `Include a group for ${scope.title}`,
+  submit: "Include",
+  icon: ListPlus,
+  ...scope.rights,
+  when: scope.kind !== "group",
+  description: noteFor(scope),
+  initial: BLANK2,
+  form: (form) => /* @__PURE__ */ jsxs25(Fragment20, { children: [
+    /* @__PURE__ */ jsx29(TextField, { label: "Group", required: true, placeholder: groups.slice(0, 3).join(", "), ...form.bind("group") }),
+    /* @__PURE__ */ jsx29(PlacementFields, { form, scope })
+  ] }),
+  command: (values) => ruleCommand(scope, { ...values, group: values.group || "GROUP" }),
+  run: (values) => postRule(scope, values)
+});
+var createGroup = (taken) => action({
+  label: "Create group",
+  title: "Create a group of rules",
+  icon: Plus4,
+  needs: "admin",
+  description: "A group starts with its first rule. It applies wherever a rule includes it.",
+  initial: BLANK2,
+  form: (form) => /* @__PURE__ */ jsxs25(Fragment20, { children: [
+    /* @__PURE__ */ jsx29(NameField, { taken, ...form.bind("name") }),
+    /* @__PURE__ */ jsx29(MatchFields, { form })
+  ] }),
+  valid: ({ name }) => !taken.includes(name),
+  command: (values) => ruleCommand(scopeOf(`group/${values.name || "NAME"}`), values),
+  run: (values) => postRule(scopeOf(`group/${values.name}`), values)
+});
+var deleteGroup = ({ kind, name }) => action({
+  label: "Delete",
+  title: `Delete group ${name}`,
+  icon: Trash24,
+  needs: "Firewall.DeleteGroup",
+  when: kind === "group",
+  description: "A group that a rule includes cannot be deleted.",
+  confirm: "The group's rules are deleted with it.",
+  command: () => clusterctl("firewall", "group", "delete", name),
+  run: () => api.delete(url`/firewall/groups/${name}`)
+});
+var removeRule = (scope, position, revision) => action({
+  label: "Remove",
+  title: `Remove rule ${position} of ${scope.title}`,
+  icon: Trash24,
+  ...scope.rights,
+  description: noteFor(scope),
+  confirm: "Later rules or the default decide the connections that this rule matched.",
+  command: () => clusterctl("firewall", "remove", scope.words, position),
+  run: () => api.delete(withQuery(url`/firewall/rules/${position}`, { scope: scope.id, revision }))
+});
+function setDefaults(scope, list) {
+  const options3 = [{ value: "inherit", label: scope.name ? "As the cluster" : "Not set (accept)" }, ...ACTIONS];
+  return action({
+    label: "Defaults",
+    title: `Defaults for ${scope.title}`,
+    submit: "Save",
+    icon: Settings2,
+    ...scope.rights,
+    when: scope.kind !== "group",
+    description: `A default decides the new connections that no rule matches. ${noteFor(scope) ?? ""}`,
+    initial: { default_in: list.default_in || "inherit", default_out: list.default_out || "inherit" },
+    form: (form) => /* @__PURE__ */ jsxs25("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx29(SelectField, { label: "Incoming", options: options3, ...form.bind("default_in") }),
+      /* @__PURE__ */ jsx29(SelectField, { label: "Outgoing", options: options3, ...form.bind("default_out") })
+    ] }),
+    command: (values) => clusterctl("firewall", "policy", scope.words, "--in", values.default_in, "--out", values.default_out),
+    run: (values) => api.patch("/firewall", { scope: scope.id, ...values })
+  });
+}
+var putSet = (taken, set) => action({
+  label: set ? "Edit" : "Create set",
+  title: set ? `Edit address set ${set.name}` : "Create an address set",
+  submit: "Save",
+  icon: set ? Pencil2 : Plus4,
+  needs: "Firewall.PutSet",
+  initial: { name: set?.name ?? "", addresses: set?.addresses.join("\n") ?? "", comment: set?.comment ?? "" },
+  form: (form) => /* @__PURE__ */ jsxs25(Fragment20, { children: [
+    !set && /* @__PURE__ */ jsx29(NameField, { taken, ...form.bind("name") }),
+    /* @__PURE__ */ jsx29(
+      TextField,
+      {
+        label: "Addresses",
+        required: true,
+        mono: true,
+        rows: 6,
+        hint: "IPv4 and IPv6 addresses, subnets and ranges, one on each line.",
+        ...form.bind("addresses")
+      }
+    ),
+    /* @__PURE__ */ jsx29(TextField, { label: "Comment", ...form.bind("comment") })
+  ] }),
+  valid: ({ name }) => !!set || !taken.includes(name),
+  command: ({ name, addresses, comment }) => clusterctl("firewall", "address-set", "put", name || "NAME", listOf(addresses), option("--comment", comment)),
+  run: ({ name, addresses, comment }) => api.put(url`/firewall/sets/${name}`, { addresses: listOf(addresses), comment })
+});
+var deleteSet = ({ name }) => action({
+  label: "Delete",
+  title: `Delete address set ${name}`,
+  icon: Trash24,
+  needs: "Firewall.DeleteSet",
+  description: "A set that a rule uses cannot be deleted.",
+  confirm: "The set's addresses are deleted with it.",
+  command: () => clusterctl("firewall", "address-set", "delete", name),
+  run: () => api.delete(url`/firewall/sets/${name}`)
+});
+
+// src/screens/firewall/rules.tsx
+import { BrickWall } from "./lib-lucide-6e97b767.js";
+
+// src/screens/firewall/explain.tsx
+import { SearchCheck } from "./lib-lucide-6e97b767.js";
+import { jsx as jsx30, jsxs as jsxs26 } from "./lib-preact-3d10af82.js";
+var BLANK3 = { direction: "in", protocol: "tcp", port: NaN, source: "", destination: "" };
+var packetOf = ({ direction, protocol, port, source, destination }) => ({
+  direction,
+  protocol,
+  port: hasPorts(protocol) && port || void 0,
+  source: source.trim(),
+  destination: destination.trim()
+});
+var explain = (scope) => action({
+  label: "Explain",
+  title: `Explain a connection of ${scope.title}`,
+  icon: SearchCheck,
+  needs: "Firewall.Explain",
+  vm: scope.rights.vm,
+  readsOnly: true,
+  description: "Shows whether a new connection would pass, and by which rule. No packet is sent.",
+  initial: BLANK3,
+  form: (form) => {
+    const { direction, protocol } = form.values;
+    const address = (own) => ({ required: !own, placeholder: own ? `That of ${scope.name}` : "" });
+    return /* @__PURE__ */ jsxs26("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx30(SelectField, { label: "Direction", options: DIRECTIONS, ...form.bind("direction") }),
+      /* @__PURE__ */ jsx30(SelectField, { label: "Protocol", options: PROTOCOLS, ...form.bind("protocol") }),
+      /* @__PURE__ */ jsx30(TextField, { label: "Source address", ...address(direction === "out"), ...form.bind("source") }),
+      /* @__PURE__ */ jsx30(TextField, { label: "Destination address", ...address(direction === "in"), ...form.bind("destination") }),
+      hasPorts(protocol) && /* @__PURE__ */ jsx30(NumberField, { label: "Port", required: true, min: 1, max: 65535, ...form.bind("port") })
+    ] });
+  },
+  command: (values) => {
+    const { direction, ...options3 } = packetOf(values);
+    const flags = Object.entries(options3).map(([name, value]) => option(`--${name}`, value));
+    return clusterctl("firewall", "explain", scope.words, direction, flags);
+  },
+  run: (values) => api.get(withQuery("/firewall/explain", { scope: scope.id, ...packetOf(values) })),
+  result: ({ accepted, source, destination, decisions }) => /* @__PURE__ */ jsx30(
+    Notice,
+    {
+      tone: accepted ? "ok" : "warn",
+      title: `${accepted ? "Accepted" : "Blocked"}: ${source} to ${destination}`,
+      children: decisions.map(({ subject, direction, text }) => /* @__PURE__ */ jsx30("p", { children: text }, `${subject} ${direction}`))
+    }
+  )
+});
+
+// src/screens/firewall/pending.tsx
+import { Check as Check3, Undo2 as Undo22 } from "./lib-lucide-6e97b767.js";
+import { jsx as jsx31, jsxs as jsxs27 } from "./lib-preact-3d10af82.js";
+async function connectAgain() {
+  try {
+    await fetch("/favicon.svg", { credentials: "omit", cache: "no-store", signal: AbortSignal.timeout(5e3) });
+  } catch {
+    throw new Error("The rules block new connections from this browser to the node, so they were not confirmed.");
+  }
+}
+var confirmRules = ({ revision }) => action({
+  label: "Confirm",
+  title: "Confirm the node rules",
+  icon: Check3,
+  needs: "Firewall.Confirm",
+  command: () => clusterctl("firewall", "confirm"),
+  run: async () => {
+    await connectAgain();
+    return api.post("/firewall/confirm", { revision });
+  }
+});
+var rollBack = ({ revision }) => action({
+  label: "Roll back",
+  title: "Roll back the node rules",
+  icon: Undo22,
+  needs: "Firewall.Rollback",
+  command: () => clusterctl("firewall", "rollback"),
+  run: () => api.post("/firewall/rollback", { revision })
+});
+function Pending({ pending }) {
+  return /* @__PURE__ */ jsx31(Notice, { tone: "warn", title: "Node rules await confirmation", children: /* @__PURE__ */ jsxs27("div", { class: "stack tight", children: [
+    /* @__PURE__ */ jsxs27("p", { children: [
+      "They are rolled back in ",
+      pending.seconds_left,
+      " s. Check that you can still log in to the nodes."
+    ] }),
+    /* @__PURE__ */ jsx31("div", { class: "row wrap", children: /* @__PURE__ */ jsx31(ActionBar, { actions: [confirmRules(pending), rollBack(pending)] }) })
+  ] }) });
+}
+
+// src/screens/firewall/rules.tsx
+import { Fragment as Fragment21, jsx as jsx32, jsxs as jsxs28 } from "./lib-preact-3d10af82.js";
+var useFirewall = (scope = "") => useResource(withQuery("/firewall", { scope }), { everyMs: USAGE_MS });
+var groupsOf = ({ lists }) => lists.map(({ scope }) => scopeOf(scope)).flatMap(({ kind, name }) => kind === "group" ? [name] : []);
+function describe(rule) {
+  const part = (word, items) => items.length > 0 && `${word} ${items.join(", ")}`;
+  return [
+    rule.group ? `Group ${rule.group}` : `${rule.direction === "out" ? "Outgoing" : "Incoming"} ${rule.protocol}`.trim(),
+    part("port", rule.ports),
+    part("from", rule.source),
+    part("source port", rule.source_ports),
+    part("to", rule.destination),
+    part("for VMs tagged", rule.tags),
+    rule.network && `on ${rule.network}`
+  ].filter(Boolean).join(" ");
+}
+function Verdict({ rule }) {
+  if (rule.disabled) return /* @__PURE__ */ jsx32(Badge, { children: "disabled" });
+  if (rule.group) return /* @__PURE__ */ jsx32(Badge, { tone: "info", children: "include" });
+  return /* @__PURE__ */ jsx32(Badge, { tone: rule.action === "accept" ? "ok" : "danger", children: rule.action });
+}
+var COLUMNS5 = [
+  { title: "No.", width: "56px", cell: (it) => it.position },
+  { title: "Action", width: "96px", cell: ({ rule }) => rule && /* @__PURE__ */ jsx32(Verdict, { rule }) },
+  {
+    title: "Connections",
+    wrap: true,
+    cell: ({ rule }) => rule && /* @__PURE__ */ jsxs28(Fragment21, { children: [
+      describe(rule),
+      /* @__PURE__ */ jsx32("div", { class: "hint", children: rule.comment })
+    ] })
+  },
+  { title: "Packets", right: true, wideOnly: true, cell: (it) => it.packets },
+  { title: "Bytes", right: true, wideOnly: true, cell: (it) => bytes(it.bytes) }
+];
+function Rules(props) {
+  const { view, id, more = [] } = props;
+  const scope = scopeOf(id, props.vm);
+  const empty = { scope: id, default_in: "", default_out: "", rules: [], revision: 0 };
+  const list = view.lists.find((it) => it.scope === id) ?? empty;
+  const unset = scope.name ? "as the cluster" : "accept";
+  const title = scope.kind === "group" ? `Group ${scope.name}` : `Rules for ${scope.title}`;
+  const actions2 = [
+    addRule(scope),
+    ...more,
+    setDefaults(scope, list),
+    includeGroup(scope, groupsOf(view)),
+    editDocument(scope.document, scope.rights),
+    deleteGroup(scope)
+  ];
+  const menu = actionColumn(
+    (it) => `rule ${it.position} of ${scope.title}`,
+    (it) => [removeRule(scope, it.position, list.revision)]
+  );
+  return /* @__PURE__ */ jsx32(
+    Card,
+    {
+      title,
+      description: scope.kind !== "group" && `Default: incoming ${list.default_in || unset}, outgoing ${list.default_out || unset}.`,
+      actions: /* @__PURE__ */ jsx32(ActionBar, { actions: actions2, buttons: 2 + more.length }),
+      flush: true,
+      children: /* @__PURE__ */ jsx32(
+        Table,
+        {
+          label: title,
+          rows: list.rules,
+          columns: [...COLUMNS5, menu],
+          rowKey: (it) => String(it.position),
+          empty: /* @__PURE__ */ jsx32(Empty, { icon: BrickWall, title: "No rules" })
+        }
+      )
+    }
+  );
+}
+function Notices({ view }) {
+  return /* @__PURE__ */ jsxs28(Fragment21, { children: [
+    view.pending && /* @__PURE__ */ jsx32(Pending, { pending: view.pending }),
+    view.warnings.map((warning) => /* @__PURE__ */ jsx32(Notice, { tone: "warn", children: warning }, warning))
+  ] });
+}
+function FirewallTab({ id, vm }) {
+  const shared = vm ? "vms" : "nodes";
+  return /* @__PURE__ */ jsx32(Loaded, { from: useFirewall(id), children: (view) => /* @__PURE__ */ jsxs28(Fragment21, { children: [
+    /* @__PURE__ */ jsx32(Notices, { view }),
+    view.lists.some((it) => it.scope === shared && (it.rules.length > 0 || it.default_in || it.default_out)) && /* @__PURE__ */ jsx32(Rules, { view, id: shared }),
+    /* @__PURE__ */ jsx32(Rules, { view, id, vm, more: [explain(scopeOf(id, vm))] }),
+    groupsOf(view).map((name) => /* @__PURE__ */ jsx32(Rules, { view, id: `group/${name}` }, name))
+  ] }) });
+}
+
+// src/screens/firewall/page.tsx
+import { Fragment as Fragment22, jsx as jsx33, jsxs as jsxs29 } from "./lib-preact-3d10af82.js";
+var SHOWN_ADDRESSES = 8;
+var SET_COLUMNS = [
+  { title: "Set", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx33("span", { class: "name", children: it.name }) },
+  {
+    title: "Addresses",
+    wrap: true,
+    cell: ({ addresses, comment }) => /* @__PURE__ */ jsxs29(Fragment22, { children: [
+      /* @__PURE__ */ jsx33("span", { class: "mono", children: addresses.slice(0, SHOWN_ADDRESSES).join(", ") }),
+      addresses.length > SHOWN_ADDRESSES && ` and ${addresses.length - SHOWN_ADDRESSES} more`,
+      /* @__PURE__ */ jsx33("div", { class: "hint", children: comment })
+    ] })
+  },
+  actionColumn(
+    (it) => it.name,
+    (it) => [putSet([], it), deleteSet(it)]
+  )
+];
+function tabOf({ scope }) {
+  const { kind, name } = scopeOf(scope);
+  return url`/${`${kind}s`}/${name}/firewall`;
+}
+var OWN_COLUMNS = [
+  {
+    title: "Name",
+    sort: (it) => it.scope,
+    cell: (it) => /* @__PURE__ */ jsx33("a", { class: "name", href: tabOf(it), children: capitalize(scopeOf(it.scope).title) })
+  },
+  { title: "Rules", right: true, cell: (it) => it.rules.length },
+  { title: "Default incoming", wideOnly: true, cell: (it) => it.default_in || "\u2013" },
+  { title: "Default outgoing", wideOnly: true, cell: (it) => it.default_out || "\u2013" }
+];
+function Failures() {
+  const nodes = useResource("/firewall/status", { everyMs: 15e3 }).data?.nodes ?? [];
+  return /* @__PURE__ */ jsx33(Fragment22, { children: nodes.filter(({ state }) => state === "failed").map(({ node, problem }) => /* @__PURE__ */ jsx33(Notice, { tone: "danger", title: `${node} could not apply the rules`, children: problem }, node)) });
+}
+function Content({ view }) {
+  const own = view.lists.filter(({ scope }) => /^(vm|node)\//.test(scope));
+  return /* @__PURE__ */ jsxs29(Fragment22, { children: [
+    /* @__PURE__ */ jsx33(Notices, { view }),
+    /* @__PURE__ */ jsx33(Failures, {}),
+    ["vms", "nodes", ...groupsOf(view).map((name) => `group/${name}`)].map((id) => /* @__PURE__ */ jsx33(Rules, { view, id }, id)),
+    /* @__PURE__ */ jsx33(
+      Card,
+      {
+        title: "Address sets",
+        description: "A rule uses a set as set:NAME.",
+        actions: /* @__PURE__ */ jsx33(ActionBar, { actions: [putSet(view.sets.map(({ name }) => name))] }),
+        flush: true,
+        children: /* @__PURE__ */ jsx33(
+          Table,
+          {
+            label: "Address sets",
+            rows: view.sets,
+            columns: SET_COLUMNS,
+            rowKey: (it) => it.name,
+            sortBy: "Set",
+            empty: /* @__PURE__ */ jsx33(Empty, { icon: List, title: "No address sets" })
+          }
+        )
+      }
+    ),
+    own.length > 0 && /* @__PURE__ */ jsx33(Card, { title: "VMs and nodes with their own rules", flush: true, children: /* @__PURE__ */ jsx33(
+      Table,
+      {
+        label: "Own rules",
+        rows: own,
+        columns: OWN_COLUMNS,
+        rowKey: (it) => it.scope,
+        href: tabOf,
+        sortBy: "Name"
+      }
+    ) })
+  ] });
+}
+function FirewallPage() {
+  const resource = useFirewall();
+  return /* @__PURE__ */ jsxs29(Fragment22, { children: [
+    /* @__PURE__ */ jsx33(
+      PageHeader,
+      {
+        title: "Firewall",
+        description: "The first rule that matches a new connection decides. These rules come before those of a VM or node.",
+        children: resource.data && /* @__PURE__ */ jsx33(ActionBar, { actions: [createGroup(groupsOf(resource.data))] })
+      }
+    ),
+    /* @__PURE__ */ jsx33(Loaded, { from: resource, children: (view) => /* @__PURE__ */ jsx33(Content, { view }) })
+  ] });
+}
+
+// src/screens/ha/page.tsx
+import { ShieldCheck as ShieldCheck3, ShieldOff } from "./lib-lucide-6e97b767.js";
+
+// src/screens/ha/events.tsx
+import { Activity } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment23, jsx as jsx34, jsxs as jsxs30 } from "./lib-preact-3d10af82.js";
+var LIMIT = 200;
+var COLUMNS6 = [
+  { title: "Subject", cell: (event) => /* @__PURE__ */ jsx34("span", { class: "name", children: event.subject || "Cluster" }) },
   { title: "Event", wrap: true, width: "55%", cell: (event) => capitalize(event.event) },
   { title: "By", wideOnly: true, cell: (event) => event.author },
-  { title: "Time", right: true, cell: (event) => /* @__PURE__ */ jsx19("span", { class: "muted", children: dateTime(event.at_ms) }) }
+  { title: "Time", right: true, cell: (event) => /* @__PURE__ */ jsx34("span", { class: "muted", children: dateTime(event.at_ms) }) }
 ];
 function HaEvents({ subject }) {
   const resource = useResource(withQuery("/ha/events", { subject, limit: LIMIT }));
-  const words = query("q").toLowerCase().split(/\s+/);
-  const matches = (it) => words.every((word) => `${it.subject} ${it.event} ${it.author}`.toLowerCase().includes(word));
-  return /* @__PURE__ */ jsxs17(Fragment14, { children: [
-    !subject && /* @__PURE__ */ jsx19("div", { class: "row", children: /* @__PURE__ */ jsx19(SearchBox, { label: "Filter events", value: query("q"), onChange: (text) => setQuery("q", text) }) }),
-    /* @__PURE__ */ jsx19(Card, { flush: true, children: /* @__PURE__ */ jsx19(Loaded, { from: resource, children: ({ events: events2 }) => /* @__PURE__ */ jsxs17(Fragment14, { children: [
-      /* @__PURE__ */ jsx19(
+  const words2 = query("q").toLowerCase().split(/\s+/);
+  const matches2 = (it) => words2.every((word) => `${it.subject} ${it.event} ${it.author}`.toLowerCase().includes(word));
+  return /* @__PURE__ */ jsxs30(Fragment23, { children: [
+    !subject && /* @__PURE__ */ jsx34("div", { class: "row", children: /* @__PURE__ */ jsx34(SearchBox, { label: "Filter events", value: query("q"), onChange: (text) => setQuery("q", text) }) }),
+    /* @__PURE__ */ jsx34(Card, { flush: true, children: /* @__PURE__ */ jsx34(Loaded, { from: resource, children: ({ events: events2 }) => /* @__PURE__ */ jsxs30(Fragment23, { children: [
+      /* @__PURE__ */ jsx34(
         Table,
         {
           label: "Events",
-          rows: events2.filter(matches).reverse(),
-          columns: subject ? COLUMNS3.slice(1) : COLUMNS3,
+          rows: events2.filter(matches2).reverse(),
+          columns: subject ? COLUMNS6.slice(1) : COLUMNS6,
           rowKey: (it) => `${it.revision} ${it.subject} ${it.event}`,
-          empty: /* @__PURE__ */ jsx19(Empty, { icon: Activity, title: events2.length > 0 ? "No event matches" : "No events yet" })
+          empty: /* @__PURE__ */ jsx34(Empty, { icon: Activity, title: events2.length > 0 ? "No event matches" : "No events yet" })
         }
       ),
-      events2.length >= LIMIT && /* @__PURE__ */ jsxs17("p", { class: "card-foot hint", children: [
+      events2.length >= LIMIT && /* @__PURE__ */ jsxs30("p", { class: "card-foot hint", children: [
         "Only the newest ",
         LIMIT,
         " events are read."
@@ -1762,25 +3242,7 @@ function HaEvents({ subject }) {
 }
 
 // src/screens/ha/rules.tsx
-import { Pencil, Plus as Plus2, Trash2, Waypoints } from "./lib-lucide-b6ad05b4.js";
-
-// src/actions/column.tsx
-import { jsx as jsx20 } from "./lib-preact-3d10af82.js";
-var actionColumn = (name, actions2) => ({
-  title: "Actions",
-  hideTitle: true,
-  right: true,
-  width: "56px",
-  cell: (row) => /* @__PURE__ */ jsx20(ActionMenu, { label: `Actions for ${name(row)}`, actions: actions2(row) })
-});
-
-// src/live/documents.ts
-var listingOf = (path) => url`/documents?prefix=${path}&limit=1`;
-var documentIn = (list, path) => list.documents.find((document2) => document2.path === path) ?? { path, revision: 0, text: "" };
-function useDocument(path) {
-  const list = useResource(listingOf(path));
-  return { ...list, data: list.data && documentIn(list.data, path) };
-}
+import { Pencil as Pencil3, Plus as Plus5, Trash2 as Trash25, Waypoints } from "./lib-lucide-6e97b767.js";
 
 // src/actions/documents.ts
 var isBlank = (value) => value === void 0 || value === "" || Array.isArray(value) && !value.length;
@@ -1809,223 +3271,20 @@ async function patchEntry(seen, what, entryIn2, patch) {
   return api.patch(url`/documents/${seen.path}`, patch, { revision: present.revision });
 }
 var storeSecret = (name, value) => api.put(url`/secrets/${name}`, { value: toBase64(value) });
-var withSecret = (name, command) => name ? `${clusterctl("node", "secret", "set", name)}
-${command}` : command;
-
-// src/components/editor.tsx
-import { FilePen } from "./lib-lucide-b6ad05b4.js";
-import { useEffect as useEffect9, useState as useState10 } from "./lib-preact-3d10af82.js";
-
-// src/components/diff.tsx
-import { structuredPatch } from "./lib-diff-cc388a47.js";
-import { useMemo as useMemo5 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx21, jsxs as jsxs18 } from "./lib-preact-3d10af82.js";
-function Diff({ before, after }) {
-  const { hunks } = useMemo5(() => structuredPatch("", "", before, after, "", "", { context: 3 }), [before, after]);
-  if (hunks.length === 0) return /* @__PURE__ */ jsx21("p", { class: "muted", children: "No differences." });
-  return /* @__PURE__ */ jsx21("div", { class: "diff", children: hunks.flatMap((hunk, index) => {
-    let { oldStart: oldLine, newStart: newLine } = hunk;
-    const lines = hunk.lines.filter((line) => !line.startsWith("\\")).map((line) => {
-      const sign = line.charAt(0);
-      const Line = sign === "+" ? "ins" : sign === "-" ? "del" : "div";
-      return /* @__PURE__ */ jsxs18(Line, { children: [
-        /* @__PURE__ */ jsx21("span", { children: sign !== "+" && oldLine++ }),
-        /* @__PURE__ */ jsx21("span", { children: sign !== "-" && newLine++ }),
-        /* @__PURE__ */ jsx21("span", { children: sign }),
-        /* @__PURE__ */ jsx21("span", { children: line.slice(1) })
-      ] });
-    });
-    return index > 0 ? [/* @__PURE__ */ jsx21("hr", {}), ...lines] : lines;
-  }) });
-}
-
-// src/components/editor.tsx
-import { Fragment as Fragment15, jsx as jsx22, jsxs as jsxs19 } from "./lib-preact-3d10af82.js";
-function TomlEditor({
-  label,
-  value,
-  onChange,
-  wrongLines = []
-}) {
-  const rows = Math.max(12, value.split("\n").length + 1);
-  return /* @__PURE__ */ jsxs19("div", { class: "editor", children: [
-    /* @__PURE__ */ jsx22("div", { class: "editor-lines", "aria-hidden": "true", children: Array.from({ length: rows }, (_, index) => /* @__PURE__ */ jsx22("div", { class: classes(wrongLines.includes(index + 1) && "wrong"), children: index + 1 }, index)) }),
-    /* @__PURE__ */ jsx22(
-      "textarea",
-      {
-        "aria-label": label,
-        "aria-invalid": wrongLines.length > 0,
-        rows,
-        wrap: "off",
-        spellcheck: false,
-        autocapitalize: "off",
-        value,
-        onInput: (event) => onChange(event.currentTarget.value)
-      }
-    )
-  ] });
-}
-var TYPING_PAUSE_MS2 = 600;
-function useDryRun(key, check) {
-  const [outcome, setOutcome] = useState10();
-  useEffect9(() => {
-    if (key === false) return;
-    const stop = new AbortController();
-    const keep = (result) => {
-      if (!stop.signal.aborted) setOutcome({ key, ...result });
-    };
-    const timer = setTimeout(() => {
-      check(stop.signal).then(
-        (answer) => keep({ answer }),
-        (error) => keep({ error })
-      );
-    }, TYPING_PAUSE_MS2);
-    return () => {
-      clearTimeout(timer);
-      stop.abort();
-    };
-  }, [key]);
-  return outcome?.key === key ? outcome : {};
-}
-function DraftFields({ path, template, form }) {
-  const { text, base } = form.values;
-  const [view, setView] = useState10("Edit");
-  const [unread, setUnread] = useState10();
-  useEffect9(() => {
-    api.get(listingOf(path)).then((list) => {
-      const base2 = documentIn(list, path);
-      form.set({ text: base2.revision > 0 ? base2.text : template ?? "", base: base2 });
-    }, setUnread);
-  }, [path]);
-  const { answer, error } = useDryRun(
-    !!base && text !== base.text && text,
-    (signal11) => api.put(url`/documents/${path}?dry_run=true`, { text }, { signal: signal11, revision: base?.revision })
-  );
-  if (!base) return unread ? /* @__PURE__ */ jsx22(ErrorNotice, { error: unread }) : /* @__PURE__ */ jsx22(Loading, {});
-  const refusals = error instanceof ApiError ? error.refusals : [];
-  return /* @__PURE__ */ jsxs19(Fragment15, { children: [
-    /* @__PURE__ */ jsx22(Segmented, { label: "View", options: ["Edit", "Changes"], value: view, onChange: setView }),
-    view === "Edit" ? /* @__PURE__ */ jsx22(
-      TomlEditor,
-      {
-        label: path,
-        ...form.bind("text"),
-        wrongLines: refusals.filter((refusal) => refusal.path === path).map(({ line }) => line)
-      }
-    ) : /* @__PURE__ */ jsx22(Diff, { before: base.text, after: text }),
-    refusals.map(({ line, reason }) => /* @__PURE__ */ jsx22(Notice, { tone: "danger", title: line ? `Line ${line}` : void 0, children: reason }, reason)),
-    refusals.length === 0 && /* @__PURE__ */ jsx22(ErrorNotice, { error }),
-    answer && /* @__PURE__ */ jsx22(Notice, { tone: "ok", title: "The document is valid", children: [...answer.effects, answer.pending].map((effect2) => /* @__PURE__ */ jsx22("p", { children: effect2 }, effect2)) })
-  ] });
-}
-function editDocument(path, options3) {
-  return action({
-    label: options3.label ?? "Edit TOML",
-    title: `Edit ${path}`,
-    submit: "Save",
-    icon: FilePen,
-    needs: options3.needs,
-    vm: options3.vm,
-    wide: true,
-    initial: { text: "" },
-    form: (form) => /* @__PURE__ */ jsx22(DraftFields, { path, template: options3.template, form }),
-    valid: ({ text, base }) => !!base && text !== base.text,
-    command: () => clusterctl("config", "edit", path),
-    run: ({ text, base }) => api.put(url`/documents/${path}`, { text }, { revision: base?.revision })
-  });
-}
-
-// src/components/fields.tsx
-import { Plus, X as X3 } from "./lib-lucide-b6ad05b4.js";
-import { useState as useState11 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx23, jsxs as jsxs20 } from "./lib-preact-3d10af82.js";
-function NameField({ taken = [], ...bound }) {
-  return /* @__PURE__ */ jsx23(
-    TextField,
-    {
-      label: "Name",
-      required: true,
-      pattern: "[a-z0-9][a-z0-9\\-]*",
-      hint: "Lower-case letters, digits and hyphens.",
-      error: taken.includes(bound.value) ? "This name is taken." : void 0,
-      ...bound
-    }
-  );
-}
-function Fieldset(props) {
-  return /* @__PURE__ */ jsxs20("fieldset", { class: "fieldset", children: [
-    /* @__PURE__ */ jsx23("legend", { children: props.label }),
-    /* @__PURE__ */ jsxs20("div", { class: "stack tight", children: [
-      props.children,
-      props.hint && /* @__PURE__ */ jsx23("p", { class: "hint", children: props.hint })
-    ] })
-  ] });
-}
-var FEW = 24;
-function PickField(props) {
-  const { value, onChange } = props;
-  const [filter, setFilter] = useState11("");
-  const all = [.../* @__PURE__ */ new Set([...props.options, ...value])];
-  const found = new Set(all.filter((name) => name.includes(filter.trim())).slice(0, FEW));
-  return /* @__PURE__ */ jsxs20(Fieldset, { label: props.label, hint: all.length > 0 ? props.hint : props.none, children: [
-    all.length > FEW && /* @__PURE__ */ jsx23(SearchBox, { label: `Filter ${all.length} choices`, value: filter, onChange: setFilter }),
-    /* @__PURE__ */ jsx23("div", { class: "row wrap", hidden: all.length === 0, children: all.filter((name) => found.has(name) || value.includes(name)).map((name) => /* @__PURE__ */ jsxs20("label", { class: "chip", children: [
-      /* @__PURE__ */ jsx23(
-        "input",
-        {
-          type: "checkbox",
-          checked: value.includes(name),
-          onChange: () => onChange(value.includes(name) ? value.filter((it) => it !== name) : [...value, name])
-        }
-      ),
-      name
-    ] }, name)) })
-  ] });
-}
-function RowsField(props) {
-  const { value: rows, onChange } = props;
-  return /* @__PURE__ */ jsxs20(Fieldset, { label: props.label, hint: props.hint, children: [
-    rows.map((row, index) => /* @__PURE__ */ jsxs20("div", { class: "field-row", children: [
-      props.children(
-        (key) => ({ value: row[key], onChange: (value) => onChange(rows.with(index, { ...row, [key]: value })) }),
-        row
-      ),
-      /* @__PURE__ */ jsx23(
-        Button,
-        {
-          variant: "ghost",
-          icon: X3,
-          label: `Remove ${props.item} ${index + 1}`,
-          onClick: () => onChange(rows.toSpliced(index, 1))
-        }
-      )
-    ] }, index)),
-    /* @__PURE__ */ jsx23("div", { children: /* @__PURE__ */ jsxs20(Button, { small: true, icon: Plus, onClick: () => onChange([...rows, props.blank]), children: [
-      "Add ",
-      props.item
-    ] }) })
-  ] });
-}
-function Advanced({ children }) {
-  return /* @__PURE__ */ jsxs20("details", { class: "advanced", children: [
-    /* @__PURE__ */ jsx23("summary", { children: "Advanced" }),
-    /* @__PURE__ */ jsx23("div", { class: "stack", children })
-  ] });
-}
-var listOf = (text) => text.split(/[\s,]+/).filter(Boolean);
-var numberOrAbsent = (value) => Number.isNaN(value) ? void 0 : value;
+var withSecret = (name, command2) => name ? `${clusterctl("node", "secret", "set", name)}
+${command2}` : command2;
 
 // src/screens/ha/rules.tsx
-import { Fragment as Fragment16, jsx as jsx24, jsxs as jsxs21 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment24, jsx as jsx35, jsxs as jsxs31 } from "./lib-preact-3d10af82.js";
 var PATH = "ha/rules.toml";
-var KINDS3 = {
+var KINDS4 = {
   "anti-affinity": "Keep VMs on different nodes",
   affinity: "Keep VMs on the same node",
   "node-affinity": "Keep VMs on certain nodes"
 };
-var BLANK = { name: "", kind: "anti-affinity", vms: [], nodes: {}, strict: false };
-var rulesOf = (document2) => Object.entries(document2.value?.rules ?? {}).map(([name, rule]) => ({
-  ...BLANK,
+var BLANK4 = { name: "", kind: "anti-affinity", vms: [], nodes: {}, strict: false };
+var rulesOf2 = (document2) => Object.entries(document2.value?.rules ?? {}).map(([name, rule]) => ({
+  ...BLANK4,
   ...rule,
   name
 }));
@@ -2035,17 +3294,17 @@ function RuleFields({ form, taken }) {
   const known = useNodes().data?.nodes ?? [];
   const { kind, nodes } = form.values;
   const chosen = Object.keys(nodes);
-  return /* @__PURE__ */ jsxs21(Fragment16, { children: [
-    taken && /* @__PURE__ */ jsx24(NameField, { taken, ...form.bind("name") }),
-    /* @__PURE__ */ jsx24(
+  return /* @__PURE__ */ jsxs31(Fragment24, { children: [
+    taken && /* @__PURE__ */ jsx35(NameField, { taken, ...form.bind("name") }),
+    /* @__PURE__ */ jsx35(
       SelectField,
       {
         label: "Rule",
-        options: Object.entries(KINDS3).map(([value, label]) => ({ value, label })),
+        options: Object.entries(KINDS4).map(([value, label]) => ({ value, label })),
         ...form.bind("kind")
       }
     ),
-    /* @__PURE__ */ jsx24(
+    /* @__PURE__ */ jsx35(
       PickField,
       {
         label: "VMs",
@@ -2055,7 +3314,7 @@ function RuleFields({ form, taken }) {
         ...form.bind("vms")
       }
     ),
-    kind === "node-affinity" && /* @__PURE__ */ jsx24(
+    kind === "node-affinity" && /* @__PURE__ */ jsx35(
       PickField,
       {
         label: "Nodes",
@@ -2064,7 +3323,7 @@ function RuleFields({ form, taken }) {
         onChange: (names) => form.set({ nodes: Object.fromEntries(names.map((name) => [name, nodes[name] ?? 1])) })
       }
     ),
-    kind === "node-affinity" && chosen.length > 1 && /* @__PURE__ */ jsx24(Fieldset, { label: "Weights", hint: "A node with a higher weight is preferred.", children: /* @__PURE__ */ jsx24("div", { class: "grid triples", children: Object.entries(nodes).map(([name, weight]) => /* @__PURE__ */ jsx24(
+    kind === "node-affinity" && chosen.length > 1 && /* @__PURE__ */ jsx35(Fieldset, { label: "Weights", hint: "A node with a higher weight is preferred.", children: /* @__PURE__ */ jsx35("div", { class: "grid triples", children: Object.entries(nodes).map(([name, weight]) => /* @__PURE__ */ jsx35(
       NumberField,
       {
         label: `Weight of ${name}`,
@@ -2076,7 +3335,7 @@ function RuleFields({ form, taken }) {
       },
       name
     )) }) }),
-    /* @__PURE__ */ jsx24(
+    /* @__PURE__ */ jsx35(
       CheckField,
       {
         label: "Strict",
@@ -2087,15 +3346,15 @@ function RuleFields({ form, taken }) {
   ] });
 }
 function setRule(document2, old) {
-  const taken = old ? void 0 : rulesOf(document2).map((rule) => rule.name);
+  const taken = old ? void 0 : rulesOf2(document2).map((rule) => rule.name);
   return action({
     label: old ? "Edit" : "Add rule",
     title: old && `Edit rule ${old.name}`,
     submit: old && "Save",
-    icon: old ? Pencil : Plus2,
+    icon: old ? Pencil3 : Plus5,
     needs: "admin",
-    initial: old ?? BLANK,
-    form: (form) => /* @__PURE__ */ jsx24(RuleFields, { form, taken }),
+    initial: old ?? BLANK4,
+    form: (form) => /* @__PURE__ */ jsx35(RuleFields, { form, taken }),
     valid: (rule) => !taken?.includes(rule.name) && (rule.kind === "node-affinity" ? rule.vms.length > 0 && weightsOf(rule).length > 0 : rule.vms.length > 1),
     command: (rule) => {
       const nodes = weightsOf(rule).map(([name, weight]) => `${name}=${weight}`);
@@ -2109,7 +3368,7 @@ function setRule(document2, old) {
       const weights = changedKeys(old?.nodes ?? {}, Object.fromEntries([...dropped, ...weightsOf(rule)]));
       const { kind, vms: vms2, strict } = rule;
       const patch = { kind, vms: vms2, strict: strict || null, nodes: kind === "node-affinity" ? weights : null };
-      const stored2 = (it) => rulesOf(it).find(({ name }) => name === rule.name);
+      const stored2 = (it) => rulesOf2(it).find(({ name }) => name === rule.name);
       return patchEntry(document2, `The rule ${rule.name}`, stored2, { rules: { [rule.name]: patch } });
     }
   });
@@ -2117,20 +3376,20 @@ function setRule(document2, old) {
 var deleteRule = ({ name }) => action({
   label: "Delete",
   title: `Delete rule ${name}`,
-  icon: Trash2,
+  icon: Trash25,
   needs: "admin",
   confirm: "Its VMs are placed without this rule from now on.",
   command: () => clusterctl("ha", "rules", "delete", name),
   run: () => api.patch(url`/documents/${PATH}`, { rules: { [name]: null } })
 });
 var columns = (document2) => [
-  { title: "Name", sort: (rule) => rule.name, cell: (rule) => /* @__PURE__ */ jsx24("span", { class: "name", children: rule.name }) },
+  { title: "Name", sort: (rule) => rule.name, cell: (rule) => /* @__PURE__ */ jsx35("span", { class: "name", children: rule.name }) },
   {
     title: "Rule",
     wrap: true,
-    cell: (rule) => /* @__PURE__ */ jsxs21(Fragment16, { children: [
-      KINDS3[rule.kind],
-      /* @__PURE__ */ jsx24("div", { class: "hint", children: rule.notes })
+    cell: (rule) => /* @__PURE__ */ jsxs31(Fragment24, { children: [
+      KINDS4[rule.kind],
+      /* @__PURE__ */ jsx35("div", { class: "hint", children: rule.notes })
     ] })
   },
   { title: "VMs", wrap: true, wideOnly: true, cell: (rule) => someOf(rule.vms, 8) },
@@ -2143,31 +3402,31 @@ var columns = (document2) => [
   {
     title: "Enforcement",
     wideOnly: true,
-    cell: (rule) => rule.strict ? /* @__PURE__ */ jsx24(Badge, { tone: "info", children: "Strict" }) : /* @__PURE__ */ jsx24(Badge, { children: "Preferred" })
+    cell: (rule) => rule.strict ? /* @__PURE__ */ jsx35(Badge, { tone: "info", children: "Strict" }) : /* @__PURE__ */ jsx35(Badge, { children: "Preferred" })
   },
   actionColumn(
     (rule) => rule.name,
     (rule) => [setRule(document2, rule), deleteRule(rule)]
   )
 ];
-function Rules() {
+function Rules2() {
   const resource = useDocument(PATH);
-  return /* @__PURE__ */ jsx24(
+  return /* @__PURE__ */ jsx35(
     Card,
     {
       title: "Placement rules",
       description: "They apply whenever a node is chosen for a VM.",
       flush: true,
-      actions: resource.data && /* @__PURE__ */ jsx24(ActionBar, { primary: true, actions: [setRule(resource.data), editDocument(PATH, { needs: "admin" })] }),
-      children: /* @__PURE__ */ jsx24(Loaded, { from: resource, children: (document2) => /* @__PURE__ */ jsx24(
+      actions: resource.data && /* @__PURE__ */ jsx35(ActionBar, { primary: true, actions: [setRule(resource.data), editDocument(PATH, { needs: "admin" })] }),
+      children: /* @__PURE__ */ jsx35(Loaded, { from: resource, children: (document2) => /* @__PURE__ */ jsx35(
         Table,
         {
           label: "Placement rules",
-          rows: rulesOf(document2),
+          rows: rulesOf2(document2),
           columns: columns(document2),
           rowKey: (rule) => rule.name,
           sortBy: "Name",
-          empty: /* @__PURE__ */ jsx24(Empty, { icon: Waypoints, title: "No rules", children: "A rule keeps VMs apart, together, or on certain nodes." })
+          empty: /* @__PURE__ */ jsx35(Empty, { icon: Waypoints, title: "No rules", children: "A rule keeps VMs apart, together, or on certain nodes." })
         }
       ) })
     }
@@ -2175,8 +3434,8 @@ function Rules() {
 }
 
 // src/screens/ha/simulate.tsx
-import { FlaskConical } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment17, jsx as jsx25, jsxs as jsxs22 } from "./lib-preact-3d10af82.js";
+import { FlaskConical } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment25, jsx as jsx36, jsxs as jsxs32 } from "./lib-preact-3d10af82.js";
 var EVENTS = {
   fail: "Loses power",
   hang: "Hangs",
@@ -2191,7 +3450,7 @@ var MOVES = {
   failback: "Return",
   rebalance: "Rebalancing"
 };
-var vmLink = ({ vm }) => /* @__PURE__ */ jsx25("a", { class: "name", href: url`/vms/${vm}`, children: vm });
+var vmLink = ({ vm }) => /* @__PURE__ */ jsx36("a", { class: "name", href: url`/vms/${vm}`, children: vm });
 var MOVE_COLUMNS = [
   { title: "VM", cell: vmLink },
   { title: "Move", cell: (move2) => `${move2.from} \u2192 ${move2.to}` },
@@ -2202,37 +3461,37 @@ var MOVE_COLUMNS = [
 function Stuck({ title, rows }) {
   const columns4 = [
     { title: "VM", cell: vmLink },
-    { title: "Why", wrap: true, width: "75%", cell: (row) => /* @__PURE__ */ jsx25(Prose, { text: capitalize(row.why) }) }
+    { title: "Why", wrap: true, width: "75%", cell: (row) => /* @__PURE__ */ jsx36(Prose, { text: capitalize(row.why) }) }
   ];
-  return rows.length > 0 ? /* @__PURE__ */ jsx25(Card, { title, flush: true, children: /* @__PURE__ */ jsx25(Table, { label: title, rows, columns: columns4, rowKey: (row) => row.vm }) }) : null;
+  return rows.length > 0 ? /* @__PURE__ */ jsx36(Card, { title, flush: true, children: /* @__PURE__ */ jsx36(Table, { label: title, rows, columns: columns4, rowKey: (row) => row.vm }) }) : null;
 }
 function Outcome({ forecast }) {
   const { moves, down, stay } = forecast;
   const verdict2 = down.length > 0 ? `${plural(down.length, "VM stays", "VMs stay")} down` : stay.length > 0 ? `${plural(stay.length, "VM")} cannot leave` : moves.length > 0 ? "All VMs run in the end" : "No VM is affected";
-  return /* @__PURE__ */ jsxs22(Fragment17, { children: [
-    forecast.violations.map((violation) => /* @__PURE__ */ jsx25(Notice, { tone: "danger", title: "A safety rule would be violated. Report this as a bug.", children: violation }, violation)),
-    /* @__PURE__ */ jsxs22(Notice, { tone: down.length > 0 ? "danger" : stay.length > 0 ? "warn" : "ok", title: verdict2, children: [
+  return /* @__PURE__ */ jsxs32(Fragment25, { children: [
+    forecast.violations.map((violation) => /* @__PURE__ */ jsx36(Notice, { tone: "danger", title: "A safety rule would be violated. Report this as a bug.", children: violation }, violation)),
+    /* @__PURE__ */ jsxs32(Notice, { tone: down.length > 0 ? "danger" : stay.length > 0 ? "warn" : "ok", title: verdict2, children: [
       "Simulated: ",
       forecast.supposed,
       ".",
       forecast.fenced.length > 0 && ` Fenced: ${forecast.fenced.join(", ")}.`,
       forecast.disarmed && " HA is disarmed, so it recovers nothing."
     ] }),
-    /* @__PURE__ */ jsxs22("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx25(Stat, { label: "Moves", value: moves.length }),
-      /* @__PURE__ */ jsx25(
+    /* @__PURE__ */ jsxs32("div", { class: "grid small", children: [
+      /* @__PURE__ */ jsx36(Stat, { label: "Moves", value: moves.length }),
+      /* @__PURE__ */ jsx36(
         Stat,
         {
           label: "Longest downtime of a move",
           value: moves.length > 0 ? duration(Math.max(...moves.map((move2) => move2.down_ms))) : "\u2013"
         }
       ),
-      /* @__PURE__ */ jsx25(Stat, { label: "Settled after", value: duration(forecast.settled_after_ms) })
+      /* @__PURE__ */ jsx36(Stat, { label: "Settled after", value: duration(forecast.settled_after_ms) })
     ] }),
-    /* @__PURE__ */ jsx25(Stuck, { title: "VMs that stay down", rows: down }),
-    /* @__PURE__ */ jsx25(Stuck, { title: "VMs that cannot leave", rows: stay }),
-    moves.length > 0 && /* @__PURE__ */ jsx25(Card, { title: "Moves", flush: true, children: /* @__PURE__ */ jsx25(Table, { label: "Moves", rows: moves, columns: MOVE_COLUMNS, rowKey: (move2) => `${move2.vm} ${move2.after_ms}` }) }),
-    forecast.left_out.length > 0 && /* @__PURE__ */ jsxs22("p", { class: "hint", children: [
+    /* @__PURE__ */ jsx36(Stuck, { title: "VMs that stay down", rows: down }),
+    /* @__PURE__ */ jsx36(Stuck, { title: "VMs that cannot leave", rows: stay }),
+    moves.length > 0 && /* @__PURE__ */ jsx36(Card, { title: "Moves", flush: true, children: /* @__PURE__ */ jsx36(Table, { label: "Moves", rows: moves, columns: MOVE_COLUMNS, rowKey: (move2) => `${move2.vm} ${move2.after_ms}` }) }),
+    forecast.left_out.length > 0 && /* @__PURE__ */ jsxs32("p", { class: "hint", children: [
       "Not simulated: ",
       forecast.left_out.join("; "),
       "."
@@ -2254,9 +3513,9 @@ function Simulation() {
       setQuery(event, [...names.filter((name) => name !== node), ...event === chosen ? [node] : []].join(","));
     }
   };
-  return /* @__PURE__ */ jsxs22("div", { class: "split narrow-first", children: [
-    /* @__PURE__ */ jsxs22(Card, { title: "What if\u2026", description: "Nothing in the cluster changes.", children: [
-      /* @__PURE__ */ jsx25(Loaded, { from: nodes, children: (list) => list.nodes.map(({ name, state }) => /* @__PURE__ */ jsx25(
+  return /* @__PURE__ */ jsxs32("div", { class: "split narrow-first", children: [
+    /* @__PURE__ */ jsxs32(Card, { title: "What if\u2026", description: "Nothing in the cluster changes.", children: [
+      /* @__PURE__ */ jsx36(Loaded, { from: nodes, children: (list) => list.nodes.map(({ name, state }) => /* @__PURE__ */ jsx36(
         SelectField,
         {
           label: name,
@@ -2269,7 +3528,7 @@ function Simulation() {
         },
         name
       )) }),
-      /* @__PURE__ */ jsx25(
+      /* @__PURE__ */ jsx36(
         TextField,
         {
           label: "Nodes that join first",
@@ -2279,9 +3538,9 @@ function Simulation() {
         }
       )
     ] }),
-    /* @__PURE__ */ jsxs22("div", { class: "stack", children: [
-      answer ? /* @__PURE__ */ jsx25(Outcome, { forecast: answer }) : /* @__PURE__ */ jsx25(Card, { flush: true, children: !any ? /* @__PURE__ */ jsx25(Empty, { icon: FlaskConical, title: "Choose what happens to a node", children: "The real HA logic runs on a copy of the cluster's state, and shows which VMs move where, and how long they are down." }) : error ? /* @__PURE__ */ jsx25(Empty, { icon: TONE_ICONS.danger, tone: "danger", title: "This cannot be simulated", children: messageOf(error) }) : /* @__PURE__ */ jsx25(Loading, {}) }),
-      any && /* @__PURE__ */ jsx25(
+    /* @__PURE__ */ jsxs32("div", { class: "stack", children: [
+      answer ? /* @__PURE__ */ jsx36(Outcome, { forecast: answer }) : /* @__PURE__ */ jsx36(Card, { flush: true, children: !any ? /* @__PURE__ */ jsx36(Empty, { icon: FlaskConical, title: "Choose what happens to a node", children: "The real HA logic runs on a copy of the cluster's state, and shows which VMs move where, and how long they are down." }) : error ? /* @__PURE__ */ jsx36(Empty, { icon: TONE_ICONS.danger, tone: "danger", title: "This cannot be simulated", children: messageOf(error) }) : /* @__PURE__ */ jsx36(Loading, {}) }),
+      any && /* @__PURE__ */ jsx36(
         Command,
         {
           text: clusterctl(
@@ -2295,11 +3554,12 @@ function Simulation() {
 }
 
 // src/screens/ha/status.tsx
-import { ShieldCheck } from "./lib-lucide-b6ad05b4.js";
+import { ShieldCheck as ShieldCheck2 } from "./lib-lucide-6e97b767.js";
 
 // src/screens/overview/findings.ts
 var LOW_SPACE = 0.1;
 var FAILED_TASK_MS = 36e5;
+var MISSED_RUN_MS = 864e5;
 var SINGLE_VMS = 3;
 var NODE_STATES = {
   unknown: ["danger", "does not answer", "Its HA VMs start elsewhere once it is fenced."],
@@ -2327,17 +3587,17 @@ function* ofNodes(nodes) {
   }
 }
 function* ofVms(vms2) {
-  for (const [phase, tone, words] of VM_PHASES) {
+  for (const [phase, tone, words2] of VM_PHASES) {
     const affected = vms2.filter((vm) => vm.phase === phase);
     if (affected.length > SINGLE_VMS) {
       const detail = someOf(
         affected.map((vm) => vm.name),
         6
       );
-      yield { tone, title: `${plural(affected.length, "VM")} ${words}`, detail, href: url`/vms?state=${phase}` };
+      yield { tone, title: `${plural(affected.length, "VM")} ${words2}`, detail, href: url`/vms?state=${phase}` };
     } else {
       for (const vm of affected)
-        yield { tone, title: `VM ${vm.name} ${words}`, detail: vm.message, href: url`/vms/${vm.name}` };
+        yield { tone, title: `VM ${vm.name} ${words2}`, detail: vm.message, href: url`/vms/${vm.name}` };
     }
   }
 }
@@ -2374,6 +3634,20 @@ function* ofPools(pools) {
     }
   }
 }
+function* ofBackupJobs(jobs) {
+  for (const { name, backups: backups2, verifications } of jobs) {
+    for (const [what, runs] of [
+      ["run", backups2],
+      ["verification", verifications]
+    ]) {
+      const href = "/backups/jobs";
+      if (runs?.state === "failed")
+        yield { tone: "warn", title: `The last ${what} of backup job ${name} failed`, detail: runs.error, href };
+      if (Date.now() - (runs?.last_missed_unix_ms ?? 0) < MISSED_RUN_MS)
+        yield { tone: "warn", title: `Backup job ${name} missed a ${what} in the last day`, href };
+    }
+  }
+}
 function* ofTasks(tasks) {
   const failed = tasks.filter(
     (task) => task.state === "failed" && Date.now() - (task.ended_unix_ms ?? 0) < FAILED_TASK_MS
@@ -2397,22 +3671,23 @@ function findings(known) {
     ...ofVms(known.vms ?? []),
     ...known.ha ? ofHa(known.ha) : [],
     ...ofPools(known.pools ?? []),
+    ...ofBackupJobs(known.jobs ?? []),
     ...ofTasks(known.tasks ?? [])
   ].sort((a, b) => Number(b.tone === "danger") - Number(a.tone === "danger"));
 }
 
 // src/screens/overview/losses.tsx
-import { ShieldQuestionMark } from "./lib-lucide-b6ad05b4.js";
-import { jsx as jsx26, jsxs as jsxs23 } from "./lib-preact-3d10af82.js";
-function Verdict({ loss }) {
-  if (!loss.quorum) return /* @__PURE__ */ jsx26(Badge, { tone: "danger", children: "Quorum is lost" });
+import { ShieldQuestionMark } from "./lib-lucide-6e97b767.js";
+import { jsx as jsx37, jsxs as jsxs33 } from "./lib-preact-3d10af82.js";
+function Verdict2({ loss }) {
+  if (!loss.quorum) return /* @__PURE__ */ jsx37(Badge, { tone: "danger", children: "Quorum is lost" });
   const down = loss.unplaceable.length + loss.wait.length;
   if (down > 0)
-    return /* @__PURE__ */ jsxs23(Badge, { tone: loss.unplaceable.length > 0 ? "danger" : "warn", children: [
+    return /* @__PURE__ */ jsxs33(Badge, { tone: loss.unplaceable.length > 0 ? "danger" : "warn", children: [
       plural(down, "VM stays", "VMs stay"),
       " down"
     ] });
-  return /* @__PURE__ */ jsx26(Badge, { tone: "ok", children: loss.restart.length > 0 ? "All VMs recover" : "No VM is affected" });
+  return /* @__PURE__ */ jsx37(Badge, { tone: "ok", children: loss.restart.length > 0 ? "All VMs recover" : "No VM is affected" });
 }
 function Loss({ loss }) {
   const groups = [
@@ -2420,12 +3695,12 @@ function Loss({ loss }) {
     ["No other node can take", loss.unplaceable],
     ["Not covered by HA", loss.wait]
   ];
-  return /* @__PURE__ */ jsx26("li", { children: /* @__PURE__ */ jsxs23("div", { class: "grow", children: [
-    /* @__PURE__ */ jsxs23("div", { class: "row spread", children: [
-      /* @__PURE__ */ jsx26("a", { class: "name", href: url`/nodes/${loss.node}`, children: loss.node }),
-      /* @__PURE__ */ jsx26(Verdict, { loss })
+  return /* @__PURE__ */ jsx37("li", { children: /* @__PURE__ */ jsxs33("div", { class: "grow", children: [
+    /* @__PURE__ */ jsxs33("div", { class: "row spread", children: [
+      /* @__PURE__ */ jsx37("a", { class: "name", href: url`/nodes/${loss.node}`, children: loss.node }),
+      /* @__PURE__ */ jsx37(Verdict2, { loss })
     ] }),
-    /* @__PURE__ */ jsxs23("p", { class: "hint", children: [
+    /* @__PURE__ */ jsxs33("p", { class: "hint", children: [
       loss.voters_left,
       " of ",
       plural(loss.voters, "voter"),
@@ -2433,8 +3708,8 @@ function Loss({ loss }) {
       !loss.quorum && ": nothing can be changed or recovered"
     ] }),
     groups.map(
-      ([label, vms2]) => vms2.length > 0 && /* @__PURE__ */ jsxs23("p", { class: "small-text", children: [
-        /* @__PURE__ */ jsxs23("span", { class: "muted", children: [
+      ([label, vms2]) => vms2.length > 0 && /* @__PURE__ */ jsxs33("p", { class: "small-text", children: [
+        /* @__PURE__ */ jsxs33("span", { class: "muted", children: [
           label,
           ":"
         ] }),
@@ -2446,19 +3721,19 @@ function Loss({ loss }) {
 }
 function Losses() {
   const resource = useResource("/ha/losses");
-  return /* @__PURE__ */ jsx26(
+  return /* @__PURE__ */ jsx37(
     Card,
     {
       title: "If a node fails",
       flush: true,
-      actions: /* @__PURE__ */ jsx26(Button, { small: true, href: "/ha/simulate", children: "Simulate" }),
-      children: /* @__PURE__ */ jsx26(Loaded, { from: resource, children: ({ quorum, losses }) => quorum ? /* @__PURE__ */ jsx26("ul", { class: "list", children: losses.map((loss) => /* @__PURE__ */ jsx26(Loss, { loss }, loss.node)) }) : /* @__PURE__ */ jsx26(Empty, { icon: ShieldQuestionMark, title: "No forecast without a quorum", children: "HA recovers nothing until most voters are back." }) })
+      actions: /* @__PURE__ */ jsx37(Button, { small: true, href: "/ha/simulate", children: "Simulate" }),
+      children: /* @__PURE__ */ jsx37(Loaded, { from: resource, children: ({ quorum, losses }) => quorum ? /* @__PURE__ */ jsx37("ul", { class: "list", children: losses.map((loss) => /* @__PURE__ */ jsx37(Loss, { loss }, loss.node)) }) : /* @__PURE__ */ jsx37(Empty, { icon: ShieldQuestionMark, title: "No forecast without a quorum", children: "HA recovers nothing until most voters are back." }) })
     }
   );
 }
 
 // src/screens/ha/status.tsx
-import { Fragment as Fragment18, jsx as jsx27, jsxs as jsxs24 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment26, jsx as jsx38, jsxs as jsxs34 } from "./lib-preact-3d10af82.js";
 var problemsOf = (node) => [
   ...node.pools_lost.map((pool) => `Pool ${pool} is lost`),
   ...node.uplinks_down.map((network) => `No link on ${network}`),
@@ -2468,15 +3743,15 @@ var problemsOf = (node) => [
 var NODES = [
   {
     title: "Node",
-    cell: ({ name }) => /* @__PURE__ */ jsx27("a", { class: "name", href: url`/nodes/${name}`, children: name })
+    cell: ({ name }) => /* @__PURE__ */ jsx38("a", { class: "name", href: url`/nodes/${name}`, children: name })
   },
-  { title: "State", cell: (node) => /* @__PURE__ */ jsx27(Status, { state: node.state }) },
+  { title: "State", cell: (node) => /* @__PURE__ */ jsx38(Status, { state: node.state }) },
   {
     title: "Protection",
     wrap: true,
-    cell: (node) => /* @__PURE__ */ jsxs24("span", { class: "row wrap", children: [
+    cell: (node) => /* @__PURE__ */ jsxs34("span", { class: "row wrap", children: [
       capitalize(node.protection),
-      problemsOf(node).map((problem) => /* @__PURE__ */ jsx27(Badge, { tone: "warn", children: problem }, problem))
+      problemsOf(node).map((problem) => /* @__PURE__ */ jsx38(Badge, { tone: "warn", children: problem }, problem))
     ] })
   },
   {
@@ -2490,52 +3765,52 @@ var VMS = [
   {
     title: "VM",
     sort: (it) => it.vm,
-    cell: (it) => /* @__PURE__ */ jsxs24("span", { class: "row", children: [
-      /* @__PURE__ */ jsx27("a", { class: "name", href: url`/vms/${it.vm}`, children: it.vm }),
-      it.ignored_by && /* @__PURE__ */ jsx27(Badge, { tone: "warn", children: "Ignored by HA" })
+    cell: (it) => /* @__PURE__ */ jsxs34("span", { class: "row", children: [
+      /* @__PURE__ */ jsx38("a", { class: "name", href: url`/vms/${it.vm}`, children: it.vm }),
+      it.ignored_by && /* @__PURE__ */ jsx38(Badge, { tone: "warn", children: "Ignored by HA" })
     ] })
   },
-  { title: "State", sort: (it) => it.state, cell: (it) => /* @__PURE__ */ jsx27(Status, { state: it.state }) },
+  { title: "State", sort: (it) => it.state, cell: (it) => /* @__PURE__ */ jsx38(Status, { state: it.state }) },
   { title: "Requested", wideOnly: true, cell: (it) => capitalize(it.requested) },
   { title: "Node", sort: (it) => it.node, cell: (it) => it.node || "\u2013" },
   {
     title: "Reason",
     wideOnly: true,
     width: "45%",
-    cell: (it) => /* @__PURE__ */ jsx27("div", { class: "muted truncate", style: { maxWidth: "34vw" }, title: it.reason, children: capitalize(it.reason) })
+    cell: (it) => /* @__PURE__ */ jsx38("div", { class: "muted truncate", style: { maxWidth: "34vw" }, title: it.reason, children: capitalize(it.reason) })
   }
 ];
 var MOST_PENDING = 20;
 function HaSummary({ ha }) {
-  return /* @__PURE__ */ jsxs24(Fragment18, { children: [
-    ha.unreadable.map(({ key, error, effect: effect2 }) => /* @__PURE__ */ jsxs24(Notice, { tone: "danger", title: `${key} cannot be read`, children: [
+  return /* @__PURE__ */ jsxs34(Fragment26, { children: [
+    ha.unreadable.map(({ key, error, effect: effect2 }) => /* @__PURE__ */ jsxs34(Notice, { tone: "danger", title: `${key} cannot be read`, children: [
       error,
       "; ",
       effect2
     ] }, key)),
-    ha.degraded.length > 0 && /* @__PURE__ */ jsx27(Notice, { tone: "warn", title: "Protection is degraded", children: /* @__PURE__ */ jsx27("div", { class: "stack tight", children: degradations(ha).map((line) => /* @__PURE__ */ jsx27("p", { children: /* @__PURE__ */ jsx27(Prose, { text: line }) }, line)) }) }),
-    ha.pending.length > 0 && /* @__PURE__ */ jsx27(Card, { title: "In progress or waiting", flush: true, children: /* @__PURE__ */ jsxs24("ul", { class: "list", children: [
-      ha.pending.slice(0, MOST_PENDING).map(({ vm, why, excluded }) => /* @__PURE__ */ jsx27("li", { children: /* @__PURE__ */ jsxs24("div", { class: "grow", children: [
-        /* @__PURE__ */ jsx27("a", { class: "name", href: url`/vms/${vm}`, children: vm }),
-        /* @__PURE__ */ jsx27("p", { class: "small-text", children: capitalize(why) }),
-        excluded.map(({ node, why: why2 }) => /* @__PURE__ */ jsxs24("p", { class: "hint", children: [
+    ha.degraded.length > 0 && /* @__PURE__ */ jsx38(Notice, { tone: "warn", title: "Protection is degraded", children: /* @__PURE__ */ jsx38("div", { class: "stack tight", children: degradations(ha).map((line) => /* @__PURE__ */ jsx38("p", { children: /* @__PURE__ */ jsx38(Prose, { text: line }) }, line)) }) }),
+    ha.pending.length > 0 && /* @__PURE__ */ jsx38(Card, { title: "In progress or waiting", flush: true, children: /* @__PURE__ */ jsxs34("ul", { class: "list", children: [
+      ha.pending.slice(0, MOST_PENDING).map(({ vm, why, excluded }) => /* @__PURE__ */ jsx38("li", { children: /* @__PURE__ */ jsxs34("div", { class: "grow", children: [
+        /* @__PURE__ */ jsx38("a", { class: "name", href: url`/vms/${vm}`, children: vm }),
+        /* @__PURE__ */ jsx38("p", { class: "small-text", children: capitalize(why) }),
+        excluded.map(({ node, why: why2 }) => /* @__PURE__ */ jsxs34("p", { class: "hint", children: [
           "Not ",
           node,
           ": ",
           why2
         ] }, node))
       ] }) }, vm)),
-      ha.pending.length > MOST_PENDING && /* @__PURE__ */ jsxs24("li", { class: "hint", children: [
+      ha.pending.length > MOST_PENDING && /* @__PURE__ */ jsxs34("li", { class: "hint", children: [
         "And ",
         ha.pending.length - MOST_PENDING,
         " more"
       ] })
     ] }) }),
-    /* @__PURE__ */ jsxs24("div", { class: "split", children: [
-      /* @__PURE__ */ jsx27(Card, { title: "Nodes", description: ha.lease_ms > 0 && `Each holds a lease of ${duration(ha.lease_ms)}.`, flush: true, children: /* @__PURE__ */ jsx27(Table, { label: "Nodes", rows: ha.nodes, columns: NODES, rowKey: (node) => node.name }) }),
-      /* @__PURE__ */ jsx27(Losses, {})
+    /* @__PURE__ */ jsxs34("div", { class: "split", children: [
+      /* @__PURE__ */ jsx38(Card, { title: "Nodes", description: ha.lease_ms > 0 && `Each holds a lease of ${duration(ha.lease_ms)}.`, flush: true, children: /* @__PURE__ */ jsx38(Table, { label: "Nodes", rows: ha.nodes, columns: NODES, rowKey: (node) => node.name }) }),
+      /* @__PURE__ */ jsx38(Losses, {})
     ] }),
-    /* @__PURE__ */ jsx27(Card, { title: "Protected VMs", flush: true, children: /* @__PURE__ */ jsx27(
+    /* @__PURE__ */ jsx38(Card, { title: "Protected VMs", flush: true, children: /* @__PURE__ */ jsx38(
       Table,
       {
         label: "Protected VMs",
@@ -2544,15 +3819,15 @@ function HaSummary({ ha }) {
         rowKey: (it) => it.vm,
         href: (it) => url`/vms/${it.vm}`,
         sortBy: "VM",
-        empty: /* @__PURE__ */ jsx27(Empty, { icon: ShieldCheck, title: "No VM is highly available", children: "Turn HA on for a VM, and it restarts on another node when its node fails." })
+        empty: /* @__PURE__ */ jsx38(Empty, { icon: ShieldCheck2, title: "No VM is highly available", children: "Turn HA on for a VM, and it restarts on another node when its node fails." })
       }
     ) })
   ] });
 }
 
 // src/screens/ha/page.tsx
-import { Fragment as Fragment19, jsx as jsx28, jsxs as jsxs25 } from "./lib-preact-3d10af82.js";
-var TABS = [
+import { Fragment as Fragment27, jsx as jsx39, jsxs as jsxs35 } from "./lib-preact-3d10af82.js";
+var TABS2 = [
   { id: "", label: "Status", href: "/ha" },
   { id: "events", label: "Events", href: "/ha/events" },
   { id: "rules", label: "Rules", href: "/ha/rules" },
@@ -2561,7 +3836,7 @@ var TABS = [
 var arming = (ha) => [
   action({
     label: "Arm HA",
-    icon: ShieldCheck2,
+    icon: ShieldCheck3,
     needs: "Ha.Arm",
     when: !!ha.disarmed,
     command: () => clusterctl("ha", "arm"),
@@ -2575,7 +3850,7 @@ var arming = (ha) => [
     description: "For planned work on the cluster's or the storage's network. Manual operations still work.",
     confirm: "The VMs of a failed node do not fail over until HA is armed again.",
     initial: { mode: "freeze" },
-    form: (form) => /* @__PURE__ */ jsx28(
+    form: (form) => /* @__PURE__ */ jsx39(
       SelectField,
       {
         label: "An HA VM that stops meanwhile",
@@ -2592,7 +3867,7 @@ var arming = (ha) => [
 ];
 function Disarmed({ ha }) {
   const waiting = ha.nodes.filter((node) => ["online", "maintenance"].includes(node.state) && !node.lifted);
-  return /* @__PURE__ */ jsxs25(Notice, { tone: "warn", title: waiting.length > 0 ? "HA is being disarmed" : "HA is disarmed", children: [
+  return /* @__PURE__ */ jsxs35(Notice, { tone: "warn", title: waiting.length > 0 ? "HA is being disarmed" : "HA is disarmed", children: [
     waiting.length > 0 ? `Do not begin the work yet: waiting for ${waiting.map((node) => node.name).join(", ")} to confirm.` : "Every online node has confirmed. No VM fails over until HA is armed again.",
     " ",
     "Disarmed by ",
@@ -2607,79 +3882,79 @@ function Disarmed({ ha }) {
 function HaPage({ tab = "" }) {
   const resource = useHa();
   const ha = resource.data;
-  const current = TABS.some(({ id }) => id === tab) ? tab : "";
-  return /* @__PURE__ */ jsxs25(Fragment19, { children: [
-    /* @__PURE__ */ jsx28(
+  const current = TABS2.some(({ id }) => id === tab) ? tab : "";
+  return /* @__PURE__ */ jsxs35(Fragment27, { children: [
+    /* @__PURE__ */ jsx39(
       PageHeader,
       {
         title: "High availability",
         description: "Restarts the VMs of a failed node elsewhere.",
-        badges: ha && (ha.quorum ? /* @__PURE__ */ jsx28(Status, { state: ha.disarmed ? "disarmed" : "armed" }) : /* @__PURE__ */ jsx28(Status, { state: "failed", label: "No quorum" })),
-        children: ha && /* @__PURE__ */ jsx28(ActionBar, { primary: true, actions: arming(ha) })
+        badges: ha && (ha.quorum ? /* @__PURE__ */ jsx39(Status, { state: ha.disarmed ? "disarmed" : "armed" }) : /* @__PURE__ */ jsx39(Status, { state: "failed", label: "No quorum" })),
+        children: ha && /* @__PURE__ */ jsx39(ActionBar, { primary: true, actions: arming(ha) })
       }
     ),
-    ha?.disarmed && /* @__PURE__ */ jsx28(Disarmed, { ha }),
-    /* @__PURE__ */ jsx28(Tabs, { current, tabs: TABS }),
-    current === "" && /* @__PURE__ */ jsx28(Loaded, { from: resource, children: (ha2) => /* @__PURE__ */ jsx28(HaSummary, { ha: ha2 }) }),
-    current === "events" && /* @__PURE__ */ jsx28(HaEvents, {}),
-    current === "rules" && /* @__PURE__ */ jsx28(Rules, {}),
-    current === "simulate" && /* @__PURE__ */ jsx28(Simulation, {})
+    ha?.disarmed && /* @__PURE__ */ jsx39(Disarmed, { ha }),
+    /* @__PURE__ */ jsx39(Tabs, { current, tabs: TABS2 }),
+    current === "" && /* @__PURE__ */ jsx39(Loaded, { from: resource, children: (ha2) => /* @__PURE__ */ jsx39(HaSummary, { ha: ha2 }) }),
+    current === "events" && /* @__PURE__ */ jsx39(HaEvents, {}),
+    current === "rules" && /* @__PURE__ */ jsx39(Rules2, {}),
+    current === "simulate" && /* @__PURE__ */ jsx39(Simulation, {})
   ] });
 }
 
 // src/screens/history/changes.tsx
-import { History } from "./lib-lucide-b6ad05b4.js";
-import { useEffect as useEffect11, useState as useState14 } from "./lib-preact-3d10af82.js";
+import { History } from "./lib-lucide-6e97b767.js";
+import { useEffect as useEffect13, useState as useState14 } from "./lib-preact-3d10af82.js";
 
 // src/components/fold.tsx
-import { ChevronRight } from "./lib-lucide-b6ad05b4.js";
+import { ChevronRight } from "./lib-lucide-6e97b767.js";
 import { useState as useState12 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx29, jsxs as jsxs26 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx40, jsxs as jsxs36 } from "./lib-preact-3d10af82.js";
 function Fold({ summary, children }) {
   const [open2, setOpen] = useState12(false);
-  return /* @__PURE__ */ jsxs26("details", { class: "fold", onToggle: (event) => setOpen(event.currentTarget.open), children: [
-    /* @__PURE__ */ jsxs26("summary", { children: [
-      /* @__PURE__ */ jsx29(ChevronRight, {}),
+  return /* @__PURE__ */ jsxs36("details", { class: "fold", onToggle: (event) => setOpen(event.currentTarget.open), children: [
+    /* @__PURE__ */ jsxs36("summary", { children: [
+      /* @__PURE__ */ jsx40(ChevronRight, {}),
       summary
     ] }),
-    open2 && /* @__PURE__ */ jsx29("div", { class: "stack", children: children() })
+    open2 && /* @__PURE__ */ jsx40("div", { class: "stack", children: children() })
   ] });
 }
 
 // src/screens/history/rollback.tsx
-import { Undo2 } from "./lib-lucide-b6ad05b4.js";
-import { useEffect as useEffect10, useState as useState13 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment20, jsx as jsx30, jsxs as jsxs27 } from "./lib-preact-3d10af82.js";
+import { Undo2 as Undo23 } from "./lib-lucide-6e97b767.js";
+import { useEffect as useEffect12, useState as useState13 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment28, jsx as jsx41, jsxs as jsxs37 } from "./lib-preact-3d10af82.js";
 function Preview({ version, form }) {
   const [error, setError] = useState13();
-  useEffect10(() => {
+  useEffect12(() => {
     api.get(listingOf(version.path)).then((list) => form.set({ present: documentIn(list, version.path) }), setError);
   }, []);
   const { present } = form.values;
-  if (!present) return error ? /* @__PURE__ */ jsx30(ErrorNotice, { error }) : /* @__PURE__ */ jsx30(Loading, {});
-  return /* @__PURE__ */ jsxs27(Fragment20, { children: [
-    present.revision === 0 && /* @__PURE__ */ jsx30(Notice, { children: "The file does not exist now. It is created again." }),
-    /* @__PURE__ */ jsx30(Diff, { before: present.text, after: fromBase64(version.content) })
+  if (!present) return error ? /* @__PURE__ */ jsx41(ErrorNotice, { error }) : /* @__PURE__ */ jsx41(Loading, {});
+  return /* @__PURE__ */ jsxs37(Fragment28, { children: [
+    present.revision === 0 && /* @__PURE__ */ jsx41(Notice, { children: "The file does not exist now. It is created again." }),
+    /* @__PURE__ */ jsx41(Diff, { before: present.text, after: fromBase64(version.content) })
   ] });
 }
 var ADMINS_ONLY = /^(access\/|nodes\/|ha\/rules\.toml$|(cluster|storage|networks)\.toml$)/;
-var rollBack = (label, version, vm) => action({
+var rollBack2 = (label, version, vm) => action({
   label,
   title: `Roll ${version.path} back to revision ${version.revision}`,
   submit: "Roll back",
-  icon: Undo2,
+  icon: Undo23,
   needs: ADMINS_ONLY.test(version.path) ? "admin" : "Config.Commit",
   vm,
   wide: true,
   confirm: "This also undoes all later changes of the file. The rollback is recorded as a new revision.",
-  form: (form) => /* @__PURE__ */ jsx30(Preview, { version, form }),
+  form: (form) => /* @__PURE__ */ jsx41(Preview, { version, form }),
   valid: ({ present }) => !!present && (present.revision === 0 || present.text !== fromBase64(version.content)),
   command: () => clusterctl("config", "rollback", version.path, "--to", version.revision),
   run: ({ present }) => api.put(url`/documents/${version.path}`, { content: version.content }, { revision: present?.revision })
 });
 
 // src/screens/history/changes.tsx
-import { Fragment as Fragment21, jsx as jsx31, jsxs as jsxs28 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment29, jsx as jsx42, jsxs as jsxs38 } from "./lib-preact-3d10af82.js";
 var PAGE = 50;
 var READS_PER_PAGE = 10;
 var historyOf = (path, exact, limit, before) => withQuery("/history", { prefix: path, exact, limit, before_revision: before });
@@ -2701,7 +3976,7 @@ function useChanges(path, exact, pages) {
   const revision = newest.data && (newest.data.changes[0]?.revision ?? newest.data.next_before_revision);
   const [state, setState] = useState14({});
   const [attempt, setAttempt] = useState14(0);
-  useEffect11(() => {
+  useEffect13(() => {
     if (revision === void 0) return;
     const stop = new AbortController();
     find(path, exact, pages, stop.signal).then(
@@ -2722,14 +3997,14 @@ function Details({ change: change3, latest, vm }) {
   const { path, revision, content, previous_revision: previous } = change3;
   const older = useResource(previous > 0 && historyOf(path, true, 1, revision));
   const before = older.data?.changes.find((it) => it.revision === previous);
-  const diff = /* @__PURE__ */ jsx31(Diff, { before: fromBase64(before?.content ?? ""), after: fromBase64(content ?? "") });
-  return /* @__PURE__ */ jsxs28(Fragment21, { children: [
-    previous === 0 ? diff : /* @__PURE__ */ jsx31(Loaded, { from: older, children: () => /* @__PURE__ */ jsxs28(Fragment21, { children: [
-      !before && /* @__PURE__ */ jsx31(Notice, { children: "The version before this one is no longer kept, so the whole file is shown." }),
+  const diff = /* @__PURE__ */ jsx42(Diff, { before: fromBase64(before?.content ?? ""), after: fromBase64(content ?? "") });
+  return /* @__PURE__ */ jsxs38(Fragment29, { children: [
+    previous === 0 ? diff : /* @__PURE__ */ jsx42(Loaded, { from: older, children: () => /* @__PURE__ */ jsxs38(Fragment29, { children: [
+      !before && /* @__PURE__ */ jsx42(Notice, { children: "The version before this one is no longer kept, so the whole file is shown." }),
       diff
     ] }) }),
-    /* @__PURE__ */ jsxs28("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsxs28("span", { class: "grow hint", children: [
+    /* @__PURE__ */ jsxs38("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsxs38("span", { class: "grow hint", children: [
         "Revision ",
         revision,
         " by ",
@@ -2737,45 +4012,45 @@ function Details({ change: change3, latest, vm }) {
         ", ",
         dateTime(change3.at_ms)
       ] }),
-      content !== void 0 && !latest && /* @__PURE__ */ jsx31(ActionButton, { small: true, action: rollBack("Roll back to this version", { path, revision, content }, vm) }),
-      before?.content !== void 0 && latest && /* @__PURE__ */ jsx31(
+      content !== void 0 && !latest && /* @__PURE__ */ jsx42(ActionButton, { small: true, action: rollBack2("Roll back to this version", { path, revision, content }, vm) }),
+      before?.content !== void 0 && latest && /* @__PURE__ */ jsx42(
         ActionButton,
         {
           small: true,
-          action: rollBack("Undo this change", { path, revision: previous, content: before.content }, vm)
+          action: rollBack2("Undo this change", { path, revision: previous, content: before.content }, vm)
         }
       )
     ] })
   ] });
 }
 function Verb({ change: change3 }) {
-  if (change3.content === void 0) return /* @__PURE__ */ jsx31(Badge, { tone: "danger", children: "Removed" });
-  return change3.previous_revision === 0 ? /* @__PURE__ */ jsx31(Badge, { tone: "ok", children: "Created" }) : /* @__PURE__ */ jsx31(Badge, { tone: "info", children: "Changed" });
+  if (change3.content === void 0) return /* @__PURE__ */ jsx42(Badge, { tone: "danger", children: "Removed" });
+  return change3.previous_revision === 0 ? /* @__PURE__ */ jsx42(Badge, { tone: "ok", children: "Created" }) : /* @__PURE__ */ jsx42(Badge, { tone: "info", children: "Changed" });
 }
 function Changes({ path, exact = false, vm }) {
   const [pages, setPages] = useState14(1);
   const resource = useChanges(path, exact, pages);
-  return /* @__PURE__ */ jsx31(Card, { flush: true, children: /* @__PURE__ */ jsx31(Loaded, { from: resource, children: ({ changes, more, compacted }) => /* @__PURE__ */ jsxs28(Fragment21, { children: [
-    changes.length === 0 && /* @__PURE__ */ jsx31(Empty, { icon: History, title: more ? "No recent changes" : "No changes", children: path && `No change of ${path} is recorded.` }),
-    changes.map((change3) => /* @__PURE__ */ jsx31(
+  return /* @__PURE__ */ jsx42(Card, { flush: true, children: /* @__PURE__ */ jsx42(Loaded, { from: resource, children: ({ changes, more, compacted }) => /* @__PURE__ */ jsxs38(Fragment29, { children: [
+    changes.length === 0 && /* @__PURE__ */ jsx42(Empty, { icon: History, title: more ? "No recent changes" : "No changes", children: path && `No change of ${path} is recorded.` }),
+    changes.map((change3) => /* @__PURE__ */ jsx42(
       Fold,
       {
-        summary: /* @__PURE__ */ jsxs28(Fragment21, { children: [
-          /* @__PURE__ */ jsx31(Verb, { change: change3 }),
-          /* @__PURE__ */ jsx31("span", { class: "grow name", children: change3.path }),
-          /* @__PURE__ */ jsx31("span", { class: "fold-cell truncate wide-only", children: change3.author }),
-          /* @__PURE__ */ jsxs28("span", { class: "fold-cell short muted number wide-only", children: [
+        summary: /* @__PURE__ */ jsxs38(Fragment29, { children: [
+          /* @__PURE__ */ jsx42(Verb, { change: change3 }),
+          /* @__PURE__ */ jsx42("span", { class: "grow name", children: change3.path }),
+          /* @__PURE__ */ jsx42("span", { class: "fold-cell truncate wide-only", children: change3.author }),
+          /* @__PURE__ */ jsxs38("span", { class: "fold-cell short muted number wide-only", children: [
             "rev. ",
             change3.revision
           ] }),
-          /* @__PURE__ */ jsx31("span", { class: "fold-cell short muted", children: /* @__PURE__ */ jsx31(Time, { unixMs: change3.at_ms }) })
+          /* @__PURE__ */ jsx42("span", { class: "fold-cell short muted", children: /* @__PURE__ */ jsx42(Time, { unixMs: change3.at_ms }) })
         ] }),
-        children: () => /* @__PURE__ */ jsx31(Details, { change: change3, latest: changes.find((it) => it.path === change3.path) === change3, vm })
+        children: () => /* @__PURE__ */ jsx42(Details, { change: change3, latest: changes.find((it) => it.path === change3.path) === change3, vm })
       },
       url`${change3.path}@${change3.revision}`
     )),
-    more && /* @__PURE__ */ jsx31("div", { class: "card-foot", children: /* @__PURE__ */ jsx31(Button, { small: true, onClick: () => setPages(pages + 1), children: "Show older changes" }) }),
-    !more && compacted > 1 && /* @__PURE__ */ jsxs28("p", { class: "card-foot hint", children: [
+    more && /* @__PURE__ */ jsx42("div", { class: "card-foot", children: /* @__PURE__ */ jsx42(Button, { small: true, onClick: () => setPages(pages + 1), children: "Show older changes" }) }),
+    !more && compacted > 1 && /* @__PURE__ */ jsxs38("p", { class: "card-foot hint", children: [
       "Changes before revision ",
       compacted,
       " may be missing."
@@ -2784,7 +4059,7 @@ function Changes({ path, exact = false, vm }) {
 }
 
 // src/screens/history/page.tsx
-import { Fragment as Fragment22, jsx as jsx32, jsxs as jsxs29 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment30, jsx as jsx43, jsxs as jsxs39 } from "./lib-preact-3d10af82.js";
 var PLACES = Object.entries({
   All: "",
   VMs: "vms/",
@@ -2798,34 +4073,114 @@ var PLACES = Object.entries({
 function HistoryPage() {
   const path = query("path");
   const setPath = (to) => setQuery("path", to);
-  return /* @__PURE__ */ jsxs29(Fragment22, { children: [
-    /* @__PURE__ */ jsx32(
+  return /* @__PURE__ */ jsxs39(Fragment30, { children: [
+    /* @__PURE__ */ jsx43(
       PageHeader,
       {
         title: "History",
         description: "Every change of the configuration. Open one to see its diff, or to roll it back."
       }
     ),
-    /* @__PURE__ */ jsxs29("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsx32(SearchBox, { label: "Path begins with", value: path, onChange: setPath }),
-      /* @__PURE__ */ jsx32(Segmented, { label: "Kind of file", options: PLACES, value: path, onChange: setPath })
+    /* @__PURE__ */ jsxs39("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsx43(SearchBox, { label: "Path begins with", value: path, onChange: setPath }),
+      /* @__PURE__ */ jsx43(Segmented, { label: "Kind of file", options: PLACES, value: path, onChange: setPath })
     ] }),
-    /* @__PURE__ */ jsx32(Changes, { path })
+    /* @__PURE__ */ jsx43(Changes, { path })
   ] });
 }
 
+// src/screens/networks/network.tsx
+import { ArrowRightLeft, Monitor } from "./lib-lucide-6e97b767.js";
+
+// src/screens/networks/overlay.tsx
+import { Pencil as Pencil4, Plus as Plus6, Trash2 as Trash26 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment31, jsx as jsx44, jsxs as jsxs40 } from "./lib-preact-3d10af82.js";
+var isOverlay = (network) => network.kind === "overlay";
+function OverlayFields({ form }) {
+  return /* @__PURE__ */ jsxs40(Fragment31, { children: [
+    /* @__PURE__ */ jsxs40("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx44(
+        TextField,
+        {
+          label: "IPv4 subnet",
+          required: !form.values.subnet6,
+          hint: "Such as 10.10.0.0/24.",
+          ...form.bind("subnet")
+        }
+      ),
+      /* @__PURE__ */ jsx44(TextField, { label: "IPv6 subnet", placeholder: "None", hint: "Such as fd10::/64.", ...form.bind("subnet6") }),
+      /* @__PURE__ */ jsx44(TextField, { label: "DNS domain", placeholder: "NAME.internal", ...form.bind("domain") }),
+      /* @__PURE__ */ jsx44(NumberField, { label: "MTU", min: 576, max: 65520, placeholder: "Automatic", ...form.bind("mtu") })
+    ] }),
+    /* @__PURE__ */ jsx44(CheckField, { label: "Let VMs reach the outside through NAT", ...form.bind("nat") }),
+    /* @__PURE__ */ jsx44(CheckField, { label: "Encrypt traffic between nodes", ...form.bind("encrypt") })
+  ] });
+}
+function editOverlay(network) {
+  const { name, subnet, subnet6, domain, encrypt, mtu = NaN, nat = true } = network;
+  const initial2 = { subnet, subnet6, domain, mtu, nat, encrypt };
+  const changes = (values) => Object.keys(initial2).filter((key) => !Object.is(values[key], initial2[key])).map((key) => [key, Number.isNaN(values[key]) ? 0 : values[key]]);
+  return action({
+    label: "Edit",
+    title: `Edit network ${name}`,
+    submit: "Save",
+    icon: Pencil4,
+    needs: "Networks.Update",
+    when: isOverlay(network),
+    initial: initial2,
+    form: (form) => /* @__PURE__ */ jsx44(OverlayFields, { form }),
+    valid: (values) => changes(values).length > 0,
+    command: (values) => clusterctl(
+      ["network", "set", name],
+      changes(values).map(([key, value]) => `--${key}=${value}`)
+    ),
+    run: (values) => api.patch(url`/networks/${name}`, Object.fromEntries(changes(values)))
+  });
+}
+function addForward({ name }, nics) {
+  const vms2 = [...new Set(nics.map((nic) => nic.vm))];
+  return action({
+    label: "Add forward",
+    title: `Forward a port to ${name}`,
+    submit: "Add",
+    icon: Plus6,
+    needs: "Networks.AddForward",
+    when: vms2.length > 0,
+    description: "The port leads to the VM on every node, wherever the VM runs.",
+    initial: { protocol: "tcp", port: NaN, vm: vms2[0] ?? "", to_port: NaN },
+    form: (form) => /* @__PURE__ */ jsxs40("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx44(NumberField, { label: "Node port", required: true, min: 1, max: 65535, ...form.bind("port") }),
+      /* @__PURE__ */ jsx44(SelectField, { label: "Protocol", options: ["tcp", "udp"], ...form.bind("protocol") }),
+      /* @__PURE__ */ jsx44(SelectField, { label: "VM", options: vms2, ...form.bind("vm") }),
+      /* @__PURE__ */ jsx44(NumberField, { label: "VM port", min: 1, max: 65535, placeholder: "The same", ...form.bind("to_port") })
+    ] }),
+    command: ({ protocol, port, vm, to_port }) => clusterctl(
+      ["network", "forward", "add", name, port || "PORT", to_port ? `${vm}:${to_port}` : vm],
+      option("--protocol", protocol !== "tcp" && protocol)
+    ),
+    run: (values) => api.post(url`/networks/${name}/forwards`, { ...values, to_port: values.to_port || 0 })
+  });
+}
+var removeForward = ({ name }, { protocol, port, vm }) => action({
+  label: "Remove",
+  title: `Remove the forward of ${port}/${protocol}`,
+  icon: Trash26,
+  needs: "Networks.RemoveForward",
+  confirm: `New connections to this port no longer reach ${vm}.`,
+  command: () => clusterctl("network", "forward", "remove", name, port, option("--protocol", protocol !== "tcp" && protocol)),
+  run: () => api.delete(withQuery(url`/networks/${name}/forwards/${port}`, { protocol }))
+});
+
 // src/screens/networks/page.tsx
-import { Network as NetworkIcon, Plus as Plus3, Trash2 as Trash22 } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment23, jsx as jsx33, jsxs as jsxs30 } from "./lib-preact-3d10af82.js";
-function NetworkFields({ form }) {
-  const taken = useNetworks().data?.networks.map((network) => network.name);
+import { Network as NetworkIcon, Plus as Plus7, Trash2 as Trash27 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment32, jsx as jsx45, jsxs as jsxs41 } from "./lib-preact-3d10af82.js";
+function BridgeFields({ form }) {
   const nodes = useNodes().data?.nodes ?? [];
   const { uplink, uplinks } = form.values;
-  return /* @__PURE__ */ jsxs30(Fragment23, { children: [
-    /* @__PURE__ */ jsx33(NameField, { taken, ...form.bind("name") }),
-    /* @__PURE__ */ jsxs30("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx33(TextField, { label: "Bridge", required: true, hint: "Created on each node if it is missing.", ...form.bind("bridge") }),
-      /* @__PURE__ */ jsx33(
+  return /* @__PURE__ */ jsxs41(Fragment32, { children: [
+    /* @__PURE__ */ jsxs41("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx45(TextField, { label: "Bridge", required: true, hint: "Created on each node if it is missing.", ...form.bind("bridge") }),
+      /* @__PURE__ */ jsx45(
         TextField,
         {
           label: "Uplink",
@@ -2834,11 +4189,11 @@ function NetworkFields({ form }) {
           ...form.bind("uplink")
         }
       ),
-      /* @__PURE__ */ jsx33(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "Untagged", ...form.bind("vlan") }),
-      /* @__PURE__ */ jsx33(NumberField, { label: "MTU", min: 576, max: 65520, placeholder: "The bridge's", ...form.bind("mtu") })
+      /* @__PURE__ */ jsx45(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "Untagged", ...form.bind("vlan") }),
+      /* @__PURE__ */ jsx45(NumberField, { label: "MTU", min: 576, max: 65520, placeholder: "The bridge's", ...form.bind("mtu") })
     ] }),
-    /* @__PURE__ */ jsxs30(Advanced, { children: [
-      /* @__PURE__ */ jsx33(Fieldset, { label: "Uplinks that differ", children: /* @__PURE__ */ jsx33("div", { class: "grid triples", children: nodes.map(({ name }) => /* @__PURE__ */ jsx33(
+    /* @__PURE__ */ jsxs41(Advanced, { children: [
+      /* @__PURE__ */ jsx45(Fieldset, { label: "Uplinks that differ", children: /* @__PURE__ */ jsx45("div", { class: "grid triples", children: nodes.map(({ name }) => /* @__PURE__ */ jsx45(
         TextField,
         {
           label: `On ${name}`,
@@ -2848,7 +4203,7 @@ function NetworkFields({ form }) {
         },
         name
       )) }) }),
-      /* @__PURE__ */ jsx33(
+      /* @__PURE__ */ jsx45(
         CheckField,
         {
           label: "Create it even if a node lacks the uplink, or has addresses on it",
@@ -2859,73 +4214,187 @@ function NetworkFields({ form }) {
     ] })
   ] });
 }
+var KINDS5 = [
+  { value: "bridge", label: "Bridge: attached to your own switch" },
+  { value: "overlay", label: "Overlay: across all nodes, with DHCP, DNS and NAT" }
+];
+function NetworkFields({ form }) {
+  const taken = useNetworks().data?.networks.map((network) => network.name);
+  return /* @__PURE__ */ jsxs41(Fragment32, { children: [
+    /* @__PURE__ */ jsx45(NameField, { taken, ...form.bind("name") }),
+    /* @__PURE__ */ jsx45(SelectField, { label: "Kind", options: KINDS5, ...form.bind("kind") }),
+    form.values.kind === "overlay" ? /* @__PURE__ */ jsx45(OverlayFields, { form }) : /* @__PURE__ */ jsx45(BridgeFields, { form })
+  ] });
+}
 var differing = (uplinks) => Object.entries(uplinks).filter(([, nic]) => nic);
+var overlayWords = ({ subnet, subnet6, domain, nat, encrypt }) => [
+  ["--kind", "overlay", option("--subnet", subnet), option("--subnet6", subnet6), option("--domain", domain)],
+  [!nat && "--nat=false", encrypt && "--encrypt"]
+];
+var bridgeWords = ({ bridge, uplink, uplinks, vlan }) => [
+  [option("--bridge", bridge), option("--uplink", uplink)],
+  differing(uplinks).map(([node, nic]) => ["--node-uplink", `${node}=${nic}`]),
+  option("--vlan", vlan)
+];
+function requestOf({ name, kind, mtu, subnet, subnet6, domain, nat, encrypt, bridge, uplink, ...more }) {
+  const common = { name, mtu: numberOrAbsent(mtu) };
+  if (kind === "overlay") return { network: { ...common, kind, subnet, subnet6, domain, nat, encrypt } };
+  const uplinks = Object.fromEntries(differing(more.uplinks));
+  return { network: { ...common, bridge, uplink, uplinks, vlan: numberOrAbsent(more.vlan) }, force: more.force };
+}
 var createNetwork = () => action({
   label: "Create network",
-  icon: Plus3,
+  icon: Plus7,
   needs: "Storage.CreateNetwork",
-  initial: { name: "", bridge: "hfbr0", uplink: "", uplinks: {}, vlan: NaN, mtu: NaN, force: false },
-  form: (form) => /* @__PURE__ */ jsx33(NetworkFields, { form }),
-  command: ({ name, bridge, uplink, uplinks, vlan, mtu, force }) => clusterctl(
-    ["network", "create", name || "NAME", option("--bridge", bridge), option("--uplink", uplink)],
-    differing(uplinks).map(([node, nic]) => ["--node-uplink", `${node}=${nic}`]),
-    [option("--vlan", vlan), option("--mtu", mtu), force && "--force"]
+  initial: {
+    ...{ name: "", kind: "bridge", mtu: NaN },
+    ...{ bridge: "hfbr0", uplink: "", uplinks: {}, vlan: NaN, force: false },
+    ...{ subnet: "", subnet6: "", domain: "", nat: true, encrypt: false }
+  },
+  form: (form) => /* @__PURE__ */ jsx45(NetworkFields, { form }),
+  command: (values) => clusterctl(
+    ["network", "create", values.name || "NAME"],
+    values.kind === "overlay" ? overlayWords(values) : bridgeWords(values),
+    [option("--mtu", values.mtu), values.kind === "bridge" && values.force && "--force"]
   ),
-  run: ({ force, uplinks, vlan, mtu, ...names }) => api.post("/networks", {
-    network: {
-      ...names,
-      uplinks: Object.fromEntries(differing(uplinks)),
-      vlan: numberOrAbsent(vlan),
-      mtu: numberOrAbsent(mtu)
-    },
-    force
-  })
+  run: (values) => api.post("/networks", requestOf(values))
 });
 var editNetworks = () => editDocument("networks.toml", { needs: "admin" });
-var deleteNetwork = ({ name }) => action({
+var deleteNetwork = ({ name, kind }) => action({
   label: "Delete",
   title: `Delete network ${name}`,
-  icon: Trash22,
+  icon: Trash27,
   needs: "Storage.DeleteNetwork",
   description: "A network that a VM uses cannot be deleted.",
-  confirm: "VMs can no longer attach to this network. Its bridges stay on the nodes.",
+  confirm: `VMs can no longer attach to this network.${kind === "overlay" ? "" : " Its bridges stay on the nodes."}`,
   command: () => clusterctl("network", "delete", name),
   run: () => api.delete(url`/networks/${name}`)
 });
-var COLUMNS4 = [
-  { title: "Network", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx33("span", { class: "name", children: it.name }) },
-  { title: "Bridge", sort: (it) => it.bridge, cell: (it) => /* @__PURE__ */ jsx33("span", { class: "mono", children: it.bridge }) },
+var COLUMNS7 = [
+  {
+    title: "Network",
+    sort: (it) => it.name,
+    cell: (it) => /* @__PURE__ */ jsx45("a", { class: "name", href: url`/networks/${it.name}`, children: it.name })
+  },
+  { title: "Kind", sort: (it) => it.kind, cell: (it) => isOverlay(it) ? "Overlay" : "Bridge" },
+  {
+    title: "Subnets or bridge",
+    wrap: true,
+    cell: (it) => /* @__PURE__ */ jsx45("span", { class: "mono", children: [it.subnet, it.subnet6].filter(Boolean).join(", ") || it.bridge })
+  },
   {
     title: "Uplink",
     wrap: true,
     wideOnly: true,
-    cell: ({ uplink, uplinks }) => /* @__PURE__ */ jsxs30(Fragment23, { children: [
-      uplink ? /* @__PURE__ */ jsx33("span", { class: "mono", children: uplink }) : /* @__PURE__ */ jsx33("span", { class: "muted", children: "None" }),
-      /* @__PURE__ */ jsx33("div", { class: "hint", children: Object.entries(uplinks).map(([node, nic]) => `${nic || "none"} on ${node}`).join(", ") })
+    cell: ({ uplink, uplinks }) => /* @__PURE__ */ jsxs41(Fragment32, { children: [
+      uplink ? /* @__PURE__ */ jsx45("span", { class: "mono", children: uplink }) : /* @__PURE__ */ jsx45("span", { class: "muted", children: "None" }),
+      /* @__PURE__ */ jsx45("div", { class: "hint", children: Object.entries(uplinks).map(([node, nic]) => `${nic || "none"} on ${node}`).join(", ") })
     ] })
   },
-  { title: "VLAN", sort: (it) => it.vlan ?? 0, cell: (it) => it.vlan ?? /* @__PURE__ */ jsx33("span", { class: "muted", children: "Untagged" }) },
-  { title: "MTU", wideOnly: true, cell: (it) => it.mtu ?? /* @__PURE__ */ jsx33("span", { class: "muted", children: "The bridge's" }) },
+  {
+    title: "VLAN",
+    wideOnly: true,
+    sort: (it) => it.vlan ?? 0,
+    cell: (it) => it.vlan ?? /* @__PURE__ */ jsx45("span", { class: "muted", children: "Untagged" })
+  },
+  { title: "MTU", wideOnly: true, cell: (it) => it.mtu ?? /* @__PURE__ */ jsx45("span", { class: "muted", children: "The bridge's" }) },
   actionColumn(
     (it) => it.name,
-    (it) => [editNetworks(), deleteNetwork(it)]
+    (it) => [editOverlay(it), editNetworks(), deleteNetwork(it)]
   )
 ];
 function NetworkList() {
   const resource = useNetworks();
-  return /* @__PURE__ */ jsxs30(Fragment23, { children: [
-    /* @__PURE__ */ jsx33(PageHeader, { title: "Networks", description: "Bridges that VMs attach to, with the same name on every node.", children: /* @__PURE__ */ jsx33(ActionBar, { primary: true, actions: [createNetwork(), editNetworks()] }) }),
-    /* @__PURE__ */ jsx33(Card, { flush: true, children: /* @__PURE__ */ jsx33(Loaded, { from: resource, children: ({ networks }) => /* @__PURE__ */ jsx33(
+  return /* @__PURE__ */ jsxs41(Fragment32, { children: [
+    /* @__PURE__ */ jsx45(PageHeader, { title: "Networks", description: "Overlays that span the cluster, and bridges to your own network.", children: /* @__PURE__ */ jsx45(ActionBar, { primary: true, actions: [createNetwork(), editNetworks()] }) }),
+    /* @__PURE__ */ jsx45(Card, { flush: true, children: /* @__PURE__ */ jsx45(Loaded, { from: resource, children: ({ networks }) => /* @__PURE__ */ jsx45(
       Table,
       {
         label: "Networks",
         rows: networks,
-        columns: COLUMNS4,
+        columns: COLUMNS7,
         rowKey: (it) => it.name,
+        href: (it) => url`/networks/${it.name}`,
         sortBy: "Network",
-        empty: /* @__PURE__ */ jsx33(Empty, { icon: NetworkIcon, title: "No networks yet", children: "A VM needs a network to reach anything outside itself." })
+        empty: /* @__PURE__ */ jsx45(Empty, { icon: NetworkIcon, title: "No networks yet", children: "A VM needs a network to reach anything outside itself." })
       }
     ) }) })
+  ] });
+}
+
+// src/screens/networks/network.tsx
+import { Fragment as Fragment33, jsx as jsx46, jsxs as jsxs42 } from "./lib-preact-3d10af82.js";
+var vmLink2 = ({ vm }) => /* @__PURE__ */ jsx46("a", { class: "name", href: url`/vms/${vm}`, children: vm });
+var mono = (text) => /* @__PURE__ */ jsx46("span", { class: "mono", children: text || "\u2013" });
+var NIC_COLUMNS = [
+  { title: "VM", sort: (it) => it.vm, cell: vmLink2 },
+  { title: "NIC", wideOnly: true, cell: (it) => it.nic },
+  { title: "MAC address", wideOnly: true, cell: (it) => mono(it.mac) },
+  { title: "IPv4 address", sort: (it) => it.ip, cell: (it) => mono(it.ip) },
+  { title: "IPv6 address", wideOnly: true, cell: (it) => mono(it.ip6) }
+];
+function Forwards({ network, nics }) {
+  const key = ({ port, protocol }) => `${port}/${protocol}`;
+  const columns4 = [
+    { title: "Node port", sort: (it) => it.port, cell: key },
+    { title: "VM", sort: (it) => it.vm, cell: vmLink2 },
+    { title: "VM port", cell: (it) => it.to_port },
+    actionColumn(key, (it) => [removeForward(network, it)])
+  ];
+  return /* @__PURE__ */ jsx46(Card, { title: "Port forwards", actions: /* @__PURE__ */ jsx46(ActionBar, { actions: [addForward(network, nics)] }), flush: true, children: /* @__PURE__ */ jsx46(
+    Table,
+    {
+      label: "Port forwards",
+      rows: network.forwards,
+      columns: columns4,
+      rowKey: key,
+      sortBy: "Node port",
+      empty: /* @__PURE__ */ jsx46(Empty, { icon: ArrowRightLeft, title: "No port is forwarded" })
+    }
+  ) });
+}
+function Details2({ network, nics }) {
+  const overlay = isOverlay(network);
+  const both = (...values) => values.filter(Boolean).join(", ");
+  return /* @__PURE__ */ jsxs42(Fragment33, { children: [
+    /* @__PURE__ */ jsx46(Card, { title: "Settings", children: /* @__PURE__ */ jsx46(
+      Facts,
+      {
+        items: [
+          ["Kind", overlay ? "Overlay" : "Bridge"],
+          ["Subnets", both(network.subnet, network.subnet6)],
+          ["Gateway and DNS", both(network.gateway, network.gateway6)],
+          ["DNS domain", network.domain],
+          ["NAT", overlay && (network.nat ? "On" : "Off")],
+          ["Encryption", overlay && (network.encrypt ? "WireGuard" : "Off")],
+          ["VNI", network.vni],
+          ["Bridge", network.bridge],
+          ["Uplink", network.uplink],
+          ["VLAN", network.vlan],
+          ["MTU", network.mtu]
+        ]
+      }
+    ) }),
+    overlay && /* @__PURE__ */ jsx46(Forwards, { network, nics }),
+    /* @__PURE__ */ jsx46(Card, { title: "NICs", flush: true, children: /* @__PURE__ */ jsx46(
+      Table,
+      {
+        label: "NICs",
+        rows: nics,
+        columns: overlay ? NIC_COLUMNS : NIC_COLUMNS.slice(0, 3),
+        rowKey: (it) => `${it.vm}/${it.nic}`,
+        sortBy: "VM",
+        empty: /* @__PURE__ */ jsx46(Empty, { icon: Monitor, title: "No VM uses this network" })
+      }
+    ) })
+  ] });
+}
+function NetworkPage({ name }) {
+  const resource = useResource(url`/networks/${name}`);
+  const network = resource.data?.network;
+  return /* @__PURE__ */ jsxs42(Fragment33, { children: [
+    /* @__PURE__ */ jsx46(PageHeader, { title: name, back: { label: "Networks", href: "/networks" }, children: network && /* @__PURE__ */ jsx46(ActionBar, { actions: [editOverlay(network), editNetworks()] }) }),
+    /* @__PURE__ */ jsx46(Loaded, { from: resource, children: ({ nics }) => network && /* @__PURE__ */ jsx46(Details2, { network, nics }) })
   ] });
 }
 
@@ -2934,25 +4403,25 @@ import {
   ArrowRightFromLine,
   Crown,
   FlaskConical as FlaskConical2,
-  Pencil as Pencil2,
-  Play,
+  Pencil as Pencil5,
+  Play as Play2,
   PlugZap,
-  Plus as Plus4,
+  Plus as Plus8,
   Power,
   RotateCw,
   ShieldOff as ShieldOff2,
-  Trash2 as Trash23
-} from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment24, jsx as jsx34, jsxs as jsxs31 } from "./lib-preact-3d10af82.js";
+  Trash2 as Trash28
+} from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment34, jsx as jsx47, jsxs as jsxs43 } from "./lib-preact-3d10af82.js";
 var LIFETIMES = { "10m": 600, "1h": 3600, "24h": 86400 };
 var joinNode = () => action({
   label: "Add node",
   submit: "Create token",
-  icon: Plus4,
+  icon: Plus8,
   needs: "Membership.CreateToken",
   description: "A new node joins with a token, which works once.",
   initial: { ttl: "1h" },
-  form: (form) => /* @__PURE__ */ jsx34(
+  form: (form) => /* @__PURE__ */ jsx47(
     SelectField,
     {
       label: "The token expires after",
@@ -2966,26 +4435,26 @@ var joinNode = () => action({
   ),
   command: ({ ttl }) => clusterctl("cluster", "token", "create", "--ttl", ttl),
   run: ({ ttl }) => api.post("/cluster/join-tokens", { ttl_s: LIFETIMES[ttl] }),
-  result: ({ token: token2, expires_unix_s }) => /* @__PURE__ */ jsxs31("ol", { class: "steps", children: [
-    /* @__PURE__ */ jsx34("li", { children: "Install Holdfast on the new machine, and start its agent." }),
-    /* @__PURE__ */ jsxs31("li", { children: [
+  result: ({ token: token2, expires_unix_s }) => /* @__PURE__ */ jsxs43("ol", { class: "steps", children: [
+    /* @__PURE__ */ jsx47("li", { children: "Install Holdfast on the new machine, and start its agent." }),
+    /* @__PURE__ */ jsxs43("li", { children: [
       "Run this there as root before ",
       dateTime(1e3 * expires_unix_s),
       ". Keep the token secret.",
-      /* @__PURE__ */ jsx34(CodeBlock, { text: clusterctl("cluster", "join", token2), copyLabel: "Copy join command" })
+      /* @__PURE__ */ jsx47(CodeBlock, { text: clusterctl("cluster", "join", token2), copyLabel: "Copy join command" })
     ] }),
-    /* @__PURE__ */ jsx34("li", { children: "The node appears in the list when it has joined." })
+    /* @__PURE__ */ jsx47("li", { children: "The node appears in the list when it has joined." })
   ] })
 });
 function FencingAnswers({ answers, silent }) {
-  return /* @__PURE__ */ jsxs31(Fragment24, { children: [
-    answers.map(({ level, agent, power, error, by }) => /* @__PURE__ */ jsxs31(Notice, { tone: error ? "danger" : "ok", title: `Level ${level}: ${agent}`, children: [
+  return /* @__PURE__ */ jsxs43(Fragment34, { children: [
+    answers.map(({ level, agent, power, error, by }) => /* @__PURE__ */ jsxs43(Notice, { tone: error ? "danger" : "ok", title: `Level ${level}: ${agent}`, children: [
       "From ",
       by,
       ": ",
       error || `the power is ${power}`
     ] }, `${level} ${agent} ${by}`)),
-    silent.length > 0 && /* @__PURE__ */ jsxs31(Notice, { tone: "warn", children: [
+    silent.length > 0 && /* @__PURE__ */ jsxs43(Notice, { tone: "warn", children: [
       "Not tested from ",
       silent.join(", "),
       ", which did not answer."
@@ -3000,7 +4469,7 @@ var testFencing = ({ name }) => action({
   description: "Each node that can become leader asks each fence agent for the power status. Nothing is switched.",
   command: () => clusterctl("node", "fence", name, "--test"),
   run: () => api.post(url`/nodes/${name}/test-fencing`),
-  result: (answer) => /* @__PURE__ */ jsx34(FencingAnswers, { ...answer })
+  result: (answer) => /* @__PURE__ */ jsx47(FencingAnswers, { ...answer })
 });
 var TEMPLATE = `# notes = "Rack 4"
 # labels = { zone = "east" }
@@ -3036,7 +4505,7 @@ function nodeActions(node) {
     action({
       label: "Resume",
       title: `Resume ${name}`,
-      icon: Play,
+      icon: Play2,
       needs: "Nodes.Resume",
       when: drained,
       command: () => clusterctl("node", "resume", name),
@@ -3048,7 +4517,7 @@ function nodeActions(node) {
       icon: ArrowRightFromLine,
       needs: "Nodes.Drain",
       when: isUp(node) && (!drained || node.vms.length > 0),
-      description: /* @__PURE__ */ jsxs31(Fragment24, { children: [
+      description: /* @__PURE__ */ jsxs43(Fragment34, { children: [
         "Live-migrates the running VMs to other nodes. No VM is placed on ",
         name,
         " until you resume it.",
@@ -3064,11 +4533,11 @@ function nodeActions(node) {
     action({
       label: "Rename",
       title: `Rename ${name}`,
-      icon: Pencil2,
+      icon: Pencil5,
       needs: "Nodes.Rename",
       description: "Nothing is restarted.",
       initial: { to: name },
-      form: (form) => /* @__PURE__ */ jsx34(NameField, { ...form.bind("to") }),
+      form: (form) => /* @__PURE__ */ jsx47(NameField, { ...form.bind("to") }),
       valid: ({ to }) => to !== name,
       command: ({ to }) => clusterctl("node", "rename", name, to),
       run: ({ to }) => api.post(`${path}/rename`, { name: to }),
@@ -3096,7 +4565,7 @@ function nodeActions(node) {
       confirm: "This really resets the machine. Its VMs crash, and unsaved guest data is lost.",
       confirmName: name,
       initial: { with_others: false },
-      form: (form) => /* @__PURE__ */ jsx34(
+      form: (form) => /* @__PURE__ */ jsx47(
         CheckField,
         {
           label: "Proceed even if VMs without HA run there",
@@ -3120,7 +4589,7 @@ function nodeActions(node) {
       confirmName: name,
       command: () => clusterctl("node", "fence", name, "--yes-it-is-off"),
       run: () => api.post(`${path}/fence`, { machine_is_off: true }),
-      result: ({ vms: vms2 }) => /* @__PURE__ */ jsx34(Notice, { tone: "ok", title: `${name} is fenced`, children: vms2.map(({ vm, bound, phase }) => /* @__PURE__ */ jsxs31("p", { children: [
+      result: ({ vms: vms2 }) => /* @__PURE__ */ jsx47(Notice, { tone: "ok", title: `${name} is fenced`, children: vms2.map(({ vm, bound, phase }) => /* @__PURE__ */ jsxs43("p", { children: [
         vm,
         ": ",
         bound ? "its files are on this node, so it can start nowhere else" : phase
@@ -3129,7 +4598,7 @@ function nodeActions(node) {
     action({
       label: "Remove",
       title: `Remove ${name} from the cluster`,
-      icon: Trash23,
+      icon: Trash28,
       needs: "Membership.RemoveNode",
       description: "The node must own no VMs. Drain it first.",
       confirm: "The node stops serving, and its certificate is revoked.",
@@ -3142,34 +4611,34 @@ function nodeActions(node) {
 }
 
 // src/screens/nodes/list.tsx
-import { Server, ShieldCheck as ShieldCheck3, Vote } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment25, jsx as jsx35, jsxs as jsxs32 } from "./lib-preact-3d10af82.js";
+import { Server, ShieldCheck as ShieldCheck4, Vote } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment35, jsx as jsx48, jsxs as jsxs44 } from "./lib-preact-3d10af82.js";
 function NodeState({ node }) {
-  return /* @__PURE__ */ jsx35(Status, { state: node.draining && node.state === "online" ? "draining" : node.state });
+  return /* @__PURE__ */ jsx48(Status, { state: node.draining && node.state === "online" ? "draining" : node.state });
 }
-var COLUMNS5 = [
+var COLUMNS8 = [
   {
     title: "Node",
     sort: (node) => node.name,
-    cell: (node) => /* @__PURE__ */ jsxs32("span", { class: "row", children: [
-      /* @__PURE__ */ jsx35("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
-      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx35(Badge, { children: "Leader" }),
-      node.troubles.length > 0 && /* @__PURE__ */ jsx35(Badge, { tone: "warn", title: node.troubles.join("; "), children: "Problem" })
+    cell: (node) => /* @__PURE__ */ jsxs44("span", { class: "row", children: [
+      /* @__PURE__ */ jsx48("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
+      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx48(Badge, { children: "Leader" }),
+      node.troubles.length > 0 && /* @__PURE__ */ jsx48(Badge, { tone: "warn", title: node.troubles.join("; "), children: "Problem" })
     ] })
   },
-  { title: "State", sort: (node) => node.state, cell: (node) => /* @__PURE__ */ jsx35(NodeState, { node }) },
-  { title: "Address", wideOnly: true, cell: (node) => /* @__PURE__ */ jsx35("span", { class: "mono", children: node.api_address }) },
+  { title: "State", sort: (node) => node.state, cell: (node) => /* @__PURE__ */ jsx48(NodeState, { node }) },
+  { title: "Address", wideOnly: true, cell: (node) => /* @__PURE__ */ jsx48("span", { class: "mono", children: node.api_address }) },
   {
     title: "CPU",
     width: "15%",
     wideOnly: true,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx35(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx48(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   {
     title: "Memory",
     width: "22%",
     wideOnly: true,
-    cell: ({ name, usage, memory_bytes: total }) => usage ? /* @__PURE__ */ jsx35(
+    cell: ({ name, usage, memory_bytes: total }) => usage ? /* @__PURE__ */ jsx48(
       Meter,
       {
         label: `Memory of ${name}`,
@@ -3194,10 +4663,10 @@ function NodeList() {
   const nodes = resource.data?.nodes;
   const status = useResource("/cluster").data;
   const voters = status?.members.filter(({ member }) => member?.voter).length ?? 0;
-  return /* @__PURE__ */ jsxs32(Fragment25, { children: [
-    /* @__PURE__ */ jsx35(PageHeader, { title: "Nodes", description: "The machines that run VMs and keep the configuration.", children: /* @__PURE__ */ jsx35(ActionBar, { primary: true, actions: [joinNode()] }) }),
-    /* @__PURE__ */ jsxs32("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx35(
+  return /* @__PURE__ */ jsxs44(Fragment35, { children: [
+    /* @__PURE__ */ jsx48(PageHeader, { title: "Nodes", description: "The machines that run VMs and keep the configuration.", children: /* @__PURE__ */ jsx48(ActionBar, { primary: true, actions: [joinNode()] }) }),
+    /* @__PURE__ */ jsxs44("div", { class: "grid small", children: [
+      /* @__PURE__ */ jsx48(
         Stat,
         {
           label: "Online",
@@ -3206,7 +4675,7 @@ function NodeList() {
           unit: nodes && `of ${nodes.length}`
         }
       ),
-      /* @__PURE__ */ jsx35(
+      /* @__PURE__ */ jsx48(
         Stat,
         {
           label: "Quorum",
@@ -3215,14 +4684,14 @@ function NodeList() {
           unit: status && `needs ${Math.floor(voters / 2) + 1} of ${voters}`
         }
       ),
-      /* @__PURE__ */ jsx35(Stat, { label: "Failures tolerated", icon: ShieldCheck3, value: status?.quorum ? status.failures_tolerated : "\u2013" })
+      /* @__PURE__ */ jsx48(Stat, { label: "Failures tolerated", icon: ShieldCheck4, value: status?.quorum ? status.failures_tolerated : "\u2013" })
     ] }),
-    /* @__PURE__ */ jsx35(Card, { flush: true, children: /* @__PURE__ */ jsx35(Loaded, { from: resource, children: ({ nodes: nodes2 }) => /* @__PURE__ */ jsx35(
+    /* @__PURE__ */ jsx48(Card, { flush: true, children: /* @__PURE__ */ jsx48(Loaded, { from: resource, children: ({ nodes: nodes2 }) => /* @__PURE__ */ jsx48(
       Table,
       {
         label: "Nodes",
         rows: nodes2,
-        columns: COLUMNS5,
+        columns: COLUMNS8,
         rowKey: (node) => node.name,
         href: (node) => url`/nodes/${node.name}`,
         sortBy: "Node"
@@ -3232,13 +4701,13 @@ function NodeList() {
 }
 
 // src/screens/nodes/node.tsx
-import { Cpu, MemoryStick, Monitor, PieChart } from "./lib-lucide-b6ad05b4.js";
+import { Cpu, MemoryStick, Monitor as Monitor2, PieChart } from "./lib-lucide-6e97b767.js";
 
 // src/components/usage.tsx
 import { useMemo as useMemo6 } from "./lib-preact-3d10af82.js";
 
 // src/components/graph.tsx
-import { useEffect as useEffect12, useRef as useRef8, useState as useState15 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect14, useRef as useRef9, useState as useState15 } from "./lib-preact-3d10af82.js";
 
 // src/theme.ts
 import { computed as computed2, effect, signal as signal8 } from "./lib-preact-3d10af82.js";
@@ -3262,7 +4731,7 @@ function color(token2) {
 }
 
 // src/components/graph.tsx
-import { jsx as jsx36, jsxs as jsxs33 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx49, jsxs as jsxs45 } from "./lib-preact-3d10af82.js";
 var HEIGHT = 160;
 var TOKENS = ["--fill", "--info", "--fill-warn", "--danger"];
 var token = (index) => TOKENS[index % TOKENS.length] ?? "--fill";
@@ -3304,11 +4773,11 @@ function options(props, width, onCursor) {
   };
 }
 function Graph(props) {
-  const host = useRef8(null);
+  const host = useRef9(null);
   const [plot, setPlot] = useState15();
   const [cursor, setCursor] = useState15();
   const [failed, setFailed] = useState15(false);
-  useEffect12(() => {
+  useEffect14(() => {
     const element = host.current;
     if (!element) return;
     let made;
@@ -3329,33 +4798,33 @@ function Graph(props) {
       made?.destroy();
     };
   }, [isDark.value, props.max, props.series.length]);
-  useEffect12(() => {
+  useEffect14(() => {
     if (plot?.series.length === props.series.length + 1)
       plot.setData([props.times, ...props.series.map(({ values }) => values)]);
   }, [plot, props.times, props.series]);
   const pointed = cursor === void 0 ? void 0 : props.times[cursor];
-  return /* @__PURE__ */ jsxs33("figure", { class: "graph", children: [
-    /* @__PURE__ */ jsxs33("figcaption", { children: [
-      /* @__PURE__ */ jsx36("strong", { class: "grow", children: props.title }),
+  return /* @__PURE__ */ jsxs45("figure", { class: "graph", children: [
+    /* @__PURE__ */ jsxs45("figcaption", { children: [
+      /* @__PURE__ */ jsx49("strong", { class: "grow", children: props.title }),
       props.series.map(({ label, values }, index) => {
         const value = values.at(cursor ?? -1);
-        return /* @__PURE__ */ jsxs33("span", { class: "number nowrap", children: [
-          /* @__PURE__ */ jsx36("span", { class: "swatch", style: { background: `var(${token(index)})` } }),
-          /* @__PURE__ */ jsx36("span", { class: "muted", children: label }),
+        return /* @__PURE__ */ jsxs45("span", { class: "number nowrap", children: [
+          /* @__PURE__ */ jsx49("span", { class: "swatch", style: { background: `var(${token(index)})` } }),
+          /* @__PURE__ */ jsx49("span", { class: "muted", children: label }),
           " ",
           typeof value === "number" ? props.format(value) : "\u2013"
         ] }, label);
       })
     ] }),
-    /* @__PURE__ */ jsxs33("div", { class: "graph-plot", title: pointed ? dateTime(pointed) : void 0, children: [
-      /* @__PURE__ */ jsx36("div", { ref: host }),
-      (failed || props.times.length < 2) && /* @__PURE__ */ jsx36("p", { class: "muted", children: failed ? "The graph could not be loaded. Reload the page." : "No samples yet" })
+    /* @__PURE__ */ jsxs45("div", { class: "graph-plot", title: pointed ? dateTime(pointed) : void 0, children: [
+      /* @__PURE__ */ jsx49("div", { ref: host }),
+      (failed || props.times.length < 2) && /* @__PURE__ */ jsx49("p", { class: "muted", children: failed ? "The graph could not be loaded. Reload the page." : "No samples yet" })
     ] })
   ] });
 }
 
 // src/components/usage.tsx
-import { jsx as jsx37, jsxs as jsxs34 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx50, jsxs as jsxs46 } from "./lib-preact-3d10af82.js";
 var RANGES = [
   { value: "", label: "Hour" },
   { value: "day", label: "Day" }
@@ -3374,8 +4843,8 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
     label,
     values: steps.map(({ point }) => point ? point[key] * scale : null)
   });
-  return /* @__PURE__ */ jsxs34("div", { class: "grid graphs", children: [
-    /* @__PURE__ */ jsx37(
+  return /* @__PURE__ */ jsxs46("div", { class: "grid graphs", children: [
+    /* @__PURE__ */ jsx50(
       Graph,
       {
         title: "CPU",
@@ -3385,7 +4854,7 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
         max: 100
       }
     ),
-    /* @__PURE__ */ jsx37(
+    /* @__PURE__ */ jsx50(
       Graph,
       {
         title: "Memory",
@@ -3396,7 +4865,7 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
         binary: true
       }
     ),
-    /* @__PURE__ */ jsx37(
+    /* @__PURE__ */ jsx50(
       Graph,
       {
         title: "Disks",
@@ -3406,7 +4875,7 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
         binary: true
       }
     ),
-    /* @__PURE__ */ jsx37(
+    /* @__PURE__ */ jsx50(
       Graph,
       {
         title: "Network",
@@ -3421,79 +4890,79 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
 function UsageGraphs({ path, ...size }) {
   const range = query("range") === "day" ? "day" : "";
   const history2 = useResource(`${path}?range=${range || "hour"}`, { everyMs: 15e3 });
-  return /* @__PURE__ */ jsx37(
+  return /* @__PURE__ */ jsx50(
     Card,
     {
       title: "Usage",
-      actions: /* @__PURE__ */ jsx37(Segmented, { label: "Period", options: RANGES, value: range, onChange: (to) => setQuery("range", to) }),
-      children: /* @__PURE__ */ jsx37(Loaded, { from: history2, children: (history3) => history3.points.length === 0 ? /* @__PURE__ */ jsxs34("p", { class: "muted", children: [
+      actions: /* @__PURE__ */ jsx50(Segmented, { label: "Period", options: RANGES, value: range, onChange: (to) => setQuery("range", to) }),
+      children: /* @__PURE__ */ jsx50(Loaded, { from: history2, children: (history3) => history3.points.length === 0 ? /* @__PURE__ */ jsxs46("p", { class: "muted", children: [
         "No usage was recorded in the last ",
         range || "hour",
         "."
-      ] }) : /* @__PURE__ */ jsx37(Graphs, { history: history3, ...size }) })
+      ] }) : /* @__PURE__ */ jsx50(Graphs, { history: history3, ...size }) })
     }
   );
 }
 
 // src/screens/nodes/checks.tsx
-import { RefreshCw } from "./lib-lucide-b6ad05b4.js";
+import { RefreshCw } from "./lib-lucide-6e97b767.js";
 import { useState as useState16 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment26, jsx as jsx38, jsxs as jsxs35 } from "./lib-preact-3d10af82.js";
-var titleOf = (check) => ["kvm", "cpu"].includes(check) ? check.toUpperCase() : capitalize(check);
+import { Fragment as Fragment36, jsx as jsx51, jsxs as jsxs47 } from "./lib-preact-3d10af82.js";
+var titleOf = (check2) => ["kvm", "cpu"].includes(check2) ? check2.toUpperCase() : capitalize(check2);
 function Checks({ name }) {
-  const [run, setRun] = useState16(0);
+  const [run2, setRun] = useState16(0);
   const { answer, error } = useDryRun(
-    String(run),
+    String(run2),
     (signal11) => api.post(url`/nodes/${name}/check`, {}, { signal: signal11 })
   );
-  return /* @__PURE__ */ jsxs35(Fragment26, { children: [
-    /* @__PURE__ */ jsx38(
+  return /* @__PURE__ */ jsxs47(Fragment36, { children: [
+    /* @__PURE__ */ jsx51(
       Card,
       {
         title: "Checks",
         description: "What VMs, migration and failover need of this node.",
         flush: true,
-        actions: /* @__PURE__ */ jsx38(Button, { small: true, icon: RefreshCw, busy: !answer && !error, onClick: () => setRun(run + 1), children: "Check again" }),
-        children: answer ? /* @__PURE__ */ jsx38("ul", { class: "list", children: answer.checks.map(({ name: name2, status, found, remedy }) => /* @__PURE__ */ jsxs35("li", { children: [
-          /* @__PURE__ */ jsx38("span", { class: "status-slot", children: /* @__PURE__ */ jsx38(Status, { state: status, label: status === "ok" ? "OK" : void 0 }) }),
-          /* @__PURE__ */ jsxs35("div", { class: "grow", children: [
-            /* @__PURE__ */ jsx38("strong", { children: titleOf(name2) }),
-            /* @__PURE__ */ jsx38("p", { class: "hint", children: /* @__PURE__ */ jsx38(Prose, { text: found }) }),
-            /* @__PURE__ */ jsx38("p", { class: "small-text", children: /* @__PURE__ */ jsx38(Prose, { text: capitalize(remedy) }) })
+        actions: /* @__PURE__ */ jsx51(Button, { small: true, icon: RefreshCw, busy: !answer && !error, onClick: () => setRun(run2 + 1), children: "Check again" }),
+        children: answer ? /* @__PURE__ */ jsx51("ul", { class: "list", children: answer.checks.map(({ name: name2, status, found, remedy }) => /* @__PURE__ */ jsxs47("li", { children: [
+          /* @__PURE__ */ jsx51("span", { class: "status-slot", children: /* @__PURE__ */ jsx51(Status, { state: status, label: status === "ok" ? "OK" : void 0 }) }),
+          /* @__PURE__ */ jsxs47("div", { class: "grow", children: [
+            /* @__PURE__ */ jsx51("strong", { children: titleOf(name2) }),
+            /* @__PURE__ */ jsx51("p", { class: "hint", children: /* @__PURE__ */ jsx51(Prose, { text: found }) }),
+            /* @__PURE__ */ jsx51("p", { class: "small-text", children: /* @__PURE__ */ jsx51(Prose, { text: capitalize(remedy) }) })
           ] })
-        ] }, name2 + found)) }) : error ? /* @__PURE__ */ jsx38(Empty, { icon: TONE_ICONS.danger, tone: "danger", title: "The node could not be checked", children: messageOf(error) }) : /* @__PURE__ */ jsx38(Loading, {})
+        ] }, name2 + found)) }) : error ? /* @__PURE__ */ jsx51(Empty, { icon: TONE_ICONS.danger, tone: "danger", title: "The node could not be checked", children: messageOf(error) }) : /* @__PURE__ */ jsx51(Loading, {})
       }
     ),
-    /* @__PURE__ */ jsx38(Command, { text: clusterctl("node", "check", name) })
+    /* @__PURE__ */ jsx51(Command, { text: clusterctl("node", "check", name) })
   ] });
 }
 
 // src/screens/nodes/node.tsx
-import { Fragment as Fragment27, jsx as jsx39, jsxs as jsxs36 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment37, jsx as jsx52, jsxs as jsxs48 } from "./lib-preact-3d10af82.js";
 var VM_COLUMNS = [
   {
     title: "VM",
     sort: (vm) => vm.name,
-    cell: (vm) => /* @__PURE__ */ jsxs36("span", { class: "row", children: [
-      /* @__PURE__ */ jsx39("a", { class: "name", href: url`/vms/${vm.name}`, children: vm.name }),
-      vm.ha && /* @__PURE__ */ jsx39(Badge, { children: "HA" })
+    cell: (vm) => /* @__PURE__ */ jsxs48("span", { class: "row", children: [
+      /* @__PURE__ */ jsx52("a", { class: "name", href: url`/vms/${vm.name}`, children: vm.name }),
+      vm.ha && /* @__PURE__ */ jsx52(Badge, { children: "HA" })
     ] })
   },
-  { title: "State", sort: (vm) => vm.phase, cell: (vm) => /* @__PURE__ */ jsx39(Status, { state: vm.paused ? "paused" : vm.phase }) },
-  { title: "Tags", wideOnly: true, cell: (vm) => /* @__PURE__ */ jsx39(Tags, { tags: vm.tags.slice(0, 3) }) },
+  { title: "State", sort: (vm) => vm.phase, cell: (vm) => /* @__PURE__ */ jsx52(Status, { state: vm.paused ? "paused" : vm.phase }) },
+  { title: "Tags", wideOnly: true, cell: (vm) => /* @__PURE__ */ jsx52(Tags, { tags: vm.tags.slice(0, 3) }) },
   {
     title: "CPU",
     width: "20%",
     wideOnly: true,
     sort: (vm) => (vm.usage?.cpu_milli ?? -1) / vm.cpus,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx39(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx52(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   { title: "vCPUs", right: true, wideOnly: true, sort: (vm) => vm.cpus, cell: (vm) => vm.cpus },
   { title: "Memory", right: true, sort: (vm) => vm.memory_bytes, cell: (vm) => bytes(vm.memory_bytes) }
 ];
 function NodeVms({ name }) {
   const resource = useVms(USAGE_MS);
-  return /* @__PURE__ */ jsx39(Card, { flush: true, children: /* @__PURE__ */ jsx39(Loaded, { from: resource, children: ({ vms: vms2 }) => /* @__PURE__ */ jsx39(
+  return /* @__PURE__ */ jsx52(Card, { flush: true, children: /* @__PURE__ */ jsx52(Loaded, { from: resource, children: ({ vms: vms2 }) => /* @__PURE__ */ jsx52(
     Table,
     {
       label: `VMs on ${name}`,
@@ -3502,7 +4971,7 @@ function NodeVms({ name }) {
       rowKey: (vm) => vm.name,
       href: (vm) => url`/vms/${vm.name}`,
       sortBy: "VM",
-      empty: /* @__PURE__ */ jsx39(Empty, { icon: Monitor, title: `No VM is on ${name}` })
+      empty: /* @__PURE__ */ jsx52(Empty, { icon: Monitor2, title: `No VM is on ${name}` })
     }
   ) }) });
 }
@@ -3513,48 +4982,48 @@ function Summary({ node }) {
   const levels = useDocument(`nodes/${name}.toml`).data?.value?.fencing ?? [];
   const assignable = memory * (node.memory_overcommit || 100) / 100;
   const labels = Object.entries(node.labels).map(([key, value]) => `${key}=${value}`);
-  return /* @__PURE__ */ jsxs36(Fragment27, { children: [
-    /* @__PURE__ */ jsxs36("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx39(
+  return /* @__PURE__ */ jsxs48(Fragment37, { children: [
+    /* @__PURE__ */ jsxs48("div", { class: "grid small", children: [
+      /* @__PURE__ */ jsx52(
         Stat,
         {
           label: "CPU",
           icon: Cpu,
           value: usage ? percent(usage.cpu_milli, 1e3 * cpus) : "\u2013",
           unit: `of ${plural(cpus, "CPU")}`,
-          children: usage && /* @__PURE__ */ jsx39(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" })
+          children: usage && /* @__PURE__ */ jsx52(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" })
         }
       ),
-      /* @__PURE__ */ jsx39(
+      /* @__PURE__ */ jsx52(
         Stat,
         {
           label: "Memory in use",
           icon: MemoryStick,
           value: usage ? bytes(usage.memory_used_bytes) : "\u2013",
           unit: `of ${bytes(memory)}`,
-          children: usage && /* @__PURE__ */ jsx39(Meter, { label: "Memory in use", value: usage.memory_used_bytes, max: memory })
+          children: usage && /* @__PURE__ */ jsx52(Meter, { label: "Memory in use", value: usage.memory_used_bytes, max: memory })
         }
       ),
-      /* @__PURE__ */ jsx39(Stat, { label: "Reserved by VMs", icon: PieChart, value: bytes(node.memory_reserved_bytes), children: /* @__PURE__ */ jsx39(Meter, { label: "Reserved by VMs", value: node.memory_reserved_bytes, max: assignable }) }),
-      /* @__PURE__ */ jsx39(Stat, { label: "VMs", icon: Monitor, value: node.vms.length, href: url`/nodes/${name}/vms` })
+      /* @__PURE__ */ jsx52(Stat, { label: "Reserved by VMs", icon: PieChart, value: bytes(node.memory_reserved_bytes), children: /* @__PURE__ */ jsx52(Meter, { label: "Reserved by VMs", value: node.memory_reserved_bytes, max: assignable }) }),
+      /* @__PURE__ */ jsx52(Stat, { label: "VMs", icon: Monitor2, value: node.vms.length, href: url`/nodes/${name}/vms` })
     ] }),
-    usage && /* @__PURE__ */ jsx39(UsageGraphs, { path: url`/nodes/${name}/usage`, cpus, memoryBytes: memory }),
-    /* @__PURE__ */ jsxs36("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx39(Card, { title: "Details", children: /* @__PURE__ */ jsx39(
+    usage && /* @__PURE__ */ jsx52(UsageGraphs, { path: url`/nodes/${name}/usage`, cpus, memoryBytes: memory }),
+    /* @__PURE__ */ jsxs48("div", { class: "grid", children: [
+      /* @__PURE__ */ jsx52(Card, { title: "Details", children: /* @__PURE__ */ jsx52(
         Facts,
         {
           items: [
-            ["Address", /* @__PURE__ */ jsx39("span", { class: "mono", children: node.api_address })],
+            ["Address", /* @__PURE__ */ jsx52("span", { class: "mono", children: node.api_address })],
             ["Version", node.version],
             ["Uptime", usage && duration(1e3 * usage.uptime_s)],
             ["Virtualization", KVM[node.kvm] ?? node.kvm],
             ["Saved by KSM", !!usage?.ksm_saved_bytes && bytes(usage.ksm_saved_bytes)],
-            ["Labels", labels.length > 0 && /* @__PURE__ */ jsx39(Tags, { tags: labels })],
+            ["Labels", labels.length > 0 && /* @__PURE__ */ jsx52(Tags, { tags: labels })],
             ["Notes", node.notes]
           ]
         }
       ) }),
-      /* @__PURE__ */ jsx39(Card, { title: "Fencing", actions: levels.length > 0 && /* @__PURE__ */ jsx39(ActionButton, { small: true, action: testFencing(node) }), children: /* @__PURE__ */ jsx39(
+      /* @__PURE__ */ jsx52(Card, { title: "Fencing", actions: levels.length > 0 && /* @__PURE__ */ jsx52(ActionButton, { small: true, action: testFencing(node) }), children: /* @__PURE__ */ jsx52(
         Facts,
         {
           items: [
@@ -3578,39 +5047,41 @@ function NodePage({ name, tab = "" }) {
     { id: "", label: "Summary" },
     { id: "vms", label: "VMs", count: node?.vms.length },
     ...can("Nodes.Check") ? [{ id: "checks", label: "Checks" }] : [],
+    { id: "firewall", label: "Firewall" },
     { id: "events", label: "Events" }
   ].map((it) => ({ ...it, href: url`/nodes/${name}` + (it.id && `/${it.id}`) }));
   const current = tabs.some(({ id }) => id === tab) ? tab : "";
-  return /* @__PURE__ */ jsxs36(Fragment27, { children: [
-    /* @__PURE__ */ jsx39(
+  return /* @__PURE__ */ jsxs48(Fragment37, { children: [
+    /* @__PURE__ */ jsx52(
       PageHeader,
       {
         title: name,
         back: { label: "Nodes", href: "/nodes" },
-        badges: node && /* @__PURE__ */ jsxs36(Fragment27, { children: [
-          /* @__PURE__ */ jsx39(NodeState, { node }),
-          node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx39(Badge, { children: "Leader" })
+        badges: node && /* @__PURE__ */ jsxs48(Fragment37, { children: [
+          /* @__PURE__ */ jsx52(NodeState, { node }),
+          node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx52(Badge, { children: "Leader" })
         ] }),
-        children: node && /* @__PURE__ */ jsx39(ActionBar, { actions: nodeActions(node) })
+        children: node && /* @__PURE__ */ jsx52(ActionBar, { actions: nodeActions(node) })
       }
     ),
-    /* @__PURE__ */ jsx39(Loaded, { from: resource, children: (node2) => /* @__PURE__ */ jsxs36(Fragment27, { children: [
-      node2.troubles.map((trouble) => /* @__PURE__ */ jsx39(Notice, { tone: "warn", children: capitalize(trouble) }, trouble)),
-      /* @__PURE__ */ jsx39(Tabs, { current, tabs }),
-      current === "" && /* @__PURE__ */ jsx39(Summary, { node: node2 }),
-      current === "vms" && /* @__PURE__ */ jsx39(NodeVms, { name: node2.name }),
-      current === "checks" && /* @__PURE__ */ jsx39(Checks, { name: node2.name }),
-      current === "events" && /* @__PURE__ */ jsx39(HaEvents, { subject: node2.name })
+    /* @__PURE__ */ jsx52(Loaded, { from: resource, children: (node2) => /* @__PURE__ */ jsxs48(Fragment37, { children: [
+      node2.troubles.map((trouble) => /* @__PURE__ */ jsx52(Notice, { tone: "warn", children: capitalize(trouble) }, trouble)),
+      /* @__PURE__ */ jsx52(Tabs, { current, tabs }),
+      current === "" && /* @__PURE__ */ jsx52(Summary, { node: node2 }),
+      current === "vms" && /* @__PURE__ */ jsx52(NodeVms, { name: node2.name }),
+      current === "checks" && /* @__PURE__ */ jsx52(Checks, { name: node2.name }),
+      current === "firewall" && /* @__PURE__ */ jsx52(FirewallTab, { id: `node/${node2.name}` }),
+      current === "events" && /* @__PURE__ */ jsx52(HaEvents, { subject: node2.name })
     ] }) })
   ] });
 }
 
 // src/screens/reference/page.tsx
-import { Download, SearchX } from "./lib-lucide-b6ad05b4.js";
+import { Download, SearchX } from "./lib-lucide-6e97b767.js";
 
 // src/screens/reference/schema.tsx
 import { useState as useState17 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx40, jsxs as jsxs37 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx53, jsxs as jsxs49 } from "./lib-preact-3d10af82.js";
 var nameOf = ($ref) => $ref.replace(/.*\//, "");
 function typeOf(schema) {
   const { $ref, items, additionalProperties: values, anyOf = schema.oneOf } = schema;
@@ -3636,27 +5107,27 @@ var fieldsOf = (schema, all) => Object.entries(inner(schema, all).properties ?? 
 function FieldRow({ field: { name, schema, note, description }, all }) {
   const [open2, setOpen] = useState17(false);
   const nested = fieldsOf(schema, all);
-  const words = schema.$ref && inner(schema, all).enum?.join(" | ");
-  return /* @__PURE__ */ jsxs37("li", { children: [
-    /* @__PURE__ */ jsx40("code", { class: "name", children: name }),
+  const words2 = schema.$ref && inner(schema, all).enum?.join(" | ");
+  return /* @__PURE__ */ jsxs49("li", { children: [
+    /* @__PURE__ */ jsx53("code", { class: "name", children: name }),
     " ",
-    /* @__PURE__ */ jsx40("span", { class: "muted", children: [words || typeOf(schema), note].filter(Boolean).join(", ") }),
-    /* @__PURE__ */ jsx40("p", { children: /* @__PURE__ */ jsx40(Prose, { text: description }) }),
-    nested.length > 0 && /* @__PURE__ */ jsxs37("details", { onToggle: (event) => setOpen(event.currentTarget.open), children: [
-      /* @__PURE__ */ jsxs37("summary", { children: [
+    /* @__PURE__ */ jsx53("span", { class: "muted", children: [words2 || typeOf(schema), note].filter(Boolean).join(", ") }),
+    /* @__PURE__ */ jsx53("p", { children: /* @__PURE__ */ jsx53(Prose, { text: description }) }),
+    nested.length > 0 && /* @__PURE__ */ jsxs49("details", { onToggle: (event) => setOpen(event.currentTarget.open), children: [
+      /* @__PURE__ */ jsxs49("summary", { children: [
         "Fields of ",
         name
       ] }),
-      open2 && /* @__PURE__ */ jsx40(Fields2, { fields: nested, all })
+      open2 && /* @__PURE__ */ jsx53(Fields2, { fields: nested, all })
     ] })
   ] });
 }
 function Fields2({ fields, all }) {
-  return /* @__PURE__ */ jsx40("ul", { class: "schema", children: fields.map((field) => /* @__PURE__ */ jsx40(FieldRow, { field, all }, field.name)) });
+  return /* @__PURE__ */ jsx53("ul", { class: "schema", children: fields.map((field) => /* @__PURE__ */ jsx53(FieldRow, { field, all }, field.name)) });
 }
 
 // src/screens/reference/page.tsx
-import { Fragment as Fragment28, jsx as jsx41, jsxs as jsxs38 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment38, jsx as jsx54, jsxs as jsxs50 } from "./lib-preact-3d10af82.js";
 var TONES = {
   GET: "info",
   POST: "ok",
@@ -3678,116 +5149,116 @@ function curl({ method, path, operation }) {
 function Body({ title, content, all }) {
   const [first] = Object.values(content);
   const fields = first ? fieldsOf(first["x-event"] ?? first.schema, all) : [];
-  return /* @__PURE__ */ jsxs38("div", { class: "stack tight", children: [
-    /* @__PURE__ */ jsxs38("h3", { children: [
+  return /* @__PURE__ */ jsxs50("div", { class: "stack tight", children: [
+    /* @__PURE__ */ jsxs50("h3", { children: [
       title,
       " ",
-      /* @__PURE__ */ jsx41("span", { class: "muted mono", children: Object.keys(content).join(", ") })
+      /* @__PURE__ */ jsx54("span", { class: "muted mono", children: Object.keys(content).join(", ") })
     ] }),
-    fields.length > 0 && /* @__PURE__ */ jsx41(Fields2, { fields, all })
+    fields.length > 0 && /* @__PURE__ */ jsx54(Fields2, { fields, all })
   ] });
 }
-function Details2({ route, all }) {
+function Details3({ route, all }) {
   const { description, parameters, requestBody, responses, ...operation } = route.operation;
-  return /* @__PURE__ */ jsxs38(Fragment28, { children: [
-    /* @__PURE__ */ jsxs38("div", { children: [
-      /* @__PURE__ */ jsx41("p", { children: /* @__PURE__ */ jsx41(Prose, { text: description }) }),
-      /* @__PURE__ */ jsxs38("p", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs50(Fragment38, { children: [
+    /* @__PURE__ */ jsxs50("div", { children: [
+      /* @__PURE__ */ jsx54("p", { children: /* @__PURE__ */ jsx54(Prose, { text: description }) }),
+      /* @__PURE__ */ jsxs50("p", { class: "hint", children: [
         "Role: ",
         operation["x-role"],
         " \xB7 gRPC call: ",
-        /* @__PURE__ */ jsx41("code", { children: operation["x-call"] })
+        /* @__PURE__ */ jsx54("code", { children: operation["x-call"] })
       ] })
     ] }),
-    !operation["x-websocket"] && /* @__PURE__ */ jsx41(CodeBlock, { text: curl(route), copyLabel: "Copy example" }),
-    parameters.length > 0 && /* @__PURE__ */ jsxs38("div", { class: "stack tight", children: [
-      /* @__PURE__ */ jsx41("h3", { children: "Parameters" }),
-      /* @__PURE__ */ jsx41(Fields2, { fields: parameters.map((it) => ({ ...it, note: `in the ${it.in}` })), all })
+    !operation["x-websocket"] && /* @__PURE__ */ jsx54(CodeBlock, { text: curl(route), copyLabel: "Copy example" }),
+    parameters.length > 0 && /* @__PURE__ */ jsxs50("div", { class: "stack tight", children: [
+      /* @__PURE__ */ jsx54("h3", { children: "Parameters" }),
+      /* @__PURE__ */ jsx54(Fields2, { fields: parameters.map((it) => ({ ...it, note: `in the ${it.in}` })), all })
     ] }),
-    requestBody && /* @__PURE__ */ jsx41(Body, { title: "Request", content: requestBody.content, all }),
+    requestBody && /* @__PURE__ */ jsx54(Body, { title: "Request", content: requestBody.content, all }),
     Object.entries(responses).map(
-      ([status, { content }]) => content && /* @__PURE__ */ jsx41(Body, { title: `Answer ${status}`, content, all }, status)
+      ([status, { content }]) => content && /* @__PURE__ */ jsx54(Body, { title: `Answer ${status}`, content, all }, status)
     )
   ] });
 }
 function Sections({ file }) {
   const all = file.components.schemas;
-  const words = query("q").toLowerCase().split(/\s+/);
-  const matches = (...texts) => words.every((word) => texts.join(" ").toLowerCase().includes(word));
+  const words2 = query("q").toLowerCase().split(/\s+/);
+  const matches2 = (...texts) => words2.every((word) => texts.join(" ").toLowerCase().includes(word));
   const routes = Object.entries(file.paths).flatMap(
     ([path, methods]) => Object.keys(TONES).flatMap((method) => {
       const operation = methods[method.toLowerCase()];
       return operation ? [{ method, path, operation }] : [];
     })
-  ).filter(({ method, path, operation: it }) => matches(method, path, it.summary, it["x-call"], ...it.tags));
-  const documents = Object.keys(all).filter((name) => /.Document$/.test(name) && matches(name));
-  if (routes.length + documents.length === 0) return /* @__PURE__ */ jsx41(Empty, { icon: SearchX, title: "No route matches" });
-  return /* @__PURE__ */ jsxs38(Fragment28, { children: [
+  ).filter(({ method, path, operation: it }) => matches2(method, path, it.summary, it["x-call"], ...it.tags));
+  const documents = Object.keys(all).filter((name) => /.Document$/.test(name) && matches2(name));
+  if (routes.length + documents.length === 0) return /* @__PURE__ */ jsx54(Empty, { icon: SearchX, title: "No route matches" });
+  return /* @__PURE__ */ jsxs50(Fragment38, { children: [
     file.tags.map(({ name }) => {
       const own = routes.filter((route) => route.operation.tags.includes(name));
-      return own.length > 0 && /* @__PURE__ */ jsx41(Card, { title: name, flush: true, children: own.map((route) => /* @__PURE__ */ jsx41(
+      return own.length > 0 && /* @__PURE__ */ jsx54(Card, { title: name, flush: true, children: own.map((route) => /* @__PURE__ */ jsx54(
         Fold,
         {
-          summary: /* @__PURE__ */ jsxs38(Fragment28, { children: [
-            /* @__PURE__ */ jsx41(Badge, { tone: TONES[route.method], children: route.operation["x-websocket"] ? "WS" : route.method }),
-            /* @__PURE__ */ jsx41("code", { class: "grow name", children: route.path }),
-            /* @__PURE__ */ jsx41("span", { class: "grow muted wide-only", children: route.operation.summary })
+          summary: /* @__PURE__ */ jsxs50(Fragment38, { children: [
+            /* @__PURE__ */ jsx54(Badge, { tone: TONES[route.method], children: route.operation["x-websocket"] ? "WS" : route.method }),
+            /* @__PURE__ */ jsx54("code", { class: "grow name", children: route.path }),
+            /* @__PURE__ */ jsx54("span", { class: "grow muted wide-only", children: route.operation.summary })
           ] }),
-          children: () => /* @__PURE__ */ jsx41(Details2, { route, all })
+          children: () => /* @__PURE__ */ jsx54(Details3, { route, all })
         },
         route.method + route.path
       )) }, name);
     }),
-    documents.length > 0 && /* @__PURE__ */ jsx41(Card, { title: "Document schemas", flush: true, children: documents.map((name) => /* @__PURE__ */ jsx41(Fold, { summary: /* @__PURE__ */ jsx41("code", { class: "name", children: name }), children: () => /* @__PURE__ */ jsxs38(Fragment28, { children: [
-      /* @__PURE__ */ jsx41("p", { children: /* @__PURE__ */ jsx41(Prose, { text: capitalize(all[name]?.description ?? "") }) }),
-      /* @__PURE__ */ jsx41(Fields2, { fields: fieldsOf(all[name] ?? {}, all), all })
+    documents.length > 0 && /* @__PURE__ */ jsx54(Card, { title: "Document schemas", flush: true, children: documents.map((name) => /* @__PURE__ */ jsx54(Fold, { summary: /* @__PURE__ */ jsx54("code", { class: "name", children: name }), children: () => /* @__PURE__ */ jsxs50(Fragment38, { children: [
+      /* @__PURE__ */ jsx54("p", { children: /* @__PURE__ */ jsx54(Prose, { text: capitalize(all[name]?.description ?? "") }) }),
+      /* @__PURE__ */ jsx54(Fields2, { fields: fieldsOf(all[name] ?? {}, all), all })
     ] }) }, name)) })
   ] });
 }
 function ReferencePage() {
   const resource = useResource("/openapi.json");
-  return /* @__PURE__ */ jsxs38(Fragment28, { children: [
-    /* @__PURE__ */ jsx41(
+  return /* @__PURE__ */ jsxs50(Fragment38, { children: [
+    /* @__PURE__ */ jsx54(
       PageHeader,
       {
         title: "API reference",
-        description: /* @__PURE__ */ jsxs38(Fragment28, { children: [
+        description: /* @__PURE__ */ jsxs50(Fragment38, { children: [
           "The REST API at ",
-          /* @__PURE__ */ jsx41("code", { children: location.origin + API }),
+          /* @__PURE__ */ jsx54("code", { children: location.origin + API }),
           ". Send a ",
-          /* @__PURE__ */ jsx41("a", { href: "/account", children: "token" }),
+          /* @__PURE__ */ jsx54("a", { href: "/account", children: "token" }),
           " as",
           " ",
-          /* @__PURE__ */ jsx41("code", { children: "Authorization: Bearer SECRET" }),
+          /* @__PURE__ */ jsx54("code", { children: "Authorization: Bearer SECRET" }),
           "."
         ] }),
-        children: /* @__PURE__ */ jsx41(Button, { icon: Download, href: `${API}/openapi.json`, children: "openapi.json" })
+        children: /* @__PURE__ */ jsx54(Button, { icon: Download, href: `${API}/openapi.json`, children: "openapi.json" })
       }
     ),
-    /* @__PURE__ */ jsx41("div", { class: "row", children: /* @__PURE__ */ jsx41(SearchBox, { label: "Filter routes", value: query("q"), onChange: (text) => setQuery("q", text) }) }),
-    /* @__PURE__ */ jsx41(Loaded, { from: resource, children: (file) => /* @__PURE__ */ jsx41(Sections, { file }) })
+    /* @__PURE__ */ jsx54("div", { class: "row", children: /* @__PURE__ */ jsx54(SearchBox, { label: "Filter routes", value: query("q"), onChange: (text) => setQuery("q", text) }) }),
+    /* @__PURE__ */ jsx54(Loaded, { from: resource, children: (file) => /* @__PURE__ */ jsx54(Sections, { file }) })
   ] });
 }
 
 // src/screens/settings/page.tsx
-import { GitCompare, KeyRound as KeyRound2, Trash2 as Trash25 } from "./lib-lucide-b6ad05b4.js";
+import { GitCompare, KeyRound as KeyRound2, Trash2 as Trash210 } from "./lib-lucide-6e97b767.js";
 
 // src/screens/settings/certificates.tsx
-import { Ban, CircleCheck as CircleCheck2, Download as Download2, RefreshCw as RefreshCw2, RotateCcwKey } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment29, jsx as jsx42, jsxs as jsxs39 } from "./lib-preact-3d10af82.js";
+import { Ban, CircleCheck as CircleCheck2, Download as Download2, RefreshCw as RefreshCw2, RotateCcwKey } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment39, jsx as jsx55, jsxs as jsxs51 } from "./lib-preact-3d10af82.js";
 var SOURCES = { cluster: "The cluster's CA", file: "A file", acme: "ACME" };
 var LISTENERS = [
-  { title: "Node", cell: (it) => /* @__PURE__ */ jsx42("span", { class: "name", children: it.node }) },
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx55("span", { class: "name", children: it.node }) },
   {
     title: "State",
-    cell: ({ state, problems }) => /* @__PURE__ */ jsx42(Status, { state, tone: problems.length > 0 ? "warn" : state === "listening" ? "ok" : void 0 })
+    cell: ({ state, problems }) => /* @__PURE__ */ jsx55(Status, { state, tone: problems.length > 0 ? "warn" : state === "listening" ? "ok" : void 0 })
   },
   {
     title: "Address",
     wrap: true,
-    cell: ({ url: url2, problems }) => /* @__PURE__ */ jsxs39(Fragment29, { children: [
-      url2.startsWith("https://") && /* @__PURE__ */ jsx42("a", { href: url2, children: url2 }),
-      /* @__PURE__ */ jsx42("div", { class: "hint error", children: problems.join("; ") })
+    cell: ({ url: url2, problems }) => /* @__PURE__ */ jsxs51(Fragment39, { children: [
+      url2.startsWith("https://") && /* @__PURE__ */ jsx55("a", { href: url2, children: url2 }),
+      /* @__PURE__ */ jsx55("div", { class: "hint error", children: problems.join("; ") })
     ] })
   },
   { title: "Source", wideOnly: true, cell: ({ certificate }) => SOURCES[certificate?.source ?? ""] ?? "\u2013" },
@@ -3796,7 +5267,7 @@ var LISTENERS = [
     title: "Expires",
     right: true,
     wideOnly: true,
-    cell: ({ certificate }) => certificate && /* @__PURE__ */ jsx42(Time, { unixMs: 1e3 * certificate.expires_unix_s })
+    cell: ({ certificate }) => certificate && /* @__PURE__ */ jsx55(Time, { unixMs: 1e3 * certificate.expires_unix_s })
   }
 ];
 var renew = (node) => action({
@@ -3825,19 +5296,19 @@ var certificateActions = ({ kind, name, serial, state }) => kind === "node" && [
 ];
 var TONES2 = { valid: "ok", expiring: "warn", future: "warn", expired: "danger" };
 var CERTIFICATES = [
-  { title: "Name", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx42("span", { class: "name", children: it.name }) },
+  { title: "Name", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx55("span", { class: "name", children: it.name }) },
   { title: "Kind", sort: (it) => it.kind, cell: ({ kind }) => kind === "ca" ? "CA" : capitalize(kind) },
   {
     title: "State",
-    cell: ({ state, trouble }) => /* @__PURE__ */ jsx42("span", { title: trouble, children: /* @__PURE__ */ jsx42(Status, { state, tone: trouble ? "warn" : TONES2[state] }) })
+    cell: ({ state, trouble }) => /* @__PURE__ */ jsx55("span", { title: trouble, children: /* @__PURE__ */ jsx55(Status, { state, tone: trouble ? "warn" : TONES2[state] }) })
   },
-  { title: "Serial number", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx42("span", { class: "mono muted", children: it.serial }) },
+  { title: "Serial number", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx55("span", { class: "mono muted", children: it.serial }) },
   {
     title: "Expires",
     right: true,
     wideOnly: true,
     sort: (it) => it.expires_unix_s,
-    cell: (it) => /* @__PURE__ */ jsx42(Time, { unixMs: 1e3 * it.expires_unix_s })
+    cell: (it) => /* @__PURE__ */ jsx55(Time, { unixMs: 1e3 * it.expires_unix_s })
   },
   actionColumn((it) => `${it.kind} ${it.name}`, certificateActions)
 ];
@@ -3883,36 +5354,36 @@ function Certificates() {
   const ca = useResource("/cluster/ca", { everyMs: 5e3 });
   const listed = can("Membership.ListCertificates");
   const certificates = useResource(listed && "/cluster/certificates", options3);
-  return /* @__PURE__ */ jsxs39(Fragment29, { children: [
-    /* @__PURE__ */ jsx42(Card, { title: "HTTPS", description: "Each node's address and certificate are set in its node-agent.toml.", flush: true, children: /* @__PURE__ */ jsx42(Loaded, { from: listeners, children: (list) => /* @__PURE__ */ jsx42(Table, { label: "HTTPS", rows: list.listeners, columns: LISTENERS, rowKey: (it) => it.node }) }) }),
-    /* @__PURE__ */ jsx42(Card, { title: "Certificate authority", actions: ca.data && /* @__PURE__ */ jsx42(ActionBar, { actions: caActions(ca.data) }), children: /* @__PURE__ */ jsx42(Loaded, { from: ca, children: ({ phase, fingerprint, expires_unix_s, waiting_for }) => /* @__PURE__ */ jsxs39(Fragment29, { children: [
-      phase !== "stable" && /* @__PURE__ */ jsx42(Notice, { title: `A rotation is in the phase ${phase}`, children: phase === "renewed" ? "Renew each client with clusterctl context renew, then finish the rotation." : waiting_for.length > 0 && `Waiting for ${waiting_for.join("; ")}.` }),
-      /* @__PURE__ */ jsx42(
+  return /* @__PURE__ */ jsxs51(Fragment39, { children: [
+    /* @__PURE__ */ jsx55(Card, { title: "HTTPS", description: "Each node's address and certificate are set in its node-agent.toml.", flush: true, children: /* @__PURE__ */ jsx55(Loaded, { from: listeners, children: (list) => /* @__PURE__ */ jsx55(Table, { label: "HTTPS", rows: list.listeners, columns: LISTENERS, rowKey: (it) => it.node }) }) }),
+    /* @__PURE__ */ jsx55(Card, { title: "Certificate authority", actions: ca.data && /* @__PURE__ */ jsx55(ActionBar, { actions: caActions(ca.data) }), children: /* @__PURE__ */ jsx55(Loaded, { from: ca, children: ({ phase, fingerprint, expires_unix_s, waiting_for }) => /* @__PURE__ */ jsxs51(Fragment39, { children: [
+      phase !== "stable" && /* @__PURE__ */ jsx55(Notice, { title: `A rotation is in the phase ${phase}`, children: phase === "renewed" ? "Renew each client with clusterctl context renew, then finish the rotation." : waiting_for.length > 0 && `Waiting for ${waiting_for.join("; ")}.` }),
+      /* @__PURE__ */ jsx55(
         Facts,
         {
           items: [
-            ["SHA-256", /* @__PURE__ */ jsx42("span", { class: "mono", children: fingerprint })],
+            ["SHA-256", /* @__PURE__ */ jsx55("span", { class: "mono", children: fingerprint })],
             ["Expires", dateTime(1e3 * expires_unix_s)]
           ]
         }
       )
     ] }) }) }),
-    listed && /* @__PURE__ */ jsx42(
+    listed && /* @__PURE__ */ jsx55(
       Card,
       {
         title: "Certificates of nodes and clients",
         description: "Nodes renew theirs automatically.",
         flush: true,
-        actions: /* @__PURE__ */ jsx42(ActionBar, { actions: [renew()] }),
-        children: /* @__PURE__ */ jsx42(Loaded, { from: certificates, children: (list) => /* @__PURE__ */ jsx42(Table, { label: "Certificates", rows: list.certificates, columns: CERTIFICATES, rowKey: (it) => it.serial }) })
+        actions: /* @__PURE__ */ jsx55(ActionBar, { actions: [renew()] }),
+        children: /* @__PURE__ */ jsx55(Loaded, { from: certificates, children: (list) => /* @__PURE__ */ jsx55(Table, { label: "Certificates", rows: list.certificates, columns: CERTIFICATES, rowKey: (it) => it.serial }) })
       }
     )
   ] });
 }
 
 // src/screens/settings/general.tsx
-import { Pencil as Pencil3 } from "./lib-lucide-b6ad05b4.js";
-import { jsx as jsx43, jsxs as jsxs40 } from "./lib-preact-3d10af82.js";
+import { Pencil as Pencil6 } from "./lib-lucide-6e97b767.js";
+import { jsx as jsx56, jsxs as jsxs52 } from "./lib-preact-3d10af82.js";
 var CLUSTER = "cluster.toml";
 var BALANCING = /balance/;
 var CONCURRENCY = /(migrations|starts)$/;
@@ -3931,10 +5402,10 @@ var LABELS = {
 var textOf = (value) => typeof value === "boolean" ? value ? "On" : "Off" : String(value);
 var defaultOf = ({ default: value, description = "" }) => value === void 0 ? capitalize(/Default: (.*)\.$/.exec(description)?.[1] ?? "") : textOf(value);
 function SettingField({ setting: { label, schema }, ...bound }) {
-  const shared = { label, hint: /* @__PURE__ */ jsx43(Prose, { text: schema.description }), ...bound };
+  const shared = { label, hint: /* @__PURE__ */ jsx56(Prose, { text: schema.description }), ...bound };
   const fallback = `Default (${defaultOf(schema)})`;
   const choices = schema.type === "boolean" ? [true, false].map((it) => ({ value: String(it), label: textOf(it) })) : schema.enum;
-  return choices ? /* @__PURE__ */ jsx43(SelectField, { ...shared, options: [{ value: "", label: fallback }, ...choices] }) : /* @__PURE__ */ jsx43(TextField, { ...shared, placeholder: fallback, pattern: schema.type === "integer" ? "\\d+" : void 0 });
+  return choices ? /* @__PURE__ */ jsx56(SelectField, { ...shared, options: [{ value: "", label: fallback }, ...choices] }) : /* @__PURE__ */ jsx56(TextField, { ...shared, placeholder: fallback, pattern: schema.type === "integer" ? "\\d+" : void 0 });
 }
 function change(setting) {
   const { table, key, schema, value } = setting;
@@ -3946,10 +5417,10 @@ function change(setting) {
   return action({
     label: `Change ${table}.${key}`,
     submit: "Save",
-    icon: Pencil3,
+    icon: Pencil6,
     needs: "admin",
     initial: { text: String(value ?? "") },
-    form: (form) => /* @__PURE__ */ jsx43(SettingField, { setting, ...form.bind("text") }),
+    form: (form) => /* @__PURE__ */ jsx56(SettingField, { setting, ...form.bind("text") }),
     valid: ({ text }) => text.trim() !== String(value ?? ""),
     command: ({ text }) => configSet(CLUSTER, patch(text)),
     run: ({ text }) => api.patch(`/documents/${CLUSTER}`, patch(text))
@@ -3957,32 +5428,32 @@ function change(setting) {
 }
 function Row({ setting }) {
   const { label, schema, value } = setting;
-  return /* @__PURE__ */ jsxs40("li", { children: [
-    /* @__PURE__ */ jsxs40("div", { class: "grow", children: [
-      /* @__PURE__ */ jsx43("span", { class: "name", children: label }),
-      /* @__PURE__ */ jsx43("p", { class: "hint", children: /* @__PURE__ */ jsx43(Prose, { text: schema.description?.split(/(?<=\.) (?=[A-Z`\d])/)[0] }) })
+  return /* @__PURE__ */ jsxs52("li", { children: [
+    /* @__PURE__ */ jsxs52("div", { class: "grow", children: [
+      /* @__PURE__ */ jsx56("span", { class: "name", children: label }),
+      /* @__PURE__ */ jsx56("p", { class: "hint", children: /* @__PURE__ */ jsx56(Prose, { text: schema.description?.split(/(?<=\.) (?=[A-Z`\d])/)[0] }) })
     ] }),
-    /* @__PURE__ */ jsxs40("div", { class: "row setting-value", children: [
-      value === void 0 ? /* @__PURE__ */ jsx43("span", { class: "muted", title: "The default", children: defaultOf(schema) }) : /* @__PURE__ */ jsx43(Badge, { tone: "info", title: `The default is ${defaultOf(schema)}`, children: textOf(value) }),
-      /* @__PURE__ */ jsx43(ActionButton, { iconOnly: true, small: true, variant: "ghost", action: change(setting) })
+    /* @__PURE__ */ jsxs52("div", { class: "row setting-value", children: [
+      value === void 0 ? /* @__PURE__ */ jsx56("span", { class: "muted", title: "The default", children: defaultOf(schema) }) : /* @__PURE__ */ jsx56(Badge, { tone: "info", title: `The default is ${defaultOf(schema)}`, children: textOf(value) }),
+      /* @__PURE__ */ jsx56(ActionButton, { iconOnly: true, small: true, variant: "ghost", action: change(setting) })
     ] })
   ] });
 }
 function Tables({ schema, document: document2 }) {
   const card = (title, table, has = () => true) => {
     const values = document2.value?.[table] ?? {};
-    return /* @__PURE__ */ jsx43(Card, { title, flush: true, children: /* @__PURE__ */ jsx43("ul", { class: "list", children: Object.entries(schema.properties?.[table]?.properties ?? {}).filter(([key]) => has(key)).map(([key, schema2]) => {
+    return /* @__PURE__ */ jsx56(Card, { title, flush: true, children: /* @__PURE__ */ jsx56("ul", { class: "list", children: Object.entries(schema.properties?.[table]?.properties ?? {}).filter(([key]) => has(key)).map(([key, schema2]) => {
       const label = LABELS[`${table}.${key}`] ?? capitalize(key.replaceAll("_", " "));
-      return /* @__PURE__ */ jsx43(Row, { setting: { table, key, label, schema: schema2, value: values[key] } }, key);
+      return /* @__PURE__ */ jsx56(Row, { setting: { table, key, label, schema: schema2, value: values[key] } }, key);
     }) }) });
   };
-  return /* @__PURE__ */ jsxs40("div", { class: "grid", children: [
-    /* @__PURE__ */ jsxs40("div", { class: "stack", children: [
+  return /* @__PURE__ */ jsxs52("div", { class: "grid", children: [
+    /* @__PURE__ */ jsxs52("div", { class: "stack", children: [
       card("Failover", "ha", (key) => !BALANCING.test(key) && !CONCURRENCY.test(key)),
       card("Load balancing", "ha", (key) => BALANCING.test(key)),
       card("Concurrency", "ha", (key) => CONCURRENCY.test(key))
     ] }),
-    /* @__PURE__ */ jsxs40("div", { class: "stack", children: [
+    /* @__PURE__ */ jsxs52("div", { class: "stack", children: [
       card("Live migration", "migration"),
       card("Memory", "memory"),
       card("History", "history"),
@@ -3993,15 +5464,15 @@ function Tables({ schema, document: document2 }) {
 function General() {
   const schema = useResource("/schemas/cluster");
   const document2 = useDocument(CLUSTER);
-  return /* @__PURE__ */ jsx43(Loaded, { from: schema, children: (schema2) => /* @__PURE__ */ jsx43(Loaded, { from: document2, children: (document3) => /* @__PURE__ */ jsx43(Tables, { schema: schema2, document: document3 }) }) });
+  return /* @__PURE__ */ jsx56(Loaded, { from: schema, children: (schema2) => /* @__PURE__ */ jsx56(Loaded, { from: document2, children: (document3) => /* @__PURE__ */ jsx56(Tables, { schema: schema2, document: document3 }) }) });
 }
 
 // src/screens/settings/notifications.tsx
-import { Bell, Send } from "./lib-lucide-b6ad05b4.js";
+import { Bell, Send } from "./lib-lucide-6e97b767.js";
 
 // src/screens/settings/targets.tsx
-import { Mail, Pencil as Pencil4, Trash2 as Trash24, Webhook } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment30, jsx as jsx44, jsxs as jsxs41 } from "./lib-preact-3d10af82.js";
+import { Mail, Pencil as Pencil7, Trash2 as Trash29, Webhook } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment40, jsx as jsx57, jsxs as jsxs53 } from "./lib-preact-3d10af82.js";
 var EVENTS2 = ["fencing", "task-failed", "degraded"];
 function TargetFields(props) {
   const { form } = props;
@@ -4011,10 +5482,10 @@ function TargetFields(props) {
     placeholder: props.hasSecret ? "Unchanged" : "None",
     ...form.bind("password")
   };
-  return /* @__PURE__ */ jsxs41(Fragment30, { children: [
-    props.taken && /* @__PURE__ */ jsx44(NameField, { taken: props.taken, ...form.bind("name") }),
-    props.kind === "webhooks" ? /* @__PURE__ */ jsxs41(Fragment30, { children: [
-      /* @__PURE__ */ jsx44(
+  return /* @__PURE__ */ jsxs53(Fragment40, { children: [
+    props.taken && /* @__PURE__ */ jsx57(NameField, { taken: props.taken, ...form.bind("name") }),
+    props.kind === "webhooks" ? /* @__PURE__ */ jsxs53(Fragment40, { children: [
+      /* @__PURE__ */ jsx57(
         TextField,
         {
           label: "URL",
@@ -4024,7 +5495,7 @@ function TargetFields(props) {
           ...form.bind("url")
         }
       ),
-      /* @__PURE__ */ jsx44(
+      /* @__PURE__ */ jsx57(
         TextField,
         {
           label: "Secret",
@@ -4032,9 +5503,9 @@ function TargetFields(props) {
           ...secret
         }
       )
-    ] }) : /* @__PURE__ */ jsxs41("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx44(TextField, { label: "SMTP server", required: true, placeholder: "mail.example.org", ...form.bind("server") }),
-      /* @__PURE__ */ jsx44(
+    ] }) : /* @__PURE__ */ jsxs53("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx57(TextField, { label: "SMTP server", required: true, placeholder: "mail.example.org", ...form.bind("server") }),
+      /* @__PURE__ */ jsx57(
         SelectField,
         {
           label: "Encryption",
@@ -4046,12 +5517,12 @@ function TargetFields(props) {
           ...form.bind("security")
         }
       ),
-      /* @__PURE__ */ jsx44(TextField, { label: "Sender", required: true, type: "email", ...form.bind("from") }),
-      /* @__PURE__ */ jsx44(TextField, { label: "Recipients", required: true, placeholder: "Separated by commas", ...form.bind("to") }),
-      /* @__PURE__ */ jsx44(TextField, { label: "SMTP user", placeholder: "The sender", ...form.bind("user") }),
-      /* @__PURE__ */ jsx44(TextField, { label: "SMTP password", ...secret })
+      /* @__PURE__ */ jsx57(TextField, { label: "Sender", required: true, type: "email", ...form.bind("from") }),
+      /* @__PURE__ */ jsx57(TextField, { label: "Recipients", required: true, placeholder: "Separated by commas", ...form.bind("to") }),
+      /* @__PURE__ */ jsx57(TextField, { label: "SMTP user", placeholder: "The sender", ...form.bind("user") }),
+      /* @__PURE__ */ jsx57(TextField, { label: "SMTP password", ...secret })
     ] }),
-    /* @__PURE__ */ jsx44(PickField, { label: "Events to report", options: EVENTS2, ...form.bind("events") })
+    /* @__PURE__ */ jsx57(PickField, { label: "Events to report", options: EVENTS2, ...form.bind("events") })
   ] });
 }
 var targetsIn = (document2) => document2.value?.notifications ?? {};
@@ -4074,10 +5545,10 @@ function setTarget(document2, kind, name) {
     label: name ? "Edit" : kind === "webhooks" ? "Add webhook" : "Add mail",
     title: name && `Edit target ${name}`,
     submit: name && "Save",
-    icon: name ? Pencil4 : kind === "webhooks" ? Webhook : Mail,
+    icon: name ? Pencil7 : kind === "webhooks" ? Webhook : Mail,
     needs: "admin",
     initial: { name: name ?? "", url: url2, server, security, from, to: to.join(", "), user: user2, password: "", events: events2 },
-    form: (form) => /* @__PURE__ */ jsx44(TargetFields, { kind, form, taken, hasSecret: !!stored2.secret }),
+    form: (form) => /* @__PURE__ */ jsx57(TargetFields, { kind, form, taken, hasSecret: !!stored2.secret }),
     valid: (values) => values.events.length > 0 && !taken?.includes(values.name),
     command: (values) => withSecret(!!values.password && secretOf2(values), configSet(CLUSTER, patchOf2(values))),
     run: async (values) => {
@@ -4092,7 +5563,7 @@ function deleteTarget(kind, name) {
   return action({
     label: "Delete",
     title: `Delete target ${name}`,
-    icon: Trash24,
+    icon: Trash29,
     needs: "admin",
     confirm: "Nothing is reported to this target any more.",
     command: () => configSet(CLUSTER, patch),
@@ -4101,7 +5572,7 @@ function deleteTarget(kind, name) {
 }
 
 // src/screens/settings/notifications.tsx
-import { Fragment as Fragment31, jsx as jsx45, jsxs as jsxs42 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment41, jsx as jsx58, jsxs as jsxs54 } from "./lib-preact-3d10af82.js";
 function targetActions(document2, { name, kind }) {
   const table = kind === "mail" ? "mail" : "webhooks";
   return [
@@ -4125,52 +5596,52 @@ var DELIVERIES = [
     title: "Message",
     wrap: true,
     width: "50%",
-    cell: (it) => /* @__PURE__ */ jsxs42(Fragment31, { children: [
+    cell: (it) => /* @__PURE__ */ jsxs54(Fragment41, { children: [
       it.title,
-      /* @__PURE__ */ jsx45("div", { class: "hint error", children: it.state !== "sent" && it.error })
+      /* @__PURE__ */ jsx58("div", { class: "hint error", children: it.state !== "sent" && it.error })
     ] })
   },
-  { title: "State", cell: ({ state }) => /* @__PURE__ */ jsx45(Status, { state, tone: state === "sent" ? "ok" : void 0 }) },
+  { title: "State", cell: ({ state }) => /* @__PURE__ */ jsx58(Status, { state, tone: state === "sent" ? "ok" : void 0 }) },
   { title: "Target", wideOnly: true, cell: (it) => it.target },
   { title: "From", wideOnly: true, cell: (it) => it.node },
   { title: "Attempts", right: true, wideOnly: true, cell: (it) => it.attempts },
-  { title: "Time", right: true, wideOnly: true, cell: (it) => /* @__PURE__ */ jsx45(Time, { unixMs: it.at_unix_ms }) }
+  { title: "Time", right: true, wideOnly: true, cell: (it) => /* @__PURE__ */ jsx58(Time, { unixMs: it.at_unix_ms }) }
 ];
 function Notifications() {
   const resource = useResource("/notifications", { everyMs: 1e4 });
   const document2 = useDocument(CLUSTER).data;
   const deliveries = resource.data?.deliveries ?? [];
   const columns4 = [
-    { title: "Name", cell: (it) => /* @__PURE__ */ jsx45("span", { class: "name", children: it.name }) },
+    { title: "Name", cell: (it) => /* @__PURE__ */ jsx58("span", { class: "name", children: it.name }) },
     { title: "Type", wideOnly: true, cell: (it) => capitalize(it.kind) },
     { title: "Destination", wrap: true, cell: (it) => it.destination },
-    { title: "Events", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx45(Tags, { tags: it.events }) },
+    { title: "Events", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx58(Tags, { tags: it.events }) },
     actionColumn(
       (it) => it.name,
       (it) => targetActions(document2, it)
     )
   ];
-  return /* @__PURE__ */ jsxs42(Fragment31, { children: [
-    /* @__PURE__ */ jsx45(
+  return /* @__PURE__ */ jsxs54(Fragment41, { children: [
+    /* @__PURE__ */ jsx58(
       Card,
       {
         title: "Targets",
         description: "Where fencing, failed tasks and a degraded state are reported.",
         flush: true,
-        actions: document2 && /* @__PURE__ */ jsx45(ActionBar, { actions: [setTarget(document2, "webhooks"), setTarget(document2, "mail")] }),
-        children: /* @__PURE__ */ jsx45(Loaded, { from: resource, children: ({ targets }) => /* @__PURE__ */ jsx45(
+        actions: document2 && /* @__PURE__ */ jsx58(ActionBar, { actions: [setTarget(document2, "webhooks"), setTarget(document2, "mail")] }),
+        children: /* @__PURE__ */ jsx58(Loaded, { from: resource, children: ({ targets }) => /* @__PURE__ */ jsx58(
           Table,
           {
             label: "Targets",
             rows: targets,
             columns: columns4,
             rowKey: (it) => it.name,
-            empty: /* @__PURE__ */ jsx45(Empty, { icon: Bell, title: "Nobody is notified", children: "Add a webhook or mail recipients, to hear of a failure when it happens." })
+            empty: /* @__PURE__ */ jsx58(Empty, { icon: Bell, title: "Nobody is notified", children: "Add a webhook or mail recipients, to hear of a failure when it happens." })
           }
         ) })
       }
     ),
-    deliveries.length > 0 && /* @__PURE__ */ jsx45(Card, { title: "Recent deliveries", flush: true, children: /* @__PURE__ */ jsx45(
+    deliveries.length > 0 && /* @__PURE__ */ jsx58(Card, { title: "Recent deliveries", flush: true, children: /* @__PURE__ */ jsx58(
       Table,
       {
         label: "Recent deliveries",
@@ -4183,11 +5654,11 @@ function Notifications() {
 }
 
 // src/screens/settings/upgrade.tsx
-import { CircleArrowUp } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment32, jsx as jsx46, jsxs as jsxs43 } from "./lib-preact-3d10af82.js";
-var COLUMNS6 = [
-  { title: "Node", cell: (it) => /* @__PURE__ */ jsx46("span", { class: "name", children: it.name }) },
-  { title: "State", cell: (it) => /* @__PURE__ */ jsx46(Status, { state: it.online ? "online" : "offline" }) },
+import { CircleArrowUp } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment42, jsx as jsx59, jsxs as jsxs55 } from "./lib-preact-3d10af82.js";
+var COLUMNS9 = [
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx59("span", { class: "name", children: it.name }) },
+  { title: "State", cell: (it) => /* @__PURE__ */ jsx59(Status, { state: it.online ? "online" : "offline" }) },
   { title: "Version", cell: (it) => it.version || "Unknown" },
   { title: "Highest level", right: true, cell: (it) => it.max_level }
 ];
@@ -4203,33 +5674,33 @@ var finish = ({ level, max_level }) => action({
 });
 function Upgrade() {
   const resource = useResource("/cluster/upgrade", { everyMs: 15e3 });
-  return /* @__PURE__ */ jsx46(Loaded, { from: resource, children: (status) => /* @__PURE__ */ jsxs43(Fragment32, { children: [
-    /* @__PURE__ */ jsxs43(
+  return /* @__PURE__ */ jsx59(Loaded, { from: resource, children: (status) => /* @__PURE__ */ jsxs55(Fragment42, { children: [
+    /* @__PURE__ */ jsxs55(
       Notice,
       {
         tone: status.nodes.every((node) => node.max_level === status.level) ? "ok" : "info",
         title: `The cluster is at feature level ${status.level}`,
         children: [
           "Next step: ",
-          /* @__PURE__ */ jsx46(Prose, { text: status.next_step })
+          /* @__PURE__ */ jsx59(Prose, { text: status.next_step })
         ]
       }
     ),
-    /* @__PURE__ */ jsx46(
+    /* @__PURE__ */ jsx59(
       Card,
       {
         title: "Releases",
         description: "Upgrade one node at a time: drain it, install the new package, and resume it.",
         flush: true,
-        actions: /* @__PURE__ */ jsx46(ActionBar, { actions: [finish(status)] }),
-        children: /* @__PURE__ */ jsx46(Table, { label: "Releases", rows: status.nodes, columns: COLUMNS6, rowKey: (it) => it.name })
+        actions: /* @__PURE__ */ jsx59(ActionBar, { actions: [finish(status)] }),
+        children: /* @__PURE__ */ jsx59(Table, { label: "Releases", rows: status.nodes, columns: COLUMNS9, rowKey: (it) => it.name })
       }
     )
   ] }) });
 }
 
 // src/screens/settings/page.tsx
-import { Fragment as Fragment33, jsx as jsx47, jsxs as jsxs44 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment43, jsx as jsx60, jsxs as jsxs56 } from "./lib-preact-3d10af82.js";
 var actions = () => [
   editDocument(CLUSTER, { needs: "admin", label: "Edit cluster.toml" }),
   action({
@@ -4240,9 +5711,9 @@ var actions = () => [
     description: "Fence agents, pools, realms and notifications refer to a secret by name. It cannot be read back.",
     confirm: "If a secret has this name already, its value is replaced and lost.",
     initial: { name: "", value: "" },
-    form: (form) => /* @__PURE__ */ jsxs44(Fragment33, { children: [
-      /* @__PURE__ */ jsx47(NameField, { ...form.bind("name") }),
-      /* @__PURE__ */ jsx47(TextField, { label: "Value", required: true, type: "password", autocomplete: "new-password", ...form.bind("value") })
+    form: (form) => /* @__PURE__ */ jsxs56(Fragment43, { children: [
+      /* @__PURE__ */ jsx60(NameField, { ...form.bind("name") }),
+      /* @__PURE__ */ jsx60(TextField, { label: "Value", required: true, type: "password", autocomplete: "new-password", ...form.bind("value") })
     ] }),
     command: ({ name }) => clusterctl("node", "secret", "set", name || "NAME"),
     run: ({ name, value }) => storeSecret(name, value)
@@ -4255,7 +5726,7 @@ var actions = () => [
     description: "Checks that all nodes have identical copies of the configuration.",
     command: () => clusterctl("cluster", "verify"),
     run: () => api.post("/cluster/verify"),
-    result: ({ summary, members }) => /* @__PURE__ */ jsx47(Notice, { tone: members.every(({ outcome }) => outcome === "same") ? "ok" : "warn", title: capitalize(summary), children: members.map(({ node, outcome, detail }) => /* @__PURE__ */ jsxs44("p", { children: [
+    result: ({ summary, members }) => /* @__PURE__ */ jsx60(Notice, { tone: members.every(({ outcome }) => outcome === "same") ? "ok" : "warn", title: capitalize(summary), children: members.map(({ node, outcome, detail }) => /* @__PURE__ */ jsxs56("p", { children: [
       node,
       ": ",
       detail || outcome
@@ -4264,11 +5735,11 @@ var actions = () => [
   action({
     label: "Delete a secret",
     submit: "Delete",
-    icon: Trash25,
+    icon: Trash210,
     needs: "Nodes.DeleteSecret",
     confirm: "Its value is lost for good.",
     initial: { name: "" },
-    form: (form) => /* @__PURE__ */ jsx47(NameField, { ...form.bind("name") }),
+    form: (form) => /* @__PURE__ */ jsx60(NameField, { ...form.bind("name") }),
     command: ({ name }) => clusterctl("node", "secret", "delete", name || "NAME"),
     run: ({ name }) => api.delete(url`/secrets/${name}`)
   })
@@ -4281,16 +5752,16 @@ function SettingsPage({ tab = "" }) {
     { id: "upgrade", label: "Upgrade", View: Upgrade }
   ].map((it) => ({ ...it, href: `/settings${it.id && `/${it.id}`}` }));
   const { id, View } = tabs.find((it) => it.id === tab) ?? { id: "", View: General };
-  return /* @__PURE__ */ jsxs44(Fragment33, { children: [
-    /* @__PURE__ */ jsx47(PageHeader, { title: "Settings", description: "For the whole cluster. Changes take effect at once.", children: /* @__PURE__ */ jsx47(ActionBar, { actions: actions() }) }),
-    /* @__PURE__ */ jsx47(Tabs, { current: id, tabs }),
-    /* @__PURE__ */ jsx47(View, {})
+  return /* @__PURE__ */ jsxs56(Fragment43, { children: [
+    /* @__PURE__ */ jsx60(PageHeader, { title: "Settings", description: "For the whole cluster. Changes take effect at once.", children: /* @__PURE__ */ jsx60(ActionBar, { actions: actions() }) }),
+    /* @__PURE__ */ jsx60(Tabs, { current: id, tabs }),
+    /* @__PURE__ */ jsx60(View, {})
   ] });
 }
 
 // src/screens/storage/create.tsx
-import { Plus as Plus5 } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment34, jsx as jsx48, jsxs as jsxs45 } from "./lib-preact-3d10af82.js";
+import { Plus as Plus9 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment44, jsx as jsx61, jsxs as jsxs57 } from "./lib-preact-3d10af82.js";
 var required = (key, label, placeholder) => ({
   key,
   label,
@@ -4303,7 +5774,7 @@ var advanced = (key, label, placeholder) => ({
   placeholder,
   advanced: true
 });
-var KINDS4 = {
+var KINDS6 = {
   replicated: {
     label: "Replicated",
     hint: "Two synchronous copies of each disk, on the nodes' own disks.",
@@ -4371,7 +5842,7 @@ var ISCSI = [
 ];
 var DEVICE = [required("device", "Device", "/dev/disk/by-id/\u2026")];
 var settingsOf = ({ kind, iscsi }) => [
-  ...KINDS4[kind]?.settings ?? [],
+  ...KINDS6[kind]?.settings ?? [],
   ...kind === "lvm" ? iscsi ? ISCSI : DEVICE : []
 ];
 var isDirectory = ({ kind }) => kind.endsWith("-dir");
@@ -4384,7 +5855,7 @@ function PoolFields({ form }) {
   const { values } = form;
   const taken = usePools().data?.pools.map((pool) => pool.name);
   const nodes = useNodes().data?.nodes.map((node) => node.name) ?? [];
-  const fields = (wanted) => settingsOf(values).filter((setting) => !!setting.advanced === wanted).map(({ key, ...setting }) => /* @__PURE__ */ jsx48(
+  const fields = (wanted) => settingsOf(values).filter((setting) => !!setting.advanced === wanted).map(({ key, ...setting }) => /* @__PURE__ */ jsx61(
     TextField,
     {
       ...setting,
@@ -4394,18 +5865,18 @@ function PoolFields({ form }) {
     key
   ));
   const replicated = values.kind === "replicated";
-  return /* @__PURE__ */ jsxs45(Fragment34, { children: [
-    /* @__PURE__ */ jsx48(NameField, { taken, ...form.bind("name") }),
-    /* @__PURE__ */ jsx48(
+  return /* @__PURE__ */ jsxs57(Fragment44, { children: [
+    /* @__PURE__ */ jsx61(NameField, { taken, ...form.bind("name") }),
+    /* @__PURE__ */ jsx61(
       SelectField,
       {
         label: "Type",
-        hint: KINDS4[values.kind]?.hint,
-        options: Object.entries(KINDS4).map(([value, kind]) => ({ value, label: kind?.label ?? value })),
+        hint: KINDS6[values.kind]?.hint,
+        options: Object.entries(KINDS6).map(([value, kind]) => ({ value, label: kind?.label ?? value })),
         ...form.bind("kind")
       }
     ),
-    values.kind === "lvm" && /* @__PURE__ */ jsx48(
+    values.kind === "lvm" && /* @__PURE__ */ jsx61(
       Segmented,
       {
         label: "Connection",
@@ -4414,7 +5885,7 @@ function PoolFields({ form }) {
         onChange: (how) => form.set({ iscsi: how === "iSCSI" })
       }
     ),
-    replicated ? /* @__PURE__ */ jsx48(
+    replicated ? /* @__PURE__ */ jsx61(
       PickField,
       {
         label: "Nodes that keep copies",
@@ -4422,9 +5893,9 @@ function PoolFields({ form }) {
         options: nodes,
         ...form.bind("nodes")
       }
-    ) : /* @__PURE__ */ jsxs45("div", { class: "grid pairs", children: [
+    ) : /* @__PURE__ */ jsxs57("div", { class: "grid pairs", children: [
       fields(false),
-      takesSecret(values) && /* @__PURE__ */ jsx48(
+      takesSecret(values) && /* @__PURE__ */ jsx61(
         TextField,
         {
           label: values.kind === "rbd" ? "Ceph key" : "CHAP password",
@@ -4434,10 +5905,10 @@ function PoolFields({ form }) {
         }
       )
     ] }),
-    isDirectory(values) && /* @__PURE__ */ jsx48(CheckField, { label: "Create the directory if it is missing", ...form.bind("create") }),
-    fields(true).length > 0 && /* @__PURE__ */ jsxs45(Advanced, { children: [
-      /* @__PURE__ */ jsx48("div", { class: "grid pairs", children: fields(true) }),
-      replicated && /* @__PURE__ */ jsx48(
+    isDirectory(values) && /* @__PURE__ */ jsx61(CheckField, { label: "Create the directory if it is missing", ...form.bind("create") }),
+    fields(true).length > 0 && /* @__PURE__ */ jsxs57(Advanced, { children: [
+      /* @__PURE__ */ jsx61("div", { class: "grid pairs", children: fields(true) }),
+      replicated && /* @__PURE__ */ jsx61(
         CheckField,
         {
           label: "Encrypt the replication",
@@ -4450,7 +5921,7 @@ function PoolFields({ form }) {
 }
 var createPool = () => action({
   label: "Create pool",
-  icon: Plus5,
+  icon: Plus9,
   needs: "Storage.CreatePool",
   initial: {
     name: "",
@@ -4462,7 +5933,7 @@ var createPool = () => action({
     encrypt: true,
     create: false
   },
-  form: (form) => /* @__PURE__ */ jsx48(PoolFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx61(PoolFields, { form }),
   command: (values) => clusterctl(
     ["storage", "create", values.name || "NAME", "--kind", values.kind],
     given(values).map(([key, text]) => option(`--${key.replaceAll("_", "-")}`, text)),
@@ -4490,7 +5961,7 @@ var createPool = () => action({
 
 // src/screens/storage/import.tsx
 import { signal as signal9 } from "./lib-preact-3d10af82.js";
-import { CloudDownload, Upload } from "./lib-lucide-b6ad05b4.js";
+import { CloudDownload, Upload } from "./lib-lucide-6e97b767.js";
 
 // src/api/transfer.ts
 var PIECE_BYTES = 512 * 1024;
@@ -4532,7 +6003,7 @@ function transfer(path, header, options3 = {}) {
 }
 
 // src/screens/storage/import.tsx
-import { Fragment as Fragment35, jsx as jsx49, jsxs as jsxs46 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment45, jsx as jsx62, jsxs as jsxs58 } from "./lib-preact-3d10af82.js";
 var IMAGE_KINDS = {
   disk: "Raw disk",
   qcow2: "qcow2 disk",
@@ -4546,9 +6017,9 @@ function ImportFields({ form, progress }) {
   const pools = usePools().data?.pools ?? [];
   const catalogue = useResource(source !== "File" && "/catalogue").data?.images ?? [];
   const now2 = progress.value;
-  return /* @__PURE__ */ jsxs46(Fragment35, { children: [
-    source !== "File" && /* @__PURE__ */ jsx49(Segmented, { label: "Source", options: ["Catalogue", "URL"], ...form.bind("source") }),
-    source === "File" && /* @__PURE__ */ jsx49(Field, { label: "File", required: true, hint: "A disk image or an ISO, also compressed. Disks are converted to raw.", children: (control) => /* @__PURE__ */ jsx49(
+  return /* @__PURE__ */ jsxs58(Fragment45, { children: [
+    source !== "File" && /* @__PURE__ */ jsx62(Segmented, { label: "Source", options: ["Catalogue", "URL"], ...form.bind("source") }),
+    source === "File" && /* @__PURE__ */ jsx62(Field, { label: "File", required: true, hint: "A disk image or an ISO, also compressed. Disks are converted to raw.", children: (control) => /* @__PURE__ */ jsx62(
       "input",
       {
         ...control,
@@ -4557,7 +6028,7 @@ function ImportFields({ form, progress }) {
         onChange: (event) => form.set({ file: event.currentTarget.files?.[0] })
       }
     ) }),
-    source === "Catalogue" && /* @__PURE__ */ jsx49(
+    source === "Catalogue" && /* @__PURE__ */ jsx62(
       SelectField,
       {
         label: "Cloud image",
@@ -4570,7 +6041,7 @@ function ImportFields({ form, progress }) {
         ...form.bind("listed")
       }
     ),
-    source === "URL" && /* @__PURE__ */ jsx49(
+    source === "URL" && /* @__PURE__ */ jsx62(
       TextField,
       {
         label: "URL",
@@ -4581,8 +6052,8 @@ function ImportFields({ form, progress }) {
         ...form.bind("url")
       }
     ),
-    /* @__PURE__ */ jsxs46("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx49(
+    /* @__PURE__ */ jsxs58("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx62(
         SelectField,
         {
           label: "Pool",
@@ -4591,10 +6062,10 @@ function ImportFields({ form, progress }) {
           ...form.bind("pool")
         }
       ),
-      /* @__PURE__ */ jsx49(TextField, { label: "Name", placeholder: "As the source", ...form.bind("name") })
+      /* @__PURE__ */ jsx62(TextField, { label: "Name", placeholder: "As the source", ...form.bind("name") })
     ] }),
-    /* @__PURE__ */ jsxs46(Advanced, { children: [
-      /* @__PURE__ */ jsx49(
+    /* @__PURE__ */ jsxs58(Advanced, { children: [
+      /* @__PURE__ */ jsx62(
         SelectField,
         {
           label: "Type",
@@ -4605,7 +6076,7 @@ function ImportFields({ form, progress }) {
           ...form.bind("kind")
         }
       ),
-      /* @__PURE__ */ jsx49(
+      /* @__PURE__ */ jsx62(
         TextField,
         {
           label: "Expected SHA-256",
@@ -4615,15 +6086,15 @@ function ImportFields({ form, progress }) {
         }
       )
     ] }),
-    now2 && /* @__PURE__ */ jsxs46("div", { class: "field", children: [
-      /* @__PURE__ */ jsxs46("span", { class: "hint", children: [
+    now2 && /* @__PURE__ */ jsxs58("div", { class: "field", children: [
+      /* @__PURE__ */ jsxs58("span", { class: "hint", children: [
         capitalize(now2.step),
         ": ",
         bytes(now2.done_bytes),
         !!now2.total_bytes && ` of ${bytes(now2.total_bytes)}`,
         ". Closing this dialog cancels the import."
       ] }),
-      /* @__PURE__ */ jsx49(Progress, { label: "Import", done: now2.done_bytes, total: now2.total_bytes ?? 0 })
+      /* @__PURE__ */ jsx62(Progress, { label: "Import", done: now2.done_bytes, total: now2.total_bytes ?? 0 })
     ] })
   ] });
 }
@@ -4636,7 +6107,7 @@ function importImage(upload, pool) {
     icon: upload ? Upload : CloudDownload,
     needs: "Imports.ImportImage",
     initial: { source: upload ? "File" : "Catalogue", listed: "", url: "", pool, name: "", kind: "", sha256: "" },
-    form: (form) => /* @__PURE__ */ jsx49(ImportFields, { form, progress }),
+    form: (form) => /* @__PURE__ */ jsx62(ImportFields, { form, progress }),
     command: (values) => clusterctl(
       ["image", "import", sourceOf(values).replace(/^-/, "./-") || values.source.toUpperCase()],
       ["--pool", values.pool || "POOL", option("--name", values.name), option("--kind", values.kind)],
@@ -4657,18 +6128,18 @@ function importImage(upload, pool) {
 var importActions = (pool = "") => [importImage(true, pool), importImage(false, pool)];
 
 // src/screens/storage/pools.tsx
-import { HardDrive, Trash2 as Trash27 } from "./lib-lucide-b6ad05b4.js";
+import { HardDrive, Trash2 as Trash212 } from "./lib-lucide-6e97b767.js";
 
 // src/screens/storage/copies.tsx
-import { ArrowRightLeft, GitCompare as GitCompare2, TriangleAlert as TriangleAlert2 } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment36, jsx as jsx50, jsxs as jsxs47 } from "./lib-preact-3d10af82.js";
+import { ArrowRightLeft as ArrowRightLeft2, GitCompare as GitCompare2, TriangleAlert as TriangleAlert2 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment46, jsx as jsx63, jsxs as jsxs59 } from "./lib-preact-3d10af82.js";
 var TONES3 = { "in-sync": "ok", syncing: "info" };
 function Loss2({ image, node }) {
   const { answer, error } = useDryRun(
     node,
     (signal11) => api.post("/disks/use-stale-copy", { image, node }, { signal: signal11 })
   );
-  return answer ? /* @__PURE__ */ jsx50(Notice, { tone: "danger", children: capitalize(answer.loss) }) : /* @__PURE__ */ jsx50(ErrorNotice, { error });
+  return answer ? /* @__PURE__ */ jsx63(Notice, { tone: "danger", children: capitalize(answer.loss) }) : /* @__PURE__ */ jsx63(ErrorNotice, { error });
 }
 function diskActions({ image, copies, state }, nodes) {
   const others = nodes.filter((node) => !copies.some((copy) => copy.node === node));
@@ -4685,12 +6156,12 @@ function diskActions({ image, copies, state }, nodes) {
     action({
       label: "Move a copy",
       title: `Move a copy of ${image}`,
-      icon: ArrowRightLeft,
+      icon: ArrowRightLeft2,
       needs: "Volumes.MoveCopy",
       when: others.length > 0,
       description: "The copy on the VM's node stays. The disk has only that copy until the new one is in sync.",
       initial: { node: others[0] ?? "" },
-      form: (form) => /* @__PURE__ */ jsx50(SelectField, { label: "To node", options: others, ...form.bind("node") }),
+      form: (form) => /* @__PURE__ */ jsx63(SelectField, { label: "To node", options: others, ...form.bind("node") }),
       follow: true,
       command: ({ node }) => clusterctl("storage", "copy", "move", image, node),
       run: ({ node }) => api.post("/disks/move-copy", { image, node })
@@ -4702,7 +6173,7 @@ function diskActions({ image, copies, state }, nodes) {
         needs: "Volumes.UseStaleCopy",
         confirm: "All writes that this copy lacks are lost for good, even if the other node returns.",
         confirmName: image,
-        form: () => /* @__PURE__ */ jsx50(Loss2, { image, node }),
+        form: () => /* @__PURE__ */ jsx63(Loss2, { image, node }),
         command: () => clusterctl("storage", "copy", "use-stale", image, node, "--accept-data-loss"),
         run: () => api.post("/disks/use-stale-copy", { image, node, accept_data_loss: true })
       })
@@ -4713,43 +6184,43 @@ var copyText = ({ node, state, progress_percent: done, problem }) => `${node}: $
 function Copies({ pool }) {
   const nodes = pool.nodes.filter((node) => !node.unavailable).map(({ node }) => node);
   const columns4 = [
-    { title: "Disk", sort: (disk) => disk.image, cell: (disk) => /* @__PURE__ */ jsx50("span", { class: "name", children: disk.image }) },
-    { title: "VM", wideOnly: true, cell: ({ vm }) => vm ? /* @__PURE__ */ jsx50("a", { href: url`/vms/${vm}`, children: vm }) : "\u2013" },
+    { title: "Disk", sort: (disk) => disk.image, cell: (disk) => /* @__PURE__ */ jsx63("span", { class: "name", children: disk.image }) },
+    { title: "VM", wideOnly: true, cell: ({ vm }) => vm ? /* @__PURE__ */ jsx63("a", { href: url`/vms/${vm}`, children: vm }) : "\u2013" },
     {
       title: "State",
       sort: (disk) => disk.state,
-      cell: ({ state }) => /* @__PURE__ */ jsx50(Status, { state, tone: TONES3[state], label: capitalize(state.replace("-", " ")) })
+      cell: ({ state }) => /* @__PURE__ */ jsx63(Status, { state, tone: TONES3[state], label: capitalize(state.replace("-", " ")) })
     },
     {
       title: "Copies",
       wrap: true,
       wideOnly: true,
-      cell: (disk) => /* @__PURE__ */ jsxs47(Fragment36, { children: [
+      cell: (disk) => /* @__PURE__ */ jsxs59(Fragment46, { children: [
         disk.copies.map(copyText).join(" \xB7 "),
-        /* @__PURE__ */ jsx50("div", { class: "hint", children: capitalize(disk.risk) })
+        /* @__PURE__ */ jsx63("div", { class: "hint", children: capitalize(disk.risk) })
       ] })
     },
     {
       title: "Compared",
       right: true,
       wideOnly: true,
-      cell: ({ verified_unix_ms: at }) => at ? /* @__PURE__ */ jsx50(Time, { unixMs: at }) : "Never"
+      cell: ({ verified_unix_ms: at }) => at ? /* @__PURE__ */ jsx63(Time, { unixMs: at }) : "Never"
     },
     actionColumn(
       (disk) => disk.image,
       (disk) => diskActions(disk, nodes)
     )
   ];
-  return /* @__PURE__ */ jsx50(Card, { title: "Replicated disks", flush: true, children: /* @__PURE__ */ jsx50(Table, { label: "Replicated disks", rows: pool.disks, columns: columns4, rowKey: (disk) => disk.image, sortBy: "Disk" }) });
+  return /* @__PURE__ */ jsx63(Card, { title: "Replicated disks", flush: true, children: /* @__PURE__ */ jsx63(Table, { label: "Replicated disks", rows: pool.disks, columns: columns4, rowKey: (disk) => disk.image, sortBy: "Disk" }) });
 }
 
 // src/screens/storage/images.tsx
-import { Disc3, Trash2 as Trash26 } from "./lib-lucide-b6ad05b4.js";
-import { jsx as jsx51 } from "./lib-preact-3d10af82.js";
+import { Disc3, Trash2 as Trash211 } from "./lib-lucide-6e97b767.js";
+import { jsx as jsx64 } from "./lib-preact-3d10af82.js";
 var deleteImage = ({ pool, name }) => action({
   label: "Delete",
   title: `Delete ${pool}/${name}`,
-  icon: Trash26,
+  icon: Trash211,
   needs: "Storage.DeleteImage",
   description: "An image that a VM uses cannot be deleted.",
   confirm: "The file and its data are deleted permanently.",
@@ -4758,13 +6229,13 @@ var deleteImage = ({ pool, name }) => action({
   run: () => api.delete(url`/pools/${pool}/images/${name}`)
 });
 var kindOf = (image) => IMAGE_KINDS[image.kind] ?? "Unknown";
-var COLUMNS7 = [
-  { title: "Name", sort: (image) => image.name, cell: (image) => /* @__PURE__ */ jsx51("span", { class: "name", children: image.name }) },
+var COLUMNS10 = [
+  { title: "Name", sort: (image) => image.name, cell: (image) => /* @__PURE__ */ jsx64("span", { class: "name", children: image.name }) },
   { title: "Type", wideOnly: true, sort: kindOf, cell: kindOf },
   {
     title: "SHA-256",
     wideOnly: true,
-    cell: ({ sha256 }) => /* @__PURE__ */ jsx51("span", { class: "mono muted", title: sha256, children: sha256.slice(0, 16) || "\u2013" })
+    cell: ({ sha256 }) => /* @__PURE__ */ jsx64("span", { class: "mono muted", title: sha256, children: sha256.slice(0, 16) || "\u2013" })
   },
   {
     title: "Size",
@@ -4781,26 +6252,26 @@ var COLUMNS7 = [
 function Images({ pool }) {
   const resource = useResource(url`/images?pool=${pool}`, { everyMs: 3e4 });
   const text = query("q").trim().toLowerCase();
-  return /* @__PURE__ */ jsx51(
+  return /* @__PURE__ */ jsx64(
     Card,
     {
       title: "Images and disks",
       flush: true,
-      actions: /* @__PURE__ */ jsx51(SearchBox, { label: "Filter images", value: query("q"), onChange: (to) => setQuery("q", to) }),
-      children: /* @__PURE__ */ jsx51(Loaded, { from: resource, children: ({ images }) => /* @__PURE__ */ jsx51(
+      actions: /* @__PURE__ */ jsx64(SearchBox, { label: "Filter images", value: query("q"), onChange: (to) => setQuery("q", to) }),
+      children: /* @__PURE__ */ jsx64(Loaded, { from: resource, children: ({ images }) => /* @__PURE__ */ jsx64(
         Table,
         {
           label: "Images",
           rows: images.filter((image) => `${image.name} ${kindOf(image)}`.toLowerCase().includes(text)),
-          columns: COLUMNS7,
+          columns: COLUMNS10,
           rowKey: (image) => image.name,
           sortBy: "Name",
-          empty: images.length > 0 ? /* @__PURE__ */ jsx51(Empty, { icon: Disc3, title: "No image matches" }) : /* @__PURE__ */ jsx51(
+          empty: images.length > 0 ? /* @__PURE__ */ jsx64(Empty, { icon: Disc3, title: "No image matches" }) : /* @__PURE__ */ jsx64(
             Empty,
             {
               icon: Disc3,
               title: "This pool is empty",
-              action: importActions(pool).slice(1).map((download2) => /* @__PURE__ */ jsx51(ActionButton, { action: { ...download2, label: "Browse the catalogue" } })),
+              action: importActions(pool).slice(1).map((download2) => /* @__PURE__ */ jsx64(ActionButton, { action: { ...download2, label: "Browse the catalogue" } })),
               children: "Cloud images, ISOs and the disks of VMs appear here."
             }
           )
@@ -4811,12 +6282,12 @@ function Images({ pool }) {
 }
 
 // src/screens/storage/pools.tsx
-import { Fragment as Fragment37, jsx as jsx52, jsxs as jsxs48 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment47, jsx as jsx65, jsxs as jsxs60 } from "./lib-preact-3d10af82.js";
 var editPools = () => editDocument("storage.toml", { needs: "admin" });
 var deletePool = (name) => action({
   label: "Delete pool",
   title: `Delete pool ${name}`,
-  icon: Trash27,
+  icon: Trash212,
   needs: "Storage.DeletePool",
   description: "A pool that a VM uses cannot be deleted, and a replicated pool must be empty.",
   confirm: "The cluster stops using the pool. Its files stay where they are.",
@@ -4826,26 +6297,26 @@ var deletePool = (name) => action({
 });
 function Space({ label, of }) {
   const { capacity_bytes: capacity, free_bytes: free = 0 } = of;
-  if (!capacity) return /* @__PURE__ */ jsx52(Fragment37, { children: "\u2013" });
+  if (!capacity) return /* @__PURE__ */ jsx65(Fragment47, { children: "\u2013" });
   const used = capacity - free;
-  return /* @__PURE__ */ jsx52(Meter, { label, value: used, max: capacity, text: `${bytes(used)} of ${bytes(capacity)}` });
+  return /* @__PURE__ */ jsx65(Meter, { label, value: used, max: capacity, text: `${bytes(used)} of ${bytes(capacity)}` });
 }
-var Availability = ({ unavailable }) => /* @__PURE__ */ jsx52("span", { title: unavailable, children: /* @__PURE__ */ jsx52(Status, { state: unavailable ? "unavailable" : "available" }) });
+var Availability = ({ unavailable }) => /* @__PURE__ */ jsx65("span", { title: unavailable, children: /* @__PURE__ */ jsx65(Status, { state: unavailable ? "unavailable" : "available" }) });
 function locationOf(pool) {
   if (pool.server) return `${pool.server}:${pool.export}`;
   return pool.ceph_pool || [pool.vg, pool.thin_pool].filter(Boolean).join("/") || pool.path;
 }
-var kindOf2 = ({ kind }) => KINDS4[kind]?.label ?? kind;
+var kindOf2 = ({ kind }) => KINDS6[kind]?.label ?? kind;
 var POOLS = [
   {
     title: "Pool",
     sort: (pool) => pool.name,
-    cell: ({ name }) => /* @__PURE__ */ jsx52("a", { class: "name", href: url`/storage/${name}`, children: name })
+    cell: ({ name }) => /* @__PURE__ */ jsx65("a", { class: "name", href: url`/storage/${name}`, children: name })
   },
-  { title: "State", cell: (pool) => /* @__PURE__ */ jsx52(Availability, { ...pool }) },
+  { title: "State", cell: (pool) => /* @__PURE__ */ jsx65(Availability, { ...pool }) },
   { title: "Type", wideOnly: true, sort: kindOf2, cell: kindOf2 },
-  { title: "Location", wideOnly: true, wrap: true, cell: (pool) => /* @__PURE__ */ jsx52("span", { class: "mono", children: locationOf(pool) }) },
-  { title: "Used", wideOnly: true, width: "28%", cell: (pool) => /* @__PURE__ */ jsx52(Space, { label: `Use of ${pool.name}`, of: pool }) },
+  { title: "Location", wideOnly: true, wrap: true, cell: (pool) => /* @__PURE__ */ jsx65("span", { class: "mono", children: locationOf(pool) }) },
+  { title: "Used", wideOnly: true, width: "28%", cell: (pool) => /* @__PURE__ */ jsx65(Space, { label: `Use of ${pool.name}`, of: pool }) },
   {
     title: "Free",
     right: true,
@@ -4860,13 +6331,13 @@ var POOLS = [
 function PoolList() {
   const resource = usePools();
   const [only, second] = resource.data?.pools ?? [];
-  return /* @__PURE__ */ jsxs48(Fragment37, { children: [
-    /* @__PURE__ */ jsx52(
+  return /* @__PURE__ */ jsxs60(Fragment47, { children: [
+    /* @__PURE__ */ jsx65(
       PageHeader,
       {
         title: "Storage",
         description: `Pools hold disks, cloud images and ISOs. The figures are those that ${session.value?.node ?? "this node"} sees.`,
-        children: /* @__PURE__ */ jsx52(
+        children: /* @__PURE__ */ jsx65(
           ActionBar,
           {
             primary: true,
@@ -4876,7 +6347,7 @@ function PoolList() {
         )
       }
     ),
-    /* @__PURE__ */ jsx52(Card, { flush: true, children: /* @__PURE__ */ jsx52(Loaded, { from: resource, children: ({ pools }) => /* @__PURE__ */ jsx52(
+    /* @__PURE__ */ jsx65(Card, { flush: true, children: /* @__PURE__ */ jsx65(Loaded, { from: resource, children: ({ pools }) => /* @__PURE__ */ jsx65(
       Table,
       {
         label: "Pools",
@@ -4885,7 +6356,7 @@ function PoolList() {
         rowKey: (pool) => pool.name,
         href: (pool) => url`/storage/${pool.name}`,
         sortBy: "Pool",
-        empty: /* @__PURE__ */ jsx52(Empty, { icon: HardDrive, title: "No pools yet", children: "VMs need a pool for their disks. A replicated pool needs only the nodes' own disks." })
+        empty: /* @__PURE__ */ jsx65(Empty, { icon: HardDrive, title: "No pools yet", children: "VMs need a pool for their disks. A replicated pool needs only the nodes' own disks." })
       }
     ) }) })
   ] });
@@ -4893,66 +6364,66 @@ function PoolList() {
 var NODES2 = [
   {
     title: "Node",
-    cell: ({ node }) => /* @__PURE__ */ jsx52("a", { class: "name", href: url`/nodes/${node}`, children: node })
+    cell: ({ node }) => /* @__PURE__ */ jsx65("a", { class: "name", href: url`/nodes/${node}`, children: node })
   },
-  { title: "State", cell: (node) => /* @__PURE__ */ jsx52(Availability, { ...node }) },
+  { title: "State", cell: (node) => /* @__PURE__ */ jsx65(Availability, { ...node }) },
   {
     title: "Used",
     wrap: true,
     width: "60%",
-    cell: (node) => capitalize(node.unavailable) || /* @__PURE__ */ jsx52(Space, { label: `Use on ${node.node}`, of: node })
+    cell: (node) => capitalize(node.unavailable) || /* @__PURE__ */ jsx65(Space, { label: `Use on ${node.node}`, of: node })
   }
 ];
 function PoolPage({ name }) {
   const resource = useResource(url`/pools/${name}`, { everyMs: 1e4 });
   const pool = resource.data;
-  return /* @__PURE__ */ jsxs48(Fragment37, { children: [
-    /* @__PURE__ */ jsx52(
+  return /* @__PURE__ */ jsxs60(Fragment47, { children: [
+    /* @__PURE__ */ jsx65(
       PageHeader,
       {
         title: name,
         back: { label: "Storage", href: "/storage" },
-        badges: pool && /* @__PURE__ */ jsx52(Badge, { children: kindOf2(pool) }),
-        description: pool && KINDS4[pool.kind]?.hint,
-        children: pool && /* @__PURE__ */ jsx52(ActionBar, { primary: true, actions: [...importActions(name), editPools(), deletePool(name)] })
+        badges: pool && /* @__PURE__ */ jsx65(Badge, { children: kindOf2(pool) }),
+        description: pool && KINDS6[pool.kind]?.hint,
+        children: pool && /* @__PURE__ */ jsx65(ActionBar, { primary: true, actions: [...importActions(name), editPools(), deletePool(name)] })
       }
     ),
-    /* @__PURE__ */ jsx52(Loaded, { from: resource, children: (pool2) => /* @__PURE__ */ jsxs48(Fragment37, { children: [
-      /* @__PURE__ */ jsxs48("div", { class: "split", children: [
-        /* @__PURE__ */ jsx52(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx52(Table, { label: "Nodes", rows: pool2.nodes, columns: NODES2, rowKey: ({ node }) => node }) }),
-        /* @__PURE__ */ jsx52(Card, { title: "Settings", children: /* @__PURE__ */ jsx52(
+    /* @__PURE__ */ jsx65(Loaded, { from: resource, children: (pool2) => /* @__PURE__ */ jsxs60(Fragment47, { children: [
+      /* @__PURE__ */ jsxs60("div", { class: "split", children: [
+        /* @__PURE__ */ jsx65(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx65(Table, { label: "Nodes", rows: pool2.nodes, columns: NODES2, rowKey: ({ node }) => node }) }),
+        /* @__PURE__ */ jsx65(Card, { title: "Settings", children: /* @__PURE__ */ jsx65(
           Facts,
           {
             items: [
               ["Type", kindOf2(pool2)],
-              ["HA VMs", KINDS4[pool2.kind]?.shared ? "Possible" : "Not possible"],
+              ["HA VMs", KINDS6[pool2.kind]?.shared ? "Possible" : "Not possible"],
               ...Object.entries(pool2.settings).filter(([key]) => key !== "kind").map(([key, value]) => [capitalize(key.replaceAll("_", " ")), value])
             ]
           }
         ) })
       ] }),
-      pool2.disks.length > 0 && /* @__PURE__ */ jsx52(Copies, { pool: pool2 }),
-      /* @__PURE__ */ jsx52(Images, { pool: name })
+      pool2.disks.length > 0 && /* @__PURE__ */ jsx65(Copies, { pool: pool2 }),
+      /* @__PURE__ */ jsx65(Images, { pool: name })
     ] }) })
   ] });
 }
 
 // src/screens/overview/capacity.tsx
-import { Cpu as Cpu2, HardDrive as HardDrive2, MemoryStick as MemoryStick2, Monitor as Monitor2 } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment38, jsx as jsx53, jsxs as jsxs49 } from "./lib-preact-3d10af82.js";
+import { Cpu as Cpu2, HardDrive as HardDrive2, MemoryStick as MemoryStick2, Monitor as Monitor3 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment48, jsx as jsx66, jsxs as jsxs61 } from "./lib-preact-3d10af82.js";
 function VmCount({ vms: vms2 }) {
   const machines = vms2?.filter((vm) => !vm.template) ?? [];
   const running = machines.filter((vm) => vm.phase === "started" || vm.phase === "migrating");
   const stopped = machines.filter((vm) => vm.phase === "stopped");
-  return /* @__PURE__ */ jsx53(
+  return /* @__PURE__ */ jsx66(
     Stat,
     {
       label: "Running VMs",
-      icon: Monitor2,
+      icon: Monitor3,
       href: "/vms",
       value: vms2 ? running.length.toLocaleString("en") : "\u2013",
       unit: vms2 && `of ${machines.length.toLocaleString("en")}`,
-      children: vms2 && /* @__PURE__ */ jsxs49("p", { class: "hint", children: [
+      children: vms2 && /* @__PURE__ */ jsxs61("p", { class: "hint", children: [
         machines.filter((vm) => vm.ha).length,
         " with HA \xB7 ",
         stopped.length,
@@ -4963,13 +6434,13 @@ function VmCount({ vms: vms2 }) {
 }
 function Share(props) {
   const { used, total, format } = props;
-  return /* @__PURE__ */ jsx53(
+  return /* @__PURE__ */ jsx66(
     Stat,
     {
       ...props,
       value: total === 0 && used === 0 ? "\u2013" : format(used),
       unit: total === void 0 ? "no limit" : total > 0 ? `of ${format(total)}` : "",
-      children: !!total && /* @__PURE__ */ jsx53(Meter, { label: props.label, value: used, max: total })
+      children: !!total && /* @__PURE__ */ jsx66(Meter, { label: props.label, value: used, max: total })
     }
   );
 }
@@ -4978,8 +6449,8 @@ function ClusterCapacity({ nodes, pools }) {
   const cpus = sum(reporting, (node) => node.cpus);
   const busy = sum(reporting, (node) => node.usage?.cpu_milli ?? 0) / 1e3;
   const space = sum(pools, (pool) => pool.capacity_bytes ?? 0);
-  return /* @__PURE__ */ jsxs49(Fragment38, { children: [
-    /* @__PURE__ */ jsx53(
+  return /* @__PURE__ */ jsxs61(Fragment48, { children: [
+    /* @__PURE__ */ jsx66(
       Stat,
       {
         label: "CPU",
@@ -4987,10 +6458,10 @@ function ClusterCapacity({ nodes, pools }) {
         href: "/nodes",
         value: cpus ? percent(busy, cpus) : "\u2013",
         unit: cpus ? `of ${plural(cpus, "CPU")}` : "",
-        children: cpus > 0 && /* @__PURE__ */ jsx53(Meter, { label: "CPU", value: busy, max: cpus, text: "" })
+        children: cpus > 0 && /* @__PURE__ */ jsx66(Meter, { label: "CPU", value: busy, max: cpus, text: "" })
       }
     ),
-    /* @__PURE__ */ jsx53(
+    /* @__PURE__ */ jsx66(
       Share,
       {
         label: "Memory",
@@ -5001,7 +6472,7 @@ function ClusterCapacity({ nodes, pools }) {
         total: sum(reporting, (node) => node.memory_bytes)
       }
     ),
-    /* @__PURE__ */ jsx53(
+    /* @__PURE__ */ jsx66(
       Share,
       {
         label: "Storage",
@@ -5015,9 +6486,9 @@ function ClusterCapacity({ nodes, pools }) {
   ] });
 }
 function QuotaUse({ quota, used }) {
-  return /* @__PURE__ */ jsxs49(Fragment38, { children: [
-    /* @__PURE__ */ jsx53(Share, { label: "vCPU quota", icon: Cpu2, format: String, used: used?.cpus ?? 0, total: quota.cpus }),
-    /* @__PURE__ */ jsx53(
+  return /* @__PURE__ */ jsxs61(Fragment48, { children: [
+    /* @__PURE__ */ jsx66(Share, { label: "vCPU quota", icon: Cpu2, format: String, used: used?.cpus ?? 0, total: quota.cpus }),
+    /* @__PURE__ */ jsx66(
       Share,
       {
         label: "Memory quota",
@@ -5027,42 +6498,42 @@ function QuotaUse({ quota, used }) {
         total: quota.memory_bytes
       }
     ),
-    /* @__PURE__ */ jsx53(Share, { label: "Disk quota", icon: HardDrive2, format: bytes, used: used?.disk_bytes ?? 0, total: quota.disk_bytes })
+    /* @__PURE__ */ jsx66(Share, { label: "Disk quota", icon: HardDrive2, format: bytes, used: used?.disk_bytes ?? 0, total: quota.disk_bytes })
   ] });
 }
-var COLUMNS8 = [
+var COLUMNS11 = [
   {
     title: "Node",
-    cell: (node) => /* @__PURE__ */ jsxs49("span", { class: "row", children: [
-      /* @__PURE__ */ jsx53("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
-      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx53(Badge, { children: "Leader" })
+    cell: (node) => /* @__PURE__ */ jsxs61("span", { class: "row", children: [
+      /* @__PURE__ */ jsx66("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
+      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx66(Badge, { children: "Leader" })
     ] })
   },
   {
     title: "State",
-    cell: (node) => /* @__PURE__ */ jsx53(Status, { state: node.draining && node.state === "online" ? "draining" : node.state })
+    cell: (node) => /* @__PURE__ */ jsx66(Status, { state: node.draining && node.state === "online" ? "draining" : node.state })
   },
   {
     title: "CPU",
     width: "24%",
     wideOnly: true,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx53(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx66(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   {
     title: "Memory",
     width: "24%",
     wideOnly: true,
-    cell: ({ name, usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx53(Meter, { label: `Memory of ${name}`, value: usage.memory_used_bytes, max: memory_bytes }) : "\u2013"
+    cell: ({ name, usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx66(Meter, { label: `Memory of ${name}`, value: usage.memory_used_bytes, max: memory_bytes }) : "\u2013"
   },
   { title: "VMs", right: true, cell: (node) => node.vms.length }
 ];
 function NodeTable({ nodes }) {
-  return /* @__PURE__ */ jsx53(
+  return /* @__PURE__ */ jsx66(
     Table,
     {
       label: "Nodes",
       rows: nodes,
-      columns: COLUMNS8,
+      columns: COLUMNS11,
       rowKey: (node) => node.name,
       href: (node) => url`/nodes/${node.name}`
     }
@@ -5070,14 +6541,14 @@ function NodeTable({ nodes }) {
 }
 
 // src/screens/users/credentials.tsx
-import { KeyRound as KeyRound4, ShieldCheck as ShieldCheck4, ShieldOff as ShieldOff3 } from "./lib-lucide-b6ad05b4.js";
-import { useEffect as useEffect13, useState as useState18 } from "./lib-preact-3d10af82.js";
+import { KeyRound as KeyRound4, ShieldCheck as ShieldCheck5, ShieldOff as ShieldOff3 } from "./lib-lucide-6e97b767.js";
+import { useEffect as useEffect15, useState as useState18 } from "./lib-preact-3d10af82.js";
 
 // src/screens/users/tokens.tsx
-import { KeyRound as KeyRound3, Plus as Plus6, Trash2 as Trash28 } from "./lib-lucide-b6ad05b4.js";
+import { KeyRound as KeyRound3, Plus as Plus10, Trash2 as Trash213 } from "./lib-lucide-6e97b767.js";
 
 // src/screens/users/rights.tsx
-import { Fragment as Fragment39, jsx as jsx54, jsxs as jsxs50 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment49, jsx as jsx67, jsxs as jsxs62 } from "./lib-preact-3d10af82.js";
 var GIB = 2 ** 30;
 var useGroups = () => useResource(can("Users.ListGroups") && "/groups");
 var rightsOf = (settings) => ({
@@ -5120,8 +6591,8 @@ function RightsFields({ value: rights2, onChange }) {
     value: rights2[key],
     onChange: (value) => onChange({ ...rights2, [key]: value })
   });
-  return /* @__PURE__ */ jsxs50(Fragment39, { children: [
-    /* @__PURE__ */ jsx54(
+  return /* @__PURE__ */ jsxs62(Fragment49, { children: [
+    /* @__PURE__ */ jsx67(
       SelectField,
       {
         label: "Role on the whole cluster",
@@ -5130,7 +6601,7 @@ function RightsFields({ value: rights2, onChange }) {
         ...bind("role")
       }
     ),
-    /* @__PURE__ */ jsx54(
+    /* @__PURE__ */ jsx67(
       RowsField,
       {
         label: "Grants",
@@ -5138,9 +6609,9 @@ function RightsFields({ value: rights2, onChange }) {
         hint: "A role on some VMs only. The operator of a tag can also create VMs with it.",
         blank: { role: "operator", on: "tag", name: "" },
         ...bind("grants"),
-        children: (bind2, grant) => /* @__PURE__ */ jsxs50(Fragment39, { children: [
-          /* @__PURE__ */ jsx54(SelectField, { label: "Granted role", options: ROLES2.slice(1, 3), ...bind2("role") }),
-          /* @__PURE__ */ jsx54(
+        children: (bind2, grant) => /* @__PURE__ */ jsxs62(Fragment49, { children: [
+          /* @__PURE__ */ jsx67(SelectField, { label: "Granted role", options: ROLES2.slice(1, 3), ...bind2("role") }),
+          /* @__PURE__ */ jsx67(
             SelectField,
             {
               label: "On",
@@ -5151,34 +6622,34 @@ function RightsFields({ value: rights2, onChange }) {
               ...bind2("on")
             }
           ),
-          /* @__PURE__ */ jsx54(TextField, { label: grant.on === "vm" ? "VM" : "Tag", required: true, ...bind2("name") })
+          /* @__PURE__ */ jsx67(TextField, { label: grant.on === "vm" ? "VM" : "Tag", required: true, ...bind2("name") })
         ] })
       }
     ),
-    /* @__PURE__ */ jsx54(Fieldset, { label: "Quota", hint: "Totals over the VMs that the operator grants cover.", children: /* @__PURE__ */ jsxs50("div", { class: "grid triples", children: [
-      /* @__PURE__ */ jsx54(NumberField, { label: "vCPUs", min: 0, placeholder: "No limit", ...bind("cpus") }),
-      /* @__PURE__ */ jsx54(NumberField, { label: "Memory (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("memory") }),
-      /* @__PURE__ */ jsx54(NumberField, { label: "Disk (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("disk") })
+    /* @__PURE__ */ jsx67(Fieldset, { label: "Quota", hint: "Totals over the VMs that the operator grants cover.", children: /* @__PURE__ */ jsxs62("div", { class: "grid triples", children: [
+      /* @__PURE__ */ jsx67(NumberField, { label: "vCPUs", min: 0, placeholder: "No limit", ...bind("cpus") }),
+      /* @__PURE__ */ jsx67(NumberField, { label: "Memory (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("memory") }),
+      /* @__PURE__ */ jsx67(NumberField, { label: "Disk (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("disk") })
     ] }) })
   ] });
 }
 function Role({ role }) {
-  if (!role) return /* @__PURE__ */ jsx54("span", { class: "muted", children: "None" });
-  return /* @__PURE__ */ jsx54(Badge, { tone: role === "admin" ? "info" : "neutral", children: capitalize(role) });
+  if (!role) return /* @__PURE__ */ jsx67("span", { class: "muted", children: "None" });
+  return /* @__PURE__ */ jsx67(Badge, { tone: role === "admin" ? "info" : "neutral", children: capitalize(role) });
 }
-var Names = ({ names }) => names.length > 0 ? /* @__PURE__ */ jsx54(Tags, { tags: names }) : /* @__PURE__ */ jsx54("span", { class: "muted", children: "None" });
-var Grants = ({ grants = [] }) => /* @__PURE__ */ jsx54(Names, { names: grants.map(({ role, vm, tag }) => `${role} of ${vm ? `VM ${vm}` : `tag ${tag}`}`) });
+var Names = ({ names }) => names.length > 0 ? /* @__PURE__ */ jsx67(Tags, { tags: names }) : /* @__PURE__ */ jsx67("span", { class: "muted", children: "None" });
+var Grants = ({ grants = [] }) => /* @__PURE__ */ jsx67(Names, { names: grants.map(({ role, vm, tag }) => `${role} of ${vm ? `VM ${vm}` : `tag ${tag}`}`) });
 function QuotaText({ quota }) {
   const limits = [
     quota?.cpus !== void 0 && plural(quota.cpus, "vCPU"),
     quota?.memory_bytes !== void 0 && `${bytes(quota.memory_bytes)} memory`,
     quota?.disk_bytes !== void 0 && `${bytes(quota.disk_bytes)} disk`
   ].filter(Boolean);
-  return limits.length > 0 ? /* @__PURE__ */ jsx54(Fragment39, { children: limits.join(", ") }) : /* @__PURE__ */ jsx54("span", { class: "muted", children: "No limit" });
+  return limits.length > 0 ? /* @__PURE__ */ jsx67(Fragment49, { children: limits.join(", ") }) : /* @__PURE__ */ jsx67("span", { class: "muted", children: "No limit" });
 }
 
 // src/screens/users/tokens.tsx
-import { Fragment as Fragment40, jsx as jsx55, jsxs as jsxs51 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment50, jsx as jsx68, jsxs as jsxs63 } from "./lib-preact-3d10af82.js";
 var shortName = (user2) => user2.replace(/@local$/, "");
 var LIFETIMES2 = [
   ...["7", "30", "90", "365"].map((days) => ({ value: days, label: `In ${days} days` })),
@@ -5187,11 +6658,11 @@ var LIFETIMES2 = [
 var createToken = (user2) => action({
   label: "Create token",
   title: `Create a token for ${shortName(user2)}`,
-  icon: Plus6,
+  icon: Plus10,
   needs: "Users.CreateToken",
   initial: { name: "", description: "", role: "", days: "90" },
-  form: (form) => /* @__PURE__ */ jsxs51(Fragment40, { children: [
-    /* @__PURE__ */ jsx55(
+  form: (form) => /* @__PURE__ */ jsxs63(Fragment50, { children: [
+    /* @__PURE__ */ jsx68(
       TextField,
       {
         label: "Name",
@@ -5201,9 +6672,9 @@ var createToken = (user2) => action({
         ...form.bind("name")
       }
     ),
-    /* @__PURE__ */ jsx55(TextField, { label: "Description", placeholder: "What the token is for", ...form.bind("description") }),
-    /* @__PURE__ */ jsxs51("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx55(
+    /* @__PURE__ */ jsx68(TextField, { label: "Description", placeholder: "What the token is for", ...form.bind("description") }),
+    /* @__PURE__ */ jsxs63("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx68(
         SelectField,
         {
           label: "Rights",
@@ -5215,7 +6686,7 @@ var createToken = (user2) => action({
           ...form.bind("role")
         }
       ),
-      /* @__PURE__ */ jsx55(SelectField, { label: "Expires", options: LIFETIMES2, ...form.bind("days") })
+      /* @__PURE__ */ jsx68(SelectField, { label: "Expires", options: LIFETIMES2, ...form.bind("days") })
     ] })
   ] }),
   command: ({ name, description, role, days }) => clusterctl(
@@ -5223,14 +6694,14 @@ var createToken = (user2) => action({
     [option("--role", role), option("--ttl", days && `${days}d`), option("--description", description)]
   ),
   run: ({ days, ...token2 }) => api.post(url`/users/${user2}/tokens`, { ...token2, ttl_s: 86400 * Number(days) }),
-  result: ({ secret }) => /* @__PURE__ */ jsxs51(Fragment40, { children: [
-    /* @__PURE__ */ jsx55(Notice, { tone: "warn", children: "Copy the secret now. It is not shown again." }),
-    /* @__PURE__ */ jsx55(CodeBlock, { text: secret, copyLabel: "Copy secret" }),
-    /* @__PURE__ */ jsxs51("p", { class: "hint", children: [
+  result: ({ secret }) => /* @__PURE__ */ jsxs63(Fragment50, { children: [
+    /* @__PURE__ */ jsx68(Notice, { tone: "warn", children: "Copy the secret now. It is not shown again." }),
+    /* @__PURE__ */ jsx68(CodeBlock, { text: secret, copyLabel: "Copy secret" }),
+    /* @__PURE__ */ jsxs63("p", { class: "hint", children: [
       "Send it as ",
-      /* @__PURE__ */ jsx55("code", { children: "Authorization: Bearer SECRET" }),
+      /* @__PURE__ */ jsx68("code", { children: "Authorization: Bearer SECRET" }),
       " to ",
-      /* @__PURE__ */ jsx55("code", { children: location.origin + API }),
+      /* @__PURE__ */ jsx68("code", { children: location.origin + API }),
       "."
     ] })
   ] })
@@ -5238,33 +6709,33 @@ var createToken = (user2) => action({
 var revokeToken = ({ user: user2, name }) => action({
   label: "Revoke",
   title: `Revoke token ${name}`,
-  icon: Trash28,
+  icon: Trash213,
   needs: "Users.RevokeToken",
   confirm: "Programs that use this token lose their access at once.",
   command: () => clusterctl("user", "token", "revoke", shortName(user2), name),
   run: () => api.delete(url`/users/${user2}/tokens/${name}`)
 });
 function Expiry({ unixS }) {
-  if (unixS === 0) return /* @__PURE__ */ jsx55("span", { class: "muted", children: "Never" });
-  return 1e3 * unixS < Date.now() ? /* @__PURE__ */ jsx55(Badge, { tone: "warn", children: "Expired" }) : /* @__PURE__ */ jsx55(Time, { unixMs: 1e3 * unixS });
+  if (unixS === 0) return /* @__PURE__ */ jsx68("span", { class: "muted", children: "Never" });
+  return 1e3 * unixS < Date.now() ? /* @__PURE__ */ jsx68(Badge, { tone: "warn", children: "Expired" }) : /* @__PURE__ */ jsx68(Time, { unixMs: 1e3 * unixS });
 }
-var COLUMNS9 = [
+var COLUMNS12 = [
   {
     title: "Token",
     wrap: true,
     sort: (token2) => token2.name,
-    cell: (token2) => /* @__PURE__ */ jsxs51(Fragment40, { children: [
-      /* @__PURE__ */ jsx55("span", { class: "name", children: token2.name }),
-      /* @__PURE__ */ jsx55("div", { class: "hint", children: token2.description })
+    cell: (token2) => /* @__PURE__ */ jsxs63(Fragment50, { children: [
+      /* @__PURE__ */ jsx68("span", { class: "name", children: token2.name }),
+      /* @__PURE__ */ jsx68("div", { class: "hint", children: token2.description })
     ] })
   },
   {
     title: "Rights",
     wideOnly: true,
-    cell: ({ role }) => role ? /* @__PURE__ */ jsx55(Role, { role }) : /* @__PURE__ */ jsx55("span", { class: "muted", children: "As the user" })
+    cell: ({ role }) => role ? /* @__PURE__ */ jsx68(Role, { role }) : /* @__PURE__ */ jsx68("span", { class: "muted", children: "As the user" })
   },
-  { title: "Created", wideOnly: true, cell: (token2) => /* @__PURE__ */ jsx55(Time, { unixMs: 1e3 * token2.created_unix_s }) },
-  { title: "Expires", cell: (token2) => /* @__PURE__ */ jsx55(Expiry, { unixS: token2.expires_unix_s }) },
+  { title: "Created", wideOnly: true, cell: (token2) => /* @__PURE__ */ jsx68(Time, { unixMs: 1e3 * token2.created_unix_s }) },
+  { title: "Expires", cell: (token2) => /* @__PURE__ */ jsx68(Expiry, { unixS: token2.expires_unix_s }) },
   actionColumn(
     (token2) => token2.name,
     (token2) => [revokeToken(token2)]
@@ -5272,21 +6743,21 @@ var COLUMNS9 = [
 ];
 function Tokens({ user: user2 }) {
   const resource = useResource(url`/users/${user2}/tokens`, { everyMs: 3e4 });
-  return /* @__PURE__ */ jsx55(Card, { title: "API tokens", flush: true, actions: /* @__PURE__ */ jsx55(ActionBar, { actions: [createToken(user2)] }), children: /* @__PURE__ */ jsx55(Loaded, { from: resource, children: ({ tokens }) => /* @__PURE__ */ jsx55(
+  return /* @__PURE__ */ jsx68(Card, { title: "API tokens", flush: true, actions: /* @__PURE__ */ jsx68(ActionBar, { actions: [createToken(user2)] }), children: /* @__PURE__ */ jsx68(Loaded, { from: resource, children: ({ tokens }) => /* @__PURE__ */ jsx68(
     Table,
     {
       label: "API tokens",
       rows: tokens,
-      columns: COLUMNS9,
+      columns: COLUMNS12,
       rowKey: (token2) => token2.name,
       sortBy: "Token",
-      empty: /* @__PURE__ */ jsx55(Empty, { icon: KeyRound3, title: "No tokens", children: "Scripts, Prometheus and Proxmox tools use a token in place of a password." })
+      empty: /* @__PURE__ */ jsx68(Empty, { icon: KeyRound3, title: "No tokens", children: "Scripts, Prometheus and Proxmox tools use a token in place of a password." })
     }
   ) }) });
 }
 
 // src/screens/users/credentials.tsx
-import { Fragment as Fragment41, jsx as jsx56, jsxs as jsxs52 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment51, jsx as jsx69, jsxs as jsxs64 } from "./lib-preact-3d10af82.js";
 var isMe = (user2) => user2 === session.value?.user;
 var PASSWORD_FIELD = { type: "password", autocomplete: "new-password", pattern: ".{8,}" };
 var setPassword = (user2, when) => action({
@@ -5297,8 +6768,8 @@ var setPassword = (user2, when) => action({
   when,
   description: isMe(user2) ? "All your sessions end, so you log in again with the new password. Your tokens keep working." : "The user's sessions end. Tokens keep working.",
   initial: { current_password: "", password: "", again: "" },
-  form: (form) => /* @__PURE__ */ jsxs52(Fragment41, { children: [
-    isMe(user2) && /* @__PURE__ */ jsx56(
+  form: (form) => /* @__PURE__ */ jsxs64(Fragment51, { children: [
+    isMe(user2) && /* @__PURE__ */ jsx69(
       TextField,
       {
         label: "Current password",
@@ -5307,7 +6778,7 @@ var setPassword = (user2, when) => action({
         ...form.bind("current_password")
       }
     ),
-    /* @__PURE__ */ jsx56(
+    /* @__PURE__ */ jsx69(
       TextField,
       {
         label: "New password",
@@ -5317,7 +6788,7 @@ var setPassword = (user2, when) => action({
         ...form.bind("password")
       }
     ),
-    /* @__PURE__ */ jsx56(
+    /* @__PURE__ */ jsx69(
       TextField,
       {
         label: "Repeat it",
@@ -5334,43 +6805,43 @@ var setPassword = (user2, when) => action({
 });
 function QrCode({ modules }) {
   const squares = modules.flatMap((row, y) => row.map((dark, x) => dark ? `M${x} ${y}h1v1h-1z` : ""));
-  return /* @__PURE__ */ jsx56("svg", { class: "qr", role: "img", "aria-label": "QR code", viewBox: `0 0 ${modules.length} ${modules.length}`, children: /* @__PURE__ */ jsx56("path", { d: squares.join(""), "shape-rendering": "crispEdges" }) });
+  return /* @__PURE__ */ jsx69("svg", { class: "qr", role: "img", "aria-label": "QR code", viewBox: `0 0 ${modules.length} ${modules.length}`, children: /* @__PURE__ */ jsx69("path", { d: squares.join(""), "shape-rendering": "crispEdges" }) });
 }
 function Enrolment({ user: user2, form }) {
   const [modules, setModules] = useState18();
   const [error, setError] = useState18();
-  useEffect13(() => {
+  useEffect15(() => {
     Promise.all([api.post(url`/users/${user2}/totp/begin`), import("./lib-uqr-3f1a1905.js")]).then(([totp, { encode: encode2 }]) => {
       form.set({ secret: totp.secret });
       setModules(encode2(totp.uri, { border: 4 }).data);
     }, setError);
   }, []);
-  return /* @__PURE__ */ jsxs52(Fragment41, { children: [
-    modules ? /* @__PURE__ */ jsxs52("div", { class: "qr-row", children: [
-      /* @__PURE__ */ jsx56(QrCode, { modules }),
-      /* @__PURE__ */ jsxs52("div", { class: "grow stack tight", children: [
-        /* @__PURE__ */ jsx56("p", { children: "Scan the picture with an authenticator app, or give the app this key:" }),
-        /* @__PURE__ */ jsx56(CodeBlock, { text: form.values.secret, copyLabel: "Copy key" })
+  return /* @__PURE__ */ jsxs64(Fragment51, { children: [
+    modules ? /* @__PURE__ */ jsxs64("div", { class: "qr-row", children: [
+      /* @__PURE__ */ jsx69(QrCode, { modules }),
+      /* @__PURE__ */ jsxs64("div", { class: "grow stack tight", children: [
+        /* @__PURE__ */ jsx69("p", { children: "Scan the picture with an authenticator app, or give the app this key:" }),
+        /* @__PURE__ */ jsx69(CodeBlock, { text: form.values.secret, copyLabel: "Copy key" })
       ] })
-    ] }) : error ? /* @__PURE__ */ jsx56(ErrorNotice, { error }) : /* @__PURE__ */ jsx56(Loading, {}),
-    /* @__PURE__ */ jsx56(TextField, { label: "Code from the app", required: true, autocomplete: "one-time-code", ...form.bind("code") })
+    ] }) : error ? /* @__PURE__ */ jsx69(ErrorNotice, { error }) : /* @__PURE__ */ jsx69(Loading, {}),
+    /* @__PURE__ */ jsx69(TextField, { label: "Code from the app", required: true, autocomplete: "one-time-code", ...form.bind("code") })
   ] });
 }
 var enableTotp = (user2, when) => action({
   label: "Set up",
   title: "Set up two-factor login",
   submit: "Turn on",
-  icon: ShieldCheck4,
+  icon: ShieldCheck5,
   needs: "Users.EnableTotp",
   when,
   initial: { secret: "", code: "" },
-  form: (form) => /* @__PURE__ */ jsx56(Enrolment, { user: user2, form }),
+  form: (form) => /* @__PURE__ */ jsx69(Enrolment, { user: user2, form }),
   valid: ({ secret }) => !!secret,
   command: () => clusterctl("user", "totp", "enable", shortName(user2)),
   run: ({ secret, code }) => api.post(url`/users/${user2}/totp/enable`, { secret, code: code.replace(/\s/g, "") }),
-  result: ({ recovery_codes }) => /* @__PURE__ */ jsxs52(Fragment41, { children: [
-    /* @__PURE__ */ jsx56(Notice, { tone: "warn", title: "Save these recovery codes now", children: "Each one replaces a code from the app once. They are not shown again." }),
-    /* @__PURE__ */ jsx56(CodeBlock, { text: recovery_codes.join("\n"), copyLabel: "Copy recovery codes" })
+  result: ({ recovery_codes }) => /* @__PURE__ */ jsxs64(Fragment51, { children: [
+    /* @__PURE__ */ jsx69(Notice, { tone: "warn", title: "Save these recovery codes now", children: "Each one replaces a code from the app once. They are not shown again." }),
+    /* @__PURE__ */ jsx69(CodeBlock, { text: recovery_codes.join("\n"), copyLabel: "Copy recovery codes" })
   ] })
 });
 var disableTotp = (user2, when) => action({
@@ -5381,7 +6852,7 @@ var disableTotp = (user2, when) => action({
   when,
   confirm: "The password alone is then enough to log in. The recovery codes are deleted.",
   initial: { code: "" },
-  form: (form) => isMe(user2) && /* @__PURE__ */ jsx56(
+  form: (form) => isMe(user2) && /* @__PURE__ */ jsx69(
     TextField,
     {
       label: "Code",
@@ -5396,62 +6867,62 @@ var disableTotp = (user2, when) => action({
 });
 
 // src/screens/users/account.tsx
-import { Fragment as Fragment42, jsx as jsx57, jsxs as jsxs53 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment52, jsx as jsx70, jsxs as jsxs65 } from "./lib-preact-3d10af82.js";
 function AccountPage() {
   const me = session.value;
   if (!me) return null;
   const { user: user2, totp } = me;
-  return /* @__PURE__ */ jsxs53(Fragment42, { children: [
-    /* @__PURE__ */ jsx57(PageHeader, { title: "Your account", description: `Logged in as ${user2}` }),
-    me.kind !== "user" && /* @__PURE__ */ jsxs53(Notice, { title: "This session began with a one-time link", children: [
+  return /* @__PURE__ */ jsxs65(Fragment52, { children: [
+    /* @__PURE__ */ jsx70(PageHeader, { title: "Your account", description: `Logged in as ${user2}` }),
+    me.kind !== "user" && /* @__PURE__ */ jsxs65(Notice, { title: "This session began with a one-time link", children: [
       "It acts as ",
       me.kind === "root" ? "root on the node" : `the certificate ${user2}`,
       ", which has no password and no tokens. Create a user to log in without a link."
     ] }),
-    me.quota && /* @__PURE__ */ jsx57("div", { class: "grid small", children: /* @__PURE__ */ jsx57(QuotaUse, { quota: me.quota, used: me.used }) }),
-    /* @__PURE__ */ jsxs53("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx57(Card, { title: "Profile and rights", children: /* @__PURE__ */ jsx57(
+    me.quota && /* @__PURE__ */ jsx70("div", { class: "grid small", children: /* @__PURE__ */ jsx70(QuotaUse, { quota: me.quota, used: me.used }) }),
+    /* @__PURE__ */ jsxs65("div", { class: "grid", children: [
+      /* @__PURE__ */ jsx70(Card, { title: "Profile and rights", children: /* @__PURE__ */ jsx70(
         Facts,
         {
           items: [
             ["User", user2],
             ["Full name", me.full_name],
             ["Email", me.email],
-            ["Role", /* @__PURE__ */ jsx57(Role, { role: me.role })],
-            ["Groups", /* @__PURE__ */ jsx57(Names, { names: me.groups })],
-            ["Grants", /* @__PURE__ */ jsx57(Grants, { grants: me.grants })]
+            ["Role", /* @__PURE__ */ jsx70(Role, { role: me.role })],
+            ["Groups", /* @__PURE__ */ jsx70(Names, { names: me.groups })],
+            ["Grants", /* @__PURE__ */ jsx70(Grants, { grants: me.grants })]
           ]
         }
       ) }),
-      me.kind === "user" && /* @__PURE__ */ jsx57(Card, { title: "Login", flush: true, children: /* @__PURE__ */ jsxs53("ul", { class: "list", children: [
-        /* @__PURE__ */ jsxs53("li", { class: "centered", children: [
-          /* @__PURE__ */ jsxs53("div", { class: "grow", children: [
-            /* @__PURE__ */ jsx57("strong", { children: "Password" }),
-            /* @__PURE__ */ jsx57("p", { class: "hint", children: me.realm === "local" ? "Changing it ends all your sessions." : `The realm ${me.realm} manages it.` })
+      me.kind === "user" && /* @__PURE__ */ jsx70(Card, { title: "Login", flush: true, children: /* @__PURE__ */ jsxs65("ul", { class: "list", children: [
+        /* @__PURE__ */ jsxs65("li", { class: "centered", children: [
+          /* @__PURE__ */ jsxs65("div", { class: "grow", children: [
+            /* @__PURE__ */ jsx70("strong", { children: "Password" }),
+            /* @__PURE__ */ jsx70("p", { class: "hint", children: me.realm === "local" ? "Changing it ends all your sessions." : `The realm ${me.realm} manages it.` })
           ] }),
-          /* @__PURE__ */ jsx57(ActionButton, { action: setPassword(user2, me.can_change_password) })
+          /* @__PURE__ */ jsx70(ActionButton, { action: setPassword(user2, me.can_change_password) })
         ] }),
-        /* @__PURE__ */ jsxs53("li", { class: "centered", children: [
-          /* @__PURE__ */ jsxs53("div", { class: "grow", children: [
-            /* @__PURE__ */ jsxs53("div", { class: "row", children: [
-              /* @__PURE__ */ jsx57("strong", { children: "Two-factor login" }),
-              /* @__PURE__ */ jsx57(Status, { state: totp ? "ok" : "", label: totp ? "On" : "Off" })
+        /* @__PURE__ */ jsxs65("li", { class: "centered", children: [
+          /* @__PURE__ */ jsxs65("div", { class: "grow", children: [
+            /* @__PURE__ */ jsxs65("div", { class: "row", children: [
+              /* @__PURE__ */ jsx70("strong", { children: "Two-factor login" }),
+              /* @__PURE__ */ jsx70(Status, { state: totp ? "ok" : "", label: totp ? "On" : "Off" })
             ] }),
-            /* @__PURE__ */ jsx57("p", { class: "hint", children: totp ? `${plural(me.recovery_codes_left, "recovery code")} left.` : me.can_use_totp ? "Asks for a code from an authenticator app at each login." : `The realm ${me.realm} manages it.` })
+            /* @__PURE__ */ jsx70("p", { class: "hint", children: totp ? `${plural(me.recovery_codes_left, "recovery code")} left.` : me.can_use_totp ? "Asks for a code from an authenticator app at each login." : `The realm ${me.realm} manages it.` })
           ] }),
-          /* @__PURE__ */ jsx57(ActionButton, { action: enableTotp(user2, me.can_use_totp && !totp) }),
-          /* @__PURE__ */ jsx57(ActionButton, { action: disableTotp(user2, me.can_use_totp && totp) })
+          /* @__PURE__ */ jsx70(ActionButton, { action: enableTotp(user2, me.can_use_totp && !totp) }),
+          /* @__PURE__ */ jsx70(ActionButton, { action: disableTotp(user2, me.can_use_totp && totp) })
         ] })
       ] }) })
     ] }),
-    me.can_manage_credentials && /* @__PURE__ */ jsx57(Tokens, { user: user2 })
+    me.can_manage_credentials && /* @__PURE__ */ jsx70(Tokens, { user: user2 })
   ] });
 }
 
 // src/screens/users/actions.tsx
-import { Link, Pencil as Pencil5, Plus as Plus7, Trash2 as Trash29, UserCheck, UserX } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment43, jsx as jsx58, jsxs as jsxs54 } from "./lib-preact-3d10af82.js";
-var valuesOf = (user2) => ({
+import { Link, Pencil as Pencil8, Plus as Plus11, Trash2 as Trash214, UserCheck, UserX } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment53, jsx as jsx71, jsxs as jsxs66 } from "./lib-preact-3d10af82.js";
+var valuesOf2 = (user2) => ({
   name: user2?.name ?? "",
   password: "",
   full_name: user2?.settings?.full_name ?? "",
@@ -5474,10 +6945,10 @@ var options2 = (values, old) => [
 ];
 function UserFields({ form, creating }) {
   const groups = useGroups().data?.groups.map((group) => group.name) ?? [];
-  return /* @__PURE__ */ jsxs54(Fragment43, { children: [
-    /* @__PURE__ */ jsxs54("div", { class: "grid pairs", children: [
-      creating && /* @__PURE__ */ jsx58(NameField, { ...form.bind("name") }),
-      creating && /* @__PURE__ */ jsx58(
+  return /* @__PURE__ */ jsxs66(Fragment53, { children: [
+    /* @__PURE__ */ jsxs66("div", { class: "grid pairs", children: [
+      creating && /* @__PURE__ */ jsx71(NameField, { ...form.bind("name") }),
+      creating && /* @__PURE__ */ jsx71(
         TextField,
         {
           label: "Password",
@@ -5486,22 +6957,22 @@ function UserFields({ form, creating }) {
           ...form.bind("password")
         }
       ),
-      /* @__PURE__ */ jsx58(TextField, { label: "Full name", ...form.bind("full_name") }),
-      /* @__PURE__ */ jsx58(TextField, { label: "Email", type: "email", ...form.bind("email") })
+      /* @__PURE__ */ jsx71(TextField, { label: "Full name", ...form.bind("full_name") }),
+      /* @__PURE__ */ jsx71(TextField, { label: "Email", type: "email", ...form.bind("email") })
     ] }),
-    groups.length + form.values.groups.length > 0 && /* @__PURE__ */ jsx58(PickField, { label: "Groups", options: groups, ...form.bind("groups") }),
-    /* @__PURE__ */ jsx58(RightsFields, { ...form.bind("rights") })
+    groups.length + form.values.groups.length > 0 && /* @__PURE__ */ jsx71(PickField, { label: "Groups", options: groups, ...form.bind("groups") }),
+    /* @__PURE__ */ jsx71(RightsFields, { ...form.bind("rights") })
   ] });
 }
 var createUser = () => action({
   label: "Create user",
-  icon: Plus7,
+  icon: Plus11,
   needs: "Users.Create",
-  initial: valuesOf(),
-  form: (form) => /* @__PURE__ */ jsx58(UserFields, { form, creating: true }),
+  initial: valuesOf2(),
+  form: (form) => /* @__PURE__ */ jsx71(UserFields, { form, creating: true }),
   command: (values) => clusterctl(
     ["user", "create", values.name || "NAME"],
-    [options2(values, valuesOf()), !!values.password && "--ask-password"]
+    [options2(values, valuesOf2()), !!values.password && "--ask-password"]
   ),
   run: (values) => api.post("/users", { name: values.name, password: values.password, settings: userSettings(values) })
 });
@@ -5517,13 +6988,13 @@ function userActions(user2) {
       label: "Edit",
       title: `Edit user ${name}`,
       submit: "Save",
-      icon: Pencil5,
+      icon: Pencil8,
       needs: "Users.Update",
       when: local,
-      initial: valuesOf(user2),
-      form: (form) => /* @__PURE__ */ jsx58(UserFields, { form }),
-      valid: (values) => JSON.stringify(values) !== JSON.stringify(valuesOf(user2)),
-      command: (values) => clusterctl("user", "set", name, options2(values, valuesOf(user2))),
+      initial: valuesOf2(user2),
+      form: (form) => /* @__PURE__ */ jsx71(UserFields, { form }),
+      valid: (values) => JSON.stringify(values) !== JSON.stringify(valuesOf2(user2)),
+      command: (values) => clusterctl("user", "set", name, options2(values, valuesOf2(user2))),
       run: (values) => update({ ...userSettings(values), disabled })
     }),
     setPassword(user2.user, local),
@@ -5536,9 +7007,9 @@ function userActions(user2) {
       description: `Whoever opens the link is logged in as ${name}. It works once, within 5 minutes.`,
       command: () => clusterctl("ui", "--user", name),
       run: () => api.post("/session/links", { user: user2.user }),
-      result: (link) => /* @__PURE__ */ jsxs54(Fragment43, { children: [
-        /* @__PURE__ */ jsx58(CodeBlock, { text: link.url, copyLabel: "Copy link" }),
-        /* @__PURE__ */ jsxs54("p", { class: "hint", children: [
+      result: (link) => /* @__PURE__ */ jsxs66(Fragment53, { children: [
+        /* @__PURE__ */ jsx71(CodeBlock, { text: link.url, copyLabel: "Copy link" }),
+        /* @__PURE__ */ jsxs66("p", { class: "hint", children: [
           "It works once, until ",
           dateTime(1e3 * link.expires_unix_s),
           "."
@@ -5559,7 +7030,7 @@ function userActions(user2) {
     action({
       label: "Delete",
       title: `Delete user ${name}`,
-      icon: Trash29,
+      icon: Trash214,
       needs: "Users.Delete",
       description: !local && "The user can log in again for as long as the realm allows it.",
       confirm: `The user's password, second factor, tokens and sessions are deleted. VMs stay.${you}`,
@@ -5572,32 +7043,32 @@ function userActions(user2) {
 }
 
 // src/screens/users/groups.tsx
-import { Pencil as Pencil6, Plus as Plus8, Trash2 as Trash210, UsersRound } from "./lib-lucide-b6ad05b4.js";
+import { Pencil as Pencil9, Plus as Plus12, Trash2 as Trash215, UsersRound } from "./lib-lucide-6e97b767.js";
 
 // src/screens/users/header.tsx
-import { Fragment as Fragment44, jsx as jsx59, jsxs as jsxs55 } from "./lib-preact-3d10af82.js";
-var TABS2 = [
+import { Fragment as Fragment54, jsx as jsx72, jsxs as jsxs67 } from "./lib-preact-3d10af82.js";
+var TABS3 = [
   { id: "users", label: "Users", href: "/access" },
   { id: "groups", label: "Groups", href: "/access/groups" },
   { id: "realms", label: "Realms", href: "/access/realms" }
 ];
 function AccessHeader({ tab, create }) {
-  return /* @__PURE__ */ jsxs55(Fragment44, { children: [
-    /* @__PURE__ */ jsx59(PageHeader, { title: "Users and access", description: "Who can log in, and what they may do.", children: /* @__PURE__ */ jsx59(ActionBar, { primary: true, actions: [create] }) }),
-    /* @__PURE__ */ jsx59(Tabs, { current: tab, tabs: TABS2 })
+  return /* @__PURE__ */ jsxs67(Fragment54, { children: [
+    /* @__PURE__ */ jsx72(PageHeader, { title: "Users and access", description: "Who can log in, and what they may do.", children: /* @__PURE__ */ jsx72(ActionBar, { primary: true, actions: [create] }) }),
+    /* @__PURE__ */ jsx72(Tabs, { current: tab, tabs: TABS3 })
   ] });
 }
 
 // src/screens/users/groups.tsx
-import { Fragment as Fragment45, jsx as jsx60, jsxs as jsxs56 } from "./lib-preact-3d10af82.js";
-var createGroup = () => action({
+import { Fragment as Fragment55, jsx as jsx73, jsxs as jsxs68 } from "./lib-preact-3d10af82.js";
+var createGroup2 = () => action({
   label: "Create group",
-  icon: Plus8,
+  icon: Plus12,
   needs: "Users.CreateGroup",
   initial: { name: "", rights: rightsOf() },
-  form: (form) => /* @__PURE__ */ jsxs56(Fragment45, { children: [
-    /* @__PURE__ */ jsx60(NameField, { ...form.bind("name") }),
-    /* @__PURE__ */ jsx60(RightsFields, { ...form.bind("rights") })
+  form: (form) => /* @__PURE__ */ jsxs68(Fragment55, { children: [
+    /* @__PURE__ */ jsx73(NameField, { ...form.bind("name") }),
+    /* @__PURE__ */ jsx73(RightsFields, { ...form.bind("rights") })
   ] }),
   command: ({ name, rights: rights2 }) => clusterctl("group", "create", name || "NAME", rightsOptions(rights2)),
   run: ({ name, rights: rights2 }) => api.post("/groups", { name, settings: settingsOf2(rights2) })
@@ -5607,11 +7078,11 @@ var groupActions = ({ name, settings, revision, problem }) => [
     label: "Edit",
     title: `Edit group ${name}`,
     submit: "Save",
-    icon: Pencil6,
+    icon: Pencil9,
     needs: "Users.UpdateGroup",
     confirm: problem ? "The group's document cannot be read. Saving replaces all of it." : void 0,
     initial: { rights: rightsOf(settings) },
-    form: (form) => /* @__PURE__ */ jsx60(RightsFields, { ...form.bind("rights") }),
+    form: (form) => /* @__PURE__ */ jsx73(RightsFields, { ...form.bind("rights") }),
     valid: ({ rights: rights2 }) => JSON.stringify(rights2) !== JSON.stringify(rightsOf(settings)),
     command: ({ rights: rights2 }) => clusterctl("group", "set", name, rightsOptions(rights2, rightsOf(settings))),
     run: ({ rights: rights2 }) => api.put(url`/groups/${name}`, { settings: settingsOf2(rights2), revision })
@@ -5619,7 +7090,7 @@ var groupActions = ({ name, settings, revision, problem }) => [
   action({
     label: "Delete",
     title: `Delete group ${name}`,
-    icon: Trash210,
+    icon: Trash215,
     needs: "Users.DeleteGroup",
     description: "A group that a local user belongs to cannot be deleted.",
     confirm: "Users of realms lose the rights that this group gives.",
@@ -5627,51 +7098,51 @@ var groupActions = ({ name, settings, revision, problem }) => [
     run: () => api.delete(url`/groups/${name}`)
   })
 ];
-var COLUMNS10 = [
+var COLUMNS13 = [
   {
     title: "Group",
     wrap: true,
     sort: (group) => group.name,
-    cell: (group) => /* @__PURE__ */ jsxs56(Fragment45, { children: [
-      /* @__PURE__ */ jsx60("span", { class: "name", children: group.name }),
-      /* @__PURE__ */ jsx60("div", { class: "hint error", children: group.problem })
+    cell: (group) => /* @__PURE__ */ jsxs68(Fragment55, { children: [
+      /* @__PURE__ */ jsx73("span", { class: "name", children: group.name }),
+      /* @__PURE__ */ jsx73("div", { class: "hint error", children: group.problem })
     ] })
   },
-  { title: "Role", cell: (group) => /* @__PURE__ */ jsx60(Role, { role: group.settings?.role ?? "" }) },
-  { title: "Grants", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx60(Grants, { grants: group.settings?.grants }) },
-  { title: "Quota", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx60(QuotaText, { quota: group.settings?.quota }) },
+  { title: "Role", cell: (group) => /* @__PURE__ */ jsx73(Role, { role: group.settings?.role ?? "" }) },
+  { title: "Grants", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx73(Grants, { grants: group.settings?.grants }) },
+  { title: "Quota", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx73(QuotaText, { quota: group.settings?.quota }) },
   {
     title: "Members",
     wrap: true,
     wideOnly: true,
-    cell: (group) => someOf(group.members.map(shortName), 6) || /* @__PURE__ */ jsx60("span", { class: "muted", children: "None" })
+    cell: (group) => someOf(group.members.map(shortName), 6) || /* @__PURE__ */ jsx73("span", { class: "muted", children: "None" })
   },
   actionColumn((group) => group.name, groupActions)
 ];
 function GroupList() {
   const resource = useGroups();
-  return /* @__PURE__ */ jsxs56(Fragment45, { children: [
-    /* @__PURE__ */ jsx60(AccessHeader, { tab: "groups", create: createGroup() }),
-    /* @__PURE__ */ jsx60(Card, { flush: true, children: /* @__PURE__ */ jsx60(Loaded, { from: resource, children: ({ groups }) => /* @__PURE__ */ jsx60(
+  return /* @__PURE__ */ jsxs68(Fragment55, { children: [
+    /* @__PURE__ */ jsx73(AccessHeader, { tab: "groups", create: createGroup2() }),
+    /* @__PURE__ */ jsx73(Card, { flush: true, children: /* @__PURE__ */ jsx73(Loaded, { from: resource, children: ({ groups }) => /* @__PURE__ */ jsx73(
       Table,
       {
         label: "Groups",
         rows: groups,
-        columns: COLUMNS10,
+        columns: COLUMNS13,
         rowKey: (group) => group.name,
         sortBy: "Group",
-        empty: /* @__PURE__ */ jsx60(Empty, { icon: UsersRound, title: "No groups yet", children: "A group gives its members a role, grants and a quota. Users of realms get all their rights this way." })
+        empty: /* @__PURE__ */ jsx73(Empty, { icon: UsersRound, title: "No groups yet", children: "A group gives its members a role, grants and a quota. Users of realms get all their rights this way." })
       }
     ) }) })
   ] });
 }
 
 // src/screens/users/realms.tsx
-import { Building2, PlugZap as PlugZap2, Trash2 as Trash211 } from "./lib-lucide-b6ad05b4.js";
+import { Building2, PlugZap as PlugZap2, Trash2 as Trash216 } from "./lib-lucide-6e97b767.js";
 
 // src/screens/users/realm-form.tsx
-import { Pencil as Pencil7, Plus as Plus9 } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment46, jsx as jsx61, jsxs as jsxs57 } from "./lib-preact-3d10af82.js";
+import { Pencil as Pencil10, Plus as Plus13 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment56, jsx as jsx74, jsxs as jsxs69 } from "./lib-preact-3d10af82.js";
 var REALMS = "access/realms/";
 var REALM_KINDS = {
   ldap: "LDAP",
@@ -5681,7 +7152,7 @@ var REALM_KINDS = {
 var COMMON = ["kind", "description", "ca"];
 var DIRECTORY = ["base_dn", "bind_dn", "user_attribute", "user_filter"];
 var PROVIDER = ["issuer", "client_id", "username_claim", "groups_claim"];
-function valuesOf2({ name, value }) {
+function valuesOf3({ name, value }) {
   const texts = [...COMMON, ...DIRECTORY, ...PROVIDER].map((key) => [key, value[key] ?? ""]);
   return {
     ...Object.fromEntries(texts),
@@ -5697,7 +7168,7 @@ function RealmFields({ form, old }) {
   const groups = useGroups().data?.groups.map((group) => group.name) ?? [];
   const { name, kind } = form.values;
   const oidc = kind === "oidc";
-  const secret = /* @__PURE__ */ jsx61(
+  const secret = /* @__PURE__ */ jsx74(
     TextField,
     {
       label: oidc ? "Client secret" : "Bind password",
@@ -5707,10 +7178,10 @@ function RealmFields({ form, old }) {
       ...form.bind("password")
     }
   );
-  return /* @__PURE__ */ jsxs57(Fragment46, { children: [
-    !old && /* @__PURE__ */ jsxs57("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx61(NameField, { ...form.bind("name") }),
-      /* @__PURE__ */ jsx61(
+  return /* @__PURE__ */ jsxs69(Fragment56, { children: [
+    !old && /* @__PURE__ */ jsxs69("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx74(NameField, { ...form.bind("name") }),
+      /* @__PURE__ */ jsx74(
         SelectField,
         {
           label: "Type",
@@ -5719,8 +7190,8 @@ function RealmFields({ form, old }) {
         }
       )
     ] }),
-    oidc ? /* @__PURE__ */ jsxs57(Fragment46, { children: [
-      /* @__PURE__ */ jsx61(
+    oidc ? /* @__PURE__ */ jsxs69(Fragment56, { children: [
+      /* @__PURE__ */ jsx74(
         TextField,
         {
           label: "Issuer URL",
@@ -5730,17 +7201,17 @@ function RealmFields({ form, old }) {
           ...form.bind("issuer")
         }
       ),
-      /* @__PURE__ */ jsxs57("div", { class: "grid pairs", children: [
-        /* @__PURE__ */ jsx61(TextField, { label: "Client ID", required: true, ...form.bind("client_id") }),
+      /* @__PURE__ */ jsxs69("div", { class: "grid pairs", children: [
+        /* @__PURE__ */ jsx74(TextField, { label: "Client ID", required: true, ...form.bind("client_id") }),
         secret
       ] })
-    ] }) : /* @__PURE__ */ jsxs57("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx61(TextField, { label: "Servers", required: true, placeholder: "ldaps://ldap.example.org", ...form.bind("servers") }),
-      /* @__PURE__ */ jsx61(TextField, { label: "Base DN", required: true, placeholder: "dc=example,dc=org", ...form.bind("base_dn") }),
-      /* @__PURE__ */ jsx61(TextField, { label: "Bind DN", placeholder: "Anonymous", ...form.bind("bind_dn") }),
+    ] }) : /* @__PURE__ */ jsxs69("div", { class: "grid pairs", children: [
+      /* @__PURE__ */ jsx74(TextField, { label: "Servers", required: true, placeholder: "ldaps://ldap.example.org", ...form.bind("servers") }),
+      /* @__PURE__ */ jsx74(TextField, { label: "Base DN", required: true, placeholder: "dc=example,dc=org", ...form.bind("base_dn") }),
+      /* @__PURE__ */ jsx74(TextField, { label: "Bind DN", placeholder: "Anonymous", ...form.bind("bind_dn") }),
       secret
     ] }),
-    /* @__PURE__ */ jsx61(
+    /* @__PURE__ */ jsx74(
       RowsField,
       {
         label: "Group mapping",
@@ -5748,20 +7219,20 @@ function RealmFields({ form, old }) {
         hint: groups.length > 0 ? "A user who is in no group cannot log in." : "Create a group first.",
         blank: { theirs: "", ours: "" },
         ...form.bind("mappings"),
-        children: (bind, { ours }) => /* @__PURE__ */ jsxs57(Fragment46, { children: [
-          /* @__PURE__ */ jsx61(TextField, { label: oidc ? "Value of the claim" : "DN of their group", required: true, ...bind("theirs") }),
-          /* @__PURE__ */ jsx61(SelectField, { label: "Holdfast group", required: true, options: [.../* @__PURE__ */ new Set([ours, ...groups])], ...bind("ours") })
+        children: (bind, { ours }) => /* @__PURE__ */ jsxs69(Fragment56, { children: [
+          /* @__PURE__ */ jsx74(TextField, { label: oidc ? "Value of the claim" : "DN of their group", required: true, ...bind("theirs") }),
+          /* @__PURE__ */ jsx74(SelectField, { label: "Holdfast group", required: true, options: [.../* @__PURE__ */ new Set([ours, ...groups])], ...bind("ours") })
         ] })
       }
     ),
-    /* @__PURE__ */ jsxs57(Advanced, { children: [
-      /* @__PURE__ */ jsx61(TextField, { label: "Name on the login page", placeholder: name, ...form.bind("description") }),
-      /* @__PURE__ */ jsx61(PickField, { label: "Groups of every user", options: groups, none: "None", ...form.bind("default_groups") }),
-      /* @__PURE__ */ jsx61("div", { class: "grid pairs", children: oidc ? /* @__PURE__ */ jsxs57(Fragment46, { children: [
-        /* @__PURE__ */ jsx61(TextField, { label: "User name claim", placeholder: "preferred_username", ...form.bind("username_claim") }),
-        /* @__PURE__ */ jsx61(TextField, { label: "Groups claim", placeholder: "groups", ...form.bind("groups_claim") })
-      ] }) : /* @__PURE__ */ jsxs57(Fragment46, { children: [
-        /* @__PURE__ */ jsx61(
+    /* @__PURE__ */ jsxs69(Advanced, { children: [
+      /* @__PURE__ */ jsx74(TextField, { label: "Name on the login page", placeholder: name, ...form.bind("description") }),
+      /* @__PURE__ */ jsx74(PickField, { label: "Groups of every user", options: groups, none: "None", ...form.bind("default_groups") }),
+      /* @__PURE__ */ jsx74("div", { class: "grid pairs", children: oidc ? /* @__PURE__ */ jsxs69(Fragment56, { children: [
+        /* @__PURE__ */ jsx74(TextField, { label: "User name claim", placeholder: "preferred_username", ...form.bind("username_claim") }),
+        /* @__PURE__ */ jsx74(TextField, { label: "Groups claim", placeholder: "groups", ...form.bind("groups_claim") })
+      ] }) : /* @__PURE__ */ jsxs69(Fragment56, { children: [
+        /* @__PURE__ */ jsx74(
           TextField,
           {
             label: "User attribute",
@@ -5769,9 +7240,9 @@ function RealmFields({ form, old }) {
             ...form.bind("user_attribute")
           }
         ),
-        /* @__PURE__ */ jsx61(TextField, { label: "User filter", placeholder: "None", ...form.bind("user_filter") })
+        /* @__PURE__ */ jsx74(TextField, { label: "User filter", placeholder: "None", ...form.bind("user_filter") })
       ] }) }),
-      /* @__PURE__ */ jsx61(
+      /* @__PURE__ */ jsx74(
         TextField,
         {
           label: "CA certificates (PEM)",
@@ -5819,10 +7290,10 @@ function setRealm(existing) {
     label: existing ? "Edit" : "Add realm",
     title: existing && `Edit realm ${existing.name}`,
     submit: existing && "Save",
-    icon: existing ? Pencil7 : Plus9,
+    icon: existing ? Pencil10 : Plus13,
     needs: "admin",
-    initial: valuesOf2(old),
-    form: (form) => /* @__PURE__ */ jsx61(RealmFields, { form, old: existing }),
+    initial: valuesOf3(old),
+    form: (form) => /* @__PURE__ */ jsx74(RealmFields, { form, old: existing }),
     command: (values) => withSecret(
       !!values.password && secretOf(old, values.name),
       existing ? configSet(pathOf(values.name), patchOf(old, values)) : createCommand(values)
@@ -5835,7 +7306,7 @@ function setRealm(existing) {
 }
 
 // src/screens/users/realms.tsx
-import { Fragment as Fragment47, jsx as jsx62, jsxs as jsxs58 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment57, jsx as jsx75, jsxs as jsxs70 } from "./lib-preact-3d10af82.js";
 function realmActions(realm) {
   const { name } = realm;
   const path = `${REALMS}${name}.toml`;
@@ -5847,12 +7318,12 @@ function realmActions(realm) {
       needs: "Users.CheckRealm",
       description: "Connects to the realm's server.",
       initial: { user: "" },
-      form: (form) => realm.value.kind !== "oidc" && /* @__PURE__ */ jsx62(TextField, { label: "User to look up", placeholder: "None", ...form.bind("user") }),
+      form: (form) => realm.value.kind !== "oidc" && /* @__PURE__ */ jsx75(TextField, { label: "User to look up", placeholder: "None", ...form.bind("user") }),
       command: ({ user: user2 }) => clusterctl("realm", "test", name, option("--user", user2)),
       run: (values) => api.post(url`/realms/${name}/check`, values),
-      result: ({ detail, groups }, { user: user2 }) => /* @__PURE__ */ jsxs58(Notice, { tone: "ok", children: [
-        /* @__PURE__ */ jsx62("p", { children: capitalize(detail) }),
-        user2 && /* @__PURE__ */ jsxs58("p", { children: [
+      result: ({ detail, groups }, { user: user2 }) => /* @__PURE__ */ jsxs70(Notice, { tone: "ok", children: [
+        /* @__PURE__ */ jsx75("p", { children: capitalize(detail) }),
+        user2 && /* @__PURE__ */ jsxs70("p", { children: [
           "Holdfast groups: ",
           groups.join(", ") || "none, so the user cannot log in"
         ] })
@@ -5863,7 +7334,7 @@ function realmActions(realm) {
     action({
       label: "Delete",
       title: `Delete realm ${name}`,
-      icon: Trash211,
+      icon: Trash216,
       needs: "admin",
       confirm: "Its users can no longer log in, and their sessions and tokens are deleted.",
       confirmName: name,
@@ -5872,13 +7343,13 @@ function realmActions(realm) {
     })
   ];
 }
-var COLUMNS11 = [
+var COLUMNS14 = [
   {
     title: "Realm",
     wrap: true,
-    cell: ({ name, value }) => /* @__PURE__ */ jsxs58(Fragment47, { children: [
-      /* @__PURE__ */ jsx62("span", { class: "name", children: name }),
-      /* @__PURE__ */ jsx62("div", { class: "hint", children: value.description })
+    cell: ({ name, value }) => /* @__PURE__ */ jsxs70(Fragment57, { children: [
+      /* @__PURE__ */ jsx75("span", { class: "name", children: name }),
+      /* @__PURE__ */ jsx75("div", { class: "hint", children: value.description })
     ] })
   },
   { title: "Type", cell: ({ value }) => REALM_KINDS[value.kind ?? ""] ?? "Unknown" },
@@ -5886,20 +7357,20 @@ var COLUMNS11 = [
     title: "Server",
     wrap: true,
     wideOnly: true,
-    cell: ({ value }) => /* @__PURE__ */ jsx62("span", { class: "mono", children: value.issuer ?? value.servers?.join(", ") })
+    cell: ({ value }) => /* @__PURE__ */ jsx75("span", { class: "mono", children: value.issuer ?? value.servers?.join(", ") })
   },
   {
     title: "Groups",
     wideOnly: true,
-    cell: ({ value }) => /* @__PURE__ */ jsx62(Names, { names: [.../* @__PURE__ */ new Set([...Object.keys(value.groups ?? {}), ...value.default_groups ?? []])] })
+    cell: ({ value }) => /* @__PURE__ */ jsx75(Names, { names: [.../* @__PURE__ */ new Set([...Object.keys(value.groups ?? {}), ...value.default_groups ?? []])] })
   },
   actionColumn((realm) => realm.name, realmActions)
 ];
 function RealmList() {
   const resource = useResource(url`/documents?prefix=${REALMS}`);
-  return /* @__PURE__ */ jsxs58(Fragment47, { children: [
-    /* @__PURE__ */ jsx62(AccessHeader, { tab: "realms", create: setRealm() }),
-    /* @__PURE__ */ jsx62(Card, { flush: true, children: /* @__PURE__ */ jsx62(Loaded, { from: resource, children: ({ documents }) => /* @__PURE__ */ jsx62(
+  return /* @__PURE__ */ jsxs70(Fragment57, { children: [
+    /* @__PURE__ */ jsx75(AccessHeader, { tab: "realms", create: setRealm() }),
+    /* @__PURE__ */ jsx75(Card, { flush: true, children: /* @__PURE__ */ jsx75(Loaded, { from: resource, children: ({ documents }) => /* @__PURE__ */ jsx75(
       Table,
       {
         label: "Realms",
@@ -5908,92 +7379,92 @@ function RealmList() {
           revision,
           value
         })),
-        columns: COLUMNS11,
+        columns: COLUMNS14,
         rowKey: (realm) => realm.name,
-        empty: /* @__PURE__ */ jsx62(Empty, { icon: Building2, title: "Only local users can log in", children: "Add a realm for the users of an LDAP directory, Active Directory or an OpenID Connect provider." })
+        empty: /* @__PURE__ */ jsx75(Empty, { icon: Building2, title: "Only local users can log in", children: "Add a realm for the users of an LDAP directory, Active Directory or an OpenID Connect provider." })
       }
     ) }) })
   ] });
 }
 
 // src/screens/users/users.tsx
-import { Users } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment48, jsx as jsx63, jsxs as jsxs59 } from "./lib-preact-3d10af82.js";
+import { Users } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment58, jsx as jsx76, jsxs as jsxs71 } from "./lib-preact-3d10af82.js";
 var useUsers = () => useResource("/users", { everyMs: 3e4 });
 var pageOf = (user2) => url`/access/users/${shortName(user2.user)}`;
 function State({ user: user2 }) {
-  if (user2.settings?.disabled) return /* @__PURE__ */ jsx63(Status, { state: "disabled" });
-  return user2.problem ? /* @__PURE__ */ jsx63(Status, { state: "failed", label: "Blocked" }) : /* @__PURE__ */ jsx63(Status, { state: "active" });
+  if (user2.settings?.disabled) return /* @__PURE__ */ jsx76(Status, { state: "disabled" });
+  return user2.problem ? /* @__PURE__ */ jsx76(Status, { state: "failed", label: "Blocked" }) : /* @__PURE__ */ jsx76(Status, { state: "active" });
 }
 var loginOf = (user2) => [
   user2.realm === "local" ? user2.has_password && "password" : `realm ${user2.realm}`,
   user2.totp && "second factor",
   user2.tokens > 0 && plural(user2.tokens, "token")
 ].filter(Boolean).join(", ");
-var COLUMNS12 = [
+var COLUMNS15 = [
   {
     title: "User",
     wrap: true,
     sort: (user2) => user2.user,
-    cell: (user2) => /* @__PURE__ */ jsxs59(Fragment48, { children: [
-      /* @__PURE__ */ jsx63("a", { class: "name", href: pageOf(user2), children: shortName(user2.user) }),
-      /* @__PURE__ */ jsx63("div", { class: "hint", children: user2.settings?.full_name })
+    cell: (user2) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
+      /* @__PURE__ */ jsx76("a", { class: "name", href: pageOf(user2), children: shortName(user2.user) }),
+      /* @__PURE__ */ jsx76("div", { class: "hint", children: user2.settings?.full_name })
     ] })
   },
-  { title: "Role", sort: (user2) => user2.effective_role, cell: (user2) => /* @__PURE__ */ jsx63(Role, { role: user2.effective_role }) },
-  { title: "Groups", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx63(Names, { names: user2.settings?.groups ?? [] }) },
-  { title: "Own grants", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx63(Grants, { grants: user2.settings?.grants }) },
+  { title: "Role", sort: (user2) => user2.effective_role, cell: (user2) => /* @__PURE__ */ jsx76(Role, { role: user2.effective_role }) },
+  { title: "Groups", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx76(Names, { names: user2.settings?.groups ?? [] }) },
+  { title: "Own grants", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx76(Grants, { grants: user2.settings?.grants }) },
   {
     title: "Credentials",
     wideOnly: true,
-    cell: (user2) => capitalize(loginOf(user2)) || /* @__PURE__ */ jsx63("span", { class: "muted", children: "None" })
+    cell: (user2) => capitalize(loginOf(user2)) || /* @__PURE__ */ jsx76("span", { class: "muted", children: "None" })
   },
-  { title: "State", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx63(State, { user: user2 }) },
+  { title: "State", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx76(State, { user: user2 }) },
   actionColumn((user2) => shortName(user2.user), userActions)
 ];
 function UserList() {
   const resource = useUsers();
   const text = query("q").trim().toLowerCase();
-  const matches = ({ user: user2, settings, effective_role }) => [user2, effective_role, settings?.full_name, settings?.email, settings?.groups].join(" ").toLowerCase().includes(text);
-  return /* @__PURE__ */ jsxs59(Fragment48, { children: [
-    /* @__PURE__ */ jsx63(AccessHeader, { tab: "users", create: createUser() }),
-    /* @__PURE__ */ jsx63("div", { class: "row", children: /* @__PURE__ */ jsx63(SearchBox, { label: "Filter users", value: query("q"), onChange: (to) => setQuery("q", to) }) }),
-    /* @__PURE__ */ jsx63(Card, { flush: true, children: /* @__PURE__ */ jsx63(Loaded, { from: resource, children: ({ users }) => /* @__PURE__ */ jsx63(
+  const matches2 = ({ user: user2, settings, effective_role }) => [user2, effective_role, settings?.full_name, settings?.email, settings?.groups].join(" ").toLowerCase().includes(text);
+  return /* @__PURE__ */ jsxs71(Fragment58, { children: [
+    /* @__PURE__ */ jsx76(AccessHeader, { tab: "users", create: createUser() }),
+    /* @__PURE__ */ jsx76("div", { class: "row", children: /* @__PURE__ */ jsx76(SearchBox, { label: "Filter users", value: query("q"), onChange: (to) => setQuery("q", to) }) }),
+    /* @__PURE__ */ jsx76(Card, { flush: true, children: /* @__PURE__ */ jsx76(Loaded, { from: resource, children: ({ users }) => /* @__PURE__ */ jsx76(
       Table,
       {
         label: "Users",
-        rows: users.filter(matches),
-        columns: COLUMNS12,
+        rows: users.filter(matches2),
+        columns: COLUMNS15,
         rowKey: (user2) => user2.user,
         href: pageOf,
         sortBy: "User",
-        empty: /* @__PURE__ */ jsx63(Empty, { icon: Users, title: users.length > 0 ? "No user matches" : "No users yet", children: users.length === 0 && "Create an administrator, so that you can log in without a one-time link." })
+        empty: /* @__PURE__ */ jsx76(Empty, { icon: Users, title: users.length > 0 ? "No user matches" : "No users yet", children: users.length === 0 && "Create an administrator, so that you can log in without a one-time link." })
       }
     ) }) })
   ] });
 }
 function UserDetails({ user: user2 }) {
   const { settings } = user2;
-  return /* @__PURE__ */ jsxs59(Fragment48, { children: [
-    user2.problem && /* @__PURE__ */ jsx63(Notice, { tone: "warn", children: capitalize(user2.problem) }),
-    /* @__PURE__ */ jsxs59("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx63(Card, { title: "Rights", children: /* @__PURE__ */ jsx63(
+  return /* @__PURE__ */ jsxs71(Fragment58, { children: [
+    user2.problem && /* @__PURE__ */ jsx76(Notice, { tone: "warn", children: capitalize(user2.problem) }),
+    /* @__PURE__ */ jsxs71("div", { class: "grid", children: [
+      /* @__PURE__ */ jsx76(Card, { title: "Rights", children: /* @__PURE__ */ jsx76(
         Facts,
         {
           items: [
-            ["Role", /* @__PURE__ */ jsx63(Role, { role: user2.effective_role })],
-            ["Groups", /* @__PURE__ */ jsx63(Names, { names: settings?.groups ?? [] })],
-            ["Own grants", /* @__PURE__ */ jsx63(Grants, { grants: settings?.grants })],
-            ["Own quota", /* @__PURE__ */ jsx63(QuotaText, { quota: settings?.quota })]
+            ["Role", /* @__PURE__ */ jsx76(Role, { role: user2.effective_role })],
+            ["Groups", /* @__PURE__ */ jsx76(Names, { names: settings?.groups ?? [] })],
+            ["Own grants", /* @__PURE__ */ jsx76(Grants, { grants: settings?.grants })],
+            ["Own quota", /* @__PURE__ */ jsx76(QuotaText, { quota: settings?.quota })]
           ]
         }
       ) }),
-      /* @__PURE__ */ jsx63(
+      /* @__PURE__ */ jsx76(
         Card,
         {
           title: "Login",
-          actions: /* @__PURE__ */ jsx63(Button, { small: true, href: url`/audit?user=${user2.user}`, children: "Audit log" }),
-          children: /* @__PURE__ */ jsx63(
+          actions: /* @__PURE__ */ jsx76(Button, { small: true, href: url`/audit?user=${user2.user}`, children: "Audit log" }),
+          children: /* @__PURE__ */ jsx76(
             Facts,
             {
               items: [
@@ -6007,29 +7478,29 @@ function UserDetails({ user: user2 }) {
         }
       )
     ] }),
-    /* @__PURE__ */ jsx63(Tokens, { user: user2.user })
+    /* @__PURE__ */ jsx76(Tokens, { user: user2.user })
   ] });
 }
 function UserPage({ name }) {
   const resource = useUsers();
   const user2 = resource.data?.users.find(({ user: user3 }) => shortName(user3) === shortName(name));
-  return /* @__PURE__ */ jsxs59(Fragment48, { children: [
-    /* @__PURE__ */ jsx63(
+  return /* @__PURE__ */ jsxs71(Fragment58, { children: [
+    /* @__PURE__ */ jsx76(
       PageHeader,
       {
         title: shortName(name),
         back: { label: "Users", href: "/access" },
-        badges: user2 && /* @__PURE__ */ jsx63(State, { user: user2 }),
+        badges: user2 && /* @__PURE__ */ jsx76(State, { user: user2 }),
         description: user2?.settings?.full_name,
-        children: user2 && /* @__PURE__ */ jsx63(ActionBar, { actions: userActions(user2) })
+        children: user2 && /* @__PURE__ */ jsx76(ActionBar, { actions: userActions(user2) })
       }
     ),
-    /* @__PURE__ */ jsx63(Loaded, { from: resource, children: () => user2 ? /* @__PURE__ */ jsx63(UserDetails, { user: user2 }) : /* @__PURE__ */ jsx63(Empty, { icon: Users, title: "There is no such user" }) })
+    /* @__PURE__ */ jsx76(Loaded, { from: resource, children: () => user2 ? /* @__PURE__ */ jsx76(UserDetails, { user: user2 }) : /* @__PURE__ */ jsx76(Empty, { icon: Users, title: "There is no such user" }) })
   ] });
 }
 
 // src/screens/cluster/index.tsx
-import { jsx as jsx64 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx77 } from "./lib-preact-3d10af82.js";
 var page = (path, needs, render2, nav) => ({
   path,
   render: render2,
@@ -6046,31 +7517,33 @@ var infrastructure = entryIn("Infrastructure");
 var administration = entryIn("Administration");
 var cluster = {
   routes: [
-    page("/nodes", "viewer", () => /* @__PURE__ */ jsx64(NodeList, {}), infrastructure(40, "Nodes", Server2)),
-    page("/nodes/:name/:tab?", "viewer", ({ name = "", tab }) => /* @__PURE__ */ jsx64(NodePage, { name, tab }, name)),
+    page("/nodes", "viewer", () => /* @__PURE__ */ jsx77(NodeList, {}), infrastructure(40, "Nodes", Server2)),
+    page("/nodes/:name/:tab?", "viewer", ({ name = "", tab }) => /* @__PURE__ */ jsx77(NodePage, { name, tab }, name)),
     page(
       "/ha/:tab?",
       "viewer",
-      ({ tab }) => /* @__PURE__ */ jsx64(HaPage, { tab }),
-      infrastructure(41, "High availability", ShieldCheck5)
+      ({ tab }) => /* @__PURE__ */ jsx77(HaPage, { tab }),
+      infrastructure(41, "High availability", ShieldCheck6)
     ),
-    page("/storage", "viewer", () => /* @__PURE__ */ jsx64(PoolList, {}), infrastructure(42, "Storage", HardDrive3)),
-    page("/storage/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx64(PoolPage, { name }, name)),
-    page("/networks", "viewer", () => /* @__PURE__ */ jsx64(NetworkList, {}), infrastructure(43, "Networks", Network)),
-    page("/access", "Users.List", () => /* @__PURE__ */ jsx64(UserList, {}), administration(50, "Users and access", Users2)),
-    page("/access/users/:name", "Users.List", ({ name = "" }) => /* @__PURE__ */ jsx64(UserPage, { name }, name)),
-    page("/access/groups", "Users.List", () => /* @__PURE__ */ jsx64(GroupList, {})),
-    page("/access/realms", "Users.List", () => /* @__PURE__ */ jsx64(RealmList, {})),
-    page("/history", "viewer", () => /* @__PURE__ */ jsx64(HistoryPage, {}), administration(51, "History", History2)),
-    page("/audit", "Audit.List", () => /* @__PURE__ */ jsx64(AuditPage, {}), administration(52, "Audit log", ScrollText2)),
+    page("/storage", "viewer", () => /* @__PURE__ */ jsx77(PoolList, {}), infrastructure(42, "Storage", HardDrive3)),
+    page("/storage/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx77(PoolPage, { name }, name)),
+    page("/networks", "viewer", () => /* @__PURE__ */ jsx77(NetworkList, {}), infrastructure(43, "Networks", Network)),
+    page("/networks/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx77(NetworkPage, { name }, name)),
+    page("/firewall", "viewer", () => /* @__PURE__ */ jsx77(FirewallPage, {}), infrastructure(44, "Firewall", BrickWall2)),
+    page("/access", "Users.List", () => /* @__PURE__ */ jsx77(UserList, {}), administration(50, "Users and access", Users2)),
+    page("/access/users/:name", "Users.List", ({ name = "" }) => /* @__PURE__ */ jsx77(UserPage, { name }, name)),
+    page("/access/groups", "Users.List", () => /* @__PURE__ */ jsx77(GroupList, {})),
+    page("/access/realms", "Users.List", () => /* @__PURE__ */ jsx77(RealmList, {})),
+    page("/history", "viewer", () => /* @__PURE__ */ jsx77(HistoryPage, {}), administration(51, "History", History2)),
+    page("/audit", "Audit.List", () => /* @__PURE__ */ jsx77(AuditPage, {}), administration(52, "Audit log", ScrollText2)),
     page(
       "/settings/:tab?",
       "viewer",
-      ({ tab }) => /* @__PURE__ */ jsx64(SettingsPage, { tab }),
+      ({ tab }) => /* @__PURE__ */ jsx77(SettingsPage, { tab }),
       administration(53, "Settings", Settings)
     ),
-    { path: "/reference", render: () => /* @__PURE__ */ jsx64(ReferencePage, {}), nav: administration(54, "API reference", BookOpen) },
-    { path: "/account", render: () => /* @__PURE__ */ jsx64(AccountPage, {}) }
+    { path: "/reference", render: () => /* @__PURE__ */ jsx77(ReferencePage, {}), nav: administration(54, "API reference", BookOpen) },
+    { path: "/account", render: () => /* @__PURE__ */ jsx77(AccountPage, {}) }
   ],
   actions: ({ nodes }) => [
     ...nodes.flatMap(nodeActions),
@@ -6083,25 +7556,25 @@ var cluster = {
 };
 
 // src/screens/overview/overview.tsx
-import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus10 } from "./lib-lucide-b6ad05b4.js";
+import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus14 } from "./lib-lucide-6e97b767.js";
 import { useState as useState19 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment49, jsx as jsx65, jsxs as jsxs60 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment59, jsx as jsx78, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
 var FIRST_FINDINGS = 5;
 var RECENT_TASKS = 5;
 function Findings({ found }) {
   const [all, setAll] = useState19(false);
-  return /* @__PURE__ */ jsxs60("ul", { class: "list", children: [
+  return /* @__PURE__ */ jsxs72("ul", { class: "list", children: [
     (all ? found : found.slice(0, FIRST_FINDINGS)).map(({ tone, title, detail, href }) => {
       const Icon = TONE_ICONS[tone];
-      return /* @__PURE__ */ jsxs60("li", { children: [
-        /* @__PURE__ */ jsx65(Icon, { class: `toned tone-${tone}` }),
-        /* @__PURE__ */ jsxs60("div", { class: "grow", children: [
-          /* @__PURE__ */ jsx65("a", { class: "name", href, children: title }),
-          /* @__PURE__ */ jsx65("p", { class: "hint", children: /* @__PURE__ */ jsx65(Prose, { text: detail }) })
+      return /* @__PURE__ */ jsxs72("li", { children: [
+        /* @__PURE__ */ jsx78(Icon, { class: `toned tone-${tone}` }),
+        /* @__PURE__ */ jsxs72("div", { class: "grow", children: [
+          /* @__PURE__ */ jsx78("a", { class: "name", href, children: title }),
+          /* @__PURE__ */ jsx78("p", { class: "hint", children: /* @__PURE__ */ jsx78(Prose, { text: detail }) })
         ] })
       ] }, title + (detail ?? ""));
     }),
-    !all && found.length > FIRST_FINDINGS && /* @__PURE__ */ jsx65("li", { children: /* @__PURE__ */ jsxs60(Button, { small: true, onClick: () => setAll(true), children: [
+    !all && found.length > FIRST_FINDINGS && /* @__PURE__ */ jsx78("li", { children: /* @__PURE__ */ jsxs72(Button, { small: true, onClick: () => setAll(true), children: [
       "Show all ",
       found.length
     ] }) })
@@ -6111,87 +7584,88 @@ function Overview() {
   const me = session.value;
   const wholeCluster = can("viewer");
   const [vms2, nodes, pools, ha, tasks] = [useVms(), useNodes(USAGE_MS), usePools(), useHa(), useTasks()];
+  const jobs = useJobs().data?.jobs;
   if (!can("viewer", "any")) {
-    return /* @__PURE__ */ jsxs60(Fragment49, { children: [
-      /* @__PURE__ */ jsx65(PageHeader, { title: "Overview" }),
-      /* @__PURE__ */ jsx65(Card, { children: /* @__PURE__ */ jsx65(Empty, { icon: Lock, title: "You have no access yet", children: "Ask an administrator for a role, or for a grant on your VMs." }) })
+    return /* @__PURE__ */ jsxs72(Fragment59, { children: [
+      /* @__PURE__ */ jsx78(PageHeader, { title: "Overview" }),
+      /* @__PURE__ */ jsx78(Card, { children: /* @__PURE__ */ jsx78(Empty, { icon: Lock, title: "You have no access yet", children: "Ask an administrator for a role, or for a grant on your VMs." }) })
     ] });
   }
   const found = findings({
     vms: vms2.data?.vms,
     tasks: tasks.data?.tasks,
-    ...wholeCluster && { nodes: nodes.data?.nodes, ha: ha.data, pools: pools.data?.pools }
+    ...wholeCluster && { nodes: nodes.data?.nodes, ha: ha.data, pools: pools.data?.pools, jobs }
   });
   const sources = wholeCluster ? [vms2, tasks, nodes, ha, pools] : [vms2, tasks];
   const loading = sources.some((source) => !source.data && !source.error);
   const uncertain = readOnly.value || !connected.value || sources.some((source) => source.error);
   const online = nodes.data?.nodes.filter((node) => node.state === "online").length;
-  const health = readOnly.value ? /* @__PURE__ */ jsx65(Status, { state: "failed", label: "No quorum" }) : found[0] ? /* @__PURE__ */ jsx65(Status, { state: "", tone: found[0].tone, label: plural(found.length, "issue") }) : !loading && !uncertain && /* @__PURE__ */ jsx65(Status, { state: "ok", label: "Healthy" });
-  return /* @__PURE__ */ jsxs60(Fragment49, { children: [
-    /* @__PURE__ */ jsx65(
+  const health = readOnly.value ? /* @__PURE__ */ jsx78(Status, { state: "failed", label: "No quorum" }) : found[0] ? /* @__PURE__ */ jsx78(Status, { state: "", tone: found[0].tone, label: plural(found.length, "issue") }) : !loading && !uncertain && /* @__PURE__ */ jsx78(Status, { state: "ok", label: "Healthy" });
+  return /* @__PURE__ */ jsxs72(Fragment59, { children: [
+    /* @__PURE__ */ jsx78(
       PageHeader,
       {
         title: "Overview",
         badges: health,
         description: wholeCluster && nodes.data && !readOnly.value ? `Cluster ${me?.cluster ?? ""} \xB7 ${online ?? 0} of ${plural(nodes.data.nodes.length, "node")} online` : `Cluster ${me?.cluster ?? ""}`,
-        children: !readOnly.value && (can("Vms.Create") || !!me?.create_tags.length) && /* @__PURE__ */ jsx65(Button, { variant: "primary", icon: Plus10, href: "/create", children: "Create VM" })
+        children: !readOnly.value && (can("Vms.Create") || !!me?.create_tags.length) && /* @__PURE__ */ jsx78(Button, { variant: "primary", icon: Plus14, href: "/create", children: "Create VM" })
       }
     ),
-    /* @__PURE__ */ jsxs60("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx65(VmCount, { vms: vms2.data?.vms }),
-      wholeCluster && /* @__PURE__ */ jsx65(ClusterCapacity, { nodes: nodes.data?.nodes ?? [], pools: pools.data?.pools ?? [] }),
-      me?.quota && /* @__PURE__ */ jsx65(QuotaUse, { quota: me.quota, used: me.used })
+    /* @__PURE__ */ jsxs72("div", { class: "grid small", children: [
+      /* @__PURE__ */ jsx78(VmCount, { vms: vms2.data?.vms }),
+      wholeCluster && /* @__PURE__ */ jsx78(ClusterCapacity, { nodes: nodes.data?.nodes ?? [], pools: pools.data?.pools ?? [] }),
+      me?.quota && /* @__PURE__ */ jsx78(QuotaUse, { quota: me.quota, used: me.used })
     ] }),
-    /* @__PURE__ */ jsxs60("div", { class: wholeCluster ? "split" : "stack", children: [
-      /* @__PURE__ */ jsxs60("div", { class: "stack", children: [
-        /* @__PURE__ */ jsx65(Card, { title: "Needs attention", flush: true, children: found.length > 0 ? /* @__PURE__ */ jsx65(Findings, { found }) : loading ? /* @__PURE__ */ jsx65(Loading, {}) : uncertain ? /* @__PURE__ */ jsx65(Empty, { icon: TONE_ICONS.warn, tone: "warn", title: "The current state is not known", children: sources.find((source) => source.error)?.error?.message }) : /* @__PURE__ */ jsx65(Empty, { icon: CircleCheck3, tone: "ok", title: "Nothing needs attention", children: wholeCluster ? "Nodes, VMs, pools and HA report no problems." : "Your VMs report no problems." }) }),
-        wholeCluster && /* @__PURE__ */ jsx65(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx65(Loaded, { from: nodes, children: (list) => /* @__PURE__ */ jsx65(NodeTable, { nodes: list.nodes }) }) })
+    /* @__PURE__ */ jsxs72("div", { class: wholeCluster ? "split" : "stack", children: [
+      /* @__PURE__ */ jsxs72("div", { class: "stack", children: [
+        /* @__PURE__ */ jsx78(Card, { title: "Needs attention", flush: true, children: found.length > 0 ? /* @__PURE__ */ jsx78(Findings, { found }) : loading ? /* @__PURE__ */ jsx78(Loading, {}) : uncertain ? /* @__PURE__ */ jsx78(Empty, { icon: TONE_ICONS.warn, tone: "warn", title: "The current state is not known", children: sources.find((source) => source.error)?.error?.message }) : /* @__PURE__ */ jsx78(Empty, { icon: CircleCheck3, tone: "ok", title: "Nothing needs attention", children: wholeCluster ? "Nodes, VMs, pools and HA report no problems." : "Your VMs report no problems." }) }),
+        wholeCluster && /* @__PURE__ */ jsx78(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx78(Loaded, { from: nodes, children: (list) => /* @__PURE__ */ jsx78(NodeTable, { nodes: list.nodes }) }) })
       ] }),
-      can("Monitoring.ListLosses") && /* @__PURE__ */ jsx65(Losses, {})
+      can("Monitoring.ListLosses") && /* @__PURE__ */ jsx78(Losses, {})
     ] }),
-    /* @__PURE__ */ jsx65(
+    /* @__PURE__ */ jsx78(
       Card,
       {
         title: "Recent tasks",
         flush: true,
-        actions: /* @__PURE__ */ jsx65(Button, { small: true, href: "/tasks", children: "View all" }),
-        children: /* @__PURE__ */ jsx65(Loaded, { from: tasks, children: (list) => list.tasks.length > 0 ? /* @__PURE__ */ jsx65(TaskTable, { tasks: list.tasks.slice(0, RECENT_TASKS) }) : /* @__PURE__ */ jsx65(Empty, { icon: ListChecks, title: "No tasks yet" }) })
+        actions: /* @__PURE__ */ jsx78(Button, { small: true, href: "/tasks", children: "View all" }),
+        children: /* @__PURE__ */ jsx78(Loaded, { from: tasks, children: (list) => list.tasks.length > 0 ? /* @__PURE__ */ jsx78(TaskTable, { tasks: list.tasks.slice(0, RECENT_TASKS) }) : /* @__PURE__ */ jsx78(Empty, { icon: ListChecks, title: "No tasks yet" }) })
       }
     )
   ] });
 }
 
 // src/screens/tasks/list.tsx
-import { ListChecks as ListChecks2, SearchX as SearchX2 } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment50, jsx as jsx66, jsxs as jsxs61 } from "./lib-preact-3d10af82.js";
+import { ListChecks as ListChecks2, SearchX as SearchX2 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment60, jsx as jsx79, jsxs as jsxs73 } from "./lib-preact-3d10af82.js";
 var LIMIT2 = 1e3;
 var STATES2 = ["", "running", "failed", "done"].map((value) => ({ value, label: capitalize(value || "all") }));
 function TaskList() {
   const resource = useTasks(LIMIT2);
   const state = query("state");
-  const words = query("q").toLowerCase().split(/\s+/);
-  return /* @__PURE__ */ jsxs61(Fragment50, { children: [
-    /* @__PURE__ */ jsx66(PageHeader, { title: "Tasks", description: "Running and recent work on all nodes." }),
-    /* @__PURE__ */ jsxs61("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsx66(SearchBox, { label: "Filter tasks", value: query("q"), onChange: (text) => setQuery("q", text) }),
-      /* @__PURE__ */ jsx66(Segmented, { label: "State", options: STATES2, value: state, onChange: (value) => setQuery("state", value) })
+  const words2 = query("q").toLowerCase().split(/\s+/);
+  return /* @__PURE__ */ jsxs73(Fragment60, { children: [
+    /* @__PURE__ */ jsx79(PageHeader, { title: "Tasks", description: "Running and recent work on all nodes." }),
+    /* @__PURE__ */ jsxs73("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsx79(SearchBox, { label: "Filter tasks", value: query("q"), onChange: (text) => setQuery("q", text) }),
+      /* @__PURE__ */ jsx79(Segmented, { label: "State", options: STATES2, value: state, onChange: (value) => setQuery("state", value) })
     ] }),
-    /* @__PURE__ */ jsx66(Card, { flush: true, children: /* @__PURE__ */ jsx66(Loaded, { from: resource, children: ({ tasks }) => {
+    /* @__PURE__ */ jsx79(Card, { flush: true, children: /* @__PURE__ */ jsx79(Loaded, { from: resource, children: ({ tasks }) => {
       const shown = tasks.filter((task) => {
         const text = [taskTitle(task), task.task_id, task.kind, task.node, task.user, task.error].join(" ").toLowerCase();
-        return (!state || task.state === state) && words.every((word) => text.includes(word));
+        return (!state || task.state === state) && words2.every((word) => text.includes(word));
       });
-      if (shown.length > 0) return /* @__PURE__ */ jsx66(TaskTable, { tasks: shown });
+      if (shown.length > 0) return /* @__PURE__ */ jsx79(TaskTable, { tasks: shown });
       if (tasks.length > 0)
-        return /* @__PURE__ */ jsx66(Empty, { icon: SearchX2, title: "No task matches", children: "Change the filter or the state." });
-      return /* @__PURE__ */ jsx66(Empty, { icon: ListChecks2, title: "No tasks yet", children: "Starts, migrations and other work that takes time appear here with their logs." });
+        return /* @__PURE__ */ jsx79(Empty, { icon: SearchX2, title: "No task matches", children: "Change the filter or the state." });
+      return /* @__PURE__ */ jsx79(Empty, { icon: ListChecks2, title: "No tasks yet", children: "Starts, migrations and other work that takes time appear here with their logs." });
     } }) })
   ] });
 }
 
 // src/screens/tasks/task.tsx
-import { CircleX } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment51, jsx as jsx67, jsxs as jsxs62 } from "./lib-preact-3d10af82.js";
+import { CircleX } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment61, jsx as jsx80, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
 var cancel = (task) => action({
   label: "Cancel task",
   title: `Cancel task ${task.task_id}`,
@@ -6205,8 +7679,8 @@ var cancel = (task) => action({
   run: () => api.post(url`/tasks/${task.task_id}/cancel`).then(() => void 0)
 });
 function Subject({ task: { kind, subject } }) {
-  if (kind.startsWith("vm.") && kind !== "vm.delete") return /* @__PURE__ */ jsx67("a", { href: url`/vms/${subject}`, children: subject });
-  return /^(node|ha)\./.test(kind) ? /* @__PURE__ */ jsx67("a", { href: url`/nodes/${subject}`, children: subject }) : /* @__PURE__ */ jsx67(Fragment51, { children: subject });
+  if (kind.startsWith("vm.") && kind !== "vm.delete") return /* @__PURE__ */ jsx80("a", { href: url`/vms/${subject}`, children: subject });
+  return /^(node|ha)\./.test(kind) ? /* @__PURE__ */ jsx80("a", { href: url`/nodes/${subject}`, children: subject }) : /* @__PURE__ */ jsx80(Fragment61, { children: subject });
 }
 function indented(json) {
   try {
@@ -6218,52 +7692,52 @@ function indented(json) {
 function TaskPage({ id }) {
   const resource = useResource(url`/tasks/${id}`);
   const known = resource.data;
-  return /* @__PURE__ */ jsxs62(Fragment51, { children: [
-    /* @__PURE__ */ jsx67(
+  return /* @__PURE__ */ jsxs74(Fragment61, { children: [
+    /* @__PURE__ */ jsx80(
       PageHeader,
       {
         title: known ? taskTitle(known) : `Task ${id}`,
         back: { label: "Tasks", href: "/tasks" },
-        badges: known && /* @__PURE__ */ jsx67(Status, { state: known.state }),
-        children: known && /* @__PURE__ */ jsx67(ActionBar, { actions: [cancel(known)] })
+        badges: known && /* @__PURE__ */ jsx80(Status, { state: known.state }),
+        children: known && /* @__PURE__ */ jsx80(ActionBar, { actions: [cancel(known)] })
       }
     ),
-    /* @__PURE__ */ jsx67(Loaded, { from: resource, children: (task) => /* @__PURE__ */ jsxs62("div", { class: "split", children: [
-      /* @__PURE__ */ jsx67(Card, { title: "Log", children: /* @__PURE__ */ jsx67(TaskLog, { id }) }),
-      /* @__PURE__ */ jsxs62("div", { class: "stack", children: [
-        /* @__PURE__ */ jsxs62(Card, { title: "Details", children: [
-          /* @__PURE__ */ jsx67(
+    /* @__PURE__ */ jsx80(Loaded, { from: resource, children: (task) => /* @__PURE__ */ jsxs74("div", { class: "split", children: [
+      /* @__PURE__ */ jsx80(Card, { title: "Log", children: /* @__PURE__ */ jsx80(TaskLog, { id }) }),
+      /* @__PURE__ */ jsxs74("div", { class: "stack", children: [
+        /* @__PURE__ */ jsxs74(Card, { title: "Details", children: [
+          /* @__PURE__ */ jsx80(
             Facts,
             {
               items: [
-                ["ID", /* @__PURE__ */ jsx67("code", { children: task.task_id })],
-                ["Kind", /* @__PURE__ */ jsx67("code", { children: task.kind })],
-                ["Subject", /* @__PURE__ */ jsx67(Subject, { task })],
+                ["ID", /* @__PURE__ */ jsx80("code", { children: task.task_id })],
+                ["Kind", /* @__PURE__ */ jsx80("code", { children: task.kind })],
+                ["Subject", /* @__PURE__ */ jsx80(Subject, { task })],
                 ["Node", task.node],
                 ["User", task.user],
                 ["Started", dateTime(task.started_unix_ms)],
-                ["Duration", /* @__PURE__ */ jsx67(TaskDuration, { task })],
-                ["Reason code", task.reason && /* @__PURE__ */ jsx67("code", { children: task.reason })]
+                ["Duration", /* @__PURE__ */ jsx80(TaskDuration, { task })],
+                ["Reason code", task.reason && /* @__PURE__ */ jsx80("code", { children: task.reason })]
               ]
             }
           ),
-          /* @__PURE__ */ jsx67(Command, { text: clusterctl("task", "log", id) })
+          /* @__PURE__ */ jsx80(Command, { text: clusterctl("task", "log", id) })
         ] }),
-        task.result && /* @__PURE__ */ jsx67(Card, { title: "Result", children: /* @__PURE__ */ jsx67(CodeBlock, { text: indented(task.result) }) })
+        task.result && /* @__PURE__ */ jsx80(Card, { title: "Result", children: /* @__PURE__ */ jsx80(CodeBlock, { text: indented(task.result) }) })
       ] })
     ] }) })
   ] });
 }
 
 // src/screens/vms/index.tsx
-import { Monitor as Monitor4, Plus as Plus14 } from "./lib-lucide-b6ad05b4.js";
+import { Monitor as Monitor5, Plus as Plus18 } from "./lib-lucide-6e97b767.js";
 
 // src/screens/vms/console.tsx
-import { ClipboardPaste, ExternalLink, Scaling } from "./lib-lucide-b6ad05b4.js";
-import { useEffect as useEffect15, useRef as useRef9, useState as useState20 } from "./lib-preact-3d10af82.js";
+import { ClipboardPaste, ExternalLink, Scaling } from "./lib-lucide-6e97b767.js";
+import { useEffect as useEffect17, useRef as useRef10, useState as useState20 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/parts.tsx
-import { useEffect as useEffect14 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect16 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/spec.ts
 var documentPath = (vm) => `vms/${vm}.toml`;
@@ -6317,39 +7791,39 @@ var setArguments = (spec, edits) => changesOf(spec, edits).map(
 var unlessDefault = (value, usual, written) => value === usual && written !== usual ? void 0 : value;
 
 // src/screens/vms/parts.tsx
-import { Fragment as Fragment52, jsx as jsx68, jsxs as jsxs63 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment62, jsx as jsx81, jsxs as jsxs75 } from "./lib-preact-3d10af82.js";
 var CREATE_PAGE = "/vms/_new";
 var useVm = (name) => useResource(url`/vms/${name}`, { everyMs: USAGE_MS });
 var stateOf = (vm) => vm.template ? "template" : vm.paused && vm.phase === "started" ? "paused" : vm.phase;
 function VmStatus({ vm }) {
-  return /* @__PURE__ */ jsx68(Status, { state: stateOf(vm), tone: vm.phase === "relocating" ? "info" : void 0 });
+  return /* @__PURE__ */ jsx81(Status, { state: stateOf(vm), tone: vm.phase === "relocating" ? "info" : void 0 });
 }
 function NodeLink({ node }) {
-  return node && can("viewer") ? /* @__PURE__ */ jsx68("a", { href: url`/nodes/${node}`, children: node }) : /* @__PURE__ */ jsx68(Fragment52, { children: node });
+  return node && can("viewer") ? /* @__PURE__ */ jsx81("a", { href: url`/nodes/${node}`, children: node }) : /* @__PURE__ */ jsx81(Fragment62, { children: node });
 }
 function MemoryMeter({ used, all }) {
-  return /* @__PURE__ */ jsx68("div", { class: "vm-memory", children: /* @__PURE__ */ jsx68(Meter, { label: "Memory", value: used, max: all, text: `${bytes(used)} of ${bytes(all)}` }) });
+  return /* @__PURE__ */ jsx81("div", { class: "vm-memory", children: /* @__PURE__ */ jsx81(Meter, { label: "Memory", value: used, max: all, text: `${bytes(used)} of ${bytes(all)}` }) });
 }
 function EventList({ events: events2 }) {
-  if (events2.length === 0) return /* @__PURE__ */ jsx68("p", { class: "vm-none", children: "Nothing has happened to this VM yet." });
-  return /* @__PURE__ */ jsx68("ul", { class: "list", children: events2.toReversed().map((event, index) => {
+  if (events2.length === 0) return /* @__PURE__ */ jsx81("p", { class: "vm-none", children: "Nothing has happened to this VM yet." });
+  return /* @__PURE__ */ jsx81("ul", { class: "list", children: events2.toReversed().map((event, index) => {
     const [, time, text = event] = /^(\d{4}-\S+Z) (.*)/s.exec(event) ?? [];
-    return /* @__PURE__ */ jsxs63("li", { class: "small-text", children: [
-      /* @__PURE__ */ jsx68("span", { class: "grow", children: text }),
-      /* @__PURE__ */ jsx68("span", { class: "muted", children: time && /* @__PURE__ */ jsx68(Time, { unixMs: Date.parse(time) }) })
+    return /* @__PURE__ */ jsxs75("li", { class: "small-text", children: [
+      /* @__PURE__ */ jsx81("span", { class: "grow", children: text }),
+      /* @__PURE__ */ jsx81("span", { class: "muted", children: time && /* @__PURE__ */ jsx81(Time, { unixMs: Date.parse(time) }) })
     ] }, index);
   }) });
 }
-var Columns = ({ children }) => /* @__PURE__ */ jsx68("div", { class: "grid vm-fields", children });
+var Columns = ({ children }) => /* @__PURE__ */ jsx81("div", { class: "grid vm-fields", children });
 function More({ label = "Advanced", children }) {
-  return /* @__PURE__ */ jsxs63("details", { class: "vm-more", children: [
-    /* @__PURE__ */ jsx68("summary", { children: label }),
-    /* @__PURE__ */ jsx68("div", { class: "stack", children })
+  return /* @__PURE__ */ jsxs75("details", { class: "vm-more", children: [
+    /* @__PURE__ */ jsx81("summary", { children: label }),
+    /* @__PURE__ */ jsx81("div", { class: "stack", children })
   ] });
 }
 function SizeField(props) {
   const wrong = props.value && !new RegExp(`^${SIZE_PATTERN}$`).test(props.value);
-  return /* @__PURE__ */ jsx68(TextField, { ...props, pattern: SIZE_PATTERN, error: wrong ? "Write a size such as 4GiB." : void 0 });
+  return /* @__PURE__ */ jsx81(TextField, { ...props, pattern: SIZE_PATTERN, error: wrong ? "Write a size such as 4GiB." : void 0 });
 }
 var poolOption = ({ name, kind, free_bytes }) => ({
   value: name,
@@ -6364,12 +7838,12 @@ function imageOptions(images, use) {
 }
 var isRefusal = (error) => error instanceof ApiError && error.status >= 400 && error.status < 429;
 function useReport(value, report) {
-  useEffect14(() => report(value), [value]);
+  useEffect16(() => report(value), [value]);
 }
-var Lines = ({ lines }) => /* @__PURE__ */ jsx68(Fragment52, { children: lines.map((line) => line && /* @__PURE__ */ jsx68("p", { children: line }, line)) });
+var Lines = ({ lines }) => /* @__PURE__ */ jsx81(Fragment62, { children: lines.map((line) => line && /* @__PURE__ */ jsx81("p", { children: line }, line)) });
 
 // src/screens/vms/console.tsx
-import { Fragment as Fragment53, jsx as jsx69, jsxs as jsxs64 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment63, jsx as jsx82, jsxs as jsxs76 } from "./lib-preact-3d10af82.js";
 async function pasteInto(terminal) {
   try {
     terminal?.paste(await navigator.clipboard.readText());
@@ -6379,12 +7853,12 @@ async function pasteInto(terminal) {
   }
 }
 function Console({ vm, start, end: end2 }) {
-  const frame = useRef9(null);
-  const host = useRef9(null);
+  const frame = useRef10(null);
+  const host = useRef10(null);
   const [terminal, setTerminal] = useState20();
   const [line, setLine] = useState20({ connected: false });
   const [size, resize] = useState20({ cols: 80, rows: 24 });
-  useEffect15(() => {
+  useEffect17(() => {
     let made;
     const leave3 = () => frame.current?.querySelector("button:enabled")?.focus();
     import("./terminal-NLXJNN6Z.js").then(
@@ -6394,14 +7868,14 @@ function Console({ vm, start, end: end2 }) {
     return () => made?.dispose();
   }, []);
   const runs = ["started", "migrating", "stopping"].includes(vm.phase);
-  useEffect15(() => runs ? terminal?.attach(vm.name, setLine) : void 0, [terminal, runs, vm.node]);
+  useEffect17(() => runs ? terminal?.attach(vm.name, setLine) : void 0, [terminal, runs, vm.node]);
   const stty = `stty cols ${size.cols} rows ${size.rows}`;
-  return /* @__PURE__ */ jsxs64("div", { ref: frame, class: "stack tight vm-console", children: [
-    /* @__PURE__ */ jsxs64("div", { class: "row wrap", children: [
+  return /* @__PURE__ */ jsxs76("div", { ref: frame, class: "stack tight vm-console", children: [
+    /* @__PURE__ */ jsxs76("div", { class: "row wrap", children: [
       start,
-      /* @__PURE__ */ jsx69("span", { class: "grow nowrap vm-line", role: "status", children: line.connected ? /* @__PURE__ */ jsx69(Status, { state: "ok", label: `Connected to ${vm.node}` }) : /* @__PURE__ */ jsx69(Status, { state: runs ? "starting" : "stopped", label: runs ? "Connecting" : "Not running" }) }),
-      /* @__PURE__ */ jsx69(Button, { icon: ClipboardPaste, disabled: !line.connected, onClick: () => void pasteInto(terminal), children: "Paste" }),
-      /* @__PURE__ */ jsx69(
+      /* @__PURE__ */ jsx82("span", { class: "grow nowrap vm-line", role: "status", children: line.connected ? /* @__PURE__ */ jsx82(Status, { state: "ok", label: `Connected to ${vm.node}` }) : /* @__PURE__ */ jsx82(Status, { state: runs ? "starting" : "stopped", label: runs ? "Connecting" : "Not running" }) }),
+      /* @__PURE__ */ jsx82(Button, { icon: ClipboardPaste, disabled: !line.connected, onClick: () => void pasteInto(terminal), children: "Paste" }),
+      /* @__PURE__ */ jsx82(
         Button,
         {
           class: "wide-only",
@@ -6414,22 +7888,22 @@ function Console({ vm, start, end: end2 }) {
       ),
       end2
     ] }),
-    line.problem && /* @__PURE__ */ jsx69(Notice, { tone: "warn", children: line.problem }),
-    /* @__PURE__ */ jsxs64("div", { class: "vm-screen", children: [
-      /* @__PURE__ */ jsx69("div", { ref: host }),
-      !runs && /* @__PURE__ */ jsx69("p", { children: "The console connects when the VM runs." })
+    line.problem && /* @__PURE__ */ jsx82(Notice, { tone: "warn", children: line.problem }),
+    /* @__PURE__ */ jsxs76("div", { class: "vm-screen", children: [
+      /* @__PURE__ */ jsx82("div", { ref: host }),
+      !runs && /* @__PURE__ */ jsx82("p", { children: "The console connects when the VM runs." })
     ] }),
-    /* @__PURE__ */ jsxs64("p", { class: "hint wide-only", children: [
+    /* @__PURE__ */ jsxs76("p", { class: "hint wide-only", children: [
       "If the screen is empty, press ",
-      /* @__PURE__ */ jsx69("kbd", { children: "Enter" }),
+      /* @__PURE__ */ jsx82("kbd", { children: "Enter" }),
       ". ",
-      /* @__PURE__ */ jsx69("kbd", { children: "Ctrl-Shift-C" }),
+      /* @__PURE__ */ jsx82("kbd", { children: "Ctrl-Shift-C" }),
       " copies, ",
-      /* @__PURE__ */ jsx69("kbd", { children: "Ctrl-Shift-V" }),
+      /* @__PURE__ */ jsx82("kbd", { children: "Ctrl-Shift-V" }),
       " pastes, and ",
-      /* @__PURE__ */ jsx69("kbd", { children: "Ctrl-]" }),
+      /* @__PURE__ */ jsx82("kbd", { children: "Ctrl-]" }),
       " leaves the console. In a shell: ",
-      /* @__PURE__ */ jsx69("code", { children: clusterctl("vm", "console", vm.name) })
+      /* @__PURE__ */ jsx82("code", { children: clusterctl("vm", "console", vm.name) })
     ] })
   ] });
 }
@@ -6437,7 +7911,7 @@ var LOG_BYTES = 65536;
 var CONTROLS = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b\n]*(\x07|\x1b\\)?|\x1b[ -/]*[0-~]|[\0-\x08\x0b-\x1f\x7f]/g;
 function ConsoleLog({ vm }) {
   const [{ text, error }, setLog] = useState20({});
-  useEffect15(() => {
+  useEffect17(() => {
     if (vm.generation <= 1) {
       setLog({ text: "" });
       return;
@@ -6452,10 +7926,10 @@ function ConsoleLog({ vm }) {
     );
     return () => stop.abort();
   }, [vm]);
-  return /* @__PURE__ */ jsxs64(Card, { title: "Console log", description: "The latest output of the VM on its current node.", children: [
-    /* @__PURE__ */ jsx69(ErrorNotice, { error }),
-    text === void 0 ? !error && /* @__PURE__ */ jsx69(Loading, {}) : /* @__PURE__ */ jsx69(Log, { label: "Console log", text: text || "There is no output yet." }),
-    /* @__PURE__ */ jsx69(Command, { text: clusterctl("vm", "log", vm.name, "--tail", LOG_BYTES) })
+  return /* @__PURE__ */ jsxs76(Card, { title: "Console log", description: "The latest output of the VM on its current node.", children: [
+    /* @__PURE__ */ jsx82(ErrorNotice, { error }),
+    text === void 0 ? !error && /* @__PURE__ */ jsx82(Loading, {}) : /* @__PURE__ */ jsx82(Log, { label: "Console log", text: text || "There is no output yet." }),
+    /* @__PURE__ */ jsx82(Command, { text: clusterctl("vm", "log", vm.name, "--tail", LOG_BYTES) })
   ] });
 }
 var VIEWS = [
@@ -6463,36 +7937,36 @@ var VIEWS = [
   { value: "log", label: "Log" }
 ];
 function ConsoleTab({ vm }) {
-  if (!can("Vms.Console", vm)) return /* @__PURE__ */ jsx69(ConsoleLog, { vm });
+  if (!can("Vms.Console", vm)) return /* @__PURE__ */ jsx82(ConsoleLog, { vm });
   const view = query("view");
-  const views = /* @__PURE__ */ jsx69(Segmented, { label: "View", options: VIEWS, value: view, onChange: (to) => setQuery("view", to) });
+  const views = /* @__PURE__ */ jsx82(Segmented, { label: "View", options: VIEWS, value: view, onChange: (to) => setQuery("view", to) });
   if (view === "log") {
-    return /* @__PURE__ */ jsxs64(Fragment53, { children: [
+    return /* @__PURE__ */ jsxs76(Fragment63, { children: [
       views,
-      /* @__PURE__ */ jsx69(ConsoleLog, { vm })
+      /* @__PURE__ */ jsx82(ConsoleLog, { vm })
     ] });
   }
   const popOut = () => open(url`/vms/${vm.name}/console/window`, `console-${vm.name}`, "popup,width=960,height=640");
-  return /* @__PURE__ */ jsx69(
+  return /* @__PURE__ */ jsx82(
     Console,
     {
       vm,
       start: views,
-      end: /* @__PURE__ */ jsx69(Button, { class: "wide-only", icon: ExternalLink, onClick: popOut, children: "Pop out" })
+      end: /* @__PURE__ */ jsx82(Button, { class: "wide-only", icon: ExternalLink, onClick: popOut, children: "Pop out" })
     }
   );
 }
 function ConsoleWindow({ name }) {
   useTitle(`Console of ${name}`);
-  return /* @__PURE__ */ jsx69("div", { class: "vm-window", children: /* @__PURE__ */ jsx69(Loaded, { from: useVm(name), children: (vm) => can("Vms.Console", vm) ? /* @__PURE__ */ jsx69(Console, { vm, start: /* @__PURE__ */ jsx69("h1", { children: vm.name }) }) : /* @__PURE__ */ jsx69(Empty, { title: "Your role does not allow this console" }) }) });
+  return /* @__PURE__ */ jsx82("div", { class: "vm-window", children: /* @__PURE__ */ jsx82(Loaded, { from: useVm(name), children: (vm) => can("Vms.Console", vm) ? /* @__PURE__ */ jsx82(Console, { vm, start: /* @__PURE__ */ jsx82("h1", { children: vm.name }) }) : /* @__PURE__ */ jsx82(Empty, { title: "Your role does not allow this console" }) }) });
 }
 
 // src/screens/vms/create/page.tsx
-import { Cloud, Disc3 as Disc32, FileCode, Import, LayoutTemplate as LayoutTemplate3 } from "./lib-lucide-b6ad05b4.js";
+import { Cloud, Disc3 as Disc32, FileCode, Import, LayoutTemplate as LayoutTemplate3 } from "./lib-lucide-6e97b767.js";
 
 // src/screens/vms/migrate.tsx
-import { ArrowRightLeft as ArrowRightLeft2 } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment54, jsx as jsx70, jsxs as jsxs65 } from "./lib-preact-3d10af82.js";
+import { ArrowRightLeft as ArrowRightLeft3 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment64, jsx as jsx83, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
 var INITIAL = {
   target: "",
   withDisks: false,
@@ -6502,7 +7976,7 @@ var INITIAL = {
   postCopy: false,
   checked: false
 };
-var requestOf = (values) => ({
+var requestOf2 = (values) => ({
   target: values.target,
   with_disks: values.withDisks && !values.target,
   downtime_limit_ms: values.downtime || 0,
@@ -6517,46 +7991,46 @@ function NodeField({ except, ...field }) {
     const note = state === "online" ? free : state;
     return { value: name, label: note ? `${name} (${note})` : name, disabled: state !== "online" };
   });
-  return /* @__PURE__ */ jsx70(SelectField, { ...field, options: [{ value: "", label: "Let the cluster choose" }, ...options3] });
+  return /* @__PURE__ */ jsx83(SelectField, { ...field, options: [{ value: "", label: "Let the cluster choose" }, ...options3] });
 }
 var GIGABIT_MIB_S = 112;
-function Checked({ check }) {
-  const limit = check.bandwidth_limit_mib_s;
-  const time = duration(1e3 * (check.used_bytes + check.disk_bytes) / 2 ** 20 / (limit || GIGABIT_MIB_S));
-  return /* @__PURE__ */ jsxs65(Notice, { tone: "ok", title: `It can move from ${check.source} to ${check.target}`, children: [
-    /* @__PURE__ */ jsxs65("p", { children: [
-      bytes(check.used_bytes),
+function Checked({ check: check2 }) {
+  const limit = check2.bandwidth_limit_mib_s;
+  const time = duration(1e3 * (check2.used_bytes + check2.disk_bytes) / 2 ** 20 / (limit || GIGABIT_MIB_S));
+  return /* @__PURE__ */ jsxs77(Notice, { tone: "ok", title: `It can move from ${check2.source} to ${check2.target}`, children: [
+    /* @__PURE__ */ jsxs77("p", { children: [
+      bytes(check2.used_bytes),
       " of memory",
-      check.disk_bytes > 0 && ` and ${bytes(check.disk_bytes)} of disks`,
+      check2.disk_bytes > 0 && ` and ${bytes(check2.disk_bytes)} of disks`,
       " to send: about ",
       time,
       " at ",
       limit ? `${limit} MiB/s` : "1 Gbit/s",
       "."
     ] }),
-    /* @__PURE__ */ jsx70("ul", { class: "vm-bullets", children: check.checks.map((line) => /* @__PURE__ */ jsx70("li", { children: capitalize(line) }, line)) })
+    /* @__PURE__ */ jsx83("ul", { class: "vm-bullets", children: check2.checks.map((line) => /* @__PURE__ */ jsx83("li", { children: capitalize(line) }, line)) })
   ] });
 }
 function Fields3({ vm, form }) {
-  const request = requestOf(form.values);
+  const request = requestOf2(form.values);
   const { answer, error } = useDryRun(
     JSON.stringify(request),
     (signal11) => api.post(url`/vms/${vm.name}/check-migration`, request, { signal: signal11 })
   );
   useReport(!!answer, (checked) => form.set({ checked }));
-  return /* @__PURE__ */ jsxs65(Fragment54, { children: [
-    /* @__PURE__ */ jsx70(NodeField, { label: "Target node", except: vm.node, ...form.bind("target") }),
-    answer && /* @__PURE__ */ jsx70(Checked, { check: answer }),
-    !!error && /* @__PURE__ */ jsx70(Notice, { tone: "danger", title: "It cannot move", children: messageOf(error) }),
-    !answer && !error && /* @__PURE__ */ jsx70(Notice, { tone: "neutral", children: "Checking whether it can move\u2026" }),
-    /* @__PURE__ */ jsxs65(More, { children: [
-      /* @__PURE__ */ jsxs65(Columns, { children: [
-        /* @__PURE__ */ jsx70(NumberField, { label: "Downtime in ms", min: 1, placeholder: "Cluster's setting", ...form.bind("downtime") }),
-        /* @__PURE__ */ jsx70(NumberField, { label: "Bandwidth in MiB/s", min: 1, placeholder: "Cluster's setting", ...form.bind("bandwidth") })
+  return /* @__PURE__ */ jsxs77(Fragment64, { children: [
+    /* @__PURE__ */ jsx83(NodeField, { label: "Target node", except: vm.node, ...form.bind("target") }),
+    answer && /* @__PURE__ */ jsx83(Checked, { check: answer }),
+    !!error && /* @__PURE__ */ jsx83(Notice, { tone: "danger", title: "It cannot move", children: messageOf(error) }),
+    !answer && !error && /* @__PURE__ */ jsx83(Notice, { tone: "neutral", children: "Checking whether it can move\u2026" }),
+    /* @__PURE__ */ jsxs77(More, { children: [
+      /* @__PURE__ */ jsxs77(Columns, { children: [
+        /* @__PURE__ */ jsx83(NumberField, { label: "Downtime in ms", min: 1, placeholder: "Cluster's setting", ...form.bind("downtime") }),
+        /* @__PURE__ */ jsx83(NumberField, { label: "Bandwidth in MiB/s", min: 1, placeholder: "Cluster's setting", ...form.bind("bandwidth") })
       ] }),
-      !request.target && /* @__PURE__ */ jsx70(CheckField, { label: "Copy disks that are in local pools", ...form.bind("withDisks") }),
-      /* @__PURE__ */ jsx70(CheckField, { label: "Compress when the network is slow", ...form.bind("compress") }),
-      /* @__PURE__ */ jsx70(
+      !request.target && /* @__PURE__ */ jsx83(CheckField, { label: "Copy disks that are in local pools", ...form.bind("withDisks") }),
+      /* @__PURE__ */ jsx83(CheckField, { label: "Compress when the network is slow", ...form.bind("compress") }),
+      /* @__PURE__ */ jsx83(
         CheckField,
         {
           label: "Switch to post-copy if the guest writes too fast",
@@ -6570,14 +8044,14 @@ function Fields3({ vm, form }) {
 function Figures({ id }) {
   const task = useResource(url`/tasks/${id}`).data;
   if (task?.state === "running") {
-    return /* @__PURE__ */ jsxs65("div", { class: "row spread", children: [
-      /* @__PURE__ */ jsx70("span", { class: "hint", children: "The migration continues if you close this dialog." }),
-      /* @__PURE__ */ jsx70(ActionButton, { small: true, action: cancel(task) })
+    return /* @__PURE__ */ jsxs77("div", { class: "row spread", children: [
+      /* @__PURE__ */ jsx83("span", { class: "hint", children: "The migration continues if you close this dialog." }),
+      /* @__PURE__ */ jsx83(ActionButton, { small: true, action: cancel(task) })
     ] });
   }
   if (task?.state !== "done" || !task.result) return null;
   const result = JSON.parse(task.result);
-  return /* @__PURE__ */ jsx70(
+  return /* @__PURE__ */ jsx83(
     Facts,
     {
       items: [
@@ -6591,29 +8065,29 @@ function Figures({ id }) {
 var migrate = (vm) => action({
   label: "Migrate",
   title: `Migrate ${vm.name}`,
-  icon: ArrowRightLeft2,
+  icon: ArrowRightLeft3,
   needs: "Vms.Migrate",
   vm,
   when: vm.phase === "started",
   description: `Moves the VM away from ${vm.node} while it keeps running.`,
   initial: INITIAL,
-  form: (form) => /* @__PURE__ */ jsx70(Fields3, { vm, form }),
+  form: (form) => /* @__PURE__ */ jsx83(Fields3, { vm, form }),
   valid: ({ checked }) => checked,
   command: (values) => clusterctl(
     ["vm", "migrate", vm.name, values.target || void 0],
-    requestOf(values).with_disks && "--with-disks",
+    requestOf2(values).with_disks && "--with-disks",
     option("--downtime", !!values.downtime && `${values.downtime}ms`),
     option("--bandwidth", !!values.bandwidth && `${values.bandwidth}MiB`),
     values.compress && "--compress",
     values.postCopy && "--post-copy"
   ),
-  run: (values) => api.post(url`/vms/${vm.name}/migrate`, requestOf(values)),
+  run: (values) => api.post(url`/vms/${vm.name}/migrate`, requestOf2(values)),
   follow: true,
-  result: ({ task_id }) => /* @__PURE__ */ jsx70(Figures, { id: task_id })
+  result: ({ task_id }) => /* @__PURE__ */ jsx83(Figures, { id: task_id })
 });
 
 // src/screens/vms/create/form.tsx
-import { useEffect as useEffect16, useMemo as useMemo7, useState as useState21 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect18, useMemo as useMemo7, useState as useState21 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/lifecycle.tsx
 import {
@@ -6622,14 +8096,14 @@ import {
   LayoutTemplate,
   OctagonX,
   Pause,
-  Pencil as Pencil8,
-  Play as Play2,
+  Pencil as Pencil11,
+  Play as Play3,
   Power as Power2,
   RotateCcw,
   RotateCw as RotateCw2,
-  Trash2 as Trash212
-} from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment55, jsx as jsx71, jsxs as jsxs66 } from "./lib-preact-3d10af82.js";
+  Trash2 as Trash217
+} from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment65, jsx as jsx84, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
 var isRunning = (vm) => vm.phase === "started";
 var isStopped = (vm) => vm.phase === "stopped";
 var APPLIES = {
@@ -6644,13 +8118,13 @@ var APPLIES = {
   delete: (vm) => ["stopped", "error", "unreadable"].includes(vm.phase) && !vm.protected
 };
 var post = (vm, verb, body) => api.post(url`/vms/${vm}/${verb}`, body);
-var remove = (vm, withDisks) => api.delete(withQuery(url`/vms/${vm}`, { with_disks: withDisks }));
+var remove3 = (vm, withDisks) => api.delete(withQuery(url`/vms/${vm}`, { with_disks: withDisks }));
 var POWER_CUT = "This is like pulling the plug: whatever the guest has not saved is lost.";
 var GRACEFUL = { timeout_s: 60, force: false };
 function GracefulFields({ form }) {
-  return /* @__PURE__ */ jsxs66(Fragment55, { children: [
-    /* @__PURE__ */ jsx71(NumberField, { label: "Time limit in seconds", required: true, min: 1, ...form.bind("timeout_s") }),
-    /* @__PURE__ */ jsx71(
+  return /* @__PURE__ */ jsxs78(Fragment65, { children: [
+    /* @__PURE__ */ jsx84(NumberField, { label: "Time limit in seconds", required: true, min: 1, ...form.bind("timeout_s") }),
+    /* @__PURE__ */ jsx84(
       CheckField,
       {
         label: "Force off when the time is up",
@@ -6666,7 +8140,7 @@ var gracefulFlags = ({ timeout_s, force }) => [
 ];
 var mustDeleteDisks = () => session.value?.quota?.disk_bytes !== void 0;
 function DisksField({ form }) {
-  return /* @__PURE__ */ jsx71(
+  return /* @__PURE__ */ jsx84(
     CheckField,
     {
       label: "Also delete the disks and snapshots",
@@ -6692,7 +8166,7 @@ function simple(vm, verb, label) {
 var graceful = (vm, verb, label) => ({
   ...simple(vm, verb, label),
   initial: GRACEFUL,
-  form: (form) => /* @__PURE__ */ jsx71(GracefulFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx84(GracefulFields, { form }),
   command: (values) => clusterctl("vm", verb, vm.name, gracefulFlags(values)),
   run: (values) => post(vm.name, verb, values)
 });
@@ -6706,9 +8180,9 @@ var clone = (vm) => action({
   when: mayClone(vm) && (isStopped(vm) || isRunning(vm)),
   description: "The clone gets copies of the writable disks, and new MAC addresses.",
   initial: { name: `${vm.name}-copy`, start: false },
-  form: (form) => /* @__PURE__ */ jsxs66(Fragment55, { children: [
-    /* @__PURE__ */ jsx71(TextField, { label: "Name of the clone", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
-    /* @__PURE__ */ jsx71(CheckField, { label: "Start the clone", ...form.bind("start") })
+  form: (form) => /* @__PURE__ */ jsxs78(Fragment65, { children: [
+    /* @__PURE__ */ jsx84(TextField, { label: "Name of the clone", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
+    /* @__PURE__ */ jsx84(CheckField, { label: "Start the clone", ...form.bind("start") })
   ] }),
   command: ({ name, start }) => clusterctl("vm", "clone", vm.name, name, start && "--start"),
   run: ({ name }) => post(vm.name, "clone", { name, create: true }),
@@ -6722,13 +8196,13 @@ function startInBackground(name, request) {
 var rename = (vm) => action({
   label: "Rename",
   title: `Rename ${vm.name}`,
-  icon: Pencil8,
+  icon: Pencil11,
   needs: "Vms.Rename",
   vm,
   when: isStopped(vm),
   description: "The VM keeps its IDs, MAC addresses, disks and snapshots.",
   initial: { name: vm.name },
-  form: (form) => /* @__PURE__ */ jsx71(TextField, { label: "New name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
+  form: (form) => /* @__PURE__ */ jsx84(TextField, { label: "New name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
   valid: ({ name }) => name !== vm.name,
   command: ({ name }) => clusterctl("vm", "rename", vm.name, name),
   run: (values) => post(vm.name, "rename", values),
@@ -6761,7 +8235,7 @@ var download = (vm) => action({
     Object.assign(document.createElement("a"), link).click();
     return Promise.resolve();
   },
-  result: () => /* @__PURE__ */ jsxs66("p", { children: [
+  result: () => /* @__PURE__ */ jsxs78("p", { children: [
     "Your browser is downloading ",
     vm.name,
     ".ova, and shows the progress in its list of downloads."
@@ -6769,22 +8243,22 @@ var download = (vm) => action({
 });
 var destroy = (vm) => action({
   ...simple(vm, "delete", "Delete"),
-  icon: Trash212,
+  icon: Trash217,
   needs: "Vms.Delete",
   confirm: `${vm.name} is removed from the cluster. Deleted disks cannot be brought back.`,
   confirmName: vm.name,
   initial: { withDisks: mustDeleteDisks() },
-  form: (form) => /* @__PURE__ */ jsx71(DisksField, { form }),
+  form: (form) => /* @__PURE__ */ jsx84(DisksField, { form }),
   command: ({ withDisks }) => clusterctl("vm", "delete", vm.name, withDisks && "--with-disks"),
   run: async ({ withDisks }) => {
-    const task = await remove(vm.name, withDisks);
+    const task = await remove3(vm.name, withDisks);
     leave(vm, "/vms");
     return task;
   }
 });
 var vmActions = (vm) => [
-  action({ ...simple(vm, "start", "Start"), icon: Play2, needs: "Vms.Start" }),
-  action({ ...simple(vm, "resume", "Resume"), icon: Play2, needs: "Vms.Resume" }),
+  action({ ...simple(vm, "start", "Start"), icon: Play3, needs: "Vms.Start" }),
+  action({ ...simple(vm, "resume", "Resume"), icon: Play3, needs: "Vms.Resume" }),
   action({
     ...graceful(vm, "shutdown", "Shut down"),
     icon: Power2,
@@ -6814,40 +8288,40 @@ var vmActions = (vm) => [
 ];
 
 // src/screens/vms/create/form.tsx
-import { jsx as jsx72, jsxs as jsxs67 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx85, jsxs as jsxs79 } from "./lib-preact-3d10af82.js";
 function Quota({ amounts }) {
   const { quota, used } = session.value ?? {};
   if (!quota) return null;
   const row = (label, key, format) => {
     const [limit, total] = [quota[key], (used?.[key] ?? 0) + (amounts[key] || 0)];
     if (limit === void 0) return null;
-    return /* @__PURE__ */ jsxs67("div", { children: [
-      /* @__PURE__ */ jsxs67("div", { class: "row spread small-text", children: [
+    return /* @__PURE__ */ jsxs79("div", { children: [
+      /* @__PURE__ */ jsxs79("div", { class: "row spread small-text", children: [
         label,
-        /* @__PURE__ */ jsx72("span", { class: "muted number", children: `${format(total)} of ${format(limit)}` })
+        /* @__PURE__ */ jsx85("span", { class: "muted number", children: `${format(total)} of ${format(limit)}` })
       ] }),
-      /* @__PURE__ */ jsx72(Meter, { label, value: total, max: limit, text: "" })
+      /* @__PURE__ */ jsx85(Meter, { label, value: total, max: limit, text: "" })
     ] });
   };
-  return /* @__PURE__ */ jsxs67(Card, { title: "Your quota", description: "With this VM.", children: [
+  return /* @__PURE__ */ jsxs79(Card, { title: "Your quota", description: "With this VM.", children: [
     row("vCPUs in use", "cpus", String),
     row("Memory in use", "memory_bytes", bytes),
     row("Disk space in use", "disk_bytes", bytes)
   ] });
 }
-function Verdict2({ missing, check }) {
-  if (missing) return /* @__PURE__ */ jsx72(Notice, { tone: "neutral", children: missing });
-  if (check.error) return /* @__PURE__ */ jsx72(ErrorNotice, { error: check.error });
-  if (check.answer === void 0) return /* @__PURE__ */ jsx72(Notice, { tone: "neutral", children: "Checking with the cluster\u2026" });
-  return /* @__PURE__ */ jsx72(Notice, { tone: "ok", children: "The VM can be created." });
+function Verdict3({ missing, check: check2 }) {
+  if (missing) return /* @__PURE__ */ jsx85(Notice, { tone: "neutral", children: missing });
+  if (check2.error) return /* @__PURE__ */ jsx85(ErrorNotice, { error: check2.error });
+  if (check2.answer === void 0) return /* @__PURE__ */ jsx85(Notice, { tone: "neutral", children: "Checking with the cluster\u2026" });
+  return /* @__PURE__ */ jsx85(Notice, { tone: "ok", children: "The VM can be created." });
 }
 function CreateForm(props) {
   const [running, setRunning] = useState21();
   const [progress, onProgress] = useState21();
   const [failure, setFailure] = useState21();
   const page2 = useMemo7(() => ({ open: true }), []);
-  useEffect16(() => () => void (page2.open = false), []);
-  useEffect16(() => {
+  useEffect18(() => () => void (page2.open = false), []);
+  useEffect18(() => {
     const ask = (event) => event.preventDefault();
     if (running) addEventListener("beforeunload", ask);
     return () => removeEventListener("beforeunload", ask);
@@ -6866,11 +8340,11 @@ function CreateForm(props) {
       if (page2.open) navigate(url`/vms/${name}`);
     } catch (error) {
       setFailure({ command: props.command, error });
-      if (!page2.open) toast({ title: "The VM was not created", tone: "danger", body: /* @__PURE__ */ jsx72(ErrorNotice, { error }) });
+      if (!page2.open) toast({ title: "The VM was not created", tone: "danger", body: /* @__PURE__ */ jsx85(ErrorNotice, { error }) });
     }
     setRunning(void 0);
   };
-  return /* @__PURE__ */ jsxs67(
+  return /* @__PURE__ */ jsxs79(
     "form",
     {
       class: "split",
@@ -6879,23 +8353,23 @@ function CreateForm(props) {
         void submit();
       },
       children: [
-        /* @__PURE__ */ jsx72("fieldset", { class: "stack vm-fieldset", disabled: !!running, children: props.children }),
-        /* @__PURE__ */ jsxs67("div", { class: "stack vm-review", children: [
-          /* @__PURE__ */ jsx72(Quota, { amounts: props.amounts ?? {} }),
-          /* @__PURE__ */ jsxs67(Card, { title: "Review", children: [
-            running ? /* @__PURE__ */ jsxs67("div", { class: "field", role: "status", children: [
-              /* @__PURE__ */ jsxs67("span", { class: "hint", children: [
+        /* @__PURE__ */ jsx85("fieldset", { class: "stack vm-fieldset", disabled: !!running, children: props.children }),
+        /* @__PURE__ */ jsxs79("div", { class: "stack vm-review", children: [
+          /* @__PURE__ */ jsx85(Quota, { amounts: props.amounts ?? {} }),
+          /* @__PURE__ */ jsxs79(Card, { title: "Review", children: [
+            running ? /* @__PURE__ */ jsxs79("div", { class: "field", role: "status", children: [
+              /* @__PURE__ */ jsxs79("span", { class: "hint", children: [
                 progress ? `${capitalize(progress.step)} ${progress.file}` : "Creating the VM",
                 !!progress?.done_bytes && `: ${bytes(progress.done_bytes)}`
               ] }),
-              /* @__PURE__ */ jsx72(Progress, { label: "Progress", done: progress?.done_bytes ?? 0, total: progress?.total_bytes ?? 0 })
-            ] }) : failure?.command === props.command ? /* @__PURE__ */ jsx72(ErrorNotice, { error: failure.error }) : /* @__PURE__ */ jsx72(Verdict2, { missing: props.missing, check: props.check }),
-            props.check.answer && /* @__PURE__ */ jsx72(More, { label: "The VM's document", children: /* @__PURE__ */ jsx72(CodeBlock, { text: props.check.answer, copyLabel: "Copy document" }) }),
-            /* @__PURE__ */ jsx72(Command, { text: props.command }),
+              /* @__PURE__ */ jsx85(Progress, { label: "Progress", done: progress?.done_bytes ?? 0, total: progress?.total_bytes ?? 0 })
+            ] }) : failure?.command === props.command ? /* @__PURE__ */ jsx85(ErrorNotice, { error: failure.error }) : /* @__PURE__ */ jsx85(Verdict3, { missing: props.missing, check: props.check }),
+            props.check.answer && /* @__PURE__ */ jsx85(More, { label: "The VM's document", children: /* @__PURE__ */ jsx85(CodeBlock, { text: props.check.answer, copyLabel: "Copy document" }) }),
+            /* @__PURE__ */ jsx85(Command, { text: props.command }),
             props.options,
-            /* @__PURE__ */ jsxs67("div", { class: "row", children: [
-              /* @__PURE__ */ jsx72(Button, { submit: true, variant: "primary", class: "grow", disabled: blocked, busy: !!running, children: props.submit ?? "Create VM" }),
-              running && /* @__PURE__ */ jsx72(Button, { onClick: () => running.abort(), children: "Cancel" })
+            /* @__PURE__ */ jsxs79("div", { class: "row", children: [
+              /* @__PURE__ */ jsx85(Button, { submit: true, variant: "primary", class: "grow", disabled: blocked, busy: !!running, children: props.submit ?? "Create VM" }),
+              running && /* @__PURE__ */ jsx85(Button, { onClick: () => running.abort(), children: "Cancel" })
             ] })
           ] })
         ] })
@@ -6905,10 +8379,10 @@ function CreateForm(props) {
 }
 function NameField2(props) {
   const error = props.value && !isName(props.value.replace(/-$/, "")) ? `Use only: ${NAME_HINT.toLowerCase()}` : "";
-  return /* @__PURE__ */ jsx72(TextField, { label: "Name", pattern: NAME_PATTERN, hint: NAME_HINT, error, ...props });
+  return /* @__PURE__ */ jsx85(TextField, { label: "Name", pattern: NAME_PATTERN, hint: NAME_HINT, error, ...props });
 }
 function FileField(props) {
-  return /* @__PURE__ */ jsx72(Field, { label: props.label, hint: props.hint, children: (control) => /* @__PURE__ */ jsx72(
+  return /* @__PURE__ */ jsx85(Field, { label: props.label, hint: props.hint, children: (control) => /* @__PURE__ */ jsx85(
     "input",
     {
       ...control,
@@ -6921,7 +8395,7 @@ function FileField(props) {
 }
 
 // src/screens/vms/create/document.tsx
-import { jsx as jsx73, jsxs as jsxs68 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx86, jsxs as jsxs80 } from "./lib-preact-3d10af82.js";
 var EXAMPLE = `name = "example"
 cpus = 2
 memory = "2GiB"
@@ -6941,20 +8415,20 @@ function FromDocument() {
     !missing && JSON.stringify([document2, node]),
     (signal11) => api.post("/vms", { document: document2, node, dry_run: true }, { signal: signal11 })
   );
-  return /* @__PURE__ */ jsx73(
+  return /* @__PURE__ */ jsx86(
     CreateForm,
     {
       missing,
       check: { answer: answer && "", error },
       amounts: answer?.vm,
       command: withInput(clusterctl("vm", "create", "-", option("--node", node), start && "--start"), document2),
-      options: /* @__PURE__ */ jsx73(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx86(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create: async ({ signal: signal11 }) => {
         const created = await api.post("/vms", form.values, { signal: signal11 });
         return { name: created.vm?.name ?? "", startTask: created.task_id };
       },
-      children: /* @__PURE__ */ jsxs68(Card, { title: "Document", description: "\u201Cclusterctl config explain vm\u201D lists all keys.", children: [
-        /* @__PURE__ */ jsx73(
+      children: /* @__PURE__ */ jsxs80(Card, { title: "Document", description: "\u201Cclusterctl config explain vm\u201D lists all keys.", children: [
+        /* @__PURE__ */ jsx86(
           TomlEditor,
           {
             label: "VM document",
@@ -6962,15 +8436,15 @@ function FromDocument() {
             ...form.bind("document")
           }
         ),
-        /* @__PURE__ */ jsxs68(Columns, { children: [
-          /* @__PURE__ */ jsx73(
+        /* @__PURE__ */ jsxs80(Columns, { children: [
+          /* @__PURE__ */ jsx86(
             FileField,
             {
               label: "Open a file",
               onChange: ([file]) => void file?.text().then(form.bind("document").onChange)
             }
           ),
-          /* @__PURE__ */ jsx73(NodeField, { label: "Node", ...form.bind("node") })
+          /* @__PURE__ */ jsx86(NodeField, { label: "Node", ...form.bind("node") })
         ] })
       ] })
     }
@@ -7014,18 +8488,18 @@ async function hashPassword(password) {
 }
 
 // src/screens/vms/hardware/edit.tsx
-import { Pencil as Pencil9 } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment56, jsx as jsx74, jsxs as jsxs69 } from "./lib-preact-3d10af82.js";
+import { Pencil as Pencil12 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment66, jsx as jsx87, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
 function Preview2(props) {
   const { answer, error } = useDryRun(props.change, props.check);
   useReport(isRefusal(error), props.onRefused);
   const { effects = [], pending = "" } = answer ?? {};
   if (error instanceof ApiError && error.status === 412)
-    return /* @__PURE__ */ jsx74(Notice, { tone: "danger", children: "The VM has been changed meanwhile. Close this dialog and open it again." });
+    return /* @__PURE__ */ jsx87(Notice, { tone: "danger", children: "The VM has been changed meanwhile. Close this dialog and open it again." });
   if (error instanceof ApiError && error.refusals.length > 0)
-    return /* @__PURE__ */ jsx74(Notice, { tone: "danger", children: /* @__PURE__ */ jsx74(Lines, { lines: error.refusals.map(({ reason }) => reason) }) });
-  if (effects.length === 0 && !pending) return /* @__PURE__ */ jsx74(ErrorNotice, { error });
-  return /* @__PURE__ */ jsx74(Notice, { children: /* @__PURE__ */ jsx74(Lines, { lines: [...effects, pending] }) });
+    return /* @__PURE__ */ jsx87(Notice, { tone: "danger", children: /* @__PURE__ */ jsx87(Lines, { lines: error.refusals.map(({ reason }) => reason) }) });
+  if (effects.length === 0 && !pending) return /* @__PURE__ */ jsx87(ErrorNotice, { error });
+  return /* @__PURE__ */ jsx87(Notice, { children: /* @__PURE__ */ jsx87(Lines, { lines: [...effects, pending] }) });
 }
 function edit({ vm, spec, revision }, editing) {
   const write = (edits, dry_run, signal11) => api.patch(withQuery(documentUrl(vm.name), { dry_run }), mergePatch(spec, edits), {
@@ -7035,15 +8509,15 @@ function edit({ vm, spec, revision }, editing) {
   const ready = (values) => (editing.valid?.(values) ?? true) && (changesOf(spec, editing.edits(values)).length > 0 || !!editing.secret?.(values));
   return action({
     submit: "Save",
-    icon: Pencil9,
+    icon: Pencil12,
     ...editing,
     needs: "Config.Commit",
     vm,
     form: (form) => {
       const edits = editing.edits(form.values);
-      return /* @__PURE__ */ jsxs69(Fragment56, { children: [
+      return /* @__PURE__ */ jsxs81(Fragment66, { children: [
         editing.form?.(form),
-        /* @__PURE__ */ jsx74(
+        /* @__PURE__ */ jsx87(
           Preview2,
           {
             change: ready(form.values) && JSON.stringify(edits),
@@ -7066,7 +8540,7 @@ function edit({ vm, spec, revision }, editing) {
 }
 
 // src/screens/vms/hardware/cloud-init.tsx
-import { Fragment as Fragment57, jsx as jsx75, jsxs as jsxs70 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment67, jsx as jsx88, jsxs as jsxs82 } from "./lib-preact-3d10af82.js";
 function guestValues(present = {}) {
   const addresses = present.addresses ?? [];
   return {
@@ -7107,10 +8581,10 @@ function GuestFields({ value: guest, onChange, hasPassword }) {
     value: guest[key],
     onChange: (value) => onChange({ ...guest, [key]: value })
   });
-  return /* @__PURE__ */ jsxs70(Fragment57, { children: [
-    /* @__PURE__ */ jsxs70(Columns, { children: [
-      /* @__PURE__ */ jsx75(TextField, { label: "Guest user", placeholder: "The image's default", ...bind("user") }),
-      /* @__PURE__ */ jsx75(
+  return /* @__PURE__ */ jsxs82(Fragment67, { children: [
+    /* @__PURE__ */ jsxs82(Columns, { children: [
+      /* @__PURE__ */ jsx88(TextField, { label: "Guest user", placeholder: "The image's default", ...bind("user") }),
+      /* @__PURE__ */ jsx88(
         TextField,
         {
           label: "Guest password",
@@ -7122,7 +8596,7 @@ function GuestFields({ value: guest, onChange, hasPassword }) {
         }
       )
     ] }),
-    /* @__PURE__ */ jsx75(
+    /* @__PURE__ */ jsx88(
       TextField,
       {
         label: "SSH public keys",
@@ -7133,17 +8607,17 @@ function GuestFields({ value: guest, onChange, hasPassword }) {
         ...bind("keys")
       }
     ),
-    /* @__PURE__ */ jsxs70(Columns, { children: [
-      /* @__PURE__ */ jsx75(TextField, { label: "IP addresses", placeholder: "dhcp", hint: "Such as 192.0.2.10/24.", ...bind("addresses") }),
-      /* @__PURE__ */ jsx75(TextField, { label: "Gateway", error: gatewayProblem(guest), ...bind("gateways") })
+    /* @__PURE__ */ jsxs82(Columns, { children: [
+      /* @__PURE__ */ jsx88(TextField, { label: "IP addresses", placeholder: "dhcp", hint: "Such as 192.0.2.10/24.", ...bind("addresses") }),
+      /* @__PURE__ */ jsx88(TextField, { label: "Gateway", error: gatewayProblem(guest), ...bind("gateways") })
     ] }),
-    /* @__PURE__ */ jsxs70(More, { label: "Host name, DNS and user data", children: [
-      /* @__PURE__ */ jsxs70(Columns, { children: [
-        /* @__PURE__ */ jsx75(TextField, { label: "Host name", placeholder: "The VM's name", ...bind("hostname") }),
-        /* @__PURE__ */ jsx75(TextField, { label: "DNS servers", ...bind("dns") }),
-        /* @__PURE__ */ jsx75(TextField, { label: "Search domains", ...bind("search") })
+    /* @__PURE__ */ jsxs82(More, { label: "Host name, DNS and user data", children: [
+      /* @__PURE__ */ jsxs82(Columns, { children: [
+        /* @__PURE__ */ jsx88(TextField, { label: "Host name", placeholder: "The VM's name", ...bind("hostname") }),
+        /* @__PURE__ */ jsx88(TextField, { label: "DNS servers", ...bind("dns") }),
+        /* @__PURE__ */ jsx88(TextField, { label: "Search domains", ...bind("search") })
       ] }),
-      /* @__PURE__ */ jsx75(TextField, { label: "User data", rows: 6, mono: true, hint: "A #cloud-config document or a script.", ...bind("userData") })
+      /* @__PURE__ */ jsx88(TextField, { label: "User data", rows: 6, mono: true, hint: "A #cloud-config document or a script.", ...bind("userData") })
     ] })
   ] });
 }
@@ -7157,7 +8631,7 @@ function editCloudInit(subject) {
     description: "The guest reads these settings when it boots.",
     wide: true,
     initial: { guest: initial2 },
-    form: (form) => /* @__PURE__ */ jsx75(GuestFields, { hasPassword: !!present?.password_hash, ...form.bind("guest") }),
+    form: (form) => /* @__PURE__ */ jsx88(GuestFields, { hasPassword: !!present?.password_hash, ...form.bind("guest") }),
     valid: ({ guest }) => isGuestValid(guest),
     // Only what the user has changed: the fields cannot express every way to write these keys.
     edits: ({ guest }) => Object.fromEntries(
@@ -7171,7 +8645,7 @@ function editCloudInit(subject) {
 }
 
 // src/screens/vms/hardware/machine.tsx
-import { Fragment as Fragment58, jsx as jsx76, jsxs as jsxs71 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment68, jsx as jsx89, jsxs as jsxs83 } from "./lib-preact-3d10af82.js";
 var DEFAULT = { value: "", label: "Default" };
 var SYSTEMS = [
   { value: "linux", label: "Linux" },
@@ -7228,10 +8702,10 @@ function editMachine(subject) {
       hyperv: word(spec.hyperv),
       nested: word(spec.nested)
     },
-    form: (form) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
-      /* @__PURE__ */ jsxs71(Columns, { children: [
-        /* @__PURE__ */ jsx76(SelectField, { label: "Machine type", options: MACHINES, ...form.bind("machine") }),
-        /* @__PURE__ */ jsx76(
+    form: (form) => /* @__PURE__ */ jsxs83(Fragment68, { children: [
+      /* @__PURE__ */ jsxs83(Columns, { children: [
+        /* @__PURE__ */ jsx89(SelectField, { label: "Machine type", options: MACHINES, ...form.bind("machine") }),
+        /* @__PURE__ */ jsx89(
           SelectField,
           {
             label: "Guest system",
@@ -7239,10 +8713,10 @@ function editMachine(subject) {
             ...form.bind("os")
           }
         ),
-        /* @__PURE__ */ jsx76(SelectField, { label: "TPM", options: SWITCH, ...form.bind("tpm") }),
-        /* @__PURE__ */ jsx76(SelectField, { label: "Secure Boot", options: SWITCH, ...form.bind("secureBoot") })
+        /* @__PURE__ */ jsx89(SelectField, { label: "TPM", options: SWITCH, ...form.bind("tpm") }),
+        /* @__PURE__ */ jsx89(SelectField, { label: "Secure Boot", options: SWITCH, ...form.bind("secureBoot") })
       ] }),
-      /* @__PURE__ */ jsx76(
+      /* @__PURE__ */ jsx89(
         TextField,
         {
           label: "Boot order",
@@ -7251,13 +8725,13 @@ function editMachine(subject) {
           ...form.bind("order")
         }
       ),
-      /* @__PURE__ */ jsx76(More, { children: /* @__PURE__ */ jsxs71(Columns, { children: [
-        /* @__PURE__ */ jsx76(SelectField, { label: "Display", options: [DEFAULT, "vga", "none"], ...form.bind("display") }),
-        /* @__PURE__ */ jsx76(SelectField, { label: "USB tablet", options: SWITCH, ...form.bind("tablet") }),
-        /* @__PURE__ */ jsx76(SelectField, { label: "CD-ROM bus", options: [DEFAULT, "sata", "scsi"], ...form.bind("cdromBus") }),
-        /* @__PURE__ */ jsx76(SelectField, { label: "Real-time clock", options: [DEFAULT, "utc", "local"], ...form.bind("rtc") }),
-        /* @__PURE__ */ jsx76(SelectField, { label: "Hyper-V enlightenments", options: SWITCH, ...form.bind("hyperv") }),
-        /* @__PURE__ */ jsx76(SelectField, { label: "Nested virtualization", options: SWITCH, ...form.bind("nested") })
+      /* @__PURE__ */ jsx89(More, { children: /* @__PURE__ */ jsxs83(Columns, { children: [
+        /* @__PURE__ */ jsx89(SelectField, { label: "Display", options: [DEFAULT, "vga", "none"], ...form.bind("display") }),
+        /* @__PURE__ */ jsx89(SelectField, { label: "USB tablet", options: SWITCH, ...form.bind("tablet") }),
+        /* @__PURE__ */ jsx89(SelectField, { label: "CD-ROM bus", options: [DEFAULT, "sata", "scsi"], ...form.bind("cdromBus") }),
+        /* @__PURE__ */ jsx89(SelectField, { label: "Real-time clock", options: [DEFAULT, "utc", "local"], ...form.bind("rtc") }),
+        /* @__PURE__ */ jsx89(SelectField, { label: "Hyper-V enlightenments", options: SWITCH, ...form.bind("hyperv") }),
+        /* @__PURE__ */ jsx89(SelectField, { label: "Nested virtualization", options: SWITCH, ...form.bind("nested") })
       ] }) })
     ] }),
     edits: (values) => ({
@@ -7277,7 +8751,7 @@ function editMachine(subject) {
 }
 
 // src/screens/vms/hardware/settings.tsx
-import { Fragment as Fragment59, jsx as jsx77, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment69, jsx as jsx90, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
 var sizeText = (size) => /^\d+$/.test(String(size)) ? `${parseSize(size) / 1024}KiB` : String(size ?? "");
 function editCompute(subject) {
   const { vm, spec } = subject;
@@ -7291,14 +8765,14 @@ function editCompute(subject) {
       memoryMax: sizeText(spec.memory_max),
       cpu: spec.cpu ?? "baseline"
     },
-    form: (form) => /* @__PURE__ */ jsxs72(Fragment59, { children: [
-      /* @__PURE__ */ jsxs72(Columns, { children: [
-        /* @__PURE__ */ jsx77(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
-        /* @__PURE__ */ jsx77(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
-        /* @__PURE__ */ jsx77(NumberField, { label: "Hot-plug limit for vCPUs", min: 1, max: 64, placeholder: "8", ...form.bind("cpusMax") }),
-        /* @__PURE__ */ jsx77(SizeField, { label: "Hot-plug limit for memory", placeholder: "No hot-plug", ...form.bind("memoryMax") })
+    form: (form) => /* @__PURE__ */ jsxs84(Fragment69, { children: [
+      /* @__PURE__ */ jsxs84(Columns, { children: [
+        /* @__PURE__ */ jsx90(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
+        /* @__PURE__ */ jsx90(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
+        /* @__PURE__ */ jsx90(NumberField, { label: "Hot-plug limit for vCPUs", min: 1, max: 64, placeholder: "8", ...form.bind("cpusMax") }),
+        /* @__PURE__ */ jsx90(SizeField, { label: "Hot-plug limit for memory", placeholder: "No hot-plug", ...form.bind("memoryMax") })
       ] }),
-      /* @__PURE__ */ jsx77(
+      /* @__PURE__ */ jsx90(
         SelectField,
         {
           label: "CPU model",
@@ -7336,8 +8810,8 @@ function editHa(subject, label = "Edit") {
       ready: ha.ready ?? "",
       heartbeat: ha.heartbeat ?? ""
     },
-    form: (form) => /* @__PURE__ */ jsxs72(Fragment59, { children: [
-      /* @__PURE__ */ jsx77(
+    form: (form) => /* @__PURE__ */ jsxs84(Fragment69, { children: [
+      /* @__PURE__ */ jsx90(
         CheckField,
         {
           label: "Restart on another node if its node fails",
@@ -7345,9 +8819,9 @@ function editHa(subject, label = "Edit") {
           ...form.bind("enabled")
         }
       ),
-      /* @__PURE__ */ jsx77(CheckField, { label: "Return to the node that a rule prefers", ...form.bind("failback") }),
-      /* @__PURE__ */ jsxs72(Columns, { children: [
-        /* @__PURE__ */ jsx77(
+      /* @__PURE__ */ jsx90(CheckField, { label: "Return to the node that a rule prefers", ...form.bind("failback") }),
+      /* @__PURE__ */ jsxs84(Columns, { children: [
+        /* @__PURE__ */ jsx90(
           NumberField,
           {
             label: "Priority",
@@ -7359,13 +8833,13 @@ function editHa(subject, label = "Edit") {
             ...form.bind("priority")
           }
         ),
-        /* @__PURE__ */ jsx77(TextField, { label: "Start after", hint: "Names of VMs.", ...form.bind("after") })
+        /* @__PURE__ */ jsx90(TextField, { label: "Start after", hint: "Names of VMs.", ...form.bind("after") })
       ] }),
-      /* @__PURE__ */ jsx77(More, { children: /* @__PURE__ */ jsxs72(Columns, { children: [
-        /* @__PURE__ */ jsx77(NumberField, { label: "Retries on its node", placeholder: "1", min: 0, max: 10, ...form.bind("restarts") }),
-        /* @__PURE__ */ jsx77(NumberField, { label: "Other nodes to try", placeholder: "1", min: 0, max: 10, ...form.bind("relocations") }),
-        /* @__PURE__ */ jsx77(TextField, { label: "Readiness probe", hint: probe, ...form.bind("ready") }),
-        /* @__PURE__ */ jsx77(TextField, { label: "Liveness probe", hint: probe, ...form.bind("heartbeat") })
+      /* @__PURE__ */ jsx90(More, { children: /* @__PURE__ */ jsxs84(Columns, { children: [
+        /* @__PURE__ */ jsx90(NumberField, { label: "Retries on its node", placeholder: "1", min: 0, max: 10, ...form.bind("restarts") }),
+        /* @__PURE__ */ jsx90(NumberField, { label: "Other nodes to try", placeholder: "1", min: 0, max: 10, ...form.bind("relocations") }),
+        /* @__PURE__ */ jsx90(TextField, { label: "Readiness probe", hint: probe, ...form.bind("ready") }),
+        /* @__PURE__ */ jsx90(TextField, { label: "Liveness probe", hint: probe, ...form.bind("heartbeat") })
       ] }) })
     ] }),
     edits: (values) => ({
@@ -7405,19 +8879,19 @@ function editOptions(subject) {
       order: startup.order ?? NaN,
       delay: startup.delay ?? ""
     },
-    form: (form) => /* @__PURE__ */ jsxs72(Fragment59, { children: [
-      /* @__PURE__ */ jsx77(TextField, { label: "Notes", rows: 3, ...form.bind("description") }),
-      /* @__PURE__ */ jsx77(TextField, { label: "Tags", hint: "Separated by commas.", ...form.bind("tags") }),
-      boot.kernel && /* @__PURE__ */ jsx77(TextField, { label: "Kernel command line", mono: true, ...form.bind("cmdline") }),
-      /* @__PURE__ */ jsxs72(Columns, { children: [
-        !boot.kernel && !boot.firmware && /* @__PURE__ */ jsx77(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") }),
-        /* @__PURE__ */ jsx77(SelectField, { label: "When its node boots", options: ON_BOOT, ...form.bind("onBoot") })
+    form: (form) => /* @__PURE__ */ jsxs84(Fragment69, { children: [
+      /* @__PURE__ */ jsx90(TextField, { label: "Notes", rows: 3, ...form.bind("description") }),
+      /* @__PURE__ */ jsx90(TextField, { label: "Tags", hint: "Separated by commas.", ...form.bind("tags") }),
+      boot.kernel && /* @__PURE__ */ jsx90(TextField, { label: "Kernel command line", mono: true, ...form.bind("cmdline") }),
+      /* @__PURE__ */ jsxs84(Columns, { children: [
+        !boot.kernel && !boot.firmware && /* @__PURE__ */ jsx90(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") }),
+        /* @__PURE__ */ jsx90(SelectField, { label: "When its node boots", options: ON_BOOT, ...form.bind("onBoot") })
       ] }),
-      can("operator") && /* @__PURE__ */ jsxs72(Columns, { children: [
-        /* @__PURE__ */ jsx77(NumberField, { label: "Start order", hint: "Lower numbers start first.", min: 0, ...form.bind("order") }),
-        /* @__PURE__ */ jsx77(TextField, { label: "Delay after its start", hint: "Such as 30s.", ...form.bind("delay") })
+      can("operator") && /* @__PURE__ */ jsxs84(Columns, { children: [
+        /* @__PURE__ */ jsx90(NumberField, { label: "Start order", hint: "Lower numbers start first.", min: 0, ...form.bind("order") }),
+        /* @__PURE__ */ jsx90(TextField, { label: "Delay after its start", hint: "Such as 30s.", ...form.bind("delay") })
       ] }),
-      /* @__PURE__ */ jsx77(CheckField, { label: "Protect against deletion", ...form.bind("protected") })
+      /* @__PURE__ */ jsx90(CheckField, { label: "Protect against deletion", ...form.bind("protected") })
     ] }),
     edits: (values) => ({
       description: values.description,
@@ -7433,8 +8907,9 @@ function editOptions(subject) {
 }
 
 // src/screens/vms/create/image.tsx
-import { jsx as jsx78, jsxs as jsxs73 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx91, jsxs as jsxs85 } from "./lib-preact-3d10af82.js";
 var NO_NETWORK = "-";
+var DEFAULT_NETWORK = "default";
 var ownTags = () => can("Vms.Create") ? [] : session.value?.create_tags ?? [];
 var initial = (iso) => ({
   from: iso ? "Pool" : "Catalogue",
@@ -7518,13 +8993,19 @@ function FromImage({ iso }) {
   const images = useImages(from === "Pool");
   const catalogue = useResource(!iso && "/catalogue");
   const pools = usePools().data?.pools ?? [];
-  const networks = useNetworks().data?.networks.map(({ name }) => name) ?? [];
+  const existing = useNetworks().data?.networks;
+  const networks = existing?.map(({ name }) => name) ?? [];
+  const offersDefault = !!existing && !networks.includes(DEFAULT_NETWORK) && can("Storage.CreateNetwork");
+  const usualNetwork = networks.find((name) => name === DEFAULT_NETWORK) ?? networks[0];
+  const network = form.values.network || (usualNetwork ?? (offersDefault ? DEFAULT_NETWORK : NO_NETWORK));
+  const hasVlans = !!existing?.some((it) => it.name === network && !isOverlay(it));
   const sourcePool = from === "Pool" ? form.values.reference.split("/")[0] : "";
   const usualPool = pools.find(({ kind }) => !["local-dir", "lvm-thin"].includes(kind)) ?? pools[0];
   const values = {
     ...form.values,
     pool: form.values.pool || !iso && sourcePool || (usualPool?.name ?? ""),
-    network: form.values.network || (networks.find((name) => name === "default") ?? networks[0] ?? NO_NETWORK)
+    network,
+    vlan: hasVlans ? form.values.vlan : NaN
   };
   const request = async (header2, work) => {
     const file = (name) => name === values.file?.name ? values.file : void 0;
@@ -7532,7 +9013,7 @@ function FromImage({ iso }) {
   };
   const missing = missingOf(values, iso);
   const header = headerOf(values, iso);
-  const check = useDryRun(!missing && JSON.stringify(header), async (signal11) => {
+  const check2 = useDryRun(!missing && JSON.stringify(header), async (signal11) => {
     return (await request({ ...header, dry_run: true }, { signal: signal11 }))?.vm?.document ?? "";
   });
   const create = async (work) => {
@@ -7543,25 +9024,25 @@ function FromImage({ iso }) {
   const choices = from === "Pool" ? imageOptions(images, iso ? "iso" : "disk") : (catalogue.data?.images ?? []).map(({ name, description }) => ({ value: name, label: description || name }));
   const what = iso ? "ISO" : "Image";
   const imageBytes = images?.find((image) => imageId(image) === values.reference)?.size_bytes;
-  return /* @__PURE__ */ jsxs73(
+  return /* @__PURE__ */ jsxs85(
     CreateForm,
     {
       missing,
-      check,
+      check: check2,
       amounts: {
         cpus: values.cpus,
         memory_bytes: parseSize(values.memory),
         disk_bytes: parseSize(values.disk) || imageBytes
       },
       command: commandOf(values, iso),
-      options: /* @__PURE__ */ jsx78(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx91(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create,
       children: [
-        /* @__PURE__ */ jsxs73(
+        /* @__PURE__ */ jsxs85(
           Card,
           {
             title: "Source",
-            actions: sources.length > 1 && /* @__PURE__ */ jsx78(
+            actions: sources.length > 1 && /* @__PURE__ */ jsx91(
               Segmented,
               {
                 label: "Source",
@@ -7571,14 +9052,14 @@ function FromImage({ iso }) {
               }
             ),
             children: [
-              from === "Upload" ? /* @__PURE__ */ jsx78(
+              from === "Upload" ? /* @__PURE__ */ jsx91(
                 FileField,
                 {
                   label: `${what} file`,
                   hint: iso ? void 0 : "Such as raw, qcow2 or VMDK. It may be compressed.",
                   onChange: ([file]) => form.set({ file })
                 }
-              ) : from === "URL" ? /* @__PURE__ */ jsx78(TextField, { label: `${what} URL`, type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx78(
+              ) : from === "URL" ? /* @__PURE__ */ jsx91(TextField, { label: `${what} URL`, type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx91(
                 SelectField,
                 {
                   label: what,
@@ -7590,15 +9071,15 @@ function FromImage({ iso }) {
                   ...form.bind("reference")
                 }
               ),
-              from === "Catalogue" && /* @__PURE__ */ jsx78(ErrorNotice, { error: catalogue.error }),
-              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx78(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
+              from === "Catalogue" && /* @__PURE__ */ jsx91(ErrorNotice, { error: catalogue.error }),
+              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx91(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
             ]
           }
         ),
-        /* @__PURE__ */ jsxs73(Card, { title: "General", children: [
-          /* @__PURE__ */ jsxs73(Columns, { children: [
-            /* @__PURE__ */ jsx78(NameField2, { ...form.bind("name") }),
-            /* @__PURE__ */ jsx78(
+        /* @__PURE__ */ jsxs85(Card, { title: "General", children: [
+          /* @__PURE__ */ jsxs85(Columns, { children: [
+            /* @__PURE__ */ jsx91(NameField2, { ...form.bind("name") }),
+            /* @__PURE__ */ jsx91(
               TextField,
               {
                 label: "Tags",
@@ -7606,16 +9087,16 @@ function FromImage({ iso }) {
                 ...form.bind("tags")
               }
             ),
-            /* @__PURE__ */ jsx78(NodeField, { label: "Node", ...form.bind("node") })
+            /* @__PURE__ */ jsx91(NodeField, { label: "Node", ...form.bind("node") })
           ] }),
-          /* @__PURE__ */ jsx78(CheckField, { label: "High availability", hint: "Restart on another node if its node fails.", ...form.bind("ha") }),
-          /* @__PURE__ */ jsxs73(More, { label: "Notes and ID", children: [
-            /* @__PURE__ */ jsx78(TextField, { label: "Notes", rows: 2, ...form.bind("description") }),
-            /* @__PURE__ */ jsx78(NumberField, { label: "Numeric ID", min: 100, placeholder: "The lowest free one", ...form.bind("vmid") })
+          /* @__PURE__ */ jsx91(CheckField, { label: "High availability", hint: "Restart on another node if its node fails.", ...form.bind("ha") }),
+          /* @__PURE__ */ jsxs85(More, { label: "Notes and ID", children: [
+            /* @__PURE__ */ jsx91(TextField, { label: "Notes", rows: 2, ...form.bind("description") }),
+            /* @__PURE__ */ jsx91(NumberField, { label: "Numeric ID", min: 100, placeholder: "The lowest free one", ...form.bind("vmid") })
           ] })
         ] }),
-        /* @__PURE__ */ jsxs73(Card, { title: "Hardware", children: [
-          /* @__PURE__ */ jsx78(
+        /* @__PURE__ */ jsxs85(Card, { title: "Hardware", children: [
+          /* @__PURE__ */ jsx91(
             SelectField,
             {
               label: "Guest system",
@@ -7625,12 +9106,12 @@ function FromImage({ iso }) {
               onChange: (os) => form.set(os === "windows" ? { os, firmware: "uefi" } : { os })
             }
           ),
-          /* @__PURE__ */ jsxs73(Columns, { children: [
-            /* @__PURE__ */ jsx78(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
-            /* @__PURE__ */ jsx78(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
-            /* @__PURE__ */ jsx78(SizeField, { label: "Disk size", required: iso, placeholder: iso ? "" : "As the image", ...form.bind("disk") })
+          /* @__PURE__ */ jsxs85(Columns, { children: [
+            /* @__PURE__ */ jsx91(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
+            /* @__PURE__ */ jsx91(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
+            /* @__PURE__ */ jsx91(SizeField, { label: "Disk size", required: iso, placeholder: iso ? "" : "As the image", ...form.bind("disk") })
           ] }),
-          /* @__PURE__ */ jsx78(
+          /* @__PURE__ */ jsx91(
             SelectField,
             {
               label: "Pool for the disk",
@@ -7640,36 +9121,40 @@ function FromImage({ iso }) {
               value: values.pool
             }
           ),
-          /* @__PURE__ */ jsxs73(Columns, { children: [
-            /* @__PURE__ */ jsx78(
+          /* @__PURE__ */ jsxs85(Columns, { children: [
+            /* @__PURE__ */ jsx91(
               SelectField,
               {
                 label: "Network",
-                options: [...networks, { value: NO_NETWORK, label: "No network" }],
+                options: [
+                  ...networks,
+                  ...offersDefault ? [{ value: DEFAULT_NETWORK, label: "default (new, with NAT)" }] : [],
+                  { value: NO_NETWORK, label: "No network" }
+                ],
                 ...form.bind("network"),
                 value: values.network
               }
             ),
-            /* @__PURE__ */ jsx78(
+            /* @__PURE__ */ jsx91(
               NumberField,
               {
                 label: "VLAN",
                 min: 1,
                 max: 4094,
                 placeholder: "The network's",
-                disabled: !can("operator") || values.network === NO_NETWORK,
+                disabled: !can("operator") || !hasVlans,
                 ...form.bind("vlan")
               }
             ),
-            /* @__PURE__ */ jsx78(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") })
+            /* @__PURE__ */ jsx91(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") })
           ] })
         ] }),
-        !iso && /* @__PURE__ */ jsx78(
+        !iso && /* @__PURE__ */ jsx91(
           Card,
           {
             title: "First boot",
             description: "For images with cloud-init. Set a password or a key to be able to log in.",
-            children: /* @__PURE__ */ jsx78(GuestFields, { ...form.bind("guest") })
+            children: /* @__PURE__ */ jsx91(GuestFields, { ...form.bind("guest") })
           }
         )
       ]
@@ -7678,7 +9163,7 @@ function FromImage({ iso }) {
 }
 
 // src/screens/vms/create/import.tsx
-import { Fragment as Fragment60, jsx as jsx79, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment70, jsx as jsx92, jsxs as jsxs86 } from "./lib-preact-3d10af82.js";
 var DEFINITION = /\.(ova|ovf|vmx|conf|xml|vma(\.\w+)?)$/i;
 var STORAGE_CFG = "storage.cfg";
 var DROP = "/drop";
@@ -7693,21 +9178,21 @@ var INITIAL2 = {
   /** For a key of the report: DROP, or the name of the file to read it from. */
   remedies: {}
 };
-var COLUMNS13 = [
-  { title: "Setting", cell: (row) => /* @__PURE__ */ jsx79("code", { children: row.key }) },
-  { title: "Outcome", cell: (row) => /* @__PURE__ */ jsx79(Badge, { tone: row.tone, children: row.outcome }) },
+var COLUMNS16 = [
+  { title: "Setting", cell: (row) => /* @__PURE__ */ jsx92("code", { children: row.key }) },
+  { title: "Outcome", cell: (row) => /* @__PURE__ */ jsx92(Badge, { tone: row.tone, children: row.outcome }) },
   {
     title: "Details",
     wrap: true,
-    cell: (row) => /* @__PURE__ */ jsxs74(Fragment60, { children: [
-      /* @__PURE__ */ jsx79("div", { children: row.detail }),
-      /* @__PURE__ */ jsx79("div", { class: "muted", children: row.value })
+    cell: (row) => /* @__PURE__ */ jsxs86(Fragment70, { children: [
+      /* @__PURE__ */ jsx92("div", { children: row.detail }),
+      /* @__PURE__ */ jsx92("div", { class: "muted", children: row.value })
     ] })
   }
 ];
 function Report({ result }) {
   const rows = (settings, outcome, tone) => settings.map((setting) => ({ ...setting, outcome, tone }));
-  return /* @__PURE__ */ jsx79(Card, { title: "What happens to each setting", flush: true, children: /* @__PURE__ */ jsx79(
+  return /* @__PURE__ */ jsx92(Card, { title: "What happens to each setting", flush: true, children: /* @__PURE__ */ jsx92(
     Table,
     {
       label: "Settings",
@@ -7716,7 +9201,7 @@ function Report({ result }) {
         ...rows(result.ignored, "Ignored", "warn"),
         ...rows(result.mapped, "Kept", "ok")
       ],
-      columns: COLUMNS13,
+      columns: COLUMNS16,
       rowKey: (row) => [row.outcome, row.key, row.detail].join()
     }
   ) });
@@ -7730,7 +9215,7 @@ function Remedies({ form, blocking }) {
     { value: DROP, label: "Import without it" },
     ...files.filter(({ name }) => !DEFINITION.test(name)).map(({ name }) => ({ value: name, label: `Read from ${name}` }))
   ];
-  return /* @__PURE__ */ jsx79(Card, { title: "Settings that need a decision", children: keys.map((key) => /* @__PURE__ */ jsx79(
+  return /* @__PURE__ */ jsx92(Card, { title: "Settings that need a decision", children: keys.map((key) => /* @__PURE__ */ jsx92(
     SelectField,
     {
       label: key,
@@ -7773,7 +9258,7 @@ function FromImport() {
   const missing = !main ? "Choose the VM's files." : !!name && !isName(name) && "Correct the name.";
   const key = JSON.stringify([header, files.map((file) => [file.name, file.lastModified])]);
   const { answer, error } = useDryRun(!missing && key, (signal11) => request(true, { signal: signal11 }));
-  return /* @__PURE__ */ jsxs74(
+  return /* @__PURE__ */ jsxs86(
     CreateForm,
     {
       submit: "Import VM",
@@ -7793,7 +9278,7 @@ function FromImport() {
         return { name: result?.vm?.name ?? name };
       },
       children: [
-        /* @__PURE__ */ jsx79(Card, { title: "Source", children: /* @__PURE__ */ jsx79(
+        /* @__PURE__ */ jsx92(Card, { title: "Source", children: /* @__PURE__ */ jsx92(
           FileField,
           {
             label: "Files",
@@ -7802,16 +9287,16 @@ function FromImport() {
             onChange: (files2) => form.set({ files: files2, remedies: {} })
           }
         ) }),
-        /* @__PURE__ */ jsxs74(Card, { title: "General", children: [
-          /* @__PURE__ */ jsxs74(Columns, { children: [
-            /* @__PURE__ */ jsx79(NameField2, { placeholder: "As in the source", ...form.bind("name") }),
-            /* @__PURE__ */ jsx79(NodeField, { label: "Node", ...form.bind("node") })
+        /* @__PURE__ */ jsxs86(Card, { title: "General", children: [
+          /* @__PURE__ */ jsxs86(Columns, { children: [
+            /* @__PURE__ */ jsx92(NameField2, { placeholder: "As in the source", ...form.bind("name") }),
+            /* @__PURE__ */ jsx92(NodeField, { label: "Node", ...form.bind("node") })
           ] }),
-          /* @__PURE__ */ jsxs74(Columns, { children: [
-            /* @__PURE__ */ jsx79(SelectField, { label: "Pool for the disks", options: pools.map(poolOption), ...form.bind("pool"), value: pool }),
-            /* @__PURE__ */ jsx79(SelectField, { label: "Disk format", options: ["raw", "qcow2"], ...form.bind("format") })
+          /* @__PURE__ */ jsxs86(Columns, { children: [
+            /* @__PURE__ */ jsx92(SelectField, { label: "Pool for the disks", options: pools.map(poolOption), ...form.bind("pool"), value: pool }),
+            /* @__PURE__ */ jsx92(SelectField, { label: "Disk format", options: ["raw", "qcow2"], ...form.bind("format") })
           ] }),
-          /* @__PURE__ */ jsx79(
+          /* @__PURE__ */ jsx92(
             TextField,
             {
               label: "Networks",
@@ -7820,7 +9305,7 @@ function FromImport() {
               ...form.bind("networks")
             }
           ),
-          /* @__PURE__ */ jsx79(
+          /* @__PURE__ */ jsx92(
             CheckField,
             {
               label: "New MAC addresses and a new ID",
@@ -7829,16 +9314,16 @@ function FromImport() {
             }
           )
         ] }),
-        /* @__PURE__ */ jsx79(Remedies, { form, blocking: answer?.blocking ?? [] }),
-        answer && /* @__PURE__ */ jsx79(Report, { result: answer })
+        /* @__PURE__ */ jsx92(Remedies, { form, blocking: answer?.blocking ?? [] }),
+        answer && /* @__PURE__ */ jsx92(Report, { result: answer })
       ]
     }
   );
 }
 
 // src/screens/vms/create/template.tsx
-import { LayoutTemplate as LayoutTemplate2 } from "./lib-lucide-b6ad05b4.js";
-import { jsx as jsx80, jsxs as jsxs75 } from "./lib-preact-3d10af82.js";
+import { LayoutTemplate as LayoutTemplate2 } from "./lib-lucide-6e97b767.js";
+import { jsx as jsx93, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
 function Choose({ vms: vms2, templates, first }) {
   const form = useForm({ template: first.name, name: "", start: true });
   const { name, start } = form.values;
@@ -7853,48 +9338,48 @@ function Choose({ vms: vms2, templates, first }) {
     if (task.state !== "done") throw new Error(task.error);
     return { name, startTask: start ? (await post(name, "start")).task_id : void 0 };
   };
-  return /* @__PURE__ */ jsxs75(
+  return /* @__PURE__ */ jsxs87(
     CreateForm,
     {
       missing: !isName(name) && "Give the VM a name.",
       check: taken ? { error: new ApiError(409, "vm-exists", `There is a VM named ${name} already.`) } : { answer: "" },
       amounts: { ...template, disk_bytes: sum(disks, (disk) => parseSize(disk.size) || 0) },
       command: clusterctl("vm", "clone", template.name, name || "NAME", start && "--start"),
-      options: /* @__PURE__ */ jsx80(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx93(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create,
       children: [
-        /* @__PURE__ */ jsxs75(Card, { title: "Source", children: [
-          /* @__PURE__ */ jsx80(SelectField, { label: "Template", options: templates.map((vm) => vm.name), ...form.bind("template") }),
-          /* @__PURE__ */ jsx80(
+        /* @__PURE__ */ jsxs87(Card, { title: "Source", children: [
+          /* @__PURE__ */ jsx93(SelectField, { label: "Template", options: templates.map((vm) => vm.name), ...form.bind("template") }),
+          /* @__PURE__ */ jsx93(
             Facts,
             {
               items: [
                 ["Size", `${plural(template.cpus, "vCPU")}, ${bytes(template.memory_bytes)}`],
                 ["Disks to copy", disks.map((disk) => disk.image).join(", ")],
                 ["Networks", spec?.nics?.map((nic) => nic.network).join(", ")],
-                ["Notes", spec?.description && /* @__PURE__ */ jsx80("span", { class: "vm-notes", children: spec.description })]
+                ["Notes", spec?.description && /* @__PURE__ */ jsx93("span", { class: "vm-notes", children: spec.description })]
               ]
             }
           )
         ] }),
-        /* @__PURE__ */ jsx80(Card, { title: "General", children: /* @__PURE__ */ jsx80(NameField2, { ...form.bind("name") }) })
+        /* @__PURE__ */ jsx93(Card, { title: "General", children: /* @__PURE__ */ jsx93(NameField2, { ...form.bind("name") }) })
       ]
     }
   );
 }
 function FromTemplate() {
-  return /* @__PURE__ */ jsx80(Loaded, { from: useVms(), children: ({ vms: vms2 }) => {
+  return /* @__PURE__ */ jsx93(Loaded, { from: useVms(), children: ({ vms: vms2 }) => {
     const templates = vms2.filter((vm) => vm.template);
-    if (templates[0]) return /* @__PURE__ */ jsx80(Choose, { vms: vms2, templates, first: templates[0] });
-    return /* @__PURE__ */ jsx80(Card, { flush: true, children: /* @__PURE__ */ jsx80(Empty, { icon: LayoutTemplate2, title: "No templates yet", children: "Prepare a VM, shut it down, and choose \u201CConvert to template\u201D in its menu." }) });
+    if (templates[0]) return /* @__PURE__ */ jsx93(Choose, { vms: vms2, templates, first: templates[0] });
+    return /* @__PURE__ */ jsx93(Card, { flush: true, children: /* @__PURE__ */ jsx93(Empty, { icon: LayoutTemplate2, title: "No templates yet", children: "Prepare a VM, shut it down, and choose \u201CConvert to template\u201D in its menu." }) });
   } });
 }
 
 // src/screens/vms/create/page.tsx
-import { Fragment as Fragment61, jsx as jsx81, jsxs as jsxs76 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment71, jsx as jsx94, jsxs as jsxs88 } from "./lib-preact-3d10af82.js";
 var WAYS = [
-  { id: "image", label: "Image", hint: "A ready-made disk", Icon: Cloud, Form: () => /* @__PURE__ */ jsx81(FromImage, { iso: false }) },
-  { id: "iso", label: "ISO", hint: "Run an installer", Icon: Disc32, Form: () => /* @__PURE__ */ jsx81(FromImage, { iso: true }) },
+  { id: "image", label: "Image", hint: "A ready-made disk", Icon: Cloud, Form: () => /* @__PURE__ */ jsx94(FromImage, { iso: false }) },
+  { id: "iso", label: "ISO", hint: "Run an installer", Icon: Disc32, Form: () => /* @__PURE__ */ jsx94(FromImage, { iso: true }) },
   { id: "template", label: "Template", hint: "Clone a prepared VM", Icon: LayoutTemplate3, Form: FromTemplate },
   { id: "import", label: "Import", hint: "Proxmox, VMware, libvirt", Icon: Import, Form: FromImport },
   { id: "document", label: "Document", hint: "Write it in TOML", Icon: FileCode, Form: FromDocument }
@@ -7902,9 +9387,9 @@ var WAYS = [
 function CreatePage() {
   const ways = WAYS.filter(({ id }) => id !== "import" || can("Imports.ImportVm"));
   const chosen = ways.find(({ id }) => id === query("from")) ?? ways[0];
-  return /* @__PURE__ */ jsxs76(Fragment61, { children: [
-    /* @__PURE__ */ jsx81(PageHeader, { title: "Create a VM", back: { label: "Virtual machines", href: "/vms" } }),
-    /* @__PURE__ */ jsx81("div", { class: "vm-ways", role: "group", "aria-label": "Create from", children: ways.map(({ id, label, hint, Icon }) => /* @__PURE__ */ jsxs76(
+  return /* @__PURE__ */ jsxs88(Fragment71, { children: [
+    /* @__PURE__ */ jsx94(PageHeader, { title: "Create a VM", back: { label: "Virtual machines", href: "/vms" } }),
+    /* @__PURE__ */ jsx94("div", { class: "vm-ways", role: "group", "aria-label": "Create from", children: ways.map(({ id, label, hint, Icon }) => /* @__PURE__ */ jsxs88(
       "button",
       {
         type: "button",
@@ -7912,47 +9397,47 @@ function CreatePage() {
         "aria-pressed": id === chosen?.id,
         onClick: () => setQuery("from", id),
         children: [
-          /* @__PURE__ */ jsx81(Icon, {}),
-          /* @__PURE__ */ jsx81("strong", { children: label }),
-          /* @__PURE__ */ jsx81("span", { class: "hint wide-only", children: hint })
+          /* @__PURE__ */ jsx94(Icon, {}),
+          /* @__PURE__ */ jsx94("strong", { children: label }),
+          /* @__PURE__ */ jsx94("span", { class: "hint wide-only", children: hint })
         ]
       },
       id
     )) }),
-    chosen && /* @__PURE__ */ jsx81(chosen.Form, {})
+    chosen && /* @__PURE__ */ jsx94(chosen.Form, {})
   ] });
 }
 
 // src/screens/vms/list.tsx
-import { Lock as Lock2, Monitor as Monitor3, Plus as Plus11, SearchX as SearchX3, ShieldCheck as ShieldCheck6, X as X4 } from "./lib-lucide-b6ad05b4.js";
+import { Lock as Lock2, Monitor as Monitor4, Plus as Plus15, SearchX as SearchX3, ShieldCheck as ShieldCheck7, X as X4 } from "./lib-lucide-6e97b767.js";
 import { useMemo as useMemo8, useState as useState22 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/bulk.tsx
 import { signal as signal10 } from "./lib-preact-3d10af82.js";
-import { ArrowRightLeft as ArrowRightLeft3, OctagonX as OctagonX2, Pause as Pause2, Play as Play3, Power as Power3, RotateCw as RotateCw3, Tag, Trash2 as Trash213 } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment62, jsx as jsx82, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
+import { ArrowRightLeft as ArrowRightLeft4, OctagonX as OctagonX2, Pause as Pause2, Play as Play4, Power as Power3, RotateCw as RotateCw3, Tag, Trash2 as Trash218 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment72, jsx as jsx95, jsxs as jsxs89 } from "./lib-preact-3d10af82.js";
 function Outcome2({ total, failures }) {
-  if (failures.length === 0) return /* @__PURE__ */ jsxs77(Notice, { tone: "ok", children: [
+  if (failures.length === 0) return /* @__PURE__ */ jsxs89(Notice, { tone: "ok", children: [
     "Done for ",
     plural(total, "VM"),
     "."
   ] });
-  return /* @__PURE__ */ jsxs77(Fragment62, { children: [
-    /* @__PURE__ */ jsxs77(Notice, { tone: "danger", children: [
+  return /* @__PURE__ */ jsxs89(Fragment72, { children: [
+    /* @__PURE__ */ jsxs89(Notice, { tone: "danger", children: [
       "Failed for ",
       failures.length,
       " of ",
       plural(total, "VM"),
       "."
     ] }),
-    /* @__PURE__ */ jsx82(Facts, { items: failures })
+    /* @__PURE__ */ jsx95(Facts, { items: failures })
   ] });
 }
 function bulk(selected, spec) {
   const names = selected.filter((vm) => spec.applies(vm) && can(spec.needs, vm)).map((vm) => vm.name);
   const skipped = selected.length - names.length;
   const finished = signal10();
-  const run = async (values, closed) => {
+  const run2 = async (values, closed) => {
     const waiting = names.toReversed();
     const failures = [];
     const work = async () => {
@@ -7977,26 +9462,26 @@ function bulk(selected, spec) {
     title: `${spec.title ?? spec.label} ${plural(names.length, "VM")}`,
     vm: "any",
     when: names.length > 0,
-    description: /* @__PURE__ */ jsxs77(Fragment62, { children: [
-      /* @__PURE__ */ jsx82("p", { children: someOf(names, 12) }),
-      skipped > 0 && /* @__PURE__ */ jsxs77("p", { children: [
+    description: /* @__PURE__ */ jsxs89(Fragment72, { children: [
+      /* @__PURE__ */ jsx95("p", { children: someOf(names, 12) }),
+      skipped > 0 && /* @__PURE__ */ jsxs89("p", { children: [
         "Skipped, because this does not apply to them: ",
         plural(skipped, "selected VM"),
         "."
       ] })
     ] }),
-    form: (form) => finished.value === void 0 ? spec.form?.(form) : /* @__PURE__ */ jsxs77("div", { class: "field", children: [
-      /* @__PURE__ */ jsxs77("span", { class: "hint", children: [
+    form: (form) => finished.value === void 0 ? spec.form?.(form) : /* @__PURE__ */ jsxs89("div", { class: "field", children: [
+      /* @__PURE__ */ jsxs89("span", { class: "hint", children: [
         finished.value,
         " of ",
         names.length,
         " finished. Cancel skips those that have not begun."
       ] }),
-      /* @__PURE__ */ jsx82(Progress, { label: "Progress", done: finished.value, total: names.length })
+      /* @__PURE__ */ jsx95(Progress, { label: "Progress", done: finished.value, total: names.length })
     ] }),
     command: (values) => spec.command(names, values),
-    run,
-    result: (failures) => /* @__PURE__ */ jsx82(Outcome2, { total: names.length, failures })
+    run: run2,
+    result: (failures) => /* @__PURE__ */ jsx95(Outcome2, { total: names.length, failures })
   });
 }
 var simple2 = (verb) => ({
@@ -8007,7 +9492,7 @@ var simple2 = (verb) => ({
 var graceful2 = (verb) => ({
   applies: APPLIES[verb],
   initial: GRACEFUL,
-  form: (form) => /* @__PURE__ */ jsx82(GracefulFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx95(GracefulFields, { form }),
   command: (names, values) => clusterctl("vm", verb, names, gracefulFlags(values)),
   run: (name, values) => post(name, verb, values)
 });
@@ -8017,16 +9502,16 @@ async function addTag(name, tag) {
   if (!tags.includes(tag)) await api.patch(documentUrl(name), { tags: [...tags, tag] }, { revision });
 }
 var bulkActions = (vms2) => [
-  bulk(vms2, { ...simple2("start"), label: "Start", icon: Play3, needs: "Vms.Start" }),
+  bulk(vms2, { ...simple2("start"), label: "Start", icon: Play4, needs: "Vms.Start" }),
   bulk(vms2, { ...graceful2("shutdown"), label: "Shut down", icon: Power3, needs: "Vms.Shutdown" }),
   bulk(vms2, {
     label: "Migrate",
-    icon: ArrowRightLeft3,
+    icon: ArrowRightLeft4,
     needs: "Vms.Migrate",
     applies: APPLIES.migrate,
     atOnce: 1,
     initial: { target: "" },
-    form: (form) => /* @__PURE__ */ jsx82(NodeField, { label: "Target node", ...form.bind("target") }),
+    form: (form) => /* @__PURE__ */ jsx95(NodeField, { label: "Target node", ...form.bind("target") }),
     command: (names, { target }) => names.map((name) => clusterctl("vm", "migrate", name, target || void 0)).join("\n"),
     run: (name, values) => post(name, "migrate", values)
   }),
@@ -8038,7 +9523,7 @@ var bulkActions = (vms2) => [
     applies: () => true,
     atOnce: 4,
     initial: { tag: "" },
-    form: (form) => /* @__PURE__ */ jsx82(TextField, { label: "Tag", required: true, pattern: "[\\w+.\\-]{1,64}", ...form.bind("tag") }),
+    form: (form) => /* @__PURE__ */ jsx95(TextField, { label: "Tag", required: true, pattern: "[\\w+.\\-]{1,64}", ...form.bind("tag") }),
     command: (names, { tag }) => {
       const tagged = new Set(vms2.filter((vm) => vm.tags.includes(tag)).map((vm) => vm.name));
       const commands = names.filter((name) => !tagged.has(name));
@@ -8048,54 +9533,54 @@ var bulkActions = (vms2) => [
   }),
   bulk(vms2, { ...graceful2("reboot"), label: "Reboot", icon: RotateCw3, needs: "Vms.Reboot" }),
   bulk(vms2, { ...simple2("pause"), label: "Pause", icon: Pause2, needs: "Vms.Pause" }),
-  bulk(vms2, { ...simple2("resume"), label: "Resume", icon: Play3, needs: "Vms.Resume" }),
+  bulk(vms2, { ...simple2("resume"), label: "Resume", icon: Play4, needs: "Vms.Resume" }),
   bulk(vms2, { ...simple2("stop"), label: "Stop", icon: OctagonX2, needs: "Vms.Stop", confirm: POWER_CUT }),
   bulk(vms2, {
     label: "Delete",
-    icon: Trash213,
+    icon: Trash218,
     needs: "Vms.Delete",
     applies: APPLIES.delete,
     atOnce: 4,
     confirm: "These VMs are removed from the cluster. Deleted disks cannot be brought back.",
     confirmName: "delete",
     initial: { withDisks: mustDeleteDisks() },
-    form: (form) => /* @__PURE__ */ jsx82(DisksField, { form }),
+    form: (form) => /* @__PURE__ */ jsx95(DisksField, { form }),
     command: (names, { withDisks }) => clusterctl("vm", "delete", names, withDisks && "--with-disks"),
-    run: (name, { withDisks }) => remove(name, withDisks)
+    run: (name, { withDisks }) => remove3(name, withDisks)
   })
 ];
 
 // src/screens/vms/list.tsx
-import { Fragment as Fragment63, jsx as jsx83, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment73, jsx as jsx96, jsxs as jsxs90 } from "./lib-preact-3d10af82.js";
 var SHOWN_TAGS = 2;
-var HA_ICON = /* @__PURE__ */ jsx83(ShieldCheck6, { class: "muted", role: "img", "aria-label": "High availability" });
-var PROTECTED_ICON = /* @__PURE__ */ jsx83(Lock2, { class: "muted", role: "img", "aria-label": "Protected" });
+var HA_ICON = /* @__PURE__ */ jsx96(ShieldCheck7, { class: "muted", role: "img", "aria-label": "High availability" });
+var PROTECTED_ICON = /* @__PURE__ */ jsx96(Lock2, { class: "muted", role: "img", "aria-label": "Protected" });
 var cpuShare = ({ usage, cpus }) => usage ? usage.cpu_milli / (1e3 * cpus) : -1;
-var COLUMNS14 = [
+var COLUMNS17 = [
   {
     title: "Name",
     sort: (vm) => vm.name,
-    cell: (vm) => /* @__PURE__ */ jsxs78("div", { class: "row", children: [
-      /* @__PURE__ */ jsx83("a", { class: "name truncate", href: url`/vms/${vm.name}`, children: vm.name }),
+    cell: (vm) => /* @__PURE__ */ jsxs90("div", { class: "row", children: [
+      /* @__PURE__ */ jsx96("a", { class: "name truncate", href: url`/vms/${vm.name}`, children: vm.name }),
       vm.ha && HA_ICON,
       vm.protected && PROTECTED_ICON
     ] })
   },
-  { title: "State", width: "124px", sort: stateOf, cell: (vm) => /* @__PURE__ */ jsx83(VmStatus, { vm }) },
+  { title: "State", width: "124px", sort: stateOf, cell: (vm) => /* @__PURE__ */ jsx96(VmStatus, { vm }) },
   {
     title: "ID",
     width: "68px",
     wideOnly: true,
     sort: (vm) => vm.vmid ?? 0,
-    cell: (vm) => /* @__PURE__ */ jsx83("span", { class: "muted number", children: vm.vmid })
+    cell: (vm) => /* @__PURE__ */ jsx96("span", { class: "muted number", children: vm.vmid })
   },
   { title: "Node", width: "8%", wideOnly: true, sort: (vm) => vm.node, cell: (vm) => vm.node },
   {
     title: "Tags",
     width: "16%",
     wideOnly: true,
-    cell: ({ tags }) => /* @__PURE__ */ jsxs78("div", { class: "row vm-tags", children: [
-      tags.slice(0, SHOWN_TAGS).map((tag, at) => /* @__PURE__ */ jsx83(
+    cell: ({ tags }) => /* @__PURE__ */ jsxs90("div", { class: "row vm-tags", children: [
+      tags.slice(0, SHOWN_TAGS).map((tag, at) => /* @__PURE__ */ jsx96(
         "button",
         {
           type: "button",
@@ -8106,7 +9591,7 @@ var COLUMNS14 = [
         },
         at
       )),
-      tags.length > SHOWN_TAGS && /* @__PURE__ */ jsxs78("span", { class: "muted", title: tags.join(", "), children: [
+      tags.length > SHOWN_TAGS && /* @__PURE__ */ jsxs90("span", { class: "muted", title: tags.join(", "), children: [
         "+",
         tags.length - SHOWN_TAGS
       ] })
@@ -8117,14 +9602,14 @@ var COLUMNS14 = [
     width: "12%",
     wideOnly: true,
     sort: cpuShare,
-    cell: (vm) => vm.usage ? /* @__PURE__ */ jsx83("div", { class: "vm-cpu", children: /* @__PURE__ */ jsx83(Meter, { label: "CPU", value: cpuShare(vm), max: 1, text: `${Math.round(100 * cpuShare(vm))}% of ${vm.cpus}` }) }) : /* @__PURE__ */ jsx83("span", { class: "muted", children: plural(vm.cpus, "vCPU") })
+    cell: (vm) => vm.usage ? /* @__PURE__ */ jsx96("div", { class: "vm-cpu", children: /* @__PURE__ */ jsx96(Meter, { label: "CPU", value: cpuShare(vm), max: 1, text: `${Math.round(100 * cpuShare(vm))}% of ${vm.cpus}` }) }) : /* @__PURE__ */ jsx96("span", { class: "muted", children: plural(vm.cpus, "vCPU") })
   },
   {
     title: "Memory",
     width: "17%",
     wideOnly: true,
     sort: (vm) => vm.usage?.memory_used_bytes ?? -1 / vm.memory_bytes,
-    cell: ({ usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx83(MemoryMeter, { used: usage.memory_used_bytes, all: memory_bytes }) : /* @__PURE__ */ jsx83("span", { class: "muted", children: bytes(memory_bytes) })
+    cell: ({ usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx96(MemoryMeter, { used: usage.memory_used_bytes, all: memory_bytes }) : /* @__PURE__ */ jsx96("span", { class: "muted", children: bytes(memory_bytes) })
   },
   {
     title: "Uptime",
@@ -8140,17 +9625,17 @@ var COLUMNS14 = [
     width: "56px",
     right: true,
     // The actions are made when the menu opens, not for each row.
-    cell: (vm) => (can("Vms.Start", vm) || mayClone(vm)) && /* @__PURE__ */ jsx83(Menu, { label: `Actions for ${vm.name}`, items: () => menuItems(vmActions(vm)) })
+    cell: (vm) => (can("Vms.Start", vm) || mayClone(vm)) && /* @__PURE__ */ jsx96(Menu, { label: `Actions for ${vm.name}`, items: () => menuItems(vmActions(vm)) })
   }
 ];
-function Filter({ name, counts }) {
+function Filter2({ name, counts }) {
   const chosen = query(name);
   return useMemo8(() => filterSelect(name, counts, chosen), [name, counts, chosen]);
 }
 function filterSelect(name, counts, chosen) {
   const values = [.../* @__PURE__ */ new Set([...counts.keys(), chosen])].filter(Boolean).sort();
   if (values.length === 0) return null;
-  return /* @__PURE__ */ jsxs78(
+  return /* @__PURE__ */ jsxs90(
     "select",
     {
       class: "input vm-filter",
@@ -8158,12 +9643,12 @@ function filterSelect(name, counts, chosen) {
       value: chosen,
       onChange: (event) => setQuery(name, event.currentTarget.value),
       children: [
-        /* @__PURE__ */ jsxs78("option", { value: "", children: [
+        /* @__PURE__ */ jsxs90("option", { value: "", children: [
           "All ",
           name,
           "s"
         ] }),
-        values.map((value) => /* @__PURE__ */ jsxs78("option", { value, children: [
+        values.map((value) => /* @__PURE__ */ jsxs90("option", { value, children: [
           name === "state" ? capitalize(value) : value,
           " (",
           counts.get(value) ?? 0,
@@ -8188,60 +9673,60 @@ function Filtered({ all }) {
   const [keys, setKeys] = useState22(/* @__PURE__ */ new Set());
   const index = useMemo8(() => indexOf(vms2), [vms2]);
   const shown = useMemo8(() => {
-    const words = text.toLowerCase().split(/\s+/);
-    const hasWords = (found = "") => words.every((word) => found.includes(word));
+    const words2 = text.toLowerCase().split(/\s+/);
+    const hasWords = (found = "") => words2.every((word) => found.includes(word));
     return vms2.filter(
       (vm, at) => (!state || stateOf(vm) === state) && (!node || vm.node === node) && (!tag || vm.tags.includes(tag)) && hasWords(index.texts[at])
     );
   }, [vms2, text, state, node, tag]);
   const selected = keys.size > 0 ? shown.filter((vm) => keys.has(vm.name)) : [];
-  return /* @__PURE__ */ jsxs78(Fragment63, { children: [
-    /* @__PURE__ */ jsxs78("div", { class: "row wrap vm-toolbar", children: [
-      /* @__PURE__ */ jsx83(SearchBox, { label: "Search VMs", value: text, onChange: (value) => typeQuery("q", value) }),
-      /* @__PURE__ */ jsx83(Filter, { name: "state", counts: index.states }),
-      /* @__PURE__ */ jsx83(Filter, { name: "node", counts: index.nodes }),
-      /* @__PURE__ */ jsx83(Filter, { name: "tag", counts: index.tags }),
-      /* @__PURE__ */ jsx83("span", { class: "muted small-text", role: "status", children: shown.length < vms2.length && `${grouped(shown.length)} of ${plural(vms2.length, "VM")}` })
+  return /* @__PURE__ */ jsxs90(Fragment73, { children: [
+    /* @__PURE__ */ jsxs90("div", { class: "row wrap vm-toolbar", children: [
+      /* @__PURE__ */ jsx96(SearchBox, { label: "Search VMs", value: text, onChange: (value) => typeQuery("q", value) }),
+      /* @__PURE__ */ jsx96(Filter2, { name: "state", counts: index.states }),
+      /* @__PURE__ */ jsx96(Filter2, { name: "node", counts: index.nodes }),
+      /* @__PURE__ */ jsx96(Filter2, { name: "tag", counts: index.tags }),
+      /* @__PURE__ */ jsx96("span", { class: "muted small-text", role: "status", children: shown.length < vms2.length && `${grouped(shown.length)} of ${plural(vms2.length, "VM")}` })
     ] }),
-    /* @__PURE__ */ jsx83(Card, { flush: true, children: /* @__PURE__ */ jsx83(
+    /* @__PURE__ */ jsx96(Card, { flush: true, children: /* @__PURE__ */ jsx96(
       Table,
       {
         label: "Virtual machines",
         rows: shown,
-        columns: COLUMNS14,
+        columns: COLUMNS17,
         rowKey: (vm) => vm.name,
         href: (vm) => url`/vms/${vm.name}`,
         sortBy: "Name",
         presorted: true,
         selection: can("Vms.Start", "any") ? { keys, onChange: setKeys } : void 0,
-        empty: /* @__PURE__ */ jsx83(
+        empty: /* @__PURE__ */ jsx96(
           Empty,
           {
             icon: SearchX3,
             title: "No VM matches",
-            action: /* @__PURE__ */ jsx83(Button, { onClick: () => navigate("/vms", { replace: true }), children: "Clear the filters" }),
+            action: /* @__PURE__ */ jsx96(Button, { onClick: () => navigate("/vms", { replace: true }), children: "Clear the filters" }),
             children: "The search covers names, IDs, nodes and tags."
           }
         )
       }
     ) }),
-    selected.length > 0 && /* @__PURE__ */ jsxs78("div", { class: "row wrap vm-selection", role: "group", "aria-label": "Selected VMs", children: [
-      /* @__PURE__ */ jsx83(Button, { variant: "ghost", small: true, icon: X4, label: "Clear the selection", onClick: () => setKeys(/* @__PURE__ */ new Set()) }),
-      /* @__PURE__ */ jsxs78("strong", { children: [
+    selected.length > 0 && /* @__PURE__ */ jsxs90("div", { class: "row wrap vm-selection", role: "group", "aria-label": "Selected VMs", children: [
+      /* @__PURE__ */ jsx96(Button, { variant: "ghost", small: true, icon: X4, label: "Clear the selection", onClick: () => setKeys(/* @__PURE__ */ new Set()) }),
+      /* @__PURE__ */ jsxs90("strong", { children: [
         grouped(selected.length),
         " selected"
       ] }),
-      /* @__PURE__ */ jsx83(ActionBar, { actions: bulkActions(selected), buttons: 3 })
+      /* @__PURE__ */ jsx96(ActionBar, { actions: bulkActions(selected), buttons: 3 })
     ] })
   ] });
 }
 function VmList() {
   const resource = useVms(USAGE_MS);
   const vms2 = resource.data?.vms ?? [];
-  const create = can("Vms.Create", "any") && /* @__PURE__ */ jsx83(Button, { variant: "primary", icon: Plus11, href: CREATE_PAGE, children: "Create VM" });
+  const create = can("Vms.Create", "any") && /* @__PURE__ */ jsx96(Button, { variant: "primary", icon: Plus15, href: CREATE_PAGE, children: "Create VM" });
   const running = vms2.filter((vm) => vm.phase === "started").length;
-  return /* @__PURE__ */ jsxs78(Fragment63, { children: [
-    /* @__PURE__ */ jsx83(
+  return /* @__PURE__ */ jsxs90(Fragment73, { children: [
+    /* @__PURE__ */ jsx96(
       PageHeader,
       {
         title: "Virtual machines",
@@ -8249,17 +9734,17 @@ function VmList() {
         children: vms2.length > 0 && create
       }
     ),
-    /* @__PURE__ */ jsx83(Loaded, { from: resource, children: ({ vms: vms3 }) => vms3.length > 0 ? /* @__PURE__ */ jsx83(Filtered, { all: vms3 }) : /* @__PURE__ */ jsx83(Card, { flush: true, children: /* @__PURE__ */ jsx83(Empty, { icon: Monitor3, title: "No VMs yet", action: create, children: create ? "Begin with a cloud image, an installer ISO, or a VM from another hypervisor." : "The VMs that you may see appear here." }) }) })
+    /* @__PURE__ */ jsx96(Loaded, { from: resource, children: ({ vms: vms3 }) => vms3.length > 0 ? /* @__PURE__ */ jsx96(Filtered, { all: vms3 }) : /* @__PURE__ */ jsx96(Card, { flush: true, children: /* @__PURE__ */ jsx96(Empty, { icon: Monitor4, title: "No VMs yet", action: create, children: create ? "Begin with a cloud image, an installer ISO, or a VM from another hypervisor." : "The VMs that you may see appear here." }) }) })
   ] });
 }
 
 // src/screens/vms/page.tsx
-import { Compass, ListChecks as ListChecks3 } from "./lib-lucide-b6ad05b4.js";
+import { Compass as Compass2, ListChecks as ListChecks3 } from "./lib-lucide-6e97b767.js";
 
 // src/screens/vms/display.tsx
-import { ClipboardPaste as ClipboardPaste2, Keyboard, Maximize } from "./lib-lucide-b6ad05b4.js";
-import { useEffect as useEffect17, useRef as useRef10, useState as useState23 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx84, jsxs as jsxs79 } from "./lib-preact-3d10af82.js";
+import { ClipboardPaste as ClipboardPaste2, Keyboard, Maximize } from "./lib-lucide-6e97b767.js";
+import { useEffect as useEffect19, useRef as useRef11, useState as useState23 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx97, jsxs as jsxs91 } from "./lib-preact-3d10af82.js";
 var LABELS2 = { connecting: "Connecting\u2026", connected: "Connected", reconnecting: "Reconnecting\u2026" };
 var pasteText = (vm) => action({
   label: "Paste text\u2026",
@@ -8270,19 +9755,19 @@ var pasteText = (vm) => action({
   vm,
   description: "The text is typed as on a US keyboard: up to 4096 ASCII characters.",
   initial: { text: "" },
-  form: (form) => /* @__PURE__ */ jsx84(TextField, { label: "Text", rows: 5, mono: true, required: true, ...form.bind("text") }),
+  form: (form) => /* @__PURE__ */ jsx97(TextField, { label: "Text", rows: 5, mono: true, required: true, ...form.bind("text") }),
   // The text may be a password.
   command: () => clusterctl("vm", "send-keys", vm.name, "--text-file", "-"),
   run: (values, signal11) => api.post(url`/vms/${vm.name}/send-keys`, values, { signal: signal11 })
 });
 function Display({ vm }) {
-  const frame = useRef10(null);
-  const host = useRef10(null);
+  const frame = useRef11(null);
+  const host = useRef11(null);
   const [viewer, setViewer] = useState23();
   const [{ link, problem }, setState] = useState23({ link: "connecting" });
   const [scaled, setScaled] = useState23(true);
   const runs = ["started", "migrating", "stopping"].includes(vm.phase);
-  useEffect17(() => {
+  useEffect19(() => {
     if (!runs) return;
     let made;
     let wanted = true;
@@ -8300,97 +9785,120 @@ function Display({ vm }) {
       setState({ link: "connecting" });
     };
   }, [runs, vm.name]);
-  useEffect17(() => runs ? viewer?.follow(vm.node) : void 0, [viewer, vm]);
-  useEffect17(() => viewer?.scale(scaled), [viewer, scaled]);
+  useEffect19(() => runs ? viewer?.follow(vm.node) : void 0, [viewer, vm]);
+  useEffect19(() => viewer?.scale(scaled), [viewer, scaled]);
   const connected2 = runs && link === "connected";
   const toggleFullScreen = async () => {
     await (document.fullscreenElement ? document.exitFullscreen() : frame.current?.requestFullscreen());
     viewer?.focus();
   };
-  return /* @__PURE__ */ jsxs79("div", { ref: frame, class: "stack tight vm-console vm-display", children: [
-    /* @__PURE__ */ jsxs79("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsx84("span", { class: "grow nowrap vm-line", role: "status", children: /* @__PURE__ */ jsx84(
+  return /* @__PURE__ */ jsxs91("div", { ref: frame, class: "stack tight vm-console vm-display", children: [
+    /* @__PURE__ */ jsxs91("div", { class: "row wrap", children: [
+      /* @__PURE__ */ jsx97("span", { class: "grow nowrap vm-line", role: "status", children: /* @__PURE__ */ jsx97(
         Status,
         {
           state: connected2 ? "ok" : runs ? "starting" : "stopped",
           label: runs ? LABELS2[link] : "Not running"
         }
       ) }),
-      /* @__PURE__ */ jsx84(CheckField, { label: "Scale to fit", value: scaled, onChange: setScaled }),
-      connected2 && /* @__PURE__ */ jsx84(ActionButton, { action: pasteText(vm) }),
-      /* @__PURE__ */ jsx84(Button, { icon: Keyboard, disabled: !connected2, onClick: () => viewer?.pressCtrlAltDel(), children: "Ctrl-Alt-Del" }),
-      document.fullscreenEnabled && /* @__PURE__ */ jsx84(Button, { icon: Maximize, onClick: () => void toggleFullScreen(), children: "Full screen" })
+      /* @__PURE__ */ jsx97(CheckField, { label: "Scale to fit", value: scaled, onChange: setScaled }),
+      connected2 && /* @__PURE__ */ jsx97(ActionButton, { action: pasteText(vm) }),
+      /* @__PURE__ */ jsx97(Button, { icon: Keyboard, disabled: !connected2, onClick: () => viewer?.pressCtrlAltDel(), children: "Ctrl-Alt-Del" }),
+      document.fullscreenEnabled && /* @__PURE__ */ jsx97(Button, { icon: Maximize, onClick: () => void toggleFullScreen(), children: "Full screen" })
     ] }),
-    problem && /* @__PURE__ */ jsx84(Notice, { tone: "warn", children: problem }),
-    /* @__PURE__ */ jsxs79("div", { class: "vm-screen", children: [
-      /* @__PURE__ */ jsx84("div", { ref: host, role: "group", "aria-label": `Display of ${vm.name}` }),
-      !runs && /* @__PURE__ */ jsx84("p", { children: "The display connects when the VM runs." })
+    problem && /* @__PURE__ */ jsx97(Notice, { tone: "warn", children: problem }),
+    /* @__PURE__ */ jsxs91("div", { class: "vm-screen", children: [
+      /* @__PURE__ */ jsx97("div", { ref: host, role: "group", "aria-label": `Display of ${vm.name}` }),
+      !runs && /* @__PURE__ */ jsx97("p", { children: "The display connects when the VM runs." })
     ] }),
-    /* @__PURE__ */ jsxs79("p", { class: "hint wide-only", children: [
-      /* @__PURE__ */ jsx84("kbd", { children: "Ctrl-]" }),
+    /* @__PURE__ */ jsxs91("p", { class: "hint wide-only", children: [
+      /* @__PURE__ */ jsx97("kbd", { children: "Ctrl-]" }),
       " leaves the display. For your own VNC viewer: ",
-      /* @__PURE__ */ jsx84("code", { children: clusterctl("vm", "vnc", vm.name) })
+      /* @__PURE__ */ jsx97("code", { children: clusterctl("vm", "vnc", vm.name) })
     ] })
   ] });
 }
 var showsDisplay = (vm) => vm.display && !vm.template && can("Displays.ConnectDisplay", vm);
 function DisplayTab({ vm }) {
-  if (showsDisplay(vm)) return /* @__PURE__ */ jsx84(Display, { vm });
-  if (vm.display && !vm.template) return /* @__PURE__ */ jsx84(Empty, { title: "Your role does not allow this display" });
-  return /* @__PURE__ */ jsx84(Empty, { title: "This VM has no display", children: "A display needs the Q35 machine. See the Hardware tab." });
+  if (showsDisplay(vm)) return /* @__PURE__ */ jsx97(Display, { vm });
+  if (vm.display && !vm.template) return /* @__PURE__ */ jsx97(Empty, { title: "Your role does not allow this display" });
+  return /* @__PURE__ */ jsx97(Empty, { title: "This VM has no display", children: "A display needs the Q35 machine. See the Hardware tab." });
 }
 
 // src/screens/vms/document.tsx
-import { jsx as jsx85 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx98 } from "./lib-preact-3d10af82.js";
 function DocumentTab({ vm }) {
   const resource = useDocument2(vm.name);
   const path = documentPath(vm.name);
-  return /* @__PURE__ */ jsx85(
+  return /* @__PURE__ */ jsx98(
     Card,
     {
       title: path,
       description: resource.data && `Revision ${resource.data.revision}. Every setting of the VM is in this file.`,
-      actions: /* @__PURE__ */ jsx85(ActionBar, { actions: [editDocument(path, { needs: "Config.Commit", vm })] }),
-      children: /* @__PURE__ */ jsx85(Loaded, { from: resource, children: ({ text }) => /* @__PURE__ */ jsx85("div", { class: "vm-document", children: /* @__PURE__ */ jsx85(CodeBlock, { text, copyLabel: "Copy document" }) }) })
+      actions: /* @__PURE__ */ jsx98(ActionBar, { actions: [editDocument(path, { needs: "Config.Commit", vm })] }),
+      children: /* @__PURE__ */ jsx98(Loaded, { from: resource, children: ({ text }) => /* @__PURE__ */ jsx98("div", { class: "vm-document", children: /* @__PURE__ */ jsx98(CodeBlock, { text, copyLabel: "Copy document" }) }) })
     }
   );
 }
 
 // src/screens/vms/hardware/devices.tsx
-import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus12, Unplug } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment64, jsx as jsx86, jsxs as jsxs80 } from "./lib-preact-3d10af82.js";
-function editNic(subject, at, networks) {
+import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus16, Unplug } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment74, jsx as jsx99, jsxs as jsxs92 } from "./lib-preact-3d10af82.js";
+function editNic(subject, at, all) {
+  const networks = all.map(({ name }) => name);
+  const onOverlay = ({ network }) => all.some((it) => it.name === network && isOverlay(it));
   const nic = subject.spec.nics?.[at];
   const key = `nics[${at}]`;
   return edit(subject, {
-    ...nic ? { label: "Edit", title: `NIC ${at} of ${subject.vm.name}` } : { label: "Add NIC", title: `Add a NIC to ${subject.vm.name}`, submit: "Add", icon: Plus12 },
+    ...nic ? { label: "Edit", title: `NIC ${at} of ${subject.vm.name}` } : { label: "Add NIC", title: `Add a NIC to ${subject.vm.name}`, submit: "Add", icon: Plus16 },
     when: networks.length > 0,
     initial: {
       network: nic?.network ?? networks[0] ?? "",
       mac: nic?.mac ?? "",
+      ip: nic?.ip ?? "",
+      ip6: nic?.ip6 ?? "",
+      guard: nic?.guard ?? true,
       model: nic?.model ?? "",
       vlan: nic?.vlan ?? NaN,
       trunks: nic?.trunks?.join(", ") ?? "",
       bandwidth: sizeText(nic?.bandwidth)
     },
-    form: (form) => /* @__PURE__ */ jsxs80(Fragment64, { children: [
-      /* @__PURE__ */ jsx86(SelectField, { label: "Network", options: networks, ...form.bind("network") }),
-      isPc(subject.spec) && /* @__PURE__ */ jsx86(SelectField, { label: "Model", options: MODELS, ...form.bind("model") }),
-      /* @__PURE__ */ jsxs80(Columns, { children: [
-        /* @__PURE__ */ jsx86(TextField, { label: "MAC address", placeholder: "Automatic", ...form.bind("mac") }),
-        /* @__PURE__ */ jsx86(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
+    form: (form) => /* @__PURE__ */ jsxs92(Fragment74, { children: [
+      /* @__PURE__ */ jsx99(
+        SelectField,
+        {
+          label: "Network",
+          options: networks,
+          value: form.values.network,
+          onChange: (network) => form.set({ network, ip: "", ip6: "" })
+        }
+      ),
+      isPc(subject.spec) && /* @__PURE__ */ jsx99(SelectField, { label: "Model", options: MODELS, ...form.bind("model") }),
+      /* @__PURE__ */ jsxs92(Columns, { children: [
+        /* @__PURE__ */ jsx99(TextField, { label: "MAC address", placeholder: "Automatic", ...form.bind("mac") }),
+        /* @__PURE__ */ jsx99(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
       ] }),
-      can("operator") && /* @__PURE__ */ jsxs80(Columns, { children: [
-        /* @__PURE__ */ jsx86(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "The network's", ...form.bind("vlan") }),
-        /* @__PURE__ */ jsx86(TextField, { label: "Tagged VLANs", hint: "Such as 10, 20-29.", ...form.bind("trunks") })
+      onOverlay(form.values) && /* @__PURE__ */ jsxs92(Columns, { children: [
+        /* @__PURE__ */ jsx99(TextField, { label: "IPv4 address", placeholder: "Automatic", ...form.bind("ip") }),
+        /* @__PURE__ */ jsx99(TextField, { label: "IPv6 address", placeholder: "Automatic", ...form.bind("ip6") })
+      ] }),
+      can("operator") && onOverlay(form.values) && /* @__PURE__ */ jsx99(CheckField, { label: "Drop spoofed packets", hint: "Turn this off for a router.", ...form.bind("guard") }),
+      can("operator") && !onOverlay(form.values) && /* @__PURE__ */ jsxs92(Columns, { children: [
+        /* @__PURE__ */ jsx99(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "The network's", ...form.bind("vlan") }),
+        /* @__PURE__ */ jsx99(TextField, { label: "Tagged VLANs", hint: "Such as 10, 20-29.", ...form.bind("trunks") })
       ] })
     ] }),
     edits: (values) => ({
       [`${key}.network`]: values.network,
       [`${key}.mac`]: values.mac.trim(),
       [`${key}.model`]: values.model,
-      [`${key}.vlan`]: values.vlan,
-      [`${key}.trunks`]: listOf2(values.trunks).map((id) => /^\d+$/.test(id) ? Number(id) : id),
+      [`${key}.ip`]: values.ip.trim(),
+      [`${key}.ip6`]: values.ip6.trim(),
+      [`${key}.guard`]: onOverlay(values) && !values.guard ? false : void 0,
+      [`${key}.vlan`]: onOverlay(values) ? void 0 : values.vlan,
+      [`${key}.trunks`]: listOf2(onOverlay(values) ? "" : values.trunks).map(
+        (id) => /^\d+$/.test(id) ? Number(id) : id
+      ),
       [`${key}.bandwidth`]: values.bandwidth
     })
   });
@@ -8405,16 +9913,19 @@ var unplug = (subject, key, what, confirm) => edit(subject, {
   edits: () => ({ [key]: void 0 })
 });
 var settingsOf3 = (nic) => [
+  nic.ip,
+  nic.ip6,
+  nic.guard === false && "unguarded",
   nic.model,
   nic.vlan && `VLAN ${nic.vlan}`,
   nic.trunks?.length && `tagged ${nic.trunks.join(", ")}`,
   nic.bandwidth && rate(parseSize(nic.bandwidth))
 ].filter(Boolean);
 function Nics({ subject }) {
-  const networks = useNetworks().data?.networks.map(({ name }) => name) ?? [];
+  const networks = useNetworks().data?.networks ?? [];
   const rows = (subject.spec.nics ?? []).map((nic, at) => ({ ...nic, at }));
   const columns4 = [
-    { title: "Network", cell: (nic) => /* @__PURE__ */ jsx86("span", { class: "name", children: nic.network }) },
+    { title: "Network", cell: (nic) => /* @__PURE__ */ jsx99("span", { class: "name", children: nic.network }) },
     {
       title: "MAC address",
       width: "20%",
@@ -8426,7 +9937,7 @@ function Nics({ subject }) {
       hideTitle: true,
       right: true,
       width: "56px",
-      cell: ({ at, network }) => /* @__PURE__ */ jsx86(
+      cell: ({ at, network }) => /* @__PURE__ */ jsx99(
         ActionMenu,
         {
           label: `Actions for NIC ${at}`,
@@ -8438,14 +9949,14 @@ function Nics({ subject }) {
       )
     }
   ];
-  return /* @__PURE__ */ jsx86(Card, { title: "Network interfaces", actions: /* @__PURE__ */ jsx86(ActionBar, { actions: [editNic(subject, rows.length, networks)] }), flush: true, children: /* @__PURE__ */ jsx86(
+  return /* @__PURE__ */ jsx99(Card, { title: "Network interfaces", actions: /* @__PURE__ */ jsx99(ActionBar, { actions: [editNic(subject, rows.length, networks)] }), flush: true, children: /* @__PURE__ */ jsx99(
     Table,
     {
       label: "Network interfaces",
       rows,
       columns: columns4,
       rowKey: (nic) => String(nic.at),
-      empty: /* @__PURE__ */ jsxs80("p", { class: "vm-none", children: [
+      empty: /* @__PURE__ */ jsxs92("p", { class: "vm-none", children: [
         "The VM has no NIC",
         networks.length === 0 && ", and the cluster has no network",
         "."
@@ -8457,7 +9968,7 @@ var NO_DISC = "none";
 function DiscField(field) {
   const options3 = imageOptions(useImages(), "iso");
   const unlisted = field.value !== NO_DISC && !options3.some(({ value }) => value === field.value);
-  return /* @__PURE__ */ jsx86(
+  return /* @__PURE__ */ jsx99(
     SelectField,
     {
       label: "Disc",
@@ -8470,9 +9981,9 @@ function DiscField(field) {
 function editDrive(subject, at) {
   const disc = subject.spec.cdroms?.[at];
   return edit(subject, {
-    ...disc ? { label: "Change disc", title: `Change the disc of ${subject.vm.name}`, icon: Disc33 } : { label: "Add drive", title: `Add a CD-ROM drive to ${subject.vm.name}`, submit: "Add", icon: Plus12 },
+    ...disc ? { label: "Change disc", title: `Change the disc of ${subject.vm.name}`, icon: Disc33 } : { label: "Add drive", title: `Add a CD-ROM drive to ${subject.vm.name}`, submit: "Add", icon: Plus16 },
     initial: { disc: disc ?? NO_DISC },
-    form: (form) => /* @__PURE__ */ jsx86(DiscField, { ...form.bind("disc") }),
+    form: (form) => /* @__PURE__ */ jsx99(DiscField, { ...form.bind("disc") }),
     edits: (values) => ({ [`cdroms[${at}]`]: values.disc })
   });
 }
@@ -8488,12 +9999,12 @@ var eject = (subject, at) => edit(subject, {
 });
 function Drives({ subject }) {
   const discs = subject.spec.cdroms ?? [];
-  return /* @__PURE__ */ jsxs80(Card, { title: "CD-ROM drives", actions: /* @__PURE__ */ jsx86(ActionBar, { actions: [editDrive(subject, discs.length)] }), flush: true, children: [
-    discs.length === 0 && /* @__PURE__ */ jsx86("p", { class: "vm-none", children: "The VM has no CD-ROM drive." }),
-    discs.map((disc, at) => /* @__PURE__ */ jsxs80("div", { class: "row vm-drive", children: [
-      /* @__PURE__ */ jsx86(Disc33, { class: "muted" }),
-      /* @__PURE__ */ jsx86("span", { class: disc === NO_DISC ? "grow muted" : "grow name", children: disc === NO_DISC ? "No disc" : disc }),
-      /* @__PURE__ */ jsx86(
+  return /* @__PURE__ */ jsxs92(Card, { title: "CD-ROM drives", actions: /* @__PURE__ */ jsx99(ActionBar, { actions: [editDrive(subject, discs.length)] }), flush: true, children: [
+    discs.length === 0 && /* @__PURE__ */ jsx99("p", { class: "vm-none", children: "The VM has no CD-ROM drive." }),
+    discs.map((disc, at) => /* @__PURE__ */ jsxs92("div", { class: "row vm-drive", children: [
+      /* @__PURE__ */ jsx99(Disc33, { class: "muted" }),
+      /* @__PURE__ */ jsx99("span", { class: disc === NO_DISC ? "grow muted" : "grow name", children: disc === NO_DISC ? "No disc" : disc }),
+      /* @__PURE__ */ jsx99(
         ActionMenu,
         {
           label: `Actions for drive ${at}`,
@@ -8509,12 +10020,12 @@ function Drives({ subject }) {
 }
 
 // src/screens/vms/hardware/disks.tsx
-import { ArrowRightLeft as ArrowRightLeft4, Maximize2, Plus as Plus13, Unplug as Unplug2 } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment65, jsx as jsx87, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
+import { ArrowRightLeft as ArrowRightLeft5, Maximize2, Plus as Plus17, Unplug as Unplug2 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment75, jsx as jsx100, jsxs as jsxs93 } from "./lib-preact-3d10af82.js";
 var poolOf = (disk) => disk?.image.split("/")[0];
-function PoolField({ form, except }) {
+function PoolField2({ form, except }) {
   const pools = (usePools().data?.pools ?? []).filter(({ name }) => name !== except);
-  return /* @__PURE__ */ jsx87(
+  return /* @__PURE__ */ jsx100(
     SelectField,
     {
       label: "Pool",
@@ -8538,16 +10049,16 @@ var NEW_DISK = {
 function AddFields({ form, hasBuses }) {
   const isNew = form.values.source === NEW_DISK.source;
   const images = imageOptions(useImages(!isNew), "disk");
-  return /* @__PURE__ */ jsxs81(Fragment65, { children: [
-    /* @__PURE__ */ jsx87(Segmented, { label: "Source", options: [NEW_DISK.source, "Existing image"], ...form.bind("source") }),
-    isNew ? /* @__PURE__ */ jsxs81(Fragment65, { children: [
-      /* @__PURE__ */ jsx87(PoolField, { form }),
-      /* @__PURE__ */ jsxs81(Columns, { children: [
-        /* @__PURE__ */ jsx87(SizeField, { label: "Size", required: true, ...form.bind("size") }),
-        /* @__PURE__ */ jsx87(TextField, { label: "Name", required: true, pattern: "[\\w.\\-]+", ...form.bind("name") })
+  return /* @__PURE__ */ jsxs93(Fragment75, { children: [
+    /* @__PURE__ */ jsx100(Segmented, { label: "Source", options: [NEW_DISK.source, "Existing image"], ...form.bind("source") }),
+    isNew ? /* @__PURE__ */ jsxs93(Fragment75, { children: [
+      /* @__PURE__ */ jsx100(PoolField2, { form }),
+      /* @__PURE__ */ jsxs93(Columns, { children: [
+        /* @__PURE__ */ jsx100(SizeField, { label: "Size", required: true, ...form.bind("size") }),
+        /* @__PURE__ */ jsx100(TextField, { label: "Name", required: true, pattern: "[\\w.\\-]+", ...form.bind("name") })
       ] })
-    ] }) : /* @__PURE__ */ jsxs81(Fragment65, { children: [
-      /* @__PURE__ */ jsx87(
+    ] }) : /* @__PURE__ */ jsxs93(Fragment75, { children: [
+      /* @__PURE__ */ jsx100(
         SelectField,
         {
           label: "Image",
@@ -8556,10 +10067,10 @@ function AddFields({ form, hasBuses }) {
           ...form.bind("image")
         }
       ),
-      /* @__PURE__ */ jsx87(CheckField, { label: "Read-only", hint: "Several VMs can share a read-only image.", ...form.bind("readonly") })
+      /* @__PURE__ */ jsx100(CheckField, { label: "Read-only", hint: "Several VMs can share a read-only image.", ...form.bind("readonly") })
     ] }),
-    /* @__PURE__ */ jsx87(SelectField, { label: "Format", options: ["raw", "qcow2"], ...form.bind("format") }),
-    hasBuses && /* @__PURE__ */ jsx87(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
+    /* @__PURE__ */ jsx100(SelectField, { label: "Format", options: ["raw", "qcow2"], ...form.bind("format") }),
+    hasBuses && /* @__PURE__ */ jsx100(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
   ] });
 }
 function add(subject, pool, taken) {
@@ -8572,9 +10083,9 @@ function add(subject, pool, taken) {
     label: "Add disk",
     title: `Add a disk to ${vm.name}`,
     submit: "Add",
-    icon: Plus13,
+    icon: Plus17,
     initial: { ...NEW_DISK, pool, name: name() },
-    form: (form) => /* @__PURE__ */ jsx87(AddFields, { form, hasBuses: isPc(spec) }),
+    form: (form) => /* @__PURE__ */ jsx100(AddFields, { form, hasBuses: isPc(spec) }),
     valid: (it) => it.source === NEW_DISK.source ? !!it.pool && !!it.name && parseSize(it.size) > 0 : !!it.image,
     edits: (values) => {
       const isNew = values.source === NEW_DISK.source;
@@ -8598,12 +10109,12 @@ var change2 = (subject, disk) => edit(subject, {
     iops: disk.iops ?? NaN,
     bandwidth: sizeText(disk.bandwidth)
   },
-  form: (form) => /* @__PURE__ */ jsxs81(Fragment65, { children: [
-    /* @__PURE__ */ jsxs81(Columns, { children: [
-      /* @__PURE__ */ jsx87(NumberField, { label: "Requests per second", min: 10, placeholder: "No limit", ...form.bind("iops") }),
-      /* @__PURE__ */ jsx87(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
+  form: (form) => /* @__PURE__ */ jsxs93(Fragment75, { children: [
+    /* @__PURE__ */ jsxs93(Columns, { children: [
+      /* @__PURE__ */ jsx100(NumberField, { label: "Requests per second", min: 10, placeholder: "No limit", ...form.bind("iops") }),
+      /* @__PURE__ */ jsx100(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
     ] }),
-    /* @__PURE__ */ jsx87(
+    /* @__PURE__ */ jsx100(
       SelectField,
       {
         label: "Write cache",
@@ -8612,7 +10123,7 @@ var change2 = (subject, disk) => edit(subject, {
         ...form.bind("cache")
       }
     ),
-    isPc(subject.spec) && /* @__PURE__ */ jsx87(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
+    isPc(subject.spec) && /* @__PURE__ */ jsx100(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
   ] }),
   edits: (values) => ({
     [`disks[${disk.at}].bus`]: values.bus,
@@ -8633,7 +10144,7 @@ var grow = ({ vm }, disk) => action({
   form: (form) => {
     const after = disk.sizeBytes + parseSize(form.values.more);
     const hint = after ? `From ${bytes(disk.sizeBytes)} to ${bytes(after)}.` : void 0;
-    return /* @__PURE__ */ jsx87(SizeField, { label: "Size to add", required: true, hint, ...form.bind("more") });
+    return /* @__PURE__ */ jsx100(SizeField, { label: "Size to add", required: true, hint, ...form.bind("more") });
   },
   command: ({ more }) => clusterctl("vm", "disk", "resize", vm.name, disk.image, `+${more}`),
   run: ({ more }) => post(vm.name, "resize-disk", { disk: disk.image, size_bytes: parseSize(more), relative: true })
@@ -8642,14 +10153,14 @@ var move = ({ vm }, disk) => action({
   label: "Move to another pool",
   title: `Move ${disk.image}`,
   submit: "Move",
-  icon: ArrowRightLeft4,
+  icon: ArrowRightLeft5,
   needs: "Volumes.MoveDisk",
   vm,
   description: "The VM can keep running while its disk is copied.",
   initial: { pool: "", delete_source: false },
-  form: (form) => /* @__PURE__ */ jsxs81(Fragment65, { children: [
-    /* @__PURE__ */ jsx87(PoolField, { form, except: poolOf(disk) }),
-    /* @__PURE__ */ jsx87(CheckField, { label: "Delete the old image afterwards", ...form.bind("delete_source") })
+  form: (form) => /* @__PURE__ */ jsxs93(Fragment75, { children: [
+    /* @__PURE__ */ jsx100(PoolField2, { form, except: poolOf(disk) }),
+    /* @__PURE__ */ jsx100(CheckField, { label: "Delete the old image afterwards", ...form.bind("delete_source") })
   ] }),
   command: ({ pool, delete_source }) => clusterctl("vm", "disk", "move", vm.name, disk.image, pool || "POOL", delete_source && "--delete-source"),
   run: (values) => post(vm.name, "move-disk", { disk: disk.image, ...values }),
@@ -8681,7 +10192,7 @@ function Disks({ subject }) {
     return { ...disk, at, sizeBytes: image?.size_bytes ?? parseSize(disk.size) };
   });
   const columns4 = [
-    { title: "Image", wrap: true, cell: (disk) => /* @__PURE__ */ jsx87("span", { class: "name", children: disk.image }) },
+    { title: "Image", wrap: true, cell: (disk) => /* @__PURE__ */ jsx100("span", { class: "name", children: disk.image }) },
     { title: "Size", width: "20%", cell: (disk) => disk.sizeBytes ? bytes(disk.sizeBytes) : "\u2013" },
     { title: "Settings", width: "35%", wideOnly: true, cell: (disk) => settingsOf4(disk).join(", ") },
     {
@@ -8689,7 +10200,7 @@ function Disks({ subject }) {
       hideTitle: true,
       right: true,
       width: "56px",
-      cell: (disk) => /* @__PURE__ */ jsx87(
+      cell: (disk) => /* @__PURE__ */ jsx100(
         ActionMenu,
         {
           label: `Actions for ${disk.image}`,
@@ -8700,22 +10211,22 @@ function Disks({ subject }) {
   ];
   const taken = [...disks.map((disk) => disk.image), ...images.map(imageId)];
   const adding = add(subject, poolOf(disks[0]) ?? pools?.[0]?.name ?? "", taken);
-  return /* @__PURE__ */ jsx87(Card, { title: "Disks", actions: /* @__PURE__ */ jsx87(ActionBar, { actions: [adding] }), flush: true, children: /* @__PURE__ */ jsx87(
+  return /* @__PURE__ */ jsx100(Card, { title: "Disks", actions: /* @__PURE__ */ jsx100(ActionBar, { actions: [adding] }), flush: true, children: /* @__PURE__ */ jsx100(
     Table,
     {
       label: "Disks",
       rows,
       columns: columns4,
       rowKey: (disk) => disk.image,
-      empty: /* @__PURE__ */ jsx87("p", { class: "vm-none", children: "The VM has no disk." })
+      empty: /* @__PURE__ */ jsx100("p", { class: "vm-none", children: "The VM has no disk." })
     }
   ) });
 }
 
 // src/screens/vms/hardware/tab.tsx
-import { jsx as jsx88, jsxs as jsxs82 } from "./lib-preact-3d10af82.js";
-function Settings2(props) {
-  return /* @__PURE__ */ jsx88(Card, { title: props.title, actions: /* @__PURE__ */ jsx88(ActionBar, { actions: [props.edit] }), children: /* @__PURE__ */ jsx88(Facts, { items: props.items }) });
+import { jsx as jsx101, jsxs as jsxs94 } from "./lib-preact-3d10af82.js";
+function Settings3(props) {
+  return /* @__PURE__ */ jsx101(Card, { title: props.title, actions: /* @__PURE__ */ jsx101(ActionBar, { actions: [props.edit] }), children: /* @__PURE__ */ jsx101(Facts, { items: props.items }) });
 }
 function cloudInitFacts({ spec: { cloud_init: init } }) {
   if (!init) return [["State", "Not set up"]];
@@ -8735,10 +10246,10 @@ function Cards({ subject }) {
   const { vm, spec } = subject;
   const { boot = {}, ha = {}, startup = {} } = spec;
   const limit = (most) => most ? `, up to ${most} with hot-plug` : "";
-  return /* @__PURE__ */ jsxs82("div", { class: "split", children: [
-    /* @__PURE__ */ jsxs82("div", { class: "stack", children: [
-      /* @__PURE__ */ jsx88(
-        Settings2,
+  return /* @__PURE__ */ jsxs94("div", { class: "split", children: [
+    /* @__PURE__ */ jsxs94("div", { class: "stack", children: [
+      /* @__PURE__ */ jsx101(
+        Settings3,
         {
           title: "Processors and memory",
           edit: editCompute(subject),
@@ -8749,29 +10260,29 @@ function Cards({ subject }) {
           ]
         }
       ),
-      /* @__PURE__ */ jsx88(Settings2, { title: "Machine", edit: editMachine(subject), items: machineFacts(spec) }),
-      /* @__PURE__ */ jsx88(Disks, { subject }),
-      /* @__PURE__ */ jsx88(Nics, { subject }),
-      /* @__PURE__ */ jsx88(Drives, { subject })
+      /* @__PURE__ */ jsx101(Settings3, { title: "Machine", edit: editMachine(subject), items: machineFacts(spec) }),
+      /* @__PURE__ */ jsx101(Disks, { subject }),
+      /* @__PURE__ */ jsx101(Nics, { subject }),
+      /* @__PURE__ */ jsx101(Drives, { subject })
     ] }),
-    /* @__PURE__ */ jsxs82("div", { class: "stack", children: [
-      /* @__PURE__ */ jsx88(
-        Settings2,
+    /* @__PURE__ */ jsxs94("div", { class: "stack", children: [
+      /* @__PURE__ */ jsx101(
+        Settings3,
         {
           title: "Options",
           edit: editOptions(subject),
           items: [
             ["Boots with", boot.kernel ?? boot.firmware ?? (boot.uefi ? "UEFI" : "BIOS")],
-            ["Command line", boot.cmdline && /* @__PURE__ */ jsx88("code", { children: boot.cmdline })],
+            ["Command line", boot.cmdline && /* @__PURE__ */ jsx101("code", { children: boot.cmdline })],
             ["At node boot", ON_BOOT.find(({ value }) => value === String(startup.on_boot ?? ""))?.label],
             ["Start order", startup.order],
             ["Protected", spec.protected ? "Yes" : "No"],
-            ["Tags", vm.tags.length > 0 ? /* @__PURE__ */ jsx88(Tags, { tags: vm.tags }) : "None"]
+            ["Tags", vm.tags.length > 0 ? /* @__PURE__ */ jsx101(Tags, { tags: vm.tags }) : "None"]
           ]
         }
       ),
-      /* @__PURE__ */ jsx88(
-        Settings2,
+      /* @__PURE__ */ jsx101(
+        Settings3,
         {
           title: "High availability",
           edit: editHa(subject),
@@ -8784,17 +10295,17 @@ function Cards({ subject }) {
           ]
         }
       ),
-      /* @__PURE__ */ jsx88(Settings2, { title: "cloud-init", edit: editCloudInit(subject), items: cloudInitFacts(subject) })
+      /* @__PURE__ */ jsx101(Settings3, { title: "cloud-init", edit: editCloudInit(subject), items: cloudInitFacts(subject) })
     ] })
   ] });
 }
 function Hardware({ vm }) {
-  return /* @__PURE__ */ jsx88(Loaded, { from: useDocument2(vm.name), children: ({ value, revision }) => value && vm.phase !== "unreadable" ? /* @__PURE__ */ jsx88(Cards, { subject: { vm, spec: value, revision } }) : /* @__PURE__ */ jsx88(Notice, { tone: "danger", children: "The VM's document cannot be read. Repair it on the Document tab." }) });
+  return /* @__PURE__ */ jsx101(Loaded, { from: useDocument2(vm.name), children: ({ value, revision }) => value && vm.phase !== "unreadable" ? /* @__PURE__ */ jsx101(Cards, { subject: { vm, spec: value, revision } }) : /* @__PURE__ */ jsx101(Notice, { tone: "danger", children: "The VM's document cannot be read. Repair it on the Document tab." }) });
 }
 
 // src/screens/vms/placement.tsx
-import { Eye, EyeOff } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment66, jsx as jsx89, jsxs as jsxs83 } from "./lib-preact-3d10af82.js";
+import { Eye, EyeOff } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment76, jsx as jsx102, jsxs as jsxs95 } from "./lib-preact-3d10af82.js";
 var MOBILITY = {
   live: "It can move while it runs",
   cold: "It has to be stopped to move",
@@ -8807,10 +10318,10 @@ function verdict(place, best) {
     place.together > 0 && `has ${plural(place.together, "VM")} to stay with`,
     place.apart > 0 && `has ${plural(place.apart, "VM")} to stay away from`
   ].filter(Boolean);
-  const other = place.denied ? /* @__PURE__ */ jsx89(Badge, { tone: "warn", children: "Excluded" }) : /* @__PURE__ */ jsx89(Badge, { children: best ? "Next choice" : "Possible" });
-  return /* @__PURE__ */ jsxs83("div", { class: "row wrap", children: [
-    place.here ? /* @__PURE__ */ jsx89(Badge, { tone: "ok", children: "Current node" }) : other,
-    /* @__PURE__ */ jsx89("span", { class: "muted", children: capitalize(notes.join("; ")) })
+  const other = place.denied ? /* @__PURE__ */ jsx102(Badge, { tone: "warn", children: "Excluded" }) : /* @__PURE__ */ jsx102(Badge, { children: best ? "Next choice" : "Possible" });
+  return /* @__PURE__ */ jsxs95("div", { class: "row wrap", children: [
+    place.here ? /* @__PURE__ */ jsx102(Badge, { tone: "ok", children: "Current node" }) : other,
+    /* @__PURE__ */ jsx102("span", { class: "muted", children: capitalize(notes.join("; ")) })
   ] });
 }
 function columns2(places) {
@@ -8823,11 +10334,11 @@ function columns2(places) {
       title: "Memory reserved",
       width: "26%",
       wideOnly: true,
-      cell: ({ memory_bytes: used, memory_total_bytes: all }) => /* @__PURE__ */ jsx89(MemoryMeter, { used, all })
+      cell: ({ memory_bytes: used, memory_total_bytes: all }) => /* @__PURE__ */ jsx102(MemoryMeter, { used, all })
     }
   ];
   return [
-    { title: "Node", cell: (place) => /* @__PURE__ */ jsx89(NodeLink, { node: place.node }) },
+    { title: "Node", cell: (place) => /* @__PURE__ */ jsx102(NodeLink, { node: place.node }) },
     { title: "Verdict", wrap: true, cell: (place) => verdict(place, place === best) },
     ...places.some((place) => place.cpus_total > 0) ? load : []
   ];
@@ -8847,20 +10358,20 @@ function Outlook({ vm, why }) {
   const next = why.places.find((place) => !place.here && !place.denied)?.node;
   const ignoredBy = why.resource?.ignored_by;
   if (!why.ha)
-    return /* @__PURE__ */ jsx89(Notice, { tone: "neutral", children: "HA is off. If its node fails, the VM stays down until the node is back." });
-  if (ignoredBy) return /* @__PURE__ */ jsxs83(Notice, { tone: "warn", children: [
+    return /* @__PURE__ */ jsx102(Notice, { tone: "neutral", children: "HA is off. If its node fails, the VM stays down until the node is back." });
+  if (ignoredBy) return /* @__PURE__ */ jsxs95(Notice, { tone: "warn", children: [
     "HA ignores this VM, at the request of ",
     ignoredBy,
     "."
   ] });
   if (vm.phase !== "started") return null;
-  return next ? /* @__PURE__ */ jsxs83(Notice, { tone: "ok", children: [
+  return next ? /* @__PURE__ */ jsxs95(Notice, { tone: "ok", children: [
     "If ",
     vm.node,
     " fails, the best node for a restart is now ",
     next,
     "."
-  ] }) : /* @__PURE__ */ jsxs83(Notice, { tone: "warn", children: [
+  ] }) : /* @__PURE__ */ jsxs95(Notice, { tone: "warn", children: [
     "If ",
     vm.node,
     " fails, no other node can take this VM."
@@ -8869,25 +10380,25 @@ function Outlook({ vm, why }) {
 function Placement({ vm }) {
   const stored2 = useDocument2(vm.name).data;
   const settings = stored2?.value ? [editHa({ vm, spec: stored2.value, revision: stored2.revision }, "Settings")] : [];
-  return /* @__PURE__ */ jsx89(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs83(Fragment66, { children: [
-    /* @__PURE__ */ jsx89(Outlook, { vm, why }),
-    /* @__PURE__ */ jsx89(Card, { title: "Where it can run", description: "The best nodes come first.", flush: true, children: /* @__PURE__ */ jsx89(Table, { label: "Nodes", rows: why.places, columns: columns2(why.places), rowKey: (place) => place.node }) }),
-    /* @__PURE__ */ jsxs83("div", { class: "split", children: [
-      /* @__PURE__ */ jsx89(Card, { title: "What happened, and why", flush: true, children: /* @__PURE__ */ jsx89(EventList, { events: why.events }) }),
-      /* @__PURE__ */ jsxs83(
+  return /* @__PURE__ */ jsx102(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs95(Fragment76, { children: [
+    /* @__PURE__ */ jsx102(Outlook, { vm, why }),
+    /* @__PURE__ */ jsx102(Card, { title: "Where it can run", description: "The best nodes come first.", flush: true, children: /* @__PURE__ */ jsx102(Table, { label: "Nodes", rows: why.places, columns: columns2(why.places), rowKey: (place) => place.node }) }),
+    /* @__PURE__ */ jsxs95("div", { class: "split", children: [
+      /* @__PURE__ */ jsx102(Card, { title: "What happened, and why", flush: true, children: /* @__PURE__ */ jsx102(EventList, { events: why.events }) }),
+      /* @__PURE__ */ jsxs95(
         Card,
         {
           title: "Placement",
-          actions: /* @__PURE__ */ jsx89(ActionBar, { actions: [...settings, attention(vm, !!why.resource?.ignored_by)] }),
+          actions: /* @__PURE__ */ jsx102(ActionBar, { actions: [...settings, attention(vm, !!why.resource?.ignored_by)] }),
           children: [
-            /* @__PURE__ */ jsx89(
+            /* @__PURE__ */ jsx102(
               Facts,
               {
                 items: [
                   ["Should be", capitalize(why.resource?.requested ?? "")],
                   ["Reason", why.resource?.reason],
                   ["Mobility", MOBILITY[why.mobility] ?? why.mobility],
-                  ["Rules", why.rules.length > 0 ? /* @__PURE__ */ jsx89(Lines, { lines: why.rules }) : "None"],
+                  ["Rules", why.rules.length > 0 ? /* @__PURE__ */ jsx102(Lines, { lines: why.rules }) : "None"],
                   ["Returns to", why.home],
                   ["Priority", why.ha && why.priority],
                   ["Starts after", why.after.join(", ")],
@@ -8896,11 +10407,11 @@ function Placement({ vm }) {
                     why.ha && `${why.max_restarts} here, then on ${plural(why.max_relocations, "other node")}`
                   ],
                   ["Failed starts", why.start_failures > 0 && why.start_failures],
-                  ["Next try", why.retry_at_unix_ms && /* @__PURE__ */ jsx89(Time, { unixMs: why.retry_at_unix_ms })]
+                  ["Next try", why.retry_at_unix_ms && /* @__PURE__ */ jsx102(Time, { unixMs: why.retry_at_unix_ms })]
                 ]
               }
             ),
-            /* @__PURE__ */ jsx89(Command, { text: clusterctl("ha", "explain", vm.name) })
+            /* @__PURE__ */ jsx102(Command, { text: clusterctl("ha", "explain", vm.name) })
           ]
         }
       )
@@ -8909,8 +10420,8 @@ function Placement({ vm }) {
 }
 
 // src/screens/vms/snapshots.tsx
-import { Camera, Trash2 as Trash214, Undo2 as Undo22 } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment67, jsx as jsx90, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
+import { Camera, Trash2 as Trash219, Undo2 as Undo24 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment77, jsx as jsx103, jsxs as jsxs96 } from "./lib-preact-3d10af82.js";
 var take = (vm) => action({
   label: "Take snapshot",
   title: `Take a snapshot of ${vm.name}`,
@@ -8918,10 +10429,10 @@ var take = (vm) => action({
   needs: "Vms.CreateSnapshot",
   vm,
   initial: { snapshot: "", description: "", memory: false },
-  form: (form) => /* @__PURE__ */ jsxs84(Fragment67, { children: [
-    /* @__PURE__ */ jsx90(TextField, { label: "Name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("snapshot") }),
-    /* @__PURE__ */ jsx90(TextField, { label: "Description", rows: 2, ...form.bind("description") }),
-    vm.phase === "started" && /* @__PURE__ */ jsx90(
+  form: (form) => /* @__PURE__ */ jsxs96(Fragment77, { children: [
+    /* @__PURE__ */ jsx103(TextField, { label: "Name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("snapshot") }),
+    /* @__PURE__ */ jsx103(TextField, { label: "Description", rows: 2, ...form.bind("description") }),
+    vm.phase === "started" && /* @__PURE__ */ jsx103(
       CheckField,
       {
         label: "Include memory",
@@ -8936,26 +10447,26 @@ var take = (vm) => action({
   ),
   run: (values) => api.post(url`/vms/${vm.name}/snapshots`, values)
 });
-function restore(vm, { name, complete, memory_bytes, taken_unix_ms }) {
+function restore2(vm, { name, complete, memory_bytes, taken_unix_ms }) {
   const restoring = action({
     label: "Restore",
     title: `Restore ${vm.name} to ${name}`,
-    icon: Undo22,
+    icon: Undo24,
     needs: "Vms.RestoreSnapshot",
     vm,
     when: complete,
     confirm: `Everything that was written to the disks since ${dateTime(taken_unix_ms)} is lost.`,
     initial: { memory: true },
-    form: (form) => memory_bytes > 0 && /* @__PURE__ */ jsx90(CheckField, { label: "Resume from the saved memory at the next start", ...form.bind("memory") }),
+    form: (form) => memory_bytes > 0 && /* @__PURE__ */ jsx103(CheckField, { label: "Resume from the saved memory at the next start", ...form.bind("memory") }),
     command: ({ memory }) => clusterctl("vm", "snapshot", "restore", vm.name, name, !memory && "--disks-only"),
     run: (values) => api.post(url`/vms/${vm.name}/snapshots/${name}/restore`, values)
   });
   return isStopped(vm) ? restoring : { ...restoring, blocked: "Shut the VM down first." };
 }
-var discard = (vm, { name }) => action({
+var discard2 = (vm, { name }) => action({
   label: "Delete",
   title: `Delete the snapshot ${name}`,
-  icon: Trash214,
+  icon: Trash219,
   needs: "Vms.DeleteSnapshot",
   vm,
   confirm: `${vm.name} can no longer be restored to this snapshot. Its disks do not change.`,
@@ -8963,7 +10474,7 @@ var discard = (vm, { name }) => action({
   run: () => api.delete(url`/vms/${vm.name}/snapshots/${name}`)
 });
 function contents({ complete, running, frozen, memory_bytes }) {
-  if (!complete) return /* @__PURE__ */ jsx90(Badge, { tone: "warn", children: "Incomplete" });
+  if (!complete) return /* @__PURE__ */ jsx103(Badge, { tone: "warn", children: "Incomplete" });
   if (memory_bytes > 0) return "Disks and memory";
   return !running ? "Disks of the stopped VM" : frozen ? "Disks, flushed by the guest" : "Disks, as after a power cut";
 }
@@ -8972,9 +10483,9 @@ var columns3 = (vm) => [
     title: "Snapshot",
     wrap: true,
     sort: (it) => it.name,
-    cell: (it) => /* @__PURE__ */ jsxs84(Fragment67, { children: [
-      /* @__PURE__ */ jsx90("div", { class: "name", children: it.name }),
-      /* @__PURE__ */ jsx90("div", { class: "muted vm-notes", children: it.description })
+    cell: (it) => /* @__PURE__ */ jsxs96(Fragment77, { children: [
+      /* @__PURE__ */ jsx103("div", { class: "name", children: it.name }),
+      /* @__PURE__ */ jsx103("div", { class: "muted vm-notes", children: it.description })
     ] })
   },
   { title: "Contents", wideOnly: true, cell: contents },
@@ -8985,24 +10496,24 @@ var columns3 = (vm) => [
     cell: (it) => bytes(it.memory_bytes + sum(it.disks, (disk) => disk.size_bytes))
   },
   { title: "By", wideOnly: true, cell: (it) => it.by },
-  { title: "Taken", sort: (it) => it.taken_unix_ms, cell: (it) => /* @__PURE__ */ jsx90(Time, { unixMs: it.taken_unix_ms }) },
+  { title: "Taken", sort: (it) => it.taken_unix_ms, cell: (it) => /* @__PURE__ */ jsx103(Time, { unixMs: it.taken_unix_ms }) },
   {
     title: "Actions",
     hideTitle: true,
     right: true,
     width: "56px",
-    cell: (it) => /* @__PURE__ */ jsx90(ActionMenu, { label: `Actions for ${it.name}`, actions: [restore(vm, it), discard(vm, it)] })
+    cell: (it) => /* @__PURE__ */ jsx103(ActionMenu, { label: `Actions for ${it.name}`, actions: [restore2(vm, it), discard2(vm, it)] })
   }
 ];
 function Snapshots({ vm }) {
-  return /* @__PURE__ */ jsx90(
+  return /* @__PURE__ */ jsx103(
     Card,
     {
       title: "Snapshots",
       description: !isStopped(vm) && "To restore a snapshot, shut the VM down first.",
-      actions: /* @__PURE__ */ jsx90(ActionBar, { actions: [take(vm)] }),
+      actions: /* @__PURE__ */ jsx103(ActionBar, { actions: [take(vm)] }),
       flush: true,
-      children: /* @__PURE__ */ jsx90(Loaded, { from: useResource(url`/vms/${vm.name}/snapshots`), children: ({ snapshots }) => /* @__PURE__ */ jsx90(
+      children: /* @__PURE__ */ jsx103(Loaded, { from: useResource(url`/vms/${vm.name}/snapshots`), children: ({ snapshots }) => /* @__PURE__ */ jsx103(
         Table,
         {
           label: "Snapshots",
@@ -9011,7 +10522,7 @@ function Snapshots({ vm }) {
           rowKey: (it) => it.name,
           sortBy: "Taken",
           descending: true,
-          empty: /* @__PURE__ */ jsx90(Empty, { icon: Camera, title: "No snapshots", children: "A snapshot keeps the VM's disks as they are now, so that you can go back after a risky change." })
+          empty: /* @__PURE__ */ jsx103(Empty, { icon: Camera, title: "No snapshots", children: "A snapshot keeps the VM's disks as they are now, so that you can go back after a risky change." })
         }
       ) })
     }
@@ -9019,20 +10530,20 @@ function Snapshots({ vm }) {
 }
 
 // src/screens/vms/summary.tsx
-import { Cpu as Cpu3, HardDrive as HardDrive4, MemoryStick as MemoryStick3, Network as Network2 } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment68, jsx as jsx91, jsxs as jsxs85 } from "./lib-preact-3d10af82.js";
+import { Cpu as Cpu3, HardDrive as HardDrive4, MemoryStick as MemoryStick3, Network as Network2 } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment78, jsx as jsx104, jsxs as jsxs97 } from "./lib-preact-3d10af82.js";
 function Current({ vm: { usage, cpus, memory_bytes } }) {
   if (!usage) return null;
-  return /* @__PURE__ */ jsxs85("div", { class: "grid small", children: [
-    /* @__PURE__ */ jsx91(Stat, { label: "CPU", icon: Cpu3, value: percent(usage.cpu_milli, 1e3 * cpus), unit: `of ${plural(cpus, "vCPU")}`, children: /* @__PURE__ */ jsx91(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" }) }),
-    /* @__PURE__ */ jsx91(Stat, { label: "Memory", icon: MemoryStick3, value: bytes(usage.memory_used_bytes), unit: `of ${bytes(memory_bytes)}`, children: /* @__PURE__ */ jsx91(Meter, { label: "Memory", value: usage.memory_used_bytes, max: memory_bytes, text: "" }) }),
-    /* @__PURE__ */ jsx91(Stat, { label: "Disk", icon: HardDrive4, value: rate(usage.disk_read_bytes_s + usage.disk_written_bytes_s), children: /* @__PURE__ */ jsxs85("span", { class: "hint", children: [
+  return /* @__PURE__ */ jsxs97("div", { class: "grid small", children: [
+    /* @__PURE__ */ jsx104(Stat, { label: "CPU", icon: Cpu3, value: percent(usage.cpu_milli, 1e3 * cpus), unit: `of ${plural(cpus, "vCPU")}`, children: /* @__PURE__ */ jsx104(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" }) }),
+    /* @__PURE__ */ jsx104(Stat, { label: "Memory", icon: MemoryStick3, value: bytes(usage.memory_used_bytes), unit: `of ${bytes(memory_bytes)}`, children: /* @__PURE__ */ jsx104(Meter, { label: "Memory", value: usage.memory_used_bytes, max: memory_bytes, text: "" }) }),
+    /* @__PURE__ */ jsx104(Stat, { label: "Disk", icon: HardDrive4, value: rate(usage.disk_read_bytes_s + usage.disk_written_bytes_s), children: /* @__PURE__ */ jsxs97("span", { class: "hint", children: [
       bytes(usage.disk_read_bytes),
       " read, ",
       bytes(usage.disk_written_bytes),
       " written"
     ] }) }),
-    /* @__PURE__ */ jsx91(Stat, { label: "Network", icon: Network2, value: rate(usage.network_received_bytes_s + usage.network_sent_bytes_s), children: /* @__PURE__ */ jsxs85("span", { class: "hint", children: [
+    /* @__PURE__ */ jsx104(Stat, { label: "Network", icon: Network2, value: rate(usage.network_received_bytes_s + usage.network_sent_bytes_s), children: /* @__PURE__ */ jsxs97("span", { class: "hint", children: [
       bytes(usage.network_received_bytes),
       " in, ",
       bytes(usage.network_sent_bytes),
@@ -9045,31 +10556,32 @@ function agentOf({ guest_agent: agent }) {
   if (agent.answers) return "Answers";
   return agent.silent_ms === void 0 ? "Not detected" : `Silent for ${duration(agent.silent_ms)}`;
 }
+var addressesOf2 = ({ nics, guest_agent: agent }) => [.../* @__PURE__ */ new Set([...nics.flatMap(({ ip, ip6 }) => [ip, ip6]), ...agent?.addresses ?? []])].filter(Boolean);
 function Summary2({ vm }) {
-  const tags = vm.tags.map((tag) => /* @__PURE__ */ jsx91("a", { class: "tag", href: url`/vms?tag=${tag}`, children: tag }, tag));
-  const events2 = /* @__PURE__ */ jsx91(Card, { title: "Recent events", flush: true, children: /* @__PURE__ */ jsx91(EventList, { events: vm.events.slice(-6) }) });
-  return /* @__PURE__ */ jsxs85(Fragment68, { children: [
-    /* @__PURE__ */ jsx91(Current, { vm }),
-    /* @__PURE__ */ jsxs85("div", { class: "split", children: [
-      /* @__PURE__ */ jsxs85("div", { class: "stack", children: [
-        vm.description && /* @__PURE__ */ jsx91(Card, { title: "Notes", children: /* @__PURE__ */ jsx91("p", { class: "vm-notes", children: vm.description }) }),
-        vm.template ? /* @__PURE__ */ jsx91(Card, { title: "Template", children: /* @__PURE__ */ jsx91("p", { class: "muted", children: "A template never runs. Each clone of it is a new VM with its own copy of the disks." }) }) : /* @__PURE__ */ jsx91(UsageGraphs, { path: url`/vms/${vm.name}/usage`, cpus: vm.cpus, memoryBytes: vm.memory_bytes }),
+  const tags = vm.tags.map((tag) => /* @__PURE__ */ jsx104("a", { class: "tag", href: url`/vms?tag=${tag}`, children: tag }, tag));
+  const events2 = /* @__PURE__ */ jsx104(Card, { title: "Recent events", flush: true, children: /* @__PURE__ */ jsx104(EventList, { events: vm.events.slice(-6) }) });
+  return /* @__PURE__ */ jsxs97(Fragment78, { children: [
+    /* @__PURE__ */ jsx104(Current, { vm }),
+    /* @__PURE__ */ jsxs97("div", { class: "split", children: [
+      /* @__PURE__ */ jsxs97("div", { class: "stack", children: [
+        vm.description && /* @__PURE__ */ jsx104(Card, { title: "Notes", children: /* @__PURE__ */ jsx104("p", { class: "vm-notes", children: vm.description }) }),
+        vm.template ? /* @__PURE__ */ jsx104(Card, { title: "Template", children: /* @__PURE__ */ jsx104("p", { class: "muted", children: "A template never runs. Each clone of it is a new VM with its own copy of the disks." }) }) : /* @__PURE__ */ jsx104(UsageGraphs, { path: url`/vms/${vm.name}/usage`, cpus: vm.cpus, memoryBytes: vm.memory_bytes }),
         !vm.usage && events2
       ] }),
-      /* @__PURE__ */ jsxs85("div", { class: "stack", children: [
-        /* @__PURE__ */ jsx91(Card, { title: "Details", children: /* @__PURE__ */ jsx91(
+      /* @__PURE__ */ jsxs97("div", { class: "stack", children: [
+        /* @__PURE__ */ jsx104(Card, { title: "Details", children: /* @__PURE__ */ jsx104(
           Facts,
           {
             items: [
-              ["Node", vm.node && /* @__PURE__ */ jsx91(NodeLink, { node: vm.node })],
+              ["Node", vm.node && /* @__PURE__ */ jsx104(NodeLink, { node: vm.node })],
               ["Status", vm.message],
               ["Uptime", vm.usage && duration(1e3 * Math.max(1, vm.usage.uptime_s))],
               ["Size", `${plural(vm.cpus, "vCPU")}, ${bytes(vm.memory_bytes)}`],
               ["ID", vm.vmid],
-              ["Tags", tags.length > 0 && /* @__PURE__ */ jsx91("span", { class: "row wrap", children: tags })],
+              ["Tags", tags.length > 0 && /* @__PURE__ */ jsx104("span", { class: "row wrap", children: tags })],
               ["HA", vm.ha ? "Restarts on another node if its node fails" : "Off"],
               ["Guest agent", agentOf(vm)],
-              ["Addresses", vm.guest_agent?.addresses.join(", ")],
+              ["Addresses", addressesOf2(vm).join(", ")],
               ["VMM", vm.old_vmm && "An older release. Migrate or reboot the VM to renew it."]
             ]
           }
@@ -9081,80 +10593,82 @@ function Summary2({ vm }) {
 }
 
 // src/screens/vms/page.tsx
-import { Fragment as Fragment69, jsx as jsx92, jsxs as jsxs86 } from "./lib-preact-3d10af82.js";
-var tasksOf = (vm, tasks = []) => tasks.filter((task) => task.kind.startsWith("vm.") && task.subject === vm.name);
+import { Fragment as Fragment79, jsx as jsx105, jsxs as jsxs98 } from "./lib-preact-3d10af82.js";
+var tasksOf = (vm, tasks = []) => tasks.filter((task) => /^(vm\.|backup\.(create|restore|verify)$)/.test(task.kind) && task.subject === vm.name);
 function Tasks({ vm }) {
-  return /* @__PURE__ */ jsx92(Card, { flush: true, children: /* @__PURE__ */ jsx92(Loaded, { from: useTasks(1e3), children: ({ tasks }) => tasksOf(vm, tasks).length > 0 ? /* @__PURE__ */ jsx92(TaskTable, { tasks: tasksOf(vm, tasks) }) : /* @__PURE__ */ jsx92(Empty, { icon: ListChecks3, title: "No recent tasks", children: "Starts, migrations and snapshots of this VM appear here with their logs." }) }) });
+  return /* @__PURE__ */ jsx105(Card, { flush: true, children: /* @__PURE__ */ jsx105(Loaded, { from: useTasks(1e3), children: ({ tasks }) => tasksOf(vm, tasks).length > 0 ? /* @__PURE__ */ jsx105(TaskTable, { tasks: tasksOf(vm, tasks) }) : /* @__PURE__ */ jsx105(Empty, { icon: ListChecks3, title: "No recent tasks", children: "Starts, migrations and snapshots of this VM appear here with their logs." }) }) });
 }
 function RunningTask({ id }) {
   const task = useResource(url`/tasks/${id}`, { everyMs: 1e3 }).data;
   if (task?.state !== "running" || !task.progress?.total) return null;
-  return /* @__PURE__ */ jsxs86(Notice, { title: taskTitle(task), children: [
-    /* @__PURE__ */ jsxs86("p", { children: [
+  return /* @__PURE__ */ jsxs98(Notice, { title: taskTitle(task), children: [
+    /* @__PURE__ */ jsxs98("p", { children: [
       capitalize(task.progress.text),
       " \xB7 ",
-      /* @__PURE__ */ jsx92("a", { href: url`/tasks/${id}`, children: "View task" })
+      /* @__PURE__ */ jsx105("a", { href: url`/tasks/${id}`, children: "View task" })
     ] }),
-    /* @__PURE__ */ jsx92(Progress, { label: taskTitle(task), done: task.progress.done, total: task.progress.total })
+    /* @__PURE__ */ jsx105(Progress, { label: taskTitle(task), done: task.progress.done, total: task.progress.total })
   ] });
 }
-var TABS3 = [
+var TABS4 = [
   { id: "", label: "Summary", Content: Summary2 },
   { id: "display", label: "Display", Content: DisplayTab },
   { id: "console", label: "Console", Content: ConsoleTab },
   { id: "hardware", label: "Hardware", Content: Hardware },
+  { id: "firewall", label: "Firewall", Content: ({ vm }) => /* @__PURE__ */ jsx105(FirewallTab, { id: `vm/${vm.name}`, vm }) },
   { id: "snapshots", label: "Snapshots", Content: Snapshots },
+  { id: "backups", label: "Backups", Content: VmBackups },
   { id: "ha", label: "High availability", Content: Placement },
-  { id: "history", label: "History", Content: ({ vm }) => /* @__PURE__ */ jsx92(Changes, { path: documentPath(vm.name), exact: true, vm }) },
+  { id: "history", label: "History", Content: ({ vm }) => /* @__PURE__ */ jsx105(Changes, { path: documentPath(vm.name), exact: true, vm }) },
   { id: "document", label: "Document", Content: DocumentTab },
   { id: "tasks", label: "Tasks", Content: Tasks }
 ];
 function Body2({ vm, name, tab }) {
   const running = tasksOf(vm, useTasks().data?.tasks).filter((task) => task.state === "running");
-  const Content = TABS3.find(({ id }) => id === tab)?.Content;
-  const tabs = TABS3.filter(
+  const Content2 = TABS4.find(({ id }) => id === tab)?.Content;
+  const tabs = TABS4.filter(
     ({ id }) => id === "display" ? showsDisplay(vm) : !vm.template || !["console", "ha"].includes(id)
-  );
+  ).filter(({ id }) => id !== "backups" || can("Backups.List", vm));
   const tone = toneOf(vm.phase);
-  return /* @__PURE__ */ jsxs86(Fragment69, { children: [
-    /* @__PURE__ */ jsx92(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
-    vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && /* @__PURE__ */ jsx92(Notice, { tone: tone === "danger" ? tone : "warn", children: vm.message }),
-    running.map(({ task_id }) => /* @__PURE__ */ jsx92(RunningTask, { id: task_id }, task_id)),
-    Content ? /* @__PURE__ */ jsx92(Content, { vm }, tab) : /* @__PURE__ */ jsx92(Empty, { icon: Compass, title: "A VM has no such page" })
+  return /* @__PURE__ */ jsxs98(Fragment79, { children: [
+    /* @__PURE__ */ jsx105(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
+    vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && /* @__PURE__ */ jsx105(Notice, { tone: tone === "danger" ? tone : "warn", children: vm.message }),
+    running.map(({ task_id }) => /* @__PURE__ */ jsx105(RunningTask, { id: task_id }, task_id)),
+    Content2 ? /* @__PURE__ */ jsx105(Content2, { vm }, tab) : /* @__PURE__ */ jsx105(Empty, { icon: Compass2, title: "A VM has no such page" })
   ] });
 }
 function VmPage({ name, tab }) {
   const resource = useVm(name);
   const vm = resource.data;
-  return /* @__PURE__ */ jsxs86(Fragment69, { children: [
-    /* @__PURE__ */ jsx92(
+  return /* @__PURE__ */ jsxs98(Fragment79, { children: [
+    /* @__PURE__ */ jsx105(
       PageHeader,
       {
         title: vm?.name ?? name,
         back: { label: "Virtual machines", href: "/vms" },
-        badges: vm && /* @__PURE__ */ jsxs86(Fragment69, { children: [
-          /* @__PURE__ */ jsx92(VmStatus, { vm }),
-          vm.ha && /* @__PURE__ */ jsx92(Badge, { children: "HA" }),
-          vm.protected && /* @__PURE__ */ jsx92(Badge, { title: "It cannot be deleted", children: "Protected" }),
-          vm.node && !vm.template && /* @__PURE__ */ jsxs86("span", { class: "muted", children: [
+        badges: vm && /* @__PURE__ */ jsxs98(Fragment79, { children: [
+          /* @__PURE__ */ jsx105(VmStatus, { vm }),
+          vm.ha && /* @__PURE__ */ jsx105(Badge, { children: "HA" }),
+          vm.protected && /* @__PURE__ */ jsx105(Badge, { title: "It cannot be deleted", children: "Protected" }),
+          vm.node && !vm.template && /* @__PURE__ */ jsxs98("span", { class: "muted", children: [
             "on ",
             vm.node
           ] })
         ] }),
-        children: vm && /* @__PURE__ */ jsx92(ActionBar, { actions: vmActions(vm), primary: vm.phase !== "started" || vm.paused })
+        children: vm && /* @__PURE__ */ jsx105(ActionBar, { actions: vmActions(vm), primary: vm.phase !== "started" || vm.paused })
       }
     ),
-    /* @__PURE__ */ jsx92(Loaded, { from: resource, children: (vm2) => /* @__PURE__ */ jsx92(Body2, { vm: vm2, name, tab }) })
+    /* @__PURE__ */ jsx105(Loaded, { from: resource, children: (vm2) => /* @__PURE__ */ jsx105(Body2, { vm: vm2, name, tab }) })
   ] });
 }
 
 // src/screens/vms/index.tsx
-import { jsx as jsx93 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx106 } from "./lib-preact-3d10af82.js";
 var mayList = () => can("Vms.Select");
 var openCreatePage = () => ({
   ...action({
     label: "Create VM",
-    icon: Plus14,
+    icon: Plus18,
     needs: "Vms.Create",
     vm: "any",
     command: () => clusterctl("vm", "create"),
@@ -9166,15 +10680,15 @@ var vms = {
   routes: [
     {
       path: "/vms",
-      render: () => /* @__PURE__ */ jsx93(VmList, {}),
+      render: () => /* @__PURE__ */ jsx106(VmList, {}),
       allowed: mayList,
-      nav: { label: "Virtual machines", icon: Monitor4, section: "", order: 20 }
+      nav: { label: "Virtual machines", icon: Monitor5, section: "", order: 20 }
     },
-    { path: CREATE_PAGE, render: () => /* @__PURE__ */ jsx93(CreatePage, {}), allowed: () => can("Vms.Create", "any") },
-    { path: "/vms/:vm/console/window", render: ({ vm = "" }) => /* @__PURE__ */ jsx93(ConsoleWindow, { name: vm }), bare: true },
+    { path: CREATE_PAGE, render: () => /* @__PURE__ */ jsx106(CreatePage, {}), allowed: () => can("Vms.Create", "any") },
+    { path: "/vms/:vm/console/window", render: ({ vm = "" }) => /* @__PURE__ */ jsx106(ConsoleWindow, { name: vm }), bare: true },
     {
       path: "/vms/:vm/:tab?",
-      render: ({ vm = "", tab = "" }) => /* @__PURE__ */ jsx93(VmPage, { name: vm, tab }, vm),
+      render: ({ vm = "", tab = "" }) => /* @__PURE__ */ jsx106(VmPage, { name: vm, tab }, vm),
       allowed: mayList
     }
   ],
@@ -9182,36 +10696,36 @@ var vms = {
 };
 
 // src/screens/index.tsx
-import { jsx as jsx94 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx107 } from "./lib-preact-3d10af82.js";
 var general = {
   routes: [
     {
       path: "/",
-      render: () => /* @__PURE__ */ jsx94(Overview, {}),
+      render: () => /* @__PURE__ */ jsx107(Overview, {}),
       nav: { label: "Overview", icon: LayoutDashboard, section: "", order: 10 }
     },
     {
       path: "/tasks",
-      render: () => /* @__PURE__ */ jsx94(TaskList, {}),
+      render: () => /* @__PURE__ */ jsx107(TaskList, {}),
       allowed: () => can("Tasks.List"),
       nav: { label: "Tasks", icon: ListChecks4, section: "", order: 30 }
     },
-    { path: "/tasks/:id", render: ({ id = "" }) => /* @__PURE__ */ jsx94(TaskPage, { id }, id), allowed: () => can("Tasks.List") }
+    { path: "/tasks/:id", render: ({ id = "" }) => /* @__PURE__ */ jsx107(TaskPage, { id }, id), allowed: () => can("Tasks.List") }
   ]
 };
-var AREAS = [general, vms, cluster];
+var AREAS = [general, vms, cluster, backups];
 var ROUTES = AREAS.flatMap((area) => area.routes);
 var isAllowed = (route) => route.allowed?.() ?? true;
 var navigation = () => ROUTES.filter(isAllowed).flatMap(({ nav, path }) => nav ? [{ ...nav, href: path.replace(/\/:.*/, "") }] : []).sort((a, b) => a.order - b.order);
 
 // src/shell/palette.tsx
-import { HardDrive as HardDrive5, LogOut as LogOut2, Monitor as Monitor6, Search as Search3, Server as Server3, Zap } from "./lib-lucide-b6ad05b4.js";
-import { Fragment as Fragment70 } from "./lib-preact-3d10af82.js";
-import { useEffect as useEffect18, useState as useState24 } from "./lib-preact-3d10af82.js";
+import { HardDrive as HardDrive5, LogOut as LogOut2, Monitor as Monitor7, Search as Search3, Server as Server3, Zap } from "./lib-lucide-6e97b767.js";
+import { Fragment as Fragment80 } from "./lib-preact-3d10af82.js";
+import { useEffect as useEffect20, useState as useState24 } from "./lib-preact-3d10af82.js";
 
 // src/shell/sidebar.tsx
-import { ChevronsUpDown, LogOut, UserRound } from "./lib-lucide-b6ad05b4.js";
-import { jsx as jsx95, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
+import { ChevronsUpDown, LogOut, UserRound } from "./lib-lucide-6e97b767.js";
+import { jsx as jsx108, jsxs as jsxs99 } from "./lib-preact-3d10af82.js";
 function leave2() {
   logOut().catch((error) => toast({ title: "Logging out failed", tone: "danger", body: messageOf(error) }));
 }
@@ -9219,7 +10733,7 @@ function Account() {
   const me = session.value;
   if (!me) return null;
   const name = me.full_name || me.user.replace(/@local$/, "");
-  return /* @__PURE__ */ jsxs87(
+  return /* @__PURE__ */ jsxs99(
     Menu,
     {
       label: "Account",
@@ -9231,13 +10745,13 @@ function Account() {
         { label: "Log out", icon: LogOut, onSelect: leave2 }
       ],
       children: [
-        /* @__PURE__ */ jsx95("span", { class: "visually-hidden", children: "Account:" }),
-        /* @__PURE__ */ jsx95("span", { class: "avatar", "aria-hidden": "true", children: Array.from(name)[0] }),
-        /* @__PURE__ */ jsxs87("span", { class: "grow truncate", children: [
+        /* @__PURE__ */ jsx108("span", { class: "visually-hidden", children: "Account:" }),
+        /* @__PURE__ */ jsx108("span", { class: "avatar", "aria-hidden": "true", children: Array.from(name)[0] }),
+        /* @__PURE__ */ jsxs99("span", { class: "grow truncate", children: [
           name,
-          /* @__PURE__ */ jsx95("small", { children: capitalize(me.role) || (me.grants.length > 0 ? "Granted VMs only" : "No role") })
+          /* @__PURE__ */ jsx108("small", { children: capitalize(me.role) || (me.grants.length > 0 ? "Granted VMs only" : "No role") })
         ] }),
-        /* @__PURE__ */ jsx95(ChevronsUpDown, {})
+        /* @__PURE__ */ jsx108(ChevronsUpDown, {})
       ]
     }
   );
@@ -9245,37 +10759,37 @@ function Account() {
 function Sidebar() {
   const entries2 = navigation();
   const isCurrent = (href) => currentPath.value === href || currentPath.value.startsWith(`${href}/`);
-  return /* @__PURE__ */ jsxs87("aside", { class: "sidebar", children: [
-    /* @__PURE__ */ jsxs87("a", { class: "brand", href: "/", children: [
-      /* @__PURE__ */ jsx95("img", { src: "/favicon.svg", alt: "", width: 32, height: 32 }),
-      /* @__PURE__ */ jsxs87("span", { class: "grow", children: [
-        /* @__PURE__ */ jsx95("strong", { children: "Holdfast" }),
-        /* @__PURE__ */ jsxs87("small", { class: "truncate", children: [
+  return /* @__PURE__ */ jsxs99("aside", { class: "sidebar", children: [
+    /* @__PURE__ */ jsxs99("a", { class: "brand", href: "/", children: [
+      /* @__PURE__ */ jsx108("img", { src: "/favicon.svg", alt: "", width: 32, height: 32 }),
+      /* @__PURE__ */ jsxs99("span", { class: "grow", children: [
+        /* @__PURE__ */ jsx108("strong", { children: "Holdfast" }),
+        /* @__PURE__ */ jsxs99("small", { class: "truncate", children: [
           session.value?.cluster,
           " \xB7 ",
           session.value?.node
         ] })
       ] })
     ] }),
-    /* @__PURE__ */ jsx95("nav", { "aria-label": "Main", children: SECTIONS.map((section) => {
+    /* @__PURE__ */ jsx108("nav", { "aria-label": "Main", children: SECTIONS.map((section) => {
       const links = entries2.filter((entry) => entry.section === section);
-      return links.length > 0 && /* @__PURE__ */ jsxs87("div", { children: [
-        section && /* @__PURE__ */ jsx95("div", { class: "nav-section", children: section }),
-        links.map(({ href, label, icon: Icon }) => /* @__PURE__ */ jsxs87("a", { class: "nav-link", href, "aria-current": isCurrent(href) ? "page" : void 0, children: [
-          /* @__PURE__ */ jsx95(Icon, {}),
+      return links.length > 0 && /* @__PURE__ */ jsxs99("div", { children: [
+        section && /* @__PURE__ */ jsx108("div", { class: "nav-section", children: section }),
+        links.map(({ href, label, icon: Icon }) => /* @__PURE__ */ jsxs99("a", { class: "nav-link", href, "aria-current": isCurrent(href) ? "page" : void 0, children: [
+          /* @__PURE__ */ jsx108(Icon, {}),
           label
         ] }, href))
       ] }, section);
     }) }),
-    /* @__PURE__ */ jsx95(Account, {})
+    /* @__PURE__ */ jsx108(Account, {})
   ] });
 }
 
 // src/shell/topbar.tsx
-import { ListChecks as ListChecks5, LoaderCircle as LoaderCircle3, Menu as MenuIcon, Monitor as Monitor5, Moon, Search as Search2, Sun } from "./lib-lucide-b6ad05b4.js";
-import { jsx as jsx96, jsxs as jsxs88 } from "./lib-preact-3d10af82.js";
+import { ListChecks as ListChecks5, LoaderCircle as LoaderCircle3, Menu as MenuIcon, Monitor as Monitor6, Moon, Search as Search2, Sun } from "./lib-lucide-6e97b767.js";
+import { jsx as jsx109, jsxs as jsxs100 } from "./lib-preact-3d10af82.js";
 var THEMES = [
-  ["system", "System theme", Monitor5],
+  ["system", "System theme", Monitor6],
   ["light", "Light theme", Sun],
   ["dark", "Dark theme", Moon]
 ];
@@ -9288,7 +10802,7 @@ var themeItems = () => THEMES.map(([value, label, icon]) => ({
 function RunningTasks() {
   const running = useTasks().data?.tasks.filter((task) => task.state === "running") ?? [];
   if (running.length === 0) return null;
-  return /* @__PURE__ */ jsxs88(
+  return /* @__PURE__ */ jsxs100(
     Menu,
     {
       label: `${running.length} running`,
@@ -9301,28 +10815,28 @@ function RunningTasks() {
         { label: "All tasks", icon: ListChecks5, onSelect: () => navigate("/tasks") }
       ],
       children: [
-        /* @__PURE__ */ jsx96(LoaderCircle3, { class: "spin toned tone-info" }),
+        /* @__PURE__ */ jsx109(LoaderCircle3, { class: "spin toned tone-info" }),
         running.length,
         " ",
-        /* @__PURE__ */ jsx96("span", { class: "wide-only", children: "running" })
+        /* @__PURE__ */ jsx109("span", { class: "wide-only", children: "running" })
       ]
     }
   );
 }
 function Topbar(props) {
-  return /* @__PURE__ */ jsxs88("header", { class: "topbar", children: [
-    /* @__PURE__ */ jsx96(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
-    /* @__PURE__ */ jsxs88(Button, { class: "search-button", icon: Search2, onClick: props.onSearch, children: [
-      /* @__PURE__ */ jsx96("span", { class: "grow truncate", children: "Search or run a command" }),
-      /* @__PURE__ */ jsx96("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
+  return /* @__PURE__ */ jsxs100("header", { class: "topbar", children: [
+    /* @__PURE__ */ jsx109(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
+    /* @__PURE__ */ jsxs100(Button, { class: "search-button", icon: Search2, onClick: props.onSearch, children: [
+      /* @__PURE__ */ jsx109("span", { class: "grow truncate", children: "Search or run a command" }),
+      /* @__PURE__ */ jsx109("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
     ] }),
-    /* @__PURE__ */ jsx96(RunningTasks, {}),
-    /* @__PURE__ */ jsx96(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx96(Moon, {}) : /* @__PURE__ */ jsx96(Sun, {}) })
+    /* @__PURE__ */ jsx109(RunningTasks, {}),
+    /* @__PURE__ */ jsx109(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx109(Moon, {}) : /* @__PURE__ */ jsx109(Sun, {}) })
   ] });
 }
 
 // src/shell/palette.tsx
-import { jsx as jsx97, jsxs as jsxs89 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx110, jsxs as jsxs101 } from "./lib-preact-3d10af82.js";
 var PER_GROUP = 8;
 var WITH_ACTIONS = 3;
 var ofActions = (actions2) => actions2.filter((action2) => action2.offered && !action2.blocked).map((action2) => ({
@@ -9331,27 +10845,27 @@ var ofActions = (actions2) => actions2.filter((action2) => action2.offered && !a
   hint: action2.command(),
   onSelect: action2.start
 }));
-function named(objects, words) {
+function named(objects, words2) {
   return objects.map((object) => ({
     object,
-    score: Math.max(0, ...words.map((word) => object.name.includes(word) ? word.length / object.name.length : 0))
+    score: Math.max(0, ...words2.map((word) => object.name.includes(word) ? word.length / object.name.length : 0))
   })).filter(({ score }) => score > 0).sort((a, b) => b.score - a.score).slice(0, WITH_ACTIONS).map(({ object }) => object);
 }
 function useEntries(text) {
-  const words = text.toLowerCase().split(/\s+/).filter(Boolean);
+  const words2 = text.toLowerCase().split(/\s+/).filter(Boolean);
   const vms2 = useVms().data?.vms ?? [];
   const nodes = useNodes().data?.nodes ?? [];
   const pools = usePools().data?.pools ?? [];
-  const found = { vms: named(vms2, words), nodes: named(nodes, words) };
+  const found = { vms: named(vms2, words2), nodes: named(nodes, words2) };
   const link = (href) => () => navigate(href);
-  const searching = words.length > 0;
+  const searching = words2.length > 0;
   const wholeCluster = searching && can("viewer");
   const groups = {
     "On this page": ofActions([...pageActions].flat()),
     "Go to": navigation().map(({ label, icon, href }) => ({ label, icon, onSelect: link(href) })),
     "Virtual machines": searching && vms2.map((vm) => ({
       label: vm.name,
-      icon: Monitor6,
+      icon: Monitor7,
       hint: [vm.template ? "template" : vm.phase, vm.node].filter(Boolean).join(" \xB7 "),
       keywords: [vm.vmid, ...vm.tags].join(" "),
       onSelect: () => navigate(url`/vms/${vm.name}`)
@@ -9367,9 +10881,9 @@ function useEntries(text) {
     Preferences: [...themeItems(), { label: "Log out", icon: LogOut2, onSelect: leave2 }]
   };
   const listed = new Set(ofActions([...pageActions].flat()).map(({ label }) => label));
-  const exact = (entry) => Number(entry.label.toLowerCase() === words.join(" "));
+  const exact = (entry) => Number(entry.label.toLowerCase() === words2.join(" "));
   return Object.entries(groups).map(
-    ([group, entries2]) => (entries2 || []).filter((entry) => group !== "Actions" || !listed.has(entry.label)).filter((entry) => words.every((word) => `${entry.label} ${entry.keywords ?? ""}`.toLowerCase().includes(word))).sort((a, b) => exact(b) - exact(a)).slice(0, searching ? PER_GROUP : void 0).map((entry) => ({ ...entry, group }))
+    ([group, entries2]) => (entries2 || []).filter((entry) => group !== "Actions" || !listed.has(entry.label)).filter((entry) => words2.every((word) => `${entry.label} ${entry.keywords ?? ""}`.toLowerCase().includes(word))).sort((a, b) => exact(b) - exact(a)).slice(0, searching ? PER_GROUP : void 0).map((entry) => ({ ...entry, group }))
   ).sort((a, b) => Number(b.some(exact)) - Number(a.some(exact))).flat();
 }
 function Palette({ onClose }) {
@@ -9377,7 +10891,7 @@ function Palette({ onClose }) {
   const [wanted, setWanted] = useState24(0);
   const entries2 = useEntries(text);
   const active = Math.min(wanted, entries2.length - 1);
-  useEffect18(() => document.getElementById(`palette-${active}`)?.scrollIntoView({ block: "nearest" }), [active]);
+  useEffect20(() => document.getElementById(`palette-${active}`)?.scrollIntoView({ block: "nearest" }), [active]);
   const choose = (entry) => {
     if (!entry) return;
     onClose();
@@ -9390,10 +10904,10 @@ function Palette({ onClose }) {
     else return;
     event.preventDefault();
   };
-  return /* @__PURE__ */ jsxs89(Modal, { label: "Command palette", class: "palette", light: true, onClose, children: [
-    /* @__PURE__ */ jsxs89("div", { class: "palette-input", children: [
-      /* @__PURE__ */ jsx97(Search3, { class: "muted" }),
-      /* @__PURE__ */ jsx97(
+  return /* @__PURE__ */ jsxs101(Modal, { label: "Command palette", class: "palette", light: true, onClose, children: [
+    /* @__PURE__ */ jsxs101("div", { class: "palette-input", children: [
+      /* @__PURE__ */ jsx110(Search3, { class: "muted" }),
+      /* @__PURE__ */ jsx110(
         "input",
         {
           type: "text",
@@ -9413,14 +10927,14 @@ function Palette({ onClose }) {
           }
         }
       ),
-      /* @__PURE__ */ jsx97("kbd", { children: "Esc" })
+      /* @__PURE__ */ jsx110("kbd", { children: "Esc" })
     ] }),
-    entries2.length === 0 && /* @__PURE__ */ jsxs89("p", { class: "empty muted", role: "status", children: [
+    entries2.length === 0 && /* @__PURE__ */ jsxs101("p", { class: "empty muted", role: "status", children: [
       "Nothing matches \u201C",
       text,
       "\u201D."
     ] }),
-    /* @__PURE__ */ jsx97(
+    /* @__PURE__ */ jsx110(
       "div",
       {
         id: "palette-results",
@@ -9428,9 +10942,9 @@ function Palette({ onClose }) {
         role: "listbox",
         "aria-label": "Results",
         hidden: entries2.length === 0,
-        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs89(Fragment70, { children: [
-          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx97("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
-          /* @__PURE__ */ jsxs89(
+        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs101(Fragment80, { children: [
+          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx110("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
+          /* @__PURE__ */ jsxs101(
             "div",
             {
               id: `palette-${index}`,
@@ -9439,9 +10953,9 @@ function Palette({ onClose }) {
               onPointerMove: () => setWanted(index),
               onClick: () => choose(entry),
               children: [
-                entry.icon && /* @__PURE__ */ jsx97(entry.icon, {}),
-                /* @__PURE__ */ jsx97("span", { class: "grow truncate", children: entry.label }),
-                /* @__PURE__ */ jsx97("span", { class: "muted mono truncate wide-only", children: entry.hint })
+                entry.icon && /* @__PURE__ */ jsx110(entry.icon, {}),
+                /* @__PURE__ */ jsx110("span", { class: "grow truncate", children: entry.label }),
+                /* @__PURE__ */ jsx110("span", { class: "muted mono truncate wide-only", children: entry.hint })
               ]
             }
           )
@@ -9452,52 +10966,52 @@ function Palette({ onClose }) {
 }
 
 // src/shell/shell.tsx
-import { Fragment as Fragment71, jsx as jsx98, jsxs as jsxs90 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment81, jsx as jsx111, jsxs as jsxs102 } from "./lib-preact-3d10af82.js";
 function Banner() {
   useLiveSession();
   if (!connected.value) {
-    return /* @__PURE__ */ jsx98(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
+    return /* @__PURE__ */ jsx111(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
   }
-  return readOnly.value ? /* @__PURE__ */ jsx98(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
+  return readOnly.value ? /* @__PURE__ */ jsx111(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
 }
 function Boundary({ children }) {
   const [error, reset] = useErrorBoundary((thrown) => reportError(thrown));
-  useEffect19(reset, [currentPath.value]);
-  if (!error) return /* @__PURE__ */ jsx98(Fragment71, { children });
-  return /* @__PURE__ */ jsx98(
+  useEffect21(reset, [currentPath.value]);
+  if (!error) return /* @__PURE__ */ jsx111(Fragment81, { children });
+  return /* @__PURE__ */ jsx111(
     Empty,
     {
       icon: Bug,
       tone: "danger",
       title: "This page failed",
-      action: /* @__PURE__ */ jsx98(Button, { onClick: () => location.reload(), children: "Reload" }),
+      action: /* @__PURE__ */ jsx111(Button, { onClick: () => location.reload(), children: "Reload" }),
       children: messageOf(error)
     }
   );
 }
 function currentScreen() {
-  const home = /* @__PURE__ */ jsx98(Button, { href: "/", children: "Go to the overview" });
+  const home = /* @__PURE__ */ jsx111(Button, { href: "/", children: "Go to the overview" });
   for (const route of ROUTES) {
     const params = match(route.path, currentPath.value);
     if (!params) continue;
     if (isAllowed(route)) return { content: route.render(params), bare: route.bare };
     return {
-      content: /* @__PURE__ */ jsxs90(Fragment71, { children: [
-        /* @__PURE__ */ jsx98(PageHeader, { title: "No access" }),
-        /* @__PURE__ */ jsx98(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
+      content: /* @__PURE__ */ jsxs102(Fragment81, { children: [
+        /* @__PURE__ */ jsx111(PageHeader, { title: "No access" }),
+        /* @__PURE__ */ jsx111(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
       ] })
     };
   }
   return {
-    content: /* @__PURE__ */ jsxs90(Fragment71, { children: [
-      /* @__PURE__ */ jsx98(PageHeader, { title: "Page not found" }),
-      /* @__PURE__ */ jsx98(Empty, { icon: Compass2, title: "There is nothing at this address", action: home })
+    content: /* @__PURE__ */ jsxs102(Fragment81, { children: [
+      /* @__PURE__ */ jsx111(PageHeader, { title: "Page not found" }),
+      /* @__PURE__ */ jsx111(Empty, { icon: Compass3, title: "There is nothing at this address", action: home })
     ] })
   };
 }
-var OpenDialog = () => /* @__PURE__ */ jsx98(Fragment71, { children: actionDialog.value });
+var OpenDialog = () => /* @__PURE__ */ jsx111(Fragment81, { children: actionDialog.value });
 function useShortcuts(openPalette) {
-  useEffect19(() => {
+  useEffect21(() => {
     const onKeyDown = (event) => {
       const within = (selector) => event.target instanceof Element && event.target.closest(selector);
       if (event.defaultPrevented || within("dialog, .xterm")) return;
@@ -9514,40 +11028,40 @@ function useShortcuts(openPalette) {
 }
 function Shell() {
   const [overlay, setOverlay] = useState25();
-  const main = useRef11(null);
+  const main = useRef12(null);
   const close = () => setOverlay(void 0);
-  useEffect19(followNotices, []);
-  useEffect19(() => () => void (actionDialog.value = void 0), []);
-  useEffect19(close, [currentPath.value]);
+  useEffect21(followNotices, []);
+  useEffect21(() => () => void (actionDialog.value = void 0), []);
+  useEffect21(close, [currentPath.value]);
   useShortcuts(() => setOverlay("palette"));
   const { content, bare } = currentScreen();
-  return /* @__PURE__ */ jsxs90(Fragment71, { children: [
-    bare ? /* @__PURE__ */ jsxs90("main", { children: [
-      /* @__PURE__ */ jsx98(Banner, {}),
-      /* @__PURE__ */ jsx98(Boundary, { children: content })
-    ] }) : /* @__PURE__ */ jsxs90("div", { class: "shell", children: [
-      /* @__PURE__ */ jsx98(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
-      /* @__PURE__ */ jsx98(Sidebar, {}),
-      /* @__PURE__ */ jsxs90("div", { children: [
-        /* @__PURE__ */ jsx98(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
-        /* @__PURE__ */ jsxs90("main", { ref: main, class: "page stack", tabIndex: -1, children: [
-          /* @__PURE__ */ jsx98(Banner, {}),
-          /* @__PURE__ */ jsx98(Boundary, { children: content })
+  return /* @__PURE__ */ jsxs102(Fragment81, { children: [
+    bare ? /* @__PURE__ */ jsxs102("main", { children: [
+      /* @__PURE__ */ jsx111(Banner, {}),
+      /* @__PURE__ */ jsx111(Boundary, { children: content })
+    ] }) : /* @__PURE__ */ jsxs102("div", { class: "shell", children: [
+      /* @__PURE__ */ jsx111(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
+      /* @__PURE__ */ jsx111(Sidebar, {}),
+      /* @__PURE__ */ jsxs102("div", { children: [
+        /* @__PURE__ */ jsx111(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
+        /* @__PURE__ */ jsxs102("main", { ref: main, class: "page stack", tabIndex: -1, children: [
+          /* @__PURE__ */ jsx111(Banner, {}),
+          /* @__PURE__ */ jsx111(Boundary, { children: content })
         ] })
       ] })
     ] }),
-    overlay === "palette" && /* @__PURE__ */ jsx98(Palette, { onClose: close }),
-    overlay === "navigation" && /* @__PURE__ */ jsx98(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx98(Sidebar, {}) }),
-    /* @__PURE__ */ jsx98(OpenDialog, {}),
-    /* @__PURE__ */ jsx98(Toasts, {})
+    overlay === "palette" && /* @__PURE__ */ jsx111(Palette, { onClose: close }),
+    overlay === "navigation" && /* @__PURE__ */ jsx111(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx111(Sidebar, {}) }),
+    /* @__PURE__ */ jsx111(OpenDialog, {}),
+    /* @__PURE__ */ jsx111(Toasts, {})
   ] });
 }
 
 // src/main.tsx
-import { jsx as jsx99 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx112 } from "./lib-preact-3d10af82.js";
 var user = computed3(() => session.value?.user);
 function App() {
-  return user.value === void 0 ? /* @__PURE__ */ jsx99(Login, {}) : /* @__PURE__ */ jsx99(Shell, {}, user.value);
+  return user.value === void 0 ? /* @__PURE__ */ jsx112(Login, {}) : /* @__PURE__ */ jsx112(Shell, {}, user.value);
 }
 startRouter();
-render(/* @__PURE__ */ jsx99(App, {}), document.getElementById("app") ?? document.body);
+render(/* @__PURE__ */ jsx112(App, {}), document.getElementById("app") ?? document.body);
