@@ -72,8 +72,7 @@ pub(crate) enum Command {
         #[arg(long, value_parser = clap::value_parser!(u32).range(576..=65520))]
         mtu: Option<u32>,
         /// Create the network even if some nodes lack the uplink, or have other addresses on it than
-        /// their own. VMs on this network cannot start on a node without the uplink. For an overlay:
-        /// even if a node has a route into the subnet
+        /// their own. VMs on this network cannot start on a node without the uplink.
         #[arg(long)]
         force: bool,
     },
