@@ -247,8 +247,8 @@ class Guest(Client):
         return cls(cluster, name)
 
     def _splice(self):
-        where, label = kernel(self.node), self.cluster.json("vm", "show", self.name)["id"]
-        self.tap = next(name for name, link in where.links("tun").items() if label in link.get("ifalias", ""))
+        where = kernel(self.node)
+        self.tap = next(name for name, link in where.links("tun").items() if self.mac in link.get("ifalias", ""))
         splice(where, self.port, self.tap)
 
     def migrate(self, node):
@@ -327,9 +327,6 @@ def is_open(node, port):
 
 def settle(cluster):
     """Waits until every node has applied the documents."""
-    for node in cluster.nodes:
-        # A node's read sees every earlier commit.
-        node.ctl("config", "ls")
     wait("all nodes have applied the rules",
          lambda: {node["state"] for node in cluster.json("firewall", "status")["nodes"]} == {"applied"})
 
@@ -344,10 +341,12 @@ def has_bridge_conntrack():
 
 
 @contextmanager
-def without_program(node, name):
+def broken_program(node, name):
     program = node.folder / "bin" / name
-    hidden = program.rename(program.with_suffix(".hidden"))
+    kept = program.rename(program.with_suffix(".kept"))
+    program.write_text(f"#!/bin/sh\necho '{name} is out of order' >&2\nexit 1\n")
+    program.chmod(0o755)
     try:
         yield
     finally:
-        hidden.rename(program)
+        kept.rename(program)

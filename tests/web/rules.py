@@ -5,6 +5,7 @@ import os
 from collections import Counter
 
 import packets
+from cluster import wait
 from guests import settle, source_port, token
 
 # A failure names its seed. HOLDFAST_FIREWALL_SEEDS=100 tries more of them.
@@ -85,15 +86,22 @@ class Probe:
             self.content = build(source, destination, number, self.fields["port"], self.mark)
 
     def explain(self, cluster, scope, direction):
-        response = cluster.admin.get("/api/v1/firewall/explain", params={"scope": scope, "direction": direction, **self.fields})
+        kind, name = scope.split("/")
+        if kind == "node":
+            # The node's rules may drop HTTPS.
+            flags = [f"--{key.replace('_', '-')}={value}" for key, value in self.fields.items()]
+            return cluster.json("firewall", "explain", "--node", name, direction, *flags)
+        query = {"scope": scope, "direction": direction, **self.fields}
+        response = cluster.admin.get("/api/v1/firewall/explain", params=query)
         assert response.ok, response.text
         return response.json()
 
 
 def counters(cluster):
     """Packets by scope and position, of the rules for TCP and UDP. The kernels send other packets of their own."""
+    shown = wait("all nodes report", lambda: not (view := cluster.json("firewall", "show"))["warnings"] and view)
     return Counter({(rules["scope"], counted["position"]): counted["packets"]
-                    for rules in cluster.json("firewall", "show")["lists"] for counted in rules["rules"]
+                    for rules in shown["lists"] for counted in rules["rules"]
                     if counted["rule"]["protocol"] in ("tcp", "udp")})
 
 

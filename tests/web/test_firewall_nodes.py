@@ -136,6 +136,8 @@ def test_a_drop_all_rule_costs_no_lease(machines, n1, tmp_path):
     wait("n3 has its rules again", lambda: "inet holdfast_node" in kernel(machines.node("n3")).tables())
 
     lease_ms = machines.json("ha", "status")["lease_ms"]
+    wait("n3 has a lease again", lambda: all(
+        node["lease_age_ms"] is not None and node["lease_age_ms"] < lease_ms for node in machines.json("ha", "status")["nodes"]))
     end = time.monotonic() + 1.5 * lease_ms / 1000
 
     def leases_were_renewed():

@@ -4,7 +4,7 @@ import struct
 
 import pytest
 from cluster import wait
-from guests import Guest, create_lab, kernel, token, without_program
+from guests import Guest, broken_program, create_lab, kernel, token
 from packets import ALL_NODES, BROADCAST, arp, ethernet, icmpv6, link_local, mac, packed, tagged, udp
 
 OTHER_MAC, OTHER4, OTHER6 = "02:00:00:00:99:99", "10.10.0.99", "fd10::99"
@@ -78,7 +78,7 @@ def test_each_kind_of_spoofing_is_dropped_wherever_the_vm_runs(machines, victim)
 def test_a_vm_does_not_start_without_its_guards(machines, victim):
     node = machines.node("n3")
     machines.create_vm("early", 'nics = [{ network = "lab" }]', "n3")
-    with without_program(node, "nft"):
+    with broken_program(node, "nft"):
         start = machines.ctl("vm", "start", "early", check=False)
         assert start.returncode != 0 and "nft" in start.stderr, start.stderr
         machines.ctl("vm", "stop", "early", check=False)
