@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which crate may depend on which other of the workspace. The three cores never meet.
-const DIRECTIONS: [(&str, &[&str]); 15] = [
+const DIRECTIONS: [(&str, &[&str]); 16] = [
     ("proto", &[]),
     ("cluster/histogram", &[]),
     ("cluster", &["proto"]),
@@ -22,6 +22,7 @@ const DIRECTIONS: [(&str, &[&str]); 15] = [
     // What faces a guest has nothing of the cluster in it.
     ("node-agent/vm-process", &["proto", "vmm-core"]),
     ("node-agent/vm-import", &["proto"]),
+    ("node-agent/firewall", &["proto"]),
     ("node-agent/guest-services", &[]),
     ("node-agent/identity", &[]),
     ("node-agent/web", &["proto"]),
@@ -31,6 +32,7 @@ const DIRECTIONS: [(&str, &[&str]); 15] = [
             "cluster",
             "ha-manager",
             "ha-manager/simulator",
+            "node-agent/firewall",
             "node-agent/guest-services",
             "node-agent/identity",
             "node-agent/vm-import",

@@ -40,10 +40,14 @@ pub(crate) struct Tables {
     /// The kernel's count of transactions, if nobody else has made one since the last check.
     generation: Option<u32>,
     /// An earlier agent may have left tables.
-    pub(crate) has_inherited: bool,
+    has_inherited: bool,
 }
 
 impl Tables {
+    pub(crate) fn new(has_inherited: bool) -> Self {
+        Self { has_inherited, ..Self::default() }
+    }
+
     /// Replaces a table with `text`, a whole `table FAMILY NAME { ... }` block, or deletes it. Does
     /// nothing if that was the last thing done. After an error the table is unchanged.
     pub(crate) fn set(&mut self, name: TableName, text: Option<String>) -> Result<(), String> {
@@ -57,9 +61,13 @@ impl Tables {
         if self.applied.is_empty() {
             self.generation = generation();
         }
-        let body = text.as_deref().unwrap_or_default();
-        run(&["-f", "-"], &format!("table {name}\ndelete table {name}\n{body}\n"))?;
-        self.generation = self.generation.map(|count| count.wrapping_add(1));
+        let body = super::firewall::keeping_counts(name, text.as_deref().unwrap_or_default());
+        match run(&["-f", "-"], &format!("table {name}\ndelete table {name}\n{body}\n")) {
+            Ok(_) => self.generation = self.generation.map(|count| count.wrapping_add(1)),
+            // Where a table cannot even be deleted, the earlier agent could not create it.
+            Err(_) if text.is_none() && !self.applied.contains_key(name) => {}
+            Err(error) => return Err(error),
+        }
         self.applied.insert(name, Applied { text, listing: None });
         Ok(())
     }
@@ -82,7 +90,7 @@ impl Tables {
             if is_untouched && applied.listing.is_some() {
                 continue;
             }
-            let listing = run(&["--stateless", "--numeric", "list", "table", name], "").ok();
+            let listing = run(&["--stateless", "--numeric", "list", "table", *name], "").ok();
             if is_untouched && generation() == before {
                 applied.listing = listing;
             } else if listing.is_none() || listing != applied.listing {

@@ -2,7 +2,7 @@
 //!
 //! Each node publishes its WireGuard public key, and its address and free space for each pool
 //! (`publisher.rs`). From these records it configures one tunnel interface for all encrypted pools
-//! (`tunnel.rs`, `interface.rs`).
+//! and overlay networks (`tunnel.rs`, `interface.rs`).
 //!
 //! Never: gives an encrypted pool an address outside the tunnel.
 
@@ -13,14 +13,15 @@ mod tunnel;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
-use cluster::Consistency;
+use cluster::{Cluster, Consistency};
 use proto::record::Unknown;
 use proto::{Name, NodeId};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use publisher::Publisher;
-pub(crate) use tunnel::Tunnel;
+pub(crate) use interface::NAME as INTERFACE;
+pub(crate) use publisher::{Publisher, publish_for_overlays};
+pub(crate) use tunnel::{Tunnel, tunnel_problem};
 
 use crate::storage::StorageError;
 use crate::storage::block::Context;
@@ -37,6 +38,9 @@ struct LinkRecord {
     /// Base64. Absent until the node has an encrypted pool.
     public_key: Option<String>,
     pools: BTreeMap<String, Member>,
+    /// The node's cluster address. Absent until there is an encrypted overlay network.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster_address: Option<IpAddr>,
     #[serde(flatten)]
     unknown: Unknown,
 }
@@ -66,6 +70,12 @@ impl LinkRecord {
     }
 }
 
+/// The addresses in one node's record under [`PREFIX`].
+pub(crate) fn addresses_in(record: &[u8]) -> Vec<IpAddr> {
+    let record: LinkRecord = serde_json::from_slice(record).unwrap_or_default();
+    record.pools.values().filter_map(|member| member.address).collect()
+}
+
 fn key(node: NodeId) -> String {
     format!("{PREFIX}{node}")
 }
@@ -76,6 +86,26 @@ fn records(context: &Context) -> Result<BTreeMap<NodeId, LinkRecord>> {
     let all = context.list::<LinkRecord>(PREFIX, Consistency::Stale)?.into_iter();
     let all = all.filter_map(|(id, record, _)| Some((NodeId(id.parse().ok()?), record)));
     Ok(all.filter(|(node, _)| members.iter().any(|member| member.node_id == *node)).collect())
+}
+
+/// As [`records`], without a pool. `None` while the store cannot be read.
+async fn stored_records(cluster: &Cluster) -> Option<BTreeMap<NodeId, LinkRecord>> {
+    let range = cluster.range(PREFIX, "", 0, Consistency::Stale).await.ok()?;
+    let record = |member: cluster::Member| {
+        let own = key(member.node_id);
+        let kv = range.kvs.iter().find(|kv| kv.key == own)?;
+        Some((member.node_id, serde_json::from_slice(&kv.value).ok()?))
+    };
+    Some(cluster.members().into_iter().filter_map(record).collect())
+}
+
+/// The addresses that the members have published for these pools.
+pub(crate) async fn published_addresses(cluster: &Cluster, pools: &[Name]) -> Option<Vec<IpAddr>> {
+    let mut addresses = Vec::new();
+    for record in stored_records(cluster).await?.values() {
+        addresses.extend(pools.iter().filter_map(|pool| record.pools.get(pool.as_str())?.address));
+    }
+    Some(addresses)
 }
 
 /// Whether the pool's `nodes` allow this node.
@@ -126,7 +156,7 @@ pub(crate) fn addresses(context: &Context, peer: NodeId) -> Result<(IpAddr, IpAd
 }
 
 /// A unique local address (RFC 4193): 56 bits of the cluster id's hash, then the node id.
-fn tunnel_address(cluster_id: &str, node: NodeId) -> Ipv6Addr {
+pub(crate) fn tunnel_address(cluster_id: &str, node: NodeId) -> Ipv6Addr {
     let mut octets = [0xfd; 16];
     octets[1..8].copy_from_slice(&digest(&SHA256, cluster_id.as_bytes()).as_ref()[..7]);
     octets[8..].copy_from_slice(&node.0.to_be_bytes());
