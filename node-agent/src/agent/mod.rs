@@ -341,6 +341,7 @@ impl Agent {
         {
             tracing::error!("no VM can start here: {missing}");
         }
+        let network_requests = supervisor.networks().attach();
         let adopted = supervisor.adopt_all()?;
         tracing::info!(node = %name, id = %id, adopted = adopted.len(), "member of `{}`", cluster.cluster_name());
         if config.node.witness {
@@ -397,6 +398,7 @@ impl Agent {
             let node = node.clone();
             async move { node.access.follow(&node.store).await }
         });
+        self.background(reconcile::networks::follow(node.clone(), network_requests));
         self.background(reconcile::run(node.clone(), exits));
         self.background(reconcile::vmids::assign_missing(node.store.clone()));
         self.background(ha::run(node.clone()));

@@ -10,6 +10,7 @@ mod failover;
 mod handles;
 mod host;
 mod mounts;
+mod networks;
 mod peers;
 mod pools;
 
@@ -121,6 +122,11 @@ pub(crate) async fn run(
     let mut report = Report::default();
     report.add("clock", network.clock);
     report.add("ports", network.ports);
+    let mut applied = Arc::<crate::network::Status>::default();
+    if let Some(node) = node {
+        applied = node.supervisor.networks().refresh().await;
+        report.add("firewall", networks::firewall(&applied));
+    }
     if config.node.witness {
         report.add("kvm", [Finding::skipped("a witness runs no VMs")]);
         return Ok(report.0);
@@ -133,7 +139,11 @@ pub(crate) async fn run(
     if let Some(node) = node {
         for network in node.store.networks(Consistency::Stale).await? {
             let name = format!("network {}", network.name);
-            report.add(&name, bridge(network).await);
+            let findings = match network.overlay {
+                true => networks::overlay(&applied, &network.name).await,
+                false => bridge(network).await,
+            };
+            report.add(&name, findings);
         }
         let document = node.store.entries(keys::BACKUPS_DOCUMENT, Consistency::Stale).await?;
         report.add("backups", backups::check(&document.value));

@@ -12,7 +12,6 @@ use vmm_core::virtio::FencedLock;
 
 use super::{LocalFiles, Manifest, MigrationError, MovedDisk, PROTOCOL, cpu};
 use crate::host::address::host_port;
-use crate::network::driver_of_nic;
 use crate::storage::{Arrival, Pools, STORAGE_LIMIT, StorageError, Transit};
 use crate::supervisor::{
     IncomingLaunch, Launch, Purpose, RunningVm, StartError, Stop, Supervisor, VmState, resolve,
@@ -98,13 +97,7 @@ impl Incoming {
         let Resolved { launch, protocol, .. } =
             self.resolve(request, pools, networks, Disks::Check, ()).await?;
         cpu::check(&launch, &request.vcpu_sample).await?;
-        for nic in &launch.nics {
-            let nic = nic.clone();
-            let found = tokio::task::spawn_blocking(move || driver_of_nic(&nic).check()).await;
-            let found = found
-                .map_err(|error| MigrationError::Request(format!("internal error: {error}")))?;
-            found.map_err(|source| StartError::Network { name: launch.name.clone(), source })?;
-        }
+        self.supervisor.check_networks(&launch).await?;
         self.supervisor.check_room(&launch)?;
         let mut checks = found(&launch, protocol);
         if !request.vcpu_sample.is_empty() {

@@ -44,6 +44,7 @@ pub(crate) async fn cluster(
             it.tasks_failed = part.tasks_failed;
             it.notifications_failed = part.notifications_failed;
             it.usage = part.usage.or(it.usage);
+            it.network_problems = part.network_problems;
             it.pools = part.pools;
         }
     }
@@ -62,6 +63,7 @@ pub(crate) async fn own(
         usage: node.health.usage(),
         tasks_failed: Some(node.tasks.failed()),
         notifications_failed: Some(notifications_failed),
+        network_problems: Some(node.supervisor.networks().status().problems.len() as u64),
         pools,
         ..NodeMeasurement::default()
     }

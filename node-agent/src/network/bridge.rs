@@ -6,7 +6,7 @@ use std::path::Path;
 
 use rtnetlink::{Handle, LinkBridge, LinkUnspec, new_connection};
 use tokio::task::JoinHandle;
-use vm_process::{Port, Tap, TapFiles};
+use vm_process::{Port, Tap};
 
 use super::addresses::{addresses_of, describe_interface};
 use super::driver::NetworkDriver;
@@ -52,29 +52,20 @@ impl NetworkDriver for Bridge<'_> {
         done
     }
 
-    async fn create_tap(&self, queues: u16) -> Result<TapFiles, NetworkError> {
-        let (bridge, has_vlans) = (self.name.to_owned(), self.port.has_vlans());
-        // A tap with VLANs passes no frame before it has them.
-        let open = if has_vlans { Tap::open_down } else { Tap::open };
-        let mut tap = blocking(self.name, move || {
-            open(&bridge, queues).map_err(|error| {
+    async fn create_tap(&self, queues: u16) -> Result<Tap, NetworkError> {
+        let bridge = self.name.to_owned();
+        let tap = blocking(self.name, move || {
+            Tap::open_down(&bridge, queues).map_err(|error| {
                 let (action, interface, source) = error.into_parts();
                 NetworkError::Io { action, interface, source }
             })
         })
         .await?;
-        if has_vlans {
+        if self.port.has_vlans() {
             let netlink = Netlink::open(self.name)?;
             vlan::configure_tap(&netlink.handle, self.name, &tap.name, &self.port).await?;
-            let raise = move || {
-                tap.bring_up().map_err(NetworkError::io("bringing up", &tap.name))?;
-                Ok(tap)
-            };
-            tap = blocking(self.name, raise).await?;
         }
-        let mut files = TapFiles::from(tap);
-        files.guest_mtu = self.port.mtu.or(files.guest_mtu);
-        Ok(files)
+        Ok(tap)
     }
 
     /// A missing bridge is created when a VM needs it. A bridge without a physical NIC is meant to
@@ -114,13 +105,13 @@ impl Bridge<'_> {
 }
 
 /// A netlink connection that ends when this is dropped.
-struct Netlink {
-    handle: Handle,
+pub(super) struct Netlink {
+    pub(super) handle: Handle,
     driver: JoinHandle<()>,
 }
 
 impl Netlink {
-    fn open(bridge: &str) -> Result<Self, NetworkError> {
+    pub(super) fn open(bridge: &str) -> Result<Self, NetworkError> {
         let (connection, handle, _) =
             new_connection().map_err(NetworkError::io("opening netlink for", bridge))?;
         Ok(Self { handle, driver: tokio::spawn(connection) })
@@ -135,7 +126,7 @@ impl Drop for Netlink {
 
 /// For name lookups, and for ioctls: they wait for the kernel's RTNL lock, which is contended when
 /// many VMs start.
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     bridge: &str,
     work: impl FnOnce() -> Result<T, NetworkError> + Send + 'static,
 ) -> Result<T, NetworkError> {
@@ -269,7 +260,7 @@ pub(super) fn number(name: &str, attribute: &str) -> Option<u32> {
     std::fs::read_to_string(interface(name).join(attribute)).ok()?.trim().parse().ok()
 }
 
-fn entries(directory: &Path) -> impl Iterator<Item = String> + use<> {
+pub(super) fn entries(directory: &Path) -> impl Iterator<Item = String> + use<> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok())
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use proto::record::NetworkRecord;
-use vm_process::{Nic, Port, TapFiles};
+use vm_process::{Nic, Port, Tap};
 
 use super::NetworkError;
 use super::bridge::Bridge;
@@ -18,9 +18,8 @@ pub(crate) trait NetworkDriver: Send + Sync {
     async fn ensure(&self) -> Result<(), NetworkError>;
 
     /// Creates a tap for a NIC, configures it and connects it to the network, which must be set up.
-    /// Sends no frame: the tap may belong to a migration target. The descriptors are close-on-exec,
-    /// and the tap disappears with the last of them.
-    async fn create_tap(&self, queues: u16) -> Result<TapFiles, NetworkError>;
+    /// The tap is still down.
+    async fn create_tap(&self, queues: u16) -> Result<Tap, NetworkError>;
 
     /// Whether the network has lost its link to the outside. `sysfs` is `/sys/class/net`.
     fn is_link_down(&self, sysfs: &Path) -> bool;

@@ -1,12 +1,26 @@
 //! Networks: how VMs reach the outside. `driver.rs` has the interface; `bridge.rs` implements it.
 //! The agent creates every tap here and hands its descriptors to the VM process.
 //!
-//! Owns the bridges it makes (on demand, by name). Never touches addresses, routes or firewalls.
+//! Overlays and firewall rules are applied as a whole: `kernel.rs` makes the kernel match a
+//! `view::View`, with `overlay.rs` for interfaces and `gateway.rs` and `firewall.rs` for nftables.
+//!
+//! Owns the bridges and tunnels that it creates, and the nftables tables `holdfast_*`. Never changes
+//! another table, or the addresses and routes of the host's interfaces.
 
 mod addresses;
 mod bridge;
 pub(crate) mod conntrack;
 mod driver;
+pub(crate) mod firewall;
+mod gateway;
+mod handle;
+mod kernel;
+pub(crate) mod nft;
+mod overlay;
+pub(crate) mod services;
+mod sysctl;
+pub(crate) mod taps;
+pub(crate) mod view;
 mod mtu;
 mod problems;
 #[cfg(test)]
@@ -16,6 +30,9 @@ mod vlan;
 pub(crate) use addresses::{describe_interface, describe_underlay};
 pub use bridge::{check_bridge, ensure_bridge, has_interface};
 pub(crate) use driver::{driver_of_network, driver_of_nic};
+pub(crate) use handle::{Networks, Part, Problem, Request, Status};
+pub(crate) use kernel::Kernel;
+pub(crate) use overlay::unreachable_members;
 pub use problems::{BridgeProblem, bridge_problems};
 
 /// Why a network could not be set up.

@@ -38,7 +38,7 @@ pub(super) fn in_own_network<F: Future<Output = ()>>(test: impl FnOnce() -> F + 
     }
 }
 
-fn ip(line: &str) {
+pub(super) fn ip(line: &str) {
     assert!(Command::new("ip").args(line.split(' ')).status().unwrap().success(), "ip {line}");
 }
 
@@ -49,7 +49,10 @@ async fn plug(uplink: &str, port: Port) -> Result<TapFiles, NetworkError> {
     let ensured = bridge.ensure().await;
     assert!(checked.is_ok() || ensured.is_err(), "{checked:?}");
     ensured?;
-    bridge.create_tap(1).await
+    let (bridge, uplink, port) = (bridge.name.to_owned(), uplink.to_owned(), bridge.port);
+    let nic = vm_process::Nic { bridge, uplink, mac: [2, 0, 0, 0, 0, 1], queues: 1, port };
+    let (vm, network) = ("web".parse().unwrap(), "lan".parse().unwrap());
+    super::Networks::default().create_tap(&vm, &network, &nic).await
 }
 
 #[test]

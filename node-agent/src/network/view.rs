@@ -66,6 +66,8 @@ pub(crate) struct Forward {
     pub(crate) port: u16,
     /// The VM if it runs here, otherwise the same port of the node that runs it.
     pub(crate) to: (IpAddr, u16),
+    /// Nodes that may connect to the same port to replicate a disk without encryption.
+    pub(crate) replicating: Vec<IpAddr>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,6 +82,13 @@ pub(crate) struct Member {
     pub(crate) tunnel_address: Ipv6Addr,
     pub(crate) api_port: u16,
     pub(crate) enrol_port: u16,
+}
+
+impl Member {
+    /// Its first address in the family of `other`.
+    pub(crate) fn address_like(&self, other: IpAddr) -> Option<IpAddr> {
+        self.addresses.iter().copied().find(|address| address.is_ipv4() == other.is_ipv4())
+    }
 }
 
 /// A NIC whose tap exists on this node. The tap may still be down.
@@ -111,4 +120,32 @@ impl View {
     pub(crate) fn own_member(&self) -> Option<&Member> {
         self.members.iter().find(|member| member.is_self)
     }
+}
+
+/// The overlay `lab`, as node 1 of two nodes and a witness sees it.
+#[cfg(test)]
+pub(crate) fn example() -> View {
+    let member = |number: u8| Member {
+        id: NodeId(number.into()),
+        name: format!("n{number}"),
+        is_self: number == 1,
+        witness: number == 3,
+        addresses: vec![IpAddr::from([192, 0, 2, number])],
+        tunnel_address: Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, number.into()),
+        api_port: 7400,
+        enrol_port: 7401,
+    };
+    let lab = Overlay {
+        name: "lab".parse().unwrap(),
+        bridge: "hfo7".to_owned(),
+        vni: 7,
+        mtu: 1450,
+        gateway4: Some((Ipv4Addr::new(10, 10, 0, 1), 24)),
+        gateway6: None,
+        nat: true,
+        encrypt: false,
+        domain: "lab.internal".to_owned(),
+        forwards: Vec::new(),
+    };
+    View { overlays: vec![lab], members: (1..=3).map(member).collect(), ..View::default() }
 }

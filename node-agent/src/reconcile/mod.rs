@@ -19,6 +19,7 @@ pub(crate) mod local_pools;
 mod locks;
 pub mod memory;
 pub mod migrated_disks;
+pub(crate) mod networks;
 pub(crate) mod nfs;
 pub(crate) mod pool_files;
 pub mod readiness;

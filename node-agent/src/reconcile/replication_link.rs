@@ -1,10 +1,11 @@
-//! The control loop of the network that replicated pools use. It sets up the tunnel from this node's
-//! own copy of the configuration, so it needs no quorum for that.
+//! The control loop of the network that replicated pools and encrypted overlays use. It sets up the
+//! tunnel from this node's own copy of the configuration, so it needs no quorum for that.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Consistency;
+use proto::documents::NetworksDocument;
 use proto::keys;
 use proto::record::PoolKind;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -16,14 +17,15 @@ use crate::storage::replicated::link::{self, Publisher, Tunnel};
 
 const POLL_EVERY: Duration = Duration::from_secs(2);
 
-/// Runs for the agent's life. Without a replicated pool it only waits for one.
+/// Runs for the agent's life. Without a replicated pool or an encrypted overlay it only waits for one.
 pub(crate) async fn follow(node: Arc<Node>) {
-    let mut changes = StoreChanges::of(node.cluster(), &[keys::STORAGE_DOCUMENT, link::PREFIX]);
+    let mut changes = StoreChanges::of(node.cluster(), &[keys::STORAGE_DOCUMENT, keys::NETWORKS_DOCUMENT, link::PREFIX]);
     let mut volumes = StoreChanges::of(node.cluster(), &[keys::VOLUMES]);
     let new_tunnel = || Tunnel::new(node.config.data_dir.join("wireguard.key"));
     let mut tunnel = new_tunnel();
     // In the background: a hung disk or a lost quorum must not hold up the tunnel.
     let mut publishing: Option<JoinHandle<Publisher>> = None;
+    let mut announcing: Option<JoinHandle<()>> = None;
     loop {
         let Ok(pools) = node.store.open_pools(Consistency::Stale).await else {
             changes.wait(Some(POLL_EVERY)).await;
@@ -31,21 +33,33 @@ pub(crate) async fn follow(node: Arc<Node>) {
         };
         let pools: Vec<Context> =
             pools.blocks().filter(|pool| pool.spec.kind == PoolKind::Replicated).collect();
-        if pools.is_empty() {
+        let networks = node.store.entries::<NetworksDocument>(keys::NETWORKS_DOCUMENT, Consistency::Stale);
+        let Ok(networks) = networks.await else {
+            changes.wait(Some(POLL_EVERY)).await;
+            continue;
+        };
+        let for_overlays = networks.value.networks.values().any(|network| network.encrypt);
+        if pools.is_empty() && !for_overlays {
             // A document that this release cannot read also lists no pool.
             let disks = node.cluster().range(keys::VOLUMES, "", 1, Consistency::Stale).await;
-            if disks.is_ok_and(|disks| disks.kvs.is_empty()) {
+            if disks.is_ok_and(|disks| disks.kvs.is_empty()) && networks.skipped.is_empty() {
                 tunnel.remove().await;
             }
             changes.wait(None).await;
             continue;
         }
-        let all = pools.clone();
+        let (cluster, all) = (node.cluster().clone(), pools.clone());
         let pass = move || {
-            tunnel.pass(&all);
+            tunnel.pass(&cluster, &all, for_overlays);
             tunnel
         };
         tunnel = spawn_blocking(pass).await.unwrap_or_else(|_| new_tunnel());
+        if for_overlays
+            && announcing.as_ref().is_none_or(JoinHandle::is_finished)
+            && let Ok(key) = tunnel.public_key()
+        {
+            announcing = Some(tokio::spawn(announce(node.clone(), key)));
+        }
         if publishing.as_ref().is_none_or(JoinHandle::is_finished) {
             let mut publisher = match publishing.take() {
                 Some(finished) => finished.await.unwrap_or_default(),
@@ -60,5 +74,13 @@ pub(crate) async fn follow(node: Arc<Node>) {
             }));
         }
         changes.wait(Some(POLL_EVERY)).await;
+    }
+}
+
+/// Tells the other nodes how to reach this one for encrypted overlays.
+async fn announce(node: Arc<Node>, public_key: String) {
+    let Some(address) = node.supervisor.networks().status().underlay else { return };
+    if let Err(error) = link::publish_for_overlays(node.cluster(), public_key, address).await {
+        tracing::debug!("the WireGuard key is not published: {error}");
     }
 }

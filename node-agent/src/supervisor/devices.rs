@@ -17,7 +17,6 @@ use vm_process::{handover, open_vhost};
 use vmm_core::virtio::Backing;
 
 use super::{Launch, Live, Supervisor, VmError, cgroup};
-use crate::network::driver_of_nic;
 
 /// How long storage may take to open an image, and the process to answer.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -64,9 +63,9 @@ impl Supervisor {
             |error: String| live.refused("plugging in", Status::failed_precondition(error));
         for (nic, said) in launch.nics.iter().zip(&launch.spec.nics).skip(has.nics.len()) {
             let model = launch.spec.model_of(said);
-            let network = driver_of_nic(nic);
-            network.ensure().await.map_err(|error| refused(error.to_string()))?;
-            let tap = network.create_tap(nic.queues).await;
+            let ensured = self.networks().ensure(&said.network, nic).await;
+            ensured.map_err(|error| refused(error.to_string()))?;
+            let tap = self.networks().create_tap(&launch.name, &said.network, nic).await;
             let tap = tap.map_err(|error| refused(error.to_string()))?;
             let mtu = self.guest_mtu(tap.guest_mtu).map_or(0, u32::from);
             let mut files = tap.queues;

@@ -46,6 +46,7 @@ mod start;
 #[cfg(test)]
 mod start_tests;
 mod state;
+mod taps;
 #[cfg(test)]
 pub(crate) mod test_strangers;
 mod usage;
@@ -374,6 +375,7 @@ struct Shared {
     exits: mpsc::UnboundedSender<VmExited>,
     deadlines: deadline::Renewer,
     in_flight: in_flight::InFlight,
+    networks: crate::network::Networks,
     /// The latest deadline of the node's lease, `CLOCK_BOOTTIME` in nanoseconds.
     renewed_ns: AtomicU64,
     /// See [`Supervisor::set_level`].
@@ -450,6 +452,7 @@ impl Supervisor {
             exits,
             deadlines: deadline::Renewer::new(),
             in_flight: in_flight::InFlight::default(),
+            networks: crate::network::Networks::default(),
             renewed_ns: AtomicU64::new(0),
             level: AtomicU32::new(Level::MAX.0),
             overcommit: AtomicU32::new(100),

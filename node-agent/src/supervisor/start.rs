@@ -25,7 +25,7 @@ use super::program::NoProgram;
 use super::{Entry, Files, Launch, Live, StateFile, Supervisor, VmError, cgroup, client};
 use crate::host::clock;
 use crate::host::hardware::overcommitted;
-use crate::network::{NetworkError, driver_of_nic};
+use crate::network::NetworkError;
 
 /// User ids are spread over this many from `uid_base` on.
 const UID_RANGE: u32 = 50_000;
@@ -146,7 +146,7 @@ impl Supervisor {
         if launch.ha && !self.has_start_margin(launch.deadline_ns) {
             return Err(StartError::NoLease(name));
         }
-        let mut taps = create_taps(&launch).await?;
+        let mut taps = self.create_taps(&launch).await?;
         for tap in &mut taps {
             tap.guest_mtu = self.guest_mtu(tap.guest_mtu);
         }
@@ -448,22 +448,6 @@ fn choose_uid(base: u32, vm_id: proto::VmId, taken: &[u32]) -> u32 {
     let start = u32::try_from(id % u128::from(UID_RANGE)).unwrap_or(0);
     let nth = |step: u32| base.saturating_add((start + step) % UID_RANGE);
     (0..UID_RANGE).map(nth).find(|uid| !taken.contains(uid)).unwrap_or(base)
-}
-
-/// Sets up the VM's networks and creates a tap for each NIC. Dropping a tap deletes it, so a start
-/// that fails or is cancelled leaves none behind.
-async fn create_taps(launch: &Launch) -> Result<Vec<TapFiles>, StartError> {
-    let name = || launch.name.clone();
-    let mut taps = Vec::new();
-    for nic in &launch.nics {
-        let network = driver_of_nic(nic);
-        network.ensure().await.map_err(|source| StartError::Network { name: name(), source })?;
-        let tap = network.create_tap(nic.queues).await;
-        taps.push(
-            tap.map_err(|error| StartError::Refused { name: name(), reason: error.to_string() })?,
-        );
-    }
-    Ok(taps)
 }
 
 /// Says "go" and hands over the taps, then waits for the process's one line.

@@ -34,6 +34,9 @@ const NODE: &[Row<NodeMeasurement>] = &[
     ("notifications_failed_total", "Notifications that could not be sent.", |it| {
         it.notifications_failed.map(Whole)
     }),
+    ("network_problems", "Overlay networks and firewall tables that are not applied.", |it| {
+        it.network_problems.map(Whole)
+    }),
 ];
 
 const POOL: &[Row<PoolMeasurement>] = &[

@@ -10,7 +10,7 @@ use rtnetlink::packet_route::address::{AddressAttribute, CacheInfo};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute};
 use rtnetlink::{Handle, LinkUnspec, LinkWireguard, RuleAddRequest, new_connection};
 
-pub(super) const NAME: &str = "holdfast-wg";
+pub(crate) const NAME: &str = "holdfast-wg";
 const PREFIX_BITS: u8 = 64;
 const RULE_PRIORITY: u32 = 7798;
 /// The least that IPv6 works with.

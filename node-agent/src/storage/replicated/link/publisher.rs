@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-use cluster::{Consistency, Txn};
+use cluster::{Cluster, Consistency, Txn};
 use proto::Revision;
 use proto::documents::PoolSpec;
 
@@ -88,6 +88,26 @@ impl Publisher {
         }
         Ok(())
     }
+}
+
+/// Publishes what the other nodes need to encrypt overlay networks, if the record lacks it.
+pub(crate) async fn publish_for_overlays(
+    cluster: &Cluster,
+    public_key: String,
+    address: IpAddr,
+) -> std::result::Result<(), cluster::StoreError> {
+    let key = key(cluster.node_id());
+    let (stored, _) = cluster.get(&key, Consistency::Stale).await?;
+    let revision = stored.as_ref().map_or(Revision(0), |kv| kv.mod_revision);
+    let old = stored.and_then(|kv| serde_json::from_slice::<LinkRecord>(&kv.value).ok());
+    let old = old.unwrap_or_default();
+    let new =
+        LinkRecord { public_key: Some(public_key), cluster_address: Some(address), ..old.clone() };
+    if new != old {
+        let json = serde_json::to_vec(&new).unwrap_or_default();
+        cluster.txn(Txn::new().if_revision(&key, revision).put(&key, json)).await?;
+    }
+    Ok(())
 }
 
 /// Leaves `member` as it is after a small change of its free space.

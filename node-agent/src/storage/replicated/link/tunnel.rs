@@ -12,11 +12,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use cluster::Cluster;
 use proto::{NodeId, Reason};
+use tokio::runtime::Handle;
 use zeroize::Zeroizing;
 
 use super::interface::{self, NAME};
-use super::{LinkRecord, Result, records, takes_part, tunnel_address};
+use super::{LinkRecord, Result, stored_records, takes_part, tunnel_address};
 use crate::storage::StorageError;
 use crate::storage::block::{Context, Program, load_module};
 
@@ -42,6 +44,11 @@ pub(super) fn has_peer(peer: NodeId) -> std::result::Result<bool, String> {
         Some(Err(problem)) => Err(problem.clone()),
         None => Err("the WireGuard tunnel is being set up".to_owned()),
     }
+}
+
+/// Why the tunnel could not be set up, if that was tried.
+pub(crate) fn tunnel_problem() -> Option<String> {
+    state().clone()?.err()
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,19 +128,29 @@ impl Tunnel {
     }
 
     /// Makes the interface match the records. Blocks. Starts no program unless something has changed.
-    pub(crate) fn pass(&mut self, pools: &[Context]) {
+    /// `for_overlays`: an overlay network is encrypted.
+    pub(crate) fn pass(&mut self, cluster: &Cluster, pools: &[Context], for_overlays: bool) {
         let pools: Vec<&Context> = pools.iter().filter(|pool| pool.spec.encrypts()).collect();
-        let Some(&context) = pools.first() else { return };
-        let Ok(records) = records(context) else { return };
-        let is_needed = pools.iter().any(|pool| takes_part(pool, records.get(&context.me())));
+        if pools.is_empty() && !for_overlays {
+            return;
+        }
+        let Some(records) = Handle::current().block_on(stored_records(cluster)) else { return };
+        let own = records.get(&cluster.node_id());
+        let is_needed = for_overlays || pools.iter().any(|pool| takes_part(pool, own));
         if !is_needed || self.failed_at.is_some_and(|at| at.elapsed() < RETRY_AFTER) {
             return;
         }
         // Encrypted pools all have the same `network`.
-        let underlay = |record: &LinkRecord| pools.iter().find_map(|pool| record.address(pool));
-        let plan = Plan::new(context.cluster.cluster_id(), context.me(), &records, underlay);
+        let in_pool = |record: &LinkRecord| pools.iter().find_map(|pool| record.address(pool));
+        // Two nodes use the pools' network only if both are in it.
+        let is_in_pool = !for_overlays || own.and_then(in_pool).is_some();
+        let underlay = |record: &LinkRecord| {
+            let of_cluster = record.cluster_address.filter(|_| for_overlays);
+            in_pool(record).filter(|_| is_in_pool).or(of_cluster)
+        };
+        let plan = Plan::new(cluster.cluster_id(), cluster.node_id(), &records, underlay);
         let peers: BTreeSet<NodeId> = plan.peers.keys().copied().collect();
-        let outcome = self.apply(context, plan).map(|()| peers);
+        let outcome = self.apply(plan).map(|()| peers);
         let outcome =
             outcome.map_err(|error| format!("the WireGuard tunnel cannot be set up: {error}"));
         self.failed_at = outcome.is_err().then(Instant::now);
@@ -145,7 +162,7 @@ impl Tunnel {
         }
     }
 
-    fn apply(&mut self, context: &Context, plan: Plan) -> Result<()> {
+    fn apply(&mut self, plan: Plan) -> Result<()> {
         let applied = self.applied.as_ref().filter(|it| Some(it.index) == interface::index());
         let is_fresh = |it: &Applied| it.plan == plan && it.at.elapsed() < REFRESH_EVERY;
         if applied.is_some_and(is_fresh) && interface::has_address(plan.own) {
@@ -157,10 +174,10 @@ impl Tunnel {
         }
         let index = match applied.filter(|it| it.plan.peers == plan.peers).map(|it| it.index) {
             Some(index) => index,
-            None => self.configure(context, &plan)?,
+            None => self.configure(&plan)?,
         };
         let mtu = interface::mtu_over(plan.underlay);
-        context.wait(interface::bring_up(index, plan.own, mtu)).map_err(|error| {
+        Handle::current().block_on(interface::bring_up(index, plan.own, mtu)).map_err(|error| {
             if error.kind() != ErrorKind::AddrInUse {
                 return StorageError::io("configuring", NAME)(error);
             }
@@ -172,12 +189,12 @@ impl Tunnel {
     }
 
     /// Creates the interface if needed, and gives it its key and its peers. Returns its index.
-    fn configure(&mut self, context: &Context, plan: &Plan) -> Result<u32> {
+    fn configure(&mut self, plan: &Plan) -> Result<u32> {
         let private_key = private_key(&self.key_file)?;
         let public_key = wg().args(["pubkey"]).input(private_key.as_bytes()).run()?;
         load_module("wireguard")?;
         let index =
-            context.wait(interface::create()).map_err(StorageError::io("creating", NAME))?;
+            Handle::current().block_on(interface::create()).map_err(StorageError::io("creating", NAME))?;
         // Unlike `setconf`, it keeps the sessions of the peers that stay.
         let syncconf = wg().args(["syncconf", NAME, "/proc/self/fd/0"]);
         syncconf.input(plan.configuration(&private_key).as_bytes()).run()?;

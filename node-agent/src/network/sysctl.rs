@@ -1,0 +1,63 @@
+//! The kernel settings that overlays need. Each is written only if it differs.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use super::NetworkError;
+use super::bridge::entries;
+
+fn get(setting: &str) -> Option<String> {
+    let text = std::fs::read_to_string(format!("/proc/sys/net/{setting}")).ok()?;
+    Some(text.trim().to_owned())
+}
+
+/// A kernel without IPv6 lacks its settings, which is no error.
+fn set(setting: &str, value: &str) -> Result<(), NetworkError> {
+    if get(setting).as_deref() == Some(value) {
+        return Ok(());
+    }
+    let path = format!("/proc/sys/net/{setting}");
+    match std::fs::write(&path, value) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        written => written.map_err(NetworkError::io("writing", &path)),
+    }
+}
+
+pub(super) fn disable_ipv6(interface: &str) -> Result<(), NetworkError> {
+    set(&format!("ipv6/conf/{interface}/disable_ipv6"), "1")
+}
+
+/// The gateway answers only for its own addresses, and learns no routes from guests.
+pub(super) fn configure_gateway(bridge: &str, has_ipv6: bool) -> Result<(), NetworkError> {
+    for (setting, value) in [("arp_ignore", "1"), ("arp_announce", "2"), ("rp_filter", "1")] {
+        set(&format!("ipv4/conf/{bridge}/{setting}"), value)?;
+    }
+    // `addr_gen_mode` 1 creates no link-local address: all nodes are given the same one.
+    let settings = [
+        ("accept_ra", "0"),
+        ("accept_redirects", "0"),
+        ("addr_gen_mode", "1"),
+        ("disable_ipv6", if has_ipv6 { "0" } else { "1" }),
+    ];
+    settings.into_iter().try_for_each(|(name, value)| set(&format!("ipv6/conf/{bridge}/{name}"), value))
+}
+
+/// Forwarding is never turned off again: other programs may have come to rely on it.
+pub(super) fn forward_ipv4(bridge: &str) -> Result<(), NetworkError> {
+    set("ipv4/ip_forward", "1")?;
+    set(&format!("ipv4/conf/{bridge}/forwarding"), "1")
+}
+
+pub(super) fn forward_ipv6() -> Result<(), NetworkError> {
+    if get("ipv6/conf/all/forwarding").as_deref() != Some("0") {
+        return Ok(());
+    }
+    // A router ignores router advertisements unless `accept_ra` is 2. The node would lose its routes.
+    for interface in entries(Path::new("/proc/sys/net/ipv6/conf")) {
+        let setting = format!("ipv6/conf/{interface}/accept_ra");
+        if get(&setting).as_deref() == Some("1") {
+            set(&setting, "2")?;
+        }
+    }
+    set("ipv6/conf/all/forwarding", "1")
+}
