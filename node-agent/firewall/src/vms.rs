@@ -21,6 +21,9 @@ pub const VMS_TABLE: &str = "bridge holdfast_vms";
 /// ARP, RARP, neighbor discovery and multicast listener messages always pass, except for a VM's own
 /// router advertisements (type 134). The kernel has removed one VLAN tag; a second one would hide the
 /// packet from the rules.
+///
+/// The error that a `reject` sends belongs to no tracked connection. `refusals` labels it, so that
+/// `always_in` does not drop it as invalid.
 const CHAINS: &str = "\
 chain choose_zone {
 type filter hook prerouting priority -250; policy accept;
@@ -29,6 +32,12 @@ meta pkttype != host ct zone set meta ibrname map @zones
 chain from_taps {
 type filter hook prerouting priority -150; policy accept;
 iifname vmap @senders
+}
+chain refusals {
+type filter hook output priority -150; policy accept;
+ct state invalid tcp flags & rst == rst notrack
+ct state invalid icmp type 3 notrack
+ct state invalid icmpv6 type 1 notrack
 }
 chain to_taps {
 type filter hook postrouting priority -150; policy accept;
@@ -52,6 +61,9 @@ meta protocol { 0x0806, 0x8035 } accept
 meta protocol ip6 meta l4proto 58 icmpv6 type { 130, 131, 132, 133, 134, 135, 136, 143 } accept
 meta protocol ip meta l4proto 17 th sport 67 th dport 68 accept
 meta protocol ip6 meta l4proto 17 th sport 547 th dport 546 accept
+ct state untracked tcp flags & rst == rst accept
+ct state untracked icmp type 3 accept
+ct state untracked icmpv6 type 1 accept
 meta protocol { 0x8100, 0x88a8 } drop
 ct state invalid drop
 }
