@@ -110,6 +110,11 @@ fn forward(view: &View, bridges: &str) -> Vec<String> {
 
 fn masquerade(view: &View) -> Vec<String> {
     let mut rules = Vec::new();
+    // The reply of the node to which a connection is relayed must come back through this one.
+    for forwarded in forwarded(view) {
+        let relayed = |members: String| format!("{members} {forwarded} masquerade to :{RELAY_PORTS}");
+        rules.extend(to_members(view).map(relayed));
+    }
     for overlay in &view.overlays {
         for (ip, subnet) in subnets(overlay) {
             let (from, bridge) = (format!("{ip} saddr {subnet}"), &overlay.bridge);
@@ -121,11 +126,6 @@ fn masquerade(view: &View) -> Vec<String> {
                 rules.push(format!("{from} ct status dnat masquerade"));
             }
         }
-    }
-    // So must the reply of the node to which a connection is relayed.
-    for forwarded in forwarded(view) {
-        let relayed = |members: String| format!("{members} {forwarded} masquerade to :{RELAY_PORTS}");
-        rules.extend(to_members(view).map(relayed));
     }
     rules
 }
