@@ -34,7 +34,8 @@ pub(super) async fn follow(
     changes: &[FileChange],
     plan: &mut Plan,
 ) -> Result<Vec<Rejection>, RecordError> {
-    let (mut own, mut deleted_vms) = (Vec::new(), Vec::new());
+    let mut own: Vec<&FileChange> = Vec::new();
+    let mut deleted_vms: Vec<Name> = Vec::new();
     let mut changes_networks = false;
     for change in changes {
         if present.files.get(&change.path).map(|file| &file.value) == change.content.as_ref() {
@@ -72,8 +73,11 @@ pub(super) async fn follow(
         return Ok(Vec::new());
     }
     let mut refusals = Vec::new();
-    for change in own.iter().filter(|change| change.content.is_some()) {
-        refusals.extend(check_subject(store, changes, &change.path, plan).await?);
+    for change in &own {
+        if change.content.is_some() {
+            let refusal = check_subject(store, changes, &change.path, plan).await?;
+            refusals.extend(refusal);
+        }
     }
 
     // A VM's rules depend only on the cluster's document. Any rule may depend on the other documents.
