@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -64,6 +64,9 @@ impl Shared {
 
     /// Returns `None` if the guest or the network has reached its limit.
     pub(crate) fn admit(self: &Arc<Self>, guest: IpAddr) -> Option<Job> {
+        // A guest may use any number of link-local addresses, so they all share one limit.
+        let is_in_subnet = self.directory().network.contains(guest);
+        let guest = if is_in_subnet { guest } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
         let mut jobs = lock(&self.jobs);
         let own = jobs.get(&guest).copied().unwrap_or(0);
         if own >= MAX_JOBS_PER_GUEST || jobs.values().sum::<usize>() >= MAX_JOBS {

@@ -205,6 +205,10 @@ fn one_guest_cannot_take_all_jobs() {
     assert!(shared.admit(other).is_some());
     drop(jobs.pop());
     assert!(shared.admit(greedy).is_some());
+    let link_local = |last: u16| IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, last));
+    let more: Vec<_> = (2..1000).filter_map(|last| shared.admit(link_local(last))).collect();
+    assert_eq!(more.len(), resolver::MAX_JOBS_PER_GUEST);
+    assert!(shared.admit(other).is_some());
 }
 
 fn as_reply(query: &[u8], code: u8) -> Vec<u8> {
