@@ -147,6 +147,35 @@ def test_a_new_cluster_needs_only_the_url_and_the_password(cluster):
         shutil.rmtree(folder, ignore_errors=True)
 
 
+@pytest.mark.full
+def test_a_new_vm_gets_the_firewall_rules_or_a_warning(cluster):
+    def rules(vm):
+        return cluster.ctl("config", "get", f"firewall/vms/{vm}.toml", check=False).stdout.strip()
+
+    def restore(*flags):
+        ran = saved.run("restore", *flags)
+        return ran.stdout + ran.stderr
+
+    saved = Saved(cluster, "walled")
+    text = '# SSH only\ndefault_in = "drop"\n[[rules]]\naction = "accept"\nsource = ["set:admins"]'
+    cluster.ctl("firewall", "address-set", "put", "admins", "192.0.2.0/24")
+    cluster.put("firewall/vms/walled.toml", text + "\n")
+    cluster.ctl("backup", "create", "walled", "--repo", "walled")
+    assert "firewall" not in restore("--as", "walled-copy")
+    assert rules("walled-copy") == text
+
+    cluster.put("firewall/vms/walled.toml", 'default_in = "drop"\n')
+    assert "keeps its present firewall rules" in restore("--yes")
+    assert rules("walled") == 'default_in = "drop"'
+
+    # As on a new cluster, the rules now name a set that does not exist.
+    cluster.ctl("vm", "delete", "walled-copy", "--yes")
+    cluster.ctl("firewall", "address-set", "delete", "admins")
+    output = restore("--as", "walled-open")
+    assert "warning: walled-open has no firewall rules" in output and "`admins`" in output
+    assert rules("walled-open") == "" and saved.read("walled-open") == saved.content
+
+
 def lose_segment(tree):
     (tree / "disks/1/00000/0001").unlink()
 

@@ -4,13 +4,13 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::sync::Arc;
 
 use cluster::Consistency;
-use proto::{Name, Reason, VmSpec, v1};
+use proto::{Name, Reason, VmSpec, keys, v1};
 use serde_json::json;
 
 use super::catalog::{self, Entry};
 use super::manifest::{
-    CONFIGURATION, CONFIGURATION_FILE, DOCUMENT, Disk, FIRMWARE, INITRD, KERNEL, Label, StoredFile,
-    TPM_STATE, UEFI_VARIABLES, VM,
+    CONFIGURATION, CONFIGURATION_FILE, DOCUMENT, Disk, FIREWALL, FIRMWARE, INITRD, KERNEL, Label,
+    StoredFile, TPM_STATE, UEFI_VARIABLES, VM,
 };
 use super::repo::{Repo, digest, named};
 use super::restic::cancelled;
@@ -122,6 +122,9 @@ async fn describe(
     };
     let mut snapshot = Snapshot { label, tree: Tree::default(), stored: Vec::new() };
     snapshot.tree.files.push(save::file(DOCUMENT, instant.document.clone().into_bytes()));
+    if let Some(rules) = crate::documents::firewall::of_vm(&backups.store, vm).await? {
+        add_file(&mut snapshot, &keys::vm_firewall(vm), save::file(FIREWALL, rules.into_bytes()));
+    }
     add_disks(&mut snapshot, spec, instant);
 
     let pools = backups.store.open_pools(Consistency::Stale).await?.reading();

@@ -19,6 +19,7 @@ pub(crate) const DISKS: &str = "disks";
 pub(crate) const FILES: &str = "files";
 pub(crate) const MANIFEST: &str = "manifest.json";
 pub(crate) const DOCUMENT: &str = "vm.toml";
+pub(crate) const FIREWALL: &str = "firewall.toml";
 pub(crate) const UEFI_VARIABLES: &str = "uefi-variables";
 pub(crate) const TPM_STATE: &str = "tpm-state";
 pub(crate) const KERNEL: &str = "kernel";
@@ -62,7 +63,7 @@ pub(crate) struct Disk {
     pub(crate) readonly: bool,
 }
 
-/// An image of the VM that is stored whole in `/files`.
+/// An image of the VM, or its firewall document, that is stored whole in `/files`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredFile {
     pub(crate) name: String,

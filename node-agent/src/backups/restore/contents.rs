@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use proto::{Reason, VmId, VmSpec};
 
 use crate::backups::manifest::{
-    DISKS, DOCUMENT, FILES, MANIFEST, Manifest, SEGMENT_BYTES, segment_path,
+    DISKS, DOCUMENT, FILES, FIREWALL, MANIFEST, Manifest, SEGMENT_BYTES, segment_path,
 };
 use crate::backups::repo::Repo;
 use crate::failure::Failure;
@@ -35,6 +35,8 @@ pub(super) struct Contents {
     pub(super) vm_id: VmId,
     pub(super) document: String,
     pub(super) spec: VmSpec,
+    /// The VM's firewall document. It is checked when it is written.
+    pub(super) firewall: Option<String>,
     /// The index and the size of each disk.
     pub(super) disks: Vec<(u32, u64)>,
     /// The name and the size of each file.
@@ -49,7 +51,10 @@ impl Contents {
             malformed(format!("its VM document is invalid: {:.500}", error.to_string()))
         })?;
         let (label, files) = (manifest.label, manifest.files);
+        let has_rules = files.iter().any(|file| file.name == FIREWALL);
+        let firewall = has_rules.then(|| read_text(repo, id, FIREWALL)).transpose()?;
         let contents = Self {
+            firewall: firewall.map(|text| String::from_utf8_lossy(&text).into_owned()),
             vm_id: VmId(label.vm_uuid.parse().map_err(|_| malformed("it has no valid VM ID"))?),
             spec: spec.get().clone(),
             document,

@@ -155,6 +155,7 @@ async fn run(
         Target::New { id, node, start: false }
     });
     work.run(caller, &target).await?;
+    work.restore_rules(caller, &target).await;
     work.note_restored(&format!("restored from backup {id} by {}", caller.user)).await;
     let kept = match &target {
         Target::Present(placement, _) => work.delete_replaced(placement).await,

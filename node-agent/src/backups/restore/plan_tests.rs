@@ -25,6 +25,7 @@ fn planned(document: &str, wish: &Wish, existing: &[&str]) -> Result<Plan, Failu
         vm_id: VmId(uuid::Uuid::nil()),
         document: document.to_owned(),
         spec: VmSpec::parse(document).unwrap().get().clone(),
+        firewall: None,
         disks: vec![(0, 512), (1, 512)],
         files: vec![(UEFI_VARIABLES.to_owned(), 512), (TPM_STATE.to_owned(), 512)],
     };

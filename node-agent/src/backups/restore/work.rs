@@ -1,6 +1,6 @@
 //! The steps of a restore: plan, check, make the images, write the document.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use cluster::{Consistency, FileChange};
@@ -18,7 +18,7 @@ use crate::access::Caller;
 use crate::backups::catalog::Entry;
 use crate::backups::handles::Restores;
 use crate::backups::repo::Repo;
-use crate::documents::apply_to_stopped;
+use crate::documents::{apply_to_stopped, firewall};
 use crate::failure::Failure;
 use crate::images::{NoFiles, Progress, Staged, Wanted, io_failure};
 use crate::storage::StorageError;
@@ -46,6 +46,8 @@ pub(in crate::backups) struct Work<'a> {
     snapshot: String,
     name: Name,
     plan: Plan,
+    /// The backup's firewall document, and the networks that replace those in it.
+    rules: Option<(String, BTreeMap<String, Name>)>,
     /// The ID of the VM that was backed up.
     pub(in crate::backups) vm_id: VmId,
     /// The VM gets that ID again.
@@ -90,6 +92,7 @@ impl<'a> Work<'a> {
             wish.mode = Mode::Copy;
         }
         let is_original = matches!(wish.mode, Mode::Original);
+        let rules = contents.firewall.clone().map(|text| (text, wish.networks.clone()));
         let vmid = contents.spec.vmid;
         let is_vmid_free = vmid.is_none() || free_vmid(&store, vmid).await.is_ok();
         let decide = move || {
@@ -114,7 +117,7 @@ impl<'a> Work<'a> {
         };
         let plan = abandonable(task, decide).await?;
         let (repo, snapshot) = (repo.clone(), entry.id.clone());
-        Ok(Self { handles, task, repo, snapshot, name, plan, vm_id, is_original })
+        Ok(Self { handles, task, repo, snapshot, name, plan, rules, vm_id, is_original })
     }
 
     /// The images that [`Self::run`] makes.
@@ -247,6 +250,29 @@ impl<'a> Work<'a> {
                 apply_to_stopped(&backups.documents, &caller, change, dry_run).await
             }
         }
+    }
+
+    /// Gives a new VM the backup's firewall rules. A VM that was there keeps its own, which may have
+    /// closed a port since.
+    pub(super) async fn restore_rules(&self, caller: &Caller, target: &Target) {
+        let Some((text, networks)) = &self.rules else { return };
+        let (backups, vm) = (&self.handles.backups, &self.name);
+        let problem = match target {
+            Target::New { .. } => {
+                let caller = caller.for_new_request();
+                let written = firewall::restore(&backups.documents, &caller, vm, text, networks);
+                let Err(failure) = written.await else { return };
+                format!("{vm} has no firewall rules of its own ({failure}); add them before it starts")
+            }
+            Target::Present(..) => {
+                if firewall::of_vm(&backups.store, vm).await.ok().flatten().as_ref() == Some(text) {
+                    return;
+                }
+                format!("{vm} keeps its present firewall rules, which differ from the backup's")
+            }
+        };
+        let file = format!("`restic dump {:.8} /files/firewall.toml`", self.snapshot);
+        self.task.log(format!("warning: {problem}. {file} prints the rules in the backup"));
     }
 
     /// Tells the guest that it was restored, and drops saved memory, which belongs to the old disks.

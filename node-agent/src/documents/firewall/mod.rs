@@ -5,11 +5,11 @@ mod references;
 mod text;
 pub(crate) mod trial;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::{Consistency, FileChange, Txn};
-use proto::document::Document;
-use proto::documents::{DocumentPath, FirewallDocuments};
+use proto::document::{Document, parse};
+use proto::documents::{DocumentPath, FirewallDocuments, VmFirewallDocument};
 use proto::{FirewallPeer, Level, Name, Reason, Revision, keys};
 
 use super::plan::{Plan, Present, extend};
@@ -209,6 +209,55 @@ fn busy(path: &str) -> Failure {
     Failure::new(Reason::Conflict, cause).with_remedy("try again")
 }
 
+/// The text of a VM's firewall document, if it is in force.
+pub(crate) async fn of_vm(store: &Store, vm: &Name) -> Result<Option<String>, Failure> {
+    if store.cluster().level().is_first_release() {
+        return Ok(None);
+    }
+    let (file, _) = store.cluster().get(&keys::vm_firewall(vm), Consistency::Stale).await?;
+    let text = file.map(|file| String::from_utf8_lossy(&file.value).into_owned());
+    Ok(text.filter(|text| parse::<VmFirewallDocument>(text).is_ok()))
+}
+
+async fn write_vm(
+    documents: &Documents,
+    caller: &Caller,
+    vm: &Name,
+    text: String,
+) -> Result<(), Failure> {
+    let change = FileChange::write(keys::vm_firewall(vm), text);
+    let applied = apply(documents, caller, &[change], &Wanted::default()).await?;
+    applied.map(drop).map_err(|refusals| first(&refusals))
+}
+
+/// Gives a restored VM the rules of its backup. `networks` maps old names of networks to new ones.
+pub(crate) async fn restore(
+    documents: &Documents,
+    caller: &Caller,
+    vm: &Name,
+    saved: &str,
+    networks: &BTreeMap<String, Name>,
+) -> Result<(), Failure> {
+    let rename = |document: &mut VmFirewallDocument| -> Result<(), Failure> {
+        for rule in &mut document.rules {
+            let mut names: Vec<&mut Name> = rule.network.iter_mut().collect();
+            for peer in rule.source.iter_mut().chain(rule.destination.iter_mut()) {
+                if let FirewallPeer::Network(name) = peer {
+                    names.push(name);
+                }
+            }
+            for name in names {
+                if let Some(new) = networks.get(name.as_str()) {
+                    *name = new.clone();
+                }
+            }
+        }
+        Ok(())
+    };
+    let (renamed, ()) = text::changed(&keys::vm_firewall(vm), saved, &rename)?;
+    write_vm(documents, caller, vm, renamed).await
+}
+
 /// Gives a clone the rules of its source.
 pub(crate) async fn copy_to_clone(
     documents: &Documents,
@@ -216,13 +265,8 @@ pub(crate) async fn copy_to_clone(
     source: &Name,
     clone: &Name,
 ) -> Result<(), Failure> {
-    let file = documents.store.text(&keys::vm_firewall(source), Consistency::Stale).await?;
-    let is_active = !documents.store.cluster().level().is_first_release();
-    let Some(file) = file.filter(|_| is_active) else { return Ok(()) };
-    let change = FileChange::write(keys::vm_firewall(clone), file.value);
-    let applied = apply(documents, caller, &[change], &Wanted::default()).await;
-    let applied = applied.and_then(|done| done.map(drop).map_err(|refusals| first(&refusals)));
-    applied.map_err(|failure| {
+    let Some(rules) = of_vm(&documents.store, source).await? else { return Ok(()) };
+    write_vm(documents, caller, clone, rules).await.map_err(|failure| {
         let cause = format!("VM `{clone}` was created without the firewall rules of `{source}`");
         Failure::new(failure.reason(), format!("{cause} ({failure})"))
             .with_remedy("add the rules before you start it")
