@@ -488,8 +488,14 @@ async fn an_agent_that_dies_while_it_commits_leaves_the_vm_paused_for_the_next()
     next.adopt_all().unwrap();
     assert_eq!(next.status(&pair.vm).await.unwrap().state, VmState::AwaitingCommit);
     let paused = pair.source.console(&pair.vm).len();
-    let waiting = pair.target.supervisor.status(&pair.vm).await.unwrap();
-    assert_eq!(waiting.state, VmState::IncomingComplete);
+    // The target tells the source before it changes its own state.
+    let waiting = loop {
+        let state = pair.target.supervisor.status(&pair.vm).await.unwrap().state;
+        if state != VmState::Incoming {
+            break state;
+        }
+    };
+    assert_eq!(waiting, VmState::IncomingComplete);
     next.resolve_commit(&pair.vm, "", false).await.unwrap();
     let text = pair.source.printed(&pair.vm, paused + 20).await;
     assert!(is_in_order(&text), "{text}");

@@ -17,6 +17,8 @@ use crate::exit::ExitRecord;
 
 /// How long a migration that was refused may take to let the VM run on.
 const RESUME_LIMIT: Duration = Duration::from_secs(20);
+/// How long the receiving thread may take to record that it has told the source that the VM is complete.
+const COMPLETE_LIMIT: Duration = Duration::from_secs(2);
 
 impl Control {
     /// Source side: the outcome of the commit. `id` empty: of whichever commit is awaited.
@@ -86,7 +88,10 @@ impl Control {
         generation: Generation,
         deadline_ns: Option<u64>,
     ) -> Result<(), Status> {
-        let state = self.state();
+        // The commit can be faster than that thread.
+        let receiving = |state: &mut State| matches!(state.phase, Phase::Incoming);
+        let waited = self.changed.wait_timeout_while(self.state(), COMPLETE_LIMIT, receiving);
+        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         match &state.phase {
             Phase::IncomingComplete { id: known, .. } if known == id => {}
             Phase::Live if state.generation == generation => return Ok(()),
