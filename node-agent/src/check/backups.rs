@@ -14,7 +14,9 @@ pub(super) fn check(document: &BackupsDocument) -> Vec<Finding> {
     }
     let uses_sftp = document.repos.values().any(|repo| backup_repo_kind(&repo.url) == Some("sftp"));
     let mut findings = Vec::new();
-    for (program, package, needed) in [("restic", "restic", true), ("ssh", "openssh-client", uses_sftp)] {
+    for (program, package, needed) in
+        [("restic", "restic", true), ("ssh", "openssh-client", uses_sftp)]
+    {
         if needed && Program::new(program, package).find().is_none() {
             let found = format!("the program `{program}` is missing: backups fail on this node");
             findings.push(Finding::failed(found, format!("`apt install {package}`")));

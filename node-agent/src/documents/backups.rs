@@ -76,8 +76,9 @@ fn rewrite<T: PartialEq + serde::Serialize>(
         table.set_implicit(true);
         Item::Table(table)
     });
-    let entries =
-        entries.as_table_like_mut().ok_or_else(|| unreadable(format!("`{section}` is no table")))?;
+    let entries = entries
+        .as_table_like_mut()
+        .ok_or_else(|| unreadable(format!("`{section}` is no table")))?;
     for name in old.keys().filter(|name| !new.contains_key(*name)) {
         entries.remove(name.as_str());
     }

@@ -44,8 +44,8 @@ use async_trait::async_trait;
 use cluster::{FileChange, FileRefused, FileWriter};
 use proto::Revision;
 
-pub(crate) use commit::{apply, apply_to_stopped};
 pub use commit::{Done, Wanted, need_leader};
+pub(crate) use commit::{apply, apply_to_stopped};
 pub use entry::Entry;
 pub use handles::Documents;
 pub use refusal::Refusal;

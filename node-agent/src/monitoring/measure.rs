@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use cluster::Consistency;
 use ha_manager::{Explainer, Observations, Verdict};
-use proto::v1::monitoring_client::MonitoringClient;
 use proto::v1::BackupJobMeasurement;
+use proto::v1::monitoring_client::MonitoringClient;
 use proto::v1::{CertificateExpiry, MeasureRequest, Measurements, NodeMeasurement, VmMeasurement};
 use proto::{Name, NodeId, ValidatedVmSpec, keys};
 use tonic::metadata::MetadataValue;

@@ -9,6 +9,7 @@ use futures::Stream;
 use proto::Generation;
 use proto::v1::SetHandoverRequest;
 use proto::v1::vm_process_server::VmProcess;
+use proto::v1::{BeginBackupRequest, BeginBackupResponse};
 use proto::v1::{
     BindDeadlineRequest, ConsoleInput, ConsoleOutput, DeviceList, DiskMoveStatus, GrowDiskRequest,
     Heartbeat, LimitRequest, MigrateOutEvent, MigrateOutRequest, MigrationIdentityResponse,
@@ -17,7 +18,6 @@ use proto::v1::{
     SetMemoryResponse, UnplugRequest, VcpuSample, VmProcessEmpty, VmProcessStatus,
     VmProcessStatusRequest, WrittenPages,
 };
-use proto::v1::{BeginBackupRequest, BeginBackupResponse};
 use proto::v1::{ChangeDiscRequest, GuestCommand, PollCommandRequest, StartCommandRequest};
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming};

@@ -13,7 +13,7 @@ pub use ids::{Generation, InvalidName, Name, NodeId, Revision, VmId};
 pub use image_ref::{InvalidImage, parse_image};
 pub use mac::{format_mac, parse_mac};
 pub use probe::{InvalidLifeSign, LifeSign};
+pub use schedule::{InvalidSchedule, Schedule};
 pub use size::{ByteSize, InvalidSize, VM_OVERHEAD_BYTES, vm_needs_bytes};
 pub use time_span::{InvalidTimeSpan, TimeSpan};
 pub use vlan::{InvalidVlanRange, VLAN_IDS, VlanRange};
-pub use schedule::{InvalidSchedule, Schedule};

@@ -10,7 +10,17 @@ type Layers = &'static [&'static [&'static str]];
 
 const AGENT: Layers = &[
     &["agent", "api"],
-    &["vms", "documents", "images", "volumes", "maintenance", "check", "upgrade", "users", "backups"],
+    &[
+        "vms",
+        "documents",
+        "images",
+        "volumes",
+        "maintenance",
+        "check",
+        "upgrade",
+        "users",
+        "backups",
+    ],
     &["reconcile", "ha", "lease", "health", "monitoring", "notify", "node"],
     &["migration", "supervisor", "peers", "https", "realms", "access", "audit", "task", "store"],
     &["storage", "network", "power", "host", "config", "failure"],

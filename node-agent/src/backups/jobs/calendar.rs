@@ -42,7 +42,8 @@ impl Calendar {
     /// that they repeat comes once.
     pub(super) fn next(&self, after_unix_ms: u64) -> Option<u64> {
         if let Some(interval) = self.schedule.interval() {
-            return (after_unix_ms.checked_div(interval.as_ms())? + 1).checked_mul(interval.as_ms());
+            return (after_unix_ms.checked_div(interval.as_ms())? + 1)
+                .checked_mul(interval.as_ms());
         }
         let after = Timestamp::from_millisecond(i64::try_from(after_unix_ms).ok()?).ok()?;
         let mut date = self.zone.to_datetime(after).date();

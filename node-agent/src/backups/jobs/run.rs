@@ -104,7 +104,9 @@ impl Run {
             run = self.end_step(&run.step, outcome).await?;
         }
         let mut all: Vec<String> = Vec::new();
-        all.extend(selected(&self.jobs.backups.store, &self.job).await?.iter().map(Name::to_string));
+        all.extend(
+            selected(&self.jobs.backups.store, &self.job).await?.iter().map(Name::to_string),
+        );
         if self.action == Action::Backup {
             all.extend(self.job.configuration.then(|| CONFIGURATION.to_owned()));
             all.extend((!self.job.keep.is_everything()).then(|| RETENTION.to_owned()));
@@ -155,7 +157,11 @@ impl Run {
         }
     }
 
-    async fn end_step(&self, step: &str, outcome: Result<(), Failure>) -> Result<JobRun, TaskError> {
+    async fn end_step(
+        &self,
+        step: &str,
+        outcome: Result<(), Failure>,
+    ) -> Result<JobRun, TaskError> {
         let error = outcome.err().map(|failure| format!("{}: {failure}", label(step)));
         self.task.log(error.clone().unwrap_or_else(|| format!("{}: done", label(step))));
         let end = |run: &mut JobRun| match (std::mem::replace(&mut run.step_ended, true), &error) {

@@ -88,7 +88,8 @@ pub(crate) async fn start(
     let (backups, vm) = (&handles.backups, parse_name(&request.vm)?);
     let repo = Repo::open(backups, &parse_name(&request.repo)?).await?;
     let repo = repo.limited(request.bandwidth_bytes_s);
-    let name = if request.new_name.is_empty() { vm.clone() } else { parse_name(&request.new_name)? };
+    let name =
+        if request.new_name.is_empty() { vm.clone() } else { parse_name(&request.new_name)? };
     let mut networks = BTreeMap::new();
     for (from, to) in &request.networks {
         networks.insert(from.clone(), parse_name(to)?);

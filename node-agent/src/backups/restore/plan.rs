@@ -92,7 +92,8 @@ pub(super) fn plan(
         _ => None,
     };
     let mut planner = Planner { contents, wish, around, plan: Plan::default() };
-    let only = (!wish.disk.is_empty()).then(|| find_disk(&contents.spec, &wish.disk)).transpose()?;
+    let only =
+        (!wish.disk.is_empty()).then(|| find_disk(&contents.spec, &wish.disk)).transpose()?;
     let (text, before, spec) = match (&present, only) {
         (Some((text, present)), Some(index)) => (*text, present, planner.one_disk(present, index)?),
         _ => {
@@ -229,7 +230,8 @@ impl Planner<'_> {
         let is_alike = |disk: &DiskSpec| parts(split(&disk.image).1) == parts(name);
         let only = |found: Vec<usize>| found.first().copied().filter(|_| found.len() == 1);
         let among = |disks: &[DiskSpec], in_pool: bool| {
-            let fits = |disk: &DiskSpec| is_alike(disk) && (!in_pool || split(&disk.image).0 == pool);
+            let fits =
+                |disk: &DiskSpec| is_alike(disk) && (!in_pool || split(&disk.image).0 == pool);
             only((0..disks.len()).filter(|at| fits(&disks[*at])).collect())
         };
         let same = present.disks.iter().position(|disk| disk.image == saved[index].image);
@@ -314,7 +316,8 @@ impl Planner<'_> {
             notes.push(format!("VM {gone} does not exist, so it is removed from `ha.after`"));
         }
         let is_local = |kind: PoolKind| !kind.capabilities().shared;
-        if spec.ha.enabled && image_uses(spec).any(|it| self.kind_of(&it.image).is_some_and(is_local))
+        if spec.ha.enabled
+            && image_uses(spec).any(|it| self.kind_of(&it.image).is_some_and(is_local))
         {
             notes.push("HA is disabled, because the VM uses a local pool".to_owned());
             spec.ha.enabled = false;

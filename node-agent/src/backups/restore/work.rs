@@ -99,7 +99,8 @@ impl<'a> Work<'a> {
                     found => return Ok(found.map(|_| Found::Image)?),
                 }
                 let uses = BTreeSet::from([(image.to_owned(), false), (image.to_owned(), true)]);
-                let users = Handle::current().block_on(store.image_users(&uses, Consistency::Stale));
+                let users =
+                    Handle::current().block_on(store.image_users(&uses, Consistency::Stale));
                 Ok(if users?.is_empty() { Found::Nothing } else { Found::Reference })
             };
             let records: Vec<_> = pools.records().cloned().collect();
@@ -223,7 +224,8 @@ impl<'a> Work<'a> {
             Target::Present(then, revision) => {
                 let now = backups.store.placement(vm).await?.map(|it| it.value);
                 if now.is_none_or(|it| (it.vm_id, it.generation) != (then.vm_id, then.generation)) {
-                    let cause = format!("VM `{vm}` was started, moved or deleted during the restore");
+                    let cause =
+                        format!("VM `{vm}` was started, moved or deleted during the restore");
                     return Err(Failure::new(Reason::Conflict, cause).with_remedy("try again"));
                 }
                 if self.plan.is_bound && then.owner != backups.node_id {
