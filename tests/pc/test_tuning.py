@@ -51,7 +51,12 @@ def test_topology(guest):
     assert topology(guest) == [["0", "0", "1", "1"], ["0-1", "0-1", "2-3", "2-3"]]
     sockets = guest.sh("dmidecode -t processor")
     assert sockets.count("Core Count: 1") == sockets.count("Thread Count: 2") == 2
-    guest.assert_no_driver_errors()
+    # On Zen 1, the lab's emulated CPU, Linux ignores CPUID and assumes one L3 cache for each 8 APIC IDs.
+    family, model = map(int, re.findall(r"\d+", guest.sh("grep -m2 -E '^(cpu family|model\\s*:)' /proc/cpuinfo")))
+    is_zen1 = family == 0x17 and model <= 0x1F
+    complaints = guest.run("dmesg | grep 'not on the same node'")[1].splitlines()
+    assert all(is_zen1 and "llc-sibling" in line for line in complaints), complaints
+    guest.assert_no_driver_errors(but="topology_sane")
 
 
 def test_numa(guest):

@@ -260,9 +260,9 @@ class Linux(Vm):
         error = offsets[last] - offsets[first]
         assert abs(error) < 0.03 * (last - first), f"{last - first:.2f} s in the guest were {error:+.2f} s more here"
 
-    def assert_no_driver_errors(self):
+    def assert_no_driver_errors(self, but="dev sr0"):
         """Drivers recover from many faults of a device, and only log them."""
         pattern = ("exception Emask|failed command|qc timeout|I/O error|Unit Hang|NETDEV WATCHDOG|nobody cared|"
                    "timeout, completion polled|HC died|xhci_hcd.*(ERROR|WARN)|ACPI (BIOS )?Error|BUG:|WARNING:.*CPU")
         # A read from an empty CD-ROM drive is an I/O error.
-        assert self.run(f"dmesg | grep -E '{pattern}' | grep -v 'dev sr0' | head -n 20")[1] == ""
+        assert self.run(f"dmesg | grep -E '{pattern}' | grep -vE 'dev sr0|{but}' | head -n 20")[1] == ""
