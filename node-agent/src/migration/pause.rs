@@ -16,6 +16,8 @@ const STATUS_CALLS: u32 = 10;
 const STATUS_CALLS_HANDOVER: u32 = 7;
 /// How far the last migration's overhead may be from the probes and still be believed.
 const TRUSTED_FACTOR: u32 = 3;
+/// What the VM process's own estimate already allows for saving, restoring and resuming.
+const COUNTED_BY_PROCESS: Duration = Duration::from_millis(2);
 
 /// One step of the pause, as the task's result has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -44,7 +46,7 @@ pub(super) async fn overhead(
         Some(commit_takes) => commit_takes + calls[1] * STATUS_CALLS,
         None => calls[1] * STATUS_CALLS_HANDOVER,
     };
-    expected(probed, last)
+    expected(probed, last).saturating_sub(COUNTED_BY_PROCESS)
 }
 
 fn expected(probed: Duration, last: Duration) -> Duration {
