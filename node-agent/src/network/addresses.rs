@@ -21,7 +21,7 @@ pub(super) fn addresses_of(name: &str) -> Vec<IpAddr> {
     all.filter(is_routable).collect()
 }
 
-fn is_routable(address: &IpAddr) -> bool {
+pub(super) fn is_routable(address: &IpAddr) -> bool {
     let is_link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.is_unicast_link_local(),

@@ -22,8 +22,9 @@ pub(super) fn overlay_table(view: &View) -> Option<String> {
     Some(format!("table {OVERLAY} {{\n{input}{output}}}\n"))
 }
 
-/// `underlay` is this node's end of unencrypted tunnels.
-pub(super) fn gateway_table(view: &View, underlay: IpAddr) -> Option<String> {
+/// `underlay` is this node's end of unencrypted tunnels. `closed` has the IP versions and interface
+/// indexes to which the node routes only for its overlays.
+pub(super) fn gateway_table(view: &View, underlay: IpAddr, closed: &[(&str, u32)]) -> Option<String> {
     let bridges = set(view.overlays.iter().map(|overlay| quoted(&overlay.bridge)))?;
     let (mut untracked_in, mut untracked_out) = (Vec::new(), Vec::new());
     let mut input = vec![format!("iifname {bridges} goto from_guests")];
@@ -48,6 +49,7 @@ pub(super) fn gateway_table(view: &View, underlay: IpAddr) -> Option<String> {
         named_chain("untracked_in", "filter hook prerouting priority -300", untracked_in),
         named_chain("untracked_out", "filter hook output priority -300", untracked_out),
         block("chain from_guests", from_guests(view)),
+        block("chain not_of_overlays", not_of_overlays(closed)),
         chain("input", "filter", "-10", input),
         chain("output", "filter", "-10", output),
         chain("forward", "filter", "-10", forward(view, &bridges)),
@@ -84,10 +86,20 @@ fn from_guests(view: &View) -> Vec<String> {
     rules
 }
 
+/// Keeps the node from routing between its other networks. Relayed port forwards pass, and so do the
+/// frames within a bridge, which `br_netfilter` shows with the same interface at both ends.
+fn not_of_overlays(closed: &[(&str, u32)]) -> Vec<String> {
+    let mut rules = vec!["ct status dnat accept".to_owned()];
+    for (version, index) in closed {
+        rules.push(format!("meta nfproto {version} meta oif {index} meta iif != {index} drop"));
+    }
+    rules
+}
+
 fn forward(view: &View, bridges: &str) -> Vec<String> {
     let pairs = view.overlays.iter().map(|it| format!("\"{0}\" . \"{0}\"", it.bridge));
     let mut rules = vec![
-        format!("iifname != {bridges} oifname != {bridges} accept"),
+        format!("iifname != {bridges} oifname != {bridges} goto not_of_overlays"),
         // With br_netfilter, frames within a bridge come here too.
         format!("iifname . oifname {} accept", set(pairs).unwrap_or_default()),
         "ct state established,related accept".to_owned(),
@@ -229,14 +241,22 @@ mod tests {
     use super::*;
 
     fn table(view: &View) -> String {
-        gateway_table(view, "192.0.2.1".parse().unwrap()).unwrap()
+        gateway_table(view, "192.0.2.1".parse().unwrap(), &[]).unwrap()
     }
 
     #[test]
     fn there_are_no_tables_without_an_overlay() {
         let view = View { overlays: Vec::new(), ..example() };
         assert_eq!(overlay_table(&view), None);
-        assert_eq!(gateway_table(&view, "192.0.2.1".parse().unwrap()), None);
+        assert_eq!(gateway_table(&view, "192.0.2.1".parse().unwrap(), &[]), None);
+    }
+
+    #[test]
+    fn the_node_does_not_route_between_its_other_networks() {
+        let text = gateway_table(&example(), "192.0.2.1".parse().unwrap(), &[("ipv4", 2)]).unwrap();
+        let rule = "meta nfproto ipv4 meta oif 2 meta iif != 2 drop";
+        assert!(text.contains(rule) && text.contains("goto not_of_overlays"), "{text}");
+        assert!(!table(&example()).contains("meta oif"));
     }
 
     #[test]

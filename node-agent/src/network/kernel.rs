@@ -111,7 +111,16 @@ impl Kernel {
         links.remove_others(view).await.map_err(|error| error.to_string())?;
         let underlay = *self.underlay.insert(links.underlay(view));
         self.tables.set(gateway::OVERLAY, gateway::overlay_table(view))?;
-        self.tables.set(gateway::GATEWAY, gateway::gateway_table(view, underlay))?;
+        let mut closed = Vec::new();
+        for (version, is_ipv6) in [("ipv4", false), ("ipv6", true)] {
+            let mut gateways = view.overlays.iter().filter(|it| is_routed(it)).flat_map(Overlay::gateways);
+            let is_needed = gateways.any(|(address, _)| address.is_ipv6() == is_ipv6);
+            let claim = self.marker.with_extension(version);
+            if sysctl::claim_forwarding(&claim, is_ipv6, is_needed).map_err(|it| it.to_string())? {
+                closed.extend(links.exits(view).into_iter().map(|index| (version, index)));
+            }
+        }
+        self.tables.set(gateway::GATEWAY, gateway::gateway_table(view, underlay, &closed))?;
         self.has_links = !view.overlays.is_empty();
         let mut problems = Vec::new();
         for overlay in &view.overlays {
@@ -128,8 +137,12 @@ fn problem(overlay: &Overlay, message: String) -> Problem {
     Problem { part: Part::Overlay(overlay.name.clone()), message }
 }
 
+fn is_routed(overlay: &Overlay) -> bool {
+    overlay.nat || !overlay.forwards.is_empty()
+}
+
 fn enable_forwarding(overlay: &Overlay) -> Result<(), NetworkError> {
-    if !overlay.nat && overlay.forwards.is_empty() {
+    if !is_routed(overlay) {
         return Ok(());
     }
     if overlay.gateway4.is_some() {

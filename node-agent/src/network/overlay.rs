@@ -17,6 +17,7 @@ use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::{LinkBridge, LinkUnspec, LinkVxlan};
 
 use super::NetworkError;
+use super::addresses::is_routable;
 use super::bridge::{Netlink, index_of, interface, number};
 use super::sysctl;
 use super::taps::{alias_of, interfaces};
@@ -65,6 +66,16 @@ impl Links {
     fn interface_with(&self, address: IpAddr) -> Option<String> {
         let found = self.addresses.iter().find(|it| address_in(it) == Some(address))?;
         nix::net::if_::if_indextoname(found.header.index).ok()?.into_string().ok()
+    }
+
+    /// The indexes of the interfaces by which the node reaches its own networks.
+    pub(super) fn exits(&self, view: &View) -> BTreeSet<u32> {
+        let routable = self.addresses.iter().filter(|it| address_in(it).as_ref().is_some_and(is_routable));
+        let mut exits: BTreeSet<u32> = routable.map(|it| it.header.index).collect();
+        for index in view.overlays.iter().filter_map(|overlay| index_of(&overlay.bridge).ok()) {
+            exits.remove(&index);
+        }
+        exits
     }
 
     /// This node's end of unencrypted tunnels: its advertised address if an interface has that,

@@ -42,7 +42,24 @@ pub(super) fn configure_gateway(bridge: &str, has_ipv6: bool) -> Result<(), Netw
     settings.into_iter().try_for_each(|(name, value)| set(&format!("ipv6/conf/{bridge}/{name}"), value))
 }
 
-/// Forwarding is never turned off again: other programs may have come to rely on it.
+/// Whether IP forwarding is on only for overlays, or is about to be. The file `claim` remembers that.
+/// Such forwarding is turned off again when it is no longer needed.
+pub(super) fn claim_forwarding(
+    claim: &Path,
+    is_ipv6: bool,
+    is_needed: bool,
+) -> Result<bool, NetworkError> {
+    let setting = if is_ipv6 { "ipv6/conf/all/forwarding" } else { "ipv4/ip_forward" };
+    let name = claim.display().to_string();
+    if is_needed && get(setting).as_deref() == Some("0") {
+        std::fs::write(claim, "").map_err(NetworkError::io("writing", &name))?;
+    } else if !is_needed && claim.exists() {
+        set(setting, "0")?;
+        std::fs::remove_file(claim).map_err(NetworkError::io("removing", &name))?;
+    }
+    Ok(claim.exists())
+}
+
 pub(super) fn forward_ipv4(bridge: &str) -> Result<(), NetworkError> {
     set("ipv4/ip_forward", "1")?;
     set(&format!("ipv4/conf/{bridge}/forwarding"), "1")
