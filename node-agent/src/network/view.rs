@@ -43,8 +43,7 @@ pub(crate) struct Overlay {
 impl Overlay {
     /// The same on every node, so that a migrated guest's neighbor cache stays valid.
     pub(crate) fn gateway_mac(&self) -> [u8; 6] {
-        let [_, high, middle, low] = self.vni.to_be_bytes();
-        [0x02, 0x68, 0x66, high, middle, low]
+        proto::documents::Overlay::gateway_mac_of(self.vni)
     }
 
     /// The gateway's addresses in the subnets, with the prefix lengths.

@@ -26,6 +26,7 @@ pub(crate) async fn follow(node: Arc<Node>) {
     // In the background: a hung disk or a lost quorum must not hold up the tunnel.
     let mut publishing: Option<JoinHandle<Publisher>> = None;
     let mut announcing: Option<JoinHandle<()>> = None;
+    let mut for_overlays = false;
     loop {
         let Ok(pools) = node.store.open_pools(Consistency::Stale).await else {
             changes.wait(Some(POLL_EVERY)).await;
@@ -34,15 +35,15 @@ pub(crate) async fn follow(node: Arc<Node>) {
         let pools: Vec<Context> =
             pools.blocks().filter(|pool| pool.spec.kind == PoolKind::Replicated).collect();
         let networks = node.store.entries::<NetworksDocument>(keys::NETWORKS_DOCUMENT, Consistency::Stale);
-        let Ok(networks) = networks.await else {
-            changes.wait(Some(POLL_EVERY)).await;
-            continue;
-        };
-        let for_overlays = networks.value.networks.values().any(|network| network.encrypt);
+        // Replication must not depend on whether the networks can be read.
+        let networks = networks.await.ok();
+        if let Some(networks) = &networks {
+            for_overlays = networks.value.networks.values().any(|network| network.encrypt);
+        }
         if pools.is_empty() && !for_overlays {
             // A document that this release cannot read also lists no pool.
             let disks = node.cluster().range(keys::VOLUMES, "", 1, Consistency::Stale).await;
-            if disks.is_ok_and(|disks| disks.kvs.is_empty()) && networks.skipped.is_empty() {
+            if disks.is_ok_and(|disks| disks.kvs.is_empty()) && networks.is_some_and(|it| it.skipped.is_empty()) {
                 tunnel.remove().await;
             }
             changes.wait(None).await;

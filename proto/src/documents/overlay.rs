@@ -117,7 +117,13 @@ impl Overlay {
     /// The gateway's MAC address on every node.
     #[must_use]
     pub fn gateway_mac(&self) -> [u8; 6] {
-        let [_, high, middle, low] = self.vni.to_be_bytes();
+        Self::gateway_mac_of(self.vni)
+    }
+
+    /// The gateway's MAC address in the overlay with this VNI.
+    #[must_use]
+    pub fn gateway_mac_of(vni: u32) -> [u8; 6] {
+        let [_, high, middle, low] = vni.to_be_bytes();
         [0x02, 0x68, 0x66, high, middle, low]
     }
 

@@ -103,13 +103,16 @@ impl Reader {
             self.vm_changes = Some(changes);
             return Ok(nics);
         }
+        let known = Arc::clone(&self.vms);
         let read = node.store.with_specs(Consistency::Stale, |specs| {
+            // The watch may lag behind the store, and a new tap must get the rules of its VM's tags.
+            let lags = nics.iter().any(|nic| specs.get(&nic.vm).and_then(vm_in).as_ref() != known.get(&nic.vm));
             nics.sort_by(|left, right| left.vm.cmp(&right.vm));
             for of_vm in nics.chunk_by_mut(|left, right| left.vm == right.vm) {
                 let spec = of_vm.first().and_then(|nic| specs.get(&nic.vm));
                 complete(of_vm, spec.map_or(&[][..], |spec| spec.get().nics.as_slice()));
             }
-            is_outdated.then(|| vms_of(specs))
+            (is_outdated || lags).then(|| vms_of(specs))
         });
         let vms = read.await.map_err(|error| error.to_string())?;
         if let Some(vms) = vms.filter(|vms| *vms != *self.vms) {
@@ -140,17 +143,16 @@ async fn replicating(node: &Node) -> Result<Vec<IpAddr>, String> {
 }
 
 fn vms_of(specs: &BTreeMap<Name, ValidatedVmSpec>) -> BTreeMap<Name, Vm> {
-    let mut vms = BTreeMap::new();
-    for (name, spec) in specs {
-        let mut vm = Vm { tags: spec.get().tags.clone(), addresses: Vec::new() };
-        for nic in &spec.get().nics {
-            vm.addresses.extend(nic.addresses().map(|address| (nic.network.clone(), address)));
-        }
-        if vm != Vm::default() {
-            vms.insert(name.clone(), vm);
-        }
+    specs.iter().filter_map(|(name, spec)| vm_in(spec).map(|vm| (name.clone(), vm))).collect()
+}
+
+/// `None` for a VM with neither a tag nor an address.
+fn vm_in(spec: &ValidatedVmSpec) -> Option<Vm> {
+    let mut vm = Vm { tags: spec.get().tags.clone(), addresses: Vec::new() };
+    for nic in &spec.get().nics {
+        vm.addresses.extend(nic.addresses().map(|address| (nic.network.clone(), address)));
     }
-    vms
+    (vm != Vm::default()).then_some(vm)
 }
 
 /// Gives the taps of one VM, which are in the order of their creation, what its document says. A tap
