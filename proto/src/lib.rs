@@ -42,12 +42,12 @@ pub use formats::config_backup as backup;
 pub use level::Level;
 pub use mounts::{NfsMount, TREE_TYPE, nfs_mounts, tree_mounts};
 pub use rpc::{Reason, methods, v1};
+pub use values::MIGRATION_PORTS;
 pub use values::{AddressRange, FirewallPeer, InvalidMatch, PortRange};
 pub use values::{
     ByteSize, Generation, InvalidImage, InvalidLifeSign, InvalidName, InvalidSize, InvalidTimeSpan,
     InvalidVlanRange, LifeSign, Name, NodeId, Revision, TimeSpan, VLAN_IDS, VM_OVERHEAD_BYTES,
     VlanRange, VmId, format_mac, parse_image, vm_needs_bytes,
 };
-pub use values::MIGRATION_PORTS;
 pub use values::{InvalidSchedule, Schedule};
 pub use values::{InvalidSubnet, Subnet};

@@ -432,7 +432,9 @@ impl Agent {
             self.background(crate::vms::journal::remove_interrupted(node.store.clone()));
             let jobs = crate::backups::jobs::BackupJobs::of(&node);
             self.background(crate::backups::jobs::schedule(jobs));
-            self.background(crate::documents::firewall::trial::roll_back_expired(node.store.clone()));
+            self.background(crate::documents::firewall::trial::roll_back_expired(
+                node.store.clone(),
+            ));
             let backups = crate::backups::Backups::of(&node);
             self.background(crate::backups::repo::remove_own_locks(backups));
             let restores = crate::backups::restore::Restores::of(&node);

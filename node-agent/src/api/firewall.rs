@@ -94,7 +94,9 @@ impl Firewall for Api {
         request: Request<v1::ConfirmFirewallRequest>,
     ) -> Result<Response<v1::FirewallChange>, Status> {
         let (firewalls, caller, request) = parts(self, request)?;
-        Ok(Response::new(change::end_trial(&firewalls, &caller, Verdict::Confirm, request.revision).await?))
+        Ok(Response::new(
+            change::end_trial(&firewalls, &caller, Verdict::Confirm, request.revision).await?,
+        ))
     }
 
     async fn rollback(
@@ -102,7 +104,9 @@ impl Firewall for Api {
         request: Request<v1::ConfirmFirewallRequest>,
     ) -> Result<Response<v1::FirewallChange>, Status> {
         let (firewalls, caller, request) = parts(self, request)?;
-        Ok(Response::new(change::end_trial(&firewalls, &caller, Verdict::Rollback, request.revision).await?))
+        Ok(Response::new(
+            change::end_trial(&firewalls, &caller, Verdict::Rollback, request.revision).await?,
+        ))
     }
 
     async fn report(

@@ -207,7 +207,8 @@ async fn try_commit(
         if let Err(refusals) = confined::check_plan(documents, caller, &present, &plan).await {
             return Ok(Err(refusals));
         }
-        let refusals = super::firewall::follow(&documents.store, &present, changes, &mut plan).await?;
+        let refusals =
+            super::firewall::follow(&documents.store, &present, changes, &mut plan).await?;
         if !refusals.is_empty() {
             return Ok(Err(refusals));
         }
@@ -360,7 +361,8 @@ async fn look(
         let (old, new) = (present.networks(), present.after_networks(changes));
         let checked = super::uplinks::check_changes(documents.store.cluster(), &old, &new).await;
         refusals.extend(checked.err().map(|it| Rejection::of(keys::NETWORKS_DOCUMENT, it)));
-        let checked = overlays::underlay::check_changes(documents.store.cluster(), &old, &new).await;
+        let checked =
+            overlays::underlay::check_changes(documents.store.cluster(), &old, &new).await;
         refusals.extend(checked.err().map(|it| Rejection::of(keys::NETWORKS_DOCUMENT, it)));
     }
     for pool in &plan.retired_pools {

@@ -127,7 +127,9 @@ pub(super) async fn check_changes(
             continue;
         }
         let Some(DocumentPath::Vm(name)) = DocumentPath::of(path) else {
-            return Err(refuse(denied("a grant allows only changes to vms/NAME.toml and firewall/vms/NAME.toml")));
+            return Err(refuse(denied(
+                "a grant allows only changes to vms/NAME.toml and firewall/vms/NAME.toml",
+            )));
         };
         let before = present.spec(&name);
         let exists = present.files.contains_key(path) || present.placements.contains_key(&name);

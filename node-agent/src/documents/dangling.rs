@@ -45,7 +45,9 @@ pub(super) async fn remove(
         let Some(file) = store.text(&path, Consistency::Stale).await? else { continue };
         let edited = match path.as_str() {
             keys::RULES_DOCUMENT => in_rules(&file.value, &deleted),
-            keys::NETWORKS_DOCUMENT => super::overlays::forwards::without_vms(&file.value, &deleted),
+            keys::NETWORKS_DOCUMENT => {
+                super::overlays::forwards::without_vms(&file.value, &deleted)
+            }
             _ => in_start_order(&file.value, &deleted),
         };
         let Some(text) = edited else { continue };

@@ -328,9 +328,10 @@ fn follow(
         (DocumentPath::Backups, Some(AnyDocument::Backups(new))) => super::backups::check(&new),
         (DocumentPath::Backups, _) => Ok(()),
         // See `firewall::follow`.
-        (DocumentPath::Firewall | DocumentPath::NodeFirewall(_) | DocumentPath::VmFirewall(_), _) => {
-            Ok(())
-        }
+        (
+            DocumentPath::Firewall | DocumentPath::NodeFirewall(_) | DocumentPath::VmFirewall(_),
+            _,
+        ) => Ok(()),
         (DocumentPath::Rules, _) => rules::rules(present, after),
         (DocumentPath::Node(_), Some(AnyDocument::Node(said))) => fencing(after, path, &said),
         (

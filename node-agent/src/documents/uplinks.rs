@@ -137,7 +137,8 @@ async fn ask(cluster: &Cluster, member: &Member, interface: &str) -> Option<HasI
         return describe_own(cluster, interface.to_owned()).await.ok();
     }
     let mut peer = PeerClient::new(cluster.peer_channel(member.node_id).ok()?);
-    let asked = peer.has_interface(HasInterfaceRequest { name: interface.to_owned(), underlay: false });
+    let asked =
+        peer.has_interface(HasInterfaceRequest { name: interface.to_owned(), underlay: false });
     Some(tokio::time::timeout(ANSWER_LIMIT, asked).await.ok()?.ok()?.into_inner())
 }
 

@@ -101,8 +101,9 @@ pub(crate) async fn remove_rule(
     let remove = |policy: &mut FirewallPolicy| -> Result<u32, Failure> {
         if !(1..=policy.rules.len()).contains(&position) {
             let cause = format!("`{scope}` has no firewall rule {position}");
-            return Err(Failure::new(Reason::NotFound, cause)
-                .with_remedy("see `clusterctl firewall show`"));
+            return Err(
+                Failure::new(Reason::NotFound, cause).with_remedy("see `clusterctl firewall show`")
+            );
         }
         policy.rules.remove(position - 1);
         Ok(0)

@@ -84,7 +84,8 @@ async fn nics_of(firewalls: &Firewalls, vm: &Name) -> Result<(NodeId, Vec<LocalN
 
 fn overlay_of(view: &View, address: IpAddr) -> Option<&Overlay> {
     view.overlays.iter().find(|overlay| {
-        let mut subnets = overlay.gateways().filter_map(|(at, bits)| AddressRange::subnet(at, bits));
+        let mut subnets =
+            overlay.gateways().filter_map(|(at, bits)| AddressRange::subnet(at, bits));
         subnets.any(|subnet| subnet.contains(address))
     })
 }

@@ -24,7 +24,11 @@ pub(super) fn overlay_table(view: &View) -> Option<String> {
 
 /// `underlay` is this node's end of unencrypted tunnels. `closed` has the IP versions and interface
 /// indexes to which the node routes only for its overlays.
-pub(super) fn gateway_table(view: &View, underlay: IpAddr, closed: &[(&str, u32)]) -> Option<String> {
+pub(super) fn gateway_table(
+    view: &View,
+    underlay: IpAddr,
+    closed: &[(&str, u32)],
+) -> Option<String> {
     let bridges = set(view.overlays.iter().map(|overlay| quoted(&overlay.bridge)))?;
     let (mut untracked_in, mut untracked_out) = (Vec::new(), Vec::new());
     let mut input = vec![format!("iifname {bridges} goto from_guests")];
@@ -71,7 +75,8 @@ fn from_guests(view: &View) -> Vec<String> {
         "ct state established,related accept".to_owned(),
         "meta nfproto ipv4 udp dport 67 accept".to_owned(),
         "meta nfproto ipv6 udp dport 547 accept".to_owned(),
-        "icmpv6 type { nd-router-solicit, nd-neighbor-solicit, nd-neighbor-advert } accept".to_owned(),
+        "icmpv6 type { nd-router-solicit, nd-neighbor-solicit, nd-neighbor-advert } accept"
+            .to_owned(),
     ];
     for overlay in &view.overlays {
         let link_local = overlay.gateway6.map(|_| IpAddr::V6(GATEWAY_LINK_LOCAL));
@@ -124,7 +129,8 @@ fn masquerade(view: &View) -> Vec<String> {
     let mut rules = Vec::new();
     // The reply of the node to which a connection is relayed must come back through this one.
     for forwarded in forwarded(view) {
-        let relayed = |members: String| format!("{members} {forwarded} masquerade to :{RELAY_PORTS}");
+        let relayed =
+            |members: String| format!("{members} {forwarded} masquerade to :{RELAY_PORTS}");
         rules.extend(to_members(view).map(relayed));
     }
     for overlay in &view.overlays {
@@ -146,17 +152,21 @@ fn port_forwards(view: &View) -> String {
     if forwards(view).next().is_none() {
         return String::new();
     }
-    let mut rules = vec!["ip daddr 127.0.0.0/8 return".to_owned(), "ip6 daddr ::1 return".to_owned()];
+    let mut rules =
+        vec!["ip daddr 127.0.0.0/8 return".to_owned(), "ip6 daddr ::1 return".to_owned()];
     rules.push(format!("iifname \"{WIREGUARD}\" return"));
     // A forward of port 53 must not take the guests' DNS.
     let gateways = view.overlays.iter().flat_map(Overlay::gateways);
-    rules.extend(gateways.map(|(address, _)| format!("{} daddr {address} return", family(address))));
+    rules
+        .extend(gateways.map(|(address, _)| format!("{} daddr {address} return", family(address))));
     for Forward { is_udp, port, to: (address, to_port), replicating } in forwards(view) {
         let version = if address.is_ipv4() { "ipv4" } else { "ipv6" };
         let (ip, to) = (family(*address), std::net::SocketAddr::new(*address, *to_port));
         let protocol = protocol(*is_udp);
         if let Some(nodes) = set(replicating.iter().filter(|node| family(**node) == ip)) {
-            rules.push(format!("{ip} saddr {nodes} tcp dport {port} tcp sport != {RELAY_PORTS} return"));
+            rules.push(format!(
+                "{ip} saddr {nodes} tcp dport {port} tcp sport != {RELAY_PORTS} return"
+            ));
         }
         rules.push(format!("meta nfproto {version} {protocol} dport {port} dnat {ip} to {to}"));
     }
@@ -177,7 +187,10 @@ fn forwards(view: &View) -> impl Iterator<Item = &Forward> {
 fn forwarded(view: &View) -> impl Iterator<Item = String> {
     [false, true].into_iter().filter_map(move |is_udp| {
         let ports = set(forwards(view).filter(|it| it.is_udp == is_udp).map(|it| it.port))?;
-        Some(format!("ct status dnat meta l4proto {} ct original proto-dst {ports}", protocol(is_udp)))
+        Some(format!(
+            "ct status dnat meta l4proto {} ct original proto-dst {ports}",
+            protocol(is_udp)
+        ))
     })
 }
 
@@ -221,7 +234,12 @@ fn set<T: ToString>(elements: impl Iterator<Item = T>) -> Option<String> {
 }
 
 /// A base chain that is named after its hook.
-fn chain(hook: &str, kind: &str, priority: &str, rules: impl IntoIterator<Item = String>) -> String {
+fn chain(
+    hook: &str,
+    kind: &str,
+    priority: &str,
+    rules: impl IntoIterator<Item = String>,
+) -> String {
     named_chain(hook, &format!("{kind} hook {hook} priority {priority}"), rules)
 }
 

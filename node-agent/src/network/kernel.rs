@@ -88,7 +88,8 @@ impl Kernel {
 
     fn apply_firewall(&mut self, view: &Arc<View>, documents: &Arc<Documents>) -> Vec<Problem> {
         let current = self.generated.take();
-        let current = current.filter(|it| it.view == *view && Arc::ptr_eq(&it.documents, documents));
+        let current =
+            current.filter(|it| it.view == *view && Arc::ptr_eq(&it.documents, documents));
         let generated = current.unwrap_or_else(|| Generated {
             view: Arc::clone(view),
             documents: Arc::clone(documents),
@@ -113,7 +114,8 @@ impl Kernel {
         self.tables.set(gateway::OVERLAY, gateway::overlay_table(view))?;
         let mut closed = Vec::new();
         for (version, is_ipv6) in [("ipv4", false), ("ipv6", true)] {
-            let mut gateways = view.overlays.iter().filter(|it| is_routed(it)).flat_map(Overlay::gateways);
+            let mut gateways =
+                view.overlays.iter().filter(|it| is_routed(it)).flat_map(Overlay::gateways);
             let is_needed = gateways.any(|(address, _)| address.is_ipv6() == is_ipv6);
             let claim = self.marker.with_extension(version);
             if sysctl::claim_forwarding(&claim, is_ipv6, is_needed).map_err(|it| it.to_string())? {

@@ -15,16 +15,16 @@ pub(crate) mod firewall;
 mod gateway;
 mod handle;
 mod kernel;
+mod mtu;
 pub(crate) mod nft;
 mod overlay;
+mod problems;
 pub(crate) mod services;
 mod sysctl;
 pub(crate) mod taps;
-pub(crate) mod view;
-mod mtu;
-mod problems;
 #[cfg(test)]
 mod tests;
+pub(crate) mod view;
 mod vlan;
 
 pub(crate) use addresses::{describe_interface, describe_underlay};

@@ -70,7 +70,8 @@ impl Links {
 
     /// The indexes of the interfaces by which the node reaches its own networks.
     pub(super) fn exits(&self, view: &View) -> BTreeSet<u32> {
-        let routable = self.addresses.iter().filter(|it| address_in(it).as_ref().is_some_and(is_routable));
+        let routable =
+            self.addresses.iter().filter(|it| address_in(it).as_ref().is_some_and(is_routable));
         let mut exits: BTreeSet<u32> = routable.map(|it| it.header.index).collect();
         for index in view.overlays.iter().filter_map(|overlay| index_of(&overlay.bridge).ok()) {
             exits.remove(&index);
@@ -346,7 +347,10 @@ mod tests {
 
             ip("link set uplink mtu 1499");
             let error = apply(&view).await.unwrap_err().to_string();
-            assert!(error.contains("it is 1499, but the network's MTU of 1450 needs 1500"), "{error}");
+            assert!(
+                error.contains("it is 1499, but the network's MTU of 1450 needs 1500"),
+                "{error}"
+            );
 
             Links::read().await.unwrap().remove_others(&View::default()).await.unwrap();
             let exists = ["hfo7", "hfvx7", "hfo8"].map(|name| interface(name).exists());
@@ -358,7 +362,10 @@ mod tests {
     fn the_overhead_depends_on_the_family_and_the_encryption() {
         let (v4, v6) = ("192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap());
         let cases = [(v4, false), (v6, false), (v4, true), (v6, true)];
-        assert_eq!(cases.map(|(ip, encrypt)| 1500 - overhead(ip, encrypt)), [1450, 1430, 1370, 1350]);
+        assert_eq!(
+            cases.map(|(ip, encrypt)| 1500 - overhead(ip, encrypt)),
+            [1450, 1430, 1370, 1350]
+        );
     }
 
     #[test]

@@ -39,7 +39,9 @@ pub(super) fn configure_gateway(bridge: &str, has_ipv6: bool) -> Result<(), Netw
         ("addr_gen_mode", "1"),
         ("disable_ipv6", if has_ipv6 { "0" } else { "1" }),
     ];
-    settings.into_iter().try_for_each(|(name, value)| set(&format!("ipv6/conf/{bridge}/{name}"), value))
+    settings
+        .into_iter()
+        .try_for_each(|(name, value)| set(&format!("ipv6/conf/{bridge}/{name}"), value))
 }
 
 /// Whether IP forwarding is on only for overlays, or is about to be. The file `claim` remembers that.

@@ -19,7 +19,10 @@ const POLL_EVERY: Duration = Duration::from_secs(2);
 
 /// Runs for the agent's life. Without a replicated pool or an encrypted overlay it only waits for one.
 pub(crate) async fn follow(node: Arc<Node>) {
-    let mut changes = StoreChanges::of(node.cluster(), &[keys::STORAGE_DOCUMENT, keys::NETWORKS_DOCUMENT, link::PREFIX]);
+    let mut changes = StoreChanges::of(
+        node.cluster(),
+        &[keys::STORAGE_DOCUMENT, keys::NETWORKS_DOCUMENT, link::PREFIX],
+    );
     let mut volumes = StoreChanges::of(node.cluster(), &[keys::VOLUMES]);
     let new_tunnel = || Tunnel::new(node.config.data_dir.join("wireguard.key"));
     let mut tunnel = new_tunnel();
@@ -34,7 +37,8 @@ pub(crate) async fn follow(node: Arc<Node>) {
         };
         let pools: Vec<Context> =
             pools.blocks().filter(|pool| pool.spec.kind == PoolKind::Replicated).collect();
-        let networks = node.store.entries::<NetworksDocument>(keys::NETWORKS_DOCUMENT, Consistency::Stale);
+        let networks =
+            node.store.entries::<NetworksDocument>(keys::NETWORKS_DOCUMENT, Consistency::Stale);
         // Replication must not depend on whether the networks can be read.
         let networks = networks.await.ok();
         if let Some(networks) = &networks {
@@ -43,7 +47,9 @@ pub(crate) async fn follow(node: Arc<Node>) {
         if pools.is_empty() && !for_overlays {
             // A document that this release cannot read also lists no pool.
             let disks = node.cluster().range(keys::VOLUMES, "", 1, Consistency::Stale).await;
-            if disks.is_ok_and(|disks| disks.kvs.is_empty()) && networks.is_some_and(|it| it.skipped.is_empty()) {
+            if disks.is_ok_and(|disks| disks.kvs.is_empty())
+                && networks.is_some_and(|it| it.skipped.is_empty())
+            {
                 tunnel.remove().await;
             }
             changes.wait(None).await;

@@ -36,7 +36,8 @@ impl Trial {
             confirmed.set(path, text.as_deref().map(str::as_bytes));
         }
         let mut paths: Vec<String> = record.value.confirmed.keys().cloned().collect();
-        paths.retain(|path| path != keys::FIREWALL_DOCUMENT || confirmed.cluster != current.cluster);
+        paths
+            .retain(|path| path != keys::FIREWALL_DOCUMENT || confirmed.cluster != current.cluster);
         let timeout = Duration::from_millis(record.value.timeout_ms);
         Self { revision: record.revision, timeout, confirmed, paths }
     }
@@ -111,9 +112,11 @@ impl Store {
     pub(crate) async fn firewall_trial(
         &self,
     ) -> Result<Option<Versioned<FirewallTrial>>, RecordError> {
-        let read = self.record_if_readable::<FirewallTrial>(keys::FIREWALL_TRIAL, Consistency::Stale);
+        let read =
+            self.record_if_readable::<FirewallTrial>(keys::FIREWALL_TRIAL, Consistency::Stale);
         let record = read.await?;
-        Ok(record.map(|it| Versioned { value: it.value.unwrap_or_default(), revision: it.revision }))
+        Ok(record
+            .map(|it| Versioned { value: it.value.unwrap_or_default(), revision: it.revision }))
     }
 
     /// The time until the rollback, counted from when this agent first asked about the trial.

@@ -297,7 +297,8 @@ mod tests {
         ] {
             assert_eq!(text.parse::<FirewallPeer>().unwrap().to_string(), shown);
         }
-        for bad in ["", "web", "10.0.0.0/33", "10.0.0.9-10.0.0.1", "10.0.0.1-::1", "set:a;b", "tag:"]
+        for bad in
+            ["", "web", "10.0.0.0/33", "10.0.0.9-10.0.0.1", "10.0.0.1-::1", "set:a;b", "tag:"]
         {
             assert!(bad.parse::<FirewallPeer>().is_err(), "{bad}");
         }

@@ -38,6 +38,7 @@ const ADDED: &[(&str, u32)] = &[
     ("NetworkRecord.vlan", 1),
     ("NetworkRecord.mtu", 1),
     ("NetworkRecord.node_address", 1),
+    ("NetworkRecord.overlay", 1),
     ("LevelRecord.level", 1),
     ("Placement.vmid", 1),
     ("Placement.generation_id", 1),

@@ -264,7 +264,9 @@ impl<'a> Work<'a> {
                 let caller = caller.for_new_request();
                 let written = firewall::restore(&backups.documents, &caller, vm, text, networks);
                 let Err(failure) = written.await else { return };
-                format!("{vm} has no firewall rules of its own ({failure}); add them before it starts")
+                format!(
+                    "{vm} has no firewall rules of its own ({failure}); add them before it starts"
+                )
             }
             Target::Present(..) => {
                 if firewall::of_vm(&backups.store, vm).await.ok().flatten().as_ref() == Some(text) {

@@ -43,7 +43,9 @@ pub(super) async fn follow(
         }
         match DocumentPath::of(&change.path) {
             Some(
-                DocumentPath::Firewall | DocumentPath::NodeFirewall(_) | DocumentPath::VmFirewall(_),
+                DocumentPath::Firewall
+                | DocumentPath::NodeFirewall(_)
+                | DocumentPath::VmFirewall(_),
             ) => own.push(change),
             Some(DocumentPath::Vm(name)) if change.content.is_none() => deleted_vms.push(name),
             Some(DocumentPath::Networks) => changes_networks = true,
@@ -324,7 +326,8 @@ pub(super) async fn copy_node(
 pub(super) async fn remove_node(store: &Store, node: &str, author: &str) -> Result<(), Failure> {
     let Ok(node) = node.parse::<Name>() else { return Ok(()) };
     let path = keys::node_firewall(&node);
-    if !store.cluster().level().is_first_release() && revision_of(store, &path).await? != Revision(0)
+    if !store.cluster().level().is_first_release()
+        && revision_of(store, &path).await? != Revision(0)
     {
         store.cluster().txn(marked(Txn::new().by(author).delete(path))).await?;
     }

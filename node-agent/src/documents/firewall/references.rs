@@ -91,7 +91,8 @@ pub(super) fn check(
                     let mut place: Vec<String> =
                         scope.table().into_iter().map(str::to_owned).collect();
                     place.extend(["rules".to_owned(), index.to_string()]);
-                    let text = String::from_utf8_lossy(change.content.as_deref().unwrap_or_default());
+                    let text =
+                        String::from_utf8_lossy(change.content.as_deref().unwrap_or_default());
                     let fault = Fault::new(locate(&text, &place), &reason);
                     let refusal = Rejection::new(&path, Reason::FirewallReference, "");
                     refusals.push(Rejection { fault, ..refusal });
@@ -145,9 +146,11 @@ mod tests {
 
     #[test]
     fn unknown_names_and_removals_of_used_ones_are_refused() {
-        let cluster = (keys::FIREWALL_DOCUMENT, "sets.office.addresses = []\ngroups.web.rules = []");
+        let cluster =
+            (keys::FIREWALL_DOCUMENT, "sets.office.addresses = []\ngroups.web.rules = []");
         let web = "firewall/vms/web.toml";
-        let rules = "[[rules]]\ngroup = 'web'\n[[rules]]\naction = 'drop'\nsource = ['set:office']\n";
+        let rules =
+            "[[rules]]\ngroup = 'web'\n[[rules]]\naction = 'drop'\nsource = ['set:office']\n";
         assert!(refusals(&[cluster], web, rules).is_empty());
         for (from, to, cause) in [
             ("set:office", "set:ofice", "unknown address set `ofice`"),

@@ -86,9 +86,8 @@ pub(crate) async fn end(
 ) -> Result<Revision, Failure> {
     for _ in 0..TRIES {
         let state = store.shared_firewall(Consistency::Linearizable).await?;
-        let is_open = |trial: &&Trial| {
-            verdict == Verdict::Rollback || !store.trial_left(trial).is_zero()
-        };
+        let is_open =
+            |trial: &&Trial| verdict == Verdict::Rollback || !store.trial_left(trial).is_zero();
         let Some(trial) = state.trial.as_ref().filter(is_open) else {
             let cause = "no node firewall rules await confirmation";
             return Err(Failure::new(Reason::NothingToConfirm, cause).with_remedy(
@@ -173,10 +172,15 @@ pub(crate) async fn roll_back_expired(store: Store) {
             Ok(_) => tracing::warn!("node firewall rules were not confirmed, and are rolled back"),
             // Another node was faster, or the rules have changed again.
             Err(failure)
-                if matches!(failure.reason(), Reason::NothingToConfirm | Reason::RevisionMismatch) => {}
+                if matches!(
+                    failure.reason(),
+                    Reason::NothingToConfirm | Reason::RevisionMismatch
+                ) => {}
             Err(failure) => {
                 if reported.replace(trial.revision) != Some(trial.revision) {
-                    tracing::warn!("cannot restore the confirmed firewall documents yet: {failure}");
+                    tracing::warn!(
+                        "cannot restore the confirmed firewall documents yet: {failure}"
+                    );
                 }
             }
         }

@@ -113,10 +113,11 @@ pub(super) async fn with_default(
     used.extend(all.iter().flat_map(|underlay| underlay.subnets.iter().copied()));
     let starts = (77..=254_u8).map(|it| [10, it, 0, 0]).chain((20..=31).map(|it| [172, it, 0, 0]));
     let mut candidates = starts.filter_map(|start| Subnet::around(IpAddr::from(start), 16));
-    let subnet = candidates.find(|new| !used.iter().any(|it| it.overlaps(*new))).ok_or_else(|| {
-        Failure::new(Reason::NetworkNotFound, "no free subnet was found for network `default`")
-            .with_remedy("create it with `clusterctl network create default --subnet SUBNET`")
-    })?;
+    let subnet =
+        candidates.find(|new| !used.iter().any(|it| it.overlaps(*new))).ok_or_else(|| {
+            Failure::new(Reason::NetworkNotFound, "no free subnet was found for network `default`")
+                .with_remedy("create it with `clusterctl network create default --subnet SUBNET`")
+        })?;
     let mut table = Table::new();
     table.insert("kind", value("overlay"));
     table.insert("subnet", value(subnet.to_string()));

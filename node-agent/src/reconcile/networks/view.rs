@@ -50,7 +50,8 @@ impl Reader {
         let nics = if is_witness { Vec::new() } else { find_taps(node).await? };
         let nics = self.read_vms(node, nics).await?;
         let replicating = if self.has_forwards() { replicating(node).await? } else { Vec::new() };
-        let mut own_ports = vec![node.config.api_bind_address().port(), node.config.enrol_bind_address().port()];
+        let mut own_ports =
+            vec![node.config.api_bind_address().port(), node.config.enrol_bind_address().port()];
         own_ports.extend(members.iter().flat_map(|member| [member.api_port, member.enrol_port]));
         own_ports.extend(node.config.web_bind_address().map(|address| address.port()));
         let mut overlays = Vec::new();
@@ -79,7 +80,8 @@ impl Reader {
         if revision == self.revision {
             return Ok(());
         }
-        let read = node.store.entries::<NetworksDocument>(keys::NETWORKS_DOCUMENT, Consistency::Stale);
+        let read =
+            node.store.entries::<NetworksDocument>(keys::NETWORKS_DOCUMENT, Consistency::Stale);
         let read = read.await.map_err(|error| error.to_string())?;
         let networks = &read.value.networks;
         // An overlay whose entry may only be unreadable stays as it is.
@@ -106,7 +108,9 @@ impl Reader {
         let known = Arc::clone(&self.vms);
         let read = node.store.with_specs(Consistency::Stale, |specs| {
             // The watch may lag behind the store, and a new tap must get the rules of its VM's tags.
-            let lags = nics.iter().any(|nic| specs.get(&nic.vm).and_then(vm_in).as_ref() != known.get(&nic.vm));
+            let lags = nics
+                .iter()
+                .any(|nic| specs.get(&nic.vm).and_then(vm_in).as_ref() != known.get(&nic.vm));
             nics.sort_by(|left, right| left.vm.cmp(&right.vm));
             for of_vm in nics.chunk_by_mut(|left, right| left.vm == right.vm) {
                 let spec = of_vm.first().and_then(|nic| specs.get(&nic.vm));
@@ -172,7 +176,13 @@ fn complete(taps: &mut [LocalNic], nics: &[NicSpec]) {
 }
 
 /// Where a forward leads from this node, in each address family of the VM.
-fn targets(forward: &ForwardSpec, network: &Name, vm: &Vm, owner: &Member, replicating: &[IpAddr]) -> Vec<Forward> {
+fn targets(
+    forward: &ForwardSpec,
+    network: &Name,
+    vm: &Vm,
+    owner: &Member,
+    replicating: &[IpAddr],
+) -> Vec<Forward> {
     let (is_udp, port) = (forward.protocol() == ForwardProtocol::Udp, forward.port);
     let on_network = || vm.addresses.iter().filter(|(of, _)| of == network).map(|(_, it)| *it);
     let first = [on_network().find(IpAddr::is_ipv4), on_network().find(IpAddr::is_ipv6)];
@@ -182,7 +192,8 @@ fn targets(forward: &ForwardSpec, network: &Name, vm: &Vm, owner: &Member, repli
     };
     let is_shared = !is_udp && REPLICATION_PORTS.contains(&port);
     let replicating = if is_shared { replicating.to_vec() } else { Vec::new() };
-    let from_here = |to: (IpAddr, u16)| Forward { is_udp, port, to, replicating: replicating.clone() };
+    let from_here =
+        |to: (IpAddr, u16)| Forward { is_udp, port, to, replicating: replicating.clone() };
     first.into_iter().flatten().filter_map(to).map(from_here).collect()
 }
 
@@ -236,7 +247,10 @@ mod tests {
         let addresses = ["10.10.0.2", "fd10::2"].map(|it| (lab.clone(), it.parse().unwrap()));
         let vm = Vm { tags: Vec::new(), addresses: addresses.to_vec() };
         let from = |owner: &Member| -> Vec<String> {
-            targets(&forward, &lab, &vm, owner, &[]).iter().map(|it| format!("{:?}", it.to)).collect()
+            targets(&forward, &lab, &vm, owner, &[])
+                .iter()
+                .map(|it| format!("{:?}", it.to))
+                .collect()
         };
         assert_eq!(from(&view.members[0]), ["(10.10.0.2, 80)", "(fd10::2, 80)"]);
         assert_eq!(from(&view.members[1]), ["(192.0.2.2, 8080)"]);

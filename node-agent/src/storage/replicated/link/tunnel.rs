@@ -193,8 +193,9 @@ impl Tunnel {
         let private_key = private_key(&self.key_file)?;
         let public_key = wg().args(["pubkey"]).input(private_key.as_bytes()).run()?;
         load_module("wireguard")?;
-        let index =
-            Handle::current().block_on(interface::create()).map_err(StorageError::io("creating", NAME))?;
+        let index = Handle::current()
+            .block_on(interface::create())
+            .map_err(StorageError::io("creating", NAME))?;
         // Unlike `setconf`, it keeps the sessions of the peers that stay.
         let syncconf = wg().args(["syncconf", NAME, "/proc/self/fd/0"]);
         syncconf.input(plan.configuration(&private_key).as_bytes()).run()?;
