@@ -51,7 +51,7 @@ def job(cluster, name, node=None):
 
 def ended(cluster, name, node=None):
     """The job's runs, once the last one has ended."""
-    return wait("the run ends", lambda: (runs := job(cluster, name, node)["backups"])["ended_unix_ms"] and runs)
+    return wait("the run ends", lambda: (runs := job(cluster, name, node)["backups"]).get("ended_unix_ms") and runs)
 
 
 def backups(cluster, name, node=None):
@@ -151,7 +151,7 @@ def test_a_failed_vm_stops_no_other_and_is_reported(cluster, webhook):
     cluster.ctl("vm", "delete", "a-gone", "--yes")
     assert cluster.ctl("backup", "job", "run", "partly", check=False).returncode == 1
     runs = job(cluster, "partly")["backups"]
-    assert (runs["state"], runs["failed"], runs["last_success_unix_ms"]) == ("failed", 1, None)
+    assert (runs["state"], runs["failed"], runs.get("last_success_unix_ms")) == ("failed", 1, None)
     assert "VM a-gone: it does not exist" in runs["error"]
     assert [it["vm"] for it in backups(cluster, "partly")] == ["db"]
     assert Scrape(cluster.admin).value("backup_job_failing", backup_job="partly", action="backup") == 1
@@ -161,7 +161,7 @@ def test_a_failed_vm_stops_no_other_and_is_reported(cluster, webhook):
 @pytest.mark.full
 def test_a_scheduled_verification_of_a_vm_without_a_backup_fails(cluster):
     add_job(cluster, "proof", vms=["spare"], verify=once(3)[0])
-    runs = wait("it ends", lambda: (runs := job(cluster, "proof")["verifications"])["ended_unix_ms"] and runs)
+    runs = wait("it ends", lambda: (runs := job(cluster, "proof")["verifications"]).get("ended_unix_ms") and runs)
     assert runs["state"] == "failed" and "VM spare" in runs["error"]
     assert job(cluster, "proof")["backups"]["state"] == ""
 

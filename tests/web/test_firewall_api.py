@@ -66,7 +66,7 @@ def test_references_are_checked_in_both_directions(cluster):
 
 def test_rules_follow_a_rename_a_clone_and_a_delete(cluster):
     api = cluster.admin
-    cluster.create_vm("first")
+    cluster.create_vm("first", 'disks = [{ image = "shared/first.raw", size = "1MiB" }]')
     ok(add(api, "vm/first", action="drop", comment="mine"))
     cluster.ctl("vm", "rename", "first", "second")
     cluster.ctl("vm", "clone", "second", "third")

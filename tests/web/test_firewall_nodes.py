@@ -120,7 +120,7 @@ def test_a_drop_all_rule_costs_no_lease(machines, n1, tmp_path):
         return {vm["vm"]: (vm["node"], vm["generation"], vm["state"]) for vm in machines.json("ha", "status")["resources"]}
     wait("all nodes vote", lambda: machines.json("cluster", "status")["failures_tolerated"] == 1)
     create_lab(machines)
-    web, db = (Guest.create(machines, name, node, more="ha = true") for name, node in [("web", "n1"), ("db", "n2")])
+    web, db = (Guest.create(machines, name, node, more="ha.enabled = true") for name, node in [("web", "n1"), ("db", "n2")])
     before = vms()
     everything = [{"direction": direction, "action": "drop"} for direction in ["in", "out"]]
     write(machines, {"cluster": {"nodes": {"default_in": "drop", "default_out": "drop", "rules": everything}}})

@@ -42,6 +42,7 @@ def test_an_address_survives_applying_the_original_file_and_is_not_cloned(machin
     before = nic(machines, "first")
     machines.put("vms/first.toml", document("first", "kept", "queues = 2\n"))
     assert nic(machines, "first") == {**before, "queues": 2}
+    machines.ctl("vm", "set", "first", 'disks=[{ image = "shared/first.raw", size = "1MiB" }]')
     machines.ctl("vm", "clone", "first", "second")
     clone = nic(machines, "second")
     assert clone["ip"] == "10.22.0.3" and clone["mac"] != before["mac"]
