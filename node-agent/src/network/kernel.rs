@@ -98,7 +98,13 @@ impl Kernel {
         let mut problems = Vec::new();
         let parts = [Part::Guards, Part::VmRules, Part::NodeRules];
         for ((name, text), part) in generated.tables.clone().into_iter().zip(parts) {
-            if let Err(message) = self.tables.set(name, text) {
+            if let Err(mut message) = self.tables.set(name, text) {
+                // How the kernel refuses `ct` in a bridge table if it cannot track connections there.
+                if part == Part::VmRules && message.contains("Protocol error") {
+                    message = "the kernel module `nf_conntrack_bridge` cannot be loaded on this \
+                               node: install the package linux-image-amd64 and boot that kernel"
+                        .to_owned();
+                }
                 problems.push(Problem { part, message });
             }
         }
