@@ -84,6 +84,9 @@ pub(crate) async fn prune_now(
     }
     let removed: Vec<&str> = gone.iter().map(|entry| entry.short_id()).collect();
     let kept = subject.len() - gone.len();
+    if request.dry_run || request.keep.is_some() {
+        task.log(format!("selected backups: {} to remove, {kept} to keep", gone.len()));
+    }
     let result = json!({ "removed": removed, "kept": kept, "dry_run": request.dry_run });
     if request.dry_run {
         return Ok(result);

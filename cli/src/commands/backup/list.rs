@@ -88,7 +88,8 @@ fn table(list: &v1::BackupList) -> String {
     if list.vms_without_backup.is_empty() {
         return table;
     }
-    format!("{table}\n\nVMs without a backup: {}", list.vms_without_backup.join(", "))
+    let scope = if list.unreachable.is_empty() { "" } else { " in a readable repository" };
+    format!("{table}\n\nVMs without a backup{scope}: {}", list.vms_without_backup.join(", "))
 }
 
 #[cfg(test)]
@@ -114,5 +115,6 @@ mod tests {
         assert!(all_were_read(&list).is_ok());
         list.unreachable.push(v1::BackupRepoError { repo: "nas".into(), error: "down".into() });
         assert!(all_were_read(&list).unwrap_err().to_string().contains("nas: down"));
+        assert!(table(&list).ends_with("VMs without a backup in a readable repository: db"));
     }
 }
