@@ -178,7 +178,7 @@ def test_runs_that_an_outage_prevented_are_reported(cluster, webhook):
     node.wait_serves()
     wait("it is reported", lambda: [it for it in webhook.messages("task-failed") if "`often` missed" in str(it)])
     assert job(cluster, "often")["backups"]["missed"] >= 1
-    wait("it runs again", lambda: (job(cluster, "often")["backups"]["last_success_unix_ms"] or 0) > down * 1000)
+    wait("it runs again", lambda: (job(cluster, "often")["backups"].get("last_success_unix_ms", 0)) > down * 1000)
     assert cluster.admin.delete("/api/v1/backup-jobs/often").ok
 
 

@@ -131,13 +131,19 @@ def test_a_drop_all_rule_costs_no_lease(machines, n1, tmp_path):
         kernel(node).run("conntrack", "--flush")
         kernel(node).ip("neighbour flush all")
     machines.node("n3").kill()
+    killed = time.monotonic()
     machines.node("n3").start()
     machines.wait_online()
     wait("n3 has its rules again", lambda: "inet holdfast_node" in kernel(machines.node("n3")).tables())
 
     lease_ms = machines.json("ha", "status")["lease_ms"]
-    wait("n3 has a lease again", lambda: all(
-        node["lease_age_ms"] is not None and node["lease_age_ms"] < lease_ms for node in machines.json("ha", "status")["nodes"]))
+
+    def has_new_lease():
+        """After a power cut, a node first waits for the end of its earlier lease."""
+        since_ms = (time.monotonic() - killed) * 1000
+        return all(node["state"] == "online" and node["lease_age_ms"] < min(since_ms, lease_ms)
+                   for node in machines.json("ha", "status")["nodes"])
+    wait("n3 has a lease again", has_new_lease)
     end = time.monotonic() + 1.5 * lease_ms / 1000
 
     def leases_were_renewed():

@@ -14,8 +14,8 @@ from cluster import HERE, run, wait
 SECTOR, KIB, MIB = 512, 1 << 10, 1 << 20
 SEGMENT = 4 * MIB
 COLD_EVERY = 50
-# A raw disk, and a qcow2 disk whose last segment is short.
-SIZES = [128 * MIB, 98 * MIB + 3 * SECTOR]
+# A raw disk and a qcow2 disk. Their last segments are short, and take the writes that cross a segment's end.
+SIZES = [129 * MIB, 98 * MIB + 3 * SECTOR]
 LAYOUT = """SECTIONS { .text 0xffff0000 : { *(.entry) *(.text*) *(.rodata*) }
     .reset 0xfffffff0 : { *(.reset) } /DISCARD/ : { *(*) } }"""
 
