@@ -45,6 +45,14 @@ pub(crate) struct Cli {
 
 /// Says what is wrong with the arguments, and ends; of a command that there is not, which there are.
 pub(crate) fn refuse(error: &clap::Error) -> ! {
+    let words: Vec<String> = std::env::args().skip(1).collect();
+    if error.kind() == ErrorKind::UnknownArgument
+        && let Some(form) = joined_switch(&words)
+    {
+        let _ = error.print();
+        eprintln!("\nWrite it as {form}");
+        std::process::exit(i32::from(crate::failure::Exit::Usage.code()));
+    }
     if error.kind() != ErrorKind::InvalidSubcommand {
         error.exit();
     }
@@ -54,9 +62,21 @@ pub(crate) fn refuse(error: &clap::Error) -> ! {
         Some(ContextValue::String(word)) => word.as_str(),
         _ => "",
     };
-    let words: Vec<String> = std::env::args().skip(1).collect();
     eprintln!("\nCommands: {}", commands_beside(&words, unknown).join(", "));
     std::process::exit(i32::from(crate::failure::Exit::Usage.code()))
+}
+
+/// The right form of a network's switch whose value was given as a separate word.
+fn joined_switch(words: &[String]) -> Option<String> {
+    words.iter().find(|word| *word == "network")?;
+    words.iter().zip(words.iter().skip(1)).find_map(|(flag, value)| {
+        let value = match value.as_str() {
+            "true" | "on" | "yes" => true,
+            "false" | "off" | "no" => false,
+            _ => return None,
+        };
+        matches!(flag.as_str(), "--nat" | "--encrypt").then(|| format!("{flag}={value}"))
+    })
 }
 
 /// The commands among which `unknown` was looked for.

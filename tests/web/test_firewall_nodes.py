@@ -115,6 +115,40 @@ def test_explain_agrees_with_the_kernel(machines, n1):
     assert len(verdicts) == 4, verdicts
 
 
+def test_a_change_warns_of_a_node_that_cannot_apply_it(machines, n1):
+    nft = n1.folder / "bin" / "nft"
+    nft.rename(nft.with_name("away"))
+    try:
+        ran = machines.node("n2").ctl("firewall", "add", "--node", "n1", "in", "drop", "--protocol", "udp", "--port", 9)
+    finally:
+        nft.with_name("away").rename(nft)
+    assert "warning: node n1 cannot apply the rules" in ran.stderr and "nft" in ran.stderr, ran.stderr
+    assert "warning" not in machines.ctl("firewall", "policy", "--node", "n1", "--in", "accept").stderr
+
+
+def test_explain_follows_a_port_forward(machines, n1):
+    def explain(node, port, *flags, source="192.0.2.254"):
+        answer = machines.json("firewall", "explain", "--node", node, "in", "--port", port, "--source", source, *flags)
+        return answer["accepted"], [decision["subject"] for decision in answer["decisions"]]
+    machines.ctl("network", "create", "dmz", "--subnet", "10.40.0.0/24")
+    shop = Guest.create(machines, "shop", "n1", "dmz")
+    machines.ctl("network", "forward", "add", "dmz", 8080, "shop:80")
+    write(machines, {"cluster": {"nodes": {"default_in": "drop"}}})
+    for node in machines.nodes[:2]:
+        with shop.listen(shop.ip4, 80):
+            wait("the port is forwarded", lambda: OUTSIDE.reaches(node.host, 8080))
+        assert explain(node.name, 8080) == (True, [f"node/{node.name}", "vm/shop"])
+    assert explain("n1", 8081) == explain("n1", 8080, "--protocol", "udp") == (False, ["node/n1"])
+    assert explain("n1", 80, "--destination", shop.ip4) == (False, ["gateway"])
+    assert explain("n1", 53, "--destination", "10.40.0.1", source=shop.ip4) == (True, ["vm/shop", "node/n1"])
+
+    # Through another node, the VM sees that node's address.
+    machines.ctl("firewall", "add", "--vm", "shop", "in", "drop", "--protocol", "tcp", "--port", 80, "--source", "192.0.2.254")
+    assert (explain("n1", 8080), explain("n2", 8080)[0]) == ((False, ["node/n1", "vm/shop"]), True)
+    shop.delete()
+    machines.ctl("network", "delete", "dmz")
+
+
 def test_a_drop_all_rule_costs_no_lease(machines, n1, tmp_path):
     def vms():
         return {vm["vm"]: (vm["node"], vm["generation"], vm["state"]) for vm in machines.json("ha", "status")["resources"]}

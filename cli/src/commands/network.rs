@@ -106,7 +106,7 @@ pub(crate) enum Command {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Overlay {
     /// IPv4 subnet of an overlay, such as 10.10.0.0/24. Its first host address is the gateway
-    #[arg(long, value_name = "CIDR")]
+    #[arg(long, value_name = "CIDR", value_parser = not_ipv6)]
     subnet: Option<String>,
     /// IPv6 subnet of an overlay, such as fd10::/64
     #[arg(long, value_name = "CIDR")]
@@ -143,7 +143,11 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let request =
                 v1::UpdateNetworkRequest { name, subnet, subnet6, nat, encrypt, domain, mtu };
             let mut client = NetworksClient::new(session.channel.clone());
-            output::print(format, &session.call(&what, client.update(request)).await?, settings)
+            let network = session.call(&what, client.update(request)).await?;
+            if encrypt == Some(true) {
+                note_requirements(&network);
+            }
+            output::print(format, &network, settings)
         }
         Command::Forward(command) => forward::run(session, command).await,
         Command::Create {
@@ -191,6 +195,9 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
                 );
                 return Err(Failure::status(&what, &old));
             }
+            if is_overlay(&network) {
+                note_requirements(&network);
+            }
             output::print(format, &network, |network| table(std::slice::from_ref(network)))
         }
         Command::Delete { name } => {
@@ -200,6 +207,18 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             output::print(format, &deleted, |_| format!("done: {what}"))
         }
     }
+}
+
+fn note_requirements(overlay: &v1::Network) {
+    let needs = if overlay.encrypt { "nftables and WireGuard" } else { "nftables" };
+    eprintln!("note: every node needs {needs} for this network; see `clusterctl node check`");
+}
+
+fn not_ipv6(text: &str) -> Result<String, &'static str> {
+    if text.contains(':') {
+        return Err("it takes an IPv4 subnet; use --subnet6 for IPv6");
+    }
+    Ok(text.to_owned())
 }
 
 fn node_and_interface(text: &str) -> Result<(String, String), String> {

@@ -2,7 +2,7 @@
 //! with everything else in the document kept as people wrote it.
 
 use cluster::{Consistency, FileChange};
-use proto::{Name, Reason, Revision};
+use proto::{Name, Reason, Revision, keys};
 use toml_edit::{DocumentMut, Item, Table, TableLike, value};
 
 use super::{Documents, Rejection, Wanted, apply};
@@ -55,7 +55,13 @@ impl Entry<'_> {
             match apply(documents, caller, &[file], wanted).await? {
                 Ok(_) => return Ok(()),
                 Err(refusals) if refusals.iter().any(|refusal| refusal.present.is_some()) => {}
-                Err(refusals) => {
+                Err(mut refusals) => {
+                    // The position is in a text that the caller neither wrote nor can see.
+                    for refusal in &mut refusals {
+                        if refusal.path == keys::NETWORKS_DOCUMENT {
+                            refusal.fault.at = None;
+                        }
+                    }
                     let first = refusals.first().map(Rejection::failure);
                     return Err(first.unwrap_or_else(|| Failure::new(Reason::Internal, "refused")));
                 }

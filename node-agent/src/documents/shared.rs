@@ -126,9 +126,12 @@ pub(super) fn networks(present: &Present, after: &Present) -> Result<(), Rejecti
     for name in changed.chain(&removed) {
         let user = specs.iter().find(|(_, spec)| spec.nics.iter().any(|nic| nic.network == *name));
         if let Some((vm, _)) = user {
-            let reason = format!(
-                "network `{name}` is used by VM `{vm}`: it can be neither changed nor removed"
-            );
+            let remedy = if new.contains_key(name) {
+                "its kind, bridge, VNI, uplink and VLAN cannot be changed"
+            } else {
+                "remove the VM's NIC or the VM first"
+            };
+            let reason = format!("network `{name}` is used by VM `{vm}`: {remedy}");
             return refuse(keys::NETWORKS_DOCUMENT, reason);
         }
     }

@@ -12,7 +12,7 @@ use proto::record::Placement;
 use proto::v1::firewall_client::FirewallClient;
 use proto::{AddressRange, Name, NodeId, keys, parse_mac, v1};
 
-use super::{Firewalls, excerpt, invalid, messages};
+use super::{Firewalls, excerpt, forwarded, invalid, messages};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::network::firewall::{explain_node, explain_vm};
@@ -82,7 +82,7 @@ async fn nics_of(firewalls: &Firewalls, vm: &Name) -> Result<(NodeId, Vec<LocalN
     Ok((placement.owner, nics))
 }
 
-fn overlay_of(view: &View, address: IpAddr) -> Option<&Overlay> {
+pub(super) fn overlay_of(view: &View, address: IpAddr) -> Option<&Overlay> {
     view.overlays.iter().find(|overlay| {
         let mut subnets =
             overlay.gateways().filter_map(|(at, bits)| AddressRange::subnet(at, bits));
@@ -147,6 +147,50 @@ fn gateway_objection(view: &View, packet: &Packet) -> Option<String> {
         return Some("it does not route link-local addresses".to_owned());
     }
     (!from.nat).then(|| format!("network `{}` has no NAT", from.name))
+}
+
+/// Why the gateway drops a packet that the node receives from the outside.
+fn outside_objection(view: &View, packet: &Packet) -> Option<String> {
+    let to = overlay_of(view, packet.destination)?;
+    let is_gateway = to.gateways().any(|(gateway, _)| gateway == packet.destination);
+    (!is_gateway && overlay_of(view, packet.source).is_none())
+        .then(|| format!("only port forwards lead from the outside to network `{}`", to.name))
+}
+
+/// Whether a packet to the node is a guest's DHCP or DNS request, which passes any node rule.
+fn is_guest_request(view: &View, packet: &Packet) -> bool {
+    let is_served = matches!(
+        (packet.protocol, packet.port),
+        (FirewallProtocol::Udp, 53 | 67 | 547) | (FirewallProtocol::Tcp, 53)
+    );
+    is_served
+        && packet.direction == FirewallDirection::In
+        && overlay_of(view, packet.source).is_some()
+}
+
+/// The step at a node that forwards a packet. `packet` is what the VM receives.
+fn forwarding(
+    node: &FirewallScope,
+    nic: Option<&LocalNic>,
+    packet: &Packet,
+) -> v1::FirewallDecision {
+    let target = match nic {
+        Some(nic) => {
+            format!(
+                "port {} of vm/{}, which sees the source {}",
+                packet.port, nic.vm, packet.source
+            )
+        }
+        None => "a VM".to_owned(),
+    };
+    v1::FirewallDecision {
+        subject: node.to_string(),
+        direction: FirewallDirection::In.word().to_owned(),
+        accepted: true,
+        cause: "built-in".to_owned(),
+        text: format!("{node}, in: forwarded to {target}; node rules do not apply"),
+        ..v1::FirewallDecision::default()
+    }
 }
 
 fn decision(
@@ -246,6 +290,7 @@ pub(crate) async fn explain(
         let explanation = explain_vm(view, rules, nic, packet);
         decision(rules.current(), &FirewallScope::Vm(nic.vm.clone()), packet.direction, explanation)
     };
+    let (mut behind, mut objection) = (None, None);
     let (packet, near) = match own_nics {
         Some(nics) => {
             let nic = choose(view, request, &nics)?;
@@ -257,8 +302,21 @@ pub(crate) async fn explain(
             let mut addresses: Vec<IpAddr> = advertised.iter().map(SocketAddr::ip).collect();
             addresses.extend(view.own_member().iter().flat_map(|it| it.addresses.clone()));
             let packet = packet_of(request, &addresses)?;
-            let explanation = explain_node(view, rules, &packet);
-            (packet, decision(rules.in_force(), &subject, packet.direction, explanation))
+            let mut explanation = explain_node(view, rules, &packet);
+            if explanation.cause != Cause::Unfiltered && is_guest_request(view, &packet) {
+                let cause = Cause::BuiltIn("the DHCP and DNS requests of guests");
+                explanation = Explanation { action: FirewallAction::Accept, cause };
+            }
+            let mut near = decision(rules.in_force(), &subject, packet.direction, explanation);
+            if packet.direction == FirewallDirection::In {
+                objection = outside_objection(view, &packet);
+                if let Some(inner) = forwarded::follow(firewalls, view, &packet).await? {
+                    let nic = other_end(firewalls, caller, view, inner.destination).await?;
+                    near = forwarding(&subject, nic.as_ref(), &inner);
+                    behind = nic.map(|nic| at_nic(&nic, &inner));
+                }
+            }
+            (packet, near)
         }
     };
     let (far, direction) = match packet.direction {
@@ -267,7 +325,8 @@ pub(crate) async fn explain(
     };
     let far = other_end(firewalls, caller, view, far).await?;
     let far = far.map(|nic| at_nic(&nic, &Packet { direction, ..packet }));
-    let gateway = gateway_objection(view, &packet).map(|why| v1::FirewallDecision {
+    let objection = objection.or_else(|| gateway_objection(view, &packet));
+    let gateway = objection.map(|why| v1::FirewallDecision {
         subject: "gateway".to_owned(),
         direction: FirewallDirection::In.word().to_owned(),
         cause: "built-in".to_owned(),
@@ -275,8 +334,8 @@ pub(crate) async fn explain(
         ..v1::FirewallDecision::default()
     });
     let path = match packet.direction {
-        FirewallDirection::In => [far, gateway, Some(near)],
-        FirewallDirection::Out => [Some(near), gateway, far],
+        FirewallDirection::In => [far, gateway, Some(near), behind],
+        FirewallDirection::Out => [Some(near), gateway, far, None],
     };
     let mut decisions: Vec<v1::FirewallDecision> = path.into_iter().flatten().collect();
     let stop = decisions.iter().position(|decision| !decision.accepted);

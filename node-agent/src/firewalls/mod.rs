@@ -3,6 +3,7 @@
 
 pub(crate) mod change;
 pub(crate) mod explain;
+mod forwarded;
 mod messages;
 pub(crate) mod reports;
 pub(crate) mod show;

@@ -1,11 +1,45 @@
 //! The commands and options of `clusterctl firewall`, and the requests that they stand for.
 
-use clap::builder::PossibleValuesParser as Words;
+use clap::builder::{PossibleValue, PossibleValuesParser as Words};
 use clap::{Args, Subcommand};
 use proto::documents::{FirewallAction, FirewallDirection, FirewallProtocol};
 use proto::v1;
 
 const DEFAULTS: [&str; 4] = ["accept", "drop", "reject", "inherit"];
+
+/// The words, with `allow` for `accept` and `deny` for `drop`.
+fn with_aliases<T: Into<PossibleValue>>(words: impl IntoIterator<Item = T>) -> Words {
+    Words::new(words.into_iter().map(|word| {
+        let value: PossibleValue = word.into();
+        let alias = match value.get_name() {
+            "accept" => Some("allow"),
+            "drop" => Some("deny"),
+            _ => None,
+        };
+        value.aliases(alias)
+    }))
+}
+
+/// An action as the API writes it.
+fn action_word(typed: &str) -> String {
+    let word = typed.to_ascii_lowercase();
+    match word.as_str() {
+        "allow" => "accept".to_owned(),
+        "deny" => "drop".to_owned(),
+        _ => word,
+    }
+}
+
+fn port_or_range(text: &str) -> Result<String, &'static str> {
+    if text.contains(char::is_alphabetic) {
+        return Err("write a number or a range, such as 22 or 8000-8099, not a service's name");
+    }
+    Ok(text.to_owned())
+}
+
+fn one_port(text: &str) -> Result<u16, &'static str> {
+    text.parse().map_err(|_| "write one number from 1 to 65535, such as 22")
+}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -206,19 +240,19 @@ impl Placement {
 #[derive(Debug, Args)]
 pub(crate) struct Rule {
     /// Connections to the VM or node, or from it
-    #[arg(value_parser = Words::new(FirewallDirection::WORDS))]
+    #[arg(ignore_case = true, value_parser = Words::new(FirewallDirection::WORDS))]
     direction: String,
     /// What happens to a connection that matches
-    #[arg(value_parser = Words::new(FirewallAction::WORDS))]
+    #[arg(ignore_case = true, value_parser = with_aliases(FirewallAction::WORDS))]
     action: String,
     /// IP protocol; icmp includes ICMPv6 [default: any]
     #[arg(long, ignore_case = true, value_parser = Words::new(FirewallProtocol::WORDS))]
     protocol: Option<String>,
     /// Destination ports, such as 22,8000-8099
-    #[arg(long, value_name = "PORTS", value_delimiter = ',', requires = "protocol")]
+    #[arg(long, value_name = "PORTS", value_delimiter = ',', requires = "protocol", value_parser = port_or_range)]
     port: Vec<String>,
     /// Source ports
-    #[arg(long, value_name = "PORTS", value_delimiter = ',', requires = "protocol")]
+    #[arg(long, value_name = "PORTS", value_delimiter = ',', requires = "protocol", value_parser = port_or_range)]
     source_port: Vec<String>,
     /// Source addresses, subnets, ranges, set:NAME, tag:TAG or network:NAME [default: any]
     #[arg(long, value_name = "PEERS", value_delimiter = ',')]
@@ -233,8 +267,8 @@ pub(crate) struct Rule {
 impl Rule {
     pub(super) fn request(self) -> v1::AddFirewallRuleRequest {
         self.placement.request(v1::FirewallRule {
-            direction: self.direction,
-            action: self.action,
+            direction: self.direction.to_ascii_lowercase(),
+            action: action_word(&self.action),
             protocol: self.protocol.unwrap_or_default().to_ascii_lowercase(),
             ports: self.port,
             source_ports: self.source_port,
@@ -257,10 +291,10 @@ pub(crate) struct Policy {
 #[group(id = "settings", required = true, multiple = true)]
 struct Settings {
     /// Action for incoming connections. `inherit` removes the setting
-    #[arg(long = "in", value_name = "ACTION", value_parser = Words::new(DEFAULTS))]
+    #[arg(long = "in", value_name = "ACTION", ignore_case = true, value_parser = with_aliases(DEFAULTS))]
     default_in: Option<String>,
     /// Action for outgoing connections. `inherit` removes the setting
-    #[arg(long = "out", value_name = "ACTION", value_parser = Words::new(DEFAULTS))]
+    #[arg(long = "out", value_name = "ACTION", ignore_case = true, value_parser = with_aliases(DEFAULTS))]
     default_out: Option<String>,
 }
 
@@ -269,8 +303,8 @@ impl Policy {
         let Self { scope, settings } = self;
         v1::UpdateFirewallRequest {
             scope: scope.or_all_vms(),
-            default_in: settings.default_in.unwrap_or_default(),
-            default_out: settings.default_out.unwrap_or_default(),
+            default_in: action_word(&settings.default_in.unwrap_or_default()),
+            default_out: action_word(&settings.default_out.unwrap_or_default()),
         }
     }
 }
@@ -284,16 +318,16 @@ pub(crate) struct Packet {
     #[arg(long)]
     node: Option<String>,
     /// A connection to the VM or node, or from it
-    #[arg(default_value = "in", value_parser = Words::new(FirewallDirection::WORDS))]
+    #[arg(default_value = "in", ignore_case = true, value_parser = Words::new(FirewallDirection::WORDS))]
     direction: String,
     /// IP protocol; icmp is an echo request
     #[arg(long, default_value = "tcp", ignore_case = true, value_parser = Words::new(FirewallProtocol::WORDS))]
     protocol: String,
     /// Destination port
-    #[arg(long)]
+    #[arg(long, value_parser = one_port)]
     port: Option<u16>,
     /// Source port [default: 49152]
-    #[arg(long, value_name = "PORT")]
+    #[arg(long, value_name = "PORT", value_parser = one_port)]
     source_port: Option<u16>,
     /// Source address [default for `out`: the address of the VM or node]
     #[arg(long, value_name = "ADDRESS")]
@@ -313,7 +347,7 @@ impl Packet {
                 Some(vm) => format!("vm/{vm}"),
                 None => format!("node/{}", self.node.unwrap_or_default()),
             },
-            direction: self.direction,
+            direction: self.direction.to_ascii_lowercase(),
             protocol: self.protocol.to_ascii_lowercase(),
             source: self.source.unwrap_or_default(),
             destination: self.destination.unwrap_or_default(),

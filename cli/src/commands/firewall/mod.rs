@@ -3,16 +3,54 @@
 mod args;
 mod view;
 
+use std::time::Duration;
+
 pub(crate) use args::Command;
 use args::{GroupCommand, SetCommand};
 use proto::v1;
 use proto::v1::firewall_client::FirewallClient;
 
 use crate::connect::Session;
-use crate::failure::Failure;
+use crate::failure::{Failure, printable};
 use crate::output;
 
+/// The agent itself waits 3 s for a node that does not answer.
+const STATUS_LIMIT: Duration = Duration::from_secs(5);
+
 pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failure> {
+    let changes_rules = matches!(
+        command,
+        Command::Add(_)
+            | Command::Include { .. }
+            | Command::Remove { .. }
+            | Command::Policy(_)
+            | Command::AddressSet(SetCommand::Put { .. })
+    );
+    execute(session, command).await?;
+    if changes_rules {
+        warn_of_unapplied_rules(session).await;
+    }
+    Ok(())
+}
+
+async fn warn_of_unapplied_rules(session: &Session) {
+    let mut client = FirewallClient::new(session.channel.clone());
+    let status = client.status(v1::FirewallStatusRequest {});
+    let status = session.call_within(STATUS_LIMIT, "get the firewall's status", status).await;
+    let Ok(status) = status else {
+        eprintln!(
+            "note: could not check that the nodes apply the rules; an administrator can run \
+             `clusterctl firewall status`"
+        );
+        return;
+    };
+    for node in status.nodes.iter().filter(|node| node.state != "applied") {
+        let verb = if node.state == "failed" { "cannot apply" } else { "may not have" };
+        eprintln!("warning: node {} {verb} the rules: {}", node.node, printable(&node.problem));
+    }
+}
+
+async fn execute(session: &Session, command: Command) -> Result<(), Failure> {
     let mut client = FirewallClient::new(session.channel.clone());
     let format = session.global.output;
     let report = |what: &str, change: v1::FirewallChange| {

@@ -1,5 +1,7 @@
 //! `clusterctl network forward`: ports of the nodes that lead to VMs.
 
+use std::net::{IpAddr, SocketAddr};
+
 use clap::Subcommand;
 use clap::builder::PossibleValuesParser as Words;
 use proto::documents::ForwardProtocol;
@@ -45,7 +47,7 @@ pub(crate) struct Port {
     /// Name of the overlay network
     network: String,
     /// Port on the nodes
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=65535))]
+    #[arg(value_parser = node_port)]
     port: u32,
     /// Protocol of the port
     #[arg(long, default_value = "tcp", value_parser = Words::new(ForwardProtocol::WORDS))]
@@ -74,8 +76,18 @@ pub(super) async fn run(session: &Session, command: Command) -> Result<(), Failu
     output::print(session.global.output, &network, |network| table(&network.forwards))
 }
 
+fn node_port(text: &str) -> Result<u32, &'static str> {
+    match text.parse::<u16>() {
+        Ok(port) if port > 0 => Ok(port.into()),
+        _ => Err("write one number from 1 to 65535; for a range, add a forward for each port"),
+    }
+}
+
 /// The port is 0 if it is not given.
 fn vm_and_port(text: &str) -> Result<(String, u32), String> {
+    if text.parse::<IpAddr>().is_ok() || text.parse::<SocketAddr>().is_ok() {
+        return Err("a forward needs a VM's name, such as web:22, not an address".to_owned());
+    }
     let Some((vm, port)) = text.split_once(':') else { return Ok((text.to_owned(), 0)) };
     match port.parse::<u16>() {
         Ok(port) if port > 0 => Ok((vm.to_owned(), port.into())),

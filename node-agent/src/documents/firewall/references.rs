@@ -84,10 +84,18 @@ pub(super) fn check(
                     );
                     refusals.push(Rejection::new(document, Reason::InUse, reason));
                 } else if let Some(change) = written.iter().find(|change| change.path == path) {
-                    let reason = format!(
-                        "firewall rule {position} of `{scope}` names the unknown {noun} `{name}`: \
-                         create it first, or see `clusterctl {command}`"
-                    );
+                    let reason = if matches!(kind, Kind::Overlay) && new.has(Kind::Network, name) {
+                        format!(
+                            "firewall rule {position} of `{scope}` names the bridged network \
+                             `{name}`, whose addresses are not known: give its subnet or an \
+                             address set instead"
+                        )
+                    } else {
+                        format!(
+                            "firewall rule {position} of `{scope}` names the unknown {noun} \
+                             `{name}`: create it first, or see `clusterctl {command}`"
+                        )
+                    };
                     let mut place: Vec<String> =
                         scope.table().into_iter().map(str::to_owned).collect();
                     place.extend(["rules".to_owned(), index.to_string()]);
