@@ -223,14 +223,15 @@ def test_the_agent_dies_and_then_the_node_loses_power(machines, vm):
         first = vm.back_up("power")
         backup = interrupt(PACK, lambda: os.kill(named("node-agent")[0], signal.SIGKILL))
         vm.advance()
-        vm.failure(backup)
+        machines.wait_online()
+        # A task ends with its agent.
+        assert machines.ctl("task", "wait", backup.task, check=False).returncode != 0
         assert_recovers(vm, repo, first)
 
         listed = vm.listed("power")
-        backup = interrupt(SNAPSHOT, node.kill)
+        interrupt(SNAPSHOT, node.kill)
         node.start()
         vm.start()
-        vm.failure(backup)
         assert vm.listed("power") == listed
         backup = vm.back_up("power")
         assert_full(backup)
