@@ -54,7 +54,7 @@ class Repository:
 @pytest.fixture
 def repo(lab):
     with tempfile.TemporaryDirectory(dir=lab.directory / "shared") as folder, ExitStack() as cleanup:
-        cleanup.callback(lab.ctl, "backup", "repo", "delete", "nas", check=False)
+        cleanup.callback(lab.ctl, "backup", "repo", "delete", "nas", "--yes", check=False)
         yield Repository(lab, Path(folder))
 
 

@@ -103,6 +103,11 @@ def test_a_job_is_a_checked_document_that_follows_a_renamed_vm(cluster):
     assert not cluster.admin.delete("/api/v1/backup-repos/nas").ok
     cluster.ctl("vm", "rename", "old", "new")
     assert job(cluster, "doc")["settings"]["vms"] == ["new"]
+    assert "all (now: " not in cluster.ctl("backup", "job", "show", "doc").stdout
+    create = "backup", "job", "create", "doc", "--repo", "nas", "--schedule", "0 3 29 2 *", "--all", "--replace"
+    assert "50000KiB" in cluster.ctl(*create, "--bandwidth", "50000", check=False).stderr
+    cluster.ctl(*create)
+    assert "all (now: " in cluster.ctl("backup", "job", "show", "doc").stdout
     assert [cluster.admin.delete("/api/v1/backup-jobs/doc").status_code for _ in range(2)] == [200, 404]
 
 

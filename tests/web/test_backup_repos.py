@@ -63,7 +63,9 @@ def test_a_bad_repository_is_refused_before_restic_starts(cluster):
 def test_only_its_password_opens_an_existing_repository_and_none_is_shown(cluster):
     with Repository(cluster, "first") as repo:
         backup = back_up(repo)["id"]
-        cluster.ctl("backup", "repo", "delete", "first")
+        unconfirmed = cluster.ctl("backup", "repo", "delete", "first", check=False)
+        assert unconfirmed.returncode == 2 and "--yes" in unconfirmed.stderr and listed(repo) == [backup]
+        cluster.ctl("backup", "repo", "delete", "first", "--yes")
         assert "password does not open" in add(cluster, "again", repo.url, "another").text
         assert not {"first", "again"} & set(names(cluster))
         answer = add(cluster, "again", repo.url, f"\ufeff{PASSWORD}\r\n").json()

@@ -112,6 +112,20 @@ def test_one_disk_leaves_the_other_and_a_snapshot_keeps_its_image(cluster):
 
 
 @pytest.mark.full
+def test_a_vmid_means_the_existing_vm(cluster):
+    saved = Saved(cluster, "numbered", "vmid = 4712")
+    saved.scribble()
+    assert [it["vm"] for it in cluster.json("backup", "list", 4712, "--repo", "numbered")["backups"]] == ["numbered"]
+    cluster.ctl("vm", "set", "numbered", "protected=true")
+    assert "protected=false" in cluster.ctl("backup", "restore", 4712, "--repo", "numbered", check=False).stderr
+    cluster.ctl("vm", "set", "numbered", "protected=false")
+    cluster.ctl("backup", "restore", 4712, "--repo", "numbered", "--yes")
+    assert saved.read() == saved.content
+    absent = cluster.ctl("backup", "restore", 4713, "--repo", "numbered", check=False)
+    assert "no backup of VM `4713`" in absent.stdout + absent.stderr
+
+
+@pytest.mark.full
 def test_a_copy_has_its_own_identity_in_another_pool(cluster):
     saved = Saved(cluster, "source", "vmid = 4711")
     changed = saved.scribble()
@@ -204,12 +218,14 @@ def proofs(saved):
 def test_only_a_sign_of_life_proves_a_backup(machines):
     saved = Saved(machines, "alive", 'nics = [{ network = "lan" }]')
     machines.ctl("vm", "start", "alive")
+    assert "stop it first" in saved.refused("restore")
     assert "stop it first" in saved.refused("restore", "--yes")
     before = names(machines), saved.files()
     # The firmware prints a banner, which is no login prompt.
     assert "no sign of life" in saved.refused("verify", "--boot-timeout", "3s")
     assert proofs(saved) == [None]
-    saved.run("verify", "--console", "guest ready")
+    vmid = machines.json("vm", "show", "alive")["vmid"]
+    machines.ctl("backup", "verify", vmid, "--repo", "alive", "--console", "guest ready")
     assert proofs(saved)[0] > 0
     assert (names(machines), saved.files()) == before
 

@@ -209,11 +209,12 @@ fn details(job: &v1::BackupJob) -> String {
         0 => String::new(),
         bytes => format!("{}/s", output::size(bytes)),
     };
+    let selected = output::or_dash(&job.selected_vms.join(", "));
     printable(&output::fields([
         ("name", job.name.clone()),
         ("repo", settings.repo.clone()),
         ("schedule", schedule(&settings.schedule)),
-        ("vms", output::or_dash(&job.selected_vms.join(", "))),
+        ("vms", if settings.all { format!("all (now: {selected})") } else { selected }),
         ("tags", settings.tags.join(", ")),
         ("exclude", settings.exclude.join(", ")),
         ("configuration", output::yes(settings.configuration)),

@@ -34,7 +34,7 @@ pub(crate) enum Command {
   clusterctl backup create web --repo nas
   clusterctl backup create web --repo offsite --bandwidth 20MiB")]
     Create {
-        /// Name of the VM
+        /// Name or numeric ID of the VM
         vm: String,
         /// Name of the repository
         #[arg(long, value_name = "NAME")]

@@ -36,6 +36,9 @@ pub(crate) enum Command {
     Delete {
         /// Name of the repository
         name: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Check a repository for damage
     #[command(after_help = "Examples:\n  clusterctl backup repo check nas --read-data")]
@@ -137,7 +140,15 @@ pub(super) async fn run(session: &Session, command: Command) -> Result<(), Failu
                 format!("{how} repository\n{}", table(created.repo.as_slice()))
             })
         }
-        Command::Delete { name } => {
+        Command::Delete { name, yes } => {
+            if !yes {
+                let text = format!(
+                    "The cluster will forget repository {name}, its password and its \
+                     credentials.\nThe data stays, but only your own copy of the password can \
+                     open it."
+                );
+                confirmed(&text, "delete").await?;
+            }
             let what = format!("delete backup repository {name}");
             let deleted = client.delete_repo(v1::DeleteBackupRepoRequest { name });
             let deleted = session.call(&what, deleted).await?;

@@ -1,10 +1,11 @@
 //! `backup restore` and `backup verify`.
 
 use clap::Args;
-use proto::v1;
 use proto::v1::vms_client::VmsClient;
+use proto::{Reason, v1};
 
 use super::{client, follow, values};
+use crate::commands::vm::name_of;
 use crate::connect::Session;
 use crate::failure::{Exit, Failure};
 use crate::output;
@@ -12,7 +13,7 @@ use crate::terminal::confirmed;
 
 #[derive(Debug, Args)]
 struct Source {
-    /// Name of the VM in the backup
+    /// Name of the VM in the backup, or numeric ID of an existing VM
     vm: String,
     /// Name of the repository
     #[arg(long, value_name = "NAME")]
@@ -74,10 +75,15 @@ pub(crate) struct Verify {
     node: Option<String>,
 }
 
-pub(super) async fn restore(session: &Session, flags: Restore) -> Result<(), Failure> {
+pub(super) async fn restore(session: &Session, mut flags: Restore) -> Result<(), Failure> {
+    flags.source.vm = name_in_backup(session, flags.source.vm).await?;
     let in_place = flags.new_name.is_none() && !flags.unique;
     let mut overwrite = in_place && flags.yes;
-    if in_place && !flags.yes && exists(session, &flags.source.vm).await? {
+    if in_place
+        && !flags.yes
+        && let Some(present) = existing(session, &flags.source.vm).await?
+    {
+        require_replaceable(&present)?;
         confirmed(&warning(&flags), &flags.source.vm).await?;
         overwrite = true;
     }
@@ -125,14 +131,40 @@ fn network(text: &str) -> Result<(String, String), String> {
     Ok((old.to_owned(), new.to_owned()))
 }
 
-async fn exists(session: &Session, vm: &str) -> Result<bool, Failure> {
+/// Resolves the numeric ID of an existing VM, so that the confirmation names the VM. Any other
+/// number may be the name of a deleted VM.
+async fn name_in_backup(session: &Session, vm: String) -> Result<String, Failure> {
+    match name_of(session, vm.clone()).await {
+        Err(failure) if failure.exit == Exit::NotFound => Ok(vm),
+        found => found,
+    }
+}
+
+async fn existing(session: &Session, vm: &str) -> Result<Option<v1::Vm>, Failure> {
     let mut client = VmsClient::new(session.channel.clone());
     let request = v1::ShowVmRequest { vm: vm.to_owned() };
     match session.call(&format!("look up vm {vm}"), client.show(request)).await {
-        Ok(_) => Ok(true),
-        Err(failure) if failure.exit == Exit::NotFound => Ok(false),
+        Ok(found) => Ok(Some(found)),
+        Err(failure) if failure.exit == Exit::NotFound => Ok(None),
         Err(failure) => Err(failure),
     }
+}
+
+/// Spares the user the confirmation of a restore that the node would refuse.
+fn require_replaceable(vm: &v1::Vm) -> Result<(), Failure> {
+    let name = &vm.name;
+    let refused = Failure::new(Exit::Refused, format!("cannot restore vm {name} in place"));
+    if !matches!(vm.phase.as_str(), "stopped" | "error" | "unplaceable" | "template") {
+        return Err(refused.reason(Reason::WrongState).why(format!("it is {}", vm.phase)).remedy(
+            format!("stop it first (`clusterctl vm shutdown {name}`), or restore with --as NEW"),
+        ));
+    }
+    if vm.protected {
+        return Err(refused.reason(Reason::VmProtected).why("it is protected").remedy(format!(
+            "run `clusterctl vm set {name} protected=false` first, or restore with --as NEW"
+        )));
+    }
+    Ok(())
 }
 
 fn warning(flags: &Restore) -> String {

@@ -60,13 +60,15 @@ pub(super) fn retention(keep: Option<v1::BackupRetention>) -> String {
     if set.is_empty() { "all".to_owned() } else { set.join(", ") }
 }
 
-/// Bytes per second, from `50MiB` or `50MiB/s`. 0 is no limit.
+/// Bytes per second, from `50MiB` or `50MiB/s`. 0 is no limit. Any other number needs a unit,
+/// because vzdump reads a bare one as KiB.
 pub(super) fn rate(text: &str) -> Result<u64, String> {
     let size = text.strip_suffix("/s").unwrap_or(text);
+    let has_unit = size.contains(char::is_alphabetic);
     match size.parse::<ByteSize>().map_err(|error| error.to_string())?.0 {
-        bytes @ 1..1024 => {
-            Err(format!("read as bytes per second; did you mean {bytes}MiB? The least is 1KiB"))
-        }
+        0 => Ok(0),
+        number if !has_unit => Err(format!("add a unit, such as {number}KiB or {number}MiB")),
+        1..1024 => Err("the least is 1KiB".to_owned()),
         bytes => Ok(bytes),
     }
 }
@@ -143,8 +145,13 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_without_a_unit_is_questioned() {
+    fn a_rate_without_a_unit_is_refused() {
         assert_eq!((rate("50MiB/s"), rate("2M"), rate("0")), (Ok(50 << 20), Ok(2 << 20), Ok(0)));
         assert!(rate("50").unwrap_err().contains("50MiB"));
+        for text in ["50000", "50000/s"] {
+            assert!(rate(text).unwrap_err().contains("50000KiB"), "{text}");
+        }
+        assert_eq!((rate("50000KiB"), rate("50000B")), (Ok(50_000 << 10), Ok(50_000)));
+        assert!(rate("50B").unwrap_err().contains("1KiB"));
     }
 }

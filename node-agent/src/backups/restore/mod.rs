@@ -49,7 +49,7 @@ pub(super) async fn choose_host(
     (pool, node): (&str, &str),
     beside: bool,
 ) -> Result<Option<NodeId>, Failure> {
-    let (backups, vm) = (&handles.backups, parse_name(vm)?);
+    let (backups, vm) = (&handles.backups, vm_named(handles, vm).await?);
     let other = |host: NodeId| Some(host).filter(|host| *host != backups.node_id);
     if !node.is_empty() {
         return Ok(other(backups.peers.find(node).ok_or_else(|| Failure::node_not_found(node))?));
@@ -85,7 +85,7 @@ pub(crate) async fn start(
     caller: &Caller,
     request: RestoreBackupRequest,
 ) -> Result<String, Failure> {
-    let (backups, vm) = (&handles.backups, parse_name(&request.vm)?);
+    let (backups, vm) = (&handles.backups, vm_named(handles, &request.vm).await?);
     let repo = Repo::open(backups, &parse_name(&request.repo)?).await?;
     let repo = repo.limited(request.bandwidth_bytes_s);
     let name =
@@ -112,7 +112,7 @@ async fn mode(
 ) -> Result<(Mode, Option<Target>), Failure> {
     let store = &handles.backups.store;
     let Some(placement) = store.placement(name).await?.map(|it| it.value) else {
-        let has_original = store.placement(&parse_name(&request.vm)?).await?.is_some();
+        let has_original = store.placement(&vm_named(handles, &request.vm).await?).await?.is_some();
         let is_part = !request.disk.is_empty() && !request.new_name.is_empty();
         let is_copy = request.unique || has_original || is_part;
         return Ok((if is_copy { Mode::Copy } else { Mode::Original }, None));
@@ -187,6 +187,11 @@ pub(super) async fn find(
     };
     task.log(format!("using backup {} of {vm} in repository {}", entry.short_id(), repo.name));
     Ok(entry)
+}
+
+/// Resolves the numeric ID of an existing VM. Any other text is the name in the backup.
+pub(super) async fn vm_named(handles: &Restores, text: &str) -> Result<Name, Failure> {
+    Ok(handles.backups.store.resolve_vm(parse_name(text)?).await?)
 }
 
 /// `None` for an empty name.

@@ -46,7 +46,7 @@ pub(crate) async fn start(
     caller: &Caller,
     request: VerifyBackupRequest,
 ) -> Result<String, Failure> {
-    let vm = parse_name(&request.vm)?;
+    let vm = restore::vm_named(handles, &request.vm).await?;
     if request.timeout_s > TIMEOUT_MAX_S || request.console_text.len() > TEXT_MAX {
         let cause = "a verification waits at most 24 hours, for a text of at most 1 KiB";
         return Err(Failure::new(Reason::InvalidArgument, cause));
