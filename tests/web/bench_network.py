@@ -40,10 +40,12 @@ def hand_made(number, peer):
 
 def gigabits(client, server, seconds):
     port = next(_ports)
-    with subprocess.Popen(server.command("iperf3", "--server", "--one-off", "--port", port), stdout=subprocess.DEVNULL) as it:
+    with subprocess.Popen(server.command("iperf3", "--server", "--one-off", "--port", port),
+                          stdout=subprocess.DEVNULL) as it:
         try:
             wait("iperf3 listens", lambda: server.run("ss", "-Hltn", f"sport = {port}"))
-            report = json.loads(client.run("iperf3", "--json", "--client", server.ip4, "--port", port, "--time", seconds))
+            report = json.loads(client.run("iperf3", "--json", "--client", server.ip4, "--port", port,
+                                           "--time", seconds))
         finally:
             it.terminate()
     return report["end"]["sum_received"]["bits_per_second"] / 1e9
@@ -107,9 +109,11 @@ def measure(cluster, options):
     stateful = has_bridge_conntrack()
 
     def compare(label):
-        rounds = [(gigabits(web, db, options.seconds), gigabits(*plain, options.seconds)) for _ in range(options.rounds)]
+        rounds = [(gigabits(web, db, options.seconds), gigabits(*plain, options.seconds))
+                  for _ in range(options.rounds)]
         ours, theirs = map(statistics.median, zip(*rounds))
-        print(f"TCP between nodes, {label}: {ours:.2f} Gbit/s, hand-made {theirs:.2f} Gbit/s, ratio {ours / theirs:.2f} "
+        print(f"TCP between nodes, {label}: {ours:.2f} Gbit/s, hand-made {theirs:.2f} Gbit/s, "
+              f"ratio {ours / theirs:.2f} "
               f"(aim {THROUGHPUT_AIM}: {verdict(ours / theirs >= THROUGHPUT_AIM)})", flush=True)
     compare("guards")
     if stateful:

@@ -169,7 +169,8 @@ def token():
 def delivered(wire, frames, last, receivers):
     """Sends `frames`, a dictionary from tokens to frames, and returns the tokens that one of the sockets received.
 
-    `last` is a token and a frame that must arrive. One CPU handles all frames in order, so the others are then decided."""
+    `last` is a token and a frame that must arrive.
+    One CPU handles all frames in order, so the others are then decided."""
     allowed, seen = os.sched_getaffinity(0), []
     os.sched_setaffinity(0, {min(allowed)})
     try:
@@ -304,7 +305,8 @@ def accepted_by(node):
     kinds = [(socket.AF_INET, packets.ICMP), (socket.AF_INET6, packets.ICMPV6),
              *itertools.product([socket.AF_INET, socket.AF_INET6], [packets.TCP, packets.UDP])]
     with ExitStack() as stack:
-        yield [stack.enter_context(kernel(node).socket(version, socket.SOCK_RAW, protocol)) for version, protocol in kinds]
+        yield [stack.enter_context(kernel(node).socket(version, socket.SOCK_RAW, protocol))
+               for version, protocol in kinds]
 
 
 def from_outside(node, content):

@@ -59,7 +59,8 @@ def udp(source, destination, source_port, port, data=b""):
 
 
 def syn(source, destination, source_port, port, data=b""):
-    return ip(source, destination, TCP, struct.pack("!HHIIBBHHH", source_port, port, 1, 0, 5 << 4, 2, 8192, 0, 0) + data)
+    return ip(source, destination, TCP,
+              struct.pack("!HHIIBBHHH", source_port, port, 1, 0, 5 << 4, 2, 8192, 0, 0) + data)
 
 
 def echo(source, destination, number, data=b""):

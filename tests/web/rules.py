@@ -62,7 +62,8 @@ def random_policy(chance, peers, selectors=({},)):
     """It uses the group `shared`. Each rule gets the keys of one of `selectors`."""
     rules = [random_rule(chance, peers) for _ in range(chance.randint(2, 5))]
     rules.insert(chance.randrange(len(rules) + 1), {"group": "shared"})
-    defaults = {key: chance.choice(["accept", "drop"]) for key in ["default_in", "default_out"] if chance.random() < 0.5}
+    defaults = {key: chance.choice(["accept", "drop"])
+                for key in ["default_in", "default_out"] if chance.random() < 0.5}
     return {**defaults, "rules": [{**rule, **chance.choice(selectors)} for rule in rules]}
 
 

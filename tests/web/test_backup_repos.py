@@ -29,7 +29,8 @@ def cluster(tmp_path_factory):
 
 
 def add(cluster, name, url, password=PASSWORD, **more):
-    return cluster.admin.post("/api/v1/backup-repos", json={"name": name, "url": str(url), "password": password, **more})
+    return cluster.admin.post("/api/v1/backup-repos",
+                              json={"name": name, "url": str(url), "password": password, **more})
 
 
 def names(cluster):

@@ -31,7 +31,8 @@ def test_a_rule_applies_to_its_node_only_and_counts(machines, n1):
     machines.node("n2").ctl("firewall", "add", "--node", "n1", "in", "drop", "--protocol", "udp", "--port", 9)
     machines.ctl("firewall", "confirm")
     settle(machines)
-    assert [is_open(n1, 9), is_open(n1, 9), is_open(n1, 10), is_open(machines.node("n2"), 9)] == [False, False, True, True]
+    assert [is_open(n1, 9), is_open(n1, 9), is_open(n1, 10), is_open(machines.node("n2"), 9)] == [
+        False, False, True, True]
     assert counters(machines) == {("node/n1", 1): 2}
 
 
@@ -60,7 +61,8 @@ def test_the_kernel_rolls_back_while_no_agent_runs(machines, n1):
         for agent in agents:
             os.kill(agent, signal.SIGCONT)
     machines.wait_online()
-    wait("the document is back", lambda: "ports" in machines.ctl("config", "get", "firewall/nodes/n1.toml", check=False).stdout)
+    wait("the document is back",
+         lambda: "ports" in machines.ctl("config", "get", "firewall/nodes/n1.toml", check=False).stdout)
 
 
 def test_names_and_comments_never_become_nftables_syntax(machines, n1):
@@ -105,8 +107,9 @@ def test_explain_agrees_with_the_kernel(machines, n1):
         for _ in range(60):
             own, other = chance.choice(others)
             incoming, outgoing = Probe(chance, other, own), Probe(chance, own, other, ["udp"])
-            for direction, probe, passed in [("in", incoming, bool(node_accepts(n1, {incoming.mark: incoming.content}))),
-                                             ("out", outgoing, sends(n1, outgoing))]:
+            for direction, probe, passed in [
+                    ("in", incoming, bool(node_accepts(n1, {incoming.mark: incoming.content}))),
+                    ("out", outgoing, sends(n1, outgoing))]:
                 explanation = probe.explain(machines, "node/n1", direction)
                 assert explanation["accepted"] == passed, (seed, probe.fields, explanation, documents)
                 decided.update(deciding_rules(explanation))
@@ -143,7 +146,8 @@ def test_explain_follows_a_port_forward(machines, n1):
     assert explain("n1", 53, "--destination", "10.40.0.1", source=shop.ip4) == (True, ["vm/shop", "node/n1"])
 
     # Through another node, the VM sees that node's address.
-    machines.ctl("firewall", "add", "--vm", "shop", "in", "drop", "--protocol", "tcp", "--port", 80, "--source", "192.0.2.254")
+    machines.ctl("firewall", "add", "--vm", "shop", "in", "drop", "--protocol", "tcp", "--port", 80,
+                 "--source", "192.0.2.254")
     assert (explain("n1", 8080), explain("n2", 8080)[0]) == ((False, ["node/n1", "vm/shop"]), True)
     shop.delete()
     machines.ctl("network", "delete", "dmz")
@@ -151,10 +155,12 @@ def test_explain_follows_a_port_forward(machines, n1):
 
 def test_a_drop_all_rule_costs_no_lease(machines, n1, tmp_path):
     def vms():
-        return {vm["vm"]: (vm["node"], vm["generation"], vm["state"]) for vm in machines.json("ha", "status")["resources"]}
+        return {vm["vm"]: (vm["node"], vm["generation"], vm["state"])
+                for vm in machines.json("ha", "status")["resources"]}
     wait("all nodes vote", lambda: machines.json("cluster", "status")["failures_tolerated"] == 1)
     create_lab(machines)
-    web, db = (Guest.create(machines, name, node, more="ha.enabled = true") for name, node in [("web", "n1"), ("db", "n2")])
+    web, db = (Guest.create(machines, name, node, more="ha.enabled = true")
+               for name, node in [("web", "n1"), ("db", "n2")])
     before = vms()
     everything = [{"direction": direction, "action": "drop"} for direction in ["in", "out"]]
     write(machines, {"cluster": {"nodes": {"default_in": "drop", "default_out": "drop", "rules": everything}}})

@@ -1,4 +1,7 @@
-"""Firewall rules of VMs, against the kernel. They need its bridge connection tracking, so `lab_network` runs them too."""
+"""Firewall rules of VMs, against the kernel.
+
+They need its bridge connection tracking, so `lab_network` runs them too.
+"""
 
 import os
 import random
@@ -84,7 +87,8 @@ def test_explain_agrees_with_the_kernel(machines, guests):
     verdicts = Counter()
     for seed in SEEDS:
         chance = random.Random(seed)
-        documents = {"cluster": {**random_shared(chance, addresses, peers), "vms": random_policy(chance, peers, selectors)},
+        documents = {"cluster": {**random_shared(chance, addresses, peers),
+                                 "vms": random_policy(chance, peers, selectors)},
                      "vms/web": random_policy(chance, peers), "vms/db": random_policy(chance, peers)}
         write(machines, documents)
         before, decided = counters(machines), Counter()

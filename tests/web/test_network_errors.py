@@ -82,5 +82,6 @@ def test_actions_have_aliases_and_any_case(machine):
     for words in ["IN ACCEPT", "In allow", "OUT Deny"]:
         machine.ctl("firewall", "add", "--group", "habits", *words.split())
     rules = [it["rule"] for it in machine.json("firewall", "show", "--group", "habits")["lists"][0]["rules"]]
-    assert [(it["direction"] or "in", it["action"]) for it in rules] == [("in", "accept"), ("in", "accept"), ("out", "drop")]
+    assert [(it["direction"] or "in", it["action"]) for it in rules] == [
+        ("in", "accept"), ("in", "accept"), ("out", "drop")]
     machine.ctl("firewall", "group", "delete", "habits")

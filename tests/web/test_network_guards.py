@@ -50,7 +50,8 @@ HONEST = {
     "ARP probe": lambda a, b, t: ethernet(a.mac, BROADCAST, arp(a.mac, "0.0.0.0", a.ip4) + t),
     "ARP reply": lambda a, b, t: a.frame(b, arp(a.mac, a.ip4, b.ip4, 2) + t),
     "neighbor advertisement": lambda a, b, t: a.frame(b, icmpv6(a.ip6, b.ip6, 136, advertisement(a.ip6, a.mac) + t)),
-    "duplicate address detection": lambda a, b, t: a.frame(b, icmpv6("::", "ff02::1:ff00:2", 135, bytes(4) + packed(a.ip6) + t)),
+    "duplicate address detection": lambda a, b, t: a.frame(
+        b, icmpv6("::", "ff02::1:ff00:2", 135, bytes(4) + packed(a.ip6) + t)),
 }
 
 

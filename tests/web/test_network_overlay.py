@@ -55,7 +55,8 @@ def test_guests_on_different_nodes_talk_at_the_full_mtu(web, db, version, header
         assert "FragCreates" not in place.run("nstat", "--ignore", "--noupdate")
 
 
-@pytest.mark.parametrize("version, outside, node", [(4, "192.0.2.254", "192.0.2.2"), (6, "2001:db8::fe", "2001:db8::2")])
+@pytest.mark.parametrize("version, outside, node",
+                         [(4, "192.0.2.254", "192.0.2.2"), (6, "2001:db8::fe", "2001:db8::2")])
 def test_a_guest_reaches_the_outside_with_its_nodes_address(db, version, outside, node):
     with connection(db, OUTSIDE, outside) as (near, far):
         exchange(near, far)
@@ -133,7 +134,8 @@ def test_the_gateway_leads_neither_to_the_nodes_nor_to_other_overlays(machines, 
         with connection(guest, OUTSIDE, "192.0.2.254") as ends:
             exchange(*ends)
     gateway, frames, targets = web.gateway_mac(), {}, {}
-    for source, target in [(web.ip4, "10.10.0.1"), (web.ip4, "192.0.2.1"), (web.ip4, "192.0.2.2"), (web.ip4, "10.20.0.1"),
+    for source, target in [(web.ip4, "10.10.0.1"), (web.ip4, "192.0.2.1"), (web.ip4, "192.0.2.2"),
+                           (web.ip4, "10.20.0.1"),
                            (web.ip4, stranger.ip4), (web.ip6, "fd10::1"), (web.ip6, "2001:db8::1"),
                            (packets.link_local(web.mac), "fe80::1")]:
         for build, port in [(packets.syn, 22), (packets.syn, 60000), (packets.udp, 4789)]:

@@ -74,7 +74,8 @@ def test_a_vm_gets_rules_that_are_explained(machines, ui):
     fill(press(page, "Create set"), {"Name": "office", "Addresses": "198.51.100.0/24\n2001:db8::/48"})
     submit(ui, "Save", "clusterctl firewall address-set put office 198.51.100.0/24 2001:db8::/48", "firewall-set")
     fill(press(page, "Create group"), {"Name": "ssh", "Ports": "22", "Source": "set:office"})
-    submit(ui, "Create group", "clusterctl firewall add --group ssh in accept --protocol tcp --port 22 --source set:office")
+    submit(ui, "Create group",
+           "clusterctl firewall add --group ssh in accept --protocol tcp --port 22 --source set:office")
     expect(card(page, "Group ssh")).to_contain_text("Incoming tcp port 22 from set:office")
     look(ui, "firewall")
 
@@ -113,7 +114,8 @@ def test_node_rules_are_confirmed_only_if_the_browser_can_connect_again(machines
 
     page.evaluate("""() => {
         window.open_fetch = fetch;
-        window.fetch = (url, init) => init?.credentials === "omit" ? Promise.reject(new Error()) : open_fetch(url, init);
+        window.fetch = (url, init) =>\
+ init?.credentials === "omit" ? Promise.reject(new Error()) : open_fetch(url, init);
     }""")
     press(page, "Confirm")
     expect(page.locator(".toast", has_text="failed")).to_contain_text("block new connections")
