@@ -32,7 +32,7 @@ export const MIB = 1 << 20;
 export const bytesPerSecond = (mib: number) => Math.round((mib || 0) * MIB);
 
 /** The same as a value of `--bandwidth`. */
-export const rateWord = (mib: number) => mib > 0 && (Number.isInteger(mib) ? `${mib}MiB` : bytesPerSecond(mib));
+export const rateWord = (mib: number) => mib > 0 && (Number.isInteger(mib) ? `${mib}MiB` : `${bytesPerSecond(mib)}B`);
 
 /** The start of a backup's ID, as restic shows it. */
 export const shortId = (id: string) => id.slice(0, 8);
