@@ -49,8 +49,8 @@ def measure(command, environment, processes):
 
 
 def create_vm(cluster, name, size, extent):
-    """The first quarter of the disk is random, and each boot changes a hundredth of the disk within it."""
-    image, filled = cluster.folder / f"shared/{name}.raw", size // 4
+    """The first eighth of the disk is random, and each boot changes a hundredth of the disk within it."""
+    image, filled = cluster.folder / f"shared/{name}.raw", size // 8
     with open(image, "wb") as file:
         for _ in range(filled // MIB):
             file.write(os.urandom(MIB))
@@ -93,8 +93,9 @@ def compare(cluster, size, extent, rounds):
 
 def main():
     parser = argparse.ArgumentParser(prog="tests/bench backup")
-    parser.add_argument("--size", type=int, default=1024, help="of the smaller disk, in MiB")
-    parser.add_argument("--extent", type=int, default=1024, choices=[64, 256, 1024], help="of each change, in KiB")
+    parser.add_argument("--size", type=int, default=4096, help="of the smaller disk, in MiB")
+    parser.add_argument("--extent", type=int, default=4096, choices=[64, 256, 1024, 4096],
+                        help="of each change, in KiB")
     parser.add_argument("--rounds", type=int, default=3, help="of changes; the larger disk has a third as many")
     options = parser.parse_args()
     if options.size < 64 or options.rounds < 1:
