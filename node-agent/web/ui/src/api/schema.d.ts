@@ -24,6 +24,254 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/backup-coverage": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Show each VM's last backup and proof
+         * @description The last backup and the last proof of each VM, as the cluster recorded them. No repository is contacted.
+         */
+        get: operations["get_backup_coverage"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backup-jobs": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List backup jobs
+         * @description Lists the jobs with their last and next runs.
+         */
+        get: operations["get_backup_jobs"];
+        put?: never;
+        /**
+         * Create or replace a backup job
+         * @description Adds a job, or replaces one.
+         */
+        post: operations["post_backup_jobs"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backup-jobs/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Delete a backup job
+         * @description Removes a job. Its backups stay.
+         */
+        delete: operations["delete_backup_jobs_by_name"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backup-jobs/{name}/run": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Run a backup job now
+         * @description Runs a job now, as a task of the kind `backup.job` or `backup.verify-job`. Refused while that run is under way.
+         */
+        post: operations["post_backup_jobs_run"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backup-repos": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List backup repositories
+         * @description Lists the repositories, without contacting them.
+         */
+        get: operations["get_backup_repos"];
+        put?: never;
+        /**
+         * Add a backup repository
+         * @description Adds a repository. An empty location is initialized; an existing repository is opened with the password.
+         */
+        post: operations["post_backup_repos"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backup-repos/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Remove a repository from the cluster
+         * @description Removes a repository and its secrets from the cluster. Its data stays. Refused while a job uses it.
+         */
+        delete: operations["delete_backup_repos_by_name"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backup-repos/{name}/check": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Check a repository for damage
+         * @description Checks a repository for damage, as a task of the kind `backup.check`.
+         */
+        post: operations["post_backup_repos_check"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backup-repos/{repo}/backups/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Delete a backup
+         * @description Removes one backup, as a task of the kind `backup.delete`. The next prune frees its space.
+         */
+        delete: operations["delete_backup_repos_backups_by_id"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backup-repos/{repo}/prune": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Apply a retention and free unused data
+         * @description Removes the backups that a retention does not keep and frees unused data, as a task of the kind `backup.prune`.
+         */
+        post: operations["post_backup_repos_prune"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backups": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List backups
+         * @description Lists the complete backups in the repositories, and the VMs that have none.
+         */
+        get: operations["get_backups"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backups/{vm}/restore": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Restore a VM or a disk
+         * @description Restores a VM or one of its disks, as a task of the kind `backup.restore`.
+         */
+        post: operations["post_backups_restore"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backups/{vm}/verify": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Restore a backup and boot it as a test
+         * @description Restores a backup, boots it with no network and waits for a sign of life, as a task of the kind `backup.verify`.
+         */
+        post: operations["post_backups_verify"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/catalogue": {
         parameters: {
             query?: never;
@@ -451,6 +699,194 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/firewall": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List firewall rules with their counters
+         * @description Lists rules with their counters, defaults, groups and address sets.
+         */
+        get: operations["get_firewall"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        /**
+         * Set the default actions
+         * @description Sets the default actions of a scope.
+         */
+        patch: operations["patch_firewall"];
+        trace?: never;
+    };
+    "/firewall/confirm": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Confirm the node rules
+         * @description Keeps the node rules that await confirmation. Call it over a new connection, because open connections pass any rule.
+         */
+        post: operations["post_firewall_confirm"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/firewall/explain": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Tell whether a packet would pass
+         * @description Tells whether the first packet of a connection would pass, and by which rule.
+         */
+        get: operations["get_firewall_explain"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/firewall/groups/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Delete a group of rules
+         * @description Removes a group with its rules. Refused while a rule uses it.
+         */
+        delete: operations["delete_firewall_groups_by_name"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/firewall/rollback": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Restore the confirmed node rules
+         * @description Restores the last confirmed node rules now.
+         */
+        post: operations["post_firewall_rollback"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/firewall/rules": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Add a firewall rule
+         * @description Adds a rule. The first rule of a group creates the group.
+         */
+        post: operations["post_firewall_rules"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/firewall/rules/{position}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Remove a firewall rule
+         * @description Removes a rule.
+         */
+        delete: operations["delete_firewall_rules_by_position"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/firewall/sets/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /**
+         * Create or replace an address set
+         * @description Creates or replaces an address set.
+         */
+        put: operations["put_firewall_sets_by_name"];
+        post?: never;
+        /**
+         * Delete an address set
+         * @description Removes an address set. Refused while a rule uses it.
+         */
+        delete: operations["delete_firewall_sets_by_name"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/firewall/status": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Show the state of the firewall on each node
+         * @description Tells whether node rules await confirmation, and whether each node has applied the rules.
+         */
+        get: operations["get_firewall_status"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/groups": {
         parameters: {
             query?: never;
@@ -829,7 +1265,11 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        get?: never;
+        /**
+         * Show a network and its addresses
+         * @description Shows a network and the NICs on it. Answers from the node's own copy if there is no quorum.
+         */
+        get: operations["get_networks_by_name"];
         put?: never;
         post?: never;
         /**
@@ -837,6 +1277,50 @@ export interface paths {
          * @description Takes a network out of `networks.toml`; its bridges stay. Refused while a VM uses it.
          */
         delete: operations["delete_networks_by_name"];
+        options?: never;
+        head?: never;
+        /**
+         * Change a network
+         * @description Changes the given settings of a network. While a VM uses it, a subnet must keep its gateway and its NICs' addresses.
+         */
+        patch: operations["patch_networks_by_name"];
+        trace?: never;
+    };
+    "/networks/{name}/forwards": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Forward a port to a VM
+         * @description Forwards a port of every node to a VM on an overlay network.
+         */
+        post: operations["post_networks_forwards"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/networks/{name}/forwards/{port}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Remove a port forward
+         * @description Removes a port forward.
+         */
+        delete: operations["delete_networks_forwards_by_port"];
         options?: never;
         head?: never;
         patch?: never;
@@ -1682,6 +2166,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/vms/{vm}/backups": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Back up a VM
+         * @description Backs up a running or stopped VM, as a task of the kind `backup.create`. The task's result is the backup.
+         */
+        post: operations["post_vms_backups"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/vms/{vm}/check-migration": {
         parameters: {
             query?: never;
@@ -2356,6 +2860,30 @@ export interface components {
              */
             role: "viewer" | "operator" | "admin";
         };
+        AddFirewallRuleRequest: {
+            /**
+             * Format: int64
+             * @description from 1; 0: last
+             */
+            position?: number;
+            rule?: components["schemas"]["FirewallRuleInput"];
+            scope?: string;
+        };
+        AddForwardRequest: {
+            /**
+             * Format: int64
+             * @description on the nodes
+             */
+            port?: number;
+            /** @description tcp or udp; empty: tcp */
+            protocol?: string;
+            /**
+             * Format: int64
+             * @description of the VM; 0: the same as `port`
+             */
+            to_port?: number;
+            vm?: string;
+        };
         AgentRelease: {
             /** Format: int64 */
             max_level: number;
@@ -2400,6 +2928,360 @@ export interface components {
             task_id: string;
             /** @description NAME@REALM, a certificate's name, or root; empty: not authenticated */
             user: string;
+        };
+        /** @description One complete backup. */
+        Backup: {
+            /**
+             * Format: int64
+             * @description the instant that it holds
+             */
+            at_unix_ms: number;
+            /** @description the name of the cluster that made it */
+            cluster: string;
+            /** @description frozen (file systems were frozen) | crash (as after a power cut) | stopped */
+            consistency: string;
+            disks: components["schemas"]["BackupDiskInfo"][];
+            id: string;
+            /** @description empty: no job made it */
+            job: string;
+            /** @description vm | configuration */
+            kind: string;
+            /**
+             * Format: int64
+             * @description when it last passed a verification
+             */
+            proven_unix_ms?: number;
+            repo: string;
+            /**
+             * Format: int64
+             * @description of all disks, as the guest sees them
+             */
+            size_bytes: number;
+            /** @description empty for the configuration */
+            vm: string;
+            vm_uuid: string;
+        };
+        BackupCoverage: {
+            vms: components["schemas"]["VmBackupStatus"][];
+        };
+        BackupDiskInfo: {
+            /** @description POOL/NAME at the time of the backup */
+            image: string;
+            /**
+             * Format: int64
+             * @description the position in the VM's document, from 0
+             */
+            index: number;
+            /** Format: int64 */
+            size_bytes: number;
+        };
+        BackupJob: {
+            backups?: components["schemas"]["BackupJobRuns"];
+            name: string;
+            selected_vms: string[];
+            settings?: components["schemas"]["BackupJobSettings"];
+            /** @description absent: none is scheduled, and none has run */
+            verifications?: components["schemas"]["BackupJobRuns"];
+        };
+        BackupJobList: {
+            jobs: components["schemas"]["BackupJob"][];
+        };
+        /** @description The runs of one schedule of a backup job. */
+        BackupJobMeasurement: {
+            /** @description backup | verify */
+            action: string;
+            /** Format: int64 */
+            failed: number;
+            /** @description the last run that ended has failed */
+            failing: boolean;
+            /** Format: int64 */
+            last_success_unix_ms?: number;
+            /** Format: int64 */
+            missed: number;
+            name: string;
+            running: boolean;
+        };
+        BackupJobRuns: {
+            /** Format: int64 */
+            ended_unix_ms?: number;
+            error: string;
+            /**
+             * Format: int64
+             * @description runs that failed, since the job was created
+             */
+            failed: number;
+            /** Format: int64 */
+            last_missed_unix_ms?: number;
+            /** Format: int64 */
+            last_success_unix_ms?: number;
+            /**
+             * Format: int64
+             * @description scheduled runs that did not start on time
+             */
+            missed: number;
+            /**
+             * Format: int64
+             * @description absent: none is scheduled
+             */
+            next_unix_ms?: number;
+            /** Format: int64 */
+            started_unix_ms?: number;
+            /** @description of the last run: running | done | failed; empty: none yet */
+            state: string;
+            task_id: string;
+        };
+        /** @description What a job does. `clusterctl config explain backups.jobs` describes each field. */
+        BackupJobSettings: {
+            /** @description all VMs */
+            all: boolean;
+            /**
+             * Format: int64
+             * @description 0: no limit
+             */
+            bandwidth_bytes_s: number;
+            /** @description also the cluster's configuration */
+            configuration: boolean;
+            disabled: boolean;
+            exclude: string[];
+            keep?: components["schemas"]["BackupRetention"];
+            notes: string;
+            repo: string;
+            /** @description such as `daily`, `02:30`, `mon..fri 22:00`, `every 6h` or `30 2 * * *` */
+            schedule: string;
+            /** @description VMs with any of these tags */
+            tags: string[];
+            /** @description such as Europe/Berlin; empty: UTC */
+            timezone: string;
+            /** @description the schedule of verifications; empty: none */
+            verify: string;
+            verify_console_text: string;
+            verify_pool: string;
+            /**
+             * Format: int64
+             * @description 0: 300
+             */
+            verify_timeout_s: number;
+            vms: string[];
+        };
+        /** @description What a job does. `clusterctl config explain backups.jobs` describes each field. */
+        BackupJobSettingsInput: {
+            /** @description all VMs */
+            all?: boolean;
+            /**
+             * Format: int64
+             * @description 0: no limit
+             */
+            bandwidth_bytes_s?: number;
+            /** @description also the cluster's configuration */
+            configuration?: boolean;
+            disabled?: boolean;
+            exclude?: string[];
+            keep?: components["schemas"]["BackupRetentionInput"];
+            notes?: string;
+            repo?: string;
+            /** @description such as `daily`, `02:30`, `mon..fri 22:00`, `every 6h` or `30 2 * * *` */
+            schedule?: string;
+            /** @description VMs with any of these tags */
+            tags?: string[];
+            /** @description such as Europe/Berlin; empty: UTC */
+            timezone?: string;
+            /** @description the schedule of verifications; empty: none */
+            verify?: string;
+            verify_console_text?: string;
+            verify_pool?: string;
+            /**
+             * Format: int64
+             * @description 0: 300
+             */
+            verify_timeout_s?: number;
+            vms?: string[];
+        };
+        BackupList: {
+            /** @description newest first */
+            backups: components["schemas"]["Backup"][];
+            /** @description repositories that could not be read */
+            unreachable: components["schemas"]["BackupRepoError"][];
+            /** @description VMs of this cluster with no backup in the repositories that were read */
+            vms_without_backup: string[];
+        };
+        BackupRepo: {
+            /** @description the jobs that write to it */
+            jobs: string[];
+            /** @description directory | sftp | s3 | rest */
+            kind: string;
+            name: string;
+            notes: string;
+            /** @description never contains a password */
+            url: string;
+            user: string;
+        };
+        BackupRepoError: {
+            error: string;
+            repo: string;
+        };
+        BackupRepoList: {
+            repos: components["schemas"]["BackupRepo"][];
+        };
+        /** @description Which backups of each VM stay: those that any rule keeps. With all rules 0, all stay. */
+        BackupRetention: {
+            /** Format: int64 */
+            daily: number;
+            /**
+             * Format: int64
+             * @description the newest of each of the last N hours that have a backup
+             */
+            hourly: number;
+            /**
+             * Format: int64
+             * @description the newest N
+             */
+            last: number;
+            /** Format: int64 */
+            monthly: number;
+            /** Format: int64 */
+            weekly: number;
+            /** Format: int64 */
+            yearly: number;
+        };
+        /** @description Which backups of each VM stay: those that any rule keeps. With all rules 0, all stay. */
+        BackupRetentionInput: {
+            /** Format: int64 */
+            daily?: number;
+            /**
+             * Format: int64
+             * @description the newest of each of the last N hours that have a backup
+             */
+            hourly?: number;
+            /**
+             * Format: int64
+             * @description the newest N
+             */
+            last?: number;
+            /** Format: int64 */
+            monthly?: number;
+            /** Format: int64 */
+            weekly?: number;
+            /** Format: int64 */
+            yearly?: number;
+        };
+        /**
+         * backups.toml
+         * @description Backup repositories and jobs. Only administrators can change this document.
+         */
+        BackupsDocument: {
+            /** @description One table per job, for example `[jobs.nightly]`. Constraint: at most 256 jobs. Default: none. */
+            jobs?: {
+                [key: string]: {
+                    /**
+                     * @description All VMs.
+                     * @default false
+                     */
+                    all?: boolean;
+                    /** @description The most that the job transfers per second, such as "50MiB". It handles one VM at a time. Constraint: at least 1KiB. Default: no limit. */
+                    bandwidth?: string | number;
+                    /**
+                     * @description Also back up the cluster's configuration, as `clusterctl cluster backup` does.
+                     * @default false
+                     */
+                    configuration?: boolean;
+                    /**
+                     * @description The schedules are ignored. The job can still be run by hand.
+                     * @default false
+                     */
+                    disabled?: boolean;
+                    /**
+                     * @description VMs to leave out.
+                     * @default []
+                     */
+                    exclude?: string[];
+                    /** @description Which of this job's backups stay after a run. Default: all stay. */
+                    keep?: {
+                        /**
+                         * @description Keep the newest backup of this many days that have one.
+                         * @default 0
+                         */
+                        daily?: number;
+                        /**
+                         * @description Keep the newest backup of this many hours that have one.
+                         * @default 0
+                         */
+                        hourly?: number;
+                        /**
+                         * @description Keep this many of the newest backups.
+                         * @default 0
+                         */
+                        last?: number;
+                        /**
+                         * @description Keep the newest backup of this many months that have one.
+                         * @default 0
+                         */
+                        monthly?: number;
+                        /**
+                         * @description Keep the newest backup of this many weeks that have one.
+                         * @default 0
+                         */
+                        weekly?: number;
+                        /**
+                         * @description Keep the newest backup of this many years that have one.
+                         * @default 0
+                         */
+                        yearly?: number;
+                    };
+                    /**
+                     * @description Free-form notes. Constraint: at most 4096 bytes.
+                     * @default
+                     */
+                    notes?: string;
+                    /** @description The repository. */
+                    repo: string;
+                    /** @description When it runs: `hourly`, `daily`, `weekly`, `monthly`, a time such as `02:30`, days and a time such as `mon..fri 22:00`, an interval such as `every 6h`, or the five fields of cron. */
+                    schedule: string;
+                    /**
+                     * @description Also the VMs that have any of these tags when the job runs. Constraint: tags as in a VM's document.
+                     * @default []
+                     */
+                    tags?: string[];
+                    /** @description The time zone of the schedules, such as "Europe/Berlin". Constraint: the name of a time zone. Default: UTC. */
+                    timezone?: string;
+                    /** @description When the newest backup of each VM is restored and booted, written like `schedule`. Default: never. */
+                    verify?: string;
+                    /** @description Text on the serial console that is the sign of life, such as "login:". Constraint: 1 to 256 bytes without control characters. Default: as for `clusterctl backup verify`. */
+                    verify_console_text?: string;
+                    /** @description The pool for the temporary disks of a verification. Default: each disk's own pool. */
+                    verify_pool?: string;
+                    /** @description How long a verification waits for a sign of life. Constraint: 1s to 1d. Default: 5 minutes. */
+                    verify_timeout?: string;
+                    /**
+                     * @description VMs by name. A run fails if one of them does not exist.
+                     * @default []
+                     */
+                    vms?: string[];
+                };
+            };
+            /** @description One table per restic repository, for example `[repos.nas]`. Add one with `clusterctl backup repo create`, which also initializes it and stores its secrets. Constraint: at most 64 repositories. Default: none. */
+            repos?: {
+                [key: string]: {
+                    /** @description A PEM file, on every node, with the CA certificates that the server is verified with. Constraint: an absolute path. Default: the system's CA certificates. */
+                    ca_file?: string;
+                    /** @description The public key of the SFTP server, or its lines from `known_hosts`. Constraint: at most 8192 bytes. Default: none. */
+                    host_key?: string;
+                    /**
+                     * @description Free-form notes. Constraint: at most 4096 bytes.
+                     * @default
+                     */
+                    notes?: string;
+                    /** @description Name of the cluster secret that holds the repository's password. */
+                    password_secret: string;
+                    /** @description The S3 region. Constraint: 1 to 64 bytes without control characters. Default: the server's. */
+                    region?: string;
+                    /** @description Name of the cluster secret that holds the S3 secret key, the password of a REST server, or the private SSH key for SFTP. Default: none. */
+                    secret?: string;
+                    /** @description The location, as restic writes it. Viewers can read it. Constraint: /PATH, sftp:USER@HOST:/PATH, s3:https://HOST/BUCKET or rest:https://HOST/PATH, without a password. */
+                    url: string;
+                    /** @description The S3 access key ID, or the user of a REST server. Constraint: 1 to 256 bytes without control characters. Default: none. */
+                    user?: string;
+                };
+            };
         };
         CaStatus: {
             /** @description whose certificates are of the CA that goes, and good until it is dropped */
@@ -2491,6 +3373,10 @@ export interface components {
             previous_revision: number;
             /** Format: int64 */
             revision: number;
+        };
+        CheckBackupRepoRequest: {
+            /** @description also read and verify all data */
+            read_data?: boolean;
         };
         CheckNodeResponse: {
             checks: components["schemas"]["NodeCheck"][];
@@ -2763,6 +3649,13 @@ export interface components {
             /** Format: int64 */
             mod_revision?: number;
         };
+        ConfirmFirewallRequest: {
+            /**
+             * Format: int64
+             * @description refuse unless this change is the one that awaits confirmation; 0: any
+             */
+            revision?: number;
+        };
         /**
          * @description - `CONSISTENCY_LINEARIZABLE` confirmed with a quorum
          *     - `CONSISTENCY_STALE` what this node has applied; answers without quorum
@@ -2788,6 +3681,21 @@ export interface components {
              */
             vmid?: number;
         };
+        CountedFirewallRule: {
+            /** Format: int64 */
+            bytes: number;
+            /**
+             * Format: int64
+             * @description that the rule decided; later packets of an accepted connection do not count
+             */
+            packets: number;
+            /**
+             * Format: int64
+             * @description in its scope, from 1
+             */
+            position: number;
+            rule?: components["schemas"]["FirewallRule"];
+        };
         CreateApiTokenRequest: {
             /** @description 256 bytes at most */
             description?: string;
@@ -2800,6 +3708,49 @@ export interface components {
              * @description seconds until it expires, at most 100 years; 0: never
              */
             ttl_s?: number;
+        };
+        CreateBackupJobRequest: {
+            name?: string;
+            /** @description replace a job with this name */
+            replace?: boolean;
+            settings?: components["schemas"]["BackupJobSettingsInput"];
+        };
+        CreateBackupRepoRequest: {
+            /** @description S3 and REST: a PEM file, on every node, with the CAs that the server is verified with */
+            ca_file?: string;
+            /** @description SFTP: the server's public key, or its lines from known_hosts */
+            host_key?: string;
+            name?: string;
+            notes?: string;
+            /** @description Encrypts the repository. Keep a copy outside the cluster: without it, no backup can be read. */
+            password?: string;
+            /** @description S3 */
+            region?: string;
+            /** @description the S3 secret key, the password of a REST server, or the private SSH key for SFTP */
+            secret?: string;
+            /** @description /PATH, sftp:USER@HOST:/PATH, sftp://USER@HOST:PORT//PATH, s3:https://HOST/BUCKET or rest:https://HOST/PATH */
+            url?: string;
+            /** @description the S3 access key ID, or the user of a REST server */
+            user?: string;
+        };
+        CreateBackupRepoResponse: {
+            /** @description false: the repository existed */
+            initialized: boolean;
+            repo?: components["schemas"]["BackupRepo"];
+            /** @description for the operator */
+            warnings: string[];
+        };
+        CreateBackupRequest: {
+            /**
+             * Format: int64
+             * @description limits the upload; 0: no limit
+             */
+            bandwidth_bytes_s?: number;
+            /** @description read every disk whole, even if the changes are known */
+            full?: boolean;
+            /** @description the job whose retention applies to it; only for administrators */
+            job?: string;
+            repo?: string;
         };
         CreateGroupRequest: {
             /** @description lower-case letters, digits and `-` */
@@ -2878,6 +3829,8 @@ export interface components {
         Delete: {
             key?: string;
         };
+        DeleteBackupJobResponse: Record<string, never>;
+        DeleteBackupRepoResponse: Record<string, never>;
         DeleteGroupResponse: Record<string, never>;
         DeleteImageResponse: Record<string, never>;
         DeleteMappingResponse: Record<string, never>;
@@ -3071,6 +4024,377 @@ export interface components {
             level: number;
             /** Format: int64 */
             previous_level: number;
+        };
+        FirewallChange: {
+            /** @description absent: nothing awaits confirmation */
+            pending?: components["schemas"]["FirewallPending"];
+            /**
+             * Format: int64
+             * @description of the rule that was added
+             */
+            position: number;
+            /** Format: int64 */
+            revision: number;
+        };
+        FirewallDecision: {
+            accepted: boolean;
+            /** @description rule, default, built-in, guard or unfiltered */
+            cause: string;
+            direction: string;
+            /**
+             * Format: int64
+             * @description of the rule, from 1
+             */
+            position: number;
+            rule?: components["schemas"]["FirewallRule"];
+            /** @description of the rule or default that decided */
+            scope: string;
+            /** @description vm/NAME, node/NAME or gateway */
+            subject: string;
+            /** @description the decision as a sentence */
+            text: string;
+        };
+        /**
+         * firewall/cluster.toml
+         * @description Firewall rules for all VMs and all nodes, and the groups and address sets that any rule can use. These rules are matched before those of a VM or a node.
+         */
+        FirewallDocument: {
+            /** @description How long a change of node rules stays in force without confirmation. Constraint: 5s to 1h. Default: 60s. */
+            confirm_within?: string;
+            /** @description Named lists of rules, for example `[[groups.web.rules]]`. A rule uses one as `group = "web"`. Constraint: at most 1000 groups. Default: none. */
+            groups?: {
+                [key: string]: {
+                    /**
+                     * @description The rules, in the order in which they are matched. Constraint: at most 1000 rules.
+                     * @default []
+                     */
+                    rules?: {
+                        /**
+                         * @description What happens to a connection that matches. "reject" sends an error, except for a connection to a VM, where it acts as "drop". Default: none; the rule has `group`.
+                         * @enum {string}
+                         */
+                        action?: "accept" | "drop" | "reject";
+                        /**
+                         * @description Free-form notes. Constraint: at most 256 bytes.
+                         * @default
+                         */
+                        comment?: string;
+                        /**
+                         * @description Destination addresses, written like `source`. Empty: any address. Constraint: at most 64 entries; use a set for more.
+                         * @default []
+                         */
+                        destination?: string[];
+                        /**
+                         * @description Whether the rule is for connections to the VM or node, or from it. Default: "in".
+                         * @enum {string}
+                         */
+                        direction?: "in" | "out";
+                        /**
+                         * @description Keep the rule, but do not apply it.
+                         * @default false
+                         */
+                        disabled?: boolean;
+                        /** @description Match the rules of this group here, in both directions. Only `tags`, `network`, `disabled` and `comment` can go with it. Default: none. */
+                        group?: string;
+                        /** @description Apply the rule only to NICs on this network. Not in a group, and not for nodes. Default: all NICs. */
+                        network?: string;
+                        /**
+                         * @description Destination ports, for example `[22, "8000-8099"]`. They need TCP, UDP or SCTP. Constraint: at most 64 entries.
+                         * @default []
+                         */
+                        ports?: (string | number)[];
+                        /**
+                         * @description The IP protocol. "icmp" includes ICMPv6. Default: any.
+                         * @enum {string}
+                         */
+                        protocol?: "tcp" | "udp" | "icmp" | "sctp" | "gre" | "esp" | "ah" | "vrrp";
+                        /**
+                         * @description Source addresses, for example `["192.0.2.0/24", "set:office", "tag:web", "network:lab"]`. A tag stands for the overlay addresses of the VMs that have it. Empty: any address. Constraint: at most 64 entries; use a set for more.
+                         * @default []
+                         */
+                        source?: string[];
+                        /**
+                         * @description Source ports. They need TCP, UDP or SCTP. Constraint: at most 64 entries.
+                         * @default []
+                         */
+                        source_ports?: (string | number)[];
+                        /**
+                         * @description Apply the rule only to VMs with one of these tags. Only in the cluster's `vms.rules`. Constraint: at most 64 tags, each 1 to 64 letters, digits, _, -, + and ..
+                         * @default []
+                         */
+                        tags?: string[];
+                    }[];
+                };
+            };
+            /** @description Rules and defaults for all nodes. A change is rolled back unless it is confirmed with `clusterctl firewall confirm`. Default: no filtering. */
+            nodes?: {
+                /**
+                 * @description The action for incoming connections that no rule matches. Default: the cluster's default, or accept.
+                 * @enum {string}
+                 */
+                default_in?: "accept" | "drop" | "reject";
+                /**
+                 * @description The action for outgoing connections that no rule matches. Default: the cluster's default, or accept.
+                 * @enum {string}
+                 */
+                default_out?: "accept" | "drop" | "reject";
+                /**
+                 * @description The rules, in the order in which they are matched. Constraint: at most 1000 rules.
+                 * @default []
+                 */
+                rules?: {
+                    /**
+                     * @description What happens to a connection that matches. "reject" sends an error, except for a connection to a VM, where it acts as "drop". Default: none; the rule has `group`.
+                     * @enum {string}
+                     */
+                    action?: "accept" | "drop" | "reject";
+                    /**
+                     * @description Free-form notes. Constraint: at most 256 bytes.
+                     * @default
+                     */
+                    comment?: string;
+                    /**
+                     * @description Destination addresses, written like `source`. Empty: any address. Constraint: at most 64 entries; use a set for more.
+                     * @default []
+                     */
+                    destination?: string[];
+                    /**
+                     * @description Whether the rule is for connections to the VM or node, or from it. Default: "in".
+                     * @enum {string}
+                     */
+                    direction?: "in" | "out";
+                    /**
+                     * @description Keep the rule, but do not apply it.
+                     * @default false
+                     */
+                    disabled?: boolean;
+                    /** @description Match the rules of this group here, in both directions. Only `tags`, `network`, `disabled` and `comment` can go with it. Default: none. */
+                    group?: string;
+                    /** @description Apply the rule only to NICs on this network. Not in a group, and not for nodes. Default: all NICs. */
+                    network?: string;
+                    /**
+                     * @description Destination ports, for example `[22, "8000-8099"]`. They need TCP, UDP or SCTP. Constraint: at most 64 entries.
+                     * @default []
+                     */
+                    ports?: (string | number)[];
+                    /**
+                     * @description The IP protocol. "icmp" includes ICMPv6. Default: any.
+                     * @enum {string}
+                     */
+                    protocol?: "tcp" | "udp" | "icmp" | "sctp" | "gre" | "esp" | "ah" | "vrrp";
+                    /**
+                     * @description Source addresses, for example `["192.0.2.0/24", "set:office", "tag:web", "network:lab"]`. A tag stands for the overlay addresses of the VMs that have it. Empty: any address. Constraint: at most 64 entries; use a set for more.
+                     * @default []
+                     */
+                    source?: string[];
+                    /**
+                     * @description Source ports. They need TCP, UDP or SCTP. Constraint: at most 64 entries.
+                     * @default []
+                     */
+                    source_ports?: (string | number)[];
+                    /**
+                     * @description Apply the rule only to VMs with one of these tags. Only in the cluster's `vms.rules`. Constraint: at most 64 tags, each 1 to 64 letters, digits, _, -, + and ..
+                     * @default []
+                     */
+                    tags?: string[];
+                }[];
+            };
+            /** @description Named lists of addresses, for example `[sets.office]`. A rule uses one as `set:office`. Constraint: at most 1000 sets. Default: none. */
+            sets?: {
+                [key: string]: {
+                    /**
+                     * @description Addresses, subnets and ranges, for example `["192.0.2.0/24", "2001:db8::1"]`. An empty set matches nothing. Constraint: at most 20000 entries.
+                     * @default []
+                     */
+                    addresses?: string[];
+                    /**
+                     * @description Free-form notes. Constraint: at most 256 bytes.
+                     * @default
+                     */
+                    comment?: string;
+                };
+            };
+            /** @description Rules and defaults for all VMs. A rule with `tags` applies only to some. Default: no filtering. */
+            vms?: {
+                /**
+                 * @description The action for incoming connections that no rule matches. Default: the cluster's default, or accept.
+                 * @enum {string}
+                 */
+                default_in?: "accept" | "drop" | "reject";
+                /**
+                 * @description The action for outgoing connections that no rule matches. Default: the cluster's default, or accept.
+                 * @enum {string}
+                 */
+                default_out?: "accept" | "drop" | "reject";
+                /**
+                 * @description The rules, in the order in which they are matched. Constraint: at most 1000 rules.
+                 * @default []
+                 */
+                rules?: {
+                    /**
+                     * @description What happens to a connection that matches. "reject" sends an error, except for a connection to a VM, where it acts as "drop". Default: none; the rule has `group`.
+                     * @enum {string}
+                     */
+                    action?: "accept" | "drop" | "reject";
+                    /**
+                     * @description Free-form notes. Constraint: at most 256 bytes.
+                     * @default
+                     */
+                    comment?: string;
+                    /**
+                     * @description Destination addresses, written like `source`. Empty: any address. Constraint: at most 64 entries; use a set for more.
+                     * @default []
+                     */
+                    destination?: string[];
+                    /**
+                     * @description Whether the rule is for connections to the VM or node, or from it. Default: "in".
+                     * @enum {string}
+                     */
+                    direction?: "in" | "out";
+                    /**
+                     * @description Keep the rule, but do not apply it.
+                     * @default false
+                     */
+                    disabled?: boolean;
+                    /** @description Match the rules of this group here, in both directions. Only `tags`, `network`, `disabled` and `comment` can go with it. Default: none. */
+                    group?: string;
+                    /** @description Apply the rule only to NICs on this network. Not in a group, and not for nodes. Default: all NICs. */
+                    network?: string;
+                    /**
+                     * @description Destination ports, for example `[22, "8000-8099"]`. They need TCP, UDP or SCTP. Constraint: at most 64 entries.
+                     * @default []
+                     */
+                    ports?: (string | number)[];
+                    /**
+                     * @description The IP protocol. "icmp" includes ICMPv6. Default: any.
+                     * @enum {string}
+                     */
+                    protocol?: "tcp" | "udp" | "icmp" | "sctp" | "gre" | "esp" | "ah" | "vrrp";
+                    /**
+                     * @description Source addresses, for example `["192.0.2.0/24", "set:office", "tag:web", "network:lab"]`. A tag stands for the overlay addresses of the VMs that have it. Empty: any address. Constraint: at most 64 entries; use a set for more.
+                     * @default []
+                     */
+                    source?: string[];
+                    /**
+                     * @description Source ports. They need TCP, UDP or SCTP. Constraint: at most 64 entries.
+                     * @default []
+                     */
+                    source_ports?: (string | number)[];
+                    /**
+                     * @description Apply the rule only to VMs with one of these tags. Only in the cluster's `vms.rules`. Constraint: at most 64 tags, each 1 to 64 letters, digits, _, -, + and ..
+                     * @default []
+                     */
+                    tags?: string[];
+                }[];
+            };
+        };
+        FirewallExplanation: {
+            accepted: boolean;
+            /** @description in the order of the path, up to the first that stops the packet; between two VMs, both ends count */
+            decisions: components["schemas"]["FirewallDecision"][];
+            destination: string;
+            /** @description the addresses that were used */
+            source: string;
+        };
+        FirewallNodeStatus: {
+            node: string;
+            problem: string;
+            /** @description applied, failed or unreachable */
+            state: string;
+        };
+        FirewallPending: {
+            /** @description the files that the rollback restores */
+            documents: string[];
+            /** Format: int64 */
+            revision: number;
+            /**
+             * Format: int64
+             * @description until the rollback
+             */
+            seconds_left: number;
+        };
+        FirewallRule: {
+            /** @description accept, drop or reject; empty with `group` */
+            action: string;
+            comment: string;
+            destination: string[];
+            /** @description in or out; empty: in, or with `group` both */
+            direction: string;
+            disabled: boolean;
+            /** @description match the rules of this group here */
+            group: string;
+            /** @description only NICs on this network */
+            network: string;
+            /** @description destination ports, such as 22 or 8000-8099 */
+            ports: string[];
+            /** @description tcp, udp, icmp, sctp, gre, esp, ah or vrrp; empty: any */
+            protocol: string;
+            /** @description addresses, subnets, ranges, set:NAME, tag:TAG or network:NAME; empty: any */
+            source: string[];
+            source_ports: string[];
+            /** @description only in the scope `vms`: only VMs with one of these tags */
+            tags: string[];
+        };
+        FirewallRuleInput: {
+            /** @description accept, drop or reject; empty with `group` */
+            action?: string;
+            comment?: string;
+            destination?: string[];
+            /** @description in or out; empty: in, or with `group` both */
+            direction?: string;
+            disabled?: boolean;
+            /** @description match the rules of this group here */
+            group?: string;
+            /** @description only NICs on this network */
+            network?: string;
+            /** @description destination ports, such as 22 or 8000-8099 */
+            ports?: string[];
+            /** @description tcp, udp, icmp, sctp, gre, esp, ah or vrrp; empty: any */
+            protocol?: string;
+            /** @description addresses, subnets, ranges, set:NAME, tag:TAG or network:NAME; empty: any */
+            source?: string[];
+            source_ports?: string[];
+            /** @description only in the scope `vms`: only VMs with one of these tags */
+            tags?: string[];
+        };
+        FirewallRuleList: {
+            /** @description accept, drop or reject; empty: this scope sets none */
+            default_in: string;
+            default_out: string;
+            /**
+             * Format: int64
+             * @description of its document; 0: there is none
+             */
+            revision: number;
+            rules: components["schemas"]["CountedFirewallRule"][];
+            scope: string;
+        };
+        FirewallSet: {
+            /** @description addresses, subnets and ranges */
+            addresses: string[];
+            comment: string;
+            name: string;
+        };
+        FirewallSetInput: {
+            /** @description addresses, subnets and ranges */
+            addresses?: string[];
+            comment?: string;
+        };
+        FirewallStatus: {
+            nodes: components["schemas"]["FirewallNodeStatus"][];
+            /** @description absent: nothing awaits confirmation */
+            pending?: components["schemas"]["FirewallPending"];
+            /** @description files that are ignored */
+            warnings: string[];
+        };
+        FirewallView: {
+            /** @description for a VM or node in the order of matching, then the groups */
+            lists: components["schemas"]["FirewallRuleList"][];
+            /** @description absent: nothing awaits confirmation */
+            pending?: components["schemas"]["FirewallPending"];
+            sets: components["schemas"]["FirewallSet"][];
+            /** @description nodes whose counters are missing, and files that are ignored */
+            warnings: string[];
         };
         /** @description What would happen. Times count from the simulated events. */
         Forecast: {
@@ -3652,6 +4976,7 @@ export interface components {
             };
         };
         Measurements: {
+            backup_jobs: components["schemas"]["BackupJobMeasurement"][];
             /** @description empty without a quorum */
             certificates: components["schemas"]["CertificateExpiry"][];
             cluster_name: string;
@@ -3783,12 +5108,29 @@ export interface components {
         Network: {
             /** @description on every node; made where missing */
             bridge: string;
+            /** @description of the VMs' DNS names; default: NAME.internal */
+            domain: string;
+            /** @description traffic between nodes uses their WireGuard links */
+            encrypt: boolean;
+            forwards: components["schemas"]["PortForward"][];
+            /** @description the IPv4 address of the gateway and DNS server; ignored in a request */
+            gateway: string;
+            /** @description their IPv6 address; ignored in a request */
+            gateway6: string;
+            /** @description bridge or overlay. Empty in a request: overlay if a subnet is given, else bridge. The fields below are for overlays. */
+            kind: string;
             /**
              * Format: int64
              * @description announced to guests
              */
             mtu?: number;
             name: string;
+            /** @description VMs reach the outside with their node's address; default: true */
+            nat?: boolean;
+            /** @description IPv4, such as 10.10.0.0/24 */
+            subnet: string;
+            /** @description IPv6, such as fd10::/64 */
+            subnet6: string;
             /** @description a NIC to enslave, empty: none */
             uplink: string;
             /** @description by node, where it differs from `uplink` */
@@ -3800,16 +5142,11 @@ export interface components {
              * @description of the NICs that do not set their own
              */
             vlan?: number;
-            kind: string;
-            subnet: string;
-            subnet6: string;
+            /**
+             * Format: int64
+             * @description the VXLAN network identifier; default: derived from the name
+             */
             vni?: number;
-            nat?: boolean;
-            encrypt: boolean;
-            domain: string;
-            forwards: components["schemas"]["PortForward"][];
-            gateway: string;
-            gateway6: string;
         };
         NetworkCard: {
             mac: string;
@@ -3821,15 +5158,37 @@ export interface components {
             /** @description the node's kernel moves its frames; else the VM's process does */
             vhost: boolean;
         };
+        NetworkDetails: {
+            network?: components["schemas"]["Network"];
+            /** @description by VM name */
+            nics: components["schemas"]["NetworkNic"][];
+        };
         NetworkInput: {
             /** @description on every node; made where missing */
             bridge?: string;
+            /** @description of the VMs' DNS names; default: NAME.internal */
+            domain?: string;
+            /** @description traffic between nodes uses their WireGuard links */
+            encrypt?: boolean;
+            forwards?: components["schemas"]["PortForwardInput"][];
+            /** @description the IPv4 address of the gateway and DNS server; ignored in a request */
+            gateway?: string;
+            /** @description their IPv6 address; ignored in a request */
+            gateway6?: string;
+            /** @description bridge or overlay. Empty in a request: overlay if a subnet is given, else bridge. The fields below are for overlays. */
+            kind?: string;
             /**
              * Format: int64
              * @description announced to guests
              */
             mtu?: number;
             name?: string;
+            /** @description VMs reach the outside with their node's address; default: true */
+            nat?: boolean;
+            /** @description IPv4, such as 10.10.0.0/24 */
+            subnet?: string;
+            /** @description IPv6, such as fd10::/64 */
+            subnet6?: string;
             /** @description a NIC to enslave, empty: none */
             uplink?: string;
             /** @description by node, where it differs from `uplink` */
@@ -3841,19 +5200,74 @@ export interface components {
              * @description of the NICs that do not set their own
              */
             vlan?: number;
+            /**
+             * Format: int64
+             * @description the VXLAN network identifier; default: derived from the name
+             */
+            vni?: number;
+        };
+        /** @description A NIC of a VM. */
+        NetworkNic: {
+            /** @description its IPv4 address on an overlay network; empty: none */
+            ip: string;
+            /** @description its IPv6 address on an overlay network; empty: none */
+            ip6: string;
+            mac: string;
+            network: string;
+            /**
+             * Format: int64
+             * @description its position in the VM's document, from 0
+             */
+            nic: number;
+            vm: string;
         };
         /**
          * networks.toml
          * @description Networks that VM NICs attach to.
          */
         NetworksDocument: {
-            /** @description One table per network, for example `[networks.lan]`. A network is a bridge with the same name on every node. Changes take effect when a VM starts. Constraint: at most 1000 networks. Default: none. */
+            /** @description One table per network, for example `[networks.lan]`. Constraint: at most 1000 networks. Default: none. */
             networks?: {
                 [key: string]: {
-                    /** @description Name of the Linux bridge on every node. The bridge is created if it does not exist. Constraint: an interface name: 1 to 15 letters, digits, -, _ and .. */
-                    bridge: string;
-                    /** @description MTU that is announced to guests. The MTUs of the bridge and the uplink are raised to it. Constraint: 576 to 65520. Default: the bridge's MTU, up to 1500. */
+                    /** @description Name of the Linux bridge on every node. The bridge is created if it does not exist. Constraint: an interface name: 1 to 15 letters, digits, -, _ and .. Default: none: a bridged network needs it, and an overlay names its own. */
+                    bridge?: string;
+                    /** @description DNS domain of an overlay: VM `web` is `web.DOMAIN`. Constraint: a domain name of at most 189 characters, without a final dot. Default: NAME.internal. */
+                    domain?: string;
+                    /**
+                     * @description Send an overlay's traffic between nodes over their WireGuard links.
+                     * @default false
+                     */
+                    encrypt?: boolean;
+                    /**
+                     * @description Ports of the nodes that are forwarded to VMs on an overlay. Constraint: at most 1000 forwards.
+                     * @default []
+                     */
+                    forwards?: {
+                        /** @description Port on the nodes. Constraint: 1 to 65535. */
+                        port: number;
+                        /**
+                         * @description Protocol of the port. Default: `tcp`.
+                         * @enum {string}
+                         */
+                        protocol?: "tcp" | "udp";
+                        /** @description Port of the VM. Constraint: 1 to 65535. Default: `port`. */
+                        to_port?: number;
+                        /** @description VM that receives the connections, at the addresses of its first NIC on this network. */
+                        vm: string;
+                    }[];
+                    /**
+                     * @description `bridge`: a bridge with the same name on every node. `overlay`: a VXLAN network across all nodes, with addresses, DHCP, DNS and a gateway. Default: `bridge`.
+                     * @enum {string}
+                     */
+                    kind?: "bridge" | "overlay";
+                    /** @description MTU that is announced to guests. The MTUs of the bridge and the uplink are raised to it. Constraint: 576 to 65520. Default: the bridge's MTU, up to 1500; on an overlay 1450, or 1350 with `encrypt`. */
                     mtu?: number;
+                    /** @description Let the VMs of an overlay reach the outside with the address of their node. Default: true on an overlay. */
+                    nat?: boolean;
+                    /** @description IPv4 subnet of an overlay, for example "10.10.0.0/24". Its first address is the gateway. Constraint: an IPv4 subnet from /8 to /30. Default: no IPv4. */
+                    subnet?: string;
+                    /** @description IPv6 subnet of an overlay, for example "fd10::/64". Its first address is the gateway. Constraint: an IPv6 subnet from /48 to /120. Default: no IPv6. */
+                    subnet6?: string;
                     /**
                      * @description Host interface that is added to the bridge on every node, to connect VMs to the network outside the node. Its IP addresses stop working, so an interface with the node's own address is refused. Constraint: an interface name: 1 to 15 letters, digits, -, _ and ..
                      * @default
@@ -3865,6 +5279,8 @@ export interface components {
                     };
                     /** @description VLAN of the NICs that do not set their own. Networks with different VLANs can share a bridge and an uplink. Constraint: 1 to 4094. Default: untagged. */
                     vlan?: number;
+                    /** @description VXLAN network identifier of an overlay. Constraint: 1 to 16777215. Default: derived from the network's name. */
+                    vni?: number;
                 };
             };
         };
@@ -3991,6 +5407,82 @@ export interface components {
             /** @description its VMs without HA, or that HA leaves alone: they go down with it */
             wait: string[];
         };
+        /**
+         * firewall/nodes/NAME.toml
+         * @description Firewall rules, and the actions for connections that no rule matches. Replies to accepted connections always pass, and so does a node's cluster traffic.
+         */
+        NodeFirewallDocument: {
+            /**
+             * @description The action for incoming connections that no rule matches. Default: the cluster's default, or accept.
+             * @enum {string}
+             */
+            default_in?: "accept" | "drop" | "reject";
+            /**
+             * @description The action for outgoing connections that no rule matches. Default: the cluster's default, or accept.
+             * @enum {string}
+             */
+            default_out?: "accept" | "drop" | "reject";
+            /**
+             * @description The rules, in the order in which they are matched. Constraint: at most 1000 rules.
+             * @default []
+             */
+            rules?: {
+                /**
+                 * @description What happens to a connection that matches. "reject" sends an error, except for a connection to a VM, where it acts as "drop". Default: none; the rule has `group`.
+                 * @enum {string}
+                 */
+                action?: "accept" | "drop" | "reject";
+                /**
+                 * @description Free-form notes. Constraint: at most 256 bytes.
+                 * @default
+                 */
+                comment?: string;
+                /**
+                 * @description Destination addresses, written like `source`. Empty: any address. Constraint: at most 64 entries; use a set for more.
+                 * @default []
+                 */
+                destination?: string[];
+                /**
+                 * @description Whether the rule is for connections to the VM or node, or from it. Default: "in".
+                 * @enum {string}
+                 */
+                direction?: "in" | "out";
+                /**
+                 * @description Keep the rule, but do not apply it.
+                 * @default false
+                 */
+                disabled?: boolean;
+                /** @description Match the rules of this group here, in both directions. Only `tags`, `network`, `disabled` and `comment` can go with it. Default: none. */
+                group?: string;
+                /** @description Apply the rule only to NICs on this network. Not in a group, and not for nodes. Default: all NICs. */
+                network?: string;
+                /**
+                 * @description Destination ports, for example `[22, "8000-8099"]`. They need TCP, UDP or SCTP. Constraint: at most 64 entries.
+                 * @default []
+                 */
+                ports?: (string | number)[];
+                /**
+                 * @description The IP protocol. "icmp" includes ICMPv6. Default: any.
+                 * @enum {string}
+                 */
+                protocol?: "tcp" | "udp" | "icmp" | "sctp" | "gre" | "esp" | "ah" | "vrrp";
+                /**
+                 * @description Source addresses, for example `["192.0.2.0/24", "set:office", "tag:web", "network:lab"]`. A tag stands for the overlay addresses of the VMs that have it. Empty: any address. Constraint: at most 64 entries; use a set for more.
+                 * @default []
+                 */
+                source?: string[];
+                /**
+                 * @description Source ports. They need TCP, UDP or SCTP. Constraint: at most 64 entries.
+                 * @default []
+                 */
+                source_ports?: (string | number)[];
+                /**
+                 * @description Apply the rule only to VMs with one of these tags. Only in the cluster's `vms.rules`. Constraint: at most 64 tags, each 1 to 64 letters, digits, _, -, + and ..
+                 * @default []
+                 */
+                tags?: string[];
+            }[];
+        };
         NodeMeasurement: {
             /** Format: int64 */
             cpus: number;
@@ -4001,6 +5493,11 @@ export interface components {
             /** Format: int64 */
             memory_bytes: number;
             name: string;
+            /**
+             * Format: int64
+             * @description Overlay networks and firewall tables that it could not apply. Absent: the node did not answer in time.
+             */
+            network_problems?: number;
             /**
              * Format: int64
              * @description Notifications that its agent gave up on since it started. Absent: the node did not answer in time.
@@ -4254,6 +5751,38 @@ export interface components {
                 [key: string]: string;
             };
         };
+        /** @description A port of every node that leads to a VM. */
+        PortForward: {
+            /**
+             * Format: int64
+             * @description on the nodes
+             */
+            port: number;
+            /** @description tcp or udp; empty in a request: tcp */
+            protocol: string;
+            /**
+             * Format: int64
+             * @description of the VM; 0 in a request: the same as `port`
+             */
+            to_port: number;
+            vm: string;
+        };
+        /** @description A port of every node that leads to a VM. */
+        PortForwardInput: {
+            /**
+             * Format: int64
+             * @description on the nodes
+             */
+            port?: number;
+            /** @description tcp or udp; empty in a request: tcp */
+            protocol?: string;
+            /**
+             * Format: int64
+             * @description of the VM; 0 in a request: the same as `port`
+             */
+            to_port?: number;
+            vm?: string;
+        };
         PortOutput: {
             /** Format: byte */
             data: string;
@@ -4270,6 +5799,16 @@ export interface components {
             status: number;
             /** @description The name of the status. */
             title: string;
+        };
+        PruneBackupsRequest: {
+            /** @description only report what would be removed */
+            dry_run?: boolean;
+            /** @description only the backups that this job made */
+            job?: string;
+            /** @description absent: no complete backup is removed */
+            keep?: components["schemas"]["BackupRetentionInput"];
+            /** @description only this VM's backups; empty: those of all VMs and of the configuration */
+            vm?: string;
         };
         Put: {
             key?: string;
@@ -4515,6 +6054,37 @@ export interface components {
             /** Format: int64 */
             uptime_s: number;
         };
+        RestoreBackupRequest: {
+            /**
+             * Format: int64
+             * @description the newest backup at or before this time
+             */
+            at_unix_ms?: number;
+            /**
+             * Format: int64
+             * @description limits the download; 0: no limit
+             */
+            bandwidth_bytes_s?: number;
+            /** @description only this disk: its index from 0, or its image */
+            disk?: string;
+            /** @description this backup; empty: the newest one that `at_unix_ms` allows */
+            id?: string;
+            /** @description replaces networks of the backup, by name */
+            networks?: {
+                [key: string]: string;
+            };
+            /** @description restore as a new VM with this name */
+            new_name?: string;
+            /** @description the node that restores, and that gets a new VM; empty: the cluster chooses */
+            node?: string;
+            /** @description confirms that the disks of an existing VM are replaced */
+            overwrite?: boolean;
+            /** @description the pool for the disks; empty: each disk's pool in the backup */
+            pool?: string;
+            repo?: string;
+            /** @description give the VM a new UUID and new MAC addresses; implied while the original exists */
+            unique?: boolean;
+        };
         RevokeApiTokenResponse: Record<string, never>;
         RevokeCertificatesRequest: {
             what?: string;
@@ -4558,6 +6128,10 @@ export interface components {
                     vms: string[];
                 };
             };
+        };
+        RunBackupJobRequest: {
+            /** @description verify the newest backup of each VM instead of making backups */
+            verify?: boolean;
         };
         ScreenshotResponse: {
             /** Format: int64 */
@@ -4880,6 +6454,12 @@ export interface components {
             /** @description false: a compare did not hold, nothing was written */
             succeeded: boolean;
         };
+        UpdateFirewallRequest: {
+            /** @description accept, drop, reject, or inherit to remove the setting; empty: unchanged */
+            default_in?: string;
+            default_out?: string;
+            scope?: string;
+        };
         UpdateGroupRequest: {
             /**
              * Format: int64
@@ -4887,6 +6467,16 @@ export interface components {
              */
             revision?: number;
             settings?: components["schemas"]["GroupSettingsInput"];
+        };
+        /** @description A setting that is not given stays as it is. An empty text, or an MTU of 0, restores the default. */
+        UpdateNetworkRequest: {
+            domain?: string;
+            encrypt?: boolean;
+            /** Format: int64 */
+            mtu?: number;
+            nat?: boolean;
+            subnet?: string;
+            subnet6?: string;
         };
         UpdateUserRequest: {
             /**
@@ -5074,6 +6664,32 @@ export interface components {
             revision: number;
             summary: string;
         };
+        VerifyBackupRequest: {
+            /**
+             * Format: int64
+             * @description the newest backup at or before this time
+             */
+            at_unix_ms?: number;
+            /**
+             * Format: int64
+             * @description limits the download; 0: no limit
+             */
+            bandwidth_bytes_s?: number;
+            /** @description the sign of life is this text on the serial console */
+            console_text?: string;
+            /** @description this backup; empty: the newest one that `at_unix_ms` allows */
+            id?: string;
+            /** @description empty: the VM's node, or else the node that is asked */
+            node?: string;
+            /** @description the pool for the temporary disks; empty: each disk's pool in the backup */
+            pool?: string;
+            repo?: string;
+            /**
+             * Format: int64
+             * @description how long to wait for a sign of life; 0: 300
+             */
+            timeout_s?: number;
+        };
         VerifyCopiesRequest: {
             image?: string;
         };
@@ -5110,6 +6726,8 @@ export interface components {
             name: string;
             /** @description in order; none: it does not run, or its owner has not said */
             network_cards: components["schemas"]["NetworkCard"][];
+            /** @description as its document has them, also while it is stopped */
+            nics: components["schemas"]["NetworkNic"][];
             /** @description owner's name; empty: none */
             node: string;
             /**
@@ -5138,7 +6756,23 @@ export interface components {
              * @description its numeric ID; absent at feature level 0
              */
             vmid?: number;
-            nics: components["schemas"]["NetworkNic"][];
+        };
+        VmBackupStatus: {
+            /** @description the enabled jobs that select it */
+            jobs: string[];
+            /**
+             * Format: int64
+             * @description absent: it has none
+             */
+            last_backup_unix_ms?: number;
+            /**
+             * Format: int64
+             * @description when one of its backups last passed a verification
+             */
+            last_proven_unix_ms?: number;
+            /** @description of the last backup */
+            repo: string;
+            vm: string;
         };
         VmCreateHeader: {
             /** @description virtio, scsi or sata; empty: the default for the document's `os` */
@@ -5394,6 +7028,12 @@ export interface components {
             nics?: {
                 /** @description Throughput limit in bytes per second, applied separately to sending and receiving. Constraint: at least 128KiB. Default: no limit. */
                 bandwidth?: string | number;
+                /** @description On an overlay network, drop frames with a MAC or IP address that is not the NIC's, and DHCP replies and router advertisements. Set it to false for a VM that is a router. Default: true on an overlay network. */
+                guard?: boolean;
+                /** @description IPv4 address of the NIC on an overlay network. The cluster writes it when it is missing. Default: the address that the NIC has, or a free one. */
+                ip?: string;
+                /** @description IPv6 address of the NIC on an overlay network. The cluster writes it when it is missing. Default: the address that the NIC has, or a free one. */
+                ip6?: string;
                 /** @description MAC address of the NIC. Must be unique on its network. The spellings `52-54-00-12-34-56`, `5254.0012.3456` and `525400123456` are also read. Constraint: a unicast MAC address: six octets, for example 52:54:00:12:34:56. Default: derived from the VM ID. */
                 mac?: string;
                 /**
@@ -5414,9 +7054,6 @@ export interface components {
                 trunks?: (string | number)[];
                 /** @description VLAN that the guest's untagged frames belong to. Constraint: 1 to 4094. Default: the network's VLAN. */
                 vlan?: number;
-                ip?: string;
-                ip6?: string;
-                guard?: boolean;
             }[];
             /** @description NUMA nodes. Needs a Q35 machine, and rules out vCPU and memory hot-plug. Default: none. */
             numa?: {
@@ -5539,6 +7176,82 @@ export interface components {
             progress?: components["schemas"]["TransferProgress"];
         };
         /**
+         * firewall/vms/NAME.toml
+         * @description The firewall of one VM. The file name is the VM's name. Changes apply at once.
+         */
+        VmFirewallDocument: {
+            /**
+             * @description The action for incoming connections that no rule matches. Default: the cluster's default, or accept.
+             * @enum {string}
+             */
+            default_in?: "accept" | "drop" | "reject";
+            /**
+             * @description The action for outgoing connections that no rule matches. Default: the cluster's default, or accept.
+             * @enum {string}
+             */
+            default_out?: "accept" | "drop" | "reject";
+            /**
+             * @description The rules, in the order in which they are matched. The cluster's rules come first. Constraint: at most 1000 rules.
+             * @default []
+             */
+            rules?: {
+                /**
+                 * @description What happens to a connection that matches. "reject" sends an error, except for a connection to a VM, where it acts as "drop". Default: none; the rule has `group`.
+                 * @enum {string}
+                 */
+                action?: "accept" | "drop" | "reject";
+                /**
+                 * @description Free-form notes. Constraint: at most 256 bytes.
+                 * @default
+                 */
+                comment?: string;
+                /**
+                 * @description Destination addresses, written like `source`. Empty: any address. Constraint: at most 64 entries; use a set for more.
+                 * @default []
+                 */
+                destination?: string[];
+                /**
+                 * @description Whether the rule is for connections to the VM or node, or from it. Default: "in".
+                 * @enum {string}
+                 */
+                direction?: "in" | "out";
+                /**
+                 * @description Keep the rule, but do not apply it.
+                 * @default false
+                 */
+                disabled?: boolean;
+                /** @description Match the rules of this group here, in both directions. Only `tags`, `network`, `disabled` and `comment` can go with it. Default: none. */
+                group?: string;
+                /** @description Apply the rule only to NICs on this network. Not in a group, and not for nodes. Default: all NICs. */
+                network?: string;
+                /**
+                 * @description Destination ports, for example `[22, "8000-8099"]`. They need TCP, UDP or SCTP. Constraint: at most 64 entries.
+                 * @default []
+                 */
+                ports?: (string | number)[];
+                /**
+                 * @description The IP protocol. "icmp" includes ICMPv6. Default: any.
+                 * @enum {string}
+                 */
+                protocol?: "tcp" | "udp" | "icmp" | "sctp" | "gre" | "esp" | "ah" | "vrrp";
+                /**
+                 * @description Source addresses, for example `["192.0.2.0/24", "set:office", "tag:web", "network:lab"]`. A tag stands for the overlay addresses of the VMs that have it. Empty: any address. Constraint: at most 64 entries; use a set for more.
+                 * @default []
+                 */
+                source?: string[];
+                /**
+                 * @description Source ports. They need TCP, UDP or SCTP. Constraint: at most 64 entries.
+                 * @default []
+                 */
+                source_ports?: (string | number)[];
+                /**
+                 * @description Apply the rule only to VMs with one of these tags. Only in the cluster's `vms.rules`. Constraint: at most 64 tags, each 1 to 64 letters, digits, _, -, + and ..
+                 * @default []
+                 */
+                tags?: string[];
+            }[];
+        };
+        /**
          * @description The node asks for these names, some of them twice. A pipe is asked for once.
          *       NAME       `file`, or a file in its directory
          *       KEY/NAME   the file that `disks` has for KEY, or a file in its directory
@@ -5605,6 +7318,16 @@ export interface components {
             /** Format: int64 */
             cpus: number;
             ha: boolean;
+            /**
+             * Format: int64
+             * @description absent: it has no backup
+             */
+            last_backup_unix_ms?: number;
+            /**
+             * Format: int64
+             * @description when one of its backups last passed a verification
+             */
+            last_proven_unix_ms?: number;
             /** Format: int64 */
             memory_bytes: number;
             name: string;
@@ -5711,111 +7434,6 @@ export interface components {
             delete?: components["schemas"]["Delete"];
             put?: components["schemas"]["Put"];
         };
-        FirewallRule: {
-            direction: string;
-            action: string;
-            group: string;
-            protocol: string;
-            ports: string[];
-            source_ports: string[];
-            source: string[];
-            destination: string[];
-            tags: string[];
-            network: string;
-            disabled: boolean;
-            comment: string;
-        };
-        CountedFirewallRule: {
-            position: number;
-            rule?: components["schemas"]["FirewallRule"];
-            packets: number;
-            bytes: number;
-        };
-        FirewallRuleList: {
-            scope: string;
-            default_in: string;
-            default_out: string;
-            rules: components["schemas"]["CountedFirewallRule"][];
-            revision: number;
-        };
-        FirewallSet: {
-            name: string;
-            addresses: string[];
-            comment: string;
-        };
-        FirewallView: {
-            lists: components["schemas"]["FirewallRuleList"][];
-            sets: components["schemas"]["FirewallSet"][];
-            pending?: components["schemas"]["FirewallPending"];
-            warnings: string[];
-        };
-        FirewallPending: {
-            revision: number;
-            seconds_left: number;
-            documents: string[];
-        };
-        FirewallChange: {
-            revision: number;
-            pending?: components["schemas"]["FirewallPending"];
-            position: number;
-        };
-        FirewallName: {
-            name: string;
-        };
-        FirewallExplanation: {
-            accepted: boolean;
-            source: string;
-            destination: string;
-            decisions: components["schemas"]["FirewallDecision"][];
-        };
-        FirewallDecision: {
-            subject: string;
-            direction: string;
-            accepted: boolean;
-            cause: string;
-            scope: string;
-            position: number;
-            rule?: components["schemas"]["FirewallRule"];
-            text: string;
-        };
-        FirewallStatus: {
-            pending?: components["schemas"]["FirewallPending"];
-            nodes: components["schemas"]["FirewallNodeStatus"][];
-            warnings: string[];
-        };
-        FirewallNodeStatus: {
-            node: string;
-            state: string;
-            problem: string;
-        };
-        FirewallReport: {
-            counters: components["schemas"]["FirewallCounter"][];
-            problem: string;
-        };
-        FirewallCounter: {
-            scope: string;
-            position: number;
-            packets: number;
-            bytes: number;
-        };
-        NetworkDetails: {
-            network?: components["schemas"]["Network"];
-            nics: components["schemas"]["NetworkNic"][];
-        };
-        NetworkNic: {
-            vm: string;
-            nic: number;
-            network: string;
-            mac: string;
-            ip: string;
-            ip6: string;
-        };
-        PortForward: {
-            protocol: string;
-            port: number;
-            vm: string;
-            to_port: number;
-        };
     };
     responses: {
         /** @description An error. */
@@ -5834,16 +7452,35 @@ export interface components {
     pathItems: never;
 }
 export type AccessDocument = components['schemas']['AccessDocument'];
+export type AddFirewallRuleRequest = components['schemas']['AddFirewallRuleRequest'];
+export type AddForwardRequest = components['schemas']['AddForwardRequest'];
 export type AgentRelease = components['schemas']['AgentRelease'];
 export type ApiToken = components['schemas']['ApiToken'];
 export type ArmResponse = components['schemas']['ArmResponse'];
 export type AuditEntry = components['schemas']['AuditEntry'];
+export type Backup = components['schemas']['Backup'];
+export type BackupCoverage = components['schemas']['BackupCoverage'];
+export type BackupDiskInfo = components['schemas']['BackupDiskInfo'];
+export type BackupJob = components['schemas']['BackupJob'];
+export type BackupJobList = components['schemas']['BackupJobList'];
+export type BackupJobMeasurement = components['schemas']['BackupJobMeasurement'];
+export type BackupJobRuns = components['schemas']['BackupJobRuns'];
+export type BackupJobSettings = components['schemas']['BackupJobSettings'];
+export type BackupJobSettingsInput = components['schemas']['BackupJobSettingsInput'];
+export type BackupList = components['schemas']['BackupList'];
+export type BackupRepo = components['schemas']['BackupRepo'];
+export type BackupRepoError = components['schemas']['BackupRepoError'];
+export type BackupRepoList = components['schemas']['BackupRepoList'];
+export type BackupRetention = components['schemas']['BackupRetention'];
+export type BackupRetentionInput = components['schemas']['BackupRetentionInput'];
+export type BackupsDocument = components['schemas']['BackupsDocument'];
 export type CaStatus = components['schemas']['CaStatus'];
 export type CallRight = components['schemas']['CallRight'];
 export type CatalogueImage = components['schemas']['CatalogueImage'];
 export type Certificate = components['schemas']['Certificate'];
 export type CertificateExpiry = components['schemas']['CertificateExpiry'];
 export type Change = components['schemas']['Change'];
+export type CheckBackupRepoRequest = components['schemas']['CheckBackupRepoRequest'];
 export type CheckNodeResponse = components['schemas']['CheckNodeResponse'];
 export type CheckRealmRequest = components['schemas']['CheckRealmRequest'];
 export type ClusterDocument = components['schemas']['ClusterDocument'];
@@ -5851,10 +7488,16 @@ export type ClusterStatus = components['schemas']['ClusterStatus'];
 export type CommitRequest = components['schemas']['CommitRequest'];
 export type CommitResponse = components['schemas']['CommitResponse'];
 export type Compare = components['schemas']['Compare'];
+export type ConfirmFirewallRequest = components['schemas']['ConfirmFirewallRequest'];
 export type Consistency = components['schemas']['Consistency'];
 export type ConsoleOutput = components['schemas']['ConsoleOutput'];
 export type CopyVmRequest = components['schemas']['CopyVmRequest'];
+export type CountedFirewallRule = components['schemas']['CountedFirewallRule'];
 export type CreateApiTokenRequest = components['schemas']['CreateApiTokenRequest'];
+export type CreateBackupJobRequest = components['schemas']['CreateBackupJobRequest'];
+export type CreateBackupRepoRequest = components['schemas']['CreateBackupRepoRequest'];
+export type CreateBackupRepoResponse = components['schemas']['CreateBackupRepoResponse'];
+export type CreateBackupRequest = components['schemas']['CreateBackupRequest'];
 export type CreateGroupRequest = components['schemas']['CreateGroupRequest'];
 export type CreateLinkRequest = components['schemas']['CreateLinkRequest'];
 export type CreateMappingRequest = components['schemas']['CreateMappingRequest'];
@@ -5867,6 +7510,8 @@ export type CreateVmRequest = components['schemas']['CreateVmRequest'];
 export type CreateVmResponse = components['schemas']['CreateVmResponse'];
 export type CreatedApiToken = components['schemas']['CreatedApiToken'];
 export type Delete = components['schemas']['Delete'];
+export type DeleteBackupJobResponse = components['schemas']['DeleteBackupJobResponse'];
+export type DeleteBackupRepoResponse = components['schemas']['DeleteBackupRepoResponse'];
 export type DeleteGroupResponse = components['schemas']['DeleteGroupResponse'];
 export type DeleteImageResponse = components['schemas']['DeleteImageResponse'];
 export type DeleteMappingResponse = components['schemas']['DeleteMappingResponse'];
@@ -5893,6 +7538,19 @@ export type FileChange = components['schemas']['FileChange'];
 export type FileEnd = components['schemas']['FileEnd'];
 export type FilePiece = components['schemas']['FilePiece'];
 export type FinishUpgradeResponse = components['schemas']['FinishUpgradeResponse'];
+export type FirewallChange = components['schemas']['FirewallChange'];
+export type FirewallDecision = components['schemas']['FirewallDecision'];
+export type FirewallDocument = components['schemas']['FirewallDocument'];
+export type FirewallExplanation = components['schemas']['FirewallExplanation'];
+export type FirewallNodeStatus = components['schemas']['FirewallNodeStatus'];
+export type FirewallPending = components['schemas']['FirewallPending'];
+export type FirewallRule = components['schemas']['FirewallRule'];
+export type FirewallRuleInput = components['schemas']['FirewallRuleInput'];
+export type FirewallRuleList = components['schemas']['FirewallRuleList'];
+export type FirewallSet = components['schemas']['FirewallSet'];
+export type FirewallSetInput = components['schemas']['FirewallSetInput'];
+export type FirewallStatus = components['schemas']['FirewallStatus'];
+export type FirewallView = components['schemas']['FirewallView'];
 export type Forecast = components['schemas']['Forecast'];
 export type ForecastDown = components['schemas']['ForecastDown'];
 export type ForecastMove = components['schemas']['ForecastMove'];
@@ -5967,13 +7625,16 @@ export type MoveCopyRequest = components['schemas']['MoveCopyRequest'];
 export type MoveDiskRequest = components['schemas']['MoveDiskRequest'];
 export type Network = components['schemas']['Network'];
 export type NetworkCard = components['schemas']['NetworkCard'];
+export type NetworkDetails = components['schemas']['NetworkDetails'];
 export type NetworkInput = components['schemas']['NetworkInput'];
+export type NetworkNic = components['schemas']['NetworkNic'];
 export type NetworksDocument = components['schemas']['NetworksDocument'];
 export type NextVmidResponse = components['schemas']['NextVmidResponse'];
 export type Node = components['schemas']['Node'];
 export type NodeCheck = components['schemas']['NodeCheck'];
 export type NodeDocument = components['schemas']['NodeDocument'];
 export type NodeFailure = components['schemas']['NodeFailure'];
+export type NodeFirewallDocument = components['schemas']['NodeFirewallDocument'];
 export type NodeMeasurement = components['schemas']['NodeMeasurement'];
 export type NodeRelease = components['schemas']['NodeRelease'];
 export type Notice = components['schemas']['Notice'];
@@ -5988,8 +7649,11 @@ export type PoolInput = components['schemas']['PoolInput'];
 export type PoolMeasurement = components['schemas']['PoolMeasurement'];
 export type PoolNode = components['schemas']['PoolNode'];
 export type PoolStatus = components['schemas']['PoolStatus'];
+export type PortForward = components['schemas']['PortForward'];
+export type PortForwardInput = components['schemas']['PortForwardInput'];
 export type PortOutput = components['schemas']['PortOutput'];
 export type Problem = components['schemas']['Problem'];
+export type PruneBackupsRequest = components['schemas']['PruneBackupsRequest'];
 export type Put = components['schemas']['Put'];
 export type Quota = components['schemas']['Quota'];
 export type QuotaInput = components['schemas']['QuotaInput'];
@@ -6010,11 +7674,13 @@ export type ReplicatedDisk = components['schemas']['ReplicatedDisk'];
 export type ResetNodeResponse = components['schemas']['ResetNodeResponse'];
 export type ResizeDiskRequest = components['schemas']['ResizeDiskRequest'];
 export type ResourceUsage = components['schemas']['ResourceUsage'];
+export type RestoreBackupRequest = components['schemas']['RestoreBackupRequest'];
 export type RevokeApiTokenResponse = components['schemas']['RevokeApiTokenResponse'];
 export type RevokeCertificatesRequest = components['schemas']['RevokeCertificatesRequest'];
 export type RevokeCertificatesResponse = components['schemas']['RevokeCertificatesResponse'];
 export type RotateCaRequest = components['schemas']['RotateCaRequest'];
 export type RulesDocument = components['schemas']['RulesDocument'];
+export type RunBackupJobRequest = components['schemas']['RunBackupJobRequest'];
 export type ScreenshotResponse = components['schemas']['ScreenshotResponse'];
 export type SecretRef = components['schemas']['SecretRef'];
 export type SendKeysRequest = components['schemas']['SendKeysRequest'];
@@ -6045,7 +7711,9 @@ export type TransferLeaderResponse = components['schemas']['TransferLeaderRespon
 export type TransferProgress = components['schemas']['TransferProgress'];
 export type TxnRequest = components['schemas']['TxnRequest'];
 export type TxnResponse = components['schemas']['TxnResponse'];
+export type UpdateFirewallRequest = components['schemas']['UpdateFirewallRequest'];
 export type UpdateGroupRequest = components['schemas']['UpdateGroupRequest'];
+export type UpdateNetworkRequest = components['schemas']['UpdateNetworkRequest'];
 export type UpdateUserRequest = components['schemas']['UpdateUserRequest'];
 export type UpgradeStatus = components['schemas']['UpgradeStatus'];
 export type UsageHistoryResponse = components['schemas']['UsageHistoryResponse'];
@@ -6057,13 +7725,16 @@ export type UserDocument = components['schemas']['UserDocument'];
 export type UserSettings = components['schemas']['UserSettings'];
 export type UserSettingsInput = components['schemas']['UserSettingsInput'];
 export type Verification = components['schemas']['Verification'];
+export type VerifyBackupRequest = components['schemas']['VerifyBackupRequest'];
 export type VerifyCopiesRequest = components['schemas']['VerifyCopiesRequest'];
 export type Vm = components['schemas']['Vm'];
+export type VmBackupStatus = components['schemas']['VmBackupStatus'];
 export type VmCreateHeader = components['schemas']['VmCreateHeader'];
 export type VmCreateRequest = components['schemas']['VmCreateRequest'];
 export type VmCreateResponse = components['schemas']['VmCreateResponse'];
 export type VmDocument = components['schemas']['VmDocument'];
 export type VmExportResponse = components['schemas']['VmExportResponse'];
+export type VmFirewallDocument = components['schemas']['VmFirewallDocument'];
 export type VmImportHeader = components['schemas']['VmImportHeader'];
 export type VmImportRequest = components['schemas']['VmImportRequest'];
 export type VmImportResponse = components['schemas']['VmImportResponse'];
@@ -6078,23 +7749,6 @@ export type WebListener = components['schemas']['WebListener'];
 export type WebListenerList = components['schemas']['WebListenerList'];
 export type WhoAmIResponse = components['schemas']['WhoAmIResponse'];
 export type WriteOp = components['schemas']['WriteOp'];
-export type FirewallRule = components['schemas']['FirewallRule'];
-export type CountedFirewallRule = components['schemas']['CountedFirewallRule'];
-export type FirewallRuleList = components['schemas']['FirewallRuleList'];
-export type FirewallSet = components['schemas']['FirewallSet'];
-export type FirewallView = components['schemas']['FirewallView'];
-export type FirewallPending = components['schemas']['FirewallPending'];
-export type FirewallChange = components['schemas']['FirewallChange'];
-export type FirewallName = components['schemas']['FirewallName'];
-export type FirewallExplanation = components['schemas']['FirewallExplanation'];
-export type FirewallDecision = components['schemas']['FirewallDecision'];
-export type FirewallStatus = components['schemas']['FirewallStatus'];
-export type FirewallNodeStatus = components['schemas']['FirewallNodeStatus'];
-export type FirewallReport = components['schemas']['FirewallReport'];
-export type FirewallCounter = components['schemas']['FirewallCounter'];
-export type NetworkDetails = components['schemas']['NetworkDetails'];
-export type NetworkNic = components['schemas']['NetworkNic'];
-export type PortForward = components['schemas']['PortForward'];
 export type ResponseProblem = components['responses']['Problem'];
 export type $defs = Record<string, never>;
 export interface operations {
@@ -6131,6 +7785,389 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["ListAuditResponse"] | components["schemas"]["PartialList"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    get_backup_coverage: {
+        parameters: {
+            query?: {
+                /** @description Keep only these fields of each item, separated by commas. */
+                fields?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupCoverage"] | components["schemas"]["PartialList"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    get_backup_jobs: {
+        parameters: {
+            query?: {
+                /** @description Keep only these fields of each item, separated by commas. */
+                fields?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupJobList"] | components["schemas"]["PartialList"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_backup_jobs: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["CreateBackupJobRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupJob"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    delete_backup_jobs_by_name: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeleteBackupJobResponse"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_backup_jobs_run: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["RunBackupJobRequest"];
+            };
+        };
+        responses: {
+            /** @description A task has started. */
+            202: {
+                headers: {
+                    /** @description The path of the task. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskRef"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    get_backup_repos: {
+        parameters: {
+            query?: {
+                /** @description Keep only these fields of each item, separated by commas. */
+                fields?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupRepoList"] | components["schemas"]["PartialList"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_backup_repos: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["CreateBackupRepoRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["CreateBackupRepoResponse"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    delete_backup_repos_by_name: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeleteBackupRepoResponse"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_backup_repos_check: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["CheckBackupRepoRequest"];
+            };
+        };
+        responses: {
+            /** @description A task has started. */
+            202: {
+                headers: {
+                    /** @description The path of the task. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskRef"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    delete_backup_repos_backups_by_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                repo: string;
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A task has started. */
+            202: {
+                headers: {
+                    /** @description The path of the task. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskRef"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_backup_repos_prune: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                repo: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["PruneBackupsRequest"];
+            };
+        };
+        responses: {
+            /** @description A task has started. */
+            202: {
+                headers: {
+                    /** @description The path of the task. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskRef"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    get_backups: {
+        parameters: {
+            query?: {
+                /** @description empty: all repositories */
+                repo?: string;
+                /** @description empty: all VMs, and the configuration */
+                vm?: string;
+                /** @description Keep only these fields of each item, separated by commas. */
+                fields?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupList"] | components["schemas"]["PartialList"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_backups_restore: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description the VM's name in the backup */
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["RestoreBackupRequest"];
+            };
+        };
+        responses: {
+            /** @description A task has started. */
+            202: {
+                headers: {
+                    /** @description The path of the task. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskRef"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_backups_verify: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description the VM's name in the backup */
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["VerifyBackupRequest"];
+            };
+        };
+        responses: {
+            /** @description A task has started. */
+            202: {
+                headers: {
+                    /** @description The path of the task. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskRef"];
                 };
             };
             "4XX": components["responses"]["Problem"];
@@ -6818,6 +8855,303 @@ export interface operations {
             "5XX": components["responses"]["Problem"];
         };
     };
+    get_firewall: {
+        parameters: {
+            query?: {
+                /** @description empty: everything; a VM or node: also the cluster's rules, groups and sets that apply to it */
+                scope?: string;
+                /** @description Keep only these fields of each item, separated by commas. */
+                fields?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FirewallView"] | components["schemas"]["PartialList"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    patch_firewall: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["UpdateFirewallRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FirewallChange"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_firewall_confirm: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["ConfirmFirewallRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FirewallChange"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    get_firewall_explain: {
+        parameters: {
+            query?: {
+                /** @description vm/NAME or node/NAME */
+                scope?: string;
+                /** @description in or out; empty: in */
+                direction?: string;
+                /** @description as in a rule; empty: tcp */
+                protocol?: string;
+                /** @description an IP address; empty for `out`: the address of the VM or node */
+                source?: string;
+                /** @description an IP address; empty for `in`: the address of the VM or node */
+                destination?: string;
+                /** @description the destination port, for tcp, udp and sctp */
+                port?: number;
+                /** @description 0: 49152 */
+                source_port?: number;
+                /** @description the index of the VM's NIC; absent: the one with the address, or the first */
+                nic?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FirewallExplanation"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    delete_firewall_groups_by_name: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FirewallChange"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_firewall_rollback: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["ConfirmFirewallRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FirewallChange"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_firewall_rules: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["AddFirewallRuleRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FirewallChange"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    delete_firewall_rules_by_position: {
+        parameters: {
+            query?: {
+                scope?: string;
+                /** @description refuse unless the document has this revision; 0: any */
+                revision?: number;
+            };
+            header?: never;
+            path: {
+                /** @description from 1 */
+                position: number;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FirewallChange"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    put_firewall_sets_by_name: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["FirewallSetInput"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FirewallChange"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    delete_firewall_sets_by_name: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FirewallChange"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    get_firewall_status: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FirewallStatus"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
     get_groups: {
         parameters: {
             query?: {
@@ -7498,6 +9832,30 @@ export interface operations {
             "5XX": components["responses"]["Problem"];
         };
     };
+    get_networks_by_name: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["NetworkDetails"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
     delete_networks_by_name: {
         parameters: {
             query?: never;
@@ -7516,6 +9874,93 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["DeleteNetworkResponse"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    patch_networks_by_name: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["UpdateNetworkRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Network"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_networks_forwards: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description of the network */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["AddForwardRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Network"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    delete_networks_forwards_by_port: {
+        parameters: {
+            query?: {
+                /** @description tcp or udp; empty: tcp */
+                protocol?: string;
+            };
+            header?: never;
+            path: {
+                /** @description of the network */
+                name: string;
+                /** @description on the nodes */
+                port: number;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Network"];
                 };
             };
             "4XX": components["responses"]["Problem"];
@@ -8913,6 +11358,36 @@ export interface operations {
             cookie?: never;
         };
         requestBody?: never;
+        responses: {
+            /** @description A task has started. */
+            202: {
+                headers: {
+                    /** @description The path of the task. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskRef"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_vms_backups: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["CreateBackupRequest"];
+            };
+        };
         responses: {
             /** @description A task has started. */
             202: {

@@ -1846,7 +1846,7 @@ function useBackups(vm) {
 }
 var MIB = 1 << 20;
 var bytesPerSecond = (mib) => Math.round((mib || 0) * MIB);
-var rateWord = (mib) => mib > 0 && (Number.isInteger(mib) ? `${mib}MiB` : bytesPerSecond(mib));
+var rateWord = (mib) => mib > 0 && (Number.isInteger(mib) ? `${mib}MiB` : `${bytesPerSecond(mib)}B`);
 var shortId = (id) => id.slice(0, 8);
 
 // src/screens/backups/fields.tsx
