@@ -45,7 +45,8 @@ pub(crate) struct Cli {
 
 /// Says what is wrong with the arguments, and ends; of a command that there is not, which there are.
 pub(crate) fn refuse(error: &clap::Error) -> ! {
-    let words: Vec<String> = std::env::args().skip(1).collect();
+    let words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
+    let words: Vec<String> = words.collect();
     if error.kind() == ErrorKind::UnknownArgument
         && let Some(form) = joined_switch(&words)
     {
