@@ -142,8 +142,8 @@ fn nodes_and_root_are_limited_by_no_document_and_secrets_are_for_root() {
             ["Membership.Backup", "Membership.Init", "Membership.Join", "Membership.Restore"];
         assert_eq!(only_root, secret);
         let only_node: BTreeSet<_> = node.difference(&root).collect();
-        assert_eq!(only_node.len(), 21, "{only_node:?}");
-        let services = ["Peer.", "PoolPeer.", "Raft."];
+        assert_eq!(only_node.len(), 23, "{only_node:?}");
+        let services = ["Firewall.Report", "Peer.", "PoolPeer.", "Raft."];
         assert!(only_node.iter().all(|call| services.iter().any(|it| call.starts_with(it))));
     }
 }
@@ -241,6 +241,10 @@ fn what_a_call_needs_is_said_in_words() {
             "Tasks.Cancel",
             "Membership.IssueClient",
             "Membership.Backup",
+            "Backups.Create",
+            "Firewall.AddRule",
+            "Firewall.RemoveRule",
+            "Firewall.Update",
         ];
         assert_eq!(!rule.detail.is_empty(), depends.contains(&rule.call.as_str()), "{rule:?}");
     }

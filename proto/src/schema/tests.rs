@@ -214,6 +214,9 @@ fn the_declared_presence_is_what_serde_does() {
             if kind == DocumentKind::Storage {
                 parse(kind, &without).unwrap();
             }
+            if kind == DocumentKind::Backups && field.name == "repos" {
+                without.remove("jobs"); // they name a repository
+            }
             let removed = holder(&mut without, path).remove(field.name);
             assert!(removed.is_some(), "the example of {kind:?} has no {path:?} {}", field.name);
             let parsed = parse(kind, &without);
