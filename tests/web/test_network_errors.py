@@ -15,7 +15,6 @@ def machine(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("e"), machines=True) as cluster:
         create_lab(cluster)
         cluster.ctl("network", "create", "tiny", "--subnet", "10.11.0.0/30")
-        cluster.ctl("network", "create", "lan", "--bridge", "hfbr0")
         cluster.create_vm("web", 'nics = [{ network = "lab", ip = "10.10.0.7" }, { network = "tiny" }]')
         cluster.ctl("firewall", "address-set", "put", "office", "192.0.2.0/24")
         cluster.ctl("firewall", "add", "--group", "ssh", "in", "accept", "--source", "set:office")

@@ -4,11 +4,10 @@
 pub(crate) mod change;
 pub(crate) mod explain;
 mod forwarded;
+mod handles;
 mod messages;
 pub(crate) mod reports;
 pub(crate) mod show;
-
-use std::sync::Arc;
 
 use proto::documents::{FirewallScope, Role};
 use proto::{NodeId, Reason, v1};
@@ -17,7 +16,6 @@ use crate::access::Caller;
 use crate::documents::Documents;
 use crate::failure::Failure;
 use crate::network::Networks;
-use crate::node::Node;
 use crate::peers::Peers;
 use crate::store::Store;
 use crate::store::firewall::FirewallState;
@@ -50,16 +48,6 @@ fn require_admin(caller: &Caller) -> Result<(), Failure> {
 }
 
 impl Firewalls {
-    pub(crate) fn of(node: &Arc<Node>) -> Self {
-        Self {
-            node_id: node.id,
-            store: node.store.clone(),
-            peers: node.peers(),
-            documents: Documents::of(node),
-            networks: node.supervisor.networks().clone(),
-        }
-    }
-
     /// The scope that a request names, if the caller may read it (`Viewer`) or change it. A VM or
     /// node may be named by its numeric ID.
     async fn scope(

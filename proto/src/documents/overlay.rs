@@ -1,7 +1,7 @@
 //! Overlay networks: their port forwards, their settings with the defaults applied, and their rules.
 
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::networks::{NetworkSpec, NetworksDocument};
 use super::parse::Faults;

@@ -1,8 +1,8 @@
 //! The VM document: what a person writes to describe a VM, and the proof that it makes sense.
 
+use core::net::{Ipv4Addr, Ipv6Addr};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::{Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Deserializer, Serialize};

@@ -100,8 +100,8 @@ plain! {
     crate::TimeSpan = "time",
     crate::Schedule = "schedule",
     crate::Subnet = "subnet",
-    std::net::Ipv4Addr = "IPv4 address",
-    std::net::Ipv6Addr = "IPv6 address",
+    core::net::Ipv4Addr = "IPv4 address",
+    core::net::Ipv6Addr = "IPv6 address",
     crate::VlanRange = "VLAN ID or range",
     crate::LifeSign = "\"guest-agent\" or \"ADDRESS:PORT\"",
 }
