@@ -121,6 +121,9 @@ def test_explain_agrees_with_the_kernel(machines, n1):
 def test_a_change_warns_of_a_node_that_cannot_apply_it(machines, n1):
     nft = n1.folder / "bin" / "nft"
     nft.rename(nft.with_name("away"))
+    # Without one on its PATH, the agent would find the system's.
+    nft.write_text("#!/bin/sh\necho nft is broken >&2\nexit 1\n")
+    nft.chmod(0o755)
     try:
         ran = machines.node("n2").ctl("firewall", "add", "--node", "n1", "in", "drop", "--protocol", "udp", "--port", 9)
     finally:
