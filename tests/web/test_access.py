@@ -34,7 +34,7 @@ def closed_with(socket):
 
 
 def status_of(cluster, secret, user, verb, template, operation):
-    values = {"user": user, "port": "1", "pid": "1", "task_id": "1-999999", "path": "notes%2Fnope"}
+    values = {"user": user, "port": "1", "pid": "1", "position": "1", "task_id": "1-999999", "path": "notes%2Fnope"}
     path = re.sub(r"{(\w+)}", lambda match: values.get(match[1], "nope"), template)
     if operation.get("x-websocket") and secret not in (None, UNKNOWN):
         socket = connect(cluster, path, secret)
