@@ -38,7 +38,7 @@ pub use block::{
     BlockConfig, DiskHealth, FencedLock, Image, ImageError, ImageTransfer, LockHolder, Qcow2Header,
     Writer, is_on_nfs, open_undelegated,
 };
-pub use block::{Capture, SEGMENT_BYTES, Scratch, Versions};
+pub use block::{Capture, SEGMENT_BYTES, Scratch, SparseReader, Versions};
 pub use buffers::{Buffers, BuffersError, MAX_DESCRIPTORS, split_chain};
 pub use console::ConsolePort;
 pub use device::{

@@ -146,7 +146,8 @@ impl DiskInstant {
         let read = match source.as_ref() {
             Some((Source::Process(reader), _)) => reader.read_at(disk, offset, buffer),
             Some((Source::Images(images), _)) => {
-                images[disk].image.read_at(offset, buffer).map_err(|error| {
+                let OpenDisk { image, reader, .. } = &images[disk];
+                reader.read_at(image, offset, buffer).map_err(|error| {
                     io::Error::other(format!("cannot read disk `{}`: {error}", described.image))
                 })
             }

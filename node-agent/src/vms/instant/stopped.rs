@@ -7,7 +7,7 @@ use cluster::Consistency;
 use proto::record::Placement;
 use proto::{DiskFormat, Generation, Name, Revision, VmId, VmSpec, keys};
 use vm_process::SavedDisk;
-use vmm_core::virtio::{Image, Versions};
+use vmm_core::virtio::{Image, SparseReader, Versions};
 
 use super::{InstantDisk, Part, Quiescence, Source, Taken, failed, new_version};
 use crate::failure::Failure;
@@ -25,6 +25,7 @@ const WATCH_EVERY: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(super) struct OpenDisk {
     pub(super) image: Image,
+    pub(super) reader: SparseReader,
     part: Part,
     name: String,
     stamp: String,
@@ -154,7 +155,8 @@ fn open(
         // The VM's start must not wait for the backup.
         image.unlock()?;
     }
-    Ok(OpenDisk { image, part, name: name.to_owned(), stamp, is_tracked, _attached: attached })
+    let (reader, name) = (SparseReader::default(), name.to_owned());
+    Ok(OpenDisk { image, reader, part, name, stamp, is_tracked, _attached: attached })
 }
 
 /// The disks with their versions, and those versions as they are to be saved.

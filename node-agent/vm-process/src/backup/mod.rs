@@ -7,7 +7,7 @@ mod saved;
 mod wire;
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -74,15 +74,14 @@ impl Session {
         self.scratch.release();
     }
 
-    fn answer(&self, mut socket: &UnixStream, buffer: &mut Vec<u8>) -> io::Result<()> {
+    fn answer(&self, socket: &UnixStream, buffer: &mut Vec<u8>) -> io::Result<()> {
         let (disk, offset, length) = wire::receive_request(socket)?;
         let capture = self.captures.get(disk).ok_or(io::ErrorKind::NotFound)?;
         buffer.resize(1 + length, 0);
-        buffer[0] = wire::DATA;
         capture.read_at(offset, &mut buffer[1..])?;
         // After the read: once the gate is closed, another node may write to the disk.
         self.gate.check().map_err(io::Error::other)?;
-        socket.write_all(buffer)
+        wire::send_data(socket, buffer)
     }
 }
 

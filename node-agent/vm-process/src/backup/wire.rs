@@ -2,7 +2,9 @@
 //!
 //! ```text
 //! request:  disk (u32) | length (u32) | offset (u64), little-endian
-//! answer:   0 | the bytes      or      1 | the reason as text | end of stream
+//! answer:   0 | the bytes
+//!           1 | the reason as text | end of stream
+//!           2, if all bytes are zero
 //! ```
 //!
 //! When the instant ends, the process sends the second answer on every socket, without a request.
@@ -11,8 +13,9 @@ use std::io::{self, Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
-pub(super) const DATA: u8 = 0;
+const DATA: u8 = 0;
 const FAILURE: u8 = 1;
+const ZEROS: u8 = 2;
 const LENGTH_MAX: usize = 1 << 20;
 const REASON_MAX_BYTES: u64 = 4096;
 
@@ -49,6 +52,10 @@ fn read_part(mut socket: &UnixStream, disk: usize, offset: u64, part: &mut [u8])
     if kind == [DATA] {
         return sent.and_then(|()| socket.read_exact(part));
     }
+    if kind == [ZEROS] {
+        part.fill(0);
+        return sent;
+    }
     let mut reason = Vec::new();
     // The stream is reset after the reason if the process has not read the request.
     let _ = socket.take(REASON_MAX_BYTES).read_to_end(&mut reason);
@@ -68,6 +75,16 @@ pub(super) fn receive_request(mut socket: &UnixStream) -> io::Result<(usize, u64
     Ok((u32::from_le_bytes(disk) as usize, u64::from_le_bytes(offset), length))
 }
 
+/// `answer` has the bytes after one spare byte.
+pub(super) fn send_data(mut socket: &UnixStream, answer: &mut [u8]) -> io::Result<()> {
+    // Slices are compared with memcmp, which is faster than a loop over bytes.
+    if answer[1..].chunks(4096).all(|page| *page == [0; 4096][..page.len()]) {
+        return socket.write_all(&[ZEROS]);
+    }
+    answer[0] = DATA;
+    socket.write_all(answer)
+}
+
 pub(super) fn send_failure(mut socket: &UnixStream, reason: &str) {
     // The agent may be gone.
     let _ = socket.write_all(&[&[FAILURE][..], reason.as_bytes()].concat());
@@ -81,11 +98,14 @@ mod tests {
     #[test]
     fn a_read_gives_its_bytes_or_the_reason() {
         let (agent, process) = UnixStream::pair().unwrap();
-        (&process).write_all(&[DATA, 7, 8]).unwrap();
-        let mut buffer = [0; 2];
-        read_backup(&agent, 3, 1 << 40, &mut buffer).unwrap();
-        assert_eq!(buffer, [7, 8]);
-        assert_eq!(receive_request(&process).unwrap(), (3, 1 << 40, 2));
+        let mut buffer = [0; 5000];
+        for (first, last) in [(7, 0), (0, 0), (0, 9)] {
+            let bytes = [&[first][..], &[0; 4998], &[last]].concat();
+            send_data(&process, &mut [&[5][..], &bytes].concat()).unwrap();
+            read_backup(&agent, 3, 1 << 40, &mut buffer).unwrap();
+            assert_eq!(buffer[..], bytes);
+            assert_eq!(receive_request(&process).unwrap(), (3, 1 << 40, 5000));
+        }
         send_failure(&process, "it has ended");
         assert_eq!(read_backup(&agent, 0, 0, &mut buffer).unwrap_err().to_string(), "it has ended");
     }

@@ -27,7 +27,7 @@ mod uring;
 
 pub use health::DiskHealth;
 pub(super) use image::SECTOR;
-pub use image::{Capture, SEGMENT_BYTES, Scratch, Versions};
+pub use image::{Capture, SEGMENT_BYTES, Scratch, SparseReader, Versions};
 pub use image::{FencedLock, Image, ImageError, ImageTransfer, LockHolder, Qcow2Header, Writer};
 pub use nfs::{is_on_nfs, open_undelegated};
 pub(crate) use operation::{Fault, Operation, Reporter};

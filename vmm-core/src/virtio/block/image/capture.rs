@@ -7,12 +7,12 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use super::{Image, Versions, check};
+use super::sparse::file_system;
+use super::{Image, SparseReader, Versions};
 
 /// The unit that is copied.
 const CHUNK: usize = 64 << 10;
@@ -103,10 +103,7 @@ impl Scratch {
 
 /// The free bytes of a file's file system, and whether that is tmpfs.
 fn space(file: &File) -> io::Result<(u64, bool)> {
-    // SAFETY: the struct holds only numbers, for which zero is valid.
-    let mut found: libc::statfs = unsafe { std::mem::zeroed() };
-    // SAFETY: the kernel writes one `statfs`, which lives across the call.
-    check(unsafe { libc::fstatfs(file.as_raw_fd(), &raw mut found) })?;
+    let found = file_system(file)?;
     let free_bytes = found.f_bavail.saturating_mul(u64::try_from(found.f_bsize).unwrap_or(0));
     Ok((free_bytes, found.f_type == libc::TMPFS_MAGIC))
 }
@@ -115,6 +112,8 @@ fn space(file: &File) -> io::Result<(u64, bool)> {
 #[derive(Debug)]
 pub struct Capture {
     image: Arc<Image>,
+    /// A chunk of a hole that it knows was zero at the instant, or is saved.
+    reader: SparseReader,
     bytes: u64,
     scratch: Arc<Scratch>,
     /// Where the disk begins in the scratch file.
@@ -142,6 +141,7 @@ impl Capture {
         let chunks = bytes.div_ceil(CHUNK_BYTES);
         let capture = Arc::new(Self {
             image: Arc::clone(image),
+            reader: SparseReader::default(),
             bytes,
             scratch: Arc::clone(scratch),
             base: scratch.end.fetch_add(chunks * CHUNK_BYTES, Ordering::Relaxed),
@@ -169,7 +169,7 @@ impl Capture {
         let length = buffer.len() as u64;
         let end = offset.checked_add(length).filter(|end| *end <= self.bytes);
         let end = end.ok_or_else(|| io::Error::other("the range is not on the disk"))?;
-        self.image.read_at(offset, buffer)?;
+        self.reader.read_at(&self.image, offset, buffer)?;
         fence(Ordering::SeqCst);
         for chunk in self.chunks(offset, length).filter(|chunk| self.is_saved(*chunk)) {
             let (from, to) =
@@ -241,6 +241,7 @@ impl Image {
 mod tests {
     use std::path::Path;
 
+    use super::super::sparse;
     use super::*;
     use crate::virtio::SEGMENT_BYTES;
 
@@ -248,7 +249,7 @@ mod tests {
 
     /// A disk with ones at the start of each segment.
     fn image() -> Arc<Image> {
-        let file = tempfile::tempfile().unwrap();
+        let file = sparse::tests::file();
         file.set_len(BYTES).unwrap();
         let image = Image::from_file(file, Path::new("disk"), false).unwrap();
         (0..6).for_each(|at| image.write_at(at * SEGMENT_BYTES, &vec![1; 2 * CHUNK]).unwrap());
@@ -287,6 +288,21 @@ mod tests {
         assert_eq!(settled(&image, 11), [11, 11, 11, 11, 10, 11]);
         capture.read_at(0, &mut [0]).unwrap_err();
         assert_eq!(settled(&image, 12), [11, 11, 11, 11, 10, 11]);
+    }
+
+    #[test]
+    fn a_hole_that_the_guest_makes_keeps_the_instant() {
+        let image = image();
+        let before = content(|to| image.read_at(0, to));
+        let (capture, _) = Capture::begin(&image, &scratch(), 1, false);
+        image.punch(SEGMENT_BYTES, SEGMENT_BYTES, || Ok(())).unwrap();
+        let after = content(|to| {
+            (0..)
+                .step_by(CHUNK)
+                .zip(to.chunks_mut(CHUNK))
+                .try_for_each(|(offset, part)| capture.read_at(offset, part))
+        });
+        assert!(after == before);
     }
 
     #[test]

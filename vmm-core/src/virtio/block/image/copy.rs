@@ -199,7 +199,7 @@ impl Image {
 
     /// lseek(2) for SEEK_DATA and SEEK_HOLE; `None`: there is none up to the file's end. Nothing here uses the
     /// position that it leaves.
-    fn seek_from(&self, offset: u64, whence: libc::c_int) -> io::Result<Option<u64>> {
+    pub(super) fn seek_from(&self, offset: u64, whence: libc::c_int) -> io::Result<Option<u64>> {
         let offset = i64::try_from(offset).map_err(io::Error::other)?;
         // SAFETY: lseek touches no memory of ours.
         let found = unsafe { libc::lseek64(self.fd(), offset, whence) };
