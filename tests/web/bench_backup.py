@@ -48,9 +48,9 @@ def measure(command, environment, processes):
     return seconds, peak[0], output
 
 
-def create_vm(cluster, name, size, extent):
-    """The first eighth of the disk is random, and each boot changes a hundredth of the disk within it."""
-    image, filled = cluster.folder / f"shared/{name}.raw", size // 8
+def create_vm(cluster, name, size, filled, extent):
+    """The disk begins with `filled` random bytes, and each boot changes a hundredth of the disk within them."""
+    image = cluster.folder / f"shared/{name}.raw"
     with open(image, "wb") as file:
         for _ in range(filled // MIB):
             file.write(os.urandom(MIB))
@@ -66,10 +66,10 @@ def create_vm(cluster, name, size, extent):
     return image
 
 
-def compare(cluster, size, extent, rounds):
+def compare(cluster, size, filled, extent, rounds):
     """Returns a row for the first backups, and one for the medians of the later ones."""
     name, node, results = f"vm{size // MIB}", cluster.nodes[0], []
-    image = create_vm(cluster, name, size, extent)
+    image = create_vm(cluster, name, size, filled, extent)
     plain = Repository(cluster, f"plain-{name}")
     plain.restic("init")
     with Repository(cluster, name) as ours:
@@ -93,22 +93,28 @@ def compare(cluster, size, extent, rounds):
 
 def main():
     parser = argparse.ArgumentParser(prog="tests/bench backup")
-    parser.add_argument("--size", type=int, default=4096, help="of the smaller disk, in MiB")
+    parser.add_argument("--size", type=int, default=8192, help="of the smaller disk, in MiB")
+    parser.add_argument("--data", type=int, help="on each disk, in MiB; by default the smaller disk is full")
     parser.add_argument("--extent", type=int, default=4096, choices=[64, 256, 1024, 4096],
                         help="of each change, in KiB")
     parser.add_argument("--rounds", type=int, default=3, help="of changes; the larger disk has a third as many")
     options = parser.parse_args()
     if options.size < 64 or options.rounds < 1:
         parser.error("--size must be at least 64, and --rounds at least 1")
+    data = options.size if options.data is None else options.data
+    least = options.size // 10 + 5
+    if not least <= data <= options.size:
+        parser.error(f"--data must be between {least}, for the changes of the larger disk, and --size")
     print(subprocess.check_output(["restic", "version"], text=True))
     print("     disk  backup        Holdfast    restic  ratio  target       Holdfast    restic  Holdfast read")
     missed = False
     with tempfile.TemporaryDirectory(prefix="hf-") as folder, Cluster(folder, machines=True) as cluster:
         for size, rounds in [(options.size, options.rounds), (10 * options.size, max(1, options.rounds // 3))]:
-            rows = compare(cluster, size * MIB, options.extent * KIB, rounds)
+            rows = compare(cluster, size * MIB, data * MIB, options.extent * KIB, rounds)
             for label, target, row in zip(["first", "1 % changed"], [AIM, REQUIRED], rows):
                 ratio = row[0] / row[1]
-                missed |= target == REQUIRED and ratio > target
+                # The larger disk shows how time and memory grow.
+                missed |= target == REQUIRED and size == options.size and ratio > target
                 print(f"{size:5} MiB  {label:12} {row[0]:7.2f} s {row[1]:7.2f} s {ratio:6.3f}  {target} "
                       f"{'met' if ratio <= target else 'MISSED':7} {row[2] / MIB:6.0f} MiB {row[3] / MIB:5.0f} MiB "
                       f"{row[4] / MIB:10.0f} MiB", flush=True)
