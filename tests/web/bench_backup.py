@@ -93,7 +93,8 @@ def compare(cluster, size, filled, extent, rounds):
 
 def main():
     parser = argparse.ArgumentParser(prog="tests/bench backup")
-    parser.add_argument("--size", type=int, default=8192, help="of the smaller disk, in MiB")
+    parser.add_argument("--size", type=int, default=8192,
+                        help="of the smaller disk, in MiB; the other is ten times as large")
     parser.add_argument("--data", type=int, help="on each disk, in MiB; by default the smaller disk is full")
     parser.add_argument("--extent", type=int, default=4096, choices=[64, 256, 1024, 4096],
                         help="of each change, in KiB")
@@ -104,8 +105,9 @@ def main():
     data = options.size if options.data is None else options.data
     least = options.size // 10 + 5
     if not least <= data <= options.size:
-        parser.error(f"--data must be between {least}, for the changes of the larger disk, and --size")
+        parser.error(f"--data must be {least} to {options.size} MiB, so that it can hold 1 % of the larger disk")
     print(subprocess.check_output(["restic", "version"], text=True))
+    print(f"{'time':>42}{'memory':>39}")
     print("     disk  backup        Holdfast    restic  ratio  target       Holdfast    restic  Holdfast read")
     missed = False
     with tempfile.TemporaryDirectory(prefix="hf-") as folder, Cluster(folder, machines=True) as cluster:
