@@ -12,7 +12,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, TryLockError};
 
 use proto::Level;
 use rocksdb::{DB, FlushOptions, WriteBatch};
@@ -232,8 +232,14 @@ impl Db {
     }
 
     /// Whether [`Db::migrate`] has work at this feature level.
+    ///
+    /// `false` while the log is written: waiting for a hung disk would stall the runtime, and cost the node its lease.
     pub(crate) fn needs_migration(&self, level: Level) -> bool {
-        self.guard().as_ref().is_some_and(|open| open.format().is_behind(level))
+        self.guard().as_ref().is_some_and(|open| match open.format.try_lock() {
+            Ok(format) => format.is_behind(level),
+            Err(TryLockError::Poisoned(format)) => format.into_inner().is_behind(level),
+            Err(TryLockError::WouldBlock) => false,
+        })
     }
 
     /// Durably sets the next format that this feature level allows, if there is one.
