@@ -22,7 +22,7 @@ use crate::host::address::{
 const EPOCH_MS: u64 = 500;
 
 /// Where the configuration is looked for when no `--config` is given; it may be missing there.
-pub const DEFAULT_PATH: &str = "/etc/holdfast/node-agent.toml";
+pub const DEFAULT_PATH: &str = crate::storage::AGENT_CONFIG;
 
 /// Where Debian's package seabios has its BIOS.
 pub const DEFAULT_BIOS: &str = "/usr/share/seabios/bios-256k.bin";

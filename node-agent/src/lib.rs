@@ -13,7 +13,7 @@
 //! | Drivers | [`storage`], [`network`], [`power`], `host`, [`config`], and [`failure`], the error of operations |
 //!
 //! Architecture invariants:
-//! - This is the only crate that knows `cluster`, `ha-manager` and `vmm-core`. A VM's process knows `vmm-core` alone.
+//! - Only this crate and its `storage` know `cluster`, `ha-manager` and `vmm-core`. A VM's process knows `vmm-core` alone.
 //! - Each VM runs in a process of its own, which outlives the agent. It is started only by the node
 //!   that its placement names, at that generation, for HA VMs while the node's lease is fresh.
 //! - A placement changes only by a transaction that compares its revision.

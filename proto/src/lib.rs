@@ -51,3 +51,4 @@ pub use values::{
 };
 pub use values::{InvalidSchedule, Schedule};
 pub use values::{InvalidSubnet, Subnet};
+pub use values::{split_host_port, unbracketed};

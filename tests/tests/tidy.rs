@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which crate may depend on which other of the workspace. The three cores never meet.
-const DIRECTIONS: [(&str, &[&str]); 16] = [
+const DIRECTIONS: [(&str, &[&str]); 17] = [
     ("proto", &[]),
     ("cluster/histogram", &[]),
     ("cluster", &["proto"]),
@@ -25,6 +25,10 @@ const DIRECTIONS: [(&str, &[&str]); 16] = [
     ("node-agent/firewall", &["proto"]),
     ("node-agent/guest-services", &[]),
     ("node-agent/identity", &[]),
+    (
+        "node-agent/storage",
+        &["cluster", "ha-manager", "node-agent/vm-process", "proto", "vmm-core"],
+    ),
     ("node-agent/web", &["proto"]),
     (
         "node-agent",
@@ -35,6 +39,7 @@ const DIRECTIONS: [(&str, &[&str]); 16] = [
             "node-agent/firewall",
             "node-agent/guest-services",
             "node-agent/identity",
+            "node-agent/storage",
             "node-agent/vm-import",
             "node-agent/vm-process",
             "node-agent/web",

@@ -30,12 +30,6 @@ use crate::storage::{self, ImageInfo, Pools, StorageError};
 use crate::store::Store;
 use crate::store::lenient::Partial;
 
-impl From<StorageError> for Status {
-    fn from(error: StorageError) -> Self {
-        Failure::from(error).into()
-    }
-}
-
 /// Runs blocking storage work off the async threads.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,

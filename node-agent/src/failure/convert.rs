@@ -35,27 +35,7 @@ impl From<StoreError> for Failure {
 
 impl From<StorageError> for Failure {
     fn from(error: StorageError) -> Self {
-        let reason = match &error {
-            StorageError::Reference(_) | StorageError::BadPath(_) | StorageError::Import { .. } => {
-                Reason::InvalidArgument
-            }
-            StorageError::UnknownPool(_) => Reason::PoolNotFound,
-            StorageError::MissingImage { .. } => Reason::ImageNotFound,
-            StorageError::Exists(_) => Reason::ImageExists,
-            StorageError::NotMounted { .. }
-            | StorageError::OtherPool { .. }
-            | StorageError::NoFolder { .. } => Reason::StorageUnavailable,
-            StorageError::NoRoom { .. } => Reason::StorageFull,
-            StorageError::DiskLength { .. }
-            | StorageError::OtherVariables { .. }
-            | StorageError::WrongKind { .. }
-            | StorageError::InTheWay { .. }
-            | StorageError::OtherContent(_)
-            | StorageError::NotAFile { .. } => Reason::ImageUnusable,
-            StorageError::Io { .. } if error.is_unavailable() => Reason::StorageUnavailable,
-            StorageError::Io { .. } => error.refusal().unwrap_or(Reason::Internal),
-        };
-        Self::new(reason, error)
+        Self::new(error.reason(), error)
     }
 }
 

@@ -31,7 +31,7 @@ pub(crate) async fn follow(node: Arc<Node>) {
                 LocalPools::of(&config.data_dir).sync(&pools);
                 // The path of a shared pool may hang, and that would keep the agent from stopping.
                 for pool in pools.iter().filter(|pool| !pool.kind.capabilities().shared) {
-                    if let Err(error) = check_pool_path(pool, &config) {
+                    if let Err(error) = check_pool_path(pool, &config.data_dir, &config.run_dir) {
                         tracing::warn!("{error}");
                     }
                 }

@@ -7,7 +7,7 @@ mod file;
 mod number;
 // It is the agent's alone: it is tried by its source.
 #[allow(dead_code)]
-#[path = "../../../node-agent/src/storage/directory/qcow2.rs"]
+#[path = "../../../node-agent/storage/src/directory/qcow2.rs"]
 mod qcow2;
 
 use std::os::unix::fs::FileExt;

@@ -52,7 +52,10 @@ pub(in crate::documents) async fn check_path(
         return Ok(());
     }
     let (pool, config) = (pool.clone(), documents.config.clone());
-    Ok(tokio::task::spawn_blocking(move || check_pool_path(&pool, &config)).await??)
+    Ok(tokio::task::spawn_blocking(move || {
+        check_pool_path(&pool, &config.data_dir, &config.run_dir)
+    })
+    .await??)
 }
 
 /// Refuses a pool's secret that does not exist.

@@ -4,22 +4,7 @@ pub(crate) mod early;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-/// Splits `host:port` and `[v6]:port`; `None` if it is neither. The host keeps its brackets.
-pub(crate) fn split_host_port(text: &str) -> Option<(&str, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    let bare = match host.strip_prefix('[') {
-        Some(rest) => rest.strip_suffix(']')?,
-        // `fd00::1` is an address without a port, not port 1 of `fd00:`.
-        None if host.contains(':') && host.parse::<Ipv6Addr>().is_err() => return None,
-        None => host,
-    };
-    (!bare.is_empty()).then_some((host, port.parse().ok()?))
-}
-
-/// A host without the brackets of an IPv6 address.
-pub(crate) fn unbracketed(host: &str) -> &str {
-    host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)
-}
+pub(crate) use proto::{split_host_port, unbracketed};
 
 /// Joins a host and a port; an IPv6 address gets brackets.
 pub(crate) fn host_port(host: &str, port: u16) -> String {

@@ -1,0 +1,203 @@
+//! For whom this agent has attached each volume, and one operation at a time on each.
+//!
+//! The kernel knows what is attached. This table only keeps a volume from being detached before its
+//! user has opened it, so nothing is lost when the agent restarts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use proto::{Name, Reason};
+
+use super::{Context, Role, User};
+use crate::StorageError;
+
+type Result<T> = std::result::Result<T, StorageError>;
+
+/// Less than `STORAGE_LIMIT`, so that a start that waits can say why.
+const TURN_LIMIT: Duration = Duration::from_secs(20);
+
+/// A pool and a volume.
+type Key = (Name, String);
+
+#[derive(Debug, Default)]
+struct Entry {
+    busy: bool,
+    holds: usize,
+    /// [`CLOCK`] when the last turn ended.
+    changed: u64,
+    users: BTreeSet<Name>,
+    /// Set while the last attach was for a migration's target.
+    incoming: Option<User>,
+    device: Option<PathBuf>,
+}
+
+impl Entry {
+    fn is_idle(&self) -> bool {
+        !self.busy && self.holds == 0
+    }
+}
+
+type Table = BTreeMap<Key, Entry>;
+
+static TABLE: Mutex<Table> = Mutex::new(BTreeMap::new());
+static TURN_ENDED: Condvar = Condvar::new();
+/// Counts the turns that have ended.
+static CLOCK: AtomicU64 = AtomicU64::new(0);
+
+fn table() -> MutexGuard<'static, Table> {
+    TABLE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The right to attach, detach, create or delete one volume.
+#[derive(Debug)]
+pub(super) struct Turn<'a> {
+    context: &'a Context,
+    key: Key,
+}
+
+impl<'a> Turn<'a> {
+    pub(super) fn of_volume(context: &'a Context, name: &str) -> Result<Self> {
+        Self::take(context, name).ok_or_else(|| {
+            let image = context.reference(name);
+            context
+                .unavailable(format!("disk `{image}` is still being created, attached or detached"))
+        })
+    }
+
+    /// The right to activate the pool. No volume has the empty name.
+    pub(super) fn of_pool(context: &'a Context) -> Result<Self> {
+        Self::take(context, "").ok_or_else(|| context.unavailable("it is still being activated"))
+    }
+
+    fn take(context: &'a Context, name: &str) -> Option<Self> {
+        let key = (context.name.clone(), name.to_owned());
+        let is_busy = |table: &mut Table| table.get(&key).is_some_and(|entry| entry.busy);
+        let waited = TURN_ENDED.wait_timeout_while(table(), TURN_LIMIT, is_busy);
+        let (mut table, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let was_busy = std::mem::replace(&mut table.entry(key.clone()).or_default().busy, true);
+        drop(table);
+        (!was_busy).then(|| Self { context, key })
+    }
+
+    fn with<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> T {
+        change(table().entry(self.key.clone()).or_default())
+    }
+
+    pub(super) fn attach(&self, user: &User) -> Result<Hold> {
+        // Before the attach: one that fails may leave a part done, which the next try needs.
+        self.with(|entry| entry.users.insert(user.vm.clone()));
+        let device = self.context.driver().attach(&self.key.1, user)?;
+        self.with(|entry| {
+            entry.incoming = (user.role == Role::Incoming).then(|| user.clone());
+            entry.device = Some(device.clone());
+            entry.holds += 1;
+        });
+        Ok(Hold { key: self.key.clone(), device })
+    }
+
+    /// Detaches the volume if it is attached.
+    pub(super) fn detach(&self) -> Result<()> {
+        let name = &self.key.1;
+        if self.with(|entry| entry.holds > 0) {
+            let image = self.context.reference(name);
+            let message = format!(
+                "disk `{image}` is being copied or restored: wait for that task (`clusterctl task list`)"
+            );
+            return Err(StorageError::refused(Reason::InUse, message));
+        }
+        let driver = self.context.driver();
+        if driver.attached()?.iter().any(|(attached, _)| attached == name) {
+            driver.detach(name)?;
+        }
+        self.with(|entry| *entry = Entry { busy: true, ..Entry::default() });
+        Ok(())
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.with(|entry| {
+            entry.busy = false;
+            entry.changed = CLOCK.fetch_add(1, Ordering::SeqCst) + 1;
+        });
+        TURN_ENDED.notify_all();
+    }
+}
+
+/// Keeps a volume attached for the agent's own use.
+#[derive(Debug)]
+pub(crate) struct Hold {
+    key: Key,
+    pub(super) device: PathBuf,
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        if let Some(entry) = table().get_mut(&self.key) {
+            entry.holds -= 1;
+        }
+    }
+}
+
+/// An attached volume that the agent itself did not use when it was listed.
+#[derive(Debug)]
+pub struct Attachment {
+    pub name: String,
+    pub device: PathBuf,
+    /// The VMs that it was attached for. Empty if an earlier agent attached it.
+    pub users: BTreeSet<Name>,
+    /// Set if it is attached for a migration's target.
+    pub incoming: Option<User>,
+    listed: u64,
+}
+
+impl Attachment {
+    /// Does not wait for the storage.
+    pub fn list(context: &Context) -> Result<Vec<Self>> {
+        let listed = CLOCK.load(Ordering::SeqCst);
+        let attached: BTreeMap<_, _> = context.driver().attached()?.into_iter().collect();
+        // The driver's answer may be out of date for any other entry.
+        let is_settled = |entry: &Entry| entry.is_idle() && entry.changed <= listed;
+        let mut table = table();
+        table.retain(|(pool, name), entry| {
+            *pool != context.name || attached.contains_key(name) || !is_settled(entry)
+        });
+        let mut found = Vec::new();
+        for (name, device) in attached {
+            let entry = table.entry((context.name.clone(), name.clone())).or_default();
+            if is_settled(entry) {
+                entry.device = Some(device.clone());
+                let (users, incoming) = (entry.users.clone(), entry.incoming.clone());
+                found.push(Self { name, device, users, incoming, listed });
+            }
+        }
+        Ok(found)
+    }
+
+    /// The volume's turn, unless somebody has used the volume since it was listed.
+    fn turn<'a>(&self, context: &'a Context) -> Result<Option<Turn<'a>>> {
+        let turn = Turn::of_volume(context, &self.name)?;
+        Ok(turn.with(|entry| entry.changed <= self.listed).then_some(turn))
+    }
+
+    /// Detaches the volume, unless it was attached again since it was listed.
+    pub fn detach(&self, context: &Context) -> Result<()> {
+        self.turn(context)?.map_or(Ok(()), |turn| turn.detach())
+    }
+
+    /// Tells the driver that a migration's target has become the owner.
+    pub fn take_over(&self, context: &Context, owner: &User) -> Result<()> {
+        self.turn(context)?.map_or(Ok(()), |turn| turn.attach(owner).map(drop))
+    }
+}
+
+/// The volume of `pool` that is attached at `device`. Does no I/O.
+pub(crate) fn volume_at(pool: &Name, device: &Path) -> Option<String> {
+    let table = table();
+    let mut entries = table.iter().filter(|((of, _), _)| of == pool);
+    let ((_, name), _) = entries.find(|(_, entry)| entry.device.as_deref() == Some(device))?;
+    Some(name.clone())
+}

@@ -1,0 +1,320 @@
+//! The block layer over a driver of files and a real store.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cluster::Retention;
+use proto::documents::PoolSpec;
+use proto::record::{PoolKind, PoolRecord};
+use proto::{DiskSpec, Generation, Name, Reason, VmSpec};
+use vmm_core::virtio::Image;
+
+use super::test_driver::FileDriver;
+use super::{Attachment, Context, Role, SnapshotMode, User};
+use crate::test_store::TestStore;
+use crate::{ImageKind, Pool, Pools, StorageError};
+
+const SIZE: u64 = 8 << 20;
+
+/// A block pool, and the `local-dir` pool `dir`.
+struct Site {
+    context: Context,
+    driver: Arc<FileDriver>,
+    /// Without a user.
+    pools: Pools,
+    owner: Pools,
+    root: PathBuf,
+}
+
+fn user(role: Role) -> User {
+    User { vm: "web".parse().unwrap(), generation: Generation(1), role }
+}
+
+/// The state of attachments is global, so each call has a pool name of its own.
+async fn with_site(kind: &str, mode: SnapshotMode, test: impl FnOnce(&Site) + Send + 'static) {
+    let store = TestStore::start(Retention::default()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().to_owned();
+    let name: Name = format!("p{:08x}", uuid::Uuid::new_v4().as_fields().0).parse().unwrap();
+    let text = format!("kind = \"{kind}\"\npath = \"{}/files\"\n", root.display());
+    let spec: PoolSpec = toml::from_str(&text).unwrap();
+    let mut context = Context::new(name, spec, store.cluster.clone());
+    let driver = FileDriver::install(&mut context, &root, mode);
+    let path = root.join("dir").to_str().unwrap().to_owned();
+    let local = PoolRecord { name: "dir".parse().unwrap(), kind: PoolKind::LocalDir, path };
+    let pools = Pools::new(vec![local]).with_block(context.clone());
+    let site = Site { context, driver, owner: pools.for_user(user(Role::Owner)), pools, root };
+    tokio::task::spawn_blocking(move || test(&site)).await.unwrap();
+    store.stop().await;
+}
+
+impl Site {
+    fn image(&self, name: &str) -> String {
+        self.context.reference(name)
+    }
+
+    fn pool(&self) -> Pool {
+        self.pools.open(&self.context.name).unwrap()
+    }
+
+    fn disk(&self, name: &str, keys: &str) -> DiskSpec {
+        let image = self.image(name);
+        let text =
+            format!("name = \"web\"\nmemory = \"64MiB\"\n[[disks]]\nimage = \"{image}\"\n{keys}");
+        VmSpec::parse(&text).unwrap().disks[0].clone()
+    }
+
+    fn import(&self, name: &str) -> Vec<u8> {
+        let mut content = vec![0; 4 << 20];
+        content[1 << 20] = 7;
+        let mut import = self.pool().import(name, None).unwrap();
+        import.write(&content).unwrap();
+        import.commit(Some(ImageKind::Disk), "").unwrap();
+        content
+    }
+
+    fn listed(&self) -> Vec<String> {
+        self.pool().images().unwrap().into_iter().map(|image| image.name).collect()
+    }
+
+    fn fail(&self, operation: &'static str) {
+        *self.driver.failing.lock().unwrap() = operation;
+    }
+
+    fn idle(&self) -> Vec<Attachment> {
+        Attachment::list(&self.context).unwrap()
+    }
+}
+
+fn write(path: &Path, offset: u64, byte: u8) {
+    File::options().write(true).open(path).unwrap().write_all_at(&[byte; 512], offset).unwrap();
+}
+
+fn byte_at(path: &Path, offset: u64) -> u8 {
+    let mut byte = [0];
+    File::open(path).unwrap().read_exact_at(&mut byte, offset).unwrap();
+    byte[0]
+}
+
+fn is_missing<T>(result: Result<T, StorageError>) -> bool {
+    matches!(result, Err(StorageError::MissingImage { .. }))
+}
+
+#[tokio::test]
+async fn only_the_owner_creates_a_volume_and_only_a_user_attaches_one() {
+    with_site("lvm", SnapshotMode::Volume, |site| {
+        let (image, disk) = (site.image("a"), site.disk("a", "size = \"8MiB\""));
+        let incoming = site.pools.for_user(user(Role::Incoming));
+        assert!(is_missing(site.pools.existing_as(&image, ImageKind::Disk)));
+        assert!(is_missing(incoming.boot_disk(&disk)));
+        assert!(site.listed().is_empty());
+
+        let device = site.owner.boot_disk(&disk).unwrap();
+        write(&device, 0, 1);
+        assert_eq!(byte_at(&site.owner.boot_disk(&disk).unwrap(), 0), 1);
+        assert!(!site.pools.existing(&image).unwrap().exists());
+        assert_eq!(incoming.existing(&image).unwrap(), device);
+        site.owner.boot_disk(&site.disk("a", "readonly = true")).unwrap();
+        let attaches = site.driver.attaches.lock().unwrap().clone();
+        let roles: Vec<Role> = attaches.into_iter().map(|(_, role)| role).collect();
+        assert_eq!(roles, [Role::Owner, Role::Owner, Role::Incoming, Role::Reader]);
+        let at_device = Pool::image_at(&site.context.record(), device.to_str().unwrap());
+        assert_eq!(at_device.as_deref(), Some("a"));
+
+        let larger = site.disk("a", "size = \"16MiB\"");
+        assert!(matches!(incoming.boot_disk(&larger), Err(StorageError::DiskLength { .. })));
+        let (volumes, _) = site.owner.locate(&image).unwrap();
+        let cut_off = volumes.boot_disk("a", &larger, Some(2 * SIZE));
+        assert!(matches!(cut_off, Err(StorageError::DiskLength { .. })));
+        let lost = volumes.boot_disk("lost", &larger, Some(SIZE)).unwrap_err();
+        assert!(lost.to_string().contains("existed before") && site.listed() == ["a"], "{lost}");
+        assert_eq!(byte_at(&site.owner.boot_disk(&larger).unwrap(), 0), 1);
+        site.owner.grow_disk(&image, SIZE).unwrap();
+        assert_eq!(site.pools.disk_size(&image).unwrap(), 2 * SIZE);
+        let qcow2 = site.owner.boot_disk(&site.disk("b", "format = \"qcow2\"\nsize = \"8MiB\""));
+        assert_eq!(qcow2.unwrap_err().refusal(), Some(Reason::UnsupportedByPool));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_imported_disk_becomes_a_volume_of_its_documents_size() {
+    with_site("lvm", SnapshotMode::Volume, |site| {
+        let mut content = site.import("a");
+        let device = site.owner.boot_disk(&site.disk("a", "size = \"16MiB\"")).unwrap();
+        content.resize(16 << 20, 0);
+        assert!(fs::read(device).unwrap() == content);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_imported_disk_becomes_a_volume_when_it_is_first_written() {
+    for kind in ["lvm", "lvm-thin"] {
+        with_site(kind, SnapshotMode::Volume, |site| {
+            let content = site.import("a");
+            let (file, disk) = (site.root.join("files/a"), site.disk("a", ""));
+            assert_eq!(site.owner.boot_disk(&site.disk("a", "readonly = true")).unwrap(), file);
+            let as_kernel = site.pools.existing_as(&site.image("a"), ImageKind::Kernel);
+            assert!(matches!(as_kernel, Err(StorageError::WrongKind { .. })));
+
+            site.fail("commit");
+            site.owner.boot_disk(&disk).unwrap_err();
+            assert!(file.exists() && site.driver.names("volumes").is_empty());
+            // As after a crash between the volume's creation and the file's removal.
+            site.fail("attach");
+            site.owner.boot_disk(&disk).unwrap_err();
+            assert!(file.exists());
+            assert_eq!(site.listed(), ["a"]);
+            let volume = site.driver.path("volumes", "a");
+            assert!(fs::read(&volume).unwrap() == content);
+            assert!(volume.metadata().unwrap().blocks() * 512 < 256 << 10, "it is not sparse");
+
+            site.fail("");
+            write(&volume, 0, 9);
+            assert_eq!(byte_at(&site.owner.boot_disk(&disk).unwrap(), 0), 9);
+            assert!(!file.exists());
+            assert!(matches!(site.pool().import("a", None), Err(StorageError::Exists(_))));
+            site.pool().delete("a").unwrap();
+            assert!(site.listed().is_empty() && is_missing(site.pool().delete("a")));
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn uefi_variables_begin_as_the_template_and_keep_their_content() {
+    with_site("lvm", SnapshotMode::Volume, |site| {
+        let (template, image) = (site.root.join("vars.fd"), site.image("web.efivars"));
+        fs::write(&template, [7; 4096]).unwrap();
+        let device = site.owner.ensure_variables(&image, &template).unwrap();
+        write(&device, 0, 8);
+        site.owner.ensure_variables(&image, &template).unwrap();
+        assert_eq!((byte_at(&device, 0), byte_at(&device, 4095)), (8, 7));
+        fs::write(&template, [7; 8192]).unwrap();
+        let other = site.owner.ensure_variables(&image, &template).unwrap_err();
+        assert_eq!(other.refusal(), Some(Reason::ImageUnusable));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_snapshot_is_restored_and_deleted_in_every_mode() {
+    for mode in [SnapshotMode::Native, SnapshotMode::Volume, SnapshotMode::File] {
+        with_site("lvm-thin", mode, |site| {
+            let image = site.image("a");
+            let device = site.owner.ensure_disk(&image, SIZE).unwrap();
+            write(&device, 0, 1);
+            let copy = site.owner.begin_copy(&image, "one").unwrap();
+            copy.copy_all(&mut |_| Ok(())).unwrap();
+            write(&device, 4096, 2);
+            copy.copy(4096, 4096, &mut |_| Ok(())).unwrap();
+            copy.capture().unwrap();
+            write(&device, 8192, 3);
+            copy.commit().unwrap();
+            assert_eq!(site.listed(), ["a"]);
+
+            site.owner.grow_disk(&image, 2 * SIZE).unwrap();
+            write(&device, 0, 4);
+            write(&device, SIZE, 5);
+            let vm = Image::open(&device, false).unwrap();
+            vm.lock().unwrap();
+            assert!(site.owner.begin_restore(&image, "one").is_err(), "a VM has the disk");
+            vm.unlock().unwrap();
+            site.owner.begin_restore(&image, "one").unwrap().run(&mut |_| Ok(())).unwrap();
+            site.owner.grow_disk(&image, 2 * SIZE).unwrap();
+            assert_eq!([0, 4096, 8192, SIZE].map(|offset| byte_at(&device, offset)), [1, 2, 0, 0]);
+
+            site.pools.delete_copy(&image, "one").unwrap();
+            site.pools.delete_copy(&image, "one").unwrap();
+            assert_eq!(site.driver.names("volumes"), ["a"]);
+            assert!(site.driver.names("snapshots").is_empty());
+            assert!(!site.root.join("files/.snapshots/a@one").exists());
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn the_memory_of_a_snapshot_in_a_shared_pool_is_published() {
+    with_site("lvm", SnapshotMode::Volume, |site| {
+        let image = site.image("a");
+        let published = || super::catalog::list(&site.context).unwrap().len();
+        let memory = site.owner.begin_memory(&image, "one", 1 << 20).unwrap();
+        memory.files()[0].write_all_at(b"state", 0).unwrap();
+        memory.commit().unwrap();
+        let files = site.owner.memory_files(&image, "one").unwrap();
+        assert_eq!(fs::read(&files[0]).unwrap(), b"state");
+        assert_eq!((published(), site.listed().len()), (files.len(), 0));
+        site.pools.delete_memory(&image, "one").unwrap();
+        assert!(published() == 0 && !files[0].exists());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_disk_is_cloned_within_a_pool_and_between_pools() {
+    for mode in [SnapshotMode::Native, SnapshotMode::Volume] {
+        with_site("lvm-thin", mode, move |site| {
+            write(&site.owner.ensure_disk(&site.image("a"), SIZE).unwrap(), 4096, 7);
+            let route = [site.image("a"), site.image("b"), "dir/c".to_owned(), site.image("d")];
+            for (step, pair) in route.windows(2).enumerate() {
+                let clone = site.owner.begin_clone(&pair[0], &pair[1], ImageKind::Disk).unwrap();
+                assert_eq!(clone.is_native(), step == 0 && mode == SnapshotMode::Native);
+                clone.copy_all(&mut |_| Ok(())).unwrap();
+                assert!(is_missing(site.pools.existing(&pair[1])));
+                clone.commit().unwrap();
+            }
+            let last = site.owner.existing(&route[3]).unwrap();
+            assert_eq!((byte_at(&last, 4096), last.metadata().unwrap().len()), (7, SIZE));
+            assert!(last.metadata().unwrap().blocks() * 512 < 256 << 10, "it is not sparse");
+            let taken = site.owner.begin_clone(&route[0], &route[1], ImageKind::Disk);
+            assert!(matches!(taken, Err(StorageError::Exists(_))));
+            assert!(site.driver.names("snapshots").is_empty());
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_volume_that_is_copied_or_was_attached_again_is_not_detached() {
+    with_site("lvm-thin", SnapshotMode::Native, |site| {
+        let image = site.image("a");
+        let device = site.owner.ensure_disk(&image, SIZE).unwrap();
+        let before = site.idle().remove(0);
+        assert!(before.users.contains(&user(Role::Owner).vm));
+        let copy = site.owner.begin_copy(&image, "one").unwrap();
+        assert!(site.idle().is_empty());
+        assert_eq!(site.pool().delete("a").unwrap_err().refusal(), Some(Reason::InUse));
+        drop(copy);
+        before.detach(&site.context).unwrap();
+        assert!(device.exists());
+        site.idle().remove(0).detach(&site.context).unwrap();
+        assert!(!device.exists() && site.idle().is_empty());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_start_waits_with_the_reason_while_the_pool_cannot_be_activated() {
+    with_site("lvm", SnapshotMode::Volume, |site| {
+        let disk = site.disk("a", "size = \"8MiB\"");
+        let waits = || {
+            let error = site.owner.boot_disk(&disk).unwrap_err();
+            assert_eq!(error.unavailable_because(), Some("activate is broken"));
+            assert!(site.pool().usage().is_err());
+        };
+        site.fail("activate");
+        waits();
+        site.fail("");
+        site.owner.boot_disk(&disk).unwrap();
+        site.pools.probe(&site.context.name).unwrap();
+        // A failed probe has the pool activated again.
+        site.fail("activate");
+        site.pools.probe(&site.context.name).unwrap_err();
+        waits();
+    })
+    .await;
+}

@@ -1,0 +1,107 @@
+//! A new volume. Its first content is written below DRBD, which then copies only those blocks.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Mutex;
+
+use proto::{ByteSize, Reason};
+
+use super::backing::{self, Backing};
+use super::loop_device::LoopDevice;
+use super::metadata::Origin;
+use super::{Result, lock, place, volumes};
+use crate::StorageError;
+use crate::block::{Context, Hint, Staged};
+
+/// The ids of the volumes that this agent is creating.
+static STAGING: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+pub(super) fn is_staging(id: &str) -> bool {
+    lock(&STAGING).contains(id)
+}
+
+/// Removes the copy when it is dropped, unless a record may name it.
+#[derive(Debug)]
+struct Claim {
+    backing: Backing,
+    keep: bool,
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        if !self.keep
+            && let Err(error) = self.backing.remove()
+        {
+            tracing::warn!("cannot remove an unfinished disk: {error}");
+        }
+        lock(&STAGING).remove(&self.backing.id);
+    }
+}
+
+#[derive(Debug)]
+struct NewVolume {
+    /// Closed before the claim removes what it refers to.
+    file: File,
+    claim: Claim,
+    context: Context,
+    name: String,
+    data: PathBuf,
+    size_bytes: u64,
+    hint: Hint,
+}
+
+pub(super) fn begin(
+    context: &Context,
+    name: &str,
+    size_bytes: u64,
+    hint: &Hint,
+) -> Result<Box<dyn Staged>> {
+    volumes::check_size(context, name, size_bytes)?;
+    place::check(context, name, size_bytes, hint)?;
+    let free_bytes = backing::usage(context)?.free_bytes;
+    if free_bytes < size_bytes {
+        let message = format!(
+            "cannot create `{}`: it needs {}, and the pool has {} MiB free on this node; free some \
+             space or use another node",
+            context.reference(name),
+            ByteSize(size_bytes),
+            free_bytes >> 20
+        );
+        return Err(StorageError::refused(Reason::StorageFull, message));
+    }
+    let id = uuid::Uuid::new_v4().simple().to_string();
+    let claim = Claim { backing: Backing::new(context, &id, 0), keep: false };
+    lock(&STAGING).insert(id);
+    let data = claim.backing.begin(context, name, size_bytes, true)?;
+    let file = if claim.backing.is_file() {
+        File::options()
+            .read(true)
+            .write(true)
+            .open(&data)
+            .map_err(StorageError::io("opening", &data))?
+    } else {
+        // The LV is rounded up to whole extents.
+        LoopDevice::over(&data, size_bytes)?.file
+    };
+    let (context, name, hint) = (context.clone(), name.to_owned(), hint.clone());
+    Ok(Box::new(NewVolume { file, claim, context, name, data, size_bytes, hint }))
+}
+
+impl Staged for NewVolume {
+    fn file(&self) -> &File {
+        &self.file
+    }
+
+    fn commit(self: Box<Self>) -> Result<()> {
+        let Self { file, mut claim, context, name, data, size_bytes, hint } = *self;
+        let synced = file.sync_all();
+        drop(file);
+        synced.map_err(StorageError::io("writing", &data))?;
+        claim.backing.finish(&data, size_bytes, Origin::First)?;
+        let created = place::create(&context, &claim.backing.id, &name, size_bytes, &hint);
+        // An unanswered commit may still take effect. The sweep removes the copy if it does not.
+        claim.keep = created.as_ref().map_or_else(StorageError::is_unavailable, |_| true);
+        created.map(drop)
+    }
+}

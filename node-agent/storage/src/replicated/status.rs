@@ -1,0 +1,92 @@
+//! This node's live view of its copies. Waits for no operation on them.
+
+use std::collections::BTreeMap;
+
+use cluster::Consistency;
+use ha_manager::replication::Standing;
+use proto::v1::DiskCopyStatus;
+
+use super::backing::Backing;
+use super::device::{Connection, Device, DiskState};
+use super::record::VolumeRecord;
+use super::resource::{Resource, Session};
+use super::{lock, metadata};
+use crate::block::Context;
+
+/// By the volume's name, without `node` and `standing`.
+pub fn copy_states(context: &Context) -> BTreeMap<String, DiskCopyStatus> {
+    let prefix = VolumeRecord::prefix(&context.name);
+    let records = context.list::<VolumeRecord>(&prefix, Consistency::Stale).unwrap_or_default();
+    let devices = Device::all().unwrap_or_default();
+    let states = records.into_iter().filter_map(|(name, record, _)| {
+        let device = devices.get(&record.minor).copied().unwrap_or(Device::UNCONFIGURED);
+        Some((name, status(context, &record, device)?))
+    });
+    states.collect()
+}
+
+fn status(context: &Context, record: &VolumeRecord, device: Device) -> Option<DiskCopyStatus> {
+    if record.restored {
+        let state = detached_state(&Backing::newest(context, &record.id)?).to_owned();
+        return Some(DiskCopyStatus { state, ..DiskCopyStatus::default() });
+    }
+    let own = record.copy_on(context.me())?;
+    let backing = Backing::new(context, &record.id, own.incarnation);
+    let session = Session::read(record.minor).filter(|session| session.is_for(&backing));
+    let device = if session.is_some() { device } else { Device::UNCONFIGURED };
+    let is_only = record.copies.iter().any(|copy| copy.standing == Standing::Stale);
+    let is_trusted =
+        is_only || device.is_compared() || session.as_ref().is_some_and(|it| it.trusted);
+    let state = match (device.disk, device.connection) {
+        (DiskState::Diskless | DiskState::Changing, _) => match detached_state(&backing) {
+            "missing" => "missing",
+            _ if own.failed_since_unix_ms != 0
+                || session.as_ref().is_some_and(|it| it.attached) =>
+            {
+                "failed"
+            }
+            state => state,
+        },
+        (DiskState::UpToDate, Connection::Verify) => "verifying",
+        (
+            DiskState::Inconsistent | DiskState::Outdated,
+            Connection::Resync | Connection::BeforeResync,
+        ) => "syncing",
+        (DiskState::Inconsistent, _) => "inconsistent",
+        (DiskState::UpToDate | DiskState::Consistent, _) if own.is_current() && is_trusted => {
+            "up-to-date"
+        }
+        (DiskState::UpToDate | DiskState::Consistent | DiskState::Outdated, _) => "waiting",
+    };
+    let mut problem = lock(&Resource::of(record.minor).problem).clone();
+    if problem.is_empty() && device.is_frozen() {
+        "I/O is frozen until the loss of the other copy is recorded, which needs a quorum"
+            .clone_into(&mut problem);
+    } else if problem.is_empty()
+        && state == "waiting"
+        && own.is_current()
+        && device.disk.is_attached()
+    {
+        "the copy was attached again and may lack writes: start the other copy's node, or use \
+         `clusterctl storage copy use-stale`"
+            .clone_into(&mut problem);
+    }
+    Some(DiskCopyStatus {
+        state: state.to_owned(),
+        primary: device.is_primary,
+        connected: device.is_connected(),
+        progress_percent: device.progress_percent,
+        out_of_sync_bytes: device.out_of_sync_bytes,
+        problem,
+        ..DiskCopyStatus::default()
+    })
+}
+
+fn detached_state(backing: &Backing) -> &'static str {
+    match metadata::is_consistent(&backing.metadata()) {
+        Ok(true) => "waiting",
+        Ok(false) => "inconsistent",
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => "missing",
+        Err(_) => "failed",
+    }
+}
