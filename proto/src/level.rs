@@ -12,8 +12,10 @@ pub struct Level(pub u32);
 impl Level {
     /// The level of release 0.1.0, and of a cluster without a level record.
     pub const FIRST_RELEASE: Self = Self(0);
+    /// The level of release 0.3.0.
+    pub const TWO: Self = Self(2);
     /// The highest level that this release supports.
-    pub const MAX: Self = Self(1);
+    pub const MAX: Self = Self::TWO;
 
     /// Whether this is [`Self::FIRST_RELEASE`], which records leave out.
     #[must_use]
