@@ -328,6 +328,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
         &[
             ("ReportPool", NODE, ""),
             ("ReadFile", NODE, ""),
+            ("CallCopy", NODE, ""),
             ("FetchSnapshot", NODE, ""),
             ("ReadSnapshotFile", NODE, ""),
             ("DiscardSnapshot", NODE, ""),

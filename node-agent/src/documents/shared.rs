@@ -36,6 +36,7 @@ fn definition(pool: &PoolSpec) -> PoolSpec {
         resync_rate: None,
         replace_after: None,
         verify_every: None,
+        thin: None,
         monitors: None,
         user: None,
         secret: None,

@@ -23,6 +23,7 @@ pub mod rbd;
 pub mod replicated;
 #[cfg(test)]
 mod test_store;
+pub mod thin;
 mod transit;
 mod usage;
 mod uses;

@@ -20,7 +20,13 @@ impl PoolSpec {
         self.encrypt.unwrap_or(true)
     }
 
-    /// The limit on the resynchronization of one disk.
+    /// Whether new disks of a replicated pool are thin volumes.
+    #[must_use]
+    pub fn is_thin(&self) -> bool {
+        self.thin.unwrap_or(false)
+    }
+
+    /// One node's budget for resyncs, moves and comparisons.
     #[must_use]
     pub fn resync_bytes_per_second(&self) -> u64 {
         self.resync_rate.unwrap_or(RESYNC_RATE).0

@@ -112,6 +112,7 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "vm-firewall", word: None, since: Level(1) },
     Feature { key: "cluster.memory", word: None, since: Level(1) },
     Feature { key: "cluster.notifications", word: None, since: Level(1) },
+    Feature { key: "storage.pools.thin", word: None, since: Level::TWO },
 ];
 
 /// An empty CD-ROM drive. It is not in [`FEATURES`], because the schema has no words for this key.

@@ -69,7 +69,7 @@ table! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         network: Option<String>, otherwise "the nodes' cluster addresses",
             where "a network such as 10.0.1.0/24" => |network| network.as_deref().is_none_or(|text| parse_network(text).is_some());
-        /// Bytes per second at which a `replicated` pool resynchronizes a disk, at most.
+        /// Bytes per second that each node of a `replicated` pool spends on repairs and moves, at most.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         resync_rate: Option<ByteSize>, otherwise "100MiB",
             where "1MiB to 4GiB" => |rate| rate.is_none_or(|rate| ((1 << 20)..=(4 << 30)).contains(&rate.0));
@@ -82,6 +82,10 @@ table! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         verify_every: Option<TimeSpan>, otherwise "30d",
             where "0s, or 1min to 3650d" => |span| span.is_none_or(|span| matches!(span.as_ms(), 0 | 60_000..=SPAN_MAX_MS));
+        /// Whether a `replicated` pool keeps new disks in a thin pool, which gives instant snapshots
+        /// and linked clones. `storage create` sets it, and `storage convert` converts existing disks.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        thin: Option<bool>, otherwise "false";
         /// Ceph monitors. Required for kind `rbd`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         monitors: Option<Vec<String>>, otherwise "none",
@@ -143,6 +147,7 @@ impl PoolSpec {
             ("resync_rate", self.resync_rate.is_some()),
             ("replace_after", self.replace_after.is_some()),
             ("verify_every", self.verify_every.is_some()),
+            ("thin", self.thin.is_some()),
             ("monitors", self.monitors.is_some()),
             ("ceph_pool", self.ceph_pool.is_some()),
             ("user", self.user.is_some()),
@@ -287,6 +292,7 @@ impl PoolKind {
                 "resync_rate",
                 "replace_after",
                 "verify_every",
+                "thin",
             ],
             Self::Rbd => &["user", "secret"],
             Self::Lvm => &["device", "portal", "target", "lun", "user", "secret"],

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::fs::File;
+use std::ops::Range;
 use std::path::PathBuf;
 
 use proto::{Generation, Name, NodeId};
@@ -45,6 +46,10 @@ pub struct Hint {
     pub vm: Option<Name>,
     /// The nodes that the VM's rules allow. Empty: all.
     pub allowed: BTreeSet<NodeId>,
+    /// The node that must get the second copy. `None`: the driver chooses.
+    pub second: Option<NodeId>,
+    /// How much data will be written to it before it is committed, if that is known.
+    pub data_bytes: Option<u64>,
 }
 
 /// How a driver keeps snapshots.
@@ -107,7 +112,18 @@ pub trait BlockDriver: Debug + Send + Sync {
     /// Deletes a volume that no VM uses.
     fn delete(&self, name: &str) -> Result<()>;
 
+    /// The ranges of a volume that is attached here which may hold anything but zeros, ascending.
+    /// Covers every write that completed before the call. `None`: the driver cannot tell.
+    fn data_ranges(&self, _name: &str) -> Result<Option<Vec<Range<u64>>>> {
+        Ok(None)
+    }
+
     fn snapshot_mode(&self) -> SnapshotMode;
+
+    /// The mode of a volume's snapshot `tag`, or of its next one. Only a replicated pool mixes modes.
+    fn snapshot_mode_of(&self, _name: &str, _tag: Option<&str>) -> Result<SnapshotMode> {
+        Ok(self.snapshot_mode())
+    }
 
     /// Takes a native snapshot. The caller has flushed the device, and nothing writes to it.
     fn snapshot(&self, name: &str, _tag: &str) -> Result<()> {

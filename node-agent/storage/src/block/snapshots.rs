@@ -60,7 +60,7 @@ impl BlockPool {
 impl Snapshots for BlockPool {
     fn begin_copy(&self, name: &str, tag: &str) -> Result<DiskCopy> {
         let disk = open_attached(self.writable(name, None)?, false)?;
-        match self.driver.snapshot_mode() {
+        match self.driver.snapshot_mode_of(name, None)? {
             SnapshotMode::Native => Ok(self.native(disk, name, tag, None)),
             SnapshotMode::Volume => self.copy_to_volume(disk, &snapshot_volume(name, tag)),
             SnapshotMode::File => {
@@ -86,7 +86,7 @@ impl Snapshots for BlockPool {
     }
 
     fn begin_native_clone(&self, name: &str, new: &str) -> Result<Option<DiskCopy>> {
-        if self.driver.snapshot_mode() != SnapshotMode::Native
+        if self.driver.snapshot_mode_of(name, None)? != SnapshotMode::Native
             || self.driver.volume(name)?.is_none()
         {
             return Ok(None);
@@ -100,7 +100,7 @@ impl Snapshots for BlockPool {
     }
 
     fn begin_restore(&self, name: &str, tag: &str) -> Result<DiskRestore> {
-        let copy = match self.driver.snapshot_mode() {
+        let copy = match self.driver.snapshot_mode_of(name, Some(tag))? {
             SnapshotMode::Native => None,
             SnapshotMode::Volume => {
                 let volume = snapshot_volume(name, tag);
@@ -121,7 +121,7 @@ impl Snapshots for BlockPool {
     }
 
     fn delete_copy(&self, name: &str, tag: &str) -> Result<()> {
-        match self.driver.snapshot_mode() {
+        match self.driver.snapshot_mode_of(name, Some(tag))? {
             SnapshotMode::Native => self.driver.delete_snapshot(name, tag),
             SnapshotMode::Volume => {
                 let volume = snapshot_volume(name, tag);
