@@ -35,6 +35,22 @@
 //!   before that receives every block again.
 //! - It reports [`Disk::Reattached`] as defined there, and replays the activity log at each attach.
 //! - `allow-two-primaries` is set for a migration only, and never when leaving `StandAlone`.
+//!
+//! A thin copy is filled below DRBD, and enters the record by [`switch`] or [`replace`]. DRBD never
+//! compares its data, so the driver must also guarantee the following:
+//!
+//! - Each attempt begins with a commit that raises the epoch, and so does giving the transfer up.
+//!   Only then may the new copy be changed or deleted, because a [`switch`] may be in flight.
+//! - The receiver refuses data of an earlier attempt. An attempt ends when the receiver restarts,
+//!   and the next one continues from data that was flushed.
+//! - Before the last delta of a move, the owner disconnects, checks that it is secondary or that
+//!   DRBD has frozen its I/O, and waits for local writes. The receiver flushes before the commit.
+//! - For a replacement, the source clears its bitmap after [`replace`] is committed and before it
+//!   takes the snapshot for the last delta. The new copy is not attached until it has that delta.
+//! - A copy that was current from its creation is [`Disk::UpToDate`] at its first attach. It durably
+//!   loses this privilege before it is attached, and before its node connects, even without a disk.
+//! - A retired copy can have the present data generation without the present data, so it is never
+//!   connected. If an operator chooses it, the other copy is made again.
 
 mod record;
 mod rejoin;
@@ -49,4 +65,4 @@ pub use record::{Change, Copies, Denied, Epoch, Replica, Standing};
 pub use rejoin::{Connect, attach, begin_resync, connect, mark_current};
 pub use repair::{note_failed_disk, replace, start_from_stale};
 pub use view::{Disk, Link, View, Writer};
-pub use writing::{promote_connected, promote_migration_target, write_alone};
+pub use writing::{promote_connected, promote_migration_target, switch, write_alone};

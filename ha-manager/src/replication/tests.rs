@@ -109,3 +109,23 @@ fn a_stale_start_needs_a_consistent_copy_that_is_disconnected() {
     assert_eq!(start(view(B, Disk::Reattached, Link::Connecting)), Some(Denied::NotStandAlone));
     assert_eq!(start(view(C, Disk::Reattached, Link::StandAlone)), Some(Denied::NoCopy));
 }
+
+#[test]
+fn a_switch_keeps_two_current_copies() {
+    let (copies, own) = (record(Current, Current), view(A, Disk::UpToDate, Link::StandAlone));
+    let after = copies.apply(switch(&copies, WRITER, own, C).unwrap()).unwrap();
+    assert_eq!(after.standings(C), Ok((Current, Current)));
+    assert_eq!(after.standings(B), Err(Denied::NoCopy));
+    assert_eq!(switch(&copies, WRITER, own, A), Err(Denied::HasCopy));
+    for (view, denied) in [
+        (View { node: B, ..own }, Denied::NotWriter),
+        (View { link: IN_SYNC, ..own }, Denied::NotStandAlone),
+        (View { disk: Disk::Detached, ..own }, Denied::NoData),
+        (View { disk: Disk::Reattached, ..own }, Denied::Reattached),
+    ] {
+        assert_eq!(switch(&copies, WRITER, view, C), Err(denied));
+    }
+    for peer in [Unconfirmed, Stale] {
+        assert_eq!(switch(&record(Current, peer), WRITER, own, C), Err(Denied::NotInSync));
+    }
+}

@@ -1,8 +1,8 @@
-//! Which node may be primary, or write without its peer.
+//! Which node may be primary, write without its peer, or change its peer.
 
 use proto::NodeId;
 
-use super::{Change, Copies, Denied, Disk, Link, Standing, View, Writer};
+use super::{Change, Copies, Denied, Disk, Link, Replica, Standing, View, Writer};
 
 /// Lets the VM's owner write without the other copy: after it lost its peer, or to be promoted
 /// without one. I/O stays frozen until the change is committed.
@@ -14,6 +14,26 @@ pub fn write_alone(copies: &Copies, writer: Writer, view: View) -> Result<Change
     require_complete(copies, view.node, view.disk)?;
     view.require_stand_alone()?;
     Ok(copies.set(view.node, Standing::Current, Standing::Stale))
+}
+
+/// Replaces the other copy by a current one on `new`, which has received all of the owner's data.
+///
+/// The owner must have completed no write since it began to send the last delta, and `view` must be
+/// read after that delta. The transaction rewrites the placement, which cancels a failover to the
+/// retired copy. `new` may be the node of the retired copy.
+pub fn switch(copies: &Copies, writer: Writer, view: View, new: NodeId) -> Result<Change, Denied> {
+    view.require_writer(writer)?;
+    require_complete(copies, view.node, view.disk)?;
+    view.require_stand_alone()?;
+    // Beside a copy that is not current, DRBD does not freeze I/O.
+    if copies.standings(view.node)?.1 != Standing::Current {
+        return Err(Denied::NotInSync);
+    }
+    if new == view.node {
+        return Err(Denied::HasCopy);
+    }
+    let new = Replica { node: new, standing: Standing::Current };
+    Ok(copies.change(copies.replicas.map(|it| if it.node == view.node { it } else { new })))
 }
 
 /// Whether the VM's owner may be promoted over a live connection. This needs no commit.
