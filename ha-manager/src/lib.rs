@@ -9,6 +9,7 @@
 //! - [`rules`]: which VMs belong together, apart, or on which nodes, and whether that can hold.
 //! - [`plan`]: what to do now, as values that an executor carries out; [`edit`]: what that writes.
 //! - [`replication`]: which copy of a replicated disk may be used without the other.
+//! - [`drain`]: which node gets a copy of a replicated disk, so that its VM can leave.
 //! - [`requested`]: what people ask for a VM, and what it means that HA leaves one alone.
 //! - [`owner`]: what a node does about the VMs that the placements say are its own.
 //! - [`handover`]: how a migration gives a VM away with one message.
@@ -27,6 +28,7 @@ pub mod admission;
 pub mod by_hand;
 pub mod detector;
 mod devices;
+pub mod drain;
 pub mod edit;
 pub mod handover;
 pub mod lease;

@@ -259,3 +259,46 @@ fn huge_pages_are_counted_by_size_and_apart_from_other_memory() {
     let on_node3 = check_start(state, observations, policy, &a, vm, id("node3"));
     assert_eq!(on_node3, Err(Denied::NoHugePages));
 }
+
+/// Where a drain of node1 moves the copies of `a`. All VMs have their copies on node1 and node2, and
+/// those on node2 are still synchronizing.
+fn copy_target(node2: &str, vms: &str, rules: &[&str], usable: &[&str]) -> Option<u64> {
+    let others = "node3 alive 512MiB\nnode4 alive 4096MiB";
+    let mut cluster = Cluster::new(&format!("node1 alive drained\nnode2 {node2}\n{others}\n{vms}"));
+    cluster.rules(rules);
+    let ids = |nodes: &[&str]| nodes.iter().copied().map(id).collect::<BTreeSet<_>>();
+    let on = |nodes: &[&str]| cluster.state.vms.keys().map(|vm| (vm.clone(), ids(nodes))).collect();
+    let rules = Rules::clone(&cluster.state.rules).with_copies(on(&["node1", "node2"]));
+    cluster.state.rules = Arc::new(rules.with_eligible_nodes(on(&["node1"])));
+    let Cluster { state, observations, policy, .. } = &cluster;
+    let to = ha_manager::drain::copy_target(state, observations, policy, &name("a"), &ids(usable));
+    to.map(|node| node.0)
+}
+
+#[test]
+fn a_drain_moves_a_copy_only_if_its_node_cannot_take_the_vm() {
+    for vm in ["vm a on node1 started ha", "vm a on node1 started", "vm a on node1 stopped down"] {
+        let target = |node2, rules| copy_target(node2, vm, rules, &["node3"]);
+        assert_eq!(target("alive", &[]), None, "{vm}");
+        assert_eq!(target("unknown", &[]), None, "{vm}");
+        assert_eq!(target("alive 128MiB", &[]), Some(3), "{vm}");
+        assert_eq!(target("alive drained", &[]), Some(3), "{vm}");
+        assert_eq!(target("alive", &["nodes! a @ node1 node3"]), Some(3), "{vm}");
+    }
+}
+
+#[test]
+fn a_drain_moves_no_copy_for_a_vm_that_would_stay() {
+    for flags in ["ha ignored", "cold", "local", "locked", "2048MiB"] {
+        let vm = format!("vm a on node1 started {flags}");
+        assert_eq!(copy_target("alive drained", &vm, &[], &["node3"]), None, "{flags}");
+    }
+}
+
+#[test]
+fn a_drain_moves_a_copy_to_where_the_whole_bundle_fits() {
+    let vms = "vm a on node1 started ha\nvm b on node1 started ha 512MiB";
+    let target = |usable| copy_target("alive drained", vms, &["together! a b"], usable);
+    assert_eq!(target(&["node3"]), None);
+    assert_eq!(target(&["node3", "node4"]), Some(4));
+}
