@@ -93,6 +93,18 @@ const ADDED_FIELDS: &[&str] = &[
     "HasInterfaceResponse.addresses",
     "HasInterfaceResponse.node_address",
     "HasInterfaceResponse.bridge",
+    "PoolNode.space_warnings",
+    "PoolReport.image_bytes",
+    "NodeReport.space_warnings",
+    "HaStatus.space_warnings",
+    "ClusterStatus.space_warnings",
+    "CreateVmResponse.warnings",
+    "ReplicatedDisk.thin",
+    "ReplicatedDisk.moving_to",
+    "ReplicatedDisk.retired",
+    "DiskCopyStatus.activity",
+    "DiskCopyStatus.activity_done_bytes",
+    "DiskCopyStatus.activity_total_bytes",
 ];
 
 /// Fields of `Pool` that JSON leaves out when they are empty, by the function that tells.
@@ -118,8 +130,11 @@ const POOL_FIELDS: [(&str, &[&str]); 3] = [
             "thin_pool",
         ],
     ),
-    ("Vec::is_empty", &["nodes", "monitors", "warnings", "secret_value"]),
-    ("Option::is_none", &["encrypt", "lun"]),
+    ("Vec::is_empty", &["nodes", "monitors", "warnings", "secret_value", "space_warnings"]),
+    (
+        "Option::is_none",
+        &["encrypt", "lun", "thin", "overcommit_limit", "promised_bytes", "metadata_used_percent"],
+    ),
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

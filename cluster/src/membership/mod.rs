@@ -523,6 +523,7 @@ pub(crate) async fn status(node: &Node) -> v1::ClusterStatus {
         cluster_id: record.cluster_id.clone(),
         cluster_name: record.cluster_name.clone(),
         answered_by: record.node_id.0,
+        space_warnings: Vec::new(),
         leader: metrics.current_leader,
         term: metrics.current_term,
         quorum,

@@ -112,6 +112,7 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "vm-firewall", word: None, since: Level(1) },
     Feature { key: "cluster.memory", word: None, since: Level(1) },
     Feature { key: "cluster.notifications", word: None, since: Level(1) },
+    Feature { key: "storage.pools.overcommit_limit", word: None, since: Level::TWO },
     Feature { key: "storage.pools.thin", word: None, since: Level::TWO },
 ];
 

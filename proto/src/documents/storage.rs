@@ -41,6 +41,11 @@ table! {
         /// and `lvm-thin` it is on each node's own disk, and holds imported images and saved memory.
         /// A `replicated` pool without `vg` also keeps its disks there.
         path: String, required, where "an absolute path without `..`" => |path| is_folder(path);
+        /// The most space that the pool may promise to disks, in percent of its capacity. A new or
+        /// larger disk beyond it is refused. `100` allows no overcommit.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        overcommit_limit: Option<u32>, otherwise "no limit, and a warning above 100",
+            where "10 to 100000" => |percent| percent.is_none_or(|percent| (10..=100_000).contains(&percent));
         /// NFS server. Required for kind `nfs`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         server: Option<String>, otherwise "none",
@@ -134,7 +139,7 @@ impl PoolSpec {
         (self.kind == PoolKind::Nfs).then_some(NfsShare { server, export, version })
     }
 
-    /// The optional keys that are present.
+    /// The keys that are present, of those that depend on the kind.
     fn present_keys(&self) -> Vec<&'static str> {
         let keys = [
             ("server", self.server.is_some()),
