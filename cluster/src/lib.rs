@@ -69,6 +69,7 @@ pub use pki::secrets::{SECRET_MAX, SecretError};
 pub use recovery::rebuild::{RebuildError, rebuild};
 pub use recovery::recover::{Heard, RecoverError, Recovered, Survey, Survivor, finish_recovery};
 pub use service::{EnrolmentService, RaftService};
+pub use storage::Reserve;
 pub use tree::writer::{FileChange, FileRefused, FileWriter};
 pub use types::{
     Change, Confirmed, Consistency, History, KeyValue, Leadership, Member, RangeResult, Txn,

@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use nix::sys::statfs::{EXT4_SUPER_MAGIC, statfs};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -126,8 +127,17 @@ impl Listen for TcpListener {
 
 /// Free bytes for us on the folder's file system; None where the system does not say.
 fn free_bytes(folder: &Path) -> Option<u64> {
+    /// ext4 counts up to this many blocks as free that not even root may use.
+    const EXT4_OWN_BLOCKS: u64 = 4096;
     let stat = nix::sys::statvfs::statvfs(folder).ok()?;
-    Some(stat.blocks_available().saturating_mul(stat.fragment_size()))
+    let mut blocks = stat.blocks_available();
+    // Once root has written into ext4's reserved blocks, freed space does not show as available.
+    if nix::unistd::geteuid().is_root()
+        && statfs(folder).is_ok_and(|it| it.filesystem_type() == EXT4_SUPER_MAGIC)
+    {
+        blocks = blocks.max(stat.blocks_free().saturating_sub(EXT4_OWN_BLOCKS));
+    }
+    Some(blocks.saturating_mul(stat.fragment_size()))
 }
 
 /// Changes with each boot of the machine; empty where the system does not say.

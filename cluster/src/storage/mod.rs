@@ -5,6 +5,7 @@
 //! DATA/log/            RocksDB: Raft's log, its vote, what this member knows of itself
 //! DATA/db/             RocksDB: the state machine's tables, a column family each
 //! DATA/snapshots/      snapshots that are being sent or received
+//! DATA/reserve         allocated space that is released when the file system is full
 //! ```
 //!
 //! Invariants: every write of Raft's goes through one write-ahead log, so what a crash leaves is a
@@ -21,6 +22,7 @@ mod families;
 mod folder;
 mod format;
 mod frozen;
+mod reserve;
 mod state;
 mod unsynced;
 mod view;
@@ -31,4 +33,5 @@ pub(crate) use families::Cf;
 pub(crate) use folder::{FolderLock, sync_dir};
 pub(crate) use format::{refuse_newer, split_entry};
 pub(crate) use frozen::Frozen;
+pub use reserve::Reserve;
 pub(crate) use view::{LogView, View};
