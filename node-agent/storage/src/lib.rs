@@ -21,6 +21,7 @@ mod pool;
 mod pools;
 pub mod rbd;
 pub mod replicated;
+pub mod space;
 #[cfg(test)]
 mod test_store;
 pub mod thin;

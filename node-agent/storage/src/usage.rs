@@ -35,7 +35,7 @@ pub async fn usage_of(pools: &Pools, record: &PoolRecord) -> Result<PoolUsage, S
     })
 }
 
-async fn within<T: Send + 'static>(
+pub(crate) async fn within<T: Send + 'static>(
     limit: Duration,
     path: &str,
     work: impl FnOnce() -> T + Send + 'static,

@@ -43,6 +43,11 @@ pub fn thin_driver(context: Context) -> Arc<dyn BlockDriver> {
     Arc::new(thin::Thin::new(context))
 }
 
+/// How full the metadata of an `lvm-thin` pool is.
+pub(crate) fn thin_metadata_percent(context: Context) -> Result<u32> {
+    thin::Thin::new(context).metadata_percent()
+}
+
 fn lvm(command: &str) -> Program {
     Program::new("lvm", "lvm2").args([command])
 }

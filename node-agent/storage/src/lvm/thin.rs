@@ -86,6 +86,10 @@ impl Thin {
         Self { context, vg, thin_pool }
     }
 
+    pub(super) fn metadata_percent(&self) -> Result<u32> {
+        Ok(crate::space::percent(self.read()?.metadata_used, 10_000))
+    }
+
     fn path_of(&self, lv: &str) -> String {
         format!("{}/{lv}", self.vg)
     }

@@ -8,9 +8,10 @@
 
 mod interface;
 mod publisher;
+mod space;
 mod tunnel;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
 use cluster::{Cluster, Consistency};
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use interface::NAME as INTERFACE;
 pub use publisher::{Publisher, publish_for_overlays};
+pub use space::{Lack, publish_shortage, shortage_on};
 pub use tunnel::{Tunnel, tunnel_problem};
 
 use crate::StorageError;
@@ -56,6 +58,9 @@ pub struct Member {
     pub capacity_bytes: Option<u64>,
     /// Why `free_bytes` is `None`.
     pub problem: String,
+    /// Written from feature level 2.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub lacks: BTreeSet<Lack>,
     #[serde(flatten)]
     pub unknown: Unknown,
 }

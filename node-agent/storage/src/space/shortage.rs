@@ -1,0 +1,123 @@
+//! Whether guests must be paused before a pool runs out of space.
+//!
+//! ENOSPC does not pass through DRBD, where it fails the whole copy. In a directory pool it does
+//! reach the guest, but too late if the cluster's store is on the same file system.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+
+use cluster::Consistency;
+use ha_manager::replication::Standing;
+use proto::record::PoolKind;
+use proto::{Name, NodeId, keys};
+use serde::de::IgnoredAny;
+
+use super::{reserve_bytes, watermark_bytes};
+use crate::block::Context;
+use crate::replicated::link::{self, Lack};
+use crate::replicated::record::VolumeRecord;
+use crate::thin::ThinPool;
+
+/// What is below its watermark on this node, by directory.
+static SHORT: Mutex<BTreeSet<(String, Lack)>> = Mutex::new(BTreeSet::new());
+
+/// A shortage ends a quarter above the mark at which it began.
+fn is_short(path: &str, lack: Lack, free_bytes: u64, mark_bytes: u64) -> bool {
+    let mut short = SHORT.lock().unwrap_or_else(PoisonError::into_inner);
+    let key = (path.to_owned(), lack);
+    let margin_bytes = if short.remove(&key) { mark_bytes / 4 } else { 0 };
+    free_bytes < mark_bytes + margin_bytes && short.insert(key)
+}
+
+/// The mark lies inside the reserve, so a thin pool that has grown to its limit pauses no guest with
+/// a sparse file beside it.
+fn is_file_system_short(path: &str) -> bool {
+    nix::sys::statvfs::statvfs(path).is_ok_and(|stats| {
+        let bytes = |blocks: u64| blocks.saturating_mul(stats.fragment_size());
+        let mark_bytes = reserve_bytes(bytes(stats.blocks())) / 3 * 2;
+        is_short(path, Lack::FileSystem, bytes(stats.blocks_available()), mark_bytes)
+    })
+}
+
+/// What a replicated pool lacks on this node.
+pub fn own_shortage(context: &Context) -> BTreeSet<Lack> {
+    let (path, thin) = (context.spec.path.as_str(), ThinPool::of(context));
+    let mut lacks = BTreeSet::new();
+    if context.spec.vg.is_none() && is_file_system_short(path) {
+        lacks.insert(Lack::FileSystem);
+    }
+    if thin.exists()
+        && let Ok(status) = thin.status()
+    {
+        let usage = status.usage();
+        if is_short(path, Lack::ThinData, usage.free_bytes, watermark_bytes(usage.capacity_bytes)) {
+            lacks.insert(Lack::ThinData);
+        }
+        // Metadata grows long before this, if it can.
+        let free_bytes = status.metadata_bytes.saturating_sub(status.metadata_used_bytes);
+        if is_short(path, Lack::ThinMetadata, free_bytes, status.metadata_bytes / 10) {
+            lacks.insert(Lack::ThinMetadata);
+        }
+    }
+    lacks
+}
+
+/// Cause and remedy, if a guest that writes this block volume must be paused now. Needs no quorum.
+pub fn shortage(context: &Context, volume: &str) -> Option<String> {
+    if context.spec.kind != PoolKind::Replicated {
+        return None;
+    }
+    let key = VolumeRecord::key(&context.name, volume);
+    let (record, _) = context.get::<VolumeRecord>(&key, Consistency::Stale).ok()??;
+    let is_fenced = |node: NodeId| {
+        matches!(context.get::<IgnoredAny>(&keys::fenced(node), Consistency::Stale), Ok(Some(_)))
+    };
+    record.copies.iter().filter(|copy| copy.standing != Standing::Stale).find_map(|copy| {
+        let lacks = match copy.node == context.me() {
+            true => own_shortage(context),
+            false => link::shortage_on(context, copy.node),
+        };
+        let lack = lacks.into_iter().find(|lack| (*lack != Lack::FileSystem) == record.thin)?;
+        if copy.node != context.me() && is_fenced(copy.node) {
+            return None;
+        }
+        let member = context.cluster.members().into_iter().find(|it| it.node_id == copy.node)?;
+        let part = if lack == Lack::ThinMetadata { "the thin metadata of " } else { "" };
+        let storage = match &context.spec.vg {
+            Some(vg) => format!("volume group `{vg}`"),
+            None => format!("the file system of {}", context.spec.path),
+        };
+        Some(format!(
+            "{part}pool `{}` is full on node {}: delete disks or snapshots, or enlarge {storage}",
+            context.name, member.name
+        ))
+    })
+}
+
+/// As [`shortage`], for a directory pool. Only a pool on the file system of `data_dir` has a
+/// watermark. Touches the pool's directory, which may hang, only while that file system is short.
+pub fn directory_shortage(pool: &Name, path: &Path, data_dir: &Path) -> Option<String> {
+    use std::os::unix::fs::MetadataExt as _;
+    let is_full = is_file_system_short(data_dir.to_str()?)
+        && path.metadata().ok()?.dev() == data_dir.metadata().ok()?.dev();
+    is_full.then(|| {
+        format!(
+            "pool `{pool}` is full, except for the space that the cluster's store needs: delete \
+             disks or snapshots, or enlarge the file system of {}",
+            path.display()
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shortage_ends_only_clearly_above_its_mark() {
+        let seen =
+            [100, 99, 110, 124, 125, 110].map(|free| is_short("/a", Lack::ThinData, free, 100));
+        assert_eq!(seen, [false, true, true, true, false, false]);
+    }
+}
