@@ -10,6 +10,7 @@ mod iscsi;
 mod lock;
 mod mapper;
 mod naming;
+mod paths;
 pub mod plain;
 mod reservations;
 mod scsi;

@@ -14,6 +14,7 @@ use proto::{NodeId, Reason, Revision, keys};
 use serde::de::IgnoredAny;
 
 use super::group::Lun;
+use super::paths::{are_admitted, through_all, through_any};
 use super::scsi::{self, REGISTRANTS_ONLY, ScsiError};
 use super::{Result, misconfigured, naming};
 use crate::StorageError;
@@ -117,26 +118,25 @@ impl<'a> Reservations<'a> {
     }
 
     fn holder(&self) -> Result<Option<scsi::Reservation>> {
-        self.explain(scsi::reservation(&self.paths[0]))
+        self.explain(through_any(&self.paths, |path| scsi::reservation(path)))
     }
 
     fn registered(&self) -> Result<BTreeSet<u64>> {
-        Ok(self.explain(scsi::keys(&self.paths[0]))?.into_iter().collect())
+        Ok(self.explain(through_any(&self.paths, |path| scsi::keys(path)))?.into_iter().collect())
     }
 
-    /// Whether the LUN is reserved for this pool, and this node may write through every path.
+    /// Whether the LUN is reserved for this pool, and admits this node on every accessible path.
     pub(super) fn is_joined(&self) -> Result<bool> {
         let is_ours =
             |it: scsi::Reservation| it.kind == REGISTRANTS_ONLY && self.keys.node(it.key).is_some();
         if !self.holder()?.is_some_and(is_ours) {
             return Ok(false);
         }
-        for path in &self.paths {
-            if !self.explain(scsi::may_write(path))? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        self.explain(are_admitted(
+            &self.paths,
+            |path| scsi::may_write(path),
+            |path| scsi::is_registered(path, self.own_key()),
+        ))
     }
 
     /// Registers this node, and reserves the LUN unless another node has.
@@ -153,7 +153,7 @@ impl<'a> Reservations<'a> {
             return Err(error);
         }
         if self.holder()?.is_none() {
-            match scsi::reserve(&self.paths[0], self.own_key()) {
+            match through_any(&self.paths, |path| scsi::reserve(path, self.own_key())) {
                 Err(ScsiError::Conflict) => {}
                 result => self.explain(result)?,
             }
@@ -162,7 +162,7 @@ impl<'a> Reservations<'a> {
     }
 
     fn register(&self, key: u64) -> Result<()> {
-        self.paths.iter().try_for_each(|path| self.explain(scsi::register(path, key)))
+        self.explain(through_all(&self.paths, |path| scsi::register(path, key)))
     }
 
     fn require_clean(&self) -> Result<()> {
@@ -217,7 +217,7 @@ impl<'a> Reservations<'a> {
 
     fn preempt(&self, node: NodeId) -> Result<()> {
         let victim = self.keys.of(node);
-        match scsi::preempt(&self.paths[0], self.own_key(), victim) {
+        match through_any(&self.paths, |path| scsi::preempt(path, self.own_key(), victim)) {
             // Another node was faster.
             Err(ScsiError::Conflict) if !self.registered()?.contains(&victim) => Ok(()),
             result => {

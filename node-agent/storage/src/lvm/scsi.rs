@@ -19,6 +19,7 @@ const TIMEOUT_MS: u32 = 15_000;
 
 const READ_KEYS: u8 = 0;
 const READ_RESERVATION: u8 = 1;
+const REGISTER: u8 = 0;
 const RESERVE: u8 = 1;
 const PREEMPT: u8 = 4;
 const PREEMPT_AND_ABORT: u8 = 5;
@@ -33,6 +34,11 @@ pub(super) enum ScsiError {
     /// The device reports an event instead of executing the command.
     #[error("unit attention")]
     Attention,
+    #[error("the path is on standby")]
+    Standby,
+    /// The target port is unavailable, offline or changing its state.
+    #[error("no path to the LUN is active")]
+    Inaccessible,
     #[error(transparent)]
     Failed(#[from] io::Error),
 }
@@ -101,9 +107,13 @@ fn send_once(device: &File, command: [u8; 10], direction: i32, data: &mut [u8]) 
 fn outcome(status: u8, host_status: u16, sense: &[u8; 32]) -> Result<()> {
     let is_descriptor_format = sense[0] & 0x7f >= 0x72;
     let key = sense[if is_descriptor_format { 1 } else { 2 }] & 0x0f;
+    let code = if is_descriptor_format { [sense[2], sense[3]] } else { [sense[12], sense[13]] };
     match (status, host_status, key) {
         (0, 0, _) => Ok(()),
         (0x18, _, _) => Err(ScsiError::Conflict),
+        // NOT READY, with the target port's asymmetric access state.
+        (2, _, 2) if code == [4, 0x0b] => Err(ScsiError::Standby),
+        (2, _, 2) if matches!(code, [4, 0x0a | 0x0c | 0x12]) => Err(ScsiError::Inaccessible),
         (2, _, 5) => Err(ScsiError::Unsupported),
         (2, _, 6) => Err(ScsiError::Attention),
         _ => {
@@ -165,10 +175,20 @@ fn parse_reservation(data: &[u8]) -> Option<Reservation> {
 
 /// Registers this path, across power losses if the target can. Key 0 removes the registration.
 pub(super) fn register(path: &Path, key: u64) -> Result<()> {
-    match write(path, REGISTER_AND_IGNORE_EXISTING_KEY, 0, 0, key, true) {
-        Err(ScsiError::Unsupported) => {
-            write(path, REGISTER_AND_IGNORE_EXISTING_KEY, 0, 0, key, false)
-        }
+    replace_key(path, REGISTER_AND_IGNORE_EXISTING_KEY, 0, key)
+}
+
+/// Replaces the path's key with itself, which works on standby and never adds a registration.
+pub(super) fn is_registered(path: &Path, key: u64) -> Result<bool> {
+    match replace_key(path, REGISTER, key, key) {
+        Err(ScsiError::Conflict) => Ok(false),
+        result => result.map(|()| true),
+    }
+}
+
+fn replace_key(path: &Path, action: u8, old: u64, new: u64) -> Result<()> {
+    match write(path, action, 0, old, new, true) {
+        Err(ScsiError::Unsupported) => write(path, action, 0, old, new, false),
         result => result,
     }
 }
@@ -219,6 +239,17 @@ mod tests {
         assert!(matches!(outcome(0x18, 0, &bytes("")), Err(ScsiError::Conflict)));
         assert!(matches!(outcome(0, 15, &bytes("")), Err(ScsiError::Failed(_))));
         assert!(outcome(0, 0, &bytes("")).is_ok());
+    }
+
+    #[test]
+    fn a_passive_port_is_told_from_a_lun_that_is_not_ready() {
+        let not_ready = |code| outcome(2, 0, &bytes(&format!("700002000000000a00000000{code}")));
+        assert!(matches!(not_ready("040b"), Err(ScsiError::Standby)));
+        assert!(matches!(outcome(2, 0, &bytes("7202040b")), Err(ScsiError::Standby)));
+        for code in ["040a", "040c", "0412"] {
+            assert!(matches!(not_ready(code), Err(ScsiError::Inaccessible)), "{code}");
+        }
+        assert!(matches!(not_ready("3a00"), Err(ScsiError::Failed(_))));
     }
 
     #[test]
