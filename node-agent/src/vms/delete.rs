@@ -75,13 +75,23 @@ impl Deletion {
     /// Continues after an error, and names everything that remains.
     async fn delete_all(&self, task: &TaskContext) -> TaskResult {
         let (mut deleted, mut left) = (Vec::new(), Vec::new());
+        let (mut kept_snapshots, mut detached) = (Vec::new(), BTreeSet::new());
         for (name, record) in self.vms.store.snapshots(&self.vm).await? {
+            let images = record.disks.iter().map(|disk| &disk.image);
+            detached.extend(images.filter(|image| !self.images.contains(image)).cloned());
             // An earlier VM of this name may have left snapshots of other disks.
             if record.disks.iter().any(|disk| self.images.contains(&disk.image)) {
                 match self.delete_snapshot(&name).await {
                     Ok(()) => task.log(format!("snapshot {name} is deleted")),
                     Err(failure) => left.push((format!("snapshot `{name}`"), failure)),
                 }
+            } else {
+                task.log(format!(
+                    "warning: snapshot {name} is kept, because none of its disks was attached: \
+                     delete it with `clusterctl vm snapshot delete {} {name}`",
+                    self.vm
+                ));
+                kept_snapshots.push(name);
             }
         }
         for image in &self.images {
@@ -95,14 +105,44 @@ impl Deletion {
                 Err(failure) => left.push((format!("image `{image}`"), failure)),
             }
         }
+        let kept_images = self.report_detached(task, detached).await;
         let Some(reason) = left.first().map(|(_, failure)| failure.reason()) else {
-            return Ok(Some(serde_json::json!({ "images": deleted })));
+            return Ok(Some(serde_json::json!({
+                "images": deleted,
+                "kept_images": kept_images,
+                "kept_snapshots": kept_snapshots,
+            })));
         };
         let left: Vec<String> =
             left.iter().map(|(what, failure)| format!("{what} ({})", failure.cause())).collect();
         let cause = format!("VM `{}` is deleted, but not {}", self.vm, left.join(", "));
         let remedy = "use `clusterctl vm snapshot delete` and `clusterctl image delete`";
         Err(Failure::new(reason, cause).with_remedy(remedy).into())
+    }
+
+    /// Warns of the former disks that no VM uses, and returns them. In doubt, a disk is among them.
+    async fn report_detached(&self, task: &TaskContext, images: BTreeSet<String>) -> Vec<String> {
+        let mut kept = Vec::new();
+        for image in images {
+            if self.is_left_over(&image).await.unwrap_or(true) {
+                task.log(format!(
+                    "warning: the former disk {image} is kept, because it was not attached: \
+                     delete it with `clusterctl image delete {image}`"
+                ));
+                kept.push(image);
+            }
+        }
+        kept
+    }
+
+    async fn is_left_over(&self, image: &str) -> Result<bool, Failure> {
+        if self.user_of(image).await?.is_some() {
+            return Ok(false);
+        }
+        let (pool, name) = parse_image(image).map_err(Failure::internal)?;
+        let all = self.vms.store.open_pools(Consistency::Stale).await?;
+        let listed = blocking(move || all.open(&pool)?.images()).await??;
+        Ok(listed.iter().any(|info| info.name == name))
     }
 
     async fn delete_snapshot(&self, name: &Name) -> Result<(), Failure> {
@@ -122,15 +162,18 @@ impl Deletion {
         }
     }
 
-    async fn delete_image(&self, image: &str) -> Result<(), Failure> {
+    async fn user_of(&self, image: &str) -> Result<Option<Name>, Failure> {
         let store = &self.vms.store;
         let accesses = BTreeSet::from([(image.to_owned(), false), (image.to_owned(), true)]);
-        let user = match store.image_users(&accesses, Consistency::Linearizable).await?.pop_first()
-        {
-            Some(user) => Some(user),
-            None => store.unreadable_user(image).await?,
-        };
-        if let Some(user) = user {
+        match store.image_users(&accesses, Consistency::Linearizable).await?.pop_first() {
+            Some(user) => Ok(Some(user)),
+            None => Ok(store.unreadable_user(image).await?),
+        }
+    }
+
+    async fn delete_image(&self, image: &str) -> Result<(), Failure> {
+        let store = &self.vms.store;
+        if let Some(user) = self.user_of(image).await? {
             return Err(Failure::new(Reason::InUse, format!("VM `{user}` uses it")));
         }
         let (pool, name) = parse_image(image).map_err(Failure::internal)?;

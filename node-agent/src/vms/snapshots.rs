@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use cluster::{Consistency, Txn};
+use cluster::{Consistency, StoreError, Txn};
 use ha_manager::transition;
 use proto::record::{Phase, Placement, Resume, SnapshotDisk, SnapshotMemory, SnapshotRecord};
 use proto::v1::{self, VmSnapshot};
@@ -257,8 +257,8 @@ pub(crate) async fn restore_snapshot(
     super::template::refuse(&vms.store, vm, "be restored").await?;
     if !record.complete {
         let cause = format!(
-            "snapshot `{snapshot}` of VM `{vm}` is not complete: it is still being taken, or was \
-             interrupted"
+            "snapshot `{snapshot}` of VM `{vm}` is not complete: it is still being taken or \
+             deleted, or that was interrupted"
         );
         return Err(Failure::new(Reason::SnapshotUnusable, cause));
     }
@@ -295,9 +295,18 @@ pub(crate) async fn restore_snapshot(
     });
     let placement = vms.store.placement(vm).await?.ok_or_else(|| Failure::vm_not_found(vm))?.value;
     stopped(vms, vm, &placement)?;
+    let mut later: Vec<String> =
+        image_uses(&spec).filter(|used| used.written).map(|used| used.image.into_owned()).collect();
+    later.retain(|image| record.disks.iter().all(|disk| disk.image != *image));
     let (vms_, vm_, snapshot_, user) =
         (vms.clone(), vm.clone(), snapshot.clone(), caller.user.clone());
     vms.tasks.start("vm.snapshot-restore", vm.as_str(), &caller.user, move |task| async move {
+        for image in later {
+            task.log(format!(
+                "warning: {image} is not in snapshot {snapshot_}, so it stays attached with its \
+                 present content"
+            ));
+        }
         restore(&vms_, task, &vm_, &snapshot_, record, resume, &user).await
     })
 }
@@ -435,13 +444,43 @@ pub(crate) async fn delete_snapshot(
     vms.tasks.start("vm.snapshot-delete", vm.as_str(), &caller.user, move |task| async move {
         let _copying = vms_.copies.try_begin(&vm_).ok_or_else(|| busy(&vm_))?;
         let pools = vms_.store.open_pools(Consistency::Stale).await?;
+        mark_incomplete(&vms_, &vm_, &snapshot_).await?;
         delete_copies(&pools, &vm_, &snapshot_, &record).await?;
         let forget = Txn::new().delete(keys::snapshot(&vm_, &snapshot_));
-        vms_.store.cluster().txn(forget).await?;
+        vms_.store
+            .cluster()
+            .txn(forget)
+            .await
+            .map_err(|error| still_listed(&vm_, &snapshot_, error))?;
         task.log(format!("{vm_}: snapshot {snapshot_} is deleted"));
         super::snapshot_moves::discard_elsewhere(vms_.clone(), &pools, vm_, snapshot_, record);
         Ok(None)
     })
+}
+
+/// Keeps a snapshot whose deletion fails halfway from being listed as usable.
+async fn mark_incomplete(vms: &Vms, vm: &Name, snapshot: &Name) -> Result<(), Failure> {
+    let key = keys::snapshot(vm, snapshot);
+    let stored = vms.store.record::<SnapshotRecord>(&key, Consistency::Stale).await?;
+    let Some(mut stored) = stored.filter(|stored| stored.value.complete) else { return Ok(()) };
+    stored.value.complete = false;
+    let mark = Txn::new().if_revision(key.clone(), stored.revision).put(key, json(&stored.value));
+    match vms.store.cluster().txn(mark).await {
+        // Deleting the data may be the only way to free space.
+        Ok(_) | Err(StoreError::DiskFull { .. } | StoreError::NoSpace { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn still_listed(vm: &Name, snapshot: &Name, error: StoreError) -> Failure {
+    let why = match &error {
+        StoreError::DiskFull { path, .. } => format!("the disk under {} is full", path.display()),
+        other => other.to_string(),
+    };
+    let cause = format!("the data of snapshot `{snapshot}` is deleted, but not its record: {why}");
+    Failure::new(Failure::from(error).reason(), cause).with_remedy(format!(
+        "fix that, then run `clusterctl vm snapshot delete {vm} {snapshot}` again"
+    ))
 }
 
 async fn delete_copies(

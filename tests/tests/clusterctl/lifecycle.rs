@@ -149,3 +149,57 @@ fn a_renamed_vm_keeps_everything_and_is_deleted_with_its_own_disks() {
     assert_eq!(["web.raw", "tools.raw", "vmlinuz"].map(exists), [false, true, true]);
     assert_eq!(ctl(&node, "vm snapshot list shop -o json").json()["snapshots"], json!([]));
 }
+
+#[test]
+fn a_rollback_and_a_deletion_name_what_they_leave() {
+    if !can_run("a_rollback_and_a_deletion_name_what_they_leave") {
+        return;
+    }
+    let node = Node::first("");
+    let warnings = |line: &str| {
+        let ran = ctl(&node, line);
+        assert_eq!(ran.exit, Some(0), "{ran:?}");
+        ran.stderr.lines().filter(|line| line.contains("warning: ")).collect::<Vec<_>>().join("\n")
+    };
+    for name in ["old.raw", "later.raw", "new.raw"] {
+        import_disk(&node, name);
+    }
+    create(&node, "web", "[[disks]]\nimage = 'shared/old.raw'\n").good();
+    ctl(&node, "vm snapshot create web before").good();
+    assert_eq!(warnings("vm snapshot restore web before"), "");
+    ctl(&node, "vm set web disks[+].image=shared/later.raw").good();
+    let said = warnings("vm snapshot restore web before");
+    assert!(said.contains("shared/later.raw is not in snapshot before"), "{said}");
+
+    // As a restore in place does.
+    ctl(&node, "vm set web disks[0].image=shared/new.raw").good();
+    let said = warnings("vm delete web --with-disks");
+    assert_eq!(said.lines().count(), 2, "{said}");
+    for remedy in ["vm snapshot delete web before", "image delete shared/old.raw"] {
+        assert!(said.contains(remedy), "{said}");
+        ctl(&node, remedy).good();
+    }
+}
+
+#[test]
+fn a_half_deleted_snapshot_is_not_listed_as_complete() {
+    if !can_run("a_half_deleted_snapshot_is_not_listed_as_complete") {
+        return;
+    }
+    let node = Node::first("");
+    import_disk(&node, "a.raw");
+    import_disk(&node, "b.raw");
+    create(&node, "web", "disks = [{ image = 'shared/a.raw' }, { image = 'shared/b.raw' }]").good();
+    ctl(&node, "vm snapshot create web old").good();
+    let listed = || ctl(&node, "vm snapshot list web -o json").json()["snapshots"].clone();
+    // A directory in place of the second disk's copy cannot be unlinked.
+    let files = std::fs::read_dir(node.path("shared/.snapshots")).unwrap();
+    let second = files.map(|entry| entry.unwrap().path()).max().unwrap();
+    std::fs::remove_file(&second).unwrap();
+    std::fs::create_dir(&second).unwrap();
+    assert_ne!(ctl(&node, "vm snapshot delete web old").exit, Some(0));
+    assert_eq!(listed()[0]["complete"], false);
+    std::fs::remove_dir(&second).unwrap();
+    ctl(&node, "vm snapshot delete web old").good();
+    assert_eq!(listed(), json!([]));
+}

@@ -91,3 +91,19 @@ fn a_snapshot_that_could_not_follow_is_kept_and_fetched_by_its_restore() {
     machines.ctl("vm snapshot delete web old").good();
     wait("no node has files", || ["n1", "n2"].iter().all(|it| files(&machines, it).is_empty()));
 }
+
+#[test]
+fn a_snapshot_is_deleted_on_a_full_node() {
+    let Some(machines) = Machines::with_small_disks() else { return };
+    with_snapshot(&machines, "");
+    machines.leave_room("n1", 16);
+    let mut count = 0;
+    wait("the store is full", || {
+        count += 1;
+        machines.ctl(&format!("config put note{count} -f vm.toml")).stderr.contains("full")
+    });
+    machines.ctl("vm snapshot delete web old").good();
+    assert!(files(&machines, "n1").is_empty());
+    let listed = machines.ctl("vm snapshot list web -o json").json();
+    assert_eq!(listed["snapshots"], serde_json::json!([]));
+}
