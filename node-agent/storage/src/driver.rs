@@ -7,6 +7,8 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -124,7 +126,23 @@ pub(crate) struct OpenDisk {
     pub(crate) file: File,
     pub(crate) size_bytes: u64,
     /// Keeps a volume attached until the file is closed.
-    pub(crate) _hold: Option<Hold>,
+    pub(crate) hold: Option<Hold>,
+}
+
+impl OpenDisk {
+    /// `None`: it is no volume, or its driver cannot tell.
+    pub(crate) fn data_ranges(&self) -> Result<Option<Vec<Range<u64>>>> {
+        self.hold.as_ref().map_or(Ok(None), Hold::data_ranges)
+    }
+
+    /// How much of it is allocated, if that is known.
+    pub(crate) fn data_bytes(&self) -> Option<u64> {
+        if let Ok(Some(ranges)) = self.data_ranges() {
+            return Some(ranges.iter().map(|range| range.end - range.start).sum());
+        }
+        let file = self.file.metadata().ok().filter(std::fs::Metadata::is_file)?;
+        Some(file.blocks().saturating_mul(512))
+    }
 }
 
 /// What a pool does to complete an import or a copy, once its data is durable.

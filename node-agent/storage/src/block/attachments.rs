@@ -4,14 +4,18 @@
 //! user has opened it, so nothing is lost when the agent restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use nix::errno::Errno;
 use proto::{Name, Reason};
 
-use super::{Context, Role, User};
+use super::{BlockDriver, Context, Role, User};
 use crate::StorageError;
 
 type Result<T> = std::result::Result<T, StorageError>;
@@ -95,7 +99,7 @@ impl<'a> Turn<'a> {
             entry.device = Some(device.clone());
             entry.holds += 1;
         });
-        Ok(Hold { key: self.key.clone(), device })
+        Ok(Hold { key: self.key.clone(), driver: self.context.driver(), device })
     }
 
     /// Detaches the volume if it is attached.
@@ -131,7 +135,36 @@ impl Drop for Turn<'_> {
 #[derive(Debug)]
 pub(crate) struct Hold {
     key: Key,
+    driver: Arc<dyn BlockDriver>,
     pub(super) device: PathBuf,
+}
+
+impl Hold {
+    pub(crate) fn data_ranges(&self) -> Result<Option<Vec<Range<u64>>>> {
+        data_ranges(&*self.driver, &self.key.1, &self.device)
+    }
+}
+
+/// [`BlockDriver::data_ranges`], including the writes that were still in the page cache.
+pub(crate) fn data_ranges(
+    driver: &dyn BlockDriver,
+    name: &str,
+    device: &Path,
+) -> Result<Option<Vec<Range<u64>>>> {
+    let write_back = || -> std::io::Result<u64> {
+        let file = File::open(device)?;
+        // Not fsync: its flush is a write request, which a node that only reads must not send.
+        let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE
+            | libc::SYNC_FILE_RANGE_WRITE
+            | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+        // SAFETY: the call takes only numbers, and the descriptor is open.
+        Errno::result(unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) })?;
+        crate::directory::length(&file)
+    };
+    let size_bytes = write_back().map_err(StorageError::io("flushing", device))?;
+    let Some(ranges) = driver.data_ranges(name)? else { return Ok(None) };
+    let within = ranges.into_iter().map(|range| range.start..range.end.min(size_bytes));
+    Ok(Some(within.filter(|range| !range.is_empty()).collect()))
 }
 
 impl Drop for Hold {

@@ -4,14 +4,14 @@
 //! the device is last closed. So the agent keeps no device open longer than it copies.
 
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use proto::{DiskFormat, DiskSpec, Reason};
 use vmm_core::virtio::Image;
 
 use super::attachments::{Hold, Turn};
-use super::{BlockPool, Role, Staged, User, activation};
+use super::{BlockPool, Hint, Role, Staged, User, activation};
 use crate::directory::{copy_in_use, length};
 use crate::driver::{Disks, Volumes};
 use crate::{ImageKind, StorageError, claims};
@@ -43,9 +43,15 @@ impl BlockPool {
         Turn::of_volume(&self.context, name)?.attach(user)
     }
 
-    pub(super) fn stage(&self, name: &str, size_bytes: u64) -> Result<Box<dyn Staged>> {
+    pub(super) fn stage(
+        &self,
+        name: &str,
+        size_bytes: u64,
+        data_bytes: Option<u64>,
+    ) -> Result<Box<dyn Staged>> {
         activation::activate(&self.context)?;
-        self.driver.stage(name, size_bytes, &self.hint)
+        let data_bytes = data_bytes.or(self.hint.data_bytes);
+        self.driver.stage(name, size_bytes, &Hint { data_bytes, ..self.hint.clone() })
     }
 
     /// A disk that is only read stays the file that it was imported as.
@@ -86,7 +92,7 @@ impl BlockPool {
     }
 
     fn create(&self, name: &str, initial: Initial<'_>) -> Result<()> {
-        let staged = self.stage(name, initial.size_bytes)?;
+        let staged = self.stage(name, initial.size_bytes, None)?;
         let written = staged.file().write_all_at(initial.head, 0);
         written.map_err(StorageError::io("writing", self.context.reference(name)))?;
         staged.commit()
@@ -99,7 +105,9 @@ impl BlockPool {
         let size_bytes = self.check_length(name, &path, 0)?;
         let file = File::open(&path).map_err(StorageError::io("opening", &path))?;
         let blank = initial.filter(|initial| initial.head.is_empty());
-        let staged = self.stage(name, size_bytes.max(blank.map_or(0, |it| it.size_bytes)))?;
+        let data_bytes = file.metadata().ok().map(|found| found.blocks().saturating_mul(512));
+        let staged =
+            self.stage(name, size_bytes.max(blank.map_or(0, |it| it.size_bytes)), data_bytes)?;
         let image = self.context.reference(name);
         tracing::info!(%image, "copying the imported file to a volume");
         let copied = copy_in_use(&file, staged.file(), size_bytes, true, &mut |_| Ok(()));

@@ -24,7 +24,7 @@ mod test_driver;
 mod tests;
 
 pub use attachments::Attachment;
-pub(super) use attachments::{Hold, volume_at};
+pub(super) use attachments::{Hold, data_ranges, volume_at};
 pub use context::Context;
 pub use driver::{BlockDriver, Hint, Role, SnapshotMode, Staged, User, Volume};
 pub use pool::not_migratable;

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -27,23 +28,24 @@ fn open(path: &Path, write: bool) -> Result<OpenDisk> {
     let file = File::options().read(true).write(write).open(path);
     let file = file.map_err(StorageError::io("opening", path))?;
     let size_bytes = length(&file).map_err(StorageError::io("reading", path))?;
-    Ok(OpenDisk { file, size_bytes, _hold: None })
+    Ok(OpenDisk { file, size_bytes, hold: None })
 }
 
 fn open_attached(hold: Hold, write: bool) -> Result<OpenDisk> {
     let disk = open(&hold.device, write)?;
-    Ok(OpenDisk { _hold: Some(hold), ..disk })
+    Ok(OpenDisk { hold: Some(hold), ..disk })
 }
 
 impl BlockPool {
     fn copy_to_volume(&self, disk: OpenDisk, name: &str) -> Result<DiskCopy> {
-        let staged = self.stage(name, disk.size_bytes)?;
+        let data_bytes = disk.data_bytes();
+        let staged = self.stage(name, disk.size_bytes, data_bytes)?;
         let copy = staged.file().try_clone().map_err(StorageError::io("opening", name))?;
-        Ok(DiskCopy::of(disk, Some(copy)).then(Box::new(NewVolume(Some(staged)))))
+        Ok(DiskCopy::of(disk, Some(copy), data_bytes).then(Box::new(NewVolume(Some(staged)))))
     }
 
     fn native(&self, disk: OpenDisk, name: &str, tag: &str, clone: Option<&str>) -> DiskCopy {
-        DiskCopy::of(disk, None).then(Box::new(Native {
+        DiskCopy::of(disk, None, None).then(Box::new(Native {
             driver: Arc::clone(&self.driver),
             name: name.to_owned(),
             tag: tag.to_owned(),
@@ -264,12 +266,25 @@ impl Restore for VolumeRestore {
         if target.size_bytes < copy.size_bytes {
             self.driver.grow(&self.name, copy.size_bytes)?;
         }
-        overwrite(copy, target, copied).map_err(StorageError::io("restoring", &self.hold.device))
+        let allocated = self.hold.data_ranges()?;
+        overwrite(copy, target, allocated, copied)
+            .map_err(StorageError::io("restoring", &self.hold.device))
     }
 }
 
-fn overwrite(copy: &OpenDisk, target: &OpenDisk, copied: Copied<'_>) -> io::Result<()> {
-    copy_in_use(&copy.file, &target.file, copy.size_bytes, false, copied)?;
-    clear(&target.file, copy.size_bytes, target.size_bytes)?;
+fn overwrite(
+    copy: &OpenDisk,
+    target: &OpenDisk,
+    allocated: Option<Vec<Range<u64>>>,
+    copied: Copied<'_>,
+) -> io::Result<()> {
+    if let Some(ranges) = allocated {
+        // Zeroing the rest too could allocate all of a thin volume.
+        ranges.iter().try_for_each(|range| clear(&target.file, range.start, range.end))?;
+        copy_in_use(&copy.file, &target.file, copy.size_bytes, true, copied)?;
+    } else {
+        copy_in_use(&copy.file, &target.file, copy.size_bytes, false, copied)?;
+        clear(&target.file, copy.size_bytes, target.size_bytes)?;
+    }
     target.file.sync_all()
 }

@@ -42,6 +42,8 @@ pub struct DiskCopy {
     copy: Option<File>,
     /// Bytes of the disk's file when this was begun; one with tables of its own grows.
     pub size_bytes: u64,
+    /// How much of the disk was allocated then.
+    data_bytes: Option<u64>,
     /// Nothing has been written to the copy yet.
     blank: AtomicBool,
     /// `None`: the copy is not a file in a directory.
@@ -68,7 +70,7 @@ impl Snapshots for Directory {
         if !found.is_file() {
             return Err(StorageError::NotAFile { image: self.reference(image), path });
         }
-        Ok(OpenDisk { file: disk, size_bytes: found.len(), _hold: None })
+        Ok(OpenDisk { file: disk, size_bytes: found.len(), hold: None })
     }
 
     fn begin_clone(
@@ -81,7 +83,8 @@ impl Snapshots for Directory {
         let copy = import.file().map_err(StorageError::io("opening", new))?;
         copy.set_len(disk.size_bytes).map_err(StorageError::io("sizing", new))?;
         let becomes = Some(Becomes::Image(Box::new(import), kind));
-        Ok(DiskCopy { becomes, ..DiskCopy::of(disk, Some(copy)) })
+        let data_bytes = disk.data_bytes();
+        Ok(DiskCopy { becomes, ..DiskCopy::of(disk, Some(copy), data_bytes) })
     }
 
     fn begin_restore(&self, name: &str, tag: &str) -> Result<DiskRestore, StorageError> {
@@ -134,7 +137,8 @@ impl Directory {
         let (unfinished, copy) = Unfinished::create(self, image, tag, 0)?;
         copy.set_len(disk.size_bytes).map_err(StorageError::io("sizing", image))?;
         let becomes = Some(Becomes::Snapshot(unfinished));
-        Ok(DiskCopy { becomes, ..DiskCopy::of(disk, Some(copy)) })
+        let data_bytes = disk.data_bytes();
+        Ok(DiskCopy { becomes, ..DiskCopy::of(disk, Some(copy), data_bytes) })
     }
 }
 
@@ -196,20 +200,22 @@ impl Restore for FileRestore {
 
 impl DiskCopy {
     /// `copy` reads as zeros and has the disk's size. Without one, the sequel makes the copy.
-    pub(crate) fn of(disk: OpenDisk, copy: Option<File>) -> Self {
+    pub(crate) fn of(disk: OpenDisk, copy: Option<File>, data_bytes: Option<u64>) -> Self {
         let size_bytes = disk.size_bytes;
-        Self { disk, copy, size_bytes, blank: true.into(), becomes: None, sequel: None }
+        Self { disk, copy, size_bytes, data_bytes, blank: true.into(), becomes: None, sequel: None }
     }
 
     pub(crate) fn then(self, sequel: Box<dyn Sequel>) -> Self {
         Self { sequel: Some(sequel), ..self }
     }
 
-    /// Bytes that the disk takes up. For a device that is not known, so it is the whole size.
+    /// Bytes that the disk takes up. The whole size, if its storage cannot tell.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         let file = self.disk.file.metadata().ok().filter(fs::Metadata::is_file);
-        file.map_or(self.size_bytes, |found| found.blocks().saturating_mul(512))
+        file.map_or(self.data_bytes.unwrap_or(self.size_bytes), |found| {
+            found.blocks().saturating_mul(512)
+        })
     }
 
     /// Whether the disk and its copy can share blocks. Makes the copy the disk, as it is now, if so.
@@ -240,6 +246,13 @@ impl DiskCopy {
             Err(io::Error::new(ErrorKind::StorageFull, full))
         };
         let (size, blank) = (self.keep_up(copy)?, self.blank.swap(false, Ordering::AcqRel));
+        // Asked only now, because the caller records the writes from here on.
+        if blank && let Some(ranges) = self.disk.data_ranges().map_err(io::Error::other)? {
+            check_room(ranges.iter().map(|range| range.end - range.start).sum())?;
+            return ranges
+                .iter()
+                .try_for_each(|it| copy_range(disk, copy, it.start, it.end, true, copied));
+        }
         if !is_device(disk)? {
             check_room(self.used_bytes())?;
             return copy_in_use(disk, copy, size, blank, copied);
