@@ -93,6 +93,7 @@ impl Manifest {
             spec.memory_max = Some(spec.most_memory());
             for disk in &mut spec.disks {
                 (disk.iops, disk.bandwidth, disk.slot) = (None, None, None);
+                disk.backup = None;
             }
             for nic in &mut spec.nics {
                 (nic.bandwidth, nic.slot) = (None, None);

@@ -61,8 +61,8 @@ impl Device for DiskSpec {
         self.image == other.image
     }
     fn stays(&self, other: &Self) -> bool {
-        let Self { iops, bandwidth, .. } = *other;
-        Self { iops, bandwidth, slot: other.slot.clone(), ..self.clone() } == *other
+        let Self { iops, bandwidth, backup, .. } = *other;
+        Self { iops, bandwidth, backup, slot: other.slot.clone(), ..self.clone() } == *other
     }
 }
 

@@ -129,6 +129,7 @@ fn add_disk(wanted: &mut Launch, path: PathBuf, format: DiskFormat) {
         cache: DiskCache::default(),
         bus: None,
         iops: None,
+        backup: None,
         bandwidth: None,
         slot: None,
     });

@@ -82,7 +82,7 @@ use control::{Control, Parts};
 use setup::Opened;
 use startup::StartupChannel;
 
-pub use backup::{SavedDisk, SavedVersions, read_backup};
+pub use backup::{SavedDisk, SavedVersions, map_backup, read_backup, release_backup};
 pub use discs::no_disc;
 pub use exit::ExitRecord;
 pub use folder::Folder;

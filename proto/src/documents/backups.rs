@@ -11,6 +11,13 @@ table! {
     /// Backup repositories and jobs. Only administrators can change this document.
     #[derive(Default)]
     pub struct BackupsDocument {
+        /// A directory on a local disk of every node. During a backup, it holds the data that the
+        /// guest overwrites before restic has read it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        scratch_dir: Option<String>, otherwise "`backup-scratch` in the node's data directory",
+            where "an absolute path" => |path| {
+                path.as_deref().is_none_or(|path| path.starts_with('/') && is_line(path, 4096))
+            };
         /// One table per restic repository, for example `[repos.nas]`. Add one with
         /// `clusterctl backup repo create`, which also initializes it and stores its secrets.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -91,7 +98,8 @@ table! {
         /// Which of this job's backups stay after a run.
         #[serde(default, skip_serializing_if = "BackupKeep::is_everything")]
         keep: BackupKeep, otherwise "all stay";
-        /// The most that the job transfers per second, such as "50MiB". It handles one VM at a time.
+        /// The most that the job transfers per second, such as "50MiB". With a limit, it handles
+        /// one VM at a time; without, one on each node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         bandwidth: Option<ByteSize>, otherwise "no limit",
             where "at least 1KiB" => |limit| limit.is_none_or(|limit| limit.0 >= 1024);

@@ -263,6 +263,9 @@ table! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         bandwidth: Option<ByteSize>, otherwise "no limit",
             where "at least 1MiB" => |bandwidth| bandwidth.is_none_or(|it| it.0 >= 1 << 20);
+        /// Whether backups include the disk's data.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        backup: Option<bool>, otherwise "true";
         /// Name of the disk in the Proxmox-compatible API. It does not affect the VM.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         slot: Option<String>, otherwise "the first free one of virtio0, virtio1 and so on",

@@ -126,6 +126,7 @@ fn without_images(spec: &VmSpec, pool: &str) -> VmSpec {
             cache: DiskCache::Writeback,
             bus: None,
             iops: None,
+            backup: None,
             bandwidth: None,
             slot: None,
         });

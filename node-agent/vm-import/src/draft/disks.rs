@@ -84,6 +84,7 @@ pub(super) fn placeholder() -> DiskSpec {
         cache: DiskCache::Writeback,
         bus: None,
         iops: None,
+        backup: None,
         bandwidth: None,
         slot: None,
     }

@@ -23,7 +23,8 @@ use vmm_core::virtio::{Capture, Scratch};
 
 pub(crate) use self::saved::VersionFiles;
 pub use self::saved::{SavedDisk, SavedVersions};
-pub use self::wire::read_backup;
+use self::wire::{ALLOCATED, CHANGED, Verb};
+pub use self::wire::{map_backup, read_backup, release_backup};
 use super::control::{Control, internal};
 use super::handover;
 
@@ -75,10 +76,25 @@ impl Session {
     }
 
     fn answer(&self, socket: &UnixStream, buffer: &mut Vec<u8>) -> io::Result<()> {
-        let (disk, offset, length) = wire::receive_request(socket)?;
+        let (verb, disk, offset, length) = wire::receive_request(socket)?;
         let capture = self.captures.get(disk).ok_or(io::ErrorKind::NotFound)?;
         buffer.resize(1 + length, 0);
-        capture.read_at(offset, &mut buffer[1..])?;
+        let segments = offset..offset.saturating_add(length as u64);
+        match verb {
+            Verb::Read => capture.read_at(offset, &mut buffer[1..])?,
+            Verb::Map => {
+                buffer.fill(ALLOCATED);
+                for (flags, (allocated, changed)) in
+                    buffer[1..].iter_mut().zip(capture.map(segments)?)
+                {
+                    *flags = u8::from(allocated) * ALLOCATED + u8::from(changed) * CHANGED;
+                }
+            }
+            Verb::Release => {
+                capture.release(segments);
+                buffer.fill(0);
+            }
+        }
         // After the read: once the gate is closed, another node may write to the disk.
         self.gate.check().map_err(io::Error::other)?;
         wire::send_data(socket, buffer)
@@ -141,6 +157,6 @@ impl Control {
         let session = Arc::new(Session { scratch, captures, sockets, gate: self.gate.clone() });
         self.backup.abort("another backup of the VM has begun");
         *self.backup.lock() = Arc::downgrade(&session);
-        Ok((session, BeginBackupResponse { at_unix_ms, frozen, images }))
+        Ok((session, BeginBackupResponse { at_unix_ms, frozen, images, tracks_segments: true }))
     }
 }

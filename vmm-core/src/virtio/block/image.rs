@@ -239,8 +239,9 @@ impl Image {
         if found < needed {
             return refuse(format!("the image has {found} bytes, but the disk needs {needed}"));
         }
-        if self.sectors.swap(found / SECTOR, Ordering::AcqRel) != found / SECTOR {
-            self.forget_versions();
+        let before = self.sectors.swap(found / SECTOR, Ordering::AcqRel);
+        if before != found / SECTOR {
+            self.grow_versions(before * SECTOR);
         }
         Ok(())
     }

@@ -278,6 +278,7 @@ fn plain_disk(image: String, format: DiskFormat, bytes: Option<u64>) -> DiskSpec
         cache,
         bus: None,
         iops: None,
+        backup: None,
         bandwidth: None,
         slot: None,
     }

@@ -7,16 +7,18 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicU64, Ordering, fence};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use super::sparse::file_system;
-use super::{Image, SparseReader, Versions};
+use super::{Image, SEGMENT_BYTES, SparseReader, Versions};
 
 /// The unit that is copied.
 const CHUNK: usize = 64 << 10;
 const CHUNK_BYTES: u64 = CHUNK as u64;
+const _: () = assert!(64 * CHUNK_BYTES == SEGMENT_BYTES);
 /// Writers of different chunks rarely share one of these locks.
 const LOCKS: usize = 61;
 /// Half of the file system's free space is left to others, but no more than this.
@@ -76,11 +78,23 @@ impl Scratch {
         let used = self.used_bytes.fetch_add(CHUNK_BYTES, Ordering::Relaxed);
         if used >= self.max_bytes || space(&self.file)?.0 < self.reserve_bytes {
             return Err(io::Error::other(format!(
-                "it is full at {} MiB; free space in the node's data directory, or back up when the guest writes less",
+                "it is full at {} MiB; free space there, set `scratch_dir` in backups.toml, or back up when the guest writes less",
                 used >> 20
             )));
         }
         self.file.write_all_at(data, at)
+    }
+
+    /// Frees a range. Where that fails, it stays in use until the backup ends.
+    fn punch(&self, at: u64, length: u64) {
+        let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
+        // SAFETY: the call takes only numbers, and the descriptor is open.
+        unsafe {
+            libc::fallocate(self.file.as_raw_fd(), mode, at.cast_signed(), length.cast_signed())
+        };
+        if let Ok(found) = self.file.metadata() {
+            self.used_bytes.store(found.blocks() * 512, Ordering::Relaxed);
+        }
     }
 
     /// Chunks of zeros are not written, so the file may end early.
@@ -118,8 +132,10 @@ pub struct Capture {
     scratch: Arc<Scratch>,
     /// Where the disk begins in the scratch file.
     base: u64,
-    /// A bit for each chunk.
+    /// A bit for each chunk, and so a word for each segment.
     saved: Vec<AtomicU64>,
+    /// The segments that the backup no longer needs. They count as saved.
+    released: Vec<AtomicBool>,
     locks: [Mutex<()>; LOCKS],
 }
 
@@ -144,8 +160,9 @@ impl Capture {
             reader: SparseReader::default(),
             bytes,
             scratch: Arc::clone(scratch),
-            base: scratch.end.fetch_add(chunks * CHUNK_BYTES, Ordering::Relaxed),
+            base: scratch.end.fetch_add(bytes.next_multiple_of(SEGMENT_BYTES), Ordering::Relaxed),
             saved: (0..chunks.div_ceil(64)).map(|_| AtomicU64::new(0)).collect(),
+            released: (0..chunks.div_ceil(64)).map(|_| AtomicBool::new(false)).collect(),
             locks: std::array::from_fn(|_| Mutex::new(())),
         });
         let before = std::mem::replace(&mut image.tracking_mut().capture, Arc::downgrade(&capture));
@@ -178,7 +195,41 @@ impl Capture {
             self.scratch.read(self.base + from, part)?;
         }
         fence(Ordering::SeqCst);
+        let segments = index(offset / SEGMENT_BYTES)..index(end.div_ceil(SEGMENT_BYTES));
+        if self.released[segments].iter().any(|it| it.load(Ordering::SeqCst)) {
+            return Err(io::Error::other("a segment was read after its release"));
+        }
+        self.check()
+    }
+
+    fn check(&self) -> io::Result<()> {
         self.scratch.failure.get().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())))
+    }
+
+    /// For each of these segments: whether it is [allocated](Image::allocated_segments) now, and whether the guest has
+    /// changed it since the instant. One that is neither was all zeros at the instant.
+    ///
+    /// # Errors
+    /// The storage fails, or the instant is lost.
+    pub fn map(&self, segments: Range<u64>) -> io::Result<Vec<(bool, bool)>> {
+        let saved = self.saved.iter().skip(index(segments.start));
+        let allocated = self.image.allocated_segments(segments)?;
+        fence(Ordering::SeqCst);
+        let map =
+            allocated.into_iter().zip(saved.map(|it| it.load(Ordering::SeqCst) != 0)).collect();
+        fence(Ordering::SeqCst);
+        self.check().map(|()| map)
+    }
+
+    /// Stops keeping these segments, and frees their scratch space. Reading them fails from now on.
+    pub fn release(&self, segments: Range<u64>) {
+        for segment in segments.start..segments.end.min(self.saved.len() as u64) {
+            if !self.released[index(segment)].swap(true, Ordering::SeqCst)
+                && self.saved[index(segment)].swap(u64::MAX, Ordering::SeqCst) != 0
+            {
+                self.scratch.punch(self.base + segment * SEGMENT_BYTES, SEGMENT_BYTES);
+            }
+        }
     }
 
     fn chunks(&self, offset: u64, length: u64) -> Range<u64> {
@@ -243,7 +294,6 @@ mod tests {
 
     use super::super::sparse;
     use super::*;
-    use crate::virtio::SEGMENT_BYTES;
 
     const BYTES: u64 = 5 * SEGMENT_BYTES + 512;
 
@@ -303,6 +353,22 @@ mod tests {
                 .try_for_each(|(offset, part)| capture.read_at(offset, part))
         });
         assert!(after == before);
+        assert_eq!(capture.map(0..2).unwrap(), [(true, false), (false, true)]);
+    }
+
+    #[test]
+    fn a_released_segment_takes_no_scratch_space_and_cannot_be_read() {
+        let scratch =
+            Scratch { max_bytes: CHUNK_BYTES, ..Scratch::new(sparse::tests::file()).unwrap() };
+        let (image, mut byte) = (image(), [0]);
+        let (capture, _) = Capture::begin(&image, &Arc::new(scratch), 1, false);
+        image.write_at(0, &[2; 512]).unwrap();
+        capture.release(0..2);
+        (0..3).for_each(|at| image.write_at(at * SEGMENT_BYTES, &[3; 512]).unwrap());
+        capture.read_at(2 * SEGMENT_BYTES, &mut byte).unwrap();
+        assert_eq!(byte, [1]);
+        capture.read_at(SEGMENT_BYTES, &mut byte).unwrap_err();
+        assert_eq!(settled(&image, 2), [2, 2, 2, 1, 1, 1]);
     }
 
     #[test]
@@ -339,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resize_or_a_lost_write_forgets_all_versions() {
+    fn a_lost_write_forgets_all_versions_and_a_resize_only_the_last() {
         let image = image();
         settled(&image, 1);
         image.heed(|| Err(io::ErrorKind::StorageFull.into())).unwrap_err();
@@ -347,7 +413,7 @@ mod tests {
         let stamp = image.stamp().unwrap();
         image.file.set_len(BYTES + 512).unwrap();
         image.grow(BYTES + 512).unwrap();
-        assert_eq!(settled(&image, 3), [3; 6]);
+        assert_eq!(settled(&image, 3), [2, 2, 2, 2, 2, 3]);
         assert_ne!(image.stamp().unwrap(), stamp);
     }
 }

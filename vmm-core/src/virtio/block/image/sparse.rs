@@ -7,7 +7,8 @@ use std::os::fd::AsRawFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::erase::ZEROS;
-use super::{Image, check};
+use super::versions::segments;
+use super::{Image, SEGMENT_BYTES, check};
 
 /// Remembers the last hole of one disk, and does not see later writes to it. So the disk must not change, or the caller
 /// must want the old bytes.
@@ -39,6 +40,34 @@ impl SparseReader {
             *self.hole() = offset..end;
         }
         Ok(())
+    }
+}
+
+impl Image {
+    /// For each of these segments, whether it may hold anything but zeros. Any segment of a block device may.
+    ///
+    /// # Errors
+    /// What lseek says.
+    pub fn allocated_segments(&self, wanted: Range<u64>) -> io::Result<Vec<bool>> {
+        let end = wanted.end.saturating_mul(SEGMENT_BYTES).min(self.bytes());
+        let start = wanted.start.saturating_mul(SEGMENT_BYTES).min(end);
+        let mut allocated = vec![self.is_device; segments(end - start)];
+        let mut at = start;
+        while at < end && !self.is_device {
+            let data = if self.qcow2.is_some() {
+                let part = self.part(at, SEGMENT_BYTES.min(end - at))?;
+                if part.at.is_some() { at } else { at + part.length }
+            } else {
+                hole_end(self, at)?
+            };
+            if data > at {
+                at = data;
+            } else {
+                allocated[segments(at + 1 - start) - 1] = true;
+                at = (at + 1).next_multiple_of(SEGMENT_BYTES);
+            }
+        }
+        Ok(allocated)
     }
 }
 
@@ -110,6 +139,7 @@ pub(super) mod tests {
         image.file.set_len(4 * MIB).unwrap();
         assert_eq!(sum(&reader, &image, 0).unwrap(), 0);
         sum(&reader, &image, 6 * MIB).unwrap_err();
+        assert_eq!(image.allocated_segments(0..2).unwrap(), [false, true]);
     }
 
     #[test]
@@ -123,5 +153,6 @@ pub(super) mod tests {
         image.file.set_len(100 * MIB).unwrap();
         assert_eq!(sum(&reader, &image, 70 * MIB).unwrap(), 0);
         assert_eq!(sum(&reader, &image, 80 * MIB).unwrap(), 2);
+        assert_eq!(image.allocated_segments(19..22).unwrap(), [false, true, false]);
     }
 }

@@ -46,6 +46,12 @@ impl Versions {
         self.0.iter_mut().filter(|it| **it == CHANGED).for_each(|it| *it = version);
     }
 
+    /// Follows a disk that has grown. Its whole segments keep their versions.
+    pub fn grow(&mut self, from_bytes: u64, to_bytes: u64) {
+        self.0.truncate(segments(from_bytes - from_bytes % SEGMENT_BYTES));
+        self.0.resize(segments(to_bytes), CHANGED);
+    }
+
     /// The version of each segment; `None` if one is not [settled](Self::settle).
     #[must_use]
     pub fn into_settled(self) -> Option<Vec<u64>> {
@@ -99,7 +105,7 @@ impl Versions {
     }
 }
 
-fn segments(bytes: u64) -> usize {
+pub(super) fn segments(bytes: u64) -> usize {
     usize::try_from(bytes.div_ceil(SEGMENT_BYTES)).unwrap_or(usize::MAX)
 }
 
@@ -133,6 +139,15 @@ impl Image {
     /// Makes the next backup read the whole disk.
     pub(super) fn forget_versions(&self) {
         self.tracking_mut().versions = Vec::new();
+    }
+
+    /// As [`Versions::grow`], once the disk has its new size.
+    pub(super) fn grow_versions(&self, from_bytes: u64) {
+        let versions = &mut self.tracking_mut().versions;
+        if !versions.is_empty() {
+            versions.truncate(segments(from_bytes - from_bytes % SEGMENT_BYTES));
+            versions.resize_with(segments(self.bytes()), || AtomicU64::new(CHANGED));
+        }
     }
 
     /// Must precede every change of the disk's bytes. Never fails: if the old bytes cannot be kept, the backup does.
