@@ -89,6 +89,7 @@ fn disk_commands_send_their_arguments() {
             json!({ "vm": "web", "disk": "a/b", "pool": "c", "name": "", "delete_source": true }),
         ),
         ("storage copy move a/b node3", json!({ "image": "a/b", "node": "node3" })),
+        ("storage convert a", json!({ "name": "a" })),
         ("storage copy verify a/b", json!({ "image": "a/b" })),
     ] {
         let ran = run(&mock, line);

@@ -284,6 +284,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("MoveCopy", ADMIN, ""),
             ("VerifyCopies", ADMIN, ""),
             ("UseStaleCopy", ADMIN, ""),
+            ("ConvertPool", ADMIN, ""),
         ],
     ),
     (

@@ -115,7 +115,7 @@ fn each_role_may_do_what_it_may_and_no_more() {
                        Storage.CreateNetwork Storage.CreatePool Storage.DeleteNetwork \
                        Storage.DeletePool Upgrades.Finish Users.CheckRealm Users.Create \
                        Users.CreateGroup Users.Delete Users.DeleteGroup Users.List Users.Update \
-                       Users.UpdateGroup Volumes.MoveCopy Volumes.UseStaleCopy \
+                       Users.UpdateGroup Volumes.ConvertPool Volumes.MoveCopy Volumes.UseStaleCopy \
                        Volumes.VerifyCopies";
     assert_eq!(more(&admin, &operator).join(" "), administers);
     // Without a document, with one that does not hold, and before anything is known.

@@ -101,7 +101,7 @@ pub(super) fn of_request(rule: &Rule, bytes: &[u8]) -> Option<String> {
         | ("Ha", "Disarm")
         | ("HaOperations", "Rehearse")
         | ("Tasks", "Cancel")
-        | ("Volumes", "VerifyCopies")
+        | ("Volumes", "VerifyCopies" | "ConvertPool")
         | ("Notifications", "Test") => first()?,
         _ => return None,
     })

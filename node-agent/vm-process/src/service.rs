@@ -11,12 +11,12 @@ use proto::v1::SetHandoverRequest;
 use proto::v1::vm_process_server::VmProcess;
 use proto::v1::{BeginBackupRequest, BeginBackupResponse};
 use proto::v1::{
-    BindDeadlineRequest, ConsoleInput, ConsoleOutput, DeviceList, DiskMoveStatus, GrowDiskRequest,
-    Heartbeat, LimitRequest, MigrateOutEvent, MigrateOutRequest, MigrationIdentityResponse,
-    MoveDisksRequest, PlugRequest, PortInput, RecordWritesRequest, ResolveCommitRequest,
-    ResolveDiskMoveRequest, RunIncomingRequest, SetCpusRequest, SetMemoryRequest,
-    SetMemoryResponse, UnplugRequest, VcpuSample, VmProcessEmpty, VmProcessStatus,
-    VmProcessStatusRequest, WrittenPages,
+    BindDeadlineRequest, ConsoleInput, ConsoleOutput, DeviceList, DiskMoveRanges, DiskMoveStatus,
+    GrowDiskRequest, Heartbeat, LimitRequest, MigrateOutEvent, MigrateOutRequest,
+    MigrationIdentityResponse, MoveDisksRequest, PlugRequest, PortInput, RecordWritesRequest,
+    ResolveCommitRequest, ResolveDiskMoveRequest, RunIncomingRequest, SetCpusRequest,
+    SetMemoryRequest, SetMemoryResponse, UnplugRequest, VcpuSample, VmProcessEmpty,
+    VmProcessStatus, VmProcessStatusRequest, WrittenPages,
 };
 use proto::v1::{ChangeDiscRequest, GuestCommand, PollCommandRequest, StartCommandRequest};
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
@@ -201,6 +201,11 @@ impl VmProcess for Service {
         _: Request<VmProcessEmpty>,
     ) -> Result<Response<DiskMoveStatus>, Status> {
         Ok(Response::new(self.0.disk_moves.status()))
+    }
+
+    async fn set_disk_move_ranges(&self, request: Request<DiskMoveRanges>) -> Answer {
+        let ranges = request.into_inner();
+        self.act(move |control| control.disk_moves.set_ranges(ranges)).await
     }
 
     async fn resolve_disk_move(&self, request: Request<ResolveDiskMoveRequest>) -> Answer {

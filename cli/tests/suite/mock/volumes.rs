@@ -70,6 +70,9 @@ impl v1::volumes_server::Volumes for Agent {
     async fn move_copy(&self, request: Request<v1::MoveCopyRequest>) -> Answer<v1::TaskRef> {
         self.task_for(request.get_ref())
     }
+    async fn convert_pool(&self, request: Request<v1::ConvertPoolRequest>) -> Answer<v1::TaskRef> {
+        self.task_for(request.get_ref())
+    }
     async fn verify_copies(
         &self,
         request: Request<v1::VerifyCopiesRequest>,

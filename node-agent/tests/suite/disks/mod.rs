@@ -159,7 +159,8 @@ async fn pause_with_copy(dir: &Path, from: &Path, to: &Path) {
         qcow2: false,
     };
     let mut process = VmProcessClient::new(connect(folder.control_socket()).await);
-    process.move_disks(MoveDisksRequest { id: "move".into(), images: vec![moved] }).await.unwrap();
+    let request = MoveDisksRequest { id: "move".into(), images: vec![moved], ..Default::default() };
+    process.move_disks(request).await.unwrap();
     let status = process.status(VmProcessStatusRequest {}).await.unwrap().into_inner();
     assert!(status.awaits_disk_move && status.state == "paused", "{status:?}");
 }

@@ -130,6 +130,7 @@ pub(crate) static TABLE: &[(&str, &[Route])] = &[
         post("/pools", "Storage.CreatePool", "Create a pool"),
         get("/pools/{name}", "Volumes.ShowPool", "Show a pool"),
         delete("/pools/{name}", "Storage.DeletePool", "Delete a pool"),
+        post("/pools/{name}/convert", "Volumes.ConvertPool", "Convert a replicated pool to thin"),
         get("/images", "Storage.ListImages", "List images"),
         put("/pools/{pool}/images/{name}", "Imports.ImportImage", "Upload an image under a name").kind(Kind::Upload),
         delete("/pools/{pool}/images/{name}", "Storage.DeleteImage", "Delete an image"),
