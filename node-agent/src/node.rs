@@ -121,6 +121,24 @@ impl Node {
         label.unwrap_or_else(|_| self.first_name.clone())
     }
 
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.health.disk_full.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// As in [`NodeReport`].
+    pub(crate) fn space_warnings(&self) -> std::collections::BTreeMap<String, String> {
+        let mut warnings = self.health.pool_warnings.borrow().clone();
+        if self.is_disk_full() {
+            let (name, directory) = (self.name(), self.config.data_dir.display());
+            let text = format!(
+                "the disk of node {name} is full: free space in the file system of {directory}; \
+                 the node accepts no changes once the store's reserve is used up"
+            );
+            warnings.insert(format!("disk {name}"), text);
+        }
+        warnings
+    }
+
     /// What this node says of itself with each heartbeat.
     #[must_use]
     pub fn report(&self) -> NodeReport {
@@ -149,6 +167,7 @@ impl Node {
                 .collect(),
             usage: self.health.usage(),
             cpuid: Vec::new(),
+            space_warnings: self.space_warnings().into_iter().collect(),
             pools_lost: health.pools_lost.iter().map(ToString::to_string).collect(),
             uplinks_down: health.uplinks_down.iter().map(ToString::to_string).collect(),
             hot: health.hot.clone(),

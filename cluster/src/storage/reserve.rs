@@ -101,7 +101,7 @@ impl Reserve {
         Some(Space {
             free_bytes: ThisHost.free_bytes(&self.directory)?,
             held_bytes: self.path().metadata().map_or(0, |file| file.len()),
-            wanted_bytes: (capacity_bytes / 64).clamp(128 << 20, 512 << 20),
+            wanted_bytes: (capacity_bytes / 64).clamp(128 << 20, 256 << 20),
         })
     }
 }

@@ -237,6 +237,8 @@ impl Agent {
         if !config.node.witness {
             kvm::load_module().await;
         }
+        // Opening the store writes files. It reports a disk that is still full.
+        drop(cluster::Reserve::of(&config.data_dir).release());
         let opened = cluster::open(cluster_config(&config)).await.map_err(not_opened)?;
         let socket = api::bind_local(&config.socket_path()).await?;
         let (failure, failures) = mpsc::unbounded_channel();
@@ -403,6 +405,7 @@ impl Agent {
         self.background(reconcile::vmids::assign_missing(node.store.clone()));
         self.background(ha::run(node.clone()));
         self.background(ha::checks::run(node.clone()));
+        self.background(reconcile::space::follow(node.clone()));
         self.background(keep_record(node.clone()));
         self.background(monitoring::events::relay(node.clone(), self.monitor.clone()));
         self.background(notify::run(node.clone(), self.outbox.clone()));

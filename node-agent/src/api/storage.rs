@@ -23,6 +23,7 @@ use super::{Api, parse_name, transfer};
 use crate::access::Caller;
 use crate::documents::{Documents, definitions, pools};
 use crate::failure::Failure;
+use crate::health::pool_space::PoolSpace;
 use crate::images::{Images, Input, NoFiles, Progress, Wanted};
 use crate::node::Node;
 use crate::peers::ONLY_IMAGES;
@@ -116,10 +117,13 @@ async fn describe(
         pool.unavailable = "this node is not among the pool's nodes".to_owned();
         return pool;
     }
-    match storage::usage_of(all, &record).await {
-        Ok(usage) => {
-            pool.capacity_bytes = Some(usage.capacity_bytes);
-            pool.free_bytes = Some(usage.free_bytes);
+    match PoolSpace::here(&node.store, node.lease.timing(), &record.name, spec).measure(all).await {
+        Ok((space, _)) => {
+            pool.capacity_bytes = space.capacity_bytes;
+            pool.free_bytes = space.free_bytes;
+            pool.promised_bytes = space.promised_bytes;
+            pool.metadata_used_percent = space.metadata_used_percent;
+            pool.space_warnings = space.space_warnings;
         }
         Err(error) => {
             pool.unavailable =

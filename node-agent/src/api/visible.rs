@@ -112,6 +112,8 @@ pub(super) fn pools(caller: &Caller, pools: Vec<v1::Pool>) -> Vec<v1::Pool> {
         nodes: pool.nodes,
         capacity_bytes: pool.capacity_bytes,
         free_bytes: pool.free_bytes,
+        promised_bytes: pool.promised_bytes,
+        overcommit_limit: pool.overcommit_limit,
         ..v1::Pool::default()
     };
     pools.into_iter().map(bare).collect()

@@ -12,7 +12,7 @@ use super::overlays::{self, Completed, Completion};
 use super::plan::{Largest, NewVm, Plan, Present, Refit, plan};
 use super::read::{has_documents, read};
 use super::refusal::{failure_refused, store_refused};
-use super::{Documents, Refusal, Rejection, confined, memory, paths, pools, quota, review};
+use super::{Documents, Refusal, Rejection, confined, memory, paths, pools, quota, review, space};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::ha::{Leader, Snapshot, await_heartbeats};
@@ -219,7 +219,7 @@ async fn try_commit(
         let mut refusals = look(documents, caller, &present, changes, &plan, wanted).await;
         let (addresses, turn) = review::addresses(&documents.store, &present, changes).await?;
         refusals.extend(addresses.refusals);
-        let warnings = [values.warnings, addresses.warnings, notes].concat();
+        let mut warnings = [values.warnings, addresses.warnings, notes].concat();
         let (effects, mut pending) = (std::mem::take(&mut plan.effects), Vec::new());
         for told in judged {
             match told {
@@ -230,6 +230,13 @@ async fn try_commit(
         if !refusals.is_empty() {
             return Ok(Err(refusals));
         }
+        let (path, disks) = space::planned(&present, &plan);
+        let admit = space::admit(&documents.store, &documents.peers, timing, disks);
+        let mut admitted = match Box::pin(admit).await {
+            Ok(admitted) => admitted,
+            Err(failure) => return Ok(Err(vec![Rejection::of(path, failure)])),
+        };
+        warnings.append(&mut admitted.warnings);
         let owner = plan.look_at.first().map(|(_, _, owner)| *owner);
         if wanted.dry_run || plan.unchanged {
             return Ok(Ok(Done { revision, owner, pending: warnings.join("; "), effects }));
@@ -243,7 +250,7 @@ async fn try_commit(
         }
         match documents.store.cluster().txn(plan.txn.by(&caller.user)).await? {
             TxnOutcome::Committed { revision } => {
-                drop((turn, quota_turn));
+                drop((turn, quota_turn, admitted));
                 completion.end_turn();
                 tracing::info!(files = changes.len(), %revision, author = %caller.user, "files changed");
                 let failed = follow(&documents.hot_plug, plan.refits).await;

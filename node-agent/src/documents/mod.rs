@@ -34,6 +34,7 @@ pub mod renamed;
 mod review;
 mod rules;
 mod shared;
+pub(crate) mod space;
 #[cfg(test)]
 mod tests;
 pub(crate) mod uplinks;

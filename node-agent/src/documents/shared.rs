@@ -37,6 +37,7 @@ fn definition(pool: &PoolSpec) -> PoolSpec {
         replace_after: None,
         verify_every: None,
         thin: None,
+        overcommit_limit: None,
         monitors: None,
         user: None,
         secret: None,

@@ -221,6 +221,16 @@ impl Leader {
         running.filter(|(_, vm)| vm.old_vmm).map(|(node, vm)| (node, vm.name.clone())).collect()
     }
 
+    /// Full disks and pools, from the reports that are younger than a lease.
+    pub(crate) fn space_warnings(&self) -> Vec<String> {
+        let inner = self.lock();
+        let (now_ms, lease_ms) = (boottime_ms(), inner.detector.timing().lease_ms());
+        let is_recent = |node| inner.detector.age_ms(node, now_ms).is_some_and(|ms| ms < lease_ms);
+        let reports = inner.reports.iter().filter(|(node, _)| is_recent(**node));
+        let distinct: BTreeMap<_, _> = reports.flat_map(|(_, it)| &it.space_warnings).collect();
+        distinct.into_values().cloned().collect()
+    }
+
     /// The usage of VMs by node and name, from the reports that are younger than a lease.
     pub(crate) fn resource_usage(&self) -> BTreeMap<(NodeId, String), ResourceUsage> {
         let inner = self.lock();

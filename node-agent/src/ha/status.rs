@@ -18,7 +18,7 @@ use super::{Snapshot, ask_warm_leader, leader_observations};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::node::Node;
-use crate::peers::status_of;
+use crate::peers::{node_states_of, status_of};
 
 /// A node that was removed hears so from whom it asks for a quorum, and knows it so much later.
 const REMOVAL_LIMIT: Duration = Duration::from_millis(500);
@@ -45,7 +45,10 @@ pub(crate) async fn leader_status(
         Err(none) if none.code() == Code::Unavailable => Ok(HaStatus {
             quorum: false,
             lease_ms,
-            report: vec![none.message().to_owned()],
+            report: [none.message().to_owned()]
+                .into_iter()
+                .chain(node.space_warnings().into_values())
+                .collect(),
             ..HaStatus::default()
         }),
         Err(refused) => Err(refused.into()),
@@ -55,9 +58,14 @@ pub(crate) async fn leader_status(
 /// The members and the quorum, with what the failure of each node would mean.
 pub(crate) async fn cluster_status(node: &Node, caller: &Caller) -> Result<ClusterStatus, Failure> {
     let mut status = node.cluster().status().await;
+    status.space_warnings = node.space_warnings().into_values().collect();
     if status.quorum {
         match if_fails(node, caller, &status).await {
-            Ok(outlook) => status.if_fails = outlook,
+            Ok(outlook) => {
+                status.if_fails = outlook;
+                status.space_warnings =
+                    space_warnings(node, caller).await.unwrap_or(status.space_warnings);
+            }
             Err(failure) => tracing::debug!("cannot compute the failure tolerance: {failure}"),
         }
     } else if let Ok(removed @ StoreError::Removed) =
@@ -66,6 +74,12 @@ pub(crate) async fn cluster_status(node: &Node, caller: &Caller) -> Result<Clust
         return Err(removed.into());
     }
     Ok(status)
+}
+
+/// Those of all nodes, if the leader answers.
+async fn space_warnings(node: &Node, caller: &Caller) -> Option<Vec<String>> {
+    let answer = ask_warm_leader(node, |channel| node_states_of(channel, caller)).await.ok()?;
+    Some(answer.map_or_else(|| node.leader.space_warnings(), |it| it.into_inner().space_warnings))
 }
 
 /// What the failure of each node would mean.
@@ -163,6 +177,7 @@ fn without_vms(
         leader: node.name().to_string(),
         lease_ms,
         nodes: nodes.collect(),
+        space_warnings: node.leader.space_warnings(),
         disarmed: snapshot.disarmed.as_ref().map_or("", |record| record.mode.word()).to_owned(),
         disarmed_by: snapshot.disarmed.as_ref().map(|record| record.by.clone()).unwrap_or_default(),
         disarmed_unix_ms: snapshot.disarmed.as_ref().map_or(0, |record| record.since_unix_ms),
@@ -195,7 +210,7 @@ async fn as_leader(node: &Node, lease_ms: u32) -> Result<HaStatus, Failure> {
         resources: resources.collect(),
         report: plan.report.iter().map(|(name, report)| format!("{name}: {report}")).collect(),
         pending: plan.report.iter().map(pending).collect(),
-        degraded: degraded.collect(),
+        degraded: degraded.chain(node.leader.space_warnings()).collect(),
         unreadable,
         ..without_vms(node, &snapshot, &observations, lease_ms)
     })

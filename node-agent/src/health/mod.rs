@@ -7,12 +7,14 @@
 mod disks;
 mod heat;
 mod machine;
+pub(crate) mod pool_space;
 mod pools;
 mod sensors;
 mod uplinks;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -46,6 +48,10 @@ pub struct Seen {
 pub struct Health {
     seen: Mutex<Arc<Seen>>,
     usage: Mutex<Option<ResourceUsage>>,
+    /// The file system of the data directory is full.
+    pub(crate) disk_full: AtomicBool,
+    /// Pools that are nearly full or overcommitted, keyed as in `NodeReport`.
+    pub(crate) pool_warnings: tokio::sync::watch::Sender<BTreeMap<String, String>>,
     /// The hardware as probed last: KVM can appear or disappear.
     pub(crate) hardware: tokio::sync::watch::Sender<crate::node::Hardware>,
 }

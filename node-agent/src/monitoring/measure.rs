@@ -64,6 +64,7 @@ pub(crate) async fn own(
         tasks_failed: Some(node.tasks.failed()),
         notifications_failed: Some(notifications_failed),
         network_problems: Some(node.supervisor.networks().status().problems.len() as u64),
+        disk_full: Some(node.is_disk_full()),
         pools,
         ..NodeMeasurement::default()
     }
@@ -149,7 +150,8 @@ fn voices(node: &Node, observations: &Observations) -> Vec<Voice> {
 pub(crate) fn degraded(node: &Node, snapshot: &Snapshot, observed: &Observations) -> Vec<String> {
     let plan = node.leader.last_plan();
     let explainer = Explainer::new(&snapshot.state, observed, &snapshot.policy, &plan);
-    no_reserve(&voices(node, observed)).into_iter().chain(explainer.degraded()).collect()
+    let lines = no_reserve(&voices(node, observed)).into_iter().chain(explainer.degraded());
+    lines.chain(node.leader.space_warnings()).collect()
 }
 
 fn nodes(

@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Consistency;
+use ha_manager::Timing;
 use proto::documents::StorageDocument;
 use proto::v1::PoolMeasurement;
 use proto::{Name, keys};
 use tokio::sync::{Mutex, watch};
 
+use crate::health::pool_space::PoolSpace;
 use crate::node::Node;
-use crate::storage::{self, Pools};
+use crate::storage::Pools;
 use crate::store::{RecordError, Store};
 
 /// After this the previous measurement is used, and the new one finishes in the background.
@@ -29,8 +31,9 @@ pub(super) async fn measure(node: &Node, gauge: &Gauge) -> Vec<PoolMeasurement> 
     let mut latest = gauge.last.subscribe();
     if let Ok(turn) = Arc::clone(&gauge.running).try_lock_owned() {
         let (store, name, last) = (node.store.clone(), node.name(), gauge.last.clone());
+        let timing = node.lease.timing();
         tokio::spawn(async move {
-            let pools = measure_now(&store, &name).await.unwrap_or_default();
+            let pools = measure_now(&store, timing, &name).await.unwrap_or_default();
             last.send_replace(pools);
             drop(turn);
         });
@@ -39,20 +42,28 @@ pub(super) async fn measure(node: &Node, gauge: &Gauge) -> Vec<PoolMeasurement> 
     latest.borrow().clone()
 }
 
-async fn measure_now(store: &Store, node: &Name) -> Result<Vec<PoolMeasurement>, RecordError> {
+async fn measure_now(
+    store: &Store,
+    timing: Timing,
+    node: &Name,
+) -> Result<Vec<PoolMeasurement>, RecordError> {
     let read = store.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, Consistency::Stale).await?;
     let all = &Pools::of(&read.value, store.cluster());
     let mut pools = Vec::new();
-    for record in read.value.records() {
-        if read.value.pools.get(&record.name).is_some_and(|spec| spec.includes(node)) {
+    for (name, spec) in &read.value.pools {
+        if spec.includes(node) {
             pools.push(async move {
-                let usage = storage::usage_of(all, &record).await.ok();
+                let measured = PoolSpace::here(store, timing, name, spec).measure(all).await;
+                let (available, (space, _)) = (measured.is_ok(), measured.unwrap_or_default());
                 PoolMeasurement {
-                    name: record.name.to_string(),
-                    kind: record.kind.word().to_owned(),
-                    available: usage.is_some(),
-                    capacity_bytes: usage.as_ref().map_or(0, |usage| usage.capacity_bytes),
-                    free_bytes: usage.as_ref().map_or(0, |usage| usage.free_bytes),
+                    name: name.to_string(),
+                    kind: spec.kind.word().to_owned(),
+                    available,
+                    capacity_bytes: space.capacity_bytes(),
+                    free_bytes: space.free_bytes(),
+                    promised_bytes: space.promised_bytes,
+                    metadata_used_percent: space.metadata_used_percent,
+                    overcommit_limit: spec.overcommit_limit,
                 }
             });
         }

@@ -26,6 +26,7 @@ pub mod readiness;
 pub(crate) mod replication;
 pub(crate) mod replication_link;
 mod resume;
+pub(crate) mod space;
 mod startup;
 mod store_changes;
 mod turns;

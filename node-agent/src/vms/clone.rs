@@ -17,7 +17,7 @@ use super::create::{create_on_leader, free_vmid};
 use super::{Vms, image_uses, read_specs};
 use crate::access::Caller;
 use crate::documents::confined::{denied, may_take_name};
-use crate::documents::{Documents, quota};
+use crate::documents::{Documents, quota, space};
 use crate::failure::Failure;
 use crate::storage::{DiskCopy, ImageKind, Pools, StorageError};
 use crate::store::Store;
@@ -78,11 +78,20 @@ pub(crate) async fn copy(
         state.unwrap_or_else(|| image_of(image, vm, name))
     };
     let images = source.disks.iter().map(copy_of).collect();
+    let mut copies = Vec::new();
+    for disk in &source.disks {
+        let (image, plus_size_of) = (copy_of(disk), Some(disk.1.clone()));
+        copies.push(space::Growth { image, node: vms.node_id, size_bytes: 0, plus_size_of });
+    }
+    let warnings = space::admit(&vms.store, &vms.peers, vms.timing, copies).await?.warnings;
     source.concurrent = spec.template && !source.running;
     let uses = image_uses(&spec).map(|used| (used.image.into_owned(), used.kind)).collect();
     let plan = Plan { source, name: name.clone(), document, images, uses, create, node };
     let (vms_, documents, caller_) = (vms.clone(), documents.clone(), caller.clone());
     vms.tasks.start("vm.copy", vm.as_str(), &caller.user, move |task| async move {
+        for warning in warnings {
+            task.log(format!("warning: {warning}"));
+        }
         run(&vms_, &documents, &caller_, Arc::new(task), plan).await
     })
 }

@@ -75,17 +75,18 @@ pub(super) async fn create(
             });
         }
     };
+    let warnings = if done.pending.is_empty() { Vec::new() } else { vec![done.pending] };
     if request.dry_run {
         let owner = done.owner.map(|owner| vms.peers.name_of(owner)).unwrap_or_default();
         let vm = checked(&spec, owner, request.document);
-        return Ok(CreateVmResponse { vm: Some(vm), task_id: String::new() });
+        return Ok(CreateVmResponse { vm: Some(vm), task_id: String::new(), warnings });
     }
     tracing::info!(vm = %spec.name, user = %caller.user, "created");
     let task_id = match request.start {
         true => start(vms, caller, &spec.name).await?,
         false => String::new(),
     };
-    Ok(CreateVmResponse { vm: Some(show(vms, &spec.name).await?), task_id })
+    Ok(CreateVmResponse { vm: Some(show(vms, &spec.name).await?), task_id, warnings })
 }
 
 /// The document with `version` as its machine, if it has a Q35 machine without a version.

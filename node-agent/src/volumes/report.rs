@@ -13,8 +13,9 @@ use tonic::metadata::MetadataValue;
 
 use super::{Disk, Replication};
 use crate::failure::Failure;
+use crate::health::pool_space::{Images, PoolSpace};
 use crate::storage::block::{Context, catalog};
-use crate::storage::{StorageError, replicated, usage_of};
+use crate::storage::replicated;
 
 /// Request metadata that asks `PoolPeer.ReportPool` not to measure the pool, which can be slow.
 pub(crate) const COPIES_ONLY: &str = "holdfast-copies-only";
@@ -75,14 +76,13 @@ pub(crate) async fn own(
     let pools = handles.store.open_pools(Consistency::Stale).await?;
     let context = pools.block(pool);
     let mut space = PoolNode { node: handles.peers.own_name(), ..PoolNode::default() };
+    let mut image_bytes = Images::new();
     if detail == Detail::CopiesAndSpace {
-        let records = handles.store.pools(Consistency::Stale).await?;
-        let record = records.into_iter().find(|record| record.name == *pool);
-        let record = record.ok_or_else(|| StorageError::UnknownPool(pool.clone()))?;
-        match usage_of(&pools, &record).await {
-            Ok(usage) => {
-                space.capacity_bytes = Some(usage.capacity_bytes);
-                space.free_bytes = Some(usage.free_bytes);
+        let spec = handles.pool(pool).await?;
+        match PoolSpace::here(&handles.store, handles.timing, pool, &spec).measure(&pools).await {
+            Ok((measured, images)) => {
+                space = PoolNode { node: space.node, ..measured };
+                image_bytes = images;
                 if let Some(context) = context.clone() {
                     let found = tokio::task::spawn_blocking(move || problem(&context)).await?;
                     space.unavailable = found.unwrap_or_default();
@@ -91,7 +91,7 @@ pub(crate) async fn own(
             Err(error) => space.unavailable = error.to_string(),
         }
     }
-    let mut report = PoolReport { space: Some(space), ..PoolReport::default() };
+    let mut report = PoolReport { space: Some(space), image_bytes, ..PoolReport::default() };
     if let Some(context) = context.filter(|context| context.spec.kind == PoolKind::Replicated) {
         let states = tokio::task::spawn_blocking(move || replicated::copy_states(&context));
         report.copies.extend(states.await?);

@@ -43,6 +43,10 @@ impl Claims {
         Self { cluster: cluster.clone(), runtime: Handle::current() }
     }
 
+    pub(crate) fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
     /// `None`: no VM writes the image, or its claim is unreadable.
     pub(crate) fn get(&self, image: &str) -> Result<Option<Claim>, StorageError> {
         let key = keys::disk_claim(image);

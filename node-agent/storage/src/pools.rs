@@ -112,6 +112,18 @@ impl Pools {
         }
     }
 
+    /// Cause and remedy, if a guest that writes to `pool/name` must be paused for lack of space.
+    /// Touches no storage behind a network.
+    pub fn shortage(&self, image: &str) -> Option<String> {
+        let (pool, name) = parse_image(image).ok()?;
+        if let Some(context) = self.block(&pool) {
+            return crate::space::shortage(&context, name);
+        }
+        let record = self.record(&pool).ok().filter(|record| !record.kind.is_shared())?;
+        let data_dir = self.claims.as_ref()?.cluster().data_dir();
+        crate::space::directory_shortage(&pool, record.path.as_ref(), data_dir)
+    }
+
     /// The size of a raw disk in bytes.
     pub fn disk_size(&self, image: &str) -> Result<u64, StorageError> {
         let (volumes, name) = self.locate(image)?;

@@ -6,7 +6,7 @@ use cluster::{Consistency, SECRET_MAX, SecretError};
 use proto::documents::StorageDocument;
 use proto::record::{PoolKind, PoolRecord};
 use proto::v1::storage_client::StorageClient;
-use proto::{Name, Reason, keys, v1};
+use proto::{Level, Name, Reason, keys, v1};
 use zeroize::Zeroizing;
 
 use super::{fields, hosts};
@@ -79,6 +79,13 @@ fn with_defaults(documents: &Documents, mut pool: v1::Pool, kind: PoolKind) -> v
     } else if pool.path.is_empty() && kind.capabilities().block {
         let path = documents.config.data_dir.join(storage::POOLS).join(&pool.name);
         pool.path = path.display().to_string();
+    }
+    if kind == PoolKind::Replicated {
+        pool.thin = match documents.store.cluster().level() >= Level::TWO {
+            true => pool.thin.or(Some(true)),
+            // The previous release does not know the key, and without it no disk is thin.
+            false => pool.thin.filter(|thin| *thin),
+        };
     }
     if pool.secret.is_empty() && !pool.secret_value.is_empty() {
         pool.secret = format!("pool-{}", pool.name);

@@ -35,6 +35,12 @@ pub(super) fn table(pool: &v1::Pool) -> Table {
     if let Some(encrypt) = pool.encrypt {
         table.insert("encrypt", value(encrypt));
     }
+    if let Some(thin) = pool.thin {
+        table.insert("thin", value(thin));
+    }
+    if let Some(percent) = pool.overcommit_limit {
+        table.insert("overcommit_limit", value(i64::from(percent)));
+    }
     for (key, list) in [("nodes", &pool.nodes), ("monitors", &pool.monitors)] {
         if !list.is_empty() {
             table.insert(key, value(list.iter().map(String::as_str).collect::<Array>()));
@@ -70,6 +76,8 @@ pub(crate) fn message(name: &Name, spec: &PoolSpec) -> v1::Pool {
         portal: text(spec.portal.as_ref()),
         target: text(spec.target.as_ref()),
         lun: spec.lun,
+        thin: spec.thin,
+        overcommit_limit: spec.overcommit_limit,
         thin_pool: text(spec.thin_pool.as_ref()),
         ..v1::Pool::default()
     }
@@ -85,6 +93,7 @@ mod tests {
         let text = "kind = 'nfs'\npath = '/a'\nserver = 'b'\nexport = '/c'\nnfs_version = '3'\n\
                     vg = 'd'\nnodes = ['e', 'f']\nencrypt = false\nnetwork = '10.0.0.0/8'\n\
                     resync_rate = '2MiB'\nreplace_after = '1h'\nverify_every = '0s'\n\
+                    thin = true\novercommit_limit = 150\n\
                     monitors = ['g']\nceph_pool = 'h'\nuser = 'i'\nsecret = 'j'\n\
                     device = '/dev/k'\nportal = 'l'\ntarget = 'm'\nlun = 0\nthin_pool = 'n'\n";
         let spec: PoolSpec = toml::from_str(text).unwrap();

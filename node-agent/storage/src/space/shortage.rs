@@ -95,8 +95,8 @@ pub fn shortage(context: &Context, volume: &str) -> Option<String> {
     })
 }
 
-/// As [`shortage`], for a directory pool. Only a pool on the file system of `data_dir` has a
-/// watermark. Touches the pool's directory, which may hang, only while that file system is short.
+/// As [`shortage`], for a local directory. Only a pool on the file system of `data_dir` has a
+/// watermark.
 pub fn directory_shortage(pool: &Name, path: &Path, data_dir: &Path) -> Option<String> {
     use std::os::unix::fs::MetadataExt as _;
     let is_full = is_file_system_short(data_dir.to_str()?)

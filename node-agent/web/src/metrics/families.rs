@@ -29,6 +29,7 @@ const NODE: &[Row<NodeMeasurement>] = &[
     ("memory_bytes", "Installed memory.", |it| Some(Whole(it.memory_bytes))),
     ("lease_age_seconds", "Time since its last heartbeat.", |it| it.lease_age_ms.map(Thousandths)),
     ("hot", "Whether the node overheats.", |it| Some(it.hot.into())),
+    ("disk_full", "Whether the data directory's disk is full.", |it| it.disk_full.map(Into::into)),
     ("ksm_saved_bytes", "Memory saved by KSM.", |it| Some(Whole(it.usage?.ksm_saved_bytes))),
     ("tasks_failed_total", "Tasks that failed.", |it| it.tasks_failed.map(Whole)),
     ("notifications_failed_total", "Notifications that could not be sent.", |it| {
@@ -43,6 +44,13 @@ const POOL: &[Row<PoolMeasurement>] = &[
     ("available", "Whether the node can use the pool.", |it| Some(it.available.into())),
     ("capacity_bytes", "Size of the pool.", |it| it.available.then_some(Whole(it.capacity_bytes))),
     ("free_bytes", "Free space in the pool.", |it| it.available.then_some(Whole(it.free_bytes))),
+    ("promised_bytes", "Full size of all disks and images.", |it| it.promised_bytes.map(Whole)),
+    ("overcommit_limit_ratio", "Limit on promised space, relative to the size.", |it| {
+        Some(Thousandths(u64::from(it.overcommit_limit?) * 10))
+    }),
+    ("metadata_used_ratio", "Used part of a thin pool's metadata.", |it| {
+        Some(Thousandths(u64::from(it.metadata_used_percent?) * 10))
+    }),
 ];
 
 const VM: &[Row<VmMeasurement>] = &[
