@@ -289,6 +289,7 @@ fn status_table(status: &v1::ClusterStatus) -> String {
         ("cluster", format!("{} ({})", status.cluster_name, status.cluster_id)),
         ("quorum", quorum),
         ("clock", clocks.join("\n")),
+        ("space", status.space_warnings.join("\n")),
         ("leader", status.leader.map_or_else(|| "none".to_owned(), name_of)),
         ("term", status.term.to_string()),
         ("revision", status.revision.to_string()),

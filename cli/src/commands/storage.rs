@@ -75,12 +75,15 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
 }
 
 fn table(pools: &[v1::Pool]) -> String {
-    let size = |bytes: Option<u64>| bytes.map_or_else(|| "-".to_owned(), output::size);
     let rows = pools.iter().map(|pool| {
-        let (capacity, free) = (size(pool.capacity_bytes), size(pool.free_bytes));
-        [pool.name.clone(), pool.kind.clone(), pool.path.clone(), capacity, free, source(pool)]
+        let [capacity, used, free, promised] =
+            status::space(pool.capacity_bytes, pool.free_bytes, pool.promised_bytes);
+        let (name, kind, path) = (pool.name.clone(), pool.kind.clone(), pool.path.clone());
+        [name, kind, path, capacity, used, free, promised, source(pool)]
     });
-    let table = output::columns(["POOL", "KIND", "PATH", "CAPACITY", "FREE", "SOURCE"], rows);
+    let headings = ["POOL", "KIND", "PATH", "CAPACITY", "USED", "FREE", "PROMISED", "SOURCE"];
+    let warnings = pools.iter().flat_map(|pool| &pool.space_warnings);
+    let table = status::with_warnings(output::columns(headings, rows), warnings);
     let unavailable = pools.iter().filter(|pool| !pool.unavailable.is_empty());
     unavailable.fold(table, |text, pool| {
         format!("{}\n{} is unavailable: {}", text.trim_end(), pool.name, pool.unavailable)

@@ -12,7 +12,8 @@ use crate::output;
 pub(crate) enum Command {
     /// Move one copy of a replicated disk to another node
     ///
-    /// The copy on the VM's node stays. The disk has only that copy until the new one is in sync.
+    /// The copy on the VM's node stays. The other one is kept until the new copy is complete; the
+    /// task warns if that is not possible.
     #[command(after_help = "Examples:\n  clusterctl storage copy move data/web.raw node3")]
     Move {
         /// Disk, as POOL/NAME

@@ -35,6 +35,10 @@ pub(crate) struct Create {
     /// Create the directory if it is missing on the connected node
     #[arg(long)]
     create: bool,
+    /// Refuse disks once their full sizes exceed this percentage of the capacity; 100 for no
+    /// overcommit [default: no limit]
+    #[arg(long, value_name = "PERCENT")]
+    overcommit_limit: Option<u32>,
 
     /// Host name or IP address of the NFS server
     #[arg(long, value_name = "HOST", required_if_eq("kind", "nfs"), help_heading = NFS)]
@@ -52,10 +56,13 @@ pub(crate) struct Create {
     /// Replicate without WireGuard. WARNING: anyone on the network can read and alter the traffic
     #[arg(long, help_heading = REPLICATED)]
     no_encrypt: bool,
+    /// Keep each disk in a sparse file or a plain LV, without instant snapshots and linked clones
+    #[arg(long, help_heading = REPLICATED)]
+    no_thin: bool,
     /// Network to replicate over, such as 10.0.1.0/24 [default: the nodes' cluster addresses]
     #[arg(long, value_name = "CIDR", help_heading = REPLICATED)]
     network: Option<String>,
-    /// Limit per second on the resynchronization of a disk [default: 100MiB]
+    /// Limit per second on the repairs and moves of each node [default: 100MiB]
     #[arg(long, value_name = "SIZE", help_heading = REPLICATED)]
     resync_rate: Option<ByteSize>,
     /// Make new copies elsewhere when a node has been down this long [default: 10min]
@@ -143,7 +150,7 @@ pub(super) async fn run(session: &Session, create: Create) -> Result<(), Failure
     let what = format!("create storage pool {}", create.name);
     let kind = proto::documents::PoolKind::from(create.kind);
     let local_path = create.path.clone().filter(|_| matches!(create.kind, Kind::LocalDir));
-    let create_folder = create.create;
+    let (create_folder, overcommit_limit) = (create.create, create.overcommit_limit);
     let request =
         v1::CreatePoolRequest { pool: Some(message(create, kind.word())?), create_folder };
     let limit = if kind.capabilities().block { BLOCK_POOL_LIMIT } else { ANSWER_LIMIT };
@@ -152,6 +159,9 @@ pub(super) async fn run(session: &Session, create: Create) -> Result<(), Failure
     let pool = created.map_err(explain_old_agent)?;
     if let Some(path) = local_path {
         eprintln!("note: each node creates {path} when it first uses the pool");
+    }
+    if pool.overcommit_limit != overcommit_limit {
+        eprintln!("warning: the node runs an older version, and has ignored --overcommit-limit");
     }
     for warning in &pool.warnings {
         eprintln!("warning: {warning}");
@@ -195,6 +205,8 @@ fn message(create: Create, kind: &str) -> Result<v1::Pool, Failure> {
         portal: create.portal.unwrap_or_default(),
         target: create.target.unwrap_or_default(),
         lun: create.lun,
+        thin: create.no_thin.then_some(false),
+        overcommit_limit: create.overcommit_limit,
         thin_pool: create.thin_pool.unwrap_or_default(),
         secret_value,
         ..v1::Pool::default()

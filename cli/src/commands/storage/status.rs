@@ -1,5 +1,7 @@
 //! Tables of a pool's nodes, files and replicated disks.
 
+use std::collections::BTreeSet;
+
 use proto::v1;
 
 use crate::output::{self, or_dash};
@@ -23,16 +25,42 @@ pub(super) fn pool(status: &v1::PoolStatus) -> String {
     sections.join("\n\n")
 }
 
+fn size(bytes: Option<u64>) -> String {
+    bytes.map_or_else(|| "-".to_owned(), output::size)
+}
+
+/// The cells for capacity, used, free and promised space.
+pub(super) fn space(
+    capacity: Option<u64>,
+    free: Option<u64>,
+    promised: Option<u64>,
+) -> [String; 4] {
+    let used = capacity.zip(free).map(|(capacity, free)| capacity.saturating_sub(free));
+    [capacity, used, free, promised].map(size)
+}
+
+/// Adds each warning once below a table.
+pub(super) fn with_warnings<'a>(
+    table: String,
+    warnings: impl Iterator<Item = &'a String>,
+) -> String {
+    let distinct: BTreeSet<_> = warnings.collect();
+    distinct.iter().fold(table, |text, warning| format!("{}\nwarning: {warning}", text.trim_end()))
+}
+
 fn nodes(nodes: &[v1::PoolNode]) -> String {
-    let size = |bytes: Option<u64>| bytes.map_or_else(|| "-".to_owned(), output::size);
     let rows = nodes.iter().map(|node| {
         let state = match node.unavailable.as_str() {
             "" => "available".to_owned(),
             why => format!("unavailable: {why}"),
         };
-        [node.node.clone(), size(node.capacity_bytes), size(node.free_bytes), state]
+        let [capacity, used, free, promised] =
+            space(node.capacity_bytes, node.free_bytes, node.promised_bytes);
+        let metadata = node.metadata_used_percent.map_or_else(|| "-".into(), |it| format!("{it}%"));
+        [node.node.clone(), capacity, used, free, promised, metadata, state]
     });
-    output::columns(["NODE", "CAPACITY", "FREE", "STATE"], rows)
+    let headings = ["NODE", "CAPACITY", "USED", "FREE", "PROMISED", "METADATA", "STATE"];
+    with_warnings(output::columns(headings, rows), nodes.iter().flat_map(|it| &it.space_warnings))
 }
 
 /// One row for each disk, and below the table each copy's problem.
@@ -42,13 +70,15 @@ pub(crate) fn disks(disks: &[v1::ReplicatedDisk]) -> String {
             disk.image.clone(),
             or_dash(&disk.vm),
             output::size(disk.size_bytes),
+            size(disk.allocated_bytes),
+            (if disk.thin { "yes" } else { "no" }).to_owned(),
             disk.state.clone(),
-            disk.copies.iter().map(copy).collect::<Vec<_>>().join("\n"),
+            copies(disk).join("\n"),
             verified(disk),
             or_dash(&disk.risk),
         ]
     });
-    let headings = ["DISK", "VM", "SIZE", "STATE", "COPIES", "VERIFIED", "RISK"];
+    let headings = ["DISK", "VM", "SIZE", "USED", "THIN", "STATE", "COPIES", "VERIFIED", "RISK"];
     let mut lines = vec![output::columns(headings, rows)];
     for disk in disks {
         lines.extend(problems(disk).map(|problem| format!("{} {problem}", disk.image)));
@@ -59,7 +89,7 @@ pub(crate) fn disks(disks: &[v1::ReplicatedDisk]) -> String {
 /// A few lines about one disk, for `vm show`.
 pub(crate) fn disk_lines(disk: &v1::ReplicatedDisk) -> String {
     let mut lines = vec![format!("{}: {}", disk.image, disk.state)];
-    lines.extend(disk.copies.iter().map(copy));
+    lines.extend(copies(disk));
     lines.extend(problems(disk));
     if disk.differing_bytes > 0 {
         lines.push(format!("verified {}", verified(disk)));
@@ -75,12 +105,33 @@ fn problems(disk: &v1::ReplicatedDisk) -> impl Iterator<Item = String> {
     copies.map(|copy| format!("on {}: {}", copy.node, copy.problem))
 }
 
+/// A line for each copy: the two in use, one that is being made, and retired ones.
+fn copies(disk: &v1::ReplicatedDisk) -> Vec<String> {
+    let mut lines: Vec<String> = disk.copies.iter().map(copy).collect();
+    if !disk.moving_to.is_empty() {
+        lines.push(format!("{}: a copy is moving here", disk.moving_to));
+    }
+    lines.extend(disk.retired.iter().map(|copy| match copy.stale_since_unix_ms {
+        0 => format!("{}: retired", copy.node),
+        since => format!("{}: retired, stale since {}", copy.node, output::moment(since)),
+    }));
+    lines
+}
+
 /// `node2: syncing 42%, 1.5 GiB out of sync, stale`.
 fn copy(copy: &v1::DiskCopyStatus) -> String {
     let progress = copy.progress_percent.map(|percent| format!(" {percent}%")).unwrap_or_default();
     let mut parts = vec![format!("{}: {}{progress}", copy.node, copy.state)];
     if copy.primary {
         parts.push("primary".to_owned());
+    }
+    match (copy.activity.as_str(), copy.activity_total_bytes) {
+        ("", _) => {}
+        (activity, 0) => parts.push(activity.to_owned()),
+        (activity, total) => {
+            let [done, total] = [copy.activity_done_bytes, total].map(output::size);
+            parts.push(format!("{activity} ({done} of {total})"));
+        }
     }
     if copy.out_of_sync_bytes > 0 {
         parts.push(format!("{} out of sync", output::size(copy.out_of_sync_bytes)));

@@ -52,7 +52,13 @@ pub(super) async fn run(
         String::new()
     };
     let vm = session.call("show the VM", client.show(v1::ShowVmRequest { vm: name })).await?;
-    print_created(session, client, v1::CreateVmResponse { vm: Some(vm), task_id }, false).await
+    print_created(
+        session,
+        client,
+        v1::CreateVmResponse { vm: Some(vm), task_id, warnings: Vec::new() },
+        false,
+    )
+    .await
 }
 
 /// A refusal to create the VM has the exit status that `vm create` gives it, not that of a failed task.

@@ -98,6 +98,9 @@ pub(super) async fn print_created(
 ) -> Result<(), Failure> {
     let format = session.global.output;
     let vm = made.vm.clone().unwrap_or_default();
+    for warning in &made.warnings {
+        eprintln!("warning: {warning}");
+    }
     if made.task_id.is_empty() || session.global.no_wait {
         return output::print(format, &made, |made| {
             let verb = if dry_run { "could be created" } else { "created" };

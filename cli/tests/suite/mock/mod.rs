@@ -107,7 +107,11 @@ impl v1::vms_server::Vms for Agent {
         proto::VmSpec::parse(&request.document)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let task_id = if request.start { "1-1".to_owned() } else { String::new() };
-        Ok(Response::new(v1::CreateVmResponse { vm: Some(vm("web")), task_id }))
+        Ok(Response::new(v1::CreateVmResponse {
+            vm: Some(vm("web")),
+            task_id,
+            warnings: Vec::new(),
+        }))
     }
     async fn list(&self, _: Request<v1::ListVmsRequest>) -> Answer<v1::ListVmsResponse> {
         Ok(Response::new(v1::ListVmsResponse { vms: vec![vm("web"), vm("database")] }))
