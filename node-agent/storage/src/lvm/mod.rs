@@ -6,6 +6,7 @@
 mod busy;
 mod draft;
 mod group;
+pub(crate) mod growing;
 mod iscsi;
 mod lock;
 mod mapper;

@@ -1,14 +1,21 @@
 //! Loop devices with direct I/O. The kernel removes one when its last user closes it.
+//!
+//! Sectors always have 512 bytes, as guests and the other copy expect. On a disk with larger sectors
+//! the kernel therefore uses the page cache, and a flush becomes an `fsync`.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use nix::errno::Errno;
 
-use super::Result;
-use crate::StorageError;
+use crate::{StorageError, file_system};
+
+type Result<T> = std::result::Result<T, StorageError>;
 
 const FLAG_AUTOCLEAR: u32 = 4;
 const FLAG_DIRECT_IO: u32 = 16;
@@ -35,14 +42,15 @@ const LOOP_CTL_GET_FREE: libc::c_ulong = 0x4C82;
 
 /// An open loop device.
 #[derive(Debug)]
-pub(super) struct LoopDevice {
-    pub(super) path: PathBuf,
-    pub(super) file: File,
+pub(crate) struct LoopDevice {
+    pub(crate) path: PathBuf,
+    pub(crate) file: File,
 }
 
 impl LoopDevice {
     /// Exposes the first `size_limit` bytes of `backing`; 0: all.
-    pub(super) fn over(backing: &Path, size_limit: u64) -> Result<Self> {
+    pub(crate) fn over(backing: &Path, size_limit: u64) -> Result<Self> {
+        warn_of_drawback(backing);
         Self::configure(backing, size_limit)
             .map_err(StorageError::io("creating a loop device for", backing))
     }
@@ -78,7 +86,7 @@ impl LoopDevice {
 }
 
 /// Makes a loop device as large as its file has become.
-pub(super) fn update_size(device: &Path) -> Result<()> {
+pub(crate) fn update_size(device: &Path) -> Result<()> {
     let update = || -> io::Result<()> {
         let file = open(device)?;
         // SAFETY: LOOP_SET_CAPACITY takes no argument.
@@ -86,6 +94,17 @@ pub(super) fn update_size(device: &Path) -> Result<()> {
         Ok(())
     };
     update().map_err(StorageError::io("growing", device))
+}
+
+/// Logs once for each file system.
+fn warn_of_drawback(backing: &Path) {
+    static SEEN: Mutex<BTreeSet<u64>> = Mutex::new(BTreeSet::new());
+    let is_new = |dev| SEEN.lock().unwrap_or_else(PoisonError::into_inner).insert(dev);
+    if backing.metadata().is_ok_and(|it| it.is_file() && is_new(it.dev()))
+        && let Some((cause, remedy)) = backing.parent().and_then(file_system::drawback)
+    {
+        tracing::warn!("{cause}: {remedy}");
+    }
 }
 
 fn open(path: &Path) -> io::Result<File> {
