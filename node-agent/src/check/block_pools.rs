@@ -5,6 +5,7 @@ use proto::record::PoolKind;
 
 use super::Finding;
 use crate::storage::block::{Program, load_module};
+use crate::storage::file_system;
 
 /// A program, its Debian package, and the kernel module that goes with it.
 type Need = (&'static str, &'static str, &'static str);
@@ -23,7 +24,7 @@ fn needs(spec: &PoolSpec) -> Vec<Need> {
         (WIREGUARD, replicated && spec.encrypts()),
         (CEPH, spec.kind == PoolKind::Rbd),
         (LVM, spec.vg.is_some()),
-        (THIN, spec.thin_pool.is_some()),
+        (THIN, spec.thin_pool.is_some() || (replicated && spec.is_thin())),
         (ISCSI, spec.portal.is_some()),
     ];
     all.into_iter().filter_map(|(need, applies)| applies.then_some(need)).collect()
@@ -32,6 +33,15 @@ fn needs(spec: &PoolSpec) -> Vec<Need> {
 /// One finding for each missing package or module. Blocks.
 pub(super) fn missing(spec: &PoolSpec) -> Vec<Finding> {
     needs(spec).into_iter().filter_map(lacking).collect()
+}
+
+/// Warns of a file system that serves the files of a replicated pool poorly. Blocks.
+pub(super) fn file_system_warning(spec: &PoolSpec) -> Option<Finding> {
+    if spec.kind != PoolKind::Replicated || spec.vg.is_some() {
+        return None;
+    }
+    let (cause, remedy) = file_system::drawback(spec.path.as_ref())?;
+    Some(Finding::warning(cause, remedy))
 }
 
 fn lacking((program, package, module): Need) -> Option<Finding> {
@@ -60,6 +70,7 @@ mod tests {
         assert_eq!(packages("kind = 'local-dir'"), "");
         assert_eq!(packages("kind = 'replicated'"), "drbd-utils wireguard-tools");
         assert_eq!(packages("kind = 'replicated'\nencrypt = false\nvg = 'a'"), "drbd-utils lvm2");
+        assert!(packages("kind = 'replicated'\nthin = true").ends_with(" thin-provisioning-tools"));
         assert_eq!(packages("kind = 'lvm'\nvg = 'a'\nportal = 'b'"), "lvm2 open-iscsi");
     }
 

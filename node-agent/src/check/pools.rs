@@ -55,6 +55,7 @@ async fn check_block(pool: PoolRecord, spec: PoolSpec) -> Checked {
         let mut findings = block_pools::missing(&spec);
         if findings.is_empty() {
             findings.push(block_directory(&record));
+            findings.extend(block_pools::file_system_warning(&spec));
         }
         Ok(findings)
     };
