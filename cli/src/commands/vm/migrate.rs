@@ -79,6 +79,7 @@ pub(super) async fn check(
                 format!("{}: approximate amount to transfer", output::size(check.used_bytes)),
             ),
             ("disks", disks_to_move(check)),
+            ("copies", copies_to_move(check)),
             ("takes about", sending_time(check)),
         ])
     })
@@ -93,16 +94,33 @@ fn disks_to_move(check: &v1::MigrationCheck) -> String {
     }
 }
 
+fn copies_to_move(check: &v1::MigrationCheck) -> String {
+    match check.copy_bytes {
+        0 => String::new(),
+        bytes => format!(
+            "{} of replicated disks: copied first, at up to {}/s",
+            output::size(bytes),
+            output::size(check.copy_limit_bytes_s)
+        ),
+    }
+}
+
 /// What Ethernet of 1 Gbit/s carries, MiB/s.
 const GIGABIT_MIB_S: u64 = 112;
 
 fn sending_time(check: &v1::MigrationCheck) -> String {
-    let bytes = check.used_bytes.saturating_add(check.disk_bytes);
-    let at = |mib_s: u64| output::duration_ms((bytes >> 10) * 1000 / (mib_s << 10));
+    let at = |mib_s: u64| output::duration_ms(sending_ms(check, mib_s, mib_s.max(GIGABIT_MIB_S)));
     match check.bandwidth_limit_mib_s {
         0 => format!("{} at 1 Gbit/s, {} at 10", at(GIGABIT_MIB_S), at(10 * GIGABIT_MIB_S)),
         limit => format!("{} at the limit of {limit} MiB/s", at(u64::from(limit))),
     }
+}
+
+/// Copies of replicated disks obey their pool's limit, not the migration's.
+fn sending_ms(check: &v1::MigrationCheck, migration_mib_s: u64, link_mib_s: u64) -> u64 {
+    let ms = |bytes: u64, bytes_s: u64| (bytes >> 10) * 1000 / (bytes_s >> 10).max(1);
+    let migration = ms(check.used_bytes.saturating_add(check.disk_bytes), migration_mib_s << 20);
+    migration.saturating_add(ms(check.copy_bytes, check.copy_limit_bytes_s.min(link_mib_s << 20)))
 }
 
 fn migration_result(task: &v1::Task) -> Result<MigrationResult, Failure> {
@@ -116,6 +134,20 @@ fn migration_result(task: &v1::Task) -> Result<MigrationResult, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn copies_take_the_lower_of_the_link_speed_and_their_pools_rate() {
+        let check = |rate_mib_s: u64| v1::MigrationCheck {
+            used_bytes: 112 << 20,
+            copy_bytes: 1120 << 20,
+            copy_limit_bytes_s: rate_mib_s << 20,
+            ..Default::default()
+        };
+        assert_eq!(sending_ms(&check(10), 112, 112), 113_000);
+        assert_eq!(sending_ms(&check(560), 112, 112), 11_000);
+        assert_eq!(sending_ms(&check(560), 1120, 1120), 2_100);
+        assert_eq!(sending_ms(&v1::MigrationCheck::default(), 112, 112), 0);
+    }
 
     #[test]
     fn a_migration_prints_exactly_its_four_figures() {

@@ -168,6 +168,7 @@ impl v1::vms_server::Vms for Agent {
             bandwidth_limit_mib_s: 0,
             disk_bytes: 0,
             checks: vec!["there is room for 2GiB of memory".to_owned()],
+            ..Default::default()
         }))
     }
     async fn delete(&self, _: Request<v1::VmRequest>) -> Answer<v1::TaskRef> {

@@ -50,12 +50,16 @@ const GIGABIT_MIB_S = 112;
 
 function Checked({ check }: { check: MigrationCheck }) {
   const limit = check.bandwidth_limit_mib_s;
-  const time = duration((1000 * (check.used_bytes + check.disk_bytes)) / 2 ** 20 / (limit || GIGABIT_MIB_S));
+  const seconds = (check.used_bytes + check.disk_bytes) / 2 ** 20 / (limit || GIGABIT_MIB_S);
+  const copyRate = Math.min(check.copy_limit_bytes_s || Infinity, Math.max(limit, GIGABIT_MIB_S) * 2 ** 20);
+  const time = duration(1000 * (seconds + check.copy_bytes / copyRate));
   return (
     <Notice tone="ok" title={`It can move from ${check.source} to ${check.target}`}>
       <p>
         {bytes(check.used_bytes)} of memory{check.disk_bytes > 0 && ` and ${bytes(check.disk_bytes)} of disks`} to send:
         about {time} at {limit ? `${limit} MiB/s` : "1 Gbit/s"}.
+        {check.copy_bytes > 0 &&
+          ` This includes copying ${bytes(check.copy_bytes)} of replicated disks first, at ${bytes(copyRate)}/s.`}
       </p>
       <ul class="vm-bullets">
         {check.checks.map((line) => (
