@@ -35,6 +35,15 @@ pub(crate) enum Command {
         clusterctl storage create san --kind lvm --vg san --portal 192.0.2.9 --target iqn.2026-01.com.example:vms --lun 1\n  \
         clusterctl storage create thin --kind lvm-thin --vg local --thin-pool data")]
     Create(Box<create::Create>),
+    /// Convert a replicated pool and its disks to thin volumes, while its VMs run
+    ///
+    /// Thin volumes have instant snapshots and linked clones. Each disk is copied once and keeps two copies throughout.
+    /// The command can be cancelled and repeated.
+    #[command(after_help = "Examples:\n  clusterctl storage convert data")]
+    Convert {
+        /// Name of the pool
+        name: String,
+    },
     /// Delete an unused storage pool, keeping its image files
     ///
     /// A replicated pool must be empty: delete its disks and images first.
@@ -64,6 +73,13 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             output::print(format, &pool, status::pool)
         }
         Command::Create(flags) => create::run(session, *flags).await,
+        Command::Convert { name } => {
+            let what = format!("convert storage pool {name}");
+            let mut client = VolumesClient::new(session.channel.clone());
+            let task =
+                session.call(&what, client.convert_pool(v1::ConvertPoolRequest { name })).await?;
+            session.finish(&what, &task.task_id).await
+        }
         Command::Copy(command) => copy::run(session, command).await,
         Command::Delete { name } => {
             let what = format!("delete storage pool {name}");

@@ -431,6 +431,7 @@ impl Agent {
             self.background(readiness::follow(node.clone()));
             self.background(migrated_disks::follow(node.clone()));
             self.background(reconcile::disk_moves::follow(node.clone()));
+            self.background(reconcile::successors::follow(node.clone()));
             self.background(reconcile::local_pools::follow(node.clone()));
             self.background(crate::vms::journal::remove_interrupted(node.store.clone()));
             let jobs = crate::backups::jobs::BackupJobs::of(&node);

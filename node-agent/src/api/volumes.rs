@@ -5,20 +5,20 @@ use std::sync::Arc;
 use proto::v1::volumes_client::VolumesClient;
 use proto::v1::volumes_server::Volumes;
 use proto::v1::{
-    ListReplicatedRequest, ListReplicatedResponse, MoveCopyRequest, MoveDiskRequest, PoolStatus,
-    ResizeDiskRequest, ShowPoolRequest, TaskRef, UseStaleCopyRequest, UseStaleCopyResponse,
-    VerifyCopiesRequest,
+    ConvertPoolRequest, ListReplicatedRequest, ListReplicatedResponse, MoveCopyRequest,
+    MoveDiskRequest, PoolStatus, ResizeDiskRequest, ShowPoolRequest, TaskRef, UseStaleCopyRequest,
+    UseStaleCopyResponse, VerifyCopiesRequest,
 };
 use tonic::{Request, Response, Status};
 
 use super::vm::{owner, task};
 use super::{Api, parse_name, vm_named};
 use crate::access::Caller;
-use crate::documents::{Documents, quota};
+use crate::documents::{Documents, pools, quota};
 use crate::failure::Failure;
 use crate::node::Node;
 use crate::vms::{Vms, disks};
-use crate::volumes::{Replication, copies, status, use_stale};
+use crate::volumes::{Replication, convert, copies, status, use_stale};
 
 async fn resize_at_owner(
     node: &Arc<Node>,
@@ -132,6 +132,17 @@ impl Volumes for Api {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let image = request.into_inner().image;
         task(copies::verify(&Replication::of(&node), &caller, &image).await)
+    }
+
+    async fn convert_pool(
+        &self,
+        request: Request<ConvertPoolRequest>,
+    ) -> Result<Response<TaskRef>, Status> {
+        let (node, caller) = (self.node()?, Caller::of(&request)?);
+        let (handles, pool) = (Replication::of(&node), parse_name(&request.get_ref().name)?);
+        convert::check(&handles, &pool).await?;
+        pools::make_thin(&Documents::of(&node), &caller.for_new_request(), &pool).await?;
+        task(convert::start(&handles, &caller, &pool))
     }
 
     async fn use_stale_copy(

@@ -29,6 +29,7 @@ mod resume;
 pub(crate) mod space;
 mod startup;
 mod store_changes;
+pub(crate) mod successors;
 mod turns;
 pub(crate) mod vmids;
 pub(crate) mod volumes;

@@ -3,6 +3,7 @@
 //! They only read and change the volume records and ask the nodes for their state. The node that
 //! writes a disk carries a request out.
 
+pub(crate) mod convert;
 pub(crate) mod copies;
 mod describe;
 mod handles;

@@ -3,9 +3,11 @@
 mod create;
 mod fields;
 mod hosts;
+mod make_thin;
 mod prepare;
 
 pub(crate) use create::create;
 pub(crate) use fields::message;
 pub(crate) use hosts::{await_copies, other_host};
+pub(crate) use make_thin::make_thin;
 pub(super) use prepare::{check_empty, check_path, check_secret, prepare};
