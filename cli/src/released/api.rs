@@ -39,6 +39,16 @@ fn released_rpcs_and_fields_exist() {
         }
     }
     assert_present(include_str!("api.txt"), &names);
+    assert_present(include_str!("8b4ac98/api.txt"), &names);
+}
+
+#[test]
+fn released_reasons_keep_their_names_and_codes() {
+    let mut names = Names::new();
+    for reason in proto::Reason::ALL {
+        names.entry(format!("{:?}", reason.code())).or_default().insert(reason.as_str().to_owned());
+    }
+    assert_present(include_str!("8b4ac98/reasons.txt"), &names);
 }
 
 #[test]

@@ -59,7 +59,9 @@ fn names_of(command: Command) -> Names {
 
 #[test]
 fn released_commands_and_flags_exist() {
-    assert_present(include_str!("commands.txt"), &names_of(Cli::command()));
+    let names = names_of(Cli::command());
+    assert_present(include_str!("commands.txt"), &names);
+    assert_present(include_str!("8b4ac98/commands.txt"), &names);
 }
 
 #[test]

@@ -1,11 +1,13 @@
-//! Tests that the commands, the gRPC API and the simulator's Rust paths of the first release,
-//! commit 9e770f0, still exist. See docs/compatibility.md.
+//! Tests that the released commands, RPCs, reason codes, REST routes and the simulator's Rust paths
+//! still exist. The lists here are of commit 9e770f0, and `8b4ac98/` has what that commit added.
+//! See docs/compatibility.md.
 //!
 //! The lists are frozen: if a test fails, restore the name. A line of a list is
 //! `OWNER: MEMBER; MEMBER`, and an owner can have several lines.
 
 mod api;
 mod commands;
+mod rest;
 mod simulator;
 
 use std::collections::{BTreeMap, BTreeSet};

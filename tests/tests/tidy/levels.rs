@@ -1,5 +1,6 @@
 //! Every document key, document word, record field and record variant either existed in the first
-//! release or has a feature level. `first_release.txt` is frozen: never add to it.
+//! release or has a feature level. `first_release.txt` and `second_release.txt` are frozen: never
+//! add to them.
 
 use std::collections::BTreeSet;
 
@@ -74,9 +75,18 @@ const ADDED: &[(&str, u32)] = &[
     ("MailSecurity::None", 1),
 ];
 
-/// The lines of one section of `first_release.txt`.
 fn first_release(section: &str) -> BTreeSet<String> {
-    let text = read(&root().join("tests/tests/tidy/first_release.txt"));
+    frozen("first_release.txt", section)
+}
+
+/// Includes the first release.
+fn second_release(section: &str) -> BTreeSet<String> {
+    &first_release(section) | &frozen("second_release.txt", section)
+}
+
+/// The lines of one section of a list.
+fn frozen(file: &str, section: &str) -> BTreeSet<String> {
+    let text = read(&root().join("tests/tests/tidy").join(file));
     let lines = text.lines().skip_while(|line| *line != section).skip(1);
     lines.take_while(|line| !line.is_empty()).map(str::to_owned).collect()
 }
@@ -150,7 +160,7 @@ fn differences(
     problems.extend(old.difference(present).map(|item| format!("{item} was removed or renamed")));
     for entry in added {
         if old.iter().any(|item| covers(entry, item)) {
-            problems.push(format!("{entry} has a level, but the first release has it"));
+            problems.push(format!("{entry} has a level, but an earlier release has it"));
         } else if !present.iter().any(|item| covers(entry, item)) {
             problems.push(format!("{entry} has a level, but does not exist"));
         }
@@ -164,14 +174,17 @@ fn every_document_key_and_word_has_a_level() {
     for kind in DocumentKind::ALL {
         document_items(kind.word(), kind.shape(), &mut present);
     }
-    let mut added = Vec::new();
+    let (mut added, mut unreleased) = (Vec::new(), Vec::new());
     for feature in FEATURES {
         assert!(Level::FIRST_RELEASE < feature.since && feature.since <= Level::MAX, "{feature:?}");
         let word = feature.word.map(|word| format!("={word}")).unwrap_or_default();
         added.push(format!("{}{word}", feature.key));
+        unreleased.extend(added.last().filter(|_| feature.since >= Level::TWO).cloned());
     }
     let problems = differences(&present, &first_release("[documents]"), &added, &['.', '=']);
     assert_none(&problems, "list each new key and word in proto/src/documents/features.rs");
+    let problems = differences(&present, &second_release("[documents]"), &unreleased, &['.', '=']);
+    assert_none(&problems, "level 1 is released: a new key or word needs a higher level");
 }
 
 #[test]
@@ -194,6 +207,15 @@ fn every_record_field_and_variant_has_a_level() {
     let added: Vec<String> = ADDED.iter().map(|(item, _)| (*item).to_owned()).collect();
     let problems = differences(&present, &old, &added, &[]);
     assert_none(&problems, "list each new field and variant in ADDED, and gate its writer");
+
+    let released = second_release("[types]");
+    let is_new = |(item, level): &&(&str, u32)| match level {
+        0 => !released.contains(*item),
+        level => Level(*level) >= Level::TWO,
+    };
+    let new: Vec<String> = ADDED.iter().filter(is_new).map(|it| it.0.to_owned()).collect();
+    let problems = differences(&present, &released, &new, &[]);
+    assert_none(&problems, "level 1 is released: a new field or variant needs a higher level");
 }
 
 #[test]

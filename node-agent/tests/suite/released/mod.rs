@@ -1,7 +1,8 @@
-//! Tests that the Rust paths and the `node-agent` command line of the first release, commit
-//! 9e770f0, still exist. The lists are frozen; see docs/compatibility.md.
+//! Tests that the Rust paths and the `node-agent` command line of the commits 9e770f0 and
+//! 8b4ac98 still exist. The lists are frozen; see docs/compatibility.md.
 
 mod paths;
+mod paths_8b4ac98;
 
 use std::process::Command;
 
@@ -10,7 +11,7 @@ const FLAGS: &str = "--config=agent.toml --node-name=n1 --listen=127.0.0.1:1 \
     --enrol-listen=127.0.0.1:2 --advertise=n1:1 --enrol-advertise=n1:2 \
     --migration-address=127.0.0.1 --data-dir=data --run-dir=run --socket=agent.sock \
     --watchdog=none --allow-ha-without-watchdog --uid-base=1000 --zone=a --witness \
-    --lease-ms=10000 --log-json";
+    --lease-ms=10000 --log-json --web-listen=off";
 
 /// Checks that `node-agent` accepts the arguments. It parses them in order and exits at the final
 /// `--help`, so no agent starts.

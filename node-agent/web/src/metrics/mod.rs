@@ -1,6 +1,8 @@
 //! `/metrics`: the answer of `Monitoring.Measure` in the text format of Prometheus.
 
 mod families;
+#[cfg(test)]
+mod released_tests;
 mod text;
 
 use axum::Router;
