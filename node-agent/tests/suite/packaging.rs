@@ -181,6 +181,20 @@ fn a_rollback_that_the_first_release_would_not_survive_is_refused() {
 }
 
 #[test]
+fn a_manual_installation_of_the_second_release_is_restored_up_to_level_1() {
+    let machine = Machine::new("usr/bin", &source("packaging/unit-0.1.0"));
+    let agent = "#!/bin/sh\necho node-agent 0.2.0\n";
+    write(&machine.path("usr/bin/node-agent"), agent);
+    write(&machine.path(CONFIG), "[timing]\nguest_shutdown_ms = 1000\n");
+    machine.dpkg("--install package.deb");
+    let refused = errors(&machine.roll_back(2));
+    assert!(refused.contains("level 2, which release 0.2.0 does not support"), "{refused}");
+    let output = machine.roll_back(1);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(machine.read("usr/bin/node-agent"), agent);
+}
+
+#[test]
 fn a_new_installation_creates_the_configuration_and_a_purge_deletes_it() {
     let machine = Machine::new("usr/bin", "");
     machine.succeed("rm -r root/usr root/etc");
