@@ -104,7 +104,7 @@ const EFFECTS: &[&str] = &[
     "thread::spawn",
 ];
 
-const BANS: [Ban; 14] = [
+const BANS: [Ban; 15] = [
     Ban {
         folder: "node-agent/src/vms",
         words: &["Status", "tonic", "_client::"],
@@ -112,6 +112,11 @@ const BANS: [Ban; 14] = [
     },
     Ban {
         folder: "node-agent/src",
+        words: &[".phase = ", "placement.requested = "],
+        reason: "ha-manager owns the changes of a VM's state",
+    },
+    Ban {
+        folder: "node-agent/storage/src",
         words: &[".phase = ", "placement.requested = "],
         reason: "ha-manager owns the changes of a VM's state",
     },
