@@ -59,11 +59,34 @@ groups:
           summary: Node {{ $labels.node }} cannot use the pool {{ $labels.pool }}.
 
       - alert: HoldfastPoolNearlyFull
-        expr: min by (job, node, pool) (holdfast_pool_free_bytes / holdfast_pool_capacity_bytes) < 0.1
+        expr: min by (job, node, pool) (holdfast_pool_free_bytes / holdfast_pool_capacity_bytes) <= 0.2
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: The pool {{ $labels.pool }} on {{ $labels.node }} has less than 10 % free.
+          summary: The pool {{ $labels.pool }} on {{ $labels.node }} is at least 80 % full.
+
+      - alert: HoldfastPoolMetadataNearlyFull
+        expr: max by (job, node, pool) (holdfast_pool_metadata_used_ratio) >= 0.8
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: The thin metadata of the pool {{ $labels.pool }} on {{ $labels.node }} is at least 80 % full.
+
+      - alert: HoldfastPoolOvercommitted
+        expr: >
+          max by (job, node, pool) (
+            holdfast_pool_promised_bytes / (holdfast_pool_capacity_bytes > 0)
+            > (holdfast_pool_overcommit_limit_ratio or holdfast_pool_capacity_bytes * 0 + 1))
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The pool {{ $labels.pool }} on {{ $labels.node }} is overcommitted.
+
+      - alert: HoldfastNodeDiskFull
+        expr: max by (job, node) (holdfast_node_disk_full) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: The disk under the data directory of {{ $labels.node }} is full.
 
       - alert: HoldfastNodeMemoryLow
         expr: max by (job, node) (holdfast_node_memory_used_bytes / holdfast_node_memory_bytes) > 0.95

@@ -44,3 +44,18 @@ tests:
           - exp_labels: { job: holdfast, backup_job: nightly, action: backup, severity: warning }
             exp_annotations: { summary: The last backup run of nightly failed. See clusterctl backup job list. }
       - { eval_time: 9m, alertname: HoldfastBackupJobFailing, exp_alerts: [] }
+
+  - name: overcommit within a pool's limit causes no alert
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_pool_capacity_bytes{job="holdfast",node="a",pool="plain"}', values: 100x15 }
+      - { series: 'holdfast_pool_promised_bytes{job="holdfast",node="a",pool="plain"}', values: 150x15 }
+      - { series: 'holdfast_pool_capacity_bytes{job="holdfast",node="a",pool="allowed"}', values: 100x15 }
+      - { series: 'holdfast_pool_promised_bytes{job="holdfast",node="a",pool="allowed"}', values: 150x15 }
+      - { series: 'holdfast_pool_overcommit_limit_ratio{job="holdfast",node="a",pool="allowed"}', values: 2x15 }
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: HoldfastPoolOvercommitted
+        exp_alerts:
+          - exp_labels: { job: holdfast, node: a, pool: plain, severity: warning }
+            exp_annotations: { summary: The pool plain on a is overcommitted. }

@@ -44,6 +44,7 @@ pub(crate) async fn cluster(
             it.tasks_failed = part.tasks_failed;
             it.notifications_failed = part.notifications_failed;
             it.usage = part.usage.or(it.usage);
+            it.disk_full = part.disk_full;
             it.network_problems = part.network_problems;
             it.pools = part.pools;
         }
