@@ -1,7 +1,7 @@
 import { url } from "../../api/client";
 import type { BackupJob, HaStatus, Node, Pool, Task } from "../../api/schema";
 import { taskTitle } from "../../components/task";
-import { bytes, percent, plural, someOf } from "../../format";
+import { plural, someOf } from "../../format";
 import type { VmSummary } from "../../live/lists";
 import { readOnly } from "../../session";
 
@@ -13,7 +13,6 @@ export interface Finding {
 }
 
 /** A pool with less than this share free needs attention. */
-const LOW_SPACE = 0.1;
 /** How long a failed task stays on the list. */
 const FAILED_TASK_MS = 3600_000;
 /** How long a missed run of a backup job stays on the list. */
@@ -88,18 +87,17 @@ function* ofHa(ha: HaStatus): Generator<Finding> {
   for (const { key, error, effect } of ha.unreadable) {
     yield { tone: "danger", title: `${key} cannot be read`, detail: `${error}; ${effect}`, href: "/ha" };
   }
-  for (const detail of degradations(ha)) yield { tone: "warn", title: "Protection is degraded", detail, href: "/ha" };
+  for (const detail of degradations(ha)) {
+    if (ha.space_warnings.includes(detail)) yield { tone: "warn", title: "Space is short", detail, href: "/storage" };
+    else yield { tone: "warn", title: "Protection is degraded", detail, href: "/ha" };
+  }
 }
 
 function* ofPools(pools: Pool[]): Generator<Finding> {
-  for (const { name, unavailable, capacity_bytes: capacity, free_bytes: free } of pools) {
+  for (const { name, unavailable } of pools) {
     const href = url`/storage/${name}`;
     if (unavailable)
       yield { tone: "warn", title: `Pool ${name} is unavailable on this node`, detail: unavailable, href };
-    else if (capacity && free !== undefined && free < LOW_SPACE * capacity) {
-      const detail = `${bytes(free)} of ${bytes(capacity)} are free.`;
-      yield { tone: "warn", title: `Pool ${name} is ${percent(capacity - free, capacity)} full`, detail, href };
-    }
   }
 }
 

@@ -10,7 +10,7 @@ import { Card } from "../../components/layout";
 import { ErrorNotice, Notice } from "../../components/states";
 import { Status, Time, type Tone } from "../../components/status";
 import { Table, type Column } from "../../components/table";
-import { capitalize } from "../../format";
+import { bytes, capitalize } from "../../format";
 
 const TONES: Record<string, Tone | undefined> = { "in-sync": "ok", syncing: "info" };
 
@@ -21,9 +21,9 @@ function Loss({ image, node }: { image: string; node: string }) {
   return answer ? <Notice tone="danger">{capitalize(answer.loss)}</Notice> : <ErrorNotice error={error} />;
 }
 
-function diskActions({ image, copies, state }: ReplicatedDisk, nodes: string[]) {
+function diskActions({ image, copies, retired, state }: ReplicatedDisk, nodes: string[]) {
   const others = nodes.filter((node) => !copies.some((copy) => copy.node === node));
-  const stale = state === "unavailable" ? copies.filter((copy) => copy.standing !== "current") : [];
+  const stale = state === "unavailable" ? [...copies.filter((copy) => copy.standing !== "current"), ...retired] : [];
   return [
     action({
       label: "Compare the copies",
@@ -39,16 +39,17 @@ function diskActions({ image, copies, state }: ReplicatedDisk, nodes: string[]) 
       icon: ArrowRightLeft,
       needs: "Volumes.MoveCopy",
       when: others.length > 0,
-      description: "The copy on the VM's node stays. The disk has only that copy until the new one is in sync.",
+      description:
+        "The copy on the VM's node stays. The other one is kept until the new copy is complete; the task warns if that is not possible.",
       initial: { node: others[0] ?? "" },
       form: (form) => <SelectField label="To node" options={others} {...form.bind("node")} />,
       follow: true,
       command: ({ node }) => clusterctl("storage", "copy", "move", image, node),
       run: ({ node }) => api.post("/disks/move-copy", { image, node }),
     }),
-    ...stale.map(({ node }) =>
+    ...[...new Set(stale.map(({ node }) => node))].map((node) =>
       action({
-        label: `Use the stale copy on ${node}`,
+        label: `Use the ${copies.some((copy) => copy.node === node) ? "stale" : "retired"} copy on ${node}`,
         icon: TriangleAlert,
         needs: "Volumes.UseStaleCopy",
         confirm: "All writes that this copy lacks are lost for good, even if the other node returns.",
@@ -64,11 +65,24 @@ function diskActions({ image, copies, state }: ReplicatedDisk, nodes: string[]) 
 const copyText = ({ node, state, progress_percent: done, problem }: DiskCopyStatus) =>
   `${node}: ${state.replaceAll("-", " ")}${done === undefined ? "" : ` ${done}%`}${problem && ` (${problem})`}`;
 
+/** Repairs, moves and retired copies. */
+function* notesOf({ copies, moving_to: target, retired }: ReplicatedDisk) {
+  if (target) yield `A copy is moving to ${target}`;
+  for (const { node, activity, activity_done_bytes: done, activity_total_bytes: total } of copies) {
+    if (activity) yield `${node}: ${activity}${total ? `, ${bytes(done)} of ${bytes(total)}` : ""}`;
+  }
+  for (const { node } of retired) yield `${node}: retired copy`;
+}
+
+const sizeText = ({ size_bytes: size, allocated_bytes: used, thin }: ReplicatedDisk) =>
+  `${used === undefined ? "" : `${bytes(used)} of `}${bytes(size)}${thin ? ", thin" : ""}`;
+
 export function Copies({ pool }: { pool: PoolStatus }) {
   const nodes = pool.nodes.filter((node) => !node.unavailable).map(({ node }) => node);
   const columns: Column<ReplicatedDisk>[] = [
     { title: "Disk", sort: (disk) => disk.image, cell: (disk) => <span class="name">{disk.image}</span> },
     { title: "VM", wideOnly: true, cell: ({ vm }) => (vm ? <a href={url`/vms/${vm}`}>{vm}</a> : "–") },
+    { title: "Size", wideOnly: true, sort: (disk) => disk.size_bytes, cell: sizeText },
     {
       title: "State",
       sort: (disk) => disk.state,
@@ -81,6 +95,7 @@ export function Copies({ pool }: { pool: PoolStatus }) {
       cell: (disk) => (
         <>
           {disk.copies.map(copyText).join(" · ")}
+          <div>{[...notesOf(disk)].join(" · ")}</div>
           <div class="hint">{capitalize(disk.risk)}</div>
         </>
       ),

@@ -107,6 +107,7 @@ const ISCSI: Setting[] = [
   { ...required("lun", "LUN", "1"), pattern: "\\d+" },
   { key: "user", label: "CHAP user", placeholder: "None" },
 ];
+const LIMIT: Setting = { ...advanced("overcommit_limit", "Overcommit limit, % of capacity", "None"), pattern: "\\d+" };
 const DEVICE = [required("device", "Device", "/dev/disk/by-id/…")];
 
 interface Values {
@@ -117,12 +118,14 @@ interface Values {
   secret: string;
   nodes: string[];
   encrypt: boolean;
+  thin: boolean;
   create: boolean;
 }
 
 const settingsOf = ({ kind, iscsi }: Values) => [
   ...(KINDS[kind]?.settings ?? []),
   ...(kind === "lvm" ? (iscsi ? ISCSI : DEVICE) : []),
+  LIMIT,
 ];
 const isDirectory = ({ kind }: Values) => kind.endsWith("-dir");
 const takesSecret = ({ kind, iscsi }: Values) => kind === "rbd" || (kind === "lvm" && iscsi);
@@ -198,6 +201,13 @@ function PoolFields({ form }: { form: Form<Values> }) {
               {...form.bind("encrypt")}
             />
           )}
+          {replicated && (
+            <CheckField
+              label="Thin disks"
+              hint="For instant snapshots and linked clones. Needs feature level 2."
+              {...form.bind("thin")}
+            />
+          )}
         </Advanced>
       )}
     </>
@@ -217,6 +227,7 @@ export const createPool = () =>
       secret: "",
       nodes: [],
       encrypt: true,
+      thin: true,
       create: false,
     },
     form: (form) => <PoolFields form={form} />,
@@ -226,16 +237,18 @@ export const createPool = () =>
         given(values).map(([key, text]) => option(`--${key.replaceAll("_", "-")}`, text)),
         isDirectory(values) && values.create && "--create",
         values.kind === "replicated" && [option("--nodes", values.nodes.join(",")), !values.encrypt && "--no-encrypt"],
+        values.kind === "replicated" && !values.thin && "--no-thin",
         takesSecret(values) && !!values.secret && [values.kind === "rbd" ? "--key-file" : "--password-file", "-"],
       ),
     run: (values) => {
       const typed = (key: string, text: string) =>
-        key === "monitors" ? listOf(text) : key === "lun" ? Number(text) : text;
+        key === "monitors" ? listOf(text) : key === "lun" || key === LIMIT.key ? Number(text) : text;
       const pool = {
         name: values.name,
         kind: values.kind,
         ...Object.fromEntries(given(values).map(([key, text]) => [key, typed(key, text)])),
         ...(values.kind === "replicated" && { nodes: values.nodes, encrypt: values.encrypt ? undefined : false }),
+        ...(values.kind === "replicated" && !values.thin && { thin: false }),
         ...(takesSecret(values) && { secret_value: toBase64(values.secret) }),
       };
       return api.post("/pools", { pool, create_folder: isDirectory(values) && values.create });

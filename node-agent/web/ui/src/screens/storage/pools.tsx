@@ -1,4 +1,4 @@
-import { HardDrive, Trash2 } from "lucide-preact";
+import { HardDrive, Layers, Trash2 } from "lucide-preact";
 import { action } from "../../actions/action";
 import { actionColumn } from "../../actions/column";
 import { clusterctl } from "../../actions/command";
@@ -7,10 +7,10 @@ import { api, url } from "../../api/client";
 import type { Pool, PoolNode, PoolStatus } from "../../api/schema";
 import { editDocument } from "../../components/editor";
 import { Card, Facts, PageHeader } from "../../components/layout";
-import { Empty, Loaded } from "../../components/states";
+import { Empty, Loaded, Notice, Prose } from "../../components/states";
 import { Badge, Meter, Status } from "../../components/status";
 import { Table, type Column } from "../../components/table";
-import { bytes, capitalize } from "../../format";
+import { bytes, capitalize, percent } from "../../format";
 import { usePools } from "../../live/lists";
 import { useResource } from "../../live/resource";
 import { navigate } from "../../router";
@@ -35,11 +35,43 @@ const deletePool = (name: string) =>
     done: () => navigate("/storage", { replace: true }),
   });
 
+const convertPool = ({ name, kind, settings, disks }: PoolStatus) =>
+  action({
+    label: "Convert to thin",
+    title: `Convert pool ${name} to thin disks`,
+    icon: Layers,
+    needs: "Volumes.ConvertPool",
+    when: kind === "replicated" && (settings.thin !== "true" || disks.some((disk) => !disk.thin)),
+    description: "Thin disks have instant snapshots and linked clones. The VMs keep running.",
+    confirm: "Each disk is copied, so its nodes need room for its data a second time.",
+    follow: true,
+    command: () => clusterctl("storage", "convert", name),
+    run: () => api.post(url`/pools/${name}/convert`, {}),
+  });
+
+const SpaceWarnings = ({ of }: { of: (Pool | PoolNode)[] }) => (
+  <>
+    {[...new Set(of.flatMap((it) => it.space_warnings))].map((warning) => (
+      <Notice key={warning} tone="warn">
+        <Prose text={capitalize(warning)} />
+      </Notice>
+    ))}
+  </>
+);
+
 function Space({ label, of }: { label: string; of: Pool | PoolNode }) {
-  const { capacity_bytes: capacity, free_bytes: free = 0 } = of;
+  const { capacity_bytes: capacity, free_bytes: free = 0, promised_bytes: promised } = of;
   if (!capacity) return <>–</>;
   const used = capacity - free;
-  return <Meter label={label} value={used} max={capacity} text={`${bytes(used)} of ${bytes(capacity)}`} />;
+  return (
+    <>
+      <Meter label={label} value={used} max={capacity} text={`${bytes(used)} of ${bytes(capacity)}`} />
+      <div class="hint">
+        {promised !== undefined && `${bytes(promised)} promised (${percent(promised, capacity)})`}
+        {of.metadata_used_percent !== undefined && ` · metadata ${of.metadata_used_percent}% used`}
+      </div>
+    </>
+  );
 }
 
 const Availability = ({ unavailable }: { unavailable: string }) => (
@@ -96,6 +128,7 @@ export function PoolList() {
           actions={[createPool(), ...(only ? importActions(second ? "" : only.name) : []), editPools()]}
         />
       </PageHeader>
+      <SpaceWarnings of={resource.data?.pools ?? []} />
       <Card flush>
         <Loaded from={resource}>
           {({ pools }) => (
@@ -148,11 +181,14 @@ export function PoolPage({ name }: { name: string }) {
         badges={pool && <Badge>{kindOf(pool)}</Badge>}
         description={pool && KINDS[pool.kind]?.hint}
       >
-        {pool && <ActionBar primary actions={[...importActions(name), editPools(), deletePool(name)]} />}
+        {pool && (
+          <ActionBar primary actions={[...importActions(name), editPools(), convertPool(pool), deletePool(name)]} />
+        )}
       </PageHeader>
       <Loaded from={resource}>
         {(pool) => (
           <>
+            <SpaceWarnings of={pool.nodes} />
             <div class="split">
               <Card title="Nodes" flush>
                 <Table label="Nodes" rows={pool.nodes} columns={NODES} rowKey={({ node }) => node} />
