@@ -181,8 +181,19 @@ impl Machines {
         format!("/proc/{}/root{}", self.node(node).pid(), path.display()).into()
     }
 
-    /// Has its small disk have so much room left, MiB.
+    /// Leaves so much room on its small disk, MiB, with the store's reserve used up.
     pub(crate) fn leave_room(&self, node: &str, mib: u64) {
+        let reserve = self.path_on(node, &self.node(node).path("data/reserve"));
+        // The agent may refill the reserve between the two steps.
+        wait("the reserve is gone", || {
+            drop(fs::remove_file(&reserve));
+            self.leave_free(node, mib);
+            !reserve.exists()
+        });
+    }
+
+    /// Resizes its small disk so that so much is free, MiB.
+    fn leave_free(&self, node: &str, mib: u64) {
         let (data, pid) = (self.node(node).path("data"), self.node(node).pid());
         let disk = statvfs(&self.path_on(node, &data)).unwrap();
         let bytes = (disk.blocks() - disk.blocks_free()) * disk.fragment_size() + (mib << 20);

@@ -34,6 +34,7 @@ mod rig;
 mod running;
 mod sick_leader;
 mod snapshots;
+mod space;
 mod tuning;
 mod values;
 mod vm_import;
