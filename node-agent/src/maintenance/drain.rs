@@ -10,6 +10,7 @@ use proto::record::{FailuresRecord, NodeRecord, Phase};
 use proto::{Name, NodeId, Reason, keys};
 
 use super::Drain;
+use super::disk_copies::DiskCopies;
 use super::leader_transfer::transfer_if_drained;
 pub use super::released::run_drain as run;
 use crate::access::Caller;
@@ -17,7 +18,6 @@ use crate::failure::Failure;
 use crate::peers::status_of;
 use crate::store::{BoardView, Store, json};
 use crate::task::{TaskContext, TaskError, TaskResult};
-use crate::volumes::{self, Replication};
 
 /// A drain that gets nowhere for so long is given up waiting for; the node stays drained.
 const STUCK: Duration = Duration::from_secs(30);
@@ -123,6 +123,7 @@ pub(super) async fn watch(
     let mut told: BTreeMap<Name, String> = BTreeMap::new();
     let mut stuck_since = None;
     let mut total = 0;
+    let mut copies = DiskCopies::new(drain, task, id);
     loop {
         let view = drain.board.view();
         let here = Here::of(&view, id);
@@ -156,9 +157,13 @@ pub(super) async fn watch(
                 told.insert(name, reason);
             }
         }
+        let left: Vec<Name> = here.names().cloned().collect();
+        if stuck_since.is_some() && copies.move_next(caller, &left).await? {
+            stuck_since = None;
+        }
         // VMs that cannot leave now may later: the node stays drained, the task ends with why.
         let stuck_for = stuck_since.get_or_insert_with(Instant::now).elapsed();
-        if stuck_for > STUCK && waits_for_copies(drain, &here).await {
+        if stuck_for > STUCK && copies.make_progress(&left).await {
             task.log("waiting until the copies of replicated disks are in sync".to_owned());
             stuck_since = None;
         } else if stuck_for > STUCK || all_stay(drain, &here, &told).await {
@@ -173,13 +178,6 @@ pub(super) async fn watch(
             }
         }
     }
-}
-
-/// Whether a VM that is left may be able to leave once a copy of its disks is synchronized.
-async fn waits_for_copies(drain: &Drain, here: &Here) -> bool {
-    let handles = Replication::new(drain.timing, &drain.store, &drain.peers, &drain.tasks);
-    let vms: BTreeSet<String> = here.names().map(ToString::to_string).collect();
-    volumes::status::is_syncing(&handles, &vms).await
 }
 
 /// How far a drain has come.

@@ -3,6 +3,7 @@
 
 pub mod absence;
 pub(crate) mod crash;
+mod disk_copies;
 pub mod drain;
 mod guests;
 mod handles;

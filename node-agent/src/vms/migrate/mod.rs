@@ -5,11 +5,12 @@
 //! that can take hours. Nor does it run without all of its memory (post-copy), unless a person says so.
 //!
 //! Replicated disks need a current copy on the target. The task moves or synchronizes those copies
-//! before the phase changes.
+//! before the phase changes. It holds no lock meanwhile, so the VM can be stopped or fail over.
 
 mod commit;
 mod handover;
 mod local_disks;
+pub(crate) mod replicated;
 pub(crate) mod target;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,36 +63,18 @@ pub(crate) async fn migrate(
 ) -> Result<String, Failure> {
     let target = find_target(vms, caller, vm, &request).await?;
     LocalDisks::of(&vms.store, &vms.supervisor, vm, &request.disk_format).await?;
-    check_copies(vms, vm, target).await?;
+    replicated::check(vms, vm, target).await?;
     let (vms_, vm_, caller_) = (vms.clone(), vm.clone(), caller.for_new_request());
     vms.tasks.start("vm.migrate", vm.as_str(), &caller.user, move |task| async move {
         if copies::bring_to(&vms_.replication(), &task, &vm_, target).await? {
-            // That may have taken hours.
+            // The move of a disk that is not thin still holds the VM for a moment.
+            drop(vms_.jobs.begin(&vm_).await);
+            // The copies may have taken hours.
             let again = MigrateVmRequest { target: vms_.peers.name_of(target), ..request.clone() };
             find_target(&vms_, &caller_, &vm_, &again).await?;
         }
         run(&vms_, &task, &vm_, target, &caller_.user, &request, wake_cleanup).await
     })
-}
-
-/// Checks that the target can get current copies of the VM's replicated disks. Returns a line for each.
-async fn check_copies(vms: &Vms, vm: &Name, target: NodeId) -> Result<Vec<String>, Failure> {
-    let (handles, mut lines) = (vms.replication(), Vec::new());
-    for disk in handles.disks_of(vm).await? {
-        let image = &disk.image;
-        if disk.record.copy_on(target).is_none() {
-            copies::check_destination(&handles, &disk, target).await?;
-            lines.push(format!(
-                "a copy of {image} ({} MiB) moves to the target first; the disk has one copy meanwhile",
-                disk.record.size_bytes.div_ceil(1 << 20)
-            ));
-        } else if disk.record.current_nodes().count() < 2 {
-            lines.push(format!("the migration waits until the copies of {image} are in sync"));
-        } else {
-            lines.push(format!("the target has a current copy of {image}"));
-        }
-    }
-    Ok(lines)
 }
 
 /// The state in which the VM is eligible for `nodes`, or for all.
@@ -128,7 +111,9 @@ pub(crate) async fn check_migration(
     let (post_copy, _) = post_copy(request);
     let checked = ask_target(&vms.supervisor, vm, &mut peer, vms.node_id, &disks, post_copy).await;
     let mut checks = checked.map_err(|error| reached(&vms.peers, target, error))?;
-    checks.extend(check_copies(vms, vm, target).await?);
+    replicated::check(vms, vm, target).await?;
+    let copies = replicated::estimate(vms, vm, target).await?;
+    checks.extend(copies.lines);
     let process = vms.supervisor.get(vm).ok_or_else(|| Failure::vm_not_found(vm))?;
     let (_, bandwidth_limit_mib_s, _) = wanted(&vms.store, request).await;
     Ok(MigrationCheck {
@@ -139,6 +124,8 @@ pub(crate) async fn check_migration(
         bandwidth_limit_mib_s,
         disk_bytes: disks.disks.iter().map(|disk| disk.used_bytes).sum(),
         checks,
+        copy_bytes: copies.bytes,
+        copy_limit_bytes_s: copies.limit_bytes_s.unwrap_or(0),
     })
 }
 
@@ -168,6 +155,10 @@ async fn find_target(
         return Err(super::why_missing(store, vm).await);
     };
     check_phase(peers, vm, view.placement.phase)?;
+    if view.placement.owner != vms.node_id {
+        let cause = format!("VM `{vm}` now runs on {}", peers.name_of(view.placement.owner));
+        return Err(Failure::new(Reason::Conflict, cause).with_remedy_after("; ", "try again"));
+    }
     if let Some(mapping) = snapshot.state.rules.devices().needs(vm).first() {
         let cause = format!("VM `{vm}` has a device of mapping `{mapping}`, which cannot migrate");
         let remedy = "shut the VM down and drain this node, or remove the device";
