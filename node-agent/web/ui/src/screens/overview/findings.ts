@@ -12,7 +12,6 @@ export interface Finding {
   href: string;
 }
 
-/** A pool with less than this share free needs attention. */
 /** How long a failed task stays on the list. */
 const FAILED_TASK_MS = 3600_000;
 /** How long a missed run of a backup job stays on the list. */

@@ -36,7 +36,7 @@ export function FromDocument() {
       options={<CheckField label="Start the VM" {...form.bind("start")} />}
       create={async ({ signal }) => {
         const created = await api.post<CreateVmResponse>("/vms", form.values, { signal });
-        return { name: created.vm?.name ?? "", startTask: created.task_id };
+        return { name: created.vm?.name ?? "", startTask: created.task_id, warnings: created.warnings };
       }}
     >
       <Card title="Document" description="“clusterctl config explain vm” lists all keys.">

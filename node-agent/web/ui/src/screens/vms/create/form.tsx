@@ -11,6 +11,7 @@ import { Field, TextField, type Bound } from "../../../components/form";
 import { Card } from "../../../components/layout";
 import { ErrorNotice, Notice } from "../../../components/states";
 import { Meter, Progress } from "../../../components/status";
+import { Prose } from "../../../components/prose";
 import { toast } from "../../../components/toast";
 import { bytes, capitalize } from "../../../format";
 import { navigate } from "../../../router";
@@ -38,7 +39,7 @@ interface Props {
   /** The last choices, above the button. */
   options?: ComponentChildren;
   /** `startTask` is the task that starts the VM, if there is one. */
-  create: (work: Work) => Promise<{ name: string; startTask?: string }>;
+  create: (work: Work) => Promise<{ name: string; startTask?: string; warnings?: string[] }>;
   children: ComponentChildren;
 }
 
@@ -95,9 +96,10 @@ export function CreateForm(props: Props) {
     setFailure(undefined);
     onProgress(undefined);
     try {
-      const { name, startTask } = await props.create({ signal: stop.signal, onProgress });
+      const { name, startTask, warnings = [] } = await props.create({ signal: stop.signal, onProgress });
       if (startTask) startInBackground(name, Promise.resolve({ task_id: startTask }));
       else toast({ title: `Created ${name}`, tone: "ok" });
+      for (const text of warnings) toast({ title: `Warning for ${name}`, tone: "warn", body: <Prose text={text} /> });
       if (page.open) navigate(url`/vms/${name}`);
     } catch (error) {
       setFailure({ command: props.command, error });

@@ -145,7 +145,8 @@ export function FromImage({ iso }: { iso: boolean }) {
   });
   const create = async (work: Work) => {
     const hash = values.guest.password && (await hashPassword(values.guest.password));
-    return { name: values.name, startTask: (await request(headerOf(values, iso, hash), work))?.task_id };
+    const created = await request(headerOf(values, iso, hash), work);
+    return { name: values.name, startTask: created?.task_id, warnings: created?.warnings };
   };
 
   const sources = [...(iso ? [] : ["Catalogue"]), "Pool", ...(can("operator") ? ["URL", "Upload"] : [])];
