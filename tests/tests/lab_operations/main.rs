@@ -609,7 +609,9 @@ fn a_full_disk(stage: &mut Operations) -> anyhow::Result<()> {
     // 16 MiB are left: too little for entries of the log, enough to stay in touch. So no VM ends for it.
     lab.sh(
         victim,
-        "cd /var/lib/holdfast && set -- $(df -k . | tail -1) && fallocate -l $(($4 - 16384))k filler",
+        // ext4 keeps 4096 of its free blocks to itself.
+        "cd /var/lib/holdfast && rm -f reserve && set -- $(stat -f -c '%f %S' .) && \
+         fallocate -l $((($1 - 4096) * $2 / 1024 - 16384))k filler",
     )?;
     others_write("nearly")?;
     std::thread::sleep(LEASE_BINDS);
