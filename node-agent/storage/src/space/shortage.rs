@@ -17,7 +17,7 @@ use super::{reserve_bytes, watermark_bytes};
 use crate::block::Context;
 use crate::replicated::link::{self, Lack};
 use crate::replicated::record::VolumeRecord;
-use crate::thin::ThinPool;
+use crate::thin::{ThinPool, lvm_pool_usage};
 
 /// What is below its watermark on this node, by directory.
 static SHORT: Mutex<BTreeSet<(String, Lack)>> = Mutex::new(BTreeSet::new());
@@ -65,9 +65,31 @@ pub fn own_shortage(context: &Context) -> BTreeSet<Lack> {
 
 /// Cause and remedy, if a guest that writes this block volume must be paused now. Needs no quorum.
 pub fn shortage(context: &Context, volume: &str) -> Option<String> {
-    if context.spec.kind != PoolKind::Replicated {
-        return None;
+    match context.spec.kind {
+        PoolKind::Replicated => replicated_shortage(context, volume),
+        PoolKind::LvmThin => lvm_thin_shortage(context),
+        _ => None,
     }
+}
+
+/// A full LVM thin pool holds writes for a minute before it fails them.
+fn lvm_thin_shortage(context: &Context) -> Option<String> {
+    let (pool, path) = (&context.name, &context.spec.path);
+    let (vg, lv) = (context.spec.vg.as_ref()?, context.spec.thin_pool.as_ref()?);
+    let [data, metadata] = lvm_pool_usage(vg, lv)?;
+    if is_short(path, Lack::ThinData, data.free_bytes, watermark_bytes(data.capacity_bytes)) {
+        return Some(format!(
+            "pool `{pool}` is full: delete disks or snapshots, or run `lvextend --size +SIZE {vg}/{lv}`"
+        ));
+    }
+    is_short(path, Lack::ThinMetadata, metadata.free_bytes, metadata.capacity_bytes / 50).then(|| {
+        format!(
+            "the thin metadata of pool `{pool}` is full: run `lvextend --poolmetadatasize +SIZE {vg}/{lv}`"
+        )
+    })
+}
+
+fn replicated_shortage(context: &Context, volume: &str) -> Option<String> {
     let key = VolumeRecord::key(&context.name, volume);
     let (record, _) = context.get::<VolumeRecord>(&key, Consistency::Stale).ok()??;
     let is_fenced = |node: NodeId| {

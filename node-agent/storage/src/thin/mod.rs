@@ -29,6 +29,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use delta::Delta;
 use proto::Reason;
+pub(crate) use target::lvm_pool_usage;
 
 use crate::block::Context;
 use crate::{PoolUsage, StorageError};

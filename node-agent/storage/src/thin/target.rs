@@ -7,7 +7,7 @@ use proto::Reason;
 
 use super::dm::{Device, Target};
 use super::{CHUNK_BYTES, MIB, Result, ThinPool};
-use crate::StorageError;
+use crate::{PoolUsage, StorageError};
 
 const METADATA_BLOCK_BYTES: u64 = 4096;
 
@@ -49,6 +49,20 @@ pub(super) struct Report {
     pub(super) has_metadata_snapshot: bool,
     /// Otherwise a write waits for space, by default for up to 60 s.
     pub(super) fails_when_full: bool,
+}
+
+/// The data and the metadata space of an LVM thin pool that has active volumes. Starts no program.
+pub(crate) fn lvm_pool_usage(vg: &str, lv: &str) -> Option<[PoolUsage; 2]> {
+    let name = format!("{}-{}-tpool", vg.replace('-', "--"), lv.replace('-', "--"));
+    let device = super::dm::list("LVM-").into_iter().find(|device| device.name == name)?;
+    let Report { data, metadata, .. } = Report::parse(&device.status().ok()?)?;
+    let (capacity_bytes, _) = device.table().ok()?;
+    // The report counts in our chunk size, which LVM's need not be.
+    let chunk_bytes = capacity_bytes.checked_div(data.total_bytes / CHUNK_BYTES)?;
+    Some([
+        PoolUsage { capacity_bytes, free_bytes: data.free_bytes() / CHUNK_BYTES * chunk_bytes },
+        PoolUsage { capacity_bytes: metadata.total_bytes, free_bytes: metadata.free_bytes() },
+    ])
 }
 
 impl Report {
