@@ -1,7 +1,8 @@
 //! Ends the disk moves whose task is gone: the agent restarted, or the outcome of the commit was unknown.
 //!
 //! Such a VM is paused, and its old and new images are equal. The commit compares and rewrites the placement. So
-//! either the claims show that it happened, or a rewrite of the placement makes sure that it never will.
+//! either the claims show that it happened, or a rewrite of the placement makes sure that it never will. The move to
+//! a replicated disk's successor keeps the disk's name, and the disk's record decides in the same way.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,11 +10,13 @@ use std::time::Duration;
 use cluster::Consistency;
 use proto::record::DiskClaim;
 use proto::v1::{MoveDisksRequest, MovedImage};
-use proto::{Name, Reason, VmId, keys};
+use proto::{Name, Reason, VmId, keys, parse_image};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
 use crate::node::Node;
+use crate::storage::StorageError;
+use crate::storage::replicated::successor;
 use crate::store::events::stamped;
 use crate::store::{Board, Store};
 use crate::supervisor::Supervisor;
@@ -78,6 +81,9 @@ impl MoveClaim {
 
 /// Whether a move was committed. After `false`, no transaction that was sent before can commit it.
 pub(crate) async fn outcome(store: &Store, vm: &Name, disk: &MovedImage) -> Result<bool, Failure> {
+    if disk.from_image == disk.to_image {
+        return is_replaced(store, disk.clone()).await;
+    }
     for _ in 0..TRIES {
         let Some(mut placement) = store.placement(vm).await? else { return Ok(false) };
         if is_committed(store, vm, disk).await? {
@@ -91,6 +97,16 @@ pub(crate) async fn outcome(store: &Store, vm: &Name, disk: &MovedImage) -> Resu
         }
     }
     Err(Failure::new(Reason::Conflict, format!("the placement of VM `{vm}` keeps changing")))
+}
+
+async fn is_replaced(store: &Store, disk: MovedImage) -> Result<bool, Failure> {
+    let pools = store.open_pools(Consistency::Stale).await?;
+    let settle = move || {
+        let (pool, name) = parse_image(&disk.to_image)?;
+        let context = pools.block(&pool).ok_or(StorageError::UnknownPool(pool))?;
+        successor::settle(&context, name, disk.to_path.as_ref())
+    };
+    Ok(tokio::task::spawn_blocking(settle).await??)
 }
 
 /// Tells the VM's process the outcome. One that has ended needs none, and one of an earlier generation stays paused

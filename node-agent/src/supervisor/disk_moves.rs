@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use proto::v1::{
-    DiskMoveStatus, GrowDiskRequest, MoveDisksRequest, MovedImage, ResolveDiskMoveRequest,
-    VmProcessEmpty,
+    DiskMoveRanges, DiskMoveStatus, GrowDiskRequest, MoveDisksRequest, MovedImage,
+    ResolveDiskMoveRequest, VmProcessEmpty,
 };
 use proto::{ByteSize, DiskFormat, Name};
 use tonic::Code;
@@ -55,6 +55,18 @@ impl Supervisor {
         let mut client = live.own_client();
         let moved = client.move_disks(request.clone()).await;
         moved.map(drop).map_err(|status| live.refused("copying its disk", status))
+    }
+
+    /// Tells a move that awaits its ranges where the disk has data.
+    pub(crate) async fn set_disk_move_ranges(
+        &self,
+        vm: &Name,
+        ranges: DiskMoveRanges,
+    ) -> Result<(), VmError> {
+        let live = self.live(vm)?;
+        let mut client = live.client.clone();
+        live.ask("sending its disk's ranges", FLUSH_TIMEOUT, client.set_disk_move_ranges(ranges))
+            .await
     }
 
     /// Ends a move: the VM runs on, with the copies if it was `committed`, for which the caller holds the VM's job.
@@ -114,10 +126,10 @@ impl Supervisor {
 /// Makes a launch name the copy of an image. Idempotent.
 fn follow(launch: &mut Launch, moved: &MovedImage) {
     // A disk that was unplugged is still listed, and its device's name may have been reused for the copy.
-    let outdated = launch
-        .disks
-        .iter()
-        .position(|file| file.path == Path::new(&moved.to_path) || file.image == moved.to_image);
+    let outdated = launch.disks.iter().position(|file| {
+        file.image != moved.from_image
+            && (file.path == Path::new(&moved.to_path) || file.image == moved.to_image)
+    });
     let has_source = launch.images().any(|(_, file)| file.image == moved.from_image);
     if let Some(number) = outdated.filter(|number| has_source && *number < launch.spec.disks.len())
     {

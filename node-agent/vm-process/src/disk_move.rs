@@ -12,9 +12,12 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use proto::DiskFormat;
-use proto::v1::{DiskMoveStatus, MoveDisksRequest, MovedImage, ResolveDiskMoveRequest};
+use proto::v1::{
+    DiskMoveRanges, DiskMoveStatus, MoveDisksRequest, MovedImage, ResolveDiskMoveRequest,
+};
 use tonic::Status;
 use vmm_core::virtio::{Image, ImageTransfer};
 
@@ -28,6 +31,8 @@ const LAST_BYTES: u64 = 4 << 20;
 const ROUNDS: usize = 12;
 /// With more than this left after them, the pause would be too long.
 const PAUSED_BYTES: u64 = 64 << 20;
+/// How soon a move that awaits its ranges notices a cancellation.
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// The process's one disk move, if there is one.
 #[derive(Debug, Default)]
@@ -40,8 +45,24 @@ pub(super) struct DiskMoves {
 struct Move {
     status: DiskMoveStatus,
     cancelled: Arc<AtomicBool>,
+    /// See [`DiskMoveRanges::bounds`].
+    bounds: Option<Vec<u64>>,
     /// Set while the commit is awaited.
     ready: Option<Ready>,
+}
+
+impl Move {
+    fn has_id(&self, id: &str) -> bool {
+        self.status.request.as_ref().is_some_and(|asked| asked.id == id)
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Round {
+    /// Skips zeros. A rate of 0 is no limit.
+    First { bytes_per_second: u64 },
+    /// Has no limit, so that it catches up with the guest.
+    Later,
 }
 
 #[derive(Debug)]
@@ -74,6 +95,33 @@ impl DiskMoves {
         self.lock().as_ref().is_some_and(|present| present.status.awaits_commit)
     }
 
+    pub(super) fn set_ranges(&self, ranges: DiskMoveRanges) -> Result<(), Status> {
+        let mut slot = self.lock();
+        let present = slot.as_mut().filter(|it| it.status.awaits_ranges && it.has_id(&ranges.id));
+        let present = present
+            .ok_or_else(|| Status::failed_precondition("no disk move awaits these ranges"))?;
+        if !ranges.bounds.len().is_multiple_of(2) || !ranges.bounds.is_sorted() {
+            return Err(Status::invalid_argument("the ranges are not ascending pairs"));
+        }
+        (present.bounds, present.status.awaits_ranges) = (Some(ranges.bounds), false);
+        self.changed.notify_all();
+        Ok(())
+    }
+
+    /// Writes must be recorded already: the ranges cover only those before.
+    fn await_ranges(&self, cancelled: &AtomicBool) -> Result<Vec<u64>, Status> {
+        self.update(|present| present.status.awaits_ranges = true);
+        let mut slot = self.lock();
+        while !cancelled.load(Ordering::Acquire) {
+            if let Some(bounds) = slot.as_mut().and_then(|present| present.bounds.take()) {
+                return Ok(bounds);
+            }
+            let waited = self.changed.wait_timeout(slot, POLL_EVERY);
+            (slot, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        }
+        Err(Status::cancelled("the move was cancelled"))
+    }
+
     fn update(&self, change: impl FnOnce(&mut Move)) {
         if let Some(present) = self.lock().as_mut() {
             change(present);
@@ -101,7 +149,8 @@ impl Control {
                 return Err(Status::failed_precondition("a disk of the VM is already being moved"));
             }
             let status = DiskMoveStatus { request: Some(request.clone()), ..Default::default() };
-            *present = Some(Move { status, cancelled: Arc::clone(cancelled), ready: None });
+            *present =
+                Some(Move { status, cancelled: Arc::clone(cancelled), bounds: None, ready: None });
         }
         let ready = self.make_ready(request, files, cancelled);
         let ready = ready.inspect_err(|_| self.disk_moves.end())?;
@@ -123,7 +172,7 @@ impl Control {
         let transfers = request.images.iter().map(|moved| self.transfer(moved, &mut files));
         let transfers = transfers.collect::<Result<Vec<_>, Status>>();
         let copied = transfers.and_then(|transfers| {
-            self.copy_and_pause(&transfers, cancelled)?;
+            self.copy_and_pause(request, &transfers, cancelled)?;
             Ok(Ready { record, transfers })
         });
         copied.inspect_err(|_| self.end_copying(record))
@@ -158,17 +207,24 @@ impl Control {
 
     fn copy_and_pause(
         &self,
+        request: &MoveDisksRequest,
         transfers: &[ImageTransfer],
         cancelled: &AtomicBool,
     ) -> Result<(), Status> {
         // Pages of the disks, not of their files: the copy may have another format.
         self.with_sources(transfers, Image::start_tracking)?;
-        let used: Vec<_> = transfers.iter().map(ImageTransfer::used_pages).collect();
-        self.copy_round(transfers, &used, true, cancelled)?;
+        let mut used: Vec<_> = transfers.iter().map(ImageTransfer::used_pages).collect();
+        if let Some(pages) = used.first_mut().filter(|_| request.ranges_follow) {
+            ImageTransfer::keep_ranges(pages, &self.disk_moves.await_ranges(cancelled)?);
+        }
+        let first = Round::First { bytes_per_second: request.bytes_per_second };
+        self.copy_round(transfers, &used, first, cancelled)?;
+        // 32 MiB for each TiB, which count against the VM's memory limit.
+        drop(used);
         let mut last_bytes = u64::MAX;
         for _ in 0..ROUNDS {
             let written = self.with_sources(transfers, Image::take_written)?;
-            last_bytes = self.copy_round(transfers, &written, false, cancelled)?;
+            last_bytes = self.copy_round(transfers, &written, Round::Later, cancelled)?;
             if last_bytes <= LAST_BYTES {
                 break;
             }
@@ -181,7 +237,7 @@ impl Control {
         }
         self.hold()?;
         let written = self.with_sources(transfers, Image::take_written)?;
-        self.copy_round(transfers, &written, false, cancelled).map(drop)
+        self.copy_round(transfers, &written, Round::Later, cancelled).map(drop)
     }
 
     /// Uses the record of writes, unless a migration has taken it over.
@@ -202,12 +258,22 @@ impl Control {
         &self,
         transfers: &[ImageTransfer],
         pages: &[Vec<u64>],
-        first_pass: bool,
+        round: Round,
         cancelled: &AtomicBool,
     ) -> Result<u64, Status> {
         let bytes: u64 = pages.iter().map(|pages| ImageTransfer::bytes_of(pages)).sum();
         self.disk_moves.update(|present| present.status.total_bytes += bytes);
+        let (first_pass, rate) = match round {
+            Round::First { bytes_per_second } => (true, bytes_per_second),
+            Round::Later => (false, 0),
+        };
+        let mut due = Instant::now();
         let mut copied = |bytes: u64| -> io::Result<()> {
+            if let Some(micros) = (bytes * 1_000_000).checked_div(rate) {
+                let now = Instant::now();
+                due = now.max(due + Duration::from_micros(micros));
+                std::thread::sleep(due - now);
+            }
             self.disk_moves.update(|present| present.status.copied_bytes += bytes);
             if cancelled.load(Ordering::Acquire) {
                 return Err(io::Error::other("the move was cancelled"));
@@ -225,13 +291,10 @@ impl Control {
 
     /// Ends the move of this ID. When this returns, the images that the VM does not use are closed.
     pub(super) fn resolve_disk_move(&self, request: &ResolveDiskMoveRequest) -> Result<(), Status> {
-        let is_meant = |present: &Move| {
-            present.status.request.as_ref().is_some_and(|asked| asked.id == request.id)
-        };
         let mut slot = self.disk_moves.lock();
         let ready = loop {
             let Some(present) = slot.as_mut() else { return Ok(()) };
-            if !is_meant(present) {
+            if !present.has_id(&request.id) {
                 return Ok(());
             }
             if let Some(ready) = present.ready.take() {

@@ -6,22 +6,22 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use cluster::Consistency;
-use proto::v1::{MoveDisksRequest, MovedImage};
-use proto::{ByteSize, DiskFormat, DiskSpec, Name, Reason, parse_image};
+use proto::record::PoolKind;
+use proto::v1::MovedImage;
+use proto::{ByteSize, DiskFormat, DiskSpec, Reason, parse_image};
 use vmm_core::virtio::{Image, ImageError, ImageTransfer, open_undelegated};
 
-use super::Subject;
+use super::{Subject, live};
 use crate::failure::Failure;
-use crate::storage::{Pools, StorageError};
-use crate::task::vm_lock::Job;
+use crate::storage::{Pools, StorageError, space};
 use crate::task::{TaskContext, TaskError};
 use crate::vms::Vms;
 use crate::vms::copying::blocking;
 
-const PROGRESS_EVERY: Duration = Duration::from_millis(250);
+/// A copy checks its pool's reserve after so many bytes.
+const CHECK_BYTES: u64 = 16 << 20;
 
 /// An image that is to be copied.
 #[derive(Debug, Clone)]
@@ -113,22 +113,55 @@ pub(super) fn check_free(pools: &Pools, image: &str) -> Result<(), Failure> {
     }
 }
 
-/// A sparse file is created whatever its pool has free. Block pools check for themselves.
+/// What a copy may still take in the pool of `image`. `None`: the pool's driver checks for itself.
+fn spare_bytes(pools: &Pools, image: &str) -> Result<Option<u64>, StorageError> {
+    let (pool, _) = parse_image(image)?;
+    let kept = match pools.block(&pool) {
+        None => space::reserve_bytes,
+        Some(it) if it.spec.is_thin() || it.spec.kind == PoolKind::LvmThin => {
+            space::watermark_bytes
+        }
+        Some(_) => return Ok(None),
+    };
+    let usage = pools.open(&pool)?.usage()?;
+    Ok(Some(usage.free_bytes.saturating_sub(kept(usage.capacity_bytes))))
+}
+
+fn no_room(cause: String) -> Failure {
+    Failure::new(Reason::StorageFull, cause).with_remedy("free some space, or choose another pool")
+}
+
+/// A sparse image is created whatever its pool has free. A device whose driver cannot find its data
+/// counts as empty here, and is left to [`check_reserve`].
 fn check_room(pools: &Pools, from: &Original, image: &str) -> Result<(), Failure> {
-    let (pool, _) = parse_image(image).map_err(StorageError::from)?;
-    if pools.block(&pool).is_some() {
+    let Some(spare) = spare_bytes(pools, image)? else { return Ok(()) };
+    let needed = match pools.data_ranges(&from.image) {
+        Ok(Some(ranges)) => ranges.iter().map(|range| range.end - range.start).sum(),
+        _ => {
+            fs::metadata(&from.path).map_err(StorageError::io("reading", &from.path))?.blocks()
+                * 512
+        }
+    };
+    if needed <= spare {
         return Ok(());
     }
-    let found = fs::metadata(&from.path).map_err(StorageError::io("reading", &from.path))?;
-    let (needed, free) =
-        (found.blocks().saturating_mul(512), pools.open(&pool)?.usage()?.free_bytes);
-    if needed <= free {
-        return Ok(());
+    let (from, needed, spare) = (&from.image, needed.div_ceil(1 << 20), spare >> 20);
+    Err(no_room(format!(
+        "`{from}` takes {needed} MiB, but the pool of `{image}` has {spare} MiB free above its reserve"
+    )))
+}
+
+/// Fails once the pool of `image` has only its reserve left. Cheap enough to call during a copy.
+pub(super) fn check_reserve(pools: &Pools, image: &str) -> Result<(), Failure> {
+    let (pool, name) = parse_image(image).map_err(StorageError::from)?;
+    match pools.block(&pool) {
+        Some(pool) => space::shortage(&pool, name)
+            .map_or(Ok(()), |why| Err(Failure::new(Reason::StorageFull, why))),
+        None if spare_bytes(pools, image)? == Some(0) => {
+            Err(no_room(format!("pool `{pool}` is full, except for its reserve")))
+        }
+        None => Ok(()),
     }
-    let (from, needed, free) = (&from.image, needed >> 20, free >> 20);
-    let cause = format!("`{from}` takes {needed} MiB, but pool `{pool}` has {free} MiB free");
-    Err(Failure::new(Reason::StorageFull, cause)
-        .with_remedy("free some space, or choose another pool"))
 }
 
 /// Copies the images of a stopped VM. Ends early if the VM is started.
@@ -140,13 +173,22 @@ pub(super) async fn copy_stopped(
 ) -> Result<(), TaskError> {
     for target in targets {
         let (target, task_) = (Arc::clone(target), Arc::clone(task));
+        let pools = subject.pools(vms).await?;
         let (board, subject) = (vms.board.clone(), subject.clone());
         let copy = move || -> Result<(), Failure> {
             let transfer = target.transfer()?;
-            let pages = transfer.used_pages();
+            let mut pages = transfer.used_pages();
+            ImageTransfer::keep_ranges(
+                &mut pages,
+                &live::data_bounds(&pools, &target.moved.from_image),
+            );
             let (mut done, total) = (0, ImageTransfer::bytes_of(&pages));
             let mut copied = |bytes: u64| -> io::Result<()> {
                 done += bytes;
+                if done % CHECK_BYTES < bytes {
+                    check_reserve(&pools, &target.moved.to_image)
+                        .map_err(|it| io::Error::new(io::ErrorKind::StorageFull, it.to_string()))?;
+                }
                 task_.progress("copying", done, total);
                 if board.get(&subject.vm).is_some_and(|it| it.value.generation > subject.generation)
                 {
@@ -167,32 +209,6 @@ pub(super) async fn copy_stopped(
         copied?;
     }
     Ok(())
-}
-
-/// Has the VM's process copy the images. Afterwards the VM is paused; after an error it may be.
-pub(super) async fn copy_running(
-    vms: &Vms,
-    task: &TaskContext,
-    vm: &Name,
-    request: &MoveDisksRequest,
-) -> Result<(), TaskError> {
-    // Until the process has taken the files: a hot-plug would send others by the same socket.
-    let mut job: Option<Job> = Some(vms.jobs.begin(vm).await);
-    let moving = vms.supervisor.move_disks(vm, request);
-    let watching = async {
-        while !task.cancel().is_cancelled() {
-            tokio::time::sleep(PROGRESS_EVERY).await;
-            let Ok(Some(now)) = vms.supervisor.disk_move(vm).await else { continue };
-            if now.request.is_some() {
-                drop(job.take());
-                task.progress("copying", now.copied_bytes, now.total_bytes);
-            }
-        }
-    };
-    tokio::select! {
-        moved = moving => moved.map_err(TaskError::from),
-        () = watching => Err(TaskError::Cancelled),
-    }
 }
 
 /// Fails if the document of any VM names the image.

@@ -2,9 +2,11 @@
 
 mod commit;
 mod copy;
+mod live;
 mod moving;
 mod plan;
 mod resize;
+mod successor;
 
 use cluster::Consistency;
 use proto::record::{Phase, Placement};
@@ -13,6 +15,7 @@ use toml_edit::{DocumentMut, TableLike, Value};
 
 pub(crate) use moving::move_disk;
 pub(crate) use resize::{check_quota, resize_disk};
+pub(crate) use successor::Replacement;
 
 use super::Vms;
 use super::copying::parse;

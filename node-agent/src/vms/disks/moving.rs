@@ -10,17 +10,16 @@
 //! - A copy is deleted only if the commit can never happen, and an original only after it has.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use cluster::Consistency;
 use proto::record::DiskClaim;
 use proto::v1::{MoveDiskRequest, MoveDisksRequest};
-use proto::{DiskFormat, DiskSpec, Name, Reason, Revision, keys};
+use proto::{DiskFormat, DiskSpec, Name, Reason, Revision, keys, parse_image};
 
-use super::Subject;
 use super::commit::{Move, NotCommitted};
 use super::copy::{self, Original, Target};
 use super::plan::Plan;
+use super::{Subject, live};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::reconcile::disk_moves::resolve;
@@ -29,9 +28,6 @@ use crate::store::events::stamped;
 use crate::task::{TaskContext, TaskError, TaskResult};
 use crate::vms::Vms;
 use crate::vms::copying::{blocking, busy};
-
-/// How long a VM stays paused while another task has its job. A shutdown has it until the guest is off.
-const JOB_LIMIT: Duration = Duration::from_secs(10);
 
 /// Starts the task that moves a disk to another pool, and returns its ID. For the owner.
 pub(crate) async fn move_disk(
@@ -161,17 +157,23 @@ async fn move_running(
     drop(job);
     work.wait_in_sync(vms, task, targets).await?;
     let images = targets.iter().map(|target| target.moved.clone()).collect();
-    let request = MoveDisksRequest { id: uuid::Uuid::new_v4().to_string(), images };
-    let copied = copy::copy_running(vms, task, vm, &request).await;
-    // Only a commit needs the job. A migration that has ended the copy has it for long.
-    let job = match copied {
-        Ok(()) => tokio::time::timeout(JOB_LIMIT, vms.jobs.begin(vm)).await.map_err(|_| {
-            let cause = format!("VM `{vm}` is being shut down, or is busy with another task");
-            TaskError::from(Failure::new(Reason::VmBusy, cause).with_remedy("try again"))
-        }),
-        Err(error) => Err(error),
+    let pools = work.subject.pools(vms).await.map_err(TaskError::from)?;
+    let request = MoveDisksRequest {
+        id: uuid::Uuid::new_v4().to_string(),
+        images,
+        ranges_follow: parse_image(&work.plan.from.image)
+            .is_ok_and(|(pool, _)| pools.block(&pool).is_some()),
+        bytes_per_second: 0,
     };
-    let (moved, _job) = match job {
+    let (task_, to) = (Arc::clone(task), work.plan.to.image.clone());
+    let watcher: live::Watcher = Arc::new(move |done, total| {
+        if task_.cancel().is_cancelled() {
+            return Err(TaskError::Cancelled);
+        }
+        task_.progress("copying", done, total);
+        Ok(copy::check_reserve(&pools, &to)?)
+    });
+    let (moved, _job) = match live::copy(vms, vm, &request, watcher).await {
         Ok(job) => (commit(vms, work, targets).await, Some(job)),
         Err(error) => (Err(error.into()), None),
     };

@@ -167,6 +167,30 @@ pub(crate) fn data_ranges(
     Ok(Some(within.filter(|range| !range.is_empty()).collect()))
 }
 
+impl Hold {
+    /// Attaches a volume of an active pool, whatever its name.
+    pub(crate) fn attach(context: &Context, name: &str, user: &User) -> Result<Self> {
+        Turn::of_volume(context, name)?.attach(user)
+    }
+
+    pub(crate) fn device(&self) -> &Path {
+        &self.device
+    }
+
+    /// Notes that `device`, which may be held under another name, is now the volume `name`.
+    pub(crate) fn note_replaced(pool: &Name, name: &str, device: &Path) {
+        for ((_, volume), entry) in table().iter_mut().filter(|((of, _), _)| of == pool) {
+            if volume == name {
+                entry.device = Some(device.to_owned());
+                // Whoever listed the former device must not detach this one.
+                entry.changed = CLOCK.fetch_add(1, Ordering::SeqCst) + 1;
+            } else if entry.device.as_deref() == Some(device) {
+                entry.device = None;
+            }
+        }
+    }
+}
+
 impl Drop for Hold {
     fn drop(&mut self) {
         if let Some(entry) = table().get_mut(&self.key) {

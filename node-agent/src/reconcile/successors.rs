@@ -1,0 +1,77 @@
+//! Converts the replicated disks that are not thin, and moves their copies, as their records ask.
+//! Also cleans up after the attempts of an earlier agent or of a failed node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::Consistency;
+use proto::record::PoolKind;
+use proto::{Name, Reason, keys};
+use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+
+use super::store_changes::StoreChanges;
+use crate::node::Node;
+use crate::storage::block::Context;
+use crate::storage::replicated::successor;
+use crate::task::TaskError;
+use crate::vms::Vms;
+use crate::vms::disks::Replacement;
+
+const POLL_EVERY: Duration = Duration::from_secs(3);
+/// Between two passes, however many records change.
+const LEAST_PAUSE: Duration = Duration::from_millis(200);
+/// After each failure but the last.
+const RETRY_AFTER: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(15)];
+
+/// Runs for the agent's life. Without a replicated pool it only waits for one.
+pub(crate) async fn follow(node: Arc<Node>) {
+    let mut changes = StoreChanges::of(node.cluster(), &[keys::STORAGE_DOCUMENT, keys::VOLUMES]);
+    let mut workers = JoinSet::new();
+    let mut active: BTreeMap<(Name, String), AbortHandle> = BTreeMap::new();
+    loop {
+        while workers.try_join_next().is_some() {}
+        active.retain(|_, worker| !worker.is_finished());
+        let pools = node.store.open_pools(Consistency::Stale).await;
+        let mut replicated: Vec<Context> = pools.iter().flat_map(|it| it.blocks()).collect();
+        replicated.retain(|pool| pool.spec.kind == PoolKind::Replicated);
+        for pool in &replicated {
+            let names = active.keys().filter(|(of, _)| *of == pool.name);
+            let names: BTreeSet<String> = names.map(|(_, name)| name.clone()).collect();
+            let pool_ = pool.clone();
+            let Ok(Ok(wanted)) = spawn_blocking(move || successor::tidy(&pool_, &names)).await
+            else {
+                continue;
+            };
+            for (name, goal) in wanted {
+                let disk = Replacement { pool: pool.clone(), name: name.clone(), goal };
+                active.insert((pool.name.clone(), name), workers.spawn(work(Vms::of(&node), disk)));
+            }
+        }
+        tokio::time::sleep(LEAST_PAUSE).await;
+        changes.wait((pools.is_err() || !replicated.is_empty()).then_some(POLL_EVERY)).await;
+    }
+}
+
+/// Gives the request up after repeated failures. After an interruption, a later pass starts again.
+async fn work(vms: Vms, disk: Replacement) {
+    let (image, goal) = (disk.pool.reference(&disk.name), disk.goal);
+    let mut pauses = RETRY_AFTER.into_iter();
+    while let Err(TaskError::Failed(failure)) = disk.run(&vms).await {
+        if matches!(
+            failure.reason(),
+            Reason::Conflict | Reason::VmBusy | Reason::WrongState | Reason::NoQuorum
+        ) {
+            tracing::debug!(image, ?goal, "copying the disk was interrupted: {failure}");
+            return tokio::time::sleep(POLL_EVERY).await;
+        }
+        tracing::warn!(image, ?goal, "cannot copy the disk: {failure}");
+        let Some(pause) = pauses.next() else {
+            if let Err(error) = disk.give_up(failure.to_string()).await {
+                tracing::warn!(image, "cannot record the failure: {error}");
+            }
+            return;
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
