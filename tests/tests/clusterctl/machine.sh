@@ -5,6 +5,7 @@
 # LOOP_DISK is the same with ext4, which can be frozen.
 # FOLDER/resolv.conf, if there is one, replaces /etc/resolv.conf.
 # With RESTART_AGENT, the agent is a child of this script, which restarts it.
+# OLD_AGENT is the same with that program in place of AGENT, while FOLDER/upgraded is absent or empty.
 set -eu
 number=$1 folder=$2
 shift 2
@@ -53,6 +54,14 @@ for program in reboot poweroff; do
     printf '#!/bin/sh\nkill -TERM $PPID\n' >"$folder/bin/$program"
     chmod +x "$folder/bin/$program"
 done
+if [ -n "${OLD_AGENT:-}" ]; then
+    new=$1
+    shift
+    while :; do
+        if [ -s "$folder/upgraded" ]; then agent=$new; else agent=$OLD_AGENT; fi
+        PATH=$folder/bin "$agent" "$@" || true
+    done
+fi
 while [ -n "${RESTART_AGENT:-}" ]; do
     PATH=$folder/bin "$@" || true
 done

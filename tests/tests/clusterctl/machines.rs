@@ -42,6 +42,11 @@ impl Machines {
         Self::with_disks(&[("RESTART_AGENT", "1")])
     }
 
+    /// The same with restarting agents of another release; see `machine.sh`.
+    pub(crate) fn with_old_agents(program: String) -> Option<Self> {
+        Self::with_disks(vec![("OLD_AGENT", &*program.leak())].leak())
+    }
+
     /// The same with disks that can be frozen, and do not outlast their power.
     pub(crate) fn with_loop_disks() -> Option<Self> {
         if !Path::new("/dev/loop-control").exists() {

@@ -1,0 +1,96 @@
+//! A rolling upgrade from the programs of release 0.2.0, which `deploy/release` builds once.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use proto::Level;
+
+use super::machines::Machines;
+use super::rig::{ran, wait};
+
+const OLD: &str = "0.2.0";
+const NEW: &str = env!("CARGO_PKG_VERSION");
+
+fn children(parent: Pid) -> Vec<Pid> {
+    let text = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap();
+    text.split_whitespace().map(|pid| Pid::from_raw(pid.parse().unwrap())).collect()
+}
+
+/// Ends a machine's agent. The next one is of this version.
+fn restart(machines: &Machines, node: &str, version: &str) {
+    let node = machines.node(node);
+    node.write("upgraded", if version == NEW { b"yes" } else { b"" });
+    let is_agent = |pid: &Pid| {
+        fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|it| it.ends_with("node-agent"))
+    };
+    let agent = children(children(node.pid())[0]).into_iter().find(is_agent);
+    kill(agent.unwrap(), Signal::SIGTERM).unwrap();
+}
+
+fn install(machines: &Machines, node: &str, version: &str) {
+    let before = machines.processes("web");
+    restart(machines, node, version);
+    wait("the node runs that version", || {
+        let status = machines.ctl("cluster upgrade status").stdout;
+        status.lines().any(|line| line.starts_with(node) && line.contains(version))
+    });
+    machines.wait_online();
+    assert_eq!(machines.processes("web"), before);
+}
+
+fn migrate(machines: &Machines, target: &str) {
+    machines.ctl(&format!("vm migrate web {target}")).good();
+    machines.wait_runs("web", |node| node == target);
+}
+
+#[test]
+fn a_cluster_at_level_1_rolls_forward_and_back_under_a_running_vm() {
+    let mut build = Command::new(tests::lab::assets::repository().join("deploy/release"));
+    let release = ran(build.arg("8b4ac98").stderr(Stdio::inherit())).good();
+    let agent = format!("{}/bin/node-agent", release.trim_end());
+    let Some(machines) = Machines::with_old_agents(agent) else { return };
+    let document = "name = 'web'\nmachine = 'q35'\nmemory = '64MiB'\nha.enabled = true\n\
+        boot.firmware = 'shared/idle.bin'\n\
+        disks = [{ image = 'shared/a.raw', size = '2MiB' },\n\
+                 { image = 'shared/b.raw', size = '2MiB', bus = 'sata' },\n\
+                 { image = 'shared/c.raw', size = '2MiB', bus = 'scsi' }]\n";
+    machines.node("n1").write("vm.toml", document.as_bytes());
+    machines.ctl("vm create vm.toml --node n1 --start").good();
+
+    install(&machines, "n1", NEW);
+    machines.ctl("vm snapshot create web old-process --memory").good();
+    machines.ctl("cluster upgrade finish").refused(4, &["n2, n3"]);
+    let new_key = "vm set web disks[1].backup=false";
+    machines.ctl(new_key).refused(4, &["feature level 2", "n2, n3"]);
+    migrate(&machines, "n2");
+    migrate(&machines, "n1");
+    machines.ctl("vm snapshot create web new-process --memory").good();
+
+    install(&machines, "n1", OLD);
+    migrate(&machines, "n3");
+    let resume = |snapshot: &str| {
+        for line in ["vm stop web", &format!("vm snapshot restore web {snapshot}"), "vm start web"]
+        {
+            machines.ctl(line).good();
+        }
+    };
+    resume("new-process");
+
+    for node in ["n3", "n2", "n1"] {
+        install(&machines, node, NEW);
+    }
+    let finished = machines.ctl("cluster upgrade finish").good();
+    assert!(finished.contains(&format!("from 1 to {}", Level::MAX)), "{finished}");
+    resume("old-process");
+    machines.ctl("vm stop web").good();
+    machines.ctl(new_key).good();
+    machines.ctl("cluster verify").good();
+
+    restart(&machines, "n2", OLD);
+    wait("the old agent refuses the level", || {
+        let log = fs::read_to_string(machines.node("n2").path("log")).unwrap();
+        log.contains("supports levels up to 1")
+    });
+}
