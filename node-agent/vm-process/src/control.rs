@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
-use proto::v1::VmProcessStatus;
+use proto::v1::{PageRange, VmProcessStatus};
 use proto::{Generation, LifeSign, Name, VmId};
 use tonic::Status;
 use vmm_core::gate::{WriteGate, boottime_ns};
@@ -32,7 +32,7 @@ use vmm_core::machine::{Machine, MachineError, MachineEvent, ResetCause};
 use vmm_core::memory::fault::Userfault;
 use vmm_core::migrate::tls::Identity;
 use vmm_core::migrate::{Fetching, MigrationVm, Pagemap};
-use vmm_core::virtio::{ConsolePort, Writer};
+use vmm_core::virtio::{ConsolePort, SpaceWait, Writer};
 
 use super::announce::Announcer;
 use super::backup::{Backup, VersionFiles};
@@ -98,6 +98,7 @@ pub(super) struct Control {
     /// The last status, for when a change under way takes long.
     told: Mutex<VmProcessStatus>,
     pub(super) disks: Disks,
+    pub(super) space: Arc<SpaceWait>,
     pub(super) disk_moves: DiskMoves,
     pub(super) backup: Backup,
     pub(super) version_files: VersionFiles,
@@ -118,6 +119,7 @@ pub(super) struct Parts {
     pub(super) faults: Option<Arc<Userfault>>,
     pub(super) announcer: Announcer,
     pub(super) exit_file: File,
+    pub(super) space: Arc<SpaceWait>,
     pub(super) arrivals: Arrivals,
     pub(super) version_files: VersionFiles,
     pub(super) guest_agent: Arc<ConsolePort>,
@@ -156,6 +158,7 @@ impl Control {
             changed: Condvar::new(),
             told: Mutex::default(),
             disks: Disks::default(),
+            space: parts.space,
             disk_moves: DiskMoves::default(),
             backup: Backup::default(),
             version_files: parts.version_files,
@@ -208,6 +211,7 @@ impl Control {
         told.failing_disks = self.disks.failing(self.machine.pci(), told.missing_bytes > 0);
         told.guest_memory = self.guest_memory();
         told.disk_transfers = Some(self.disks.transfers());
+        told.disk_bytes = self.disks.size_bytes();
         told.network_cards = self.network_cards();
         self.describe_guest(&mut told);
         told.clone()
@@ -247,8 +251,12 @@ impl Control {
 
     fn describe(&self, state: &State) -> VmProcessStatus {
         let awaits_disk_move = self.disk_moves.awaits_commit();
+        let shortage = self.space.shortage();
+        // Nothing is retried during a user's pause, so it is not known whether space is still lacking.
+        let full_path = self.space.full_path().filter(|_| !state.paused);
+        let lacks_space = shortage.is_some() || full_path.is_some();
         let word = match &state.phase {
-            Phase::Live if state.paused || awaits_disk_move => "paused",
+            Phase::Live if state.paused || awaits_disk_move || lacks_space => "paused",
             Phase::Live | Phase::MovingOut { .. } => "running",
             Phase::AwaitingCommit { .. } => "awaiting-commit",
             Phase::Migrated { serves: true, .. } => "serving",
@@ -264,6 +272,8 @@ impl Control {
             boot_time_ns: state.started_ns,
             deadline_ns: self.gate.deadline_ns(),
             awaits_disk_move,
+            shortage: shortage.unwrap_or_default(),
+            full_path: full_path.unwrap_or_default().display().to_string(),
             ..VmProcessStatus::default()
         }
     }
@@ -331,6 +341,9 @@ impl Control {
     pub(super) fn resume(&self) -> Result<(), Status> {
         let mut state = self.state();
         state.must_be_live("resumed")?;
+        if !state.paused {
+            self.must_have_space()?;
+        }
         self.machine.resume().map_err(|error| internal(&error))?;
         state.paused = false;
         Ok(())
@@ -350,7 +363,7 @@ impl Control {
         self.begin_copy(true)
     }
 
-    /// The same without the record of written pages, which takes 32 MiB of the VM's memory limit for each TiB of disk.
+    /// The same without the record of written pages.
     pub(super) fn begin_capturing(&self) -> Result<u64, Status> {
         self.begin_copy(false)
     }
@@ -393,15 +406,17 @@ impl Control {
         self.machine.pause().map_err(|error| internal(&error))
     }
 
-    /// What was written to the images, with their numbers, since this was last called; in words as
-    /// [`Image::take_written`](vmm_core::virtio::Image::take_written) has them.
-    pub(super) fn written(&self) -> Result<Vec<(u16, Vec<u64>)>, Status> {
+    /// What was written to the images since this was last called.
+    pub(super) fn written(&self) -> Result<Vec<PageRange>, Status> {
         let state = self.state();
         if state.copying == Copying::No {
             return Err(moved_on());
         }
-        let images = self.machine.images();
-        Ok(images.iter().map(|(number, image)| (*number, image.take_written())).collect())
+        let ranges = self.machine.images().into_iter().flat_map(|(number, image)| {
+            let (disk, runs) = (u32::from(number), image.take_written_runs().into_iter());
+            runs.map(move |run| PageRange { disk, first: run.start, count: run.end - run.start })
+        });
+        Ok(ranges.collect())
     }
 
     /// Has what is written to the disks be on the storage when it is complete, or not any more; also to disks that come

@@ -24,6 +24,8 @@ impl Control {
                 self.machine.plug_vcpus(wanted).map_err(|error| internal(&error))?;
             } else if state.paused {
                 return Err(Status::failed_precondition("the VM is paused: resume it first"));
+            } else {
+                self.must_have_space()?;
             }
             before
         };

@@ -11,9 +11,7 @@ use proto::v1::{
 };
 use tonic::Status;
 use vmm_core::pci::NewDevice;
-use vmm_core::virtio::{
-    Backing, BlockConfig, Image, NetConfig, NicStatus, RateLimits, Tap, Writer,
-};
+use vmm_core::virtio::{Backing, BlockConfig, Image, NetConfig, NicStatus, RateLimits, Tap};
 
 use super::control::{Control, internal};
 use super::handover;
@@ -48,7 +46,7 @@ impl Control {
                 "the VM process did not receive the device's file descriptor",
             )
         })?;
-        let device = new_device(request, file, files, state.writes_through, &self.writer);
+        let device = new_device(request, file, files, state.writes_through, self);
         let device = device.map_err(|error| internal(error.as_ref()))?;
         let (bus, model) = super::pc::attachment(&request.bus);
         self.machine.plug_on(device, bus, model).map_err(|error| internal(&error))
@@ -65,6 +63,7 @@ impl Control {
         {
             let state = self.state();
             state.must_take_devices()?;
+            self.must_have_space()?;
             if state.paused {
                 return Err(Status::failed_precondition("the VM is paused: resume it first"));
             }
@@ -135,13 +134,14 @@ fn new_device(
     file: OwnedFd,
     mut more: impl Iterator<Item = OwnedFd>,
     writes_through: bool,
-    writer: &Writer,
+    control: &Control,
 ) -> Result<NewDevice, Box<dyn Error + Send + Sync>> {
     Ok(match parse(&request.device)? {
         Backing::Disk(path) => {
             let format = if request.qcow2 { DiskFormat::Qcow2 } else { DiskFormat::Raw };
-            let image = Image::from_file(file.into(), &path, request.readonly)?.with_writer(writer);
-            let mut image = image.with_format(format)?;
+            let image = Image::from_file(file.into(), &path, request.readonly)?;
+            let mut image =
+                image.with_writer(&control.writer).with_format(format)?.for_guest(&control.space);
             if let Some(again) = more.next() {
                 image = image.with_reporter(again.into());
             }

@@ -39,6 +39,12 @@ impl Disks {
         disks.iter().map(Arc::as_ref).fold(former, add)
     }
 
+    /// The sum of the disks' sizes. Never waits for a disk.
+    pub(super) fn size_bytes(&self) -> u64 {
+        let disks = self.present.lock().unwrap_or_else(PoisonError::into_inner);
+        disks.iter().map(|disk| disk.size_bytes()).fold(0, u64::saturating_add)
+    }
+
     /// Whether the guest is waiting for storage that does not answer. Never waits for a disk.
     pub(super) fn any_stalled(&self) -> bool {
         self.present

@@ -104,6 +104,7 @@ impl VmDisplay for Service {
         let caller = Arc::new(());
         let present: Weak<()> = Arc::downgrade(&caller);
         self.with_display(move |control, display| {
+            control.must_have_space()?;
             if control.state().paused {
                 return Err(Status::failed_precondition("the VM is paused: resume it first"));
             }

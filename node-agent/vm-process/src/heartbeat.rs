@@ -265,6 +265,7 @@ impl Control {
         matches!(state.phase, Phase::Live | Phase::MovingOut { .. })
             && matches!(state.copying, Copying::No | Copying::Recorded)
             && !state.paused
+            && !self.space.is_waiting()
             && !self.should_answer_in(&state)
     }
 
@@ -273,6 +274,7 @@ impl Control {
         matches!(state.phase, Phase::Live)
             && matches!(state.copying, Copying::No | Copying::Recorded)
             && !state.paused
+            && !self.space.is_waiting()
             && !shuts_down
             && !self.machine.is_halted()
             && self.missing_bytes() == 0

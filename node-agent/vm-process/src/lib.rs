@@ -46,6 +46,7 @@ mod rarp;
 mod saving;
 mod service;
 mod setup;
+mod space;
 mod standby;
 mod startup;
 mod tap;
@@ -207,6 +208,7 @@ fn run(process: &ProcessLaunch, opened: Opened) -> Result<Started, BoxError> {
         announcer,
         exit_file,
         arrivals: opened.arrivals,
+        space: opened.space,
         version_files: opened.version_files,
         guest_agent,
         incoming: launch.incoming.is_some(),
@@ -260,6 +262,7 @@ impl Started {
     fn serve(self, startup: StartupChannel) -> ExitCode {
         let Self { control, listener, events, receiving } = self;
         look_after(&control, "guest-agent", Control::watch_agent);
+        look_after(&control, "space", Control::watch_space);
         // Of no kind, as this thread: what the agent asks for there begins threads of all kinds.
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.thread_name("control").enable_all().build();

@@ -71,6 +71,7 @@ impl Control {
             if left == 0 {
                 return Ok(());
             }
+            self.must_have_space()?;
             if self.state().paused {
                 return Err(Status::failed_precondition("the VM is paused: resume it first"));
             }
@@ -107,7 +108,7 @@ impl Control {
             if has >= wanted && uses {
                 return String::new();
             }
-            if begin.elapsed() < TAKE_LIMIT && !self.state().paused {
+            if begin.elapsed() < TAKE_LIMIT && !self.state().paused && !self.space.is_waiting() {
                 std::thread::sleep(TAKES_AGAIN);
                 continue;
             }

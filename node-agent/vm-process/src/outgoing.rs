@@ -99,6 +99,7 @@ pub(super) fn begin(
 /// Changes the phase, so that nothing else is done with the VM meanwhile.
 fn enter(control: &Control, request: &MigrateOutRequest) -> Result<SourceOptions, Status> {
     control.must_have_its_memory()?;
+    control.must_have_space()?;
     let mut state = control.state();
     if !matches!(state.phase, Phase::Live) || state.paused {
         return Err(Status::failed_precondition("only a running VM can be live-migrated"));

@@ -42,6 +42,7 @@ impl Control {
     }
 
     fn begin_saving(&self) -> Result<(Saving, DirtyPages, bool), Status> {
+        self.must_have_space()?;
         let mut state = self.state();
         if !matches!(state.copying, Copying::Recorded | Copying::Frozen) {
             return Err(moved_on());

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::Stream;
 use proto::Generation;
-use proto::v1::SetHandoverRequest;
 use proto::v1::vm_process_server::VmProcess;
 use proto::v1::{BeginBackupRequest, BeginBackupResponse};
 use proto::v1::{
@@ -19,6 +18,7 @@ use proto::v1::{
     VmProcessStatus, VmProcessStatusRequest, WrittenPages,
 };
 use proto::v1::{ChangeDiscRequest, GuestCommand, PollCommandRequest, StartCommandRequest};
+use proto::v1::{SetHandoverRequest, SetStorageRequest};
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 use vmm_core::migrate::tls::Identity;
@@ -229,6 +229,15 @@ impl VmProcess for Service {
     ) -> Result<Response<BeginBackupResponse>, Status> {
         let request = request.into_inner();
         Ok(Response::new(self.blocking(move |control| control.begin_backup(&request)).await?))
+    }
+
+    async fn set_storage(&self, request: Request<SetStorageRequest>) -> Answer {
+        let request = request.into_inner();
+        self.act(move |control| {
+            control.set_storage(request);
+            Ok(())
+        })
+        .await
     }
 
     async fn allow_merging(&self, _: Request<VmProcessEmpty>) -> Answer {

@@ -21,8 +21,8 @@ use vmm_core::memory::fault::Userfault;
 use vmm_core::migrate::Pagemap;
 use vmm_core::saved::SavedFiles;
 use vmm_core::virtio::{
-    BalloonControl, BlockConfig, ConsolePort, DeviceEvent, EventSink, Image, NetConfig, Tap,
-    VsockHost,
+    BalloonControl, BlockConfig, ConsolePort, DeviceEvent, EventSink, Image, NetConfig, SpaceWait,
+    Tap, VsockHost,
 };
 
 use super::announce::Announcer;
@@ -43,6 +43,7 @@ pub(super) struct Opened {
     pub(super) machine: Arc<Machine>,
     pub(super) events: Receiver<MachineEvent>,
     pub(super) gate: WriteGate,
+    pub(super) space: Arc<SpaceWait>,
     /// The port of the guest's agent.
     pub(super) guest_agent: Arc<ConsolePort>,
     pub(super) announcer: Announcer,
@@ -85,7 +86,8 @@ pub(super) fn open(process: &ProcessLaunch, taps: Vec<TapFiles>) -> Result<Opene
     let root = files.empty_root();
     fs::DirBuilder::new().recursive(true).mode(0o755).create(&root).map_err(at(&root))?;
     let gate = WriteGate::new(launch.deadline_ns.filter(|_| launch.ha).unwrap_or(NO_DEADLINE));
-    let (mut config, announcer) = machine_config(launch, files, taps, gate.clone())?;
+    let space = Arc::default();
+    let (mut config, announcer) = machine_config(launch, files, taps, gate.clone(), &space)?;
     let guest_agent = ConsolePort::new()?;
     config.guest_agent = Some(Arc::clone(&guest_agent));
     let kvm = Kvm::new().map_err(|error| {
@@ -131,6 +133,7 @@ pub(super) fn open(process: &ProcessLaunch, taps: Vec<TapFiles>) -> Result<Opene
         machine,
         events,
         gate,
+        space,
         guest_agent,
         announcer,
         pagemap,
@@ -157,6 +160,7 @@ fn machine_config(
     files: &Folder,
     taps: Vec<TapFiles>,
     gate: WriteGate,
+    space: &Arc<SpaceWait>,
 ) -> Result<(MachineConfig, Announcer), BoxError> {
     let vcpus = u8::try_from(launch.spec.cpus)?;
     let mut config = MachineConfig::new(vcpus, launch.memory_start.0, boot_source(launch)?);
@@ -177,7 +181,7 @@ fn machine_config(
     }
     for (index, disk) in launch.disks.iter().enumerate() {
         let image = Image::open(&disk.path, disk.readonly)?.with_writer(&writer);
-        let mut image = image.with_format(launch.format(disk))?.with_uring();
+        let mut image = image.with_format(launch.format(disk))?.with_uring().for_guest(space);
         if launch.writes_through(disk) {
             image = image.always_through();
         }

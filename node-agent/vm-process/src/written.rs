@@ -104,7 +104,7 @@ async fn serve(
                 if memory { control.save_memory(before)? } else { (0, before) };
             let frozen = frozen_until.is_some();
             let answer = WrittenPages { frozen, memory_bytes, ..WrittenPages::default() };
-            Ok((written(control)?, answer, saving))
+            Ok((control.written()?, answer, saving))
         });
         let (ranges, answer, after) = copied.await?;
         saving = after;
@@ -116,28 +116,6 @@ async fn serve(
             return Ok(());
         }
     }
-}
-
-/// Takes what was written to the disks, in runs.
-fn written(control: &Control) -> Result<Vec<PageRange>, Status> {
-    let mut ranges: Vec<PageRange> = Vec::new();
-    for (disk, words) in control.written()? {
-        let disk = u32::from(disk);
-        for (word, bits) in (0_u64..).zip(words) {
-            let mut left = bits;
-            while left != 0 {
-                let page = word * 64 + u64::from(left.trailing_zeros());
-                left &= left - 1;
-                match ranges.last_mut() {
-                    Some(last) if last.disk == disk && last.first + last.count == page => {
-                        last.count += 1;
-                    }
-                    _ => ranges.push(PageRange { disk, first: page, count: 1 }),
-                }
-            }
-        }
-    }
-    Ok(ranges)
 }
 
 /// Sends an answer in pieces, each with what `answer` says. `false`: the agent is gone.

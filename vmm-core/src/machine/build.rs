@@ -179,6 +179,7 @@ impl Machine {
             watch: Mutex::default(),
             serial_log: Mutex::new(config.serial_log),
             halted,
+            stalled: AtomicBool::new(false),
             pci,
             pc: q35,
             legacy,

@@ -96,14 +96,50 @@ impl Machine {
         self.start_threads()?;
         let platform = self.pc.as_ref().map_or(Ok(()), |pc| pc.resume());
         platform.and_then(|()| self.pci.resume()).inspect_err(|_| self.pause_platform())?;
+        self.tell_clocks();
+        **state = RunState::Running;
+        self.run_vcpus();
+        Ok(())
+    }
+
+    /// Tells the guest that it stood still. No vCPU may be in the guest.
+    fn tell_clocks(&self) {
         for vcpu in lock(&self.vcpus).present() {
             // Refused where the guest does not use KVM's clock: nobody to tell then.
             if let Err(error) = lock(&vcpu.fd).kvmclock_ctrl() {
                 tracing::trace!(%error, "no KVM clock to tell of the pause");
             }
         }
-        **state = RunState::Running;
-        self.control.run();
+    }
+
+    pub(super) fn run_vcpus(&self) {
+        if !self.stalled.load(Ordering::SeqCst) {
+            self.control.run();
+        }
+    }
+
+    /// Keeps the vCPUs out of the guest until [`end_stall`](Self::end_stall), also across a pause, resume or reset.
+    /// Devices keep running, and the guest's watchdog does not count the time.
+    pub fn stall(&self) {
+        let _state = lock(&self.state);
+        self.stalled.store(true, Ordering::SeqCst);
+        self.control.request_pause();
+    }
+
+    /// Lets the vCPUs run again, unless the machine is paused or halted.
+    ///
+    /// # Errors
+    /// [`MachineError::Pause`] if a vCPU has still not left the guest; the stall lasts then.
+    pub fn end_stall(&self) -> Result<(), MachineError> {
+        let state = lock(&self.state);
+        if self.stalled.load(Ordering::SeqCst) && *state == RunState::Running {
+            self.control.wait_paused()?;
+            if !self.is_halted() {
+                self.tell_clocks();
+                self.control.run();
+            }
+        }
+        self.stalled.store(false, Ordering::SeqCst);
         Ok(())
     }
 
@@ -139,7 +175,7 @@ impl Machine {
         self.control.request_pause();
         if let Err(error) = self.control.wait_paused() {
             if !self.is_halted() {
-                self.control.run();
+                self.run_vcpus();
             }
             return Err(error.into());
         }

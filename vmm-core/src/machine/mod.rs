@@ -102,6 +102,8 @@ pub struct Machine {
     /// Where the serial line's output is to go as well, until there is a thread for that.
     serial_log: Mutex<Option<LogFile>>,
     halted: Arc<AtomicBool>,
+    /// See [`Machine::stall`]. Changes only under the lock of `state`.
+    stalled: AtomicBool,
     pci: PciRoot,
     /// What only a Q35 machine has.
     pc: Option<Pc>,

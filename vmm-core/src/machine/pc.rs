@@ -53,7 +53,12 @@ impl Machine {
     }
 
     pub(super) fn check_saveable(&self) -> Result<(), MachineError> {
-        let Some(reason) = self.unsaveable() else { return Ok(()) };
+        // A postponed request has left its queue, and is no part of the saved state.
+        let full = self.pci.images().iter().find_map(|image| image.space()?.full_path());
+        let full = full.map(|path| {
+            format!("a write to {} waits for space; free space in its pool", path.display())
+        });
+        let Some(reason) = self.unsaveable().or(full) else { return Ok(()) };
         let source = io::Error::new(io::ErrorKind::Unsupported, reason);
         Err(MachineError::Os { what: "migrate or save the VM", source })
     }

@@ -333,7 +333,7 @@ impl Machine {
         let are_out = self.control.wait_paused_within(OUT_LIMIT).map_err(MachineError::from);
         let done = are_out.and_then(|()| act());
         if !self.is_halted() {
-            self.control.run();
+            self.run_vcpus();
         }
         done
     }

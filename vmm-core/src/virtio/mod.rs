@@ -38,7 +38,7 @@ pub use block::{
     BlockConfig, DiskHealth, FencedLock, Image, ImageError, ImageTransfer, LockHolder, Qcow2Header,
     Writer, is_on_nfs, open_undelegated,
 };
-pub use block::{Capture, SEGMENT_BYTES, Scratch, SparseReader, Versions};
+pub use block::{Capture, SEGMENT_BYTES, Scratch, SpaceWait, SparseReader, Versions};
 pub use buffers::{Buffers, BuffersError, MAX_DESCRIPTORS, split_chain};
 pub use console::ConsolePort;
 pub use device::{
@@ -54,7 +54,7 @@ pub use transport::{TransportState, VirtioPci};
 pub use vsock::{VsockError, VsockHost, VsockStream};
 
 pub(crate) use balloon::Balloon;
-pub(crate) use block::{Access, Block, Fault, Operation, Reporter, Spare};
+pub(crate) use block::{Access, Block, Fault, Operation, Postponed, RETRY_NS, Reporter, Spare};
 pub(crate) use console::Console;
 pub(crate) use limit::Throttle;
 pub(crate) use mem::Mem;

@@ -260,6 +260,11 @@ impl DeviceQueue {
         QueueBroken
     }
 
+    /// Whether its device is broken.
+    pub(super) fn needs_reset(&self) -> bool {
+        self.signal.status() & super::signal::STATUS_NEEDS_RESET != 0
+    }
+
     /// The queue's state, to go on with later.
     #[must_use]
     pub fn state(&self) -> QueueState {

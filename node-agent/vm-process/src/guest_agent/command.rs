@@ -44,6 +44,7 @@ impl Control {
     fn must_run_commands(&self) -> Result<(), Status> {
         let state = self.state();
         state.must_be_live("asked to run a command")?;
+        self.must_have_space()?;
         if state.paused {
             return Err(Status::failed_precondition("the VM is paused: resume it first"));
         }

@@ -222,7 +222,7 @@ impl Control {
                 Copying::Recorded | Copying::Frozen => {}
             }
             state.must_be_here("copied")?;
-            if state.paused {
+            if state.paused || self.space.is_waiting() {
                 return Ok(false);
             }
             // First: whatever comes of it, the copying's end undoes it.

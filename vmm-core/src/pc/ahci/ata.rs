@@ -114,47 +114,50 @@ pub(super) fn send_page(memory: &GuestMemory, command: &Command, page: &[u8; 512
     command.send(memory, page).map_or(Reply::failed(ABORTED), sent)
 }
 
-/// Executes a command. Calls `before_waiting` if a read or a write has to wait for the storage.
+/// Executes a command. Calls `before_waiting` if a read or a write has to wait for the storage. `None`: the command
+/// must be postponed for lack of space.
 pub(super) fn execute(
     disk: &Access,
     memory: &GuestMemory,
     command: &Command,
     state: &mut DriveState,
     before_waiting: &dyn Fn(),
-) -> Reply {
+) -> Option<Reply> {
     let perform = |operation: Operation, done: Reply| {
         let result = disk.perform(memory, &operation, false).or_else(|| {
             before_waiting();
             disk.perform(memory, &operation, true)
-        });
-        match (result, operation) {
-            (Some(Ok(())), _) => done,
-            (Some(Err(Fault::Storage)), Operation::Read { .. }) => Reply::failed(UNCORRECTABLE),
+        })?;
+        Some(match (result, operation) {
+            (Ok(()), _) => done,
+            (Err(Fault::Storage), Operation::Read { .. }) => Reply::failed(UNCORRECTABLE),
             _ => Reply::failed(ABORTED),
-        }
+        })
     };
     if let Some(Transfer { writes, durable, sector, sectors, frames }) = Transfer::of(command) {
         if sector.saturating_add(sectors as u64) > state.sectors {
-            return Reply::failed(NOT_FOUND);
+            return Some(Reply::failed(NOT_FOUND));
         }
         let bytes = sectors * SECTOR_BYTES;
         let data = command.buffers(memory, bytes);
         let operation = match writes {
-            _ if data.len() < bytes => return Reply::failed(ABORTED),
+            _ if data.len() < bytes => return Some(Reply::failed(ABORTED)),
             true => Operation::Write { sector, from: data, durable },
             false => Operation::Read { sector, to: data },
         };
         return perform(operation, Reply { frames, bytes, ..Reply::DONE });
     }
     let [feature, _] = command.features().to_le_bytes();
-    match command.code().unwrap_or(0) {
+    Some(match command.code().unwrap_or(0) {
         IDENTIFY_DEVICE => {
             let write_cache = disk.writeback.load(Ordering::Acquire);
             send_page(memory, command, &identify::disk(state.sectors, &disk.serial, write_cache))
         }
-        FLUSH_CACHE | FLUSH_CACHE_EXT | STANDBY_IMMEDIATE => perform(Operation::Flush, Reply::DONE),
+        FLUSH_CACHE | FLUSH_CACHE_EXT | STANDBY_IMMEDIATE => {
+            perform(Operation::Flush, Reply::DONE)?
+        }
         DATA_SET_MANAGEMENT => match trim(memory, command) {
-            Some(operation) => perform(operation, Reply { bytes: SECTOR_BYTES, ..Reply::DONE }),
+            Some(operation) => perform(operation, Reply { bytes: SECTOR_BYTES, ..Reply::DONE })?,
             None => Reply::failed(ABORTED),
         },
         READ_LOG_EXT => match log(command, state) {
@@ -163,7 +166,7 @@ pub(super) fn execute(
         },
         SET_FEATURES if matches!(feature, ENABLE_WRITE_CACHE | DISABLE_WRITE_CACHE) => {
             disk.writeback.store(feature == ENABLE_WRITE_CACHE, Ordering::Release);
-            perform(Operation::Flush, Reply::DONE)
+            perform(Operation::Flush, Reply::DONE)?
         }
         SET_FEATURES if IGNORED_FEATURES.contains(&feature) => Reply::DONE,
         CHECK_POWER_MODE => ACTIVE,
@@ -172,7 +175,7 @@ pub(super) fn execute(
         SET_MULTIPLE | SLEEP => Reply::DONE,
         code if (STANDBY_IMMEDIATE..=IDLE).contains(&code) => Reply::DONE,
         _ => Reply::failed(ABORTED),
-    }
+    })
 }
 
 /// The ranges of a TRIM: 48 bits of address and 16 of length each.

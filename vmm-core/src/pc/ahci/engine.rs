@@ -16,7 +16,7 @@ use crate::gate::boottime_ns;
 use crate::memory::GuestMemory;
 use crate::pci::PciIrq;
 use crate::threads::{self, Kind};
-use crate::virtio::{Access, Spare};
+use crate::virtio::{Access, Postponed, RETRY_NS, Spare};
 
 const THREADS_MAX: usize = 16;
 /// A thread other than the first ends after it was idle for this long.
@@ -38,6 +38,14 @@ pub(super) struct State {
     threads: Vec<JoinHandle<()>>,
     /// Threads that wait for a command.
     idle: usize,
+    /// No command starts before this time, because one found no space.
+    retry_ns: u64,
+}
+
+impl State {
+    fn retry_delay(&self) -> Option<Duration> {
+        self.retry_ns.checked_sub(boottime_ns()).map(Duration::from_nanos)
+    }
 }
 
 /// The controller's state, shared by the vCPUs and its threads.
@@ -51,7 +59,8 @@ pub(super) struct Port {
 
 impl Port {
     pub(super) fn new(hba: Hba, irq: PciIrq, memory: GuestMemory) -> Arc<Self> {
-        let state = Mutex::new(State { hba, running: false, threads: Vec::new(), idle: 0 });
+        let state =
+            Mutex::new(State { hba, running: false, threads: Vec::new(), idle: 0, retry_ns: 0 });
         Arc::new(Self { state, wake: Condvar::new(), irq, memory })
     }
 
@@ -134,7 +143,7 @@ impl Port {
         let mut state = self.lock();
         while state.running {
             let may_start = state.hba.has_work() && self.irq.bus_master();
-            let delay = may_start.then(|| target.delay()).flatten();
+            let delay = may_start.then(|| state.retry_delay().or_else(|| target.delay())).flatten();
             if may_start && delay.is_none() {
                 if let Some(command) = state.hba.start_next(&self.memory) {
                     target.charge(&command);
@@ -142,7 +151,12 @@ impl Port {
                     drop(state);
                     let reply = self.execute(target, &command, &mut drive);
                     state = self.lock();
-                    state.hba.finish(&self.memory, command, reply, drive);
+                    if let Some(reply) = reply {
+                        state.hba.finish(&self.memory, command, reply, drive);
+                    } else {
+                        state.hba.postpone(&self.memory, &command, target.postpone());
+                        state.retry_ns = boottime_ns().saturating_add(RETRY_NS);
+                    }
                     self.interrupt(&mut state.hba);
                     continue;
                 }
@@ -171,8 +185,8 @@ impl Port {
         target: &Arc<Target>,
         command: &Command,
         drive: &mut DriveState,
-    ) -> Reply {
-        match (command.code(), target.as_ref()) {
+    ) -> Option<Reply> {
+        Some(match (command.code(), target.as_ref()) {
             (None, _) if command.fis[15] & SOFTWARE_RESET != 0 => {
                 Reply { frames: Frames::None, ..Reply::DONE }
             }
@@ -184,9 +198,9 @@ impl Port {
                         self.leave_to_others(target);
                     }
                 };
-                ata::execute(disk, &self.memory, command, drive, &before_waiting)
+                ata::execute(disk, &self.memory, command, drive, &before_waiting)?
             }
-        }
+        })
     }
 }
 
@@ -196,6 +210,11 @@ impl Target {
         let Self::Disk(disk) = self else { return None };
         let opens_ns = disk.throttle.closed_until(boottime_ns)?;
         Some(Duration::from_nanos(opens_ns.saturating_sub(boottime_ns())))
+    }
+
+    fn postpone(&self) -> Option<Postponed> {
+        let Self::Disk(disk) = self else { return None };
+        disk.image.postpone()
     }
 
     fn charge(&self, command: &Command) {

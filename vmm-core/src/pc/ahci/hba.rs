@@ -6,13 +6,14 @@
 //! - A port that is stopped or reset with commands in flight stays busy until they have ended, and discards their
 //!   results. So a driver never reuses their buffers early, and an old write never overtakes a new one.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 use vm_memory::{Bytes, GuestAddress};
 
 use super::command::{Command, DriveState, Frames, Reply};
 use crate::memory::GuestMemory;
+use crate::virtio::Postponed;
 use crate::virtio::Sense;
 
 /// Offsets of the registers.
@@ -120,6 +121,8 @@ pub(super) struct Hba {
     resetting: bool,
     /// Waits for the other commands in flight.
     failure: Option<(Command, Reply)>,
+    /// The slots whose commands wait for space.
+    postponed: BTreeMap<u8, Postponed>,
     /// An MSI is due.
     edge: bool,
 }
@@ -162,6 +165,7 @@ impl Hba {
             draining: false,
             resetting: false,
             failure: None,
+            postponed: BTreeMap::new(),
             edge: false,
         }
     }
@@ -281,6 +285,7 @@ impl Hba {
         port.waiting.clear();
         (port.active, port.issued, port.current_slot, port.halted) = (0, 0, 0, false);
         self.failure = None;
+        self.postponed.clear();
         self.draining = self.in_flight > 0;
     }
 
@@ -307,11 +312,11 @@ impl Hba {
         !is_blocked && !self.registers.halted && !self.registers.waiting.is_empty()
     }
 
-    /// Starts the next command, if it may start now. [`Self::finish`] must follow.
+    /// Starts the next command, if it may start now. [`Self::finish`] or [`Self::postpone`] must follow.
     pub(super) fn start_next(&mut self, memory: &GuestMemory) -> Option<Command> {
         let slot = *self.registers.waiting.front().filter(|_| self.has_work())?;
         let Some(command) = Command::fetch(memory, address(self.registers.list), slot) else {
-            self.registers.halted = true;
+            self.halt();
             self.signal(IS_HOST_BUS_FATAL);
             return None;
         };
@@ -338,11 +343,8 @@ impl Hba {
         reply: Reply,
         drive: DriveState,
     ) {
-        self.in_flight -= 1;
-        let was_exclusive = std::mem::take(&mut self.exclusive);
-        if self.draining {
-            self.draining = self.in_flight > 0;
-            self.resetting &= self.draining;
+        let was_exclusive = self.exclusive;
+        if !self.leave_flight() {
             return;
         }
         if was_exclusive {
@@ -354,10 +356,49 @@ impl Hba {
             // Of several failed NCQ commands, the others stay active, and the driver issues them again.
             self.failure = Some((command, reply));
         }
+        self.postponed.remove(&command.slot);
+        self.report_failure(memory);
+    }
+
+    /// Puts a command that found no space back, as the next to start.
+    pub(super) fn postpone(
+        &mut self,
+        memory: &GuestMemory,
+        command: &Command,
+        postponed: Option<Postponed>,
+    ) {
+        if !self.leave_flight() {
+            return;
+        }
+        let (port, slot) = (&mut self.registers, command.slot);
+        port.waiting.retain(|other| *other != slot);
+        port.waiting.push_front(slot);
+        port.issued |= 1 << slot;
+        self.postponed.extend(postponed.filter(|_| !port.halted).map(|it| (slot, it)));
+        self.report_failure(memory);
+    }
+
+    /// `false`: the command was abandoned.
+    fn leave_flight(&mut self) -> bool {
+        self.in_flight -= 1;
+        self.exclusive = false;
+        let was_draining = self.draining;
+        self.draining &= self.in_flight > 0;
+        self.resetting &= self.draining;
+        !was_draining
+    }
+
+    /// Only the driver can restart the port, so the guest must not stay paused for its commands.
+    fn halt(&mut self) {
+        self.registers.halted = true;
+        self.postponed.clear();
+    }
+
+    fn report_failure(&mut self, memory: &GuestMemory) {
         if self.in_flight == 0
             && let Some((command, reply)) = self.failure.take()
         {
-            self.registers.halted = true;
+            self.halt();
             self.registers.current_slot = command.slot;
             self.report(memory, &command, &reply);
         }

@@ -297,3 +297,27 @@ fn a_cdrom_is_read_and_reports_a_change_of_the_disc() {
     rig.function.backend().unwrap().change_disc(image(&other, "", true)).unwrap();
     assert_eq!((rig.packet(&READ), sense(&mut rig)), (0x20, (2, 0x3a)));
 }
+
+#[test]
+fn a_write_that_finds_no_space_stays_issued_until_it_succeeds() {
+    let switch_to = |rig: &mut Rig, image| {
+        rig.function.pause();
+        rig.function.backend().unwrap().replace_image(image);
+        rig.function.resume().unwrap();
+    };
+    for is_queued in [false, true] {
+        let (mut rig, space) = (Rig::new(false), Arc::default());
+        let roomy = rig.image();
+        switch_to(&mut rig, Arc::new(Image::full_for_test(&space)));
+        rig.write(DATA, &[0x77; 512]);
+        match is_queued {
+            true => rig.queue(0, true, 9),
+            false => rig.issue(0, fis(0x35, 0, 9, 1), &[]),
+        }
+        wait("a postponed write", || space.is_waiting());
+        assert_eq!(rig.get(reg::PORT_IS), 0);
+        switch_to(&mut rig, roomy);
+        assert_eq!((rig.complete(), rig.sector(9)), (0, 0x77));
+        assert_eq!((rig.get(reg::CI), rig.get(reg::SACT), space.is_waiting()), (0, 0, false));
+    }
+}

@@ -1,8 +1,8 @@
 //! How the host's storage serves a disk or a CD-ROM: what failed, and how long the oldest request takes.
 //!
 //! The guest is told of each failure at once, as by a real disk: by the request's status byte (virtio 1.2
-//! §5.2.6, `VIRTIO_BLK_S_IOERR`), of a CD-ROM by its sense data. Nothing is tried again here, and the machine
-//! is not paused: what becomes of the error is the guest's matter. This is for whoever can move the machine.
+//! §5.2.6, `VIRTIO_BLK_S_IOERR`), of a CD-ROM by its sense data. Only a request that finds no space is
+//! tried again ([`super::space`]); each try counts. This is for whoever can move the machine.
 //!
 //! Does not count: what the guest asks for wrongly, and what the write gate refuses.
 
@@ -24,6 +24,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct DiskHealth {
     path: PathBuf,
+    size_bytes: AtomicU64,
     read: Transfers,
     written: Transfers,
     failed: AtomicU64,
@@ -68,6 +69,7 @@ impl DiskHealth {
     pub(super) fn new(path: &Path) -> Self {
         Self {
             path: path.to_owned(),
+            size_bytes: AtomicU64::new(0),
             read: Transfers::default(),
             written: Transfers::default(),
             failed: AtomicU64::new(0),
@@ -81,6 +83,16 @@ impl DiskHealth {
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// The size of the disk.
+    #[must_use]
+    pub fn size_bytes(&self) -> u64 {
+        self.size_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_size(&self, bytes: u64) {
+        self.size_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// The guest's successful reads, and their bytes.
@@ -158,7 +170,7 @@ impl DiskHealth {
     /// A request failed because of the host.
     pub(crate) fn note(&self, error: &io::Error) {
         let errno = error.raw_os_error();
-        if matches!(errno, Some(libc::ENOSPC | libc::EDQUOT)) {
+        if super::space::is_no_space(error) {
             self.full.fetch_add(1, Ordering::AcqRel);
             return;
         }

@@ -6,11 +6,14 @@
 
 mod capture;
 mod copy;
+mod direct;
 mod dirty;
+mod discard;
 mod erase;
 mod error;
 mod lock;
 mod losses;
+mod pages;
 mod parts;
 mod qcow2;
 mod read;
@@ -25,13 +28,15 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use proto::DiskFormat;
 
 pub use self::capture::{Capture, Scratch};
 use self::copy::Written;
+use self::direct::Direct;
 use self::dirty::Dirty;
+use self::discard::Provisioning;
 pub use self::error::ImageError;
 use self::lock::Locking;
 pub use self::lock::{FencedLock, LockHolder, Writer};
@@ -44,6 +49,7 @@ pub use self::transfer::ImageTransfer;
 use self::versions::Tracking;
 pub use self::versions::{SEGMENT_BYTES, Versions};
 use super::DiskHealth;
+use super::space::{Postponed, SpaceWait, is_no_space};
 use super::uring::Urings;
 
 /// Bytes of a sector of the virtio block device.
@@ -60,6 +66,11 @@ pub struct Image {
     locked: AtomicBool,
     /// A block device, not a file.
     is_device: bool,
+    /// Set once the device bypasses the page cache.
+    direct: OnceLock<Direct>,
+    provisioning: Provisioning,
+    /// Set for a guest's disk.
+    space: OnceLock<Arc<SpaceWait>>,
     sectors: AtomicU64,
     /// Where the parts of the disk lie in the file; `None`: as on the disk.
     qcow2: Option<Qcow2>,
@@ -111,7 +122,8 @@ impl Image {
     pub fn from_file(mut file: File, path: &Path, readonly: bool) -> Result<Self, ImageError> {
         let path = path.to_owned();
         let open = |source| ImageError::Open { path: path.clone(), source };
-        let kind = file.metadata().map_err(open)?.file_type();
+        let metadata = file.metadata().map_err(open)?;
+        let kind = metadata.file_type();
         if !kind.is_file() && !kind.is_block_device() {
             return Err(ImageError::Kind { path });
         }
@@ -121,6 +133,7 @@ impl Image {
             return Err(ImageError::Size { path, bytes });
         }
         let health = Arc::new(DiskHealth::new(&path));
+        health.set_size(bytes);
         Ok(Self {
             file,
             path,
@@ -128,6 +141,9 @@ impl Image {
             locking: if readonly { Locking::Reader } else { Locking::Exclusive },
             locked: AtomicBool::new(false),
             is_device: kind.is_block_device(),
+            direct: OnceLock::new(),
+            provisioning: Provisioning::of(&metadata),
+            space: OnceLock::new(),
             sectors: AtomicU64::new(sectors),
             qcow2: None,
             health,
@@ -156,6 +172,7 @@ impl Image {
         if format == DiskFormat::Qcow2 {
             let header = Qcow2Header::read(&self.file).map_err(|source| self.unfit(source))?;
             self.sectors = AtomicU64::new(header.disk_bytes() / SECTOR);
+            self.health.set_size(header.disk_bytes());
             self.qcow2 = Some(Qcow2::new(header));
         }
         Ok(self)
@@ -189,6 +206,28 @@ impl Image {
             |error| tracing::info!(%path, %error, "io_uring is unavailable; using threads"),
         );
         Self { urings: urings.ok().map(Arc::new), ..self }
+    }
+
+    /// The same as a guest's disk: requests that find no space wait in `space` instead of failing, and a block device
+    /// is used with direct I/O. Call it after [`Self::with_format`] and [`Self::with_uring`].
+    #[must_use]
+    pub fn for_guest(self, space: &Arc<SpaceWait>) -> Self {
+        self.serve_guest(space);
+        self
+    }
+
+    fn serve_guest(&self, space: &Arc<SpaceWait>) {
+        self.space.get_or_init(|| Arc::clone(space));
+        self.bypass_cache();
+    }
+
+    pub(crate) fn space(&self) -> Option<&SpaceWait> {
+        self.space.get().map(Arc::as_ref)
+    }
+
+    /// Counts a request as waiting for space.
+    pub(crate) fn postpone(&self) -> Option<Postponed> {
+        self.space.get().map(|space| space.postpone(&self.path))
     }
 
     /// Says whether reads that begin from now on may go through io_uring.
@@ -239,6 +278,7 @@ impl Image {
         if found < needed {
             return refuse(format!("the image has {found} bytes, but the disk needs {needed}"));
         }
+        self.health.set_size(found);
         let before = self.sectors.swap(found / SECTOR, Ordering::AcqRel);
         if before != found / SECTOR {
             self.grow_versions(before * SECTOR);
@@ -331,7 +371,12 @@ impl Image {
     /// # Errors
     /// What fdatasync says. It says so once: the guest is told with its next flush.
     pub fn flush(&self) -> io::Result<()> {
-        self.sync().inspect_err(|_| self.untold.store(true, Ordering::Release))
+        let is_clean = self.caches_nothing();
+        self.sync().inspect_err(|error| {
+            if !(is_clean && is_no_space(error)) {
+                self.untold.store(true, Ordering::Release);
+            }
+        })
     }
 
     /// Waits until all completed writes are on stable storage: a flush by the guest.
@@ -368,6 +413,16 @@ impl Image {
     fn heed(&self, wait: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         // A backup may have read the lost data from the page cache.
         self.losses.heed(wait).inspect_err(|_| self.forget_versions())
+    }
+
+    /// A guest's disk of 64 sectors on which every write fails with ENOSPC.
+    #[cfg(test)]
+    pub(crate) fn full_for_test(space: &Arc<SpaceWait>) -> Self {
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(64 * SECTOR).unwrap();
+        let mut image = Self::from_file(file, Path::new("full"), false).unwrap();
+        image.file = File::options().read(true).write(true).open("/dev/full").unwrap();
+        image.for_guest(space)
     }
 
     /// Puts another file behind the disk, of whatever kind.

@@ -6,7 +6,7 @@
 //! Nothing is written through a ring:
 //! - The kernel begins what it was given when it comes to it. Behind a write that hangs that may be after the node's lease
 //!   has ended, and nobody could ask the write gate then.
-//! - Images are written through the page cache. For flushes, and for writes that are to reach the storage, the kernel keeps
+//! - Files are written through the page cache. For flushes, and for writes that are to reach the storage, the kernel keeps
 //!   threads that wait, too.
 //!
 //! Invariants
@@ -21,6 +21,7 @@ mod image;
 mod nfs;
 mod operation;
 mod request;
+mod space;
 mod task;
 mod threads;
 mod uring;
@@ -32,15 +33,18 @@ pub use image::{FencedLock, Image, ImageError, ImageTransfer, LockHolder, Qcow2H
 pub use nfs::{is_on_nfs, open_undelegated};
 pub(crate) use operation::{Fault, Operation, Reporter};
 pub(crate) use request::Access;
+pub use space::SpaceWait;
+pub(crate) use space::{Postponed, RETRY_NS};
 pub(crate) use threads::Spare;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
 
 use self::request::Limits;
-use self::threads::ServedQueue;
+use self::threads::{Backlog, ServedQueue};
 use super::limit::Throttle;
 use super::scsi::Unit;
 use super::{Backing, DeviceError, DeviceQueue, KernelAccess, RateLimits, Run, VirtioDevice};
@@ -99,6 +103,8 @@ pub(crate) struct Block {
     writeback: Arc<AtomicBool>,
     throttle: Arc<Throttle>,
     queues: Vec<ServedQueue>,
+    /// By queue, while the device is stopped. A machine that has any cannot be saved.
+    backlogs: BTreeMap<u16, Backlog>,
     /// The image is larger than in the state that was restored, and the driver has not been told.
     has_grown: bool,
 }
@@ -116,6 +122,7 @@ impl Block {
             writeback: Arc::new(AtomicBool::new(true)),
             throttle: Arc::default(),
             queues: Vec::new(),
+            backlogs: BTreeMap::new(),
             has_grown: false,
         }
     }
@@ -145,8 +152,10 @@ impl Block {
         access: &Arc<Access>,
     ) -> Result<(), DeviceError> {
         for queue in queues {
+            let index = queue.index();
             let served = ServedQueue::start(queue, access.clone())
                 .map_err(|source| DeviceError::Worker { device: self.name(), source })?;
+            served.resume(self.backlogs.remove(&index).unwrap_or_default());
             self.queues.push(served);
         }
         Ok(())
@@ -215,10 +224,16 @@ impl VirtioDevice for Block {
     fn stop(&mut self) -> Vec<DeviceQueue> {
         // What all of them are at ends at the same time.
         self.queues.iter().for_each(ServedQueue::tell_to_stop);
-        self.queues.drain(..).filter_map(ServedQueue::stop).collect()
+        let mut queues = Vec::new();
+        for (queue, backlog) in self.queues.drain(..).filter_map(ServedQueue::stop) {
+            self.backlogs.insert(queue.index(), backlog);
+            queues.push(queue);
+        }
+        queues
     }
 
     fn reset(&mut self) {
+        self.backlogs.clear();
         self.has_grown = false;
         self.writeback.store(true, Ordering::Release);
     }

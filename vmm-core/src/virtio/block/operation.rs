@@ -69,7 +69,8 @@ pub(crate) enum Fault {
 }
 
 impl Access {
-    /// Does an operation. `None`: it would have to wait for the storage, and `may_wait` is not set.
+    /// Does an operation. `None`: it would have to wait for the storage, and `may_wait` is not set; or it must be
+    /// postponed for lack of space.
     pub(crate) fn perform(
         &self,
         memory: &GuestMemory,
@@ -121,7 +122,7 @@ impl Access {
                 self.write(memory, *sector, from, *durable, may_wait)?;
             }
             _ if !may_wait => return Err(Failure::MustWait),
-            Operation::Flush => self.image.flush_for_guest()?,
+            Operation::Flush => self.flush()?,
             Operation::Discard(ranges) => self.erase_sectors(ranges, true, false)?,
             Operation::Zero { sector, sectors, unmap } => {
                 self.erase_sectors(&[(*sector, *sectors)], *unmap, true)?;

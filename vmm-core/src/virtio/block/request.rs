@@ -11,6 +11,7 @@ use vm_memory::{Bytes, GuestAddress};
 
 use super::image::{Image, SECTOR};
 use super::operation::Reporter;
+use super::space::{SpaceWait, is_no_space};
 use crate::gate::WriteGate;
 use crate::memory::GuestMemory;
 use crate::virtio::Buffers;
@@ -103,7 +104,7 @@ pub(super) enum Failure {
     /// The gate said no; it was reported.
     Refused,
     Backend(io::Error),
-    /// It would have to wait for the storage, and may not.
+    /// It would have to wait for the storage, and may not; or it must be repeated when there is space.
     MustWait,
 }
 
@@ -133,7 +134,8 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    /// Does a request. `None`: it would have to wait for the storage, and `may_wait` is not set.
+    /// Does a request. `None`: it would have to wait for the storage, and `may_wait` is not set; or it must be
+    /// postponed for lack of space.
     pub(super) fn run(
         &self,
         memory: &GuestMemory,
@@ -212,12 +214,13 @@ impl Access {
             }
             T_FLUSH | T_DISCARD | T_WRITE_ZEROES if !may_wait => Err(Failure::MustWait),
             T_FLUSH => {
-                self.image.flush_for_guest()?;
+                self.flush()?;
                 Ok(0)
             }
             T_DISCARD | T_WRITE_ZEROES => {
                 self.refuse_readonly()?;
-                self.erase(memory, kind, readable)
+                // The request may be repeated.
+                self.erase(memory, kind, &mut readable.clone())
             }
             _ => Err(Failure::Unsupported),
         }
@@ -234,9 +237,11 @@ impl Access {
         may_wait: bool,
     ) -> Result<usize, Failure> {
         let offset = self.range(sector, data.len())?;
+        self.wait_in_shortage()?;
         let (writing, through) = self.image.begin_write();
         let through = through || durable;
         let waits = through
+            || self.image.is_direct()
             || self.image.is_cache_full()
             || self.image.must_preserve(offset, data.len() as u64)
             || !self.writeback.load(Ordering::Acquire)
@@ -251,6 +256,26 @@ impl Access {
         let result = self.image.write(memory, data, offset, through, &gate);
         drop(writing);
         self.written(result)
+    }
+
+    /// A flush is repeated only if it had no cached writes to lose: Linux drops those, and the next flush succeeds.
+    pub(super) fn flush(&self) -> Result<(), Failure> {
+        let is_clean = self.image.caches_nothing();
+        let flushed = self.image.flush_for_guest();
+        flushed.map_err(|error| if is_clean { self.repeat_if_full(error) } else { error.into() })
+    }
+
+    fn wait_in_shortage(&self) -> Result<(), Failure> {
+        let is_short = self.image.space().is_some_and(SpaceWait::is_short);
+        if is_short { Err(Failure::MustWait) } else { Ok(()) }
+    }
+
+    fn repeat_if_full(&self, error: io::Error) -> Failure {
+        if !is_no_space(&error) || self.image.space().is_none() {
+            return error.into();
+        }
+        self.image.health().note(&error);
+        Failure::MustWait
     }
 
     pub(super) fn refuse_readonly(&self) -> Result<(), Failure> {
@@ -276,10 +301,10 @@ impl Access {
                 }
                 return Err(Failure::Refused);
             }
-            return Err(error.into());
+            return Err(self.repeat_if_full(error));
         }
         if !self.writeback.load(Ordering::Acquire) {
-            self.image.flush_for_guest()?;
+            self.flush()?;
         }
         Ok(0)
     }
@@ -312,33 +337,21 @@ impl Access {
         segments: &[(u64, u64, bool)],
         zero: bool,
     ) -> Result<usize, Failure> {
+        self.wait_in_shortage()?;
         let check = || self.gate.check().map_err(io::Error::other);
         let (writing, through) = self.image.begin_write();
-        let result = segments.iter().try_for_each(|(offset, length, unmap)| {
-            if !zero && *unmap && self.image.ignores_discard(*offset, *length) {
-                return Ok(());
-            }
-            let punched = unmap.then(|| self.image.punch(*offset, *length, check));
-            match punched {
-                Some(Err(error)) if error.kind() == io::ErrorKind::Unsupported => match zero {
-                    true => self.image.zero(*offset, *length, through, check),
-                    // A discard is only a hint, and guests log a refusal as a disk error.
-                    false => self.image.discard(*offset, *length, check),
-                },
-                Some(result) => result,
-                None => self.image.zero(*offset, *length, through, check),
-            }
+        let result = segments.iter().try_for_each(|&(offset, length, unmap)| match zero {
+            true => self.image.write_zeroes(offset, length, unmap, through, check),
+            false if self.image.ignores_discard(offset, length) => Ok(()),
+            false => self.image.discard(offset, length, check),
         });
-        let result = match (through, result) {
-            (true, Ok(())) => self.image.flush_for_guest(),
-            (true, Err(error)) => {
-                // What was erased before that must not wait in the cache either. If it does, the guest hears of it
-                // with its next flush.
-                let _ = self.image.flush();
-                Err(error)
-            }
-            (false, result) => result,
-        };
+        if through && result.is_ok() {
+            self.flush()?;
+        } else if through {
+            // What was erased before that must not wait in the cache either. If it does, the guest hears of it
+            // with its next flush.
+            let _ = self.image.flush();
+        }
         drop(writing);
         self.written(result)
     }

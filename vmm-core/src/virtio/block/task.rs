@@ -69,10 +69,13 @@ impl Access {
         self.do_task(memory, task, false)
     }
 
-    /// Does a request, however long that takes.
-    pub(super) fn do_in_time(&self, memory: &GuestMemory, task: &mut Task) -> Result<u32, String> {
-        let done = self.do_task(memory, task, true);
-        done.unwrap_or_else(|| Err("a request was left unfinished".to_owned()))
+    /// Does a request, however long that takes. `None`: it must be postponed for lack of space.
+    pub(super) fn do_in_time(
+        &self,
+        memory: &GuestMemory,
+        task: &mut Task,
+    ) -> Option<Result<u32, String>> {
+        self.do_task(memory, task, true)
     }
 
     fn do_task(
@@ -91,7 +94,8 @@ impl Access {
     pub(super) fn place_for_uring(&self, task: &Task) -> Option<u64> {
         let (sector, buffers) = task.read()?;
         let offset = self.range(sector, buffers.len()).ok()?;
-        self.image.place_for_uring(offset, task.bytes())
+        let at = self.image.place_for_uring(offset, task.bytes());
+        at.filter(|_| self.image.can_read_into(buffers, offset))
     }
 
     /// Ends a read that io_uring has done; gives what [`Self::do_in_time`] does.

@@ -1,3 +1,5 @@
+mod device;
+mod space;
 mod uring;
 
 use std::num::NonZeroU64;
@@ -59,6 +61,13 @@ impl Rig {
         rig.device = Block::new(config, rig.gate.clone());
         rig.bench.start(&mut rig.device, ALL);
         rig
+    }
+
+    /// Pauses the device, and resumes it on another image.
+    fn switch_to(&mut self, image: Image) {
+        self.bench.take_back(&self.device.stop());
+        self.device.replace_image(Arc::new(image));
+        self.bench.start(&mut self.device, ALL);
     }
 
     fn header(&self, kind: u32, sector: u64) {

@@ -11,10 +11,12 @@
 //! requests that wait, and one more; those that nobody needs any more end.
 //!
 //! Invariants
-//! - What was taken from the queue is done, or put back, before [`ServedQueue::stop`] returns.
+//! - What was taken from the queue is done, or put back, before [`ServedQueue::stop`] returns. Requests that wait for
+//!   space cannot be put back, because later ones may be done: they are returned as a [`Backlog`].
 //! - A request that the disk's limits hold back is the last that was taken: nothing is taken before it has begun. So
 //!   queues of one disk take turns, and none waits for ever.
 
+use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -23,6 +25,7 @@ use std::thread::{self, ThreadId};
 use std::time::Instant;
 
 use super::request::Access;
+use super::space::{Postponed, RETRY_NS};
 use super::task::Task;
 use super::uring::{Done, Reader};
 use super::{QUEUES, READS_MAX, THREADS_MAX};
@@ -56,6 +59,9 @@ impl Drop for Spare {
     }
 }
 
+/// The requests of a queue that wait for space.
+pub(super) type Backlog = VecDeque<(Task, Option<Postponed>)>;
+
 /// A queue and its threads.
 #[derive(Debug)]
 pub(super) struct ServedQueue(Option<Arc<Shared>>);
@@ -71,6 +77,15 @@ impl ServedQueue {
         Ok(Self(Some(shared)))
     }
 
+    /// Retries the requests that [`Self::stop`] left.
+    pub(super) fn resume(&self, backlog: Backlog) {
+        if let Some(shared) = self.0.as_ref().filter(|_| !backlog.is_empty()) {
+            let mut ring = shared.ring();
+            ring.backlog.extend(backlog);
+            ring.queue.ring_again();
+        }
+    }
+
     /// Has its threads end after what they are at, and does not wait for that.
     pub(super) fn tell_to_stop(&self) {
         if let Some(shared) = &self.0 {
@@ -80,15 +95,20 @@ impl ServedQueue {
 
     /// Ends its threads after what they are at, and gives the queue back. `None` when one of them panicked over a
     /// request, which is a bug in this crate.
-    pub(super) fn stop(mut self) -> Option<DeviceQueue> {
+    pub(super) fn stop(mut self) -> Option<(DeviceQueue, Backlog)> {
         let shared = self.0.take()?;
         shared.end();
         let ring = Arc::into_inner(shared)?.ring.into_inner();
-        let Ring { mut queue, held, taken, .. } = ring.unwrap_or_else(PoisonError::into_inner);
+        let Ring { mut queue, held, taken, mut backlog, .. } =
+            ring.unwrap_or_else(PoisonError::into_inner);
         if held.is_some() {
             queue.put_back(1);
         }
-        (taken == 0).then_some(queue)
+        if queue.needs_reset() {
+            // The device is not started again, so nothing would retry them.
+            backlog.clear();
+        }
+        (taken == 0).then_some((queue, backlog))
     }
 }
 
@@ -128,6 +148,9 @@ struct Ring {
     queue: DeviceQueue,
     /// What was taken last, if the disk's limits hold it back.
     held: Option<Held>,
+    /// Comes before all other requests, but not before `retry_ns`.
+    backlog: Backlog,
+    retry_ns: u64,
     /// Requests that are under way.
     taken: u16,
     /// Those of them that the reader has.
@@ -148,7 +171,7 @@ struct Held {
 
 /// What there is to do.
 enum Next {
-    Task(Task),
+    Task(Task, Option<Postponed>),
     /// Nothing before this time; `None`: another thread is woken for that.
     Later(Option<u64>),
     Nothing,
@@ -156,6 +179,13 @@ enum Next {
 
 impl Ring {
     fn next(&mut self, memory: &GuestMemory, access: &Access) -> Result<Next, QueueBroken> {
+        if !self.backlog.is_empty() && self.retry_ns > boottime_ns() {
+            return Ok(Next::Later(Some(self.retry_ns)));
+        }
+        if let Some((task, postponed)) = self.backlog.pop_front() {
+            self.taken += 1;
+            return Ok(Next::Task(task, postponed));
+        }
         if let Some(Held { begin_ns, keeper, .. }) = self.held
             && begin_ns > boottime_ns()
         {
@@ -177,7 +207,7 @@ impl Ring {
             }
         };
         self.taken += 1;
-        Ok(Next::Task(task))
+        Ok(Next::Task(task, None))
     }
 
     /// Whether a thread may end: another one listens.
@@ -200,6 +230,8 @@ impl Shared {
             ring: Mutex::new(Ring {
                 queue,
                 held: None,
+                backlog: Backlog::new(),
+                retry_ns: 0,
                 taken: 0,
                 reading: 0,
                 threads: 1,
@@ -265,9 +297,9 @@ impl Shared {
                     ring.queue.notify()?;
                     return Ok(begin_ns);
                 }
-                Next::Task(task) => {
+                Next::Task(task, postponed) => {
                     drop(ring);
-                    ring = self.complete(task)?;
+                    ring = self.complete(task, postponed)?;
                 }
             }
             if begin.elapsed() >= DRAIN_LIMIT {
@@ -278,8 +310,12 @@ impl Shared {
         }
     }
 
-    /// Does a task and gives it back to the driver.
-    fn complete(self: &Arc<Self>, mut task: Task) -> Result<MutexGuard<'_, Ring>, QueueBroken> {
+    /// Does a task and gives it back to the driver, unless it must wait for space.
+    fn complete(
+        self: &Arc<Self>,
+        mut task: Task,
+        postponed: Option<Postponed>,
+    ) -> Result<MutexGuard<'_, Ring>, QueueBroken> {
         let at_once = self.access.do_at_once(&self.memory, &mut task);
         let waited = at_once.is_none();
         if waited {
@@ -288,13 +324,18 @@ impl Shared {
                 Err(kept) => task = kept,
             }
         }
-        let done = at_once.unwrap_or_else(|| {
+        let done = at_once.or_else(|| {
             self.leave_to_others();
             self.access.do_in_time(&self.memory, &mut task)
         });
         let mut ring = self.ring();
         ring.taken -= 1;
         ring.waiting -= u16::from(waited);
+        let Some(done) = done else {
+            ring.backlog.push_back((task, postponed.or_else(|| self.access.image.postpone())));
+            ring.retry_ns = boottime_ns().saturating_add(RETRY_NS);
+            return Ok(ring);
+        };
         let written = done.map_err(|reason| ring.queue.fail(&reason))?;
         ring.queue.complete(task.head, written)?;
         if waited {
@@ -401,6 +442,7 @@ impl Engine for Server {
         }
         self.next_ns = self.shared.serve().unwrap_or_else(|QueueBroken| {
             tracing::debug!(queue = %self.shared.name, "it rests until the device's reset");
+            self.shared.ring().backlog.clear();
             None
         });
         self.end_ns = end_ns(self.spare.as_ref());

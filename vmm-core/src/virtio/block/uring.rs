@@ -63,6 +63,10 @@ impl Urings {
         let file = super::open_undelegated(File::options().read(true), path.as_ref())?;
         Ok(Self { file, rings })
     }
+
+    pub(super) fn file(&self) -> &File {
+        &self.file
+    }
 }
 
 fn restricted() -> io::Result<IoUring> {
@@ -260,7 +264,10 @@ impl<'a> Flight<'a> {
     fn end(&self, Slot { mut task, .. }: Slot<'a>, read: Option<io::Result<()>>) -> Done {
         let answer = match read {
             Some(read) => self.access.answer_read(&self.memory, &task, read),
-            None => self.access.do_in_time(&self.memory, &mut task),
+            None => {
+                let done = self.access.do_in_time(&self.memory, &mut task);
+                done.unwrap_or_else(|| Err("a read was left unfinished".to_owned()))
+            }
         };
         (task.head, answer)
     }

@@ -5,13 +5,10 @@
 //! and reads the pages then misses no write.
 
 use std::io;
-use std::num::NonZeroUsize;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
-use std::sync::PoisonError;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use vm_memory::bitmap::AtomicBitmap;
-
+use super::pages::PageSet;
 use super::parts::Part;
 use super::qcow2::{self, Qcow2};
 use super::{Image, SECTOR};
@@ -20,13 +17,18 @@ use crate::memory::PAGE_SIZE;
 /// What was written while somebody copies.
 #[derive(Debug)]
 pub(super) struct Written {
-    pages: AtomicBitmap,
+    pages: Mutex<PageSet>,
+    /// The most that the disk, or its file, can have.
+    bytes: u64,
     /// The pages are those of the file, not those of the disk.
     of_file: bool,
 }
 
-/// [`PAGE_SIZE`], as the bitmap wants it.
-const PAGE: NonZeroUsize = NonZeroUsize::MIN.saturating_add(4095);
+impl Written {
+    fn pages(&self) -> MutexGuard<'_, PageSet> {
+        self.pages.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 impl Image {
     pub(crate) fn bytes(&self) -> u64 {
@@ -50,8 +52,7 @@ impl Image {
     }
 
     fn record(&self, bytes: u64, of_file: bool) {
-        let pages = AtomicBitmap::new(size(bytes), PAGE);
-        let record = Written { pages, of_file };
+        let record = Written { pages: Mutex::default(), bytes, of_file };
         *self.written.write().unwrap_or_else(PoisonError::into_inner) = Some(record);
     }
 
@@ -64,22 +65,39 @@ impl Image {
     /// `64 w + i`.
     #[must_use]
     pub fn take_written(&self) -> Vec<u64> {
+        let (pages, bytes) = self.take_pages();
+        let mut words = vec![0; size(bytes.div_ceil(64 * PAGE_SIZE))];
+        for (index, bits) in pages.into_words() {
+            if let Some(word) = words.get_mut(size(index)) {
+                *word = bits;
+            }
+        }
+        words
+    }
+
+    /// The same as ascending runs of pages. The cost follows the writes, not the disk's size.
+    #[must_use]
+    pub fn take_written_runs(&self) -> Vec<Range<u64>> {
+        self.take_pages().0.into_runs()
+    }
+
+    fn take_pages(&self) -> (PageSet, u64) {
         let written = self.written.read().unwrap_or_else(PoisonError::into_inner);
-        written.as_ref().map(|written| written.pages.get_and_reset()).unwrap_or_default()
+        written.as_ref().map(|it| (std::mem::take(&mut *it.pages()), it.bytes)).unwrap_or_default()
     }
 
     /// Records a write to the disk that has ended, however much of it came to the file.
     pub(super) fn touched(&self, offset: u64, length: u64) {
         let written = self.written.read().unwrap_or_else(PoisonError::into_inner);
-        let Some(Written { pages, of_file }) = written.as_ref() else { return };
-        if !of_file {
-            pages.set_addr_range(size(offset), size(length));
+        let Some(written) = written.as_ref() else { return };
+        if !written.of_file {
+            written.pages().add(offset, length);
             return;
         }
         // What is written has its place, which is known.
         let _ = self.each_part(offset, length, |_, part| {
             if let Some(at) = part.at {
-                pages.set_addr_range(size(at), size(part.length));
+                written.pages().add(at, part.length);
             }
             Ok(())
         });
@@ -89,7 +107,7 @@ impl Image {
     pub(super) fn touched_table(&self, at: u64, length: usize) {
         let written = self.written.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(written) = written.as_ref().filter(|written| written.of_file) {
-            written.pages.set_addr_range(size(at), length);
+            written.pages().add(at, length as u64);
         }
     }
 
@@ -104,7 +122,7 @@ impl Image {
         self.make_places(offset, length, false, &|| Ok(()))?;
         let written = self.each_part(offset, length, |from, part| {
             let at = part.at.ok_or(io::ErrorKind::NotFound)?;
-            self.file.write_all_at(&data[range(from - offset, part.length)], at)
+            self.write_file(at, &data[range(from - offset, part.length)])
         });
         self.touched(offset, length);
         written
@@ -129,7 +147,7 @@ impl Image {
         self.each_part(offset, disk.len() as u64, |from, part| {
             let piece = &mut disk[range(from - offset, part.length)];
             match part.at {
-                Some(at) => self.file.read_exact_at(piece, at),
+                Some(at) => self.read_file(at, piece),
                 None => {
                     piece.fill(0);
                     Ok(())
@@ -145,11 +163,12 @@ impl Image {
     pub(crate) fn clear_pages(&self, first: u64, count: u64) -> io::Result<()> {
         let offset = first.saturating_mul(PAGE_SIZE);
         let length = count.saturating_mul(PAGE_SIZE).min(self.bytes().saturating_sub(offset));
-        match self.punch(offset, length, || Ok(())) {
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                self.zero(offset, length, false, || Ok(()))
-            }
-            result => result,
+        let clear = |offset, length| self.punch_or_zero(offset, length, false, || Ok(()));
+        // Zeros take space on a thin volume, and a discard on the source can cover the whole disk.
+        if self.is_device {
+            self.each_nonzero(offset, length, clear)
+        } else {
+            clear(offset, length)
         }
     }
 
@@ -222,7 +241,7 @@ fn range(from: u64, length: u64) -> Range<usize> {
 }
 
 /// Sets the bits `from` to `to`, less the last.
-fn set_range(words: &mut [u64], from: u64, to: u64) {
+pub(super) fn set_range(words: &mut [u64], from: u64, to: u64) {
     let mut at = from;
     while at < to {
         let Some(word) = usize::try_from(at / 64).ok().and_then(|word| words.get_mut(word)) else {

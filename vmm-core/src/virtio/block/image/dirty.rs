@@ -42,6 +42,13 @@ impl Dirty {
 }
 
 impl Image {
+    /// Whether no write that a guest saw complete is only in the page cache, so that a failed writeback loses none.
+    pub(crate) fn caches_nothing(&self) -> bool {
+        let Dirty { written, flushed, .. } = &self.dirty;
+        let is_flushed = || written.load(Ordering::Acquire) <= flushed.load(Ordering::Acquire);
+        self.is_direct() || (self.writes_through() && is_flushed())
+    }
+
     /// Whether the next cached write may have to wait for a flush.
     pub(crate) fn is_cache_full(&self) -> bool {
         let Dirty { written, flushed, limited, .. } = &self.dirty;

@@ -4,44 +4,16 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering;
 
+use super::direct::Direct;
 use super::{Image, check};
 
 /// Zeros that are written at once where nothing else makes them.
 pub(super) static ZEROS: [u8; 128 << 10] = [0; 128 << 10];
 
-/// `_IO(0x12, 119)` in `linux/fs.h`.
-const BLKDISCARD: libc::Ioctl = 0x1277;
-
 impl Image {
-    /// Discards a range of a block device that cannot [`punch`](Self::punch), such as a thin LV. The range may read as
-    /// anything afterwards. A discard is only a hint, so it is no error if the device refuses it.
-    ///
-    /// # Errors
-    /// What `gate` says, or an I/O error of the device.
-    pub(crate) fn discard(
-        &self,
-        offset: u64,
-        length: u64,
-        gate: impl Fn() -> io::Result<()>,
-    ) -> io::Result<()> {
-        if !self.is_device || self.qcow2.is_some() {
-            return Ok(());
-        }
-        self.before_change(offset, length);
-        gate()?;
-        let range = [offset, length];
-        // SAFETY: the kernel reads two numbers, which live across the call.
-        let result = check(unsafe { libc::ioctl(self.fd(), BLKDISCARD, range.as_ptr()) });
-        self.touched(offset, length);
-        match result {
-            Err(error) if self.device_refused(&error) => Ok(()),
-            result => result,
-        }
-    }
-
     /// A block device refuses to erase a range if it cannot erase at all, if the range is not aligned to its sectors
     /// (which may have 4 KiB), or if another holder pins cached pages of the range.
-    fn device_refused(&self, error: &io::Error) -> bool {
+    pub(super) fn device_refused(&self, error: &io::Error) -> bool {
         self.is_device
             && matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EINVAL | libc::EBUSY))
     }
@@ -59,6 +31,7 @@ impl Image {
         self.before_change(offset, length);
         let punched = self.each_part(offset, length, |_, part| {
             let Some(at) = part.at else { return Ok(()) };
+            let _changing = self.direct.get().map(Direct::changing);
             gate()?;
             self.punch_file(at, part.length)
         });
@@ -69,6 +42,22 @@ impl Image {
     /// The same of a range of the file.
     pub(super) fn punch_file(&self, at: u64, length: u64) -> io::Result<()> {
         self.fallocate(libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE, at, length)
+    }
+
+    /// Makes a range read as zeros, without space where the storage can.
+    pub(super) fn punch_or_zero(
+        &self,
+        offset: u64,
+        length: u64,
+        through: bool,
+        gate: impl Fn() -> io::Result<()>,
+    ) -> io::Result<()> {
+        match self.punch(offset, length, &gate) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                self.zero(offset, length, through, gate)
+            }
+            punched => punched,
+        }
     }
 
     /// Makes a range read as zeros and keeps its space. `through`: zeros that have to be written are on the storage
@@ -101,6 +90,7 @@ impl Image {
         gate: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
         if !self.no_zero_range.load(Ordering::Relaxed) {
+            let _changing = self.direct.get().map(Direct::changing);
             gate()?;
             let flags = libc::FALLOC_FL_ZERO_RANGE | libc::FALLOC_FL_KEEP_SIZE;
             match self.fallocate(flags, offset, length) {
@@ -121,6 +111,13 @@ impl Image {
         through: bool,
         gate: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
+        if let Some(direct) = self.direct.get() {
+            let length = usize::try_from(length).map_err(io::Error::other)?;
+            return direct.write(&self.file, offset, length, through, |buffer| {
+                buffer.fill(0);
+                gate()
+            });
+        }
         let end = offset.saturating_add(length);
         let mut at = offset;
         while at < end {
@@ -133,9 +130,10 @@ impl Image {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
-            self.dirty.add(part as u64);
             if through {
-                self.sync()?;
+                self.flush()?;
+            } else {
+                self.dirty.add(part as u64);
             }
         }
         Ok(())

@@ -37,6 +37,12 @@ impl Losses {
         self.known().reporter = Some(reporter);
     }
 
+    /// How many failed writebacks were seen; `None`: that cannot be known.
+    pub(super) fn count(&self) -> Option<u64> {
+        let known = self.known();
+        known.reporter.as_ref().map(|_| known.count)
+    }
+
     /// Does what returns when data is on the storage.
     ///
     /// # Errors

@@ -51,6 +51,9 @@ impl Image {
         offset: u64,
         may_wait: bool,
     ) -> Option<io::Result<()>> {
+        if let Some(direct) = self.direct.get() {
+            return may_wait.then(|| direct.read_for_guest(&self.file, memory, to, offset));
+        }
         let mut must_wait = false;
         let read = self.each_buffers(to, offset, |part, at| {
             let Some(at) = at else { return clear(part, memory) };
@@ -69,6 +72,11 @@ impl Image {
             return None;
         }
         self.part(offset, length).ok().filter(|part| part.length == length)?.at
+    }
+
+    /// Whether the kernel can fill these buffers itself.
+    pub(crate) fn can_read_into(&self, to: &Buffers, offset: u64) -> bool {
+        self.direct.get().is_none_or(|direct| direct.is_aligned(to, offset))
     }
 
     fn read_from_file(

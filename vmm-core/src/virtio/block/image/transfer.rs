@@ -47,6 +47,9 @@ impl ImageTransfer {
         let (source, target) = (&self.source, &self.target);
         target.write_through(source.through.load(Ordering::SeqCst));
         target.untold.fetch_or(source.untold.load(Ordering::Acquire), Ordering::AcqRel);
+        if let Some(space) = source.space.get() {
+            target.serve_guest(space);
+        }
         Arc::clone(target)
     }
 

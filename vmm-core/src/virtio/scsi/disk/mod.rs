@@ -57,7 +57,7 @@ pub(crate) struct Unit {
     /// The ways in which the guest has yet to learn of a new size.
     unreported: Arc<AtomicU8>,
     /// Commands that were taken from a queue and are not complete.
-    in_flight: AtomicUsize,
+    in_flight: Arc<AtomicUsize>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -74,6 +74,8 @@ pub(crate) struct ScsiDisk {
     block: Block,
     sizes: Sizes,
     unreported: Arc<AtomicU8>,
+    /// Outlives a pause, as commands that wait for space do.
+    in_flight: Arc<AtomicUsize>,
     control: Option<Worker<Control>>,
     /// Wakes `control` for an event.
     event_doorbell: Option<vmm_sys_util::eventfd::EventFd>,
@@ -85,6 +87,7 @@ impl ScsiDisk {
             block: Block::new(config, gate),
             sizes: Sizes::default(),
             unreported: Arc::default(),
+            in_flight: Arc::default(),
             control: None,
             event_doorbell: None,
         }
@@ -130,7 +133,7 @@ impl VirtioDevice for ScsiDisk {
         }
         let failed = |source| DeviceError::Worker { device: run.signal.name().to_owned(), source };
         let (sizes, unreported) = (self.sizes, self.unreported.clone());
-        let unit = Arc::new(Unit { sizes, unreported, in_flight: AtomicUsize::new(0) });
+        let unit = Arc::new(Unit { sizes, unreported, in_flight: self.in_flight.clone() });
         let mut queues = run.queues.into_iter();
         let (management, events) = (queues.next().flatten(), queues.next().flatten());
         let doorbell = events.as_ref().map(|queue| queue.doorbell().try_clone());

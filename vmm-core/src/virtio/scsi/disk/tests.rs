@@ -140,3 +140,22 @@ fn an_abort_is_answered_after_the_command() {
     rig.bench.wait_used(0, 1);
     assert_eq!(rig.bench.used_index(5), 1);
 }
+
+#[test]
+fn a_write_that_finds_no_space_stays_in_flight_until_it_succeeds() {
+    let (mut rig, space) = (Rig::new(false), Arc::default());
+    let switch_to = |rig: &mut Rig, image| {
+        rig.bench.take_back(&rig.disk.stop());
+        rig.disk.replace_image(image);
+        rig.bench.start(&mut rig.disk, 0);
+    };
+    let (roomy, full) = (rig.disk.image().unwrap(), Arc::new(Image::full_for_test(&space)));
+    switch_to(&mut rig, full.clone());
+    rig.submit(&[0x2a, 0, 0, 0, 0, 9, 0, 0, 1], &[7; 512], 0);
+    crate::virtio::testing::wait("a postponed write", || space.is_waiting());
+    switch_to(&mut rig, full);
+    assert_eq!((rig.bench.used_index(5), rig.disk.in_flight.load(Ordering::Acquire)), (0, 1));
+    switch_to(&mut rig, roomy);
+    rig.bench.wait_used(5, 1);
+    assert_eq!((rig.bench.read(RESPONSE + 10, 2), rig.sector(9)), (vec![0, 0], [7; 512]));
+}
