@@ -162,6 +162,8 @@ impl Node {
                         memory_bytes: used.memory_bytes,
                         old_vmm: self.supervisor.runs_old_vmm(&vm.name),
                         usage: self.supervisor.usage(&vm.name),
+                        paused: vm.state == crate::supervisor::VmState::Paused,
+                        pause_reason: self.supervisor.pause_reason(&vm.name).unwrap_or_default(),
                     }
                 })
                 .collect(),

@@ -430,6 +430,7 @@ impl Agent {
             self.background(memory::follow(node.clone()));
             self.background(readiness::follow(node.clone()));
             self.background(migrated_disks::follow(node.clone()));
+            self.background(reconcile::space::follow(node.clone()));
             self.background(reconcile::disk_moves::follow(node.clone()));
             self.background(reconcile::successors::follow(node.clone()));
             self.background(reconcile::local_pools::follow(node.clone()));

@@ -231,6 +231,15 @@ impl Leader {
         distinct.into_values().cloned().collect()
     }
 
+    /// The VM processes that their nodes report as paused, each with its `pause_reason`.
+    pub(crate) fn paused_vms(&self) -> BTreeMap<(NodeId, String), String> {
+        let inner = self.lock();
+        let reports = inner.reports.iter();
+        let running = reports.flat_map(|(node, it)| it.running.iter().map(move |vm| (*node, vm)));
+        let paused = running.filter(|(_, vm)| vm.paused);
+        paused.map(|(node, vm)| ((node, vm.name.clone()), vm.pause_reason.clone())).collect()
+    }
+
     /// The usage of VMs by node and name, from the reports that are younger than a lease.
     pub(crate) fn resource_usage(&self) -> BTreeMap<(NodeId, String), ResourceUsage> {
         let inner = self.lock();

@@ -27,6 +27,7 @@ pub(crate) mod replication;
 pub(crate) mod replication_link;
 mod resume;
 pub(crate) mod space;
+pub(crate) mod space;
 mod startup;
 mod store_changes;
 pub(crate) mod successors;

@@ -198,6 +198,7 @@ impl Live {
             killed_at: None,
             failing_disks: Vec::new(),
             awaits_disk_move: false,
+            space: super::space::SpacePause::default(),
         };
         let gone = tokio::sync::watch::Sender::new(None);
         Self {
@@ -213,6 +214,7 @@ impl Live {
             last: std::sync::Mutex::new(last),
             binding: std::sync::atomic::AtomicU64::new(0),
             telling: tokio::sync::Mutex::new(()),
+            pausing: tokio::sync::Mutex::new(()),
             gone,
         }
     }

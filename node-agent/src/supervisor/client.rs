@@ -98,6 +98,9 @@ impl Live {
         last.state = VmState::from_word(&status.state);
         last.failing_disks.clone_from(&status.failing_disks);
         last.awaits_disk_move = status.awaits_disk_move;
+        last.space.shortage.clone_from(&status.shortage);
+        last.space.full_path.clone_from(&status.full_path);
+        self.memory.note_disks(status.disk_bytes);
         last.generation = last.generation.max(Generation(status.generation));
         last.guest_agent = status.guest_agent.clone();
         last.guest_memory = status.guest_memory;

@@ -78,6 +78,12 @@ impl VmProcess for Listener {
         self.heard.lock().unwrap().push((ha, deadline_ns, known));
         Ok(Response::new(VmProcessEmpty {}))
     }
+    async fn set_storage(
+        &self,
+        _: Request<proto::v1::SetStorageRequest>,
+    ) -> Answer<VmProcessEmpty> {
+        not_here()
+    }
     async fn set_heartbeat(&self, _: Request<Heartbeat>) -> Answer<VmProcessEmpty> {
         not_here()
     }

@@ -26,6 +26,8 @@ const COMMITS_WITHIN: Duration = Duration::from_secs(30);
 pub(super) struct ToldMemory {
     /// What the VM may take, bytes.
     bytes: AtomicU64,
+    /// What its limit has in addition for copying its disks. Never falls.
+    copy_bytes: AtomicU64,
     /// Since when its guest may have let go of some of that already.
     less_since: Mutex<Option<Instant>>,
     /// Held while the process is told: one word at a time.
@@ -38,6 +40,8 @@ struct Word {
     /// That of the placement which said so.
     revision: Revision,
     lacks: String,
+    /// The `copy_bytes` that the limit was last raised for.
+    copy_bytes: u64,
 }
 
 impl ToldMemory {
@@ -45,9 +49,15 @@ impl ToldMemory {
     pub(super) fn new(bytes: u64) -> Self {
         Self {
             bytes: AtomicU64::new(bytes),
+            copy_bytes: AtomicU64::new(0),
             less_since: Mutex::new(Some(Instant::now())),
             last: tokio::sync::Mutex::default(),
         }
+    }
+
+    /// A move or migration of disks holds up to four bitmaps of their pages: 16 MiB for each 128 GiB.
+    pub(super) fn note_disks(&self, disk_bytes: u64) {
+        self.copy_bytes.fetch_max(disk_bytes / (128 << 30) * (16 << 20), Ordering::AcqRel);
     }
 
     fn less_since(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -85,7 +95,7 @@ impl Supervisor {
             live.limit_memory(bytes);
         }
         *live.memory.less_since() = None;
-        *last = Word { revision, lacks: lacks.clone() };
+        (last.revision, last.lacks) = (revision, lacks.clone());
         Ok(lacks)
     }
 
@@ -160,9 +170,20 @@ impl Live {
         Ok(self.answer("changing its memory", LIMIT, request).await?.lacks)
     }
 
+    /// Raises the memory limit if the disks have grown. While the memory is being changed, the next call does it.
+    pub(super) fn allow_for_disks(&self) {
+        let copy_bytes = self.memory.copy_bytes.load(Ordering::Acquire);
+        if let Ok(mut last) = self.memory.last.try_lock()
+            && std::mem::replace(&mut last.copy_bytes, copy_bytes) != copy_bytes
+        {
+            self.limit_memory(self.memory_bytes());
+        }
+    }
+
     fn limit_memory(&self, bytes: u64) {
         if let Some(folder) = &self.state.cgroup {
-            cgroup::limit(folder, vm_needs_bytes(bytes));
+            let copy_bytes = self.memory.copy_bytes.load(Ordering::Acquire);
+            cgroup::limit(folder, vm_needs_bytes(bytes).saturating_add(copy_bytes));
         }
     }
 }

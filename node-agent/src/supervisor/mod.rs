@@ -42,6 +42,7 @@ mod program;
 mod rebuild;
 mod roms;
 mod sockets;
+mod space;
 mod start;
 #[cfg(test)]
 mod start_tests;
@@ -71,6 +72,7 @@ pub use disks::VmDisks;
 pub use launch::{NodeFirmware, Purpose, ResolveError, mac_of, resolve};
 pub(crate) use left::LeftRunning;
 pub use program::NoProgram;
+pub(crate) use space::WrittenDisks;
 pub use start::{StartError, Started};
 pub(crate) use state::{Files, StateFile};
 pub use vm_process::{BootFiles, CpuidLeaf, DiskFile, IncomingLaunch, Launch, Nic};
@@ -137,7 +139,7 @@ pub enum VmState {
     Created,
     /// vCPUs run.
     Running,
-    /// vCPUs stand still, at a person's wish.
+    /// vCPUs stand still, at a person's wish or for lack of storage space.
     Paused,
     /// Receives a migration; the source still runs the VM.
     Incoming,
@@ -412,6 +414,8 @@ struct Live {
     binding: AtomicU64,
     /// Held while it is told whether the lease binds it: one word at a time.
     telling: tokio::sync::Mutex<()>,
+    /// Orders a user's pauses and those for lack of space.
+    pausing: tokio::sync::Mutex<()>,
     gone: tokio::sync::watch::Sender<Option<ExitReason>>,
 }
 
@@ -432,6 +436,7 @@ struct LastSeen {
     failing_disks: Vec<FailingDisk>,
     /// It is paused until it is told the outcome of a disk move.
     awaits_disk_move: bool,
+    space: space::SpacePause,
 }
 
 impl Supervisor {
@@ -568,7 +573,7 @@ impl Supervisor {
     /// # Errors
     /// [`VmError`].
     pub async fn pause(&self, name: &Name) -> Result<(), VmError> {
-        self.live(name)?.pause().await
+        self.live(name)?.pause_for_user().await
     }
 
     /// Lets the vCPUs run again.
@@ -576,7 +581,7 @@ impl Supervisor {
     /// # Errors
     /// [`VmError`].
     pub async fn resume(&self, name: &Name) -> Result<(), VmError> {
-        self.live(name)?.resume().await
+        self.live(name)?.resume_for_user().await
     }
 
     /// Presses the reset button: the same process begins anew from its boot files.

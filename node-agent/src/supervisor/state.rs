@@ -95,6 +95,11 @@ impl Files {
         self.path().join("state.json")
     }
 
+    /// Exists while the agent holds an ordinary pause for lack of storage space.
+    pub(super) fn space_marker(&self) -> PathBuf {
+        self.path().join("paused-for-space")
+    }
+
     /// The VM's passthrough devices. All claims are in one directory, so none is searched for.
     fn device_claim(&self) -> PathBuf {
         let run_dir = self.path().ancestors().nth(2).unwrap_or(self.path());
@@ -159,6 +164,7 @@ impl Files {
             self.probe_socket(),
             self.backup_socket(),
             self.device_claim(),
+            self.space_marker(),
         ];
         stale.iter().try_for_each(|path| remove_if_there(path))
     }
@@ -196,7 +202,7 @@ fn make_private_folder(path: &Path) -> Result<(), VmError> {
     made.map_err(VmError::io("creating", path))
 }
 
-fn remove_if_there(path: &Path) -> Result<(), VmError> {
+pub(super) fn remove_if_there(path: &Path) -> Result<(), VmError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(VmError::io("deleting", path)(error))

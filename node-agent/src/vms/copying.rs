@@ -210,22 +210,8 @@ impl Source {
             let failure = Failure::new(Reason::RestartRequired, cause);
             return Err(failure.with_remedy("try again, or stop it first").into());
         }
-        copy_all(task, copies).await?;
-        let mut bytes = u64::MAX;
-        for _ in 0..ROUNDS {
-            let ranges = writes.take(false).await?;
-            bytes = bytes_of(&ranges);
-            copy_ranges(task, copies, ranges).await?;
-            if bytes <= LAST_BYTES {
-                break;
-            }
-        }
-        if bytes > HELD_BYTES {
-            let cause = "the guest writes faster than its disks are copied";
-            let failure = Failure::new(Reason::CopyFailed, cause);
-            return Err(failure
-                .with_remedy("try again when the guest is less busy, or stop the VM first")
-                .into());
+        if !copies.iter().all(|(_, copy)| copy.is_native()) {
+            copy_in_rounds(task, copies, &mut writes).await?;
         }
         if let Some(memory) = memory {
             vms.supervisor.give_files(&self.vm, memory.files())?;
@@ -237,7 +223,7 @@ impl Source {
         let freezes = if memory.is_some() { 0 } else { FREEZES };
         for _ in 0..freezes {
             let ranges = writes.freeze().await?;
-            let little = bytes_of(&ranges) <= LAST_BYTES;
+            let little = bytes_of(copies, &ranges) <= LAST_BYTES;
             copy_ranges(task, copies, ranges).await?;
             sync(task, copies).await?;
             if little {
@@ -310,6 +296,32 @@ pub(super) fn parse(vm: &Name, document: &str) -> Result<VmSpec, Failure> {
     Ok(spec.get().clone())
 }
 
+/// Copies everything, then what was written meanwhile, until little is left.
+async fn copy_in_rounds(
+    task: &Arc<TaskContext>,
+    copies: &Arc<Copies>,
+    writes: &mut Writes,
+) -> Result<(), TaskError> {
+    copy_all(task, copies).await?;
+    let mut bytes = u64::MAX;
+    for _ in 0..ROUNDS {
+        let ranges = writes.take(false).await?;
+        bytes = bytes_of(copies, &ranges);
+        copy_ranges(task, copies, ranges).await?;
+        if bytes <= LAST_BYTES {
+            break;
+        }
+    }
+    if bytes > HELD_BYTES {
+        let cause = "the guest writes faster than its disks are copied";
+        let failure = Failure::new(Reason::CopyFailed, cause);
+        return Err(failure
+            .with_remedy("try again when the guest is less busy, or stop the VM first")
+            .into());
+    }
+    Ok(())
+}
+
 async fn copy_all(task: &Arc<TaskContext>, copies: &Arc<Copies>) -> Result<(), TaskError> {
     let total: u64 = copies.iter().map(|(_, copy)| copy.used_bytes()).sum();
     let task_ = task.clone();
@@ -345,12 +357,18 @@ async fn capture(copies: &Arc<Copies>) -> Result<(), TaskError> {
     Ok(())
 }
 
-fn bytes_of(ranges: &[PageRange]) -> u64 {
-    ranges.iter().map(|range| range.count * PAGE).sum()
+/// The bytes of these ranges that the agent has to copy.
+fn bytes_of(copies: &Copies, ranges: &[PageRange]) -> u64 {
+    let is_copied = |disk| copies.iter().any(|(index, copy)| *index == disk && !copy.is_native());
+    ranges.iter().filter(|range| is_copied(range.disk)).map(|range| range.count * PAGE).sum()
 }
 
 async fn sync(task: &Arc<TaskContext>, copies: &Arc<Copies>) -> Result<(), TaskError> {
-    copying(task, copies, |copies, _| copies.iter().try_for_each(|(_, copy)| copy.sync())).await
+    // The VM's process flushes the disks of native copies.
+    copying(task, copies, |copies, _| {
+        copies.iter().filter(|(_, copy)| !copy.is_native()).try_for_each(|(_, copy)| copy.sync())
+    })
+    .await
 }
 
 /// Has the VM's process copy its memory until little of it is written meanwhile; with it goes what is written to its disks.

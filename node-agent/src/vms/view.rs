@@ -16,8 +16,8 @@ use crate::host::clock::unix_ms;
 use crate::store::{RecordError, Versioned, lenient};
 use crate::supervisor::VmState;
 
-/// A VM from its records. `paused`, what its guest says, and that its process cannot be killed, is known at its owner only;
-/// the memory that it uses and whether its VMM is old, at the leader too.
+/// A VM from its records. What its guest says, and that its process cannot be killed, is known at its owner only;
+/// the memory that it uses, whether it is paused and whether its VMM is old, at the leader too.
 fn view(
     vms: &Vms,
     name: &Name,
@@ -34,6 +34,7 @@ fn view(
     let unkillable = vms.supervisor.unkillable_for(name).filter(|_| value.owner == vms.node_id);
     let old_vmm =
         if value.owner == vms.node_id { vms.supervisor.runs_old_vmm(name) } else { reported_old };
+    let pause_reason = vms.supervisor.pause_reason(name).filter(|_| here.is_some());
     v1::Vm {
         name: name.to_string(),
         id: value.vm_id.to_string(),
@@ -47,10 +48,11 @@ fn view(
         document,
         message: match unkillable {
             Some(since) => hangs(&vms.peers.own_name(), since),
-            None => message(value, unix_ms()),
+            None => pause_reason.clone().unwrap_or_else(|| message(value, unix_ms())),
         },
         revision: placement.revision.0,
         paused: here.is_some_and(|vm| vm.state == VmState::Paused),
+        pause_reason: pause_reason.unwrap_or_default(),
         events: value.events.clone(),
         guest_agent: vms.supervisor.guest_agent(name).filter(|_| value.owner == vms.node_id),
         memory_used_bytes: used_here.or(usage.map(|usage| usage.memory_bytes)),
@@ -149,7 +151,7 @@ async fn list_at(vms: &Vms, consistency: Consistency) -> Result<Vec<v1::Vm>, Rec
         .collect();
     let (placements, unreadable) = vms.store.readable_placements(consistency).await?;
     let (usage, old_vmms) = (vms.leader.usage(), vms.leader.old_vmms());
-    let reported = vms.leader.resource_usage();
+    let (reported, paused) = (vms.leader.resource_usage(), vms.leader.paused_vms());
     let mut listed: Vec<v1::Vm> = placements
         .iter()
         .map(|(name, placement)| {
@@ -158,6 +160,14 @@ async fn list_at(vms: &Vms, consistency: Consistency) -> Result<Vec<v1::Vm>, Rec
             let old = old_vmms.contains(&process);
             let mut vm = view(vms, name, placement, document, usage.get(name), old);
             vm.stale = matches!(consistency, Consistency::Stale);
+            let runs_elsewhere =
+                process.0 != vms.node_id && placement.value.phase == Phase::Started;
+            if let Some(reason) = paused.get(&process).filter(|_| runs_elsewhere) {
+                (vm.paused, vm.pause_reason) = (true, reason.clone());
+                if !reason.is_empty() {
+                    vm.message.clone_from(reason);
+                }
+            }
             vm.usage = vm.usage.or_else(|| reported.get(&process).copied());
             // The figure for balancing is reported only after many samples.
             vm.memory_used_bytes = vm.memory_used_bytes.or(vm.usage.map(|it| it.memory_used_bytes));

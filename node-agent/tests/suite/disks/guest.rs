@@ -20,6 +20,15 @@ const STATUS: u32 = HEADER + 16;
 const DATA: u32 = DESCRIPTORS + 0x2000;
 
 pub(super) fn firmware() -> Vec<u8> {
+    writer(true)
+}
+
+/// The same guest, but it writes nothing more after its first error.
+pub(super) fn strict_firmware() -> Vec<u8> {
+    writer(false)
+}
+
+fn writer(retries: bool) -> Vec<u8> {
     assemble(|a| {
         lay_out_request(a)?;
         start_disk(a)?;
@@ -39,7 +48,7 @@ pub(super) fn firmware() -> Vec<u8> {
         a.cmp(word_ptr(USED + 2), di)?;
         a.jne(wait)?;
         a.cmp(byte_ptr(STATUS), 0)?;
-        a.jne(again)?;
+        a.jne(if retries { again } else { wait })?;
         a.jmp(next)
     })
 }

@@ -1,5 +1,6 @@
 //! `vm disk move` and `vm disk resize` between directory pools, under a guest that keeps writing.
 
+mod full;
 mod guest;
 
 use std::fs::{self, File};
