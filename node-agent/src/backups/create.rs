@@ -4,18 +4,18 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::sync::Arc;
 
 use cluster::Consistency;
-use proto::{Name, Reason, VmSpec, keys, v1};
+use proto::{Level, Name, Reason, VmSpec, keys, v1};
 use serde_json::json;
 
 use super::catalog::{self, Entry};
 use super::manifest::{
-    CONFIGURATION, CONFIGURATION_FILE, DOCUMENT, Disk, FIREWALL, FIRMWARE, INITRD, KERNEL, Label,
-    StoredFile, TPM_STATE, UEFI_VARIABLES, VM,
+    CONFIGURATION, CONFIGURATION_FILE, DOCUMENT, Disk, FIREWALL, FIRMWARE, Gaps, INITRD, KERNEL,
+    Label, StoredFile, TPM_STATE, UEFI_VARIABLES, VM,
 };
 use super::repo::{Repo, digest, named};
 use super::restic::cancelled;
 use super::save::{self, Attempts, Snapshot};
-use super::view::{Content, Tree};
+use super::view::{Content, Segments, Tree};
 use super::{Backups, coverage};
 use crate::access::Caller;
 use crate::failure::Failure;
@@ -51,7 +51,9 @@ async fn run(
     vm: &Name,
     request: &v1::CreateBackupRequest,
 ) -> TaskResult {
-    let scratch = backups.config.data_dir.join("backup-scratch");
+    let scratch = backups.store.backups().await?.scratch_dir;
+    let scratch =
+        scratch.map_or_else(|| backups.config.data_dir.join("backup-scratch"), Into::into);
     let mut attempts = Attempts::new(request.full);
     let (vm_id, label, saved) = loop {
         if task.cancel().is_cancelled() {
@@ -120,14 +122,23 @@ async fn describe(
         consistency: consistency.to_owned(),
         ..catalog::label(repo, VM, instant.at_unix_ms)
     };
-    let mut snapshot = Snapshot { label, tree: Tree::default(), stored: Vec::new() };
+    let mut snapshot =
+        Snapshot { label, tree: Tree::default(), stored: Vec::new(), gaps: Gaps::default() };
     snapshot.tree.files.push(save::file(DOCUMENT, instant.document.clone().into_bytes()));
     if let Some(rules) = crate::documents::firewall::of_vm(&backups.store, vm).await? {
         add_file(&mut snapshot, &keys::vm_firewall(vm), save::file(FIREWALL, rules.into_bytes()));
     }
-    add_disks(&mut snapshot, spec, instant);
-
     let pools = backups.store.open_pools(Consistency::Stale).await?.reading();
+    // Release 0.2.0 restores only a backup that has every segment.
+    let mapped = (backups.store.cluster().level() >= Level::TWO).then(|| pools.clone());
+    let (own_spec, source) = (spec.clone(), Arc::clone(instant));
+    let add =
+        move || add_disks(&mut snapshot, &own_spec, &source, mapped.as_ref()).map(|()| snapshot);
+    let mut snapshot = tokio::task::spawn_blocking(add).await??;
+    for disk in &snapshot.gaps.excluded {
+        task.log(format!("{vm}: disk {} is left out, because it has `backup = false`", disk.image));
+    }
+
     let boot = &spec.boot;
     for (name, image) in
         [(KERNEL, &boot.kernel), (INITRD, &boot.initrd), (FIRMWARE, &boot.firmware)]
@@ -147,7 +158,13 @@ async fn describe(
     Ok(snapshot)
 }
 
-fn add_disks(snapshot: &mut Snapshot, spec: &VmSpec, instant: &Arc<DiskInstant>) {
+/// With `mapped`, holes are left out. Blocks.
+fn add_disks(
+    snapshot: &mut Snapshot,
+    spec: &VmSpec,
+    instant: &Arc<DiskInstant>,
+    mapped: Option<&Pools>,
+) -> Result<(), Failure> {
     for (position, disk) in instant.disks.iter().enumerate() {
         let (source, size_bytes) = (Arc::clone(instant), disk.size_bytes);
         let content = |name: String, times_unix_ns: Vec<u64>| Content {
@@ -162,18 +179,37 @@ fn add_disks(snapshot: &mut Snapshot, spec: &VmSpec, instant: &Arc<DiskInstant>)
             Part::Variables => UEFI_VARIABLES,
             Part::Tpm => TPM_STATE,
             Part::Disk(index) => {
-                snapshot.tree.disks.push(content(index.to_string(), disk.versions.clone()));
-                snapshot.label.disks.push(Disk {
+                let described = Disk {
                     index: u32::try_from(index).unwrap_or(u32::MAX),
                     image: disk.image.clone(),
                     size_bytes,
                     readonly: spec.disks.get(index).is_some_and(|disk| disk.readonly),
-                });
+                };
+                if spec.disks.get(index).is_some_and(|disk| disk.backup == Some(false)) {
+                    instant.release(position, 0..disk.versions.len() as u64);
+                    snapshot.gaps.excluded.push(described);
+                    continue;
+                }
+                let data = match mapped {
+                    Some(pools) => instant.data_segments(position, pools)?,
+                    None => vec![true; disk.versions.len()],
+                };
+                let (content, source) =
+                    (content(index.to_string(), disk.versions.clone()), Arc::clone(instant));
+                let segments =
+                    Segments::new(content, &data, Box::new(move |it| source.release(position, it)));
+                snapshot
+                    .gaps
+                    .sparse
+                    .extend(segments.sparse_folders().map(|it| (described.index, it)));
+                snapshot.tree.disks.push(segments);
+                snapshot.label.disks.push(described);
                 continue;
             }
         };
         add_file(snapshot, &disk.image, content(name.to_owned(), vec![save::now_unix_ns()]));
     }
+    Ok(())
 }
 
 fn add_file(snapshot: &mut Snapshot, image: &str, content: Content) {

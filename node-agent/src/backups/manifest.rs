@@ -1,16 +1,18 @@
 //! What a backup looks like in a repository. Everything that is read from there is untrusted.
 //!
 //! ```text
-//! /disks/INDEX/FOLDER/SEGMENT   a disk as the guest sees it: `cat disks/0/*/*`
+//! /disks/INDEX/FOLDER/SEGMENT   a disk as the guest sees it; from format 2, holes have no file
 //! /files/manifest.json          the manifest
 //! /files/vm.toml                the VM's document, beside the files that the manifest names
 //! /whole/complete               empty; restic gets it last, and only if the backup is complete
 //! ```
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-/// The version of this layout.
-pub(crate) const FORMAT: u32 = 1;
+/// The newest version of this layout. Format 1 has every segment of every disk.
+pub(crate) const FORMAT: u32 = 2;
 pub(crate) const SEGMENT_BYTES: u64 = crate::vms::instant::SEGMENT_BYTES;
 /// Segments in one folder.
 pub(crate) const FOLDER_SEGMENTS: u64 = 1024;
@@ -77,6 +79,27 @@ pub(crate) struct Manifest {
     #[serde(flatten)]
     pub(crate) label: Label,
     pub(crate) files: Vec<StoredFile>,
+    #[serde(default, skip_serializing_if = "Gaps::is_empty")]
+    pub(crate) gaps: Gaps,
+}
+
+/// How many segments each folder of a disk has. A folder without any is left out.
+pub(crate) type Folders = BTreeMap<u64, u64>;
+
+/// What a backup of format 2 leaves out.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Gaps {
+    /// The disks with holes, by index. The counts tell a hole from a lost segment.
+    pub(crate) sparse: BTreeMap<u32, Folders>,
+    /// The disks with `backup = false`.
+    pub(crate) excluded: Vec<Disk>,
+}
+
+impl Gaps {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.sparse.is_empty() && self.excluded.is_empty()
+    }
 }
 
 impl Manifest {
@@ -84,8 +107,8 @@ impl Manifest {
         let invalid = |error: serde_json::Error| format!("its manifest is invalid: {error}");
         let value: serde_json::Value = serde_json::from_slice(bytes).map_err(invalid)?;
         match value["format"].as_u64() {
-            Some(format) if format != u64::from(FORMAT) => {
-                Err(format!("it has format {format}, and this release reads only format {FORMAT}"))
+            Some(format) if !(1..=u64::from(FORMAT)).contains(&format) => {
+                Err(format!("it has format {format}, and this release reads up to format {FORMAT}"))
             }
             _ => serde_json::from_value(value).map_err(invalid),
         }
@@ -121,7 +144,9 @@ mod tests {
     fn a_manifest_of_another_format_is_refused() {
         let manifest = Manifest::parse(br#"{"format":1,"vm":"web","at_unix_ms":7,"files":[]}"#);
         assert_eq!(manifest.unwrap().label.at_unix_ms, 7);
-        assert!(Manifest::parse(br#"{"format":2}"#).unwrap_err().contains("format 2"));
+        assert!(Manifest::parse(br#"{"format":3}"#).unwrap_err().contains("format 3"));
+        let sparse = Manifest::parse(br#"{"format":2,"files":[],"gaps":{"sparse":{"1":{"7":3}}}}"#);
+        assert_eq!(sparse.unwrap().gaps.sparse[&1][&7], 3);
         assert!(Manifest::parse(b"[]").is_err());
     }
 }

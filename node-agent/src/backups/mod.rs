@@ -9,6 +9,7 @@
 pub(crate) mod catalog;
 pub(crate) mod coverage;
 pub(crate) mod create;
+mod dump;
 mod handles;
 pub(crate) mod jobs;
 pub(crate) mod maintain;

@@ -99,9 +99,9 @@ impl Process {
         self.control.exit(code)
     }
 
-    pub(super) fn wait_blocking(self) -> Exit {
-        let Self { control, ended } = self;
-        control.exit(ended.blocking_recv().ok().flatten())
+    /// Whether restic has printed `text` as an error so far.
+    pub(super) fn has_said(&self, text: &str) -> bool {
+        lock(&self.control.state).stderr.iter().any(|line| line.contains(text))
     }
 
     /// Ends restic. One that hangs in the kernel is not waited for.

@@ -2,8 +2,7 @@
 //!
 //! restic 0.14 exits with 1 for nearly every error, so its messages decide.
 
-use std::fmt;
-use std::io::{self, PipeReader, Read};
+use std::io;
 use std::time::{Duration, Instant};
 
 use proto::Reason;
@@ -120,13 +119,6 @@ impl Repo {
         let _ = tokio::time::timeout(LIMIT / 4, self.run_once(launch, None)).await;
     }
 
-    /// A file of a snapshot, or a folder as a tar archive. Takes no lock.
-    pub(crate) fn dump(&self, id: &str, path: &str) -> Result<Dump, Failure> {
-        let launch = self.launch("/", &["dump", "--no-lock", "--", id, path]);
-        let (process, stdout) = Process::start(launch).map_err(not_started)?;
-        Ok(Dump { repo: self.clone(), process, stdout })
-    }
-
     pub(super) fn failure(&self, exit: &Exit) -> Failure {
         let (name, said) = (&self.name, self.quote(exit));
         let (reason, state, remedy) = if exit.code == Some(127) {
@@ -214,34 +206,4 @@ fn not_started(error: io::Error) -> Failure {
 
 pub(super) fn cancelled() -> Failure {
     Failure::new(Reason::Cancelled, "cancelled")
-}
-
-/// The output of `restic dump`. Reading blocks. Dropping it ends restic.
-pub(crate) struct Dump {
-    repo: Repo,
-    process: Process,
-    stdout: PipeReader,
-}
-
-impl Dump {
-    /// Discards the rest of the output, and tells whether all of it was good. Blocks.
-    pub(crate) fn finish(mut self) -> Result<(), Failure> {
-        // Enough for the end of a tar archive. With more to write, restic fails.
-        let _ = io::copy(&mut Read::take(&mut self.stdout, 1 << 20), &mut io::sink());
-        drop(self.stdout);
-        let exit = self.process.wait_blocking();
-        if exit.code == Some(0) { Ok(()) } else { Err(self.repo.failure(&exit)) }
-    }
-}
-
-impl Read for Dump {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        Read::read(&mut self.stdout, buffer)
-    }
-}
-
-impl fmt::Debug for Dump {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Dump").field("repo", &self.repo).finish_non_exhaustive()
-    }
 }

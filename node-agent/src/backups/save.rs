@@ -18,7 +18,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::unix::pipe::Receiver;
 
 use super::catalog;
-use super::manifest::{FORMAT, Label, MANIFEST, Manifest, StoredFile};
+use super::manifest::{FORMAT, Gaps, Label, MANIFEST, Manifest, StoredFile};
 use super::repo::Repo;
 use super::restic::{self, cancelled, locking};
 use super::view::{Content, Gate, Tree, View};
@@ -27,7 +27,7 @@ use crate::task::TaskContext;
 use crate::vms::instant::DiskInstant;
 
 /// How long restic may make no progress. It retries a request for up to 15 minutes.
-const STALL: Duration = Duration::from_secs(30 * 60);
+pub(super) const STALL: Duration = Duration::from_secs(30 * 60);
 const BUFFERED_BYTES: u64 = 128 << 20;
 const ATTEMPTS: u32 = 8;
 
@@ -37,6 +37,7 @@ pub(super) struct Snapshot {
     /// Without the manifest.
     pub(super) tree: Tree,
     pub(super) stored: Vec<StoredFile>,
+    pub(super) gaps: Gaps,
 }
 
 pub(super) struct Saved {
@@ -139,7 +140,8 @@ pub(super) async fn files(
     loop {
         let mut tree = Tree::default();
         tree.files.extend(files.iter().map(|(name, bytes)| file(name, bytes.clone())));
-        let snapshot = Snapshot { label: label.clone(), tree, stored: Vec::new() };
+        let snapshot =
+            Snapshot { label: label.clone(), tree, stored: Vec::new(), gaps: Gaps::default() };
         match attempt(repo, task, snapshot, None, true).await {
             Ok(saved) => return Ok(saved),
             Err(unsaved) => attempts.recover(repo, task, unsaved).await?,
@@ -154,8 +156,9 @@ pub(super) async fn attempt(
     instant: Option<&DiskInstant>,
     force: bool,
 ) -> Result<Saved, Unsaved> {
-    let Snapshot { label, mut tree, stored } = snapshot;
-    let manifest = Manifest { format: FORMAT, label, files: stored };
+    let Snapshot { label, mut tree, stored, gaps } = snapshot;
+    let format = if gaps.is_empty() { 1 } else { FORMAT };
+    let manifest = Manifest { format, label, files: stored, gaps };
     let json = serde_json::to_vec_pretty(&manifest).map_err(Failure::internal)?;
     tree.files.push(file(MANIFEST, json));
     let (label, total_bytes, count) = (&manifest.label, tree.size_bytes(), tree.file_count());

@@ -164,7 +164,9 @@ fn rank(staged: &Staged) -> io::Result<Rank> {
         Format::Vmdk if read(staged, 0, 4)? != b"KDMV" => Rank::Descriptor,
         Format::Vmdk | Format::Qcow2 | Format::FixedVhd(_) | Format::Qemu(_) => Rank::Disk,
         Format::Compressed(_) | Format::Tar | Format::Zip => Rank::Packed,
-        Format::Plain if Content::of(staged.file())? == Content::Disk => Rank::Disk,
+        Format::Plain if Content::of_first(staged.file(), staged.size()?)? == Content::Disk => {
+            Rank::Disk
+        }
         Format::Plain | Format::Refused(_) => Rank::Other,
     })
 }

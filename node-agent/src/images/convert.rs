@@ -34,7 +34,7 @@ impl Disk<'_> {
         match self.format {
             Format::Plain => Ok(self.staged),
             Format::FixedVhd(size) => {
-                self.staged.file().set_len(size).map_err(io_failure)?;
+                self.staged.set_len(size).map_err(io_failure)?;
                 Ok(self.staged)
             }
             Format::Qcow2 => self.convert_qcow2(job, files),
@@ -77,7 +77,7 @@ impl Disk<'_> {
                 .map_err(|error| invalid(name, error))
         };
         let opened = parent.as_ref().map(open).transpose()?;
-        let raw = job.stage()?;
+        let raw = job.stage_disk(header.size_bytes)?;
         let mut report = |done: u64| job.converted(name, done, header.size_bytes);
         staged.unpack_qcow2(self.backing.or(opened.as_ref()), &raw, &mut report).map_err(failed)?;
         Ok(raw)

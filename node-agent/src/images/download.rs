@@ -92,7 +92,8 @@ impl Download {
         destination: &Destination,
         progress: &Progress,
     ) -> Result<Staged, Failure> {
-        let staged = destination.stage()?;
+        let job = destination.job(progress, false);
+        let mut staged = job.stage()?;
         let mut digest = self.checksum.as_ref().map(|it| Context::new(it.algorithm()));
         let verified = digest.is_some();
         let length = curl::fetch(&self.url, verified, progress, &mut |data, offset, total| {
@@ -101,13 +102,16 @@ impl Download {
                 let cause = format!("{} is larger than the limit of 4 TiB", self.url);
                 return Err(Failure::new(Reason::DownloadFailed, cause));
             }
+            if offset == 0 && job.volume.is_some() {
+                staged = job.stage_file(total)?;
+            }
             staged.write_at(data, offset).map_err(io_failure)?;
             if let Some(digest) = &mut digest {
                 digest.update(data);
             }
             progress.report("downloading", &self.name, done, total)
         })?;
-        staged.file().set_len(length).map_err(io_failure)?;
+        staged.set_len(length).map_err(io_failure)?;
         if let (Some(expected), Some(found)) = (&self.checksum, digest.map(Checksum::of))
             && *expected != found
         {

@@ -9,6 +9,7 @@ use proto::{Name, NodeId, keys};
 use crate::documents::{Documents, pools};
 use crate::failure::Failure;
 use crate::node::Node;
+use crate::storage::block::VolumeTarget;
 use crate::storage::{Pool, Pools};
 use crate::store::Store;
 
@@ -25,6 +26,23 @@ pub(crate) struct Destination {
     pub(crate) pools: Pools,
     pub(crate) pool: Pool,
     pub(crate) cluster_store: Store,
+    /// The volume that the image becomes. `None`: it becomes a file.
+    pub(super) volume: Option<VolumeTarget>,
+}
+
+impl Destination {
+    /// The destination of the disk `name`, which `vm` will write. `wanted_bytes` is the size in its
+    /// document, or 0. Blocks.
+    pub(crate) fn for_disk(
+        &self,
+        name: &str,
+        vm: &Name,
+        wanted_bytes: u64,
+    ) -> Result<Self, Failure> {
+        let block = self.pools.block(self.pool.name());
+        let volume = block.map(|context| VolumeTarget::new(&context, name, vm, wanted_bytes));
+        Ok(Self { volume: volume.transpose()?, ..self.clone() })
+    }
 }
 
 impl Images {
@@ -47,7 +65,9 @@ impl Images {
         let document = self.document().await?;
         let pools = Pools::of(&document, self.store.cluster());
         let (name, cluster_store) = (pool.clone(), self.store.clone());
-        let open = move || pools.open(&name).map(|pool| Destination { pools, pool, cluster_store });
+        let open = move || {
+            pools.open(&name).map(|pool| Destination { pools, pool, cluster_store, volume: None })
+        };
         Ok(tokio::task::spawn_blocking(open).await??)
     }
 

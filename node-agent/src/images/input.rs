@@ -8,6 +8,7 @@ use proto::Reason;
 
 use super::Staged;
 use crate::failure::Failure;
+use crate::storage::StorageError;
 
 /// A reader that may know where its holes are. Reading a hole gives zeros.
 pub(super) trait Sparse: Read {
@@ -73,7 +74,9 @@ struct StagedReader<'a> {
 
 impl Read for StagedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.staged.file().read_at(buffer, self.offset)?;
+        let left = usize::try_from(self.staged.size()?.saturating_sub(self.offset));
+        let length = left.unwrap_or(usize::MAX).min(buffer.len());
+        let count = self.staged.file().read_at(&mut buffer[..length], self.offset)?;
         self.offset += count as u64;
         Ok(count)
     }
@@ -122,6 +125,9 @@ pub(crate) fn io_failure(error: io::Error) -> Failure {
     if let Some(failure) = error.get_ref().and_then(|inner| inner.downcast_ref::<Failure>()) {
         return failure.clone();
     }
+    if let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<StorageError>()) {
+        return Failure::new(error.reason(), error.to_string());
+    }
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => {
             Failure::new(Reason::StorageFull, format!("the image does not fit: {error}"))
@@ -133,7 +139,8 @@ pub(crate) fn io_failure(error: io::Error) -> Failure {
 
 /// As [`io_failure`], for the error of a parser: the file is to blame, unless the system is.
 pub(super) fn parse_failure(name: &str, what: &str, error: io::Error) -> Failure {
-    let is_ours = error.get_ref().is_some_and(|inner| inner.is::<Failure>());
+    let is_ours =
+        error.get_ref().is_some_and(|inner| inner.is::<Failure>() || inner.is::<StorageError>());
     if is_ours || error.raw_os_error().is_some() || error.kind() == ErrorKind::StorageFull {
         return io_failure(error);
     }

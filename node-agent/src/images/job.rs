@@ -10,12 +10,15 @@ use super::input::{invalid, shown};
 use super::{Files, Input, Progress, Staged, io_failure};
 use crate::failure::Failure;
 use crate::storage::Pool;
+use crate::storage::block::VolumeTarget;
 
 /// The largest file or disk.
 pub(super) const SIZE_MAX: u64 = 64 << 40;
 /// Parents of a disk.
 pub(super) const CHAIN_MAX: usize = 32;
 const PIECE: u64 = 1 << 20;
+/// A smaller file is not worth a volume of its own.
+const VOLUME_MIN_BYTES: u64 = 16 << 20;
 /// Hashing holes takes as long as hashing data. Beyond this, only a requested checksum is computed.
 const HASHED_HOLES_MAX: u64 = 4 << 30;
 
@@ -32,11 +35,45 @@ pub(super) enum Hashing {
 pub(super) struct Job<'a> {
     pub(super) pool: &'a Pool,
     pub(super) progress: &'a Progress,
+    /// The volume that the image becomes. Large intermediate files are then volumes too.
+    pub(super) volume: Option<&'a VolumeTarget>,
+    /// The source is known to be a raw disk.
+    pub(super) is_raw: bool,
 }
 
 impl Job<'_> {
     pub(super) fn stage(self) -> Result<Staged, Failure> {
         Ok(self.pool.stage()?)
+    }
+
+    /// Room for a file whose size may be known.
+    pub(super) fn stage_file(self, size_bytes: Option<u64>) -> Result<Staged, Failure> {
+        match self.volume.zip(size_bytes.filter(|it| (VOLUME_MIN_BYTES..=SIZE_MAX).contains(it))) {
+            Some((volume, size)) if self.is_raw => Ok(volume.stage_disk(size, None)?),
+            Some((volume, size)) => Ok(volume.stage_file(size)?),
+            None => self.stage(),
+        }
+    }
+
+    /// Room for the result of a conversion: an empty file, or a volume of this size.
+    pub(super) fn stage_disk(self, size_bytes: u64) -> Result<Staged, Failure> {
+        match self.volume.filter(|_| (1..=SIZE_MAX).contains(&size_bytes)) {
+            Some(volume) => Ok(volume.stage_disk(size_bytes, None)?),
+            None => self.stage(),
+        }
+    }
+
+    /// Moves the content of a volume to a file.
+    pub(super) fn move_to_file(self, name: &str, staged: Staged) -> Result<Staged, Failure> {
+        if !staged.is_volume() {
+            return Ok(staged);
+        }
+        Self { volume: None, ..self }.unpack(Input::of_staged(name, &staged)?, SIZE_MAX)
+    }
+
+    /// Reads a stream to learn its size.
+    pub(super) fn measure(self, input: Input<'_>, limit_bytes: u64) -> Result<u64, Failure> {
+        Ok(self.copy("checking", input, None, limit_bytes, Hashing::Never)?.0)
     }
 
     /// Copies a file as it is.
@@ -45,18 +82,18 @@ impl Job<'_> {
         input: Input<'_>,
         hashing: Hashing,
     ) -> Result<(Staged, String), Failure> {
-        let staged = self.stage()?;
+        let staged = self.stage_file(input.size_bytes)?;
         let (size, sha256) = self.copy("receiving", input, Some(&staged), SIZE_MAX, hashing)?;
-        staged.file().set_len(size).map_err(io_failure)?;
+        staged.set_len(size).map_err(io_failure)?;
         Ok((staged, sha256))
     }
 
     /// Copies the content of a compressed file or an archive's member.
     pub(super) fn unpack(self, input: Input<'_>, limit_bytes: u64) -> Result<Staged, Failure> {
-        let staged = self.stage()?;
+        let staged = self.stage_file(input.size_bytes)?;
         let (size, _) =
             self.copy("unpacking", input, Some(&staged), limit_bytes, Hashing::Never)?;
-        staged.file().set_len(size).map_err(io_failure)?;
+        staged.set_len(size).map_err(io_failure)?;
         Ok(staged)
     }
 

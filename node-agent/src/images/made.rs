@@ -17,6 +17,9 @@ pub(crate) struct Made {
     pub(crate) hidden: Vec<PathBuf>,
     inode: u64,
     modified: SystemTime,
+    /// The identity of a volume, which is recorded after it got its name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) volume: Option<String>,
 }
 
 impl Made {
@@ -28,8 +31,16 @@ impl Made {
         file: &Metadata,
     ) -> io::Result<()> {
         let (inode, modified) = (file.ino(), file.modified()?);
-        let line =
-            serde_json::to_string(&Self { image: image.to_owned(), hidden, inode, modified })?;
+        Self { image: image.to_owned(), hidden, inode, modified, volume: None }.append(journal)
+    }
+
+    pub(super) fn record_volume(journal: &Path, image: String, identity: String) -> io::Result<()> {
+        let (modified, volume) = (SystemTime::UNIX_EPOCH, Some(identity));
+        Self { image, hidden: Vec::new(), inode: 0, modified, volume }.append(journal)
+    }
+
+    fn append(&self, journal: &Path) -> io::Result<()> {
+        let line = serde_json::to_string(self)?;
         journal.parent().map_or(Ok(()), fs::create_dir_all)?;
         let mut journal = File::options().create(true).append(true).open(journal)?;
         journal.write_all(format!("{line}\n").as_bytes())?;

@@ -3,6 +3,8 @@
 //! Every file and driver is named in the options, so `qemu-img` probes no format and follows no
 //! name inside an image.
 
+use std::os::unix::fs::FileTypeExt;
+
 use serde_json::{Value, json};
 
 use super::confined::Program;
@@ -25,7 +27,9 @@ pub(super) struct Source<'a> {
 
 /// The options of a file.
 pub(super) fn file(staged: &Staged) -> Value {
-    json!({"driver": "file", "filename": staged.descriptor_path(), "locking": "off"})
+    let is_device = staged.file().metadata().is_ok_and(|it| it.file_type().is_block_device());
+    let driver = if is_device { "host_device" } else { "file" };
+    json!({"driver": driver, "filename": staged.descriptor_path(), "locking": "off"})
 }
 
 /// The options of an image without a parent.
@@ -72,10 +76,13 @@ impl Source<'_> {
     }
 
     pub(super) fn convert(&self, job: Job<'_>, size: u64) -> Result<Staged, Failure> {
-        let raw = job.stage()?;
+        let raw = job.stage_disk(size)?;
         let (options, target) = (format!("json:{}", self.options), raw.descriptor_path());
-        let arguments =
-            ["convert", "-p", "-f", self.driver(), "-O", "raw", options.as_str(), target.as_str()];
+        let mut arguments = vec!["convert", "-p", "-f", self.driver(), "-O", "raw"];
+        if raw.is_volume() {
+            arguments.extend(["-n", "--target-is-zero"]);
+        }
+        arguments.extend([options.as_str(), target.as_str()]);
         let mut percent = 0;
         QEMU_IMG.spawn(self.name, &arguments, &self.files, Some(&raw))?.lines(|line| {
             // "    (25.00/100%)"

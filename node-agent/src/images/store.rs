@@ -1,6 +1,6 @@
 //! The course of an import, from a received file to a published image.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use proto::Reason;
 use vmm_core::virtio::Image;
@@ -14,6 +14,7 @@ use super::job::{Hashing, Job};
 use super::{Destination, Files, Input, Made, Progress, Staged, image_name, io_failure};
 use crate::documents::pools::await_copies;
 use crate::failure::Failure;
+use crate::storage::block::{VolumeTarget, volume_identity};
 use crate::storage::{Content, ISO_KIND, ImageInfo, ImageKind};
 
 /// Layers of compression and archives.
@@ -64,14 +65,27 @@ struct Unwrapped {
 }
 
 impl Destination {
-    /// An empty scratch file.
-    pub(crate) fn stage(&self) -> Result<Staged, Failure> {
-        Ok(self.pool.stage()?)
+    pub(super) fn job<'a>(&'a self, progress: &'a Progress, is_raw: bool) -> Job<'a> {
+        Job { pool: &self.pool, progress, volume: self.volume.as_ref(), is_raw }
+    }
+
+    /// Zeroed room for an image that needs no conversion, of which at most `data_bytes` will be written.
+    pub(crate) fn stage(
+        &self,
+        size_bytes: u64,
+        data_bytes: Option<u64>,
+    ) -> Result<Staged, Failure> {
+        if let Some(volume) = &self.volume {
+            return Ok(volume.stage_disk(size_bytes, data_bytes)?);
+        }
+        let staged = self.pool.stage()?;
+        staged.set_len(size_bytes).map_err(io_failure)?;
+        Ok(staged)
     }
 
     /// Copies a file as it is.
     pub(crate) fn receive(&self, input: Input<'_>, progress: &Progress) -> Result<Staged, Failure> {
-        Ok(Job { pool: &self.pool, progress }.receive(input, Hashing::Never)?.0)
+        Ok(self.job(progress, false).receive(input, Hashing::Never)?.0)
     }
 
     /// Imports a stream. `files` has the files that it refers to.
@@ -82,7 +96,7 @@ impl Destination {
         files: &mut dyn Files,
         progress: &Progress,
     ) -> Result<ImageInfo, Failure> {
-        let (job, name) = (Job { pool: &self.pool, progress }, input.name.clone());
+        let (job, name) = (self.job(progress, wanted.raw), input.name.clone());
         let backing = self.prepare(&name, wanted)?;
         let received = job.receive(input, hashing(wanted))?;
         self.finish(job, &name, received, wanted, backing.as_ref(), files)
@@ -96,7 +110,7 @@ impl Destination {
         files: &mut dyn Files,
         progress: &Progress,
     ) -> Result<ImageInfo, Failure> {
-        let job = Job { pool: &self.pool, progress };
+        let job = self.job(progress, wanted.raw);
         let backing = self.prepare(name, wanted)?;
         let received = job.receive(files.open(name)?, hashing(wanted))?;
         self.finish(job, name, received, wanted, backing.as_ref(), files)
@@ -111,7 +125,7 @@ impl Destination {
         files: &mut dyn Files,
         progress: &Progress,
     ) -> Result<ImageInfo, Failure> {
-        let job = Job { pool: &self.pool, progress };
+        let job = self.job(progress, wanted.raw);
         let backing = self.prepare(file_name, wanted)?;
         let sha256 = match wanted.sha256.is_empty() {
             true => String::new(),
@@ -188,6 +202,10 @@ impl Destination {
         wanted: &Wanted,
     ) -> Result<ImageInfo, Failure> {
         job.progress.report("storing", name, 0, None)?;
+        if let Some(volume) = job.volume {
+            return self.publish_volume(job, volume, name, staged, wanted);
+        }
+        let staged = job.move_to_file(name, staged)?;
         staged.file().sync_all().map_err(io_failure)?;
         job.progress.check()?;
         let mut import = self.pool.import(name, None)?;
@@ -205,6 +223,33 @@ impl Destination {
             tokio::runtime::Handle::current().block_on(copied)?;
         }
         Ok(info)
+    }
+
+    fn publish_volume(
+        &self,
+        job: Job<'_>,
+        volume: &VolumeTarget,
+        name: &str,
+        raw: Staged,
+        wanted: &Wanted,
+    ) -> Result<ImageInfo, Failure> {
+        let size = raw.size().map_err(io_failure)?;
+        let disk =
+            volume.adopt(raw, &mut |done| job.converted(name, done, size)).map_err(io_failure)?;
+        job.progress.check()?;
+        volume.commit(disk)?;
+        // Not before the commit: the name could still go to another volume, which must never be removed.
+        if let Some(journal) = &wanted.journal {
+            self.record_volume(journal, name).inspect_err(|_| drop(self.pool.delete(name)))?;
+        }
+        Ok(ImageInfo::new(name, ImageKind::Disk.word(), size, ""))
+    }
+
+    /// Lists a new volume in a journal. Does nothing for a file.
+    pub(crate) fn record_volume(&self, journal: &Path, name: &str) -> Result<(), Failure> {
+        let Some(context) = self.pools.block(self.pool.name()) else { return Ok(()) };
+        let Some(identity) = volume_identity(&context, name)? else { return Ok(()) };
+        Made::record_volume(journal, context.reference(name), identity).map_err(io_failure)
     }
 }
 
@@ -231,11 +276,14 @@ fn unwrap(job: Job<'_>, name: &str, staged: Staged, wanted: &Wanted) -> Result<U
                 if wanted.kind.is_none() && is_initrd(&it, codec, wanted)? {
                     return Ok(it);
                 }
-                let packed = Input::of_staged(&it.name, &it.staged)?;
-                let unpacked = job.unpack(codec.decompress(packed, Some(limit))?, limit)?;
+                let unpacked = decompress(job, &it, codec, limit)?;
                 it.staged = unpacked;
             }
             wrapper @ (Format::Tar | Format::Zip) => {
+                if wrapper == Format::Zip {
+                    // unzip cannot read a device.
+                    it.staged = job.move_to_file(&it.name, it.staged)?;
+                }
                 let mut archive = match wrapper {
                     Format::Tar => Archive::of_tar(job, &it.name, &it.staged, limit)?,
                     _ => Archive::of_zip(job, &it.name, &it.staged, limit)?,
@@ -257,6 +305,20 @@ fn unwrap(job: Job<'_>, name: &str, staged: Staged, wanted: &Wanted) -> Result<U
         refuse_mistake(&it.name, &it.staged)?;
     }
     Err(invalid(&it.name, format!("it is packed more than {WRAPPERS_MAX} times")))
+}
+
+/// A volume needs its size in advance, which takes a pass of its own.
+fn decompress(
+    job: Job<'_>,
+    source: &Unwrapped,
+    codec: Codec,
+    limit: u64,
+) -> Result<Staged, Failure> {
+    let open = || codec.decompress(Input::of_staged(&source.name, &source.staged)?, Some(limit));
+    let size_bytes = job.volume.map(|_| job.measure(open()?, limit)).transpose()?;
+    let mut content = open()?;
+    content.size_bytes = size_bytes.or(content.size_bytes);
+    job.unpack(content, limit)
 }
 
 /// A compressed initrd is stored as it is. One that is named like one needs no decompressor.
@@ -283,7 +345,7 @@ fn kind_of(
     let size = staged.size().map_err(io_failure)?;
     let content = match is_disk {
         true => Content::Disk,
-        false => Content::of(staged.file()).map_err(io_failure)?,
+        false => Content::of_first(staged.file(), size).map_err(io_failure)?,
     };
     // `Content` does not know every compression that an initrd may have.
     let is_packed = || Format::of(staged).is_ok_and(|it| matches!(it, Format::Compressed(_)));

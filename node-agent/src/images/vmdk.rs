@@ -47,7 +47,7 @@ pub(super) fn convert(
         && matches!(layer.extents[..], [Extent { kind: ExtentKind::Flat { offset: 0 }, .. }])
     {
         let extent = layer.extents.remove(0);
-        extent.staged.file().set_len(extent.sectors * SECTOR).map_err(io_failure)?;
+        extent.staged.set_len(extent.sectors * SECTOR).map_err(io_failure)?;
         return Ok(extent.staged);
     }
     let descriptors = layers.iter().map(|layer| describe(job, &layer.extents));

@@ -46,6 +46,10 @@ pub(crate) struct JobRun {
     pub(crate) step: String,
     pub(crate) step_task_id: String,
     pub(crate) step_ended: bool,
+    /// From level 2, while VMs are backed up side by side: the task of each VM that was begun. It is
+    /// empty until it is known, and `None` once it has ended.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) begun: BTreeMap<String, Option<String>>,
     pub(crate) succeeded_steps: u64,
     pub(crate) failed_steps: u64,
     /// Of the first steps that failed.

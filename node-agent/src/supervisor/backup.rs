@@ -2,16 +2,17 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::ops::Range;
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use proto::Name;
 use proto::v1::{BeginBackupRequest, BeginBackupResponse};
 use tokio::io::AsyncReadExt;
-use vm_process::{SavedVersions, handover, read_backup};
+use vm_process::{SavedVersions, handover, map_backup, read_backup, release_backup};
 
 use super::{Launch, Supervisor, VmError};
 
@@ -28,17 +29,38 @@ const VERSIONS_MAX_BYTES: u64 = 900 << 10;
 pub(crate) struct BackupReader {
     sockets: Vec<Mutex<UnixStream>>,
     turn: AtomicUsize,
+    /// False for a process of release 0.2.0, which can only read.
+    tracks_segments: bool,
 }
 
 impl BackupReader {
     /// Blocks.
     pub(crate) fn read_at(&self, disk: usize, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        read_backup(&self.socket(), disk, offset, buffer)
+    }
+
+    /// See [`map_backup`]. Blocks.
+    pub(crate) fn map(&self, disk: usize, data: &mut [bool]) -> io::Result<()> {
+        if self.tracks_segments {
+            return map_backup(&self.socket(), disk, data);
+        }
+        data.fill(true);
+        Ok(())
+    }
+
+    /// Blocks. A failure ends the instant, which [`BackupEnd`] reports.
+    pub(crate) fn release(&self, disk: usize, segments: Range<u64>) {
+        if self.tracks_segments {
+            let _ = release_backup(&self.socket(), disk, segments);
+        }
+    }
+
+    fn socket(&self) -> MutexGuard<'_, UnixStream> {
         let free = self.sockets.iter().find_map(|socket| socket.try_lock().ok());
-        let socket = free.unwrap_or_else(|| {
+        free.unwrap_or_else(|| {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed) % self.sockets.len();
             self.sockets[turn].lock().unwrap_or_else(PoisonError::into_inner)
-        });
-        read_backup(&socket, disk, offset, buffer)
+        })
     }
 }
 
@@ -98,7 +120,8 @@ impl Supervisor {
         let mut client = live.own_client().max_decoding_message_size(ANSWER_MAX_BYTES);
         let begun = client.begin_backup(request);
         let response = live.answer("beginning its backup", BEGIN_LIMIT, begun).await?;
-        Ok((response, BackupReader { sockets, turn: AtomicUsize::new(0) }, end))
+        let tracks_segments = response.tracks_segments;
+        Ok((response, BackupReader { sockets, turn: AtomicUsize::new(0), tracks_segments }, end))
     }
 
     /// The versions that the VM's last process left at a clean stop, and its launch. They are given out only once.

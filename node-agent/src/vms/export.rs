@@ -134,7 +134,8 @@ impl Export {
             .map_err(|error| self.failed(error))?;
         image.lock().map_err(|error| self.failed(error))?;
         let (pool, _) = parse_image(&disk.image).map_err(StorageError::from)?;
-        let staged = to_vmdk(&pools.open(&pool)?, &image, &disk.image, progress)?;
+        let data = pools.data_ranges(&disk.image)?;
+        let staged = to_vmdk(&pools.open(&pool)?, &image, data.as_deref(), &disk.image, progress)?;
         let size_bytes = staged.size().map_err(|error| self.failed(error))?;
         let capacity_bytes = image.sectors() * 512;
         Ok((ExportFile { image: disk.image.clone(), size_bytes, capacity_bytes }, staged))

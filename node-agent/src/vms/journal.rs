@@ -17,6 +17,7 @@ use super::clone::delete_unused;
 use super::copying::blocking;
 use crate::failure::Failure;
 use crate::images::Made;
+use crate::storage::block::volume_identity;
 use crate::storage::{Pools, StorageError};
 use crate::store::Store;
 
@@ -83,6 +84,18 @@ fn sweep(journal: &Path, pools: &Pools) -> Result<BTreeSet<String>, Failure> {
     let mut images = BTreeSet::new();
     // A power cut may have cut the last line short.
     for made in text.lines().filter_map(|line| serde_json::from_str::<Made>(line).ok()) {
+        if let Some(recorded) = &made.volume {
+            let (pool, name) = proto::parse_image(&made.image).map_err(StorageError::from)?;
+            let found = pools.block(&pool).map(|context| volume_identity(&context, name));
+            match found.transpose()?.flatten() {
+                Some(found) if found == *recorded => images.extend([made.image]),
+                Some(_) => {
+                    tracing::warn!(image = %made.image, "kept a volume that an import may have left")
+                }
+                None => {}
+            }
+            continue;
+        }
         let path = match pools.existing(&made.image) {
             Ok(path) => Some(path),
             // A block pool has the file under its name before it lists it.

@@ -173,7 +173,14 @@ impl Content {
     /// # Errors
     /// If it cannot be read.
     pub fn of(file: &File) -> io::Result<Self> {
-        let size = file.metadata()?.len();
+        Self::of_first(file, file.metadata()?.len())
+    }
+
+    /// As [`Self::of`], for the first `size` bytes of a file or a device.
+    ///
+    /// # Errors
+    /// If it cannot be read.
+    pub fn of_first(file: &File, size: u64) -> io::Result<Self> {
         let mut head = vec![0; HEAD];
         let mut filled = 0;
         while filled < HEAD {

@@ -5,6 +5,7 @@
 //! record has noted it. So none begins twice, whichever nodes believe that they lead.
 
 mod calendar;
+mod lanes;
 mod run;
 mod scheduler;
 mod settings;

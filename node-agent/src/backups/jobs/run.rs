@@ -1,12 +1,13 @@
-//! One run of a job: each VM in turn, then the configuration, then the retention. A step that fails
+//! One run of a job: its VMs, then the configuration, then the retention. A step that fails
 //! stops no other. The progress is in the job's record, so that another node can continue the run.
 
 use std::time::Duration;
 
 use proto::documents::BackupJobSpec;
 use proto::{Name, Reason};
+use tokio::sync::Mutex;
 
-use super::{Action, BackupJobs, read_runs, selected, steps, write_runs};
+use super::{Action, BackupJobs, lanes, read_runs, selected, steps, write_runs};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
@@ -75,7 +76,8 @@ pub(super) fn spawn(
 ) -> Result<String, Failure> {
     jobs.backups.tasks.start(action.task_kind(), name.as_str(), user, |task| {
         let (jobs, name, job) = (jobs.clone(), name.clone(), job.clone());
-        Run { jobs, name, job, action, claim, caller: Caller::local(user), task }.execute()
+        let writing = Mutex::new(());
+        Run { jobs, name, job, action, claim, writing, caller: Caller::local(user), task }.execute()
     })
 }
 
@@ -86,6 +88,8 @@ pub(super) struct Run {
     pub(super) job: BackupJobSpec,
     pub(super) action: Action,
     claim: String,
+    /// Steps that run side by side take turns at the record.
+    writing: Mutex<()>,
     pub(super) caller: Caller,
     pub(super) task: TaskContext,
 }
@@ -93,20 +97,19 @@ pub(super) struct Run {
 impl Run {
     async fn execute(self) -> TaskResult {
         let mut run = self.note(|run| run.task_id = self.task.id().to_owned()).await?;
-        if !run.step.is_empty() {
+        if !run.step.is_empty() || !run.begun.is_empty() {
             self.task.log("continuing an interrupted run");
         }
         if !run.step.is_empty() && !run.step_ended {
-            let outcome = match run.step_task_id.as_str() {
-                "" => Err(Failure::new(Reason::Aborted, "interrupted, with an unknown outcome")),
-                id => steps::follow(&self, id).await,
-            };
+            let outcome = self.resume(&run.step_task_id).await;
             run = self.end_step(&run.step, outcome).await?;
         }
-        let mut all: Vec<String> = Vec::new();
-        all.extend(
-            selected(&self.jobs.backups.store, &self.job).await?.iter().map(Name::to_string),
-        );
+        let vms: Vec<Name> =
+            selected(&self.jobs.backups.store, &self.job).await?.into_iter().collect();
+        if run.step.is_empty() {
+            run = lanes::back_up(&self, run, &vms).await?;
+        }
+        let mut all: Vec<String> = vms.iter().map(Name::to_string).collect();
         if self.action == Action::Backup {
             all.extend(self.job.configuration.then(|| CONFIGURATION.to_owned()));
             all.extend((!self.job.keep.is_everything()).then(|| RETENTION.to_owned()));
@@ -133,14 +136,22 @@ impl Run {
         self.end().await
     }
 
+    /// The outcome of a step that an earlier task of this run began.
+    pub(super) async fn resume(&self, task_id: &str) -> Result<(), Failure> {
+        match task_id {
+            "" => Err(Failure::new(Reason::Aborted, "interrupted, with an unknown outcome")),
+            id => steps::follow(self, id).await,
+        }
+    }
+
     /// The outer error ends the run's task; the inner one is the step's.
-    async fn vm_step(&self, vm: &Name) -> Result<Result<(), Failure>, TaskError> {
+    pub(super) async fn vm_step(&self, vm: &Name) -> Result<Result<(), Failure>, TaskError> {
         let mut pauses = BUSY_PAUSES.into_iter();
         loop {
             let outcome = match steps::start(self, vm).await {
                 Ok(id) => {
                     self.task.log(format!("{vm}: task {id}"));
-                    self.note(|run| run.step_task_id = id.clone()).await?;
+                    self.note(|run| set_task(run, vm, &id)).await?;
                     steps::follow(self, &id).await
                 }
                 Err(failure) => Err(failure),
@@ -153,21 +164,27 @@ impl Run {
                 () = tokio::time::sleep(Duration::from_secs(pause)) => {}
                 () = self.task.cancel().cancelled() => return Ok(outcome),
             }
-            self.note(|run| run.step_task_id.clear()).await?;
+            self.note(|run| set_task(run, vm, "")).await?;
         }
     }
 
-    async fn end_step(
+    pub(super) async fn end_step(
         &self,
         step: &str,
         outcome: Result<(), Failure>,
     ) -> Result<JobRun, TaskError> {
         let error = outcome.err().map(|failure| format!("{}: {failure}", label(step)));
         self.task.log(error.clone().unwrap_or_else(|| format!("{}: done", label(step))));
-        let end = |run: &mut JobRun| match (std::mem::replace(&mut run.step_ended, true), &error) {
-            (true, _) => {}
-            (false, None) => run.succeeded_steps += 1,
-            (false, Some(error)) => add_error(run, error),
+        let end = |run: &mut JobRun| {
+            let had_ended = match run.begun.get_mut(step) {
+                Some(task) => task.take().is_none(),
+                None => std::mem::replace(&mut run.step_ended, true),
+            };
+            match (had_ended, &error) {
+                (true, _) => {}
+                (false, None) => run.succeeded_steps += 1,
+                (false, Some(error)) => add_error(run, error),
+            }
         };
         self.note(end).await
     }
@@ -201,7 +218,10 @@ impl Run {
         Ok(Some(serde_json::json!({ "job": self.name.as_str(), "steps": run.succeeded_steps })))
     }
 
-    async fn note(&self, change: impl Fn(&mut JobRun) + Sync) -> Result<JobRun, TaskError> {
+    pub(super) async fn note(
+        &self,
+        change: impl Fn(&mut JobRun) + Sync,
+    ) -> Result<JobRun, TaskError> {
         let in_run = |runs: &mut JobRuns| {
             if let Some(run) = &mut runs.last {
                 change(run);
@@ -213,6 +233,7 @@ impl Run {
     /// Changes the record while this task has the claim. `change` may be applied twice.
     async fn update(&self, change: impl Fn(&mut JobRuns) + Sync) -> Result<JobRun, TaskError> {
         let (store, record) = (&self.jobs.backups.store, self.action.record(&self.name));
+        let _turn = self.writing.lock().await;
         let mut failure = contended(&self.name);
         for _ in 0..WRITE_TRIES {
             match read_runs(store, &record).await {
@@ -233,6 +254,13 @@ impl Run {
             tokio::time::sleep(WRITE_PAUSE).await;
         }
         Err(failure.into())
+    }
+}
+
+fn set_task(run: &mut JobRun, vm: &Name, id: &str) {
+    match run.begun.get_mut(vm.as_str()) {
+        Some(task) => *task = Some(id.to_owned()),
+        None => id.clone_into(&mut run.step_task_id),
     }
 }
 

@@ -6,10 +6,12 @@
 
 mod contents;
 mod document;
+mod download;
 mod names;
 mod plan;
 #[cfg(test)]
 mod plan_tests;
+mod second_copy;
 mod work;
 
 use std::collections::BTreeMap;

@@ -8,10 +8,13 @@ use std::collections::BTreeMap;
 use proto::record::{PoolKind, PoolRecord};
 use proto::{ByteSize, DiskFormat, DiskSpec, Name, Reason, VmSpec};
 
-use super::contents::{Contents, Part, malformed};
+use super::contents::{Contents, Part};
 use super::document::{drop_identity, isolate, rewrite};
 use super::names::{marked, parts, renamed, split};
-use crate::backups::manifest::{FIRMWARE, INITRD, KERNEL, TPM_STATE, UEFI_VARIABLES};
+use crate::backups::dump::malformed;
+use crate::backups::manifest::{
+    FIRMWARE, Folders, INITRD, KERNEL, SEGMENT_BYTES, TPM_STATE, UEFI_VARIABLES,
+};
 use crate::failure::Failure;
 use crate::storage::{ImageKind, image_uses};
 
@@ -64,6 +67,18 @@ pub(super) struct Item {
     pub(super) size_bytes: u64,
     pub(super) image: String,
     pub(super) kind: ImageKind,
+    /// Only for a disk that lacks segments.
+    pub(super) folders: Option<Folders>,
+    /// The VM writes it, so in a block pool it is a volume.
+    pub(super) is_written: bool,
+}
+
+impl Item {
+    /// The most data that it has. `None`: the backup does not tell data from zeros.
+    pub(super) fn data_bytes(&self) -> Option<u64> {
+        let segments = self.folders.as_ref()?.values().copied().fold(0, u64::saturating_add);
+        Some(segments.saturating_mul(SEGMENT_BYTES).min(self.size_bytes))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -94,6 +109,11 @@ pub(super) fn plan(
     let mut planner = Planner { contents, wish, around, plan: Plan::default() };
     let only =
         (!wish.disk.is_empty()).then(|| find_disk(&contents.spec, &wish.disk)).transpose()?;
+    if let Some(index) = only.filter(|index| contents.excludes(*index)) {
+        let cause = format!("disk {index} is not in the backup, because it had `backup = false`");
+        return Err(Failure::new(Reason::NotFound, cause)
+            .with_remedy("choose another backup with --id or --at"));
+    }
     let (text, before, spec) = match (&present, only) {
         (Some((text, present)), Some(index)) => (*text, present, planner.one_disk(present, index)?),
         _ => {
@@ -105,7 +125,13 @@ pub(super) fn plan(
     let mut plan = Plan { is_bound, document: rewrite(text, before, &spec)?, ..planner.plan };
     parse(&plan.document)?;
     plan.trial = trial(&spec, &plan.items);
+    for item in &mut plan.items {
+        item.is_written = image_uses(&spec).any(|used| used.written && used.image == item.image);
+    }
     if let Some((_, present)) = &present {
+        for tag in present.tags.iter().filter(|tag| !spec.tags.contains(tag)) {
+            plan.notes.push(format!("the VM loses the tag `{tag}`, which the backup lacks; backup jobs no longer select it by that tag"));
+        }
         let is_left = |image: &String| {
             !plan.replaced.contains(image) && image_uses(&spec).all(|it| it.image != image.as_str())
         };
@@ -190,6 +216,14 @@ impl Planner<'_> {
                 continue;
             }
             let old = present.and_then(|it| Some(&it.disks[self.counterpart(it, index)?]));
+            if self.contents.excludes(index) {
+                let outcome = if old.is_some() { "keeps its present data" } else { "is empty" };
+                self.plan.notes.push(format!("disk {index} is not in the backup, so it {outcome}"));
+                if let Some(old) = old {
+                    disks.push(old.clone());
+                    continue;
+                }
+            }
             disks.push(self.disk(index, disk, old)?);
         }
         spec.disks = disks;
@@ -332,7 +366,8 @@ impl Planner<'_> {
     /// False if the backup does not have the part.
     fn add(&mut self, part: Part, image: &str, kind: ImageKind) -> bool {
         let Some(size_bytes) = self.contents.size_of(&part) else { return false };
-        self.plan.items.push(Item { part, size_bytes, image: image.to_owned(), kind });
+        let (image, folders) = (image.to_owned(), self.contents.folders_of(&part).cloned());
+        self.plan.items.push(Item { part, size_bytes, image, kind, folders, is_written: false });
         true
     }
 

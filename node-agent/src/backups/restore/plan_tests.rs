@@ -26,6 +26,7 @@ fn planned(document: &str, wish: &Wish, existing: &[&str]) -> Result<Plan, Failu
         document: document.to_owned(),
         spec: VmSpec::parse(document).unwrap().get().clone(),
         firewall: None,
+        sparse: BTreeMap::new(),
         disks: vec![(0, 512), (1, 512)],
         files: vec![(UEFI_VARIABLES.to_owned(), 512), (TPM_STATE.to_owned(), 512)],
     };

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use cluster::{Consistency, FileChange};
 use proto::record::{Phase, Placement};
@@ -11,16 +12,19 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
-use super::contents::{Contents, download};
+use super::contents::Contents;
+use super::download::download;
 use super::names::split;
 use super::plan::{Found, Item, Mode, Plan, Surroundings, Wish, plan};
+use super::second_copy;
 use crate::access::Caller;
 use crate::backups::catalog::Entry;
+use crate::backups::dump::Dumps;
 use crate::backups::handles::Restores;
 use crate::backups::repo::Repo;
 use crate::documents::{apply_to_stopped, firewall};
 use crate::failure::Failure;
-use crate::images::{NoFiles, Progress, Staged, Wanted, io_failure};
+use crate::images::{Destination, NoFiles, Progress, Wanted, io_failure};
 use crate::storage::StorageError;
 use crate::store::events::stamped;
 use crate::task::TaskContext;
@@ -82,8 +86,8 @@ impl<'a> Work<'a> {
         mut wish: Wish,
     ) -> Result<Work<'a>, Failure> {
         task.progress("reading the backup", 0, 0);
-        let (from, id) = (repo.clone(), entry.id.clone());
-        let contents = abandonable(task, move || Contents::read(&from, &id)).await?;
+        let dumps = Dumps::new(repo, &entry.id, task);
+        let contents = abandonable(task, move || Contents::read(&dumps)).await?;
         let store = handles.backups.store.clone();
         let pools = store.open_pools(Consistency::Linearizable).await?;
         let (vm_id, name) = (contents.vm_id, wish.name.clone());
@@ -162,31 +166,14 @@ impl<'a> Work<'a> {
     }
 
     async fn make_images(&self, journal: PathBuf, made: &mut Vec<String>) -> Result<(), Failure> {
-        let total: u64 = self.plan.items.iter().map(|item| item.size_bytes).sum();
+        let bytes = |item: &Item| item.data_bytes().unwrap_or(item.size_bytes);
+        let total: u64 = self.plan.items.iter().map(bytes).sum();
         let mut done = 0;
         for item in &self.plan.items {
             let (pool, name) = parse_image(&item.image).map_err(StorageError::from)?;
             let destination = self.handles.images.destination(&pool).await?;
-            let (repo, id, task) = (self.repo.clone(), self.snapshot.clone(), self.task.clone());
-            let (Item { part, size_bytes, .. }, to) = (item.clone(), destination.clone());
-            let fetch = move || -> Result<Staged, Failure> {
-                let staged = to.stage()?;
-                staged.file().set_len(size_bytes).map_err(io_failure)?;
-                let mut write = |data: &[u8], offset: u64| {
-                    if task.cancel().is_cancelled() {
-                        return Err(cancelled());
-                    }
-                    if offset.is_multiple_of(64 << 20) {
-                        task.progress("restoring", done + offset, total);
-                    }
-                    staged.write_at(data, offset).map_err(io_failure)
-                };
-                download(&repo, &id, (&part, size_bytes), &mut write)?;
-                Ok(staged)
-            };
-            let staged = abandonable(self.task, fetch).await?;
-            done += size_bytes;
-            self.task.progress("storing", done, total);
+            let dumps = Dumps::new(&self.repo, &self.snapshot, self.task);
+            let (own, vm, task) = (item.clone(), self.name.clone(), self.task.clone());
             let wanted = Wanted {
                 name: name.to_owned(),
                 kind: Some(item.kind),
@@ -194,11 +181,18 @@ impl<'a> Work<'a> {
                 journal: Some(journal.clone()),
                 ..Wanted::default()
             };
-            let publish = move || {
-                let progress = Progress::none();
-                destination.store_staged(staged, &wanted.name, &wanted, &mut NoFiles, &progress)
+            let make = move || {
+                let to = if own.is_written {
+                    destination.for_disk(&wanted.name, &vm, 0)?
+                } else {
+                    destination
+                };
+                make_image(&dumps, &own, (&to, &wanted), |step, more| {
+                    task.progress(step, total.min(done + more), total)
+                })
             };
-            spawn_blocking(publish).await??;
+            spawn_blocking(make).await??;
+            done += bytes(item);
             made.push(item.image.clone());
             self.task.log(format!("restored {}", item.image));
         }
@@ -297,8 +291,14 @@ impl<'a> Work<'a> {
     /// Deletes the images that the restore has replaced. Returns the old images that remain.
     pub(super) async fn delete_replaced(&self, present: &Placement) -> Vec<String> {
         let mut kept = Vec::new();
+        self.warn_of_snapshots().await;
+        let redundant = self.await_second_copies().await;
         for image in &self.plan.replaced {
-            match self.delete_old(image, present).await {
+            let deleted = match &redundant {
+                Ok(()) => self.delete_old(image, present).await,
+                Err(failure) => Err(failure.clone()),
+            };
+            match deleted {
                 Ok(()) => self.task.log(format!("deleted {image}")),
                 Err(failure) if failure.reason() == Reason::ImageNotFound => {}
                 Err(failure) => {
@@ -312,6 +312,32 @@ impl<'a> Work<'a> {
             kept.push(image.clone());
         }
         kept
+    }
+
+    async fn await_second_copies(&self) -> Result<(), Failure> {
+        let pools = self.handles.backups.store.open_pools(Consistency::Stale).await?;
+        let (task, images) = (self.task.clone(), self.images());
+        spawn_blocking(move || {
+            images.iter().try_for_each(|it| second_copy::wait(&pools, &task, it))
+        })
+        .await?
+    }
+
+    async fn warn_of_snapshots(&self) {
+        let (vm, Plan { replaced, detached, .. }) = (&self.name, &self.plan);
+        let Ok(snapshots) = self.handles.backups.store.snapshots(vm).await else { return };
+        for (name, snapshot) in snapshots {
+            if snapshot
+                .disks
+                .iter()
+                .any(|it| replaced.contains(&it.image) || detached.contains(&it.image))
+            {
+                self.task.log(format!(
+                    "warning: snapshot `{name}` is of the former disks, and cannot be restored while the VM \
+                     has the new ones; `clusterctl vm snapshot delete {vm} {name}` removes it"
+                ));
+            }
+        }
     }
 
     async fn delete_old(&self, image: &str, present: &Placement) -> Result<(), Failure> {
@@ -334,6 +360,30 @@ impl<'a> Work<'a> {
         }
         delete_unused(store, &pools, image).await
     }
+}
+
+/// Fetches and publishes one image. `report` gets the bytes fetched so far. Blocks.
+fn make_image(
+    dumps: &Dumps,
+    item: &Item,
+    (destination, wanted): (&Destination, &Wanted),
+    report: impl Fn(&str, u64) + Sync,
+) -> Result<(), Failure> {
+    let (staged, fetched) =
+        (destination.stage(item.size_bytes, item.data_bytes())?, AtomicU64::new(0));
+    report("restoring", 0);
+    download(dumps, item, &|data, offset| {
+        let length = data.len() as u64;
+        let done = fetched.fetch_add(length, Ordering::Relaxed) + length;
+        if done % (64 << 20) < length {
+            report("restoring", done);
+        }
+        staged.write_at(data, offset).map_err(io_failure)
+    })?;
+    report("storing", fetched.into_inner());
+    destination
+        .store_staged(staged, &wanted.name, wanted, &mut NoFiles, &Progress::none())
+        .map(drop)
 }
 
 /// Whether a VM has this ID. The board may still show one that was just deleted.

@@ -9,7 +9,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd as _;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -24,7 +24,7 @@ use nix::sched::{CloneFlags, unshare};
 
 pub(super) use self::gate::Gate;
 use self::tree::Node;
-pub(super) use self::tree::{Content, Tree};
+pub(super) use self::tree::{Content, Segments, Tree};
 
 /// The same on every node: restic takes the newest snapshot with the same paths as the parent.
 const MOUNTS: &str = "/run/holdfast-backup";
@@ -36,6 +36,8 @@ const CACHED: Duration = Duration::from_secs(86_400);
 pub(super) struct View {
     path: String,
     tree: Tree,
+    /// The file that restic opened last.
+    opened: Mutex<Node>,
     gate: Arc<Gate>,
 }
 
@@ -49,7 +51,12 @@ pub(super) struct Mounted {
 impl View {
     /// Backups with the same `series` and host build on each other.
     pub(super) fn new(series: &str, tree: Tree) -> Self {
-        Self { path: format!("{MOUNTS}/{series}"), tree, gate: Arc::default() }
+        Self {
+            path: format!("{MOUNTS}/{series}"),
+            tree,
+            opened: Mutex::new(Node::Root),
+            gate: Arc::default(),
+        }
     }
 
     pub(super) fn path(&self) -> &str {
@@ -86,6 +93,26 @@ impl View {
         let server = std::thread::Builder::new().name("backup-view".to_owned());
         mounted.server = Some(server.spawn(move || session.run())?);
         Ok(mounted)
+    }
+
+    /// restic opens files in order, so it has skipped those between the last one and this one. If it
+    /// did read one later, that read would fail the backup.
+    fn release_skipped(&self, node: Node) {
+        let last = std::mem::replace(
+            &mut *self.opened.lock().unwrap_or_else(PoisonError::into_inner),
+            node,
+        );
+        if let (Node::Segment(disk, last), Node::Segment(same, next)) = (last, node)
+            && disk == same
+        {
+            return self.tree.release(disk, last + 1..next);
+        }
+        if let Node::Segment(disk, last) = last {
+            self.tree.release(disk, last + 1..u64::MAX);
+        }
+        if let Node::Segment(disk, next) = node {
+            self.tree.release(disk, 0..next);
+        }
     }
 
     fn attributes(&self, node: Node) -> FileAttr {
@@ -179,6 +206,7 @@ impl Filesystem for View {
         if let Some(extent) = self.tree.extent(Node::of(inode.0)) {
             self.gate.opened(inode.0, extent.size_bytes);
         }
+        self.release_skipped(Node::of(inode.0));
         // Each byte is read once, so the page cache would only displace other data.
         reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
     }
@@ -222,6 +250,9 @@ impl Filesystem for View {
         _: bool,
         reply: ReplyEmpty,
     ) {
+        if let Node::Segment(disk, segment) = Node::of(inode.0) {
+            self.tree.release(disk, segment..segment + 1);
+        }
         self.gate.released(inode.0);
         reply.ok();
     }

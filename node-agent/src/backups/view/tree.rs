@@ -1,9 +1,10 @@
-//! The names, sizes and times of a view. They are computed, so a large disk costs no memory.
+//! The names, sizes and times of a view.
 
 use std::io;
+use std::ops::Range;
 
 use crate::backups::manifest::{
-    DISKS, FILES, FOLDER_SEGMENTS, SEGMENT_BYTES, folder_name, segment_name,
+    DISKS, FILES, FOLDER_SEGMENTS, Folders, SEGMENT_BYTES, folder_name, segment_name,
 };
 
 /// restic walks the names in order, so this one comes last.
@@ -23,10 +24,22 @@ pub(in crate::backups) struct Content {
     pub(in crate::backups) read: Reader,
 }
 
+/// Takes segments that restic will not read any more. Blocks.
+type Release = Box<dyn Fn(Range<u64>) + Send + Sync>;
+
+/// A disk, shown as folders of segments.
+pub(in crate::backups) struct Segments {
+    content: Content,
+    /// The numbers of the segments that are shown, and of their folders. Ascending.
+    shown: Vec<u64>,
+    folders: Vec<u64>,
+    release: Release,
+}
+
 /// All that restic gets.
 #[derive(Default)]
 pub(in crate::backups) struct Tree {
-    pub(in crate::backups) disks: Vec<Content>,
+    pub(in crate::backups) disks: Vec<Segments>,
     pub(in crate::backups) files: Vec<Content>,
 }
 
@@ -88,9 +101,32 @@ impl Node {
     }
 }
 
-impl Content {
-    fn segments(&self) -> u64 {
-        self.size_bytes.div_ceil(SEGMENT_BYTES)
+impl Segments {
+    /// `data` says which segments may hold data. The last one is always shown: it gives a disk that
+    /// is rebuilt by hand its size.
+    pub(in crate::backups) fn new(content: Content, data: &[bool], release: Release) -> Self {
+        let shown = (0_u64..).zip(data).filter(|(at, has)| **has || at + 1 == data.len() as u64);
+        let shown: Vec<u64> = shown.map(|(at, _)| at).collect();
+        let by_folder = shown.chunk_by(|a, b| a / FOLDER_SEGMENTS == b / FOLDER_SEGMENTS);
+        let folders = by_folder.map(|segments| segments[0] / FOLDER_SEGMENTS).collect();
+        Self { content, shown, folders, release }
+    }
+
+    /// `None`: all segments are shown.
+    pub(in crate::backups) fn sparse_folders(&self) -> Option<Folders> {
+        let counts =
+            self.folders.iter().map(|folder| (*folder, self.in_folder(*folder).len() as u64));
+        (self.shown_bytes() < self.content.size_bytes).then(|| counts.collect())
+    }
+
+    fn in_folder(&self, folder: u64) -> &[u64] {
+        let start = |folder: u64| self.shown.partition_point(|it| it / FOLDER_SEGMENTS < folder);
+        &self.shown[start(folder)..start(folder + 1)]
+    }
+
+    fn shown_bytes(&self) -> u64 {
+        let size = |at: &u64| SEGMENT_BYTES.min(self.content.size_bytes - at * SEGMENT_BYTES);
+        self.shown.iter().map(size).sum()
     }
 }
 
@@ -100,32 +136,44 @@ impl Tree {
     pub(in crate::backups) const TARGETS: [&'static str; 3] = [DISKS, FILES, "whole/complete"];
 
     pub(in crate::backups) fn file_count(&self) -> u64 {
-        self.disks.iter().map(Content::segments).sum::<u64>() + self.files.len() as u64 + 1
+        self.disks.iter().map(|disk| disk.shown.len() as u64).sum::<u64>()
+            + self.files.len() as u64
+            + 1
     }
 
     pub(in crate::backups) fn size_bytes(&self) -> u64 {
-        self.disks.iter().chain(&self.files).map(|content| content.size_bytes).sum()
+        let files = self.files.iter().map(|content| content.size_bytes);
+        self.disks.iter().map(Segments::shown_bytes).chain(files).sum()
+    }
+
+    pub(super) fn release(&self, disk: u16, segments: Range<u64>) {
+        let Some(disk) = self.disks.get(usize::from(disk)) else { return };
+        let end = segments.end.min(disk.content.size_bytes.div_ceil(SEGMENT_BYTES));
+        if segments.start < end {
+            (disk.release)(segments.start..end);
+        }
     }
 
     /// The entry at a position of a folder.
     pub(super) fn entry(&self, folder: Node, at: u64) -> Option<(String, Node)> {
         let position = u16::try_from(at).ok();
-        let name = |list: &[Content]| Some(list.get(usize::from(position?))?.name.clone());
-        let segments = |disk: u16| self.disks.get(usize::from(disk)).map_or(0, Content::segments);
+        let index = usize::try_from(at).ok()?;
         match (folder, at) {
             (Node::Root, 0) => Some((DISKS.to_owned(), Node::Disks)),
             (Node::Root, 1) => Some((FILES.to_owned(), Node::Files)),
             (Node::Root, 2) => Some((WHOLE.to_owned(), Node::Whole)),
             (Node::Whole, 0) => Some((COMPLETE.to_owned(), Node::Complete)),
-            (Node::Files, _) => Some((name(&self.files)?, Node::File(position?))),
-            (Node::Disks, _) => Some((name(&self.disks)?, Node::Disk(position?))),
-            (Node::Disk(disk), _) if at < segments(disk).div_ceil(FOLDER_SEGMENTS) => {
-                Some((folder_name(at), Node::Folder(disk, at)))
+            (Node::Files, _) => Some((self.files.get(index)?.name.clone(), Node::File(position?))),
+            (Node::Disks, _) => {
+                Some((self.disks.get(index)?.content.name.clone(), Node::Disk(position?)))
             }
-            (Node::Folder(disk, folder), _) if at < FOLDER_SEGMENTS => {
-                let segment = folder * FOLDER_SEGMENTS + at;
-                (segment < segments(disk))
-                    .then(|| (segment_name(segment), Node::Segment(disk, segment)))
+            (Node::Disk(disk), _) => {
+                let folder = *self.disks.get(usize::from(disk))?.folders.get(index)?;
+                Some((folder_name(folder), Node::Folder(disk, folder)))
+            }
+            (Node::Folder(disk, folder), _) => {
+                let segment = *self.disks.get(usize::from(disk))?.in_folder(folder).get(index)?;
+                Some((segment_name(segment), Node::Segment(disk, segment)))
             }
             _ => None,
         }
@@ -134,7 +182,16 @@ impl Tree {
     pub(super) fn find(&self, folder: Node, name: &str) -> Option<Node> {
         let named = |(found, node): (String, Node)| (found == name).then_some(node);
         match folder {
-            Node::Disk(_) | Node::Folder(..) => named(self.entry(folder, name.parse().ok()?)?),
+            Node::Disk(disk) => {
+                let folders = &self.disks.get(usize::from(disk))?.folders;
+                named(self.entry(folder, folders.binary_search(&name.parse().ok()?).ok()? as u64)?)
+            }
+            Node::Folder(disk, number) => {
+                let shown = self.disks.get(usize::from(disk))?.in_folder(number);
+                let at = shown
+                    .binary_search_by_key(&name.parse::<u64>().ok()?, |it| it % FOLDER_SEGMENTS);
+                named(self.entry(folder, at.ok()? as u64)?)
+            }
             _ => (0..).map_while(|at| self.entry(folder, at)).find_map(named),
         }
     }
@@ -144,7 +201,7 @@ impl Tree {
         let (content, segment, most) = match node {
             Node::File(file) => (self.files.get(usize::from(file))?, 0, u64::MAX),
             Node::Segment(disk, segment) => {
-                (self.disks.get(usize::from(disk))?, segment, SEGMENT_BYTES)
+                (&self.disks.get(usize::from(disk))?.content, segment, SEGMENT_BYTES)
             }
             _ => return None,
         };
@@ -161,13 +218,16 @@ mod tests {
     use crate::backups::manifest::segment_path;
 
     #[test]
-    fn a_disk_is_shown_as_segments_with_a_short_last_one() {
+    fn a_disk_is_shown_as_its_segments_with_data_and_its_short_last_one() {
         let disk = Content {
             name: "3".to_owned(),
             size_bytes: 1025 * SEGMENT_BYTES + 512,
             times_unix_ns: (1..=1026).collect(),
             read: Box::new(|_, _| Ok(())),
         };
+        let data: Vec<bool> = (0..1026).map(|segment| segment == 7).collect();
+        let disk = Segments::new(disk, &data, Box::new(drop));
+        assert_eq!(disk.sparse_folders(), Some(Folders::from([(0, 1), (1, 1)])));
         let tree = Tree { disks: vec![disk], files: Vec::new() };
         let walk = |path: &str| {
             path.split('/').try_fold(Node::Root, |at, name| tree.find(Node::of(at.inode()), name))
@@ -178,6 +238,8 @@ mod tests {
         assert_eq!(walk(&segment_path(3, 1026)), None);
         assert_eq!(walk("disks/3/00000/1024"), None);
         assert_eq!(walk(Tree::TARGETS[2]), Some(Node::Complete));
-        assert_eq!(tree.file_count(), 1027);
+        assert_eq!(walk(&segment_path(3, 7)), Some(Node::Segment(0, 7)));
+        assert_eq!(walk(&segment_path(3, 0)), None);
+        assert_eq!((tree.file_count(), tree.size_bytes()), (3, SEGMENT_BYTES + 512));
     }
 }

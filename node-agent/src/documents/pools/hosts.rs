@@ -20,7 +20,8 @@ const REPORT_LIMIT: Duration = Duration::from_secs(10);
 /// For a node to load modules, log in and publish its keys.
 const ACTIVATION_LIMIT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(500);
-/// An import waits this long for the copies, and a second more for each MiB.
+/// An import waits this long for its copies to make progress. A node that checks its copy is silent,
+/// so each 32 MiB add a second.
 const COPY_LIMIT: Duration = Duration::from_secs(30);
 
 fn hosts(documents: &Documents, pool: &v1::Pool) -> Vec<Member> {
@@ -131,11 +132,11 @@ pub(crate) async fn await_copies(
 ) -> Result<(), Failure> {
     let image = context.reference(&file);
     let remedy = format!("copying continues; see `clusterctl storage show {}`", context.name);
-    let limit = COPY_LIMIT + Duration::from_secs(size_bytes >> 20);
-    let wait = move || catalog::wait_copied(&context, &file, limit);
+    let limit = COPY_LIMIT + Duration::from_secs(size_bytes >> 25);
+    let wait = move || catalog::wait_while_copying(&context, &file, size_bytes, limit);
     let why = match tokio::task::spawn_blocking(wait).await? {
         Ok(true) => return Ok(()),
-        Ok(false) => format!("not all nodes have it after {} s", limit.as_secs()),
+        Ok(false) => format!("not all nodes have it after {} s without progress", limit.as_secs()),
         Err(error) => format!("its copies cannot be checked: {error}"),
     };
     let cause = format!("image `{image}` was imported, but {why}");

@@ -17,6 +17,7 @@ use crate::store::json;
 use crate::task::{TaskContext, TaskResult};
 use crate::vms::Vms;
 use crate::vms::copying::{blocking, busy, parse};
+use crate::vms::instant::resized::Before;
 
 /// Refuses a size that exceeds the caller's quota. For the leader, while it holds the quota's turn.
 pub(crate) async fn check_quota(
@@ -73,7 +74,16 @@ async fn run(
         false => None,
     };
     let (pools, running) = (subject.pools(vms).await?, subject.running);
-    let size = blocking(move || grow(&pools, &disk, &request, running)).await??;
+    let (store, name) = (vms.store.clone(), vm.clone());
+    let resize = move || {
+        let before = if running { None } else { Before::read(&store, &pools, &name, &disk.image) };
+        let size = grow(&pools, &disk, &request, running)?;
+        if let Some(before) = before {
+            before.carry(&store, &pools, &name, &disk.image);
+        }
+        Ok::<_, Failure>(size)
+    };
+    let size = blocking(resize).await??;
     let told = async {
         if let Some(path) = &path {
             vms.supervisor.grow_disk(vm, path, size.0).await?;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
 
-use proto::Reason;
+use proto::{Level, Reason};
 use tokio::runtime::Handle;
 use vm_import::{
     DEFINITION_MAX, Error, Format, Manifest, Member, Options, OvaReader, Plan, Report, Setting,
@@ -85,6 +85,9 @@ impl<'a> Reader<'a> {
 
     fn reviewed(&self, plan: Result<Plan, Error>) -> Result<Plan, Failure> {
         let mut plan = plan.map_err(|error| self.failure(error))?;
+        if self.import.vms.store.cluster().level() < Level::TWO {
+            ignore_backup_options(&mut plan);
+        }
         review::choose_names(&mut plan, self.destination)?;
         Handle::current().block_on(review::check(self.import, &mut plan))?;
         Ok(plan)
@@ -223,8 +226,9 @@ impl<'a> Reader<'a> {
         let mut devices: BTreeMap<u8, Staged> = BTreeMap::new();
         for image in &plan.images {
             if let Source::Device(id) = image.source {
-                let staged = self.destination.stage()?;
-                staged.file().set_len(image.capacity_bytes.unwrap_or(0)).map_err(io_failure)?;
+                let staged = self
+                    .destination_of(&plan, image)?
+                    .stage(image.capacity_bytes.unwrap_or(0), None)?;
                 devices.insert(id, staged);
             }
         }
@@ -242,7 +246,7 @@ impl<'a> Reader<'a> {
 
     fn ova(&self, input: impl Read) -> Result<Pass, Failure> {
         let mut archive = OvaReader::new(input);
-        let (mut plan, mut contents) = (None, Contents::default());
+        let (mut plan, mut contents) = (None::<Box<Plan>>, Contents::default());
         while let Some(member) = archive.next_member().map_err(|error| self.failure(error))? {
             match member {
                 Member::Descriptor(descriptor) => {
@@ -258,7 +262,14 @@ impl<'a> Reader<'a> {
                 Member::File { name, size_bytes } => {
                     let content = MemberReader { archive: &mut archive, reader: self };
                     let input = Input::new(&name, Some(size_bytes), content);
-                    let staged = self.destination.receive(input, self.progress)?;
+                    let source = Source::Sibling(name.clone());
+                    let own = plan.as_deref().and_then(|plan| {
+                        let image = plan.images.iter().find(|image| image.source == source)?;
+                        Some(self.destination_of(plan, image))
+                    });
+                    let own = own.transpose()?;
+                    let staged =
+                        own.as_ref().unwrap_or(self.destination).receive(input, self.progress)?;
                     contents.members.0.insert(name, staged);
                 }
             }
@@ -275,6 +286,14 @@ impl<'a> Reader<'a> {
             }
         }
         Ok(Pass::Archive(plan, contents))
+    }
+}
+
+fn ignore_backup_options(plan: &mut Plan) {
+    plan.spec.disks.iter_mut().for_each(|disk| disk.backup = None);
+    let Report { mapped, ignored, .. } = &mut plan.report;
+    for line in mapped.extract_if(.., |line| line.key.ends_with(".backup")) {
+        ignored.push(Setting::new(&line.key, &line.value, "the cluster's upgrade is not finished"));
     }
 }
 

@@ -1,14 +1,13 @@
 //! Makes the images of a plan. Everything here blocks.
 
 use std::collections::BTreeMap;
-use std::io::Seek;
 
 use proto::{ByteSize, DiskFormat, Reason};
 use vm_import::{Image, ImageKind, Manifest, Plan, Source};
 
 use super::source::Reader;
 use crate::failure::Failure;
-use crate::images::{Files, Input, NoFiles, Staged, Wanted, io_failure};
+use crate::images::{Destination, Files, Input, NoFiles, Staged, Wanted};
 use crate::storage::{self, ImageInfo};
 use crate::vms::journal::Journal;
 
@@ -50,7 +49,9 @@ impl Reader<'_> {
         for (index, image) in plan.images.iter().enumerate() {
             let reference = format!("{}/{}", self.options.pool, image.name);
             let is_last_use = plan.images[index + 1..].iter().all(|it| it.source != image.source);
-            let stored = self.store(image, is_last_use, &mut contents, files, journal)?;
+            let destination = self.destination_of(plan, image)?;
+            let stored =
+                self.store(&destination, image, is_last_use, &mut contents, files, journal)?;
             let Some(disk) = plan.spec.disks.iter_mut().find(|disk| disk.image == reference) else {
                 continue;
             };
@@ -85,6 +86,21 @@ impl Reader<'_> {
         Ok(())
     }
 
+    /// In a block pool, an image that the VM writes becomes a volume.
+    pub(super) fn destination_of(
+        &self,
+        plan: &Plan,
+        image: &Image,
+    ) -> Result<Destination, Failure> {
+        let reference = format!("{}/{}", self.options.pool, image.name);
+        if !storage::image_uses(&plan.spec).any(|used| used.written && used.image == reference) {
+            return Ok(self.destination.clone());
+        }
+        let capacity = image.capacity_bytes.filter(|_| image.kind == ImageKind::Disk);
+        let capacity = capacity.and_then(|it| it.checked_next_multiple_of(512));
+        self.destination.for_disk(&image.name, &plan.spec.name, capacity.unwrap_or(0))
+    }
+
     /// Only its configuration tells whether a raw disk is whole. An archive has its own checks.
     fn refuse_short(&self, image: &Image, size: u64) -> Result<(), Failure> {
         let Some(expected) = image.expected_bytes else { return Ok(()) };
@@ -107,13 +123,14 @@ impl Reader<'_> {
     /// `None` for an empty disk.
     fn store(
         &self,
+        destination: &Destination,
         image: &Image,
         is_last_use: bool,
         contents: &mut Contents,
         files: &mut dyn Files,
         journal: &Journal,
     ) -> Result<Option<ImageInfo>, Failure> {
-        let (destination, progress) = (self.destination, self.progress);
+        let progress = self.progress;
         let wanted = Wanted { journal: Some(journal.path.clone()), ..self.wanted(image) };
         let lost = || Failure::internal(format!("the content of `{}` is missing", image.name));
         let stored = match (&image.source, contents.found.get(&image.key)) {
@@ -131,8 +148,7 @@ impl Reader<'_> {
                 Some(manifest) => {
                     let staged = destination.receive(files.open(name)?, progress)?;
                     progress.report("verifying", name, 0, None)?;
-                    let mut content = staged.file();
-                    content.rewind().map_err(io_failure)?;
+                    let content = Input::of_staged(name, &staged)?;
                     manifest.verify(name, content).map_err(|error| self.failure(error))?;
                     destination.store_staged(staged, name, &wanted, files, progress)
                 }

@@ -5,11 +5,13 @@
 //!
 //! Invariant: an instant never holds up a migration, a stop or a start. It is lost instead, and lets go of the disks.
 
+pub(super) mod resized;
 mod running;
 mod stopped;
 
 use std::fmt::Display;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::Duration;
@@ -27,6 +29,7 @@ use super::copying::{blocking, busy, parse};
 use super::snapshots::restore_in_progress;
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
+use crate::storage::Pools;
 use crate::store::Versioned;
 use crate::supervisor::BackupReader;
 use crate::task::vm_lock::Job;
@@ -154,6 +157,43 @@ impl DiskInstant {
             None => Err(io::Error::other("the backup has failed")),
         };
         read.inspect_err(|error| self.shared.lose(failed(&self.vm, error)))
+    }
+
+    /// For each segment of `self.disks[disk]`, whether it may hold anything but zeros. Blocks.
+    pub(crate) fn data_segments(&self, disk: usize, pools: &Pools) -> Result<Vec<bool>, Failure> {
+        let InstantDisk { image, versions, .. } = &self.disks[disk];
+        // First: the VM's process adds what the guest has discarded up to then.
+        let ranges = pools.data_ranges(image).unwrap_or_else(|error| {
+            tracing::warn!(%image, "the backup reads the disk's holes too: {error}");
+            None
+        });
+        let mut data = vec![ranges.is_none(); versions.len()];
+        let index =
+            |segment: u64| usize::try_from(segment).unwrap_or(usize::MAX).min(versions.len());
+        for Range { start, end } in ranges.unwrap_or_default() {
+            data[index(start / SEGMENT_BYTES)..index(end.div_ceil(SEGMENT_BYTES))].fill(true);
+        }
+        let source = self.shared.source.read().unwrap_or_else(PoisonError::into_inner);
+        let mapped = match source.as_ref() {
+            Some((Source::Process(reader), _)) => reader.map(disk, &mut data),
+            Some((Source::Images(images), _)) => {
+                let allocated = images[disk].image.allocated_segments(0..u64::MAX);
+                allocated
+                    .map(|found| data.iter_mut().zip(found).for_each(|(it, found)| *it &= found))
+            }
+            None => Ok(()),
+        };
+        mapped.map_err(|error| failed(&self.vm, error))?;
+        let lost = self.shared.lost.borrow().clone();
+        lost.map_or(Ok(data), Err)
+    }
+
+    /// Says that these segments will not be read, so that a running VM need not keep them. Blocks.
+    pub(crate) fn release(&self, disk: usize, segments: Range<u64>) {
+        let source = self.shared.source.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some((Source::Process(reader), _)) = source.as_ref() {
+            reader.release(disk, segments);
+        }
     }
 
     /// Resolves when the instant is lost.

@@ -21,10 +21,8 @@ pub(super) struct Media<'a> {
     pub(super) plan: &'a Plan,
     pub(super) destination: &'a Destination,
     pub(super) progress: &'a Progress,
-    /// Lists the files that are made, but not a cached download.
+    /// Lists the images that are made, but not a cached download.
     pub(super) journal: &'a Path,
-    /// The disk as `pool/name`, once it is made as a volume of a block pool. The journal has only files.
-    pub(super) volume: Option<String>,
 }
 
 /// Checks that the disk's name is free and that a source in a pool is usable. Changes nothing.
@@ -50,7 +48,7 @@ fn check_size(plan: &Plan, image_bytes: u64) -> Result<(), Failure> {
 }
 
 impl Media<'_> {
-    pub(super) fn make(&mut self, files: &mut dyn Files) -> Result<(), Failure> {
+    pub(super) fn make(&self, files: &mut dyn Files) -> Result<(), Failure> {
         let plan = self.plan;
         if let Some((source, image)) = &plan.iso {
             self.cdrom(source, image, files)?;
@@ -69,6 +67,11 @@ impl Media<'_> {
         Ok(())
     }
 
+    fn disk_destination(&self) -> Result<Destination, Failure> {
+        let plan = self.plan;
+        self.destination.for_disk(&plan.disk, &plan.vm, plan.size.map_or(0, |size| size.0))
+    }
+
     fn wanted(&self) -> Wanted {
         let (name, journal) = (self.plan.disk.clone(), Some(self.journal.to_owned()));
         Wanted { name, kind: Some(ImageKind::Disk), journal, ..Wanted::default() }
@@ -81,18 +84,20 @@ impl Media<'_> {
         Made::record(self.journal, &self.plan.disk_image(), hidden, &file.metadata()?)
     }
 
-    fn disk(&mut self, source: &Source, files: &mut dyn Files) -> Result<(), Failure> {
+    fn disk(&self, source: &Source, files: &mut dyn Files) -> Result<(), Failure> {
         let (destination, progress) = (self.destination, self.progress);
         match source {
             Source::Pool(image) => self.copy(image),
             Source::File(file, sha256) => {
                 let wanted = Wanted { sha256: sha256.clone(), ..self.wanted() };
-                destination.store_file(file, &wanted, files, progress).map(drop)
+                self.disk_destination()?.store_file(file, &wanted, files, progress).map(drop)
             }
             Source::Download(source, sha256) => {
                 let download = Download::resolve(destination, source, sha256, progress)?;
                 if download.checksum.is_none() {
-                    return download.store(destination, &self.wanted(), progress).map(drop);
+                    return download
+                        .store(&self.disk_destination()?, &self.wanted(), progress)
+                        .map(drop);
                 }
                 let kept = Wanted { journal: None, ..self.wanted() };
                 let cached = download.cached(destination, &kept, progress)?;
@@ -102,7 +107,7 @@ impl Media<'_> {
     }
 
     /// Copies a pool image to the disk. The two share blocks if the file system can do that.
-    fn copy(&mut self, image: &str) -> Result<(), Failure> {
+    fn copy(&self, image: &str) -> Result<(), Failure> {
         let pools = self.destination.pools.clone().creating_for(self.plan.vm.clone());
         let source = pools.backing_disk(image)?;
         // Keeps VMs from writing to it during the copy.
@@ -110,16 +115,19 @@ impl Media<'_> {
         let image_bytes = source.sectors() * 512;
         check_size(self.plan, image_bytes)?;
         let raw = pools.existing_as(image, ImageKind::Disk).is_ok();
-        // A new replicated volume cannot grow yet. An imported file becomes one of the full size.
-        let must_be_file = self.plan.size.is_some_and(|size| size.0 > image_bytes)
+        // A new replicated volume cannot grow yet. An import creates it with its full size.
+        let must_import = self.plan.size.is_some_and(|size| size.0 > image_bytes)
             && pools.block(&self.plan.pool).is_some_and(|it| it.spec.kind == PoolKind::Replicated);
-        if !raw || must_be_file {
+        if !raw || must_import {
             let path =
                 pools.existing_as(image, if raw { ImageKind::Disk } else { ImageKind::Qcow2 })?;
             let file = File::open(&path).map_err(StorageError::io("opening", &path))?;
             let input = Input::new(image, file.metadata().ok().map(|it| it.len()), file);
             let wanted = Wanted { raw, ..self.wanted() };
-            return self.destination.store(input, &wanted, &mut NoFiles, self.progress).map(drop);
+            return self
+                .disk_destination()?
+                .store(input, &wanted, &mut NoFiles, self.progress)
+                .map(drop);
         }
         let copy = pools.begin_clone(image, &self.plan.disk_image(), ImageKind::Disk)?;
         let failed = |error: io::Error| {
@@ -137,10 +145,8 @@ impl Media<'_> {
             copied.map_err(failed)?;
         }
         self.record(&copy).map_err(failed)?;
-        let is_volume = copy.clone_file().is_none();
         copy.commit()?;
-        self.volume = is_volume.then(|| self.plan.disk_image());
-        Ok(())
+        self.destination.record_volume(self.journal, &self.plan.disk)
     }
 
     /// Stores an ISO as `image`, unless the pool has the same file under that name.

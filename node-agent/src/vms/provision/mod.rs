@@ -12,7 +12,7 @@ use proto::{Name, NodeId, Reason, keys};
 use self::media::Media;
 use self::plan::{Locality, Plan, Source};
 use super::Vms;
-use super::clone::{delete_unused, may_still_commit};
+use super::clone::may_still_commit;
 use super::copying::blocking;
 use super::create::create_on_leader;
 use super::journal::Journal;
@@ -92,13 +92,12 @@ impl Provision {
         let path = journal.path.clone();
         let make = move || {
             let (plan, destination, progress) = (&plan, &destination, &progress);
-            let mut media = Media { plan, destination, progress, journal: &path, volume: None };
-            let outcome = media::check(plan, destination)
+            let media = Media { plan, destination, progress, journal: &path };
+            media::check(plan, destination)
                 .and_then(|()| if dry_run { Ok(()) } else { media.make(&mut files) })
-                .and_then(|()| progress.check());
-            (media.volume, outcome)
+                .and_then(|()| progress.check())
         };
-        let (volume, outcome) = blocking(make).await?;
+        let outcome = blocking(make).await?;
         let failure = match outcome {
             Ok(()) if dry_run => {
                 let mut checked = self.checked;
@@ -117,11 +116,6 @@ impl Provision {
         let vm = &self.plan.vm;
         let exists = matches!(self.vms.store.placement(vm).await, Ok(Some(_)));
         journal.discard(&self.vms.store, &pools).await;
-        if let Some(image) = &volume
-            && let Err(why) = delete_unused(&self.vms.store, &pools, image).await
-        {
-            tracing::warn!(%vm, %image, "kept the image: {why}");
-        }
         if exists && self.header.start && failure.reason() != Reason::VmExists {
             let cause = format!("VM `{vm}` was created, but not started: {failure}");
             return Err(Failure::new(failure.reason(), cause));

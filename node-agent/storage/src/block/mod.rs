@@ -6,7 +6,8 @@
 //! - Writable disks and UEFI variables are *volumes* of the driver.
 //! - Imported images and the memory of snapshots are *files* in the directory. In a shared pool the
 //!   catalog lists them, and every node of the pool gets a copy.
-//! - An imported disk becomes a volume when a VM first writes to it. While both exist, the volume counts.
+//! - The disks of a restored or imported VM are written straight to volumes.
+//! - A disk from `image import` becomes a volume when a VM first writes to it. While both exist, the volume counts.
 
 pub mod activation;
 mod attachments;
@@ -15,6 +16,7 @@ mod context;
 mod disks;
 mod driver;
 mod files;
+mod incoming;
 mod pool;
 mod program;
 mod snapshots;
@@ -27,6 +29,8 @@ pub use attachments::Attachment;
 pub(super) use attachments::{Hold, data_ranges, volume_at};
 pub use context::Context;
 pub use driver::{BlockDriver, Hint, Role, SnapshotMode, Staged, User, Volume};
+pub(super) use incoming::Incoming;
+pub use incoming::{VolumeTarget, volume_identity};
 pub use pool::not_migratable;
 pub(super) use pool::{BlockPool, ByRecord};
 pub use program::{Finished, Program, load_module};

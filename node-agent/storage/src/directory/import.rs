@@ -49,7 +49,8 @@ pub struct ImageInfo {
 
 impl ImageInfo {
     /// An image that is not described by a file in this node's directory.
-    pub(crate) fn new(name: &str, kind: &str, size_bytes: u64, sha256: &str) -> Self {
+    #[must_use]
+    pub fn new(name: &str, kind: &str, size_bytes: u64, sha256: &str) -> Self {
         let (name, kind, sha256) = (name.to_owned(), kind.to_owned(), sha256.to_owned());
         let (of_vm, unchanged) = (false, false);
         Self { name, kind, size_bytes, sha256, modified_ns: 0, mark: None, of_vm, unchanged }

@@ -13,7 +13,7 @@ use proto::DiskFormat;
 use vmm_core::memory::PAGE_SIZE;
 use vmm_core::virtio::{Image, Qcow2Header};
 
-use super::snapshot::{Copied, free_bytes};
+use super::snapshot::{Copied, free_bytes, length};
 
 /// Bytes that are copied at once.
 const PIECE: usize = 1 << 20;
@@ -53,6 +53,10 @@ pub(super) fn make_empty(file: &File, size: u64, format: DiskFormat) -> io::Resu
 /// The same, to be written.
 fn empty(file: &File, size: u64, format: DiskFormat) -> io::Result<Image> {
     make_empty(file, size, format)?;
+    opened(file, format)
+}
+
+fn opened(file: &File, format: DiskFormat) -> io::Result<Image> {
     let image = Image::from_file(file.try_clone()?, Path::new("new disk"), false);
     let image = image.and_then(|image| image.with_format(format)).map_err(io::Error::other)?;
     if format == DiskFormat::Qcow2 {
@@ -111,17 +115,19 @@ pub(super) fn unpack_reporting(
     format: DiskFormat,
     copied: Copied<'_>,
 ) -> io::Result<u64> {
-    let packed_bytes = packed.metadata()?.len();
+    let packed_bytes = length(&packed)?;
     let cluster_bytes = check_whole(&packed, packed_bytes, backing.is_some())?;
-    let room = free_bytes(disk)? / 10 * 9;
+    // A volume has its size already, and `copied` checks the space of its pool.
+    let volume_bytes = length(disk)?;
+    let room = if volume_bytes > 0 { u64::MAX } else { free_bytes(disk)? / 10 * 9 };
     let packed = imago::file::File::try_from(packed)?;
     let image = Qcow2::<imago::file::File>::builder(packed).open(DenyImplicitOpenGate::default())?;
     let image = FormatAccess::new(image);
     let size = image.size();
-    if size > SIZE_MAX {
+    if size > SIZE_MAX || volume_bytes > 0 && size > volume_bytes {
         return Err(invalid(format!("it claims to hold {size} bytes")));
     }
-    let disk = empty(disk, size, format)?;
+    let disk = if volume_bytes > 0 { opened(disk, format)? } else { empty(disk, size, format)? };
     let mut piece = vec![0; PIECE];
     // A block device knows none.
     let holes = backing.and_then(|backing| backing.holes().ok()).unwrap_or_default();

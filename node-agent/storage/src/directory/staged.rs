@@ -2,6 +2,8 @@
 //!
 //! The file has no name, so it vanishes even if the agent is killed. Where the file system cannot do
 //! that (NFS), it has a hidden name, and a later import deletes what a killed agent left.
+//!
+//! For a VM's disk in a block pool, a volume takes the file's place: see `block/incoming.rs`.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
@@ -21,6 +23,7 @@ use vmm_core::virtio::Image;
 use super::import::{HIDDEN_PREFIX, hidden_file};
 use super::{Copied, qcow2, sparse};
 use crate::StorageError;
+use crate::block::Incoming;
 
 const MODE: u32 = 0o640;
 /// Left free for the VMs of the pool: this much, or a twentieth of a small file system.
@@ -33,6 +36,8 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3600);
 #[derive(Debug)]
 pub struct Staged {
     file: File,
+    /// After the file, which must be closed before the volume is removed.
+    volume: Option<Box<Incoming>>,
     path: Option<PathBuf>,
     owner: u32,
     unchecked_bytes: AtomicU64,
@@ -49,10 +54,36 @@ impl Staged {
                 hidden_file(directory).map(|(path, file)| (Some(path), file))?
             }
         };
-        let mut staged = Self { file, path, owner: 0, unchecked_bytes: AtomicU64::new(0) };
+        let mut staged =
+            Self { file, volume: None, path, owner: 0, unchecked_bytes: AtomicU64::new(0) };
         let metadata = staged.file.metadata().map_err(StorageError::io("reading", directory))?;
         staged.owner = metadata.uid();
         Ok(staged)
+    }
+
+    pub(crate) fn of_volume(file: File, volume: Incoming) -> io::Result<Self> {
+        let (owner, volume) = (file.metadata()?.uid(), Some(Box::new(volume)));
+        Ok(Self { file, volume, path: None, owner, unchecked_bytes: AtomicU64::new(0) })
+    }
+
+    pub(crate) fn volume(&self) -> Option<&Incoming> {
+        self.volume.as_deref()
+    }
+
+    /// Closes the file, and takes back what [`Self::lend`] allowed.
+    pub(crate) fn into_volume(mut self) -> io::Result<Box<Incoming>> {
+        fchown(&self.file, Some(self.owner), None)?;
+        self.volume.take().ok_or_else(|| ErrorKind::InvalidInput.into())
+    }
+
+    /// Whether [`Self::file`] is a volume, which may be longer than [`Self::size`].
+    pub fn is_volume(&self) -> bool {
+        self.volume.is_some()
+    }
+
+    /// A volume cannot grow.
+    pub fn set_len(&self, bytes: u64) -> io::Result<()> {
+        self.volume().map_or_else(|| self.file.set_len(bytes), |volume| volume.set_len(bytes))
     }
 
     pub fn file(&self) -> &File {
@@ -60,13 +91,22 @@ impl Staged {
     }
 
     pub fn size(&self) -> io::Result<u64> {
+        if let Some(volume) = &self.volume {
+            return Ok(volume.size());
+        }
         Ok(self.file.metadata()?.len())
     }
 
     /// Writes to a range that was not written before. Zeros are skipped, so the caller sets the
     /// file's length at the end.
     pub fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
+        if sparse::is_zero(data) {
+            return Ok(());
+        }
         let length = data.len() as u64;
+        if let Some(volume) = &self.volume {
+            volume.before_write(offset, length)?;
+        }
         if self.unchecked_bytes.fetch_add(length, Ordering::Relaxed) + length >= CHECK_BYTES {
             self.unchecked_bytes.store(0, Ordering::Relaxed);
             self.check_room()?;
@@ -76,6 +116,9 @@ impl Staged {
 
     /// Fails before an import takes the last space from running VMs.
     pub fn check_room(&self) -> io::Result<()> {
+        if let Some(volume) = &self.volume {
+            return volume.check_room();
+        }
         let found = fstatvfs(&self.file)?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
         let reserve = RESERVE_BYTES.min(bytes(found.blocks()) / 20);
@@ -89,6 +132,9 @@ impl Staged {
 
     /// The first offset at or after `offset` that is not in a hole, or the file's size.
     pub fn next_data(&self, offset: u64) -> io::Result<u64> {
+        if let Some(volume) = &self.volume {
+            return Ok(volume.next_data(offset));
+        }
         match lseek64(&self.file, offset.cast_signed(), Whence::SeekData) {
             Ok(data) => Ok(data.cast_unsigned()),
             Err(Errno::ENXIO) => Ok(self.size()?.max(offset)),
@@ -104,6 +150,9 @@ impl Staged {
 
     /// Lets a program that runs as `uid` open [`Self::descriptor_path`].
     pub fn lend(&self, uid: u32) -> io::Result<()> {
+        if let Some(volume) = &self.volume {
+            volume.forget_holes();
+        }
         // A server that squashes root refuses to change the owner.
         fchown(&self.file, Some(uid), None)
             .or_else(|_| self.file.set_permissions(Permissions::from_mode(0o666)))
@@ -122,7 +171,14 @@ impl Staged {
         copied: Copied<'_>,
     ) -> io::Result<()> {
         let packed = self.file.try_clone()?;
-        qcow2::unpack_reporting(packed, backing, &raw.file, DiskFormat::Raw, copied).map(drop)
+        if let Some(volume) = &raw.volume {
+            volume.forget_holes();
+        }
+        let mut copied = |offset| {
+            raw.volume().map_or(Ok(()), Incoming::check_room)?;
+            copied(offset)
+        };
+        qcow2::unpack_reporting(packed, backing, &raw.file, DiskFormat::Raw, &mut copied).map(drop)
     }
 
     /// Writes this raw disk to the empty file `packed`. `copied` gets the offset reached.

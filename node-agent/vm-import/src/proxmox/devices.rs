@@ -127,6 +127,10 @@ fn disk_options(draft: &mut Draft<'_>, disk: &mut Disk, value: &str) {
         let key = format!("{}.{name}", disk.key);
         match name {
             "file" | "volume" | "format" | "size" | "media" => {}
+            "backup" if !text::is_true(option) => {
+                disk.spec.backup = Some(false);
+                draft.mapped(&key, option, "backup = false");
+            }
             "ro" => {
                 disk.spec.readonly = text::is_true(option);
                 draft.mapped(&key, option, &format!("readonly = {}", disk.spec.readonly));

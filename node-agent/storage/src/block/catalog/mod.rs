@@ -166,3 +166,22 @@ pub fn wait_copied(context: &Context, file: &str, limit: Duration) -> Result<boo
         std::thread::sleep(POLL_INTERVAL);
     }
 }
+
+/// As [`wait_copied`], until this node has sent nothing for `quiet`.
+pub fn wait_while_copying(
+    context: &Context,
+    file: &str,
+    size_bytes: u64,
+    quiet: Duration,
+) -> Result<bool> {
+    let sent = || serve::SENT_BYTES.load(std::sync::atomic::Ordering::Relaxed);
+    // A node that starts over again and again makes no progress.
+    let most = sent().saturating_add(size_bytes.saturating_mul(2 * context.nodes()?.len() as u64));
+    loop {
+        let before = sent();
+        let is_copied = wait_copied(context, file, quiet)?;
+        if is_copied || sent() == before || before > most {
+            return Ok(is_copied);
+        }
+    }
+}

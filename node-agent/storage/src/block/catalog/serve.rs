@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use cluster::Consistency;
 use futures::StreamExt as _;
@@ -16,6 +17,9 @@ use crate::StorageError;
 use crate::directory::sparse::is_zero;
 
 pub(super) type Chunks = BoxStream<'static, std::result::Result<PoolFileChunk, Status>>;
+
+/// The bytes of all files that this agent has sent.
+pub(super) static SENT_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// Streams the file from `request.offset` on, in ascending order and without its holes. A chunk
 /// without data says that everything before its offset has been sent. Refuses all but the published
@@ -55,6 +59,7 @@ fn open(context: &Context, request: &ReadPoolFileRequest) -> Result<File> {
 fn next_chunk(file: File, from: u64) -> io::Result<Option<(PoolFileChunk, (File, u64))>> {
     let Some((offset, data)) = content::next_piece(&file, from)? else { return Ok(None) };
     let end = offset + data.len() as u64;
+    SENT_BYTES.fetch_add(end - offset, Ordering::Relaxed);
     let chunk = if is_zero(&data) {
         PoolFileChunk { offset: end, data: Vec::new() }
     } else {

@@ -1,0 +1,253 @@
+//! The volumes that an import or a restore fills, so that it needs no room outside the pool.
+//!
+//! A source that must be converted is held in a volume too. That one is dropped without getting a name.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use cluster::Consistency;
+use nix::sys::stat::{Mode, SFlag, mknod};
+use proto::record::PoolKind;
+use proto::{Name, Reason};
+use uuid::Uuid;
+
+use super::{BlockPool, Context, Hint, activation};
+use crate::directory::clear;
+use crate::replicated::record::VolumeRecord;
+use crate::thin::ThinPool;
+use crate::{Copied, Staged, StorageError, space};
+
+type Result<T> = std::result::Result<T, StorageError>;
+
+/// The unit in which written ranges are remembered and copied.
+const PIECE: usize = 4 << 20;
+const PIECE_BYTES: u64 = PIECE as u64;
+/// A thin pool grows this far ahead of the writes.
+const AHEAD_BYTES: u64 = 256 << 20;
+
+/// A VM's disk that is to be created in a block pool.
+#[derive(Debug, Clone)]
+pub struct VolumeTarget {
+    pool: BlockPool,
+    name: String,
+    min_bytes: u64,
+}
+
+impl VolumeTarget {
+    /// `wanted_bytes` is the size that the disk's document will ask for, or 0.
+    pub fn new(context: &Context, name: &str, vm: &Name, wanted_bytes: u64) -> Result<Self> {
+        let hint = Hint { vm: Some(vm.clone()), ..Hint::default() };
+        let pool = BlockPool::open(context, None, hint)?;
+        // The first start grows any other volume, without waiting for a second copy.
+        let min_bytes = if context.spec.kind == PoolKind::Replicated { wanted_bytes } else { 0 };
+        Ok(Self { pool, name: name.to_owned(), min_bytes })
+    }
+
+    /// Room for the raw disk, of which at most `data_bytes` will be written.
+    pub fn stage_disk(&self, size_bytes: u64, data_bytes: Option<u64>) -> Result<Staged> {
+        self.stage(size_bytes, size_bytes.max(self.min_bytes), data_bytes)
+    }
+
+    /// Room for a file in any format. Some formats have a footer, so nothing may follow it.
+    pub fn stage_file(&self, size_bytes: u64) -> Result<Staged> {
+        self.stage(size_bytes, size_bytes, None)
+    }
+
+    fn stage(
+        &self,
+        size_bytes: u64,
+        capacity_bytes: u64,
+        data_bytes: Option<u64>,
+    ) -> Result<Staged> {
+        activation::activate(&self.pool.context)?;
+        self.pool.check_vacant(&self.name)?;
+        self.spare_bytes(data_bytes.unwrap_or(0))?;
+        let capacity_bytes = capacity_bytes.div_ceil(512).saturating_mul(512);
+        let volume = self.pool.stage(&self.name, capacity_bytes, data_bytes)?;
+        let state = State { size_bytes, written: Some(BTreeSet::new()), checked: None };
+        let incoming =
+            Incoming { volume, target: self.clone(), capacity_bytes, state: Mutex::new(state) };
+        let staged =
+            reopen(incoming.volume.file()).and_then(|file| Staged::of_volume(file, incoming));
+        staged.map_err(StorageError::io("opening", self.image()))
+    }
+
+    /// Returns a raw disk in a volume that can be committed. Copies it if it is elsewhere; `copied`
+    /// gets the offset reached.
+    pub fn adopt(&self, raw: Staged, copied: Copied<'_>) -> io::Result<Staged> {
+        let size_bytes = raw.size()?;
+        let fits = |it: &Incoming| {
+            it.target.name == self.name && it.capacity_bytes == size_bytes.max(self.min_bytes)
+        };
+        if raw.volume().is_some_and(fits) {
+            return Ok(raw);
+        }
+        let disk = self.stage_disk(size_bytes, None).map_err(io::Error::other)?;
+        let (mut offset, mut buffer) = (raw.next_data(0)?, vec![0; PIECE]);
+        while offset < size_bytes {
+            copied(offset)?;
+            let piece =
+                &mut buffer[..usize::try_from(size_bytes - offset).unwrap_or(PIECE).min(PIECE)];
+            raw.file().read_exact_at(piece, offset)?;
+            disk.write_at(piece, offset)?;
+            offset = raw.next_data(offset + piece.len() as u64)?;
+        }
+        Ok(disk)
+    }
+
+    /// Gives the result of [`Self::adopt`] its name.
+    pub fn commit(&self, disk: Staged) -> Result<()> {
+        let incoming = disk.into_volume().map_err(StorageError::io("closing", self.image()))?;
+        self.pool.check_vacant(&self.name)?;
+        incoming.volume.commit()
+    }
+
+    fn image(&self) -> String {
+        self.pool.context.reference(&self.name)
+    }
+
+    /// What can be written before the pool's guests are paused. Fails unless that exceeds `needed_bytes`.
+    fn spare_bytes(&self, needed_bytes: u64) -> Result<u64> {
+        let spec = &self.pool.context.spec;
+        let is_thick = spec.kind == PoolKind::Lvm
+            || spec.kind == PoolKind::Replicated && spec.vg.is_some() && !spec.is_thin();
+        if is_thick {
+            // The driver allocates the whole volume, or refuses it.
+            return Ok(u64::MAX);
+        }
+        let usage = self.pool.driver.usage()?;
+        let kept = space::watermark_bytes(usage.capacity_bytes);
+        let spare = usage.free_bytes.saturating_sub(kept);
+        if spare > needed_bytes {
+            return Ok(spare);
+        }
+        let needs = match needed_bytes.div_ceil(1 << 20) {
+            0 => String::new(),
+            mib => format!("it needs up to {mib} MiB, and "),
+        };
+        let message = format!(
+            "disk `{}` does not fit: {needs}the pool has {} MiB free, of which {} MiB are kept for \
+             running VMs; free some space or choose another pool",
+            self.image(),
+            usage.free_bytes >> 20,
+            kept >> 20
+        );
+        Err(StorageError::refused(Reason::StorageFull, message))
+    }
+}
+
+/// Text that differs for a later volume with the same name. `None`: there is no such volume.
+///
+/// Only replicated volumes have an ID. In another shared pool, any node may replace a volume while
+/// this agent is down, so the text also differs after a restart.
+pub fn volume_identity(context: &Context, name: &str) -> Result<Option<String>> {
+    static THIS_AGENT: LazyLock<Uuid> = LazyLock::new(Uuid::new_v4);
+    if context.spec.kind == PoolKind::Replicated {
+        let key = VolumeRecord::key(&context.name, name);
+        return Ok(context.get::<VolumeRecord>(&key, Consistency::Linearizable)?.map(|it| it.0.id));
+    }
+    let agent = if context.spec.kind.is_shared() { *THIS_AGENT } else { Uuid::nil() };
+    Ok(context.driver().volume(name)?.map(|volume| format!("{} {agent}", volume.size_bytes)))
+}
+
+/// Opens a device through a node without a name. A converter can be given that node, while the one
+/// in /dev keeps its owner.
+fn reopen(file: &File) -> io::Result<File> {
+    let found = file.metadata()?;
+    if !found.file_type().is_block_device() {
+        return file.try_clone();
+    }
+    let path = format!("/dev/.holdfast-{}", Uuid::new_v4());
+    mknod(path.as_str(), SFlag::S_IFBLK, Mode::S_IRUSR | Mode::S_IWUSR, found.rdev())?;
+    let opened = File::options().read(true).write(true).open(&path);
+    fs::remove_file(&path).and(opened)
+}
+
+/// The volume behind a [`Staged`]. It supplies what a device lacks: a length and holes.
+#[derive(Debug)]
+pub(crate) struct Incoming {
+    volume: Box<dyn super::Staged>,
+    target: VolumeTarget,
+    capacity_bytes: u64,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// Invariant: the volume reads as zeros from here on.
+    size_bytes: u64,
+    /// The numbers of the pieces with data. `None`: unknown.
+    written: Option<BTreeSet<u64>>,
+    checked: Option<Instant>,
+}
+
+impl Incoming {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        self.state().size_bytes
+    }
+
+    /// Can only shrink it.
+    pub(crate) fn set_len(&self, size_bytes: u64) -> io::Result<()> {
+        let mut state = self.state();
+        state.check_end(size_bytes)?;
+        clear(self.volume.file(), size_bytes, state.size_bytes)?;
+        state.size_bytes = size_bytes;
+        Ok(())
+    }
+
+    pub(crate) fn before_write(&self, offset: u64, length: u64) -> io::Result<()> {
+        let (mut state, end) = (self.state(), offset.saturating_add(length));
+        state.check_end(end)?;
+        if let Some(written) = &mut state.written {
+            written.extend(offset / PIECE_BYTES..end.div_ceil(PIECE_BYTES));
+        }
+        Ok(())
+    }
+
+    /// For writes that bypass [`Self::before_write`].
+    pub(crate) fn forget_holes(&self) {
+        self.state().written = None;
+    }
+
+    pub(crate) fn next_data(&self, offset: u64) -> u64 {
+        let state = self.state();
+        let Some(written) = &state.written else { return offset };
+        let next = written.range(offset / PIECE_BYTES..).next();
+        next.map_or(state.size_bytes, |piece| state.size_bytes.min(piece * PIECE_BYTES)).max(offset)
+    }
+
+    pub(crate) fn check_room(&self) -> io::Result<()> {
+        let (mut state, context) = (self.state(), &self.target.pool.context);
+        // The other drivers start a program to measure their space.
+        let pause_ms = if context.spec.kind == PoolKind::Replicated { 100 } else { 1000 };
+        if state.checked.is_some_and(|at| at.elapsed() < Duration::from_millis(pause_ms)) {
+            return Ok(());
+        }
+        // Data takes space only when it leaves the page cache.
+        self.volume.file().sync_data()?;
+        let spare = self.target.spare_bytes(0).map_err(io::Error::other)?;
+        if context.spec.is_thin() {
+            let ahead = AHEAD_BYTES.min(spare).min(self.capacity_bytes);
+            ThinPool::of(context).make_room(ahead).map_err(io::Error::other)?;
+        }
+        state.checked = Some(Instant::now());
+        Ok(())
+    }
+}
+
+impl State {
+    fn check_end(&self, end: u64) -> io::Result<()> {
+        if end <= self.size_bytes {
+            return Ok(());
+        }
+        Err(io::Error::other(format!("it is longer than the announced {} bytes", self.size_bytes)))
+    }
+}
