@@ -3,6 +3,7 @@
 //! `deploy/guest/build` makes the guest.
 
 pub mod client;
+pub mod extents;
 pub mod load;
 pub mod records;
 

@@ -111,8 +111,11 @@ impl Lab {
         self.limit_disk_writes(number, 0)
     }
 
-    /// In bytes a second.
-    fn limit_disk_writes(&self, number: u32, limit: u64) -> anyhow::Result<()> {
+    /// Limits the writes to a node's disk to so many bytes a second; 0: no limit.
+    ///
+    /// # Errors
+    /// If its QEMU refuses.
+    pub fn limit_disk_writes(&self, number: u32, limit: u64) -> anyhow::Result<()> {
         self.needs_machines("disk")?;
         // QEMU wants all of them said; 0 is no limit.
         let arguments = json!({

@@ -6,12 +6,28 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use proto::v1::ReplicatedDisk;
 
-use super::Lab;
 use super::acknowledged::{self, Acknowledgement};
-use super::cluster::node_number;
+use super::cluster::{LIMIT, SETTLE, node_number};
+use super::exec::Output;
 use super::guest::Guest;
+use super::{Lab, wait_until};
+use crate::guest::extents::{Action, Extents};
 use crate::guest::records::{self, Record};
 use crate::violation;
+
+/// The parent of the pools' default directories in a node.
+pub const POOLS: &str = "/var/lib/holdfast/pools";
+
+/// One copy of a disk in a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DiskCopy {
+    /// Holds DRBD's metadata in the file `meta`.
+    pub directory: String,
+    /// The thin device or the file below DRBD.
+    pub data: String,
+    /// The size of the thin device; `None`: the data is a file.
+    pub thin_bytes: Option<u64>,
+}
 
 /// The nodes of a disk's two copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,25 +81,90 @@ impl Lab {
         pair(&shown).context(what)
     }
 
-    /// The directory with a node's copy of a guest's disk, which holds the files `data` and `meta`.
+    /// A node's copy of the disk `pool/name`, in a pool on files at the default path. Waits until the
+    /// node has deleted earlier incarnations.
     ///
     /// # Errors
     /// Unless the node has exactly one copy.
-    pub fn copy_directory(&self, node: u32, pool: &str, guest: &Guest) -> anyhow::Result<String> {
-        let files = format!("/var/lib/holdfast/pools/{pool}/.copies/*/copy.json");
-        let found = self.sh(node, &format!("grep -lF '\"{}.raw\"' {files}", guest.name))?;
-        ensure!(found.lines().count() == 1, "node{node} has several copies: {found}");
-        Ok(found.trim().trim_end_matches("/copy.json").to_owned())
+    pub fn find_copy(&self, node: u32, image: &str) -> anyhow::Result<DiskCopy> {
+        let (pool, name) = image.split_once('/').context("a disk is named `pool/name`")?;
+        // Shell built-ins, because an emulated node is slow to start a program.
+        let find = format!(
+            "for label in $(grep -lF '\"{name}\"' {POOLS}/{pool}/.copies/*/copy.json); do \
+             copy=${{label%/*}}; data=$copy/data; sectors=0; for dm in /sys/block/dm-*; do \
+             read -r name <$dm/dm/name && [ $name = holdfast-${{copy##*/}}-thin ] || continue; \
+             data=/dev/${{dm##*/}}; read -r sectors <$dm/size; done; \
+             [ -e $data ] || data=; echo $copy $sectors $data; done"
+        );
+        let (mut listed, mut found) = (String::new(), None);
+        let waited = wait_until(SETTLE, &format!("node{node} has one copy of {image}"), || {
+            listed = self.sh(node, &find)?;
+            if let [directory, sectors, data] = listed.split_whitespace().collect::<Vec<_>>()[..] {
+                let thin_bytes = Some(sectors.parse::<u64>()? * 512).filter(|bytes| *bytes > 0);
+                found =
+                    Some(DiskCopy { directory: directory.into(), data: data.into(), thin_bytes });
+            }
+            Ok(found.is_some())
+        });
+        waited.with_context(|| format!("its copies are {listed:?}"))?;
+        found.context("no copy was found")
     }
 
-    /// Copies the backing file of a node's copy to the host, past DRBD and the node's page cache.
+    /// The directory with a node's copy of a guest's disk.
+    ///
+    /// # Errors
+    /// As [`Self::find_copy`].
+    pub fn copy_directory(&self, node: u32, pool: &str, guest: &Guest) -> anyhow::Result<String> {
+        Ok(self.find_copy(node, &format!("{pool}/{}.raw", guest.name))?.directory)
+    }
+
+    /// Copies the data of a node's copy to the host, past DRBD and the node's page cache. Of a thin
+    /// disk above 256 MiB, it copies only the first 16 MiB, which hold the records.
     ///
     /// # Errors
     /// If the node has no copy.
     pub fn fetch_copy(&self, node: u32, pool: &str, guest: &Guest) -> anyhow::Result<PathBuf> {
-        let (directory, name) = (self.copy_directory(node, pool, guest)?, format!("copy-{node}"));
-        self.sh(node, &format!("dd if={directory}/data iflag=direct of=/shared/{name} bs=1M"))?;
-        Ok(self.shared().join(name))
+        let copy = self.find_copy(node, &format!("{pool}/{}.raw", guest.name))?;
+        let (from, to) = (format!("if={}", copy.data), format!("of=/shared/copy-{node}"));
+        let mut dd = vec!["dd", &from, &to, "iflag=direct", "bs=1M"];
+        dd.extend((copy.thin_bytes > Some(256 << 20)).then_some("count=16"));
+        self.exec(node, &dd)?;
+        Ok(self.shared().join(format!("copy-{node}")))
+    }
+
+    /// Works on extents of a device or a file in a node, and returns the answer.
+    ///
+    /// # Errors
+    /// If an access or a check fails.
+    pub fn extents(
+        &self,
+        node: u32,
+        path: &str,
+        action: Action,
+        extents: Extents,
+    ) -> anyhow::Result<String> {
+        let argv = ["lab-node", "extents", path, &extents.request(action)];
+        let output = self.run(node, &argv, b"", LIMIT).and_then(Output::ok);
+        output.with_context(|| format!("node{node}: {}", argv.join(" ")))
+    }
+
+    /// Runs [`Self::extents`] on the copies of a disk, below DRBD and on all `nodes` at once.
+    ///
+    /// # Errors
+    /// If that fails on a node.
+    pub fn extents_of_copies(
+        &self,
+        nodes: &[u32],
+        image: &str,
+        action: Action,
+        extents: Extents,
+    ) -> anyhow::Result<Vec<String>> {
+        let work = |node| self.extents(node, &self.find_copy(node, image)?.data, action, extents);
+        std::thread::scope(|scope| {
+            let threads: Vec<_> =
+                nodes.iter().map(|&node| scope.spawn(move || work(node))).collect();
+            threads.into_iter().map(|it| it.join().ok().context("a thread panicked")?).collect()
+        })
     }
 
     /// Checks that the copies on `nodes` are identical, and hold the acknowledged records in order.
@@ -130,15 +211,26 @@ impl Lab {
     }
 }
 
+/// The nodes of a disk's current copies.
+#[must_use]
+pub fn current_nodes(disk: &ReplicatedDisk) -> Vec<u32> {
+    let current = disk.copies.iter().filter(|copy| copy.standing == "current");
+    current.filter_map(|copy| node_number(&copy.node)).collect()
+}
+
+/// Whether both copies are current and connected, and neither is about to move.
+#[must_use]
+pub fn is_settled(disk: &ReplicatedDisk) -> bool {
+    let mut copies = disk.copies.iter();
+    disk.state == "in-sync"
+        && disk.moving_to.is_empty()
+        && copies.all(|it| it.standing == "current" && it.state == "up-to-date" && it.connected)
+}
+
 fn pair(vm: &proto::v1::Vm) -> Option<Pair> {
     let disk = vm.replicated_disks.first()?;
-    let is_whole = disk.copies.iter().all(|copy| {
-        copy.standing == "current"
-            && copy.state == "up-to-date"
-            && copy.connected
-            && copy.primary == (copy.node == vm.node)
-    });
-    if vm.phase != "started" || disk.state != "in-sync" || !is_whole {
+    let has_one_primary = disk.copies.iter().all(|copy| copy.primary == (copy.node == vm.node));
+    if vm.phase != "started" || !is_settled(disk) || !has_one_primary {
         return None;
     }
     let other = disk.copies.iter().find(|copy| copy.node != vm.node)?;

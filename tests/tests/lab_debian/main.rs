@@ -5,6 +5,7 @@
 mod conformance;
 mod failover;
 mod growing;
+mod lab_sizes;
 mod operations;
 mod outages;
 mod replicated;
@@ -27,6 +28,11 @@ fn smoke() -> anyhow::Result<()> {
     let cut = failover::cut_owner(&mut site, &vm)?;
     failover::check_recovery(&site, &mut vm, &cut)?;
     site.lab.down()
+}
+
+#[test]
+fn thin_smoke() -> anyhow::Result<()> {
+    lab_sizes::smoke()
 }
 
 #[test]

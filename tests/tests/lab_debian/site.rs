@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use proto::v1::HaStatus;
 use tests::guest::client::Status;
+use tests::guest::extents::{Action, Extents};
 use tests::guest::records::Record;
 use tests::lab::debian::{Debian, EXPORT, Release, SERVER};
 use tests::lab::exec::Output;
@@ -260,7 +261,11 @@ impl Site {
     /// guest's kernel and initramfs on node 1.
     pub(crate) fn create_pool(&mut self, pool: Pool, flags: &[&str]) -> anyhow::Result<()> {
         if !self.pools.contains(&pool) {
-            self.lab.ctl(1, &[&["storage", "create", pool.name()], flags].concat())?;
+            let mut create = [&["storage", "create", pool.name()], flags].concat();
+            if !uses_thin() && flags.contains(&"replicated") && !flags.contains(&"--no-thin") {
+                create.push("--no-thin");
+            }
+            self.lab.ctl(1, &create)?;
             self.lab.import_guest(1, pool.name())?;
             self.pools.push(pool);
             self.say(&format!("pool {} is ready", pool.name()));
@@ -376,6 +381,33 @@ impl Site {
         Ok(())
     }
 
+    /// Has the guest work on extents of its disk.
+    pub(crate) fn extents(&self, vm: &Vm, action: Action, extents: Extents) -> anyhow::Result<()> {
+        self.command(vm, &format!("extents {}", extents.request(action)))
+    }
+
+    /// As [`Self::extents`], but returns after two seconds while the guest continues.
+    pub(crate) fn begin_extents(
+        &self,
+        from: u32,
+        vm: &Vm,
+        action: Action,
+        extents: Extents,
+    ) -> anyhow::Result<()> {
+        self.lab.await_guest(from, &vm.guest, LIMIT)?;
+        let (address, request) = (vm.guest.address(), extents.request(action));
+        let ask = format!("timeout 2 lab-node ask {address} 'extents {request}'; true");
+        let answer = self.sh(from, &ask)?;
+        ensure!(matches!(answer.trim(), "" | "done"), "{} answered `{answer}`", vm.name());
+        Ok(())
+    }
+
+    /// Prints and runs a `clusterctl` command whose arguments are separated by spaces.
+    pub(crate) fn ctl(&self, node: u32, line: &str) -> anyhow::Result<String> {
+        self.say(&format!("  node{node}: clusterctl {line}"));
+        Ok(self.lab.ctl(node, &line.split(' ').collect::<Vec<_>>())?.trim().to_owned())
+    }
+
     /// Runs a shell command that may take longer than [`Lab::sh`] allows.
     pub(crate) fn sh(&self, number: u32, line: &str) -> anyhow::Result<String> {
         let output = self.lab.run(number, &["sh", "-c", line], b"", LIMIT).and_then(Output::ok);
@@ -392,6 +424,11 @@ impl Site {
         let shown = self.lab.vm(1, vm.name())?;
         Ok((shown.node, shown.generation))
     }
+}
+
+/// Whether replicated pools have their default backing. `HOLDFAST_NO_THIN=1` selects `--no-thin`.
+pub(crate) fn uses_thin() -> bool {
+    std::env::var_os("HOLDFAST_NO_THIN").is_none_or(|value| value != "1")
 }
 
 fn announce(started: Instant, text: &str) {

@@ -4,7 +4,7 @@
 //! no more, and stops its guest agent). Under load: `disk` (JSON of [`tests::guest::load::DiskLoad`]), `take` (all that
 //! follows; then how many bytes that was), `give` (sends until nobody listens), `back` (sends back all that follows).
 //! `fill MIB` writes that much to the start of the first disk, `overwrite MIB` to its end, and `discard` discards the whole
-//! disk; all answer `done`.
+//! disk; all answer `done`. `extents REQUEST` works on the first disk: see [`tests::guest::extents`].
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -83,6 +83,10 @@ pub(crate) fn converse(shared: &Shared, from: impl Read, mut to: impl Write) -> 
             overwrite if overwrite.starts_with("overwrite ") => {
                 let mib = overwrite["overwrite ".len()..].parse().map_err(io::Error::other)?;
                 outcome_of(load::overwrite(mib))
+            }
+            extents if extents.starts_with("extents ") => {
+                let request = &extents["extents ".len()..];
+                outcome_of(tests::guest::extents::perform("/dev/vda".as_ref(), request).map(drop))
             }
             "discard" => outcome_of(load::discard()),
             "take" => format!("{}\n", load::take(&mut reader)?),

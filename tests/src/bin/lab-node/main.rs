@@ -11,6 +11,7 @@ mod mirror;
 mod serve;
 mod stopping;
 mod talk;
+mod thin;
 
 use std::os::unix::process::CommandExt;
 
@@ -46,13 +47,30 @@ enum Arguments {
         /// The command.
         line: String,
     },
+    /// Writes, checks or discards extents of a device or a file.
+    Extents {
+        /// The device or file.
+        path: std::path::PathBuf,
+        /// JSON, such as `["Write",{"seed":1,"first":0,"stride":8192,"count":2,"bytes":4096}]`.
+        request: String,
+    },
     /// Makes every write to these files fail.
     FailFiles {
         /// Files on ext4.
         #[arg(required = true)]
         files: Vec<std::path::PathBuf>,
     },
-    /// Undoes `fail-files`.
+    /// Keeps a file below a loop device from being enlarged.
+    StopGrowth {
+        /// A file on ext4.
+        file: std::path::PathBuf,
+    },
+    /// Creates empty volumes until a thin pool has no metadata space left.
+    FillThinMetadata {
+        /// The pool's name in `dmsetup ls`.
+        pool: String,
+    },
+    /// Undoes `fail-files` and `stop-growth`.
     RepairFiles {
         /// Files on ext4.
         #[arg(required = true)]
@@ -78,8 +96,14 @@ fn main() -> anyhow::Result<()> {
         Arguments::Knock(options) => knock::knock(&options),
         Arguments::Await { address, seconds } => talk::await_status(address, seconds),
         Arguments::Ask { address, line } => talk::print_answer(address, &line),
-        Arguments::FailFiles { files } => immutable::set(&files, true),
-        Arguments::RepairFiles { files } => immutable::set(&files, false),
+        Arguments::Extents { path, request } => {
+            print!("{}", tests::guest::extents::perform(&path, &request)?);
+            Ok(())
+        }
+        Arguments::FailFiles { files } => immutable::set(&files, immutable::IMMUTABLE),
+        Arguments::StopGrowth { file } => immutable::set(&[file], immutable::APPEND_ONLY),
+        Arguments::FillThinMetadata { pool } => thin::fill_metadata(&pool),
+        Arguments::RepairFiles { files } => immutable::set(&files, 0),
         Arguments::Load { address } => load::load(address),
         Arguments::Vm { launch } => {
             let (mut command, agent) = tests::lab::vm_process::command(&launch)?;

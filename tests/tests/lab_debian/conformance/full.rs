@@ -1,16 +1,22 @@
 //! A pool runs out of space. The operation fails with the cause, and running VMs lose nothing.
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
+use proto::v1::Task;
 use tests::lab::guest::Guest;
-use tests::lab::wait_until;
+use tests::lab::replicated::current_nodes;
 
 use super::backends::Driver;
 use super::{disks, refused, try_vm};
+use crate::replicated::watch;
 use crate::site::{LIMIT, Pool, Site, plain};
 
 /// Neither a new nor a growing disk gets more space than the pool has.
 pub(super) fn disk_too_large(site: &mut Site, driver: Driver) -> anyhow::Result<()> {
     let pool = driver.provide(site)?;
+    if driver == Driver::ReplicatedVg {
+        // Thin disks may be larger than their pool.
+        site.ctl(1, &format!("config set storage pools.{}.thin=false", pool.name()))?;
+    }
     let guest = Guest::new("huge", 242);
     let output = try_vm(site, (pool, 1), &guest, "10GiB", "")?;
     ensure!(output.code != 0 && output.stderr.contains("free"), "no error about space: {output:?}");
@@ -45,11 +51,11 @@ pub(super) fn thin_pool(site: &mut Site) -> anyhow::Result<()> {
     site.finish(&vm)
 }
 
-/// The file system of a new copy fills up while that copy synchronizes. Either its space was allocated in advance and
-/// the resync ends, or the status names the problem and the copy is made once there is space.
+/// The file system of a new copy fills up while that copy is made. Either its space was allocated in advance and the
+/// move ends, or the problem is reported and the copy is made once there is space. The disk keeps two copies.
 pub(super) fn during_resync(site: &mut Site) -> anyhow::Result<()> {
-    // The copies of the guest's kernel need a reserve of 128 MiB.
-    const MOUNT: &str = "truncate -s 256M /var/tmp/tight.img && mkfs.ext4 -q -m 0 /var/tmp/tight.img \
+    // A pool leaves 192 MiB free, and pauses guests 64 MiB before that.
+    const MOUNT: &str = "truncate -s 512M /var/tmp/tight.img && mkfs.ext4 -q -m 0 /var/tmp/tight.img \
         && mkdir /srv/tight && echo '/var/tmp/tight.img /srv/tight ext4 loop,nofail 0 0' >>/etc/fstab \
         && mount /srv/tight && sync";
     let pool = Pool::Block("tight");
@@ -61,23 +67,26 @@ pub(super) fn during_resync(site: &mut Site) -> anyhow::Result<()> {
     let third = site.lab.wait_in_sync(1, vm.name(), LIMIT)?.third();
     let (disk, node) = (vm.disk(), format!("node{third}"));
 
-    // Filled on the node itself, the moment that its copy receives data.
-    let fill = "until grep -qs SyncTarget /proc/drbd; do sleep 0.1; done; \
+    // Filled on the node itself, soon after its copy was begun.
+    let fill = "until ls /srv/tight/pool/.copies/*/copy.json; do sleep 0.2; done; sleep 2; \
                 fallocate -l $(df -B 1 --output=avail /srv/tight | tail -n 1) /srv/tight/filler; \
-                ! cat /dev/zero >>/srv/tight/filler && cat /proc/drbd";
-    site.lab.ctl(1, &["--no-wait", "storage", "copy", "move", &disk, &node])?;
-    let state = site.sh(third, fill)?;
-    ensure!(!state.contains("UpToDate/UpToDate"), "the resync ended before the disk was full");
-    let mut shown = None;
-    let waited = wait_until(LIMIT, "the resync ends or is reported as failed", || {
-        let disk = shown.insert(site.lab.replicated_disk(1, vm.name())?);
-        Ok(disk.state == "in-sync" || disk.copies.iter().any(|copy| !copy.problem.is_empty()))
-    });
-    waited.with_context(|| format!("{shown:?}"))?;
+                ! cat /dev/zero >>/srv/tight/filler";
+    let task = site.ctl(1, &format!("--no-wait storage copy move {disk} {node}"))?;
+    site.sh(third, fill)?;
+    let nodes = current_nodes(&site.lab.replicated_disk(1, vm.name())?);
+    ensure!(!nodes.contains(&third), "the move ended before the disk was full");
+    watch::until(site, (1, vm.name()), "the move ends or reports its problem", |disk| {
+        ensure!(current_nodes(disk).len() == 2, "the disk has lost a copy: {disk:?}");
+        let task: Task = site.lab.ctl_json(1, &["task", "show", &task])?;
+        Ok(task.state != "running" || disk.copies.iter().any(|copy| !copy.problem.is_empty()))
+    })?;
     println!("{}", site.lab.ctl(1, &["storage", "show", pool.name()])?);
-    site.wait_writes(&vm, 5)?;
 
     site.sh(third, "rm /srv/tight/filler")?;
+    site.wait_writes(&vm, 5)?;
+    if !watch::settled(site, 1, vm.name())?.contains(&third) {
+        site.ctl(1, &format!("storage copy move {disk} {node}"))?;
+    }
     site.wait_ready()?;
     site.lab.ctl(1, &["storage", "copy", "verify", &disk])?;
     site.finish(&vm)

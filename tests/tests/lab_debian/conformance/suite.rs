@@ -206,16 +206,17 @@ fn start_from(site: &Site, vm: &mut Vm, expected: RangeInclusive<u64>) -> anyhow
     site.wait_ready()
 }
 
-/// No image, device or logical volume remains.
+/// No image, device or logical volume remains. A thin pool stays, with the one chunk that it keeps for itself.
 fn check_nothing_is_left(site: &Site, driver: Driver) -> anyhow::Result<()> {
     let left = disks(site, driver.pool())?;
     ensure!(left.is_empty(), "the pool still has {left:?}");
-    let mut line =
-        "ls /sys/block | grep -E '^(drbd|rbd)'; cat /sys/block/*/dm/name | grep ^holdfast"
-            .to_owned();
+    let mut line = "ls /sys/block | grep -E '^(drbd|rbd)'; \
+                    cat /sys/block/*/dm/name | grep ^holdfast | grep -v -e -pool$; \
+                    dmsetup status | grep '^holdfast.* thin-pool ' | grep -v ' 1/'"
+        .to_owned();
     if driver.uses_lvm() {
         let vg = driver.pool().name();
-        line += &format!("; lvs --noheadings -o lv_name {vg} | grep -vw data");
+        line += &format!("; lvs --noheadings -o lv_name {vg} | grep -vw -e data -e metadata");
     }
     for node in site.lab.numbers() {
         let mut left = String::new();

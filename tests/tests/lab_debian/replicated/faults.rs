@@ -6,24 +6,26 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use tests::lab::acknowledged::now;
-use tests::lab::replicated::Pair;
+use tests::lab::replicated::{POOLS, Pair};
 use tests::lab::wait_until;
 
 use super::rng::Rng;
 use super::scenarios::STALL_LIMIT;
 use super::subject::Subject;
-use crate::site::{LIMIT, Pool, Site};
+use super::{exhaustion, interrupted};
+use crate::site::{LIMIT, Pool, Site, uses_thin};
 
 /// A guest reads all its records at each boot, so a new VM takes over after this many.
 const RECORDS_MAX: usize = 4000;
 /// A resync of this much lasts 2 s at [`RESYNC_RATE`].
-const RESYNC_MIB: u32 = 4;
+pub(super) const RESYNC_MIB: u32 = 4;
 const RESYNC_RATE: &str = "2MiB";
 
 pub(super) type Kind = (&'static str, fn(&mut Trial<'_>) -> anyhow::Result<()>);
 
-/// The first 13 differ. The rest repeat those whose outcome depends most on timing.
-pub(super) const KINDS: [Kind; 20] = [
+/// The first 13 differ. The next 7 repeat those whose outcome depends most on timing. The last 6
+/// are for thin pools.
+const KINDS: [Kind; 26] = [
     ("power cut of the primary", |it| it.endure(Strike::PowerCut(it.pair.primary))),
     ("power cut of the secondary", |it| it.endure(Strike::PowerCut(it.pair.secondary))),
     ("replication link cut", |it| it.endure(Strike::CutReplication)),
@@ -44,42 +46,61 @@ pub(super) const KINDS: [Kind; 20] = [
     ("failed disk of the secondary", |it| failed_disk(it, it.pair.secondary)),
     ("fault during a migration", during_migration),
     ("replication link cut", |it| it.endure(Strike::CutReplication)),
+    ("fault during a snapshot", interrupted::snapshot),
+    ("fault during a rollback", interrupted::rollback),
+    ("fault during a copy move", interrupted::copy_move),
+    ("fault during a conversion", interrupted::conversion),
+    ("data space exhausted", exhaustion::data),
+    ("metadata space exhausted", exhaustion::metadata),
 ];
+
+pub(super) fn kinds() -> &'static [Kind] {
+    if uses_thin() { &KINDS } else { &KINDS[..20] }
+}
 
 /// Injects one fault for each seed, and checks the disk after each.
 pub(super) fn inject(site: &mut Site, seeds: Range<u64>) -> anyhow::Result<()> {
     site.create_pool(Pool::Replicated, &["--kind", "replicated", "--resync-rate", RESYNC_RATE])?;
     let mut subject = Subject::start(site, Pool::Replicated)?;
+    let (choice, mut passed) = (std::env::var("HOLDFAST_FAULT_KINDS").unwrap_or_default(), 0);
     for seed in seeds.clone() {
         let (name, _) = kind(seed)?;
+        if !choice.split(',').any(|part| name.contains(part)) {
+            continue;
+        }
         let records = inject_one(site, &mut subject, seed).with_context(|| {
             format!("{name}; repeat it with HOLDFAST_FAULT_SEED={seed} HOLDFAST_FAULTS=1")
         })?;
+        passed += 1;
         if records > RECORDS_MAX {
             site.discard(&subject.vm)?;
             subject = Subject::start(site, Pool::Replicated)?;
         }
     }
-    site.say(&format!("seeds {seeds:?}: no lost write, no second writer, identical copies"));
+    ensure!(passed > 0, "no seed in {seeds:?} is selected");
+    site.say(&format!(
+        "{passed} seeds in {seeds:?}: no lost write, no second writer, identical copies"
+    ));
     site.discard(&subject.vm)
 }
 
 fn kind(seed: u64) -> anyhow::Result<Kind> {
-    Ok(KINDS[usize::try_from(seed)? % KINDS.len()])
+    Ok(kinds()[usize::try_from(seed)? % kinds().len()])
 }
 
 /// Returns the number of records on the disk.
 fn inject_one(site: &mut Site, subject: &mut Subject, seed: u64) -> anyhow::Result<usize> {
     let ((name, fault), started) = (kind(seed)?, Instant::now());
+    // The guest has been resumed after the previous check. Its writes from here on count.
+    let resumed = now();
     let (pair, mut leader) = (subject.pair, 0);
     wait_until(LIMIT, "the cluster has a leader", || {
         Ok(site.lab.leader(1).map(|found| leader = found).is_ok())
     })?;
     site.say(&format!("seed {seed}: {name} ({pair:?}, leader {leader})"));
-    // The previous check has paused the guest.
-    let since = subject.wait_writes(site, now())?.at;
+    let since = subject.wait_writes(site, resumed)?.at;
     let rng = Rng::new(seed).fork();
-    fault(&mut Trial { site: &mut *site, subject: &*subject, pair, leader, rng })?;
+    fault(&mut Trial { site: &mut *site, subject: &mut *subject, pair, leader, rng })?;
     let repaired = started.elapsed();
     subject.recover(site)?;
     let (recovered, stall) = (started.elapsed(), subject.stall(site, since)?);
@@ -94,7 +115,7 @@ fn inject_one(site: &mut Site, subject: &mut Subject, seed: u64) -> anyhow::Resu
 
 /// A failure that [`Subject::recover`] repairs.
 #[derive(Debug, Clone, Copy)]
-enum Strike {
+pub(super) enum Strike {
     PowerCut(u32),
     Isolate(u32),
     Partition(Pair),
@@ -103,15 +124,15 @@ enum Strike {
 
 /// One fault in progress.
 pub(super) struct Trial<'a> {
-    site: &'a mut Site,
-    subject: &'a Subject,
-    pair: Pair,
+    pub(super) site: &'a mut Site,
+    pub(super) subject: &'a mut Subject,
+    pub(super) pair: Pair,
     leader: u32,
     rng: Rng,
 }
 
 impl Trial<'_> {
-    fn strike(&mut self, strike: Strike) -> anyhow::Result<()> {
+    pub(super) fn strike(&mut self, strike: Strike) -> anyhow::Result<()> {
         self.site.say(&format!("  {strike:?}"));
         let lab = &mut self.site.lab;
         match strike {
@@ -124,7 +145,7 @@ impl Trial<'_> {
 
     /// Usually the failure lasts until the guest writes in spite of it. Otherwise it ends at a random
     /// moment of its detection, the arbitration or the failover.
-    fn endure(&mut self, strike: Strike) -> anyhow::Result<()> {
+    pub(super) fn endure(&mut self, strike: Strike) -> anyhow::Result<()> {
         self.strike(strike)?;
         if self.rng.chance(70) {
             return self.wait_writes();
@@ -138,18 +159,18 @@ impl Trial<'_> {
         Ok(())
     }
 
-    fn wait_writes(&self) -> anyhow::Result<()> {
+    pub(super) fn wait_writes(&self) -> anyhow::Result<()> {
         self.subject.wait_writes(self.site, now()).map(drop)
     }
 
     /// Lets a random time up to `longest` pass.
-    fn linger(&mut self, longest: Duration) {
+    pub(super) fn linger(&mut self, longest: Duration) {
         let time = longest.mul_f64(self.rng.between(0, 1000) as f64 / 1000.0);
         self.site.say(&format!("  for {time:.1?}"));
         std::thread::sleep(time);
     }
 
-    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+    pub(super) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.rng.index(choices.len())]
     }
 
@@ -159,12 +180,27 @@ impl Trial<'_> {
         self.site.sh(self.pair.primary, &wait)
     }
 
+    pub(super) fn wait_failed(&self, node: u32) -> anyhow::Result<()> {
+        let (lab, name) = (&self.site.lab, format!("node{node}"));
+        wait_until(LIMIT, "the cluster records the failed copy", || {
+            let disk = lab.replicated_disk(self.pair.third(), self.subject.vm.name());
+            Ok(disk.is_ok_and(|disk| {
+                disk.copies.iter().any(|copy| copy.node == name && copy.standing != "current")
+            }))
+        })
+    }
+
     /// Fails a copy's data, and usually its metadata too: DRBD then cannot note the failure there.
+    /// Under a thin copy, the whole thin pool fails.
     fn fail_disk(&mut self, node: u32) -> anyhow::Result<Vec<String>> {
         let directory = self.subject.copy(self.site, node)?;
-        let mut files = vec![format!("{directory}/data")];
+        let thin = format!("{POOLS}/{}/.thin", self.subject.vm.pool.name());
+        let mut files = vec![format!("{}/data", if uses_thin() { &thin } else { &directory })];
         if self.rng.chance(70) {
             files.push(format!("{directory}/meta"));
+            if uses_thin() && self.rng.chance(50) {
+                files.push(format!("{thin}/metadata"));
+            }
         }
         self.site.say(&format!("  node{node}: writes to {files:?} fail"));
         self.site.lab.fail_files(node, &files)?;
@@ -175,14 +211,8 @@ impl Trial<'_> {
 
 fn failed_disk(it: &mut Trial<'_>, node: u32) -> anyhow::Result<()> {
     let files = it.fail_disk(node)?;
-    let (lab, name) = (&it.site.lab, format!("node{node}"));
-    wait_until(LIMIT, "the cluster records the failed copy", || {
-        let disk = lab.replicated_disk(it.pair.third(), it.subject.vm.name());
-        Ok(disk.is_ok_and(|disk| {
-            disk.copies.iter().any(|copy| copy.node == name && copy.standing != "current")
-        }))
-    })?;
-    lab.repair_files(node, &files)
+    it.wait_failed(node)?;
+    it.site.lab.repair_files(node, &files)
 }
 
 fn during_resync(it: &mut Trial<'_>) -> anyhow::Result<()> {

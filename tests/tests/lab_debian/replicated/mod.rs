@@ -1,12 +1,17 @@
 //! Replicated pools, on light nodes and on Debian 13. The nodes' disks lose unflushed writes at a
 //! power cut.
 
+mod exhaustion;
 mod faults;
+mod interrupted;
 mod readme;
 #[path = "../../consistency/rng.rs"]
 mod rng;
 mod scenarios;
-mod subject;
+pub(crate) mod snapshot;
+pub(crate) mod subject;
+pub(crate) mod thin_pool;
+pub(crate) mod watch;
 
 use std::time::Duration;
 
@@ -78,13 +83,13 @@ fn two_nodes_and_a_witness() -> anyhow::Result<()> {
 
 fn seeded_faults(release: Option<Release>) -> anyhow::Result<()> {
     let first = setting("HOLDFAST_FAULT_SEED", 0)?;
-    let count = setting("HOLDFAST_FAULTS", faults::KINDS.len() as u64)?;
+    let count = setting("HOLDFAST_FAULTS", faults::kinds().len() as u64)?;
     let lease_ms = setting("HOLDFAST_FAULT_LEASE_MS", LEASE_MS)?;
     let site = boot(release, &Options { lease_ms, ..Options::crowded(3) })?;
     perform(site, |site| faults::inject(site, first..first + count))
 }
 
-fn setting(variable: &str, default: u64) -> anyhow::Result<u64> {
+pub(crate) fn setting(variable: &str, default: u64) -> anyhow::Result<u64> {
     let Ok(value) = std::env::var(variable) else { return Ok(default) };
     value.parse().with_context(|| format!("{variable} must be a number"))
 }
@@ -102,7 +107,7 @@ fn run(
     perform(boot(release, options)?, |site| play(site, scenarios))
 }
 
-fn boot(release: Option<Release>, options: &Options) -> anyhow::Result<Site> {
+pub(crate) fn boot(release: Option<Release>, options: &Options) -> anyhow::Result<Site> {
     let machines = Machines { debian: release.map(Debian::new), volatile_disks: true, pc: false };
     Site::boot_with(&machines, options)
 }
@@ -118,16 +123,22 @@ fn perform(
 }
 
 /// Prints what each node knows about the pools, the cluster and DRBD.
-fn print_state(lab: &Lab) {
-    const LINES: [&str; 6] = [
+pub(crate) fn print_state(lab: &Lab) {
+    const LINES: [&str; 8] = [
         "for pool in $(ls /var/lib/holdfast/pools); do clusterctl storage show $pool; done",
         "clusterctl ha status",
         "clusterctl ha events | tail -n 20",
         "clusterctl task list | tail -n 10",
         "cat /proc/drbd",
+        "dmsetup status --noflush",
+        "df -m /var/lib/holdfast",
         "dmesg | tail -n 80",
     ];
     for node in lab.numbers() {
+        let log = std::fs::read(lab.folder().join(format!("{node}/agent.log"))).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        let log: Vec<&str> = log.lines().collect();
+        println!("--- node{node}: agent.log\n{}", log[log.len().saturating_sub(40)..].join("\n"));
         for line in LINES {
             println!("--- node{node}: {line}");
             match lab.run(node, &["sh", "-c", line], b"", Duration::from_secs(20)) {

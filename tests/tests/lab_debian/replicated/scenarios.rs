@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use proto::v1::ListImagesResponse;
+use tests::guest::extents::{Action, Extents};
 use tests::lab::acknowledged::{self, Breach, now};
 use tests::lab::guest::Guest;
 use tests::lab::replicated::Pair;
@@ -70,23 +71,25 @@ pub(super) fn partial_resync(site: &mut Site) -> anyhow::Result<()> {
     subject.finish(site)
 }
 
-/// One block of the secondary's backing file is overwritten behind DRBD's back. A verify finds
-/// and repairs it.
+/// Two blocks of the secondary's copy are overwritten below DRBD: one in a hole and one in the guest's
+/// data. A verify finds and repairs them.
 pub(super) fn verify(site: &mut Site) -> anyhow::Result<()> {
     let subject = Subject::start(site, Pool::Replicated)?;
     let (disk, secondary) = (subject.vm.disk(), subject.pair.secondary);
     let verify = ["storage", "copy", "verify", disk.as_str()];
+    site.command(&subject.vm, "overwrite 1")?;
     site.lab.ctl(1, &verify)?;
     let clean = site.lab.replicated_disk(1, subject.vm.name())?;
     ensure!(clean.verified_unix_ms > 0 && clean.differing_bytes == 0, "{clean:?}");
-    let data = format!("{}/data", subject.copy(site, secondary)?);
-    let damage = "bs=4096 seek=3000 count=1 oflag=direct conv=notrunc,fsync";
-    site.sh(secondary, &format!("dd if=/dev/urandom of={data} {damage}"))?;
+    let data = site.lab.find_copy(secondary, &disk)?.data;
+    let damage =
+        Extents { seed: 1, first: 3000 * 4096, stride: 1000 * 4096, count: 2, bytes: 4096 };
+    site.lab.extents(secondary, &data, Action::Write, damage)?;
     let output = site.lab.ctl_output(1, &verify)?;
     println!("{}{}", output.stdout, output.stderr);
     ensure!(output.code != 0, "the verification of a damaged copy succeeded");
     let damaged = site.lab.replicated_disk(1, subject.vm.name())?;
-    ensure!(damaged.differing_bytes == 4096, "{damaged:?}");
+    ensure!(damaged.differing_bytes == 2 * 4096, "{damaged:?}");
     subject.finish(site)
 }
 

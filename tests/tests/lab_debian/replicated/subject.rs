@@ -14,18 +14,23 @@ use crate::site::{LIMIT, Pool, Site, Spec, Vm, ha};
 const PROOF_OF_LIFE: usize = 4;
 
 #[derive(Debug)]
-pub(super) struct Subject {
-    pub(super) vm: Vm,
+pub(crate) struct Subject {
+    pub(crate) vm: Vm,
     /// Where the copies were when they were last seen in sync.
-    pub(super) pair: Pair,
+    pub(crate) pair: Pair,
     /// An operator has given up the writes before this time.
-    pub(super) promised_since: Duration,
+    pub(crate) promised_since: Duration,
 }
 
 impl Subject {
     /// Starts the VM on node 1. Its disk has 16 MiB.
-    pub(super) fn start(site: &mut Site, pool: Pool) -> anyhow::Result<Self> {
-        let vm = site.start(pool, Spec { cmdline: "probe.announce=1", ..ha("web") }, 1)?;
+    pub(crate) fn start(site: &mut Site, pool: Pool) -> anyhow::Result<Self> {
+        Self::start_sized(site, pool, 16)
+    }
+
+    pub(crate) fn start_sized(site: &mut Site, pool: Pool, disk_mib: u64) -> anyhow::Result<Self> {
+        let vm =
+            site.start(pool, Spec { disk_mib, cmdline: "probe.announce=1", ..ha("web") }, 1)?;
         let pair = site.lab.wait_in_sync(1, vm.name(), LIMIT)?;
         let subject = Self { vm, pair, promised_since: Duration::ZERO };
         subject.wait_writes(site, now())?;
@@ -33,7 +38,7 @@ impl Subject {
     }
 
     /// The acknowledgements after a time.
-    pub(super) fn acknowledged(
+    pub(crate) fn acknowledged(
         &self,
         site: &Site,
         since: Duration,
@@ -44,7 +49,7 @@ impl Subject {
     }
 
     /// Waits until some boot of the guest has written after a time. Asks no node.
-    pub(super) fn wait_writes(
+    pub(crate) fn wait_writes(
         &self,
         site: &Site,
         since: Duration,
@@ -60,35 +65,28 @@ impl Subject {
     }
 
     /// The longest interruption of the guest's writes that ended after a time.
-    pub(super) fn stall(&self, site: &Site, since: Duration) -> anyhow::Result<Duration> {
+    pub(crate) fn stall(&self, site: &Site, since: Duration) -> anyhow::Result<Duration> {
         Ok(acknowledged::longest_stall(&self.acknowledged(site, Duration::ZERO)?, since))
     }
 
     /// Fails if the guest has booted more than once.
-    pub(super) fn check_first_boot(&self, site: &Site) -> anyhow::Result<()> {
+    pub(crate) fn check_first_boot(&self, site: &Site) -> anyhow::Result<()> {
         let last = self.wait_writes(site, now())?;
         ensure!(last.boot_id == self.vm.boot()?, "{} was restarted", self.vm.name());
         Ok(())
     }
 
     /// Heals the network, powers all nodes on, and waits until the guest writes to two current copies.
-    pub(super) fn recover(&mut self, site: &mut Site) -> anyhow::Result<()> {
-        site.lab.heal()?;
-        for node in site.lab.numbers() {
-            if !site.lab.is_on(node)? {
-                site.lab.power_on(node)?;
-            }
-        }
-        site.lab.numbers().into_iter().try_for_each(|node| site.wait_booted(node))?;
-        site.lab.wait_healthy(1)?;
+    pub(crate) fn recover(&mut self, site: &mut Site) -> anyhow::Result<()> {
+        repair(site)?;
         self.wait_writes(site, now())?;
         self.pair = site.lab.wait_in_sync(1, self.vm.name(), LIMIT)?;
         Ok(())
     }
 
-    /// Pauses the VM and checks both backing files: they are identical, no acknowledged write is
+    /// Pauses the VM and checks both copies below DRBD: they are identical, no acknowledged write is
     /// lost, and there was one writer at a time.
-    pub(super) fn check(&self, site: &Site) -> anyhow::Result<Vec<Record>> {
+    pub(crate) fn check(&self, site: &Site) -> anyhow::Result<Vec<Record>> {
         let (Pair { primary, secondary }, Vm { guest, pool, .. }) = (self.pair, &self.vm);
         site.lab.ctl(primary, &["vm", "pause", &guest.name])?;
         // A busy node may have dropped the link since the copies were last seen in sync.
@@ -102,14 +100,26 @@ impl Subject {
     }
 
     /// Recovers, checks the copies, and deletes the VM and its disk.
-    pub(super) fn finish(mut self, site: &mut Site) -> anyhow::Result<()> {
+    pub(crate) fn finish(mut self, site: &mut Site) -> anyhow::Result<()> {
         self.recover(site)?;
         self.check(site)?;
         site.discard(&self.vm)
     }
 
     /// The directory of a node's copy.
-    pub(super) fn copy(&self, site: &Site, node: u32) -> anyhow::Result<String> {
+    pub(crate) fn copy(&self, site: &Site, node: u32) -> anyhow::Result<String> {
         site.lab.copy_directory(node, self.vm.pool.name(), &self.vm.guest)
     }
+}
+
+/// Heals the network, powers all nodes on, and waits until they are online.
+pub(crate) fn repair(site: &mut Site) -> anyhow::Result<()> {
+    site.lab.heal()?;
+    for node in site.lab.numbers() {
+        if !site.lab.is_on(node)? {
+            site.lab.power_on(node)?;
+        }
+    }
+    site.lab.numbers().into_iter().try_for_each(|node| site.wait_booted(node))?;
+    site.lab.wait_healthy(1)
 }
