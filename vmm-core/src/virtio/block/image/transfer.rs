@@ -64,6 +64,16 @@ impl ImageTransfer {
         (0..pages).step_by(64).enumerate().map(word).collect()
     }
 
+    /// Removes the pages that no range touches. `bounds` has the start and the end of each range in bytes, ascending.
+    pub fn keep_ranges(pages: &mut [u64], bounds: &[u64]) {
+        let mut gap = 0;
+        for &[start, end] in bounds.as_chunks().0 {
+            remove_pages(pages, gap, start / PAGE_SIZE);
+            gap = end.div_ceil(PAGE_SIZE);
+        }
+        remove_pages(pages, gap, u64::MAX);
+    }
+
     /// The size of a set of pages.
     #[must_use]
     pub fn bytes_of(pages: &[u64]) -> u64 {
@@ -121,6 +131,16 @@ impl ImageTransfer {
     }
 }
 
+fn remove_pages(pages: &mut [u64], mut first: u64, end: u64) {
+    while first < end
+        && let Some(word) = usize::try_from(first / 64).ok().and_then(|word| pages.get_mut(word))
+    {
+        let count = (64 - first % 64).min(end - first);
+        *word &= !((u64::MAX >> (64 - count)) << (first % 64));
+        first += count;
+    }
+}
+
 fn failed(doing: &'static str, image: &Image) -> impl FnOnce(io::Error) -> io::Error {
     move |error| {
         io::Error::new(error.kind(), format!("cannot {doing} {}: {error}", image.path().display()))
@@ -162,6 +182,20 @@ mod tests {
         let mut bytes = vec![7; usize::try_from(BYTES).unwrap()];
         image.read_at(0, &mut bytes).unwrap();
         bytes
+    }
+
+    #[test]
+    fn every_page_that_a_range_touches_is_kept() {
+        let kept = |bounds: &[u64]| {
+            let mut pages = [u64::MAX, u64::MAX, 0b111];
+            ImageTransfer::keep_ranges(&mut pages, bounds);
+            pages
+        };
+        assert_eq!(kept(&[]), [0; 3]);
+        assert_eq!(kept(&[0, u64::MAX]), [u64::MAX, u64::MAX, 0b111]);
+        let (page, word) = (PAGE_SIZE, 64 * PAGE_SIZE);
+        let bounds = [page, page + 1, page + 9, 2 * page, word - 1, word + 1];
+        assert_eq!(kept(&bounds), [(1 << 63) | 0b10, 1, 0]);
     }
 
     #[test]
