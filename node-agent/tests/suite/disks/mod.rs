@@ -1,5 +1,6 @@
 //! `vm disk move` and `vm disk resize` between directory pools, under a guest that keeps writing.
 
+mod convert;
 mod full;
 mod guest;
 
@@ -16,6 +17,7 @@ use proto::v1::{
 };
 use proto::{DiskFormat, Reason, keys};
 use tonic::Status;
+use tonic::transport::Channel;
 use vm_process::{Folder, handover};
 
 use crate::common::{name, wait_for};
@@ -146,8 +148,12 @@ async fn a_stopped_vms_disk_moves_unless_something_is_in_the_way() {
     rig.agent.end().await;
 }
 
-/// Takes a move as far as its task does before the commit: the VM is paused, with a complete copy at `to`.
-async fn pause_with_copy(dir: &Path, from: &Path, to: &Path) {
+/// Creates the empty image `to`, and hands it to the VM's process.
+async fn prepare_move(
+    dir: &Path,
+    from: &Path,
+    to: &Path,
+) -> (VmProcessClient<Channel>, MoveDisksRequest) {
     File::create(to).unwrap().set_len(fs::metadata(from).unwrap().len()).unwrap();
     let open = |write: bool| File::options().read(true).write(write).open(to).unwrap();
     let folder = Folder::new(dir.join("run/vms/web"));
@@ -159,8 +165,14 @@ async fn pause_with_copy(dir: &Path, from: &Path, to: &Path) {
         to_path: to.display().to_string(),
         qcow2: false,
     };
-    let mut process = VmProcessClient::new(connect(folder.control_socket()).await);
+    let process = VmProcessClient::new(connect(folder.control_socket()).await);
     let request = MoveDisksRequest { id: "move".into(), images: vec![moved], ..Default::default() };
+    (process, request)
+}
+
+/// Takes a move as far as its task does before the commit: the VM is paused, with a complete copy at `to`.
+async fn pause_with_copy(dir: &Path, from: &Path, to: &Path) {
+    let (mut process, request) = prepare_move(dir, from, to).await;
     process.move_disks(request).await.unwrap();
     let status = process.status(VmProcessStatusRequest {}).await.unwrap().into_inner();
     assert!(status.awaits_disk_move && status.state == "paused", "{status:?}");
