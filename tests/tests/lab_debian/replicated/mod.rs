@@ -1,6 +1,7 @@
 //! Replicated pools, on light nodes and on Debian 13. The nodes' disks lose unflushed writes at a
 //! power cut.
 
+mod convert;
 mod exhaustion;
 mod faults;
 mod interrupted;
@@ -54,6 +55,8 @@ fn scenarios_on_light_nodes() -> anyhow::Result<()> {
             ("replicated-replacement", scenarios::replacement),
             ("replicated-encryption", scenarios::encryption),
             ("replicated-from-image", scenarios::from_image),
+            ("replicated-convert", convert::convert),
+            ("replicated-thick-move", convert::thick_move),
         ],
     )
 }
