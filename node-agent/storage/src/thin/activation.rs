@@ -218,8 +218,7 @@ impl ThinPool {
     }
 
     fn format(&self) -> Result<()> {
-        delta::find_program()?;
-        load_module("dm_thin_pool")?;
+        super::check_installed()?;
         self.stop()?;
         for part in PARTS {
             if self.directory.join(UNFINISHED).exists() {

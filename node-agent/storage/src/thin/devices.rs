@@ -10,6 +10,8 @@ use super::{Result, ThinPool, lock, parts};
 
 /// DRBD releases a device late, and a process that is starting has a copy of the agent's descriptors.
 const CLOSE_LIMIT: Duration = Duration::from_secs(2);
+/// The part of a flushing device that leads to the volume.
+const TAIL_BYTES: u64 = 4096;
 
 impl ThinPool {
     /// Gives a volume a device of exactly this size. Resizes an existing one, also while it is open.
@@ -37,14 +39,18 @@ impl ThinPool {
     }
 
     /// A device with the content of `inner`, whose flushes also make the volume's data and mappings
-    /// durable. Replaces an earlier one. The volume's first 4 KiB follow `inner`, and must not be used.
+    /// durable. Replaces an earlier one.
+    ///
+    /// Its last 4 KiB belong to the volume, and must not be used. They are not appended, because DRBD
+    /// marks every block as changed if its metadata device has another size than at `create-md`.
     pub fn flushing_device(&self, name: &str, inner: &Path) -> Result<PathBuf> {
         let device = self.named_device(name, "flush");
         wait_until_closed(&device);
         let state = self.enter()?;
-        let (size_bytes, parameters) = (parts::size_of(inner)?, format!("{} 0", inner.display()));
+        let size_bytes = parts::size_of(inner)?.saturating_sub(TAIL_BYTES);
+        let parameters = format!("{} 0", inner.display());
         let linear = Target { kind: "linear", size_bytes, parameters };
-        let thin = self.thin_target(self.id(&state.names, name)?, 4096)?;
+        let thin = self.thin_target(self.id(&state.names, name)?, TAIL_BYTES)?;
         Ok(device.create(&[linear, thin])?.path())
     }
 

@@ -31,7 +31,7 @@ pub use delta::Delta;
 use proto::Reason;
 pub(crate) use target::lvm_pool_usage;
 
-use crate::block::Context;
+use crate::block::{Context, load_module};
 use crate::{PoolUsage, StorageError};
 
 type Result<T> = std::result::Result<T, StorageError>;
@@ -137,6 +137,12 @@ impl ThinPool {
         let message = format!("the thin pool in {} {problem}", self.directory.display());
         StorageError::refused(reason, message)
     }
+}
+
+/// Fails if this node lacks the programs or the kernel module of thin pools.
+pub fn check_installed() -> Result<()> {
+    delta::find_program()?;
+    load_module("dm_thin_pool")
 }
 
 /// LVs carry this name, so it must never change.
