@@ -130,6 +130,11 @@ pub trait BlockDriver: Debug + Send + Sync {
         Err(no_native_snapshots(name))
     }
 
+    /// Fails if this node cannot roll back to a native snapshot now.
+    fn check_snapshot(&self, _name: &str, _tag: &str) -> Result<()> {
+        Ok(())
+    }
+
     /// Gives a volume that is not open the content and the size of its native snapshot.
     fn rollback(&self, name: &str, _tag: &str) -> Result<()> {
         Err(no_native_snapshots(name))

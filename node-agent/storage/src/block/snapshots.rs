@@ -103,7 +103,10 @@ impl Snapshots for BlockPool {
 
     fn begin_restore(&self, name: &str, tag: &str) -> Result<DiskRestore> {
         let copy = match self.driver.snapshot_mode_of(name, Some(tag))? {
-            SnapshotMode::Native => None,
+            SnapshotMode::Native => {
+                self.driver.check_snapshot(name, tag)?;
+                None
+            }
             SnapshotMode::Volume => {
                 let volume = snapshot_volume(name, tag);
                 self.driver.volume(&volume)?.ok_or_else(|| self.files.missing(&volume))?;
