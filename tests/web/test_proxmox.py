@@ -266,6 +266,7 @@ def test_ansible_disks(pve, cluster):
         ("disk", {**second, "state": "moved", "target_storage": "other", "delete_moved": True}, True))
     disks = pve.document("vm-960")["disks"]
     assert (disks[0]["cache"], disks[0]["iops"], disks[1]["image"].split("/")[0]) == ("writethrough", 500, "other")
+    assert [disk.get("backup") for disk in disks] == [False, None]
     files = [cluster.folder / disk["image"] for disk in disks]
     assert [file.stat().st_size for file in files] == [192 << 20] * 2
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use http::StatusCode;
 use proto::v1::config_client::ConfigClient;
 use proto::v1::storage_client::StorageClient;
+use proto::v1::upgrades_client::UpgradesClient;
 use proto::v1::vms_client::VmsClient;
 use proto::v1::{
     CommitRequest, CreateVmRequest, DeleteImageRequest, FileChange, GetRequest, ListImagesRequest,
@@ -33,6 +34,31 @@ async fn context(call: &Call, vm: &Vm) -> Result<Context> {
         macs: vm.network_cards.iter().map(|card| card.mac.clone()).collect(),
         sizes: BTreeMap::new(),
     })
+}
+
+/// Whether a disk's `backup` option is given, but the cluster's level does not allow that key yet.
+async fn ignores_backup(call: &Call, params: &Params) -> bool {
+    if !params.0.values().any(|value| value.contains("backup=")) {
+        return false;
+    }
+    let status = api!(UpgradesClient, call.client).status(proto::v1::UpgradeStatusRequest {}).await;
+    status.is_ok_and(|status| status.into_inner().level < proto::Level::TWO.0)
+}
+
+fn apply(
+    spec: &mut VmSpec,
+    params: Params,
+    context: &Context,
+    ignores_backup: bool,
+) -> Result<config::Applied> {
+    let mut applied = config::apply(spec, params, context)?;
+    for disk in spec.disks.iter_mut().filter(|disk| ignores_backup && disk.backup.is_some()) {
+        disk.backup = None;
+        applied.warnings.push(
+            "`backup=0` has no effect until the upgrade is finished: set it again then".to_owned(),
+        );
+    }
+    Ok(applied)
 }
 
 pub(super) async fn show(call: &Call, vm: &Vm, mut params: Params) -> Result<Reply> {
@@ -77,7 +103,8 @@ pub(super) async fn create(call: &Call, node: &str, mut params: Params) -> Resul
     let text = format!("name = \"{name}\"\nvmid = {vmid}\nmemory = \"512MiB\"\n");
     let empty = VmSpec { vmid: Some(vmid), ..VmSpec::new(name, ByteSize(512 << 20)) };
     let mut spec = empty.clone();
-    let applied = config::apply(&mut spec, params, &context(call, &Vm::default()).await?)?;
+    let ignores_backup = ignores_backup(call, &params).await;
+    let applied = apply(&mut spec, params, &context(call, &Vm::default()).await?, ignores_backup)?;
     let document = config::rewrite(&text, &empty, &spec)?;
     let request =
         CreateVmRequest { document, start, node: node.to_owned(), ..CreateVmRequest::default() };
@@ -108,7 +135,8 @@ pub(super) async fn update(call: &Call, vm: &Vm, mut params: Params) -> Result<R
     let digest = params.take("digest");
     params.ignore(&["background_delay", "storage"]);
     let context = context(call, vm).await?;
-    let apply = |spec: &mut VmSpec| config::apply(spec, params.clone(), &context);
+    let ignores_backup = ignores_backup(call, &params).await;
+    let apply = |spec: &mut VmSpec| apply(spec, params.clone(), &context, ignores_backup);
     let (mut applied, pending) = change(call, vm, digest.as_deref(), apply).await?;
     for (key, image) in &applied.destroy {
         destroy(call, vm, key, image).await?;

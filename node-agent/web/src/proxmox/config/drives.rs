@@ -12,9 +12,8 @@ use crate::proxmox::wire::{flag, format_size, items, number, parse_size, scaled}
 /// With their numbers of slots, in the order in which Proxmox looks for a disk to boot.
 const BUSES: [(&str, u32); 4] = [("ide", 4), ("scsi", 31), ("virtio", 16), ("sata", 6)];
 /// Options that make no difference to what the guest stores.
-const HARMLESS: [&str; 10] = [
+const HARMLESS: [&str; 9] = [
     "aio",
-    "backup",
     "detect_zeroes",
     "discard",
     "iothread",
@@ -298,8 +297,10 @@ pub(super) fn unused(spec: &VmSpec, key: &str) -> Option<DiskSpec> {
 fn set_options(disk: &mut DiskSpec, options: &[(&str, &str)]) -> Result<(), String> {
     (disk.readonly, disk.cache, disk.iops, disk.bandwidth) =
         (false, DiskCache::default(), None, None);
+    disk.backup = None;
     for &(name, value) in options {
         match (name, value) {
+            ("backup", _) => disk.backup = (!flag(value)?).then_some(false),
             ("ro", _) => disk.readonly = flag(value)?,
             ("cache", "writethrough" | "directsync") => disk.cache = DiskCache::Writethrough,
             ("cache", "none" | "writeback" | "unsafe") | ("snapshot", "0") => {}
@@ -329,10 +330,16 @@ fn set_options(disk: &mut DiskSpec, options: &[(&str, &str)]) -> Result<(), Stri
 /// The client's own options if they still describe the disk.
 fn shown_options(spec: &VmSpec, slot: &str, disk: &DiskSpec) -> String {
     let (options, mut probe) = (properties(stored(spec, slot), ""), disk.clone());
-    if set_options(&mut probe, &options).is_ok() && probe == *disk {
+    let is_valid = set_options(&mut probe, &options).is_ok();
+    // Below level 2, `backup=0` was stored without effect.
+    if disk.backup != Some(false) {
+        probe.backup = disk.backup;
+    }
+    if is_valid && probe == *disk {
         return joined("", &options);
     }
     let actual = [
+        (disk.backup == Some(false)).then(|| "backup=0".to_owned()),
         disk.bandwidth.map(|limit| format!("bps={}", limit.0)),
         (disk.cache == DiskCache::Writethrough).then(|| "cache=writethrough".to_owned()),
         disk.iops.map(|limit| format!("iops={limit}")),

@@ -112,6 +112,7 @@ const change = (subject: Subject, disk: Row) =>
     initial: {
       bus: disk.bus ?? "",
       cache: disk.cache ?? "writeback",
+      backup: disk.backup ?? true,
       iops: disk.iops ?? NaN,
       bandwidth: sizeText(disk.bandwidth),
     },
@@ -127,6 +128,7 @@ const change = (subject: Subject, disk: Row) =>
           options={["writeback", "writethrough"]}
           {...form.bind("cache")}
         />
+        <CheckField label="Include in backups" {...form.bind("backup")} />
         {isPc(subject.spec) && <SelectField label="Bus" options={BUSES} {...form.bind("bus")} />}
       </>
     ),
@@ -135,6 +137,7 @@ const change = (subject: Subject, disk: Row) =>
       [`disks[${disk.at}].iops`]: values.iops,
       [`disks[${disk.at}].bandwidth`]: values.bandwidth,
       [`disks[${disk.at}].cache`]: unlessDefault(values.cache, "writeback", disk.cache),
+      [`disks[${disk.at}].backup`]: unlessDefault(values.backup, true, disk.backup),
     }),
   });
 
