@@ -21,6 +21,15 @@ def find_weed():
     return shutil.which("weed", path=f"{os.environ['PATH']}:{os.environ['HOLDFAST_CACHE']}/seaweedfs/bin")
 
 
+def rebuilt(tree: Path, number: int) -> bytes:
+    """A disk from the files that `restic restore` wrote. Holes have no file."""
+    disk = bytearray()
+    for path in sorted(tree.glob(f"disks/{number}/*/*")):
+        offset = (int(path.parent.name) * 1024 + int(path.name)) << 22
+        disk += bytes(offset - len(disk)) + path.read_bytes()
+    return bytes(disk)
+
+
 class Relay:
     """Connects the machines to a server on loopback, and can hold back HTTP requests."""
 

@@ -8,6 +8,7 @@ import time
 import pytest
 from cluster import PASSWORD, Cluster, wait
 from monitoring import Scrape, granted
+from repositories import LOCK, Rest
 from test_notifications import Webhook
 
 NEVER = "0 0 29 2 *"
@@ -211,3 +212,25 @@ def test_a_job_runs_once_when_its_leader_dies(tmp_path, moment):
         assert (runs["state"], runs["missed"]) == ("done", 0), runs
         assert runs["started_unix_ms"] >= at * 1000 and not runs["task_id"].startswith(f"{leader.number}-")
         assert sorted(it["vm"] for it in backups(cluster, "once", other)) == ["a", "b", "c"]
+
+
+@pytest.mark.full
+def test_a_job_backs_up_one_vm_on_each_node_at_a_time_also_under_a_new_leader(machines):
+    wait("all nodes vote", lambda: machines.json("cluster", "status")["failures_tolerated"] == 1)
+    nodes = machines.admin.get("/api/v1/cluster/measurements").json()["nodes"]
+    [leader] = [machines.node(it["name"]) for it in nodes if it["leader"]]
+    first, second = (node for node in machines.nodes if node is not leader)
+
+    def under_way() -> set[str]:
+        record = first.ctl("config", "get", "status/backup-runs/lanes/backup", check=False).stdout
+        return set(re.findall(r'"([abc])":\s*"\d', record))
+
+    with Rest(machines, "nas") as repo:
+        for vm, node in [("a", first), ("b", first), ("c", second)]:
+            add_vm(machines, vm, node=node.name)
+        with repo.relay.holding(LOCK):
+            add_job(machines, "lanes", all=True, schedule=once(5)[0])
+            wait("both nodes back up", lambda: under_way() == {"a", "c"})
+            leader.kill()
+        assert ended(machines, "lanes", first)["state"] == "done"
+        assert sorted(it["vm"] for it in backups(machines, "lanes", first)) == ["a", "b", "c"]

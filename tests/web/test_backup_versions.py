@@ -5,7 +5,7 @@ import random
 
 import pytest
 from cluster import Cluster
-from repositories import Repository
+from repositories import Repository, rebuilt
 
 SEGMENT = 4 << 20
 SIZE = 2 * SEGMENT
@@ -49,7 +49,7 @@ class Idle:
         out = repo.folder / result["id"]
         repo.restic("restore", result["id"], "--target", out)
         for number in range(len(self.images)):
-            saved = b"".join(path.read_bytes() for path in sorted(out.glob(f"disks/{number}/*/*")))
+            saved = rebuilt(out, number)
             is_equal = saved == self.path(number).read_bytes()
             assert is_equal, f"the backup of disk {number} differs from the disk"
         return result["read_bytes"] // SEGMENT
@@ -80,7 +80,7 @@ def test_a_file_that_was_written_while_the_vm_was_stopped_is_read_again(repo, th
     assert vm.back_up() == 2
 
 
-def test_a_rollback_and_a_resize_are_read_again(repo):
+def test_a_rollback_is_read_again_and_after_a_resize_only_the_new_part(repo):
     vm = Idle(repo, "rollback")
     vm.do("snapshot create", "before")
     vm.overwrite(0)
@@ -89,7 +89,10 @@ def test_a_rollback_and_a_resize_are_read_again(repo):
     vm.do("start")
     assert vm.back_up() == 4
     vm.do("disk resize", "0", "+4MiB")
-    assert vm.back_up() == 3
+    assert vm.back_up() == 1
+    vm.do("stop")
+    vm.do("disk resize", "1", "+4MiB")
+    assert vm.back_up() == 1
 
 
 def test_a_disk_that_takes_the_place_of_another_is_read_again(repo):

@@ -199,4 +199,8 @@ def assert_incremental(backup, parent):
 
 
 def assert_full(backup):
-    assert backup.result["read_bytes"] >= sum(SIZES)
+    """The backup read all segments but those that the guest had emptied."""
+    emptied = sum(not disk[start:start + SEGMENT].strip(b"\0")
+                  for disk in disks_after(backup.earliest) for start in range(0, len(disk), SEGMENT))
+    emptied += sum(len(change(step)[2]) == MIB for step in range(backup.earliest, backup.latest + 2))
+    assert backup.result["full"] and backup.result["read_bytes"] >= sum(SIZES) - emptied * SEGMENT

@@ -1,6 +1,7 @@
 //! A block driver whose volumes are files. An attached volume has a hard link below `dev/`.
 
 use std::fs::{self, File};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -15,6 +16,8 @@ pub(super) struct FileDriver {
     mode: SnapshotMode,
     /// Each successful attach.
     pub(super) attaches: Mutex<Vec<(String, Role)>>,
+    /// What `data_ranges` answers.
+    pub(super) ranges: Mutex<Option<Vec<Range<u64>>>>,
     /// The operation that fails: `activate`, `attach` or `commit`.
     pub(super) failing: Arc<Mutex<&'static str>>,
 }
@@ -33,7 +36,13 @@ impl FileDriver {
             fs::create_dir_all(root.join(part)).unwrap();
         }
         let (attaches, failing) = (Mutex::default(), Arc::default());
-        let driver = Arc::new(Self { root: root.to_owned(), mode, attaches, failing });
+        let driver = Arc::new(Self {
+            root: root.to_owned(),
+            mode,
+            attaches,
+            ranges: Mutex::default(),
+            failing,
+        });
         context.test_driver = Some(driver.clone());
         driver
     }
@@ -128,6 +137,10 @@ impl BlockDriver for FileDriver {
     fn delete(&self, name: &str) -> Result<()> {
         assert!(!self.path("dev", name).exists(), "{name} is deleted while attached");
         done(fs::remove_file(self.path("volumes", name)))
+    }
+
+    fn data_ranges(&self, _: &str) -> Result<Option<Vec<Range<u64>>>> {
+        Ok(self.ranges.lock().unwrap().clone())
     }
 
     fn snapshot_mode(&self) -> SnapshotMode {

@@ -12,7 +12,7 @@ use proto::{DiskSpec, Generation, Name, Reason, VmSpec};
 use vmm_core::virtio::Image;
 
 use super::test_driver::FileDriver;
-use super::{Attachment, Context, Role, SnapshotMode, User};
+use super::{Attachment, Context, Role, SnapshotMode, User, VolumeTarget};
 use crate::test_store::TestStore;
 use crate::{ImageKind, Pool, Pools, StorageError};
 
@@ -315,6 +315,68 @@ async fn a_start_waits_with_the_reason_while_the_pool_cannot_be_activated() {
         site.fail("activate");
         site.pools.probe(&site.context.name).unwrap_err();
         waits();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_clone_reads_only_the_ranges_that_the_driver_reports() {
+    with_site("lvm-thin", SnapshotMode::Native, |site| {
+        let device = site.owner.ensure_disk(&site.image("a"), SIZE).unwrap();
+        [0, 1 << 20, SIZE - 512].into_iter().for_each(|offset| write(&device, offset, 7));
+        *site.driver.ranges.lock().unwrap() = Some(vec![0..512, SIZE - 512..SIZE + 512]);
+        let copy = site.owner.begin_clone(&site.image("a"), "dir/b", ImageKind::Disk).unwrap();
+        copy.copy_all(&mut |_| Ok(())).unwrap();
+        copy.commit().unwrap();
+        let clone = site.pools.existing("dir/b").unwrap();
+        assert_eq!([0, 1 << 20, SIZE - 1].map(|offset| byte_at(&clone, offset)), [7, 0, 7]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_incoming_disk_is_checked_for_space_and_becomes_a_volume_without_a_file() {
+    with_site("rbd", SnapshotMode::Native, |site| {
+        let target = VolumeTarget::new(&site.context, "a", &user(Role::Owner).vm, 0).unwrap();
+        let refused = target.stage_disk(1 << 40, Some(1 << 30)).unwrap_err();
+        assert_eq!(refused.reason(), Reason::StorageFull, "{refused}");
+
+        // As a fixed VHD, whose footer is cut off.
+        let source = target.stage_file((1 << 40) + 512).unwrap();
+        source.write_at(&[7; 1024], (1 << 40) - 512).unwrap();
+        source.set_len(1 << 40).unwrap();
+        source.write_at(&[7], 1 << 40).unwrap_err();
+        let mut skips_holes = |offset| {
+            assert!(offset >= (1 << 40) - SIZE);
+            Ok(())
+        };
+        let disk = target.adopt(source, &mut skips_holes).unwrap();
+        assert!(site.listed().is_empty());
+        target.commit(disk).unwrap();
+        let volume = site.driver.path("volumes", "a");
+        assert_eq!(
+            (volume.metadata().unwrap().len(), byte_at(&volume, (1 << 40) - 1)),
+            (1 << 40, 7)
+        );
+        assert!(site.driver.names("staged").is_empty() && !site.root.join("files/a").exists());
+        assert!(matches!(target.stage_disk(SIZE, None), Err(StorageError::Exists(_))));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_qcow2_image_is_unpacked_into_a_replicated_volume_of_the_wanted_size() {
+    with_site("replicated", SnapshotMode::File, |site| {
+        let (raw, packed) = (site.pool().stage().unwrap(), site.pool().stage().unwrap());
+        raw.write_at(&[7; 512], SIZE - 512).unwrap();
+        raw.pack_qcow2(&packed, &mut |_| Ok(())).unwrap();
+        let target =
+            VolumeTarget::new(&site.context, "a", &user(Role::Owner).vm, 2 * SIZE).unwrap();
+        let disk = target.stage_disk(SIZE, None).unwrap();
+        packed.unpack_qcow2(None, &disk, &mut |_| Ok(())).unwrap();
+        target.commit(target.adopt(disk, &mut |_| panic!("it is copied again")).unwrap()).unwrap();
+        let volume = site.driver.path("volumes", "a");
+        assert_eq!((volume.metadata().unwrap().len(), byte_at(&volume, SIZE - 1)), (2 * SIZE, 7));
     })
     .await;
 }
