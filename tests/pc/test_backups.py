@@ -41,7 +41,12 @@ class Repository:
         tree = self.folder / backup["id"]
         output("restic", "--no-cache", "--no-lock", "-r", self.folder / "repo", "--password-file", self.password,
                "restore", backup["id"], "--target", tree, "--include", "/disks")
-        return [b"".join(path.read_bytes() for path in sorted(tree.glob(f"disks/{number}/*/*"))) for number in range(3)]
+        disks = [b""] * 3
+        for path in sorted(tree.glob("disks/*/00000/*")):
+            # A hole has no file.
+            number = int(path.parts[-3])
+            disks[number] = disks[number].ljust(int(path.name) * 4 * MIB, b"\0") + path.read_bytes()
+        return disks
 
     def frozen_file(self, image, name):
         """Reads a file without the journal. A mounted ext4 needs no recovery only while it is frozen."""
