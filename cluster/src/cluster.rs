@@ -595,6 +595,14 @@ impl Cluster {
         });
         channel.ok_or_else(|| MembershipError::UnknownNode(node.to_string()))
     }
+    /// The same, to the member's API port on another of its addresses. `None`: it is no member.
+    #[must_use]
+    pub fn own_peer_channel_at(&self, node: NodeId, address: std::net::IpAddr) -> Option<Channel> {
+        let members = self.node.members();
+        let member = members.iter().find(|member| member.node_id == node)?;
+        let (_, port) = proto::split_host_port(&member.api_address)?;
+        self.node.peers().dedicated_at(node, std::net::SocketAddr::new(address, port).to_string())
+    }
     /// Whether the other end of a connection may still ask for anything: it is no removed node, and
     /// its certificate was not revoked.
     ///

@@ -109,6 +109,13 @@ impl Peers {
         Some(channel(self.host.clone(), tls, trust, address, expect))
     }
 
+    /// [`Self::dedicated`], to a given address of the member.
+    pub(crate) fn dedicated_at(&self, node: NodeId, address: String) -> Option<Channel> {
+        let expect = node_host(&self.cluster_id, node)?;
+        let (tls, trust) = (self.tls.clone(), Some(self.trust.clone()));
+        Some(channel(self.host.clone(), tls, trust, move || address.clone(), expect))
+    }
+
     /// Completes a TLS handshake with a member, and waits for its first byte or its alert.
     pub(crate) async fn handshake(&self, node: NodeId, address: &str) -> io::Result<()> {
         let expect = node_host(&self.cluster_id, node).ok_or(io::ErrorKind::InvalidInput)?;
