@@ -5,15 +5,16 @@ use cluster::Consistency;
 use futures::{StreamExt as _, TryStreamExt as _};
 use proto::v1::pool_peer_server::PoolPeer;
 use proto::v1::{
-    DiscardSnapshotRequest, DiscardSnapshotResponse, FetchSnapshotProgress, FetchSnapshotRequest,
-    PoolFileChunk, PoolReport, ReadPoolFileRequest, ReadSnapshotFileRequest, ReportPoolRequest,
-    SnapshotFileChunk,
+    CallCopyRequest, CallCopyResponse, DiscardSnapshotRequest, DiscardSnapshotResponse,
+    FetchSnapshotProgress, FetchSnapshotRequest, PoolFileChunk, PoolReport, ReadPoolFileRequest,
+    ReadSnapshotFileRequest, ReportPoolRequest, SnapshotFileChunk,
 };
 use tonic::{Request, Response, Status};
 
 use super::{Answers, Api, parse_name};
-use crate::storage::StorageError;
+use crate::failure::Failure;
 use crate::storage::block::catalog;
+use crate::storage::{StorageError, replicated};
 use crate::vms::{Vms, snapshot_moves};
 use crate::volumes::Replication;
 use crate::volumes::report::{self, COPIES_ONLY, Detail};
@@ -45,6 +46,20 @@ impl PoolPeer for Api {
         let context = node.store.open_pools(Consistency::Stale).await?.block(&pool);
         let context = context.ok_or(StorageError::UnknownPool(pool))?;
         Ok(Response::new(catalog::read_file(context, message).await?))
+    }
+
+    async fn call_copy(
+        &self,
+        request: Request<CallCopyRequest>,
+    ) -> Result<Response<CallCopyResponse>, Status> {
+        let node = self.node()?;
+        node.cluster().require_member(&request)?;
+        let message = request.into_inner();
+        let pool = parse_name(&message.pool)?;
+        let context = node.store.open_pools(Consistency::Stale).await?.block(&pool);
+        let context = context.ok_or(StorageError::UnknownPool(pool))?;
+        let answer = tokio::task::spawn_blocking(move || replicated::answer(&context, &message));
+        Ok(Response::new(CallCopyResponse { answer: answer.await.map_err(Failure::from)?? }))
     }
 
     type FetchSnapshotStream = Answers<FetchSnapshotProgress>;

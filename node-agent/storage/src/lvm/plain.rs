@@ -12,6 +12,7 @@ use crate::PoolUsage;
 const TAG: &str = "holdfast.backing";
 /// Ends the name of an LV until it is zeroed.
 const UNFINISHED: &str = ".new";
+const ZEROED_AT_ONCE: usize = 128 << 20;
 
 pub fn space(vg: &str) -> Result<PoolUsage> {
     let report = run(vg, &lvm("vgs").args(REPORT).args(["-o", "vg_size,vg_free", vg]))?;
@@ -50,8 +51,14 @@ pub fn device(vg: &str, lv: &str) -> Result<Option<PathBuf>> {
     activated(vg, lv).map(Some)
 }
 
-/// Creates an active LV that reads as zeros, unless it exists. LVM rounds its size up to extents.
-pub fn create(vg: &str, lv: &str, size_bytes: u64) -> Result<PathBuf> {
+/// Creates an active LV unless it exists. LVM rounds its size up to extents. With `zeroed`, which gets
+/// the bytes of each step, it reads as zeros.
+pub fn create(
+    vg: &str,
+    lv: &str,
+    size_bytes: u64,
+    zeroed: Option<&mut dyn FnMut(u64)>,
+) -> Result<PathBuf> {
     if let Some(existing) = device(vg, lv)? {
         return Ok(existing);
     }
@@ -68,7 +75,14 @@ pub fn create(vg: &str, lv: &str, size_bytes: u64) -> Result<PathBuf> {
         let path = format!("/sys/block/{}/size", name.to_str()?);
         std::fs::read_to_string(path).ok()?.trim().parse::<u64>().ok()
     });
-    zero(&device, 0, sectors.map_or(size_bytes, |sectors| sectors * 512))?;
+    if let Some(zeroed) = zeroed {
+        let end = sectors.map_or(size_bytes, |sectors| sectors * 512);
+        for start in (0..end).step_by(ZEROED_AT_ONCE) {
+            let length = (end - start).min(ZEROED_AT_ONCE as u64);
+            zero(&device, start, start + length)?;
+            zeroed(length);
+        }
+    }
     run(vg, &lvm("lvrename").args([vg, unfinished.as_str(), lv]))?;
     Ok(device)
 }

@@ -55,6 +55,9 @@ pub(super) struct Device {
     pub(super) disk: DiskState,
     pub(super) peer_disk: DiskState,
     pub(super) is_suspended: bool,
+    /// Whether this node, or the other, holds back resyncs.
+    pub(super) is_paused: bool,
+    pub(super) is_paused_by_peer: bool,
     pub(super) out_of_sync_bytes: u64,
     /// Of a resync or a verify.
     pub(super) progress_percent: Option<u32>,
@@ -69,6 +72,8 @@ impl Device {
         disk: DiskState::Diskless,
         peer_disk: DiskState::Changing,
         is_suspended: false,
+        is_paused: false,
+        is_paused_by_peer: false,
         out_of_sync_bytes: 0,
         progress_percent: None,
     };
@@ -137,6 +142,16 @@ pub(super) fn size_bytes(minor: u32) -> u64 {
     sectors.ok().and_then(|text| text.trim().parse::<u64>().ok()).unwrap_or(0) * 512
 }
 
+/// How many requests the backing disk has not completed.
+pub(super) fn local_requests(minor: u32) -> Option<u64> {
+    parse_local_requests(&std::fs::read_to_string(PROC).ok()?, minor)
+}
+
+fn parse_local_requests(text: &str, minor: u32) -> Option<u64> {
+    let counters = text.split_once(&format!("\n{minor}: cs:"))?.1.lines().nth(1)?;
+    counters.split_whitespace().find_map(|word| word.strip_prefix("lo:"))?.parse().ok()
+}
+
 fn parse(text: &str) -> BTreeMap<u32, Device> {
     let mut devices = BTreeMap::new();
     let mut minor = None;
@@ -172,13 +187,16 @@ fn parse_states(line: &str) -> Option<Device> {
     };
     let (role, peer_role) = words.next()?.strip_prefix("ro:")?.split_once('/')?;
     let (disk, peer_disk) = words.next()?.strip_prefix("ds:")?.split_once('/')?;
+    let flags = words.next_back()?;
     Some(Device {
         connection,
         is_primary: role == "Primary",
         peer_is_primary: peer_role == "Primary",
         disk: parse_disk(disk),
         peer_disk: parse_disk(peer_disk),
-        is_suspended: words.next_back()?.starts_with('s'),
+        is_suspended: flags.starts_with('s'),
+        is_paused: flags.contains('u'),
+        is_paused_by_peer: flags.contains('p'),
         ..Device::UNCONFIGURED
     })
 }
@@ -218,6 +236,8 @@ srcversion: B536C32A3EADA868561EFD9
         let devices = parse(OUTPUT);
         assert_eq!(devices[&1000], Device::UNCONFIGURED);
         assert!(devices[&1001].is_frozen() && devices[&1001].link() == Link::StandAlone);
+        let local = [1000, 1001, 1002].map(|minor| parse_local_requests(OUTPUT, minor));
+        assert_eq!(local, [None, Some(0), Some(1)]);
         let verifying = devices[&1002];
         assert!(verifying.is_in_sync() && !verifying.is_suspended);
         assert_eq!((verifying.out_of_sync_bytes, verifying.progress_percent), (8192, Some(0)));

@@ -1,6 +1,7 @@
 //! Every call of `drbdsetup`, with the options that the protocol depends on.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,21 +21,24 @@ const DISK_OPTIONS: [&str; 6] = [
     "--fencing=resource-and-stonith",
     "--on-io-error=detach",
     // A resync sends zeros as a discard, so that the target stays sparse.
-    "--discard-zeroes-if-aligned=yes",
     "--rs-discard-granularity=65536",
+    // The most that the metadata holds: 25 GiB can be written without an update of it.
+    "--al-extents=6433",
     "--c-plan-ahead=10",
     "--c-fill-target=2048s",
 ];
 
 /// A silent peer is given up after `ping-int` (seconds) plus `ping-timeout` (tenths), and one whose
 /// disk hangs after `ko-count` times `timeout` (tenths).
-const NET_OPTIONS: [&str; 9] = [
+const NET_OPTIONS: [&str; 10] = [
     "--protocol=C",
     "--ping-int=1",
     "--ping-timeout=15",
     "--timeout=30",
     "--ko-count=4",
     "--connect-int=2",
+    // Tenths of a second that a new connection waits before it is used.
+    "--socket-check-timeout=5",
     "--max-buffers=8000",
     "--verify-alg=sha256",
     "--cram-hmac-alg=sha256",
@@ -98,10 +102,18 @@ pub(super) fn down(minor: u32) -> Result<()> {
     command("down")?.args([resource(minor)]).run().map(drop)
 }
 
-pub(super) fn attach(minor: u32, data: &Path, meta: &Path, bytes: u64, rate: u64) -> Result<()> {
+/// `zeroing`: blocks of `data` read as zeros after a discard. Real disks do not promise that.
+pub(super) fn attach(
+    minor: u32,
+    [data, meta]: [&Path; 2],
+    bytes: u64,
+    rate: u64,
+    zeroing: bool,
+) -> Result<()> {
     let devices = command("attach")?.args([minor.to_string()]).args([data, meta]);
     let sized = devices.args(["flexible"]).args([size_option(bytes)]);
-    sized.args(DISK_OPTIONS).args(rate_options(rate)).run().map(drop)
+    let discards = format!("--discard-zeroes-if-aligned={}", if zeroing { "yes" } else { "no" });
+    sized.args(DISK_OPTIONS).args([discards]).args(rate_options(rate)).run().map(drop)
 }
 
 /// Abandons the disk, also under a primary.
@@ -170,6 +182,15 @@ pub(super) fn new_generation(minor: u32) -> Result<()> {
     on_minor("new-current-uuid", minor, &[])
 }
 
+/// Starts a new data generation with an empty bitmap, after the writes in flight have completed.
+pub(super) fn restart_bitmap(minor: u32) -> Result<()> {
+    on_minor("new-current-uuid", minor, &["--clear-bitmap"])
+}
+
+pub(super) fn pause_resync(minor: u32, pause: bool) -> Result<()> {
+    on_minor(if pause { "pause-sync" } else { "resume-sync" }, minor, &[])
+}
+
 /// The new part must already read as zeros, also on a connected peer.
 pub(super) fn resize(minor: u32, bytes: u64, alone: bool) -> Result<()> {
     let program = command("resize")?.args([minor.to_string(), size_option(bytes)]);
@@ -182,8 +203,19 @@ pub(super) fn invalidate(minor: u32) -> Result<()> {
     on_minor("invalidate", minor, &[])
 }
 
-pub(super) fn verify(minor: u32) -> Result<()> {
-    on_minor("verify", minor, &["--start=0"])
+/// `resumes`: from where the last verify was interrupted.
+pub(super) fn verify(minor: u32, resumes: bool) -> Result<()> {
+    on_minor("verify", minor, if resumes { &[] } else { &["--start=0"] })
+}
+
+pub(super) fn verify_range(minor: u32, bytes: &Range<u64>) -> Result<()> {
+    let (start, stop) = (bytes.start / 512, bytes.end / 512);
+    on_minor("verify", minor, &[&format!("--start={start}s"), &format!("--stop={stop}s")])
+}
+
+/// Moves the end of a running verify to a sector that it has passed.
+pub(super) fn stop_verify(minor: u32) -> Result<()> {
+    on_minor("verify", minor, &["--stop=1s"])
 }
 
 #[cfg(test)]

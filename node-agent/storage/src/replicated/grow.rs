@@ -8,13 +8,13 @@ use ha_manager::replication::{Denied, Standing};
 use proto::Reason;
 
 use super::backing::Backing;
-use super::device::{self, Connection};
+use super::device::{self, Connection, Device};
 use super::record::VolumeRecord;
 use super::resource::Resource;
 use super::turn::{Seen, Turn};
-use super::{Result, loop_device, volumes};
-use crate::StorageError;
+use super::{Result, volumes};
 use crate::block::Context;
+use crate::{StorageError, loop_device, space};
 
 const LIMIT: Duration = Duration::from_secs(20);
 /// The peer fills the new part of an LV with zeros, at least this fast.
@@ -35,21 +35,26 @@ pub(super) fn grow(context: &Context, name: &str, size_bytes: u64) -> Result<()>
     volumes::check_size(context, name, size_bytes)?;
     let (record, _) = volumes::require(context, name, Consistency::Linearizable)?;
     let added_bytes = size_bytes.saturating_sub(record.size_bytes);
-    let mut turn = Turn::take(context, name, record.minor);
-    let seen = turn.read_as_primary()?;
+    let seen = Turn::take(context, name, record.minor).read_as_primary()?;
     if added_bytes > 0 {
-        turn.check_growable(&seen)?;
+        let nodes = [seen.own.node, seen.peer.node];
+        space::check_promise(context, &context.reference(name), &nodes, added_bytes)?;
         // Not during the turn: the loss of the peer must be handled meanwhile.
-        drop(turn);
         extend(Resource::of(record.minor), &seen.backing, size_bytes)?;
-    } else {
-        drop(turn);
     }
-    let zeroing = if seen.backing.is_file() { 0 } else { added_bytes / ZEROED_BYTES_PER_SECOND };
-    let deadline = Instant::now() + LIMIT + Duration::from_secs(zeroing);
+    let zeroing =
+        if seen.backing.is_thick_lv() { added_bytes / ZEROED_BYTES_PER_SECOND } else { 0 };
+    let limit = LIMIT + Duration::from_secs(zeroing);
+    let (mut last, mut progress_at) = (seen.device, Instant::now());
     while device::size_bytes(record.minor) < size_bytes {
+        // DRBD cannot resize during a resync, so the limit runs only while that makes no progress.
+        let now = Device::read(record.minor)?;
+        let is_queued = now.is_paused || now.is_paused_by_peer;
+        if now.connection == Connection::Resync && (now != last || is_queued) {
+            (last, progress_at) = (now, Instant::now());
+        }
         let mut turn = Turn::take(context, name, record.minor);
-        turn.ask_for_growth(size_bytes, Instant::now() >= deadline)?;
+        turn.ask_for_growth(size_bytes, progress_at.elapsed() >= limit)?;
         drop(turn);
         std::thread::sleep(POLL_EVERY);
     }
@@ -60,14 +65,6 @@ impl Turn<'_> {
     fn read_as_primary(&mut self) -> Result<Seen> {
         let seen = self.read()?.ok_or_else(|| self.denied(Denied::NoCopy))?;
         if seen.device.is_primary { Ok(seen) } else { Err(self.denied(Denied::NotWriter)) }
-    }
-
-    fn check_growable(&self, seen: &Seen) -> Result<()> {
-        let is_idle = seen.device.connection == Connection::Connected && seen.device.is_in_sync();
-        if is_idle || seen.peer.standing == Standing::Stale {
-            return Ok(());
-        }
-        Err(self.cannot_grow("its copies are being synchronized or compared; try again afterwards"))
     }
 
     fn cannot_grow(&self, why: &str) -> StorageError {
@@ -88,7 +85,10 @@ impl Turn<'_> {
         } else if is_late {
             // On a conflict the peer may just have confirmed.
             if self.commit(&seen, &unasked, Txn::new())? {
-                return Err(self.cannot_grow("the other node did not make room for it"));
+                return Err(self.cannot_grow(match seen.device.connection {
+                    Connection::Connected => "the other node did not make room for it",
+                    _ => "its copies are being synchronized or compared; try again afterwards",
+                }));
             }
             return Ok(());
         } else if seen.peer.standing == Standing::Stale {

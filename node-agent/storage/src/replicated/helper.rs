@@ -27,6 +27,7 @@ const UDEV_RULE_FILE: &str = "/run/udev/rules.d/58-holdfast-replicated.rules";
 const UDEV_RULE: &str = r#"SUBSYSTEM!="block", GOTO="holdfast_end"
 KERNEL=="drbd1[0-9][0-9][0-9]", GOTO="holdfast_guest"
 KERNEL=="loop*", ATTR{loop/backing_file}=="*/.copies/*", GOTO="holdfast_guest"
+KERNEL=="loop*", ATTR{loop/backing_file}=="*/.thin/*", GOTO="holdfast_guest"
 KERNEL=="loop*", ATTR{loop/backing_file}=="/dev/dm-*", ATTR{loop/sizelimit}!="0", GOTO="holdfast_guest"
 ENV{DM_LV_NAME}=="holdfast-*", GOTO="holdfast_guest"
 GOTO="holdfast_end"

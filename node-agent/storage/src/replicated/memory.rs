@@ -3,7 +3,12 @@
 
 use std::time::{Duration, Instant};
 
+use proto::{NodeId, Revision};
+
 use super::device::{Connection, Device};
+use super::queue::Ticket;
+use super::ranges::Ranges;
+use super::worker::Worker;
 
 const FIRST_REATTACH: Duration = Duration::from_secs(5);
 const SLOWEST_REATTACH: Duration = Duration::from_secs(60);
@@ -13,6 +18,8 @@ const PROBATION: Duration = Duration::from_secs(30);
 const FORGET_FAILURES: Duration = Duration::from_secs(900);
 /// How long an unconfirmed copy may be absent before it is recorded as stale.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// How long a current copy may take to connect after a move, a clone or a rollback.
+const CONNECTION_WAIT: Duration = Duration::from_secs(15);
 /// After so many refused connections in a row, the other copy is made anew.
 const MOST_REFUSALS: u32 = 8;
 
@@ -33,8 +40,18 @@ pub(super) struct Memory {
     pub(super) refusals: u32,
     refused_at: Option<Instant>,
     pub(super) verifying: bool,
-    /// When the place of the other copy was last checked.
+    /// DRBD knows where its last verify stopped.
+    pub(super) verify_interrupted: bool,
+    /// The ranges of a thin volume whose checksums differed, and that DRBD has yet to compare.
+    pub(super) suspects: Option<Ranges>,
+    /// When and at which revision the place of the other copy was last checked, and where it should go.
     pub(super) placed_at: Option<Instant>,
+    pub(super) placed_for: Option<Revision>,
+    pub(super) replacement: Option<NodeId>,
+    awaited_since: Option<Instant>,
+    pub(super) worker: Option<Worker>,
+    /// The place in the queue of a replacement that DRBD copies.
+    pub(super) ticket: Option<Ticket>,
 }
 
 /// Whether `since` is unset or at least `delay` ago.
@@ -81,7 +98,22 @@ impl Memory {
             Connection::StandAlone | Connection::Connecting | Connection::BeforeResync => {}
         }
         // A verify that is interrupted has no result.
-        self.verifying &= device.is_in_sync();
+        if !device.is_in_sync() {
+            self.verify_interrupted |= self.verifying;
+            (self.verifying, self.suspects) = (false, None);
+        }
+        if peer_is_stale || device.is_connected() {
+            self.awaited_since = None;
+        }
+    }
+
+    /// The copies are apart on purpose, so the other is not to be given up yet.
+    pub(super) fn await_peer(&mut self, now: Instant) {
+        self.awaited_since = Some(now);
+    }
+
+    pub(super) fn awaits_peer(&self, now: Instant) -> bool {
+        !is_past(self.awaited_since, CONNECTION_WAIT, now)
     }
 
     pub(super) fn peer_is_overdue(&self, now: Instant) -> bool {

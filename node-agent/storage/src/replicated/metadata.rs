@@ -9,20 +9,24 @@ use std::path::Path;
 
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
+use serde::{Deserialize, Serialize};
 
-use super::Result;
+use super::{Result, random};
 use crate::StorageError;
 use crate::block::Program;
 
 /// The largest volume. The file has room for its bitmap from the start, so it never grows.
 pub(super) const MAX_SIZE_BYTES: u64 = 16 << 40;
 const FILE_BYTES: u64 = 513 << 20;
-/// Big-endian fields of the superblock: the size in sectors, and the flags.
+/// Big-endian fields of the superblock: the size in sectors, the generations and the flags.
 const SIZE_OFFSET: u64 = 0;
+const GENERATIONS_OFFSET: u64 = 8;
 const FLAGS_OFFSET: u64 = 56;
 const FLAG_CONSISTENT: u32 = 1;
 /// The next attach marks every block.
 const FLAG_FULL_SYNC: u32 = 8;
+/// A consistent copy is then attached as `UpToDate`. A frozen primary resumes with no other.
+const FLAG_PEER_OUTDATED: u32 = 32;
 const BITMAP_OFFSET: u64 = 36 << 10;
 /// One byte of the bitmap covers eight blocks of 4 KiB.
 const BYTES_PER_BITMAP_BYTE: u64 = 32 << 10;
@@ -33,7 +37,8 @@ const CHUNK: usize = 1 << 20;
 const BLANK: u64 = 0x486F_6C64_6661_7374;
 
 /// The history with which a copy begins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub(super) enum Origin {
     /// The first copy of a new volume: one generation after the blank one.
     First,
@@ -41,6 +46,27 @@ pub(super) enum Origin {
     Blank,
     /// A replacement, which needs a full resync.
     Unknown,
+    /// The same data as the other copy, which has this generation.
+    Equal(u64),
+    /// Lacks only what the other copy's bitmap has recorded since this generation.
+    Behind(u64),
+}
+
+/// The data generation of a copy, and the one at which its bitmap began.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Generations {
+    pub(super) current: u64,
+    pub(super) bitmap: u64,
+}
+
+/// DRBD writes them at once when they change, so they can be read while it runs.
+pub(super) fn generations(path: &Path) -> Result<Generations> {
+    let mut fields = [[0; 8]; 2];
+    let file = File::open(path);
+    let read = file.and_then(|it| it.read_exact_at(fields.as_flattened_mut(), GENERATIONS_OFFSET));
+    read.map_err(StorageError::io("reading", path))?;
+    let [current, bitmap] = fields.map(u64::from_be_bytes);
+    Ok(Generations { current, bitmap })
 }
 
 fn drbdmeta(minor: &str, path: &Path) -> Program {
@@ -48,18 +74,24 @@ fn drbdmeta(minor: &str, path: &Path) -> Program {
     program.args([path]).args(["flex-external"])
 }
 
-/// Creates the metadata for the data in `data`.
-pub(super) fn create(path: &Path, data: &Path, size_bytes: u64, origin: Origin) -> Result<()> {
+/// Creates the metadata of a copy. The other copy lacks the ranges in `written`.
+pub(super) fn create(
+    path: &Path,
+    written: &[Range<u64>],
+    size_bytes: u64,
+    origin: Origin,
+) -> Result<()> {
     let failed = || StorageError::io("writing", path);
-    let file = File::create(path).map_err(failed())?;
+    let file = File::options().read(true).write(true).create(true).truncate(true).open(path);
+    let file = file.map_err(failed())?;
     file.set_len(FILE_BYTES).map_err(failed())?;
     drbdmeta("-", path).args(["create-md"]).run()?;
-    // Current generation, that of the bitmap, two former ones, consistent, up to date.
+    // Current generation, that of the bitmap, two former ones, consistent, up to date. The lowest
+    // bit of a generation says that the node is primary.
     let generations = match origin {
-        Origin::First => {
-            let (random, _) = uuid::Uuid::new_v4().as_u64_pair();
-            Some(format!("{:016X}:{BLANK:016X}:0:0:1:1", random & !1))
-        }
+        Origin::First => Some(format!("{:016X}:{BLANK:016X}:0:0:1:1", random() & !1)),
+        Origin::Equal(generation) => Some(format!("{:016X}:0:0:0:1:1", generation & !1)),
+        Origin::Behind(generation) => Some(format!("{:016X}:0:0:0:0:0", generation & !1)),
         Origin::Blank => Some(format!("{BLANK:016X}:0:0:0:0:0")),
         Origin::Unknown => None,
     };
@@ -69,12 +101,10 @@ pub(super) fn create(path: &Path, data: &Path, size_bytes: u64, origin: Origin) 
         file.write_all_at(&(size_bytes / 512).to_be_bytes(), SIZE_OFFSET).map_err(failed())?;
     }
     reserve(path, size_bytes)?;
-    if origin == Origin::First {
-        let written = File::open(data).and_then(|data| written_ranges(&data, size_bytes));
-        for range in written.map_err(StorageError::io("reading", data))? {
-            mark(&file, &range).map_err(failed())?;
-        }
+    if matches!(origin, Origin::Equal(_)) {
+        set_flag(&file, FLAG_PEER_OUTDATED).map_err(failed())?;
     }
+    written.iter().try_for_each(|range| mark(&file, range)).map_err(failed())?;
     file.sync_all().map_err(failed())
 }
 
@@ -108,6 +138,10 @@ fn flags(metadata: &File) -> io::Result<u32> {
     Ok(u32::from_be_bytes(flags))
 }
 
+fn set_flag(metadata: &File, flag: u32) -> io::Result<()> {
+    metadata.write_all_at(&(flags(metadata)? | flag).to_be_bytes(), FLAGS_OFFSET)
+}
+
 /// Makes the next resync copy every block. The copy must not be attached.
 ///
 /// DRBD counts a block as copied before it is flushed. After a power cut of the target, neither
@@ -115,7 +149,7 @@ fn flags(metadata: &File) -> io::Result<u32> {
 pub(super) fn mark_all_blocks(path: &Path) -> Result<()> {
     let mark = || -> io::Result<()> {
         let file = File::options().read(true).write(true).open(path)?;
-        file.write_all_at(&(flags(&file)? | FLAG_FULL_SYNC).to_be_bytes(), FLAGS_OFFSET)?;
+        set_flag(&file, FLAG_FULL_SYNC)?;
         file.sync_all()
     };
     mark().map_err(StorageError::io("writing", path))
@@ -129,8 +163,13 @@ fn mark(metadata: &File, range: &Range<u64>) -> io::Result<()> {
     metadata.write_all_at(&ones, BITMAP_OFFSET + first)
 }
 
-/// The ranges that may hold anything but zeros.
-fn written_ranges(data: &File, size_bytes: u64) -> io::Result<Vec<Range<u64>>> {
+/// The ranges that may hold anything but zeros. Reads all of a device.
+pub(super) fn ranges_of(data: &Path, size_bytes: u64) -> Result<Vec<Range<u64>>> {
+    let written = File::open(data).and_then(|data| written_ranges(&data, size_bytes));
+    written.map_err(StorageError::io("reading", data))
+}
+
+pub(super) fn written_ranges(data: &File, size_bytes: u64) -> io::Result<Vec<Range<u64>>> {
     if !data.metadata()?.is_file() {
         return nonzero_ranges(data, size_bytes);
     }

@@ -10,42 +10,67 @@
 //! | `release.rs` | Frees the frozen I/O of killed VM processes, without the store |
 //! | `status.rs` | This node's report |
 //! | `resource.rs`, `drbdsetup.rs`, `device.rs`, `helper.rs` | The kernel's resource, its commands, its state, its callbacks |
-//! | `backing.rs`, `metadata.rs`, `loop_device.rs` | A copy on this node's disk |
-//! | `record.rs`, `place.rs`, `link/` | The record, the choice of nodes, the network |
+//! | `backing.rs`, `metadata.rs` | A copy on this node's disk |
+//! | `snapshots.rs`, `branch.rs` | Snapshots, clones and rollbacks of thin volumes |
+//! | `worker.rs`, `transfer.rs`, `party.rs`, `queue.rs` | Moves, replacements and comparisons of thin volumes, and their order |
+//! | `send.rs`, `call.rs`, `receive.rs`, `chunks.rs`, `ranges.rs` | Their data between two nodes, below DRBD |
+//! | `successor.rs` | Moves and conversions of other volumes |
+//! | `record.rs`, `lineage.rs`, `place.rs`, `link/` | The record, the choice of nodes, the network |
 
 mod backing;
+mod branch;
+mod call;
+mod chunks;
 mod control;
 mod device;
 mod drbdsetup;
+#[cfg(test)]
+mod golden_tests;
 mod grow;
 mod helper;
+mod lineage;
 pub mod link;
-mod loop_device;
 mod memory;
 mod metadata;
+mod party;
 pub mod place;
 mod plan;
 mod promote;
+pub mod queue;
+mod ranges;
+mod receive;
 pub mod record;
 mod release;
 mod resource;
+mod send;
+mod snapshots;
 mod stage;
 mod status;
 mod steps;
+pub mod successor;
 mod sweep;
+mod transfer;
 mod turn;
 mod volumes;
+mod worker;
 
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use cluster::Consistency;
+use proto::record::NodeRecord;
+use proto::{NodeId, keys};
+
 pub use control::{Dispatcher, shut_down};
+pub use receive::answer;
 pub use release::watch_frozen_io;
-pub use status::copy_states;
+pub use status::{copy_states, retired_key};
+pub use transfer::TOO_BUSY;
 pub use volumes::driver;
 
 use crate::StorageError;
+use crate::block::Context;
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -54,6 +79,19 @@ const RUN_DIR: &str = "/run/holdfast-storage/drbd";
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn random() -> u64 {
+    let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
+    high ^ low
+}
+
+/// Never fails, because frozen I/O may wait for the caller.
+fn node_name(context: &Context, node: NodeId) -> String {
+    match context.get::<NodeRecord>(&keys::node(node), Consistency::Stale) {
+        Ok(Some((record, _))) => record.name.to_string(),
+        _ => format!("node {}", node.0),
+    }
 }
 
 fn to_json(value: &impl serde::Serialize) -> Result<Vec<u8>> {

@@ -16,19 +16,22 @@ use proto::{ByteSize, Name, NodeId, Reason, Revision, VmSpec, keys};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::link;
+use super::backing::{self, Backing};
 use super::record::{CopyRecord, MINORS, VOLUMES, VolumeRecord, now_unix_ms};
+use super::{link, lock, node_name, successor};
 use crate::block::{Context, Hint};
-use crate::{StorageError, image_uses};
+use crate::{StorageError, image_uses, space};
 
 type Result<T> = std::result::Result<T, StorageError>;
 
-/// The minor that was given out last. Every creation compares and writes it.
+/// The minor that was given out last. Every creation and every reservation compares and writes it.
 const LAST_MINOR: &str = "status/last-volume-minor";
 const CREATE_TRIES: usize = 32;
 
 /// When this agent first saw each node's present fenced record. The record has no time.
 static FENCED_SINCE: Mutex<BTreeMap<NodeId, (Revision, Instant)>> = Mutex::new(BTreeMap::new());
+/// When this agent last saw each node drained or shut down as planned.
+static EXCUSED_AT: Mutex<BTreeMap<NodeId, Instant>> = Mutex::new(BTreeMap::new());
 
 /// Fails if [`create`] would.
 pub fn check(context: &Context, name: &str, size_bytes: u64, hint: &Hint) -> Result<()> {
@@ -36,16 +39,73 @@ pub fn check(context: &Context, name: &str, size_bytes: u64, hint: &Hint) -> Res
     if context.get::<IgnoredAny>(&key, Consistency::Linearizable)?.is_some() {
         return Err(StorageError::Exists(context.reference(name)));
     }
-    second_node(context, name, size_bytes, hint).map(drop)
+    let nodes = [context.me(), second_node(context, name, size_bytes, hint)?];
+    // A successor takes the place of a disk that is promised already.
+    if successor::is_auxiliary(name) {
+        return Ok(());
+    }
+    space::check_promise(context, &context.reference(name), &nodes, size_bytes)
 }
 
-/// Commits the record of a new volume whose data is on this node.
-pub fn create(
+/// Checks that `to` has room for a copy with `bytes` of data. The transaction holds only while no other
+/// copy has been given room since.
+pub fn reserve(
     context: &Context,
-    id: &str,
     name: &str,
-    size_bytes: u64,
-    hint: &Hint,
+    record: &VolumeRecord,
+    to: NodeId,
+    bytes: u64,
+) -> Result<Txn> {
+    let last = context.get::<u32>(LAST_MINOR, Consistency::Linearizable)?;
+    let (last, revision) = last.unwrap_or((*MINORS.end(), Revision(0)));
+    let txn = Txn::new().if_revision(LAST_MINOR, revision).put(LAST_MINOR, last.to_string());
+    // The new copy shares blocks with what the node has. Its writes stop before the pool is full.
+    if record.incarnations_on(to).next().is_some() {
+        return Ok(txn);
+    }
+    let image = context.reference(name);
+    // A repair is worth more than the limit on overcommit.
+    if record.current_nodes().count() == 2 {
+        space::check_promise(context, &image, &[to], record.size_bytes)?;
+    }
+    let volumes = context.list::<VolumeRecord>(VOLUMES, Consistency::Stale)?;
+    let members = link::members(context)?;
+    let free = members.get(&to).and_then(|it| unreserved_bytes(context, &volumes, to, it));
+    if free.is_some_and(|free| free >= bytes) {
+        return Ok(txn);
+    }
+    let message = format!(
+        "cannot make a copy of `{image}` on {}: {} MiB are needed, {} MiB are free; see \
+         `clusterctl storage show {}`",
+        node_name(context, to),
+        bytes.div_ceil(1 << 20),
+        free.unwrap_or(0) >> 20,
+        context.name
+    );
+    Err(StorageError::refused(Reason::StorageFull, message))
+}
+
+/// A node's free space, less what other new copies and running guests need. `volumes` are all pools'.
+fn unreserved_bytes(
+    context: &Context,
+    volumes: &[(String, VolumeRecord, Revision)],
+    node: NodeId,
+    member: &link::Member,
+) -> Option<u64> {
+    let in_pool = context.reference("");
+    let own = volumes.iter().filter(|(image, ..)| image.starts_with(&in_pool));
+    // A thick LV has all its space from the start.
+    let growing = own.filter(|(_, volume, _)| volume.thin || context.spec.vg.is_none());
+    let reserved: u64 = growing.map(|(_, volume, _)| volume.reserved_on(node)).sum();
+    let capacity = member.capacity_bytes.filter(|_| context.spec.is_thin());
+    Some(member.free_bytes?.saturating_sub(reserved + capacity.map_or(0, backing::margin_bytes)))
+}
+
+/// Commits the record of a new volume whose data is on this node. `new` makes it for a minor.
+pub(super) fn create(
+    context: &Context,
+    name: &str,
+    new: impl Fn(u32) -> Result<VolumeRecord>,
 ) -> Result<VolumeRecord> {
     #[derive(Deserialize)]
     struct Minor {
@@ -69,9 +129,7 @@ pub fn create(
             );
             StorageError::refused(Reason::ResourceExhausted, message)
         })?;
-        let peer = second_node(context, name, size_bytes, hint)?;
-        let mut record = VolumeRecord::new(id, minor, size_bytes, context.me(), peer);
-        record.vm.clone_from(&hint.vm);
+        let record = new(minor)?;
         let value = serde_json::to_vec(&record)
             .map_err(|error| StorageError::refused(Reason::Internal, error.to_string()))?;
         let txn = Txn::new().if_revision(LAST_MINOR, revision).if_absent(key.clone());
@@ -88,7 +146,12 @@ fn next_minor(last: u32, used: &BTreeSet<u32>) -> Option<u32> {
     MINORS.filter(|minor| !used.contains(minor)).min_by_key(|minor| (*minor <= last, *minor))
 }
 
-fn second_node(context: &Context, name: &str, size_bytes: u64, hint: &Hint) -> Result<NodeId> {
+pub(super) fn second_node(
+    context: &Context,
+    name: &str,
+    size_bytes: u64,
+    hint: &Hint,
+) -> Result<NodeId> {
     let image = context.reference(name);
     let nodes = context.nodes()?;
     let misconfigured = |why: &str| {
@@ -110,7 +173,18 @@ fn second_node(context: &Context, name: &str, size_bytes: u64, hint: &Hint) -> R
     }
     let (up, down) = candidates(context, &nodes, &wishes)?;
     // While the only other node is down, the disk starts with one copy.
-    let usable = if up.is_empty() { down } else { up };
+    let mut usable = if up.is_empty() { down } else { up };
+    usable.retain(|it| hint.second.is_none_or(|second| second == it.node));
+    // Nodes at the limit on overcommit come last.
+    let may_promise =
+        |it: &Candidate| space::check_promise(context, &image, &[it.node], size_bytes).is_ok();
+    if usable.iter().any(may_promise) {
+        usable.retain(may_promise);
+    }
+    let size_bytes = match context.spec.is_thin() {
+        true => hint.data_bytes.unwrap_or(0).max(1).next_multiple_of(1 << 20),
+        false => size_bytes,
+    };
     if usable.is_empty() {
         return Err(context.unavailable(format!(
             "no other node can keep the second copy of `{image}` yet; see `clusterctl storage show {}`",
@@ -156,7 +230,13 @@ fn choose_writer(
 }
 
 /// The node to which the other copy should move now. Always `None` except on the [`writer`]'s node.
-pub fn replacement(context: &Context, record: &VolumeRecord) -> Result<Option<NodeId>> {
+/// `is_filling`: the other copy is stale only because its transfer has not ended.
+pub(super) fn replacement(
+    context: &Context,
+    record: &VolumeRecord,
+    own: &Backing,
+    is_filling: bool,
+) -> Result<Option<NodeId>> {
     let me = context.me();
     let Some(peer) = record.peer_of(me).and_then(|peer| record.copy_on(peer)) else {
         return Ok(None);
@@ -177,10 +257,12 @@ pub fn replacement(context: &Context, record: &VolumeRecord) -> Result<Option<No
     let delay = context.spec.replace_delay();
     let wishes = Wishes::read(context, record.vm.as_ref(), &nodes)?;
     let is_drained = |id: NodeId| node(id).is_some_and(|node| node.maintenance);
-    let departure = if node(peer.node).is_none()
-        || is_overdue(peer, delay, now_unix_ms())
-        || fenced_for(context, peer.node)?.is_some_and(|time| time >= delay)
-    {
+    let is_absent = !is_filling && is_overdue(peer, delay, now_unix_ms())
+        || fenced_for(context, peer.node)?.is_some_and(|time| time >= delay);
+    let is_lost = node(peer.node).is_none_or(|node| {
+        (!is_excused(node, delay) || peer.failed_since_unix_ms != 0) && is_absent
+    });
+    let departure = if is_lost {
         Departure::Lost
     } else {
         let volumes = wishes.volumes(context)?;
@@ -196,7 +278,26 @@ pub fn replacement(context: &Context, record: &VolumeRecord) -> Result<Option<No
         }
     };
     let (up, _) = candidates(context, &nodes, &wishes)?;
-    Ok(spread::relocate(&up, record.size_bytes, peer.node, departure))
+    // A transfer keeps its node, which has reserved the space, unless that is down and another is not.
+    let begun = record
+        .transfer
+        .as_ref()
+        .map(|it| it.to)
+        .filter(|to| *to != peer.node && node(*to).is_some());
+    if up.iter().any(|it| Some(it.node) == begun) {
+        return Ok(begun);
+    }
+    let bytes = own.allocated_bytes().filter(|_| record.thin).unwrap_or(record.size_bytes);
+    Ok(spread::relocate(&up, bytes, peer.node, departure).or(begun))
+}
+
+/// Whether a node's downtime is planned. After that, its copies have `delay` to connect.
+fn is_excused(node: &NodeRecord, delay: Duration) -> bool {
+    let mut seen = lock(&EXCUSED_AT);
+    if node.maintenance || node.absence.is_some() {
+        seen.insert(node.node_id, Instant::now());
+    }
+    seen.get(&node.node_id).is_some_and(|at| at.elapsed() < delay)
 }
 
 /// Whether a copy has been disconnected, or its disk failed, for `delay`. A long resync is neither.
@@ -242,7 +343,7 @@ fn candidates(
     for node in nodes.iter().filter(|node| node.node_id != me) {
         let id = node.node_id;
         let Some(member) = members.get(&id) else { continue };
-        let Some(free_bytes) = member.free_bytes else { continue };
+        let Some(free_bytes) = unreserved_bytes(context, &volumes, id, member) else { continue };
         if exists(context, &keys::removal(id))? {
             continue;
         }

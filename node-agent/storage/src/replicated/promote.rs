@@ -10,7 +10,7 @@ use proto::{Revision, keys};
 
 use super::record::VolumeRecord;
 use super::turn::{Seen, Turn};
-use super::{Result, device, drbdsetup, helper, volumes};
+use super::{Result, device, drbdsetup, helper, successor, volumes};
 use crate::block::{Context, Role, User};
 
 /// How long a start waits for a connection or a short resync, before it is tried again later.
@@ -102,6 +102,10 @@ impl Turn<'_> {
         waited: Duration,
     ) -> Result<Attempt> {
         let Seen { record, device, .. } = seen;
+        if let Some(record) = successor::before_use(record) {
+            self.commit(seen, &record, Txn::new())?;
+            return Ok(Attempt::Again);
+        }
         if record.vm.as_ref() != Some(&user.vm) {
             if device.peer_is_primary {
                 return Err(self.denied(Denied::PeerIsPrimary));
@@ -137,6 +141,9 @@ impl Turn<'_> {
             Ok(()) => drbdsetup::primary(minor)?,
             Err(Denied::PeerIsPrimary) if waited < DEMOTION_WAIT => {
                 return Err(self.denied(Denied::PeerIsPrimary));
+            }
+            Err(Denied::NotInSync) if self.memory.awaits_peer(Instant::now()) => {
+                return Err(self.denied(Denied::NotInSync));
             }
             Err(Denied::PeerIsPrimary | Denied::NotInSync) => {
                 if !self.go_alone(seen, writer, user.generation, None)? {

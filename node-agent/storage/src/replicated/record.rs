@@ -8,6 +8,10 @@ use proto::record::Unknown;
 use proto::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 
+pub(super) use super::lineage::snapshot_volume;
+pub use super::lineage::{SnapshotRecord, Transfer};
+use super::successor::Successor;
+
 /// The prefix of all volume records. The rest of a key is the volume's `pool/name`.
 pub const VOLUMES: &str = proto::keys::VOLUMES;
 /// The DRBD minors that volumes use.
@@ -54,6 +58,19 @@ pub struct VolumeRecord {
     /// No copy may be used, connected or deleted until an operator chooses one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restored: bool,
+    /// The copies are thin volumes. This field and the next four need feature level 2.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub thin: bool,
+    /// Oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub snapshots: Vec<SnapshotRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<Transfer>,
+    /// Copies that were replaced, at most one on a node. They are deleted once two copies are current.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retired: Vec<CopyRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<Successor>,
     #[serde(flatten)]
     pub unknown: Unknown,
 }
@@ -85,6 +102,9 @@ pub struct CopyRecord {
     /// durable. DRBD does not flush it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unflushed: bool,
+    /// A transfer must fill this thin copy before its node attaches it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub seeding: bool,
     #[serde(flatten)]
     pub unknown: Unknown,
 }
@@ -98,7 +118,7 @@ enum StoredStanding {
 }
 
 impl CopyRecord {
-    fn new(node: NodeId, standing: Standing, incarnation: u64) -> Self {
+    pub(super) fn new(node: NodeId, standing: Standing, incarnation: u64) -> Self {
         let (now, incomplete) = (now_unix_ms(), standing != Standing::Current);
         Self {
             node,
@@ -110,6 +130,7 @@ impl CopyRecord {
             failed_since_unix_ms: 0,
             incomplete,
             unflushed: false,
+            seeding: false,
             unknown: Unknown::default(),
         }
     }
@@ -118,13 +139,14 @@ impl CopyRecord {
         self.standing == Standing::Current
     }
 
-    fn set_standing(&mut self, standing: Standing) {
+    pub(super) fn set_standing(&mut self, standing: Standing) {
         if self.standing == standing {
             return;
         }
         self.changed_unix_ms = now_unix_ms();
         if standing == Standing::Current {
             (self.stale_since_unix_ms, self.failed_since_unix_ms, self.incomplete) = (0, 0, false);
+            self.seeding = false;
         } else if self.is_current() {
             self.stale_since_unix_ms = self.changed_unix_ms;
         }
@@ -153,6 +175,11 @@ impl VolumeRecord {
             differing_bytes: 0,
             forced: None,
             restored: false,
+            thin: false,
+            snapshots: Vec::new(),
+            transfer: None,
+            retired: Vec::new(),
+            successor: None,
             unknown: Unknown::default(),
         }
     }
@@ -204,11 +231,10 @@ impl VolumeRecord {
         let after = self.copies().apply(change)?;
         let mut record = Self { epoch: after.epoch.0, ..self.clone() };
         for (index, replica) in after.replicas.into_iter().enumerate() {
-            if record.copies[index].node == replica.node {
-                record.copies[index].set_standing(replica.standing);
-            } else {
+            if record.copies[index].node != replica.node {
                 record.reset_copy(index, replica.node);
             }
+            record.copies[index].set_standing(replica.standing);
         }
         record.fresh &= record.current_nodes().count() < 2;
         Ok(record)
@@ -225,7 +251,14 @@ impl VolumeRecord {
     }
 
     fn reset_copy(&mut self, index: usize, node: NodeId) {
-        self.copies[index] = CopyRecord::new(node, Standing::Stale, self.epoch);
+        let old = self.copies[index].clone();
+        self.transfer.take_if(|transfer| transfer.to == old.node);
+        let sent = self.transfer.as_ref().filter(|transfer| transfer.to == node);
+        self.copies[index] = self.empty_copy(node, sent.map_or(self.epoch, |it| it.incarnation));
+        for snapshot in &mut self.snapshots {
+            snapshot.nodes.remove(&old.node);
+        }
+        self.retire(old, node);
         self.fresh = false;
         self.move_to = self.move_to.filter(|to| *to != node);
     }

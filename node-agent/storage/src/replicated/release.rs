@@ -86,6 +86,11 @@ fn release(minor: u32) -> Result<()> {
     Ok(())
 }
 
+/// Whether a process keeps the frozen I/O of the device from being released.
+pub(super) fn is_used(minor: u32) -> bool {
+    users().is_ok_and(|users| users.iter().any(|user| user.minor == minor))
+}
+
 /// Ends the VM processes that have the device open, so that it can be released.
 pub(super) fn kill_vm_processes(minor: u32) {
     for user in users().unwrap_or_default().iter().filter(|user| user.minor == minor && user.is_vm)

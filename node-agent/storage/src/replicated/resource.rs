@@ -15,10 +15,10 @@ use super::backing::Backing;
 use super::device::{Connection, Device, DiskState};
 use super::drbdsetup::{self, Ends};
 use super::helper::{self, ResyncRequest};
-use super::loop_device::LoopDevice;
 use super::memory::Memory;
 use super::{RUN_DIR, Result, lock, metadata, remove_file, replace_file, to_json};
 use crate::StorageError;
+use crate::loop_device::LoopDevice;
 
 /// At most one for each minor, so they are never freed.
 static RESOURCES: Mutex<BTreeMap<u32, &'static Resource>> = Mutex::new(BTreeMap::new());
@@ -188,8 +188,15 @@ impl Control<'_> {
         rate: u64,
     ) -> Result<()> {
         let data_loop = backing.is_file().then(|| LoopDevice::over(data, 0)).transpose()?;
+        backing.thin_pool.iter().try_for_each(|it| it.remove_flushing_device(&backing.volume()))?;
         metadata::replay_activity_log(self.minor, &backing.metadata())?;
         let meta = LoopDevice::over(&backing.metadata(), 0)?;
+        // DRBD flushes only its metadata before an extent leaves the activity log. A power cut would then
+        // lose thin mappings that no resync brings back, so that flush must reach the data too.
+        let meta_path = match &backing.thin_pool {
+            Some(pool) => pool.flushing_device(&backing.volume(), &meta.path)?,
+            None => meta.path.clone(),
+        };
         let is_alone = self.device.connection == Connection::StandAlone;
         self.change(|session| {
             (session.attached, session.size_bytes, session.rate) = (true, size_bytes, rate);
@@ -197,7 +204,13 @@ impl Control<'_> {
             session.data_loop = data_loop.as_ref().map(|device| device.path.clone());
         })?;
         let data = data_loop.as_ref().map_or(data, |device| &device.path);
-        drbdsetup::attach(self.minor, data, &meta.path, size_bytes, rate)?;
+        drbdsetup::attach(
+            self.minor,
+            [data, &meta_path],
+            size_bytes,
+            rate,
+            !backing.is_thick_lv(),
+        )?;
         self.refresh()
     }
 

@@ -8,11 +8,12 @@ use std::sync::Mutex;
 use proto::{ByteSize, Reason};
 
 use super::backing::{self, Backing};
-use super::loop_device::LoopDevice;
 use super::metadata::Origin;
+use super::record::VolumeRecord;
 use super::{Result, lock, place, volumes};
 use crate::StorageError;
 use crate::block::{Context, Hint, Staged};
+use crate::loop_device::LoopDevice;
 
 /// The ids of the volumes that this agent is creating.
 static STAGING: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
@@ -23,9 +24,24 @@ pub(super) fn is_staging(id: &str) -> bool {
 
 /// Removes the copy when it is dropped, unless a record may name it.
 #[derive(Debug)]
-struct Claim {
-    backing: Backing,
+pub(super) struct Claim {
+    pub(super) backing: Backing,
     keep: bool,
+}
+
+impl Claim {
+    pub(super) fn new(context: &Context, thin: bool) -> Self {
+        let id = uuid::Uuid::new_v4().simple().to_string();
+        let backing = Backing::new(context, &id, 0).thin(context, thin);
+        lock(&STAGING).insert(id);
+        Self { backing, keep: false }
+    }
+
+    /// An unanswered commit may still take effect. The sweep removes the copy if it does not.
+    pub(super) fn settle(&mut self, created: Result<VolumeRecord>) -> Result<VolumeRecord> {
+        self.keep = created.as_ref().map_or_else(StorageError::is_unavailable, |_| true);
+        created
+    }
 }
 
 impl Drop for Claim {
@@ -60,7 +76,9 @@ pub(super) fn begin(
     volumes::check_size(context, name, size_bytes)?;
     place::check(context, name, size_bytes, hint)?;
     let free_bytes = backing::usage(context)?.free_bytes;
-    if free_bytes < size_bytes {
+    if context.spec.is_thin() {
+        backing::make_room(context, hint.data_bytes.unwrap_or(0))?;
+    } else if free_bytes < size_bytes {
         let message = format!(
             "cannot create `{}`: it needs {}, and the pool has {} MiB free on this node; free some \
              space or use another node",
@@ -70,11 +88,9 @@ pub(super) fn begin(
         );
         return Err(StorageError::refused(Reason::StorageFull, message));
     }
-    let id = uuid::Uuid::new_v4().simple().to_string();
-    let claim = Claim { backing: Backing::new(context, &id, 0), keep: false };
-    lock(&STAGING).insert(id);
-    let data = claim.backing.begin(context, name, size_bytes, true)?;
-    let file = if claim.backing.is_file() {
+    let claim = Claim::new(context, context.spec.is_thin());
+    let data = claim.backing.begin(context, name, size_bytes, true, Some(&mut drop))?;
+    let file = if !claim.backing.is_thick_lv() {
         File::options()
             .read(true)
             .write(true)
@@ -99,9 +115,13 @@ impl Staged for NewVolume {
         drop(file);
         synced.map_err(StorageError::io("writing", &data))?;
         claim.backing.finish(&data, size_bytes, Origin::First)?;
-        let created = place::create(&context, &claim.backing.id, &name, size_bytes, &hint);
-        // An unanswered commit may still take effect. The sweep removes the copy if it does not.
-        claim.keep = created.as_ref().map_or_else(StorageError::is_unavailable, |_| true);
-        created.map(drop)
+        let hint = Hint { data_bytes: claim.backing.allocated_bytes(), ..hint };
+        let created = place::create(&context, &name, |minor| {
+            let peer = place::second_node(&context, &name, size_bytes, &hint)?;
+            let record =
+                VolumeRecord::new(&claim.backing.id, minor, size_bytes, context.me(), peer);
+            Ok(VolumeRecord { vm: hint.vm.clone(), thin: context.spec.is_thin(), ..record })
+        });
+        claim.settle(created).map(drop)
     }
 }

@@ -10,7 +10,8 @@ use super::backing::Backing;
 use super::device::{Connection, Device, DiskState};
 use super::record::VolumeRecord;
 use super::resource::{Resource, Session};
-use super::{lock, metadata};
+use super::worker::COMPARING;
+use super::{lock, metadata, queue};
 use crate::block::Context;
 
 /// By the volume's name, without `node` and `standing`.
@@ -18,11 +19,35 @@ pub fn copy_states(context: &Context) -> BTreeMap<String, DiskCopyStatus> {
     let prefix = VolumeRecord::prefix(&context.name);
     let records = context.list::<VolumeRecord>(&prefix, Consistency::Stale).unwrap_or_default();
     let devices = Device::all().unwrap_or_default();
-    let states = records.into_iter().filter_map(|(name, record, _)| {
-        let device = devices.get(&record.minor).copied().unwrap_or(Device::UNCONFIGURED);
-        Some((name, status(context, &record, device)?))
+    let retired = records.iter().filter_map(|(name, record, _)| {
+        let backing = Backing::of(context, record, record.retired_on(context.me())?.incarnation);
+        let state = detached_state(&backing).to_owned();
+        Some((retired_key(name), DiskCopyStatus { state, ..DiskCopyStatus::default() }))
     });
-    states.collect()
+    let states = records.iter().filter_map(|(name, record, _)| {
+        let device = devices.get(&record.minor).copied().unwrap_or(Device::UNCONFIGURED);
+        let mut status = status(context, record, device)?;
+        let yields = queue::running_resync(&devices).is_some_and(|minor| minor != record.minor);
+        let mut activity = queue::activity(context, &record.id, yields);
+        if device.connection == Connection::Resync && (device.is_paused || device.is_paused_by_peer)
+        {
+            queue::QUEUED.clone_into(&mut activity.text);
+        }
+        match status.state.as_str() {
+            "up-to-date" if activity.text == COMPARING => status.state = "verifying".to_owned(),
+            "missing" if activity.total_bytes > 0 => status.state = "preparing".to_owned(),
+            _ => {}
+        }
+        (status.activity, status.activity_done_bytes, status.activity_total_bytes) =
+            (activity.text, activity.done_bytes, activity.total_bytes);
+        Some((name.clone(), status))
+    });
+    states.chain(retired).collect()
+}
+
+/// The key under which [`copy_states`] reports a volume's retired copy. No volume has such a name.
+pub fn retired_key(name: &str) -> String {
+    format!("{name}/retired")
 }
 
 fn status(context: &Context, record: &VolumeRecord, device: Device) -> Option<DiskCopyStatus> {
@@ -31,13 +56,14 @@ fn status(context: &Context, record: &VolumeRecord, device: Device) -> Option<Di
         return Some(DiskCopyStatus { state, ..DiskCopyStatus::default() });
     }
     let own = record.copy_on(context.me())?;
-    let backing = Backing::new(context, &record.id, own.incarnation);
+    let backing = Backing::of(context, record, own.incarnation);
     let session = Session::read(record.minor).filter(|session| session.is_for(&backing));
     let device = if session.is_some() { device } else { Device::UNCONFIGURED };
     let is_only = record.copies.iter().any(|copy| copy.standing == Standing::Stale);
     let is_trusted =
         is_only || device.is_compared() || session.as_ref().is_some_and(|it| it.trusted);
     let state = match (device.disk, device.connection) {
+        _ if own.seeding => "preparing",
         (DiskState::Diskless | DiskState::Changing, _) => match detached_state(&backing) {
             "missing" => "missing",
             _ if own.failed_since_unix_ms != 0
@@ -78,6 +104,7 @@ fn status(context: &Context, record: &VolumeRecord, device: Device) -> Option<Di
         progress_percent: device.progress_percent,
         out_of_sync_bytes: device.out_of_sync_bytes,
         problem,
+        allocated_bytes: backing.allocated_bytes(),
         ..DiskCopyStatus::default()
     })
 }

@@ -4,12 +4,11 @@
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
 use ha_manager::replication::{self as decide, Denied, Standing, Writer};
-use proto::record::NodeRecord;
-use proto::{Generation, NodeId, keys};
+use proto::{Generation, Level, NodeId, keys};
 use serde::de::IgnoredAny;
 use tokio::net::TcpSocket;
 
@@ -19,10 +18,11 @@ use super::drbdsetup::Ends;
 use super::helper::{self, ResyncRequest};
 use super::metadata::{self, Origin};
 use super::plan::{Facts, Step};
+use super::queue::{Priority, Ticket};
 use super::record::{VolumeRecord, now_unix_ms};
 use super::resource::Session;
 use super::turn::{Seen, Turn, view};
-use super::{Result, drbdsetup, grow, release, to_json};
+use super::{Result, control, drbdsetup, grow, node_name, release, successor, volumes};
 
 const PROBE_LIMIT: Duration = Duration::from_secs(1);
 
@@ -44,11 +44,17 @@ impl Turn<'_> {
             Step::Remove => self.resource.control()?.remove(),
             Step::Down => self.resource.control()?.down(),
             Step::Disconnect => self.resource.control()?.disconnect(),
+            // The VM only mirrors its writes to an unfinished successor, and survives their failure.
+            Step::Evict if successor::is_unfinished(self.name) => {
+                self.resource.control()?.release()
+            }
             Step::Evict => {
                 release::kill_vm_processes(minor);
                 Ok(())
             }
             Step::Attach => self.attach(seen),
+            Step::Detach => drbdsetup::detach(minor),
+            Step::PauseResync(pause) => drbdsetup::pause_resync(minor, pause),
             Step::RecordFailure => self.record_failure(seen),
             Step::RecordRecovery => {
                 self.save(seen, &seen.with_own(record.clone(), |own| own.failed_since_unix_ms = 0))
@@ -83,10 +89,11 @@ impl Turn<'_> {
                 grow::extend(self.resource, &seen.backing, record.size_bytes)?;
                 drbdsetup::resize(minor, record.size_bytes, !seen.device.is_connected())
             }
-            Step::StartVerify => {
-                drbdsetup::verify(minor)?;
-                self.memory.verifying = true;
-                Ok(())
+            Step::StartVerify => self.start_verify(),
+            Step::SuspendVerify => {
+                (self.memory.verifying, self.memory.verify_interrupted) = (false, true);
+                self.memory.suspects = None;
+                drbdsetup::stop_verify(minor)
             }
             Step::EndVerify => self.end_verify(seen),
         }
@@ -98,7 +105,7 @@ impl Turn<'_> {
     }
 
     /// Whether a quorum confirms that the record is still the one that was seen.
-    fn is_confirmed(&self, seen: &Seen) -> Result<bool> {
+    pub(super) fn is_confirmed(&self, seen: &Seen) -> Result<bool> {
         let read = self.context.get::<IgnoredAny>(&self.key(), Consistency::Linearizable)?;
         Ok(read.is_some_and(|(_, revision)| revision == seen.revision))
     }
@@ -118,6 +125,11 @@ impl Turn<'_> {
             if seen.own.standing == Standing::Stale && !self.is_confirmed(seen)? {
                 return Ok(());
             }
+            if seen.own.standing == Standing::Stale && seen.record.thin && !seen.record.fresh {
+                // Asks for a transfer.
+                let again = seen.record.replaced(seen.own.node, seen.own.node);
+                return self.save(seen, &again.map_err(|denied| self.denied(denied))?);
+            }
         }
         match is_complete.and_then(|is_complete| self.attach_disk(seen, is_complete)) {
             Ok(()) => self.memory.disk_attached(Instant::now()),
@@ -126,10 +138,10 @@ impl Turn<'_> {
         Ok(())
     }
 
-    fn attach_disk(&self, seen: &Seen, is_complete: bool) -> Result<()> {
+    fn attach_disk(&mut self, seen: &Seen, is_complete: bool) -> Result<()> {
         let Seen { backing, record, .. } = seen;
         if self.memory.disk_problem.is_some() {
-            backing::check_not_full(self.context)?;
+            backing::check_not_full(self.context, backing)?;
         }
         self.resource.control()?.create(Session::new(&self.context.name, self.name, backing))?;
         let data = match backing.data()? {
@@ -145,15 +157,37 @@ impl Turn<'_> {
             }
             None => return Err(backing.missing()),
         };
-        backing.change_label(|label| label.staged = false)?;
+        let is_pristine = backing.label()?.is_some_and(|label| label.pristine);
+        backing.change_label(|label| (label.staged, label.pristine) = (false, false))?;
         backing.extend(record.size_bytes)?;
         let rate = self.context.spec.resync_bytes_per_second();
-        self.resource.control()?.attach(backing, &data, record.size_bytes, rate)
+        let mut control = self.resource.control()?;
+        control.attach(backing, &data, record.size_bytes, rate)?;
+        if is_pristine && seen.own.is_current() {
+            control.change(|session| session.trusted = true)?;
+            self.memory.await_peer(Instant::now());
+        }
+        Ok(())
     }
 
     fn create_copy(&self, seen: &Seen) -> Result<PathBuf> {
         let Seen { backing, record, .. } = seen;
-        let data = backing.begin(self.context, self.name, record.size_bytes, false)?;
+        let ticket = Ticket::new(self.context, &record.id, Priority::Local);
+        ticket.begin("zeroing", record.size_bytes);
+        let mut noted_at = Instant::now();
+        let mut zeroed = |bytes| {
+            ticket.advance(bytes);
+            // A copy that makes progress must not count as lost.
+            if noted_at.elapsed() >= self.context.spec.replace_delay() / 4 {
+                noted_at = Instant::now();
+                drop(volumes::update(self.context, self.name, |it| {
+                    *it = seen.with_own(it.clone(), |own| own.changed_unix_ms = now_unix_ms());
+                }));
+            }
+        };
+        // A full resync overwrites every block.
+        let zeroed = record.fresh.then_some::<&mut dyn FnMut(u64)>(&mut zeroed);
+        let data = backing.begin(self.context, self.name, record.size_bytes, false, zeroed)?;
         let origin = if record.fresh { Origin::Blank } else { Origin::Unknown };
         backing.finish(&data, record.size_bytes, origin)?;
         Ok(data)
@@ -161,12 +195,15 @@ impl Turn<'_> {
 
     fn record_failure(&mut self, seen: &Seen) -> Result<()> {
         let change = decide::note_failed_disk(&seen.record.copies(), seen.own.node);
+        let was_damaged = seen.record.thin && control::was_damaged(self.context);
         // Denied for the last current copy, which keeps its standing.
         let noted = change.and_then(|change| seen.record.applied(change));
         let record = seen.with_own(noted.unwrap_or_else(|_| seen.record.clone()), |own| {
             if own.failed_since_unix_ms == 0 {
                 own.failed_since_unix_ms = now_unix_ms();
             }
+            // No bitmap lists the writes that the thin pool has given up.
+            own.unflushed |= was_damaged && !own.is_current();
         });
         self.save(seen, &record)
     }
@@ -227,7 +264,7 @@ impl Turn<'_> {
             return Ok(());
         }
         if replacement.is_some() {
-            self.memory.refusals = 0;
+            (self.memory.refusals, self.memory.verify_interrupted) = (0, false);
         }
         if step == Step::Repair && !seen.device.is_primary {
             drbdsetup::new_generation(self.resource.minor)?;
@@ -253,13 +290,16 @@ impl Turn<'_> {
         control.disconnect()?;
         let view = view(seen.own.node, generation, control.session.as_ref(), &control.device);
         drop(control);
-        let record = decide::write_alone(&seen.record.copies(), writer, view)
+        let mut record = decide::write_alone(&seen.record.copies(), writer, view)
             .and_then(|change| seen.record.applied(change))
             .and_then(|record| match replacement {
                 Some(node) => record.replaced(seen.peer.node, node),
                 None => Ok(record),
             })
             .map_err(|denied| self.denied(denied))?;
+        if self.context.cluster.level() < Level::TWO {
+            record.retired.clear();
+        }
         let txn = self.placement_guard(seen, replacement)?;
         if !self.commit(seen, &record, txn)? {
             return Ok(false);
@@ -274,46 +314,31 @@ impl Turn<'_> {
         Ok(true)
     }
 
-    /// Compares the placement, and rewrites it if the peer becomes stale. A change of the owner to
-    /// the peer compares it too, so only one of the two succeeds.
+    /// Compares the placement, and rewrites it if the peer becomes stale.
     fn placement_guard(&self, seen: &Seen, replacement: Option<NodeId>) -> Result<Txn> {
-        let Some(key) = seen.record.vm.as_ref().map(keys::placement) else { return Ok(Txn::new()) };
-        let Some((placement, revision)) = &seen.placement else {
-            return Ok(Txn::new().if_absent(key));
-        };
-        let txn = Txn::new().if_revision(key.clone(), *revision);
-        let mut placement = placement.clone();
-        match seen.peer.standing {
-            Standing::Stale => return Ok(txn),
-            Standing::Unconfirmed => {}
-            Standing::Current => placement.note(format!(
-                "{} disk {} continues with one copy: {}",
-                humantime::format_rfc3339_seconds(SystemTime::now()),
+        match (seen.peer.standing, &seen.record.vm, &seen.placement) {
+            (Standing::Stale, Some(vm), Some((_, revision))) => {
+                Ok(Txn::new().if_revision(keys::placement(vm), *revision))
+            }
+            (Standing::Current, ..) => seen.rewriting_placement(Some(&format!(
+                "disk {} continues with one copy: {}",
                 self.context.reference(self.name),
                 self.why_alone(seen, replacement)
-            )),
+            ))),
+            _ => seen.rewriting_placement(None),
         }
-        Ok(txn.put(key, to_json(&placement)?))
     }
 
     /// What happens to the other copy, for the VM's events.
     fn why_alone(&self, seen: &Seen, replacement: Option<NodeId>) -> String {
-        let peer = self.node_name(seen.peer.node);
+        let peer = node_name(self.context, seen.peer.node);
         let what = match replacement {
             _ if !seen.device.is_connected() => "is disconnected".to_owned(),
             Some(node) if node == seen.peer.node => "is made again".to_owned(),
-            Some(node) => format!("moves to {}", self.node_name(node)),
+            Some(node) => format!("moves to {}", node_name(self.context, node)),
             None => "is left out until it is synchronized".to_owned(),
         };
         format!("the copy on {peer} {what}")
-    }
-
-    /// Never fails, because frozen I/O may wait for the caller.
-    fn node_name(&self, node: NodeId) -> String {
-        match self.context.get::<NodeRecord>(&keys::node(node), Consistency::Stale) {
-            Ok(Some((record, _))) => record.name.to_string(),
-            _ => format!("node {}", node.0),
-        }
     }
 
     fn allow_resync(&mut self, seen: &Seen) -> Result<()> {
@@ -336,7 +361,23 @@ impl Turn<'_> {
         committed.map(drop)
     }
 
+    fn start_verify(&mut self) -> Result<()> {
+        let (minor, memory) = (self.resource.minor, &mut *self.memory);
+        match &mut memory.suspects {
+            Some(suspects) => {
+                suspects.last().map_or(Ok(()), |range| drbdsetup::verify_range(minor, range))?;
+                suspects.pop();
+            }
+            None => drbdsetup::verify(minor, memory.verify_interrupted)?,
+        }
+        (memory.verifying, memory.verify_interrupted) = (true, false);
+        Ok(())
+    }
+
     fn end_verify(&mut self, seen: &Seen) -> Result<()> {
+        if self.memory.suspects.as_ref().is_some_and(|suspects| !suspects.is_empty()) {
+            return self.start_verify();
+        }
         let differing_bytes = seen.device.out_of_sync_bytes;
         let record = VolumeRecord {
             verify_wanted: false,
@@ -345,7 +386,7 @@ impl Turn<'_> {
             ..seen.record.clone()
         };
         if self.commit(seen, &record, Txn::new())? {
-            self.memory.verifying = false;
+            (self.memory.verifying, self.memory.suspects) = (false, None);
             if differing_bytes > 0 {
                 let disk = self.context.reference(self.name);
                 tracing::warn!(

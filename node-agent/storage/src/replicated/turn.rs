@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::MutexGuard;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use cluster::{Consistency, Txn};
 use ha_manager::replication::{self as decide, Denied, Standing, View, Writer};
@@ -16,15 +16,21 @@ use super::drbdsetup::Ends;
 use super::helper::ResyncRequest;
 use super::memory::{Memory, is_past};
 use super::plan::{self, Facts, Flags, Step};
+use super::queue::{self, Priority, Ticket};
 use super::record::{CopyRecord, VolumeRecord, now_unix_ms};
 use super::resource::{Resource, Session};
-use super::{Result, control, link, lock, place, to_json};
+use super::worker::Worker;
+use super::{Result, control, link, lock, party, place, successor, to_json};
 use crate::StorageError;
 use crate::block::Context;
 
 /// More than a copy needs from nothing to connected.
 const MOST_STEPS: usize = 12;
 const CHECK_PLACE_EVERY: Duration = Duration::from_secs(10);
+/// A resync may cover this much more than twice a thin volume's data.
+const RESYNC_SLACK_BYTES: u64 = 64 << 20;
+/// A replacement keeps its place in the queue for so long while it is not connected.
+const QUEUE_PATIENCE_MS: u64 = 60_000;
 
 /// The record and the VM's placement, and the kernel's state after them.
 #[derive(Debug)]
@@ -42,6 +48,24 @@ pub(super) struct Seen {
 impl Seen {
     pub(super) fn view(&self, generation: Generation) -> View {
         view(self.own.node, generation, self.session.as_ref(), &self.device)
+    }
+
+    pub(super) fn is_migrating(&self) -> bool {
+        self.placement.as_ref().is_some_and(|(it, _)| matches!(it.phase, Phase::Migrating { .. }))
+    }
+
+    /// For a commit that takes the other copy away from the VM. A change of the owner to that copy's
+    /// node compares the placement too, so only one of the two succeeds.
+    pub(super) fn rewriting_placement(&self, event: Option<&str>) -> Result<Txn> {
+        let Some(key) = self.record.vm.as_ref().map(keys::placement) else { return Ok(Txn::new()) };
+        let Some((mut placement, revision)) = self.placement.clone() else {
+            return Ok(Txn::new().if_absent(key));
+        };
+        if let Some(event) = event {
+            let now = humantime::format_rfc3339_seconds(SystemTime::now());
+            placement.note(format!("{now} {event}"));
+        }
+        Ok(Txn::new().if_revision(key.clone(), revision).put(key, to_json(&placement)?))
     }
 
     /// The record with a change to this node's copy.
@@ -102,8 +126,12 @@ impl<'a> Turn<'a> {
             Some(vm) => self.context.get::<Placement>(&keys::placement(vm), Consistency::Stale)?,
             None => None,
         };
-        let backing = Backing::new(self.context, &record.id, own.incarnation);
-        let control = self.resource.control()?;
+        let backing = Backing::of(self.context, &record, own.incarnation);
+        let mut control = self.resource.control()?;
+        // A successor takes the name of the volume that it replaces.
+        if control.session.as_ref().is_some_and(|it| it.is_for(&backing) && it.name != self.name) {
+            control.change(|session| self.name.clone_into(&mut session.name))?;
+        }
         let (session, device) = (control.session.clone(), control.device);
         let seen = Seen { record, revision, own, peer, placement, backing, session, device };
         self.remember(&seen);
@@ -162,7 +190,7 @@ impl<'a> Turn<'a> {
                 "DRBD refuses the connection to the other copy: see this node's kernel log"
                     .to_owned()
             }
-            (Ok(_), None) => String::new(),
+            (Ok(_), None) => self.worker_failure().map(|(_, why)| why).unwrap_or_default(),
         };
         let mut shown = lock(&self.resource.problem);
         if *shown != problem && !problem.is_empty() {
@@ -180,35 +208,97 @@ impl<'a> Turn<'a> {
             let Some(seen) = self.read()? else { return Ok(true) };
             let facts = self.facts(&seen)?;
             let Some(step) = plan::next(&facts) else {
-                let is_idle = seen.device.connection == Connection::Connected;
+                self.supervise(&seen, &facts)?;
+                let is_idle = seen.device.connection == Connection::Connected
+                    && self.memory.worker.is_none()
+                    && self.memory.ticket.is_none();
                 return Ok(is_idle && seen.device.is_in_sync() && !facts.flags.migrating);
             };
             tracing::debug!(disk = self.context.reference(self.name), ?step, device = ?seen.device);
             self.perform(step, &seen, &facts)?;
             // These take effect a little later.
-            if matches!(step, Step::Evict | Step::Resize | Step::Invalidate) {
+            if matches!(step, Step::Evict | Step::Detach | Step::Resize | Step::Invalidate) {
                 break;
             }
         }
         Ok(false)
     }
 
-    fn facts(&mut self, seen: &Seen) -> Result<Facts> {
+    fn worker_failure(&self) -> Option<(Instant, String)> {
+        self.memory.worker.as_ref().and_then(Worker::failure)
+    }
+
+    pub(super) fn facts(&mut self, seen: &Seen) -> Result<Facts> {
         let (generation, writer) = self.writer(seen)?;
         let (device, now) = (seen.device, Instant::now());
-        let is_due =
-            seen.record.move_to.is_some() || is_past(self.memory.placed_at, CHECK_PLACE_EVERY, now);
         let mut replacement = None;
+        let has_changed = self.memory.placed_for != Some(seen.revision);
+        if has_changed {
+            self.memory.replacement.take_if(|to| seen.record.copy_on(*to).is_some());
+        }
+        let is_moving = self.memory.replacement.is_some() || seen.record.transfer.is_some();
+        let is_due = seen.record.move_to.is_some()
+            || is_moving && has_changed
+            || self.memory.ticket.as_ref().is_some_and(Ticket::is_first)
+            || is_past(self.memory.placed_at, CHECK_PLACE_EVERY, now);
         if is_due && device.disk.is_attached() && !device.is_frozen() {
-            self.memory.placed_at = Some(now);
+            (self.memory.placed_at, self.memory.placed_for) = (Some(now), Some(seen.revision));
             // An unreadable document must not keep the copy from connecting.
-            replacement = place::replacement(self.context, &seen.record).unwrap_or_else(|error| {
+            replacement = self.replacement(seen).unwrap_or_else(|error| {
                 tracing::debug!("cannot choose a node for a copy: {error}");
+                self.memory.ticket = None;
                 None
             });
+        } else if !device.disk.is_attached() {
+            self.memory.ticket = None;
         }
         let (copies, view) = (seen.record.copies(), seen.view(generation));
         Ok(Facts { copies, device, view, writer, replacement, flags: self.flags(seen, now) })
+    }
+
+    /// Finds where the other copy should go. Returns that node if the copy is to be given up now. A
+    /// transfer or a successor keeps it until the new one is whole.
+    fn replacement(&mut self, seen: &Seen) -> Result<Option<NodeId>> {
+        let (context, Seen { record, peer, .. }) = (self.context, seen);
+        if successor::is_auxiliary(self.name) {
+            return Ok(None);
+        }
+        let delay = context.spec.replace_delay();
+        let is_stuck = self.worker_failure().is_some_and(|(since, _)| since.elapsed() >= delay);
+        let is_elsewhere = record.transfer.as_ref().is_some_and(|it| it.to != peer.node);
+        let is_filling = peer.seeding && !is_stuck && !is_elsewhere;
+        let wanted = place::replacement(context, record, &seen.backing, is_filling)?;
+        self.memory.replacement = wanted;
+        if record.thin {
+            let is_planned =
+                record.move_to.is_none() && peer.is_current() && seen.device.is_in_sync();
+            if let Some(to) = wanted.filter(|_| is_planned) {
+                let asked = VolumeRecord { move_to: Some(to), ..record.clone() };
+                self.commit(seen, &asked, party::invite(context, record, to)?)?;
+            }
+            return Ok(wanted.filter(|to| *to == peer.node));
+        }
+        let Some(to) = wanted else {
+            let is_new = now_unix_ms().saturating_sub(peer.created_unix_ms) < QUEUE_PATIENCE_MS;
+            self.memory
+                .ticket
+                .take_if(|_| !(peer.incomplete && (is_new || seen.device.is_connected())));
+            return Ok(None);
+        };
+        if to != peer.node && successor::is_possible(context, self.name, record, to)? {
+            self.memory.ticket = None;
+            if record.move_to != Some(to) {
+                self.commit(
+                    seen,
+                    &VolumeRecord { move_to: Some(to), ..record.clone() },
+                    Txn::new(),
+                )?;
+            }
+            return Ok(None);
+        }
+        let priority = if peer.is_current() { Priority::Move } else { Priority::Repair };
+        let new = || Ticket::new(context, &record.id, priority);
+        Ok(self.memory.ticket.get_or_insert_with(new).is_first().then_some(to))
     }
 
     /// The generation for which this node acts, and who may write alone.
@@ -241,14 +331,13 @@ impl<'a> Turn<'a> {
             forced: record.forced == Some(own.node),
             failure_unrecorded: memory.disk_problem.is_some() && !(is_noted && is_recorded),
             recovery_unrecorded: is_recorded && memory.disk_works(now),
-            attach_postponed: !memory.may_attach(now),
+            attach_postponed: !memory.may_attach(now) || own.seeding,
             unflushed: own.unflushed,
             peer_unflushed: seen.peer.unflushed,
             ..Flags::default()
         };
         let Some(session) = &seen.session else { return flags };
         let has_ends = device.connection != Connection::StandAlone && !device.is_frozen();
-        let phase = seen.placement.as_ref().map(|(placement, _)| placement.phase);
         Flags {
             other_copy: !session.is_for(&seen.backing),
             released: session.released,
@@ -263,22 +352,41 @@ impl<'a> Turn<'a> {
             ends_changed: has_ends && self.ends(seen).is_ok_and(|it| Some(it) != session.ends),
             rate_changed: session.rate != self.context.spec.resync_bytes_per_second(),
             two_primaries_allowed: session.two_primaries,
-            migrating: matches!(phase, Some(Phase::Migrating { .. })),
+            migrating: seen.is_migrating(),
             resync_waits: ResyncRequest::of(record.minor).is_some(),
-            verify_due: record.verify_wanted || self.is_verify_scheduled(record),
+            verify_due: if record.thin {
+                memory.suspects.is_some()
+            } else {
+                self.is_verify_due(record)
+            },
             verifying: memory.verifying,
+            transfer_wanted: record.thin && memory.replacement.is_some(),
+            awaits_peer: memory.awaits_peer(now),
+            resync_wasteful: record.thin && is_wasteful(seen),
+            resync_queued: device.connection == Connection::Resync
+                && Device::all().is_ok_and(|all| queue::resync_must_wait(&all, record.minor)),
+            pool_damaged: record.thin && control::is_damaged(self.context),
             ..flags
         }
     }
 
-    /// Scheduled verifies wait until no resync or verify runs on this node.
-    fn is_verify_scheduled(&self, record: &VolumeRecord) -> bool {
+    /// A scheduled verify by DRBD waits until no resync or verify runs on this node.
+    pub(super) fn is_verify_due(&self, record: &VolumeRecord) -> bool {
         let created = record.copies.iter().map(|copy| copy.created_unix_ms);
         let last = created.fold(record.verified_unix_ms, u64::max);
         let age = Duration::from_millis(now_unix_ms().saturating_sub(last));
         let is_busy =
             |it: &Device| matches!(it.connection, Connection::Resync | Connection::Verify);
-        self.context.spec.verify_interval().is_some_and(|interval| age >= interval)
-            && Device::all().is_ok_and(|devices| !devices.values().any(is_busy))
+        record.verify_wanted
+            || self.context.spec.verify_interval().is_some_and(|interval| age >= interval)
+                && (record.thin || Device::all().is_ok_and(|all| !all.values().any(is_busy)))
     }
+}
+
+/// Whether DRBD is about to copy mostly holes, as after a discard of a whole disk that had one copy.
+fn is_wasteful(seen: &Seen) -> bool {
+    let excess_bytes = seen.device.out_of_sync_bytes.saturating_sub(RESYNC_SLACK_BYTES);
+    matches!(seen.device.connection, Connection::BeforeResync | Connection::Resync)
+        && excess_bytes > 0
+        && seen.backing.allocated_bytes().is_some_and(|bytes| excess_bytes / 2 > bytes)
 }

@@ -6,16 +6,19 @@ use std::sync::Arc;
 use cluster::{Consistency, Txn};
 use proto::{ByteSize, Reason, Revision};
 
-use super::device::{self, Device};
+use super::backing::Backing;
+use super::device::{self, Device, DiskState};
 use super::metadata::MAX_SIZE_BYTES;
+use super::ranges::Ranges;
 use super::record::VolumeRecord;
 use super::resource::Session;
 use super::turn::Turn;
-use super::{Result, backing, grow, helper, promote, stage, sweep};
+use super::{Result, backing, branch, grow, helper, promote, snapshots, stage, sweep, to_json};
 use crate::block::{BlockDriver, Context, Hint, SnapshotMode, Staged, User, Volume};
+use crate::thin::ThinPool;
 use crate::{PoolUsage, StorageError};
 
-const DELETE_ATTEMPTS: usize = 8;
+const ATTEMPTS: usize = 8;
 
 #[derive(Debug)]
 struct Replicated(Context);
@@ -35,6 +38,26 @@ pub(super) fn require(
             path: PathBuf::from(&context.spec.path),
         }
     })
+}
+
+/// Makes a change that does not depend on DRBD's state. Succeeds also if the volume is gone.
+pub(super) fn update(
+    context: &Context,
+    name: &str,
+    change: impl Fn(&mut VolumeRecord),
+) -> Result<()> {
+    let key = VolumeRecord::key(&context.name, name);
+    for _ in 0..ATTEMPTS {
+        let read = context.get::<VolumeRecord>(&key, Consistency::Linearizable)?;
+        let Some((before, revision)) = read else { return Ok(()) };
+        let mut record = before.clone();
+        change(&mut record);
+        let txn = Txn::new().if_revision(key.clone(), revision).put(key.clone(), to_json(&record)?);
+        if record == before || context.commit(txn)? {
+            return Ok(());
+        }
+    }
+    Err(context.unavailable(format!("the state of `{}` keeps changing", context.reference(name))))
 }
 
 pub(super) fn check_size(context: &Context, name: &str, size_bytes: u64) -> Result<()> {
@@ -69,6 +92,9 @@ impl BlockDriver for Replicated {
         helper::install()?;
         let path = &self.0.spec.path;
         std::fs::create_dir_all(path).map_err(StorageError::io("creating", path))?;
+        if self.0.spec.is_thin() && self.0.is_served_here()? {
+            ThinPool::of(&self.0).activate()?;
+        }
         self.usage().map(drop)
     }
 
@@ -125,7 +151,7 @@ impl BlockDriver for Replicated {
     fn delete(&self, name: &str) -> Result<()> {
         self.detach(name)?;
         let key = VolumeRecord::key(&self.0.name, name);
-        for _ in 0..DELETE_ATTEMPTS {
+        for _ in 0..ATTEMPTS {
             let (_, revision) = require(&self.0, name, Consistency::Linearizable)?;
             if self.0.commit(Txn::new().if_revision(key.clone(), revision).delete(key.clone()))? {
                 sweep::run(&self.0);
@@ -136,6 +162,57 @@ impl BlockDriver for Replicated {
     }
 
     fn snapshot_mode(&self) -> SnapshotMode {
-        SnapshotMode::File
+        if self.0.spec.is_thin() { SnapshotMode::Native } else { SnapshotMode::File }
+    }
+
+    /// A converted disk keeps the files of its earlier snapshots.
+    fn snapshot_mode_of(&self, name: &str, tag: Option<&str>) -> Result<SnapshotMode> {
+        let key = VolumeRecord::key(&self.0.name, name);
+        let read = self.0.get::<VolumeRecord>(&key, Consistency::Linearizable)?;
+        let is_native = read.is_some_and(|(record, _)| {
+            tag.map_or(record.thin, |tag| record.snapshots.iter().any(|it| it.tag == tag))
+        });
+        Ok(if is_native { SnapshotMode::Native } else { SnapshotMode::File })
+    }
+
+    fn data_ranges(&self, name: &str) -> Result<Option<Ranges>> {
+        let (record, _) = require(&self.0, name, Consistency::Stale)?;
+        let Some(own) = record.copy_on(self.0.me()) else { return Ok(None) };
+        let backing = Backing::of(&self.0, &record, own.incarnation);
+        // Otherwise DRBD reads from the other node, which has more.
+        let is_whole = || {
+            Session::read(record.minor).is_some_and(|session| session.is_for(&backing))
+                && Device::read(record.minor).is_ok_and(|it| it.disk == DiskState::UpToDate)
+        };
+        if !is_whole() {
+            return Ok(None);
+        }
+        // Writes in the page cache have not reached the copy.
+        let path = device::path(record.minor);
+        let flushed = std::fs::File::open(&path).and_then(|device| device.sync_all());
+        flushed.map_err(StorageError::io("flushing", &path))?;
+        let Some(data) = backing.data()? else { return Ok(None) };
+        Ok(backing.data_ranges(&data, record.size_bytes)?.filter(|_| is_whole()))
+    }
+
+    fn snapshot(&self, name: &str, tag: &str) -> Result<()> {
+        snapshots::take(&self.0, name, tag)
+    }
+
+    fn check_snapshot(&self, name: &str, tag: &str) -> Result<()> {
+        let (record, _) = require(&self.0, name, Consistency::Stale)?;
+        snapshots::require(&self.0, name, &record, tag).map(drop)
+    }
+
+    fn rollback(&self, name: &str, tag: &str) -> Result<()> {
+        branch::roll_back(&self.0, name, tag)
+    }
+
+    fn clone_snapshot(&self, name: &str, tag: &str, new: &str) -> Result<()> {
+        branch::clone(&self.0, name, tag, new)
+    }
+
+    fn delete_snapshot(&self, name: &str, tag: &str) -> Result<()> {
+        snapshots::delete(&self.0, name, tag)
     }
 }

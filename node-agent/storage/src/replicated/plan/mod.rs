@@ -56,6 +56,16 @@ pub(super) struct Flags {
     pub(super) peer_unflushed: bool,
     pub(super) verify_due: bool,
     pub(super) verifying: bool,
+    /// The other copy is about to connect after a move, a clone or a rollback.
+    pub(super) awaits_peer: bool,
+    /// A transfer is to replace the other copy, which must be connected or stale for that.
+    pub(super) transfer_wanted: bool,
+    /// The resync covers much more than the thin volume's data, so a transfer is cheaper.
+    pub(super) resync_wasteful: bool,
+    /// Another resync has this node's budget.
+    pub(super) resync_queued: bool,
+    /// The thin pool has given up writes that it had completed.
+    pub(super) pool_damaged: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,6 +77,8 @@ pub(super) enum Step {
     /// Kills the VM processes on a device that cannot work again while it is open.
     Evict,
     Attach,
+    /// Treats the disk as failed.
+    Detach,
     RecordFailure,
     RecordRecovery,
     /// Starts a new data generation after an operator's choice.
@@ -80,6 +92,7 @@ pub(super) enum Step {
     /// [`Step::GoAlone`], so that the next resync overwrites the blocks that a verify found.
     Repair,
     AllowResync,
+    PauseResync(bool),
     /// Makes the result of a resync durable, and records that.
     Flush,
     /// Has every block copied from the other node.
@@ -90,18 +103,24 @@ pub(super) enum Step {
     ConfirmGrowth,
     Resize,
     StartVerify,
+    /// Makes way for a resize. The verify resumes afterwards.
+    SuspendVerify,
     EndVerify,
 }
 
 impl Facts {
-    fn is_writer(&self) -> bool {
+    pub(super) fn is_writer(&self) -> bool {
         self.writer == Some(Writer { node: self.view.node, generation: self.view.generation })
     }
 
     /// Whether `write_alone` would be granted after a disconnect.
-    fn may_go_alone(&self) -> bool {
+    pub(super) fn may_go_alone(&self) -> bool {
         let view = View { link: Link::StandAlone, ..self.view };
         self.writer.is_some_and(|writer| decide::write_alone(&self.copies, writer, view).is_ok())
+    }
+
+    fn other_node(&self) -> Option<NodeId> {
+        self.copies.replicas.iter().map(|it| it.node).find(|node| *node != self.view.node)
     }
 
     fn is_stand_alone(&self) -> bool {
@@ -128,6 +147,9 @@ pub(super) fn next(facts: &Facts) -> Option<Step> {
     }
     if !device.disk.is_attached() {
         return without_disk(facts);
+    }
+    if flags.pool_damaged {
+        return Some(Step::Detach);
     }
     if flags.forced {
         return Some(Step::AcceptForced);
@@ -169,7 +191,7 @@ fn without_disk(facts: &Facts) -> Option<Step> {
 fn disconnected(facts: &Facts, own: Standing, peer: Standing) -> Option<Step> {
     let Facts { device, flags, .. } = facts;
     if device.is_frozen() || device.is_primary && peer == Standing::Current {
-        if facts.may_go_alone() {
+        if facts.may_go_alone() && !(flags.awaits_peer && peer == Standing::Current) {
             return Some(Step::GoAlone);
         }
         if own == Standing::Stale || !facts.is_writer() {
@@ -181,13 +203,14 @@ fn disconnected(facts: &Facts, own: Standing, peer: Standing) -> Option<Step> {
         return Some(Step::Down);
     }
     if facts.may_go_alone() {
-        let other = facts.copies.replicas.iter().find(|it| it.node != facts.view.node)?.node;
+        let other = facts.other_node()?;
         let refused = flags.always_refused && peer != Standing::Current;
         if let Some(node) = facts.replacement.or(refused.then_some(other)) {
             return Some(Step::Replace(node));
         }
         // A current peer stays current while nothing is written, so either node can start the VM.
-        if flags.peer_overdue && peer == Standing::Unconfirmed {
+        let is_needless = flags.transfer_wanted && peer == Standing::Current && !flags.awaits_peer;
+        if flags.peer_overdue && (peer == Standing::Unconfirmed || is_needless) {
             return Some(Step::GoAlone);
         }
     }
@@ -203,8 +226,16 @@ fn disconnected(facts: &Facts, own: Standing, peer: Standing) -> Option<Step> {
 
 fn connected(facts: &Facts, own: Standing, peer: Standing) -> Option<Step> {
     let Facts { device, flags, .. } = facts;
+    let is_migrating = flags.migrating || device.is_primary && device.peer_is_primary;
+    let may_leave = facts.may_go_alone() && !device.peer_is_primary && !is_migrating;
+    if flags.resync_wasteful && may_leave && peer != Standing::Current {
+        return facts.other_node().map(Step::Replace);
+    }
     if flags.resync_waits {
         return Some(Step::AllowResync);
+    }
+    if flags.resync_queued != device.is_paused && device.connection != Connection::BeforeResync {
+        return Some(Step::PauseResync(flags.resync_queued));
     }
     if flags.unflushed && device.connection == Connection::Connected && device.is_in_sync() {
         // With equal data generations, DRBD ignores the blocks that were marked at the attach.
@@ -220,18 +251,18 @@ fn connected(facts: &Facts, own: Standing, peer: Standing) -> Option<Step> {
     if flags.two_primaries_allowed && !(device.is_primary && device.peer_is_primary) {
         return Some(Step::ForbidTwoPrimaries);
     }
-    let is_migrating = flags.migrating || device.is_primary && device.peer_is_primary;
     if flags.ends_changed && !is_migrating {
         return Some(Step::Disconnect);
     }
-    let may_leave = facts.may_go_alone() && !device.peer_is_primary && !is_migrating;
     match facts.replacement {
         Some(node) if may_leave => return Some(Step::Replace(node)),
         _ if may_leave && flags.peer_overdue => return Some(Step::GoAlone),
         _ if flags.rate_changed => return Some(Step::SetRate),
         _ => {}
     }
-    if device.connection != Connection::Connected || !device.is_in_sync() {
+    if device.connection == Connection::Verify && flags.growth_asked && flags.verifying {
+        Some(Step::SuspendVerify)
+    } else if device.connection != Connection::Connected || !device.is_in_sync() {
         None
     } else if flags.verifying {
         Some(Step::EndVerify)

@@ -166,3 +166,25 @@ fn a_forced_or_outgrown_copy_is_prepared_before_it_connects() {
     let small = |it: &mut Flags| (it.disk_too_small, it.device_too_small) = (true, true);
     assert_eq!(with(facts(Stale, Current, alone), small), Some(Step::Down));
 }
+
+#[test]
+fn a_switch_connects_instead_of_giving_up_the_current_copy() {
+    let awaiting = |peer, connection| {
+        with(facts(Current, peer, frozen(connection, UpToDate)), |it| it.awaits_peer = true)
+    };
+    assert_eq!(awaiting(Current, StandAlone), Some(Step::Connect));
+    assert_eq!(awaiting(Current, Connecting), None);
+    assert_eq!(awaiting(Unconfirmed, Connecting), Some(Step::GoAlone));
+}
+
+#[test]
+fn a_resync_waits_its_turn_and_one_of_holes_becomes_a_transfer() {
+    let device = primary(Resync, UpToDate, Inconsistent);
+    let source = facts(Current, Unconfirmed, device);
+    assert_eq!(with(source, |it| it.resync_queued = true), Some(Step::PauseResync(true)));
+    let paused = Device { is_paused: true, ..device };
+    assert_eq!(step(Current, Unconfirmed, paused), Some(Step::PauseResync(false)));
+    assert_eq!(with(source, |it| it.resync_wasteful = true), Some(Step::Replace(PEER)));
+    let target = facts(Unconfirmed, Current, primary(Resync, Inconsistent, UpToDate));
+    assert_eq!(with(target, |it| it.resync_wasteful = true), None);
+}
