@@ -1,23 +1,18 @@
 //! Moving and comparing the copies of a replicated disk. A request is a field of the disk's record;
 //! the task sets it and watches the nodes carry it out.
 
-use std::time::{Duration, Instant};
-
 use cluster::{Consistency, Txn};
 use proto::v1::ReplicatedDisk;
 use proto::{Name, NodeId, Reason};
 
 use super::describe::IN_SYNC;
+use super::watch::watch;
 use super::{Disk, Replication, report, status};
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::storage::replicated::link;
 use crate::storage::replicated::record::VolumeRecord;
+use crate::storage::replicated::{TOO_BUSY, link, place, successor};
 use crate::task::{TaskContext, TaskError, TaskResult};
-
-const POLL_EVERY: Duration = Duration::from_millis(500);
-/// A task gives up when the copies' state has not changed for so long.
-const STALL_LIMIT: Duration = Duration::from_secs(120);
 
 /// `storage copy move`. Returns the task's ID.
 pub(crate) async fn move_copy(
@@ -42,9 +37,22 @@ pub(crate) async fn move_copy(
         return Err(Failure::new(Reason::AlreadyExists, cause));
     }
     check_destination(handles, &disk, to).await?;
-    let (owned, image_) = (handles.clone(), image.to_owned());
+    // The VM can fail over only to a node with all its disks, so they move together.
+    let mut images = vec![image.to_owned()];
+    if let Some(vm) = vm.filter(|_| disk.record.thin && disk.record.copy_on(to).is_none()) {
+        for other in handles.disks_of(&vm).await? {
+            let follows = other.record.thin
+                && other.image != image
+                && other.record.vm.as_ref() == Some(&vm)
+                && other.record.copy_on(to).is_none();
+            if follows && check_destination(handles, &other, to).await.is_ok() {
+                images.push(other.image);
+            }
+        }
+    }
+    let owned = handles.clone();
     handles.tasks.start("storage.copy-move", image, &caller.user, move |task| async move {
-        move_and_wait(&owned, &task, &image_, to).await?;
+        move_and_wait(&owned, &task, &images, to).await?;
         Ok(None)
     })
 }
@@ -67,7 +75,8 @@ pub(crate) async fn check_destination(
     let Some(context) = pools.block(pool) else {
         return refuse(Reason::PoolNotFound, "the pool is not defined".to_owned());
     };
-    let read = tokio::task::spawn_blocking(move || (context.nodes(), link::members(&context)));
+    let asked = context.clone();
+    let read = tokio::task::spawn_blocking(move || (asked.nodes(), link::members(&asked)));
     let (nodes, members) = read.await?;
     if !nodes?.iter().any(|node| node.node_id == to) {
         return refuse(Reason::NoPlacement, "it is not one of the pool's nodes".to_owned());
@@ -77,6 +86,13 @@ pub(crate) async fn check_destination(
     }
     match members?.get(&to).and_then(|member| member.free_bytes) {
         None => refuse(Reason::StorageUnavailable, "the pool is not usable there".to_owned()),
+        Some(_) if disk.record.thin => {
+            let reports = report::about(handles, std::slice::from_ref(disk)).await;
+            let bytes = status::of(handles, disk, &reports).allocated_bytes.unwrap_or(0);
+            let Disk { name, record, .. } = disk.clone();
+            let check = move || place::reserve(&context, &name, &record, to, bytes).map(drop);
+            Ok(tokio::task::spawn_blocking(check).await??)
+        }
         Some(free) if free < disk.record.size_bytes && disk.record.copy_on(to).is_none() => {
             let needed_mib = disk.record.size_bytes.div_ceil(1 << 20);
             let why = format!("{needed_mib} MiB are needed, {} MiB are free", free >> 20);
@@ -97,24 +113,23 @@ pub(crate) async fn bring_to(
     let mut waited = false;
     // A copy may fall behind, or follow another, while a later one synchronizes.
     for _ in 0..3 {
-        let disks = handles.disks_of(vm).await?;
-        let mut is_ready = true;
-        for disk in &disks {
+        let (mut moving, mut behind) = (Vec::new(), Vec::new());
+        for disk in handles.disks_of(vm).await? {
             let disk = handles.disk(&disk.image).await?;
             if disk.record.copy_on(to).is_none() {
                 check_destination(handles, &disk, to).await?;
-                move_and_wait(handles, task, &disk.image, to).await?;
+                moving.push(disk.image);
             } else if disk.record.current_nodes().count() < 2 {
                 task.log(format!("waiting until the copies of {} are in sync", disk.image));
-                wait_in_sync(handles, task, &disk.image, to).await?;
-            } else {
-                continue;
+                behind.push(disk.image);
             }
-            (is_ready, waited) = (false, true);
         }
-        if is_ready {
+        if moving.is_empty() && behind.is_empty() {
             return Ok(waited);
         }
+        move_and_wait(handles, task, &moving, to).await?;
+        wait_in_sync(handles, task, &behind, to).await?;
+        waited = true;
     }
     let cause = format!("the replicated disks of VM `{vm}` do not stay in sync");
     Err(Failure::new(Reason::DiskDegraded, cause)
@@ -122,17 +137,35 @@ pub(crate) async fn bring_to(
         .into())
 }
 
+/// Whether the old copy stays until the new one on `to` is whole.
+async fn keeps_old_copy(handles: &Replication, disk: Disk, to: NodeId) -> Result<bool, Failure> {
+    let context = handles.store.open_pools(Consistency::Stale).await?.block(&disk.pool);
+    let Some(context) = context.filter(|_| disk.record.copy_on(to).is_none()) else {
+        return Ok(false);
+    };
+    let ask = move || {
+        disk.record.thin
+            || successor::is_possible(&context, &disk.name, &disk.record, to).unwrap_or(false)
+    };
+    Ok(tokio::task::spawn_blocking(ask).await?)
+}
+
 async fn move_and_wait(
     handles: &Replication,
     task: &TaskContext,
-    image: &str,
+    images: &[String],
     to: NodeId,
 ) -> Result<(), TaskError> {
     let name = handles.node_name(to);
-    task.log(format!(
-        "warning: moving a copy of {image} to {name}; the disk has one copy until the new one is in sync"
-    ));
-    let ask = handles.update(image, |record| {
+    for image in images {
+        task.log(match keeps_old_copy(handles, handles.disk(image).await?, to).await? {
+            true => format!("moving a copy of {image} to {name}; the old one stays until then"),
+            false => format!(
+                "warning: moving a copy of {image} to {name}; the disk has one copy until the new one is in sync"
+            ),
+        });
+    }
+    let ask = handles.update_all(images, |record| {
         // The copy may just have followed another disk of its VM.
         if record.copy_on(to).is_none() || record.differing_bytes > 0 {
             record.move_to = Some(to);
@@ -140,8 +173,8 @@ async fn move_and_wait(
         Ok(())
     });
     ask.await?;
-    let moved = wait_in_sync(handles, task, image, to).await;
-    let finish = handles.update(image, |record| {
+    let moved = wait_in_sync(handles, task, images, to).await;
+    let finish = handles.update_all(images, |record| {
         record.move_to = record.move_to.filter(|node| *node != to);
         if moved.is_ok() {
             record.differing_bytes = 0;
@@ -150,28 +183,37 @@ async fn move_and_wait(
     });
     let finished = finish.await;
     moved?;
-    task.log(format!("the copy of {image} on {name} is in sync"));
+    for image in images {
+        task.log(format!("the copy of {image} on {name} is in sync"));
+    }
     Ok(finished?)
 }
 
 async fn wait_in_sync(
     handles: &Replication,
     task: &TaskContext,
-    image: &str,
+    images: &[String],
     on: NodeId,
 ) -> Result<(), TaskError> {
-    let is_done = |disk: &Disk| -> Result<bool, Failure> {
-        let record = &disk.record;
+    let is_done = |disk: &Disk, now: &ReplicatedDisk| -> Result<bool, Failure> {
+        let Disk { image, record, .. } = disk;
+        let failed =
+            |why| Failure::new(Reason::CopyFailed, format!("cannot move `{image}`: {why}"));
+        if now.copies.iter().any(|copy| copy.problem == TOO_BUSY) {
+            return Err(failed(TOO_BUSY));
+        }
         if record.move_to == Some(on) {
             return Ok(false);
         }
         if record.copy_on(on).is_none() {
             let cause = format!("the copy of `{image}` went to another node meanwhile");
-            return Err(Failure::new(Reason::Conflict, cause));
+            return Err(
+                successor::problem(record).map_or(Failure::new(Reason::Conflict, cause), failed)
+            );
         }
-        Ok(record.current_nodes().count() == 2)
+        Ok(now.state == IN_SYNC)
     };
-    watch(handles, task, image, is_done).await.map(drop)
+    watch(handles, task, images, is_done).await
 }
 
 /// Makes the commit of a migration hold only while the copies on `to` are current. A copy can become
@@ -223,14 +265,15 @@ async fn compare(handles: &Replication, task: &TaskContext, image: &str) -> Task
     });
     ask.await?;
     task.log(format!("comparing the copies of {image}"));
-    let is_done = |disk: &Disk| -> Result<bool, Failure> {
+    let is_done = |disk: &Disk, _: &ReplicatedDisk| -> Result<bool, Failure> {
         if disk.record.current_nodes().count() < 2 && disk.record.verify_wanted {
             let cause = format!("`{image}` lost a copy during the comparison");
             return Err(Failure::new(Reason::DiskDegraded, cause));
         }
         Ok(!disk.record.verify_wanted && disk.record.verified_unix_ms != before_unix_ms)
     };
-    let differing_bytes = watch(handles, task, image, is_done).await?.record.differing_bytes;
+    watch(handles, task, &[image.to_owned()], is_done).await?;
+    let differing_bytes = handles.disk(image).await?.record.differing_bytes;
     if differing_bytes > 0 {
         let cause = format!("the copies of `{image}` differ in {differing_bytes} bytes");
         let remedy = format!(
@@ -243,58 +286,4 @@ async fn compare(handles: &Replication, task: &TaskContext, image: &str) -> Task
     }
     task.log(format!("the copies of {image} are identical"));
     Ok(Some(serde_json::json!({ "differing_bytes": 0 })))
-}
-
-/// Reports the copies' progress until `is_done`.
-async fn watch(
-    handles: &Replication,
-    task: &TaskContext,
-    image: &str,
-    is_done: impl Fn(&Disk) -> Result<bool, Failure>,
-) -> Result<Disk, TaskError> {
-    let (mut last, mut since) = (String::new(), Instant::now());
-    loop {
-        let disk = handles.disk(image).await?;
-        if is_done(&disk)? {
-            return Ok(disk);
-        }
-        let reports = report::about(handles, std::slice::from_ref(&disk)).await;
-        let now = status::of(handles, &disk, &reports);
-        let line = progress_line(&now);
-        let percent = now.copies.iter().filter_map(|copy| copy.progress_percent).max();
-        task.progress(line.clone(), percent.unwrap_or(0).into(), 100);
-        if line != last {
-            (last, since) = (line, Instant::now());
-        }
-        // One percent of a comparison can take long, and nothing else shows its progress.
-        let is_verifying = now.copies.iter().all(|copy| copy.state == "verifying");
-        if since.elapsed() > STALL_LIMIT && !is_verifying {
-            let cause = format!("no progress for {} s: {last}", STALL_LIMIT.as_secs());
-            let remedy = format!("see `clusterctl storage show {}`", disk.pool);
-            let failure = Failure::new(Reason::DiskDegraded, cause);
-            return Err(failure.with_remedy_after("; ", remedy).into());
-        }
-        tokio::select! {
-            () = tokio::time::sleep(POLL_EVERY) => {}
-            () = task.cancel().cancelled() => return Err(TaskError::Cancelled),
-        }
-    }
-}
-
-fn progress_line(disk: &ReplicatedDisk) -> String {
-    let mut parts = Vec::new();
-    for copy in &disk.copies {
-        let mut part = format!("{} {}", copy.node, copy.state);
-        if let Some(percent) = copy.progress_percent {
-            part.push_str(&format!(" {percent} %"));
-        }
-        if copy.connected && copy.out_of_sync_bytes > 0 {
-            part.push_str(&format!(", {} MiB to go", copy.out_of_sync_bytes.div_ceil(1 << 20)));
-        }
-        if !copy.problem.is_empty() {
-            part.push_str(&format!(" ({})", copy.problem));
-        }
-        parts.push(part);
-    }
-    format!("{}: {}", disk.image, parts.join("; "))
 }

@@ -8,7 +8,7 @@ use crate::storage::replicated::record::{CopyRecord, VolumeRecord};
 pub(super) const IN_SYNC: &str = "in-sync";
 pub(super) const SYNCING: &str = "syncing";
 const DEGRADED: &str = "degraded";
-const UNAVAILABLE: &str = "unavailable";
+pub(super) const UNAVAILABLE: &str = "unavailable";
 
 /// Adds the record's knowledge to a node's report.
 pub(super) fn with_record(
@@ -67,6 +67,10 @@ pub(super) fn describe(
         vm: String::new(),
         size_bytes: record.size_bytes,
         state: state.to_owned(),
+        thin: record.thin,
+        allocated_bytes: copies.iter().filter_map(|copy| copy.allocated_bytes).max(),
+        moving_to: String::new(),
+        retired: Vec::new(),
         copies: copies.into(),
         risk,
         verified_unix_ms: if is_compared { record.verified_unix_ms } else { 0 },
@@ -100,10 +104,20 @@ fn assess(
     };
     let (own, other) = (&copies[good], &copies[1 - good]);
     if is_usable(&(1 - good)) && own.connected && other.connected {
+        let mut both = record.copies.iter().zip(copies);
+        if let Some((_, only)) =
+            both.find(|(it, _)| record.snapshots_only_on(it.node).next().is_some())
+        {
+            return (
+                IN_SYNC,
+                format!("a snapshot is only on {} until it has been copied", only.node),
+            );
+        }
         return (IN_SYNC, "none: either node can fail without data loss".to_owned());
     }
     let is_syncing = own.connected && (own.state == SYNCING || other.state == SYNCING)
-        || own.connected && other.connected && is_consistent(other);
+        || own.connected && other.connected && is_consistent(other)
+        || other.state == "preparing" && own.problem.is_empty();
     let is_unreachable = other.state == "unreachable";
     let cost = if is_consistent(other) || is_unreachable && !record.copies[1 - good].incomplete {
         format!("the writes that {} lacks are lost", other.node)

@@ -10,6 +10,7 @@ mod handles;
 pub(crate) mod report;
 pub(crate) mod status;
 pub(crate) mod use_stale;
+mod watch;
 
 use cluster::{Consistency, Txn};
 use proto::documents::{PoolSpec, StorageDocument};
@@ -128,17 +129,31 @@ impl Replication {
         image: &str,
         change: impl Fn(&mut VolumeRecord) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
+        self.update_all(&[image.to_owned()], change).await
+    }
+
+    /// Changes the records of several disks in one transaction.
+    async fn update_all(
+        &self,
+        images: &[String],
+        change: impl Fn(&mut VolumeRecord) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         for _ in 0..UPDATE_TRIES {
-            let disk = self.disk(image).await?;
-            let mut record = disk.record.clone();
-            change(&mut record)?;
-            if record == disk.record
-                || self.store.cluster().txn(disk.put(Txn::new(), &record)).await?.committed()
-            {
+            let mut txn = None;
+            for image in images {
+                let disk = self.disk(image).await?;
+                let mut record = disk.record.clone();
+                change(&mut record)?;
+                if record != disk.record {
+                    txn = Some(disk.put(txn.unwrap_or_else(Txn::new), &record));
+                }
+            }
+            let Some(txn) = txn else { return Ok(()) };
+            if self.store.cluster().txn(txn).await?.committed() {
                 return Ok(());
             }
         }
-        Err(changed_meanwhile(image))
+        Err(changed_meanwhile(&images.join(", ")))
     }
 
     fn is_member(&self, node: NodeId) -> bool {

@@ -52,13 +52,21 @@ impl Reports {
 
     /// A node's view of its copy of the disk.
     pub(super) fn copy(&self, disk: &Disk, node: NodeId) -> DiskCopyStatus {
+        self.find(disk, node, &disk.name)
+    }
+
+    pub(super) fn retired(&self, disk: &Disk, node: NodeId) -> DiskCopyStatus {
+        self.find(disk, node, &replicated::retired_key(&disk.name))
+    }
+
+    fn find(&self, disk: &Disk, node: NodeId, key: &str) -> DiskCopyStatus {
         let without = |state: &str, problem: String| DiskCopyStatus {
             state: state.to_owned(),
             problem,
             ..DiskCopyStatus::default()
         };
         match self.of(&disk.pool, node) {
-            Ok(report) => report.copies.get(&disk.name).cloned().unwrap_or_else(|| {
+            Ok(report) => report.copies.get(key).cloned().unwrap_or_else(|| {
                 let why = report.space.as_ref().map(|space| space.unavailable.clone());
                 without("missing", why.unwrap_or_default())
             }),
@@ -138,7 +146,8 @@ pub(super) async fn collect(
 pub(super) async fn about(handles: &Replication, disks: &[Disk]) -> Reports {
     let mut wanted = BTreeSet::new();
     for disk in disks {
-        wanted.extend(disk.record.copies.iter().map(|copy| (disk.pool.clone(), copy.node)));
+        let copies = disk.record.copies.iter().chain(&disk.record.retired);
+        wanted.extend(copies.map(|copy| (disk.pool.clone(), copy.node)));
     }
     collect(handles, wanted, Detail::Copies).await
 }

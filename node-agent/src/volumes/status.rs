@@ -12,11 +12,12 @@ use proto::v1::{PoolFile, PoolNode, PoolStatus, ReplicatedDisk};
 use proto::{ByteSize, Name, NodeId, TimeSpan};
 use serde_json::Value;
 
-use super::describe::{SYNCING, describe, with_record};
+use super::describe::{UNAVAILABLE, describe, is_consistent, with_record};
 use super::report::{self, Detail, Reports};
 use super::{Disk, Replication};
 use crate::failure::Failure;
 use crate::storage::block::catalog::{self, FileRecord};
+use crate::storage::replicated::successor;
 
 /// A pool with its nodes, disks and files.
 pub(crate) async fn show_pool(handles: &Replication, pool: &Name) -> Result<PoolStatus, Failure> {
@@ -27,7 +28,7 @@ pub(crate) async fn show_pool(handles: &Replication, pool: &Name) -> Result<Pool
     let members = members.filter(|node| !node.witness && spec.includes(&node.name));
     let mut shown: BTreeSet<NodeId> = members.map(|node| node.node_id).collect();
     for disk in &disks {
-        let holders = disk.record.copies.iter().map(|copy| copy.node);
+        let holders = disk.record.copies.iter().chain(&disk.record.retired).map(|copy| copy.node);
         shown.extend(holders.filter(|node| handles.is_member(*node)));
     }
     let wanted = shown.iter().map(|node| (pool.clone(), *node)).collect();
@@ -79,12 +80,6 @@ pub(crate) async fn list_or_empty(handles: &Replication, vm: Option<&Name>) -> V
     })
 }
 
-/// Whether a disk of one of these VMs is being synchronized.
-pub(crate) async fn is_syncing(handles: &Replication, vms: &BTreeSet<String>) -> bool {
-    let disks = list_or_empty(handles, None).await;
-    disks.iter().any(|disk| disk.state == SYNCING && vms.contains(&disk.vm))
-}
-
 pub(super) fn of(handles: &Replication, disk: &Disk, reports: &Reports) -> ReplicatedDisk {
     let copies = disk.record.copies.each_ref().map(|copy| {
         let mut status = reports.copy(disk, copy.node);
@@ -93,7 +88,26 @@ pub(super) fn of(handles: &Replication, disk: &Disk, reports: &Reports) -> Repli
         }
         with_record(status, handles.node_name(copy.node), copy)
     });
-    describe(&disk.image, &disk.record, copies)
+    let Disk { image, record, .. } = disk;
+    let mut status = describe(image, record, copies);
+    if record.restored {
+        return status;
+    }
+    let to = record.move_to.or(record.transfer.as_ref().map(|transfer| transfer.to));
+    status.moving_to = to.map(|node| handles.node_name(node)).unwrap_or_default();
+    status.retired.extend(record.retired.iter().map(|copy| {
+        with_record(reports.retired(disk, copy.node), handles.node_name(copy.node), copy)
+    }));
+    if status.state == UNAVAILABLE
+        && !status.copies.iter().any(is_consistent)
+        && let Some(old) = status.retired.iter().rfind(|copy| is_consistent(copy))
+    {
+        status.risk = format!(
+            "{}, except an older one: see `clusterctl storage copy use-stale {image} {}`",
+            status.risk, old.node
+        );
+    }
+    status
 }
 
 async fn described(
@@ -102,7 +116,7 @@ async fn described(
     reports: &Reports,
 ) -> Result<Vec<ReplicatedDisk>, Failure> {
     let mut all = Vec::with_capacity(disks.len());
-    for disk in disks {
+    for disk in disks.iter().filter(|disk| !successor::is_auxiliary(&disk.name)) {
         let vm = handles.vm_of(disk, Consistency::Stale).await?;
         let vm = vm.map(|vm| vm.to_string()).unwrap_or_default();
         all.push(ReplicatedDisk { vm, ..of(handles, disk, reports) });
@@ -140,6 +154,7 @@ fn settings(spec: &PoolSpec) -> BTreeMap<String, String> {
     let defaults = match spec.kind {
         PoolKind::Replicated => vec![
             ("encrypt", spec.encrypts().to_string()),
+            ("thin", spec.is_thin().to_string()),
             ("resync_rate", ByteSize(spec.resync_bytes_per_second()).to_string()),
             ("replace_after", span(spec.replace_delay())),
             ("verify_every", spec.verify_interval().map_or_else(|| "never".to_owned(), span)),

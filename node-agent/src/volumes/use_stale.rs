@@ -10,11 +10,11 @@ use proto::v1::{UseStaleCopyRequest, UseStaleCopyResponse};
 use proto::{Generation, Name, NodeId, Reason, keys};
 
 use super::describe::{is_consistent, is_lost};
-use super::report::{self, Detail};
+use super::report::{self, Detail, Reports};
 use super::{Disk, Replication, changed_meanwhile};
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::storage::replicated::record::VolumeRecord;
+use crate::storage::replicated::record::{CopyRecord, VolumeRecord};
 use crate::store::events::stamped;
 use crate::store::{giving_to, json};
 
@@ -30,8 +30,22 @@ pub(crate) async fn use_stale(
     let (image, wanted) = (&request.image, &request.node);
     let node = handles.peers.find(wanted).ok_or_else(|| Failure::node_not_found(wanted))?;
     let disk = handles.disk(image).await?;
-    let txn = check_copies(handles, &disk, node).await?;
-    let record = forced(&disk.record, node).map_err(|denied| {
+    let reports = report::about(handles, std::slice::from_ref(&disk)).await;
+    let retired =
+        disk.record.retired_on(node).filter(|_| !is_consistent(&reports.copy(&disk, node)));
+    let (disk, txn, record) = match retired {
+        Some(retired) => {
+            let txn = check_retired(handles, &disk, retired, &reports).await?;
+            let record = disk.record.revived(node).map(|record| marked(record, node));
+            (beside_current(&disk, retired), txn, record)
+        }
+        None => {
+            let txn = check_copies(handles, &disk, node, false).await?;
+            let record = forced(&disk.record, node);
+            (disk, txn, record)
+        }
+    };
+    let record = record.map_err(|denied| {
         Failure::new(Reason::StaleCopy, format!("cannot use `{image}` on {wanted}: {denied}"))
     })?;
     let mut txn = disk.put(giving_to(txn, node), &record).by(caller.user.as_str());
@@ -51,9 +65,46 @@ pub(crate) async fn use_stale(
     Ok(UseStaleCopyResponse { loss, done: true })
 }
 
+/// The disk as if a retired copy were the stale one.
+fn beside_current(disk: &Disk, retired: &CopyRecord) -> Disk {
+    let mut disk = disk.clone();
+    let copies = &mut disk.record.copies;
+    let same_node = copies.iter().position(|copy| copy.node == retired.node);
+    copies[same_node.unwrap_or(usize::from(copies[0].is_current()))] = retired.clone();
+    disk
+}
+
+/// A retired copy is the last resort, so both present copies must be unusable.
+async fn check_retired(
+    handles: &Replication,
+    disk: &Disk,
+    retired: &CopyRecord,
+    reports: &Reports,
+) -> Result<Txn, Failure> {
+    let is_current_twice = disk.record.current_nodes().count() == 2;
+    let mut newer = disk.record.copies.iter();
+    if let Some(copy) =
+        newer.find(|it| is_current_twice || is_consistent(&reports.copy(disk, it.node)))
+    {
+        let [old, new] = [retired.node, copy.node].map(|node| handles.node_name(node));
+        let cause = format!(
+            "cannot use the retired copy of `{}` on {old}: {new} has a newer one",
+            disk.image
+        );
+        let remedy = format!("see `clusterctl storage show {}`", disk.pool);
+        return Err(Failure::new(Reason::StaleCopy, cause).with_remedy_after("; ", remedy));
+    }
+    check_copies(handles, &beside_current(disk, retired), retired.node, true).await
+}
+
 /// Checks that the node's copy is consistent and that the other is out of reach. The transaction
 /// holds only while the other node stays fenced.
-async fn check_copies(handles: &Replication, disk: &Disk, node: NodeId) -> Result<Txn, Failure> {
+async fn check_copies(
+    handles: &Replication,
+    disk: &Disk,
+    node: NodeId,
+    is_retired: bool,
+) -> Result<Txn, Failure> {
     let (image, record, name) = (&disk.image, &disk.record, handles.node_name(node));
     let refuse = |why: String| {
         Failure::new(
@@ -77,7 +128,7 @@ async fn check_copies(handles: &Replication, disk: &Disk, node: NodeId) -> Resul
             return Err(refuse(format!("the copy on {other_name} is current and in use")));
         }
     }
-    let own = reports.copy(disk, node);
+    let own = if is_retired { reports.retired(disk, node) } else { reports.copy(disk, node) };
     if !is_consistent(&own) {
         let why = format!("it is {}, and only a consistent copy can be used", own.state);
         let remedy = format!("see `clusterctl storage show {}`", disk.pool);
@@ -152,6 +203,10 @@ fn forced(record: &VolumeRecord, node: NodeId) -> Result<VolumeRecord, replicati
     if record.restored {
         record.copies[0].node = node;
         record.restored = false;
+        // These name nodes and incarnations of the old cluster.
+        record.copies[0].seeding = false;
+        record.retired.clear();
+        record.snapshots.iter_mut().for_each(|snapshot| snapshot.nodes.clear());
         // Incarnations are epochs. A new copy must not match one that the old cluster made later.
         record.epoch = record.epoch.saturating_add(EPOCHS_AFTER_BACKUP);
     }
@@ -160,7 +215,11 @@ fn forced(record: &VolumeRecord, node: NodeId) -> Result<VolumeRecord, replicati
     let view =
         View { node, generation: Generation(0), is_primary: false, disk, link: Link::StandAlone };
     let record = record.applied(replication::start_from_stale(&record.copies(), view)?)?;
-    Ok(VolumeRecord { forced: Some(node), fresh: false, move_to: None, ..record })
+    Ok(marked(record, node))
+}
+
+fn marked(record: VolumeRecord, node: NodeId) -> VolumeRecord {
+    VolumeRecord { forced: Some(node), fresh: false, move_to: None, transfer: None, ..record }
 }
 
 fn loss(disk: &Disk, node: NodeId, name: &str, other: Option<&str>) -> String {
