@@ -101,6 +101,12 @@ pub(crate) async fn own(
     }
     let mut report = PoolReport { space: Some(space), image_bytes, ..PoolReport::default() };
     if let Some(context) = context.filter(|context| context.spec.kind == PoolKind::Replicated) {
+        if detail == Detail::CopiesAndSpace
+            && let Err(error) =
+                tokio::task::spawn_blocking(crate::storage::thin::check_installed).await?
+        {
+            report.thin_problem = error.to_string();
+        }
         let states = tokio::task::spawn_blocking(move || replicated::copy_states(&context));
         report.copies.extend(states.await?);
     }
