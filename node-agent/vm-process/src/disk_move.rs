@@ -108,7 +108,7 @@ impl DiskMoves {
         Ok(())
     }
 
-    /// Writes must be recorded already: the ranges cover only those before.
+    /// Called for each image in turn. Writes must be recorded already: the ranges cover only those before.
     fn await_ranges(&self, cancelled: &AtomicBool) -> Result<Vec<u64>, Status> {
         self.update(|present| present.status.awaits_ranges = true);
         let mut slot = self.lock();
@@ -214,7 +214,7 @@ impl Control {
         // Pages of the disks, not of their files: the copy may have another format.
         self.with_sources(transfers, Image::start_tracking)?;
         let mut used: Vec<_> = transfers.iter().map(ImageTransfer::used_pages).collect();
-        if let Some(pages) = used.first_mut().filter(|_| request.ranges_follow) {
+        for pages in used.iter_mut().filter(|_| request.ranges_follow) {
             ImageTransfer::keep_ranges(pages, &self.disk_moves.await_ranges(cancelled)?);
         }
         let first = Round::First { bytes_per_second: request.bytes_per_second };

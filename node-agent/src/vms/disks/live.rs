@@ -60,6 +60,7 @@ async fn watch(
     watcher: Watcher,
 ) -> Result<(), TaskError> {
     let (mut job, mut done, mut total) = (Some(job), 0, 0);
+    let mut unsent = request.images.iter();
     loop {
         tokio::time::sleep(if job.is_some() { BEGIN_POLL } else { PROGRESS_EVERY }).await;
         if let Ok(Some(now)) = vms.supervisor.disk_move(vm).await
@@ -68,7 +69,9 @@ async fn watch(
             drop(job.take());
             (done, total) = (now.copied_bytes, now.total_bytes);
             // A process of release 0.2 never asks, and reads the whole device.
-            if let Some(disk) = request.images.first().filter(|_| now.awaits_ranges) {
+            if now.awaits_ranges
+                && let Some(disk) = unsent.next()
+            {
                 let pools = vms.store.open_pools(Consistency::Stale).await?;
                 let image = disk.from_image.clone();
                 let bounds = blocking(move || data_bounds(&pools, &image)).await?;

@@ -23,51 +23,56 @@ use crate::vms::copying::{blocking, busy};
 
 const QUEUE_POLL: Duration = Duration::from_millis(250);
 
-/// A disk that needs a successor from this node.
+/// Disks that get their successors together. If a VM's disks moved one by one, no other node would
+/// have them all meanwhile, and the VM could not fail over.
 #[derive(Debug, Clone)]
 pub(crate) struct Replacement {
-    pub(crate) pool: Context,
-    pub(crate) name: String,
+    /// Each with its pool.
+    pub(crate) disks: Vec<(Context, String)>,
     pub(crate) goal: Goal,
 }
 
 impl Replacement {
-    /// Waits for the node's earlier repairs. Succeeds also if there is nothing to do by then.
+    /// Waits for the node's earlier repairs. Succeeds also if the request has changed by then.
     pub(crate) async fn run(&self, vms: &Vms) -> Result<(), TaskError> {
-        let Some((id, mut usage)) = self.with(Self::read).await? else { return Ok(()) };
-        let ticket = Arc::new(Ticket::new(&self.pool, &id, Priority::Move));
+        let Some(mut found) = self.with(Self::read).await? else { return Ok(()) };
+        let tickets = self
+            .disks
+            .iter()
+            .zip(&found)
+            .map(|((pool, _), (id, _))| Arc::new(Ticket::new(pool, id, Priority::Move)));
+        let tickets: Vec<_> = tickets.collect();
+        let Some(ticket) = tickets.first() else { return Ok(()) };
         while !ticket.is_first() {
             tokio::time::sleep(QUEUE_POLL).await;
-            let Some((_, now)) = self.with(Self::read).await? else { return Ok(()) };
-            usage = now;
+            let Some(now) = self.with(Self::read).await? else { return Ok(()) };
+            found = now;
         }
-        let activity = match self.goal {
-            Goal::Move(to) => format!("copying to {}", vms.peers.name_of(to)),
-            Goal::Convert => "converting".to_owned(),
-        };
-        let replaced = match usage {
-            Usage::Unsettled => return Ok(()),
-            Usage::Read => {
-                let image = self.pool.reference(&self.name);
-                let cause = format!("a running VM has `{image}` as a read-only disk");
-                let remedy = "stop the VMs that read it, and try again";
-                return Err(Failure::new(Reason::InUse, cause).with_remedy(remedy).into());
-            }
-            Usage::Idle => {
-                let ticket = Arc::clone(&ticket);
-                self.with(move |it| it.replace_idle(&ticket, &activity)).await
-            }
-            Usage::Written(vm) => self.replace_written(vms, &vm, &ticket, activity).await,
-        };
+        // A disk that has left its VM is idle while the others are written. A later run takes it.
+        let usage = found[0].1.clone();
+        let alike = self.disks.iter().zip(&found).filter(|(_, (_, other))| *other == usage);
+        let alike = Self { disks: alike.map(|(disk, _)| disk.clone()).collect(), goal: self.goal };
+        let replaced = alike.replace(vms, usage, Arc::clone(ticket)).await;
         // Before the next disk needs the room.
-        if let Err(error) = self.with(|it| successor::abandon(&it.pool, &it.name)).await {
-            tracing::debug!(disk = self.pool.reference(&self.name), "cleaning up later: {error}");
+        let abandon =
+            |it: &Self| it.disks.iter().try_for_each(|(pool, name)| successor::abandon(pool, name));
+        if let Err(error) = alike.with(abandon).await {
+            tracing::debug!(disks = self.images(), "cleaning up later: {error}");
         }
         replaced
     }
 
     pub(crate) async fn give_up(&self, why: String) -> Result<(), TaskError> {
-        self.with(move |it| successor::give_up(&it.pool, &it.name, it.goal, &why)).await
+        self.with(move |it| {
+            it.disks
+                .iter()
+                .try_for_each(|(pool, name)| successor::give_up(pool, name, it.goal, &why))
+        })
+        .await
+    }
+
+    pub(crate) fn images(&self) -> String {
+        self.disks.iter().map(|(pool, name)| pool.reference(name)).collect::<Vec<_>>().join(", ")
     }
 
     async fn with<T: Send + 'static>(
@@ -78,24 +83,55 @@ impl Replacement {
         Ok(blocking(move || work(&this)).await?.map_err(Failure::from)?)
     }
 
-    /// The volume's id and usage, unless the goal has changed.
-    fn read(&self) -> Result<Option<(String, Usage)>, StorageError> {
-        let key = VolumeRecord::key(&self.pool.name, &self.name);
-        match self.pool.get::<VolumeRecord>(&key, Consistency::Stale)? {
-            Some((record, _)) if Goal::of(&self.pool, &self.name, &record)? == Some(self.goal) => {
-                Ok(Some((record.id.clone(), successor::usage(&record)?)))
+    /// Each volume's id and usage. `None`: the goal of one has changed, or it is not ready.
+    fn read(&self) -> Result<Option<Vec<(String, Usage)>>, StorageError> {
+        let mut found = Vec::new();
+        for (pool, name) in &self.disks {
+            let read =
+                pool.get::<VolumeRecord>(&VolumeRecord::key(&pool.name, name), Consistency::Stale)?;
+            let Some((record, _)) = read else { return Ok(None) };
+            let usage = successor::usage(&record)?;
+            if usage == Usage::Unsettled || Goal::of(pool, name, &record)? != Some(self.goal) {
+                return Ok(None);
             }
-            _ => Ok(None),
+            found.push((record.id, usage));
+        }
+        Ok(Some(found))
+    }
+
+    async fn replace(&self, vms: &Vms, usage: Usage, ticket: Arc<Ticket>) -> Result<(), TaskError> {
+        let activity = match self.goal {
+            Goal::Move(to) => format!("copying to {}", vms.peers.name_of(to)),
+            Goal::Convert => "converting".to_owned(),
+        };
+        match usage {
+            Usage::Unsettled => Ok(()),
+            Usage::Read => {
+                let cause = format!("a running VM has `{}` as a read-only disk", self.images());
+                let remedy = "stop the VMs that read it, and try again";
+                Err(Failure::new(Reason::InUse, cause).with_remedy(remedy).into())
+            }
+            Usage::Idle => self.with(move |it| it.replace_idle(&ticket, &activity)).await,
+            Usage::Written(vm) => self.replace_written(vms, &vm, &ticket, activity).await,
         }
     }
 
+    fn begin(&self, user: Option<&User>) -> Result<Vec<Attempt>, StorageError> {
+        self.disks
+            .iter()
+            .map(|(pool, name)| Attempt::begin(pool, name, self.goal, user.cloned()))
+            .collect()
+    }
+
     fn replace_idle(&self, ticket: &Ticket, activity: &str) -> Result<(), StorageError> {
-        let attempt = Attempt::begin(&self.pool, &self.name, self.goal, None)?;
+        let attempts = self.begin(None)?;
         // This node's copy is written first, and then sent.
-        ticket.begin(activity, 2 * attempt.data_bytes());
-        attempt.copy_idle(&mut |bytes| ticket.advance(bytes))?;
-        attempt.wait_in_sync(&mut |bytes| ticket.advance(bytes))?;
-        attempt.swap()
+        ticket.begin(activity, attempts.iter().map(|it| 2 * it.data_bytes()).sum());
+        for attempt in &attempts {
+            attempt.copy_idle(&mut |bytes| ticket.advance(bytes))?;
+            attempt.wait_in_sync(&mut |bytes| ticket.advance(bytes))?;
+        }
+        successor::swap(&attempts)
     }
 
     async fn replace_written(
@@ -116,21 +152,23 @@ impl Replacement {
         let user = User { vm: vm.clone(), generation: subject.generation, role: Role::Owner };
         let ticket_ = Arc::clone(ticket);
         let create = self.with(move |it| {
-            let attempt = Attempt::begin(&it.pool, &it.name, it.goal, Some(user.clone()))?;
+            let attempts = it.begin(Some(&user))?;
             ticket_.begin("preparing", 0);
-            let device = attempt.create_for(&user)?;
-            ticket_.begin(&activity, attempt.data_bytes());
-            Ok((Arc::new(attempt), device))
+            let devices =
+                attempts.iter().map(|it| it.create_for(&user)).collect::<Result<Vec<_>, _>>()?;
+            ticket_.begin(&activity, attempts.iter().map(Attempt::data_bytes).sum());
+            Ok((attempts, devices))
         });
-        let (attempt, device) = create.await?;
-        let moved = MovedImage {
-            from_image: self.pool.reference(&self.name),
+        let (attempts, devices) = create.await?;
+        let images = attempts.iter().zip(&devices).map(|(attempt, device)| MovedImage {
+            from_image: attempt.image(),
             from_path: attempt.old_device().display().to_string(),
-            to_image: self.pool.reference(&self.name),
+            to_image: attempt.image(),
             to_path: device.path().display().to_string(),
             qcow2: false,
-        };
-        let switched = self.switch(vms, vm, attempt, moved, Arc::clone(ticket)).await;
+        });
+        let images = images.collect();
+        let switched = self.switch(vms, vm, attempts.into(), images, Arc::clone(ticket)).await;
         if switched.is_err() {
             // If the VM has stopped or migrates, that is the cause.
             subject.confirm(vms).await?;
@@ -138,25 +176,25 @@ impl Replacement {
         switched
     }
 
-    /// Fills the successor, and resumes the VM on the volume that has the disk's name then.
+    /// Fills the successors, and resumes the VM on the volumes that have the disks' names then.
     async fn switch(
         &self,
         vms: &Vms,
         vm: &Name,
-        attempt: Arc<Attempt>,
-        moved: MovedImage,
+        attempts: Arc<[Attempt]>,
+        images: Vec<MovedImage>,
         ticket: Arc<Ticket>,
     ) -> Result<(), TaskError> {
         let request = MoveDisksRequest {
             id: uuid::Uuid::new_v4().to_string(),
-            images: vec![moved.clone()],
+            images,
             ranges_follow: true,
-            bytes_per_second: self.pool.spec.resync_bytes_per_second(),
+            bytes_per_second: self.disks[0].0.spec.resync_bytes_per_second(),
         };
-        let (watched, reported) = (Arc::clone(&attempt), AtomicU64::new(0));
+        let (watched, reported) = (Arc::clone(&attempts), AtomicU64::new(0));
         let watcher: live::Watcher = Arc::new(move |done, _| {
             ticket.advance(done.saturating_sub(reported.swap(done, Ordering::Relaxed)));
-            Ok(watched.check().map_err(Failure::from)?)
+            Ok(watched.iter().try_for_each(Attempt::check).map_err(Failure::from)?)
         });
         let _job = match live::copy(vms, vm, &request, watcher).await {
             Ok(job) => job,
@@ -165,9 +203,9 @@ impl Replacement {
                 return Err(error);
             }
         };
-        let swapped = self.with(move |_| attempt.swap()).await;
+        let swapped = self.with(move |_| successor::swap(&attempts)).await;
         // Without an answer, the VM stays paused for `reconcile/disk_moves.rs`.
-        let committed = swapped.is_ok() || outcome(&vms.store, vm, &moved).await?;
+        let committed = swapped.is_ok() || outcome(&vms.store, vm, &request.images[0]).await?;
         resolve(&vms.supervisor, &vms.board, vm, &request, committed).await?;
         if committed { Ok(()) } else { swapped }
     }

@@ -28,7 +28,8 @@ use proto::{Level, Name, NodeId, VmSpec, keys};
 use serde::{Deserialize, Serialize};
 
 pub use attempt::{Attempt, Goal, NewDevice, Usage, usage};
-pub use cleanup::{abandon, give_up, settle, tidy};
+pub use cleanup::{Wanted, abandon, give_up, settle, tidy};
+pub use swap::swap;
 
 use super::backing::Backing;
 use super::device::Device;

@@ -138,6 +138,11 @@ impl Attempt {
         Err(contended(context, name))
     }
 
+    /// The disk's `pool/name`.
+    pub fn image(&self) -> String {
+        self.context.reference(&self.name)
+    }
+
     /// The device of the disk itself.
     pub fn old_device(&self) -> PathBuf {
         device::path(self.original.minor)
@@ -183,6 +188,7 @@ impl Attempt {
             }
         };
         let is_same = record.id == self.original.id
+            && record.vm == self.original.vm
             && (record.size_bytes, record.grow_to_bytes) == (self.original.size_bytes, None);
         if !is_as_planned || !is_same || place::writer(&self.context, record)? != Some(me) {
             return Err(self.interrupted("or its VM has changed meanwhile"));

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use cluster::{Consistency, Txn};
 use ha_manager::transition::may_have_process;
-use proto::{NodeId, Revision, keys};
+use proto::{Name, NodeId, Revision, keys};
 use serde::de::IgnoredAny;
 
 use super::{Goal, Successor, attempted, change, is_auxiliary, origin, placement, update};
@@ -15,6 +15,14 @@ use crate::replicated::turn::Turn;
 use crate::replicated::{Result, device, place, sweep, to_json};
 
 type Listed = (String, VolumeRecord, Revision);
+
+/// A disk that needs a successor from this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wanted {
+    pub name: String,
+    pub vm: Option<Name>,
+    pub goal: Goal,
+}
 
 fn list(context: &Context) -> Result<Vec<Listed>> {
     context.list(&VolumeRecord::prefix(&context.name), Consistency::Stale)
@@ -62,7 +70,7 @@ pub fn give_up(context: &Context, name: &str, goal: Goal, why: &str) -> Result<(
 
 /// Cleans up after the attempts that ended without [`abandon`]. Skips the disks in `active`, on which
 /// this agent works. Returns the other disks that need a successor from this node.
-pub fn tidy(context: &Context, active: &BTreeSet<String>) -> Result<Vec<(String, Goal)>> {
+pub fn tidy(context: &Context, active: &BTreeSet<String>) -> Result<Vec<Wanted>> {
     let records = list(context)?;
     for (_, node, listed) in garbage(&records).filter(|(disk, ..)| !active.contains(*disk)) {
         if let Err(error) = delete(context, node, listed) {
@@ -72,7 +80,11 @@ pub fn tidy(context: &Context, active: &BTreeSet<String>) -> Result<Vec<(String,
     let mut wanted = Vec::new();
     for listed in records.iter().filter(|it| !is_auxiliary(&it.0) && !active.contains(&it.0)) {
         match tidy_disk(context, listed) {
-            Ok(goal) => wanted.extend(goal.map(|goal| (listed.0.clone(), goal))),
+            Ok(goal) => wanted.extend(goal.map(|goal| Wanted {
+                name: listed.0.clone(),
+                vm: listed.1.vm.clone(),
+                goal,
+            })),
             Err(error) => tracing::debug!(disk = context.reference(&listed.0), "{error}"),
         }
     }

@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 
 use super::Attempt;
 use crate::replicated::backing::Backing;
-use crate::replicated::{Result, metadata};
+use crate::replicated::{Result, metadata, queue};
 use crate::{StorageError, space};
 
 const PAGE: usize = 4096;
@@ -25,6 +25,7 @@ impl Attempt {
         let (mut buffer, mut unflushed) = (vec![0; PIECE + PAGE], 0);
         for piece in ranges.iter().flat_map(pieces) {
             self.check_wanted()?;
+            queue::spend(piece.end - piece.start, self.context.spec.resync_bytes_per_second());
             unflushed += copy(&source, staged.file(), &piece, &mut buffer).map_err(failed())?;
             if unflushed >= FLUSH_BYTES {
                 staged.file().sync_data().map_err(failed())?;

@@ -1,74 +1,152 @@
 //! The transaction that puts a successor in its disk's place.
 
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use cluster::{Consistency, Txn};
 use proto::keys;
 
-use super::{Attempt, Goal, NEW, OLD, TRIES, contended, is_conversion_wanted, want_conversion};
+use super::{
+    Attempt, Goal, NEW, OLD, TRIES, contended, is_conversion_wanted, update, want_conversion,
+};
 use crate::block::Hold;
 use crate::replicated::record::VolumeRecord;
 use crate::replicated::turn::{Seen, Turn};
 use crate::replicated::{Result, device, to_json, volumes};
 
-impl Attempt {
-    /// Both volumes must have the same durable content, and nothing may write to them. After an
-    /// error, only [`settle`](super::settle) tells whether the swap has happened.
-    pub fn swap(&self) -> Result<()> {
-        let context = &self.context;
-        let (successor, _) = volumes::require(context, &self.volume, Consistency::Linearizable)?;
-        let mut old = Turn::take(context, &self.name, self.original.minor);
-        let mut new = Turn::take(context, &self.volume, successor.minor);
-        for _ in 0..TRIES {
-            let disk = old.read()?.ok_or_else(|| self.interrupted("was replaced meanwhile"))?;
-            let filled = new.read()?.ok_or_else(|| self.degraded())?;
-            let txn = self.transaction(&disk, &filled)?;
-            new.memory.caught_up = false;
-            if old.commit(&disk, &inherit(&disk.record, &filled.record, self.goal), txn)? {
-                // The control loop would do this too, but the disk may be needed before that.
-                old.resource.control()?.change(|session| session.name = self.former_name())?;
-                new.resource.control()?.change(|session| session.name.clone_from(&self.name))?;
-                Hold::note_replaced(&context.name, &self.name, &device::path(successor.minor));
-                return Ok(());
-            }
+const FLUSH_POLL: Duration = Duration::from_millis(20);
+/// The VM is paused meanwhile. All but its last writes were flushed during the copy.
+const FLUSH_LIMIT: Duration = Duration::from_secs(10);
+
+/// Replaces the disks of one VM all at once. Each successor must have its disk's content, and nothing
+/// may write to either. After an error, only [`settle`](super::settle) tells whether that has happened.
+pub fn swap(attempts: &[Attempt]) -> Result<()> {
+    let Some(first) = attempts.first() else { return Ok(()) };
+    if attempts.iter().any(|it| it.original.vm != first.original.vm) {
+        return Err(first.interrupted("was given to another VM meanwhile"));
+    }
+    if first.user.is_some() {
+        attempts.iter().try_for_each(Attempt::ask_for_flush)?;
+    }
+    let minors = attempts.iter().map(Attempt::await_flush).collect::<Result<Vec<_>>>()?;
+    let mut pairs: Vec<_> =
+        attempts.iter().zip(minors).map(|(it, minor)| Pair::take(it, minor)).collect();
+    for _ in 0..TRIES {
+        if first.context.commit(transaction(&mut pairs)?)? {
+            return pairs.iter().try_for_each(Pair::rename);
         }
-        Err(contended(context, &self.name))
+    }
+    Err(contended(&first.context, &first.name))
+}
+
+fn transaction(pairs: &mut [Pair<'_>]) -> Result<Txn> {
+    let (mut txn, mut guarded) = (Txn::new(), None);
+    for (index, pair) in pairs.iter_mut().enumerate() {
+        let (attempt, (disk, filled)) = (pair.attempt, pair.read()?);
+        let guard = attempt.while_writer(&disk)?;
+        // The placement that was read first is compared, so the later reads saw the same.
+        if index == 0 {
+            (txn, guarded) = (guard, disk.record.vm.clone().zip(disk.placement.clone()));
+        }
+        if let Some((_, (placement, _))) = &mut guarded {
+            placement.note(attempt.event());
+        }
+        let key = |name: &str| VolumeRecord::key(&attempt.context.name, name);
+        let record = inherit(&disk.record, &filled.record, attempt.goal);
+        let former =
+            VolumeRecord { successor: None, move_to: None, verify_wanted: false, ..disk.record };
+        txn = txn
+            .if_revision(key(&attempt.name), disk.revision)
+            .if_revision(key(&attempt.volume), filled.revision)
+            .put(key(&attempt.name), to_json(&record)?)
+            .put(key(&attempt.former_name()), to_json(&former)?)
+            .delete(key(&attempt.volume));
+    }
+    // A failover to the node that loses its copy compares the placement, so only one succeeds.
+    if let Some((vm, (placement, _))) = &guarded {
+        txn = txn.put(keys::placement(vm), to_json(placement)?);
+    }
+    Ok(txn)
+}
+
+/// The turns of a disk and of its successor.
+struct Pair<'a> {
+    attempt: &'a Attempt,
+    old: Turn<'a>,
+    new: Turn<'a>,
+}
+
+impl<'a> Pair<'a> {
+    fn take(attempt: &'a Attempt, new_minor: u32) -> Self {
+        let old = Turn::take(&attempt.context, &attempt.name, attempt.original.minor);
+        Self { attempt, old, new: Turn::take(&attempt.context, &attempt.volume, new_minor) }
+    }
+
+    /// Reads both for a commit. Fails unless the successor is wanted and whole.
+    fn read(&mut self) -> Result<(Seen, Seen)> {
+        let attempt = self.attempt;
+        let disk = self.old.read()?.ok_or_else(|| attempt.interrupted("was replaced meanwhile"))?;
+        let filled = self.new.read()?.ok_or_else(|| attempt.degraded())?;
+        (self.old.memory.caught_up, self.new.memory.caught_up) = (false, false);
+        attempt.check_named_by(&disk.record)?;
+        // A released device has completed writes that it never stored.
+        let is_sound = filled.session.as_ref().is_some_and(|session| !session.released);
+        if !is_sound || !filled.device.is_in_sync() || !attempt.is_redundant(&filled.record) {
+            return Err(attempt.degraded());
+        }
+        Ok((disk, filled))
+    }
+
+    /// The control loop would do this too, but the disk may be needed before that.
+    fn rename(&self) -> Result<()> {
+        let Self { attempt, old, new } = self;
+        old.resource.control()?.change(|session| session.name = attempt.former_name())?;
+        new.resource.control()?.change(|session| session.name.clone_from(&attempt.name))?;
+        Hold::note_replaced(
+            &attempt.context.name,
+            &attempt.name,
+            &device::path(new.resource.minor),
+        );
+        Ok(())
+    }
+}
+
+impl Attempt {
+    /// DRBD completes a flush without waiting for the peer. The peer's control loop flushes a copy that
+    /// is marked as after a resync.
+    fn ask_for_flush(&self) -> Result<()> {
+        let mark = |record: &mut VolumeRecord| {
+            record.copies.iter_mut().for_each(|copy| copy.unflushed |= copy.node == self.second);
+        };
+        update(&self.context, &self.volume, mark).map(drop)
+    }
+
+    /// Returns the successor's minor once both of its copies are durable.
+    fn await_flush(&self) -> Result<u32> {
+        let began = Instant::now();
+        while began.elapsed() < FLUSH_LIMIT {
+            let (record, _) =
+                volumes::require(&self.context, &self.volume, Consistency::Linearizable)?;
+            if !self.is_redundant(&record) {
+                break;
+            }
+            if record.copies.iter().all(|copy| !copy.unflushed) {
+                return Ok(record.minor);
+            }
+            std::thread::sleep(FLUSH_POLL);
+        }
+        Err(self.degraded())
     }
 
     fn former_name(&self) -> String {
         self.volume.replace(NEW, OLD)
     }
 
-    /// All but the write of the disk's own record.
-    fn transaction(&self, disk: &Seen, filled: &Seen) -> Result<Txn> {
-        self.check_named_by(&disk.record)?;
-        let mut txn = self.while_writer(disk)?;
-        // A released device has completed writes that it never stored.
-        let is_sound = filled.session.as_ref().is_some_and(|session| !session.released);
-        if !is_sound || !filled.device.is_in_sync() || !self.is_redundant(&filled.record) {
-            return Err(self.degraded());
+    fn event(&self) -> String {
+        let (now, image) = (humantime::format_rfc3339_seconds(SystemTime::now()), self.image());
+        match self.goal {
+            Goal::Move(_) => format!("{now} the second copy of disk {image} was moved"),
+            Goal::Convert => format!("{now} disk {image} was converted to a thin volume"),
         }
-        // A failover to the node that loses its copy compares the placement, so only one succeeds.
-        if let (Some(vm), Some((placement, _))) = (&disk.record.vm, &disk.placement) {
-            let now = humantime::format_rfc3339_seconds(SystemTime::now());
-            let (image, mut placement) = (self.context.reference(&self.name), placement.clone());
-            placement.note(match self.goal {
-                Goal::Move(_) => format!("{now} the second copy of disk {image} was moved"),
-                Goal::Convert => format!("{now} disk {image} was converted to a thin volume"),
-            });
-            txn = txn.put(keys::placement(vm), to_json(&placement)?);
-        }
-        let key = |name: &str| VolumeRecord::key(&self.context.name, name);
-        let former = VolumeRecord {
-            successor: None,
-            move_to: None,
-            verify_wanted: false,
-            ..disk.record.clone()
-        };
-        Ok(txn
-            .if_revision(key(&self.volume), filled.revision)
-            .delete(key(&self.volume))
-            .put(key(&self.former_name()), to_json(&former)?))
     }
 }
 
