@@ -14,8 +14,12 @@ const OLD: &str = "0.2.0";
 const NEW: &str = env!("CARGO_PKG_VERSION");
 
 fn children(parent: Pid) -> Vec<Pid> {
-    let text = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap();
-    text.split_whitespace().map(|pid| Pid::from_raw(pid.parse().unwrap())).collect()
+    let child = |entry: fs::DirEntry| {
+        let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?);
+        let status = fs::read_to_string(entry.path().join("status")).ok()?;
+        status.contains(&format!("\nPPid:\t{parent}\n")).then_some(pid)
+    };
+    fs::read_dir("/proc").unwrap().flatten().filter_map(child).collect()
 }
 
 /// Ends a machine's agent. The next one is of this version.
@@ -91,6 +95,6 @@ fn a_cluster_at_level_1_rolls_forward_and_back_under_a_running_vm() {
     restart(&machines, "n2", OLD);
     wait("the old agent refuses the level", || {
         let log = fs::read_to_string(machines.node("n2").path("log")).unwrap();
-        log.contains("supports levels up to 1")
+        log.contains("supports only levels up to 1")
     });
 }
