@@ -9,7 +9,7 @@ use proto::{ByteSize, DiskFormat, DiskSpec, Name, Reason, keys, parse_image};
 
 use super::{Subject, TRIES, contended, edit_disk, find_disk, replace};
 use crate::access::Caller;
-use crate::documents::{Documents, quota};
+use crate::documents::{Documents, quota, space};
 use crate::failure::Failure;
 use crate::storage::Pools;
 use crate::store::events::stamped;
@@ -50,10 +50,20 @@ pub(crate) async fn resize_disk(
         return Err(Failure::new(Reason::FailedPrecondition, cause)
             .with_remedy("move it to a block pool, which makes it raw, or add another disk"));
     }
+    let growth = space::Growth {
+        image: disk.image.clone(),
+        node: vms.node_id,
+        size_bytes: request.size_bytes,
+        plus_size_of: request.relative.then(|| disk.image.clone()),
+    };
+    let warnings = space::admit(&vms.store, &vms.peers, vms.timing, vec![growth]).await?.warnings;
     let copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
     let (vms_, request, user) = (vms.clone(), request.clone(), caller.user.clone());
     vms.tasks.start("vm.disk-resize", vm.as_str(), &caller.user, move |task| async move {
         let _copying = copying;
+        for warning in warnings {
+            task.log(format!("warning: {warning}"));
+        }
         run(&vms_, &task, &subject, (disk, is_sata), request, &user).await
     })
 }
