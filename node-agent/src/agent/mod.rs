@@ -405,7 +405,7 @@ impl Agent {
         self.background(reconcile::vmids::assign_missing(node.store.clone()));
         self.background(ha::run(node.clone()));
         self.background(ha::checks::run(node.clone()));
-        self.background(reconcile::space::follow(node.clone()));
+        self.background(reconcile::free_space::follow(node.clone()));
         self.background(keep_record(node.clone()));
         self.background(monitoring::events::relay(node.clone(), self.monitor.clone()));
         self.background(notify::run(node.clone(), self.outbox.clone()));
