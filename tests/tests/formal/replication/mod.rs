@@ -21,8 +21,10 @@
 //! If that source writes alone, loses its disk and reconnects as a primary, DRBD may accept the other
 //! copy although it lacks those writes. The model does not contain this case.
 //!
-//! Not covered: several blocks or volumes, partial resyncs, lost or corrupt metadata, a third node (a
-//! replacement is an empty copy under the same node id), reads by a fenced VM, read-only volumes,
+//! [`transfer`] adds a third node. Here, a replacement is an empty copy under the same node id.
+//!
+//! Not covered: several blocks or volumes, partial resyncs, lost or corrupt metadata,
+//! reads by a fenced VM, read-only volumes,
 //! growing a volume, the skipped first resync of a new one, and whether anything happens in time.
 
 mod drbd;
@@ -30,6 +32,7 @@ mod driver;
 mod model;
 mod scenarios;
 mod state;
+mod transfer;
 
 use std::time::Instant;
 

@@ -108,7 +108,7 @@ pub(super) struct Replicated {
 }
 
 impl Replicated {
-    fn take(&self, state: &mut State, step: Step) -> Option<()> {
+    pub(super) fn take(&self, state: &mut State, step: Step) -> Option<()> {
         match step {
             Step::Write(side) => state.write(side)?,
             Step::CutPower(side) => state.cut_power(side),
@@ -176,25 +176,37 @@ impl Model for Replicated {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(NO_LOSS, |_, state: &State| {
-                state.nodes.iter().any(|node| node.stored.latest)
-            }),
-            Property::always(NO_STALE_READ, |_, state: &State| {
-                let runs = |side: &Side| state.nodes[*side].role == Role::Writer;
-                let mut read = [0, 1].into_iter().filter(runs).flat_map(|it| state.reads_from(it));
-                read.all(|stored| stored.latest)
-            }),
-            Property::always(ONE_WRITER, |_, state: &State| {
-                !(state.can_write(0) && state.can_write(1))
-            }),
-            Property::always(IDENTICAL, |_, state: &State| {
-                let [a, b] = state.nodes.map(|node| node.stored);
-                !in_sync(state) || (a.latest == b.latest && !a.unacknowledged && !b.unacknowledged)
-            }),
-            Property::always(OWNER_WINS, |_, state: &State| {
-                state.standing(state.owner) != Standing::Stale
-            }),
+            Property::always(NO_LOSS, |_, state: &State| state.has_every_write()),
+            Property::always(NO_STALE_READ, |_, state: &State| state.reads_every_write()),
+            Property::always(ONE_WRITER, |_, state: &State| state.has_one_writer()),
+            Property::always(IDENTICAL, |_, state: &State| state.is_identical_if_in_sync()),
+            Property::always(OWNER_WINS, |_, state: &State| state.owner_wins()),
         ]
+    }
+}
+
+impl State {
+    pub(super) fn has_every_write(&self) -> bool {
+        self.nodes.iter().any(|node| node.stored.latest)
+    }
+
+    pub(super) fn reads_every_write(&self) -> bool {
+        let runs = |side: &Side| self.nodes[*side].role == Role::Writer;
+        let mut read = [0, 1].into_iter().filter(runs).flat_map(|it| self.reads_from(it));
+        read.all(|stored| stored.latest)
+    }
+
+    pub(super) fn has_one_writer(&self) -> bool {
+        !(self.can_write(0) && self.can_write(1))
+    }
+
+    pub(super) fn is_identical_if_in_sync(&self) -> bool {
+        let [a, b] = self.nodes.map(|node| node.stored);
+        !in_sync(self) || (a.latest == b.latest && !a.unacknowledged && !b.unacknowledged)
+    }
+
+    pub(super) fn owner_wins(&self) -> bool {
+        self.standing(self.owner) != Standing::Stale
     }
 }
 

@@ -20,11 +20,11 @@ fn run(parts: &[&[Step]]) -> State {
     })
 }
 
-fn go_alone(side: Side) -> [Step; 4] {
+pub(super) fn go_alone(side: Side) -> [Step; 4] {
     [NoticeLostLink(side), Disconnect(side), Commit(side, WriteAlone), UsePermit(side)]
 }
 
-fn connect(first: Side) -> [Step; 5] {
+pub(super) fn connect(first: Side) -> [Step; 5] {
     let second = 1 - first;
     [
         Commit(first, Connect),
@@ -35,7 +35,7 @@ fn connect(first: Side) -> [Step; 5] {
     ]
 }
 
-fn resync(source: Side) -> [Step; 4] {
+pub(super) fn resync(source: Side) -> [Step; 4] {
     [Commit(source, Resync), UsePermit(source), FinishTarget, EndResync]
 }
 
