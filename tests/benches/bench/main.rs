@@ -5,7 +5,7 @@
 //! HA manager's plan takes as the cluster grows. `failover`: how soon VMs run elsewhere. `recovery`: how
 //! soon many do. `migration`: VMs that move live, beside QEMU's. `vmm`: our VMM beside QEMU in all else.
 //! `tracking`, `ktls` and `prefault`: what the kernel has besides for what a migration does.
-//! `operations`: commands on one VM in a small and a large cluster. `storage`: fio against each kind of pool.
+//! `operations`: commands on one VM in a small and a large cluster. `storage`: fio and snapshots on pools.
 
 mod backed;
 mod etcd;
@@ -103,8 +103,14 @@ enum What {
         #[arg(long, default_value = "", hide_default_value = true)]
         only: String,
     },
-    /// fio against a local file, NFS, the replicated pool, bare DRBD and RBD, in Debian lab nodes
+    /// The replicated pool beside QEMU on bare DRBD, bare dm-thin and other pools, in Debian lab nodes
     Storage {
+        /// What to measure
+        #[arg(long, value_delimiter = ',', default_value = "guest,profile,snapshot")]
+        parts: Vec<storage::Part>,
+        /// The nodes' release
+        #[arg(long, default_value_t = tests::lab::debian::Release::oldest_usable())]
+        debian: tests::lab::debian::Release,
         /// Runs of each job on each target
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
         rounds: u32,
@@ -227,8 +233,8 @@ fn main() -> anyhow::Result<()> {
                 Output::Json => println!("{}", serde_json::to_string_pretty(&figures)?),
             }
         }
-        What::Storage { rounds, seconds } => {
-            let figures = storage::measure(rounds, seconds)?;
+        What::Storage { parts, debian, rounds, seconds } => {
+            let figures = storage::measure(debian, &parts, rounds, seconds)?;
             match output {
                 Output::Table => print!("{}", storage::table(&figures)),
                 Output::Json => println!("{}", serde_json::to_string_pretty(&figures)?),
