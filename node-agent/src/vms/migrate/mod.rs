@@ -239,7 +239,9 @@ async fn check_process(
     let refuse = |why: &str| Failure::new(Reason::WrongState, format!("VM `{vm}` {why}"));
     match supervisor.status(vm).await?.state {
         VmState::Running => Ok(()),
-        VmState::Paused => Err(refuse("is paused").with_remedy("resume it first")),
+        VmState::Paused => Err(refuse("is paused").with_remedy(
+            supervisor.pause_reason(vm).unwrap_or_else(|| "resume it first".to_owned()),
+        )),
         state => Err(refuse(&format!("is not ready to move (its process is {})", state.word()))),
     }
 }
