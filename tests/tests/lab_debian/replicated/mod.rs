@@ -12,6 +12,7 @@ mod scenarios;
 pub(crate) mod snapshot;
 pub(crate) mod subject;
 pub(crate) mod thin_pool;
+mod third_node;
 pub(crate) mod watch;
 
 use std::time::Duration;
@@ -55,6 +56,8 @@ fn scenarios_on_light_nodes() -> anyhow::Result<()> {
             ("replicated-replacement", scenarios::replacement),
             ("replicated-encryption", scenarios::encryption),
             ("replicated-from-image", scenarios::from_image),
+            ("replicated-full-peer", third_node::drain),
+            ("replicated-waiting-migration", third_node::waiting_migration),
             ("replicated-convert", convert::convert),
             ("replicated-thick-move", convert::thick_move),
         ],
