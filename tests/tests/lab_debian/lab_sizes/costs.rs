@@ -1,9 +1,10 @@
 //! Snapshots, clones, comparisons and backups of the large disk cost no more than its data.
 
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context, ensure};
-use tests::guest::extents::{Action, Extents};
+use tests::guest::extents::{self, Action, Extents};
 use tests::lab::exec::Output;
 use tests::lab::replicated::current_nodes;
 
@@ -12,7 +13,7 @@ use super::meter::Meter;
 use super::{GIB, Sizes};
 use crate::replicated::snapshot::Snapshot;
 use crate::replicated::watch;
-use crate::site::Site;
+use crate::site::{Pool, Site};
 
 pub(super) fn snapshot_and_rollback(site: &mut Site, large: &mut Large) -> anyhow::Result<()> {
     let snapshot = snapshot(site, large)?;
@@ -108,15 +109,48 @@ pub(super) fn backup_and_restore(sizes: &mut Sizes) -> anyhow::Result<()> {
 }
 
 pub(super) fn backup(site: &mut Site, large: &mut Large) -> anyhow::Result<Backup> {
-    provide_restic(site)?;
-    std::fs::write(site.lab.shared().join("password"), "the lab's repository\n")?;
-    site.ctl(1, "backup repo create nas --url /shared/repo --password-file /shared/password")?;
+    provide_repository(site)?;
+    let before_bytes = tree_bytes(&site.lab.shared().join("repo"))?;
     let mut meter = Meter::start(site)?;
     run_long(site, &format!("backup create {} --repo nas", large.name()))?;
     // The repository is on the host, so no NIC has counted it.
-    meter.sent_bytes += tree_bytes(&site.lab.shared().join("repo"))?;
+    meter.sent_bytes += tree_bytes(&site.lab.shared().join("repo"))? - before_bytes;
     meter.finish(site, "backup", large.limit_bytes())?.check_copied(large.data.total_bytes())?;
     Ok(Backup { vm: large.name().to_owned(), data: large.data, limit_bytes: large.limit_bytes() })
+}
+
+/// A qcow2 image becomes a thin disk, and a restore in place brings its data back.
+pub(super) fn import_and_restore_in_place(site: &mut Site) -> anyhow::Result<()> {
+    site.provide(Pool::Replicated)?;
+    let data = Extents { stride: GIB, ..Extents::contiguous(1, 0, 24) };
+    let raw = site.lab.shared().join("import.raw");
+    std::fs::File::create(&raw)?.set_len(32 * GIB)?;
+    extents::perform(&raw, &data.request(Action::Write))?;
+    let mut convert = Command::new("qemu-img");
+    convert
+        .args(["convert", "-f", "raw", "-O", "qcow2"])
+        .arg(&raw)
+        .arg(raw.with_extension("qcow2"));
+    ensure!(convert.status().context("qemu-img")?.success(), "qemu-img failed");
+    run_long(site, "vm create imported --image /shared/import.qcow2 --pool data --memory 64MiB")?;
+    check_data(site, 1, "imported", data)?;
+
+    provide_repository(site)?;
+    run_long(site, "backup create imported --repo nas")?;
+    let (nodes, change) = (watch::settled(site, 1, "imported")?, Extents { seed: 2, ..data });
+    site.lab.extents_of_copies(&nodes, "data/imported.raw", Action::Write, change)?;
+    run_long(site, "backup restore imported --repo nas --yes")?;
+    check_data(site, 1, "imported", data)?;
+    site.ctl(1, "vm delete imported --with-disks").map(drop)
+}
+
+fn provide_repository(site: &Site) -> anyhow::Result<()> {
+    provide_restic(site)?;
+    if !site.lab.shared().join("repo").exists() {
+        std::fs::write(site.lab.shared().join("password"), "the lab's repository\n")?;
+        site.ctl(1, "backup repo create nas --url /shared/repo --password-file /shared/password")?;
+    }
+    Ok(())
 }
 
 /// Light nodes get the host's programs until their next boot. BusyBox's `env` cannot change the directory.

@@ -42,7 +42,7 @@ pub(super) fn unflushed_writes(site: &mut Site) -> anyhow::Result<()> {
         repair(site)?;
         compare(site, &vm, all)?;
     }
-    site.discard(&vm)
+    site.ctl(1, &format!("vm delete {} --with-disks", vm.name())).map(drop)
 }
 
 fn compare(site: &Site, vm: &Vm, all: Extents) -> anyhow::Result<()> {

@@ -72,7 +72,9 @@ impl Large {
     }
 
     pub(super) fn delete(self, site: &Site) -> anyhow::Result<()> {
-        site.ctl(1, &format!("vm stop {}", self.name()))?;
+        if site.lab.vm(1, self.name())?.phase != "stopped" {
+            site.ctl(1, &format!("vm stop {}", self.name()))?;
+        }
         site.ctl(1, &format!("vm delete {} --with-disks", self.name()))?;
         site.ctl(1, "config set storage --unset pools.data.resync_rate").map(drop)
     }

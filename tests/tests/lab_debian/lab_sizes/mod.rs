@@ -34,6 +34,7 @@ const SCENARIOS: &[Scenario<Sizes>] = &[
     ("sizes-replacement", |it| it.with_large(moves::replacement)),
     ("sizes-throttled-move", |it| it.with_large(moves::throttled)),
     ("sizes-backup-restore", costs::backup_and_restore),
+    ("sizes-import", |it| costs::import_and_restore_in_place(it.empty()?)),
     ("sizes-snapshots-follow", |it| moves::snapshots_follow(it.empty()?)),
     ("sizes-retired", |it| moves::retired(it.empty()?)),
     ("sizes-full-pool", |it| full::pause_and_resume(it.empty()?)),
