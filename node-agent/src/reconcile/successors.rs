@@ -23,6 +23,8 @@ const POLL_EVERY: Duration = Duration::from_secs(3);
 const LEAST_PAUSE: Duration = Duration::from_millis(200);
 /// For the requests of a VM's other disks to arrive.
 const GATHER: Duration = Duration::from_secs(1);
+/// A VM process takes 18 file descriptors at a time, and a move needs two for each disk.
+const MOST_DISKS: usize = 9;
 /// After each failure but the last.
 const RETRY_AFTER: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(15)];
 
@@ -73,7 +75,8 @@ fn grouped(wanted: Vec<(Context, Wanted)>) -> Vec<Replacement> {
     let mut groups: Vec<(Option<Name>, Replacement)> = Vec::new();
     for (pool, Wanted { name, vm, goal }) in wanted {
         let vm = vm.filter(|_| goal != Goal::Convert);
-        match groups.iter_mut().find(|(of, it)| vm.is_some() && *of == vm && it.goal == goal) {
+        let mut open = groups.iter_mut().filter(|(_, it)| it.disks.len() < MOST_DISKS);
+        match open.find(|(of, it)| vm.is_some() && *of == vm && it.goal == goal) {
             Some((_, group)) => group.disks.push((pool, name)),
             None => groups.push((vm, Replacement { disks: vec![(pool, name)], goal })),
         }

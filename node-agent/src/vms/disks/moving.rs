@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use cluster::Consistency;
-use proto::record::DiskClaim;
+use proto::record::{DiskClaim, SnapshotRecord};
 use proto::v1::{MoveDiskRequest, MoveDisksRequest};
 use proto::{DiskFormat, DiskSpec, Name, Reason, Revision, keys, parse_image};
 
@@ -43,6 +43,9 @@ pub(crate) async fn move_disk(
     let plan = Plan::new(vm, &document, request, pool.ok_or(StorageError::UnknownPool(name))?)?;
     let copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
     check_snapshots(vms, vm, &plan).await?;
+    if request.delete_source {
+        check_other_snapshots(vms, &plan).await?;
+    }
     let pools = vms.store.open_pools(Consistency::Stale).await?;
     let mut claims = Vec::new();
     for (from, to) in plan.images() {
@@ -77,6 +80,23 @@ async fn check_snapshots(vms: &Vms, vm: &Name, plan: &Plan) -> Result<(), Failur
     Err(Failure::new(Reason::FailedPrecondition, cause).with_remedy(format!(
         "delete them first with `clusterctl vm snapshot delete {vm} SNAPSHOT`"
     )))
+}
+
+/// A VM that had the disk earlier may still have snapshots of it. Native ones would go with the source.
+async fn check_other_snapshots(vms: &Vms, plan: &Plan) -> Result<(), Failure> {
+    let (all, image) = (
+        vms.store.cluster().range(keys::SNAPSHOTS, "", 0, Consistency::Stale).await?,
+        &plan.from.image,
+    );
+    let has_disk = |record: SnapshotRecord| record.disks.iter().any(|disk| disk.image == *image);
+    let found = all.kvs.iter().find(|kv| serde_json::from_slice(&kv.value).is_ok_and(has_disk));
+    let Some((vm, snapshot)) = found.and_then(|kv| kv.key[keys::SNAPSHOTS.len()..].split_once('/'))
+    else {
+        return Ok(());
+    };
+    let cause = format!("disk `{image}` is part of snapshot `{snapshot}` of VM `{vm}`");
+    Err(Failure::new(Reason::FailedPrecondition, cause)
+        .with_remedy("delete that snapshot, or leave out `--delete-source`"))
 }
 
 async fn run(vms: &Vms, task: &Arc<TaskContext>, work: &Move, delete_source: bool) -> TaskResult {

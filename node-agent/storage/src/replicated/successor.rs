@@ -131,6 +131,9 @@ pub fn is_possible(
     {
         return Ok(false);
     }
+    if record.copy_on(to).is_some() {
+        return Ok(false);
+    }
     if attempted(record).is_some() {
         return Ok(true);
     }
@@ -138,7 +141,7 @@ pub fn is_possible(
         return Ok(false);
     }
     let Some(writer) = place::writer(context, record)? else { return Ok(false) };
-    if writer == to || has_reader(context, name, record)? {
+    if has_reader(context, name, record)? {
         return Ok(false);
     }
     if record.successor.as_ref().is_some_and(|it| it.accepted_move == Some(to)) {
