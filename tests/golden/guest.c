@@ -4,7 +4,11 @@
 #include <stdint.h>
 
 #define AT(type, address) (*(volatile type *)(address))
+#ifdef Q35
+#define ECAM 0xb0000000u
+#else
 #define ECAM 0xe0000000u
+#endif
 #define RING 16
 enum { NET = 1, BLOCK = 2 };
 enum { NEXT = 1, WRITE = 2 };
@@ -89,7 +93,42 @@ static void set_up(uint32_t slot, uint32_t bar) {
     AT(uint8_t, bar + 0x14) = 0xf;
 }
 
+#ifdef Q35
+/* Gives each memory BAR 16 MiB, and changes a register of each device that is not virtio. */
+static void set_up_pc(void) {
+    uint32_t next = 0xc0000000;
+    for (uint32_t slot = 1; slot < 30; slot++) {
+        uint32_t config = ECAM + (slot << 15), first = next;
+        if (AT(uint16_t, config) == 0xffff)
+            continue;
+        for (uint32_t bar = config + 0x10; bar < config + 0x28; bar += 4) {
+            AT(uint32_t, bar) = ~0u;
+            uint32_t kind = AT(uint32_t, bar), is_memory = kind && !(kind & 1);
+            AT(uint32_t, bar) = is_memory ? next : 0;
+            next += is_memory << 24;
+            if (is_memory && kind & 4)
+                AT(uint32_t, bar += 4) = 0;
+        }
+        AT(uint16_t, config + 4) = 6;
+        uint32_t class = AT(uint16_t, config + 10);
+        if (class == 0x0300)
+            fill(first, 4096, 35); /* video memory */
+        else if (class == 0x0106)
+            AT(uint32_t, first + 0x100) = 0x30000; /* AHCI: a port's command list */
+        else if (class == 0x0200)
+            AT(uint32_t, first + 0x2800) = 0x31000; /* e1000: the receive ring */
+        else if (class == 0x0c03)
+            AT(uint32_t, first + (AT(uint32_t, first) & 0xff) + 0x30) = 0x32000; /* xHCI: the device contexts */
+    }
+    out(0x64, 0x60); /* the PS/2 controller's mode */
+    out(0x60, 0x47);
+}
+#endif
+
 void run(void) {
+#ifdef Q35
+    set_up_pc();
+#endif
     for (uint32_t slot = 1; slot < 32; slot++) {
         uint32_t config = ECAM + (slot << 15);
         if (AT(uint16_t, config) != 0x1af4)

@@ -38,7 +38,9 @@ fn install(machines: &Machines, node: &str, version: &str) {
     restart(machines, node, version);
     wait("the node runs that version", || {
         let status = machines.ctl("cluster upgrade status").stdout;
-        status.lines().any(|line| line.starts_with(node) && line.contains(version))
+        status
+            .lines()
+            .any(|line| line.starts_with(node) && line.contains(version) && line.contains("online"))
     });
     machines.wait_online();
     assert_eq!(machines.processes("web"), before);

@@ -1,8 +1,9 @@
-//! Saved VMs and qcow2 disks that the first release wrote, opened without KVM. The expected values
+//! Saved VMs and qcow2 disks that each release wrote, opened without KVM. The expected values
 //! are those of `tests/golden/guest.c` and of the VM document in `tests/golden/write`.
 
 #[path = "../../../../tests/golden/archive.rs"]
 mod archive;
+mod q35;
 
 use std::fmt::Debug;
 use std::fs::{self, File};
@@ -16,6 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use vm_memory::{Bytes, GuestAddress};
 
+use self::archive::pattern;
 use super::{ChipState, SHAPE_VERSION, Shape, VERSION};
 use crate::flash::Commands;
 use crate::gate::WriteGate;
@@ -81,11 +83,6 @@ fn snapshot_file(pool: &Path, vm: &str, suffix: &str) -> PathBuf {
     directory.join(state.replace(".state", suffix))
 }
 
-/// What the guest's `fill` writes.
-fn pattern(seed: usize) -> Vec<u8> {
-    (seed..seed + 4096).map(|value| u8::try_from(value % 251).unwrap()).collect()
-}
-
 fn qcow2(path: &Path) -> Image {
     Image::open(path, false).unwrap().with_format(DiskFormat::Qcow2).unwrap()
 }
@@ -99,53 +96,55 @@ fn describe<T: Serialize + DeserializeOwned + Debug>(section: &Section, version:
 
 #[test]
 fn golden_memory_holds_what_the_guest_wrote() {
-    let golden = archive::unpack();
-    for (vm, _) in VMS {
-        let snapshot = Snapshot::load(&golden.path().join("pool"), vm);
-        for span in 8..12_u8 {
-            let address = u64::from(span) << 21;
-            assert_eq!(snapshot.read(address, 4096), pattern(span.into()), "{vm}: span {span}");
-            assert_eq!(snapshot.read(address + 4096, 4096), [0; 4096], "{vm}: span {span}");
+    for golden in archive::each() {
+        for (vm, _) in VMS {
+            let snapshot = Snapshot::load(&golden.path().join("pool"), vm);
+            for span in 8..12_u8 {
+                let address = u64::from(span) << 21;
+                assert_eq!(snapshot.read(address, 4096), pattern(span.into()), "{vm}: span {span}");
+                assert_eq!(snapshot.read(address + 4096, 4096), [0; 4096], "{vm}: span {span}");
+            }
+            let firmware = fs::read(golden.path().join("pool/guest.bin")).unwrap();
+            assert!(snapshot.read(0xffff_0000, firmware.len()) == firmware, "{vm}");
         }
-        let firmware = fs::read(golden.path().join("pool/guest.bin")).unwrap();
-        assert!(snapshot.read(0xffff_0000, firmware.len()) == firmware, "{vm}");
     }
 }
 
 #[test]
 fn golden_vcpus_and_legacy_devices_decode_whole() {
-    let golden = archive::unpack();
-    for (vm, _) in VMS {
-        let sections = Snapshot::load(&golden.path().join("pool"), vm).sections;
-        let mut described = String::new();
-        for section in sections.iter().filter(|section| section.kind < SECTION_ROOT) {
-            described += &match section.kind {
-                0x01 => describe::<Shape>(section, SHAPE_VERSION),
-                0x10 => describe::<ChipState>(section, VERSION),
-                0x20 => describe::<VcpuState>(section, VERSION),
-                0x30 => describe::<SavedSerial>(section, 1),
-                0x31 => describe::<Rtc>(section, 1),
-                0x32 => describe::<SavedI8042>(section, 1),
-                0x33 => describe::<SavedPower>(section, 1),
-                0x34 => describe::<Watchdog>(section, 1),
-                0x35 => describe::<SavedFwCfg>(section, 1),
-                0x36 => describe::<Slots>(section, 1),
-                0x37 => describe::<Commands>(section, 1),
-                0x38 => describe::<Processors>(section, 1),
-                kind => panic!("{vm} has a section of kind {kind:#x}"),
-            };
+    for golden in archive::each() {
+        for (vm, _) in VMS {
+            let sections = Snapshot::load(&golden.path().join("pool"), vm).sections;
+            let mut described = String::new();
+            for section in sections.iter().filter(|section| section.kind < SECTION_ROOT) {
+                described += &match section.kind {
+                    0x01 => describe::<Shape>(section, SHAPE_VERSION),
+                    0x10 => describe::<ChipState>(section, VERSION),
+                    0x20 => describe::<VcpuState>(section, VERSION),
+                    0x30 => describe::<SavedSerial>(section, 1),
+                    0x31 => describe::<Rtc>(section, 1),
+                    0x32 => describe::<SavedI8042>(section, 1),
+                    0x33 => describe::<SavedPower>(section, 1),
+                    0x34 => describe::<Watchdog>(section, 1),
+                    0x35 => describe::<SavedFwCfg>(section, 1),
+                    0x36 => describe::<Slots>(section, 1),
+                    0x37 => describe::<Commands>(section, 1),
+                    0x38 => describe::<Processors>(section, 1),
+                    kind => panic!("{vm} has a section of kind {kind:#x}"),
+                };
+            }
+            for expected in [
+                "vcpus: 2, memory_bytes: 67108864, vcpus_max: 8".to_owned(),
+                format!("rsi: {}, rdi: {}", 0x5151_5151_u32, 0xd1d1_d1d1_u32),
+                format!("scratch: {}", 0x5a),
+                format!("index: {}, stored: [{}{}", 0x40, "0, ".repeat(0x40), 0xc5),
+                "present: 3".to_owned(),
+            ] {
+                assert!(described.contains(&expected), "{vm} lacks `{expected}`");
+            }
+            assert_eq!(described.matches("VcpuState {").count(), 2, "{vm}");
+            assert_eq!(described.contains("Commands {"), vm == "uefi", "{vm}");
         }
-        for expected in [
-            "vcpus: 2, memory_bytes: 67108864, vcpus_max: 8".to_owned(),
-            format!("rsi: {}, rdi: {}", 0x5151_5151_u32, 0xd1d1_d1d1_u32),
-            format!("scratch: {}", 0x5a),
-            format!("index: {}, stored: [{}{}", 0x40, "0, ".repeat(0x40), 0xc5),
-            "present: 3".to_owned(),
-        ] {
-            assert!(described.contains(&expected), "{vm} lacks `{expected}`");
-        }
-        assert_eq!(described.matches("VcpuState {").count(), 2, "{vm}");
-        assert_eq!(described.contains("Commands {"), vm == "uefi", "{vm}");
     }
 }
 
@@ -176,44 +175,48 @@ fn bus(snapshot: &Snapshot, pool: &Path, vm: &str, octet: u8) -> PciRoot {
 
 #[test]
 fn golden_virtio_devices_are_restored_and_save_the_same_state() {
-    let golden = archive::unpack();
-    let pool = golden.path().join("pool");
-    for (vm, octet) in VMS {
-        let snapshot = Snapshot::load(&pool, vm);
-        let pci = bus(&snapshot, &pool, vm, octet);
-        pci.restore(&snapshot.sections).unwrap();
-        let again = pci.save().unwrap();
-        let saved = snapshot.sections.iter().filter(|section| section.kind >= SECTION_ROOT);
-        assert_eq!(again.len(), saved.clone().count(), "{vm}");
-        for section in saved {
-            assert_eq!(find_section(&again, section.kind, section.instance), Ok(section), "{vm}");
+    for golden in archive::each() {
+        let pool = golden.path().join("pool");
+        for (vm, octet) in VMS {
+            let snapshot = Snapshot::load(&pool, vm);
+            let pci = bus(&snapshot, &pool, vm, octet);
+            pci.restore(&snapshot.sections).unwrap();
+            let again = pci.save().unwrap();
+            let saved = snapshot.sections.iter().filter(|section| section.kind >= SECTION_ROOT);
+            assert_eq!(again.len(), saved.clone().count(), "{vm}");
+            for section in saved {
+                assert_eq!(
+                    find_section(&again, section.kind, section.instance),
+                    Ok(section),
+                    "{vm}"
+                );
+            }
+            let transports = again.iter().filter(|section| section.kind == SECTION_TRANSPORT);
+            let transports: Vec<_> =
+                transports.map(|it| describe::<TransportState>(it, 1)).collect();
+            assert_eq!(transports.len(), 9, "{vm}");
+            assert!(transports.iter().all(|it| it.contains("status: 15")), "{vm}: {transports:?}");
+            // The NIC sent one frame, and the disk took two writes.
+            assert!(transports[0].contains("next_available: 1, next_used: 1"), "{}", transports[0]);
+            assert!(transports[1].contains("next_available: 2, next_used: 2"), "{}", transports[1]);
         }
-        let transports = again.iter().filter(|section| section.kind == SECTION_TRANSPORT);
-        let transports: Vec<_> = transports.map(|it| describe::<TransportState>(it, 1)).collect();
-        assert_eq!(transports.len(), 9, "{vm}");
-        assert!(transports.iter().all(|it| it.contains("status: 15")), "{vm}: {transports:?}");
-        // The NIC sent one frame, and the disk took two writes.
-        assert!(transports[0].contains("next_available: 1, next_used: 1"), "{}", transports[0]);
-        assert!(transports[1].contains("next_available: 2, next_used: 2"), "{}", transports[1]);
     }
 }
 
 #[test]
 fn golden_qcow2_disks_hold_what_the_guest_wrote() {
-    let golden = archive::unpack();
-    let pool = golden.path().join("pool");
-    let mut expected = vec![0; DISK_BYTES];
-    for sector in [8, 6140] {
-        expected[sector * 512..][..4096].copy_from_slice(&pattern(sector));
-    }
-    for (vm, _) in VMS {
-        for path in [pool.join(format!("{vm}.qcow2")), snapshot_file(&pool, vm, "")] {
-            let image = qcow2(&path);
-            image.lock().unwrap();
-            assert_eq!(image.sectors() * 512, DISK_BYTES as u64);
-            let mut content = vec![0xee; DISK_BYTES];
-            image.read_at(0, &mut content).unwrap();
-            assert!(content == expected, "{}", path.display());
+    for golden in archive::each() {
+        let pool = golden.path().join("pool");
+        let expected = archive::written_disk();
+        for (vm, _) in VMS {
+            for path in [pool.join(format!("{vm}.qcow2")), snapshot_file(&pool, vm, "")] {
+                let image = qcow2(&path);
+                image.lock().unwrap();
+                assert_eq!(image.sectors() * 512, DISK_BYTES as u64);
+                let mut content = vec![0xee; DISK_BYTES];
+                image.read_at(0, &mut content).unwrap();
+                assert!(content == expected, "{}", path.display());
+            }
         }
     }
 }
