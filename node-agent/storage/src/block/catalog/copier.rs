@@ -80,6 +80,12 @@ pub struct Copier {
     attempts: BTreeMap<String, Attempts>,
 }
 
+impl std::fmt::Debug for Copier {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Copier").field("attempts", &self.attempts).finish_non_exhaustive()
+    }
+}
+
 impl Copier {
     pub fn new(me: NodeId) -> Self {
         Self::with_source(me, Box::new(ask_peer))
