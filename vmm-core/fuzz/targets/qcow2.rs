@@ -29,6 +29,10 @@ mod snapshot {
 
     pub(super) type Copied<'a> = &'a mut dyn FnMut(u64) -> io::Result<()>;
 
+    pub(super) fn length(file: &File) -> io::Result<u64> {
+        Ok(file.metadata()?.len())
+    }
+
     /// So much room there is, whatever the machine has: an image may hold all that fits.
     pub(super) fn free_bytes(_: &File) -> io::Result<u64> {
         Ok(16 << 20)
