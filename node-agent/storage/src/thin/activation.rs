@@ -200,12 +200,14 @@ impl ThinPool {
         Ok(())
     }
 
+    /// Frees leaked blocks and clears `needs_check`.
+    ///
     /// Never runs `thin_repair`: it may drop mappings, and a copy would then differ unnoticed.
     fn check(&self) -> Result<()> {
         let (metadata, _loop) = self.expose(Part::Metadata)?;
         tracing::warn!("checking the thin pool in {} after a failure", self.directory.display());
         let program = Program::new("thin_check", delta::TOOLS_PACKAGE).limit(CHECK_LIMIT);
-        let checked = program.args(["--clear-needs-check-flag"]).args([metadata]).run();
+        let checked = program.args(["--auto-repair"]).args([metadata]).run();
         checked.map(drop).map_err(|error| self.unusable(&error))
     }
 
