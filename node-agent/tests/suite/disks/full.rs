@@ -106,7 +106,7 @@ async fn a_guest_is_paused_before_it_fills_the_file_system_of_the_store() {
     let Some(root) = FileSystem::new() else { return };
     let (dir, pool) = (root.0.path(), root.0.path().join("pool"));
     let (rig, disk) = (writing_to(dir, &pool, "raw").await, pool.join("web"));
-    root.leave_free(128 << 20);
+    root.leave_free(96 << 20);
     assert!(after_event(&rig, "paused: pool `small` is full").await.paused);
     let written = guest::progress(&disk);
 
@@ -118,7 +118,7 @@ async fn a_guest_is_paused_before_it_fills_the_file_system_of_the_store() {
     rig.done(resume(&rig).await).await;
     writes_on(&disk).await;
 
-    root.leave_free(128 << 20);
+    root.leave_free(96 << 20);
     after_event(&rig, "paused: pool `small` is full").await;
     let config = rig.config.clone();
     rig.agent.end().await;
