@@ -84,6 +84,12 @@ impl VmProcess for Listener {
     ) -> Answer<VmProcessEmpty> {
         not_here()
     }
+    async fn set_disk_move_ranges(
+        &self,
+        _: Request<proto::v1::DiskMoveRanges>,
+    ) -> Answer<VmProcessEmpty> {
+        not_here()
+    }
     async fn set_heartbeat(&self, _: Request<Heartbeat>) -> Answer<VmProcessEmpty> {
         not_here()
     }
