@@ -18,14 +18,13 @@ impl Transfers {
         self.mistake == Some(mistake)
     }
 
-    /// Counts the faults. A reaction to one, such as a failover, counts only if there was none: it
-    /// then stands for a node that was too slow.
-    pub(super) fn faults_after(&self, world: &World, step: Step) -> u8 {
-        let (faults, nodes) = (world.rest.faults, &world.pair.nodes);
-        let is_reaction = match step {
+    /// A reaction to a fault, such as a failover, counts as one: a node was too slow.
+    pub(super) fn is_fault(&self, world: &World, step: Step) -> bool {
+        let nodes = &world.pair.nodes;
+        match step {
             Step::Pair(Pair::CutPower(_) | Pair::CutLink | Pair::FailDisk(_))
             | Step::FailThird
-            | Step::UseRetired => return faults + 1,
+            | Step::UseRetired => true,
             Step::Pair(Pair::Commit(side, request) | Pair::Send(side, request)) => match request {
                 Request::WriteAlone => !self.makes(Mistake::GiveUpFirst) || world.attempt.is_none(),
                 // The attach has failed.
@@ -35,8 +34,7 @@ impl Transfers {
             // The VM is killed with a write pending.
             Step::Pair(Pair::Demote(side)) => nodes[side].stored.unacknowledged,
             _ => step == Step::Pair(Pair::FailOver),
-        };
-        faults.max(is_reaction.into())
+        }
     }
 
     pub(super) fn take(&self, world: &mut World, step: Step) -> Option<()> {
@@ -48,6 +46,10 @@ impl Transfers {
                 (is_current && world.pair.nodes[source].has_data()).then_some(())?;
                 self.reset(world, Mistake::RetryInEpoch);
                 world.attempt = Some((source, Phase::Precopy));
+                // Only these mistakes rely on the pre-copy. Otherwise it is taken for outdated.
+                world.rest.incoming.latest = world.pair.nodes[source].stored.latest
+                    && (self.makes(Mistake::SkipLastDelta) || self.makes(Mistake::ClearAfterDelta));
+                world.rest.incoming.unflushed = true;
             }
             Step::Cancel => self.reset(world, Mistake::CancelInEpoch),
             Step::FailThird => self.fail_third(world),
@@ -87,11 +89,11 @@ impl Transfers {
         let World { pair, seeding, rest: Rest { incoming, unmarked, .. }, .. } = world;
         let last_delta = |skipped| if self.makes(skipped) { Phase::Sent } else { Phase::LastDelta };
         Some(match (phase, step) {
-            (Phase::Precopy | Phase::LastDelta, Step::Delta) => {
+            (Phase::LastDelta, Step::Delta) => {
                 incoming.latest = pair.nodes[source].stored.latest && !incoming.damaged;
                 incoming.unflushed = true;
                 *unmarked &= seeding.is_none() || !incoming.latest;
-                Some(if phase == Phase::Precopy { phase } else { Phase::Sent })
+                Some(Phase::Sent)
             }
             (Phase::Precopy, Step::Freeze) => {
                 (pair.standing(1 - source) == Standing::Current).then_some(())?;
@@ -166,8 +168,7 @@ impl Transfers {
         match (step, wire) {
             (Pair::Write(side), _) if world.pair.can_write(side) => {
                 world.rest.incoming.latest = false;
-                world.rest.retired_is_behind =
-                    world.rest.retired && self.makes(Mistake::KeepOtherCopy);
+                world.rest.retired_is_behind = world.rest.retired_is_behind.map(|_| true);
             }
             (Pair::Attach(side), _) if world.pristine[side] => {
                 world.pristine[side] = keeps_trust;
@@ -195,7 +196,7 @@ impl Transfers {
     fn retire(&self, world: &mut World, side: Side) {
         let World { pair, rest, .. } = world;
         rest.retired_writes |= pair.can_write(side);
-        (rest.retired, rest.retired_is_behind) = (pair.nodes[side].stored.consistent, false);
+        rest.retired_is_behind = self.makes(Mistake::KeepOtherCopy).then_some(false);
         pair.copies.replicas[side].node = id(side);
         pair.cut_power(side);
         world.pristine[side] = pair.standing(side) == Standing::Current;
@@ -210,7 +211,6 @@ impl Transfers {
     }
 
     fn use_retired(&self, world: &mut World) -> Option<()> {
-        world.rest.retired.then_some(())?;
         let mut pair = world.pair;
         let (other, side) = (pair.owner, 1 - pair.owner);
         pair.cut_power(other);
@@ -221,7 +221,8 @@ impl Transfers {
             pair.nodes[other].stored = Stored::EMPTY;
         }
         // Writes that reached both copies of the record are in no bitmap.
-        let unmarked = world.rest.retired_is_behind && pair.nodes[other].stored.consistent;
+        let unmarked =
+            world.rest.retired_is_behind == Some(true) && pair.nodes[other].stored.consistent;
         *world = World { pair, rest: Rest { unmarked, ..Rest::default() }, ..World::healthy() };
         Some(())
     }

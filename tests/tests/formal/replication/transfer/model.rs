@@ -54,8 +54,10 @@ pub(super) enum Mistake {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
     Pair(pair::Step),
+    /// Commits an attempt, and pre-copies the disk.
     Begin,
     Cancel,
+    /// Sends the last delta.
     Delta,
     Freeze,
     ClearBitmap,
@@ -68,7 +70,7 @@ pub(super) enum Step {
     /// The third node loses power, or its disk fails. Either loses what was not flushed.
     FailThird,
     DeliverOldData,
-    /// Both nodes are lost, and an operator chooses the retired copy.
+    /// Both nodes are lost, and an operator chooses a retired copy, whatever it holds.
     UseRetired,
 }
 
@@ -102,15 +104,13 @@ pub(super) struct Rest {
     pub(super) old_data: bool,
     /// The copies differ in a block that no bitmap has.
     pub(super) unmarked: bool,
-    /// A consistent copy is retired.
-    pub(super) retired: bool,
-    /// That copy lacks writes. Only tracked for the mistake that makes it matter.
-    pub(super) retired_is_behind: bool,
+    /// Whether the retired copy lacks writes. Only tracked for the mistake that makes it matter.
+    pub(super) retired_is_behind: Option<bool>,
     /// A node was retired while it could complete writes.
     pub(super) retired_writes: bool,
     /// A node was retired that owns the VM, or to which a failover can still be committed.
     pub(super) retired_may_own: bool,
-    pub(super) faults: u8,
+    pub(super) had_fault: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,8 +160,8 @@ impl World {
 #[derive(Debug)]
 pub(super) struct Transfers {
     pub(super) mistake: Option<Mistake>,
-    /// The most faults in one run.
-    pub(super) faults: u8,
+    /// The faults that can happen; `None`: all.
+    pub(super) faults: Option<&'static [Step]>,
 }
 
 impl Model for Transfers {
@@ -185,11 +185,12 @@ impl Model for Transfers {
     }
 
     fn next_state(&self, before: &World, step: Step) -> Option<World> {
-        let faults = self.faults_after(before, step);
-        (faults <= self.faults).then_some(())?;
+        let is_fault = self.is_fault(before, step);
+        (!is_fault || self.faults.is_none_or(|faults| faults.contains(&step))).then_some(())?;
+        let had_fault = before.rest.had_fault || is_fault;
         let mut world = *before;
         self.take(&mut world, step)?;
-        (world != *before).then_some(World { rest: Rest { faults, ..world.rest }, ..world })
+        (world != *before).then_some(World { rest: Rest { had_fault, ..world.rest }, ..world })
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
@@ -203,7 +204,7 @@ impl Model for Transfers {
             Property::always(OWNER_WINS, |_, it: &World| {
                 it.pair.owner_wins() && !it.rest.retired_may_own
             }),
-            Property::always(TWO_COPIES, |_, it: &World| it.rest.faults > 0 || it.has_two_copies()),
+            Property::always(TWO_COPIES, |_, it: &World| it.rest.had_fault || it.has_two_copies()),
         ]
     }
 }

@@ -5,13 +5,12 @@ use stateright::Model;
 use super::super::model::Request::{Mark, WriteAlone};
 use super::super::model::Step::{self as PairStep, *};
 use super::super::scenarios::{connect, go_alone, resync};
-use super::FAULTS;
 use super::model::Step::{
     self, Begin, Cancel, ClearBitmap, Delta, FailThird, Freeze, Pair, Seal, Switch, UseRetired,
 };
 use super::model::{Transfers, World};
 
-const MODEL: Transfers = Transfers { mistake: None, faults: FAULTS };
+const MODEL: Transfers = Transfers { mistake: None, faults: None };
 
 impl World {
     /// Takes the steps, each of which the explorer must be able to take.
@@ -35,7 +34,7 @@ impl World {
 
 /// The switch is sent, and not committed yet.
 fn switching(world: World) -> World {
-    world.then(&[Begin, Delta, Pair(Write(0)), Freeze, Delta, Seal, Switch])
+    world.then(&[Begin, Freeze, Delta, Seal, Switch])
 }
 
 fn moved(world: World) -> World {
@@ -47,7 +46,7 @@ fn a_copy_moves_twice_without_a_fault_or_a_resync() {
     assert!(!switching(World::healthy()).pair.can_write(0));
     let world = moved(moved(World::healthy()));
     let world = world.then_pair(&[&[BeginMigration, CommitMigration, Demote(0)]]);
-    assert!(world.pair.can_write(1) && world.has_two_copies() && world.rest.faults == 0);
+    assert!(world.pair.can_write(1) && world.has_two_copies() && !world.rest.had_fault);
 }
 
 #[test]
@@ -60,7 +59,7 @@ fn a_cancel_leaves_the_disk_as_it_was() {
 
 #[test]
 fn a_move_is_tried_again_after_the_receiver_restarts() {
-    let world = World::healthy().then(&[Begin, Delta, FailThird]);
+    let world = World::healthy().then(&[Begin, FailThird]);
     assert!(world.refuses(Freeze) && moved(world).has_two_copies());
 }
 
@@ -88,14 +87,13 @@ fn a_clone_starts_with_two_copies() {
 #[test]
 fn a_seeded_replacement_becomes_current_while_the_vm_writes() {
     let world = World::healthy().then_pair(&[&[CutPower(1)], &go_alone(0)]);
-    let world = world.then(&[Begin, Delta, Step::Replace, Pair(CommitLate), Pair(Write(0))]);
+    let world = world.then(&[Begin, Step::Replace, Pair(CommitLate)]);
     let world = world.then(&[ClearBitmap, Delta, Pair(Write(0)), Seal, Pair(Attach(1))]);
     assert!(world.then_pair(&[&connect(1), &resync(0), &[Commit(0, Mark)]]).has_two_copies());
 }
 
 #[test]
 fn an_operator_chooses_the_retired_copy() {
-    assert!(World::healthy().refuses(UseRetired));
     let world = moved(World::healthy()).then(&[UseRetired]);
     let start = [Commit(1, WriteAlone), UsePermit(1), Attach(0)];
     let world = world.then_pair(&[&start, &connect(0), &resync(1), &[Commit(1, Mark)]]);
