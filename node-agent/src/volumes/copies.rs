@@ -39,13 +39,15 @@ pub(crate) async fn move_copy(
     check_destination(handles, &disk, to).await?;
     // The VM can fail over only to a node with all its disks, so they move together.
     let mut images = vec![image.to_owned()];
-    if let Some(vm) = vm.filter(|_| disk.record.thin && disk.record.copy_on(to).is_none()) {
+    if let Some(vm) = vm
+        && keeps_old_copy(handles, disk, to).await?
+    {
         for other in handles.disks_of(&vm).await? {
-            let follows = other.record.thin
-                && other.image != image
+            if other.image != image
                 && other.record.vm.as_ref() == Some(&vm)
-                && other.record.copy_on(to).is_none();
-            if follows && check_destination(handles, &other, to).await.is_ok() {
+                && keeps_old_copy(handles, other.clone(), to).await?
+                && check_destination(handles, &other, to).await.is_ok()
+            {
                 images.push(other.image);
             }
         }
@@ -84,9 +86,10 @@ pub(crate) async fn check_destination(
     if handles.store.fenced(Consistency::Stale).await?.contains_key(&to) {
         return refuse(Reason::NodeUnreachable, "the node is fenced".to_owned());
     }
+    let becomes_thin = context.spec.is_thin() && keeps_old_copy(handles, disk.clone(), to).await?;
     match members?.get(&to).and_then(|member| member.free_bytes) {
         None => refuse(Reason::StorageUnavailable, "the pool is not usable there".to_owned()),
-        Some(_) if disk.record.thin => {
+        Some(_) if disk.record.thin || becomes_thin => {
             let reports = report::about(handles, std::slice::from_ref(disk)).await;
             let bytes = status::of(handles, disk, &reports).allocated_bytes.unwrap_or(0);
             let Disk { name, record, .. } = disk.clone();

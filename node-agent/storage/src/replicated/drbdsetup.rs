@@ -141,9 +141,12 @@ fn size_option(bytes: u64) -> String {
     format!("--size={}s", bytes / 512)
 }
 
-pub(super) fn connect(minor: u32, ends: &Ends, discard_my_data: bool) -> Result<()> {
+pub(super) fn connect(minor: u32, ends: &Ends, discard_my_data: bool, thin: bool) -> Result<()> {
     let program = command("connect")?.args([resource(minor)]).args(ends.addresses());
     let program = program.args(NET_OPTIONS).args([format!("--shared-secret={}", ends.pair)]);
+    // A resync then writes only blocks that differ. Otherwise it would unshare snapshots and clones, and
+    // Linux 6.1 would fill holes with zeros.
+    let program = program.args(thin.then_some("--csums-alg=sha256"));
     program.args(discard_my_data.then_some("--discard-my-data")).run().map(drop)
 }
 

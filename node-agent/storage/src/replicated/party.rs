@@ -39,11 +39,11 @@ pub(super) struct Party {
     committed: AtomicBool,
 }
 
-/// The thin disks of the same VM that have two current copies on the same nodes, with their `pool/name`.
+/// The disks of the same VM and kind that have two current copies on the same nodes, with their `pool/name`.
 fn siblings(context: &Context, of: &VolumeRecord) -> Result<Vec<(String, VolumeRecord, Revision)>> {
     let mut all = context.list::<VolumeRecord>(VOLUMES, Consistency::Stale)?;
     all.retain(|(_, it, _)| {
-        it.thin
+        it.thin == of.thin
             && it.id != of.id
             && it.vm.is_some()
             && it.vm == of.vm
@@ -52,7 +52,7 @@ fn siblings(context: &Context, of: &VolumeRecord) -> Result<Vec<(String, VolumeR
     Ok(all)
 }
 
-/// A transaction that asks the VM's other thin disks to move to `to` as well.
+/// A transaction that asks the VM's other disks to move to `to` as well.
 pub(super) fn invite(context: &Context, record: &VolumeRecord, to: NodeId) -> Result<Txn> {
     let mut txn = Txn::new();
     for (image, sibling, revision) in siblings(context, record)? {

@@ -215,12 +215,12 @@ impl Control<'_> {
     }
 
     /// `connect` must be committed.
-    pub(super) fn connect(&mut self, ends: Ends, discard_my_data: bool) -> Result<()> {
+    pub(super) fn connect(&mut self, ends: Ends, discard_my_data: bool, thin: bool) -> Result<()> {
         self.check_usable()?;
         helper::revoke_permit(self.minor)?;
         self.change(|session| (session.ends, session.two_primaries) = (Some(ends.clone()), false))?;
         // DRBD refuses the flag for a primary, and then refuses a split brain instead.
-        drbdsetup::connect(self.minor, &ends, discard_my_data && !self.device.is_primary)
+        drbdsetup::connect(self.minor, &ends, discard_my_data && !self.device.is_primary, thin)
     }
 
     pub(super) fn disconnect(&mut self) -> Result<()> {

@@ -251,7 +251,7 @@ impl Turn<'_> {
         });
         let (record, discard_my_data) = decided.map_err(|denied| self.denied(denied))?;
         if self.commit(seen, &record, Txn::new())? {
-            self.resource.control()?.connect(ends, discard_my_data)?;
+            self.resource.control()?.connect(ends, discard_my_data, record.thin)?;
             self.memory.dialing = true;
         }
         Ok(())

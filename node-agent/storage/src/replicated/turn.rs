@@ -8,7 +8,7 @@ use cluster::{Consistency, Txn};
 use ha_manager::replication::{self as decide, Denied, Standing, View, Writer};
 use ha_manager::transition::may_have_process;
 use proto::record::{Phase, Placement};
-use proto::{Generation, NodeId, Revision, keys};
+use proto::{Generation, Level, NodeId, Revision, keys};
 
 use super::backing::Backing;
 use super::device::{self, Connection, Device, DiskState};
@@ -273,8 +273,7 @@ impl<'a> Turn<'a> {
             let is_planned =
                 record.move_to.is_none() && peer.is_current() && seen.device.is_in_sync();
             if let Some(to) = wanted.filter(|_| is_planned) {
-                let asked = VolumeRecord { move_to: Some(to), ..record.clone() };
-                self.commit(seen, &asked, party::invite(context, record, to)?)?;
+                self.ask_to_move(seen, to)?;
             }
             return Ok(wanted.filter(|to| *to == peer.node));
         }
@@ -288,17 +287,18 @@ impl<'a> Turn<'a> {
         if to != peer.node && successor::is_possible(context, self.name, record, to)? {
             self.memory.ticket = None;
             if record.move_to != Some(to) {
-                self.commit(
-                    seen,
-                    &VolumeRecord { move_to: Some(to), ..record.clone() },
-                    Txn::new(),
-                )?;
+                self.ask_to_move(seen, to)?;
             }
             return Ok(None);
         }
         let priority = if peer.is_current() { Priority::Move } else { Priority::Repair };
         let new = || Ticket::new(context, &record.id, priority);
         Ok(self.memory.ticket.get_or_insert_with(new).is_first().then_some(to))
+    }
+
+    fn ask_to_move(&mut self, seen: &Seen, to: NodeId) -> Result<()> {
+        let asked = VolumeRecord { move_to: Some(to), ..seen.record.clone() };
+        self.commit(seen, &asked, party::invite(self.context, &seen.record, to)?).map(drop)
     }
 
     /// The generation for which this node acts, and who may write alone.
@@ -363,7 +363,9 @@ impl<'a> Turn<'a> {
             transfer_wanted: record.thin && memory.replacement.is_some(),
             awaits_peer: memory.awaits_peer(now),
             resync_wasteful: record.thin && is_wasteful(seen),
-            resync_queued: device.connection == Connection::Resync
+            // An older agent would never resume it.
+            resync_queued: self.context.cluster.level() >= Level::TWO
+                && device.connection == Connection::Resync
                 && Device::all().is_ok_and(|all| queue::resync_must_wait(&all, record.minor)),
             pool_damaged: record.thin && control::is_damaged(self.context),
             ..flags
