@@ -123,7 +123,16 @@ impl Chunks {
             let done = unsafe { libc::ioctl(self.file.as_raw_fd(), BLKDISCARD, &raw const extent) };
             let done = Errno::result(done).map(drop).map_err(io::Error::from);
             done.map_err(StorageError::io("discarding in", &self.path))
-        })
+        })?;
+        // Without metadata space, dm-thin reports success and keeps the data.
+        let mut from = 0;
+        while let batch @ [.., last] = &ranges::batch(ranges, from, BATCH_BYTES)[..] {
+            if !self.read(batch)?.chunks().all(is_zero) {
+                return Err(StorageError::io("discarding in", &self.path)(Errno::ENOSPC.into()));
+            }
+            from = last.end;
+        }
+        Ok(())
     }
 
     pub(super) fn flush(&self) -> Result<()> {

@@ -126,6 +126,9 @@ impl Mover {
             (work.context.reference(&work.name), self.freeze(sender, &mut turn, &seen, to));
         let vote = frozen.as_ref().ok().map(|record| Vote { image, seen, record: record.clone() });
         let is_committed = party.commit(&work.context, vote, to);
+        if frozen.is_ok() {
+            turn.memory.await_peer(Instant::now());
+        }
         // Connects to whichever copy the record names now. That commit settles an unknown outcome.
         turn.memory.caught_up = false;
         drop(turn.advance());
