@@ -98,7 +98,8 @@ def test_a_disk_with_much_data_in_each_folder_restores(cluster):
 def test_a_running_vm_skips_its_holes_and_uses_the_scratch_directory(machines):
     with Repository(machines, "running") as repo:
         scratch = machines.folder / "scratch"
-        machines.put("backups.toml", f'scratch_dir = "{scratch}"\n' + machines.ctl("config", "get", "backups.toml").stdout)
+        document = machines.ctl("config", "get", "backups.toml").stdout
+        machines.put("backups.toml", f'scratch_dir = "{scratch}"\n' + document)
         [disk] = create(machines, "busy", "")
         machines.ctl("vm", "start", "busy")
         assert [back_up(repo, "busy") for _ in range(2)] == [len(SCATTERED) + 1, 0]
@@ -134,5 +135,6 @@ def test_a_read_only_repository_restores(machines):
     with Repository(machines, "sealed") as repo:
         [disk] = create(machines, "sealed", "")
         back_up(repo, "sealed")
-        run("nsenter", "--mount", "--target", machines.node("n1").pid, "mount", "--bind", "-o", "ro", repo.data, repo.data)
+        pid = machines.node("n1").pid
+        run("nsenter", "--mount", "--target", pid, "mount", "--bind", "-o", "ro", repo.data, repo.data)
         assert content(*restore(repo, "sealed", "--as", "unsealed", "--node", "n1")) == content(disk)
