@@ -1689,6 +1689,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/pools/{name}/convert": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Convert a replicated pool to thin
+         * @description Makes a replicated pool thin, and converts its disks, also while their VMs run.
+         */
+        post: operations["post_pools_convert"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/pools/{pool}/images/{name}": {
         parameters: {
             query?: never;
@@ -3177,7 +3197,7 @@ export interface components {
                      * @default false
                      */
                     all?: boolean;
-                    /** @description The most that the job transfers per second, such as "50MiB". It handles one VM at a time. Constraint: at least 1KiB. Default: no limit. */
+                    /** @description The most that the job transfers per second, such as "50MiB". With a limit, it handles one VM at a time; without, one on each node. Constraint: at least 1KiB. Default: no limit. */
                     bandwidth?: string | number;
                     /**
                      * @description Also back up the cluster's configuration, as `clusterctl cluster backup` does.
@@ -3282,6 +3302,8 @@ export interface components {
                     user?: string;
                 };
             };
+            /** @description A directory on a local disk of every node. During a backup, it holds the data that the guest overwrites before restic has read it. Constraint: an absolute path. Default: `backup-scratch` in the node's data directory. */
+            scratch_dir?: string;
         };
         CaStatus: {
             /** @description whose certificates are of the CA that goes, and good until it is dropped */
@@ -3620,6 +3642,8 @@ export interface components {
             quorum: boolean;
             /** Format: int64 */
             revision: number;
+            /** @description as in HaStatus; without a quorum, those of the node that answers */
+            space_warnings: string[];
             /** Format: int64 */
             term: number;
             /** @description the last one that this node knows of; absent: none yet */
@@ -3813,6 +3837,8 @@ export interface components {
             /** @description of the start, where one was asked for */
             task_id: string;
             vm?: components["schemas"]["Vm"];
+            /** @description such as a pool that is now overcommitted */
+            warnings: string[];
         };
         CreatedApiToken: {
             /**
@@ -3852,6 +3878,17 @@ export interface components {
         };
         DisarmResponse: Record<string, never>;
         DiskCopyStatus: {
+            /** @description What the node does for the disk, such as `queued` or `copying to node3`; empty: nothing */
+            activity: string;
+            /** Format: int64 */
+            activity_done_bytes: number;
+            /** Format: int64 */
+            activity_total_bytes: number;
+            /**
+             * Format: int64
+             * @description how much data the copy has
+             */
+            allocated_bytes?: number;
             connected: boolean;
             node: string;
             /** Format: int64 */
@@ -3871,7 +3908,7 @@ export interface components {
             stale_since_unix_ms: number;
             /** @description in the cluster's record: current | unconfirmed | stale */
             standing: string;
-            /** @description As the node reports it: up-to-date | syncing | verifying | inconsistent | waiting | failed | missing | unreachable */
+            /** @description As the node reports it: up-to-date | syncing | verifying | inconsistent | waiting | preparing | failed | missing | unreachable */
             state: string;
         };
         DisplayOutput: {
@@ -4651,6 +4688,8 @@ export interface components {
             /** @description `VM: why` of those that the last plan does something about, or that wait; or why there is no quorum. */
             report: string[];
             resources: components["schemas"]["HaResource"][];
+            /** @description the lines of `degraded` about full disks and pools */
+            space_warnings: string[];
             /** @description documents and records that the leader cannot read */
             unreadable: components["schemas"]["HaUnreadable"][];
         };
@@ -5080,6 +5119,16 @@ export interface components {
             checks: string[];
             /**
              * Format: int64
+             * @description data of replicated disks that is copied before the migration
+             */
+            copy_bytes: number;
+            /**
+             * Format: int64
+             * @description the lowest `resync_rate` of their pools; 0: nothing is copied
+             */
+            copy_limit_bytes_s: number;
+            /**
+             * Format: int64
              * @description what is in use of disks that only the source has, and is to be sent too
              */
             disk_bytes: number;
@@ -5486,6 +5535,8 @@ export interface components {
         NodeMeasurement: {
             /** Format: int64 */
             cpus: number;
+            /** @description The file system of its data directory is full. Absent: the node did not answer in time. */
+            disk_full?: boolean;
             hot: boolean;
             leader: boolean;
             /** Format: int64 */
@@ -5635,15 +5686,27 @@ export interface components {
             kind: string;
             /** Format: int64 */
             lun?: number;
+            /** Format: int64 */
+            metadata_used_percent?: number;
             monitors: string[];
             name: string;
             network: string;
             /** @description 4.2 | 4.1 | 3; empty: 4.2 */
             nfs_version: string;
             nodes: string[];
+            /**
+             * Format: int64
+             * @description the most that may be promised, in percent of the capacity
+             */
+            overcommit_limit?: number;
             /** @description CreatePool has a default for all kinds but local-dir and shared-dir */
             path: string;
             portal: string;
+            /**
+             * Format: int64
+             * @description Only from ListPools: as in PoolNode, for the node that was asked.
+             */
+            promised_bytes?: number;
             replace_after: string;
             resync_rate: string;
             secret: string;
@@ -5655,7 +5718,10 @@ export interface components {
             secret_value: string;
             /** @description Of an nfs pool. */
             server: string;
+            space_warnings: string[];
             target: string;
+            /** @description Of a replicated pool: new disks are thin volumes. Absent in CreatePool: true from feature level 2. */
+            thin?: boolean;
             thin_pool: string;
             /** @description why the node that was asked cannot use the pool; empty: it can */
             unavailable: string;
@@ -5686,15 +5752,27 @@ export interface components {
             kind?: string;
             /** Format: int64 */
             lun?: number;
+            /** Format: int64 */
+            metadata_used_percent?: number;
             monitors?: string[];
             name?: string;
             network?: string;
             /** @description 4.2 | 4.1 | 3; empty: 4.2 */
             nfs_version?: string;
             nodes?: string[];
+            /**
+             * Format: int64
+             * @description the most that may be promised, in percent of the capacity
+             */
+            overcommit_limit?: number;
             /** @description CreatePool has a default for all kinds but local-dir and shared-dir */
             path?: string;
             portal?: string;
+            /**
+             * Format: int64
+             * @description Only from ListPools: as in PoolNode, for the node that was asked.
+             */
+            promised_bytes?: number;
             replace_after?: string;
             resync_rate?: string;
             secret?: string;
@@ -5706,7 +5784,10 @@ export interface components {
             secret_value?: string;
             /** @description Of an nfs pool. */
             server?: string;
+            space_warnings?: string[];
             target?: string;
+            /** @description Of a replicated pool: new disks are thin volumes. Absent in CreatePool: true from feature level 2. */
+            thin?: boolean;
             thin_pool?: string;
             /** @description why the node that was asked cannot use the pool; empty: it can */
             unavailable?: string;
@@ -5727,14 +5808,38 @@ export interface components {
             /** Format: int64 */
             free_bytes: number;
             kind: string;
+            /**
+             * Format: int64
+             * @description of a thin pool
+             */
+            metadata_used_percent?: number;
             name: string;
+            /**
+             * Format: int64
+             * @description percent of the capacity
+             */
+            overcommit_limit?: number;
+            /** Format: int64 */
+            promised_bytes?: number;
         };
         PoolNode: {
             /** Format: int64 */
             capacity_bytes?: number;
             /** Format: int64 */
             free_bytes?: number;
+            /**
+             * Format: int64
+             * @description of a thin pool
+             */
+            metadata_used_percent?: number;
             node: string;
+            /**
+             * Format: int64
+             * @description the full sizes of all disks and images
+             */
+            promised_bytes?: number;
+            /** @description the pool is nearly full or overcommitted */
+            space_warnings: string[];
             /** @description why the node cannot use the pool; empty: it can */
             unavailable: string;
         };
@@ -5981,6 +6086,11 @@ export interface components {
             node_id: number;
         };
         ReplicatedDisk: {
+            /**
+             * Format: int64
+             * @description how much data it has, if a node with a copy says so
+             */
+            allocated_bytes?: number;
             copies: components["schemas"]["DiskCopyStatus"][];
             /**
              * Format: int64
@@ -5989,12 +6099,18 @@ export interface components {
             differing_bytes: number;
             /** @description pool/name */
             image: string;
+            /** @description the node that is to get a copy; empty: none */
+            moving_to: string;
+            /** @description copies that were replaced and are not deleted yet */
+            retired: components["schemas"]["DiskCopyStatus"][];
             /** @description what one more failure would cost, or what the disk waits for */
             risk: string;
             /** Format: int64 */
             size_bytes: number;
             /** @description in-sync | syncing | degraded | unavailable */
             state: string;
+            /** @description its copies are thin volumes */
+            thin: boolean;
             /**
              * Format: int64
              * @description when the copies were last compared; 0: never
@@ -6326,13 +6442,15 @@ export interface components {
                     nfs_version?: "4.2" | "4.1" | "3";
                     /** @description The nodes that keep copies of a `replicated` pool. Constraint: at least two nodes, each named once. Default: all nodes except witnesses. */
                     nodes?: string[];
+                    /** @description The most space that the pool may promise to disks, in percent of its capacity. A new or larger disk beyond it is refused. `100` allows no overcommit. Constraint: 10 to 100000. Default: no limit, and a warning above 100. */
+                    overcommit_limit?: number;
                     /** @description Directory of the pool. The path is the same on every node. For `replicated`, `rbd`, `lvm` and `lvm-thin` it is on each node's own disk, and holds imported images and saved memory. A `replicated` pool without `vg` also keeps its disks there. Constraint: an absolute path without `..`. */
                     path: string;
                     /** @description The iSCSI portal of an `lvm` pool, instead of `device`. Every node logs in automatically. Constraint: a host name or an IP address, with an optional port. Default: none. */
                     portal?: string;
                     /** @description How long a node or its disk may stay down before a `replicated` pool makes new copies on another node. Constraint: 10s to 3650d. Default: 10min. */
                     replace_after?: string;
-                    /** @description Bytes per second at which a `replicated` pool resynchronizes a disk, at most. Constraint: 1MiB to 4GiB. Default: 100MiB. */
+                    /** @description Bytes per second that each node of a `replicated` pool spends on repairs and moves, at most. Constraint: 1MiB to 4GiB. Default: 100MiB. */
                     resync_rate?: string | number;
                     /** @description The cluster secret that holds the Ceph key or the CHAP password of `user`. Default: no authentication. */
                     secret?: string;
@@ -6340,6 +6458,8 @@ export interface components {
                     server?: string;
                     /** @description The iSCSI target. Required with `portal`. Constraint: an iSCSI name such as iqn.2026-01.com.example:vms. Default: none. */
                     target?: string;
+                    /** @description Whether a `replicated` pool keeps new disks in a thin pool, which gives instant snapshots and linked clones. `storage create` sets it, and `storage convert` converts existing disks. Default: false. */
+                    thin?: boolean;
                     /** @description The thin pool in `vg`, on each node. Required for kind `lvm-thin`. Constraint: at most 48 letters, digits, `_`, `.` and `-`, not starting with `.` or `-`. Default: none. */
                     thin_pool?: string;
                     /** @description For `rbd`, the Ceph user without `client.`. For `lvm`, the iSCSI CHAP user. Constraint: letters, digits and `_.-:@`, starting with a letter or digit. Default: admin for `rbd`, none for `lvm`. */
@@ -6735,6 +6855,8 @@ export interface components {
              *     release than another member. A migration to an upgraded node, or a stop and start, renews it.
              */
             old_vmm: boolean;
+            /** @description Set while it is paused for lack of storage space. It resumes by itself, unless a user has paused it too. */
+            pause_reason: string;
             paused: boolean;
             /** @description stopped | starting | started | stopping | migrating | recovering | error | unplaceable | … */
             phase: string;
@@ -6921,6 +7043,8 @@ export interface components {
              * @default []
              */
             disks?: {
+                /** @description Whether backups include the disk's data. Default: true. */
+                backup?: boolean;
                 /** @description Throughput limit in bytes per second, reads and writes combined, for example "100MiB". Constraint: at least 1MiB. Default: no limit. */
                 bandwidth?: string | number;
                 /**
@@ -10507,6 +10631,32 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["DeletePoolResponse"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_pools_convert: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A task has started. */
+            202: {
+                headers: {
+                    /** @description The path of the task. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskRef"];
                 };
             };
             "4XX": components["responses"]["Problem"];

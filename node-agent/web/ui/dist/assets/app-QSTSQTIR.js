@@ -91,11 +91,11 @@ function startRouter() {
 }
 
 // src/screens/login/login.tsx
-import { KeyRound } from "./lib-lucide-6e97b767.js";
+import { KeyRound } from "./lib-lucide-c471c0d9.js";
 import { useEffect as useEffect3, useLayoutEffect as useLayoutEffect2, useRef as useRef2, useState as useState2 } from "./lib-preact-3d10af82.js";
 
 // src/components/button.tsx
-import { LoaderCircle } from "./lib-lucide-6e97b767.js";
+import { LoaderCircle } from "./lib-lucide-c471c0d9.js";
 
 // src/format.ts
 var UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -153,7 +153,7 @@ function Button({ icon: Icon, children, ...props }) {
 }
 
 // src/components/form.tsx
-import { Search } from "./lib-lucide-6e97b767.js";
+import { Search } from "./lib-lucide-c471c0d9.js";
 import { useId, useState } from "./lib-preact-3d10af82.js";
 import { jsx as jsx2, jsxs as jsxs2 } from "./lib-preact-3d10af82.js";
 function useForm(initial2) {
@@ -282,7 +282,7 @@ function SearchBox({ label, value, onChange }) {
 }
 
 // src/components/layout.tsx
-import { ChevronLeft } from "./lib-lucide-6e97b767.js";
+import { ChevronLeft } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment2 } from "./lib-preact-3d10af82.js";
 import { useEffect, useRef } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment3, jsx as jsx3, jsxs as jsxs3 } from "./lib-preact-3d10af82.js";
@@ -354,7 +354,7 @@ function Facts({ items }) {
 }
 
 // src/components/states.tsx
-import { CircleAlert, CircleCheck, Inbox, Info, TriangleAlert } from "./lib-lucide-6e97b767.js";
+import { CircleAlert, CircleCheck, Inbox, Info, TriangleAlert } from "./lib-lucide-c471c0d9.js";
 
 // src/components/prose.tsx
 import { Fragment as Fragment4, jsx as jsx4 } from "./lib-preact-3d10af82.js";
@@ -738,18 +738,18 @@ function Login() {
 }
 
 // src/shell/shell.tsx
-import { Bug, Compass as Compass3, Lock as Lock3 } from "./lib-lucide-6e97b767.js";
+import { Bug, Compass as Compass3, Lock as Lock3 } from "./lib-lucide-c471c0d9.js";
 import { useEffect as useEffect21, useErrorBoundary, useRef as useRef12, useState as useState25 } from "./lib-preact-3d10af82.js";
 
 // src/actions/action.tsx
 import { signal as signal6 } from "./lib-preact-3d10af82.js";
 
 // src/actions/dialog.tsx
-import { SquareTerminal } from "./lib-lucide-6e97b767.js";
+import { SquareTerminal } from "./lib-lucide-c471c0d9.js";
 import { useEffect as useEffect6, useMemo as useMemo3, useRef as useRef6, useState as useState7 } from "./lib-preact-3d10af82.js";
 
 // src/components/code.tsx
-import { Check, Copy } from "./lib-lucide-6e97b767.js";
+import { Check, Copy } from "./lib-lucide-c471c0d9.js";
 import { useLayoutEffect as useLayoutEffect3, useRef as useRef3, useState as useState3 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx7, jsxs as jsxs6 } from "./lib-preact-3d10af82.js";
 function CopyButton({ text, label = "Copy" }) {
@@ -801,7 +801,7 @@ function Log({ label, text }) {
 }
 
 // src/components/dialog.tsx
-import { X } from "./lib-lucide-6e97b767.js";
+import { X } from "./lib-lucide-c471c0d9.js";
 import { useLayoutEffect as useLayoutEffect4, useRef as useRef4 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx8, jsxs as jsxs7 } from "./lib-preact-3d10af82.js";
 function Modal(props) {
@@ -897,7 +897,7 @@ function Time({ unixMs }) {
 }
 
 // src/components/table.tsx
-import { ArrowDown, ArrowUp } from "./lib-lucide-6e97b767.js";
+import { ArrowDown, ArrowUp } from "./lib-lucide-c471c0d9.js";
 import { useLayoutEffect as useLayoutEffect5, useMemo as useMemo2, useRef as useRef5, useState as useState4 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment7, jsx as jsx10, jsxs as jsxs9 } from "./lib-preact-3d10af82.js";
 var ROW_HEIGHT = 44;
@@ -1050,6 +1050,7 @@ var KINDS2 = {
   "backup.verify-job": "Verify the backups of job",
   "node.shutdown": "Shut down",
   "ha.rehearse": "Rehearse the failure of",
+  "storage.convert": "Convert pool",
   "storage.copy-move": "Move a copy of",
   "storage.copy-verify": "Verify the copies of"
 };
@@ -1140,7 +1141,7 @@ function TaskLog({ id }) {
 
 // src/components/toast.tsx
 import { signal as signal5 } from "./lib-preact-3d10af82.js";
-import { LoaderCircle as LoaderCircle2, X as X2 } from "./lib-lucide-6e97b767.js";
+import { LoaderCircle as LoaderCircle2, X as X2 } from "./lib-lucide-c471c0d9.js";
 import { useEffect as useEffect5, useState as useState6 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx12, jsxs as jsxs11 } from "./lib-preact-3d10af82.js";
 var MOST = 4;
@@ -1400,16 +1401,16 @@ function followNotices() {
 }
 
 // src/screens/index.tsx
-import { LayoutDashboard, ListChecks as ListChecks4 } from "./lib-lucide-6e97b767.js";
+import { LayoutDashboard, ListChecks as ListChecks4 } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/backups/index.tsx
-import { Archive as Archive3, Compass } from "./lib-lucide-6e97b767.js";
+import { Archive as Archive3, Compass } from "./lib-lucide-c471c0d9.js";
 
 // src/actions/controls.tsx
 import { useEffect as useEffect7 } from "./lib-preact-3d10af82.js";
 
 // src/components/menu.tsx
-import { Check as Check2, Ellipsis } from "./lib-lucide-6e97b767.js";
+import { Check as Check2, Ellipsis } from "./lib-lucide-c471c0d9.js";
 import { useLayoutEffect as useLayoutEffect6, useRef as useRef7, useState as useState8 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment11, jsx as jsx16, jsxs as jsxs14 } from "./lib-preact-3d10af82.js";
 var DOTS = /* @__PURE__ */ jsx16(Ellipsis, {});
@@ -1567,7 +1568,7 @@ function ActionBar({
 }
 
 // src/components/editor.tsx
-import { FilePen } from "./lib-lucide-6e97b767.js";
+import { FilePen } from "./lib-lucide-c471c0d9.js";
 import { useEffect as useEffect8, useState as useState9 } from "./lib-preact-3d10af82.js";
 
 // src/actions/command.ts
@@ -1719,10 +1720,10 @@ function editDocument(path, options3) {
 }
 
 // src/screens/backups/actions.tsx
-import { Archive, BadgeCheck, CopyPlus, Trash2, Undo2 } from "./lib-lucide-6e97b767.js";
+import { Archive, BadgeCheck, CopyPlus, Trash2, Undo2 } from "./lib-lucide-c471c0d9.js";
 
 // src/components/fields.tsx
-import { Plus, X as X3 } from "./lib-lucide-6e97b767.js";
+import { Plus, X as X3 } from "./lib-lucide-c471c0d9.js";
 import { useState as useState10 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx20, jsxs as jsxs18 } from "./lib-preact-3d10af82.js";
 function NameField({ taken = [], ...bound }) {
@@ -2030,7 +2031,7 @@ function backupActions(backup, vms2) {
 }
 
 // src/screens/backups/jobs.tsx
-import { BadgeCheck as BadgeCheck2, CalendarClock, Pencil, Play, Plus as Plus2, Trash2 as Trash22 } from "./lib-lucide-6e97b767.js";
+import { BadgeCheck as BadgeCheck2, CalendarClock, Pencil, Play, Plus as Plus2, Trash2 as Trash22 } from "./lib-lucide-c471c0d9.js";
 
 // src/actions/column.tsx
 import { jsx as jsx23 } from "./lib-preact-3d10af82.js";
@@ -2229,7 +2230,7 @@ function Jobs() {
 }
 
 // src/screens/backups/list.tsx
-import { Archive as Archive2 } from "./lib-lucide-6e97b767.js";
+import { Archive as Archive2 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment16, jsx as jsx25, jsxs as jsxs21 } from "./lib-preact-3d10af82.js";
 var CONSISTENCY = {
   frozen: "File systems frozen",
@@ -2343,7 +2344,7 @@ function Coverage() {
 }
 
 // src/screens/backups/repos.tsx
-import { Database, Plus as Plus3, Scissors, ShieldCheck, Trash2 as Trash23 } from "./lib-lucide-6e97b767.js";
+import { Database, Plus as Plus3, Scissors, ShieldCheck, Trash2 as Trash23 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment17, jsx as jsx26, jsxs as jsxs22 } from "./lib-preact-3d10af82.js";
 var KINDS3 = {
   directory: { label: "Directory", example: "/mnt/nas/backups" },
@@ -2591,10 +2592,10 @@ import {
   Settings,
   ShieldCheck as ShieldCheck6,
   Users as Users2
-} from "./lib-lucide-6e97b767.js";
+} from "./lib-lucide-c471c0d9.js";
 
 // src/screens/audit/page.tsx
-import { ScrollText } from "./lib-lucide-6e97b767.js";
+import { ScrollText } from "./lib-lucide-c471c0d9.js";
 import { useEffect as useEffect11, useMemo as useMemo5, useState as useState11 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment19, jsx as jsx28, jsxs as jsxs24 } from "./lib-preact-3d10af82.js";
 var FIRST = 100;
@@ -2703,10 +2704,10 @@ function AuditPage() {
 }
 
 // src/screens/firewall/page.tsx
-import { List } from "./lib-lucide-6e97b767.js";
+import { List } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/firewall/actions.tsx
-import { ListPlus, Pencil as Pencil2, Plus as Plus4, Settings2, Trash2 as Trash24 } from "./lib-lucide-6e97b767.js";
+import { ListPlus, Pencil as Pencil2, Plus as Plus4, Settings2, Trash2 as Trash24 } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/firewall/scope.ts
 function scopeOf(id, vm) {
@@ -2932,10 +2933,10 @@ var deleteSet = ({ name }) => action({
 });
 
 // src/screens/firewall/rules.tsx
-import { BrickWall } from "./lib-lucide-6e97b767.js";
+import { BrickWall } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/firewall/explain.tsx
-import { SearchCheck } from "./lib-lucide-6e97b767.js";
+import { SearchCheck } from "./lib-lucide-c471c0d9.js";
 import { jsx as jsx30, jsxs as jsxs26 } from "./lib-preact-3d10af82.js";
 var BLANK3 = { direction: "in", protocol: "tcp", port: NaN, source: "", destination: "" };
 var packetOf = ({ direction, protocol, port, source, destination }) => ({
@@ -2982,7 +2983,7 @@ var explain = (scope) => action({
 });
 
 // src/screens/firewall/pending.tsx
-import { Check as Check3, Undo2 as Undo22 } from "./lib-lucide-6e97b767.js";
+import { Check as Check3, Undo2 as Undo22 } from "./lib-lucide-c471c0d9.js";
 import { jsx as jsx31, jsxs as jsxs27 } from "./lib-preact-3d10af82.js";
 async function connectAgain() {
   try {
@@ -3203,10 +3204,10 @@ function FirewallPage() {
 }
 
 // src/screens/ha/page.tsx
-import { ShieldCheck as ShieldCheck3, ShieldOff } from "./lib-lucide-6e97b767.js";
+import { ShieldCheck as ShieldCheck3, ShieldOff } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/ha/events.tsx
-import { Activity } from "./lib-lucide-6e97b767.js";
+import { Activity } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment23, jsx as jsx34, jsxs as jsxs30 } from "./lib-preact-3d10af82.js";
 var LIMIT = 200;
 var COLUMNS6 = [
@@ -3242,7 +3243,7 @@ function HaEvents({ subject }) {
 }
 
 // src/screens/ha/rules.tsx
-import { Pencil as Pencil3, Plus as Plus5, Trash2 as Trash25, Waypoints } from "./lib-lucide-6e97b767.js";
+import { Pencil as Pencil3, Plus as Plus5, Trash2 as Trash25, Waypoints } from "./lib-lucide-c471c0d9.js";
 
 // src/actions/documents.ts
 var isBlank = (value) => value === void 0 || value === "" || Array.isArray(value) && !value.length;
@@ -3434,7 +3435,7 @@ function Rules2() {
 }
 
 // src/screens/ha/simulate.tsx
-import { FlaskConical } from "./lib-lucide-6e97b767.js";
+import { FlaskConical } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment25, jsx as jsx36, jsxs as jsxs32 } from "./lib-preact-3d10af82.js";
 var EVENTS = {
   fail: "Loses power",
@@ -3554,10 +3555,9 @@ function Simulation() {
 }
 
 // src/screens/ha/status.tsx
-import { ShieldCheck as ShieldCheck2 } from "./lib-lucide-6e97b767.js";
+import { ShieldCheck as ShieldCheck2 } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/overview/findings.ts
-var LOW_SPACE = 0.1;
 var FAILED_TASK_MS = 36e5;
 var MISSED_RUN_MS = 864e5;
 var SINGLE_VMS = 3;
@@ -3621,17 +3621,16 @@ function* ofHa(ha) {
   for (const { key, error, effect: effect2 } of ha.unreadable) {
     yield { tone: "danger", title: `${key} cannot be read`, detail: `${error}; ${effect2}`, href: "/ha" };
   }
-  for (const detail of degradations(ha)) yield { tone: "warn", title: "Protection is degraded", detail, href: "/ha" };
+  for (const detail of degradations(ha)) {
+    if (ha.space_warnings.includes(detail)) yield { tone: "warn", title: "Space is short", detail, href: "/storage" };
+    else yield { tone: "warn", title: "Protection is degraded", detail, href: "/ha" };
+  }
 }
 function* ofPools(pools) {
-  for (const { name, unavailable, capacity_bytes: capacity, free_bytes: free } of pools) {
+  for (const { name, unavailable } of pools) {
     const href = url`/storage/${name}`;
     if (unavailable)
       yield { tone: "warn", title: `Pool ${name} is unavailable on this node`, detail: unavailable, href };
-    else if (capacity && free !== void 0 && free < LOW_SPACE * capacity) {
-      const detail = `${bytes(free)} of ${bytes(capacity)} are free.`;
-      yield { tone: "warn", title: `Pool ${name} is ${percent(capacity - free, capacity)} full`, detail, href };
-    }
   }
 }
 function* ofBackupJobs(jobs) {
@@ -3677,7 +3676,7 @@ function findings(known) {
 }
 
 // src/screens/overview/losses.tsx
-import { ShieldQuestionMark } from "./lib-lucide-6e97b767.js";
+import { ShieldQuestionMark } from "./lib-lucide-c471c0d9.js";
 import { jsx as jsx37, jsxs as jsxs33 } from "./lib-preact-3d10af82.js";
 function Verdict2({ loss }) {
   if (!loss.quorum) return /* @__PURE__ */ jsx37(Badge, { tone: "danger", children: "Quorum is lost" });
@@ -3903,11 +3902,11 @@ function HaPage({ tab = "" }) {
 }
 
 // src/screens/history/changes.tsx
-import { History } from "./lib-lucide-6e97b767.js";
+import { History } from "./lib-lucide-c471c0d9.js";
 import { useEffect as useEffect13, useState as useState14 } from "./lib-preact-3d10af82.js";
 
 // src/components/fold.tsx
-import { ChevronRight } from "./lib-lucide-6e97b767.js";
+import { ChevronRight } from "./lib-lucide-c471c0d9.js";
 import { useState as useState12 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx40, jsxs as jsxs36 } from "./lib-preact-3d10af82.js";
 function Fold({ summary, children }) {
@@ -3922,7 +3921,7 @@ function Fold({ summary, children }) {
 }
 
 // src/screens/history/rollback.tsx
-import { Undo2 as Undo23 } from "./lib-lucide-6e97b767.js";
+import { Undo2 as Undo23 } from "./lib-lucide-c471c0d9.js";
 import { useEffect as useEffect12, useState as useState13 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment28, jsx as jsx41, jsxs as jsxs37 } from "./lib-preact-3d10af82.js";
 function Preview({ version, form }) {
@@ -4090,10 +4089,10 @@ function HistoryPage() {
 }
 
 // src/screens/networks/network.tsx
-import { ArrowRightLeft, Monitor } from "./lib-lucide-6e97b767.js";
+import { ArrowRightLeft, Monitor } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/networks/overlay.tsx
-import { Pencil as Pencil4, Plus as Plus6, Trash2 as Trash26 } from "./lib-lucide-6e97b767.js";
+import { Pencil as Pencil4, Plus as Plus6, Trash2 as Trash26 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment31, jsx as jsx44, jsxs as jsxs40 } from "./lib-preact-3d10af82.js";
 var isOverlay = (network) => network.kind === "overlay";
 function OverlayFields({ form }) {
@@ -4172,7 +4171,7 @@ var removeForward = ({ name }, { protocol, port, vm }) => action({
 });
 
 // src/screens/networks/page.tsx
-import { Network as NetworkIcon, Plus as Plus7, Trash2 as Trash27 } from "./lib-lucide-6e97b767.js";
+import { Network as NetworkIcon, Plus as Plus7, Trash2 as Trash27 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment32, jsx as jsx45, jsxs as jsxs41 } from "./lib-preact-3d10af82.js";
 function BridgeFields({ form }) {
   const nodes = useNodes().data?.nodes ?? [];
@@ -4411,7 +4410,7 @@ import {
   RotateCw,
   ShieldOff as ShieldOff2,
   Trash2 as Trash28
-} from "./lib-lucide-6e97b767.js";
+} from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment34, jsx as jsx47, jsxs as jsxs43 } from "./lib-preact-3d10af82.js";
 var LIFETIMES = { "10m": 600, "1h": 3600, "24h": 86400 };
 var joinNode = () => action({
@@ -4611,7 +4610,7 @@ function nodeActions(node) {
 }
 
 // src/screens/nodes/list.tsx
-import { Server, ShieldCheck as ShieldCheck4, Vote } from "./lib-lucide-6e97b767.js";
+import { Server, ShieldCheck as ShieldCheck4, Vote } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment35, jsx as jsx48, jsxs as jsxs44 } from "./lib-preact-3d10af82.js";
 function NodeState({ node }) {
   return /* @__PURE__ */ jsx48(Status, { state: node.draining && node.state === "online" ? "draining" : node.state });
@@ -4701,7 +4700,7 @@ function NodeList() {
 }
 
 // src/screens/nodes/node.tsx
-import { Cpu, MemoryStick, Monitor as Monitor2, PieChart } from "./lib-lucide-6e97b767.js";
+import { Cpu, MemoryStick, Monitor as Monitor2, PieChart } from "./lib-lucide-c471c0d9.js";
 
 // src/components/usage.tsx
 import { useMemo as useMemo6 } from "./lib-preact-3d10af82.js";
@@ -4905,7 +4904,7 @@ function UsageGraphs({ path, ...size }) {
 }
 
 // src/screens/nodes/checks.tsx
-import { RefreshCw } from "./lib-lucide-6e97b767.js";
+import { RefreshCw } from "./lib-lucide-c471c0d9.js";
 import { useState as useState16 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment36, jsx as jsx51, jsxs as jsxs47 } from "./lib-preact-3d10af82.js";
 var titleOf = (check2) => ["kvm", "cpu"].includes(check2) ? check2.toUpperCase() : capitalize(check2);
@@ -5077,7 +5076,7 @@ function NodePage({ name, tab = "" }) {
 }
 
 // src/screens/reference/page.tsx
-import { Download, SearchX } from "./lib-lucide-6e97b767.js";
+import { Download, SearchX } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/reference/schema.tsx
 import { useState as useState17 } from "./lib-preact-3d10af82.js";
@@ -5241,10 +5240,10 @@ function ReferencePage() {
 }
 
 // src/screens/settings/page.tsx
-import { GitCompare, KeyRound as KeyRound2, Trash2 as Trash210 } from "./lib-lucide-6e97b767.js";
+import { GitCompare, KeyRound as KeyRound2, Trash2 as Trash210 } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/settings/certificates.tsx
-import { Ban, CircleCheck as CircleCheck2, Download as Download2, RefreshCw as RefreshCw2, RotateCcwKey } from "./lib-lucide-6e97b767.js";
+import { Ban, CircleCheck as CircleCheck2, Download as Download2, RefreshCw as RefreshCw2, RotateCcwKey } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment39, jsx as jsx55, jsxs as jsxs51 } from "./lib-preact-3d10af82.js";
 var SOURCES = { cluster: "The cluster's CA", file: "A file", acme: "ACME" };
 var LISTENERS = [
@@ -5382,7 +5381,7 @@ function Certificates() {
 }
 
 // src/screens/settings/general.tsx
-import { Pencil as Pencil6 } from "./lib-lucide-6e97b767.js";
+import { Pencil as Pencil6 } from "./lib-lucide-c471c0d9.js";
 import { jsx as jsx56, jsxs as jsxs52 } from "./lib-preact-3d10af82.js";
 var CLUSTER = "cluster.toml";
 var BALANCING = /balance/;
@@ -5468,10 +5467,10 @@ function General() {
 }
 
 // src/screens/settings/notifications.tsx
-import { Bell, Send } from "./lib-lucide-6e97b767.js";
+import { Bell, Send } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/settings/targets.tsx
-import { Mail, Pencil as Pencil7, Trash2 as Trash29, Webhook } from "./lib-lucide-6e97b767.js";
+import { Mail, Pencil as Pencil7, Trash2 as Trash29, Webhook } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment40, jsx as jsx57, jsxs as jsxs53 } from "./lib-preact-3d10af82.js";
 var EVENTS2 = ["fencing", "task-failed", "degraded"];
 function TargetFields(props) {
@@ -5654,7 +5653,7 @@ function Notifications() {
 }
 
 // src/screens/settings/upgrade.tsx
-import { CircleArrowUp } from "./lib-lucide-6e97b767.js";
+import { CircleArrowUp } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment42, jsx as jsx59, jsxs as jsxs55 } from "./lib-preact-3d10af82.js";
 var COLUMNS9 = [
   { title: "Node", cell: (it) => /* @__PURE__ */ jsx59("span", { class: "name", children: it.name }) },
@@ -5760,7 +5759,7 @@ function SettingsPage({ tab = "" }) {
 }
 
 // src/screens/storage/create.tsx
-import { Plus as Plus9 } from "./lib-lucide-6e97b767.js";
+import { Plus as Plus9 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment44, jsx as jsx61, jsxs as jsxs57 } from "./lib-preact-3d10af82.js";
 var required = (key, label, placeholder) => ({
   key,
@@ -5840,10 +5839,12 @@ var ISCSI = [
   { ...required("lun", "LUN", "1"), pattern: "\\d+" },
   { key: "user", label: "CHAP user", placeholder: "None" }
 ];
+var LIMIT2 = { ...advanced("overcommit_limit", "Overcommit limit, % of capacity", "None"), pattern: "\\d+" };
 var DEVICE = [required("device", "Device", "/dev/disk/by-id/\u2026")];
 var settingsOf = ({ kind, iscsi }) => [
   ...KINDS6[kind]?.settings ?? [],
-  ...kind === "lvm" ? iscsi ? ISCSI : DEVICE : []
+  ...kind === "lvm" ? iscsi ? ISCSI : DEVICE : [],
+  LIMIT2
 ];
 var isDirectory = ({ kind }) => kind.endsWith("-dir");
 var takesSecret = ({ kind, iscsi }) => kind === "rbd" || kind === "lvm" && iscsi;
@@ -5915,6 +5916,14 @@ function PoolFields({ form }) {
           hint: "Without it, anyone on the network can read and alter the traffic.",
           ...form.bind("encrypt")
         }
+      ),
+      replicated && /* @__PURE__ */ jsx61(
+        CheckField,
+        {
+          label: "Thin disks",
+          hint: "For instant snapshots and linked clones. Needs feature level 2.",
+          ...form.bind("thin")
+        }
       )
     ] })
   ] });
@@ -5931,6 +5940,7 @@ var createPool = () => action({
     secret: "",
     nodes: [],
     encrypt: true,
+    thin: true,
     create: false
   },
   form: (form) => /* @__PURE__ */ jsx61(PoolFields, { form }),
@@ -5939,15 +5949,17 @@ var createPool = () => action({
     given(values).map(([key, text]) => option(`--${key.replaceAll("_", "-")}`, text)),
     isDirectory(values) && values.create && "--create",
     values.kind === "replicated" && [option("--nodes", values.nodes.join(",")), !values.encrypt && "--no-encrypt"],
+    values.kind === "replicated" && !values.thin && "--no-thin",
     takesSecret(values) && !!values.secret && [values.kind === "rbd" ? "--key-file" : "--password-file", "-"]
   ),
   run: (values) => {
-    const typed = (key, text) => key === "monitors" ? listOf(text) : key === "lun" ? Number(text) : text;
+    const typed = (key, text) => key === "monitors" ? listOf(text) : key === "lun" || key === LIMIT2.key ? Number(text) : text;
     const pool = {
       name: values.name,
       kind: values.kind,
       ...Object.fromEntries(given(values).map(([key, text]) => [key, typed(key, text)])),
       ...values.kind === "replicated" && { nodes: values.nodes, encrypt: values.encrypt ? void 0 : false },
+      ...values.kind === "replicated" && !values.thin && { thin: false },
       ...takesSecret(values) && { secret_value: toBase64(values.secret) }
     };
     return api.post("/pools", { pool, create_folder: isDirectory(values) && values.create });
@@ -5961,7 +5973,7 @@ var createPool = () => action({
 
 // src/screens/storage/import.tsx
 import { signal as signal9 } from "./lib-preact-3d10af82.js";
-import { CloudDownload, Upload } from "./lib-lucide-6e97b767.js";
+import { CloudDownload, Upload } from "./lib-lucide-c471c0d9.js";
 
 // src/api/transfer.ts
 var PIECE_BYTES = 512 * 1024;
@@ -6128,10 +6140,10 @@ function importImage(upload, pool) {
 var importActions = (pool = "") => [importImage(true, pool), importImage(false, pool)];
 
 // src/screens/storage/pools.tsx
-import { HardDrive, Trash2 as Trash212 } from "./lib-lucide-6e97b767.js";
+import { HardDrive, Layers, Trash2 as Trash212 } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/storage/copies.tsx
-import { ArrowRightLeft as ArrowRightLeft2, GitCompare as GitCompare2, TriangleAlert as TriangleAlert2 } from "./lib-lucide-6e97b767.js";
+import { ArrowRightLeft as ArrowRightLeft2, GitCompare as GitCompare2, TriangleAlert as TriangleAlert2 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment46, jsx as jsx63, jsxs as jsxs59 } from "./lib-preact-3d10af82.js";
 var TONES3 = { "in-sync": "ok", syncing: "info" };
 function Loss2({ image, node }) {
@@ -6141,9 +6153,9 @@ function Loss2({ image, node }) {
   );
   return answer ? /* @__PURE__ */ jsx63(Notice, { tone: "danger", children: capitalize(answer.loss) }) : /* @__PURE__ */ jsx63(ErrorNotice, { error });
 }
-function diskActions({ image, copies, state }, nodes) {
+function diskActions({ image, copies, retired, state }, nodes) {
   const others = nodes.filter((node) => !copies.some((copy) => copy.node === node));
-  const stale = state === "unavailable" ? copies.filter((copy) => copy.standing !== "current") : [];
+  const stale = state === "unavailable" ? [...copies.filter((copy) => copy.standing !== "current"), ...retired] : [];
   return [
     action({
       label: "Compare the copies",
@@ -6159,16 +6171,16 @@ function diskActions({ image, copies, state }, nodes) {
       icon: ArrowRightLeft2,
       needs: "Volumes.MoveCopy",
       when: others.length > 0,
-      description: "The copy on the VM's node stays. The disk has only that copy until the new one is in sync.",
+      description: "The copy on the VM's node stays. The other one is kept until the new copy is complete; the task warns if that is not possible.",
       initial: { node: others[0] ?? "" },
       form: (form) => /* @__PURE__ */ jsx63(SelectField, { label: "To node", options: others, ...form.bind("node") }),
       follow: true,
       command: ({ node }) => clusterctl("storage", "copy", "move", image, node),
       run: ({ node }) => api.post("/disks/move-copy", { image, node })
     }),
-    ...stale.map(
-      ({ node }) => action({
-        label: `Use the stale copy on ${node}`,
+    ...[...new Set(stale.map(({ node }) => node))].map(
+      (node) => action({
+        label: `Use the ${copies.some((copy) => copy.node === node) ? "stale" : "retired"} copy on ${node}`,
         icon: TriangleAlert2,
         needs: "Volumes.UseStaleCopy",
         confirm: "All writes that this copy lacks are lost for good, even if the other node returns.",
@@ -6181,11 +6193,20 @@ function diskActions({ image, copies, state }, nodes) {
   ];
 }
 var copyText = ({ node, state, progress_percent: done, problem }) => `${node}: ${state.replaceAll("-", " ")}${done === void 0 ? "" : ` ${done}%`}${problem && ` (${problem})`}`;
+function* notesOf({ copies, moving_to: target, retired }) {
+  if (target) yield `A copy is moving to ${target}`;
+  for (const { node, activity, activity_done_bytes: done, activity_total_bytes: total } of copies) {
+    if (activity) yield `${node}: ${activity}${total ? `, ${bytes(done)} of ${bytes(total)}` : ""}`;
+  }
+  for (const { node } of retired) yield `${node}: retired copy`;
+}
+var sizeText = ({ size_bytes: size, allocated_bytes: used, thin }) => `${used === void 0 ? "" : `${bytes(used)} of `}${bytes(size)}${thin ? ", thin" : ""}`;
 function Copies({ pool }) {
   const nodes = pool.nodes.filter((node) => !node.unavailable).map(({ node }) => node);
   const columns4 = [
     { title: "Disk", sort: (disk) => disk.image, cell: (disk) => /* @__PURE__ */ jsx63("span", { class: "name", children: disk.image }) },
     { title: "VM", wideOnly: true, cell: ({ vm }) => vm ? /* @__PURE__ */ jsx63("a", { href: url`/vms/${vm}`, children: vm }) : "\u2013" },
+    { title: "Size", wideOnly: true, sort: (disk) => disk.size_bytes, cell: sizeText },
     {
       title: "State",
       sort: (disk) => disk.state,
@@ -6197,6 +6218,7 @@ function Copies({ pool }) {
       wideOnly: true,
       cell: (disk) => /* @__PURE__ */ jsxs59(Fragment46, { children: [
         disk.copies.map(copyText).join(" \xB7 "),
+        /* @__PURE__ */ jsx63("div", { children: [...notesOf(disk)].join(" \xB7 ") }),
         /* @__PURE__ */ jsx63("div", { class: "hint", children: capitalize(disk.risk) })
       ] })
     },
@@ -6215,7 +6237,7 @@ function Copies({ pool }) {
 }
 
 // src/screens/storage/images.tsx
-import { Disc3, Trash2 as Trash211 } from "./lib-lucide-6e97b767.js";
+import { Disc3, Trash2 as Trash211 } from "./lib-lucide-c471c0d9.js";
 import { jsx as jsx64 } from "./lib-preact-3d10af82.js";
 var deleteImage = ({ pool, name }) => action({
   label: "Delete",
@@ -6295,11 +6317,30 @@ var deletePool = (name) => action({
   run: () => api.delete(url`/pools/${name}`),
   done: () => navigate("/storage", { replace: true })
 });
+var convertPool = ({ name, kind, settings, disks }) => action({
+  label: "Convert to thin",
+  title: `Convert pool ${name} to thin disks`,
+  icon: Layers,
+  needs: "Volumes.ConvertPool",
+  when: kind === "replicated" && (settings.thin !== "true" || disks.some((disk) => !disk.thin)),
+  description: "Thin disks have instant snapshots and linked clones. The VMs keep running.",
+  confirm: "Each disk is copied, so its nodes need room for its data a second time.",
+  follow: true,
+  command: () => clusterctl("storage", "convert", name),
+  run: () => api.post(url`/pools/${name}/convert`, {})
+});
+var SpaceWarnings = ({ of }) => /* @__PURE__ */ jsx65(Fragment47, { children: [...new Set(of.flatMap((it) => it.space_warnings))].map((warning) => /* @__PURE__ */ jsx65(Notice, { tone: "warn", children: /* @__PURE__ */ jsx65(Prose, { text: capitalize(warning) }) }, warning)) });
 function Space({ label, of }) {
-  const { capacity_bytes: capacity, free_bytes: free = 0 } = of;
+  const { capacity_bytes: capacity, free_bytes: free = 0, promised_bytes: promised } = of;
   if (!capacity) return /* @__PURE__ */ jsx65(Fragment47, { children: "\u2013" });
   const used = capacity - free;
-  return /* @__PURE__ */ jsx65(Meter, { label, value: used, max: capacity, text: `${bytes(used)} of ${bytes(capacity)}` });
+  return /* @__PURE__ */ jsxs60(Fragment47, { children: [
+    /* @__PURE__ */ jsx65(Meter, { label, value: used, max: capacity, text: `${bytes(used)} of ${bytes(capacity)}` }),
+    /* @__PURE__ */ jsxs60("div", { class: "hint", children: [
+      promised !== void 0 && `${bytes(promised)} promised (${percent(promised, capacity)})`,
+      of.metadata_used_percent !== void 0 && ` \xB7 metadata ${of.metadata_used_percent}% used`
+    ] })
+  ] });
 }
 var Availability = ({ unavailable }) => /* @__PURE__ */ jsx65("span", { title: unavailable, children: /* @__PURE__ */ jsx65(Status, { state: unavailable ? "unavailable" : "available" }) });
 function locationOf(pool) {
@@ -6347,6 +6388,7 @@ function PoolList() {
         )
       }
     ),
+    /* @__PURE__ */ jsx65(SpaceWarnings, { of: resource.data?.pools ?? [] }),
     /* @__PURE__ */ jsx65(Card, { flush: true, children: /* @__PURE__ */ jsx65(Loaded, { from: resource, children: ({ pools }) => /* @__PURE__ */ jsx65(
       Table,
       {
@@ -6385,10 +6427,11 @@ function PoolPage({ name }) {
         back: { label: "Storage", href: "/storage" },
         badges: pool && /* @__PURE__ */ jsx65(Badge, { children: kindOf2(pool) }),
         description: pool && KINDS6[pool.kind]?.hint,
-        children: pool && /* @__PURE__ */ jsx65(ActionBar, { primary: true, actions: [...importActions(name), editPools(), deletePool(name)] })
+        children: pool && /* @__PURE__ */ jsx65(ActionBar, { primary: true, actions: [...importActions(name), editPools(), convertPool(pool), deletePool(name)] })
       }
     ),
     /* @__PURE__ */ jsx65(Loaded, { from: resource, children: (pool2) => /* @__PURE__ */ jsxs60(Fragment47, { children: [
+      /* @__PURE__ */ jsx65(SpaceWarnings, { of: pool2.nodes }),
       /* @__PURE__ */ jsxs60("div", { class: "split", children: [
         /* @__PURE__ */ jsx65(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx65(Table, { label: "Nodes", rows: pool2.nodes, columns: NODES2, rowKey: ({ node }) => node }) }),
         /* @__PURE__ */ jsx65(Card, { title: "Settings", children: /* @__PURE__ */ jsx65(
@@ -6409,7 +6452,7 @@ function PoolPage({ name }) {
 }
 
 // src/screens/overview/capacity.tsx
-import { Cpu as Cpu2, HardDrive as HardDrive2, MemoryStick as MemoryStick2, Monitor as Monitor3 } from "./lib-lucide-6e97b767.js";
+import { Cpu as Cpu2, HardDrive as HardDrive2, MemoryStick as MemoryStick2, Monitor as Monitor3 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment48, jsx as jsx66, jsxs as jsxs61 } from "./lib-preact-3d10af82.js";
 function VmCount({ vms: vms2 }) {
   const machines = vms2?.filter((vm) => !vm.template) ?? [];
@@ -6541,11 +6584,11 @@ function NodeTable({ nodes }) {
 }
 
 // src/screens/users/credentials.tsx
-import { KeyRound as KeyRound4, ShieldCheck as ShieldCheck5, ShieldOff as ShieldOff3 } from "./lib-lucide-6e97b767.js";
+import { KeyRound as KeyRound4, ShieldCheck as ShieldCheck5, ShieldOff as ShieldOff3 } from "./lib-lucide-c471c0d9.js";
 import { useEffect as useEffect15, useState as useState18 } from "./lib-preact-3d10af82.js";
 
 // src/screens/users/tokens.tsx
-import { KeyRound as KeyRound3, Plus as Plus10, Trash2 as Trash213 } from "./lib-lucide-6e97b767.js";
+import { KeyRound as KeyRound3, Plus as Plus10, Trash2 as Trash213 } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/users/rights.tsx
 import { Fragment as Fragment49, jsx as jsx67, jsxs as jsxs62 } from "./lib-preact-3d10af82.js";
@@ -6920,7 +6963,7 @@ function AccountPage() {
 }
 
 // src/screens/users/actions.tsx
-import { Link, Pencil as Pencil8, Plus as Plus11, Trash2 as Trash214, UserCheck, UserX } from "./lib-lucide-6e97b767.js";
+import { Link, Pencil as Pencil8, Plus as Plus11, Trash2 as Trash214, UserCheck, UserX } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment53, jsx as jsx71, jsxs as jsxs66 } from "./lib-preact-3d10af82.js";
 var valuesOf2 = (user2) => ({
   name: user2?.name ?? "",
@@ -7043,7 +7086,7 @@ function userActions(user2) {
 }
 
 // src/screens/users/groups.tsx
-import { Pencil as Pencil9, Plus as Plus12, Trash2 as Trash215, UsersRound } from "./lib-lucide-6e97b767.js";
+import { Pencil as Pencil9, Plus as Plus12, Trash2 as Trash215, UsersRound } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/users/header.tsx
 import { Fragment as Fragment54, jsx as jsx72, jsxs as jsxs67 } from "./lib-preact-3d10af82.js";
@@ -7138,10 +7181,10 @@ function GroupList() {
 }
 
 // src/screens/users/realms.tsx
-import { Building2, PlugZap as PlugZap2, Trash2 as Trash216 } from "./lib-lucide-6e97b767.js";
+import { Building2, PlugZap as PlugZap2, Trash2 as Trash216 } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/users/realm-form.tsx
-import { Pencil as Pencil10, Plus as Plus13 } from "./lib-lucide-6e97b767.js";
+import { Pencil as Pencil10, Plus as Plus13 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment56, jsx as jsx74, jsxs as jsxs69 } from "./lib-preact-3d10af82.js";
 var REALMS = "access/realms/";
 var REALM_KINDS = {
@@ -7388,7 +7431,7 @@ function RealmList() {
 }
 
 // src/screens/users/users.tsx
-import { Users } from "./lib-lucide-6e97b767.js";
+import { Users } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment58, jsx as jsx76, jsxs as jsxs71 } from "./lib-preact-3d10af82.js";
 var useUsers = () => useResource("/users", { everyMs: 3e4 });
 var pageOf = (user2) => url`/access/users/${shortName(user2.user)}`;
@@ -7556,7 +7599,7 @@ var cluster = {
 };
 
 // src/screens/overview/overview.tsx
-import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus14 } from "./lib-lucide-6e97b767.js";
+import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus14 } from "./lib-lucide-c471c0d9.js";
 import { useState as useState19 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment59, jsx as jsx78, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
 var FIRST_FINDINGS = 5;
@@ -7636,12 +7679,12 @@ function Overview() {
 }
 
 // src/screens/tasks/list.tsx
-import { ListChecks as ListChecks2, SearchX as SearchX2 } from "./lib-lucide-6e97b767.js";
+import { ListChecks as ListChecks2, SearchX as SearchX2 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment60, jsx as jsx79, jsxs as jsxs73 } from "./lib-preact-3d10af82.js";
-var LIMIT2 = 1e3;
+var LIMIT3 = 1e3;
 var STATES2 = ["", "running", "failed", "done"].map((value) => ({ value, label: capitalize(value || "all") }));
 function TaskList() {
-  const resource = useTasks(LIMIT2);
+  const resource = useTasks(LIMIT3);
   const state = query("state");
   const words2 = query("q").toLowerCase().split(/\s+/);
   return /* @__PURE__ */ jsxs73(Fragment60, { children: [
@@ -7664,7 +7707,7 @@ function TaskList() {
 }
 
 // src/screens/tasks/task.tsx
-import { CircleX } from "./lib-lucide-6e97b767.js";
+import { CircleX } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment61, jsx as jsx80, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
 var cancel = (task) => action({
   label: "Cancel task",
@@ -7730,10 +7773,10 @@ function TaskPage({ id }) {
 }
 
 // src/screens/vms/index.tsx
-import { Monitor as Monitor5, Plus as Plus18 } from "./lib-lucide-6e97b767.js";
+import { Monitor as Monitor5, Plus as Plus18 } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/vms/console.tsx
-import { ClipboardPaste, ExternalLink, Scaling } from "./lib-lucide-6e97b767.js";
+import { ClipboardPaste, ExternalLink, Scaling } from "./lib-lucide-c471c0d9.js";
 import { useEffect as useEffect17, useRef as useRef10, useState as useState20 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/parts.tsx
@@ -7962,10 +8005,10 @@ function ConsoleWindow({ name }) {
 }
 
 // src/screens/vms/create/page.tsx
-import { Cloud, Disc3 as Disc32, FileCode, Import, LayoutTemplate as LayoutTemplate3 } from "./lib-lucide-6e97b767.js";
+import { Cloud, Disc3 as Disc32, FileCode, Import, LayoutTemplate as LayoutTemplate3 } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/vms/migrate.tsx
-import { ArrowRightLeft as ArrowRightLeft3 } from "./lib-lucide-6e97b767.js";
+import { ArrowRightLeft as ArrowRightLeft3 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment64, jsx as jsx83, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
 var INITIAL = {
   target: "",
@@ -7996,7 +8039,9 @@ function NodeField({ except, ...field }) {
 var GIGABIT_MIB_S = 112;
 function Checked({ check: check2 }) {
   const limit = check2.bandwidth_limit_mib_s;
-  const time = duration(1e3 * (check2.used_bytes + check2.disk_bytes) / 2 ** 20 / (limit || GIGABIT_MIB_S));
+  const seconds = (check2.used_bytes + check2.disk_bytes) / 2 ** 20 / (limit || GIGABIT_MIB_S);
+  const copyRate = Math.min(check2.copy_limit_bytes_s || Infinity, Math.max(limit, GIGABIT_MIB_S) * 2 ** 20);
+  const time = duration(1e3 * (seconds + check2.copy_bytes / copyRate));
   return /* @__PURE__ */ jsxs77(Notice, { tone: "ok", title: `It can move from ${check2.source} to ${check2.target}`, children: [
     /* @__PURE__ */ jsxs77("p", { children: [
       bytes(check2.used_bytes),
@@ -8006,7 +8051,8 @@ function Checked({ check: check2 }) {
       time,
       " at ",
       limit ? `${limit} MiB/s` : "1 Gbit/s",
-      "."
+      ".",
+      check2.copy_bytes > 0 && ` This includes copying ${bytes(check2.copy_bytes)} of replicated disks first, at ${bytes(copyRate)}/s.`
     ] }),
     /* @__PURE__ */ jsx83("ul", { class: "vm-bullets", children: check2.checks.map((line) => /* @__PURE__ */ jsx83("li", { children: capitalize(line) }, line)) })
   ] });
@@ -8102,7 +8148,7 @@ import {
   RotateCcw,
   RotateCw as RotateCw2,
   Trash2 as Trash217
-} from "./lib-lucide-6e97b767.js";
+} from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment65, jsx as jsx84, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
 var isRunning = (vm) => vm.phase === "started";
 var isStopped = (vm) => vm.phase === "stopped";
@@ -8334,9 +8380,10 @@ function CreateForm(props) {
     setFailure(void 0);
     onProgress(void 0);
     try {
-      const { name, startTask } = await props.create({ signal: stop.signal, onProgress });
+      const { name, startTask, warnings = [] } = await props.create({ signal: stop.signal, onProgress });
       if (startTask) startInBackground(name, Promise.resolve({ task_id: startTask }));
       else toast({ title: `Created ${name}`, tone: "ok" });
+      for (const text of warnings) toast({ title: `Warning for ${name}`, tone: "warn", body: /* @__PURE__ */ jsx85(Prose, { text }) });
       if (page2.open) navigate(url`/vms/${name}`);
     } catch (error) {
       setFailure({ command: props.command, error });
@@ -8425,7 +8472,7 @@ function FromDocument() {
       options: /* @__PURE__ */ jsx86(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create: async ({ signal: signal11 }) => {
         const created = await api.post("/vms", form.values, { signal: signal11 });
-        return { name: created.vm?.name ?? "", startTask: created.task_id };
+        return { name: created.vm?.name ?? "", startTask: created.task_id, warnings: created.warnings };
       },
       children: /* @__PURE__ */ jsxs80(Card, { title: "Document", description: "\u201Cclusterctl config explain vm\u201D lists all keys.", children: [
         /* @__PURE__ */ jsx86(
@@ -8488,7 +8535,7 @@ async function hashPassword(password) {
 }
 
 // src/screens/vms/hardware/edit.tsx
-import { Pencil as Pencil12 } from "./lib-lucide-6e97b767.js";
+import { Pencil as Pencil12 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment66, jsx as jsx87, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
 function Preview2(props) {
   const { answer, error } = useDryRun(props.change, props.check);
@@ -8752,7 +8799,7 @@ function editMachine(subject) {
 
 // src/screens/vms/hardware/settings.tsx
 import { Fragment as Fragment69, jsx as jsx90, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
-var sizeText = (size) => /^\d+$/.test(String(size)) ? `${parseSize(size) / 1024}KiB` : String(size ?? "");
+var sizeText2 = (size) => /^\d+$/.test(String(size)) ? `${parseSize(size) / 1024}KiB` : String(size ?? "");
 function editCompute(subject) {
   const { vm, spec } = subject;
   return edit(subject, {
@@ -8760,9 +8807,9 @@ function editCompute(subject) {
     title: `Processors and memory of ${vm.name}`,
     initial: {
       cpus: spec.cpus ?? 1,
-      memory: sizeText(spec.memory),
+      memory: sizeText2(spec.memory),
       cpusMax: spec.cpus_max ?? NaN,
-      memoryMax: sizeText(spec.memory_max),
+      memoryMax: sizeText2(spec.memory_max),
       cpu: spec.cpu ?? "baseline"
     },
     form: (form) => /* @__PURE__ */ jsxs84(Fragment69, { children: [
@@ -9018,7 +9065,8 @@ function FromImage({ iso }) {
   });
   const create = async (work) => {
     const hash = values.guest.password && await hashPassword(values.guest.password);
-    return { name: values.name, startTask: (await request(headerOf(values, iso, hash), work))?.task_id };
+    const created = await request(headerOf(values, iso, hash), work);
+    return { name: values.name, startTask: created?.task_id, warnings: created?.warnings };
   };
   const sources = [...iso ? [] : ["Catalogue"], "Pool", ...can("operator") ? ["URL", "Upload"] : []];
   const choices = from === "Pool" ? imageOptions(images, iso ? "iso" : "disk") : (catalogue.data?.images ?? []).map(({ name, description }) => ({ value: name, label: description || name }));
@@ -9322,7 +9370,7 @@ function FromImport() {
 }
 
 // src/screens/vms/create/template.tsx
-import { LayoutTemplate as LayoutTemplate2 } from "./lib-lucide-6e97b767.js";
+import { LayoutTemplate as LayoutTemplate2 } from "./lib-lucide-c471c0d9.js";
 import { jsx as jsx93, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
 function Choose({ vms: vms2, templates, first }) {
   const form = useForm({ template: first.name, name: "", start: true });
@@ -9409,12 +9457,12 @@ function CreatePage() {
 }
 
 // src/screens/vms/list.tsx
-import { Lock as Lock2, Monitor as Monitor4, Plus as Plus15, SearchX as SearchX3, ShieldCheck as ShieldCheck7, X as X4 } from "./lib-lucide-6e97b767.js";
+import { Lock as Lock2, Monitor as Monitor4, Plus as Plus15, SearchX as SearchX3, ShieldCheck as ShieldCheck7, X as X4 } from "./lib-lucide-c471c0d9.js";
 import { useMemo as useMemo8, useState as useState22 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/bulk.tsx
 import { signal as signal10 } from "./lib-preact-3d10af82.js";
-import { ArrowRightLeft as ArrowRightLeft4, OctagonX as OctagonX2, Pause as Pause2, Play as Play4, Power as Power3, RotateCw as RotateCw3, Tag, Trash2 as Trash218 } from "./lib-lucide-6e97b767.js";
+import { ArrowRightLeft as ArrowRightLeft4, OctagonX as OctagonX2, Pause as Pause2, Play as Play4, Power as Power3, RotateCw as RotateCw3, Tag, Trash2 as Trash218 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment72, jsx as jsx95, jsxs as jsxs89 } from "./lib-preact-3d10af82.js";
 function Outcome2({ total, failures }) {
   if (failures.length === 0) return /* @__PURE__ */ jsxs89(Notice, { tone: "ok", children: [
@@ -9739,10 +9787,10 @@ function VmList() {
 }
 
 // src/screens/vms/page.tsx
-import { Compass as Compass2, ListChecks as ListChecks3 } from "./lib-lucide-6e97b767.js";
+import { Compass as Compass2, ListChecks as ListChecks3 } from "./lib-lucide-c471c0d9.js";
 
 // src/screens/vms/display.tsx
-import { ClipboardPaste as ClipboardPaste2, Keyboard, Maximize } from "./lib-lucide-6e97b767.js";
+import { ClipboardPaste as ClipboardPaste2, Keyboard, Maximize } from "./lib-lucide-c471c0d9.js";
 import { useEffect as useEffect19, useRef as useRef11, useState as useState23 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx97, jsxs as jsxs91 } from "./lib-preact-3d10af82.js";
 var LABELS2 = { connecting: "Connecting\u2026", connected: "Connected", reconnecting: "Reconnecting\u2026" };
@@ -9842,7 +9890,7 @@ function DocumentTab({ vm }) {
 }
 
 // src/screens/vms/hardware/devices.tsx
-import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus16, Unplug } from "./lib-lucide-6e97b767.js";
+import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus16, Unplug } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment74, jsx as jsx99, jsxs as jsxs92 } from "./lib-preact-3d10af82.js";
 function editNic(subject, at, all) {
   const networks = all.map(({ name }) => name);
@@ -9861,7 +9909,7 @@ function editNic(subject, at, all) {
       model: nic?.model ?? "",
       vlan: nic?.vlan ?? NaN,
       trunks: nic?.trunks?.join(", ") ?? "",
-      bandwidth: sizeText(nic?.bandwidth)
+      bandwidth: sizeText2(nic?.bandwidth)
     },
     form: (form) => /* @__PURE__ */ jsxs92(Fragment74, { children: [
       /* @__PURE__ */ jsx99(
@@ -10020,7 +10068,7 @@ function Drives({ subject }) {
 }
 
 // src/screens/vms/hardware/disks.tsx
-import { ArrowRightLeft as ArrowRightLeft5, Maximize2, Plus as Plus17, Unplug as Unplug2 } from "./lib-lucide-6e97b767.js";
+import { ArrowRightLeft as ArrowRightLeft5, Maximize2, Plus as Plus17, Unplug as Unplug2 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment75, jsx as jsx100, jsxs as jsxs93 } from "./lib-preact-3d10af82.js";
 var poolOf = (disk) => disk?.image.split("/")[0];
 function PoolField2({ form, except }) {
@@ -10106,8 +10154,9 @@ var change2 = (subject, disk) => edit(subject, {
   initial: {
     bus: disk.bus ?? "",
     cache: disk.cache ?? "writeback",
+    backup: disk.backup ?? true,
     iops: disk.iops ?? NaN,
-    bandwidth: sizeText(disk.bandwidth)
+    bandwidth: sizeText2(disk.bandwidth)
   },
   form: (form) => /* @__PURE__ */ jsxs93(Fragment75, { children: [
     /* @__PURE__ */ jsxs93(Columns, { children: [
@@ -10123,13 +10172,15 @@ var change2 = (subject, disk) => edit(subject, {
         ...form.bind("cache")
       }
     ),
+    /* @__PURE__ */ jsx100(CheckField, { label: "Include in backups", ...form.bind("backup") }),
     isPc(subject.spec) && /* @__PURE__ */ jsx100(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
   ] }),
   edits: (values) => ({
     [`disks[${disk.at}].bus`]: values.bus,
     [`disks[${disk.at}].iops`]: values.iops,
     [`disks[${disk.at}].bandwidth`]: values.bandwidth,
-    [`disks[${disk.at}].cache`]: unlessDefault(values.cache, "writeback", disk.cache)
+    [`disks[${disk.at}].cache`]: unlessDefault(values.cache, "writeback", disk.cache),
+    [`disks[${disk.at}].backup`]: unlessDefault(values.backup, true, disk.backup)
   })
 });
 var grow = ({ vm }, disk) => action({
@@ -10304,7 +10355,7 @@ function Hardware({ vm }) {
 }
 
 // src/screens/vms/placement.tsx
-import { Eye, EyeOff } from "./lib-lucide-6e97b767.js";
+import { Eye, EyeOff } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment76, jsx as jsx102, jsxs as jsxs95 } from "./lib-preact-3d10af82.js";
 var MOBILITY = {
   live: "It can move while it runs",
@@ -10420,7 +10471,7 @@ function Placement({ vm }) {
 }
 
 // src/screens/vms/snapshots.tsx
-import { Camera, Trash2 as Trash219, Undo2 as Undo24 } from "./lib-lucide-6e97b767.js";
+import { Camera, Trash2 as Trash219, Undo2 as Undo24 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment77, jsx as jsx103, jsxs as jsxs96 } from "./lib-preact-3d10af82.js";
 var take = (vm) => action({
   label: "Take snapshot",
@@ -10530,7 +10581,7 @@ function Snapshots({ vm }) {
 }
 
 // src/screens/vms/summary.tsx
-import { Cpu as Cpu3, HardDrive as HardDrive4, MemoryStick as MemoryStick3, Network as Network2 } from "./lib-lucide-6e97b767.js";
+import { Cpu as Cpu3, HardDrive as HardDrive4, MemoryStick as MemoryStick3, Network as Network2 } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment78, jsx as jsx104, jsxs as jsxs97 } from "./lib-preact-3d10af82.js";
 function Current({ vm: { usage, cpus, memory_bytes } }) {
   if (!usage) return null;
@@ -10632,6 +10683,10 @@ function Body2({ vm, name, tab }) {
   const tone = toneOf(vm.phase);
   return /* @__PURE__ */ jsxs98(Fragment79, { children: [
     /* @__PURE__ */ jsx105(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
+    vm.pause_reason && /* @__PURE__ */ jsxs98(Notice, { tone: "warn", children: [
+      "Paused until there is space: ",
+      vm.pause_reason
+    ] }),
     vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && /* @__PURE__ */ jsx105(Notice, { tone: tone === "danger" ? tone : "warn", children: vm.message }),
     running.map(({ task_id }) => /* @__PURE__ */ jsx105(RunningTask, { id: task_id }, task_id)),
     Content2 ? /* @__PURE__ */ jsx105(Content2, { vm }, tab) : /* @__PURE__ */ jsx105(Empty, { icon: Compass2, title: "A VM has no such page" })
@@ -10719,12 +10774,12 @@ var isAllowed = (route) => route.allowed?.() ?? true;
 var navigation = () => ROUTES.filter(isAllowed).flatMap(({ nav, path }) => nav ? [{ ...nav, href: path.replace(/\/:.*/, "") }] : []).sort((a, b) => a.order - b.order);
 
 // src/shell/palette.tsx
-import { HardDrive as HardDrive5, LogOut as LogOut2, Monitor as Monitor7, Search as Search3, Server as Server3, Zap } from "./lib-lucide-6e97b767.js";
+import { HardDrive as HardDrive5, LogOut as LogOut2, Monitor as Monitor7, Search as Search3, Server as Server3, Zap } from "./lib-lucide-c471c0d9.js";
 import { Fragment as Fragment80 } from "./lib-preact-3d10af82.js";
 import { useEffect as useEffect20, useState as useState24 } from "./lib-preact-3d10af82.js";
 
 // src/shell/sidebar.tsx
-import { ChevronsUpDown, LogOut, UserRound } from "./lib-lucide-6e97b767.js";
+import { ChevronsUpDown, LogOut, UserRound } from "./lib-lucide-c471c0d9.js";
 import { jsx as jsx108, jsxs as jsxs99 } from "./lib-preact-3d10af82.js";
 function leave2() {
   logOut().catch((error) => toast({ title: "Logging out failed", tone: "danger", body: messageOf(error) }));
@@ -10786,7 +10841,7 @@ function Sidebar() {
 }
 
 // src/shell/topbar.tsx
-import { ListChecks as ListChecks5, LoaderCircle as LoaderCircle3, Menu as MenuIcon, Monitor as Monitor6, Moon, Search as Search2, Sun } from "./lib-lucide-6e97b767.js";
+import { ListChecks as ListChecks5, LoaderCircle as LoaderCircle3, Menu as MenuIcon, Monitor as Monitor6, Moon, Search as Search2, Sun } from "./lib-lucide-c471c0d9.js";
 import { jsx as jsx109, jsxs as jsxs100 } from "./lib-preact-3d10af82.js";
 var THEMES = [
   ["system", "System theme", Monitor6],
