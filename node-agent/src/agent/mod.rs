@@ -17,6 +17,7 @@ pub mod mount;
 pub mod rebuild;
 pub mod recover;
 mod restore;
+mod successors;
 pub mod witness;
 
 use std::fs::{File, TryLockError};
@@ -432,7 +433,7 @@ impl Agent {
             self.background(migrated_disks::follow(node.clone()));
             self.background(reconcile::space::follow(node.clone()));
             self.background(reconcile::disk_moves::follow(node.clone()));
-            self.background(reconcile::successors::follow(node.clone()));
+            self.background(successors::follow(node.clone()));
             self.background(reconcile::local_pools::follow(node.clone()));
             self.background(crate::vms::journal::remove_interrupted(node.store.clone()));
             let jobs = crate::backups::jobs::BackupJobs::of(&node);

@@ -10,7 +10,7 @@ use proto::Revision;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The changes of the keys below some prefixes, from its creation on.
-pub(super) struct StoreChanges {
+pub(crate) struct StoreChanges {
     cluster: Cluster,
     prefixes: &'static [&'static str],
     /// Yields false when a watch has failed.
@@ -18,7 +18,7 @@ pub(super) struct StoreChanges {
 }
 
 impl StoreChanges {
-    pub(super) fn of(cluster: &Cluster, prefixes: &'static [&'static str]) -> Self {
+    pub(crate) fn of(cluster: &Cluster, prefixes: &'static [&'static str]) -> Self {
         let watches = prefixes.iter().map(|prefix| match cluster.watch(prefix, Revision(0)) {
             Ok(watch) => watch.map(|batch| batch.is_ok()).boxed(),
             Err(_) => futures::stream::iter([false]).boxed(),
@@ -27,7 +27,7 @@ impl StoreChanges {
     }
 
     /// Whether something may have changed since the last call of this or of [`Self::wait`].
-    pub(super) fn take(&mut self) -> bool {
+    pub(crate) fn take(&mut self) -> bool {
         let mut is_changed = false;
         while let Some(next) = self.watches.next().now_or_never() {
             is_changed = true;
@@ -40,7 +40,7 @@ impl StoreChanges {
     }
 
     /// Returns after a change, or after `limit`.
-    pub(super) async fn wait(&mut self, limit: Option<Duration>) {
+    pub(crate) async fn wait(&mut self, limit: Option<Duration>) {
         let next = match limit {
             Some(limit) => tokio::time::timeout(limit, self.watches.next()).await,
             None => Ok(self.watches.next().await),

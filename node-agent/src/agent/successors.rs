@@ -10,8 +10,8 @@ use proto::record::PoolKind;
 use proto::{Name, Reason, keys};
 use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
 
-use super::store_changes::StoreChanges;
 use crate::node::Node;
+use crate::reconcile::store_changes::StoreChanges;
 use crate::storage::block::Context;
 use crate::storage::replicated::successor::{self, Goal, Wanted};
 use crate::task::TaskError;
