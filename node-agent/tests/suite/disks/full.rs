@@ -105,6 +105,9 @@ async fn a_guest_is_paused_before_it_fills_the_file_system_of_the_store() {
     }
     let Some(root) = FileSystem::new() else { return };
     let (dir, pool) = (root.0.path(), root.0.path().join("pool"));
+    // `leave_free` shrinks the file system, and a tiny one has a lower watermark.
+    let ballast = std::fs::File::create(dir.join("ballast")).unwrap();
+    nix::fcntl::posix_fallocate(&ballast, 0, 768 << 20).unwrap();
     let (rig, disk) = (writing_to(dir, &pool, "raw").await, pool.join("web"));
     root.leave_free(96 << 20);
     assert!(after_event(&rig, "paused: pool `small` is full").await.paused);
