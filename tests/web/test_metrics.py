@@ -63,7 +63,11 @@ def test_the_alert_rules_are_valid_and_use_metrics_that_exist(cluster):
                 'jobs.rare = { repo = "nas", schedule = "0 0 29 2 *", all = true }\n')
     wait("the job is scheduled", lambda: Scrape(cluster.admin).find("backup_job_failing"))
     used = set(re.findall(r"holdfast_\w+", (RULES / "alerts.yml").read_text()))
-    assert used and used - {sample.name for sample in complete(cluster).samples} == set()
+    # Only thin pools and pools with a limit have these.
+    absent = {"metadata_used_ratio", "overcommit_limit_ratio"}
+    exporter = (RULES / "../../node-agent/web/src/metrics/families.rs").read_text()
+    assert all(f'("{name}", ' in exporter for name in absent)
+    assert used - {sample.name for sample in complete(cluster).samples} == {f"holdfast_pool_{it}" for it in absent}
 
 
 def test_a_failed_task_is_counted(cluster):

@@ -18,7 +18,7 @@ fn example(kind: DocumentKind) -> &'static str {
              [boot]\nkernel = \"a/k\"\ninitrd = \"a/i\"\ncmdline = \"quiet\"\nuefi = false\n\
              variables = \"old.efivars\"\n\
              [[disks]]\nimage = \"a/web\"\nsize = \"1GiB\"\nformat = \"qcow2\"\nreadonly = true\n\
-             cache = \"writethrough\"\niops = 500\nbandwidth = \"50MiB\"\nslot = \"scsi0\"\n\
+             cache = \"writethrough\"\niops = 500\nbandwidth = \"50MiB\"\nslot = \"scsi0\"\nbackup = false\n\
              [[nics]]\nnetwork = \"lan\"\nmac = \"52:54:00:12:34:56\"\nqueues = 4\n\
              bandwidth = \"1MiB\"\nvlan = 10\ntrunks = [11, \"20-29\"]\nslot = \"net0\"\n\
              ip = \"10.0.0.2\"\nip6 = \"fd00::2\"\nguard = false\n\
@@ -78,7 +78,7 @@ fn example(kind: DocumentKind) -> &'static str {
             "[mappings.a]\nkind = 'pci'\nid = '8086:10d3'\nnodes = { n1 = [] }\nnotes = 'rack 4'\n"
         }
         DocumentKind::Backups => {
-            "[repos.a]\nurl = 's3:host/a'\npassword_secret = 'a'\nuser = 'a'\nsecret = 'b'\n\
+            "scratch_dir = '/a'\n[repos.a]\nurl = 's3:host/a'\npassword_secret = 'a'\nuser = 'a'\nsecret = 'b'\n\
              host_key = 'a'\nregion = 'a'\nca_file = '/a.pem'\nnotes = 'a'\n\
              [jobs.a]\nrepo = 'a'\nschedule = 'daily'\ntimezone = 'Europe/Berlin'\nvms = ['a']\n\
              tags = ['a']\nall = true\nexclude = ['b']\nconfiguration = true\nbandwidth = '1MiB'\n\
@@ -102,7 +102,8 @@ fn example(kind: DocumentKind) -> &'static str {
 /// No pool has every key, so these add to the example of a storage document.
 const BLOCK_POOLS: [&str; 5] = [
     "kind = 'replicated'\nvg = 'data'\nnodes = ['n1', 'n2']\nencrypt = false\n\
-     network = '10.0.1.0/24'\nresync_rate = '1GiB'\nreplace_after = '1h'\nverify_every = '7d'\n",
+     network = '10.0.1.0/24'\nresync_rate = '1GiB'\nreplace_after = '1h'\nverify_every = '7d'\n\
+     thin = true\novercommit_limit = 200\n",
     "kind = 'rbd'\nmonitors = ['mon']\nceph_pool = 'vms'\nuser = 'vms'\nsecret = 'ceph'\n",
     "kind = 'lvm'\nvg = 'san'\ndevice = '/dev/sdb'\n",
     "kind = 'lvm'\nvg = 'san'\nportal = 'san'\ntarget = 'iqn.2026-01.example:a'\nlun = 1\n",
@@ -288,7 +289,7 @@ fn everything_is_explained() {
     assert!(kind.type_words.starts_with("\"local-dir\" or \"shared-dir\" or \"nfs\" or "));
     assert_eq!(explain("storage.pools.fast.kind"), Some(kind));
     assert_eq!(explain("vm.cpus").unwrap().default, "1");
-    assert_eq!(explain("vm.disks").unwrap().children.len(), 9);
+    assert_eq!(explain("vm.disks").unwrap().children.len(), 10);
     assert_eq!(explain("vm").unwrap().type_words, "file vms/NAME.toml");
     for nothing in ["vm.disk", "vm.cpus.x", "nothing", "vm..", "vm.disks.x.image", "ha"] {
         assert_eq!(explain(nothing).filter(|_| nothing != "vm.."), None, "{nothing}");
