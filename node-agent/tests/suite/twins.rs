@@ -76,7 +76,7 @@ async fn a_machine_that_is_not_the_holder_gets_no_lease_until_that_is_gone() {
         if answer.is_ok() {
             break;
         }
-        assert!(ended.elapsed() < Duration::from_secs(30), "nobody may take its place");
+        assert!(ended.elapsed() < Duration::from_secs(30), "nobody may take its place: {answer:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert!(!node.lease.is_fresh(), "the former lease binds VMs");

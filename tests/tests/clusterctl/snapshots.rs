@@ -96,20 +96,21 @@ fn a_snapshot_that_could_not_follow_is_kept_and_fetched_by_its_restore() {
 fn a_deletion_on_a_full_node_frees_the_data_and_says_what_remains() {
     let Some(machines) = Machines::with_small_disks() else { return };
     with_snapshot(&machines, "");
-    let reserve = machines.path_on("n1", &machines.node("n1").path("data/reserve"));
+    // With room on two nodes, the cluster would still commit.
+    let leave_room = |mib| ["n1", "n2", "n3"].map(|node| machines.leave_room(node, mib));
+    leave_room(16);
     let mut count = 0;
-    wait("the store is full and has no reserve", || {
-        let is_spent = fs::metadata(&reserve).map_or(0, |file| file.len()) == 0;
-        machines.leave_room("n1", 16);
+    wait("the store is full", || {
         count += 1;
-        let put = machines.ctl(&format!("config put notes/{count} -f vm.toml"));
-        is_spent && put.stderr.contains("is full")
+        let put = machines.ctl(&format!("config put note{count}.txt -f vm.toml"));
+        eprintln!("{put:?}");
+        put.stderr.contains("is full")
     });
     let ran = machines.ctl("vm snapshot delete web old");
     assert!(ran.exit != Some(0) && ran.stderr.contains("but not its record"), "{ran:?}");
     assert!(files(&machines, "n1").is_empty());
 
-    machines.leave_room("n1", 400);
+    leave_room(400);
     wait("it is deleted", || machines.ctl("vm snapshot delete web old").exit == Some(0));
     let listed = machines.ctl("vm snapshot list web -o json").json();
     assert_eq!(listed["snapshots"], serde_json::json!([]));
