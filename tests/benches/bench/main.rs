@@ -106,7 +106,7 @@ enum What {
     /// The replicated pool beside QEMU on bare DRBD, bare dm-thin and other pools, in Debian lab nodes
     Storage {
         /// What to measure
-        #[arg(long, value_delimiter = ',', default_value = "guest,profile,snapshot")]
+        #[arg(long, value_delimiter = ',', default_value = "guest,profile,snapshot,pools")]
         parts: Vec<storage::Part>,
         /// The nodes' release
         #[arg(long, default_value_t = tests::lab::debian::Release::oldest_usable())]

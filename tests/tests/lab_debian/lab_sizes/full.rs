@@ -92,7 +92,7 @@ pub(super) fn restore_into_volume_group(sizes: &mut Sizes) -> anyhow::Result<()>
     const PREPARE: &str = "tune2fs -m 0 /dev/vda && fallocate -l 1G /var/tmp/vg.img \
         && vgcreate disks $(losetup --find --show --direct-io=on /var/tmp/vg.img)";
     if sizes.site.lab.state().debian.is_none() || sizes.data_bytes <= LEFT_MIB * MIB {
-        sizes.site.say("NOT RUN: this scenario needs Debian nodes and 256 MiB of data");
+        tests::skip::this_test("sizes-vg-restore needs Debian nodes and 256 MiB of data");
         return Ok(());
     }
     let (backup, site) = (sizes.backup()?, sizes.empty()?);
