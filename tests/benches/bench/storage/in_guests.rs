@@ -97,15 +97,19 @@ pub(super) fn measure(
             measured[side].push(run_round(lab, &guests[side], round, seconds)?);
         }
     }
-    let mut profiles = Vec::new();
+    let jobs = if rounds == 0 { Vec::new() } else { compare(&measured) };
+    let mut figures = Figures { jobs, memory_mib, profiles: Vec::new() };
+    eprint!("{}", table(&figures));
     for guest in guests.iter().filter(|_| parts.contains(&Part::Profile)) {
         let job = on_written(&JOBS[SEQUENTIAL], 3 * seconds);
-        profiles.extend(while_connected(lab, || profile::measure(lab, guest, peer, job))?);
+        for node in while_connected(lab, || profile::measure(lab, guest, peer, job))? {
+            eprint!("{}", profile::table(&node));
+            figures.profiles.push(node);
+        }
     }
     sh(lab, NODE, "kill $(cat /run/qemu.pid)")?;
     lab.ctl(NODE, &["vm", "pause", VM])?;
-    let jobs = if rounds == 0 { Vec::new() } else { compare(&measured) };
-    Ok(Figures { jobs, memory_mib, profiles })
+    Ok(figures)
 }
 
 fn compare(measured: &[Vec<Vec<f64>>; 2]) -> Vec<Compared> {

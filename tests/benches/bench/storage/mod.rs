@@ -45,6 +45,7 @@ pub(crate) struct Figures {
     machine: String,
 }
 
+/// Prints each result to standard error as soon as it is known, so that a failure loses none.
 pub(crate) fn measure(
     release: Release,
     parts: &[Part],
@@ -61,8 +62,9 @@ pub(crate) fn measure(
             figures.guest = Some(guest);
         }
         if parts.contains(&Part::Snapshot) {
-            let measured = snapshots::measure(&lab, rounds);
-            figures.snapshot = Some(measured.inspect_err(|_| eprint!("{}", table(&figures)))?);
+            let measured = snapshots::measure(&lab, rounds)?;
+            eprint!("{}", snapshots::table(&measured));
+            figures.snapshot = Some(measured);
         }
         lab.down()?;
     }

@@ -57,6 +57,7 @@ pub(super) fn measure(lab: &Lab, rounds: u32, seconds: u32) -> anyhow::Result<Ve
                 memory_mib.insert(host_name(number), before[&number] - after);
             }
         }
+        eprintln!("  {figures:.2?}\n  memory, MiB: {memory_mib:?}");
         targets.push(Target { name, figures, ratios: BTreeMap::new(), memory_mib });
     }
     add_ratios(&mut targets);
