@@ -16,11 +16,12 @@ use serde::Serialize;
 use tests::guest::idle_firmware;
 use tests::lab::debian::{Debian, Release, host_name};
 use tests::lab::exec::Output;
-use tests::lab::{LEASE_MS, Lab, Options};
+use tests::lab::{LEASE_MS, Lab, Options, wait_until};
 
 /// Runs the VMs and fio.
 const NODE: u32 = 1;
 const LIMIT: Duration = Duration::from_secs(600);
+const RECONNECT: Duration = Duration::from_secs(120);
 /// A replicated pool with default settings.
 const POOL: &str = "bench";
 
@@ -120,7 +121,9 @@ fn while_connected<T>(lab: &Lab, work: impl FnOnce() -> anyhow::Result<T>) -> an
         ensure!(devices.lines().all(is_whole), "a DRBD device is degraded:\n{devices}");
         sh(lab, NODE, "dmesg --read-clear")
     };
-    check()?;
+    // Booting a guest can stall an emulated node for longer than DRBD waits for a ping.
+    let waited = wait_until(RECONNECT, "all DRBD devices are in sync", || Ok(check().is_ok()));
+    waited.or_else(|_| check().map(drop))?;
     let result = work()?;
     let log = check()?;
     ensure!(!log.contains("peer( Secondary -> Unknown"), "DRBD lost its peer:\n{log}");
