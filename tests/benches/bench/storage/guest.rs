@@ -55,7 +55,7 @@ impl<'a> Guest<'a> {
         guest.install_fio()
     }
 
-    /// With `cache=directsync`, a write is durable when it completes, as on the disk of an HA VM.
+    /// With `cache=directsync`, each write is flushed before it completes.
     pub(super) fn under_qemu(lab: &'a Lab, device: &str) -> anyhow::Result<Self> {
         let guest = Self { lab, name: "QEMU", address: "10.77.0.102" };
         let cmdline = guest.cmdline();
