@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{bail, ensure};
 use tests::guest::extents::{Action, Extents};
 use tests::lab::acknowledged::now;
-use tests::lab::replicated::Pair;
+use tests::lab::replicated::{Pair, current_nodes};
 use tests::violation;
 
 use super::large::EXTENT_BYTES;
@@ -37,6 +37,10 @@ pub(super) fn unflushed_writes(site: &mut Site) -> anyhow::Result<()> {
         site.lab.power_off(victim)?;
         site.say(&format!("  node{victim} has lost power"));
         if victim == pair.secondary {
+            // Until then the guest's writes are frozen, and the cluster may have no leader.
+            watch::until(site, (pair.primary, vm.name()), "the lost copy is stale", |disk| {
+                Ok(current_nodes(disk) == [pair.primary])
+            })?;
             site.ctl(pair.primary, &format!("vm stop {}", vm.name()))?;
         }
         repair(site)?;
