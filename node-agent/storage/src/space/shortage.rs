@@ -19,6 +19,9 @@ use crate::replicated::link::{self, Lack};
 use crate::replicated::record::VolumeRecord;
 use crate::thin::{ThinPool, lvm_pool_usage};
 
+/// Guests may fill this much of the holes in a thin pool's file although its file system is short.
+const HARMLESS_HOLES_BYTES: u64 = 32 << 20;
+
 /// What is below its watermark on this node, by directory.
 static SHORT: Mutex<BTreeSet<(String, Lack)>> = Mutex::new(BTreeSet::new());
 
@@ -46,6 +49,9 @@ pub fn own_shortage(context: &Context) -> BTreeSet<Lack> {
     let mut lacks = BTreeSet::new();
     if context.spec.vg.is_none() && is_file_system_short(path) {
         lacks.insert(Lack::FileSystem);
+        if thin.unallocated_bytes() > HARMLESS_HOLES_BYTES {
+            lacks.insert(Lack::ThinData);
+        }
     }
     if thin.exists()
         && let Ok(status) = thin.status()

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -139,7 +139,11 @@ impl ThinPool {
     }
 
     pub(super) fn measure(&self, max_age: Duration) -> Result<Room> {
-        let Some(vg) = &self.vg else { return file_system_room(self.parent()) };
+        let Some(vg) = &self.vg else {
+            let room = file_system_room(self.parent())?;
+            let free_bytes = room.free_bytes.saturating_sub(self.unallocated_bytes());
+            return Ok(Room { free_bytes, ..room });
+        };
         let backup = Path::new("/etc/lvm/backup").join(vg);
         let changed = backup.metadata().and_then(|it| it.modified()).ok();
         let known = *lock(&self.shared.group);
@@ -153,6 +157,15 @@ impl ThinPool {
         let room = Room { capacity_bytes, free_bytes, reserve_bytes, unit_bytes };
         *lock(&self.shared.group) = Some(GroupSpace { room, measured: Instant::now(), changed });
         Ok(room)
+    }
+
+    /// What the data file can still take from its file system without growing.
+    ///
+    /// The kernel zeroes a new chunk before a partial write, and a loop device does that by punching
+    /// a hole.
+    pub(crate) fn unallocated_bytes(&self) -> u64 {
+        let file = self.file(Part::Data).metadata();
+        file.map_or(0, |it| it.len().saturating_sub(it.blocks() * 512))
     }
 
     /// The pool's path.
@@ -208,4 +221,23 @@ pub(super) fn zero_start(device: &Path) -> Result<()> {
         file.sync_all()
     };
     write().map_err(StorageError::io("writing", device))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn holes_in_the_data_file_are_no_room_to_grow() {
+        let path = tempfile::tempdir().unwrap();
+        let directory = path.path().to_owned();
+        let pool = ThinPool { directory, vg: None, prefix: String::new(), shared: Arc::default() };
+        assert_eq!(pool.unallocated_bytes(), 0);
+        let capacity_bytes = pool.room().unwrap().capacity_bytes;
+        let hole_bytes = capacity_bytes.min(1 << 40);
+        File::create(pool.file(Part::Data)).unwrap().set_len(hole_bytes).unwrap();
+        assert!(pool.room().unwrap().for_data() <= capacity_bytes - hole_bytes);
+    }
 }
