@@ -53,8 +53,9 @@ pub(super) fn rollback(it: &mut Trial<'_>) -> anyhow::Result<()> {
         let all = it.subject.acknowledged(it.site, it.subject.promised_since)?;
         let (nodes, pool) = (watch::settled(it.site, asked, &vm)?, it.subject.vm.pool.name());
         it.site.lab.check_copies(&nodes, pool, &it.subject.vm.guest, &all)?;
-        snapshot.restore(it.site, it.subject)?;
     }
+    // The VM stays locked if the fault came between the disk's rollback and the end of the task.
+    snapshot.restore(it.site, it.subject)?;
     snapshot.finish(it.site, it.subject)
 }
 
