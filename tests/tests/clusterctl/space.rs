@@ -66,6 +66,15 @@ fn problems(machines: &Machines) -> String {
 
 #[test]
 fn with_all_disks_full_vms_keep_running_and_deleting_works() {
+    run_and_delete_with_full_disks(&NODES);
+}
+
+#[test]
+fn with_only_its_nodes_disk_full_a_vm_can_be_deleted() {
+    run_and_delete_with_full_disks(&["n2"]);
+}
+
+fn run_and_delete_with_full_disks(full: &[&str]) {
     let Some(machines) = Machines::with_loop_disks() else { return };
     create_pool(&machines, "");
     machines.start("web", "n3", "");
@@ -76,11 +85,11 @@ fn with_all_disks_full_vms_keep_running_and_deleting_works() {
     machines.ctl("image import idle.bin --pool shared --kind firmware --name spare.bin").good();
     await_reserves(&machines);
 
-    NODES.iter().for_each(|node| fill(&machines, node, 0));
+    full.iter().for_each(|node| fill(&machines, node, 0));
     wait("the status names the full disks", || {
         let texts = [problems(&machines), machines.ctl("cluster status").stdout];
         let names = |text: &String, node| text.contains(&format!("disk of node {node} is full"));
-        texts.iter().all(|text| NODES.iter().all(|node| names(text, node)))
+        texts.iter().all(|text| full.iter().all(|node| names(text, node)))
     });
     wait("the guest that shares the store's disk is paused", || machines.vm("old").paused);
     wait("the store takes changes", || machines.ctl("vm stop old").exit == Some(0));
@@ -88,9 +97,9 @@ fn with_all_disks_full_vms_keep_running_and_deleting_works() {
     machines.ctl("vm delete old --with-disks").good();
     machines.ctl("image delete shared/spare.bin").good();
     assert!(!data(&machines, "n2").join("pools/own/old.raw").exists());
-    assert!(NODES.iter().all(|node| reserve_bytes(&machines, node) < RESERVE_BYTES));
+    assert!(full.iter().all(|node| reserve_bytes(&machines, node) < RESERVE_BYTES));
 
-    NODES.iter().for_each(|node| fs::remove_file(data(&machines, node).join("filler")).unwrap());
+    full.iter().for_each(|node| fs::remove_file(data(&machines, node).join("filler")).unwrap());
     await_reserves(&machines);
     wait("the disks have room", || !problems(&machines).contains("disk of node"));
     assert_eq!(machines.processes("web"), web);
