@@ -15,7 +15,6 @@ use crate::access::Caller;
 use crate::failure::Failure;
 use crate::ha::leader_observations_via;
 use crate::task::{TaskContext, TaskError};
-use crate::vms::migrate::replicated::keeps_two_copies;
 use crate::volumes::{Replication, copies, status};
 
 /// Copies that make no progress for so long are no reason to wait.
@@ -149,7 +148,7 @@ impl<'a> DiskCopies<'a> {
                 if let Err(failure) = copies::check_destination(&self.handles, &disk, to).await {
                     return Ok(Some(failure.to_string()));
                 }
-                if !keeps_two_copies(&self.drain.store, &disk, to).await? {
+                if !copies::keeps_old_copy(&self.handles, disk.clone(), to).await? {
                     let to = self.drain.peers.name_of(to);
                     return Ok(Some(format!(
                         "{image} would have one copy while it moves; to accept that, run \

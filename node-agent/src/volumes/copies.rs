@@ -141,7 +141,11 @@ pub(crate) async fn bring_to(
 }
 
 /// Whether the old copy stays until the new one on `to` is whole.
-async fn keeps_old_copy(handles: &Replication, disk: Disk, to: NodeId) -> Result<bool, Failure> {
+pub(crate) async fn keeps_old_copy(
+    handles: &Replication,
+    disk: Disk,
+    to: NodeId,
+) -> Result<bool, Failure> {
     let context = handles.store.open_pools(Consistency::Stale).await?.block(&disk.pool);
     let Some(context) = context.filter(|_| disk.record.copy_on(to).is_none()) else {
         return Ok(false);

@@ -7,7 +7,6 @@ use proto::{Name, NodeId, parse_image};
 use crate::failure::Failure;
 use crate::storage::StorageError;
 use crate::storage::block::Context;
-use crate::storage::replicated::successor;
 use crate::store::Store;
 use crate::vms::Vms;
 use crate::volumes::{Disk, copies, status};
@@ -40,7 +39,7 @@ pub(super) async fn estimate(vms: &Vms, vm: &Name, target: NodeId) -> Result<Est
         let (image, record) = (&disk.image, &disk.record);
         let report = reports.iter().find(|report| report.image == *image);
         let (bytes, line) = if record.copy_on(target).is_none() {
-            let keeps_two = keeps_two_copies(&vms.store, &disk, target).await?;
+            let keeps_two = copies::keeps_old_copy(&handles, disk.clone(), target).await?;
             moving(image, record.size_bytes, report.and_then(|it| it.allocated_bytes), keeps_two)
         } else if record.current_nodes().count() < 2 {
             let line = format!("the migration waits until the copies of {image} are in sync");
@@ -56,21 +55,6 @@ pub(super) async fn estimate(vms: &Vms, vm: &Name, target: NodeId) -> Result<Est
         }
     }
     Ok(estimate)
-}
-
-/// Whether a move of the disk's second copy to a node gives up the old copy last.
-pub(crate) async fn keeps_two_copies(
-    store: &Store,
-    disk: &Disk,
-    to: NodeId,
-) -> Result<bool, Failure> {
-    if disk.record.thin {
-        return Ok(true);
-    }
-    let (context, record) = (pool_of(store, disk).await?, disk.record.clone());
-    let name = disk.image.split_once('/').unwrap_or_default().1.to_owned();
-    let is_possible = move || successor::is_possible(&context, &name, &record, to);
-    Ok(tokio::task::spawn_blocking(is_possible).await??)
 }
 
 async fn pool_of(store: &Store, disk: &Disk) -> Result<Context, Failure> {

@@ -21,7 +21,7 @@ mod swap;
 
 use std::os::unix::fs::MetadataExt as _;
 
-use cluster::{Consistency, Txn};
+use cluster::Consistency;
 use ha_manager::transition::may_have_process;
 use proto::record::{Placement, Unknown};
 use proto::{Level, Name, NodeId, VmSpec, keys};
@@ -35,7 +35,8 @@ use super::backing::Backing;
 use super::device::Device;
 use super::record::VolumeRecord;
 use super::resource::Session;
-use super::{Result, link, place, to_json};
+use super::volumes::{contended, update};
+use super::{Result, link, place};
 use crate::block::Context;
 use crate::space;
 
@@ -189,30 +190,6 @@ fn data_bytes(context: &Context, record: &VolumeRecord) -> u64 {
     let path = Backing::new(context, &record.id, own.incarnation).data().ok().flatten();
     let blocks = path.and_then(|path| std::fs::metadata(path).ok()).map(|it| it.blocks());
     blocks.map_or(record.size_bytes, |blocks| (blocks * 512).min(record.size_bytes))
-}
-
-/// Changes a record that a quorum has confirmed, and returns the result. `None`: it is deleted.
-fn update(
-    context: &Context,
-    name: &str,
-    change: impl Fn(&mut VolumeRecord),
-) -> Result<Option<VolumeRecord>> {
-    let key = VolumeRecord::key(&context.name, name);
-    for _ in 0..TRIES {
-        let read = context.get::<VolumeRecord>(&key, Consistency::Linearizable)?;
-        let Some((before, revision)) = read else { return Ok(None) };
-        let mut record = before.clone();
-        change(&mut record);
-        let txn = Txn::new().if_revision(key.clone(), revision).put(key.clone(), to_json(&record)?);
-        if record == before || context.commit(txn)? {
-            return Ok(Some(record));
-        }
-    }
-    Err(contended(context, name))
-}
-
-fn contended(context: &Context, name: &str) -> crate::StorageError {
-    context.unavailable(format!("the state of `{}` keeps changing", context.reference(name)))
 }
 
 #[cfg(test)]

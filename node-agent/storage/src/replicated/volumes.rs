@@ -40,24 +40,28 @@ pub(super) fn require(
     })
 }
 
-/// Makes a change that does not depend on DRBD's state. Succeeds also if the volume is gone.
+/// Makes a change that does not depend on DRBD's state, and returns the result. `None`: the volume is gone.
 pub(super) fn update(
     context: &Context,
     name: &str,
     change: impl Fn(&mut VolumeRecord),
-) -> Result<()> {
+) -> Result<Option<VolumeRecord>> {
     let key = VolumeRecord::key(&context.name, name);
     for _ in 0..ATTEMPTS {
         let read = context.get::<VolumeRecord>(&key, Consistency::Linearizable)?;
-        let Some((before, revision)) = read else { return Ok(()) };
+        let Some((before, revision)) = read else { return Ok(None) };
         let mut record = before.clone();
         change(&mut record);
         let txn = Txn::new().if_revision(key.clone(), revision).put(key.clone(), to_json(&record)?);
         if record == before || context.commit(txn)? {
-            return Ok(());
+            return Ok(Some(record));
         }
     }
-    Err(context.unavailable(format!("the state of `{}` keeps changing", context.reference(name))))
+    Err(contended(context, name))
+}
+
+pub(super) fn contended(context: &Context, name: &str) -> StorageError {
+    context.unavailable(format!("the state of `{}` keeps changing", context.reference(name)))
 }
 
 pub(super) fn check_size(context: &Context, name: &str, size_bytes: u64) -> Result<()> {
@@ -158,7 +162,7 @@ impl BlockDriver for Replicated {
                 return Ok(());
             }
         }
-        Err(self.0.unavailable(format!("the state of `{}` keeps changing", self.0.reference(name))))
+        Err(contended(&self.0, name))
     }
 
     fn snapshot_mode(&self) -> SnapshotMode {

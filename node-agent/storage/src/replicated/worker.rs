@@ -246,6 +246,7 @@ impl Work {
                 snapshot.nodes.insert(peer);
             }
         })
+        .map(drop)
     }
 
     /// The two snapshots are not of one instant, so a chunk that differs is only a suspect. The control
