@@ -24,11 +24,15 @@ pub fn copy_states(context: &Context) -> BTreeMap<String, DiskCopyStatus> {
         let state = detached_state(&backing).to_owned();
         Some((retired_key(name), DiskCopyStatus { state, ..DiskCopyStatus::default() }))
     });
-    let states = records.iter().filter_map(|(name, record, _)| {
+    // Read before the slower states, so that a job and the next are not both shown as running.
+    let resync = queue::running_resync(&devices);
+    let activities = records.iter().map(|(_, record, _)| {
+        queue::activity(context, &record.id, resync.is_some_and(|minor| minor != record.minor))
+    });
+    let activities: Vec<_> = activities.collect();
+    let states = records.iter().zip(activities).filter_map(|((name, record, _), mut activity)| {
         let device = devices.get(&record.minor).copied().unwrap_or(Device::UNCONFIGURED);
         let mut status = status(context, record, device)?;
-        let yields = queue::running_resync(&devices).is_some_and(|minor| minor != record.minor);
-        let mut activity = queue::activity(context, &record.id, yields);
         if device.connection == Connection::Resync && (device.is_paused || device.is_paused_by_peer)
         {
             queue::QUEUED.clone_into(&mut activity.text);
