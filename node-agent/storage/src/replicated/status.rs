@@ -66,15 +66,15 @@ fn status(context: &Context, record: &VolumeRecord, device: Device) -> Option<Di
     let is_only = record.copies.iter().any(|copy| copy.standing == Standing::Stale);
     let is_trusted =
         is_only || device.is_compared() || session.as_ref().is_some_and(|it| it.trusted);
+    let mut problem = lock(&Resource::of(record.minor).problem).clone();
+    // The session also says `attached` while DRBD still reads the bitmap.
+    let has_failed = own.failed_since_unix_ms != 0
+        || !problem.is_empty() && session.as_ref().is_some_and(|it| it.attached);
     let state = match (device.disk, device.connection) {
         _ if own.seeding => "preparing",
         (DiskState::Diskless | DiskState::Changing, _) => match detached_state(&backing) {
             "missing" => "missing",
-            _ if own.failed_since_unix_ms != 0
-                || session.as_ref().is_some_and(|it| it.attached) =>
-            {
-                "failed"
-            }
+            _ if has_failed => "failed",
             state => state,
         },
         (DiskState::UpToDate, Connection::Verify) => "verifying",
@@ -88,7 +88,6 @@ fn status(context: &Context, record: &VolumeRecord, device: Device) -> Option<Di
         }
         (DiskState::UpToDate | DiskState::Consistent | DiskState::Outdated, _) => "waiting",
     };
-    let mut problem = lock(&Resource::of(record.minor).problem).clone();
     if problem.is_empty() && device.is_frozen() {
         "I/O is frozen until the loss of the other copy is recorded, which needs a quorum"
             .clone_into(&mut problem);
