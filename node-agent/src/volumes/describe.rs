@@ -3,6 +3,7 @@
 use ha_manager::replication::Standing;
 use proto::v1::{DiskCopyStatus, ReplicatedDisk};
 
+use crate::storage::replicated::SWITCHING;
 use crate::storage::replicated::record::{CopyRecord, VolumeRecord};
 
 pub(super) const IN_SYNC: &str = "in-sync";
@@ -115,6 +116,14 @@ fn assess(
         }
         return (IN_SYNC, "none: either node can fail without data loss".to_owned());
     }
+    // Not `in-sync`, because a migration needs the connection.
+    if copies.iter().any(|copy| copy.activity == SWITCHING)
+        && record.current_nodes().count() == 2
+        && is_consistent(other)
+    {
+        let risk = "none: both copies are current, and I/O waits until the moved one is connected";
+        return (SYNCING, risk.to_owned());
+    }
     let is_syncing = own.connected && (own.state == SYNCING || other.state == SYNCING)
         || own.connected && other.connected && is_consistent(other)
         || other.state == "preparing" && own.problem.is_empty();
@@ -218,6 +227,23 @@ mod tests {
             record.copies[1].created_unix_ms = created_unix_ms;
             let disk = describe("data/web", &record, Default::default());
             assert_eq!(disk.verified_unix_ms, shown);
+        }
+    }
+
+    #[test]
+    fn a_switch_is_no_loss_while_the_other_copy_answers() {
+        let mut record = VolumeRecord::new("x", 1000, 512, NodeId(1), NodeId(2));
+        record.copies[1].standing = Current;
+        for (other, shown) in
+            [("up-to-date", SYNCING), ("waiting", SYNCING), ("unreachable", DEGRADED)]
+        {
+            let copies =
+                [("up-to-date", SWITCHING), (other, "")].map(|(state, activity)| DiskCopyStatus {
+                    state: state.to_owned(),
+                    activity: activity.to_owned(),
+                    ..DiskCopyStatus::default()
+                });
+            assert_eq!(describe("data/web", &record, copies).state, shown, "{other}");
         }
     }
 

@@ -19,7 +19,7 @@ const FORGET_FAILURES: Duration = Duration::from_secs(900);
 /// How long an unconfirmed copy may be absent before it is recorded as stale.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// How long a current copy may take to connect after a move, a clone or a rollback.
-const CONNECTION_WAIT: Duration = Duration::from_secs(15);
+pub(super) const CONNECTION_WAIT: Duration = Duration::from_secs(15);
 /// After so many refused connections in a row, the other copy is made anew.
 const MOST_REFUSALS: u32 = 8;
 

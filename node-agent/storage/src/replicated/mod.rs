@@ -65,7 +65,7 @@ use proto::{NodeId, keys};
 pub use control::{Dispatcher, shut_down};
 pub use receive::answer;
 pub use release::watch_frozen_io;
-pub use status::{copy_states, retired_key};
+pub use status::{SWITCHING, copy_states, retired_key};
 pub use transfer::TOO_BUSY;
 pub use volumes::driver;
 

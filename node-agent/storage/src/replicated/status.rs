@@ -8,11 +8,15 @@ use proto::v1::DiskCopyStatus;
 
 use super::backing::Backing;
 use super::device::{Connection, Device, DiskState};
-use super::record::VolumeRecord;
+use super::memory::CONNECTION_WAIT;
+use super::record::{CopyRecord, VolumeRecord, now_unix_ms};
 use super::resource::{Resource, Session};
 use super::worker::COMPARING;
 use super::{lock, metadata, queue};
 use crate::block::Context;
+
+/// The activity of a copy that changes from its old peer to the new one.
+pub const SWITCHING: &str = "switching";
 
 /// By the volume's name, without `node` and `standing`.
 pub fn copy_states(context: &Context) -> BTreeMap<String, DiskCopyStatus> {
@@ -36,6 +40,9 @@ pub fn copy_states(context: &Context) -> BTreeMap<String, DiskCopyStatus> {
         if device.connection == Connection::Resync && (device.is_paused || device.is_paused_by_peer)
         {
             queue::QUEUED.clone_into(&mut activity.text);
+        }
+        if status.activity == SWITCHING {
+            return Some((name.clone(), status));
         }
         match status.state.as_str() {
             "up-to-date" if activity.text == COMPARING => status.state = "verifying".to_owned(),
@@ -88,7 +95,10 @@ fn status(context: &Context, record: &VolumeRecord, device: Device) -> Option<Di
         }
         (DiskState::UpToDate | DiskState::Consistent | DiskState::Outdated, _) => "waiting",
     };
-    if problem.is_empty() && device.is_frozen() {
+    let mut activity = String::new();
+    if problem.is_empty() && state == "up-to-date" && is_switching(record, own, &device) {
+        SWITCHING.clone_into(&mut activity);
+    } else if problem.is_empty() && device.is_frozen() {
         "I/O is frozen until the loss of the other copy is recorded, which needs a quorum"
             .clone_into(&mut problem);
     } else if problem.is_empty()
@@ -107,9 +117,23 @@ fn status(context: &Context, record: &VolumeRecord, device: Device) -> Option<Di
         progress_percent: device.progress_percent,
         out_of_sync_bytes: device.out_of_sync_bytes,
         problem,
+        activity,
         allocated_bytes: backing.allocated_bytes(),
         ..DiskCopyStatus::default()
     })
+}
+
+/// Whether a planned move has disconnected the old copy, and the new one has not connected yet.
+fn is_switching(record: &VolumeRecord, own: &CopyRecord, device: &Device) -> bool {
+    let is_awaited = |copy: &CopyRecord| {
+        let age_ms = now_unix_ms().saturating_sub(copy.created_unix_ms);
+        copy.incarnation > own.incarnation && u128::from(age_ms) < CONNECTION_WAIT.as_millis()
+    };
+    let has_left = record.transfer.is_some() && device.connection == Connection::StandAlone;
+    record.thin
+        && record.current_nodes().count() == 2
+        && !device.is_connected()
+        && (has_left || record.copies.iter().any(is_awaited))
 }
 
 fn detached_state(backing: &Backing) -> &'static str {
