@@ -13,6 +13,7 @@ pub(crate) mod snapshot;
 pub(crate) mod subject;
 pub(crate) mod thin_pool;
 mod third_node;
+mod two_disks;
 pub(crate) mod watch;
 
 use std::time::Duration;
@@ -52,6 +53,7 @@ fn scenarios_on_light_nodes() -> anyhow::Result<()> {
             ("replicated-verify", scenarios::verify),
             ("replicated-use-stale", scenarios::use_stale),
             ("replicated-third-node", scenarios::migration_to_third_node),
+            ("replicated-two-disks", two_disks::migrate_and_rename),
             ("replicated-drain", scenarios::drain),
             ("replicated-replacement", scenarios::replacement),
             ("replicated-encryption", scenarios::encryption),
