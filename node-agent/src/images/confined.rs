@@ -169,7 +169,9 @@ fn ruleset(
         ruleset = ruleset.add_rule(PathBeneath::new(staged.file(), AccessFs::ReadFile))?;
     }
     if let Some(staged) = writes {
-        let access = AccessFs::ReadFile | AccessFs::WriteFile | AccessFs::Truncate;
+        // qemu-img refuses a volume unless BLKROGET says that it is writable.
+        let access =
+            AccessFs::ReadFile | AccessFs::WriteFile | AccessFs::Truncate | AccessFs::IoctlDev;
         ruleset = ruleset.add_rule(PathBeneath::new(staged.file(), access))?;
     }
     Ok(ruleset.into())
