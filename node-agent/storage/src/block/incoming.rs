@@ -120,6 +120,10 @@ impl VolumeTarget {
             return Ok(u64::MAX);
         }
         let usage = self.pool.driver.usage()?;
+        if spec.kind == PoolKind::Rbd && usage.capacity_bytes == 0 {
+            // Ceph reports no space without a manager.
+            return Ok(u64::MAX);
+        }
         let kept = space::watermark_bytes(usage.capacity_bytes);
         let spare = usage.free_bytes.saturating_sub(kept);
         if spare > needed_bytes {
