@@ -68,7 +68,8 @@ impl VolumeTarget {
         self.spare_bytes(data_bytes.unwrap_or(0))?;
         let capacity_bytes = capacity_bytes.div_ceil(512).saturating_mul(512);
         let volume = self.pool.stage(&self.name, capacity_bytes, data_bytes)?;
-        let state = State { size_bytes, written: Some(BTreeSet::new()), checked: None };
+        let state =
+            State { size_bytes, written: Some(BTreeSet::new()), checked: None, spare_bytes: 0 };
         let incoming =
             Incoming { volume, target: self.clone(), capacity_bytes, state: Mutex::new(state) };
         let staged =
@@ -124,7 +125,8 @@ impl VolumeTarget {
             // Ceph reports no space without a manager.
             return Ok(u64::MAX);
         }
-        let kept = space::watermark_bytes(usage.capacity_bytes);
+        // The extra quarter takes what is written between two checks.
+        let kept = space::watermark_bytes(usage.capacity_bytes) / 4 * 5;
         let spare = usage.free_bytes.saturating_sub(kept);
         if spare > needed_bytes {
             return Ok(spare);
@@ -187,6 +189,8 @@ struct State {
     /// The numbers of the pieces with data. `None`: unknown.
     written: Option<BTreeSet<u64>>,
     checked: Option<Instant>,
+    /// What is left of the room that the last check found.
+    spare_bytes: u64,
 }
 
 impl Incoming {
@@ -210,6 +214,7 @@ impl Incoming {
     pub(crate) fn before_write(&self, offset: u64, length: u64) -> io::Result<()> {
         let (mut state, end) = (self.state(), offset.saturating_add(length));
         state.check_end(end)?;
+        state.spare_bytes = state.spare_bytes.saturating_sub(length);
         if let Some(written) = &mut state.written {
             written.extend(offset / PIECE_BYTES..end.div_ceil(PIECE_BYTES));
         }
@@ -232,7 +237,8 @@ impl Incoming {
         let (mut state, context) = (self.state(), &self.target.pool.context);
         // The other drivers start a program to measure their space.
         let pause_ms = if context.spec.kind == PoolKind::Replicated { 100 } else { 1000 };
-        if state.checked.is_some_and(|at| at.elapsed() < Duration::from_millis(pause_ms)) {
+        let pause = Duration::from_millis(pause_ms);
+        if state.spare_bytes > 0 && state.checked.is_some_and(|at| at.elapsed() < pause) {
             return Ok(());
         }
         // Data takes space only when it leaves the page cache.
@@ -242,7 +248,7 @@ impl Incoming {
             let ahead = AHEAD_BYTES.min(spare).min(self.capacity_bytes);
             ThinPool::of(context).make_room(ahead).map_err(io::Error::other)?;
         }
-        state.checked = Some(Instant::now());
+        (state.checked, state.spare_bytes) = (Some(Instant::now()), spare);
         Ok(())
     }
 }
