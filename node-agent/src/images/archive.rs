@@ -56,7 +56,9 @@ impl Archive {
                 return Err(failure.with_remedy("extract it with `tar -xf` first"));
             }
             if member == "ova.xml" && archive.members.is_empty() {
-                xva = Some(Xva { disk: job.stage()?, blocks: XvaBlocks::default() });
+                let size_bytes = job.volume.map(|_| Xva::measure(job, name, staged)).transpose()?;
+                let disk = job.stage_disk(size_bytes.unwrap_or(0))?;
+                xva = Some(Xva { disk, blocks: XvaBlocks::default() });
             } else if let Some(xva) = &mut xva {
                 xva.add(name, &member, &mut entry)?;
                 job.progress.report("unpacking", name, xva.blocks.size_bytes, None)?;
@@ -71,7 +73,7 @@ impl Archive {
             if tar.into_inner().input.head(SECTOR)?.is_empty() {
                 return Err(invalid(name, "it is truncated: export it again"));
             }
-            xva.disk.file().set_len(xva.blocks.size_bytes).map_err(io_failure)?;
+            xva.disk.set_len(xva.blocks.size_bytes).map_err(io_failure)?;
             archive.members.push((name.to_owned(), xva.disk));
         }
         Ok(archive)
@@ -193,6 +195,25 @@ struct Xva {
 }
 
 impl Xva {
+    /// A volume needs the disk's size in advance, which takes a pass of its own.
+    fn measure(job: Job<'_>, name: &str, staged: &Staged) -> Result<u64, Failure> {
+        let failed = |error| parse_failure(name, TAR_FAILED, error);
+        let (mut blocks, allowance) = (XvaBlocks::default(), Cell::new(HEADERS_MAX));
+        let input = Input::of_staged(name, staged)?;
+        let mut tar = tar::Archive::new(Rationed { input, allowance: &allowance });
+        for entry in tar.entries().map_err(failed)? {
+            let entry = entry.map_err(failed)?;
+            allowance.set(u64::MAX);
+            let member = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+            let mut content = entry.take(XvaBlocks::BLOCK_MAX + 1);
+            let length = io::copy(&mut content, &mut io::sink()).map_err(failed)?;
+            blocks.place(&member, length).map_err(|why| invalid(name, why))?;
+            job.progress.report("checking", name, blocks.size_bytes, None)?;
+            allowance.set(HEADERS_MAX);
+        }
+        Ok(blocks.size_bytes)
+    }
+
     fn add(&mut self, name: &str, member: &str, content: impl Read) -> Result<(), Failure> {
         let data = Input::new(member, None, content).head(XvaBlocks::BLOCK_MAX + 1)?;
         match self.blocks.place(member, data.len() as u64).map_err(|why| invalid(name, why))? {
