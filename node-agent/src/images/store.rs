@@ -280,8 +280,9 @@ fn unwrap(job: Job<'_>, name: &str, staged: Staged, wanted: &Wanted) -> Result<U
                 it.staged = unpacked;
             }
             wrapper @ (Format::Tar | Format::Zip) => {
-                if wrapper == Format::Zip {
+                if wrapper == Format::Zip && it.staged.is_volume() {
                     // unzip cannot read a device.
+                    check_zip_room(job, it.staged.size().map_err(io_failure)?)?;
                     it.staged = job.move_to_file(&it.name, it.staged)?;
                 }
                 let mut archive = match wrapper {
@@ -305,6 +306,20 @@ fn unwrap(job: Job<'_>, name: &str, staged: Staged, wanted: &Wanted) -> Result<U
         refuse_mistake(&it.name, &it.staged)?;
     }
     Err(invalid(&it.name, format!("it is packed more than {WRAPPERS_MAX} times")))
+}
+
+fn check_zip_room(job: Job<'_>, size_bytes: u64) -> Result<(), Failure> {
+    match job.stage()?.check_file_room(size_bytes) {
+        Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
+            let (pool, mib) = (job.pool.name(), size_bytes.div_ceil(1 << 20));
+            let cause = format!(
+                "the directory of pool `{pool}` has no room for a zip archive of {mib} MiB"
+            );
+            Err(Failure::new(Reason::StorageFull, cause)
+                .with_remedy("extract the archive, and import the disk in it"))
+        }
+        checked => checked.map_err(io_failure),
+    }
 }
 
 /// A volume needs its size in advance, which takes a pass of its own.

@@ -116,13 +116,15 @@ impl Staged {
 
     /// Fails before an import takes the last space from running VMs.
     pub fn check_room(&self) -> io::Result<()> {
-        if let Some(volume) = &self.volume {
-            return volume.check_room();
-        }
+        self.volume().map_or_else(|| self.check_file_room(0), Incoming::check_room)
+    }
+
+    /// As [`Self::check_room`] for a file that is about to get `more_bytes`.
+    pub fn check_file_room(&self, more_bytes: u64) -> io::Result<()> {
         let found = fstatvfs(&self.file)?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
         let reserve = RESERVE_BYTES.min(bytes(found.blocks()) / 20);
-        if bytes(found.blocks_available()) < reserve {
+        if bytes(found.blocks_available()) < reserve.saturating_add(more_bytes) {
             let cause =
                 format!("the pool is full (an import leaves {} MiB free for VMs)", reserve >> 20);
             return Err(io::Error::new(ErrorKind::StorageFull, cause));
@@ -238,6 +240,13 @@ mod tests {
     use std::time::SystemTime;
 
     use super::*;
+
+    #[test]
+    fn a_file_that_cannot_fit_is_refused_before_it_is_written() {
+        let directory = tempfile::tempdir().unwrap();
+        let refused = Staged::create(directory.path()).unwrap().check_file_room(1 << 60);
+        assert_eq!(refused.unwrap_err().kind(), ErrorKind::StorageFull);
+    }
 
     #[test]
     fn only_old_scratch_files_are_deleted() {
