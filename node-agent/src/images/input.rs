@@ -1,9 +1,12 @@
 //! The files that an import reads, wherever they come from.
 
 use std::fmt;
-use std::io::{self, ErrorKind, Read};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 
+use nix::errno::Errno;
+use nix::unistd::{Whence, lseek64};
 use proto::Reason;
 
 use super::Staged;
@@ -29,6 +32,12 @@ pub(crate) struct Input<'a> {
 impl<'a> Input<'a> {
     pub(crate) fn new(name: &str, size_bytes: Option<u64>, reader: impl Read + 'a) -> Self {
         Self { name: name.to_owned(), size_bytes, source: Box::new(Dense(reader)) }
+    }
+
+    /// A regular file, whose holes are not read.
+    pub(crate) fn of_file(name: &str, file: File) -> Result<Self, Failure> {
+        let size_bytes = Some(file.metadata().map_err(io_failure)?.len());
+        Ok(Self { name: name.to_owned(), size_bytes, source: Box::new(file) })
     }
 
     pub(crate) fn of_staged(name: &str, staged: &'a Staged) -> Result<Self, Failure> {
@@ -66,6 +75,19 @@ impl<R: Read> Read for Dense<R> {
 }
 
 impl<R: Read> Sparse for Dense<R> {}
+
+impl Sparse for File {
+    fn skip_hole(&mut self) -> io::Result<u64> {
+        let offset = self.stream_position()?;
+        let data = match lseek64(&*self, offset.cast_signed(), Whence::SeekData) {
+            Ok(data) => data.cast_unsigned(),
+            Err(Errno::ENXIO) => self.seek(SeekFrom::End(0))?,
+            Err(Errno::EINVAL) => offset,
+            Err(errno) => return Err(errno.into()),
+        };
+        Ok(data.saturating_sub(offset))
+    }
+}
 
 struct StagedReader<'a> {
     staged: &'a Staged,

@@ -122,7 +122,7 @@ impl Media<'_> {
             let path =
                 pools.existing_as(image, if raw { ImageKind::Disk } else { ImageKind::Qcow2 })?;
             let file = File::open(&path).map_err(StorageError::io("opening", &path))?;
-            let input = Input::new(image, file.metadata().ok().map(|it| it.len()), file);
+            let input = Input::of_file(image, file)?;
             let wanted = Wanted { raw, ..self.wanted() };
             return self
                 .disk_destination()?
