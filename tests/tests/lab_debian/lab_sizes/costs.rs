@@ -126,14 +126,17 @@ pub(super) fn import_and_restore_in_place(site: &mut Site) -> anyhow::Result<()>
     let raw = site.lab.shared().join("import.raw");
     std::fs::File::create(&raw)?.set_len(32 * GIB)?;
     extents::perform(&raw, &data.request(Action::Write))?;
-    let mut convert = Command::new("qemu-img");
-    convert
-        .args(["convert", "-f", "raw", "-O", "qcow2"])
-        .arg(&raw)
-        .arg(raw.with_extension("qcow2"));
-    ensure!(convert.status().context("qemu-img")?.success(), "qemu-img failed");
-    run_long(site, "vm create imported --image /shared/import.qcow2 --pool data --memory 64MiB")?;
-    check_data(site, 1, "imported", data)?;
+    let site = &*site;
+    let import = |vm: &str, format: &str| -> anyhow::Result<()> {
+        let mut convert = Command::new("qemu-img");
+        convert.args(["convert", "-f", "raw", "-O", format]);
+        convert.arg(&raw).arg(raw.with_extension(format));
+        ensure!(convert.status().context("qemu-img")?.success(), "qemu-img failed");
+        let image = format!("/shared/import.{format}");
+        run_long(site, &format!("vm create {vm} --image {image} --pool data --memory 64MiB"))?;
+        check_data(site, 1, vm, data)
+    };
+    import("imported", "qcow2")?;
 
     provide_repository(site)?;
     run_long(site, "backup create imported --repo nas")?;
@@ -141,7 +144,14 @@ pub(super) fn import_and_restore_in_place(site: &mut Site) -> anyhow::Result<()>
     site.lab.extents_of_copies(&nodes, "data/imported.raw", Action::Write, change)?;
     run_long(site, "backup restore imported --repo nas --yes")?;
     check_data(site, 1, "imported", data)?;
-    site.ctl(1, "vm delete imported --with-disks").map(drop)
+    site.ctl(1, "vm delete imported --with-disks")?;
+
+    // A confined `qemu-img` converts this format from one volume to another. Light nodes lack it.
+    if site.lab.state().debian.is_some() {
+        import("converted", "vmdk")?;
+        site.ctl(1, "vm delete converted --with-disks")?;
+    }
+    Ok(())
 }
 
 fn provide_repository(site: &Site) -> anyhow::Result<()> {
