@@ -10,7 +10,7 @@
 mod commit;
 mod handover;
 mod local_disks;
-pub(crate) mod replicated;
+mod replicated;
 pub(crate) mod target;
 
 use std::collections::{BTreeMap, BTreeSet};
