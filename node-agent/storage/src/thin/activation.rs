@@ -152,6 +152,7 @@ impl ThinPool {
     }
 
     fn start(&self, state: &mut State) -> Result<()> {
+        self.shield().recover()?;
         if self.pool_device().recover()? {
             self.devices().iter().try_for_each(|device| device.recover().map(drop))?;
             state.names = self.load_names()?;
@@ -175,18 +176,24 @@ impl ThinPool {
     fn assemble(&self) -> Result<()> {
         load_module("dm_thin_pool")?;
         let (metadata, _metadata_loop) = self.expose(Part::Metadata)?;
-        let (data, _data_loop) = self.expose(Part::Data)?;
+        let (data, data_loop) = self.expose(Part::Data)?;
+        let data = if data_loop.is_some() { self.create_shield(&data)? } else { data };
         let size_bytes = parts::usable_size(&data)?;
         let created = self.pool_device().create(&Lower { metadata, data }.table(size_bytes, false));
-        created.map(drop).map_err(|error| self.unusable(&error))
+        created.map(drop).map_err(|error| {
+            drop(self.shield().remove());
+            self.unusable(&error)
+        })
     }
 
-    /// The loop devices go with the pool's device.
+    /// The loop devices go with the devices above them.
     fn stop(&self) -> Result<()> {
         self.shared.is_ready.store(false, Ordering::Release);
         self.devices().iter().try_for_each(|device| device.remove())?;
-        devices::wait_until_closed(&self.pool_device());
-        self.pool_device().remove()
+        [self.pool_device(), self.shield()].iter().try_for_each(|device| {
+            devices::wait_until_closed(device);
+            device.remove()
+        })
     }
 
     /// The kernel would format metadata that begins with zeros.

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 
@@ -211,6 +211,14 @@ impl Device {
     /// The size in bytes and the parameters of the first target.
     pub(super) fn table(&self) -> Result<(u64, String)> {
         self.first_target(FLAG_SHOW_TABLE)
+    }
+
+    /// The device that a parameter of the first target names.
+    pub(super) fn lower(&self, index: usize) -> Result<PathBuf> {
+        let (_, table) = self.table()?;
+        let link = Path::new("/sys/dev/block").join(table.split(' ').nth(index).unwrap_or(""));
+        let target = link.read_link().map_err(StorageError::io("reading", &link))?;
+        Ok(Path::new("/dev").join(target.file_name().unwrap_or_default()))
     }
 
     fn first_target(&self, flags: u32) -> Result<(u64, String)> {

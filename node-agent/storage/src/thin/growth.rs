@@ -140,7 +140,9 @@ impl ThinPool {
         self.extend(part, size_bytes)?;
         let lower = self.lower()?;
         let device = if part == Part::Data { lower.data } else { lower.metadata };
-        if self.vg.is_none() {
+        if part == Part::Data && self.shield().info()?.is_some() {
+            self.enlarge_shield()?;
+        } else if self.vg.is_none() {
             loop_device::update_size(&device)?;
         }
         usable_size(&device)

@@ -19,6 +19,7 @@ mod dm;
 mod growth;
 mod names;
 mod parts;
+mod shield;
 mod target;
 mod volumes;
 

@@ -160,9 +160,7 @@ impl ThinPool {
     }
 
     /// What the data file can still take from its file system without growing.
-    ///
-    /// The kernel zeroes a new chunk before a partial write, and a loop device does that by punching
-    /// a hole.
+    /// It is 0 unless the file system cannot preallocate, or compresses.
     pub(crate) fn unallocated_bytes(&self) -> u64 {
         let file = self.file(Part::Data).metadata();
         file.map_or(0, |it| it.len().saturating_sub(it.blocks() * 512))

@@ -1,7 +1,7 @@
 //! The table, the status line and the messages of the kernel's `thin-pool` target.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use proto::Reason;
 
@@ -140,13 +140,8 @@ impl ThinPool {
     }
 
     pub(super) fn lower(&self) -> Result<Lower> {
-        let (_, table) = self.pool_device().table()?;
-        let path = |index| -> Result<PathBuf> {
-            let link = Path::new("/sys/dev/block").join(table.split(' ').nth(index).unwrap_or(""));
-            let target = link.read_link().map_err(StorageError::io("reading", &link))?;
-            Ok(Path::new("/dev").join(target.file_name().unwrap_or_default()))
-        };
-        Ok(Lower { metadata: path(0)?, data: path(1)? })
+        let pool = self.pool_device();
+        Ok(Lower { metadata: pool.lower(0)?, data: pool.lower(1)? })
     }
 
     /// Sends a message. Its effect is durable afterwards.

@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use tests::guest::extents::{Action, Extents};
+use tests::lab::replicated::POOLS;
 
 use super::MIB;
 use super::meter::Meter;
@@ -94,6 +95,9 @@ pub(super) fn check_data(site: &Site, asked: u32, vm: &str, data: Extents) -> an
         let sectors = status.split(' ').nth(3).and_then(|word| word.parse::<u64>().ok());
         let is_sparse = sectors.is_some_and(|it| it * 512 <= data.total_bytes() + RECORD_BYTES);
         ensure!(is_sparse, "the copy of {image} on node{node} maps too many sectors: {status}");
+        let holes = format!("echo $(($(stat -c '%s - %b * 512' {POOLS}/data/.thin/data)))");
+        let hole_bytes: i64 = site.sh(node, &holes)?.trim().parse()?;
+        ensure!(hole_bytes <= 0, "the pool's file on node{node} has {hole_bytes} bytes of holes");
     }
     site.say(&format!("  {image} has its data on nodes {nodes:?}"));
     Ok(())
