@@ -74,10 +74,12 @@ impl VolumeRecord {
     /// The space on `node` that a copy which is being made may still take.
     pub fn reserved_on(&self, node: NodeId) -> u64 {
         let is_replacement = |copy: &CopyRecord| copy.incomplete && copy.incarnation > 0;
+        let is_first = |copy: &CopyRecord| copy.incomplete && copy.incarnation == 0;
         match &self.transfer {
             _ if self.restored || self.retired_on(node).is_some() => 0,
             Some(transfer) if transfer.to == node => transfer.bytes,
             _ if !self.thin && self.copy_on(node).is_some_and(is_replacement) => self.size_bytes,
+            _ if self.copy_on(node).is_some_and(is_first) => self.first_bytes.unwrap_or(0),
             _ => 0,
         }
     }

@@ -58,9 +58,12 @@ pub struct VolumeRecord {
     /// No copy may be used, connected or deleted until an operator chooses one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restored: bool,
-    /// The copies are thin volumes. This field and the next four need feature level 2.
+    /// The copies are thin volumes. This field and the next five need feature level 2.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub thin: bool,
+    /// The data that a thin volume was created with. Its second node reserves that much until it has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_bytes: Option<u64>,
     /// Oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<SnapshotRecord>,
@@ -176,6 +179,7 @@ impl VolumeRecord {
             forced: None,
             restored: false,
             thin: false,
+            first_bytes: None,
             snapshots: Vec::new(),
             transfer: None,
             retired: Vec::new(),
@@ -311,6 +315,16 @@ mod tests {
         assert_eq!((moved.copies[1].node, moved.copies[1].incarnation), (C, 2));
         assert_eq!((moved.move_to, &moved.copies[0]), (None, &record.copies[0]));
         assert_eq!(record.replaced(A, C), Err(Denied::NotStale));
+    }
+
+    #[test]
+    fn a_new_disk_reserves_its_data_on_the_second_node_until_that_copy_is_current() {
+        let new = VolumeRecord::new("x", 1000, 512, A, B);
+        let mut record = VolumeRecord { thin: true, first_bytes: Some(7), ..new };
+        assert_eq!([A, B, C].map(|node| record.reserved_on(node)), [0, 7, 0]);
+        record.copies[1].set_standing(Standing::Current);
+        record.copies[1].set_standing(Standing::Stale);
+        assert_eq!(record.reserved_on(B), 0);
     }
 
     #[test]

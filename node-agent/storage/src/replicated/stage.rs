@@ -120,7 +120,9 @@ impl Staged for NewVolume {
             let peer = place::second_node(&context, &name, size_bytes, &hint)?;
             let record =
                 VolumeRecord::new(&claim.backing.id, minor, size_bytes, context.me(), peer);
-            Ok(VolumeRecord { vm: hint.vm.clone(), thin: context.spec.is_thin(), ..record })
+            let thin = context.spec.is_thin();
+            let first_bytes = hint.data_bytes.filter(|bytes| thin && *bytes > 0);
+            Ok(VolumeRecord { vm: hint.vm.clone(), thin, first_bytes, ..record })
         });
         claim.settle(created).map(drop)
     }
