@@ -27,7 +27,7 @@ pub(super) async fn watch(
     loop {
         let (mut disks, mut pending) = (Vec::new(), Vec::new());
         for image in images {
-            disks.push(handles.disk(image).await?);
+            disks.push(read(handles, task, image).await?);
         }
         let reports = report::about(handles, &disks).await;
         for disk in &disks {
@@ -61,10 +61,33 @@ pub(super) async fn watch(
             let failure = Failure::new(Reason::DiskDegraded, cause);
             return Err(failure.with_remedy_after("; ", remedy).into());
         }
-        tokio::select! {
-            () = tokio::time::sleep(POLL_EVERY) => {}
-            () = task.cancel().cancelled() => return Err(TaskError::Cancelled),
+        pause(task).await?;
+    }
+}
+
+/// The nodes go on after a change of the leader, and so does the task.
+async fn read(handles: &Replication, task: &TaskContext, image: &str) -> Result<Disk, TaskError> {
+    let began = Instant::now();
+    loop {
+        match handles.disk(image).await {
+            Err(failure) if is_passing(failure.reason()) && began.elapsed() < STALL_LIMIT => {}
+            read => return Ok(read?),
         }
+        pause(task).await?;
+    }
+}
+
+fn is_passing(reason: Reason) -> bool {
+    matches!(
+        reason,
+        Reason::NoQuorum | Reason::LeaderChanging | Reason::OutcomeUnknown | Reason::Unavailable
+    )
+}
+
+async fn pause(task: &TaskContext) -> Result<(), TaskError> {
+    tokio::select! {
+        () = tokio::time::sleep(POLL_EVERY) => Ok(()),
+        () = task.cancel().cancelled() => Err(TaskError::Cancelled),
     }
 }
 
