@@ -90,8 +90,7 @@ pub(crate) async fn check_destination(
     match members?.get(&to).and_then(|member| member.free_bytes) {
         None => refuse(Reason::StorageUnavailable, "the pool is not usable there".to_owned()),
         Some(_) if disk.record.thin || becomes_thin => {
-            let reports = report::about(handles, std::slice::from_ref(disk)).await;
-            let bytes = status::of(handles, disk, &reports).allocated_bytes.unwrap_or(0);
+            let bytes = allocated_bytes(handles, disk).await.unwrap_or(0);
             let Disk { name, record, .. } = disk.clone();
             let check = move || place::reserve(&context, &name, &record, to, bytes).map(drop);
             Ok(tokio::task::spawn_blocking(check).await??)
@@ -150,11 +149,19 @@ pub(crate) async fn keeps_old_copy(
     let Some(context) = context.filter(|_| disk.record.copy_on(to).is_none()) else {
         return Ok(false);
     };
+    if disk.record.thin {
+        return Ok(true);
+    }
+    let bytes = allocated_bytes(handles, &disk).await;
     let ask = move || {
-        disk.record.thin
-            || successor::is_possible(&context, &disk.name, &disk.record, to).unwrap_or(false)
+        successor::is_possible(&context, &disk.name, &disk.record, to, bytes).unwrap_or(false)
     };
     Ok(tokio::task::spawn_blocking(ask).await?)
+}
+
+async fn allocated_bytes(handles: &Replication, disk: &Disk) -> Option<u64> {
+    let reports = report::about(handles, std::slice::from_ref(disk)).await;
+    status::of(handles, disk, &reports).allocated_bytes
 }
 
 async fn move_and_wait(

@@ -120,13 +120,14 @@ pub fn before_use(record: &VolumeRecord) -> Option<VolumeRecord> {
     Some(record)
 }
 
-/// Whether a successor can move the disk's second copy to `to`. A node without a copy does not know
-/// how much data the disk has, and assumes that it fits into a thin pool.
+/// Whether a successor can move the disk's second copy to `to`. A node without a copy knows the
+/// amount of data only from `reported_bytes`.
 pub fn is_possible(
     context: &Context,
     name: &str,
     record: &VolumeRecord,
     to: NodeId,
+    reported_bytes: Option<u64>,
 ) -> Result<bool> {
     if context.cluster.level() < Level::TWO || record.thin || record.restored || is_auxiliary(name)
     {
@@ -148,8 +149,11 @@ pub fn is_possible(
     if record.successor.as_ref().is_some_and(|it| it.accepted_move == Some(to)) {
         return Ok(true);
     }
-    let needed =
-        if context.spec.is_thin() { data_bytes(context, record) } else { record.size_bytes };
+    let needed = if context.spec.is_thin() {
+        data_bytes(context, record).max(reported_bytes.unwrap_or(0))
+    } else {
+        record.size_bytes
+    };
     let members = link::members(context)?;
     let has_room = |member: &link::Member| {
         let kept = space::watermark_bytes(member.capacity_bytes.unwrap_or(0));

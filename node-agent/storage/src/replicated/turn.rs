@@ -284,7 +284,7 @@ impl<'a> Turn<'a> {
                 .take_if(|_| !(peer.incomplete && (is_new || seen.device.is_connected())));
             return Ok(None);
         };
-        if to != peer.node && successor::is_possible(context, self.name, record, to)? {
+        if to != peer.node && successor::is_possible(context, self.name, record, to, None)? {
             self.memory.ticket = None;
             if record.move_to != Some(to) {
                 self.ask_to_move(seen, to)?;

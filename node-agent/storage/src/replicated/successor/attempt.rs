@@ -36,7 +36,7 @@ impl Goal {
     /// What this node should do for the disk now.
     pub fn of(context: &Context, name: &str, record: &VolumeRecord) -> Result<Option<Self>> {
         let goal = match record.move_to {
-            Some(to) if is_possible(context, name, record, to)? => Self::Move(to),
+            Some(to) if is_possible(context, name, record, to, None)? => Self::Move(to),
             None if is_conversion_wanted(record) && context.spec.is_thin() => Self::Convert,
             _ => return Ok(None),
         };
