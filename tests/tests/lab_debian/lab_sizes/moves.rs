@@ -257,10 +257,13 @@ fn wait_replaced(site: &Site, subject: &Subject) -> anyhow::Result<()> {
     waited.map(drop)
 }
 
-/// Waits until a node has no copy. An empty thin pool keeps one chunk for itself.
+/// Waits until a node has no copy and no thin volume, and their space is free.
 fn wait_no_copy(site: &Site, node: u32) -> anyhow::Result<()> {
+    /// An empty pool keeps one chunk. At a power cut, dm-thin leaks those that it had allocated for
+    /// writes in flight and not yet mapped.
+    const KEPT_CHUNKS: u64 = 64;
     wait_until(watch::NO_PROGRESS, &format!("node{node} has freed the copy's space"), || {
-        let copies = site.sh(node, &format!("ls {POOLS}/data/.copies; true"))?;
-        Ok(copies.trim().is_empty() && ThinPool::on(site, node)?.used_chunks <= 1)
+        let left = site.sh(node, &format!("cd {POOLS}/data; ls .copies; cat .thin/volumes"))?;
+        Ok(left.trim().is_empty() && ThinPool::on(site, node)?.used_chunks <= KEPT_CHUNKS)
     })
 }
