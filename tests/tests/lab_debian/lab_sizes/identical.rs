@@ -20,7 +20,7 @@ const BEYOND_THE_LOG: u64 = 7000;
 const BURST: u64 = 4000;
 const CHUNK_BYTES: u64 = 64 << 10;
 
-/// The guest has a write-back disk and never flushes. Each node loses power while the guest writes.
+/// The VM has no HA, and its guest never flushes. Each node loses power while the guest writes.
 pub(super) fn unflushed_writes(site: &mut Site) -> anyhow::Result<()> {
     let spec = Spec { disk_mib: 2048 * GIB / MIB, cmdline: "probe.record-ms=0", ..plain("lazy") };
     let vm = site.start(Pool::Replicated, spec, 1)?;

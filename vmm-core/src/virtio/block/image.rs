@@ -353,17 +353,17 @@ impl Image {
         }
     }
 
-    /// See [`Self::write_through`].
+    /// See [`Self::write_through`]. Always true for a DRBD device.
     #[must_use]
     pub fn writes_through(&self) -> bool {
-        self.through.load(Ordering::SeqCst)
+        self.provisioning.is_drbd || self.through.load(Ordering::SeqCst)
     }
 
     /// Whether a write of the guest that begins now goes through to the storage. The guard is to be held until it has
     /// ended.
     pub(crate) fn begin_write(&self) -> (RwLockReadGuard<'_, ()>, bool) {
         let writing = self.writing.read().unwrap_or_else(PoisonError::into_inner);
-        (writing, self.through.load(Ordering::SeqCst))
+        (writing, self.writes_through())
     }
 
     /// Waits until all completed writes are on stable storage: a flush by the machine's keeper.

@@ -23,6 +23,9 @@ const SCAN_BYTES: u64 = 1 << 20;
 /// What is known about the storage under a block device.
 #[derive(Debug)]
 pub(super) struct Provisioning {
+    /// When the peer loses power, DRBD does not resynchronize the last writes that the peer had completed and not yet
+    /// flushed, so the copies would differ unnoticed. Each write must therefore be durable when it completes.
+    pub(super) is_drbd: bool,
     /// DRBD offers discards whenever its disk does. On a thick volume they can make the copies differ, or make the peer
     /// write zeros, and the device does not show what it is on.
     may_discard: AtomicBool,
@@ -33,8 +36,13 @@ pub(super) struct Provisioning {
 
 impl Provisioning {
     pub(super) fn of(file: &Metadata) -> Self {
-        let may_discard = (libc::major(file.rdev()) != DRBD_MAJOR).into();
-        Self { may_discard, is_thin: false.into(), is_unsupported: false.into() }
+        let is_drbd = libc::major(file.rdev()) == DRBD_MAJOR;
+        Self {
+            is_drbd,
+            may_discard: (!is_drbd).into(),
+            is_thin: false.into(),
+            is_unsupported: false.into(),
+        }
     }
 }
 
@@ -60,12 +68,19 @@ impl Image {
         gate: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
         if self.is_device {
-            return self.discard_blocks(offset, length, gate);
+            return self.on_both_copies(|| self.discard_blocks(offset, length, &gate));
         }
         match self.punch(offset, length, gate) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
             punched => punched,
         }
+    }
+
+    /// An erase has no FUA, so DRBD gets it twice. The peer flushes the first before it begins the second, and if it
+    /// fails before that, the second marks the range for a resync.
+    fn on_both_copies(&self, erase: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        erase()?;
+        if self.provisioning.is_drbd { erase() } else { Ok(()) }
     }
 
     fn discard_blocks(
@@ -74,7 +89,7 @@ impl Image {
         length: u64,
         gate: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
-        let Provisioning { may_discard, is_thin, is_unsupported } = &self.provisioning;
+        let Provisioning { may_discard, is_thin, is_unsupported, .. } = &self.provisioning;
         let is_allowed = may_discard.load(Ordering::Acquire) && self.qcow2.is_none();
         // DRBD zeroes a partial chunk, which allocates it.
         let unit = if is_thin.load(Ordering::Acquire) { CHUNK_BYTES } else { SECTOR };
@@ -109,9 +124,11 @@ impl Image {
         through: bool,
         gate: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
-        let clear = |offset, length| match unmap {
-            true => self.punch_or_zero(offset, length, through, &gate),
-            false => self.zero(offset, length, through, &gate),
+        let clear = |offset, length| {
+            self.on_both_copies(|| match unmap {
+                true => self.punch_or_zero(offset, length, through, &gate),
+                false => self.zero(offset, length, through, &gate),
+            })
         };
         match self.provisioning.is_thin.load(Ordering::Acquire) {
             true => self.each_nonzero(offset, length, clear),
