@@ -54,6 +54,15 @@ pub(super) struct Ends {
     pub(super) pair: String,
 }
 
+/// When a resync reads this node's blocks, to write only those that differ.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Checksums {
+    Never,
+    /// After [`use_checksums`]. A blank copy has nothing to compare.
+    Later,
+    Always,
+}
+
 impl Ends {
     fn addresses(&self) -> [String; 2] {
         [self.own, self.peer].map(|end| match end {
@@ -141,12 +150,19 @@ fn size_option(bytes: u64) -> String {
     format!("--size={}s", bytes / 512)
 }
 
-pub(super) fn connect(minor: u32, ends: &Ends, discard_my_data: bool, thin: bool) -> Result<()> {
+pub(super) fn connect(
+    minor: u32,
+    ends: &Ends,
+    discard_my_data: bool,
+    checksums: Checksums,
+) -> Result<()> {
     let program = command("connect")?.args([resource(minor)]).args(ends.addresses());
     let program = program.args(NET_OPTIONS).args([format!("--shared-secret={}", ends.pair)]);
     // A resync then writes only blocks that differ. Otherwise it would unshare snapshots and clones, and
     // Linux 6.1 would fill holes with zeros.
-    let program = program.args(thin.then_some("--csums-alg=sha256"));
+    let program = program.args((checksums != Checksums::Never).then_some("--csums-alg=sha256"));
+    let program =
+        program.args((checksums == Checksums::Later).then_some("--csums-after-crash-only=yes"));
     program.args(discard_my_data.then_some("--discard-my-data")).run().map(drop)
 }
 
@@ -154,6 +170,11 @@ pub(super) fn connect(minor: u32, ends: &Ends, discard_my_data: bool, thin: bool
 /// commit.
 pub(super) fn disconnect(ends: &Ends) -> Result<()> {
     command("disconnect")?.args(ends.addresses()).args(["--force"]).run().map(drop)
+}
+
+pub(super) fn use_checksums(ends: &Ends) -> Result<()> {
+    let option = "--csums-after-crash-only=no";
+    command("net-options")?.args(ends.addresses()).args([option]).run().map(drop)
 }
 
 /// The peer adopts the setting.

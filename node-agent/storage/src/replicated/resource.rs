@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backing::Backing;
 use super::device::{Connection, Device, DiskState};
-use super::drbdsetup::{self, Ends};
+use super::drbdsetup::{self, Checksums, Ends};
 use super::helper::{self, ResyncRequest};
 use super::memory::Memory;
 use super::{RUN_DIR, Result, lock, metadata, remove_file, replace_file, to_json};
@@ -215,12 +215,17 @@ impl Control<'_> {
     }
 
     /// `connect` must be committed.
-    pub(super) fn connect(&mut self, ends: Ends, discard_my_data: bool, thin: bool) -> Result<()> {
+    pub(super) fn connect(
+        &mut self,
+        ends: Ends,
+        discard_my_data: bool,
+        checksums: Checksums,
+    ) -> Result<()> {
         self.check_usable()?;
         helper::revoke_permit(self.minor)?;
         self.change(|session| (session.ends, session.two_primaries) = (Some(ends.clone()), false))?;
         // DRBD refuses the flag for a primary, and then refuses a split brain instead.
-        drbdsetup::connect(self.minor, &ends, discard_my_data && !self.device.is_primary, thin)
+        drbdsetup::connect(self.minor, &ends, discard_my_data && !self.device.is_primary, checksums)
     }
 
     pub(super) fn disconnect(&mut self) -> Result<()> {

@@ -14,7 +14,7 @@ use tokio::net::TcpSocket;
 
 use super::backing::{self, Backing};
 use super::device::DiskState;
-use super::drbdsetup::Ends;
+use super::drbdsetup::{Checksums, Ends};
 use super::helper::{self, ResyncRequest};
 use super::metadata::{self, Origin};
 use super::plan::{Facts, Step};
@@ -65,6 +65,10 @@ impl Turn<'_> {
             Step::AllowResync => self.allow_resync(seen),
             Step::Flush => {
                 seen.backing.flush()?;
+                let ends = seen.session.as_ref().and_then(|session| session.ends.as_ref());
+                if let Some(ends) = ends.filter(|_| record.thin && seen.own.incomplete) {
+                    drbdsetup::use_checksums(ends)?;
+                }
                 self.save(seen, &seen.with_own(record.clone(), |own| own.unflushed = false))
             }
             Step::Invalidate => drbdsetup::invalidate(minor),
@@ -251,7 +255,12 @@ impl Turn<'_> {
         });
         let (record, discard_my_data) = decided.map_err(|denied| self.denied(denied))?;
         if self.commit(seen, &record, Txn::new())? {
-            self.resource.control()?.connect(ends, discard_my_data, record.thin)?;
+            let checksums = match record.thin {
+                false => Checksums::Never,
+                true if record.fresh && seen.own.incomplete => Checksums::Later,
+                true => Checksums::Always,
+            };
+            self.resource.control()?.connect(ends, discard_my_data, checksums)?;
             self.memory.dialing = true;
         }
         Ok(())
