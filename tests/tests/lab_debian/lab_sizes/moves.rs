@@ -174,18 +174,20 @@ pub(super) fn snapshots_follow(site: &mut Site) -> anyhow::Result<()> {
     large.delete(site)
 }
 
-/// A replaced copy returns while the disk is degraded, and then the only current copy dies.
+/// A replaced copy returns before its replacement is whole, and then the only current copy dies.
 pub(super) fn retired(site: &mut Site) -> anyhow::Result<()> {
     let mut subject = Subject::start(site, Pool::Replicated)?;
     let (Pair { primary, secondary }, vm) = (subject.pair, subject.vm.name().to_owned());
     site.ctl(1, "config set storage pools.data.replace_after=20s")?;
     let kept = subject.acknowledged(site, Duration::ZERO)?;
     site.lab.power_off(secondary)?;
-    wait_replaced(site, &subject)?;
+    // The transfer does not use that link, but the resync that completes the new copy does.
+    site.lab.cut_replication()?;
+    watch::until(site, (primary, &vm), "the old copy is retired", |disk| {
+        Ok(!disk.retired.is_empty())
+    })?;
     site.ctl(primary, "config set storage --unset pools.data.replace_after")?;
     let only_in_new_copies = subject.acknowledged(site, Duration::ZERO)?;
-    site.lab.cut_replication()?;
-    subject.wait_writes(site, now())?;
     site.lab.power_on(secondary)?;
     site.wait_booted(secondary)?;
     site.lab.wait_healthy(primary)?;
