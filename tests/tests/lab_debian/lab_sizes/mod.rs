@@ -81,8 +81,9 @@ fn run(
         tests::skip::this_test("it needs thin pools, and HOLDFAST_NO_THIN is set");
         return Ok(());
     }
-    // Emulated nodes that copy a disk beside a guest stall for longer than the default lease allows.
-    let site = boot(release, &Options { lease_ms: 3 * LEASE_MS, ..Options::crowded(3) })?;
+    // Debian nodes prove the default lease. The quick runs must also pass on a busy host.
+    let lease_ms = if release.is_some() { LEASE_MS } else { 3 * LEASE_MS };
+    let site = boot(release, &Options { lease_ms, ..Options::crowded(3) })?;
     site.form_cluster()?;
     let mut sizes = Sizes { site, disk_bytes, data_bytes, large: None, backup: None };
     test(&mut sizes).inspect_err(|error| {

@@ -261,9 +261,8 @@ fn wait_replaced(site: &Site, subject: &Subject) -> anyhow::Result<()> {
 
 /// Waits until a node has no copy and no thin volume, and their space is free.
 fn wait_no_copy(site: &Site, node: u32) -> anyhow::Result<()> {
-    /// An empty pool keeps one chunk. At a power cut, dm-thin leaks those that it had allocated for
-    /// writes in flight and not yet mapped.
-    const KEPT_CHUNKS: u64 = 64;
+    /// An empty pool keeps one chunk for itself.
+    const KEPT_CHUNKS: u64 = 1;
     wait_until(watch::NO_PROGRESS, &format!("node{node} has freed the copy's space"), || {
         let left = site.sh(node, &format!("cd {POOLS}/data; ls .copies; cat .thin/volumes"))?;
         Ok(left.trim().is_empty() && ThinPool::on(site, node)?.used_chunks <= KEPT_CHUNKS)
