@@ -211,6 +211,15 @@ def test_the_node_connects_nowhere_for_a_grant(site):
     refused(patch(site.ann, "own", nics=[{"network": "lan", "vlan": 7}]), "`vlan`")
 
 
+def test_a_nic_stays_in_its_vlan(cluster, site):
+    cluster.ctl("network", "create", "wired", "--bridge", "wired0")
+    cluster.create_vm("tagged", 'tags = ["ann"]\nnics = [{ network = "wired", vlan = 7 }, { network = "wired" }]')
+    plain = {"network": "wired"}
+    refused(patch(site.ann, "tagged", nics=[plain, plain]), "`vlan`")
+    patch(site.ann, "tagged", nics=[{**plain, "vlan": 7, "queues": 1}, plain]).raise_for_status()
+    patch(site.ann, "tagged", nics=[plain]).raise_for_status()
+
+
 @pytest.mark.parametrize("key, line, value", [
     ("cpu_pins", "cpu_pins = [0]", [0]),
     ("hugepages", 'hugepages = "2MiB"', "2MiB"),

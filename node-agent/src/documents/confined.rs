@@ -7,7 +7,7 @@ use cluster::{Consistency, FileChange};
 use proto::document::parse;
 use proto::documents::{DocumentPath, GroupDocument, Role, UserDocument};
 use proto::v1::Image;
-use proto::{LifeSign, Name, NodeId, Reason, ValidatedVmSpec, VmSpec, keys, parse_image};
+use proto::{LifeSign, Name, NicSpec, NodeId, Reason, ValidatedVmSpec, VmSpec, keys, parse_image};
 
 use super::plan::{Plan, Present};
 use super::{Documents, Rejection, quota};
@@ -257,13 +257,16 @@ fn reserved_key(before: Option<&VmSpec>, after: &VmSpec) -> Option<&'static str>
     if order(after) != before.map(order).unwrap_or_default() {
         return Some("`startup.order` or `startup.delay`");
     }
-    for nic in after.nics.iter().filter(|nic| nic.vlan.is_some() || !nic.trunks.is_empty()) {
+    for nic in after.nics.iter().filter(|nic| has_vlans(nic)) {
         let mut old = before.iter().flat_map(|it| &it.nics);
         if !old
             .any(|it| it.network == nic.network && it.vlan == nic.vlan && it.trunks == nic.trunks)
         {
             return Some("a NIC's `vlan` or `trunks`");
         }
+    }
+    if before.is_some_and(|before| leaves_vlan(before, after)) {
+        return Some("a NIC's `vlan` or `trunks`, or removing them");
     }
     let unguarded = |spec: &VmSpec, network: &Name| {
         spec.nics.iter().filter(|nic| nic.network == *network && nic.guard == Some(false)).count()
@@ -287,6 +290,20 @@ fn reserved_key(before: Option<&VmSpec>, after: &VmSpec) -> Option<&'static str>
         }
     }
     None
+}
+
+/// Whether a NIC without VLANs replaces one with them. NICs have no identity, so they are counted.
+fn leaves_vlan(before: &VmSpec, after: &VmSpec) -> bool {
+    let tagged = |spec: &VmSpec| spec.nics.iter().filter(|nic| has_vlans(nic)).count();
+    let untagged = |spec: &VmSpec, network: &Name| {
+        spec.nics.iter().filter(|nic| nic.network == *network && !has_vlans(nic)).count()
+    };
+    let mut networks = after.nics.iter().map(|nic| &nic.network);
+    tagged(after) < tagged(before) && networks.any(|it| untagged(after, it) > untagged(before, it))
+}
+
+fn has_vlans(nic: &NicSpec) -> bool {
+    nic.vlan.is_some() || !nic.trunks.is_empty()
 }
 
 /// A disk that leaves its VM would stay in the pool without counting against the quota.
