@@ -28,6 +28,12 @@ def disk(image, size="4MiB"):
     return f'disks = [{{ image = "shared/{image}", size = "{size}" }}]'
 
 
+def imported(cluster, image, size="4MiB"):
+    """A disk whose image is a copy of the site's 4 MiB `base.raw`."""
+    cluster.ctl("image", "import", cluster.folder / "base.raw", "--pool", "shared", "--name", image, "--kind=disk")
+    return disk(image, size)
+
+
 def create(api, *args, url="", **more):
     return api.post(url + "/api/v1/vms", json={"document": document(*args, **more)})
 
@@ -242,6 +248,23 @@ def test_a_user_creates_vms_from_an_image_and_from_a_template(cluster, site):
     for name in ("made", "cloned"):
         assert site.ann.get(f"/api/v1/vms/{name}").json()["tags"] == ["ann"]
         assert (cluster.folder / f"shared/{name}.raw").read_bytes() == b"base" * MIB
+
+
+def test_tags_of_rules_and_jobs_stay_on_a_vm_and_its_clone(cluster, site):
+    cluster.put("firewall/cluster.toml", '[[vms.rules]]\naction = "drop"\ntags = ["restricted"]\n')
+    cluster.put("backups.toml", f'[repos.nas]\nurl = "{cluster.folder}/repo"\npassword_secret = "nas"\n'
+                '[jobs.j]\nrepo = "nas"\nschedule = "daily"\ndisabled = true\ntags = ["nightly", "templates"]\n')
+    cluster.create_vm("ruled", 'tags = ["templates", "label", "nightly", "restricted"]\ntemplate = true\n'
+                      + imported(cluster, "ruled.raw"))
+    done(site.ann, site.ann.post("/api/v1/vms/ruled/clone", json={"name": "heir", "create": True}))
+    tags = site.ann.get("/api/v1/vms/heir").json()["tags"]
+    assert tags == ["ann", "nightly", "restricted"]
+    refused(patch(site.ann, "heir", tags=["ann", "nightly"]), "firewall rules depend on the tag `restricted`")
+    refused(patch(site.ann, "heir", tags=["ann", "restricted"]), "backup jobs depend on the tag `nightly`")
+    refused(patch(site.ann, "own", tags=["ann", "nightly"]), "backup jobs depend on the tag `nightly`")
+    refused(patch(site.ann, "heir", tags=[*tags, "holdfast-verify"]), "reserved")
+    for path in ("firewall/cluster.toml", "backups.toml"):
+        cluster.ctl("config", "rm", path)
 
 
 def test_the_quota_limits_cpus_and_memory(cluster):

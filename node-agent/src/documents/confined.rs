@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 
 use cluster::{Consistency, FileChange};
 use proto::document::parse;
-use proto::documents::{DocumentPath, GroupDocument, Role, UserDocument};
+use proto::documents::{BackupsDocument, DocumentPath, GroupDocument, Role, UserDocument};
 use proto::v1::Image;
 use proto::{LifeSign, Name, NicSpec, NodeId, Reason, ValidatedVmSpec, VmSpec, keys, parse_image};
 
 use super::plan::{Plan, Present};
 use super::{Documents, Rejection, quota};
 use crate::access::{Caller, Scope};
+use crate::backups::verify::TAG as VERIFY_TAG;
 use crate::failure::Failure;
 use crate::storage::{StorageError, image_uses};
 use crate::store::{Store, vmid_in};
@@ -171,23 +172,9 @@ async fn check_vm(
     if before.is_none() {
         may_take_name(store, name).await?;
     }
-    let old: BTreeSet<&str> = before.iter().flat_map(|it| &it.tags).map(String::as_str).collect();
-    let new: BTreeSet<&str> = after.tags.iter().map(String::as_str).collect();
-    let foreign: Vec<&str> =
-        old.symmetric_difference(&new).copied().filter(|tag| !own.contains(tag)).collect();
-    if !foreign.is_empty() {
-        let granted = granted_tags(store).await?;
-        if let Some(tag) = foreign.iter().find(|tag| granted.contains(**tag)) {
-            return Err(denied(format!("the tag `{tag}` gives others access to a VM"))
-                .with_remedy("ask an administrator to add or remove it"));
-        }
-        let filtered = super::firewall::tags(store).await?;
-        if let Some(tag) = foreign.iter().find(|tag| filtered.contains(**tag)) {
-            return Err(denied(format!("firewall rules depend on the tag `{tag}`"))
-                .with_remedy("ask an operator of the cluster to add or remove it"));
-        }
-    }
     let origin = origin(store, scope).await?;
+    let inherited = origin.as_ref().map(|it| it.tags.as_slice()).unwrap_or_default();
+    check_tags(store, scope, before, after, inherited).await?;
     let before = before.or(origin.as_ref().map(ValidatedVmSpec::get));
     if let Some(key) = reserved_key(before, after) {
         return Err(denied(format!("a grant does not allow setting {key}"))
@@ -200,6 +187,66 @@ async fn check_vm(
         }
     }
     Ok(())
+}
+
+/// Refuses to add or remove a tag that has an effect, except the user's own. `inherited`: the tags
+/// of the VM that is cloned.
+async fn check_tags(
+    store: &Store,
+    scope: &Scope,
+    before: Option<&VmSpec>,
+    after: &VmSpec,
+    inherited: &[String],
+) -> Result<(), Failure> {
+    let own = scope.own_tags();
+    let old: BTreeSet<&str> = before.iter().flat_map(|it| &it.tags).map(String::as_str).collect();
+    let new: BTreeSet<&str> = after.tags.iter().map(String::as_str).collect();
+    if new.contains(VERIFY_TAG) && !old.contains(VERIFY_TAG) {
+        return Err(denied(format!("the tag `{VERIFY_TAG}` is reserved for backup verification"))
+            .with_remedy("choose another tag"));
+    }
+    let mut foreign: Vec<&str> =
+        old.symmetric_difference(&new).copied().filter(|tag| !own.contains(tag)).collect();
+    if foreign.is_empty() {
+        return Ok(());
+    }
+    let granted = granted_tags(store).await?;
+    if let Some(tag) = foreign.iter().find(|tag| granted.contains(**tag)) {
+        return Err(denied(format!("the tag `{tag}` gives others access to a VM"))
+            .with_remedy("ask an administrator to add or remove it"));
+    }
+    foreign.retain(|tag| !inherited.iter().any(|it| it.as_str() == *tag));
+    let filtered = super::firewall::tags(store).await?;
+    let backed_up = job_tags(store).await?;
+    for (dependents, tags) in [("firewall rules", filtered), ("backup jobs", backed_up)] {
+        if let Some(tag) = foreign.iter().find(|tag| tags.contains(**tag)) {
+            return Err(denied(format!("{dependents} depend on the tag `{tag}`"))
+                .with_remedy("ask an operator of the cluster to add or remove it"));
+        }
+    }
+    Ok(())
+}
+
+/// The tags of `source` that a user's clone keeps besides the user's own: those of firewall rules
+/// and backup jobs, unless they would give others access to the clone.
+pub(crate) async fn inherited_tags(store: &Store, source: &VmSpec) -> Result<Vec<String>, Failure> {
+    let granted = granted_tags(store).await?;
+    let filtered = super::firewall::tags(store).await?;
+    let backed_up = job_tags(store).await?;
+    let mut tags = source.tags.clone();
+    tags.retain(|tag| {
+        (filtered.contains(tag) || backed_up.contains(tag)) && !granted.contains(tag)
+    });
+    Ok(tags)
+}
+
+/// The tags that backup jobs select. No job runs while their document is unreadable.
+async fn job_tags(store: &Store) -> Result<BTreeSet<String>, Failure> {
+    let (file, _) = store.cluster().get(keys::BACKUPS_DOCUMENT, Consistency::Stale).await?;
+    let Some(file) = file else { return Ok(BTreeSet::new()) };
+    let text = String::from_utf8_lossy(&file.value);
+    let document = parse::<BackupsDocument>(&text).unwrap_or_default();
+    Ok(document.jobs.into_values().flat_map(|job| job.tags).collect())
 }
 
 /// The VM that is cloned. The clone may have what that has.

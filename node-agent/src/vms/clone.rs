@@ -16,7 +16,7 @@ use super::copying::{Source, blocking, parse};
 use super::create::{create_on_leader, free_vmid};
 use super::{Vms, image_uses, read_specs};
 use crate::access::Caller;
-use crate::documents::confined::{denied, may_take_name};
+use crate::documents::confined::{denied, inherited_tags, may_take_name};
 use crate::documents::{Documents, quota, space};
 use crate::failure::Failure;
 use crate::storage::{DiskCopy, ImageKind, Pools, StorageError};
@@ -96,7 +96,7 @@ pub(crate) async fn copy(
     })
 }
 
-/// Checks a clone by a user with only grants, and gives it that user's tags in place of the source's.
+/// Checks a clone by a user with only grants, and gives it that user's tags and the inherited ones.
 async fn for_grants(
     vms: &Vms,
     documents: &Documents,
@@ -123,11 +123,13 @@ async fn for_grants(
     }
     may_take_name(&vms.store, name).await?;
     quota::admit_copy(documents, caller, source).await?;
+    let inherited = inherited_tags(&vms.store, source).await?;
     let mut tags = own.clone();
     tags.retain(|tag| source.tags.iter().any(|it| it.as_str() == *tag));
     if tags.is_empty() {
         tags.push(own[0]);
     }
+    tags.extend(inherited.iter().map(String::as_str));
     let mut document = document.parse::<DocumentMut>().map_err(Failure::internal)?;
     document["tags"] = value(toml_edit::Array::from_iter(tags));
     Ok(document.to_string())
