@@ -145,6 +145,7 @@ def test_a_vm_stays_under_the_users_grants(cluster, site):
 def test_no_foreign_data_can_be_attached_or_copied(site):
     ann = site.ann
     refused(create(ann, "left", "ann", disk("left-over.raw")), "allows only new disks")
+    refused(create(ann, "thief", "ann", disk("thief.ISO")), "named like an ISO")
     refused(create(ann, "thief", "ann", disk("future.raw")), "not named after")
     refused(create(ann, "thief", "ann", 'cdroms = ["shared/left-over.raw"]'), "not an imported image")
     refused(create(ann, "thief", "ann", 'disks = [{ image = "shared/left-over.raw", readonly = true }]'), "imported")

@@ -23,7 +23,11 @@ pub(crate) fn denied(cause: impl std::fmt::Display) -> Failure {
 
 /// Whether an image holds no guest's data: it is an ISO, or unchanged since it was imported.
 pub(crate) fn is_library(image: &Image) -> bool {
-    image.unchanged || image.name.to_ascii_lowercase().ends_with(".iso")
+    image.unchanged || is_iso(&image.name)
+}
+
+fn is_iso(name: &str) -> bool {
+    name.to_ascii_lowercase().ends_with(".iso")
 }
 
 /// An image as the node `owner` finds it.
@@ -410,6 +414,11 @@ async fn check_images(
     let inherited = accesses(origin.as_ref().map(ValidatedVmSpec::get));
     for access in accesses(Some(after)) {
         let (image, is_written) = (&access.0, access.1);
+        if is_written && is_iso(image) && !had.contains(&access) {
+            let cause = format!("the writable disk `{image}` is named like an ISO");
+            return Err(denied(format!("{cause}, which every user may read"))
+                .with_remedy("choose a name that does not end in `.iso`"));
+        }
         if had.contains(&access) || scope.handled.contains(image) {
             continue;
         }
