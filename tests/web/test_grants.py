@@ -302,6 +302,14 @@ def test_no_disk_escapes_the_quota(cluster, site):
     create(api, "dan-2", "dan", disk("dan-2.raw", "8MiB")).raise_for_status()
 
 
+def test_a_clone_counts_an_image_that_is_larger_than_its_size(cluster, site):
+    cluster.create_vm("grown", 'tags = ["templates"]\ntemplate = true\n' + imported(cluster, "grown.raw", "1MiB"))
+    api = tenant(cluster, "eve", '[quota]\ndisk = "6MiB"\n', '{ role = "viewer", tag = "templates" }')
+    done(api, api.post("/api/v1/vms/grown/clone", json={"name": "eve-1", "create": True}))
+    refused(api.post("/api/v1/vms/grown/clone", json={"name": "eve-2", "create": True}),
+            "with 4MiB in use and 4MiB more", "quota-exceeded")
+
+
 def test_requests_to_three_nodes_at_once_do_not_exceed_the_quota(machines):
     secret = tenant(machines, "rae", "[quota]\ncpus = 3\n").headers["Authorization"].split()[1]
     machines.create_vm("hidden")

@@ -160,15 +160,30 @@ pub(super) async fn admit(
     admit_more(documents, caller, new.minus(old)).await
 }
 
-/// Refuses a copy of this VM that would not fit, before its disks are copied.
+/// Refuses a copy of this VM that would not fit, before its disks are copied. Returns the indices
+/// of the disks whose image is larger than their `size`. The copy must omit it to count in full.
 pub(crate) async fn admit_copy(
     documents: &Documents,
     caller: &Caller,
     source: &VmSpec,
-) -> Result<(), Failure> {
-    let Some(scope) = with_quota(caller) else { return Ok(()) };
-    let more = size_of(documents, caller, (source, None), scope.quota.disk_bytes.is_some()).await?;
-    admit_more(documents, caller, more).await
+) -> Result<Vec<usize>, Failure> {
+    let Some(scope) = with_quota(caller) else { return Ok(Vec::new()) };
+    let mut more = size_of(documents, caller, (source, None), false).await?;
+    let mut understated = Vec::new();
+    for (index, disk) in source.disks.iter().enumerate() {
+        if disk.readonly || scope.quota.disk_bytes.is_none() {
+            continue;
+        }
+        let image = DiskSpec { size: None, ..disk.clone() };
+        let present = disk_bytes(documents, caller, (&source.name, None), &image).await?;
+        let stated = disk.size.map_or(present, |size| size.0);
+        if stated < present {
+            understated.push(index);
+        }
+        more.disk_bytes = more.disk_bytes.saturating_add(stated.max(present));
+    }
+    admit_more(documents, caller, more).await?;
+    Ok(understated)
 }
 
 /// Refuses to grow a disk to this size, or by it, if that would not fit.

@@ -122,7 +122,7 @@ async fn for_grants(
         return Err(denied(cause).with_remedy("ask an operator of the cluster"));
     }
     may_take_name(&vms.store, name).await?;
-    quota::admit_copy(documents, caller, source).await?;
+    let understated = quota::admit_copy(documents, caller, source).await?;
     let inherited = inherited_tags(&vms.store, source).await?;
     let mut tags = own.clone();
     tags.retain(|tag| source.tags.iter().any(|it| it.as_str() == *tag));
@@ -132,6 +132,11 @@ async fn for_grants(
     tags.extend(inherited.iter().map(String::as_str));
     let mut document = document.parse::<DocumentMut>().map_err(Failure::internal)?;
     document["tags"] = value(toml_edit::Array::from_iter(tags));
+    for index in understated {
+        if let Some(disk) = document["disks"][index].as_table_like_mut() {
+            disk.remove("size");
+        }
+    }
     Ok(document.to_string())
 }
 
