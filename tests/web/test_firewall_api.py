@@ -87,6 +87,12 @@ def test_a_grant_reaches_only_the_rules_of_its_vms(cluster):
     refused(add(ann, "vm/other", action="drop"), "vm-not-found")
     refused(ann.get(API), "permission-denied")
     refused(ann.patch("/api/v1/documents/vms%2Fown.toml", json={"tags": ["ann", "trusted"]}), "permission-denied")
+    ok(cluster.admin.put(f"{API}/sets/partners", json={"addresses": ["192.0.2.0/24"]}))
+    ok(add(cluster.admin, "vm/other", action="accept", source=["set:partners"]))
+    refused(add(ann, "vm/own", action="accept", source=["set:partners"]), "permission-denied", "`partners`")
+    refused(add(ann, "vm/own", action="accept", source=["tag:prod"]), "permission-denied", "`prod`")
+    ok(add(cluster.admin, "vm/own", action="accept", source=["set:partners"]))
+    ok(add(ann, "vm/own", action="accept", source=["set:partners", "tag:ann", "tag:trusted"]))
     cluster.user("olga", "operator")
     for api in (ann, cluster.api(cluster.token("olga"))):
         for scope in ("vms", "nodes", "node/n1", "group/any"):

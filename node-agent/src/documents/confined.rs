@@ -5,9 +5,14 @@ use std::collections::BTreeSet;
 
 use cluster::{Consistency, FileChange};
 use proto::document::parse;
-use proto::documents::{BackupsDocument, DocumentPath, GroupDocument, Role, UserDocument};
+use proto::documents::{
+    BackupsDocument, DocumentPath, GroupDocument, Role, UserDocument, VmFirewallDocument,
+};
 use proto::v1::Image;
-use proto::{LifeSign, Name, NicSpec, NodeId, Reason, ValidatedVmSpec, VmSpec, keys, parse_image};
+use proto::{
+    FirewallPeer, LifeSign, Name, NicSpec, NodeId, Reason, ValidatedVmSpec, VmSpec, keys,
+    parse_image,
+};
 
 use super::plan::{Plan, Present};
 use super::{Documents, Rejection, quota};
@@ -129,6 +134,9 @@ pub(super) async fn check_changes(
             {
                 caller.require(&documents.store, &vm, Role::Operator).await.map_err(refuse)?;
             }
+            check_peers(&documents.store, scope, caller.is_limited(), change)
+                .await
+                .map_err(refuse)?;
             continue;
         }
         let Some(DocumentPath::Vm(name)) = DocumentPath::of(path) else {
@@ -152,6 +160,36 @@ pub(super) async fn check_changes(
             check_vm(&documents.store, caller, scope, before, after.get()).await.map_err(refuse)?;
         }
         keeps_disks(scope, before, after.as_ref().map(ValidatedVmSpec::get)).map_err(refuse)?;
+    }
+    Ok(())
+}
+
+/// Refuses a VM's firewall rule that would reserve a tag that other users may still set, or show
+/// an address set to a user who cannot see it yet.
+async fn check_peers(
+    store: &Store,
+    scope: &Scope,
+    is_limited: bool,
+    change: &FileChange,
+) -> Result<(), Failure> {
+    let text = String::from_utf8_lossy(change.content.as_deref().unwrap_or_default());
+    // The plan refuses an invalid document.
+    let rules = parse::<VmFirewallDocument>(&text).unwrap_or_default().rules;
+    let granted = granted_tags(store).await?;
+    let filtered = super::firewall::tags(store).await?;
+    let sets = super::firewall::visible_sets(store, scope).await?;
+    for peer in rules.iter().flat_map(|rule| rule.peers()) {
+        let named = match peer {
+            FirewallPeer::Tag(tag) if !granted.contains(tag) && !filtered.contains(tag) => {
+                format!("the tag `{tag}`, which no grant or rule names yet")
+            }
+            FirewallPeer::Set(set) if is_limited && !sets.contains(set) => {
+                format!("the address set `{set}`, which no group or rule of your VMs names")
+            }
+            _ => continue,
+        };
+        return Err(denied(format!("a grant does not allow a rule with {named}"))
+            .with_remedy("give addresses, or ask an operator of the cluster to add the rule"));
     }
     Ok(())
 }

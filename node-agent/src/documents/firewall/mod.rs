@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::{Consistency, FileChange, Txn};
 use proto::document::{Document, parse};
-use proto::documents::{DocumentPath, FirewallDocuments, VmFirewallDocument};
+use proto::documents::{DocumentPath, FirewallDocuments, FirewallRule, VmFirewallDocument};
 use proto::{FirewallPeer, Level, Name, Reason, Revision, keys};
 
 use super::plan::{Plan, Present, extend};
 use super::{Documents, Rejection, Wanted, apply};
-use crate::access::Caller;
+use crate::access::{Caller, Scope};
 use crate::failure::Failure;
 use crate::store::firewall::Trial;
 use crate::store::{RecordError, Store};
@@ -332,6 +332,33 @@ pub(super) async fn remove_node(store: &Store, node: &str, author: &str) -> Resu
         store.cluster().txn(marked(Txn::new().by(author).delete(path))).await?;
     }
     Ok(())
+}
+
+/// The address sets in the rules for the VMs that a user sees, and in the groups, which any rule
+/// may include.
+pub(super) async fn visible_sets(store: &Store, scope: &Scope) -> Result<BTreeSet<Name>, Failure> {
+    let state = store.shared_firewall(Consistency::Stale).await?;
+    let documents = &state.documents;
+    let mut sets = BTreeSet::new();
+    let mut add = |rule: &FirewallRule| {
+        for peer in rule.peers() {
+            if let FirewallPeer::Set(name) = peer {
+                sets.insert(name.clone());
+            }
+        }
+    };
+    documents.cluster.groups.values().flat_map(|group| &group.rules).for_each(&mut add);
+    let added = store.with_specs(Consistency::Stale, |specs| {
+        for (vm, spec) in specs {
+            if scope.role_on(vm.as_str(), &spec.tags).is_some() {
+                let shared = documents.cluster.vms.rules.iter().filter(|it| it.selects(&spec.tags));
+                let own = documents.vms.get(vm).into_iter().flat_map(|it| &it.rules);
+                shared.chain(own).for_each(&mut add);
+            }
+        }
+    });
+    added.await?;
+    Ok(sets)
 }
 
 /// The tags that decide which rules apply to a VM, or what it may reach.
