@@ -87,6 +87,31 @@ def names(cluster):
     return sorted(vm["name"] for vm in cluster.json("vm", "list")["vms"])
 
 
+@pytest.mark.skipif(not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="needs /dev/fuse")
+def test_backups_follow_a_renamed_vm_and_not_its_name(cluster):
+    def backup(*args):
+        ran = cluster.ctl("backup", *args)
+        return ran.stdout + ran.stderr
+
+    def listed(vm):
+        return cluster.json("backup", "list", vm, "--repo", "reused")["backups"]
+
+    saved = Saved(cluster, "reused")
+    saved.scribble()
+    cluster.ctl("vm", "rename", "reused", "retired")
+    cluster.create_vm("reused")
+    [own] = listed("retired")
+    assert own["vm"] == "retired" and listed("reused") == []
+    assert f"--id {own['id']}" in saved.refused("restore", "--yes")
+    assert f"--id {own['id']}" in saved.refused("verify")
+    for vm, kept in [("retired", 1), ("reused", 0)]:
+        assert f"{kept} to keep" in backup("repo", "prune", "reused", "--vm", vm, "--keep-last", 1, "--dry-run")
+    backup("restore", "retired", "--repo", "reused", "--disk", 0, "--yes")
+    assert saved.read("retired")[0] == saved.content[0]
+    assert "of another VM" in backup("restore", "reused", "--repo", "reused", "--id", own["id"], "--disk", 1, "--yes")
+    assert saved.read() == saved.content[1:]
+
+
 @pytest.mark.full
 def test_in_place_needs_confirmation_and_leaves_only_sparse_restored_disks(cluster):
     saved = Saved(cluster, "place")

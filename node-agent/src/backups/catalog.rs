@@ -12,6 +12,7 @@ use super::manifest::{CONFIGURATION, Label, PROOF, VM};
 use super::repo::{Repo, named};
 use super::{Backups, save};
 use crate::failure::Failure;
+use crate::store::Store;
 use crate::task::TaskContext;
 
 /// The end of the year 9999. A later time cannot be formatted.
@@ -36,6 +37,26 @@ pub(super) struct Catalog {
     pub(super) proofs: BTreeMap<String, String>,
     /// Incomplete backups and outdated proofs.
     pub(super) leftovers: Vec<String>,
+}
+
+/// The names of the cluster's VMs, by UUID.
+#[derive(Debug)]
+pub(super) struct VmNames(BTreeMap<String, String>);
+
+impl VmNames {
+    pub(super) async fn read(store: &Store) -> Result<Self, Failure> {
+        let (placements, _) = store.readable_placements(store.freshest()).await?;
+        let names = placements.iter().map(|(vm, it)| (it.value.vm_id.to_string(), vm.to_string()));
+        Ok(Self(names.collect()))
+    }
+
+    pub(super) fn name_of(&self, uuid: &str) -> Option<&str> {
+        self.0.get(uuid).map(String::as_str)
+    }
+
+    pub(super) fn uuid_of(&self, vm: &str) -> Option<&str> {
+        self.0.iter().find(|(_, name)| name.as_str() == vm).map(|(uuid, _)| uuid.as_str())
+    }
 }
 
 /// An element of `restic snapshots --json`.
@@ -150,29 +171,40 @@ pub(crate) async fn entries(repo: &Repo) -> Result<Vec<Entry>, Failure> {
 
 /// The VM's backup whose ID begins with `id`, or else its newest one at or before a time.
 ///
-/// Another cluster may save a different VM with this name here. So this cluster's backups, and those
-/// of the VM that is `present` under the name, come first.
+/// A VM that is `present` has the backups with its UUID, under any name. Only `id` selects the backup
+/// of another VM that had its name. Without such a VM the name decides, and this cluster's backups
+/// come first, because another cluster may save a different VM with this name here.
 pub(crate) async fn find(
     repo: &Repo,
     (vm, present): (&Name, Option<proto::VmId>),
     id: &str,
     at_unix_ms: Option<u64>,
 ) -> Result<Entry, Failure> {
+    let present = present.map(|id| id.to_string());
+    let is_own = |label: &Label| present.as_ref() == Some(&label.vm_uuid);
     let mut found = entries(repo).await?;
     found.retain(|Entry { label, .. }| {
         let in_time = at_unix_ms.is_none_or(|at| label.at_unix_ms <= at);
-        label.kind == VM && label.vm == vm.as_str() && in_time
+        label.kind == VM && (is_own(label) || label.vm == vm.as_str()) && in_time
     });
     if !id.is_empty() {
         return by_id(repo, &found, id).cloned();
     }
-    let present = present.map(|id| id.to_string());
-    let own = found.iter().find(|Entry { label, .. }| {
-        label.cluster_id == repo.cluster_id || present.as_ref() == Some(&label.vm_uuid)
-    });
-    own.or(found.first()).cloned().ok_or_else(|| {
+    let newest = if present.is_some() {
+        found.iter().find(|entry| is_own(&entry.label))
+    } else {
+        found.iter().find(|entry| entry.label.cluster_id == repo.cluster_id).or(found.first())
+    };
+    newest.cloned().ok_or_else(|| {
         let when = if at_unix_ms.is_some() { " at or before that time" } else { "" };
-        not_found(repo, &format!("of VM `{vm}`{when}"))
+        let failure = not_found(repo, &format!("of VM `{vm}`{when}"));
+        match found.first() {
+            Some(other) => failure.with_remedy(format!(
+                "another VM had this name; to use that VM's data, add `--id {}`",
+                other.short_id()
+            )),
+            None => failure,
+        }
     })
 }
 
@@ -218,7 +250,18 @@ pub(crate) async fn list(
             }
         }
     }
-    list.backups.retain(|backup| request.vm.is_empty() || backup.vm == request.vm);
+    let vms = VmNames::read(&backups.store).await?;
+    let present = vms.uuid_of(&request.vm);
+    list.backups.retain(|backup| match present {
+        Some(uuid) => backup.vm_uuid == uuid,
+        None => request.vm.is_empty() || backup.vm == request.vm,
+    });
+    // Clients restore to the listed name, and another VM may have the saved name by now.
+    for backup in &mut list.backups {
+        if let Some(name) = vms.name_of(&backup.vm_uuid) {
+            backup.vm = name.to_owned();
+        }
+    }
     list.backups.sort_by_key(|backup| Reverse(backup.at_unix_ms));
     Ok(list)
 }

@@ -3,7 +3,7 @@
 use proto::v1;
 use serde_json::{Value, json};
 
-use super::catalog::{Catalog, Entry, by_id, describe_all};
+use super::catalog::{Catalog, Entry, VmNames, by_id, describe_all};
 use super::repo::{Repo, named};
 use super::retention::expired;
 use super::{Backups, coverage};
@@ -67,10 +67,16 @@ pub(crate) async fn prune_now(
     request: &v1::PruneBackupsRequest,
 ) -> Result<Value, Failure> {
     let catalog = Catalog::read(repo, Some(task)).await?;
+    let vms = VmNames::read(&backups.store).await?;
+    let is_name_free = vms.uuid_of(&request.vm).is_none();
     let mut subject: Vec<&Entry> = catalog.entries.iter().collect();
     subject.retain(|Entry { label, .. }| {
+        let is_of_vm = match vms.name_of(&label.vm_uuid) {
+            Some(name) => name == request.vm,
+            None => is_name_free && label.vm == request.vm,
+        };
         label.cluster_id == repo.cluster_id
-            && (request.vm.is_empty() || label.vm == request.vm)
+            && (request.vm.is_empty() || is_of_vm)
             && (request.job.is_empty() || label.job == request.job)
     });
     let gone = request.keep.as_ref().map_or_else(Vec::new, |keep| expired(&subject, keep));
@@ -78,6 +84,7 @@ pub(crate) async fn prune_now(
     let verb = if request.dry_run { "would remove" } else { "removing" };
     for entry in &gone {
         let of = if entry.label.vm.is_empty() { "the configuration" } else { &entry.label.vm };
+        let of = vms.name_of(&entry.label.vm_uuid).unwrap_or(of);
         task.log(format!("{verb} backup {} of {of}", entry.short_id()));
         ids.push(&entry.id);
         ids.extend(catalog.proofs.get(&entry.id).map(String::as_str));

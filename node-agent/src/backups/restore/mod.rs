@@ -188,6 +188,9 @@ pub(super) async fn find(
         () = task.cancel().cancelled() => return Err(cancelled()),
     };
     task.log(format!("using backup {} of {vm} in repository {}", entry.short_id(), repo.name));
+    if present.is_some_and(|uuid| uuid.to_string() != entry.label.vm_uuid) {
+        task.log(format!("warning: this backup is of another VM that was named {vm}"));
+    }
     Ok(entry)
 }
 

@@ -350,6 +350,8 @@ impl Planner<'_> {
                 *disc = VmSpec::NO_DISC.to_owned();
             }
         }
+        // The VM may have taken the name of one that it started after.
+        spec.ha.after.retain(|vm| *vm != self.wish.name);
         for gone in spec.ha.after.extract_if(.., |vm| !(self.around.has_vm)(vm)) {
             notes.push(format!("VM {gone} does not exist, so it is removed from `ha.after`"));
         }
@@ -383,8 +385,11 @@ impl Planner<'_> {
 
     /// A restore in place never reuses a name, so nothing that is known about an old image applies.
     fn new_image(&self, pool: &str, name: &str) -> Result<String, Failure> {
-        let name = renamed(name, self.contents.spec.name.as_str(), self.wish.name.as_str());
-        let plain = Some(name.clone()).filter(|_| !matches!(self.wish.mode, Mode::InPlace(_)));
+        let is_in_place = matches!(self.wish.mode, Mode::InPlace(_));
+        // The disks of a renamed VM keep their stems, by which the next restore recognizes them.
+        let from = self.contents.spec.name.as_str();
+        let name = renamed(name, from, if is_in_place { from } else { self.wish.name.as_str() });
+        let plain = Some(name.clone()).filter(|_| !is_in_place);
         let others = (0..32).map(|step| marked(&name, self.around.mark.wrapping_add(step)));
         for image in plain.into_iter().chain(others).map(|name| format!("{pool}/{name}")) {
             if self.is_free(&image)? {

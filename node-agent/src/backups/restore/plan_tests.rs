@@ -88,6 +88,14 @@ fn in_place_only_disks_with_a_version_in_the_backup_are_replaced() {
 }
 
 #[test]
+fn a_renamed_vm_can_be_restored_in_place_twice() {
+    let present = WEB.replace("\"web\"", "\"shop\"");
+    let first = planned(WEB, &wish("shop", Mode::InPlace(present)), &[]).unwrap();
+    let again = wish("shop", Mode::InPlace(first.document.clone()));
+    assert_eq!(planned(WEB, &again, &images(&first)).unwrap().replaced, images(&first));
+}
+
+#[test]
 fn a_verification_has_no_network_and_its_own_state() {
     let plan = planned(WEB, &wish("v", Mode::Isolated(String::new())), &[]).unwrap();
     let spec = VmSpec::parse(&plan.document).unwrap();
