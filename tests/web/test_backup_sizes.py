@@ -81,7 +81,7 @@ def test_a_restore_in_place_keeps_an_excluded_disk_and_warns_of_what_is_lost(clu
         refused = cluster.ctl(*command, "--disk", "1", check=False)
         assert refused.returncode != 0 and "backup = false" in refused.stdout + refused.stderr
         ran = cluster.ctl(*command)
-        for warning in ("the VM loses the tag `nightly`", "snapshot `before`", "disk 1 is not in the backup"):
+        for warning in ("the VM keeps the tag `nightly`", "snapshot `before`", "disk 1 is not in the backup"):
             assert f"warning: {warning}" in ran.stdout + ran.stderr
         assert content(cache) == before and cache.name in cluster.json("vm", "show", "place")["document"]
 

@@ -129,9 +129,6 @@ pub(super) fn plan(
         item.is_written = image_uses(&spec).any(|used| used.written && used.image == item.image);
     }
     if let Some((_, present)) = &present {
-        for tag in present.tags.iter().filter(|tag| !spec.tags.contains(tag)) {
-            plan.notes.push(format!("the VM loses the tag `{tag}`, which the backup lacks; backup jobs no longer select it by that tag"));
-        }
         let is_left = |image: &String| {
             !plan.replaced.contains(image) && image_uses(&spec).all(|it| it.image != image.as_str())
         };
@@ -198,7 +195,12 @@ impl Planner<'_> {
     fn whole(&mut self, present: Option<&VmSpec>, only: Option<usize>) -> Result<VmSpec, Failure> {
         let mut spec = VmSpec { name: self.wish.name.clone(), ..self.contents.spec.clone() };
         match &self.wish.mode {
-            Mode::InPlace(_) => spec.vmid = present.and_then(|present| present.vmid),
+            Mode::InPlace(_) => {
+                spec.vmid = present.and_then(|present| present.vmid);
+                // Grants, firewall rules and backup jobs select by tag.
+                spec.tags = present.map(|present| present.tags.clone()).unwrap_or_default();
+                self.note_tags(&spec.tags);
+            }
             Mode::Original => spec.vmid = spec.vmid.filter(|_| self.around.is_vmid_free),
             Mode::Copy => drop_identity(&mut spec),
             Mode::Isolated(description) => isolate(&mut spec, description.clone()),
@@ -234,6 +236,16 @@ impl Planner<'_> {
         self.boot_files(&mut spec)?;
         self.adapt(&mut spec);
         Ok(spec)
+    }
+
+    fn note_tags(&mut self, kept: &[String]) {
+        let (saved, notes) = (&self.contents.spec.tags, &mut self.plan.notes);
+        for tag in kept.iter().filter(|tag| !saved.contains(tag)) {
+            notes.push(format!("the VM keeps the tag `{tag}`, which the backup lacks"));
+        }
+        for tag in saved.iter().filter(|tag| !kept.contains(tag)) {
+            notes.push(format!("the backup's tag `{tag}` is not restored"));
+        }
     }
 
     fn one_disk(&mut self, present: &VmSpec, index: usize) -> Result<VmSpec, Failure> {

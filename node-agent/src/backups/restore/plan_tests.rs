@@ -96,6 +96,19 @@ fn a_renamed_vm_can_be_restored_in_place_twice() {
 }
 
 #[test]
+fn in_place_the_present_tags_stay() {
+    let tagged = |tag: &str| format!("tags = [\"prod\", \"{tag}\"]\n{WEB}");
+    let in_place = wish("web", Mode::InPlace(tagged("team-b")));
+    let plan = planned(&tagged("team-a"), &in_place, &[]).unwrap();
+    assert_eq!(VmSpec::parse(&plan.document).unwrap().tags, ["prod", "team-b"]);
+    let notes = [
+        "the VM keeps the tag `team-b`, which the backup lacks",
+        "the backup's tag `team-a` is not restored",
+    ];
+    assert_eq!(plan.notes, notes);
+}
+
+#[test]
 fn a_verification_has_no_network_and_its_own_state() {
     let plan = planned(WEB, &wish("v", Mode::Isolated(String::new())), &[]).unwrap();
     let spec = VmSpec::parse(&plan.document).unwrap();
