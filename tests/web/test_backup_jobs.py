@@ -112,6 +112,20 @@ def test_a_job_is_a_checked_document_that_follows_a_renamed_vm(cluster):
     assert [cluster.admin.delete("/api/v1/backup-jobs/doc").status_code for _ in range(2)] == [200, 404]
 
 
+def test_the_tag_of_verifications_alone_takes_no_vm_out_of_a_job(cluster):
+    def covered():
+        vms = cluster.admin.get("/api/v1/backup-coverage").json()["vms"]
+        return [it["vm"] for it in vms if "tagged" in it["jobs"]]
+
+    for vm in ("verify-0123456789ab", "trial"):
+        cluster.create_vm(vm, 'tags = ["holdfast-verify", "nightly"]')
+    temporary = "verify-" + cluster.json("vm", "show", "trial")["id"].replace("-", "")[:12]
+    cluster.ctl("vm", "rename", "trial", temporary)
+    assert add_job(cluster, "tagged", tags=["nightly"])["selected_vms"] == ["verify-0123456789ab"]
+    wait("the status agrees", lambda: covered() == ["verify-0123456789ab"])
+    assert cluster.admin.delete("/api/v1/backup-jobs/tagged").ok
+
+
 def test_roles_and_the_audit_log(cluster):
     cluster.user("olga", "operator")
     operator, ann = cluster.api(cluster.token("olga")), granted(cluster, "ann", 'vm = "db"')

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster::{Consistency, Txn};
 use proto::{Name, Reason, Revision, VmId, keys, v1};
 
+use super::jobs::selected;
 use super::{Backups, catalog};
 use crate::failure::Failure;
 use crate::store::backups::{InRepo, LastBackups};
@@ -119,22 +120,30 @@ pub(crate) async fn of_vms(
 ) -> Result<v1::BackupCoverage, Failure> {
     let store = &backups.store;
     let records = store.last_backups(store.freshest()).await?;
-    let jobs = store.backups().await?.jobs;
-    let vms = store.with_specs(Consistency::Stale, |specs| {
-        let vms = board.placements.iter().map(|(vm, placement)| {
-            let record = records.get(&placement.value.vm_id.to_string()).map(|it| &it.value);
-            let newest = record.and_then(LastBackups::newest);
-            let tags = specs.get(vm).map(|spec| spec.tags.as_slice()).unwrap_or_default();
-            let jobs = jobs.iter().filter(|(_, job)| !job.disabled && job.selects(vm, tags));
-            v1::VmBackupStatus {
-                vm: vm.to_string(),
-                last_backup_unix_ms: newest.map(|(at, _)| at),
-                repo: newest.map(|(_, repo)| repo.to_owned()).unwrap_or_default(),
-                last_proven_unix_ms: record.and_then(LastBackups::proven_unix_ms),
-                jobs: jobs.map(|(name, _)| name.to_string()).collect(),
-            }
-        });
-        vms.collect::<Vec<_>>()
+    let mut jobs = jobs_by_vm(store).await?;
+    let vms = board.placements.iter().map(|(vm, placement)| {
+        let record = records.get(&placement.value.vm_id.to_string()).map(|it| &it.value);
+        let newest = record.and_then(LastBackups::newest);
+        v1::VmBackupStatus {
+            vm: vm.to_string(),
+            last_backup_unix_ms: newest.map(|(at, _)| at),
+            repo: newest.map(|(_, repo)| repo.to_owned()).unwrap_or_default(),
+            last_proven_unix_ms: record.and_then(LastBackups::proven_unix_ms),
+            jobs: jobs.remove(vm).unwrap_or_default(),
+        }
     });
-    Ok(v1::BackupCoverage { vms: vms.await? })
+    Ok(v1::BackupCoverage { vms: vms.collect() })
+}
+
+/// The enabled jobs whose next run would back each VM up.
+pub(super) async fn jobs_by_vm(store: &Store) -> Result<BTreeMap<Name, Vec<String>>, Failure> {
+    let mut jobs: BTreeMap<Name, Vec<String>> = BTreeMap::new();
+    for (name, job) in store.backups().await?.jobs {
+        if !job.disabled {
+            for vm in selected(store, &job).await? {
+                jobs.entry(vm).or_default().push(name.to_string());
+            }
+        }
+    }
+    Ok(jobs)
 }

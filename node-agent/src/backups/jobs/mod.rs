@@ -13,13 +13,14 @@ mod steps;
 
 use cluster::{Consistency, Txn};
 use proto::documents::BackupJobSpec;
+use proto::record::Placement;
 use proto::{Name, Reason, Revision, Schedule, keys};
 
 pub(crate) use self::run::start;
 pub(crate) use self::scheduler::schedule;
 pub(crate) use self::settings::{create, delete, list};
-use super::Backups;
 use super::restore::Restores;
+use super::{Backups, verify};
 pub(super) use crate::documents::backups::edit;
 use crate::failure::Failure;
 use crate::store::backups::JobRuns;
@@ -100,16 +101,29 @@ async fn write_runs(
 }
 
 /// The VMs that the job selects now, in order. Those that it names are included even if they are gone.
-async fn selected(store: &Store, job: &BackupJobSpec) -> Result<Vec<Name>, Failure> {
+pub(super) async fn selected(store: &Store, job: &BackupJobSpec) -> Result<Vec<Name>, Failure> {
     let matching = store.with_specs(Consistency::Stale, |specs| {
-        let matching = specs.iter().filter(|(vm, spec)| {
-            job.selects(vm, &spec.tags) && !spec.tags.iter().any(|tag| tag == super::verify::TAG)
-        });
-        matching.map(|(vm, _)| vm.clone()).collect::<Vec<Name>>()
+        let matching = specs.iter().filter(|(vm, spec)| job.selects(vm, &spec.tags));
+        matching
+            .map(|(vm, spec)| (vm.clone(), spec.tags.iter().any(|tag| tag == verify::TAG)))
+            .collect::<Vec<(Name, bool)>>()
     });
-    let mut vms = matching.await?;
+    let mut vms = Vec::new();
+    for (vm, has_tag) in matching.await? {
+        if !(has_tag && is_temporary(store, &vm).await?) {
+            vms.push(vm);
+        }
+    }
     vms.extend(job.vms.iter().filter(|vm| !job.exclude.contains(vm)).cloned());
     vms.sort();
     vms.dedup();
     Ok(vms)
+}
+
+/// Whether a VM with the tag of verifications belongs to one, or is gone. Any VM may have the tag.
+async fn is_temporary(store: &Store, vm: &Name) -> Result<bool, Failure> {
+    let key = keys::placement(vm);
+    let read = store.record_if_readable::<Placement>(&key, Consistency::Stale).await?;
+    let Some(read) = read else { return Ok(true) };
+    Ok(read.value.is_some_and(|it| verify::temporary_name(it.vm_id.0) == vm.as_str()))
 }

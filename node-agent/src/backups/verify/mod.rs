@@ -23,7 +23,7 @@ use crate::failure::Failure;
 use crate::host::clock::unix_ms;
 use crate::task::{TaskContext, TaskResult};
 
-/// The tag of a verification's VM. Jobs do not back such a VM up.
+/// The tag of a verification's VM.
 pub(crate) const TAG: &str = "holdfast-verify";
 const TIMEOUT_DEFAULT_S: u32 = 300;
 const TIMEOUT_MAX_S: u32 = 24 * 3600;
@@ -31,6 +31,11 @@ const TEXT_MAX: usize = 1024;
 /// Firmware and a kernel that finds no root file system also print, so not all output counts.
 const LOGIN_PROMPT: &str = "login:";
 const POLL: Duration = Duration::from_millis(250);
+
+/// The name of the verification's VM with this UUID.
+pub(super) fn temporary_name(id: Uuid) -> String {
+    format!("verify-{:.12}", id.simple().to_string())
+}
 
 /// The node that must run the request, if it is not this one.
 pub(crate) async fn host(
@@ -70,7 +75,7 @@ async fn run(
 ) -> TaskResult {
     let entry = restore::find(handles, task, repo, vm, (&request.id, request.at_unix_ms)).await?;
     let (id, backup) = (Uuid::new_v4(), entry.short_id());
-    let name = parse_name(&format!("verify-{:.12}", id.simple().to_string()))?;
+    let name = parse_name(&temporary_name(id))?;
     let purpose = format!("Temporary: task {} verifies backup {backup} of VM {vm}.", task.id());
     let (disk, networks, mode) = (String::new(), BTreeMap::new(), Mode::Isolated(purpose));
     let wish = Wish { name: name.clone(), pool, disk, networks, mode };
