@@ -126,6 +126,19 @@ def test_the_tag_of_verifications_alone_takes_no_vm_out_of_a_job(cluster):
     assert cluster.admin.delete("/api/v1/backup-jobs/tagged").ok
 
 
+def test_a_deleted_vm_leaves_its_jobs(cluster):
+    cluster.create_vm("brief")
+    add_job(cluster, "both", vms=["brief", "db"])
+    add_job(cluster, "others", all=True, exclude=["brief"])
+    add_job(cluster, "only", vms=["brief"])
+    cluster.ctl("vm", "delete", "brief", "--yes")
+    cluster.create_vm("brief")
+    assert job(cluster, "both")["selected_vms"] == ["db"]
+    assert "brief" in job(cluster, "others")["selected_vms"]
+    answers = [cluster.admin.delete(f"/api/v1/backup-jobs/{name}") for name in ("both", "others", "only")]
+    assert [it.status_code for it in answers] == [200, 200, 404]
+
+
 def test_roles_and_the_audit_log(cluster):
     cluster.user("olga", "operator")
     operator, ann = cluster.api(cluster.token("olga")), granted(cluster, "ann", 'vm = "db"')
@@ -168,7 +181,9 @@ def test_a_job_saves_its_vms_and_the_configuration_and_applies_its_retention(clu
 def test_a_failed_vm_stops_no_other_and_is_reported(cluster, webhook):
     cluster.create_vm("a-gone")
     add_job(cluster, "partly", vms=["a-gone", "db"])
+    outdated = cluster.ctl("config", "get", "backups.toml").stdout
     cluster.ctl("vm", "delete", "a-gone", "--yes")
+    cluster.put("backups.toml", outdated)
     assert cluster.ctl("backup", "job", "run", "partly", check=False).returncode == 1
     runs = job(cluster, "partly")["backups"]
     assert (runs["state"], runs["failed"], runs.get("last_success_unix_ms")) == ("failed", 1, None)

@@ -1,5 +1,6 @@
-//! Removes a deleted VM from the HA rules, the port forwards and other VMs' `ha.after`, in the transaction that
-//! deletes it. An export that named it would be refused, and a new VM of its name would inherit its rules.
+//! Removes a deleted VM from the HA rules, the backup jobs, the port forwards and other VMs' `ha.after`,
+//! in the transaction that deletes it. An export that named it would be refused, and a new VM of its name
+//! would inherit its rules.
 //! A removed node leaves the rules and the networks' `uplinks` after its removal.
 
 use std::collections::BTreeSet;
@@ -35,6 +36,9 @@ pub(super) async fn remove(
         return Ok(());
     }
     let mut paths = vec![keys::RULES_DOCUMENT.to_owned(), keys::NETWORKS_DOCUMENT.to_owned()];
+    if !store.cluster().level().is_first_release() {
+        paths.push(keys::BACKUPS_DOCUMENT.to_owned());
+    }
     for (name, vm) in &state.vms {
         if vm.wishes.after.iter().any(|before| deleted.contains(before)) {
             paths.push(keys::vm_document(name));
@@ -45,6 +49,7 @@ pub(super) async fn remove(
         let Some(file) = store.text(&path, Consistency::Stale).await? else { continue };
         let edited = match path.as_str() {
             keys::RULES_DOCUMENT => in_rules(&file.value, &deleted),
+            keys::BACKUPS_DOCUMENT => in_jobs(&file.value, &deleted),
             keys::NETWORKS_DOCUMENT => {
                 super::overlays::forwards::without_vms(&file.value, &deleted)
             }
@@ -75,6 +80,31 @@ fn in_rules(text: &str, deleted: &BTreeSet<Name>) -> Option<String> {
     }
     for name in void {
         rules.remove(&name);
+    }
+    is_changed.then(|| document.to_string())
+}
+
+/// A job that is left with nothing to select is removed, because it would make the document invalid.
+fn in_jobs(text: &str, deleted: &BTreeSet<Name>) -> Option<String> {
+    let mut document: DocumentMut = text.parse().ok()?;
+    let jobs = document.get_mut("jobs")?.as_table_like_mut()?;
+    let (mut is_changed, mut void) = (false, Vec::new());
+    for (name, job) in jobs.iter_mut() {
+        let Some(job) = job.as_table_like_mut() else { continue };
+        for key in ["vms", "exclude"] {
+            if let Some(vms) = job.get_mut(key).and_then(Item::as_array_mut) {
+                is_changed |= remove_from(vms, deleted);
+            }
+        }
+        let is_on = |key: &str| job.get(key).and_then(Item::as_bool) == Some(true);
+        let has =
+            |key: &str| job.get(key).and_then(Item::as_array).is_some_and(|it| !it.is_empty());
+        if !(is_on("all") || is_on("configuration") || has("vms") || has("tags")) {
+            void.push(name.get().to_owned());
+        }
+    }
+    for name in void {
+        jobs.remove(&name);
     }
     is_changed.then(|| document.to_string())
 }

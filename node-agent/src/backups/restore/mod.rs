@@ -26,6 +26,7 @@ use self::plan::binds;
 pub(super) use self::plan::{Mode, Wish};
 pub(super) use self::work::{Target, Work, cancelled, is_stopped};
 use super::catalog::{self, Entry};
+use super::coverage::jobs_by_vm;
 pub(crate) use super::handles::Restores;
 use super::repo::Repo;
 use crate::access::Caller;
@@ -164,6 +165,15 @@ async fn run(
         Target::Present(placement, _) => work.delete_replaced(placement).await,
         Target::New { .. } => Vec::new(),
     };
+    // Deleting the VM took it out of the jobs that named it.
+    if work.is_original
+        && !backup.1.label.job.is_empty()
+        && jobs_by_vm(&handles.backups.store).await.is_ok_and(|jobs| !jobs.contains_key(&name))
+    {
+        task.log(format!(
+            "warning: no backup job selects {name}; see `clusterctl backup job list`"
+        ));
+    }
     task.log(format!("{name} is restored, and stopped"));
     Ok(Some(serde_json::json!({
         "vm": name.as_str(),
