@@ -9,6 +9,8 @@ from cluster import LIMIT, Node, wait
 from guests import (OUTSIDE, Guest, accepted_by, add_ipv6, connection, create_lab, delivered, exchange, family,
                     from_outside, kernel, process_of, source_port, supports, token)
 
+# Of n2. Like the nodes' IPv6 addresses, it is not advertised.
+SECOND_ADDRESS = "192.0.2.102"
 WIREGUARD = "ip link add wg0 type wireguard"
 FOREIGN = "table inet filter {\n\tchain input {\n\t\ttype filter hook input priority filter; policy accept;\n" \
           "\t\ttcp dport 23 drop\n\t}\n}\n"
@@ -26,6 +28,7 @@ def pristine(machines):
 @pytest.fixture(scope="module")
 def web(machines, pristine):
     add_ipv6(machines)
+    kernel(machines.node("n2")).ip(f"address add {SECOND_ADDRESS}/24 dev eth0")
     create_lab(machines)
     return Guest.create(machines, "web", "n1")
 
@@ -61,6 +64,50 @@ def test_a_guest_reaches_the_outside_with_its_nodes_address(db, version, outside
     with connection(db, OUTSIDE, outside) as (near, far):
         exchange(near, far)
         assert (near.getsockname()[0], far.getpeername()[0]) == (db.address(version), node)
+
+
+@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
+@pytest.mark.parametrize("outside", ["192.0.2.254", "2001:db8::fe"])
+def test_nat_gives_a_guest_no_privileged_port(db, outside, kind):
+    with db.socket(family(outside), kind) as client, OUTSIDE.socket(family(outside), kind) as server:
+        client.bind((db.ip6 if ":" in outside else db.ip4, 700))
+        server.bind((outside, 0))
+        if kind == socket.SOCK_STREAM:
+            server.listen()
+            client.connect(server.getsockname())
+            far, origin = server.accept()
+            far.close()
+        else:
+            client.sendto(b"hello", server.getsockname())
+            origin = server.recvfrom(5)[1]
+    assert origin[1] >= 1024
+
+
+def test_a_guest_does_not_reach_the_storage_ports_of_a_pools_server(machines, web):
+    servers = ["192.0.2.254", "2001:db8::fe"]
+
+    def reached():
+        return [web.reaches(server, 2049) for server in servers]
+
+    def blocked():
+        return kernel(web.node).run("nft", "list", "ruleset").count("111, 2049")
+    before = machines.ctl("config", "get", "storage.toml").stdout
+    pools = [f'[pools.nas{number}]\nkind = "nfs"\npath = "{machines.folder}/nas{number}"\n'
+             f'server = "{server}"\nexport = "/vms"\n' for number, server in enumerate(servers)]
+    with OUTSIDE.listen(servers[0], 2049), OUTSIDE.listen(servers[1], 2049):
+        wait("the port is open without a pool", lambda: all(reached()))
+        others = blocked()
+        machines.put("storage.toml", "\n".join([before, *pools]))
+        try:
+            wait("n1 knows the servers", lambda: blocked() == others + 2)
+            assert not any(reached())
+            for server in servers:
+                assert kernel(web.node).reaches(server, 2049, LIMIT)
+                with connection(web, OUTSIDE, server) as ends:
+                    exchange(*ends)
+        finally:
+            machines.put("storage.toml", before)
+        wait("the port is open again", lambda: all(reached()))
 
 
 def test_a_vm_on_the_default_network_needs_no_setup(machines, web, tmp_path):
@@ -133,9 +180,13 @@ def test_the_gateway_leads_neither_to_the_nodes_nor_to_other_overlays(machines, 
     for guest in [web, stranger]:
         with connection(guest, OUTSIDE, "192.0.2.254") as ends:
             exchange(*ends)
+    for address in [SECOND_ADDRESS, "2001:db8::2"]:
+        wait(f"n1 knows {address}", lambda: address in kernel(web.node).run("nft", "list", "ruleset"))
+        with connection(kernel(web.node), kernel(machines.node("n2")), address) as ends:
+            exchange(*ends)
     gateway, frames, targets = web.gateway_mac(), {}, {}
     for source, target in [(web.ip4, "10.10.0.1"), (web.ip4, "192.0.2.1"), (web.ip4, "192.0.2.2"),
-                           (web.ip4, "10.20.0.1"),
+                           (web.ip4, "10.20.0.1"), (web.ip4, SECOND_ADDRESS), (web.ip6, "2001:db8::2"),
                            (web.ip4, stranger.ip4), (web.ip6, "fd10::1"), (web.ip6, "2001:db8::1"),
                            (packets.link_local(web.mac), "fe80::1")]:
         for build, port in [(packets.syn, 22), (packets.syn, 60000), (packets.udp, 4789)]:

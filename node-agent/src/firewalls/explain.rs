@@ -137,11 +137,16 @@ fn gateway_objection(view: &View, packet: &Packet) -> Option<String> {
     if let Some(other) = overlay_of(view, to) {
         return (other.name != from.name).then(|| "it does not route between overlays".to_owned());
     }
-    if view.members.iter().any(|member| member.addresses.contains(&to)) {
+    let is_advertised = view.members.iter().any(|member| member.addresses.contains(&to));
+    if is_advertised || view.protected.nodes.contains(&to) {
         let mut forwards = view.overlays.iter().flat_map(|overlay| &overlay.forwards);
         let is_forwarded =
             is_tcp_or_udp && forwards.any(|it| it.is_udp == is_udp && it.port == packet.port);
         return (!is_forwarded).then(|| "guests cannot reach the ports of nodes".to_owned());
+    }
+    let mut storage = view.protected.storage.get(&to).into_iter().flatten();
+    if is_tcp_or_udp && storage.any(|&(first, last)| (first..=last).contains(&packet.port)) {
+        return Some("guests cannot reach the storage ports of the nodes' servers".to_owned());
     }
     if matches!(to, IpAddr::V4(to) if to.is_link_local()) {
         return Some("it does not route link-local addresses".to_owned());

@@ -8,6 +8,7 @@ use proto::Subnet;
 use proto::v1::HasInterfaceResponse;
 
 use super::bridge::{has_interface, interface};
+use crate::storage::replicated::link::INTERFACE as WIREGUARD;
 
 /// The addresses of an interface, except loopback and link-local ones.
 pub(super) fn addresses_of(name: &str) -> Vec<IpAddr> {
@@ -60,7 +61,7 @@ pub(crate) fn describe_interface(name: &str, node_address: &str) -> HasInterface
     }
 }
 
-/// The MTU of the interface with the node's address, and the subnets that the node is in. Blocks
+/// The MTU of the interface with the node's address, and all its addresses and subnets. Blocks
 /// while it resolves a name.
 pub(crate) fn describe_underlay(node_address: &str) -> HasInterfaceResponse {
     let own = node_address.to_socket_addrs().into_iter().flatten().map(|address| address.ip());
@@ -86,6 +87,9 @@ pub(crate) fn describe_underlay(node_address: &str) -> HasInterfaceResponse {
         if is_routable(&address) && !is_overlay {
             let subnet = u8::try_from(prefix).ok().and_then(|it| Subnet::around(address, it));
             answer.subnets.extend(subnet.map(|subnet| subnet.to_string()));
+            if name != WIREGUARD {
+                answer.addresses.push(address.to_string());
+            }
         }
     }
     answer

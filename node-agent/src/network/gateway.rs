@@ -13,6 +13,8 @@ pub(super) const OVERLAY: TableName = "bridge holdfast_overlay";
 
 /// The source ports of relayed connections. A node's own connections have higher, ephemeral ones.
 const RELAY_PORTS: &str = "1024-32767";
+/// The source ports of guests behind NAT. An NFS server takes a lower one as proof of the node's root.
+const NAT_PORTS: &str = "1024-65535";
 
 /// Each node has its own gateway with the same addresses, so none may be heard across a tunnel.
 pub(super) fn overlay_table(view: &View) -> Option<String> {
@@ -107,14 +109,21 @@ fn forward(view: &View, bridges: &str) -> Vec<String> {
         format!("iifname != {bridges} oifname != {bridges} goto not_of_overlays"),
         // With br_netfilter, frames within a bridge come here too.
         format!("iifname . oifname {} accept", set(pairs).unwrap_or_default()),
-        "ct state established,related accept".to_owned(),
     ];
+    // This also ends the connections that a guest opened before the pool existed.
+    let from_guest = |to: String| format!("iifname {bridges} {to} ct direction original drop");
+    rules.extend(to_storage(view).map(from_guest));
+    rules.push("ct state established,related accept".to_owned());
     rules.extend(forwarded(view).map(|forwarded| format!("{forwarded} accept")));
     rules.push(format!("oifname {bridges} drop"));
     // Behind NAT, a guest would pass for its node: with the other nodes, and with a cloud's metadata.
     rules.push(format!("oifname \"{WIREGUARD}\" drop"));
     rules.push("ip daddr 169.254.0.0/16 drop".to_owned());
-    rules.extend(to_members(view).map(|members| format!("{members} drop")));
+    for ip in ["ip", "ip6"] {
+        let nodes = member_addresses(view).chain(view.protected.nodes.iter().copied());
+        let nodes = set(nodes.filter(|address| family(*address) == ip));
+        rules.extend(nodes.map(|nodes| format!("{ip} daddr {nodes} drop")));
+    }
     for overlay in view.overlays.iter().filter(|overlay| overlay.nat) {
         for (ip, subnet) in subnets(overlay) {
             let bridge = &overlay.bridge;
@@ -137,7 +146,9 @@ fn masquerade(view: &View) -> Vec<String> {
         for (ip, subnet) in subnets(overlay) {
             let (from, bridge) = (format!("{ip} saddr {subnet}"), &overlay.bridge);
             if overlay.nat {
-                rules.push(format!("{from} oifname != \"{bridge}\" masquerade"));
+                let out = format!("{from} oifname != \"{bridge}\"");
+                rules.push(format!("{out} meta l4proto {{ tcp, udp }} masquerade to :{NAT_PORTS}"));
+                rules.push(format!("{out} masquerade"));
             }
             // The reply to a guest that uses a port forward must come back through the node.
             if forwards(view).next().is_some() {
@@ -199,6 +210,18 @@ fn to_members(view: &View) -> impl Iterator<Item = String> {
     ["ip", "ip6"].into_iter().filter_map(move |ip| {
         let members = set(member_addresses(view).filter(|address| family(*address) == ip))?;
         Some(format!("{ip} daddr {members}"))
+    })
+}
+
+/// For each storage server, a match for the packets to its storage ports.
+fn to_storage(view: &View) -> impl Iterator<Item = String> {
+    view.protected.storage.iter().filter_map(|(address, ports)| {
+        let ports = set(ports.iter().map(|(first, last)| match first == last {
+            true => first.to_string(),
+            false => format!("{first}-{last}"),
+        }))?;
+        let ip = family(*address);
+        Some(format!("{ip} daddr {address} meta l4proto {{ tcp, udp }} th dport {ports}"))
     })
 }
 

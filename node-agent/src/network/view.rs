@@ -1,7 +1,7 @@
 //! What this node's kernel is to match. `reconcile/networks/` builds it from the node's own copy of
 //! the configuration and from the taps that exist.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
@@ -21,6 +21,20 @@ pub(crate) struct View {
     pub(crate) nics: Vec<LocalNic>,
     /// Every VM of the cluster that has a tag or an address.
     pub(crate) vms: Arc<BTreeMap<Name, Vm>>,
+    /// Empty unless an overlay has NAT.
+    pub(crate) protected: Protected,
+}
+
+/// The first and the last port of a range.
+pub(crate) type Ports = (u16, u16);
+
+/// The destinations at which a guest behind NAT would pass for its node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Protected {
+    /// The addresses of the members' interfaces.
+    pub(crate) nodes: BTreeSet<IpAddr>,
+    /// The TCP and UDP ports of storage servers.
+    pub(crate) storage: BTreeMap<IpAddr, BTreeSet<Ports>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

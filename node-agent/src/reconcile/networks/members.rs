@@ -49,7 +49,7 @@ impl Members {
     }
 }
 
-async fn resolve(advertised: String) -> Option<Vec<IpAddr>> {
+pub(super) async fn resolve(advertised: String) -> Option<Vec<IpAddr>> {
     if let Ok(literal) = advertised.parse::<SocketAddr>() {
         return Some(vec![literal.ip()]);
     }

@@ -6,6 +6,7 @@
 
 mod firewall;
 mod members;
+mod protected;
 mod view;
 
 use std::sync::Arc;

@@ -10,8 +10,9 @@ use proto::record::{Placement, PoolKind};
 use proto::{Name, NicSpec, Revision, ValidatedVmSpec, keys, parse_mac};
 
 use super::members::Members;
+use super::protected::Finder;
 use crate::network::taps;
-use crate::network::view::{Forward, LocalNic, Member, Overlay, View, Vm};
+use crate::network::view::{Forward, LocalNic, Member, Overlay, Protected, View, Vm};
 use crate::node::Node;
 use crate::reconcile::store_changes::StoreChanges;
 use crate::storage::replicated::link;
@@ -26,6 +27,7 @@ pub(super) struct Reader {
     /// That of the networks document.
     revision: Option<Revision>,
     members: Members,
+    protected: Finder,
     vms: Arc<BTreeMap<Name, Vm>>,
     /// The changes since `vms` was read. `None`: it has to be read.
     vm_changes: Option<StoreChanges>,
@@ -47,6 +49,9 @@ impl Reader {
             return Ok(View::default());
         }
         let members = self.members.read(node.cluster()).await;
+        let has_nat = self.overlays.iter().any(|overlay| overlay.nat);
+        let protected =
+            if has_nat { self.protected.read(node).await? } else { Protected::default() };
         let nics = if is_witness { Vec::new() } else { find_taps(node).await? };
         let nics = self.read_vms(node, nics).await?;
         let replicating = if self.has_forwards() { replicating(node).await? } else { Vec::new() };
@@ -71,7 +76,7 @@ impl Reader {
             }
             overlays.push(overlay_of(overlay, forwards));
         }
-        Ok(View { overlays, members, nics, vms: Arc::clone(&self.vms) })
+        Ok(View { overlays, members, nics, vms: Arc::clone(&self.vms), protected })
     }
 
     async fn read_overlays(&mut self, node: &Node) -> Result<(), String> {
