@@ -146,6 +146,21 @@ def test_a_port_forward_works_at_every_node_and_follows_the_vm(machines, db):
         wait("the port is the node's again", is_refused)
 
 
+def test_a_grant_shows_only_the_forwards_of_its_vms(machines, web, db):
+    def forwarded(api):
+        networks = api.get("/api/v1/networks").json()["networks"]
+        return {forward["vm"] for network in networks for forward in network.get("forwards", [])}
+    machines.user("ann")
+    machines.put("access/users/ann.toml", 'grants = [{ role = "operator", vm = "web" }]')
+    forwards = {8081: "web:80", 8082: "db:80"}
+    for port, target in forwards.items():
+        machines.ctl("network", "forward", "add", "lab", port, target)
+    seen = forwarded(machines.admin), forwarded(machines.api(machines.token("ann")))
+    for port in forwards:
+        machines.ctl("network", "forward", "remove", "lab", port)
+    assert seen == ({"web", "db"}, {"web"})
+
+
 def test_a_udp_port_forward(machines, web):
     machines.ctl("network", "forward", "add", "lab", 5300, "web:53", "--protocol", "udp")
     with web.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:

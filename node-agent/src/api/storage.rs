@@ -319,8 +319,9 @@ impl Storage for Api {
         &self,
         request: Request<ListNetworksRequest>,
     ) -> Result<Response<ListNetworksResponse>, Status> {
-        Caller::of(&request)?;
+        let caller = Caller::of(&request)?;
         let node = self.node()?;
+        let sight = caller.sight(&node.store).await?;
         let read = |at| node.store.entries::<NetworksDocument>(keys::NETWORKS_DOCUMENT, at);
         let read = match read(Consistency::Linearizable).await {
             Ok(read) => read,
@@ -329,6 +330,9 @@ impl Storage for Api {
         let networks = read.value.networks.iter();
         let mut networks: Vec<Network> =
             networks.map(|(name, spec)| definitions::network_message(name, spec)).collect();
+        for network in &mut networks {
+            network.forwards.retain(|forward| sight.sees(&forward.vm));
+        }
         // An unreadable network is listed without a bridge.
         for skipped in read.skipped.iter().filter(|skipped| skipped.part.section == "networks") {
             let Some(name) = skipped.part.entry.clone() else { continue };
