@@ -1,7 +1,9 @@
 """Traffic on overlay networks: between nodes, through the gateway, and after the kernel's state was damaged."""
 
+import re
 import socket
 import struct
+import time
 
 import packets
 import pytest
@@ -218,6 +220,41 @@ def test_the_gateway_leads_neither_to_the_nodes_nor_to_other_overlays(machines, 
     machines.ctl("network", "delete", "other")
 
 
+def test_one_guest_exhausts_neither_dhcp_nor_the_connection_table(machines, web, tmp_path):
+    if not supports("nft 'table inet t { chain c { ct count over 1 limit rate 1/second; }; }'"):
+        pytest.skip("the kernel lacks nft_connlimit or nft_limit")
+    node, greedy = kernel(web.node), Guest.create(machines, "greedy", "n1")
+
+    def setting(name):
+        return int(node.run("sysctl", "-n", f"net.netfilter.nf_conntrack_{name}"))
+
+    def dropped():
+        listed = node.run("nft", "list", "table", "bridge", "holdfast_requests")
+        return int(re.search(f'"{greedy.tap}" .* counter packets ([0-9]+)', listed)[1])
+    try:
+        request = packets.ethernet(greedy.mac, greedy.gateway_mac(), packets.udp(greedy.ip4, greedy.gateway(), 68, 67))
+        with greedy.raw() as wire:
+            began = time.monotonic()
+            for _ in range(1000):
+                wire.send(request)
+        assert dropped() >= 1000 - 201 - 20 * (time.monotonic() - began)
+        assert web.udhcpc(tmp_path)["ip"] == web.ip4
+
+        with connection(greedy, OUTSIDE, "192.0.2.254") as ends:
+            share, before = max(setting("max"), 65536) // 16, setting("count")
+            for _ in range(share // 1000 + 4):
+                with greedy.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
+                    for port in range(30000, 31000):
+                        sender.sendto(b"", ("192.0.2.254", port))
+            # The node opens some connections of its own.
+            assert share / 2 < setting("count") - before < share + 200
+            exchange(*ends)
+        with connection(web, OUTSIDE, "192.0.2.254") as ends:
+            exchange(*ends)
+    finally:
+        greedy.delete()
+
+
 def test_vxlan_is_taken_from_members_only(web, db):
     def tunnelled(sender):
         mark = token()
@@ -282,7 +319,9 @@ def test_drift_is_repaired(web, db, damage, tmp_path):
     node, bridge = kernel(web.node), web.network["bridge"]
 
     def rules():
-        return sorted(node.run("nft", "--stateless", "list", "ruleset").splitlines())
+        # The elements of the limits' sets come and go with traffic.
+        listed = node.run("nft", "--stateless", "list", "ruleset").splitlines()
+        return sorted(line for line in listed if not re.search(r":[0-9a-f]{2} .*(limit rate|ct count) over", line))
     wait("only this network is left", lambda: len(node.links("vxlan")) == 1 and "10.30." not in "".join(rules()))
     [tunnel], before = node.links("vxlan"), rules()
     node.run(*DAMAGE[damage].format(tunnel=tunnel, bridge=bridge).split())

@@ -244,12 +244,12 @@ fn protocol(is_udp: bool) -> &'static str {
     if is_udp { "udp" } else { "tcp" }
 }
 
-fn quoted(interface: &str) -> String {
+pub(super) fn quoted(interface: &str) -> String {
     format!("\"{interface}\"")
 }
 
 /// An anonymous set. `None` without elements, which nftables does not allow.
-fn set<T: ToString>(elements: impl Iterator<Item = T>) -> Option<String> {
+pub(super) fn set<T: ToString>(elements: impl Iterator<Item = T>) -> Option<String> {
     let mut elements: Vec<String> = elements.map(|element| element.to_string()).collect();
     elements.sort();
     elements.dedup();
@@ -257,7 +257,7 @@ fn set<T: ToString>(elements: impl Iterator<Item = T>) -> Option<String> {
 }
 
 /// A base chain that is named after its hook.
-fn chain(
+pub(super) fn chain(
     hook: &str,
     kind: &str,
     priority: &str,
@@ -271,7 +271,7 @@ fn named_chain(name: &str, hook: &str, rules: impl IntoIterator<Item = String>) 
     block(&format!("chain {name}"), std::iter::once(head).chain(rules))
 }
 
-fn block(head: &str, lines: impl IntoIterator<Item = String>) -> String {
+pub(super) fn block(head: &str, lines: impl IntoIterator<Item = String>) -> String {
     let lines: Vec<String> = lines.into_iter().collect();
     format!("  {head} {{\n    {}\n  }}\n", lines.join("\n    "))
 }

@@ -34,6 +34,8 @@ pub(crate) enum Part {
     NodeRules,
     /// DHCP and DNS.
     Services,
+    /// The limits on a guest's connections and DHCP requests.
+    Limits,
 }
 
 impl std::fmt::Display for Problem {
@@ -44,6 +46,7 @@ impl std::fmt::Display for Problem {
             Part::Guards => write!(f, "the guards against spoofing are not applied: {message}"),
             Part::VmRules => write!(f, "the firewall rules of VMs are not applied: {message}"),
             Part::NodeRules => write!(f, "the node's firewall rules are not applied: {message}"),
+            Part::Limits => write!(f, "the limits for each guest are not applied: {message}"),
             Part::Services => write!(f, "guests get no DHCP or DNS answers: {message}"),
         }
     }
@@ -61,7 +64,7 @@ impl Status {
             Part::Overlay(name) => *name == nic.network,
             Part::Guards => self.view.overlay(&nic.network).is_some(),
             Part::VmRules => firewall::is_filtered(&self.view, &self.firewall, nic),
-            Part::NodeRules | Part::Services => false,
+            Part::NodeRules | Part::Services | Part::Limits => false,
         })
     }
 }

@@ -9,7 +9,7 @@ use super::handle::{Part, Problem};
 use super::nft::{TableName, Tables};
 use super::overlay::Links;
 use super::view::{Overlay, View};
-use super::{NetworkError, gateway, sysctl};
+use super::{NetworkError, gateway, limits, sysctl};
 use crate::storage::replicated::link;
 
 /// The firewall's tables, and what they were generated from.
@@ -79,6 +79,7 @@ impl Kernel {
                 }
             }
         }
+        problems.extend(self.apply_limits(view));
         if self.is_marked && !is_wanted && !self.has_links && self.tables.is_empty() {
             self.is_marked = false;
             drop(std::fs::remove_file(&self.marker));
@@ -110,6 +111,17 @@ impl Kernel {
         }
         self.generated = Some(generated);
         problems
+    }
+
+    fn apply_limits(&mut self, view: &View) -> Vec<Problem> {
+        let size = sysctl::connection_table_size().unwrap_or_default();
+        let results = [
+            self.tables.set(limits::CONNECTIONS, limits::connections_table(view, size)),
+            self.tables.set(limits::REQUESTS, limits::requests_table(view)),
+        ];
+        let needs = "they need the kernel modules `nft_limit` and `nft_connlimit`";
+        let errors = results.into_iter().filter_map(Result::err);
+        errors.map(|it| Problem { part: Part::Limits, message: format!("{it}; {needs}") }).collect()
     }
 
     /// An error concerns all overlays.

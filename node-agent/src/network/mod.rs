@@ -15,6 +15,7 @@ pub(crate) mod firewall;
 mod gateway;
 mod handle;
 mod kernel;
+mod limits;
 mod mtu;
 pub(crate) mod nft;
 mod overlay;

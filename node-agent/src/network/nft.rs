@@ -90,7 +90,12 @@ impl Tables {
             if is_untouched && applied.listing.is_some() {
                 continue;
             }
-            let listing = run(&["--stateless", "--numeric", "list", "table", *name], "").ok();
+            let mut args = vec!["--stateless", "--numeric", "list", "table", *name];
+            // Traffic changes the elements of this table's sets, which is no drift.
+            if *name == super::limits::CONNECTIONS {
+                args.insert(0, "--terse");
+            }
+            let listing = run(&args, "").ok();
             if is_untouched && generation() == before {
                 applied.listing = listing;
             } else if listing.is_none() || listing != applied.listing {

@@ -23,6 +23,11 @@ fn set(setting: &str, value: &str) -> Result<(), NetworkError> {
     }
 }
 
+/// The most connections that the kernel tracks. `None` until a table has loaded `nf_conntrack`.
+pub(super) fn connection_table_size() -> Option<u32> {
+    get("netfilter/nf_conntrack_max")?.parse().ok()
+}
+
 pub(super) fn disable_ipv6(interface: &str) -> Result<(), NetworkError> {
     set(&format!("ipv6/conf/{interface}/disable_ipv6"), "1")
 }
