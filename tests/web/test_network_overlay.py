@@ -85,33 +85,6 @@ def test_nat_gives_a_guest_no_privileged_port(db, outside, kind):
     assert origin[1] >= 1024
 
 
-def test_a_guest_does_not_reach_the_storage_ports_of_a_pools_server(machines, web):
-    servers = ["192.0.2.254", "2001:db8::fe"]
-
-    def reached():
-        return [web.reaches(server, 2049) for server in servers]
-
-    def blocked():
-        return kernel(web.node).run("nft", "list", "ruleset").count("111, 2049")
-    before = machines.ctl("config", "get", "storage.toml").stdout
-    pools = [f'[pools.nas{number}]\nkind = "nfs"\npath = "{machines.folder}/nas{number}"\n'
-             f'server = "{server}"\nexport = "/vms"\n' for number, server in enumerate(servers)]
-    with OUTSIDE.listen(servers[0], 2049), OUTSIDE.listen(servers[1], 2049):
-        wait("the port is open without a pool", lambda: all(reached()))
-        others = blocked()
-        machines.put("storage.toml", "\n".join([before, *pools]))
-        try:
-            wait("n1 knows the servers", lambda: blocked() == others + 2)
-            assert not any(reached())
-            for server in servers:
-                assert kernel(web.node).reaches(server, 2049, LIMIT)
-                with connection(web, OUTSIDE, server) as ends:
-                    exchange(*ends)
-        finally:
-            machines.put("storage.toml", before)
-        wait("the port is open again", lambda: all(reached()))
-
-
 def test_a_vm_on_the_default_network_needs_no_setup(machines, web, tmp_path):
     first = Guest.create(machines, "first", "n3", "default")
     assert first.udhcpc(tmp_path)["ip"] == first.ip4

@@ -323,4 +323,20 @@ mod tests {
         }
         assert!(!text.contains("ip saddr { 192.0.2.1"), "{text}");
     }
+
+    #[test]
+    fn storage_ports_are_closed_to_open_connections_too() {
+        for (ip, server) in [("ip", "192.0.2.9"), ("ip6", "2001:db8::9")] {
+            let mut view = example();
+            let ports = std::collections::BTreeSet::from([(2049, 2049), (6800, 7568)]);
+            view.protected.storage.insert(server.parse().unwrap(), ports);
+            let rules = forward(&view, "hfo7");
+            let position = |rule: &str| rules.iter().position(|it| it == rule).unwrap();
+            let closed = format!(
+                "iifname hfo7 {ip} daddr {server} meta l4proto {{ tcp, udp }} \
+                 th dport {{ 2049, 6800-7568 }} ct direction original drop"
+            );
+            assert!(position(&closed) < position("ct state established,related accept"));
+        }
+    }
 }

@@ -172,6 +172,14 @@ mod tests {
         assert_eq!(server("fd00::1:99", &[]), host("fd00::1:99", &[]));
         assert_eq!(server("[fd00::1]", &[]), host("fd00::1", &[]));
         assert_eq!(server("[fd00::1]:99", &[]), host("fd00::1", &[(99, 99)]));
+        for (keys, ports) in [
+            ("kind = 'nfs'\nserver = 'nas'", NFS),
+            ("kind = 'rbd'\nmonitors = ['nas']", CEPH),
+            ("kind = 'lvm'\nportal = 'nas'", ISCSI),
+        ] {
+            let pool: PoolSpec = toml::from_str(&format!("path = '/a'\n{keys}")).unwrap();
+            assert_eq!(servers_of(&pool), [host("nas", ports)]);
+        }
         let line = "nas:/vms /mnt/vms nfs4 rw,clientaddr=192.0.2.1,addr=192.0.2.9 0 0";
         assert_eq!(mounted_server(line), Some(host("192.0.2.9", NFS)));
         assert_eq!(mounted_server(&line.replace("nfs4", "cifs")), None);
