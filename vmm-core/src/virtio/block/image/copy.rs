@@ -163,7 +163,9 @@ impl Image {
     pub(crate) fn clear_pages(&self, first: u64, count: u64) -> io::Result<()> {
         let offset = first.saturating_mul(PAGE_SIZE);
         let length = count.saturating_mul(PAGE_SIZE).min(self.bytes().saturating_sub(offset));
-        let clear = |offset, length| self.punch_or_zero(offset, length, false, || Ok(()));
+        let clear = |offset, length| {
+            self.on_both_copies(|| self.punch_or_zero(offset, length, false, || Ok(())))
+        };
         // Zeros take space on a thin volume, and a discard on the source can cover the whole disk.
         if self.is_device {
             self.each_nonzero(offset, length, clear)

@@ -192,6 +192,7 @@ impl Image {
     /// Writes bytes of the file, in either mode.
     pub(super) fn write_file(&self, at: u64, mut data: &[u8]) -> io::Result<()> {
         let Some(direct) = self.direct.get() else { return self.file.write_all_at(data, at) };
-        direct.write(&self.file, at, data.len(), false, |to| io::Read::read_exact(&mut data, to))
+        let through = self.provisioning.is_drbd;
+        direct.write(&self.file, at, data.len(), through, |to| io::Read::read_exact(&mut data, to))
     }
 }

@@ -78,7 +78,7 @@ impl Image {
 
     /// An erase has no FUA, so DRBD gets it twice. The peer flushes the first before it begins the second, and if it
     /// fails before that, the second marks the range for a resync.
-    fn on_both_copies(&self, erase: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn on_both_copies(&self, erase: impl Fn() -> io::Result<()>) -> io::Result<()> {
         erase()?;
         if self.provisioning.is_drbd { erase() } else { Ok(()) }
     }

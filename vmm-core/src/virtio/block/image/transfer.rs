@@ -10,6 +10,8 @@ use crate::memory::PAGE_SIZE;
 const PAGE: usize = 4096;
 /// Pages that are read at once: 1 MiB.
 const READ_PAGES: usize = 256;
+/// Pieces that are written to DRBD at once. Each waits for the disks of both nodes.
+const DRBD_WRITERS: usize = 16;
 /// Most bytes that wait in the page cache for the target's storage. They count against a VM's memory limit.
 const UNFLUSHED_BYTES: u64 = 8 << 20;
 
@@ -31,6 +33,9 @@ impl ImageTransfer {
             return Err(io::Error::other(format!("{path} has {found} bytes instead of {needed}")));
         }
         target.lock().map_err(io::Error::other)?;
+        if target.provisioning.is_drbd {
+            target.bypass_cache();
+        }
         let target = if source.always_through { target.always_through() } else { target };
         Ok(Self { source, target: Arc::new(target) })
     }
@@ -91,20 +96,43 @@ impl ImageTransfer {
         first_pass: bool,
         copied: &mut dyn FnMut(u64) -> io::Result<()>,
     ) -> io::Result<()> {
+        let writers = if self.target.provisioning.is_drbd { DRBD_WRITERS } else { 1 };
         let mut buffer = vec![0; READ_PAGES * PAGE];
-        let mut unflushed = 0;
-        for (first, count) in runs(pages) {
-            let data = &mut buffer[..count * PAGE];
-            self.source.read_pages(first, data).map_err(failed("read", &self.source))?;
-            let written = self.write(first, data, first_pass);
+        let (mut runs, mut unflushed) = (runs(pages).peekable(), 0);
+        while runs.peek().is_some() {
+            let (mut pieces, mut free) = (Vec::new(), buffer.as_mut_slice());
+            while pieces.len() < writers
+                && let Some((first, count)) = runs.next_if(|run| run.1 * PAGE <= free.len())
+            {
+                let (data, rest) = free.split_at_mut(count * PAGE);
+                self.source.read_pages(first, data).map_err(failed("read", &self.source))?;
+                pieces.push((first, &*data));
+                free = rest;
+            }
+            let written = self.write_together(&pieces, first_pass);
             unflushed += written.map_err(failed("write", &self.target))?;
             if unflushed >= UNFLUSHED_BYTES {
                 self.flush()?;
                 unflushed = 0;
             }
-            copied(data.len() as u64)?;
+            copied(pieces.iter().map(|(_, data)| data.len() as u64).sum())?;
         }
         self.flush()
+    }
+
+    fn write_together(&self, pieces: &[(u64, &[u8])], first_pass: bool) -> io::Result<u64> {
+        if let [(first, data)] = pieces {
+            return self.write(*first, data, first_pass);
+        }
+        std::thread::scope(|scope| {
+            let writers = pieces.iter().map(|&(first, data)| {
+                let write = move || self.write(first, data, first_pass);
+                std::thread::Builder::new().spawn_scoped(scope, write)
+            });
+            let writers = writers.collect::<io::Result<Vec<_>>>()?;
+            let panicked = |_| io::Error::other("a thread panicked");
+            writers.into_iter().map(|writer| writer.join().map_err(panicked)?).sum()
+        })
     }
 
     /// Writes whole pages; those of zeros take no space. Returns the bytes that may be in the page cache now.
@@ -220,6 +248,26 @@ mod tests {
         let written = source.take_written();
         assert_eq!(ImageTransfer::bytes_of(&written), 102 * PAGE_SIZE);
         transfer.copy(&written, false, &mut |_| Ok(())).unwrap();
+        assert!(content(&transfer.target) == content(&source));
+    }
+
+    #[test]
+    fn scattered_pages_reach_a_drbd_target_in_batches() {
+        let (source, mut target) = (Arc::new(image(BYTES)), image(BYTES));
+        target.provisioning.is_drbd = true;
+        let transfer = ImageTransfer::new(Arc::clone(&source), target).unwrap();
+        source.start_tracking();
+        for page in (1..40_u8).step_by(2) {
+            source.write_at(u64::from(page) * PAGE_SIZE, &[page; PAGE]).unwrap();
+        }
+        source.write_at(100 * PAGE_SIZE, &vec![9; 300 * PAGE]).unwrap();
+        let mut batches = Vec::new();
+        let mut count = |bytes: u64| -> io::Result<()> {
+            batches.push(bytes / PAGE_SIZE);
+            Ok(())
+        };
+        transfer.copy(&source.take_written(), false, &mut count).unwrap();
+        assert_eq!(batches, [16, 4, 256, 44]);
         assert!(content(&transfer.target) == content(&source));
     }
 
