@@ -26,6 +26,8 @@ const FIRST_BYTES: u64 = 8 * MIB;
 /// The highest number that a volume can have.
 const GUARD_ID: usize = (1 << 24) - 1;
 const CHECK_LIMIT: Duration = Duration::from_secs(6 * 3600);
+/// The longest that the check of a healthy pool may delay its start.
+const LEAK_CHECK_LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct State {
@@ -161,6 +163,13 @@ impl ThinPool {
         state.names = self.load_names()?;
         self.check_formatted()?;
         if !state.needs_check {
+            // A power cut leaks the chunks of writes in flight. The pool works with them too.
+            if let Err(error) = self.check(LEAK_CHECK_LIMIT) {
+                let directory = self.directory.display();
+                tracing::warn!(
+                    "cannot free leaked chunks of the thin pool in {directory}: {error}"
+                );
+            }
             self.assemble()?;
             if !self.read_report()?.needs_repair() {
                 return Ok(());
@@ -168,7 +177,8 @@ impl ThinPool {
             state.needs_check = true;
             self.stop()?;
         }
-        self.check()?;
+        tracing::warn!("checking the thin pool in {} after a failure", self.directory.display());
+        self.check(CHECK_LIMIT).map_err(|error| self.unusable(&error))?;
         state.needs_check = false;
         self.assemble()
     }
@@ -210,12 +220,10 @@ impl ThinPool {
     /// Frees leaked blocks and clears `needs_check`.
     ///
     /// Never runs `thin_repair`: it may drop mappings, and a copy would then differ unnoticed.
-    fn check(&self) -> Result<()> {
+    fn check(&self, limit: Duration) -> Result<()> {
         let (metadata, _loop) = self.expose(Part::Metadata)?;
-        tracing::warn!("checking the thin pool in {} after a failure", self.directory.display());
-        let program = Program::new("thin_check", delta::TOOLS_PACKAGE).limit(CHECK_LIMIT);
-        let checked = program.args(["--auto-repair"]).args([metadata]).run();
-        checked.map(drop).map_err(|error| self.unusable(&error))
+        let program = Program::new("thin_check", delta::TOOLS_PACKAGE).limit(limit);
+        program.args(["--auto-repair"]).args([metadata]).run().map(drop)
     }
 
     fn unusable(&self, cause: &StorageError) -> StorageError {
