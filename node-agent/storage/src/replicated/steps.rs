@@ -71,7 +71,13 @@ impl Turn<'_> {
                 }
                 self.save(seen, &seen.with_own(record.clone(), |own| own.unflushed = false))
             }
-            Step::Invalidate => drbdsetup::invalidate(minor),
+            Step::Invalidate => {
+                let ends = seen.session.as_ref().and_then(|session| session.ends.as_ref());
+                if let Some(ends) = ends.filter(|_| record.thin) {
+                    drbdsetup::use_checksums(ends)?;
+                }
+                drbdsetup::invalidate(minor)
+            }
             Step::MarkCurrent => {
                 let change = decide::mark_current(&facts.copies, facts.view);
                 let marked = change.and_then(|change| record.applied(change));
