@@ -55,9 +55,10 @@ fn found(folder: &Path, wanted: &[u8]) -> Outcome<Vec<String>> {
     Ok(hits)
 }
 
-/// The longest line of a PEM text, which is one of its middle.
+/// A part of a certificate's signature. It is as random as a key, so compression leaves it whole.
 fn line(pem: &str) -> Outcome<&str> {
-    Ok(pem.lines().filter(|line| !line.starts_with('-')).nth(1).ok_or("no line")?)
+    let line = pem.lines().filter(|line| !line.starts_with('-')).nth_back(1).ok_or("no line")?;
+    Ok(&line[40..])
 }
 
 #[tokio::test(flavor = "multi_thread")]
