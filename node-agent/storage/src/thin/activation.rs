@@ -26,8 +26,6 @@ const FIRST_BYTES: u64 = 8 * MIB;
 /// The highest number that a volume can have.
 const GUARD_ID: usize = (1 << 24) - 1;
 const CHECK_LIMIT: Duration = Duration::from_secs(6 * 3600);
-/// The longest that the check of a healthy pool may delay its start.
-const LEAK_CHECK_LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct State {
@@ -83,6 +81,34 @@ impl ThinPool {
         PARTS.into_iter().try_for_each(|part| self.remove_part(part))?;
         let removed = std::fs::remove_dir_all(&self.directory);
         removed.map_err(StorageError::io("removing", &self.directory))
+    }
+
+    /// Recreates a pool that has no volume but still counts chunks as used. A power cut leaks those
+    /// of writes in flight, and `thin_check` does not correct the count.
+    pub(super) fn reclaim_leaks(&self) -> Result<()> {
+        {
+            let Ok(_reader) = self.shared.reader.try_lock() else { return Ok(()) };
+            let (_growth, mut state) = (lock(&self.shared.growth), self.enter()?);
+            if !state.names.all().is_empty() || self.read_report()?.data.used_bytes <= CHUNK_BYTES {
+                return Ok(());
+            }
+            self.stop()?;
+            if !self.has_only_guard()? {
+                return Err(self.lost("the name of a volume in the file `volumes`"));
+            }
+            self.rename(NAMES, UNFINISHED)?;
+            *state = State::default();
+            self.format()?;
+        }
+        self.maintain()
+    }
+
+    /// Asks the metadata of the stopped pool, because the table of names may have lost a line.
+    fn has_only_guard(&self) -> Result<bool> {
+        let (metadata, _loop) = self.expose(Part::Metadata)?;
+        let program = Program::new("thin_ls", delta::TOOLS_PACKAGE);
+        let ids = program.args(["--no-headers", "--format", "DEV"]).args([metadata]).run()?;
+        Ok(ids.trim().parse() == Ok(GUARD_ID))
     }
 
     /// The status of an existing pool, which is started if necessary.
@@ -163,13 +189,6 @@ impl ThinPool {
         state.names = self.load_names()?;
         self.check_formatted()?;
         if !state.needs_check {
-            // A power cut leaks the chunks of writes in flight. The pool works with them too.
-            if let Err(error) = self.check(LEAK_CHECK_LIMIT) {
-                let directory = self.directory.display();
-                tracing::warn!(
-                    "cannot free leaked chunks of the thin pool in {directory}: {error}"
-                );
-            }
             self.assemble()?;
             if !self.read_report()?.needs_repair() {
                 return Ok(());
@@ -177,8 +196,7 @@ impl ThinPool {
             state.needs_check = true;
             self.stop()?;
         }
-        tracing::warn!("checking the thin pool in {} after a failure", self.directory.display());
-        self.check(CHECK_LIMIT).map_err(|error| self.unusable(&error))?;
+        self.check()?;
         state.needs_check = false;
         self.assemble()
     }
@@ -220,10 +238,12 @@ impl ThinPool {
     /// Frees leaked blocks and clears `needs_check`.
     ///
     /// Never runs `thin_repair`: it may drop mappings, and a copy would then differ unnoticed.
-    fn check(&self, limit: Duration) -> Result<()> {
+    fn check(&self) -> Result<()> {
         let (metadata, _loop) = self.expose(Part::Metadata)?;
-        let program = Program::new("thin_check", delta::TOOLS_PACKAGE).limit(limit);
-        program.args(["--auto-repair"]).args([metadata]).run().map(drop)
+        tracing::warn!("checking the thin pool in {} after a failure", self.directory.display());
+        let program = Program::new("thin_check", delta::TOOLS_PACKAGE).limit(CHECK_LIMIT);
+        let checked = program.args(["--auto-repair"]).args([metadata]).run();
+        checked.map(drop).map_err(|error| self.unusable(&error))
     }
 
     fn unusable(&self, cause: &StorageError) -> StorageError {

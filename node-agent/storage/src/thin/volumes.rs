@@ -75,7 +75,12 @@ impl ThinPool {
             Mode::OutOfMetadata => self.use_spare_metadata()?,
             Mode::Writable | Mode::OutOfData => {}
         }
-        self.delete_unfinished(&mut self.enter()?.names)
+        self.delete_unfinished(&mut self.enter()?.names)?;
+        let is_empty = self.enter()?.names.all().is_empty();
+        if is_empty && let Err(error) = self.reclaim_leaks() {
+            tracing::warn!("cannot free leaked chunks: {error}");
+        }
+        Ok(())
     }
 
     fn delete_unfinished(&self, names: &mut Names) -> Result<()> {
