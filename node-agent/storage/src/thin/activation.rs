@@ -87,7 +87,7 @@ impl ThinPool {
     /// of writes in flight, and `thin_check` does not correct the count.
     pub(super) fn reclaim_leaks(&self) -> Result<()> {
         {
-            let Ok(_reader) = self.shared.reader.try_lock() else { return Ok(()) };
+            let _reader = lock(&self.shared.reader);
             let (_growth, mut state) = (lock(&self.shared.growth), self.enter()?);
             if !state.names.all().is_empty() || self.read_report()?.data.used_bytes <= CHUNK_BYTES {
                 return Ok(());

@@ -46,9 +46,12 @@ impl ThinPool {
     /// Grows the pool until `bytes` of data space are free. Takes nothing if that is impossible.
     pub fn make_room(&self, bytes: u64) -> Result<()> {
         self.activate()?;
-        self.check_writable()?;
-        if self.read_report()?.data.free_bytes() >= bytes {
-            return Ok(());
+        {
+            let _state = self.enter()?;
+            self.check_writable()?;
+            if self.read_report()?.data.free_bytes() >= bytes {
+                return Ok(());
+            }
         }
         let check = |free_bytes: u64| {
             let (free, needed) = (free_bytes / MIB, bytes.div_ceil(MIB));

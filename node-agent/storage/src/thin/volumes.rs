@@ -70,7 +70,7 @@ impl ThinPool {
         if self.enter()?.names.unfinished().is_none() {
             return Ok(());
         }
-        match self.read_report()?.mode {
+        match self.report()?.mode {
             Mode::Broken => return Ok(()),
             Mode::OutOfMetadata => self.use_spare_metadata()?,
             Mode::Writable | Mode::OutOfData => {}
