@@ -12,6 +12,8 @@ const PAGE: usize = 4096;
 const READ_PAGES: usize = 256;
 /// Pieces that are written to DRBD at once. Each waits for the disks of both nodes.
 const DRBD_WRITERS: usize = 16;
+/// Fewer pages of zeros do not split a write to DRBD: they could not spare a dm-thin chunk.
+const DRBD_GAP_PAGES: usize = 16;
 /// Most bytes that wait in the page cache for the target's storage. They count against a VM's memory limit.
 const UNFLUSHED_BYTES: u64 = 8 << 20;
 
@@ -137,7 +139,11 @@ impl ImageTransfer {
 
     /// Writes whole pages; those of zeros take no space. Returns the bytes that may be in the page cache now.
     fn write(&self, first: u64, data: &[u8], first_pass: bool) -> io::Result<u64> {
-        let is_zero: Vec<bool> = data.chunks(PAGE).map(|page| *page == [0; PAGE]).collect();
+        let mut is_zero: Vec<bool> = data.chunks(PAGE).map(|page| *page == [0; PAGE]).collect();
+        if self.target.provisioning.is_drbd && is_zero.contains(&false) {
+            let runs = is_zero.chunk_by_mut(|left, right| left == right);
+            runs.filter(|run| run.len() < DRBD_GAP_PAGES).for_each(|run| run.fill(false));
+        }
         let (mut at, mut written) = (0, 0);
         for run in is_zero.chunk_by(|left, right| left == right) {
             let (page, part) = (first + at as u64, &data[at * PAGE..(at + run.len()) * PAGE]);
