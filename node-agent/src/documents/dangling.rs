@@ -49,7 +49,7 @@ pub(super) async fn remove(
         let Some(file) = store.text(&path, Consistency::Stale).await? else { continue };
         let edited = match path.as_str() {
             keys::RULES_DOCUMENT => in_rules(&file.value, &deleted),
-            keys::BACKUPS_DOCUMENT => in_jobs(&file.value, &deleted),
+            keys::BACKUPS_DOCUMENT => in_jobs(&file.value, &deleted, &mut plan.effects),
             keys::NETWORKS_DOCUMENT => {
                 super::overlays::forwards::without_vms(&file.value, &deleted)
             }
@@ -85,7 +85,7 @@ fn in_rules(text: &str, deleted: &BTreeSet<Name>) -> Option<String> {
 }
 
 /// A job that is left with nothing to select is removed, because it would make the document invalid.
-fn in_jobs(text: &str, deleted: &BTreeSet<Name>) -> Option<String> {
+fn in_jobs(text: &str, deleted: &BTreeSet<Name>, effects: &mut Vec<String>) -> Option<String> {
     let mut document: DocumentMut = text.parse().ok()?;
     let jobs = document.get_mut("jobs")?.as_table_like_mut()?;
     let (mut is_changed, mut void) = (false, Vec::new());
@@ -103,8 +103,9 @@ fn in_jobs(text: &str, deleted: &BTreeSet<Name>) -> Option<String> {
             void.push(name.get().to_owned());
         }
     }
-    for name in void {
+    for name in void.into_iter().filter(|_| is_changed) {
         jobs.remove(&name);
+        effects.push(format!("Backup job `{name}` is deleted, because it has no VM left."));
     }
     is_changed.then(|| document.to_string())
 }
