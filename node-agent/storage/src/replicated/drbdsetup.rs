@@ -222,6 +222,11 @@ pub(super) fn resize(minor: u32, bytes: u64, alone: bool) -> Result<()> {
     program.args(alone.then_some("--assume-peer-has-space")).run().map(drop)
 }
 
+/// Enlarges a device without a peer, and marks the new part for the next resync.
+pub(super) fn resize_marked(minor: u32, bytes: u64) -> Result<()> {
+    on_minor("resize", minor, &[size_option(bytes).as_str(), "--assume-peer-has-space"])
+}
+
 /// Starts a full resync from the connected peer.
 pub(super) fn invalidate(minor: u32) -> Result<()> {
     on_minor("invalidate", minor, &[])

@@ -127,6 +127,33 @@ pub(super) fn replay_activity_log(minor: u32, path: &Path) -> Result<()> {
     drbdmeta(&minor.to_string(), path).args(["apply-al"]).run().map(drop)
 }
 
+/// The size with which to attach a copy so that DRBD keeps all marks of its bitmap. If that is less than
+/// `size_bytes`, the device must be enlarged before it is used.
+///
+/// DRBD 8.4 clears the last 64 bits of a bitmap that it reads, if they fill their word (`bm_count_bits`).
+/// The last 256 KiB would then never be resynchronized. With one block less, the word is not full.
+pub(super) fn prepare_attach(path: &Path, size_bytes: u64) -> Result<u64> {
+    let blocks = size_bytes.div_ceil(4096);
+    if blocks == 0 || !blocks.is_multiple_of(64) {
+        return Ok(size_bytes);
+    }
+    let short_bytes = (blocks - 1) * 4096;
+    let prepare = || -> io::Result<u64> {
+        let file = File::options().read(true).write(true).open(path)?;
+        let (mut sectors, mut last_word) = ([0; 8], [0; 8]);
+        file.read_exact_at(&mut sectors, SIZE_OFFSET)?;
+        file.read_exact_at(&mut last_word, BITMAP_OFFSET + blocks / 8 - 8)?;
+        // An interrupted attach leaves the short size. With any other, the volume has grown since.
+        let has_size = [size_bytes / 512, short_bytes / 512].contains(&u64::from_be_bytes(sectors));
+        if last_word == [0; 8] || !has_size {
+            return Ok(size_bytes);
+        }
+        file.write_all_at(&(short_bytes / 512).to_be_bytes(), SIZE_OFFSET)?;
+        file.sync_all().map(|()| short_bytes)
+    };
+    prepare().map_err(StorageError::io("writing", path))
+}
+
 /// Whether a copy that is not attached holds a state that the volume once had.
 pub(super) fn is_consistent(path: &Path) -> io::Result<bool> {
     Ok(flags(&File::open(path)?)? & FLAG_CONSISTENT != 0)
@@ -208,6 +235,28 @@ mod tests {
             metadata.as_file().write_all_at(&before.to_be_bytes(), 56).unwrap();
             mark_all_blocks(metadata.path()).unwrap();
             assert_eq!(flags(metadata.as_file()).unwrap(), after);
+        }
+    }
+
+    #[test]
+    fn only_a_full_last_word_with_marks_shortens_the_attach() {
+        const MIB: u64 = 1 << 20;
+        for (size, marked, attached) in [
+            (MIB, MIB - (256 << 10), MIB - 4096),
+            (MIB, MIB - (256 << 10) - 1, MIB),
+            (MIB - 512, MIB - 513, MIB - 4096),
+            (MIB + 4096, MIB, MIB + 4096),
+        ] {
+            let metadata = tempfile::NamedTempFile::new().unwrap();
+            let (file, mut sectors) = (metadata.as_file(), (size / 512).to_be_bytes());
+            file.set_len(FILE_BYTES).unwrap();
+            file.write_all_at(&sectors, 0).unwrap();
+            mark(file, &(marked..marked + 1)).unwrap();
+            for _ in 0..2 {
+                assert_eq!(prepare_attach(metadata.path(), size).unwrap(), attached);
+            }
+            file.read_exact_at(&mut sectors, 0).unwrap();
+            assert_eq!(u64::from_be_bytes(sectors) * 512, attached);
         }
     }
 

@@ -190,6 +190,12 @@ impl Control<'_> {
         let data_loop = backing.is_file().then(|| LoopDevice::over(data, 0)).transpose()?;
         backing.thin_pool.iter().try_for_each(|it| it.remove_flushing_device(&backing.volume()))?;
         metadata::replay_activity_log(self.minor, &backing.metadata())?;
+        let is_alone = self.device.connection == Connection::StandAlone;
+        // A connected peer has the marks in memory.
+        let first_bytes = match is_alone && !self.device.is_primary {
+            true => metadata::prepare_attach(&backing.metadata(), size_bytes)?,
+            false => size_bytes,
+        };
         let meta = LoopDevice::over(&backing.metadata(), 0)?;
         // DRBD flushes only its metadata before an extent leaves the activity log. A power cut would then
         // lose thin mappings that no resync brings back, so that flush must reach the data too.
@@ -197,9 +203,8 @@ impl Control<'_> {
             Some(pool) => pool.flushing_device(&backing.volume(), &meta.path)?,
             None => meta.path.clone(),
         };
-        let is_alone = self.device.connection == Connection::StandAlone;
         self.change(|session| {
-            (session.attached, session.size_bytes, session.rate) = (true, size_bytes, rate);
+            (session.attached, session.size_bytes, session.rate) = (true, first_bytes, rate);
             session.trusted &= is_alone;
             session.data_loop = data_loop.as_ref().map(|device| device.path.clone());
         })?;
@@ -207,10 +212,15 @@ impl Control<'_> {
         drbdsetup::attach(
             self.minor,
             [data, &meta_path],
-            size_bytes,
+            first_bytes,
             rate,
             !backing.is_thick_lv(),
         )?;
+        if first_bytes < size_bytes {
+            // Until the session has the whole size, the next turn would attach the copy again.
+            drbdsetup::resize_marked(self.minor, size_bytes)?;
+            self.change(|session| session.size_bytes = size_bytes)?;
+        }
         self.refresh()
     }
 

@@ -119,6 +119,19 @@ pub(super) fn backup(site: &mut Site, large: &mut Large) -> anyhow::Result<Backu
     Ok(Backup { vm: large.name().to_owned(), data: large.data, limit_bytes: large.limit_bytes() })
 }
 
+/// The end of an image, where a GPT has its backup, reaches both copies.
+pub(super) fn import_last_blocks(site: &mut Site) -> anyhow::Result<()> {
+    site.provide(Pool::Replicated)?;
+    let (data, raw) = (Extents::contiguous(1, 3, 1), site.lab.shared().join("end.raw"));
+    std::fs::File::create(&raw)?.set_len(4 << 20)?;
+    extents::perform(&raw, &data.request(Action::Write))?;
+    run_long(site, "vm create end --image /shared/end.raw --pool data --memory 64MiB")?;
+    let size_bytes = site.lab.replicated_disk(1, "end")?.size_bytes;
+    ensure!(size_bytes == 4 << 20, "the data is not at the end of {size_bytes} bytes");
+    check_data(site, 1, "end", data)?;
+    site.ctl(1, "vm delete end --with-disks").map(drop)
+}
+
 /// A qcow2 image becomes a thin disk, and a restore in place brings its data back.
 pub(super) fn import_and_restore_in_place(site: &mut Site) -> anyhow::Result<()> {
     site.provide(Pool::Replicated)?;

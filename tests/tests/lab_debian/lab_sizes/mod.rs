@@ -58,6 +58,7 @@ fn on_small_system_disks() -> anyhow::Result<()> {
 /// The quick test of the default set.
 pub(crate) fn smoke() -> anyhow::Result<()> {
     const STEPS: &[Scenario<Sizes>] = &[
+        ("import", |it| costs::import_last_blocks(it.empty()?)),
         ("clone", |it| it.with_large(costs::clone)),
         ("snapshot, migration, verify and rollback", |it| {
             it.with_large(|site, large| {
