@@ -52,13 +52,14 @@ pub(super) async fn read(
             keys::RULES_DOCUMENT,
         ];
         wanted.extend(shared.map(str::to_owned));
+        // Before the roles that it guards: a change between the two reads must fail the comparison.
+        let (record, _) = cluster.get(keys::ADMINISTRATION, Consistency::Stale).await?;
+        present.administration = record.map(|kv| kv.mod_revision).unwrap_or_default();
         read_folder(store, keys::ACCESS, &mut present).await?;
         // Any VM may depend on these documents.
         if changes.iter().any(|change| shared.contains(&change.path.as_str())) {
             read_folder(store, keys::VMS, &mut present).await?;
         }
-        let (record, _) = cluster.get(keys::ADMINISTRATION, Consistency::Stale).await?;
-        present.administration = record.map(|kv| kv.mod_revision).unwrap_or_default();
         read_level(store, &mut present).await?;
         if changes.iter().any(|change| change.path.starts_with(keys::ACCESS)) {
             present.certified = cluster.certified_clients().await?;
