@@ -31,7 +31,7 @@
 //! | `machine` | the pure state machine |
 //! | `config` | the settings of a member |
 //! | [`host`] | the machine's network, disk and clock |
-//! | `json`, `error`, `types` | record encoding, errors and their gRPC codes, plain types |
+//! | `json`, `retry`, `error`, `types` | record encoding, [`retry_cas!`], errors and their gRPC codes, plain types |
 //!
 //! Invariants: `openraft` is named only in [`consensus`]; `machine` reads no clock, draws no random
 //! number and does no I/O of its own; what was acknowledged is on the disks of a quorum.
@@ -49,6 +49,7 @@ mod node;
 mod open;
 mod pki;
 mod recovery;
+mod retry;
 mod service;
 mod storage;
 pub mod tls;
@@ -68,6 +69,7 @@ pub use open::{Opened, Uninitialized, open};
 pub use pki::secrets::{SECRET_MAX, SecretError};
 pub use recovery::rebuild::{RebuildError, rebuild};
 pub use recovery::recover::{Heard, RecoverError, Recovered, Survey, Survivor, finish_recovery};
+pub use retry::CAS_ATTEMPTS;
 pub use service::{EnrolmentService, RaftService};
 pub use storage::Reserve;
 pub use tree::writer::{FileChange, FileRefused, FileWriter};

@@ -43,7 +43,7 @@ const CLUSTER: Layers = &[
     &["machine"],
     &["config"],
     &["host"],
-    &["json", "error", "types"],
+    &["json", "retry", "error", "types"],
 ];
 
 const MOST_LOOSE_FILES: usize = 10;
