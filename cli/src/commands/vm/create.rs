@@ -69,7 +69,7 @@ pub(super) async fn run(
             .remedy("give a VM document, or add --image or --iso to create a VM of this name"),
         _ => failure,
     })?;
-    let request = v1::CreateVmRequest { document, start, node, dry_run, id: String::new() };
+    let request = v1::CreateVmRequest { document, start, node, dry_run, ..Default::default() };
     create(session, client, &file, request).await
 }
 
