@@ -19,6 +19,7 @@ mod pc;
 mod pc_rules;
 mod realm;
 mod rules;
+mod snapshots;
 mod spellings;
 mod storage;
 mod users;
@@ -51,6 +52,7 @@ pub use pc::{
 };
 pub use realm::{RealmDocument, RealmKind, is_realm_name};
 pub use rules::{RuleKind, RuleSpec, RulesDocument, WEIGHT_MAX};
+pub use snapshots::SnapshotSchedule;
 pub use spellings::{BareSize, NewSpelling, SPELLINGS_LEVEL, bare_sizes, new_spellings};
 pub use storage::{PoolCapabilities, PoolKind, PoolSpec, StorageDocument};
 pub use users::{GrantSpec, GroupDocument, QuotaSpec, UserDocument};

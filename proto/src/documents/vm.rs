@@ -13,6 +13,7 @@ use super::pc::{
     CdromBus, DiskBus, DisplayKind, GuestOs, MachineType, NicModel, NumaSpec, Passthrough, RtcBase,
     SmbiosSpec, TopologySpec, boot_entry,
 };
+use super::snapshots::SnapshotSchedule;
 use crate::schema::{Described, Shape, table};
 use crate::{ByteSize, LifeSign, Name, TimeSpan, VLAN_IDS, VlanRange, parse_image, parse_mac};
 
@@ -20,7 +21,7 @@ table! {
     /// A virtual machine. The file name is the VM name. These changes apply immediately to a
     /// running VM: removing entries from `disks`, `cdroms` and `nics`, or appending new ones;
     /// device limits (`iops`, `bandwidth`); `cpus`, up to `cpus_max`; `memory`, between its value
-    /// at start and `memory_max`; `description`, `tags`, `protected` and `startup`; and `ha`,
+    /// at start and `memory_max`; `description`, `tags`, `protected`, `snapshots` and `startup`; and `ha`,
     /// except `ha.after` and `ha.ready`, which apply from the next start. Stop the VM to change anything else.
     pub struct VmSpec {
         /// VM name. Must be unique in the cluster and match the file name.
@@ -167,6 +168,9 @@ table! {
         /// Whether and in what order the VM starts when its node boots.
         #[serde(default, skip_serializing_if = "is_default")]
         startup: StartupSpec, otherwise "the VM starts if it was running";
+        /// A schedule for snapshots, and how many of them are kept.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        snapshots: Option<SnapshotSchedule>, otherwise "none are scheduled";
         /// Settings that clients of the Proxmox-compatible API have written and expect to read
         /// back. They do not affect the VM.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -667,6 +671,7 @@ impl VmSpec {
             template: false,
             protected: false,
             startup: StartupSpec::default(),
+            snapshots: None,
             proxmox: BTreeMap::new(),
         }
     }
@@ -680,6 +685,7 @@ impl VmSpec {
             vmid: other.vmid,
             protected: other.protected,
             startup: other.startup.clone(),
+            snapshots: other.snapshots.clone(),
             proxmox: other.proxmox.clone(),
             ..self.clone()
         }

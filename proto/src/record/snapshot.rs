@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Unknown;
-use crate::{NodeId, Revision};
+use crate::{Name, NodeId, Revision, VmId};
 
 /// The disks of a VM as they were at one moment. Its copies of them lie in the disks' pools.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,14 +12,14 @@ pub struct SnapshotRecord {
     pub taken_unix_ms: u64,
     /// Who asked for it.
     pub by: String,
-    /// The VM ran: its guest finds what a power cut leaves.
+    /// The VM was running, so the disks are crash-consistent unless `frozen` is set.
     pub running: bool,
-    /// Its guest had written out its file systems, and held still: it finds them whole.
+    /// The guest agent had flushed and frozen the file systems.
     #[serde(default)]
     pub frozen: bool,
     /// Names the copies: no other snapshot has it, of this or another VM.
     pub tag: String,
-    /// All copies are there; else it is being taken, or that was cut off.
+    /// All copies are there; otherwise it is being taken or deleted.
     pub complete: bool,
     /// The node that has its copies in local pools; without any, where it was taken.
     pub node: NodeId,
@@ -36,6 +36,21 @@ pub struct SnapshotRecord {
     /// Its name in the Proxmox-compatible API, if that is not a valid name here.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub alias: String,
+    /// The VM that it belongs to. `None`: it was taken below feature level 2 and not adopted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vm_id: Option<VmId>,
+    /// A VM document with only the hardware settings. Empty: it was taken below feature level 2.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub hardware: String,
+    /// The snapshot that was `current` when this one was taken, or its nearest remaining ancestor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<Name>,
+    /// The VM's disks descend directly from this snapshot. At most one snapshot of a VM has it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub current: bool,
+    /// The VM's schedule took it, so its retention may delete it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub scheduled: bool,
     /// Fields of a newer release.
     #[serde(flatten)]
     pub unknown: Unknown,

@@ -14,6 +14,8 @@ fn example(kind: DocumentKind) -> &'static str {
              cpu = \"host\"\ncdroms = [\"a/iso\"]\n\
              description = \"shop\"\ntags = [\"prod\"]\nvmid = 100\ntemplate = true\nprotected = true\n\
              [proxmox]\nostype = \"l26\"\n\
+             [snapshots]\nschedule = 'daily'\ntimezone = 'UTC'\nkeep = 2\nkeep_daily = 1\n\
+             keep_weekly = 1\nkeep_monthly = 1\n\
              [startup]\non_boot = true\norder = 1\ndelay = \"5s\"\n\
              [boot]\nkernel = \"a/k\"\ninitrd = \"a/i\"\ncmdline = \"quiet\"\nuefi = false\n\
              variables = \"old.efivars\"\n\
