@@ -3,6 +3,7 @@
 //! Owns the keys, their defaults and their checks. Never reads the replicated configuration.
 //! Every path, port and timing is here, so that several agents can run side by side on one host.
 
+pub(crate) mod address;
 mod https;
 
 use std::net::{IpAddr, SocketAddr};
@@ -12,11 +13,11 @@ use std::time::Duration;
 use proto::Name;
 use serde::Deserialize;
 
-pub(crate) use self::https::is_server_name;
-pub use self::https::{Web, WebListen};
-use crate::host::address::{
+use self::address::{
     advertised, bind_address, host_port, split_host_port, unbracketed, wildcard_for,
 };
+pub(crate) use self::https::is_server_name;
+pub use self::https::{Web, WebListen};
 
 /// What a leader needs after its election until it answers heartbeats: it writes that it is the one that acts.
 const EPOCH_MS: u64 = 500;

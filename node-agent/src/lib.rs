@@ -43,7 +43,6 @@ pub mod node;
 mod notify;
 mod peers;
 pub mod power;
-mod realms;
 pub mod reconcile;
 pub mod storage;
 pub mod store;

@@ -26,6 +26,7 @@ mod guard;
 mod idempotency;
 pub(crate) mod logins;
 mod reach;
+pub(crate) mod realms;
 mod refused;
 mod roles;
 mod scope;

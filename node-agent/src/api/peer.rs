@@ -12,7 +12,9 @@ use proto::v1::{
 use tonic::{Request, Response, Status};
 
 use super::{Api, parse_name};
-use crate::vms::{Change, HotPlug, MigrationTarget, migration_target, refit};
+use crate::documents::HotPlug;
+use crate::documents::hot_plug::{Stage, refit};
+use crate::vms::{MigrationTarget, migration_target};
 
 #[tonic::async_trait]
 impl Peer for Api {
@@ -100,7 +102,7 @@ impl Peer for Api {
         let RefitRequest { vm, document, more_memory } = request.into_inner();
         let document = document.map(|json| serde_json::from_slice::<VmSpec>(&json)).transpose();
         let document = document.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let change = document.as_ref().map_or(Change::Committed { more_memory }, Change::Comes);
+        let change = document.as_ref().map_or(Stage::Committed { more_memory }, Stage::Prepare);
         refit(&HotPlug::of(&node), &parse_name(&vm)?, change).await?;
         Ok(Response::new(RefitResponse {}))
     }

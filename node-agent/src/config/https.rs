@@ -7,7 +7,7 @@ use rustls::pki_types::ServerName;
 use serde::Deserialize;
 
 use super::Config;
-use crate::host::address::{bind_address, host_port, unbracketed};
+use crate::config::address::{bind_address, host_port, unbracketed};
 
 const DEFAULT_PORT: u16 = 8006;
 

@@ -8,19 +8,22 @@ use proto::v1::config_client::ConfigClient;
 use proto::{Name, NodeId, Reason, Revision, VmId, keys, v1};
 use tonic::Response;
 
+use super::HotPlug;
+use super::hot_plug::{Stage, refit_at};
 use super::overlays::{self, Completed, Completion};
+use super::owner::{check_images, choose};
 use super::plan::{Largest, NewVm, Plan, Present, Refit, plan};
 use super::read::{has_documents, read};
 use super::refusal::{failure_refused, store_refused};
 use super::{Documents, Refusal, Rejection, confined, memory, paths, pools, quota, review, space};
 use crate::access::Caller;
 use crate::failure::Failure;
+use crate::failure::vm::more_room;
 use crate::ha::{Leader, Snapshot, await_heartbeats};
 use crate::peers::Peers;
 use crate::storage::{Pool, Pools, nfs};
 use crate::store::RecordError;
 use crate::store::events::stamped;
-use crate::vms::{Change, HotPlug, check_images, choose, more_room, refit_at};
 
 /// How often changes are judged anew when others were faster.
 const TRIES: usize = 8;
@@ -292,7 +295,7 @@ fn look_after(
 /// look after. A VM that has no room for more vCPUs, or whose guest cannot do with less memory, keeps its document.
 async fn prepare(hot_plug: &HotPlug, refits: &[Refit]) -> Result<(), Rejection> {
     for Refit { path, owner, spec, .. } in refits.iter().filter(|refit| refit.precedes()) {
-        let ready = refit_at(hot_plug, *owner, &spec.name, Change::Comes(spec.get())).await;
+        let ready = refit_at(hot_plug, *owner, &spec.name, Stage::Prepare(spec.get())).await;
         ready.map_err(|failure| Rejection::of(path, failure))?;
     }
     Ok(())
@@ -310,7 +313,7 @@ async fn follow(hot_plug: &HotPlug, mut refits: Vec<Refit>) -> Vec<String> {
         let mut pending = Vec::new();
         for refit in &refits {
             let (vm, more_memory) = (&refit.spec.name, refit.grows());
-            let change = Change::Committed { more_memory };
+            let change = Stage::Committed { more_memory };
             if let Err(why) = refit_at(&hot_plug, refit.owner, vm, change).await {
                 tracing::warn!(%vm, %why, "the VM does not match its document yet");
                 pending.push(if refit.exchange.gives() || refit.exchange.limits() {

@@ -14,10 +14,10 @@ use proto::{
     parse_image,
 };
 
+use super::VERIFY_TAG;
 use super::plan::{Plan, Present};
 use super::{Documents, Rejection, quota};
 use crate::access::{Caller, Scope};
-use crate::backups::verify::TAG as VERIFY_TAG;
 use crate::failure::Failure;
 use crate::storage::{StorageError, image_uses};
 use crate::store::{Store, vmid_in};

@@ -9,8 +9,10 @@ use crate::config::Config;
 use crate::ha::Leader;
 use crate::node::Node;
 use crate::peers::Peers;
+use crate::reconcile::Reconciler;
 use crate::store::Store;
-use crate::vms::HotPlug;
+use crate::supervisor::Supervisor;
+use crate::task::vm_lock::Jobs;
 
 /// Writes documents, for the API, the VM operations and the mounted directory. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -42,6 +44,31 @@ impl Documents {
             peers: node.peers(),
             leader: node.leader.clone(),
             hot_plug: HotPlug::of(node),
+        }
+    }
+}
+
+/// The handles for changing a running VM. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct HotPlug {
+    /// This node.
+    pub(super) node_id: NodeId,
+    pub(super) store: Store,
+    pub(super) supervisor: Supervisor,
+    pub(super) peers: Peers,
+    pub(super) jobs: Jobs,
+    pub(super) reconciler: Reconciler,
+}
+
+impl HotPlug {
+    pub(crate) fn of(node: &Arc<Node>) -> Self {
+        Self {
+            node_id: node.id,
+            store: node.store.clone(),
+            supervisor: node.supervisor.clone(),
+            peers: node.peers(),
+            jobs: node.jobs.clone(),
+            reconciler: Reconciler::of(node),
         }
     }
 }

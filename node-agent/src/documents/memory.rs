@@ -5,8 +5,8 @@ use proto::{Name, Reason, keys};
 
 use super::Rejection;
 use super::plan::Refit;
+use crate::failure::vm::more_room;
 use crate::ha::{Leader, Snapshot};
-use crate::vms::more_room;
 
 /// Whether their nodes have it, and the cluster's reserve lasts; what is to be said of that.
 pub(super) fn grow(

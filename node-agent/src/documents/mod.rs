@@ -20,9 +20,11 @@ pub(crate) mod definitions;
 mod entry;
 pub(crate) mod firewall;
 mod handles;
+pub(crate) mod hot_plug;
 pub(crate) mod mappings;
 mod memory;
 pub(crate) mod overlays;
+pub(crate) mod owner;
 mod paths;
 mod plan;
 pub(crate) mod pools;
@@ -51,10 +53,14 @@ pub use commit::{Done, Wanted, need_leader};
 pub(crate) use commit::{apply, apply_to_stopped};
 pub use entry::Entry;
 pub use handles::Documents;
+pub(crate) use handles::HotPlug;
 pub use refusal::Refusal;
 pub(crate) use refusal::Rejection;
 pub use released::commit;
 pub(crate) use review::vm_warnings;
+
+/// The tag of a backup verification's VM.
+pub(crate) const VERIFY_TAG: &str = "holdfast-verify";
 
 #[async_trait]
 impl FileWriter for Documents {

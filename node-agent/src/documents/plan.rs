@@ -13,11 +13,11 @@ use proto::documents::{DocumentKind, features_above};
 use proto::record::{DiskClaim, Placement, PoolRecord};
 use proto::{Level, Name, NodeId, Reason, Revision, ValidatedVmSpec, VmId, keys};
 
+use super::hot_plug::DeviceDiff;
 use super::{Rejection, access, paths, rules, shared, vm};
 use crate::failure::Failure;
 use crate::store::{Versioned, lenient};
 use crate::upgrade::{self, Published};
-use crate::vms::Exchange;
 
 /// What is there, as far as the changes need it.
 #[derive(Debug, Clone, Default)]
@@ -78,7 +78,7 @@ pub(super) struct Refit {
     pub(super) path: String,
     pub(super) owner: NodeId,
     pub(super) spec: ValidatedVmSpec,
-    pub(super) exchange: Exchange,
+    pub(super) exchange: DeviceDiff,
     /// Whether it is highly available from now on, where it was not, or the other way round.
     pub(super) ha: Option<bool>,
     /// The memory that its guest had before, bytes.

@@ -12,11 +12,12 @@ use proto::{
     parse_image, vm_needs_bytes,
 };
 
+use super::hot_plug::DeviceDiff;
 use super::plan::{Choose, Largest, Plan, Present, Refit, extend};
 use super::{Rejection, rules, vmid};
+use crate::failure::vm::{being_restored, protected, stop_first};
 use crate::storage::{ImageUse, StorageError, check_sharing, image_uses};
 use crate::store::{Versioned, giving_to, json};
-use crate::vms::{Exchange, being_restored, protected, stop_first};
 
 /// Of the memory that comes while it runs, a Linux guest keeps a sixty-fourth in what it was started with, to manage it.
 const MEMORY_MAX_TIMES: u64 = 16;
@@ -97,12 +98,12 @@ fn edit(
     (before, spec): (Option<&ValidatedVmSpec>, ValidatedVmSpec),
     placement: &Versioned<Placement>,
 ) -> Result<(), Rejection> {
-    let exchange = before.and_then(|before| Exchange::between(before, &spec));
+    let exchange = before.and_then(|before| DeviceDiff::between(before, &spec));
     let ha = (placement.value.ha != spec.ha.enabled).then_some(spec.ha.enabled);
     let had_bytes = placement.value.memory_bytes;
     let is_resized = had_bytes != spec.memory.0;
     match exchange {
-        Some(exchange) if exchange == Exchange::default() && ha.is_none() && !is_resized => {}
+        Some(exchange) if exchange == DeviceDiff::default() && ha.is_none() && !is_resized => {}
         Some(exchange) if placement.value.phase == Phase::Started => {
             let (path, owner) = (path.to_owned(), placement.value.owner);
             if ha == Some(true) {

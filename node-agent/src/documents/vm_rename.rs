@@ -9,10 +9,10 @@ use proto::{Name, Reason, VmSpec, keys};
 use toml_edit::{Array, DocumentMut, Item, Value};
 
 use crate::failure::Failure;
+use crate::failure::vm::{being_restored, stop_first};
 use crate::storage::image_uses;
 use crate::store::events::stamped;
 use crate::store::{Store, json, lenient, vmid_in};
-use crate::vms::{being_restored, stop_first};
 
 /// How often a rename is tried when others change the same keys.
 const TRIES: usize = 8;

@@ -4,6 +4,7 @@
 //! conversions from the errors of the services, which this layer cannot import.
 
 mod convert;
+pub(crate) mod vm;
 
 use std::fmt;
 
@@ -58,6 +59,12 @@ impl Failure {
     /// A bug, such as a panic in a worker thread.
     pub(crate) fn internal(error: impl fmt::Display) -> Self {
         Self::new(Reason::Internal, format!("internal error: {error}"))
+    }
+
+    /// Every attempt of a compare-and-swap on `subject` met a conflict.
+    pub(crate) fn contended(subject: impl fmt::Display) -> Self {
+        Self::new(Reason::Conflict, format!("{subject} keeps being changed concurrently"))
+            .with_remedy("try again")
     }
 
     pub(crate) fn vm_not_found(vm: &Name) -> Self {

@@ -1,8 +1,7 @@
-//! The machine that the agent runs on: clocks, addresses, hardware, KVM, the watchdog, systemd and logs.
+//! The machine that the agent runs on: clocks, hardware, KVM, the watchdog, systemd and logs.
 //!
 //! Nothing here knows the cluster.
 
-pub(crate) mod address;
 pub mod clock;
 pub(crate) mod counters;
 pub mod hardware;

@@ -9,8 +9,8 @@ use tokio::time::sleep;
 
 use super::certificate::{Certificate, Stored, unix_now_s};
 use super::{Https, Source};
+use crate::config::address::{bind_address, host_port};
 use crate::config::{Config, Web};
-use crate::host::address::{bind_address, host_port};
 
 /// The pause after a failure. It grows fourfold, because ACME servers limit failed validations.
 const FIRST_RETRY: Duration = Duration::from_secs(15);

@@ -11,7 +11,7 @@ use vmm_core::memory::fault::Userfault;
 use vmm_core::virtio::FencedLock;
 
 use super::{LocalFiles, Manifest, MigrationError, MovedDisk, PROTOCOL, cpu};
-use crate::host::address::host_port;
+use crate::config::address::host_port;
 use crate::storage::{Arrival, Pools, STORAGE_LIMIT, StorageError, Transit};
 use crate::supervisor::{
     IncomingLaunch, Launch, Purpose, RunningVm, StartError, Stop, Supervisor, VmState, resolve,

@@ -14,6 +14,7 @@ pub(crate) mod disk_moves;
 pub(crate) mod disk_versions;
 pub(crate) mod free_space;
 pub(crate) mod ha_binding;
+mod handle;
 mod launch;
 pub mod liveness;
 pub(crate) mod local_pools;
@@ -46,6 +47,7 @@ use proto::{Generation, Name, NodeId, Revision};
 use tokio::sync::mpsc;
 use turns::Turns;
 
+pub(crate) use handle::Reconciler;
 pub use launch::{LaunchError, make_launch, may_run};
 pub(crate) use locks::fenced_locks;
 

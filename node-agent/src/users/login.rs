@@ -9,8 +9,8 @@ use super::{Users, invalid, messages, passwords};
 use crate::access::logins::{
     Counter, LOCAL, Login, Principal, Stamp, Ticket, UserId, lock, now_unix_s, secret,
 };
+use crate::access::realms::{Member, RealmError};
 use crate::failure::Failure;
-use crate::realms::{Member, RealmError};
 
 /// How long an operation that also works without a quorum waits for one.
 pub(super) const QUORUM_WAIT: Duration = Duration::from_secs(1);

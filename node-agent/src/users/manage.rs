@@ -8,8 +8,8 @@ use proto::{Name, Reason, keys, v1};
 use super::edit::{Subject, edited};
 use super::{Actor, Users, invalid, messages};
 use crate::access::logins::{Directory, LOCAL, Stored, UserId};
+use crate::access::realms::RealmError;
 use crate::failure::Failure;
-use crate::realms::RealmError;
 
 fn user_subject(user: &UserId) -> Result<Subject, Failure> {
     if !user.is_local() {

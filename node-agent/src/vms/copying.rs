@@ -15,8 +15,8 @@ use proto::{Generation, Name, Reason, VmSpec};
 use vmm_core::machine::{TPM_IMAGE, VARIABLES_IMAGE};
 
 use super::Vms;
-use super::snapshots::restore_in_progress;
 use crate::failure::Failure;
+use crate::failure::vm::restore_in_progress;
 use crate::host::clock::unix_ms;
 use crate::migration::Manifest;
 use crate::storage::block::{Role, User};

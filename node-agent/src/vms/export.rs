@@ -16,9 +16,9 @@ use vm_import::{ExportFile, write_ova};
 use vmm_core::virtio::Image;
 
 use super::copying::{busy, parse};
-use super::snapshots::restore_in_progress;
 use super::{Vms, image_uses, not_stopped};
 use crate::failure::Failure;
+use crate::failure::vm::restore_in_progress;
 use crate::images::{Progress, Staged, to_vmdk};
 use crate::storage::block::{Role, User};
 use crate::storage::{OpenImage, Pools, StorageError};

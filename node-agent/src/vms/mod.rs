@@ -13,7 +13,6 @@ pub(crate) mod commands;
 mod copying;
 pub(crate) mod create;
 pub(crate) mod delete;
-mod devices;
 pub(crate) mod disks;
 pub(crate) mod display;
 pub(crate) mod export;
@@ -23,7 +22,6 @@ pub(crate) mod import;
 pub(crate) mod instant;
 pub(crate) mod journal;
 pub(crate) mod lifecycle;
-mod memory;
 pub(crate) mod migrate;
 pub(crate) mod old_vmm;
 pub(crate) mod provision;
@@ -39,22 +37,19 @@ pub(crate) mod view;
 use std::collections::BTreeMap;
 
 use cluster::{Consistency, Txn};
-use proto::record::{Phase, Placement};
-use proto::{Name, Reason, VmSpec, keys};
+use proto::record::Placement;
+use proto::{Name, VmSpec, keys};
 
-pub(crate) use create::{check_images, choose};
-pub(crate) use devices::{Change, Exchange, refit, refit_at};
-pub(crate) use handles::{HotPlug, MigrationTarget, Vms};
+pub(crate) use handles::{MigrationTarget, Vms};
 pub(crate) use migrate::target as migration_target;
 pub use released::{
     check_migration, copy, create, create_snapshot, delete, delete_snapshot, ignore, list,
     list_snapshots, manage, migrate, pause, reset, restore_snapshot, resume, show, shutdown,
     snapshot_holder, specs, start, stop,
 };
-pub(crate) use snapshots::being_restored;
-pub(crate) use start::more_room;
 
 use crate::failure::Failure;
+pub(crate) use crate::failure::vm::{not_stopped, protected, stop_first};
 pub use crate::storage::{ImageShared, ImageUse, check_sharing, image_uses};
 use crate::store::{RecordError, Store, Versioned, lenient};
 pub use crate::task::Shutdowns;
@@ -75,21 +70,6 @@ async fn why_missing(store: &Store, vm: &Name) -> Failure {
         Ok(_) => Failure::vm_not_found(vm),
         Err(error) => error.into(),
     }
-}
-
-/// Why something is not done to a VM that is not off, and what to do.
-pub(crate) fn stop_first(vm: &Name, phase: Phase) -> String {
-    not_stopped(vm, phase).to_string()
-}
-
-pub(crate) fn protected(vm: &Name) -> Failure {
-    Failure::new(Reason::VmProtected, format!("VM `{vm}` is protected against deletion"))
-        .with_remedy(format!("run `clusterctl vm set {vm} protected=false` first"))
-}
-
-fn not_stopped(vm: &Name, phase: Phase) -> Failure {
-    Failure::new(Reason::WrongState, format!("VM `{vm}` is {}", phase.word()))
-        .with_remedy(format!("stop it first (`clusterctl vm shutdown {vm}`)"))
 }
 
 /// [`Store::update_placement_if`] for a change whose refusal has a reason of its own.

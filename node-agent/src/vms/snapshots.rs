@@ -17,6 +17,7 @@ use super::copying::{Source, blocking, busy, parse};
 use super::{Vms, image_uses, not_stopped, update_placement};
 use crate::access::Caller;
 use crate::failure::Failure;
+use crate::failure::vm::restore_in_progress;
 use crate::host::clock::unix_ms;
 use crate::migration::Manifest;
 use crate::storage::Pools;
@@ -24,20 +25,6 @@ use crate::storage::block::{Role, User};
 use crate::store::events::stamped;
 use crate::store::{RecordError, json};
 use crate::task::{TaskContext, TaskError, TaskResult};
-
-/// Why nothing else is done with a VM whose disks are being replaced.
-pub(crate) fn being_restored(vm: &Name, snapshot: &str) -> String {
-    restore_in_progress(vm, snapshot).to_string()
-}
-
-pub(super) fn restore_in_progress(vm: &Name, snapshot: &str) -> Failure {
-    let cause =
-        format!("the disks of VM `{vm}` are being replaced by those of snapshot `{snapshot}`");
-    Failure::new(Reason::VmBusy, cause).with_remedy(format!(
-        "wait for that task; if it was interrupted, run it again: `clusterctl vm snapshot restore \
-         {vm} {snapshot}`"
-    ))
-}
 
 /// Begins to copy a VM's disks, and its memory if that is wanted; gives the task's id. For the owner.
 ///

@@ -9,10 +9,10 @@ use ha_manager::{Admitted, Policy, StartDenied, admit};
 use proto::record::{Phase, Placement, WaitCause};
 use proto::{Name, NodeId, Reason, Revision, keys};
 
-use super::snapshots::restore_in_progress;
 use super::{Vms, update_placement, why_missing};
 use crate::access::Caller;
 use crate::failure::Failure;
+use crate::failure::vm::{more_room, restore_in_progress};
 use crate::ha::await_heartbeats;
 use crate::host::telemetry::LastFailure;
 use crate::storage::LocalPools;
@@ -65,15 +65,6 @@ fn not_started(vm: &Name, denied: &StartDenied, policy: &Policy) -> Failure {
         StartDenied::Reserve(_) => Failure::new(Reason::HaReserve, format!("VM `{vm}` {denied}"))
             .with_remedy_after(". ", more_room(policy)),
     }
-}
-
-/// What to do where the cluster's reserve refuses something.
-pub(crate) fn more_room(policy: &Policy) -> String {
-    format!(
-        "Add memory or nodes, stop other VMs, or lower `ha.reserve` in {} (now {})",
-        keys::CLUSTER_DOCUMENT,
-        policy.reserve
-    )
 }
 
 /// Whether a VM in this state may be started, and why not.

@@ -35,8 +35,8 @@ pub(crate) use self::limits::Counter;
 use self::limits::{Failures, Queue};
 pub(crate) use self::secret::{Principal, Stamp, Ticket};
 use super::{Access, Has};
+use crate::access::realms::Realms;
 use crate::failure::Failure;
-use crate::realms::Realms;
 use crate::store::Store;
 
 /// How long an unknown credential waits for this node to catch up: another node may have just made it.

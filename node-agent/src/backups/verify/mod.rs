@@ -19,12 +19,11 @@ use super::handles::Restores;
 use super::repo::Repo;
 use super::restore::{self, Mode, Target, Wish, Work, cancelled, is_stopped, parse_name};
 use crate::access::Caller;
+pub(crate) use crate::documents::VERIFY_TAG as TAG;
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
 use crate::task::{TaskContext, TaskResult};
 
-/// The tag of a verification's VM.
-pub(crate) const TAG: &str = "holdfast-verify";
 const TIMEOUT_DEFAULT_S: u32 = 300;
 const TIMEOUT_MAX_S: u32 = 24 * 3600;
 const TEXT_MAX: usize = 1024;

@@ -19,8 +19,8 @@ pub(crate) use successor::Replacement;
 
 use super::Vms;
 use super::copying::parse;
-use super::snapshots::restore_in_progress;
 use crate::failure::Failure;
+use crate::failure::vm::restore_in_progress;
 use crate::storage::Pools;
 use crate::storage::block::{Role, User};
 use crate::store::Versioned;

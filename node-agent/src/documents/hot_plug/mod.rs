@@ -9,13 +9,15 @@
 //! Invariant: a VM has no disk that it has no claim on. Where a step fails, or an agent ends between two, the VM has
 //! less than its document says, until it is started anew. But memory it is given again: see `crate::reconcile::memory`.
 
+mod memory;
+
 use cluster::{Consistency, Txn};
 use proto::record::{Phase, Placement};
 use proto::v1::RefitRequest;
 use proto::{DiskSpec, Name, NicSpec, NodeId, Reason, VmSpec, keys};
 use vmm_core::virtio::Backing;
 
-use super::{HotPlug, memory};
+use super::HotPlug;
 use crate::failure::Failure;
 use crate::store::events::stamped;
 use crate::store::json;
@@ -26,20 +28,20 @@ const TRIES: usize = 8;
 
 /// Which devices and vCPUs a VM has before and after a change of its document.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Exchange {
-    cpus: Moves,
-    disks: Moves,
-    cdroms: Moves,
+pub(crate) struct DeviceDiff {
+    cpus: ListDiff,
+    disks: ListDiff,
+    cdroms: ListDiff,
     /// The CD-ROM drives that stay and lose their disc, by number.
     ejected: Vec<usize>,
     /// Those that stay and get a disc.
     inserted: Vec<usize>,
-    nics: Moves,
+    nics: ListDiff,
 }
 
 /// Devices of one kind, or vCPUs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Moves {
+struct ListDiff {
     /// By their numbers before.
     lost: Vec<usize>,
     /// Behind those that stay.
@@ -88,7 +90,7 @@ impl Device for String {
     }
 }
 
-impl Exchange {
+impl DeviceDiff {
     /// `None`: not by these alone does one document become the other, or not while the VM runs. What HA makes of it is
     /// not a matter of devices.
     #[must_use]
@@ -124,7 +126,7 @@ impl Exchange {
             cpus: cpu_moves(before.cpus, after.cpus),
             disks: moves(&before.disks, &after.disks)?,
             cdroms: if same_drives {
-                Moves::default()
+                ListDiff::default()
             } else {
                 moves(&before.cdroms, &after.cdroms)?
             },
@@ -139,7 +141,7 @@ impl Exchange {
         has_discs.then(|| Self { cdroms, ejected: Vec::new(), inserted: Vec::new(), ..self })
     }
 
-    fn kinds(&self) -> [&Moves; 4] {
+    fn kinds(&self) -> [&ListDiff; 4] {
         [&self.cpus, &self.disks, &self.cdroms, &self.nics]
     }
 
@@ -169,7 +171,7 @@ impl Exchange {
     }
 
     fn lost(&self, has: &Launch) -> Vec<Backing> {
-        fn of<T>(moves: &Moves, all: &[T], backing: fn(&T) -> Backing) -> Vec<Backing> {
+        fn of<T>(moves: &ListDiff, all: &[T], backing: fn(&T) -> Backing) -> Vec<Backing> {
             moves.lost.iter().filter_map(|number| all.get(*number)).map(backing).collect()
         }
         let disks = of(&self.disks, &has.disks, |disk| Backing::Disk(disk.path.clone()));
@@ -180,18 +182,22 @@ impl Exchange {
 }
 
 /// The last ones go.
-fn cpu_moves(before: u32, after: u32) -> Moves {
+fn cpu_moves(before: u32, after: u32) -> ListDiff {
     let [before, after] = [before, after].map(|cpus| usize::try_from(cpus).unwrap_or(usize::MAX));
-    Moves { lost: (after..before).collect(), given: after.saturating_sub(before), limits: false }
+    ListDiff { lost: (after..before).collect(), given: after.saturating_sub(before), limits: false }
 }
 
 /// `None`: one that stays would be another, or in another place.
-fn moves<T: Device>(before: &[T], after: &[T]) -> Option<Moves> {
+fn moves<T: Device>(before: &[T], after: &[T]) -> Option<ListDiff> {
     // Cards in one network may differ by their limits alone: then it is seen by these which has gone.
     moves_where(before, after, T::eq).or_else(|| moves_where(before, after, T::stays))
 }
 
-fn moves_where<T: Device>(before: &[T], after: &[T], stays: fn(&T, &T) -> bool) -> Option<Moves> {
+fn moves_where<T: Device>(
+    before: &[T],
+    after: &[T],
+    stays: fn(&T, &T) -> bool,
+) -> Option<ListDiff> {
     let (mut lost, mut stay, mut limits) = (Vec::new(), 0, false);
     for (number, device) in before.iter().enumerate() {
         match after.get(stay).filter(|other| stays(device, other)) {
@@ -204,7 +210,7 @@ fn moves_where<T: Device>(before: &[T], after: &[T], stays: fn(&T, &T) -> bool) 
     }
     let given = &after[stay..];
     let comes_again = |number: &usize| given.iter().any(|device| device.is(&before[*number]));
-    (!lost.iter().any(comes_again)).then_some(Moves { given: given.len(), lost, limits })
+    (!lost.iter().any(comes_again)).then_some(ListDiff { given: given.len(), lost, limits })
 }
 
 /// [`refit`] at the VM's owner, wherever that is.
@@ -215,14 +221,14 @@ pub(crate) async fn refit_at(
     hot_plug: &HotPlug,
     owner: NodeId,
     vm: &Name,
-    change: Change<'_>,
+    change: Stage<'_>,
 ) -> Result<(), Failure> {
     if owner == hot_plug.node_id {
         return refit(hot_plug, vm, change).await;
     }
     let (document, more_memory) = match change {
-        Change::Comes(document) => (Some(json(document)), false),
-        Change::Committed { more_memory } => (None, more_memory),
+        Stage::Prepare(document) => (Some(json(document)), false),
+        Stage::Committed { more_memory } => (None, more_memory),
     };
     let request = RefitRequest { vm: vm.to_string(), document, more_memory };
     hot_plug.peers.refit(owner, request).await
@@ -230,9 +236,9 @@ pub(crate) async fn refit_at(
 
 /// A change of a running VM's document.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Change<'a> {
+pub(crate) enum Stage<'a> {
     /// It is about to be committed.
-    Comes(&'a VmSpec),
+    Prepare(&'a VmSpec),
     /// It is committed.
     Committed {
         /// It says more memory than before.
@@ -246,16 +252,12 @@ pub(crate) enum Change<'a> {
 ///
 /// # Errors
 /// `FAILED_PRECONDITION`: what is in the way.
-pub(crate) async fn refit(
-    hot_plug: &HotPlug,
-    vm: &Name,
-    change: Change<'_>,
-) -> Result<(), Failure> {
+pub(crate) async fn refit(hot_plug: &HotPlug, vm: &Name, change: Stage<'_>) -> Result<(), Failure> {
     let _job = hot_plug.jobs.begin(vm).await;
     let has = hot_plug.supervisor.launch_of(vm).await?;
     let document = match change {
-        Change::Comes(document) => document,
-        Change::Committed { more_memory } => {
+        Stage::Prepare(document) => document,
+        Stage::Committed { more_memory } => {
             let let_go = hot_plug.reconciler.release_lease(vm).await;
             let given = give(hot_plug, &has).await;
             let has_memory = if more_memory {
@@ -268,7 +270,7 @@ pub(crate) async fn refit(
             return Ok(());
         }
     };
-    let mut exchange = Exchange::between(&has.spec, document).ok_or_else(|| differs(vm))?;
+    let mut exchange = DeviceDiff::between(&has.spec, document).ok_or_else(|| differs(vm))?;
     if !exchange.ejected.is_empty() && !changes_discs(hot_plug, vm).await? {
         exchange = exchange.with_new_drives(&has.spec, document).ok_or_else(|| fixed_discs(vm))?;
     }
@@ -334,7 +336,7 @@ async fn give(hot_plug: &HotPlug, has: &Launch) -> Result<(), Failure> {
         let document = document.ok_or_else(|| Failure::vm_not_found(vm))?;
         let spec = VmSpec::parse(&document.value)
             .map_err(|error| Failure::new(Reason::UnreadableDocument, error))?;
-        let exchange = Exchange::between(&has.spec, &spec);
+        let exchange = DeviceDiff::between(&has.spec, &spec);
         let exchange = exchange.filter(|it| !it.loses()).ok_or_else(|| differs(vm))?;
         if exchange.limits() {
             hot_plug.supervisor.limit(has, &spec).await?;
@@ -431,7 +433,7 @@ mod tests {
         let changes = |before: &VmSpec, change: fn(&mut VmSpec)| {
             let mut after = before.clone();
             change(&mut after);
-            Exchange::between(before, &after).is_some()
+            DeviceDiff::between(before, &after).is_some()
         };
         assert!(changes(&pc, |it| it.machine = Some(proto::MachineType::Q35)));
         assert!(!changes(&pc, |it| it.machine = None));
@@ -444,7 +446,8 @@ mod tests {
     #[test]
     fn devices_go_from_anywhere_and_come_behind_the_others() {
         let before = spec("a b c", "lan wan lan");
-        let exchange = |lost: &[usize], given| Moves { lost: lost.to_vec(), given, limits: false };
+        let exchange =
+            |lost: &[usize], given| ListDiff { lost: lost.to_vec(), given, limits: false };
         for (disks, nics, expected) in [
             ("a b c", "lan wan lan", Some((exchange(&[], 0), exchange(&[], 0)))),
             ("a c", "lan wan lan", Some((exchange(&[1], 0), exchange(&[], 0)))),
@@ -453,7 +456,7 @@ mod tests {
             ("d a b c", "lan wan lan", None),
             ("a c b", "lan wan lan", None),
         ] {
-            let found = Exchange::between(&before, &spec(disks, nics));
+            let found = DeviceDiff::between(&before, &spec(disks, nics));
             let found = found.map(|exchange| (exchange.disks, exchange.nics));
             assert_eq!(found, expected, "{disks}, {nics}");
         }
@@ -466,18 +469,18 @@ mod tests {
             ..spec("a", "")
         };
         let before = with("p/x p/y none");
-        let exchange = Exchange::between(&before, &with("p/y none p/z")).unwrap();
+        let exchange = DeviceDiff::between(&before, &with("p/y none p/z")).unwrap();
         assert_eq!((&exchange.ejected, &exchange.inserted), (&vec![0, 1], &vec![0, 2]));
-        assert!(exchange.loses() && exchange.gives() && exchange.cdroms == Moves::default());
-        let fewer = Exchange::between(&before, &with("p/y none")).unwrap();
+        assert!(exchange.loses() && exchange.gives() && exchange.cdroms == ListDiff::default());
+        let fewer = DeviceDiff::between(&before, &with("p/y none")).unwrap();
         assert_eq!((fewer.cdroms.lost, fewer.ejected), (vec![0], vec![]));
 
         let on_old_vmm = |after: &str| {
             let (before, after) = (with("p/x"), with(after));
-            Exchange::between(&before, &after).unwrap().with_new_drives(&before, &after)
+            DeviceDiff::between(&before, &after).unwrap().with_new_drives(&before, &after)
         };
         let replugged = on_old_vmm("p/y").unwrap();
-        assert_eq!(replugged.cdroms, Moves { lost: vec![0], given: 1, limits: false });
+        assert_eq!(replugged.cdroms, ListDiff { lost: vec![0], given: 1, limits: false });
         assert_eq!(on_old_vmm("none"), None);
     }
 
@@ -487,7 +490,7 @@ mod tests {
         let changed = |change: fn(&mut VmSpec)| {
             let mut after = before.clone();
             change(&mut after);
-            Exchange::between(&before, &after).unwrap()
+            DeviceDiff::between(&before, &after).unwrap()
         };
         let slower = changed(|after| after.disks[1].iops = Some(100));
         assert!(slower.limits() && !slower.gives() && !slower.loses());
@@ -499,8 +502,8 @@ mod tests {
         // Of two cards in one network, that with the other limit has gone.
         let mut before = before.clone();
         before.nics[0].bandwidth = Some(ByteSize(1 << 20));
-        let gone = Exchange::between(&before, &spec("a b", "lan")).unwrap();
-        assert_eq!(gone.nics, Moves { lost: vec![0], given: 0, limits: false });
+        let gone = DeviceDiff::between(&before, &spec("a b", "lan")).unwrap();
+        assert_eq!(gone.nics, ListDiff { lost: vec![0], given: 0, limits: false });
     }
 
     #[test]
@@ -509,37 +512,41 @@ mod tests {
         let changed = |change: fn(&mut VmSpec)| {
             let mut after = before.clone();
             change(&mut after);
-            Exchange::between(&before, &after)
+            DeviceDiff::between(&before, &after)
         };
-        assert_eq!(changed(|after| after.ha.priority = 7), Some(Exchange::default()));
-        assert_eq!(changed(|after| after.ha.enabled = true), Some(Exchange::default()));
+        assert_eq!(changed(|after| after.ha.priority = 7), Some(DeviceDiff::default()));
+        assert_eq!(changed(|after| after.ha.enabled = true), Some(DeviceDiff::default()));
         assert_eq!(changed(|after| after.cpus_max = Some(9)), None);
         assert_eq!(changed(|after| after.memory.0 *= 2), None, "it would need another machine");
         let less = |after: &mut VmSpec| {
             after.memory_max = Some(after.memory);
             after.memory.0 /= 2;
         };
-        assert_eq!(changed(less), Some(Exchange::default()));
+        assert_eq!(changed(less), Some(DeviceDiff::default()));
         assert_eq!(changed(|after| after.disks[1].readonly = true), None, "it would be another");
         assert_eq!(changed(|after| after.nics[0].queues = Some(4)), None, "so would this");
         let by_uefi = VmSpec { boot: BootSpec { uefi: true, ..BootSpec::default() }, ..before };
         let mut after = by_uefi.clone();
         after.disks.remove(0);
-        assert!(Exchange::between(&by_uefi, &after).is_some());
+        assert!(DeviceDiff::between(&by_uefi, &after).is_some());
         after.disks.clear();
-        assert_eq!(Exchange::between(&by_uefi, &after), None, "its variables would have no place");
+        assert_eq!(
+            DeviceDiff::between(&by_uefi, &after),
+            None,
+            "its variables would have no place"
+        );
     }
 
     #[test]
     fn vcpus_come_and_go_at_the_end() {
         let with = |cpus| VmSpec { cpus, ..spec("a", "lan") };
-        let exchange = |before, after| Exchange::between(&with(before), &with(after)).unwrap();
-        assert_eq!(exchange(3, 3), Exchange::default());
+        let exchange = |before, after| DeviceDiff::between(&with(before), &with(after)).unwrap();
+        assert_eq!(exchange(3, 3), DeviceDiff::default());
         let more = exchange(1, 3);
-        assert_eq!(more.cpus, Moves { given: 2, ..Moves::default() });
+        assert_eq!(more.cpus, ListDiff { given: 2, ..ListDiff::default() });
         assert!(more.gives() && more.needs_room() && !more.loses());
         let fewer = exchange(3, 1);
-        assert_eq!(fewer.cpus, Moves { lost: vec![1, 2], ..Moves::default() });
+        assert_eq!(fewer.cpus, ListDiff { lost: vec![1, 2], ..ListDiff::default() });
         assert!(fewer.loses() && !fewer.needs_room() && !fewer.gives());
     }
 
