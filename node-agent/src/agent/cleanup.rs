@@ -1,0 +1,37 @@
+//! Connects each resource of an operation to the code that cleans it.
+
+use std::sync::{Arc, Weak};
+
+use proto::Reason;
+
+use crate::failure::Failure;
+use crate::node::Node;
+use crate::operation::{Cleaned, Cleaner, Cleanup, Resource};
+use crate::vms::{self, Vms};
+
+/// Weak, because the node owns the operations.
+#[derive(Debug)]
+pub(super) struct NodeCleaner(pub(super) Weak<Node>);
+
+#[tonic::async_trait]
+impl Cleaner for NodeCleaner {
+    async fn clean(&self, cleanup: &Cleanup, resource: &Resource) -> Result<Cleaned, Failure> {
+        let stopping = || Failure::new(Reason::Unavailable, "the agent is stopping");
+        let node = self.0.upgrade().ok_or_else(stopping)?;
+        clean(&node, cleanup, resource).await
+    }
+}
+
+async fn clean(
+    node: &Arc<Node>,
+    cleanup: &Cleanup,
+    resource: &Resource,
+) -> Result<Cleaned, Failure> {
+    let vms = Vms::of(node);
+    match resource {
+        Resource::NewImage { image } => vms::cleanup::new_image(&vms, cleanup, image).await,
+        Resource::OldImage { image, identity } => {
+            vms::cleanup::old_image(&vms, cleanup, image, identity).await
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! What an operation has to undo or finish. `agent/cleanup.rs` maps each variant to its code.
+//!
+//! Resources are stored: a variant that is added after a release needs a new feature level.
+
+use std::fmt;
+
+use proto::{ByteSize, Name, VmId};
+use serde::{Deserialize, Serialize};
+
+/// Something to delete, or a change to complete. Images are `pool/name`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "kebab-case")]
+pub(crate) enum Resource {
+    /// An image that carries the operation's ID, and its unfinished files.
+    NewImage { image: String },
+    /// An image that existed before. `identity` tells it from a later image of that name.
+    OldImage { image: String, identity: String },
+    /// The copies and the record of a snapshot.
+    Snapshot { name: Name, tag: String, images: Vec<String>, memory: bool },
+    /// Disks to overwrite with a snapshot.
+    Rollback { snapshot: Name, tag: String, images: Vec<String>, memory: bool },
+    /// A disk to grow.
+    Resize { image: String, size_bytes: u64 },
+    /// The VM of a backup verification.
+    TemporaryVm { name: Name, id: VmId },
+}
+
+impl Resource {
+    /// The images that it touches. Another node can clean it only if all are in shared pools.
+    pub(crate) fn images(&self) -> &[String] {
+        match self {
+            Self::NewImage { image } => std::slice::from_ref(image),
+            Self::OldImage { image, .. } | Self::Resize { image, .. } => {
+                std::slice::from_ref(image)
+            }
+            Self::Snapshot { images, .. } | Self::Rollback { images, .. } => images,
+            Self::TemporaryVm { .. } => &[],
+        }
+    }
+
+    /// Whether it changes a disk that the VM keeps. Two nodes must never do that at once.
+    pub(crate) fn is_in_place(&self) -> bool {
+        matches!(self, Self::Rollback { .. } | Self::Resize { .. })
+    }
+}
+
+/// What cleaning it does, as an imperative.
+impl fmt::Display for Resource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NewImage { image } => write!(f, "delete the new image `{image}`"),
+            Self::OldImage { image, .. } => write!(f, "delete image `{image}`"),
+            Self::Snapshot { name, .. } => write!(f, "delete snapshot `{name}`"),
+            Self::Rollback { snapshot, .. } => write!(f, "restore snapshot `{snapshot}`"),
+            Self::Resize { image, size_bytes } => {
+                write!(f, "grow `{image}` to {}", ByteSize(*size_bytes))
+            }
+            Self::TemporaryVm { name, .. } => write!(f, "delete the temporary VM `{name}`"),
+        }
+    }
+}
