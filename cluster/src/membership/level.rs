@@ -91,7 +91,7 @@ pub(super) async fn confirm_joiner(
     if max_level >= Level::MAX {
         return Ok(());
     }
-    for _ in 0..ATTEMPTS {
+    crate::retry_cas!(ATTEMPTS, Status::aborted("many nodes are joining at once; try again"), {
         let revision = match check_joiner(node, name, max_level).await {
             Ok(revision) => revision,
             Err(refusal) if Reason::of(&refusal) == Reason::NodeTooOld => {
@@ -113,6 +113,5 @@ pub(super) async fn confirm_joiner(
         if node.txn(txn).await?.committed() {
             return Ok(());
         }
-    }
-    Err(Status::aborted("many nodes are joining at once; try again"))
+    })
 }

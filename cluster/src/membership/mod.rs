@@ -261,7 +261,8 @@ async fn sign_in(
     csr_pem: &str,
     mut signer: Signer,
 ) -> Result<(String, Signer), Status> {
-    for _ in 0..ATTEMPTS {
+    let contended = || Status::unavailable("the cluster's CA is being rotated; join again");
+    crate::retry_cas!(ATTEMPTS, contended(), {
         let life = Life::from_now(node.config().certificates.node);
         let signed = signer
             .ca
@@ -278,8 +279,7 @@ async fn sign_in(
         }
         // The CA was rotated meanwhile.
         signer = authority::signer(node).await.map_err(for_strangers)?;
-    }
-    Err(Status::unavailable("the cluster's CA is being rotated; join again"))
+    })
 }
 
 fn removed_since(id: NodeId) -> Status {
@@ -333,7 +333,7 @@ async fn admit(
         return Err(unknown());
     }
     let token_key = token_key(&request.token_id);
-    for _ in 0..ATTEMPTS {
+    crate::retry_cas!(ATTEMPTS, Status::aborted("many nodes are joining at once; try again"), {
         let kv = read(node, &token_key).await?.ok_or_else(unknown)?;
         let mut record: TokenRecord = from_json(&kv)?;
         if !record.matches(&request.token_secret) {
@@ -394,8 +394,7 @@ async fn admit(
         if node.txn(txn).await?.committed() {
             return Ok(NodeId(id));
         }
-    }
-    Err(Status::aborted("many nodes are joining at once; try again"))
+    })
 }
 
 /// Has another voter lead.

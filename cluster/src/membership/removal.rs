@@ -96,7 +96,12 @@ async fn find(node: &Node, wanted: &str) -> Result<Leaver, MembershipError> {
 async fn announce(node: &Node, leaver: &Leaver) -> Result<(Revision, bool), MembershipError> {
     let key = keys::removal(leaver.id);
     let record = RemovalRecord { name: leaver.name.clone(), state: RemovalState::Leaving };
-    for _ in 0..ATTEMPTS {
+    let contended = || {
+        MembershipError::Invalid(
+            "another request is removing this node; check `clusterctl cluster status`".to_owned(),
+        )
+    };
+    crate::retry_cas!(ATTEMPTS, contended(), {
         let (present, _) = node.get(&key, Consistency::Linearizable).await?;
         let before: Option<RemovalRecord> = present.as_ref().map(from_json).transpose()?;
         if before.as_ref().is_some_and(|record| record.state == RemovalState::Removed) {
@@ -108,10 +113,7 @@ async fn announce(node: &Node, leaver: &Leaver) -> Result<(Revision, bool), Memb
         if let TxnOutcome::Committed { revision } = outcome {
             return Ok((revision, before.is_some()));
         }
-    }
-    Err(MembershipError::Invalid(
-        "another request is removing this node; check `clusterctl cluster status`".to_owned(),
-    ))
+    })
 }
 
 /// The VMs that are the node's, or on their way to it.

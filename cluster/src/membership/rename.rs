@@ -31,15 +31,14 @@ pub(crate) async fn rename_node(
     author: &str,
 ) -> Result<(), MembershipError> {
     check_label(name)?;
-    for _ in 0..ATTEMPTS {
+    let text = "another request is renaming this node; check `clusterctl cluster status`";
+    crate::retry_cas!(ATTEMPTS, MembershipError::Invalid(text.to_owned()), {
         let Some(claim) = claim(node, id, name).await? else { continue };
         label(node, id, name).await?;
         if release(node, &claim, name, author).await? {
             return Ok(());
         }
-    }
-    let text = "another request is renaming this node; check `clusterctl cluster status`";
-    Err(MembershipError::Invalid(text.to_owned()))
+    })
 }
 
 /// A name that is claimed.

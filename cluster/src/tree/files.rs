@@ -221,7 +221,7 @@ impl Tree {
     ) -> Result<(), Errno> {
         let Some((path, mut plan, is_new)) = self.plan(inode)? else { return Ok(()) };
         let planned_len = plan.content.len();
-        for _ in 0..TRIES {
+        crate::retry_cas!(TRIES, Errno::EAGAIN, {
             match self.try_save(inode, &path, (&mut plan, planned_len), is_new, caller).await {
                 Ok(Saved::Done) => return self.refresh(inode).await,
                 Ok(Saved::Again) => {}
@@ -234,8 +234,7 @@ impl Tree {
                     return Err(errno);
                 }
             }
-        }
-        Err(Errno::EAGAIN)
+        })
     }
 
     /// What is to be saved; None: nothing, or of a file without a path.

@@ -76,7 +76,7 @@ impl Tree {
         caller.require_root()?;
         bounded(async {
             let _names = self.names.write().await;
-            for _ in 0..TRIES {
+            crate::retry_cas!(TRIES, Errno::EAGAIN, {
                 let planned = plan(&self.lock().names, rename)?;
                 match planned {
                     Planned::Nothing => return Ok(()),
@@ -101,8 +101,7 @@ impl Tree {
                         }
                     }
                 }
-            }
-            Err(Errno::EAGAIN)
+            })
         })
         .await
     }

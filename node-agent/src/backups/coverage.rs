@@ -4,15 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::{Consistency, Txn};
-use proto::{Name, Reason, Revision, VmId, keys, v1};
+use proto::{Name, Revision, VmId, keys, v1};
 
 use super::jobs::selected;
 use super::{Backups, catalog};
 use crate::failure::Failure;
 use crate::store::backups::{InRepo, LastBackups};
 use crate::store::{BoardView, Store, Versioned, json};
-
-const TRIES: usize = 8;
 
 /// Records a complete backup.
 pub(super) async fn note_backup(store: &Store, vm: VmId, repo: &Name, at_unix_ms: u64) {
@@ -38,7 +36,7 @@ async fn change(
 ) -> Result<(), Failure> {
     let uuid = vm.to_string();
     let key = format!("{}{uuid}", keys::LAST_BACKUPS);
-    for _ in 0..TRIES {
+    cluster::retry_cas!(Failure::contended(&key), {
         let read = store.record_if_readable::<LastBackups>(&key, Consistency::Linearizable).await?;
         let revision = read.as_ref().map_or(Revision(0), |it| it.revision);
         let mut record = read.and_then(|it| it.value).unwrap_or_default();
@@ -46,8 +44,7 @@ async fn change(
         if write(store, &uuid, revision, &record).await? {
             return Ok(());
         }
-    }
-    Err(Failure::new(Reason::Conflict, format!("{key} keeps being changed concurrently")))
+    })
 }
 
 async fn write(

@@ -12,8 +12,6 @@ use crate::failure::Failure;
 use crate::store::backups::unreadable;
 
 const PATH: &str = keys::BACKUPS_DOCUMENT;
-/// How often a change is tried when others write the same document.
-const TRIES: usize = 8;
 
 /// A misspelled time zone would keep a job from ever running.
 pub(super) fn check(document: &BackupsDocument) -> Result<(), Rejection> {
@@ -37,7 +35,7 @@ pub(crate) async fn edit(
     caller: &Caller,
     change: impl Fn(&mut BackupsDocument) -> Result<(), Failure> + Send + Sync,
 ) -> Result<(), Failure> {
-    for _ in 0..TRIES {
+    cluster::retry_cas!(Failure::contended(PATH), {
         let present = documents.store.text(PATH, Consistency::Linearizable).await?;
         let (text, revision) =
             present.map_or((String::new(), Revision(0)), |file| (file.value, file.revision));
@@ -53,9 +51,7 @@ pub(crate) async fn edit(
                 return Err(first.unwrap_or_else(|| Failure::internal("refused without a cause")));
             }
         }
-    }
-    let cause = format!("{PATH} keeps being changed concurrently");
-    Err(Failure::new(Reason::Conflict, cause).with_remedy("try again"))
+    })
 }
 
 fn rewritten(text: &str, old: &BackupsDocument, new: &BackupsDocument) -> Result<String, Failure> {

@@ -25,9 +25,6 @@ use crate::storage::{Pool, Pools, nfs};
 use crate::store::RecordError;
 use crate::store::events::stamped;
 
-/// How often changes are judged anew when others were faster.
-const TRIES: usize = 8;
-
 /// What the asker wants besides the changes.
 #[derive(Debug, Clone, Default)]
 pub struct Wanted {
@@ -140,7 +137,7 @@ async fn try_commit(
     let quota_turn = quota::turn(caller).await.map_err(Failed::Other)?;
     let mut completion =
         Completion::new(wanted.id.is_some() || only_stopped, caller.scope().is_none());
-    for _ in 0..TRIES {
+    cluster::retry_cas!(Failed::Other(Failure::contended("the configuration")), {
         let (mut present, revision) = read(&documents.store, changes).await?;
         if let Err(refusals) = confined::check_changes(documents, caller, &present, changes).await {
             return Ok(Err(refusals));
@@ -264,9 +261,7 @@ async fn try_commit(
             }
             TxnOutcome::Conflict { .. } => {}
         }
-    }
-    let busy = Failure::new(Reason::Conflict, "the same documents keep being changed concurrently");
-    Err(Failed::Other(busy.with_remedy_after("; ", "try again")))
+    })
 }
 
 /// Whether HA can look after the running VMs that it begins to; what is to be said of that.

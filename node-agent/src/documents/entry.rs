@@ -9,9 +9,6 @@ use super::{Documents, Rejection, Wanted, apply};
 use crate::access::Caller;
 use crate::failure::Failure;
 
-/// How often an entry is tried again when others write the same document.
-const TRIES: usize = 8;
-
 /// Where an entry is.
 #[derive(Debug, Clone, Copy)]
 pub struct Entry<'a> {
@@ -46,7 +43,7 @@ impl Entry<'_> {
         change: &Change<'_>,
         wanted: &Wanted,
     ) -> Result<(), Failure> {
-        for _ in 0..TRIES {
+        cluster::retry_cas!(Failure::contended(self.document), {
             let present = documents.store.text(self.document, Consistency::Linearizable).await?;
             let (text, revision) =
                 present.map_or((String::new(), Revision(0)), |file| (file.value, file.revision));
@@ -66,9 +63,7 @@ impl Entry<'_> {
                     return Err(first.unwrap_or_else(|| Failure::new(Reason::Internal, "refused")));
                 }
             }
-        }
-        let cause = format!("{} keeps being changed concurrently: try again", self.document);
-        Err(Failure::new(Reason::Conflict, cause).with_remedy_after("; ", "try again"))
+        })
     }
 
     /// The document's text with the entry added or removed.

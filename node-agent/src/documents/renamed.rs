@@ -5,7 +5,7 @@
 
 use cluster::{Consistency, Txn};
 use proto::record::NodeRecord;
-use proto::{Name, NodeId, Reason, keys};
+use proto::{Name, NodeId, keys};
 use toml_edit::{DocumentMut, Item, TableLike};
 use tonic::Status;
 
@@ -13,9 +13,6 @@ pub use super::released::{drop_old, name_both};
 use crate::failure::Failure;
 use crate::peers::Peers;
 use crate::store::Store;
-
-/// How often it is tried again when others write the same document.
-const TRIES: usize = 8;
 
 /// Renames a member, in the membership, its record, the HA rules and the pools.
 pub(crate) async fn rename_node(
@@ -86,7 +83,7 @@ pub(super) async fn rewrite(
     author: &str,
     edit: impl Fn(&str) -> Option<String>,
 ) -> Result<(), Failure> {
-    for _ in 0..TRIES {
+    cluster::retry_cas!(Failure::contended(key), {
         let Some(file) = store.text(key, Consistency::Linearizable).await? else {
             return Ok(());
         };
@@ -96,12 +93,7 @@ pub(super) async fn rewrite(
         if outcome.committed() {
             return Ok(());
         }
-    }
-    let busy = Failure::new(
-        Reason::Conflict,
-        format!("{key} keeps being changed concurrently: try again"),
-    );
-    Err(busy.with_remedy_after("; ", "try again"))
+    })
 }
 
 /// The document with each rule's `nodes` edited; `None`: nothing changed, or it cannot be read.

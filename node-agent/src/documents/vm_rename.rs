@@ -14,9 +14,6 @@ use crate::storage::image_uses;
 use crate::store::events::stamped;
 use crate::store::{Store, json, lenient, vmid_in};
 
-/// How often a rename is tried when others change the same keys.
-const TRIES: usize = 8;
-
 /// For the VM's owner, which keeps the VM's disks from being copied meanwhile.
 pub(crate) async fn rename(
     store: &Store,
@@ -24,14 +21,12 @@ pub(crate) async fn rename(
     new: &Name,
     author: &str,
 ) -> Result<(), Failure> {
-    for _ in 0..TRIES {
+    cluster::retry_cas!(Failure::contended(format!("VM `{old}`")), {
         let txn = transaction(store, old, new, author).await?;
         if store.cluster().txn(txn.by(author)).await?.committed() {
             return Ok(());
         }
-    }
-    let cause = format!("VM `{old}` keeps being changed concurrently");
-    Err(Failure::new(Reason::Conflict, cause).with_remedy_after("; ", "try again"))
+    })
 }
 
 async fn transaction(store: &Store, old: &Name, new: &Name, author: &str) -> Result<Txn, Failure> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use cluster::Consistency;
 use proto::record::DiskClaim;
 use proto::v1::{MoveDisksRequest, MovedImage};
-use proto::{Name, Reason, VmId, keys, parse_image};
+use proto::{Name, VmId, keys, parse_image};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
@@ -22,8 +22,6 @@ use crate::store::{Board, Store};
 use crate::supervisor::Supervisor;
 
 const EVERY: Duration = Duration::from_secs(1);
-/// How often a placement is read again when others change it.
-const TRIES: usize = 8;
 
 /// Runs for the agent's life.
 pub(crate) async fn follow(node: Arc<Node>) {
@@ -84,7 +82,7 @@ pub(crate) async fn outcome(store: &Store, vm: &Name, disk: &MovedImage) -> Resu
     if disk.from_image == disk.to_image {
         return is_replaced(store, disk.clone()).await;
     }
-    for _ in 0..TRIES {
+    cluster::retry_cas!(Failure::contended(format!("VM `{vm}`")), {
         let Some(mut placement) = store.placement(vm).await? else { return Ok(false) };
         if is_committed(store, vm, disk).await? {
             return Ok(true);
@@ -95,8 +93,7 @@ pub(crate) async fn outcome(store: &Store, vm: &Name, disk: &MovedImage) -> Resu
         if store.put_placement_at(vm, placement.revision, &placement.value).await? {
             return Ok(false);
         }
-    }
-    Err(Failure::new(Reason::Conflict, format!("the placement of VM `{vm}` keeps changing")))
+    })
 }
 
 async fn is_replaced(store: &Store, disk: MovedImage) -> Result<bool, Failure> {

@@ -20,9 +20,6 @@ use super::salvage::{self, UnreadablePlacement};
 use super::{RecordError, UpdateError};
 use crate::storage::Pools;
 
-/// How often a change is tried again when others were faster.
-const UPDATE_TRIES: usize = 8;
-
 /// A record with the revision of its last write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Versioned<T> {
@@ -321,7 +318,7 @@ impl Store {
         base: impl Fn() -> Txn,
     ) -> Result<Versioned<Placement>, UpdateError> {
         let key = keys::placement(vm);
-        for _ in 0..UPDATE_TRIES {
+        cluster::retry_cas!(UpdateError::Contended(vm.clone()), {
             let Some(mut placement) = self.placement(vm).await? else {
                 return Err(UpdateError::Unknown(vm.clone()));
             };
@@ -335,8 +332,7 @@ impl Store {
                 }
                 TxnOutcome::Conflict { .. } => {}
             }
-        }
-        Err(UpdateError::Contended(vm.clone()))
+        })
     }
 
     /// Puts a changed placement if it is still at `revision`. `false`: it is not.

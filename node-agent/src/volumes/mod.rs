@@ -24,8 +24,6 @@ use crate::storage::replicated::record::{FORMER_NODES, VolumeRecord};
 use crate::storage::{StorageError, image_uses};
 use crate::store::{RecordError, Versioned, json, lenient};
 
-const UPDATE_TRIES: usize = 8;
-
 /// A replicated disk, as it was read.
 #[derive(Debug, Clone)]
 pub(crate) struct Disk {
@@ -138,7 +136,7 @@ impl Replication {
         images: &[String],
         change: impl Fn(&mut VolumeRecord) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        for _ in 0..UPDATE_TRIES {
+        cluster::retry_cas!(changed_meanwhile(&images.join(", ")), {
             let mut txn = None;
             for image in images {
                 let disk = self.disk(image).await?;
@@ -152,8 +150,7 @@ impl Replication {
             if self.store.cluster().txn(txn).await?.committed() {
                 return Ok(());
             }
-        }
-        Err(changed_meanwhile(&images.join(", ")))
+        })
     }
 
     fn is_member(&self, node: NodeId) -> bool {

@@ -119,7 +119,8 @@ pub(crate) async fn issue_client(
 ) -> Result<(String, CaRecord), MembershipError> {
     let known = all(node, Consistency::Linearizable).await?;
     check_number(&known, name, unix_now_s())?;
-    for _ in 0..ATTEMPTS {
+    let why = "the cluster's CA is being rotated; try again";
+    crate::retry_cas!(ATTEMPTS, MembershipError::Invalid(why.to_owned()), {
         let signer = authority::signer(node).await?;
         let mut txn = signer.unchanged(Txn::new());
         if let Some(serial) = caller {
@@ -136,9 +137,7 @@ pub(crate) async fn issue_client(
         if node.txn(recorded(txn, &signed)?).await?.committed() {
             return Ok((signed, signer.record));
         }
-    }
-    let why = "the cluster's CA is being rotated; try again";
-    Err(MembershipError::Invalid(why.to_owned()))
+    })
 }
 
 /// Refuses a name more certificates than it may have; by a few more where several are made at once.

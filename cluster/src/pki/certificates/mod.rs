@@ -121,7 +121,13 @@ pub(crate) enum ClaimError {
 /// works with.
 pub(crate) async fn claim(node: &Node, serial: &str) -> Result<(), ClaimError> {
     let key = keys::certificate(serial);
-    for _ in 0..ATTEMPTS {
+    let contended = || {
+        StoreError::NoQuorum {
+            why: "the certificate's record is being changed concurrently".to_owned(),
+        }
+        .into()
+    };
+    crate::retry_cas!(ATTEMPTS, contended(), {
         let kv = node.get(&key, Consistency::Linearizable).await?.0.ok_or(ClaimError::Unknown)?;
         let mut record: CertificateRecord = from_json(&kv)?;
         if record.revoked.is_some() {
@@ -135,11 +141,7 @@ pub(crate) async fn claim(node: &Node, serial: &str) -> Result<(), ClaimError> {
         if node.txn(txn.put(key.clone(), to_json(&record)?)).await?.committed() {
             return Ok(());
         }
-    }
-    Err(StoreError::NoQuorum {
-        why: "the certificate's record is being changed concurrently".to_owned(),
-    }
-    .into())
+    })
 }
 
 /// Has the records say that this node shows one certificate, and no other of its own. Where nobody

@@ -115,7 +115,7 @@ impl Logins {
             return Err(Failure::new(Reason::FeatureLevelTooLow, "users need feature level 1")
                 .with_remedy("see `clusterctl cluster upgrade status`"));
         }
-        for _ in 0..TRIES {
+        cluster::retry_cas!(TRIES, Failure::contended(format!("user `{user}`")), {
             let stored = cluster.login_record(&key, Consistency::Linearizable).await?;
             let revision = stored.as_ref().map(|kv| kv.mod_revision).unwrap_or_default();
             let mut txn = Txn::new().if_revision(key.as_str(), revision).by(author);
@@ -136,9 +136,7 @@ impl Logins {
             if self.commit(txn.put(key.as_str(), json(&account))).await? {
                 return Ok(result);
             }
-        }
-        let cause = format!("user `{user}` keeps being changed concurrently");
-        Err(Failure::new(Reason::Conflict, cause).with_remedy("try again"))
+        })
     }
 
     /// Deletes the private record of a realm's user.

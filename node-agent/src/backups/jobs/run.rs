@@ -36,7 +36,7 @@ pub(crate) async fn start(
 ) -> Result<String, Failure> {
     let action = if verify { Action::Verify } else { Action::Backup };
     let (job, store, record) = (jobs.job(name).await?, &jobs.backups.store, action.record(name));
-    for _ in 0..WRITE_TRIES {
+    cluster::retry_cas!(WRITE_TRIES, contended(name), {
         let (mut runs, revision) = read_runs(store, &record).await?;
         if runs.running().is_some() {
             let cause = format!("backup job `{name}` is already running");
@@ -48,8 +48,7 @@ pub(crate) async fn start(
         if write_runs(store, &record, revision, Some(&runs)).await? {
             return spawn(jobs, name, &job, action, claimed, &caller.user);
         }
-    }
-    Err(contended(name))
+    })
 }
 
 fn contended(job: &Name) -> Failure {

@@ -179,7 +179,7 @@ where
     T: Document + serde::Serialize + Clone + PartialEq + Send,
     R: Send,
 {
-    for _ in 0..TRIES {
+    cluster::retry_cas!(TRIES, busy(path), {
         let present = documents.store.text(path, Consistency::Linearizable).await?;
         let (old, revision) =
             present.map_or((String::new(), Revision(0)), |file| (file.value, file.revision));
@@ -196,8 +196,7 @@ where
             Err(refusals) if refusals.iter().any(|refusal| refusal.present.is_some()) => {}
             Err(refusals) => return Err(first(&refusals)),
         }
-    }
-    Err(busy(path))
+    })
 }
 
 /// Without the line, because the caller has not seen the text.
@@ -301,7 +300,7 @@ pub(super) async fn copy_node(
     author: &str,
 ) -> Result<(), Failure> {
     let from = keys::node_firewall(old);
-    for _ in 0..TRIES {
+    cluster::retry_cas!(TRIES, busy(&from), {
         let file = store.text(&from, Consistency::Linearizable).await?;
         let revision = store.firewall_revision().await?;
         if store.firewall_trial().await?.is_some() {
@@ -318,8 +317,7 @@ pub(super) async fn copy_node(
         if store.cluster().txn(txn).await?.committed() {
             return Ok(());
         }
-    }
-    Err(busy(&from))
+    })
 }
 
 /// Deletes the document of a name that no node has any more.

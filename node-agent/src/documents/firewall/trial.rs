@@ -84,7 +84,7 @@ pub(crate) async fn end(
     expected: Option<Revision>,
     author: &str,
 ) -> Result<Revision, Failure> {
-    for _ in 0..TRIES {
+    cluster::retry_cas!(TRIES, busy(keys::FIREWALL_DOCUMENT), {
         let state = store.shared_firewall(Consistency::Linearizable).await?;
         let is_open =
             |trial: &&Trial| verdict == Verdict::Rollback || !store.trial_left(trial).is_zero();
@@ -108,8 +108,7 @@ pub(crate) async fn end(
         if outcome.committed() {
             return Ok(outcome.revision());
         }
-    }
-    Err(busy(keys::FIREWALL_DOCUMENT))
+    })
 }
 
 async fn restoring(store: &Store, mut txn: Txn, trial: &Trial) -> Result<Txn, Failure> {

@@ -23,9 +23,6 @@ use crate::store::events::stamped;
 use crate::store::json;
 use crate::supervisor::{Launch, Nic, mac_of};
 
-/// How often it is tried when others change the same records.
-const TRIES: usize = 8;
-
 /// Which devices and vCPUs a VM has before and after a change of its document.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct DeviceDiff {
@@ -324,7 +321,7 @@ fn differs(vm: &Name) -> Failure {
 
 async fn give(hot_plug: &HotPlug, has: &Launch) -> Result<(), Failure> {
     let vm = &has.name;
-    for _ in 0..TRIES {
+    cluster::retry_cas!(Failure::contended(format!("VM `{vm}`")), {
         let placement =
             hot_plug.store.placement(vm).await?.ok_or_else(|| Failure::vm_not_found(vm))?;
         if placement.value.owner != hot_plug.node_id || placement.value.phase != Phase::Started {
@@ -370,11 +367,7 @@ async fn give(hot_plug: &HotPlug, has: &Launch) -> Result<(), Failure> {
             drop(hot_plug.store.update_placement(vm, note).await);
             return Err(error.into());
         }
-    }
-    Err(Failure::new(
-        Reason::Conflict,
-        format!("VM `{vm}` keeps being changed by other requests; try again"),
-    ))
+    })
 }
 
 /// What the VM has, with what `wanted` has more behind it; and what that is called.

@@ -9,7 +9,7 @@ use proto::{Reason, Revision, keys};
 
 use super::copy::{Target, check_unused};
 use super::plan::Plan;
-use super::{Subject, TRIES, contended};
+use super::{Subject, contended};
 use crate::failure::Failure;
 use crate::reconcile::disk_moves::{MoveClaim, is_committed, outcome};
 use crate::storage::replicated::record::{CopyRecord, VOLUMES, VolumeRecord};
@@ -53,7 +53,7 @@ impl Move {
         let Some(disk) = targets.first().map(|target| &target.moved) else {
             return Err(NotCommitted::Refused(Failure::internal("no disk was copied")));
         };
-        for _ in 0..TRIES {
+        cluster::retry_cas!(NotCommitted::Refused(contended(vm)), {
             let txn = self.transaction(vms, targets).await.map_err(NotCommitted::Refused)?;
             let committed = match store.cluster().txn(txn).await.map_err(Failure::from) {
                 Ok(done) if done.committed() => Ok(true),
@@ -72,8 +72,7 @@ impl Move {
             if committed.map_err(NotCommitted::Unknown)? {
                 return Ok(());
             }
-        }
-        Err(NotCommitted::Refused(contended(vm)))
+        })
     }
 
     async fn transaction(&self, vms: &Vms, targets: &[Arc<Target>]) -> Result<Txn, Failure> {

@@ -26,9 +26,6 @@ use crate::storage::block::{Role, User};
 use crate::store::Versioned;
 use crate::supervisor::Launch;
 
-/// How often a transaction is built again when others change what it compares.
-const TRIES: usize = 8;
-
 /// A VM whose disk is changed, as it was when that was asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Subject {

@@ -7,7 +7,7 @@ use cluster::{Consistency, Txn};
 use proto::v1::ResizeDiskRequest;
 use proto::{ByteSize, DiskFormat, DiskSpec, Name, Reason, keys, parse_image};
 
-use super::{Subject, TRIES, contended, edit_disk, find_disk, replace};
+use super::{Subject, contended, edit_disk, find_disk, replace};
 use crate::access::Caller;
 use crate::documents::{Documents, quota, space};
 use crate::failure::Failure;
@@ -171,7 +171,7 @@ async fn commit(
     user: &str,
 ) -> Result<Option<ByteSize>, Failure> {
     let vm = &subject.vm;
-    for _ in 0..TRIES {
+    cluster::retry_cas!(contended(vm), {
         let mut placement = subject.confirm(vms).await?;
         let document = subject.document(vms).await?;
         let (text, spec) =
@@ -192,8 +192,7 @@ async fn commit(
                 .find(|disk| disk.image == image)
                 .and_then(|disk| disk.size));
         }
-    }
-    Err(contended(vm))
+    })
 }
 
 #[cfg(test)]

@@ -21,7 +21,6 @@ use super::kernel::Mapping;
 use crate::StorageError;
 use crate::block::{Context, Role, User};
 
-const TRIES: usize = 8;
 /// How long the source of a migration gets to detach, which saves an entry in Ceph's blocklist.
 const HANDOVER_LIMIT: Duration = Duration::from_secs(5);
 
@@ -115,12 +114,11 @@ impl Writers<'_> {
         if user.role == Role::Owner {
             self.await_handover(name)?;
         }
-        for _ in 0..TRIES {
+        cluster::retry_cas!(self.contended(name), {
             if let Some(mapping) = self.try_attach(name, user)? {
                 return Ok(mapping);
             }
-        }
-        Err(self.contended(name))
+        })
     }
 
     fn attach_for_reading(&self, name: &str) -> Result<Mapping> {
@@ -258,15 +256,14 @@ impl Writers<'_> {
 
     /// Removes writers that can no longer write from the record.
     fn strike(&self, name: &str, addresses: &[String]) -> Result<()> {
-        for _ in 0..TRIES {
+        cluster::retry_cas!(self.contended(name), {
             let (mut record, revision) = self.read(name)?;
             let before = record.writers.len();
             record.writers.retain(|writer| !addresses.contains(&writer.address));
             if record.writers.len() == before || self.write(name, &record, revision)? {
                 return Ok(());
             }
-        }
-        Err(self.contended(name))
+        })
     }
 
     /// Blocklists every writer but this node's mapping, for an image that no VM runs on.

@@ -85,14 +85,13 @@ pub(super) fn clone(context: &Context, name: &str, tag: &str, new: &str) -> Resu
 pub(super) fn roll_back(context: &Context, name: &str, tag: &str) -> Result<()> {
     let (record, _) = volumes::require(context, name, Consistency::Linearizable)?;
     let mut turn = Turn::take(context, name, record.minor);
-    for _ in 0..ATTEMPTS {
+    cluster::retry_cas!(ATTEMPTS, turn.denied(Denied::Superseded), {
         if turn.try_rollback(tag)? {
             drop(turn);
             wait_connected(context, name, record.minor);
             return Ok(());
         }
-    }
-    Err(turn.denied(Denied::Superseded))
+    })
 }
 
 impl Turn<'_> {

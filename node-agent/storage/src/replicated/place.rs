@@ -112,7 +112,8 @@ pub(super) fn create(
         minor: u32,
     }
     let key = VolumeRecord::key(&context.name, name);
-    for _ in 0..CREATE_TRIES {
+    let contended = || context.unavailable("too many disks are being created at once; try again");
+    cluster::retry_cas!(CREATE_TRIES, contended(), {
         let last = context.get::<u32>(LAST_MINOR, Consistency::Linearizable)?;
         let (last, revision) = last.unwrap_or((*MINORS.end(), Revision(0)));
         if context.get::<IgnoredAny>(&key, Consistency::Linearizable)?.is_some() {
@@ -136,8 +137,7 @@ pub(super) fn create(
         if context.commit(txn.put(LAST_MINOR, minor.to_string()).put(key.clone(), value))? {
             return Ok(record);
         }
-    }
-    Err(context.unavailable("too many disks are being created at once; try again"))
+    })
 }
 
 /// The first free minor after `last`. A deleted volume's device may still exist on some node, so its

@@ -25,7 +25,7 @@ const ATTEMPTS: usize = 4;
 pub(super) fn take(context: &Context, name: &str, tag: &str) -> Result<()> {
     let (record, _) = volumes::require(context, name, Consistency::Stale)?;
     let mut turn = Turn::take(context, name, record.minor);
-    for _ in 0..ATTEMPTS {
+    cluster::retry_cas!(ATTEMPTS, turn.denied(Denied::Superseded), {
         let seen = turn.read()?.ok_or_else(|| turn.denied(Denied::NoCopy))?;
         let snapshot = take_on_both(context, name, &seen, tag)?;
         let mut record = seen.record.next_epoch();
@@ -34,8 +34,7 @@ pub(super) fn take(context: &Context, name: &str, tag: &str) -> Result<()> {
         if turn.commit(&seen, &record, Txn::new())? {
             return Ok(());
         }
-    }
-    Err(turn.denied(Denied::Superseded))
+    })
 }
 
 fn is_mirrored(device: &Device) -> bool {

@@ -42,8 +42,6 @@ use crate::space;
 
 const NEW: &str = "@new-";
 const OLD: &str = "@old-";
-/// How often a transaction is built again when others change what it compares.
-const TRIES: usize = 8;
 
 /// What a disk's record says about its successor.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

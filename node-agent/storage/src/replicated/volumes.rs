@@ -18,8 +18,6 @@ use crate::block::{BlockDriver, Context, Hint, SnapshotMode, Staged, User, Volum
 use crate::thin::ThinPool;
 use crate::{PoolUsage, StorageError};
 
-const ATTEMPTS: usize = 8;
-
 #[derive(Debug)]
 struct Replicated(Context);
 
@@ -47,7 +45,7 @@ pub(super) fn update(
     change: impl Fn(&mut VolumeRecord),
 ) -> Result<Option<VolumeRecord>> {
     let key = VolumeRecord::key(&context.name, name);
-    for _ in 0..ATTEMPTS {
+    cluster::retry_cas!(contended(context, name), {
         let read = context.get::<VolumeRecord>(&key, Consistency::Linearizable)?;
         let Some((before, revision)) = read else { return Ok(None) };
         let mut record = before.clone();
@@ -56,8 +54,7 @@ pub(super) fn update(
         if record == before || context.commit(txn)? {
             return Ok(Some(record));
         }
-    }
-    Err(contended(context, name))
+    })
 }
 
 pub(super) fn contended(context: &Context, name: &str) -> StorageError {
@@ -155,14 +152,13 @@ impl BlockDriver for Replicated {
     fn delete(&self, name: &str) -> Result<()> {
         self.detach(name)?;
         let key = VolumeRecord::key(&self.0.name, name);
-        for _ in 0..ATTEMPTS {
+        cluster::retry_cas!(contended(&self.0, name), {
             let (_, revision) = require(&self.0, name, Consistency::Linearizable)?;
             if self.0.commit(Txn::new().if_revision(key.clone(), revision).delete(key.clone()))? {
                 sweep::run(&self.0);
                 return Ok(());
             }
-        }
-        Err(contended(&self.0, name))
+        })
     }
 
     fn snapshot_mode(&self) -> SnapshotMode {

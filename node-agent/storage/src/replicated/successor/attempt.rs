@@ -8,9 +8,7 @@ use ha_manager::replication::Denied;
 use proto::record::Phase;
 use proto::{Name, NodeId, Reason, keys};
 
-use super::{
-    NEW, TRIES, attempted, change, contended, data_bytes, is_conversion_wanted, is_possible,
-};
+use super::{NEW, attempted, change, contended, data_bytes, is_conversion_wanted, is_possible};
 use crate::block::{Context, Hint, Hold, Staged, User};
 use crate::replicated::device::{self, Device};
 use crate::replicated::record::VolumeRecord;
@@ -121,7 +119,7 @@ impl Attempt {
             volume,
             second,
         };
-        for _ in 0..TRIES {
+        cluster::retry_cas!(contended(context, name), {
             let seen = turn.read()?.ok_or_else(|| turn.denied(Denied::NoCopy))?;
             let txn = attempt.while_writer(&seen)?;
             let mut record = seen.record.clone();
@@ -132,8 +130,7 @@ impl Attempt {
             if turn.commit(&seen, &record, txn)? {
                 return Ok(attempt);
             }
-        }
-        Err(contended(context, name))
+        })
     }
 
     /// The disk's `pool/name`.

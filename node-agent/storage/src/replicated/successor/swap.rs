@@ -5,9 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use cluster::{Consistency, Txn};
 use proto::keys;
 
-use super::{
-    Attempt, Goal, NEW, OLD, TRIES, contended, is_conversion_wanted, update, want_conversion,
-};
+use super::{Attempt, Goal, NEW, OLD, contended, is_conversion_wanted, update, want_conversion};
 use crate::block::Hold;
 use crate::replicated::record::VolumeRecord;
 use crate::replicated::turn::{Seen, Turn};
@@ -30,12 +28,11 @@ pub fn swap(attempts: &[Attempt]) -> Result<()> {
     let minors = attempts.iter().map(Attempt::await_flush).collect::<Result<Vec<_>>>()?;
     let mut pairs: Vec<_> =
         attempts.iter().zip(minors).map(|(it, minor)| Pair::take(it, minor)).collect();
-    for _ in 0..TRIES {
+    cluster::retry_cas!(contended(&first.context, &first.name), {
         if first.context.commit(transaction(&mut pairs)?)? {
             return pairs.iter().try_for_each(Pair::rename);
         }
-    }
-    Err(contended(&first.context, &first.name))
+    })
 }
 
 fn transaction(pairs: &mut [Pair<'_>]) -> Result<Txn> {
