@@ -6,6 +6,7 @@
 //!
 //! Never: decides what a task does, talks to the network.
 
+pub(crate) mod calendar;
 mod error;
 mod shutdowns;
 mod store;

@@ -1,4 +1,4 @@
-//! `clusterctl vm snapshot`: a VM's disks, and its memory, as they were at one moment.
+//! `clusterctl vm snapshot`: a VM's disks, hardware settings and memory at one moment.
 
 use clap::Subcommand;
 use proto::v1;
@@ -17,6 +17,8 @@ pub(crate) enum Command {
     /// first. Otherwise a disk snapshot of a running VM is crash-consistent, as after a power cut.
     /// If the pool's file system supports reflinks (XFS, btrfs), the disk snapshot is instant and
     /// initially takes no extra space.
+    ///
+    /// To take snapshots regularly, run `clusterctl vm set VM snapshots.schedule=daily`.
     #[command(
         after_help = "Examples:\n  clusterctl vm snapshot create web before-upgrade\n  clusterctl vm snapshot create web busy --memory    # also save the running state"
     )]
@@ -33,7 +35,10 @@ pub(crate) enum Command {
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
     },
-    /// List a VM's snapshots, oldest first
+    /// List a VM's snapshots as a tree
+    ///
+    /// Each snapshot is below the one that it descends from. `(current)` marks the one that the VM's
+    /// disks descend from.
     #[command(visible_alias = "ls", after_help = "Examples:\n  clusterctl vm snapshot list web")]
     List {
         /// Name of the VM
@@ -42,6 +47,9 @@ pub(crate) enum Command {
     /// Restore a stopped VM to a snapshot, discarding later disk writes
     ///
     /// WARNING: all data written to the disks since the snapshot is lost.
+    ///
+    /// Hardware settings, such as vCPUs, memory size and firmware, are restored too. Attached disks,
+    /// networks, passthrough devices, tags, grants and firewall rules stay as they are.
     ///
     /// If the snapshot includes memory, the VM resumes from the saved state at its next start. The
     /// guest's network connections will have dropped, as after a long suspend.
@@ -54,9 +62,15 @@ pub(crate) enum Command {
         vm: String,
         /// Name of the snapshot
         snapshot: String,
-        /// Restore only the disks, not the saved memory; the VM boots normally
+        /// Restore only the disks, not the hardware settings or the saved memory; the VM boots normally
         #[arg(long)]
         disks_only: bool,
+        /// Do not restore the saved memory; the VM boots normally
+        #[arg(long)]
+        no_memory: bool,
+        /// Restore a snapshot that is listed as unattributed. It may hold another VM's data
+        #[arg(long)]
+        force: bool,
     },
     /// Delete a snapshot
     #[command(
@@ -91,10 +105,16 @@ pub(super) async fn run(
             let found = session.call(&what, found).await?;
             output::print(session.global.output, &found, |found| table(&found.snapshots))
         }
-        Command::Restore { vm, snapshot, disks_only } => {
+        Command::Restore { vm, snapshot, disks_only, no_memory, force } => {
             let what = format!("restore vm {vm} to snapshot {snapshot}");
-            let request =
-                v1::SnapshotRequest { vm, snapshot, memory: !disks_only, ..Default::default() };
+            let request = v1::SnapshotRequest {
+                vm,
+                snapshot,
+                memory: !(disks_only || no_memory),
+                keep_hardware: disks_only,
+                force,
+                ..Default::default()
+            };
             let task = session.call(&what, client.restore_snapshot(request)).await?;
             session.finish(&what, &task.task_id).await
         }
@@ -107,8 +127,35 @@ pub(super) async fn run(
     }
 }
 
+/// The snapshots depth first, each with the lines that lead to it. An only child is not indented
+/// further than its parent, so that a long series stays narrow.
+fn tree(snapshots: &[v1::VmSnapshot]) -> Vec<(String, &v1::VmSnapshot)> {
+    let is_root = |it: &&v1::VmSnapshot| snapshots.iter().all(|other| other.name != it.parent);
+    let roots = snapshots.iter().rev().filter(is_root);
+    let mut stack: Vec<_> = roots.map(|it| (String::new(), String::new(), it)).collect();
+    let mut rows = Vec::new();
+    while let Some((lines, indent, snapshot)) = stack.pop() {
+        rows.push((lines, snapshot));
+        let children: Vec<_> = snapshots.iter().filter(|it| it.parent == snapshot.name).collect();
+        for (index, child) in children.iter().rev().enumerate() {
+            let (branch, below) = match (children.len(), index) {
+                (1, _) => ("↳ ", ""),
+                (_, 0) => ("└─ ", "   "),
+                _ => ("├─ ", "│  "),
+            };
+            stack.push((format!("{indent}{branch}"), format!("{indent}{below}"), *child));
+        }
+    }
+    rows
+}
+
 fn table(snapshots: &[v1::VmSnapshot]) -> String {
-    let rows = snapshots.iter().map(|snapshot| {
+    let rows = tree(snapshots).into_iter().map(|(lines, snapshot)| {
+        let mark = match (snapshot.unattributed, snapshot.current) {
+            (true, _) => " (unattributed)",
+            (false, true) => " (current)",
+            (false, false) => "",
+        };
         let state = match (snapshot.complete, snapshot.running) {
             (false, _) => "incomplete",
             (true, true) if snapshot.memory_bytes > 0 => "running, with memory",
@@ -118,7 +165,7 @@ fn table(snapshots: &[v1::VmSnapshot]) -> String {
         };
         let bytes = snapshot.disks.iter().map(|disk| disk.size_bytes).sum();
         [
-            snapshot.name.clone(),
+            format!("{lines}{}{mark}", snapshot.name),
             output::moment(snapshot.taken_unix_ms),
             state.to_owned(),
             output::size(bytes),

@@ -1,10 +1,9 @@
-//! Backup jobs: their entries in `backups.toml` (`settings.rs`), when they are due (`calendar.rs`),
+//! Backup jobs: their entries in `backups.toml` (`settings.rs`),
 //! the leader's loop that starts them (`scheduler.rs`), and one run (`run.rs`, `steps.rs`).
 //!
 //! Invariant: a run, and each of its steps, begins only after a transaction that compares the job's
 //! record has noted it. So none begins twice, whichever nodes believe that they lead.
 
-mod calendar;
 mod lanes;
 mod run;
 mod scheduler;
@@ -25,6 +24,7 @@ pub(super) use crate::documents::backups::edit;
 use crate::failure::Failure;
 use crate::store::backups::JobRuns;
 use crate::store::{Store, json};
+use crate::task::calendar::Calendar;
 
 /// The handles that jobs use. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -61,6 +61,11 @@ impl Action {
             Self::Backup => "backup.job",
             Self::Verify => "backup.verify-job",
         }
+    }
+
+    /// `None`: the job does not schedule this action.
+    fn calendar(self, job: &BackupJobSpec) -> Result<Option<Calendar>, Failure> {
+        self.schedule(job).map(|it| Calendar::new(it, job.timezone.as_deref())).transpose()
     }
 
     fn schedule(self, job: &BackupJobSpec) -> Option<&Schedule> {

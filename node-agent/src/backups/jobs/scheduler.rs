@@ -7,13 +7,13 @@ use cluster::Consistency;
 use proto::documents::BackupJobSpec;
 use proto::{Name, Reason, Revision, keys};
 
-use super::calendar::Calendar;
 use super::run::{self, SCHEDULER};
 use super::{Action, BackupJobs, steps, write_runs};
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
 use crate::store::backups::{JobRun, JobRuns};
 use crate::task::TaskError;
+use crate::task::calendar::Calendar;
 
 const TICK: Duration = Duration::from_millis(500);
 /// How often runs under way are checked, and a failed pass is repeated.
@@ -100,7 +100,7 @@ async fn advance(
     action: Action,
     (old, revision): (JobRuns, Revision),
 ) -> Result<Option<u64>, Failure> {
-    let calendar = Calendar::of(job, action)?;
+    let calendar = action.calendar(job)?;
     let abandoned = match old.running() {
         Some(run) => is_abandoned(jobs, run).await,
         None => false,

@@ -3,7 +3,6 @@
 use proto::documents::{BackupJobSpec, BackupKeep, BackupsDocument};
 use proto::{ByteSize, Name, Reason, Schedule, TimeSpan, v1};
 
-use super::calendar::Calendar;
 use super::{Action, BackupJobs, edit, not_found, run, selected};
 use crate::access::Caller;
 use crate::failure::Failure;
@@ -33,7 +32,7 @@ pub(crate) async fn list(jobs: &BackupJobs) -> Result<v1::BackupJobList, Failure
 }
 
 fn describe(job: &BackupJobSpec, action: Action, runs: JobRuns) -> v1::BackupJobRuns {
-    let calendar = Calendar::of(job, action).ok().flatten();
+    let calendar = action.calendar(job).ok().flatten();
     let last = runs.last.as_ref();
     let state = match last {
         None => "",

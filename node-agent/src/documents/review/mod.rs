@@ -131,6 +131,15 @@ fn flaws(kind: DocumentKind, text: &str) -> Vec<Flaw> {
         && let Ok(spec) = lenient::vm_spec(text)
     {
         found.extend(cloud_init::flaws(&spec));
+        if let Some(zone) = spec.snapshots.as_ref().and_then(|it| it.timezone.clone())
+            && jiff::tz::TimeZone::get(&zone).is_err()
+        {
+            let reason = format!(
+                "there is no time zone `{zone}`: use a name from `timedatectl list-timezones`"
+            );
+            let place = vec!["snapshots".to_owned(), "timezone".to_owned()];
+            found.push(Flaw { place, identity: zone, reason });
+        }
     }
     found
 }

@@ -33,15 +33,18 @@ async fn request_for(call: &Call, vm: &Vm, name: &str) -> Result<SnapshotRequest
 pub(super) async fn list(call: &Call, vm: &Vm) -> Result<Reply> {
     let snapshots = all(call, vm).await?;
     let entries = snapshots.iter().map(|snapshot| {
+        let parent = snapshots.iter().find(|it| it.name == snapshot.parent).map(shown_name);
         without_nulls(json!({
             "name": shown_name(snapshot), "description": snapshot.description,
             "snaptime": snapshot.taken_unix_ms / 1000, "vmstate": u8::from(snapshot.memory_bytes > 0),
-            "snapstate": (!snapshot.complete).then_some("prepare"),
+            "snapstate": (!snapshot.complete).then_some("prepare"), "parent": parent,
         }))
     });
     // Ansible expects this entry to be the last.
-    let current =
-        json!({ "name": "current", "description": "", "running": u8::from(!vms::is_stopped(vm)) });
+    let current = without_nulls(json!({
+        "name": "current", "description": "", "running": u8::from(!vms::is_stopped(vm)),
+        "parent": snapshots.iter().find(|it| it.current).map(shown_name),
+    }));
     Ok(Value::Array(entries.chain([current]).collect()).into())
 }
 
@@ -62,6 +65,7 @@ pub(super) async fn create(call: &Call, vm: &Vm, mut params: Params) -> Result<R
         snapshot,
         memory: params.flag("vmstate")? && vms::has_process(vm),
         description: params.take("description").unwrap_or_default(),
+        ..SnapshotRequest::default()
     };
     params.finish()?;
     let task = api!(VmsClient, call.client).create_snapshot(request).await?.into_inner();

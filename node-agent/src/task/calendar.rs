@@ -2,31 +2,23 @@
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use proto::documents::BackupJobSpec;
 use proto::{Reason, Schedule};
 
-use super::Action;
 use crate::failure::Failure;
 
 /// Leap days can be eight years apart.
 const DAYS_MAX: usize = 8 * 366 + 1;
 
 #[derive(Debug)]
-pub(super) struct Calendar {
+pub(crate) struct Calendar {
     schedule: Schedule,
     zone: TimeZone,
     /// Changes whenever the times do.
-    pub(super) text: String,
+    pub(crate) text: String,
 }
 
 impl Calendar {
-    /// `None`: the job does not schedule this action.
-    pub(super) fn of(job: &BackupJobSpec, action: Action) -> Result<Option<Self>, Failure> {
-        let schedule = action.schedule(job);
-        schedule.map(|schedule| Self::new(schedule, job.timezone.as_deref())).transpose()
-    }
-
-    pub(super) fn new(schedule: &Schedule, zone: Option<&str>) -> Result<Self, Failure> {
+    pub(crate) fn new(schedule: &Schedule, zone: Option<&str>) -> Result<Self, Failure> {
         let text = format!("{schedule} {}", zone.unwrap_or("UTC"));
         let zone = match zone {
             None => TimeZone::UTC,
@@ -40,7 +32,7 @@ impl Calendar {
 
     /// The first time after this one. A time that the clocks skip comes that much later, and a time
     /// that they repeat comes once.
-    pub(super) fn next(&self, after_unix_ms: u64) -> Option<u64> {
+    pub(crate) fn next(&self, after_unix_ms: u64) -> Option<u64> {
         if let Some(interval) = self.schedule.interval() {
             return (after_unix_ms.checked_div(interval.as_ms())? + 1)
                 .checked_mul(interval.as_ms());
