@@ -20,8 +20,8 @@ use super::block::{ByRecord, Hold};
 use super::directory::{LocalDir, SharedDir};
 use super::nfs::Nfs;
 use super::{
-    Arrival, Copied, DiskCopy, DiskRestore, ImageInfo, ImageKind, Import, MemoryCopy, PoolUsage,
-    StorageError, Transit,
+    Arrival, Copied, Creator, DiskCopy, DiskRestore, ImageInfo, ImageKind, Import, MemoryCopy,
+    PoolUsage, StorageError, Transit,
 };
 
 type Result<T> = std::result::Result<T, StorageError>;
@@ -86,6 +86,15 @@ pub(crate) trait Volumes: Disks + Snapshots + Transfers + Debug + Send + Sync {
 
     /// Deletes a volume.
     fn delete(&self, name: &str) -> Result<()>;
+
+    /// Deletes a volume if `creator` created it. Returns whether it did.
+    fn discard(&self, name: &str, creator: Creator) -> Result<bool>;
+
+    /// Deletes the unfinished files of `creator`.
+    fn discard_scratch(&self, creator: Creator) -> Result<()>;
+
+    /// Text that differs for a later volume of this name. `None`: there is no such volume.
+    fn identity(&self, name: &str) -> Result<Option<String>>;
 
     /// Measures capacity and free space.
     fn usage(&self) -> Result<PoolUsage>;

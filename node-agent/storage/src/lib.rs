@@ -9,6 +9,7 @@
 pub mod block;
 mod cached;
 mod claims;
+mod creator;
 mod directory;
 mod driver;
 pub mod file_system;
@@ -31,6 +32,7 @@ mod transit;
 mod usage;
 mod uses;
 
+pub use creator::Creator;
 pub use directory::Staged;
 pub use directory::{Copied, DiskCopy, DiskRestore, ImageInfo, Import, MemoryCopy};
 pub use directory::{SnapshotFile, SnapshotReader};

@@ -14,7 +14,9 @@ use super::block::{BlockPool, Context, Hint, Role, User};
 use super::claims::{Claim, Claims};
 use super::driver::{Volumes, driver};
 use super::local_pools::LocalPools;
-use super::{DiskCopy, DiskRestore, ImageKind, MemoryCopy, Pool, StorageError, image_uses};
+use super::{
+    Creator, DiskCopy, DiskRestore, ImageKind, MemoryCopy, Pool, StorageError, image_uses,
+};
 
 /// All pools of the cluster, as this node sees them.
 #[derive(Debug, Clone, Default)]
@@ -81,6 +83,16 @@ impl Pools {
     pub fn creating_for(mut self, vm: Name) -> Self {
         self.hint.vm = Some(vm);
         self
+    }
+
+    /// The same pools, where [`Self::discard`] recognizes new images as those of `operation`.
+    pub fn making(&self, operation: &str) -> Self {
+        let hint = Hint { creator: Some(Creator::of(operation)), ..self.hint.clone() };
+        Self { hint, ..self.clone() }
+    }
+
+    pub fn creator(&self) -> Option<Creator> {
+        self.hint.creator
     }
 
     /// The same pools, where new volumes are placed on these nodes.
@@ -174,7 +186,13 @@ impl Pools {
     pub fn open(&self, name: &Name) -> Result<Pool, StorageError> {
         let Some(context) = self.block(name) else {
             let record = self.mounted(name)?;
-            let pool = Pool::open(record)?;
+            let mut pool = Pool::open(record)?;
+            if self.creator().is_some()
+                && let Some(mut directory) = pool.volumes.directory().cloned()
+            {
+                directory.creator = self.creator();
+                pool.volumes = Arc::new(directory);
+            }
             if let Some(local) = &self.local {
                 local.adopt(record);
             }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use proto::{Generation, Name, NodeId};
 
-use crate::{PoolUsage, StorageError};
+use crate::{Creator, PoolUsage, StorageError};
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -50,6 +50,8 @@ pub struct Hint {
     pub second: Option<NodeId>,
     /// How much data will be written to it before it is committed, if that is known.
     pub data_bytes: Option<u64>,
+    /// The operation that the volume's ID names.
+    pub creator: Option<Creator>,
 }
 
 /// How a driver keeps snapshots.
@@ -92,6 +94,9 @@ pub trait BlockDriver: Debug + Send + Sync {
     fn volumes(&self) -> Result<Vec<Volume>>;
 
     fn volume(&self, name: &str) -> Result<Option<Volume>>;
+
+    /// The unique ID that a volume got before its name. `None`: it is missing, or older than such IDs.
+    fn volume_id(&self, name: &str) -> Result<Option<String>>;
 
     /// Begins a new volume. Fails at once if the name is taken or the pool is too full.
     fn stage(&self, name: &str, size_bytes: u64, hint: &Hint) -> Result<Box<dyn Staged>>;
@@ -141,7 +146,7 @@ pub trait BlockDriver: Debug + Send + Sync {
     }
 
     /// Creates the volume `new` from a native snapshot, which can be deleted afterwards.
-    fn clone_snapshot(&self, name: &str, _tag: &str, _new: &str) -> Result<()> {
+    fn clone_snapshot(&self, name: &str, _tag: &str, _new: &str, _: &Hint) -> Result<()> {
         Err(no_native_snapshots(name))
     }
 

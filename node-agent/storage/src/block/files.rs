@@ -50,6 +50,13 @@ impl Files {
         Ok(record.map(|it| ImageInfo::new(name, &it.kind, it.size_bytes, &it.sha256).immutable()))
     }
 
+    pub(super) fn identity(&self, name: &str) -> Result<Option<String>> {
+        if !self.is_shared() {
+            return self.directory.identity(name);
+        }
+        Ok(catalog::get(&self.context, name)?.map(|record| record.id))
+    }
+
     /// The imported images, without the files of snapshots.
     pub(super) fn images(&self, wanted: &dyn Fn(&str) -> bool) -> Result<Vec<ImageInfo>> {
         if !self.is_shared() {

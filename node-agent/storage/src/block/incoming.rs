@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use cluster::Consistency;
 use nix::sys::stat::{Mode, SFlag, mknod};
 use proto::record::PoolKind;
 use proto::{Name, Reason};
@@ -17,9 +16,8 @@ use uuid::Uuid;
 
 use super::{BlockPool, Context, Hint, activation};
 use crate::directory::clear;
-use crate::replicated::record::VolumeRecord;
 use crate::thin::ThinPool;
-use crate::{Copied, Staged, StorageError, space};
+use crate::{Copied, Creator, Staged, StorageError, space};
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -45,6 +43,11 @@ impl VolumeTarget {
         // The first start grows any other volume, without waiting for a second copy.
         let min_bytes = if context.spec.kind == PoolKind::Replicated { wanted_bytes } else { 0 };
         Ok(Self { pool, name: name.to_owned(), min_bytes })
+    }
+
+    pub fn created_by(mut self, creator: Option<Creator>) -> Self {
+        self.pool.hint.creator = creator;
+        self
     }
 
     /// Room for the raw disk, of which at most `data_bytes` will be written.
@@ -144,20 +147,6 @@ impl VolumeTarget {
         );
         Err(StorageError::refused(Reason::StorageFull, message))
     }
-}
-
-/// Text that differs for a later volume with the same name. `None`: there is no such volume.
-///
-/// Only replicated volumes have an ID. In another shared pool, any node may replace a volume while
-/// this agent is down, so the text also differs after a restart.
-pub fn volume_identity(context: &Context, name: &str) -> Result<Option<String>> {
-    static THIS_AGENT: LazyLock<Uuid> = LazyLock::new(Uuid::new_v4);
-    if context.spec.kind == PoolKind::Replicated {
-        let key = VolumeRecord::key(&context.name, name);
-        return Ok(context.get::<VolumeRecord>(&key, Consistency::Linearizable)?.map(|it| it.0.id));
-    }
-    let agent = if context.spec.kind.is_shared() { *THIS_AGENT } else { Uuid::nil() };
-    Ok(context.driver().volume(name)?.map(|volume| format!("{} {agent}", volume.size_bytes)))
 }
 
 /// Opens a device through a node without a name. A converter can be given that node, while the one

@@ -30,7 +30,7 @@ pub(super) use attachments::{Hold, data_ranges, volume_at};
 pub use context::Context;
 pub use driver::{BlockDriver, Hint, Role, SnapshotMode, Staged, User, Volume};
 pub(super) use incoming::Incoming;
-pub use incoming::{VolumeTarget, volume_identity};
+pub use incoming::VolumeTarget;
 pub use pool::not_migratable;
 pub(super) use pool::{BlockPool, ByRecord};
 pub use program::{Finished, Program, load_module};

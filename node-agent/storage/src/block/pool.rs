@@ -12,7 +12,7 @@ use super::files::Files;
 use super::{BlockDriver, Context, Hint, Role, User, activation};
 use crate::directory::LocalDir;
 use crate::driver::{Sequel, StorageDriver, Transfers, Volumes};
-use crate::{Arrival, ImageInfo, ImageKind, Import, PoolUsage, StorageError, Transit};
+use crate::{Arrival, Creator, ImageInfo, ImageKind, Import, PoolUsage, StorageError, Transit};
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -28,7 +28,8 @@ pub(crate) struct BlockPool {
 
 impl BlockPool {
     pub(crate) fn open(context: &Context, user: Option<User>, hint: Hint) -> Result<Self> {
-        let (driver, files) = (context.driver(), Files::open(context)?);
+        let (driver, mut files) = (context.driver(), Files::open(context)?);
+        files.directory.creator = hint.creator;
         Ok(Self { context: context.clone(), driver, files, user, hint })
     }
 
@@ -159,6 +160,29 @@ impl Volumes for BlockPool {
             (None, Some(_)) => {}
         }
         volume.map_or(Ok(()), |_| self.delete_volume(&turn, name))
+    }
+
+    fn discard(&self, name: &str, creator: Creator) -> Result<bool> {
+        if self.check_name(name).is_err() {
+            return Ok(false);
+        }
+        // The first activation also removes the unnamed volumes of an earlier agent.
+        activation::activate(&self.context)?;
+        if self.identity(name)?.is_some_and(|id| creator.owns(&id)) {
+            return self.delete(name).map(|()| true);
+        }
+        // A file that no catalog lists.
+        self.files.directory.discard(name, creator)
+    }
+
+    fn discard_scratch(&self, creator: Creator) -> Result<()> {
+        self.files.directory.discard_scratch(creator)
+    }
+
+    fn identity(&self, name: &str) -> Result<Option<String>> {
+        self.check_name(name)?;
+        let Some(volume) = self.driver.volume(name)? else { return self.files.identity(name) };
+        Ok(Some(self.driver.volume_id(name)?.unwrap_or_else(|| volume.size_bytes.to_string())))
     }
 
     fn usage(&self) -> Result<PoolUsage> {

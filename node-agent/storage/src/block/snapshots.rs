@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use super::attachments::{Hold, Turn};
 use super::files::Files;
-use super::{BlockDriver, BlockPool, Role, SnapshotMode, Staged, User};
+use super::{BlockDriver, BlockPool, Hint, Role, SnapshotMode, Staged, User};
 use crate::directory::{clear, copy_in_use, length, lock, memory_tags, snapshot_file};
 use crate::driver::{OpenDisk, Restore, Sequel, Snapshots};
-use crate::{Copied, DiskCopy, DiskRestore, ImageKind, MemoryCopy, StorageError};
+use crate::{Copied, Creator, DiskCopy, DiskRestore, ImageKind, MemoryCopy, StorageError};
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -50,6 +50,7 @@ impl BlockPool {
             name: name.to_owned(),
             tag: tag.to_owned(),
             clone: clone.map(str::to_owned),
+            hint: self.hint.clone(),
             taken: Mutex::new(false),
         }))
     }
@@ -95,10 +96,7 @@ impl Snapshots for BlockPool {
         }
         self.check_vacant(new)?;
         let disk = open_attached(self.attach(name, self.user(name)?)?, false)?;
-        // A crash of the agent leaves this snapshot for the administrator to delete. The tag alone does
-        // not identify a leftover: a VM's snapshot named `clone` has one of the same form.
-        let tag = format!("clone-{:08x}", uuid::Uuid::new_v4().as_fields().0);
-        Ok(Some(self.native(disk, name, &tag, Some(new))))
+        Ok(Some(self.native(disk, name, &Creator::clone_tag(self.hint.creator), Some(new))))
     }
 
     fn begin_restore(&self, name: &str, tag: &str) -> Result<DiskRestore> {
@@ -201,6 +199,7 @@ struct Native {
     tag: String,
     /// The volume to create from the snapshot, which is deleted afterwards.
     clone: Option<String>,
+    hint: Hint,
     taken: Mutex<bool>,
 }
 
@@ -230,7 +229,7 @@ impl Sequel for Native {
     fn commit(mut self: Box<Self>) -> Result<()> {
         self.capture()?;
         let Some(new) = &self.clone else { return Ok(()) };
-        let cloned = self.driver.clone_snapshot(&self.name, &self.tag, new);
+        let cloned = self.driver.clone_snapshot(&self.name, &self.tag, new, &self.hint);
         if let Some(delete) = self.deletion() {
             delete();
         }

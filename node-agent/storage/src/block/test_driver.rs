@@ -2,11 +2,12 @@
 
 use std::fs::{self, File};
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use super::{BlockDriver, Context, Hint, Role, SnapshotMode, Staged, User, Volume};
-use crate::{PoolUsage, StorageError};
+use crate::{Creator, PoolUsage, StorageError};
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -32,7 +33,7 @@ fn check(failing: &Mutex<&'static str>, operation: &str) -> Result<()> {
 impl FileDriver {
     /// Makes this the driver of `context`.
     pub(super) fn install(context: &mut Context, root: &Path, mode: SnapshotMode) -> Arc<Self> {
-        for part in ["volumes", "staged", "snapshots", "dev"] {
+        for part in ["volumes", "staged", "snapshots", "dev", "ids"] {
             fs::create_dir_all(root.join(part)).unwrap();
         }
         let (attaches, failing) = (Mutex::default(), Arc::default());
@@ -57,6 +58,14 @@ impl FileDriver {
             entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
         names.sort();
         names
+    }
+
+    fn id_path(&self, file: &Path) -> std::io::Result<PathBuf> {
+        Ok(self.path("ids", &file.metadata()?.ino().to_string()))
+    }
+
+    fn assign_id(&self, file: &Path, hint: &Hint) -> Result<()> {
+        done(self.id_path(file).and_then(|path| fs::write(path, Creator::new_id(hint.creator))))
     }
 
     fn snapshot_path(&self, name: &str, tag: &str) -> PathBuf {
@@ -95,10 +104,15 @@ impl BlockDriver for FileDriver {
         Ok(found.map(|found| Volume { name: name.to_owned(), size_bytes: found.len() }))
     }
 
-    fn stage(&self, name: &str, size_bytes: u64, _: &Hint) -> Result<Box<dyn Staged>> {
+    fn volume_id(&self, name: &str) -> Result<Option<String>> {
+        Ok(self.id_path(&self.path("volumes", name)).and_then(fs::read_to_string).ok())
+    }
+
+    fn stage(&self, name: &str, size_bytes: u64, hint: &Hint) -> Result<Box<dyn Staged>> {
         let path = self.path("staged", &uuid::Uuid::new_v4().to_string());
         let file = File::create_new(&path).unwrap();
         file.set_len(size_bytes).unwrap();
+        self.assign_id(&path, hint)?;
         let (target, failing) = (self.path("volumes", name), self.failing.clone());
         Ok(Box::new(StagedFile { file, path, target, failing }))
     }
@@ -155,8 +169,9 @@ impl BlockDriver for FileDriver {
         done(fs::copy(self.snapshot_path(name, tag), self.path("volumes", name)))
     }
 
-    fn clone_snapshot(&self, name: &str, tag: &str, new: &str) -> Result<()> {
-        done(fs::copy(self.snapshot_path(name, tag), self.path("volumes", new)))
+    fn clone_snapshot(&self, name: &str, tag: &str, new: &str, hint: &Hint) -> Result<()> {
+        done(fs::copy(self.snapshot_path(name, tag), self.path("volumes", new)))?;
+        self.assign_id(&self.path("volumes", new), hint)
     }
 
     fn delete_snapshot(&self, name: &str, tag: &str) -> Result<()> {

@@ -382,3 +382,45 @@ async fn a_qcow2_image_is_unpacked_into_a_replicated_volume_of_the_wanted_size()
     })
     .await;
 }
+
+#[tokio::test]
+async fn an_undo_deletes_only_the_volumes_files_and_snapshot_of_its_operation() {
+    with_site("rbd", SnapshotMode::Native, |site| {
+        let images = ["taken", "empty", "clone", "file", "partial"].map(|name| site.image(name));
+        let [taken, empty, clone, _, partial] = &images;
+        let own = site.owner.making("own");
+        site.pools.making("other").create_disk(taken, SIZE).unwrap();
+        site.pools.making("own").create_disk(empty, SIZE).unwrap();
+        own.begin_clone(taken, clone, ImageKind::Disk).unwrap().commit().unwrap();
+        let mut import = own.open(&site.context.name).unwrap().import("file", None).unwrap();
+        import.write(&[7; 512]).unwrap();
+        import.commit(Some(ImageKind::Disk), "").unwrap();
+        let cut_off = own.begin_clone(taken, partial, ImageKind::Disk).unwrap();
+        cut_off.capture().unwrap();
+
+        let deleted = images.each_ref().map(|image| site.pools.discard(image, "own").unwrap());
+        assert_eq!(deleted, [false, true, true, true, false]);
+        for (operation, left) in [("other", 1), ("own", 0)] {
+            site.pools.discard_clone_snapshot(taken, operation).unwrap();
+            assert_eq!(site.driver.names("snapshots").len(), left);
+        }
+        cut_off.commit().unwrap_err();
+        assert_eq!(site.listed(), ["taken"]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_repeated_deletion_spares_a_later_image_of_the_same_name() {
+    with_site("rbd", SnapshotMode::Native, |site| {
+        for (image, later_bytes) in [(site.image("a"), SIZE), ("dir/a".to_owned(), 2 * SIZE)] {
+            site.pools.create_disk(&image, SIZE).unwrap();
+            let identity = site.pools.identity(&image).unwrap().unwrap();
+            assert!(site.pools.delete_identified(&image, &identity).unwrap());
+            assert_eq!(site.pools.identity(&image).unwrap(), None);
+            site.pools.create_disk(&image, later_bytes).unwrap();
+            assert!(!site.pools.delete_identified(&image, &identity).unwrap());
+        }
+    })
+    .await;
+}

@@ -12,11 +12,12 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use vmm_core::virtio::{Image, open_undelegated};
 
+use super::discard::Origin;
 use super::staged::Staged;
 use super::transit::Mark;
 use super::{Directory, open_file, qcow2, read_file, sparse, sync_folder};
 use crate::driver::Sequel;
-use crate::{Content, ImageKind, StorageError};
+use crate::{Content, Creator, ImageKind, StorageError};
 
 /// What is known of an image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +40,9 @@ pub struct ImageInfo {
     /// It moves with its VM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) mark: Option<Mark>,
+    /// The operation that created it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) origin: Option<Origin>,
     /// It was made for one VM: an empty disk, a clone, or part of an imported VM.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     of_vm: bool,
@@ -52,8 +56,8 @@ impl ImageInfo {
     #[must_use]
     pub fn new(name: &str, kind: &str, size_bytes: u64, sha256: &str) -> Self {
         let (name, kind, sha256) = (name.to_owned(), kind.to_owned(), sha256.to_owned());
-        let (of_vm, unchanged) = (false, false);
-        Self { name, kind, size_bytes, sha256, modified_ns: 0, mark: None, of_vm, unchanged }
+        let (mark, origin, of_vm, unchanged) = (None, None, false, false);
+        Self { name, kind, size_bytes, sha256, modified_ns: 0, mark, origin, of_vm, unchanged }
     }
 
     /// The same for an imported file that nothing can write.
@@ -66,16 +70,7 @@ impl ImageInfo {
         let found = fs::metadata(folder.join(name)).ok()?;
         let recorded = read_file(&Self::record_path(folder, name)).ok();
         let recorded: Option<Self> = recorded.and_then(|text| serde_json::from_slice(&text).ok());
-        let mut info = recorded.unwrap_or_else(|| Self {
-            name: String::new(),
-            kind: String::new(),
-            size_bytes: 0,
-            sha256: String::new(),
-            modified_ns: 0,
-            mark: None,
-            of_vm: false,
-            unchanged: false,
-        });
+        let mut info = recorded.unwrap_or_else(|| Self::new("", "", 0, ""));
         let is_same = info.modified_ns == modified_ns(&found) && info.size_bytes == found.len();
         info.unchanged = is_same && !info.of_vm;
         if !is_same {
@@ -109,9 +104,12 @@ impl ImageInfo {
     /// Keeps it beside the image. Replaced by rename, so it is whole.
     pub(super) fn write(&self, folder: &Path) -> Result<(), StorageError> {
         let path = Self::record_path(folder, &self.name);
-        let draft = folder.join(format!(".record-{}", uuid::Uuid::new_v4()));
+        let draft = hidden_path(folder, self.origin.map(|origin| origin.creator));
         let text = serde_json::to_vec(self).unwrap_or_default();
+        // After a power cut, an undo recognizes the image by this record.
+        let sync = |()| self.origin.map_or(Ok(()), |_| open_file(&draft)?.sync_all());
         fs::write(&draft, text)
+            .and_then(sync)
             .and_then(|()| fs::rename(&draft, &path))
             .map_err(StorageError::io("writing", &path))
     }
@@ -141,6 +139,7 @@ pub struct Import {
     digest: DigestContext,
     backing: Option<Image>,
     sequel: Option<Box<dyn Sequel>>,
+    creator: Option<Creator>,
     /// The image is made for one VM, so users with only grants may not read it.
     pub of_vm: bool,
 }
@@ -165,7 +164,7 @@ impl Import {
         if fs::symlink_metadata(&target).is_ok() {
             return Err(StorageError::Exists(reference));
         }
-        let (temporary, file) = hidden_file(pool.folder())?;
+        let (temporary, file) = hidden_file(pool.folder(), pool.creator)?;
         Ok(Self {
             folder: pool.folder().to_owned(),
             image: image.to_owned(),
@@ -179,6 +178,7 @@ impl Import {
             digest: DigestContext(Context::new(&SHA256)),
             backing: None,
             sequel: None,
+            creator: pool.creator,
             of_vm: false,
         })
     }
@@ -258,20 +258,11 @@ impl Import {
         kind: &str,
         sha256: String,
     ) -> Result<ImageInfo, StorageError> {
-        let path = self.staged_path();
+        let path = self.temporary.with_extension("staged");
         let _ = fs::remove_file(std::mem::replace(&mut self.temporary, path));
         self.file =
             staged.name(&self.temporary).map_err(StorageError::io("naming", &self.temporary))?;
         self.publish_as(kind, sha256)
-    }
-
-    fn staged_path(&self) -> PathBuf {
-        self.temporary.with_extension("staged")
-    }
-
-    /// The files that remain if the agent is killed before a staged file or a copy is published.
-    pub fn hidden_paths(&self) -> Vec<PathBuf> {
-        vec![self.temporary.clone(), self.staged_path()]
     }
 
     /// Gives the file its full length after the last [`write`](Self::write).
@@ -300,7 +291,7 @@ impl Import {
             // No VM writes to it from here on.
             backing.lock().map_err(|error| self.refuse(error.to_string()))?;
         }
-        let (temporary, file) = hidden_file(&self.folder)?;
+        let (temporary, file) = hidden_file(&self.folder, self.creator)?;
         let from = std::mem::replace(&mut self.file, file);
         let from_path = std::mem::replace(&mut self.temporary, temporary);
         let converted = match is_packed {
@@ -355,6 +346,7 @@ impl Import {
             of_vm: self.of_vm,
             unchanged: !self.of_vm,
             mark: None,
+            origin: self.creator.map(|creator| Origin { creator, inode: found.ino() }),
         };
         info.write(&self.folder)?;
         self.sequel.take().map_or(Ok(()), |sequel| sequel.commit())?;
@@ -393,9 +385,16 @@ impl Drop for Import {
 
 pub(super) const HIDDEN_PREFIX: &str = ".import-";
 
+pub(super) fn hidden_path(folder: &Path, creator: Option<Creator>) -> PathBuf {
+    folder.join(format!("{HIDDEN_PREFIX}{}", Creator::new_id(creator)))
+}
+
 /// A new file that no list of images shows.
-pub(super) fn hidden_file(folder: &Path) -> Result<(PathBuf, File), StorageError> {
-    let path = folder.join(format!("{HIDDEN_PREFIX}{}", uuid::Uuid::new_v4()));
+pub(super) fn hidden_file(
+    folder: &Path,
+    creator: Option<Creator>,
+) -> Result<(PathBuf, File), StorageError> {
+    let path = hidden_path(folder, creator);
     let mut options = OpenOptions::new();
     let file = open_undelegated(options.read(true).write(true).create_new(true).mode(0o640), &path);
     let file = file.map_err(StorageError::io("creating", &path))?;

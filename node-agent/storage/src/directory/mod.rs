@@ -4,6 +4,7 @@
 //! the pool (an unmounted share) is noticed before anything is created in it.
 
 mod boot;
+mod discard;
 mod disk;
 mod drivers;
 mod import;
@@ -19,7 +20,7 @@ mod variables;
 
 use std::fs::{self, File};
 use std::io::Read;
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::statvfs;
@@ -41,7 +42,7 @@ pub(super) use unfinished::snapshot_file;
 
 use super::driver::{StorageDriver, Volumes};
 use super::own_directories::OwnFiles;
-use super::{Content, ImageKind, PoolUsage, StorageError};
+use super::{Content, Creator, ImageKind, PoolUsage, StorageError};
 
 /// A pool's directory on this node, identified by its marker file.
 #[derive(Debug, Clone)]
@@ -49,6 +50,8 @@ pub(super) struct Directory {
     name: Name,
     path: PathBuf,
     own_files: OwnFiles,
+    /// The operation for which new files are created.
+    pub(super) creator: Option<Creator>,
 }
 
 impl Volumes for Directory {
@@ -96,7 +99,7 @@ impl Volumes for Directory {
     }
 
     fn stage(&self) -> Result<Staged, StorageError> {
-        Staged::create(&self.path)
+        Staged::create(&self.path, self.creator)
     }
 
     fn images(&self, wanted: &dyn Fn(&str) -> bool) -> Result<Vec<ImageInfo>, StorageError> {
@@ -122,6 +125,25 @@ impl Volumes for Directory {
         sync_folder(&self.path)
     }
 
+    fn discard(&self, image: &str, creator: Creator) -> Result<bool, StorageError> {
+        self.delete_created(image, creator)
+    }
+
+    fn discard_scratch(&self, creator: Creator) -> Result<(), StorageError> {
+        self.delete_hidden(creator)
+    }
+
+    fn identity(&self, image: &str) -> Result<Option<String>, StorageError> {
+        let path = match self.existing(image) {
+            Err(StorageError::MissingImage { .. }) => return Ok(None),
+            found => found?,
+        };
+        // Opening the file refreshes the attributes that an NFS client caches.
+        let found = discard::if_found(open_file(&path).and_then(|file| file.metadata()));
+        let found = found.map_err(StorageError::io("reading", &path))?;
+        Ok(found.map(|it| format!("{} {} {}.{}", it.ino(), it.len(), it.mtime(), it.mtime_nsec())))
+    }
+
     fn usage(&self) -> Result<PoolUsage, StorageError> {
         let found = statvfs(&self.path)
             .map_err(|errno| StorageError::io("measuring", &self.path)(errno.into()))?;
@@ -135,7 +157,7 @@ impl Volumes for Directory {
 
 impl Directory {
     fn new(name: Name, path: PathBuf) -> Self {
-        Self { name, own_files: OwnFiles::of(&path), path }
+        Self { name, own_files: OwnFiles::of(&path), path, creator: None }
     }
 
     /// Opens a directory on this node's own disk, creating it if it is missing.

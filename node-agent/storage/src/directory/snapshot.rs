@@ -293,12 +293,6 @@ impl DiskCopy {
         self.copy.as_ref().unwrap_or(&self.disk.file).sync_data()
     }
 
-    /// The file of a clone in a directory, and its [`Import::hidden_paths`].
-    pub fn clone_file(&self) -> Option<(&File, Vec<PathBuf>)> {
-        let Some(Becomes::Image(import, _)) = &self.becomes else { return None };
-        Some((self.copy.as_ref()?, import.hidden_paths()))
-    }
-
     /// Whether the storage makes the copy itself, at [`Self::capture`].
     pub fn is_native(&self) -> bool {
         self.copy.is_none()

@@ -22,8 +22,8 @@ use vmm_core::virtio::Image;
 
 use super::import::{HIDDEN_PREFIX, hidden_file};
 use super::{Copied, qcow2, sparse};
-use crate::StorageError;
 use crate::block::Incoming;
+use crate::{Creator, StorageError};
 
 const MODE: u32 = 0o640;
 /// Left free for the VMs of the pool: this much, or a twentieth of a small file system.
@@ -44,14 +44,14 @@ pub struct Staged {
 }
 
 impl Staged {
-    pub(super) fn create(directory: &Path) -> Result<Self, StorageError> {
+    pub(super) fn create(directory: &Path, creator: Option<Creator>) -> Result<Self, StorageError> {
         let mut options = File::options();
         options.read(true).write(true).mode(MODE).custom_flags(libc::O_TMPFILE);
         let (path, file) = match options.open(directory) {
             Ok(file) => (None, file),
             Err(_) => {
                 delete_abandoned(directory);
-                hidden_file(directory).map(|(path, file)| (Some(path), file))?
+                hidden_file(directory, creator).map(|(path, file)| (Some(path), file))?
             }
         };
         let mut staged =
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn a_file_that_cannot_fit_is_refused_before_it_is_written() {
         let directory = tempfile::tempdir().unwrap();
-        let refused = Staged::create(directory.path()).unwrap().check_file_room(1 << 60);
+        let refused = Staged::create(directory.path(), None).unwrap().check_file_room(1 << 60);
         assert_eq!(refused.unwrap_err().kind(), ErrorKind::StorageFull);
     }
 

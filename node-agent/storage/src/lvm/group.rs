@@ -128,7 +128,7 @@ pub(super) struct Group {
 pub(super) struct Lv {
     pub(super) name: String,
     pub(super) size_bytes: u64,
-    tags: String,
+    pub(super) tags: String,
     segments: Vec<Segment>,
 }
 

@@ -7,9 +7,10 @@ use proto::{Name, NodeId, Reason};
 use ring::digest::{SHA256, digest};
 
 use super::Result;
-use crate::StorageError;
 use crate::block::Volume;
+use crate::{Creator, StorageError};
 
+const ID_TAG: &str = "holdfast.id=";
 const NAME_TAG: &str = "holdfast.name=";
 const SIZE_TAG: &str = "holdfast.size=";
 
@@ -45,6 +46,15 @@ fn size_tag(size_bytes: u64) -> String {
 pub(super) fn tag_arguments(volume: &str, size_bytes: u64) -> [String; 4] {
     let name = format!("{NAME_TAG}{}", volume.replace('@', "#"));
     ["--addtag".to_owned(), name, "--addtag".to_owned(), size_tag(size_bytes)]
+}
+
+/// The arguments of `lvcreate` that give an LV a new ID.
+pub(super) fn id_arguments(creator: Option<Creator>) -> [String; 2] {
+    ["--addtag".to_owned(), format!("{ID_TAG}{}", Creator::new_id(creator))]
+}
+
+pub(super) fn id_of(tags: &str) -> Option<String> {
+    tags.split(',').find_map(|tag| tag.strip_prefix(ID_TAG)).map(str::to_owned)
 }
 
 /// The arguments of `lvchange` that replace the size tag.

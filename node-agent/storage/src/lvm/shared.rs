@@ -241,7 +241,12 @@ impl BlockDriver for Shared {
         Ok(group.find(&self.context.name, name).map(|(_, volume)| volume))
     }
 
-    fn stage(&self, name: &str, size_bytes: u64, _: &Hint) -> Result<Box<dyn Staged>> {
+    fn volume_id(&self, name: &str) -> Result<Option<String>> {
+        let group = self.group(&self.lun()?)?;
+        Ok(group.find(&self.context.name, name).and_then(|(lv, _)| naming::id_of(&lv.tags)))
+    }
+
+    fn stage(&self, name: &str, size_bytes: u64, hint: &Hint) -> Result<Box<dyn Staged>> {
         let lun = self.writable_lun()?;
         naming::check_size(&self.context.reference(name), size_bytes, lun.block_bytes())?;
         let mut group = self.group(&lun)?;
@@ -258,6 +263,7 @@ impl BlockDriver for Shared {
             .args(["--yes", "--activate", "n", "--zero", "n", "--wipesignatures", "n"])
             .args(SKIP_ACTIVATION)
             .args(naming::tag_arguments(name, size_bytes))
+            .args(naming::id_arguments(hint.creator))
             .args([format!("--size={size_bytes}b"), format!("--name={lv}"), self.vg.clone()]);
         self.change(&lun, &create)?;
         let draft = Draft::new(self.clone(), &lv, busy, name);

@@ -13,7 +13,7 @@ use super::{
     run,
 };
 use crate::block::{BlockDriver, Context, Hint, SnapshotMode, Staged, User, Volume};
-use crate::{PoolUsage, StorageError};
+use crate::{Creator, PoolUsage, StorageError};
 
 const COLUMNS: &str = "lv_name,lv_size,lv_tags,pool_lv,lv_attr,data_percent,metadata_percent";
 /// No disk, snapshot or clone is added from here on, in hundredths of a percent. The rest is for running VMs.
@@ -178,20 +178,28 @@ impl Thin {
     }
 
     /// Creates the LV `lv` for the volume `name`, sharing all blocks with the volume `source`.
-    fn branch(&self, report: &Report, source: &str, lv: &str, name: &str) -> Result<()> {
+    fn branch(
+        &self,
+        report: &Report,
+        source: &str,
+        lv: &str,
+        name: &str,
+        creator: Option<Creator>,
+    ) -> Result<()> {
         let (origin, volume) = self.existing(report, source)?;
         let create = lvm("lvcreate")
             .args(["--yes", "--snapshot", "--activate", "n", "--name", lv])
             .args(SKIP_ACTIVATION)
             .args(naming::tag_arguments(name, volume.size_bytes))
+            .args(naming::id_arguments(creator))
             .args([self.path_of(&origin.name)]);
         run(&self.vg, &create).map(drop)
     }
 
-    fn copy(&self, source: &str, name: &str) -> Result<()> {
+    fn copy(&self, source: &str, name: &str, creator: Option<Creator>) -> Result<()> {
         let (_busy, report) = self.open()?;
         self.require_room(&report, name)?;
-        self.branch(&report, source, &self.lv_name(name), name)
+        self.branch(&report, source, &self.lv_name(name), name, creator)
     }
 
     /// Activates an LV, and returns the table of its first `size_bytes`.
@@ -277,7 +285,12 @@ impl BlockDriver for Thin {
         Ok(self.find(&report, name).map(|(_, volume)| volume))
     }
 
-    fn stage(&self, name: &str, size_bytes: u64, _: &Hint) -> Result<Box<dyn Staged>> {
+    fn volume_id(&self, name: &str) -> Result<Option<String>> {
+        let (_busy, report) = self.open()?;
+        Ok(self.find(&report, name).and_then(|(lv, _)| naming::id_of(&lv.tags)))
+    }
+
+    fn stage(&self, name: &str, size_bytes: u64, hint: &Hint) -> Result<Box<dyn Staged>> {
         naming::check_size(&self.context.reference(name), size_bytes, 512)?;
         let (_busy, mut report) = self.open()?;
         if self.sweep(&report) {
@@ -291,6 +304,7 @@ impl BlockDriver for Thin {
             .args(ACTIVATE)
             .args(SKIP_ACTIVATION)
             .args(naming::tag_arguments(name, size_bytes))
+            .args(naming::id_arguments(hint.creator))
             .args([
                 format!("--virtualsize={size_bytes}b"),
                 format!("--name={lv}"),
@@ -348,7 +362,7 @@ impl BlockDriver for Thin {
     }
 
     fn snapshot(&self, name: &str, tag: &str) -> Result<()> {
-        self.copy(name, &snapshot_name(name, tag))
+        self.copy(name, &snapshot_name(name, tag), None)
     }
 
     /// LVM cannot exchange two names in one step. [`Thin::open`] deals with a crash in between.
@@ -357,15 +371,15 @@ impl BlockDriver for Thin {
         let lv = self.lv_name(name);
         let restored = format!("{lv}{RESTORED}");
         mapper::detach(&self.context.name, name)?;
-        self.branch(&report, &snapshot_name(name, tag), &restored, name)?;
+        self.branch(&report, &snapshot_name(name, tag), &restored, name, None)?;
         if report.lv(&lv).is_some() {
             self.remove_lv(&lv)?;
         }
         self.rename(&restored, &lv)
     }
 
-    fn clone_snapshot(&self, name: &str, tag: &str, new: &str) -> Result<()> {
-        self.copy(&snapshot_name(name, tag), new)
+    fn clone_snapshot(&self, name: &str, tag: &str, new: &str, hint: &Hint) -> Result<()> {
+        self.copy(&snapshot_name(name, tag), new, hint.creator)
     }
 
     fn delete_snapshot(&self, name: &str, tag: &str) -> Result<()> {

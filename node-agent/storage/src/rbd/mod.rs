@@ -33,6 +33,8 @@ type Result<T> = std::result::Result<T, StorageError>;
 
 /// Without `exclusive-lock`, which is no fence and would delay failovers and migrations.
 const FEATURES: [&str; 2] = ["--image-feature", "layering"];
+/// The key of an image's unique ID in its metadata.
+const ID_KEY: &str = "holdfast.id";
 /// A pool with less free space gets no new image.
 const FREE_MIN_BYTES: u64 = 64 << 20;
 const RESIZE_LIMIT: Duration = Duration::from_secs(10);
@@ -183,13 +185,20 @@ impl BlockDriver for Rbd {
         Ok(info.map(|info| Volume { name: name.to_owned(), size_bytes: info.size }))
     }
 
-    fn stage(&self, name: &str, size_bytes: u64, _: &Hint) -> Result<Box<dyn Staged>> {
+    fn volume_id(&self, name: &str) -> Result<Option<String>> {
+        let client = self.client()?;
+        let id =
+            client.rbd_unless(libc::ENOENT, &["image-meta", "get", &client.image(name), ID_KEY])?;
+        Ok(id.map(|id| id.trim().to_owned()))
+    }
+
+    fn stage(&self, name: &str, size_bytes: u64, hint: &Hint) -> Result<Box<dyn Staged>> {
         let client = self.client()?;
         if self.info(&client, name)?.is_some() {
             return Err(StorageError::Exists(self.context.reference(name)));
         }
         self.check_room(name)?;
-        staged::begin(client, name, size_bytes)
+        staged::begin(client, name, size_bytes, hint)
     }
 
     fn attach(&self, name: &str, user: &User) -> Result<PathBuf> {
@@ -251,11 +260,11 @@ impl BlockDriver for Rbd {
         client.rbd_slowly(&["snap", "rollback", "--no-progress", &client.snapshot(name, tag)])
     }
 
-    fn clone_snapshot(&self, name: &str, tag: &str, new: &str) -> Result<()> {
+    fn clone_snapshot(&self, name: &str, tag: &str, new: &str, hint: &Hint) -> Result<()> {
         let client = self.client()?;
         let info = self.info(&client, name)?.ok_or_else(|| missing(&self.context, name))?;
         self.check_room(new)?;
-        staged::clone(client, name, tag, new, info.parent.is_some())
+        staged::clone(client, name, tag, new, info.parent.is_some(), hint)
     }
 
     fn delete_snapshot(&self, name: &str, tag: &str) -> Result<()> {

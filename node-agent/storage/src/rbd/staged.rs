@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 
 use super::client::Client;
 use super::kernel::{self, Mapping};
-use super::{FEATURES, Result, writers};
-use crate::StorageError;
-use crate::block::{Context, Staged};
+use super::{FEATURES, ID_KEY, Result, writers};
+use crate::block::{Context, Hint, Staged};
+use crate::{Creator, StorageError};
 
 /// Tells this agent's hidden images from those that an earlier agent of this node left.
 static THIS_AGENT: LazyLock<String> = LazyLock::new(random);
@@ -26,14 +26,15 @@ fn node_prefix(context: &Context) -> String {
 struct Hidden {
     client: Client,
     name: String,
+    id: String,
     mapping: Option<Mapping>,
     is_published: bool,
 }
 
 impl Hidden {
-    fn new(client: Client) -> Self {
+    fn new(client: Client, hint: &Hint) -> Self {
         let name = format!("{}{}-{}", node_prefix(&client.context), *THIS_AGENT, random());
-        Self { client, name, mapping: None, is_published: false }
+        Self { client, name, id: Creator::new_id(hint.creator), mapping: None, is_published: false }
     }
 
     fn unmap(&self) -> Result<()> {
@@ -48,6 +49,7 @@ impl Hidden {
     fn publish(&mut self, name: &str) -> Result<()> {
         self.unmap()?;
         let (from, to) = (self.client.image(&self.name), self.client.image(name));
+        self.client.rbd(&["image-meta", "set", &from, ID_KEY, &self.id])?;
         if self.client.rbd_unless(libc::EEXIST, &["rename", &from, &to])?.is_none() {
             return Err(StorageError::Exists(self.client.context.reference(name)));
         }
@@ -90,8 +92,13 @@ impl Staged for StagedImage {
     }
 }
 
-pub(super) fn begin(client: Client, name: &str, size_bytes: u64) -> Result<Box<dyn Staged>> {
-    let mut hidden = Hidden::new(client);
+pub(super) fn begin(
+    client: Client,
+    name: &str,
+    size_bytes: u64,
+    hint: &Hint,
+) -> Result<Box<dyn Staged>> {
+    let mut hidden = Hidden::new(client, hint);
     let (size, image) = (format!("--size={size_bytes}B"), hidden.client.image(&hidden.name));
     hidden.client.rbd(&["create", FEATURES[0], FEATURES[1], &size, &image])?;
     let mapping = kernel::map(&hidden.client, &hidden.name, false)?;
@@ -103,8 +110,15 @@ pub(super) fn begin(client: Client, name: &str, size_bytes: u64) -> Result<Box<d
 
 /// Clones a snapshot without copying it. The clone of a clone is flattened, because the kernel limits
 /// the length of a chain of parents.
-pub(super) fn clone(client: Client, name: &str, tag: &str, new: &str, flatten: bool) -> Result<()> {
-    let mut hidden = Hidden::new(client);
+pub(super) fn clone(
+    client: Client,
+    name: &str,
+    tag: &str,
+    new: &str,
+    flatten: bool,
+    hint: &Hint,
+) -> Result<()> {
+    let mut hidden = Hidden::new(client, hint);
     let (from, to) = (hidden.client.snapshot(name, tag), hidden.client.image(&hidden.name));
     // With format 2, the snapshot and its image can be deleted before the clone.
     let format = "--rbd-default-clone-format=2";

@@ -16,7 +16,7 @@ use super::turn::Turn;
 use super::{Result, lock, place, random, receive, snapshots, volumes};
 use crate::block::{Context, Hint};
 use crate::thin::ThinPool;
-use crate::{StorageError, space};
+use crate::{Creator, StorageError, space};
 
 const ATTEMPTS: usize = 4;
 const PEER_LIMIT: Duration = Duration::from_secs(30);
@@ -58,13 +58,19 @@ fn holder(context: &Context, record: &VolumeRecord, snapshot: &SnapshotRecord) -
     peer.filter(|peer| snapshot.nodes.contains(peer) && record.is_current_on(*peer))
 }
 
-pub(super) fn clone(context: &Context, name: &str, tag: &str, new: &str) -> Result<()> {
+pub(super) fn clone(
+    context: &Context,
+    name: &str,
+    tag: &str,
+    new: &str,
+    creator: Option<Creator>,
+) -> Result<()> {
     let (source, _) = volumes::require(context, name, Consistency::Linearizable)?;
     let snapshot = snapshots::require(context, name, &source, tag)?;
     let (size_bytes, peer) = (snapshot.size_bytes, holder(context, &source, snapshot));
     let nodes: Vec<NodeId> = peer.into_iter().chain([context.me()]).collect();
     space::check_promise(context, &context.reference(new), &nodes, size_bytes)?;
-    let mut claim = Claim::new(context, true);
+    let mut claim = Claim::new(context, true, creator);
     let (id, branch) = (claim.backing.id.clone(), Branch::of(&source, snapshot, 0));
     make_copy(context, new, &id, &branch)?;
     let peer = peer.filter(|peer| branch.make_on(context, *peer, new, &id));

@@ -11,9 +11,9 @@ use super::backing::{self, Backing};
 use super::metadata::Origin;
 use super::record::VolumeRecord;
 use super::{Result, lock, place, volumes};
-use crate::StorageError;
 use crate::block::{Context, Hint, Staged};
 use crate::loop_device::LoopDevice;
+use crate::{Creator, StorageError};
 
 /// The ids of the volumes that this agent is creating.
 static STAGING: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
@@ -30,8 +30,8 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    pub(super) fn new(context: &Context, thin: bool) -> Self {
-        let id = uuid::Uuid::new_v4().simple().to_string();
+    pub(super) fn new(context: &Context, thin: bool, creator: Option<Creator>) -> Self {
+        let id = Creator::new_id(creator);
         let backing = Backing::new(context, &id, 0).thin(context, thin);
         lock(&STAGING).insert(id);
         Self { backing, keep: false }
@@ -88,7 +88,7 @@ pub(super) fn begin(
         );
         return Err(StorageError::refused(Reason::StorageFull, message));
     }
-    let claim = Claim::new(context, context.spec.is_thin());
+    let claim = Claim::new(context, context.spec.is_thin(), hint.creator);
     let data = claim.backing.begin(context, name, size_bytes, true, Some(&mut drop))?;
     let file = if !claim.backing.is_thick_lv() {
         File::options()

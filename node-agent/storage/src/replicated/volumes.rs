@@ -124,6 +124,14 @@ impl BlockDriver for Replicated {
         Ok(read.map(|(record, _)| Volume { name: name.to_owned(), size_bytes: record.size_bytes }))
     }
 
+    fn volume_id(&self, name: &str) -> Result<Option<String>> {
+        let key = VolumeRecord::key(&self.0.name, name);
+        Ok(self
+            .0
+            .get::<VolumeRecord>(&key, Consistency::Linearizable)?
+            .map(|(record, _)| record.id))
+    }
+
     fn stage(&self, name: &str, size_bytes: u64, hint: &Hint) -> Result<Box<dyn Staged>> {
         stage::begin(&self.0, name, size_bytes, hint)
     }
@@ -208,8 +216,8 @@ impl BlockDriver for Replicated {
         branch::roll_back(&self.0, name, tag)
     }
 
-    fn clone_snapshot(&self, name: &str, tag: &str, new: &str) -> Result<()> {
-        branch::clone(&self.0, name, tag, new)
+    fn clone_snapshot(&self, name: &str, tag: &str, new: &str, hint: &Hint) -> Result<()> {
+        branch::clone(&self.0, name, tag, new, hint.creator)
     }
 
     fn delete_snapshot(&self, name: &str, tag: &str) -> Result<()> {

@@ -26,7 +26,7 @@ pub use serve::read_file;
 
 use self::local::Local;
 use super::Context;
-use crate::{ImageInfo, StorageError};
+use crate::{Creator, ImageInfo, StorageError};
 
 type Result<T> = std::result::Result<T, StorageError>;
 
@@ -72,9 +72,10 @@ pub fn publish(context: &Context, file: &str) -> Result<FileRecord> {
     let (path, opened) = (local.path(file)?, local.open(file)?);
     let summary = content::summarize(&opened).map_err(StorageError::io("reading", &path))?;
     let info = ImageInfo::read(local.directory(), file).filter(|_| !file.contains('/'));
+    let origin = info.as_ref().and_then(|info| info.origin);
     let (kind, sha256) = info.map(|info| (info.kind, info.sha256)).unwrap_or_default();
     let record = FileRecord {
-        id: uuid::Uuid::new_v4().simple().to_string(),
+        id: Creator::new_id(origin.map(|origin| origin.creator)),
         size_bytes: summary.size_bytes,
         used_bytes: summary.used_bytes,
         kind,
