@@ -1,6 +1,12 @@
 //! A node that belongs to a cluster: everything its services and loops share.
 //!
-//! Owns nothing but the handles. Never: decides.
+//! The submodules hold the state of the control loops: the loops import them, never the reverse.
+
+pub(crate) mod departure;
+pub(crate) mod health;
+pub(crate) mod leader;
+pub(crate) mod lease;
+pub(crate) mod lease_file;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -13,14 +19,15 @@ use proto::v1::NodeReport;
 use proto::{Name, NodeId};
 use tokio::sync::{Notify, watch};
 
+use self::departure::Departure;
+use self::health::Health;
+use self::leader::Leader;
+use self::lease::Lease;
+use self::lease_file::LeaseFile;
 use crate::access::{Access, Named};
 use crate::config::Config;
-use crate::ha::Leader;
-use crate::health::Health;
 pub use crate::host::hardware::Hardware;
-use crate::lease::{Lease, LeaseMemory};
 use crate::peers::Peers;
-use crate::reconcile::departure::Departure;
 use crate::store::{Board, Store};
 use crate::supervisor::Supervisor;
 use crate::task::vm_lock::Jobs;
@@ -52,7 +59,7 @@ pub struct Node {
     /// Who holds it here: this machine, since its last boot.
     pub holder: LeaseHolder,
     /// What the agent after this one is to know of it.
-    pub lease_note: Arc<LeaseMemory>,
+    pub lease_note: Arc<LeaseFile>,
     /// What the leader knows, while this node leads.
     pub leader: Leader,
     /// Who works on which VM here.

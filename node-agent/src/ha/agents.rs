@@ -11,7 +11,6 @@ use ha_manager::Verdict;
 use proto::v1::nodes_client::NodesClient;
 use proto::v1::{FencingAnswer, TestFencingRequest, TestFencingResponse};
 use proto::{NodeId, Reason};
-use tokio::sync::{Mutex, watch};
 use tonic::Code;
 
 use super::power;
@@ -20,54 +19,8 @@ use crate::failure::Failure;
 use crate::node::Node;
 use crate::power::{AgentError, Power, Programs};
 
-/// What only asks is gone at once. If not, nobody waits longer for it.
-const GIVE_WAY_LIMIT: Duration = Duration::from_millis(500);
 /// How soon a heartbeat is looked for again.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-
-/// Keeps what only asks away from a fencing.
-#[derive(Debug)]
-pub(super) struct Devices {
-    /// How many nodes are being switched off or on.
-    at_work: watch::Sender<usize>,
-    asked: Mutex<()>,
-}
-
-/// Nothing but this is done to nodes' power, and nothing is asked. Until it is dropped.
-#[derive(Debug)]
-pub(super) struct AtWork<'a>(&'a Devices);
-
-impl Devices {
-    pub(super) fn new() -> Self {
-        Self { at_work: watch::Sender::new(0), asked: Mutex::new(()) }
-    }
-
-    /// For whoever is about to switch a node off or on: ends what asks.
-    pub(super) async fn take(&self) -> AtWork<'_> {
-        self.at_work.send_modify(|count| *count += 1);
-        let taken = AtWork(self);
-        drop(tokio::time::timeout(GIVE_WAY_LIMIT, self.asked.lock()).await);
-        taken
-    }
-
-    /// Asks, one after the other. `None`: a node is switched off or on.
-    pub(super) async fn ask<T>(&self, agents: impl Future<Output = T>) -> Option<T> {
-        let _turn = self.asked.lock().await;
-        let mut at_work = self.at_work.subscribe();
-        let given_way = async { drop(at_work.wait_for(|count| *count > 0).await) };
-        tokio::select! {
-            biased;
-            () = given_way => None,
-            answers = agents => Some(answers),
-        }
-    }
-}
-
-impl Drop for AtWork<'_> {
-    fn drop(&mut self) {
-        self.0.at_work.send_modify(|count| *count -= 1);
-    }
-}
 
 /// Which of those that could lead are asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -191,10 +144,6 @@ fn answer(level: u32, agent: String, said: Result<Power, AgentError>, by: String
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use tokio::sync::oneshot;
-
     use super::*;
 
     #[test]
@@ -211,31 +160,5 @@ mod tests {
         let members = [member(1, true), member(2, true), member(3, true), member(4, false)];
         assert_eq!(could_lead(&members, NodeId(2)), [NodeId(1), NodeId(3)]);
         assert_eq!(could_lead(&members[..1], NodeId(1)), [NodeId(1)]);
-    }
-
-    #[tokio::test]
-    async fn what_asks_has_ended_before_a_node_is_switched_off_and_nothing_asks_meanwhile() {
-        let devices = Arc::new(Devices::new());
-        let (asks, begun) = oneshot::channel();
-        let (agent, mut killed) = oneshot::channel::<()>();
-        let asked = tokio::spawn({
-            let devices = devices.clone();
-            async move {
-                let agent = async move {
-                    let _agent = agent;
-                    asks.send(()).unwrap();
-                    std::future::pending::<()>().await;
-                };
-                devices.ask(agent).await
-            }
-        });
-        begun.await.unwrap();
-        let (first, second) = (devices.take().await, devices.take().await);
-        assert_eq!(killed.try_recv(), Err(oneshot::error::TryRecvError::Closed));
-        assert_eq!(asked.await.unwrap(), None);
-        drop(first);
-        assert_eq!(devices.ask(async { 1 }).await, None, "another one is being switched off");
-        drop(second);
-        assert_eq!(devices.ask(async { 1 }).await, Some(1));
     }
 }

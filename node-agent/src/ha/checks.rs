@@ -15,84 +15,22 @@ use cluster::Consistency;
 use ha_manager::{FencingCheck, Verdict};
 use proto::documents::FencingLevel;
 use proto::v1::{FencingAnswer, TestFencingResponse};
-use proto::{Name, NodeId, Reason, Revision};
+use proto::{Name, NodeId, Reason};
 use tonic::Code;
 
 use super::agents::{Askers, ask_each, is_fault};
-use super::execute::HA_USER;
-use super::leader::{Epoch, confirm};
 use super::planning::falls_silent;
 use super::power::deposed;
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::lease::boottime_ms;
 use crate::node::Node;
+use crate::node::leader::checks::{CheckResult, Checks, FencingConfig};
+use crate::node::leader::{Epoch, HA_USER, confirm};
 use crate::store::{RecordError, Store};
 
 /// Between two nodes.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Between two checks of a node.
-const EVERY_MS: u64 = 3_600_000;
-/// The same where the last one found something, or came to nothing. Not sooner: some devices lock an account after a
-/// few wrong passwords.
-const AFTER_FAULT_MS: u64 = 900_000;
-
-/// What a node's agents are given.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Given {
-    levels: Vec<FencingLevel>,
-    /// When each of their secrets was last set.
-    secrets: Vec<Option<Revision>>,
-}
-
-/// What was found, by node, for as long as its agents are given the same.
-#[derive(Debug, Default)]
-pub(super) struct Checks(BTreeMap<NodeId, Checked>);
-
-#[derive(Debug)]
-struct Checked {
-    given: Given,
-    at_ms: u64,
-    /// `None`: nobody could be asked.
-    found: Option<FencingCheck>,
-}
-
-impl Checked {
-    fn due_ms(&self) -> u64 {
-        let works = self.found == Some(FencingCheck::Works);
-        self.at_ms.saturating_add(if works { EVERY_MS } else { AFTER_FAULT_MS })
-    }
-}
-
-impl Checks {
-    pub(super) fn found(&self) -> BTreeMap<NodeId, FencingCheck> {
-        let found = self.0.iter();
-        found.filter_map(|(node, checked)| Some((*node, checked.found.clone()?))).collect()
-    }
-
-    /// Whose agents are to be asked now: of those that are `heard`, whoever waits longest.
-    fn next(
-        &mut self,
-        given: &BTreeMap<NodeId, Given>,
-        heard: &BTreeSet<NodeId>,
-        now_ms: u64,
-    ) -> Option<NodeId> {
-        self.0.retain(|node, checked| given.get(node) == Some(&checked.given));
-        let due_ms = |node: &NodeId| self.0.get(node).map_or(0, Checked::due_ms);
-        let due = given.keys().filter(|node| heard.contains(*node));
-        let due = due.map(|node| (due_ms(node), *node)).filter(|(due_ms, _)| *due_ms <= now_ms);
-        due.min().map(|(_, node)| node)
-    }
-
-    /// Gives what was found before. That holds on where nobody could be asked.
-    fn note(&mut self, node: NodeId, mut checked: Checked) -> Option<FencingCheck> {
-        let same = |before: &Checked| before.given == checked.given;
-        let before = self.0.remove(&node).filter(same).and_then(|before| before.found);
-        checked.found = checked.found.or_else(|| before.clone());
-        self.0.insert(node, checked);
-        before
-    }
-}
 
 /// Runs for the agent's life; does nothing while this node does not lead.
 pub(crate) async fn run(node: Arc<Node>) {
@@ -153,7 +91,7 @@ pub(crate) async fn check(
         Failure::new(Reason::Conflict, cause).with_remedy("try again in a moment")
     })?;
     if let (Some(epoch), Some(given)) = (epoch, given) {
-        let checked = Checked { given, at_ms: boottime_ms(), found: judge(&tested) };
+        let checked = CheckResult { given, at_ms: boottime_ms(), found: judge(&tested) };
         let now = checked.found.clone();
         let before = node.leader.with_checks(epoch, |checks| checks.note(target, checked));
         tell(&node.name_of(target), before.flatten().as_ref(), now.as_ref());
@@ -208,7 +146,7 @@ fn fault(answer: &FencingAnswer) -> String {
 }
 
 /// What all nodes' agents are given, of those that have any.
-async fn given(store: &Store) -> Result<BTreeMap<NodeId, Given>, RecordError> {
+async fn given(store: &Store) -> Result<BTreeMap<NodeId, FencingConfig>, RecordError> {
     let mut documents = store.node_documents(Consistency::Stale).await?;
     documents.retain(|_, document| !document.fencing.is_empty());
     let mut given = BTreeMap::new();
@@ -220,7 +158,7 @@ async fn given(store: &Store) -> Result<BTreeMap<NodeId, Given>, RecordError> {
         for name in secrets_of(&levels) {
             secrets.push(store.cluster().secret_revision(&name).await?);
         }
-        given.insert(member.node_id, Given { levels, secrets });
+        given.insert(member.node_id, FencingConfig { levels, secrets });
     }
     Ok(given)
 }
@@ -233,44 +171,6 @@ fn secrets_of(levels: &[FencingLevel]) -> Vec<Name> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const A: NodeId = NodeId(1);
-    const B: NodeId = NodeId(2);
-
-    fn given(secret: u64) -> Given {
-        Given { levels: Vec::new(), secrets: vec![Some(Revision(secret))] }
-    }
-
-    fn checked(at_ms: u64, found: FencingCheck) -> Checked {
-        Checked { given: given(1), at_ms, found: Some(found) }
-    }
-
-    #[test]
-    fn each_node_has_its_turn_each_hour_and_soon_after_a_fault_or_a_change() {
-        let mut checks = Checks::default();
-        let mut all = BTreeMap::from([(A, given(1)), (B, given(1))]);
-        let (both, one) = (BTreeSet::from([A, B]), BTreeSet::from([A]));
-        assert_eq!(checks.next(&all, &both, 5), Some(A));
-        checks.note(A, checked(5, FencingCheck::Works));
-        assert_eq!(checks.next(&all, &both, 6), Some(B));
-        assert_eq!(checks.next(&all, &one, 6), None, "the other is silent");
-        checks.note(B, checked(6, FencingCheck::Fails(Vec::new())));
-        assert_eq!(checks.next(&all, &both, 7), None);
-        assert_eq!(checks.next(&all, &both, 6 + AFTER_FAULT_MS), Some(B));
-        checks.note(B, checked(9, FencingCheck::Works));
-        assert_eq!(checks.next(&all, &both, 4 + EVERY_MS), None);
-        assert_eq!(checks.next(&all, &both, 9 + EVERY_MS), Some(A), "it waits longer");
-        let unasked = Checked { found: None, ..checked(9, FencingCheck::Works) };
-        assert_eq!(checks.note(A, unasked), Some(FencingCheck::Works));
-        assert_eq!(checks.found()[&A], FencingCheck::Works);
-        // Another password: what the last one came to says nothing any more.
-        all.insert(B, given(2));
-        assert_eq!(checks.next(&all, &both, 10), Some(B));
-        assert_eq!(checks.found().keys().collect::<Vec<_>>(), [&A]);
-        all.remove(&A);
-        checks.next(&all, &one, 11);
-        assert!(checks.found().is_empty());
-    }
 
     fn answer(by: &str, level: u32, error: &str) -> FencingAnswer {
         let (error, brief) = (format!("{error}, it said s3cret"), error.to_owned());

@@ -16,25 +16,18 @@ use tokio::sync::oneshot;
 use tonic::Code;
 
 use super::Snapshot;
-use super::fencing::{Fenced, FencingClaim, carry_out};
 use super::journal::Journal;
-use super::leader::Epoch;
 use crate::failure::Failure;
 use crate::node::Node;
+use crate::node::leader::fencing::{Fenced, FencingClaim, carry_out};
+use crate::node::leader::{Epoch, HA_USER, txn_of};
 use crate::store::events::{plain, stamped};
 use crate::store::{giving_to, json};
 
-/// Who asks for the moves of a drain.
-pub(crate) const HA_USER: &str = "ha-manager";
 /// A fenced node's record names so many of its VMs.
 const NAMED_MAX: usize = 10;
 /// What a VM's events keep of why it was not moved.
 const EVENT_BYTES_MAX: usize = 500;
-
-/// A transaction that comes to nothing once another leader has begun to act.
-pub(super) fn txn_of(epoch: Epoch) -> Txn {
-    Txn::new().if_revision(keys::HA_LEADER, epoch.revision)
-}
 
 /// One of the plan's own, which comes to nothing once HA is disarmed, too.
 fn txn_of_plan(epoch: Epoch) -> Txn {

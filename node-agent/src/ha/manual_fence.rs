@@ -10,10 +10,11 @@ use proto::{NodeId, Reason, keys};
 use tonic::Status;
 
 use super::Snapshot;
-use super::execute::{fence, txn_of};
-use super::fencing::Fenced;
+use super::execute::fence;
 use crate::failure::Failure;
 use crate::node::Node;
+use crate::node::leader::fencing::Fenced;
+use crate::node::leader::txn_of;
 
 /// How long others (the plan's own fencing, changes of the VMs) may keep this one from its turn.
 const TURN_LIMIT: Duration = Duration::from_secs(10);

@@ -12,10 +12,10 @@ use proto::{Revision, keys};
 use tonic::{Code, Status};
 
 use super::execute::execute;
-use super::leader::{Epoch, confirm, confirm_in_time};
 use crate::host::clock::unix_ms;
 use crate::lease::boottime_ms;
 use crate::node::Node;
+use crate::node::leader::{Epoch, confirm, confirm_in_time};
 use crate::store::{RecordError, json};
 
 /// What a plan may take to be carried out before the next one is made: a node may have died.

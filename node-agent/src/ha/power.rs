@@ -16,8 +16,8 @@ use proto::documents::{FencingAgent, NodeDocument};
 use proto::{Name, NodeId};
 
 use super::journal::Journal;
-use super::leader::Epoch;
 use crate::node::Node;
+use crate::node::leader::Epoch;
 use crate::power::{Agent, Denied, Level, Levels, OptionValue, Outcome, Programs, switched_on};
 
 /// Why a node's levels cannot be used.

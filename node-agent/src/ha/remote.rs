@@ -6,13 +6,13 @@ use proto::v1::HaNode;
 use proto::{Name, NodeId, Reason};
 use tonic::Status;
 
-use super::leader::note_outages;
-use super::troubles::note_heat;
 use super::warmup::ask_warm_leader_via;
 use super::{Leader, Snapshot};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::node::Node;
+use crate::node::leader::note_outages;
+use crate::node::leader::troubles::note_heat;
 use crate::peers::{Peers, node_states_of};
 use crate::store::Store;
 

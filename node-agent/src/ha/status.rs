@@ -13,11 +13,11 @@ use proto::v1::{
 use tonic::Code;
 
 use super::tolerance::{self, outlook, voices};
-use super::troubles::hot_sensor;
 use super::{Snapshot, ask_warm_leader, leader_observations};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::node::Node;
+use crate::node::leader::troubles::hot_sensor;
 use crate::peers::{node_states_of, status_of};
 
 /// A node that was removed hears so from whom it asks for a quorum, and knows it so much later.

@@ -13,69 +13,17 @@ mod sensors;
 mod uplinks;
 mod usage;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::Consistency;
-use proto::Name;
-use proto::v1::{DiskFault, HotSensor, ResourceUsage};
-
-pub use usage::Used;
+use proto::v1::HotSensor;
 
 use crate::node::Node;
+use crate::node::health::HealthReport;
+pub use crate::node::health::{Health, HealthReport as Seen, VmUsage as Used};
 
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-
-/// What was found when it was last looked.
-#[derive(Debug, Clone, Default)]
-pub struct Seen {
-    /// Shared pools that do not answer here, or are not mounted.
-    pub pools_lost: BTreeSet<Name>,
-    /// VM networks whose link to the outside is down here.
-    pub uplinks_down: BTreeSet<Name>,
-    /// The machine overheats, or did a moment ago.
-    pub hot: Option<HotSensor>,
-    /// VMs whose disks fail here although their pools answer.
-    pub disk_faults: BTreeMap<Name, DiskFault>,
-    /// What VMs take.
-    pub usage: BTreeMap<Name, Used>,
-}
-
-/// Handle on what was seen last.
-#[derive(Debug, Default)]
-pub struct Health {
-    seen: Mutex<Arc<Seen>>,
-    usage: Mutex<Option<ResourceUsage>>,
-    /// The file system of the data directory is full.
-    pub(crate) disk_full: AtomicBool,
-    /// Pools that are nearly full or overcommitted, keyed as in `NodeReport`.
-    pub(crate) pool_warnings: tokio::sync::watch::Sender<BTreeMap<String, String>>,
-    /// The hardware as probed last: KVM can appear or disappear.
-    pub(crate) hardware: tokio::sync::watch::Sender<crate::node::Hardware>,
-}
-
-impl Health {
-    pub(crate) fn new(hardware: crate::node::Hardware) -> Self {
-        Self { hardware: tokio::sync::watch::Sender::new(hardware), ..Self::default() }
-    }
-
-    /// The last sample of this machine's usage.
-    pub(crate) fn usage(&self) -> Option<ResourceUsage> {
-        *self.usage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// What was found last.
-    #[must_use]
-    pub fn look(&self) -> Arc<Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    fn put(&self, seen: Seen) {
-        *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(seen);
-    }
-}
 
 /// Looks, for the agent's life.
 pub async fn follow(node: Arc<Node>) {
@@ -108,7 +56,7 @@ async fn check(node: &Arc<Node>) {
         let document = node.store.node_document(&node.name(), at).await.unwrap_or_default();
         let now = Instant::now();
         let pools_lost = pools.look(&all, &node.name(), now);
-        let seen = Seen {
+        let seen = HealthReport {
             uplinks_down: uplinks.look(&networks),
             hot: thermometer.look(document.temperature_limit, now),
             disk_faults: disks.look(&node.supervisor.failing_disks(), &records, &pools_lost, now),

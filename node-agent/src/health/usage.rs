@@ -6,16 +6,8 @@ use std::time::{Duration, Instant};
 use proto::Name;
 
 use crate::host::counters::process_stat as parse;
+use crate::node::health::VmUsage;
 use crate::supervisor::RunningVm;
-
-/// What a VM takes of its node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Used {
-    /// Thousandths of a CPU, over the last minute or so.
-    pub cpu_milli: u32,
-    /// Resident memory, bytes, falling slowly; 0: not known yet.
-    pub memory_bytes: u64,
-}
 
 /// Clock ticks a second in `/proc`, whatever the kernel's own rate is: part of the interface.
 const TICKS_PER_S: u128 = 100;
@@ -32,7 +24,7 @@ struct Reading {
     at: Instant,
     ticks: u64,
     readings: u32,
-    used: Used,
+    used: VmUsage,
 }
 
 /// Remembers what it read last.
@@ -41,7 +33,7 @@ pub(super) struct Meter(BTreeMap<Name, Reading>);
 
 impl Meter {
     /// Reads what each process has taken since it was last read.
-    pub(super) fn look(&mut self, running: &[RunningVm], now: Instant) -> BTreeMap<Name, Used> {
+    pub(super) fn look(&mut self, running: &[RunningVm], now: Instant) -> BTreeMap<Name, VmUsage> {
         let mut next = BTreeMap::new();
         for vm in running {
             let stat = std::fs::read_to_string(format!("/proc/{}/stat", vm.pid));
@@ -57,7 +49,7 @@ impl Meter {
                     cpu_milli(ticks.saturating_sub(before.ticks), since),
                 )
             });
-            let used = Used { cpu_milli, memory_bytes };
+            let used = VmUsage { cpu_milli, memory_bytes };
             let readings = before.map_or(1, |before| before.readings.saturating_add(1));
             next.insert(vm.name.clone(), Reading { pid: vm.pid, at: now, ticks, readings, used });
         }

@@ -17,11 +17,11 @@ use super::ask::ask_leader;
 use super::awake::keep_awake;
 use super::guard::{Allowed, Guard, Source};
 use super::link::LeaderLink;
-use super::memory::{FormerLease, LeaseMemory};
 use super::takeover::Takeover;
 use crate::host::clock::boottime_ns;
 use crate::host::telemetry::LastFailure;
 use crate::node::Node;
+use crate::node::lease_file::{LeaseFile, PreviousLease};
 use crate::supervisor::RunningVm;
 
 /// How often the lease is looked at while there are HA VMs. The self-stop is late by at most this much.
@@ -37,11 +37,11 @@ pub(super) struct Beat {
     /// What all of the agent runs on but this.
     agent: Handle,
     /// Counts until this node has had a lease of its own.
-    former: FormerLease,
+    former: PreviousLease,
     had_lease: Arc<AtomicBool>,
     /// Set while this node cleans up after it was fenced.
     cleaning: Arc<AtomicBool>,
-    memory: Arc<LeaseMemory>,
+    memory: Arc<LeaseFile>,
     link: Arc<LeaderLink>,
     /// What the leader refuses this node a lease for.
     refused: Arc<Mutex<LastFailure>>,
@@ -53,8 +53,8 @@ impl Beat {
     pub(super) fn new(
         node: Arc<Node>,
         agent: Handle,
-        memory: Arc<LeaseMemory>,
-        former: FormerLease,
+        memory: Arc<LeaseFile>,
+        former: PreviousLease,
     ) -> Self {
         let beat_ms = node.lease.timing().heartbeat_interval_ms();
         Self {

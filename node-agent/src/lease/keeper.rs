@@ -56,10 +56,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::guard::{Allowed, Configured, Duty, Guard, Source};
 use super::heartbeat::{Beat, LOOK_EVERY};
-use super::memory::{FormerLease, LeaseMemory};
 use crate::config::Config;
 use crate::host::clock::boottime_ns;
 use crate::node::Node;
+use crate::node::lease_file::{LeaseFile, PreviousLease};
 use crate::supervisor::LeftRunning;
 
 /// What the agent learns on its way.
@@ -76,7 +76,7 @@ enum Command {
 pub struct Keeper {
     commands: mpsc::UnboundedSender<Command>,
     identity: watch::Receiver<String>,
-    memory: Arc<LeaseMemory>,
+    memory: Arc<LeaseFile>,
     lifted_before: bool,
     stop: CancellationToken,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -106,9 +106,9 @@ impl Keeper {
         let pet_every = Duration::from_millis(timing.pet_interval_ms());
         let guard = Guard::new(source, pet_every, Instant::now());
         let identity = guard.identity();
-        let former = FormerLease::read(run_dir, timing);
+        let former = PreviousLease::read(run_dir, timing);
         let before = Before { guard, former, left: LeftRunning::find(run_dir), told: false };
-        let memory = Arc::new(LeaseMemory::open(run_dir)?);
+        let memory = Arc::new(LeaseFile::open(run_dir)?);
         let noted = memory.clone();
         let (commands, commanded) = mpsc::unbounded_channel();
         let stop = CancellationToken::new();
@@ -159,7 +159,7 @@ impl Keeper {
 
     /// The note for the next agent.
     #[must_use]
-    pub fn memory(&self) -> Arc<LeaseMemory> {
+    pub fn memory(&self) -> Arc<LeaseFile> {
         self.memory.clone()
     }
 
@@ -194,7 +194,7 @@ impl Drop for Keeper {
 
 async fn keep<S: Source>(
     mut before: Before<S>,
-    memory: Arc<LeaseMemory>,
+    memory: Arc<LeaseFile>,
     mut commands: mpsc::UnboundedReceiver<Command>,
     stop: CancellationToken,
 ) {
@@ -212,7 +212,7 @@ async fn keep<S: Source>(
 /// An agent that has no lease of its own.
 struct Before<S: Source> {
     guard: Guard<S>,
-    former: FormerLease,
+    former: PreviousLease,
     left: LeftRunning,
     told: bool,
 }
@@ -291,7 +291,7 @@ mod tests {
     /// An earlier agent that sent its last acknowledged heartbeat so long ago.
     fn note(run_dir: &Path, ago_ms: u64) {
         let deadline_ns = boottime_ns() + (timing().self_stop_ms() - ago_ms) * 1_000_000;
-        LeaseMemory::open(run_dir).unwrap().renewed(deadline_ns);
+        LeaseFile::open(run_dir).unwrap().renewed(deadline_ns);
     }
 
     fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) -> Duration {
@@ -380,7 +380,7 @@ mod tests {
         vm.damage();
         let fake = left_armed();
         let keeper = Keeper::start_with(fake.clone(), folder.path(), timing()).unwrap();
-        let ended = FormerLease::read(folder.path(), timing());
+        let ended = PreviousLease::read(folder.path(), timing());
         wait_until("the end of any earlier lease", || ended.has_ended(boottime_ns()));
         drop(keeper);
         assert!(fake.done().is_empty(), "{:?}", fake.done());

@@ -25,13 +25,12 @@ mod heartbeat;
 mod holder;
 mod keeper;
 mod link;
-mod memory;
-mod state;
 mod takeover;
 mod urgent;
 
 pub use heartbeat::take_leave;
 pub use holder::this_machine;
 pub use keeper::Keeper;
-pub use memory::LeaseMemory;
-pub use state::{Lease, boottime_ms};
+
+pub use crate::node::lease::{Lease, boottime_ms};
+pub use crate::node::lease_file::LeaseFile as LeaseMemory;

@@ -9,7 +9,6 @@
 //! Never: chooses a node, works on a VM whose job a task holds.
 
 mod act;
-pub(crate) mod departure;
 pub(crate) mod disk_moves;
 pub(crate) mod disk_versions;
 pub(crate) mod free_space;

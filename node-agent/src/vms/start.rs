@@ -7,7 +7,7 @@ use cluster::Txn;
 use ha_manager::transition::{self, NotStartable};
 use ha_manager::{Admitted, Policy, StartDenied, admit};
 use proto::record::{Phase, Placement, WaitCause};
-use proto::{Name, NodeId, Reason, Revision, keys};
+use proto::{Name, NodeId, Reason, Revision};
 
 use super::{Vms, update_placement, why_missing};
 use crate::access::Caller;

@@ -1,7 +1,7 @@
 //! What an agent leaves to the one after it on the same boot: when its lease ends.
 //!
 //! An agent that ended left the watchdog running and its HA VMs with the deadline of its last lease.
-//! [`FormerLease`] is that lease as the next agent may use it until it has one of its own: to pet for
+//! [`PreviousLease`] is that lease as the next agent may use it until it has one of its own: to pet for
 //! as long as the earlier one could have, and to know when the VMs must be gone.
 //!
 //! While HA is disarmed the note says that the lease is lifted: then what runs may run on, and the next
@@ -22,7 +22,7 @@ use crate::host::clock::{boot_id, boottime_ns};
 /// The note in the run folder, rewritten in place at each renewal. The run folder is in memory, so
 /// no disk is worn.
 #[derive(Debug)]
-pub struct LeaseMemory {
+pub struct LeaseFile {
     file: File,
     boot_id: String,
     /// Renewals are not noted meanwhile.
@@ -35,7 +35,7 @@ const LIFTED: u64 = u64::MAX;
 const NAME: &str = "lease";
 const NS_PER_MS: u64 = 1_000_000;
 
-impl LeaseMemory {
+impl LeaseFile {
     /// The note of this agent; what an earlier one left stays until the first renewal.
     ///
     /// # Errors
@@ -50,7 +50,7 @@ impl LeaseMemory {
 
     /// Notes the deadline of a renewed lease, `CLOCK_BOOTTIME` in nanoseconds. To be called before
     /// any VM process is told, so that none has a later deadline than the next agent reads.
-    pub(super) fn renewed(&self, deadline_ns: u64) {
+    pub(crate) fn renewed(&self, deadline_ns: u64) {
         let lifted = self.lifted();
         if *lifted {
             return;
@@ -96,16 +96,16 @@ impl LeaseMemory {
 
 /// The lease of the agent before this one, `CLOCK_BOOTTIME` in nanoseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct FormerLease {
+pub(crate) struct PreviousLease {
     /// Until when the earlier agent could have petted while HA VMs ran; 0: not at all.
     pet_until_ns: u64,
     /// From when on no VM process that it started may run.
     ends_ns: u64,
 }
 
-impl FormerLease {
+impl PreviousLease {
     /// What the note in the run folder gives; to be called when this agent starts.
-    pub(super) fn read(run_dir: &Path, timing: Timing) -> Self {
+    pub(crate) fn read(run_dir: &Path, timing: Timing) -> Self {
         Self::of(noted_deadline_ns(run_dir), boottime_ns(), timing)
     }
 
@@ -125,24 +125,24 @@ impl FormerLease {
     }
 
     /// Whether it still allows petting while HA VMs may run.
-    pub(super) fn may_pet(self, now_ns: u64) -> bool {
+    pub(crate) fn may_pet(self, now_ns: u64) -> bool {
         now_ns < self.pet_until_ns
     }
 
     /// Whether it was lifted: no moment ends its VMs.
-    pub(super) fn was_lifted(self) -> bool {
+    pub(crate) fn was_lifted(self) -> bool {
         self.ends_ns == LIFTED
     }
 
     /// This node belongs to no cluster any more: nobody is left who could say that it is lifted.
-    pub(super) fn end_lifted(&mut self) {
+    pub(crate) fn end_lifted(&mut self) {
         if self.was_lifted() {
             *self = Self { pet_until_ns: 0, ends_ns: 0 };
         }
     }
 
     /// Whether its VMs must be gone.
-    pub(super) fn has_ended(self, now_ns: u64) -> bool {
+    pub(crate) fn has_ended(self, now_ns: u64) -> bool {
         now_ns >= self.ends_ns
     }
 }
@@ -163,28 +163,28 @@ mod tests {
     #[test]
     fn an_earlier_lease_counts_as_long_as_its_owner_could_have_used_it() {
         // Granted at 50 s; looked at 3 s later.
-        let lease = FormerLease::of(Some(56_000 * MS), 53_000 * MS, Timing::default());
+        let lease = PreviousLease::of(Some(56_000 * MS), 53_000 * MS, Timing::default());
         assert!(lease.may_pet(53_999 * MS) && !lease.may_pet(54_000 * MS));
         assert!(!lease.has_ended(55_999 * MS) && lease.has_ended(56_000 * MS));
         // Without a note, what runs has a deadline from a heartbeat before this agent's start.
-        let unknown = FormerLease::of(None, 53_000 * MS, Timing::default());
+        let unknown = PreviousLease::of(None, 53_000 * MS, Timing::default());
         assert!(!unknown.may_pet(0) && !unknown.may_pet(53_000 * MS));
         assert!(!unknown.has_ended(58_999 * MS) && unknown.has_ended(59_000 * MS));
         // Nothing could be granted ahead of time.
-        let garbage = FormerLease::of(Some(u64::MAX - 1), 53_000 * MS, Timing::default());
+        let garbage = PreviousLease::of(Some(u64::MAX - 1), 53_000 * MS, Timing::default());
         assert_eq!(garbage, unknown);
-        assert!(FormerLease::of(Some(0), u64::MAX, Timing::default()).has_ended(u64::MAX));
+        assert!(PreviousLease::of(Some(0), u64::MAX, Timing::default()).has_ended(u64::MAX));
     }
 
     #[test]
     fn a_lifted_lease_is_one_to_the_next_agent_too() {
         let folder = tempfile::tempdir().unwrap();
-        let memory = LeaseMemory::open(folder.path()).unwrap();
+        let memory = LeaseFile::open(folder.path()).unwrap();
         memory.renewed(77);
         memory.lift().unwrap();
         memory.renewed(boottime_ns() + 1_000 * MS);
-        LeaseMemory::open(folder.path()).unwrap().renewed(boottime_ns());
-        let mut former = FormerLease::read(folder.path(), Timing::default());
+        LeaseFile::open(folder.path()).unwrap().renewed(boottime_ns());
+        let mut former = PreviousLease::read(folder.path(), Timing::default());
         assert!(former.was_lifted() && former.may_pet(u64::MAX - 1));
         assert!(!former.has_ended(u64::MAX - 1));
         former.end_lifted();
@@ -192,20 +192,20 @@ mod tests {
         let deadline_ns = boottime_ns() + 1_000 * MS;
         memory.bind(deadline_ns).unwrap();
         assert_eq!(noted_deadline_ns(folder.path()), Some(deadline_ns));
-        assert!(!FormerLease::read(folder.path(), Timing::default()).was_lifted());
+        assert!(!PreviousLease::read(folder.path(), Timing::default()).was_lifted());
     }
 
     #[test]
     fn it_is_read_from_the_note_of_this_boot_only() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(noted_deadline_ns(folder.path()), None);
-        let memory = LeaseMemory::open(folder.path()).unwrap();
+        let memory = LeaseFile::open(folder.path()).unwrap();
         memory.renewed(boottime_ns() + 1_000 * MS);
         memory.renewed(77);
         assert_eq!(noted_deadline_ns(folder.path()), Some(77));
-        assert!(FormerLease::read(folder.path(), Timing::default()).has_ended(78));
+        assert!(PreviousLease::read(folder.path(), Timing::default()).has_ended(78));
         // The next agent opens it and leaves it as it is until its own first renewal.
-        LeaseMemory::open(folder.path()).unwrap();
+        LeaseFile::open(folder.path()).unwrap();
         assert_eq!(noted_deadline_ns(folder.path()), Some(77));
         for note in [format!("{:020} another-boot\n", 77), "garbage".to_owned(), String::new()] {
             std::fs::write(folder.path().join(NAME), note).unwrap();

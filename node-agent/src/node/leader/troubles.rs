@@ -14,7 +14,7 @@ fn short(text: &str) -> String {
 }
 
 /// Takes a node's word on its temperature; what it said before keeps its time.
-pub(super) fn note_heat(
+pub(crate) fn note_heat(
     hot: &mut BTreeMap<NodeId, Heat>,
     node: NodeId,
     said: Option<&HotSensor>,
@@ -44,7 +44,7 @@ pub(crate) fn hot_sensor(heat: &Heat) -> HotSensor {
 }
 
 /// VMs whose disks fail, by the word of nodes that are up and own them: what a VM has left says nothing of it.
-pub(super) fn disk_faults(
+pub(crate) fn disk_faults(
     reports: &BTreeMap<NodeId, NodeReport>,
     state: &ClusterState,
     verdicts: &BTreeMap<NodeId, Verdict>,

@@ -14,7 +14,7 @@ use cluster::{StoreError, TxnOutcome};
 use proto::NodeId;
 use tokio::sync::oneshot;
 
-use super::leader::{Epoch, Leader};
+use super::{Epoch, Leader};
 use crate::host::telemetry::LastFailure;
 
 /// How soon an unknown outcome is asked for again.
@@ -23,7 +23,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(200);
 /// The right of one leadership to fence a node, and the bar on that node's heartbeats. Dropped
 /// without [`FencingClaim::settled`], the bar stays for as long as that leadership: the safe side.
 #[derive(Debug)]
-pub(super) struct FencingClaim {
+pub(crate) struct FencingClaim {
     leader: Leader,
     node: NodeId,
     epoch: Epoch,
@@ -42,7 +42,7 @@ impl FencingClaim {
 
 /// What became of a fencing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Fenced {
+pub(crate) enum Fenced {
     /// It is committed.
     Committed,
     /// Something it compared has changed, or another leader acts: nothing was written.
@@ -53,7 +53,7 @@ pub(super) enum Fenced {
 
 /// Carries a fencing out in a task of its own, and tells the outcome to whoever waits for it; `committed`
 /// says it in the log. `commit` asks for the transaction, which is named: asking again does not do it twice.
-pub(super) fn carry_out<C, F>(
+pub(crate) fn carry_out<C, F>(
     claim: FencingClaim,
     committed: impl FnOnce() + Send + 'static,
     mut commit: C,

@@ -1,9 +1,15 @@
 //! What the leader knows and says: heartbeats in, verdicts and the last plan out.
 
+pub(crate) mod checks;
+mod devices;
+pub(crate) mod fencing;
+mod holders;
+pub(crate) mod troubles;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cluster::{Confirmed, Consistency, NotLeader};
+use cluster::{Confirmed, Consistency, NotLeader, Txn};
 use ha_manager::{
     Attempts, Balance, ClusterState, Detector, Heat, Now, Observations, Outages, Plan,
     PowerFencing, Timing, Usage, Verdict,
@@ -14,13 +20,13 @@ use proto::{Name, NodeId, Revision, keys};
 use tokio::sync::Notify;
 use tonic::{Code, Status};
 
-use super::agents::Devices;
-use super::checks::Checks;
-use super::fencing::FencingClaim;
-use super::holders::{Claims, Free, Held};
-use super::troubles::{disk_faults, note_heat};
-use crate::lease::boottime_ms;
-use crate::node::Node;
+use self::checks::Checks;
+use self::devices::FenceDevices;
+use self::fencing::FencingClaim;
+use self::holders::{Claims, HolderState, LeaseRequest};
+use self::troubles::{disk_faults, note_heat};
+use super::Node;
+use super::lease::boottime_ms;
 use crate::store::Snapshot;
 
 /// The leader's knowledge; on a node that does not lead it is empty. Clones share it.
@@ -28,9 +34,9 @@ use crate::store::Snapshot;
 pub struct Leader {
     inner: Arc<Mutex<Inner>>,
     /// Something came out that the next plan waits for.
-    pub(super) news: Arc<Notify>,
+    pub(crate) news: Arc<Notify>,
     /// Keeps what only asks fence agents away from a fencing.
-    pub(super) devices: Arc<Devices>,
+    pub(crate) devices: Arc<FenceDevices>,
 }
 
 #[derive(Debug)]
@@ -72,16 +78,24 @@ struct Inner {
 
 /// One leadership that may act.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Epoch {
+pub(crate) struct Epoch {
     /// Raft's term.
-    pub(super) term: u64,
+    pub(crate) term: u64,
     /// The `mod_revision` of [`keys::HA_LEADER`], compared by every transaction of HA.
-    pub(super) revision: Revision,
+    pub(crate) revision: Revision,
+}
+
+/// Who asks for the moves of a drain.
+pub(crate) const HA_USER: &str = "ha-manager";
+
+/// A transaction that comes to nothing once another leader has begun to act.
+pub(crate) fn txn_of(epoch: Epoch) -> Txn {
+    Txn::new().if_revision(keys::HA_LEADER, epoch.revision)
 }
 
 /// What the leader knows of a node beyond the configuration.
 #[derive(Debug, Clone, Default)]
-pub struct NodeLook {
+pub struct NodeObservation {
     /// Since its last heartbeat.
     pub age_ms: Option<u64>,
     /// What it said of itself.
@@ -114,7 +128,7 @@ impl Leader {
             imbalanced_since_ms: None,
             plan: Plan::default(),
         };
-        let devices = Arc::new(Devices::new());
+        let devices = Arc::new(FenceDevices::new());
         Self { inner: Arc::new(Mutex::new(inner)), news: Arc::default(), devices }
     }
 
@@ -123,7 +137,7 @@ impl Leader {
     }
 
     /// The runtime that serves the heartbeats goes on. To be called a few times a second.
-    pub(super) fn tick(&self) {
+    pub(crate) fn tick(&self) {
         self.lock().detector.tick(boottime_ms());
     }
 
@@ -205,9 +219,9 @@ impl Leader {
 
     /// What is known of a node; nothing where this node does not lead.
     #[must_use]
-    pub fn look(&self, node: NodeId) -> NodeLook {
+    pub fn look(&self, node: NodeId) -> NodeObservation {
         let inner = self.lock();
-        NodeLook {
+        NodeObservation {
             age_ms: inner.detector.age_ms(node, boottime_ms()),
             report: inner.reports.get(&node).cloned(),
         }
@@ -261,7 +275,7 @@ impl Leader {
     }
 
     /// Whether some of these nodes have yet to be heard: see [`ha_manager::Detector::is_new_to`].
-    pub(super) fn is_new_to(&self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
+    pub(crate) fn is_new_to(&self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
         self.lock().detector.is_new_to(nodes, boottime_ms())
     }
 
@@ -316,7 +330,7 @@ impl Leader {
         used.collect()
     }
 
-    pub(super) fn follow(&self) {
+    pub(crate) fn follow(&self) {
         let mut inner = self.lock();
         inner.detector.follow();
         inner.epoch = None;
@@ -337,12 +351,12 @@ impl Leader {
         inner.plan = Plan::default();
     }
 
-    pub(super) fn epoch(&self) -> Option<Epoch> {
+    pub(crate) fn epoch(&self) -> Option<Epoch> {
         self.lock().epoch
     }
 
     /// A new leadership may act from now on. Fencings of an earlier one can no longer be committed.
-    pub(super) fn open(&self, epoch: Epoch) {
+    pub(crate) fn open(&self, epoch: Epoch) {
         let mut inner = self.lock();
         inner.fencing.clear();
         inner.holders.clear();
@@ -356,7 +370,7 @@ impl Leader {
     /// Begins the fencing of a node that is dead or confirmed to be off: from now on its heartbeats are
     /// not acknowledged. `None`: it was heard in the meantime, has booted and is to have its lease in a moment, is
     /// being fenced already, or that leadership is over.
-    pub(super) fn begin_fencing(
+    pub(crate) fn begin_fencing(
         &self,
         node: NodeId,
         epoch: Epoch,
@@ -377,12 +391,12 @@ impl Leader {
     }
 
     /// How often a node's lease has changed hands.
-    pub(super) fn changes(&self, node: NodeId) -> u64 {
+    fn changes(&self, node: NodeId) -> u64 {
         self.lock().changes_of(node)
     }
 
     /// Notes who holds a node's lease, as it was read after `changes` of them.
-    pub(super) fn holds(
+    fn holds(
         &self,
         node: NodeId,
         epoch: Epoch,
@@ -403,11 +417,11 @@ impl Leader {
 
     /// Begins to give a node's lease to another machine, if that is free: from now on the heartbeats of
     /// neither are acknowledged.
-    pub(super) fn begin_change(
+    fn begin_change(
         &self,
         node: NodeId,
         epoch: Epoch,
-        free: Free,
+        free: LeaseRequest,
         changes: u64,
     ) -> Result<FencingClaim, Status> {
         let mut inner = self.lock();
@@ -418,7 +432,7 @@ impl Leader {
         if inner.fencing.contains_key(&node) {
             return Err(being_fenced());
         }
-        let held = Held {
+        let held = HolderState {
             silent: inner.detector.silence_ms(node, now_ms) >= inner.detector.timing().lease_ms(),
             binds: inner.lifted.as_ref().is_some_and(|lifted| !lifted.contains(&node)),
             beside: inner.is_claimed_twice(node, now_ms),
@@ -436,7 +450,7 @@ impl Leader {
     }
 
     /// The outcome of the fencing that this leadership began is known.
-    pub(super) fn end_fencing(&self, node: NodeId, epoch: Epoch) {
+    fn end_fencing(&self, node: NodeId, epoch: Epoch) {
         let mut inner = self.lock();
         if inner.fencing.get(&node) == Some(&epoch) {
             inner.fencing.remove(&node);
@@ -444,13 +458,13 @@ impl Leader {
     }
 
     #[cfg(test)]
-    pub(super) fn is_being_fenced(&self, node: NodeId) -> bool {
+    pub(crate) fn is_being_fenced(&self, node: NodeId) -> bool {
         self.lock().fencing.contains_key(&node)
     }
 
     /// Begins to switch a node off. `false`: that is under way, it was heard or has booted, it may be well
     /// (`contact_ms`: since Raft heard of it), or this leadership is over.
-    pub(super) fn begin_power_off(
+    pub(crate) fn begin_power_off(
         &self,
         node: NodeId,
         epoch: Epoch,
@@ -471,7 +485,7 @@ impl Leader {
 
     /// Whether a node is still to be switched off: it was not heard since that began, has not booted, and this
     /// leadership goes on.
-    pub(super) fn wants_off(&self, node: NodeId, epoch: Epoch, contact_ms: Option<u64>) -> bool {
+    pub(crate) fn wants_off(&self, node: NodeId, epoch: Epoch, contact_ms: Option<u64>) -> bool {
         let inner = self.lock();
         let now_ms = boottime_ms();
         let mut silent_ms = inner.detector.age_ms(node, now_ms).unwrap_or(u64::MAX);
@@ -485,7 +499,7 @@ impl Leader {
     }
 
     /// What has become of it, by the word of what was to switch it off; `None`: it was called off.
-    pub(super) fn end_power_off(&self, node: NodeId, epoch: Epoch, outcome: Option<PowerFencing>) {
+    pub(crate) fn end_power_off(&self, node: NodeId, epoch: Epoch, outcome: Option<PowerFencing>) {
         let mut inner = self.lock();
         if inner.epoch == Some(epoch) {
             inner.power.remove(&node);
@@ -495,12 +509,12 @@ impl Leader {
     }
 
     /// Whether a fence agent has confirmed that the node is off, and it has not been heard since.
-    pub(super) fn is_confirmed_off(&self, node: NodeId) -> bool {
+    pub(crate) fn is_confirmed_off(&self, node: NodeId) -> bool {
         self.lock().power.get(&node).is_some_and(|(power, _)| *power == PowerFencing::Confirmed)
     }
 
     /// The node was confirmed to be off; from now on it may be on again.
-    pub(super) fn take_confirmed_off(&self, node: NodeId) -> bool {
+    pub(crate) fn take_confirmed_off(&self, node: NodeId) -> bool {
         let mut inner = self.lock();
         let confirmed = |(power, _): &(PowerFencing, u64)| *power == PowerFencing::Confirmed;
         let is = inner.power.get(&node).is_some_and(confirmed);
@@ -511,7 +525,7 @@ impl Leader {
     }
 
     /// What checks of power fencing have found; `None`: this leadership is over.
-    pub(super) fn with_checks<T>(
+    pub(crate) fn with_checks<T>(
         &self,
         epoch: Epoch,
         with: impl FnOnce(&mut Checks) -> T,
@@ -521,7 +535,7 @@ impl Leader {
     }
 
     /// Begins a move that the plan asked for. `false`: it is under way.
-    pub(super) fn begin_move(&self, vm: &Name, to: NodeId) -> bool {
+    pub(crate) fn begin_move(&self, vm: &Name, to: NodeId) -> bool {
         let mut inner = self.lock();
         let begins = !inner.moving.contains_key(vm);
         if begins {
@@ -531,7 +545,7 @@ impl Leader {
     }
 
     /// Tells the detector whose silence means something, by the configuration as it was just read.
-    pub(super) fn follow_bindings(&self, state: &ClusterState) {
+    pub(crate) fn follow_bindings(&self, state: &ClusterState) {
         let mut inner = self.lock();
         for (id, view) in &state.nodes {
             inner.detector.binds(*id, view.lease_binds(state.disarmed), boottime_ms());
@@ -540,7 +554,7 @@ impl Leader {
         inner.lifted = Some(lifted.map(|(id, _)| *id).collect());
     }
 
-    pub(super) fn may_transfer(&self) -> bool {
+    pub(crate) fn may_transfer(&self) -> bool {
         let mut inner = self.lock();
         let now_ms = boottime_ms();
         let may = inner.transferred_ms.is_none_or(|at_ms| now_ms >= at_ms + TRANSFER_EVERY_MS);
@@ -551,12 +565,12 @@ impl Leader {
     }
 
     /// No plan can be made: why.
-    pub(super) fn in_trouble(&self, why: &str) {
+    pub(crate) fn in_trouble(&self, why: &str) {
         let degraded = [format!("HA does nothing: {why}")].into();
         self.lock().plan = Plan { degraded, ..Plan::default() };
     }
 
-    pub(super) fn planned(&self, plan: Plan, now: Now) {
+    pub(crate) fn planned(&self, plan: Plan, now: Now) {
         let mut inner = self.lock();
         // One that failed long ago says nothing of the next.
         let recent = |attempts: &mut Attempts| {
@@ -569,7 +583,7 @@ impl Leader {
     }
 
     /// A move has ended.
-    pub(super) fn end_move(&self, vm: &Name, succeeded: bool) {
+    pub(crate) fn end_move(&self, vm: &Name, succeeded: bool) {
         let mut inner = self.lock();
         inner.moving.remove(vm);
         if succeeded {
@@ -672,7 +686,7 @@ impl Inner {
 }
 
 /// What a node says that it has lost; what it said before keeps its time.
-pub(super) fn note_outages(
+pub(crate) fn note_outages(
     outages: &mut BTreeMap<NodeId, Outages>,
     node: NodeId,
     said: &[String],
@@ -691,14 +705,14 @@ pub(super) fn note_outages(
 }
 
 /// Asks a quorum whether this node leads.
-pub(super) async fn confirm(node: &Node) -> Result<Confirmed, Status> {
+pub(crate) async fn confirm(node: &Node) -> Result<Confirmed, Status> {
     confirmed(node, node.cluster().confirm_leadership().await)
 }
 
 /// Waits until a quorum has said so, where leases are long enough for that: see [`Timing::leases_can_wait`].
 ///
 /// [`Timing::leases_can_wait`]: crate::config::Timing::leases_can_wait
-pub(super) async fn confirm_in_time(node: &Node) -> Result<Confirmed, Status> {
+pub(crate) async fn confirm_in_time(node: &Node) -> Result<Confirmed, Status> {
     if !node.config.timing.leases_can_wait() {
         return confirm(node).await;
     }
@@ -711,7 +725,7 @@ fn confirmed(node: &Node, answer: Result<Confirmed, NotLeader>) -> Result<Confir
     Ok(confirmed)
 }
 
-pub(super) fn only_just() -> Status {
+fn only_just() -> Status {
     Status::unavailable("this leader was only just elected; try again")
 }
 
@@ -754,11 +768,11 @@ mod tests {
         let leader = Leader::new(NodeId(1), Timing::default());
         let epoch = Epoch { term: 1, revision: Revision(1) };
         leader.open(epoch);
-        let refused = leader.begin_change(SILENT, epoch, Free::AfterBoot, 0).unwrap_err();
+        let refused = leader.begin_change(SILENT, epoch, LeaseRequest::AfterBoot, 0).unwrap_err();
         assert_eq!(refused.code(), Code::Unavailable);
         assert!(!leader.begin_power_off(SILENT, epoch, None));
         // Another machine says nothing of the one that is silent.
-        leader.begin_change(NodeId(3), epoch, Free::ForAnother, 0).unwrap_err();
+        leader.begin_change(NodeId(3), epoch, LeaseRequest::OtherMachine, 0).unwrap_err();
         leader.lock().ending.insert(NodeId(3));
         assert!(!leader.begin_power_off(NodeId(3), epoch, None), "its agent is only restarted");
         leader.lock().ending.clear();

@@ -22,26 +22,25 @@ use proto::record::LeaseHolder;
 use proto::{NodeId, Revision, keys};
 use tonic::Status;
 
-use super::execute::txn_of;
 use super::fencing::{Fenced, carry_out};
-use super::leader::{Leader, confirm, only_just};
+use super::{Leader, confirm, only_just, txn_of};
 use crate::node::Node;
 use crate::store::json;
 
 /// Who asks for a node's lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Free {
+pub(super) enum LeaseRequest {
     /// Nobody has had it.
-    Now,
+    First,
     /// The machine that holds it, after a boot: what it ran before is gone, if it is no copy.
     AfterBoot,
     /// Another machine.
-    ForAnother,
+    OtherMachine,
 }
 
 /// What is known of the machine that holds a node's lease.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Held {
+pub(super) struct HolderState {
     /// Nobody can have heard it for a whole L.
     pub(super) silent: bool,
     /// Its lease ends its HA VMs.
@@ -50,21 +49,21 @@ pub(super) struct Held {
     pub(super) beside: bool,
 }
 
-impl Free {
+impl LeaseRequest {
     /// Whether who asks may have it.
     ///
     /// # Errors
     /// `UNAVAILABLE`: soon, as it looks. `FAILED_PRECONDITION`: not without a person.
-    pub(super) fn check(self, held: Held) -> Result<(), Status> {
+    pub(super) fn check(self, held: HolderState) -> Result<(), Status> {
         let ended = held.silent && held.binds;
         match self {
-            Self::Now => Ok(()),
+            Self::First => Ok(()),
             _ if ended => Ok(()),
             Self::AfterBoot if !held.beside && held.silent => Ok(()),
             Self::AfterBoot if !held.beside => Err(Status::unavailable(
                 "this node has just booted: it gets a lease when the lease from before the boot has expired",
             )),
-            Self::AfterBoot | Self::ForAnother => Err(Status::failed_precondition(
+            Self::AfterBoot | Self::OtherMachine => Err(Status::failed_precondition(
                 "another machine holds the lease of this node, or did a moment ago. If this \
                  machine has a copy of its disk: empty the data directory here except `pools/`, \
                  and join as a new node. If this machine is to be the node (it replaces the other, \
@@ -120,10 +119,10 @@ impl Leader {
                 return self.holds(from, epoch, caller, changes);
             }
             let free = match &holder {
-                None => Free::Now,
-                Some(Some(holder)) if caller.is_reboot_of(holder) => Free::AfterBoot,
+                None => LeaseRequest::First,
+                Some(Some(holder)) if caller.is_reboot_of(holder) => LeaseRequest::AfterBoot,
                 // An unreadable record counts as another machine's.
-                Some(_) => Free::ForAnother,
+                Some(_) => LeaseRequest::OtherMachine,
             };
             let claim = self.begin_change(from, epoch, free, changes)?;
             let txn = txn_of(epoch).if_revision(key.clone(), revision).put(key, json(caller));
@@ -150,27 +149,27 @@ mod tests {
 
     use super::*;
 
-    const RUNS: Held = Held { silent: false, binds: true, beside: false };
+    const RUNS: HolderState = HolderState { silent: false, binds: true, beside: false };
 
-    fn refusal(free: Free, held: Held) -> Option<Code> {
+    fn refusal(free: LeaseRequest, held: HolderState) -> Option<Code> {
         free.check(held).err().map(|refusal| refusal.code())
     }
 
     #[test]
     fn a_machine_that_has_booted_waits_until_the_lease_from_before_is_over() {
         // It may be a copy with the same addresses, and the other one cut off a moment ago.
-        assert_eq!(refusal(Free::AfterBoot, RUNS), Some(Code::Unavailable));
-        assert_eq!(refusal(Free::AfterBoot, Held { silent: true, ..RUNS }), None);
+        assert_eq!(refusal(LeaseRequest::AfterBoot, RUNS), Some(Code::Unavailable));
+        assert_eq!(refusal(LeaseRequest::AfterBoot, HolderState { silent: true, ..RUNS }), None);
     }
 
     #[test]
     fn machines_that_boot_while_ha_is_disarmed_have_a_lease_again() {
-        let silent = Held { silent: true, binds: false, ..RUNS };
-        assert_eq!(refusal(Free::AfterBoot, silent), None);
-        let copied = Held { beside: true, ..silent };
-        assert_eq!(refusal(Free::AfterBoot, copied), Some(Code::FailedPrecondition));
+        let silent = HolderState { silent: true, binds: false, ..RUNS };
+        assert_eq!(refusal(LeaseRequest::AfterBoot, silent), None);
+        let copied = HolderState { beside: true, ..silent };
+        assert_eq!(refusal(LeaseRequest::AfterBoot, copied), Some(Code::FailedPrecondition));
         // Its silence proves nothing, and it is another one.
-        assert_eq!(refusal(Free::ForAnother, silent), Some(Code::FailedPrecondition));
+        assert_eq!(refusal(LeaseRequest::OtherMachine, silent), Some(Code::FailedPrecondition));
     }
 
     #[test]
