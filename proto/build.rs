@@ -98,6 +98,9 @@ const ADDED_FIELDS: &[&str] = &[
     "Network.forwards",
     "Network.gateway",
     "Network.gateway6",
+    "Network.reach_storage",
+    "Network.grant_tags",
+    "RestoreResponse.lost_totp_users",
     "Vm.nics",
     "HasInterfaceRequest.underlay",
     "HasInterfaceResponse.underlay_mtu",
@@ -142,7 +145,10 @@ const POOL_FIELDS: [(&str, &[&str]); 3] = [
             "thin_pool",
         ],
     ),
-    ("Vec::is_empty", &["nodes", "monitors", "warnings", "secret_value", "space_warnings"]),
+    (
+        "Vec::is_empty",
+        &["nodes", "monitors", "warnings", "secret_value", "space_warnings", "grant_tags"],
+    ),
     (
         "Option::is_none",
         &["encrypt", "lun", "thin", "overcommit_limit", "promised_bytes", "metadata_used_percent"],

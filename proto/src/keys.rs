@@ -93,6 +93,8 @@ pub const HISTORY_AGE: &str = "status/history-age";
 pub const ADMINISTRATION: &str = "status/administration";
 /// Every transaction that changes an overlay network, or a VM on one, compares and writes this key.
 pub const ADDRESSES: &str = "status/addresses";
+/// Every transaction that raises a total under a quota compares and writes this key.
+pub const QUOTAS: &str = "status/quotas";
 /// The problems of the cluster that notifications have reported.
 pub const NOTIFIED: &str = "status/notified";
 /// All snapshots of VMs.

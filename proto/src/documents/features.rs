@@ -117,6 +117,9 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "vm.disks.backup", word: None, since: Level::TWO },
     Feature { key: "backups.scratch_dir", word: None, since: Level::TWO },
     Feature { key: "storage.pools.thin", word: None, since: Level::TWO },
+    Feature { key: "storage.pools.grant_tags", word: None, since: Level::TWO },
+    Feature { key: "networks.networks.grant_tags", word: None, since: Level::TWO },
+    Feature { key: "networks.networks.reach_storage", word: None, since: Level::TWO },
 ];
 
 /// An empty CD-ROM drive. It is not in [`FEATURES`], because the schema has no words for this key.

@@ -54,6 +54,13 @@ table! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         mtu: Option<u16>, otherwise "the bridge's MTU, up to 1500; on an overlay 1450, or 1350 with `encrypt`",
             where "576 to 65520" => |mtu| mtu.is_none_or(|mtu| (576..=65520).contains(&mtu));
+        /// Limits the network to users who have an operator grant on one of these tags. Operators of
+        /// the whole cluster can always use it, and VMs keep the NICs that they have.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        grant_tags: Vec<String>, otherwise "open to all grants",
+            where "at most 256 tags of 1 to 64 letters, digits and _-+." => |tags| {
+                tags.len() <= 256 && tags.iter().all(|tag| super::is_tag(tag))
+            };
         /// IPv4 subnet of an overlay, for example "10.10.0.0/24". Its first address is the gateway.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         subnet: Option<Subnet>, otherwise "no IPv4",
@@ -73,6 +80,10 @@ table! {
         /// Let the VMs of an overlay reach the outside with the address of their node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         nat: Option<bool>, otherwise "true on an overlay";
+        /// Let the VMs of an overlay reach the nodes' NFS, Ceph and iSCSI servers through NAT. A server
+        /// that checks only the client's address then gives them the disks of all VMs.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        reach_storage: bool, default "false";
         /// Send an overlay's traffic between nodes over their WireGuard links.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         encrypt: bool, default "false";

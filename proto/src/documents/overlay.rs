@@ -204,6 +204,7 @@ impl NetworkSpec {
             ("subnet6", self.subnet6.is_some()),
             ("vni", self.vni.is_some()),
             ("nat", self.nat.is_some()),
+            ("reach_storage", self.reach_storage),
             ("encrypt", self.encrypt),
             ("domain", self.domain.is_some()),
             ("forwards", !self.forwards.is_empty()),

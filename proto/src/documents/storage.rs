@@ -46,6 +46,13 @@ table! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         overcommit_limit: Option<u32>, otherwise "no limit, and a warning above 100",
             where "10 to 100000" => |percent| percent.is_none_or(|percent| (10..=100_000).contains(&percent));
+        /// Limits the pool to users who have an operator grant on one of these tags. Operators of
+        /// the whole cluster can always use it, and VMs keep the disks that they have.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        grant_tags: Vec<String>, otherwise "open to all grants",
+            where "at most 256 tags of 1 to 64 letters, digits and _-+." => |tags| {
+                tags.len() <= 256 && tags.iter().all(|tag| super::is_tag(tag))
+            };
         /// NFS server. Required for kind `nfs`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         server: Option<String>, otherwise "none",

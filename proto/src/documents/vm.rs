@@ -295,6 +295,7 @@ table! {
         ip6: Option<Ipv6Addr>, otherwise "the address that the NIC has, or a free one";
         /// On an overlay network, drop frames with a MAC or IP address that is not the NIC's, and
         /// DHCP replies and router advertisements. Set it to false for a VM that is a router.
+        /// On any network, false also lifts the limit on connections within the network.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         guard: Option<bool>, otherwise "true on an overlay network";
         /// Model of the NIC. `e1000` needs a Q35 machine, and has one queue.

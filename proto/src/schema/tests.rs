@@ -105,7 +105,7 @@ fn example(kind: DocumentKind) -> &'static str {
 const BLOCK_POOLS: [&str; 5] = [
     "kind = 'replicated'\nvg = 'data'\nnodes = ['n1', 'n2']\nencrypt = false\n\
      network = '10.0.1.0/24'\nresync_rate = '1GiB'\nreplace_after = '1h'\nverify_every = '7d'\n\
-     thin = true\novercommit_limit = 200\n",
+     thin = true\novercommit_limit = 200\ngrant_tags = ['a']\n",
     "kind = 'rbd'\nmonitors = ['mon']\nceph_pool = 'vms'\nuser = 'vms'\nsecret = 'ceph'\n",
     "kind = 'lvm'\nvg = 'san'\ndevice = '/dev/sdb'\n",
     "kind = 'lvm'\nvg = 'san'\nportal = 'san'\ntarget = 'iqn.2026-01.example:a'\nlun = 1\n",
@@ -126,6 +126,7 @@ const PC: &str = "name = 'a'\ncpus = 2\nmemory = '1GiB'\nmachine = 'q35'\nos = '
 /// The keys that a bridged network cannot have.
 const OVERLAY: &str = "[networks.lab]\nkind = 'overlay'\nsubnet = '10.0.0.0/24'\n\
     subnet6 = 'fd00::/64'\nvni = 7\nnat = false\nencrypt = true\ndomain = 'lab.example'\n\
+    reach_storage = true\ngrant_tags = ['a']\n\
     forwards = [{ protocol = 'udp', port = 53, vm = 'dns', to_port = 5353 }]\n";
 
 /// [`PC`] or [`OVERLAY`], for a key that the example of a VM or of a network lacks.
