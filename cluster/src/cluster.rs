@@ -21,6 +21,7 @@ use crate::membership;
 use crate::membership::level::{self, Joins};
 use crate::membership::{removal, rename};
 use crate::node::{Node, backup, verify};
+use crate::pki::login_cipher::LoginCipher;
 use crate::pki::secrets::{self, SecretError};
 use crate::pki::{authority, certificates, logins};
 use crate::service::{EnrolmentService, RaftService};
@@ -282,6 +283,20 @@ impl Cluster {
     /// [`StoreError::Failed`]: this node's sealing key is unusable.
     pub fn session_key(&self) -> Result<ring::hmac::Key, StoreError> {
         logins::session_key(&self.node)
+    }
+
+    /// The cipher for secrets in login records, the same on all members. It reads a file.
+    ///
+    /// # Errors
+    /// [`StoreError::Failed`]: this node's sealing key is unusable.
+    pub fn login_cipher(&self) -> Result<LoginCipher, StoreError> {
+        LoginCipher::current(&self.node)
+    }
+
+    /// The ciphers of earlier clusters, from `before-*/sealing.key` in the data directory.
+    #[must_use]
+    pub fn earlier_login_ciphers(&self) -> Vec<LoginCipher> {
+        LoginCipher::earlier(&self.node.config().data_dir)
     }
 
     /// Whether a certificate is accepted now: not revoked, not expired, and of a trusted CA.

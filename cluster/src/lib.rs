@@ -66,6 +66,7 @@ pub use error::{
 pub use membership::level::Joins;
 pub use open::restore::{RestoreError, Restored};
 pub use open::{Opened, Uninitialized, open};
+pub use pki::login_cipher::LoginCipher;
 pub use pki::secrets::{SECRET_MAX, SecretError};
 pub use recovery::rebuild::{RebuildError, rebuild};
 pub use recovery::recover::{Heard, RecoverError, Recovered, Survey, Survivor, finish_recovery};

@@ -145,7 +145,7 @@ fn open(text: &str, key: &SealingKey, bound: Vec<u8>) -> Result<Zeroizing<Vec<u8
 /// A secret of people's, as the store has it: bound to its cluster and its path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SealedSecret {
-    sealed: String,
+    pub(crate) sealed: String,
 }
 
 fn bound_secret(cluster_id: &str, path: &str) -> Vec<u8> {

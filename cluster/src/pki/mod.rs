@@ -10,6 +10,7 @@
 pub(crate) mod authority;
 pub(crate) mod certificates;
 pub(crate) mod https;
+pub(crate) mod login_cipher;
 pub(crate) mod logins;
 mod renewal;
 pub(crate) mod secrets;

@@ -608,6 +608,7 @@ impl Agent {
         let listeners = self.bind().await.map_err(|error| Self::internal(&error))?;
         let (cluster, restored) = folder.restore(file, &names.cluster_name, &node_name).await?;
         *fresh = None;
+        let lost_totp_users = crate::access::logins::totp_secrets::sealed_users(&cluster).await;
         let answer = RestoreResponse {
             cluster_id: cluster.cluster_id().to_owned(),
             cluster_name: cluster.cluster_name().to_owned(),
@@ -618,6 +619,7 @@ impl Agent {
             keys: restored.keys,
             vms: restored.vms,
             lost_secrets: restored.lost_secrets.iter().map(ToString::to_string).collect(),
+            lost_totp_users,
         };
         let member = this.become_member(cluster, listeners).await;
         member.map_err(|error| Self::internal(&error))?;

@@ -12,6 +12,7 @@ use crate::access::logins::{Counter, Totp, UserId, lock, now_unix_s, secret};
 use crate::failure::Failure;
 
 const RECOVERY_CODES: usize = 10;
+const TOTP_DIGITS: usize = 6;
 
 /// Apps and people add spaces and dashes.
 fn normalized(code: &str) -> String {
@@ -71,7 +72,8 @@ impl Users {
         })?;
         let codes = (0..RECOVERY_CODES).map(|_| recovery_code()).collect::<Result<Vec<_>, _>>()?;
         let recovery_hashes = codes.iter().map(|code| secret::hash(&normalized(code))).collect();
-        let totp = Totp { secret: request.secret, last_step, recovery_hashes };
+        let secret = self.logins.seal_totp(&user, &request.secret)?;
+        let totp = Totp { secret, last_step, recovery_hashes };
         let enabled = self.logins.change(&user, &actor.caller.user, |account| {
             match account.totp.replace(totp.clone()) {
                 Some(_) => Err(already_enabled(&user)),
@@ -119,9 +121,12 @@ impl Users {
         let (failures, counters) = (&self.logins.state().failures, [Counter::Proof(user.clone())]);
         failures.charge(&counters, Instant::now())?;
         let code = normalized(code);
-        let used = match totp::step_of(&totp.secret, &code, now_unix_s()) {
-            Some(step) => Ok(self.use_step(user, totp, step).await),
-            None => self.use_recovery_code(user, totp, &secret::hash(&code)).await,
+        let key = self.logins.open_totp(user, &totp.secret);
+        let step = key.as_ref().and_then(|key| totp::step_of(key, &code, now_unix_s()));
+        let used = match (key, step) {
+            (Some(key), Some(step)) => Ok(self.use_step(user, totp, &key, step).await),
+            (None, _) if code.len() == TOTP_DIGITS => Err(undecryptable(user)),
+            _ => self.use_recovery_code(user, totp, &secret::hash(&code)).await,
         };
         if !matches!(used, Ok(false)) {
             failures.refund(&counters);
@@ -130,10 +135,9 @@ impl Users {
     }
 
     /// Without a quorum, only this node remembers that the code was used.
-    async fn use_step(&self, user: &UserId, totp: &Totp, step: u64) -> bool {
+    async fn use_step(&self, user: &UserId, totp: &Totp, key: &str, step: u64) -> bool {
         {
-            let (mut steps, hash) =
-                (lock(&self.logins.state().totp_steps), secret::hash(&totp.secret));
+            let (mut steps, hash) = (lock(&self.logins.state().totp_steps), secret::hash(key));
             let used_here = steps.get(user).is_some_and(|(of, last)| *of == hash && step <= *last);
             if used_here || step <= totp.last_step {
                 return false;
@@ -144,8 +148,10 @@ impl Users {
             return true;
         }
         let author = user.to_string();
+        // The stored secret may have been encrypted meanwhile.
+        let is_same = |now: &Totp| self.logins.open_totp(user, &now.secret).as_deref() == Some(key);
         let stored = self.logins.change(user, &author, |account| match &mut account.totp {
-            Some(now) if now.secret == totp.secret && now.last_step < step => {
+            Some(now) if is_same(&*now) && now.last_step < step => {
                 now.last_step = step;
                 Ok(true)
             }
@@ -172,6 +178,14 @@ impl Users {
         });
         used.await
     }
+}
+
+fn undecryptable(user: &UserId) -> Failure {
+    let cause = format!("this node's sealing.key does not decrypt the TOTP secret of `{user}`");
+    Failure::new(Reason::FailedPrecondition, cause).with_remedy(format!(
+        "enter a recovery code, or ask an administrator to supply the key from before the cluster \
+         was restored, or to run `clusterctl user totp disable {user}`"
+    ))
 }
 
 fn already_enabled(user: &UserId) -> Failure {

@@ -74,6 +74,14 @@ pub(super) async fn run(
                 .remedy("see `clusterctl cluster status` on this node"));
         }
     };
+    if !restored.lost_totp_users.is_empty() {
+        eprintln!(
+            "warning: these users need a recovery code to log in: {}. To make their TOTP codes work \
+             again, copy the old cluster's sealing.key to before-restore/sealing.key in this node's \
+             data directory, with mode 600",
+            restored.lost_totp_users.join(", ")
+        );
+    }
     output::print(session.global.output, &restored, |restored| {
         let lost = restored.lost_secrets.iter();
         let lost = lost.map(|name| format!("{name}: `clusterctl node secret set {name}`"));

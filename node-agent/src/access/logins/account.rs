@@ -78,12 +78,22 @@ pub(crate) struct Account {
 /// A second factor.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Totp {
-    /// Base32.
-    pub(crate) secret: String,
+    #[serde(flatten)]
+    pub(crate) secret: TotpSecret,
     /// The time step of the last code that was used.
     pub(crate) last_step: u64,
     /// SHA-256 of each unused recovery code.
     pub(crate) recovery_hashes: Vec<String>,
+}
+
+/// The base32 secret of a second factor, as it is stored.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum TotpSecret {
+    /// Below feature level 2.
+    #[serde(rename = "secret")]
+    Clear(String),
+    #[serde(rename = "sealed_secret")]
+    Sealed(String),
 }
 
 /// An API token.
@@ -103,6 +113,14 @@ pub(crate) struct Token {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_clear_totp_secret_keeps_its_released_form() {
+        let text = r#"{"secret":"AB","last_step":1,"recovery_hashes":[]}"#;
+        let totp: Totp = serde_json::from_str(text).unwrap();
+        assert!(totp.secret == TotpSecret::Clear("AB".to_owned()));
+        assert_eq!(serde_json::to_string(&totp).unwrap(), text);
+    }
 
     #[test]
     fn a_user_is_split_at_the_last_at_sign() {

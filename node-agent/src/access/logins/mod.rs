@@ -17,6 +17,7 @@ mod directory;
 mod limits;
 mod records;
 pub(crate) mod secret;
+pub(crate) mod totp_secrets;
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;

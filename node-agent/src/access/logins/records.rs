@@ -82,7 +82,7 @@ impl Logins {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        futures::join!(self.realms().run(), directory);
+        futures::join!(self.realms().run(), directory, self.keep_totp_sealed());
     }
 
     async fn follow_once(&self) -> anyhow::Result<()> {
