@@ -99,6 +99,8 @@ pub const QUOTAS: &str = "status/quotas";
 pub const NOTIFIED: &str = "status/notified";
 /// All snapshots of VMs.
 pub const SNAPSHOTS: &str = "status/snapshots/";
+/// The changes that wait for the next start of each VM, by the VM's UUID.
+pub const PENDING: &str = "status/pending/";
 /// All disk claims.
 pub const DISKS: &str = "status/disks/";
 /// The backup versions of the disks of stopped VMs.
@@ -140,6 +142,11 @@ pub fn placement(vm: &Name) -> String {
 #[must_use]
 pub fn disk_versions(vm_id: crate::VmId) -> String {
     format!("{DISK_VERSIONS}{}", vm_id.0)
+}
+/// The changes that wait for a VM's next start. Needs feature level 2.
+#[must_use]
+pub fn pending(vm_id: crate::VmId) -> String {
+    format!("{PENDING}{}", vm_id.0)
 }
 /// The record of which VM has a numeric ID.
 #[must_use]

@@ -18,6 +18,7 @@ mod path;
 mod pc;
 mod pc_rules;
 mod realm;
+mod rewrite;
 mod rules;
 mod snapshots;
 mod spellings;
@@ -51,6 +52,7 @@ pub use pc::{
     Passthrough, RtcBase, SmbiosSpec, TopologySpec,
 };
 pub use realm::{RealmDocument, RealmKind, is_realm_name};
+pub use rewrite::rewrite_vm;
 pub use rules::{RuleKind, RuleSpec, RulesDocument, WEIGHT_MAX};
 pub use snapshots::SnapshotSchedule;
 pub use spellings::{BareSize, NewSpelling, SPELLINGS_LEVEL, bare_sizes, new_spellings};

@@ -22,7 +22,8 @@ table! {
     /// running VM: removing entries from `disks`, `cdroms` and `nics`, or appending new ones;
     /// device limits (`iops`, `bandwidth`); `cpus`, up to `cpus_max`; `memory`, between its value
     /// at start and `memory_max`; `description`, `tags`, `protected`, `snapshots` and `startup`; and `ha`,
-    /// except `ha.after` and `ha.ready`, which apply from the next start. Stop the VM to change anything else.
+    /// except `ha.after` and `ha.ready`, which apply from the next start. To change anything else,
+    /// stop the VM or use `--pending`.
     pub struct VmSpec {
         /// VM name. Must be unique in the cluster and match the file name.
         name: Name, required;
