@@ -76,7 +76,8 @@ fn joined_switch(words: &[String]) -> Option<String> {
             "false" | "off" | "no" => false,
             _ => return None,
         };
-        matches!(flag.as_str(), "--nat" | "--encrypt").then(|| format!("{flag}={value}"))
+        matches!(flag.as_str(), "--nat" | "--encrypt" | "--reach-storage")
+            .then(|| format!("{flag}={value}"))
     })
 }
 

@@ -56,7 +56,7 @@ pub(crate) enum Command {
             long,
             required_unless_present_any = ["kind", "subnet", "subnet6"],
             required_if_eq("kind", "bridge"),
-            conflicts_with_all = ["subnet", "subnet6", "vni", "nat", "encrypt", "domain"]
+            conflicts_with_all = ["subnet", "subnet6", "vni", "nat", "reach_storage", "encrypt", "domain"]
         )]
         bridge: Option<String>,
         /// Physical interface to add to the bridge on every node. Its IP addresses stop working
@@ -71,6 +71,9 @@ pub(crate) enum Command {
         /// MTU to announce to guests (576 to 65520)
         #[arg(long, value_parser = clap::value_parser!(u32).range(576..=65520))]
         mtu: Option<u32>,
+        /// Limit the network to users with an operator grant on one of these tags
+        #[arg(long, value_name = "TAG,...", value_delimiter = ',')]
+        grant_tags: Vec<String>,
         /// Create the network even if some nodes lack the uplink, or have other addresses on it than
         /// their own. VMs on this network cannot start on a node without the uplink.
         #[arg(long)]
@@ -82,6 +85,7 @@ pub(crate) enum Command {
     /// keep its gateway and the addresses of its NICs.
     #[command(after_help = "Examples:
   clusterctl network set lab --subnet6 fd10::/64
+  clusterctl network set lab --grant-tags team-a,team-b
   clusterctl network set lab --nat=false --domain lab.example.com")]
     Set {
         /// Name of the network
@@ -89,8 +93,16 @@ pub(crate) enum Command {
         #[command(flatten)]
         overlay: Box<Overlay>,
         /// MTU to announce to guests (576 to 65520)
-        #[arg(long, required_unless_present_any = ["subnet", "subnet6", "nat", "encrypt", "domain"])]
+        #[arg(
+            long,
+            required_unless_present_any = [
+                "subnet", "subnet6", "nat", "reach_storage", "encrypt", "domain", "grant_tags"
+            ]
+        )]
         mtu: Option<u32>,
+        /// Limit the network to users with an operator grant on one of these tags
+        #[arg(long, value_name = "TAG,...")]
+        grant_tags: Option<String>,
     },
     /// Manage the ports of the nodes that lead to VMs on an overlay network
     #[command(subcommand)]
@@ -114,6 +126,9 @@ pub(crate) struct Overlay {
     /// Let an overlay's VMs reach the outside with their node's address [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     nat: Option<bool>,
+    /// Let an overlay's VMs reach the nodes' NFS, Ceph and iSCSI servers with their node's address
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    reach_storage: Option<bool>,
     /// Encrypt an overlay's traffic between nodes with WireGuard
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     encrypt: Option<bool>,
@@ -137,13 +152,26 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let shown = session.call(&what, client.show(v1::ShowNetworkRequest { name })).await?;
             output::print(format, &shown, details)
         }
-        Command::Set { name, overlay, mtu } => {
+        Command::Set { name, overlay, mtu, grant_tags } => {
             let what = format!("change network {name}");
-            let Overlay { subnet, subnet6, nat, encrypt, domain } = *overlay;
-            let request =
-                v1::UpdateNetworkRequest { name, subnet, subnet6, nat, encrypt, domain, mtu };
+            let Overlay { subnet, subnet6, nat, reach_storage, encrypt, domain } = *overlay;
+            let limits = grant_tags.as_ref().is_some_and(|tags| !tags.is_empty());
+            let request = v1::UpdateNetworkRequest {
+                name,
+                subnet,
+                subnet6,
+                nat,
+                encrypt,
+                domain,
+                mtu,
+                reach_storage,
+                grant_tags,
+            };
             let mut client = NetworksClient::new(session.channel.clone());
             let network = session.call(&what, client.update(request)).await?;
+            if is_ignored(&network, limits, reach_storage) {
+                return Err(unsupported(&what, "--grant-tags and --reach-storage"));
+            }
             if encrypt == Some(true) {
                 note_requirements(&network);
             }
@@ -160,11 +188,12 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             node_uplink,
             vlan,
             mtu,
+            grant_tags,
             force,
         } => {
             let what = format!("create network {name}");
             let uplinks = node_uplink.into_iter().collect();
-            let Overlay { subnet, subnet6, nat, encrypt, domain } = *overlay;
+            let Overlay { subnet, subnet6, nat, reach_storage, encrypt, domain } = *overlay;
             let wanted = v1::Network {
                 name,
                 bridge: bridge.unwrap_or_default(),
@@ -177,23 +206,27 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
                 subnet6: subnet6.unwrap_or_default(),
                 vni,
                 nat,
+                reach_storage: reach_storage.unwrap_or(false),
+                grant_tags,
                 encrypt: encrypt.unwrap_or(false),
                 domain: domain.unwrap_or_default(),
                 ..v1::Network::default()
             };
             let request = v1::CreateNetworkRequest { network: Some(wanted.clone()), force };
             let network = session.call(&what, client.create_network(request)).await?;
-            // An agent of release 0.1.0 ignores the options that it does not know.
-            if !is_overlay(&network)
+            // An older agent ignores the options that it does not know.
+            let ignored = if !is_overlay(&network)
                 && (network.vlan, network.mtu, &network.uplinks) != (vlan, mtu, &wanted.uplinks)
             {
+                Some("--vlan, --mtu and --node-uplink")
+            } else {
+                is_ignored(&network, !wanted.grant_tags.is_empty(), reach_storage)
+                    .then_some("--grant-tags and --reach-storage")
+            };
+            if let Some(options) = ignored {
                 let undo = v1::DeleteNetworkRequest { name: wanted.name };
                 session.call(&what, client.delete_network(undo)).await?;
-                let old = Reason::FeatureLevelTooLow.status(
-                    "the node does not support --vlan, --mtu and --node-uplink: upgrade the \
-                     cluster first (see `clusterctl cluster upgrade status`)",
-                );
-                return Err(Failure::status(&what, &old));
+                return Err(unsupported(&what, options));
             }
             if is_overlay(&network) {
                 note_requirements(&network);
@@ -207,6 +240,20 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             output::print(format, &deleted, |_| format!("done: {what}"))
         }
     }
+}
+
+/// Whether an agent's answer lacks the `grant_tags` or the `reach_storage` that was asked for.
+fn is_ignored(answer: &v1::Network, limits: bool, reach_storage: Option<bool>) -> bool {
+    (limits && answer.grant_tags.is_empty())
+        || (reach_storage == Some(true) && !answer.reach_storage)
+}
+
+fn unsupported(what: &str, options: &str) -> Failure {
+    let old = Reason::FeatureLevelTooLow.status(format!(
+        "the node does not support {options}: upgrade the cluster first (see `clusterctl cluster \
+         upgrade status`)"
+    ));
+    Failure::status(what, &old)
 }
 
 fn note_requirements(overlay: &v1::Network) {
@@ -273,12 +320,14 @@ fn settings(network: &v1::Network) -> String {
         ("gateway", both(&network.gateway, &network.gateway6)),
         ("domain", network.domain.clone()),
         ("nat", network.nat.map(output::yes).unwrap_or_default()),
+        ("storage", if network.reach_storage { "reachable".to_owned() } else { String::new() }),
         ("encrypted", if overlay { output::yes(network.encrypt) } else { String::new() }),
         ("vni", number(network.vni)),
         ("bridge", network.bridge.clone()),
         ("uplink", if overlay { String::new() } else { uplinks(network) }),
         ("vlan", number(network.vlan)),
         ("mtu", number(network.mtu)),
+        ("grant tags", network.grant_tags.join(",")),
     ])
 }
 

@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Api, parse_name, transfer};
 use crate::access::Caller;
+use crate::documents::limited::Closed;
 use crate::documents::{Documents, definitions, pools};
 use crate::failure::Failure;
 use crate::health::pool_space::PoolSpace;
@@ -169,7 +170,10 @@ impl Storage for Api {
         request: Request<ListPoolsRequest>,
     ) -> Result<Response<ListPoolsResponse>, Status> {
         let caller = Caller::of(&request)?;
-        let pools = super::visible::pools(&caller, describe_all(&*self.node()?).await?);
+        let node = self.node()?;
+        let mut pools = super::visible::pools(&caller, describe_all(&node).await?);
+        let hidden = Closed::hidden(&node.store, &caller).await?;
+        pools.retain(|pool| !hidden.pools.contains(&pool.name));
         Ok(Response::new(ListPoolsResponse { pools }))
     }
 
@@ -327,10 +331,15 @@ impl Storage for Api {
             Ok(read) => read,
             Err(_) => read(Consistency::Stale).await.map_err(Failure::from)?,
         };
+        let hidden = Closed::hidden(&node.store, &caller).await?;
         let networks = read.value.networks.iter();
         let mut networks: Vec<Network> =
             networks.map(|(name, spec)| definitions::network_message(name, spec)).collect();
+        networks.retain(|network| !hidden.networks.contains(&network.name));
         for network in &mut networks {
+            if caller.is_limited() {
+                network.grant_tags.clear();
+            }
             network.forwards.retain(|forward| sight.sees(&forward.vm));
         }
         // An unreadable network is listed without a bridge.

@@ -9,6 +9,7 @@ use proto::v1::{self, Image, Task};
 
 use crate::access::{Caller, Sight};
 use crate::documents::confined::is_library;
+use crate::documents::limited::Closed;
 use crate::failure::Failure;
 use crate::storage::image_uses;
 use crate::store::{Store, lenient};
@@ -137,9 +138,11 @@ pub(super) async fn images(
         }
     });
     sorted.await?;
+    let closed = Closed::read(store, Some(scope)).await?;
     images.retain(|image| {
         let reference = format!("{}/{}", image.pool, image.name);
-        own.contains(&reference) || is_library(image) && !written.contains(&reference)
+        let is_open = is_library(image) && !closed.pools.contains(&image.pool);
+        own.contains(&reference) || is_open && !written.contains(&reference)
     });
     Ok(images)
 }

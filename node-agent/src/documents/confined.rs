@@ -15,6 +15,7 @@ use proto::{
 };
 
 use super::VERIFY_TAG;
+use super::limited::Closed;
 use super::plan::{Plan, Present};
 use super::{Documents, Rejection, quota};
 use crate::access::{Caller, Scope};
@@ -73,6 +74,7 @@ pub(crate) async fn may_read(
     if caller.scope().is_none() {
         return Ok(());
     }
+    Closed::read(&documents.store, caller.scope()).await?.check_image(image)?;
     match find_image(documents, caller, owner, image).await? {
         Some(found) if is_library(&found) => Ok(()),
         _ => Err(denied(format!(
@@ -214,6 +216,7 @@ async fn check_vm(
     if before.is_none() {
         may_take_name(store, name).await?;
     }
+    Closed::read(store, Some(scope)).await?.check_vm(before, after)?;
     let origin = origin(store, scope).await?;
     let inherited = origin.as_ref().map(|it| it.tags.as_slice()).unwrap_or_default();
     check_tags(store, scope, before, after, inherited).await?;

@@ -2,7 +2,7 @@
 
 use proto::documents::{ForwardSpec, NetworkSpec};
 use proto::{Name, keys, v1};
-use toml_edit::{InlineTable, Table, value};
+use toml_edit::{Array, InlineTable, Table, value};
 
 use super::entry::Change;
 use super::overlays::{forwards, underlay};
@@ -69,10 +69,18 @@ fn network_table(network: &v1::Network) -> Table {
             table.insert(key, value(text));
         }
     }
-    for (key, flag) in [("nat", network.nat), ("encrypt", network.encrypt.then_some(true))] {
+    for (key, flag) in [
+        ("nat", network.nat),
+        ("encrypt", network.encrypt.then_some(true)),
+        ("reach_storage", network.reach_storage.then_some(true)),
+    ] {
         if let Some(flag) = flag {
             table.insert(key, value(flag));
         }
+    }
+    if !network.grant_tags.is_empty() {
+        let tags: Array = network.grant_tags.iter().map(String::as_str).collect();
+        table.insert("grant_tags", value(tags));
     }
     for forward in &network.forwards {
         forwards::add(&mut table, forward);
@@ -102,6 +110,7 @@ pub(crate) fn network_message(name: &Name, spec: &NetworkSpec) -> v1::Network {
         uplinks: uplinks.collect(),
         vlan: spec.vlan.map(u32::from),
         mtu: spec.mtu.map(u32::from),
+        grant_tags: spec.grant_tags.clone(),
         ..v1::Network::default()
     };
     let Some(overlay) = spec.overlay(name) else { return bridged };
@@ -118,6 +127,7 @@ pub(crate) fn network_message(name: &Name, spec: &NetworkSpec) -> v1::Network {
         subnet6: overlay.subnet6.map(|it| it.to_string()).unwrap_or_default(),
         vni: Some(overlay.vni),
         nat: Some(overlay.nat),
+        reach_storage: spec.reach_storage,
         encrypt: overlay.encrypt,
         domain: overlay.domain.clone(),
         forwards: overlay.forwards.iter().map(forward).collect(),

@@ -21,6 +21,7 @@ mod entry;
 pub(crate) mod firewall;
 mod handles;
 pub(crate) mod hot_plug;
+pub(crate) mod limited;
 pub(crate) mod mappings;
 mod memory;
 pub(crate) mod overlays;

@@ -38,6 +38,7 @@ fn definition(pool: &PoolSpec) -> PoolSpec {
         verify_every: None,
         thin: None,
         overcommit_limit: None,
+        grant_tags: Vec::new(),
         monitors: None,
         user: None,
         secret: None,

@@ -17,6 +17,7 @@ use super::create::{create_on_leader, free_vmid};
 use super::{Vms, image_uses, read_specs};
 use crate::access::Caller;
 use crate::documents::confined::{denied, inherited_tags, may_take_name};
+use crate::documents::limited::Closed;
 use crate::documents::{Documents, quota, space};
 use crate::failure::Failure;
 use crate::storage::{DiskCopy, ImageKind, Pools, StorageError};
@@ -122,6 +123,7 @@ async fn for_grants(
         return Err(denied(cause).with_remedy("ask an operator of the cluster"));
     }
     may_take_name(&vms.store, name).await?;
+    Closed::read(&vms.store, Some(scope)).await?.check_vm(None, source)?;
     let understated = quota::admit_copy(documents, caller, source).await?;
     let inherited = inherited_tags(&vms.store, source).await?;
     let mut tags = own.clone();

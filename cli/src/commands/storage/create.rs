@@ -39,6 +39,9 @@ pub(crate) struct Create {
     /// overcommit [default: no limit]
     #[arg(long, value_name = "PERCENT")]
     overcommit_limit: Option<u32>,
+    /// Limit the pool to users with an operator grant on one of these tags
+    #[arg(long, value_name = "TAG,...", value_delimiter = ',')]
+    grant_tags: Vec<String>,
 
     /// Host name or IP address of the NFS server
     #[arg(long, value_name = "HOST", required_if_eq("kind", "nfs"), help_heading = NFS)]
@@ -151,6 +154,7 @@ pub(super) async fn run(session: &Session, create: Create) -> Result<(), Failure
     let kind = proto::documents::PoolKind::from(create.kind);
     let local_path = create.path.clone().filter(|_| matches!(create.kind, Kind::LocalDir));
     let (create_folder, overcommit_limit) = (create.create, create.overcommit_limit);
+    let grant_tags = create.grant_tags.clone();
     let request =
         v1::CreatePoolRequest { pool: Some(message(create, kind.word())?), create_folder };
     let limit = if kind.capabilities().block { BLOCK_POOL_LIMIT } else { ANSWER_LIMIT };
@@ -162,6 +166,9 @@ pub(super) async fn run(session: &Session, create: Create) -> Result<(), Failure
     }
     if pool.overcommit_limit != overcommit_limit {
         eprintln!("warning: the node runs an older version, and has ignored --overcommit-limit");
+    }
+    if pool.grant_tags != grant_tags {
+        eprintln!("warning: the node runs an older version, and has ignored --grant-tags");
     }
     for warning in &pool.warnings {
         eprintln!("warning: {warning}");
@@ -207,6 +214,7 @@ fn message(create: Create, kind: &str) -> Result<v1::Pool, Failure> {
         lun: create.lun,
         thin: create.no_thin.then_some(false),
         overcommit_limit: create.overcommit_limit,
+        grant_tags: create.grant_tags,
         thin_pool: create.thin_pool.unwrap_or_default(),
         secret_value,
         ..v1::Pool::default()

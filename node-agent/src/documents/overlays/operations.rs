@@ -3,7 +3,7 @@
 use cluster::Consistency;
 use proto::documents::{ForwardProtocol, NetworksDocument};
 use proto::{Name, Reason, VmId, VmSpec, format_mac, keys, parse_mac, v1};
-use toml_edit::{Item, TableLike, value};
+use toml_edit::{Array, Item, TableLike, value};
 
 use super::forwards;
 use crate::access::Caller;
@@ -74,6 +74,9 @@ pub(crate) async fn update(
         let text = |text: &Option<String>| {
             text.as_deref().map(|text| (!text.is_empty()).then(|| value(text)))
         };
+        let list = |text: &str| {
+            (!text.is_empty()).then(|| value(text.split(',').map(str::trim).collect::<Array>()))
+        };
         // The outer `None` keeps a key, and the inner one removes it.
         let settings = [
             ("subnet", text(&request.subnet)),
@@ -81,6 +84,8 @@ pub(crate) async fn update(
             ("domain", text(&request.domain)),
             ("nat", request.nat.map(|nat| Some(value(nat)))),
             ("encrypt", request.encrypt.map(|encrypt| encrypt.then(|| value(true)))),
+            ("reach_storage", request.reach_storage.map(|reach| reach.then(|| value(true)))),
+            ("grant_tags", request.grant_tags.as_deref().map(list)),
             ("mtu", request.mtu.map(|mtu| (mtu != 0).then(|| value(i64::from(mtu))))),
         ];
         for (key, setting) in settings {

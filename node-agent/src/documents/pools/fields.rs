@@ -41,7 +41,9 @@ pub(super) fn table(pool: &v1::Pool) -> Table {
     if let Some(percent) = pool.overcommit_limit {
         table.insert("overcommit_limit", value(i64::from(percent)));
     }
-    for (key, list) in [("nodes", &pool.nodes), ("monitors", &pool.monitors)] {
+    for (key, list) in
+        [("nodes", &pool.nodes), ("monitors", &pool.monitors), ("grant_tags", &pool.grant_tags)]
+    {
         if !list.is_empty() {
             table.insert(key, value(list.iter().map(String::as_str).collect::<Array>()));
         }
@@ -78,6 +80,7 @@ pub(crate) fn message(name: &Name, spec: &PoolSpec) -> v1::Pool {
         lun: spec.lun,
         thin: spec.thin,
         overcommit_limit: spec.overcommit_limit,
+        grant_tags: spec.grant_tags.clone(),
         thin_pool: text(spec.thin_pool.as_ref()),
         ..v1::Pool::default()
     }
@@ -93,7 +96,7 @@ mod tests {
         let text = "kind = 'nfs'\npath = '/a'\nserver = 'b'\nexport = '/c'\nnfs_version = '3'\n\
                     vg = 'd'\nnodes = ['e', 'f']\nencrypt = false\nnetwork = '10.0.0.0/8'\n\
                     resync_rate = '2MiB'\nreplace_after = '1h'\nverify_every = '0s'\n\
-                    thin = true\novercommit_limit = 150\n\
+                    thin = true\novercommit_limit = 150\ngrant_tags = ['o']\n\
                     monitors = ['g']\nceph_pool = 'h'\nuser = 'i'\nsecret = 'j'\n\
                     device = '/dev/k'\nportal = 'l'\ntarget = 'm'\nlun = 0\nthin_pool = 'n'\n";
         let spec: PoolSpec = toml::from_str(text).unwrap();

@@ -19,6 +19,7 @@ use super::journal::Journal;
 use crate::access::Caller;
 use crate::documents::Documents;
 use crate::documents::confined::{denied, may_read};
+use crate::documents::limited::Closed;
 use crate::failure::Failure;
 use crate::images::catalogue::Catalogue;
 use crate::images::{Images, Progress, Remote};
@@ -51,9 +52,15 @@ impl Provision {
         let store = &vms.store;
         let storage =
             store.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, Consistency::Linearizable);
-        let storage = storage.await?.value;
+        let mut storage = storage.await?.value;
         let networks = store.networks(Consistency::Stale).await?;
-        let networks: Vec<Name> = networks.into_iter().map(|network| network.name).collect();
+        let mut networks: Vec<Name> = networks.into_iter().map(|network| network.name).collect();
+        // The defaults are chosen among what the caller may use.
+        let closed = Closed::read(store, caller.scope()).await?;
+        networks.retain(|name| !closed.networks.contains(name.as_str()));
+        storage.pools.retain(|name, _| {
+            name.as_str() == header.pool || !closed.pools.contains(name.as_str())
+        });
         let plan = Plan::new(&header, &storage, &networks)?;
         check_sources(&vms, &plan).await?;
 
