@@ -145,7 +145,10 @@ fn gateway_objection(view: &View, packet: &Packet) -> Option<String> {
         return (!is_forwarded).then(|| "guests cannot reach the ports of nodes".to_owned());
     }
     let mut storage = view.protected.storage.get(&to).into_iter().flatten();
-    if is_tcp_or_udp && storage.any(|&(first, last)| (first..=last).contains(&packet.port)) {
+    if is_tcp_or_udp
+        && !from.reach_storage
+        && storage.any(|&(first, last)| (first..=last).contains(&packet.port))
+    {
         return Some("guests cannot reach the storage ports of the nodes' servers".to_owned());
     }
     if matches!(to, IpAddr::V4(to) if to.is_link_local()) {

@@ -111,8 +111,11 @@ fn forward(view: &View, bridges: &str) -> Vec<String> {
         format!("iifname . oifname {} accept", set(pairs).unwrap_or_default()),
     ];
     // This also ends the connections that a guest opened before the pool existed.
-    let from_guest = |to: String| format!("iifname {bridges} {to} ct direction original drop");
-    rules.extend(to_storage(view).map(from_guest));
+    let kept_away = view.overlays.iter().filter(|overlay| !overlay.reach_storage);
+    if let Some(from) = set(kept_away.map(|overlay| quoted(&overlay.bridge))) {
+        let from_guest = |to: String| format!("iifname {from} {to} ct direction original drop");
+        rules.extend(to_storage(view).map(from_guest));
+    }
     rules.push("ct state established,related accept".to_owned());
     rules.extend(forwarded(view).map(|forwarded| format!("{forwarded} accept")));
     rules.push(format!("oifname {bridges} drop"));
@@ -333,10 +336,12 @@ mod tests {
             let rules = forward(&view, "hfo7");
             let position = |rule: &str| rules.iter().position(|it| it == rule).unwrap();
             let closed = format!(
-                "iifname hfo7 {ip} daddr {server} meta l4proto {{ tcp, udp }} \
+                "iifname {{ \"hfo7\" }} {ip} daddr {server} meta l4proto {{ tcp, udp }} \
                  th dport {{ 2049, 6800-7568 }} ct direction original drop"
             );
             assert!(position(&closed) < position("ct state established,related accept"));
+            view.overlays[0].reach_storage = true;
+            assert!(!table(&view).contains(server));
         }
     }
 }

@@ -48,6 +48,8 @@ pub(crate) struct Overlay {
     pub(crate) gateway4: Option<(Ipv4Addr, u8)>,
     pub(crate) gateway6: Option<(Ipv6Addr, u8)>,
     pub(crate) nat: bool,
+    /// Its guests may reach [`Protected::storage`].
+    pub(crate) reach_storage: bool,
     pub(crate) encrypt: bool,
     /// The DNS domain of its VMs.
     pub(crate) domain: String,
@@ -156,6 +158,7 @@ pub(crate) fn example() -> View {
         gateway4: Some((Ipv4Addr::new(10, 10, 0, 1), 24)),
         gateway6: None,
         nat: true,
+        reach_storage: false,
         encrypt: false,
         domain: "lab.internal".to_owned(),
         forwards: Vec::new(),

@@ -24,6 +24,8 @@ const REPLICATION_PORTS: std::ops::RangeInclusive<u16> = 7800..=8799;
 #[derive(Default)]
 pub(super) struct Reader {
     overlays: Vec<documents::Overlay>,
+    /// The overlays with `reach_storage`.
+    reaching_storage: Vec<Name>,
     /// That of the networks document.
     revision: Option<Revision>,
     members: Members,
@@ -74,7 +76,8 @@ impl Reader {
                     forwards.extend(targets(forward, &overlay.name, vm, owner, &replicating));
                 }
             }
-            overlays.push(overlay_of(overlay, forwards));
+            let reach_storage = self.reaching_storage.contains(&overlay.name);
+            overlays.push(overlay_of(overlay, forwards, reach_storage));
         }
         Ok(View { overlays, members, nics, vms: Arc::clone(&self.vms), protected })
     }
@@ -92,6 +95,8 @@ impl Reader {
         // An overlay whose entry may only be unreadable stays as it is.
         self.overlays.retain(|it| !read.skipped.is_empty() && !networks.contains_key(&it.name));
         self.overlays.extend(networks.iter().filter_map(|(name, spec)| spec.overlay(name)));
+        let reaching = networks.iter().filter(|(_, spec)| spec.reach_storage);
+        self.reaching_storage = reaching.map(|(name, _)| name.clone()).collect();
         self.revision = revision;
         Ok(())
     }
@@ -202,7 +207,11 @@ fn targets(
     first.into_iter().flatten().filter_map(to).map(from_here).collect()
 }
 
-fn overlay_of(overlay: &documents::Overlay, forwards: Vec<Forward>) -> Overlay {
+fn overlay_of(
+    overlay: &documents::Overlay,
+    forwards: Vec<Forward>,
+    reach_storage: bool,
+) -> Overlay {
     Overlay {
         name: overlay.name.clone(),
         bridge: overlay.bridge(),
@@ -211,6 +220,7 @@ fn overlay_of(overlay: &documents::Overlay, forwards: Vec<Forward>) -> Overlay {
         gateway4: overlay.gateway().zip(overlay.subnet.map(|subnet| subnet.prefix())),
         gateway6: overlay.gateway6().zip(overlay.subnet6.map(|subnet| subnet.prefix())),
         nat: overlay.nat,
+        reach_storage,
         encrypt: overlay.encrypt,
         domain: overlay.domain.clone(),
         forwards,
