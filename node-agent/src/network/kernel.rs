@@ -20,6 +20,13 @@ struct Generated {
     tables: [(TableName, Option<String>); 3],
 }
 
+impl Generated {
+    fn has_vm_rules(&self) -> bool {
+        let [_, (_, vm_rules), _] = &self.tables;
+        vm_rules.is_some()
+    }
+}
+
 /// What this agent has put into the kernel. Its methods block.
 #[derive(Debug)]
 pub(crate) struct Kernel {
@@ -79,7 +86,9 @@ impl Kernel {
                 }
             }
         }
-        problems.extend(self.apply_limits(view));
+        let has_vm_rules = self.generated.as_ref().is_some_and(Generated::has_vm_rules);
+        let tracks_bridges = has_vm_rules && problems.iter().all(|it| it.part != Part::VmRules);
+        problems.extend(self.apply_limits(view, tracks_bridges));
         if self.is_marked && !is_wanted && !self.has_links && self.tables.is_empty() {
             self.is_marked = false;
             drop(std::fs::remove_file(&self.marker));
@@ -113,10 +122,12 @@ impl Kernel {
         problems
     }
 
-    fn apply_limits(&mut self, view: &View) -> Vec<Problem> {
+    fn apply_limits(&mut self, view: &View, tracks_bridges: bool) -> Vec<Problem> {
         let size = sysctl::connection_table_size().unwrap_or_default();
         let results = [
             self.tables.set(limits::CONNECTIONS, limits::connections_table(view, size)),
+            self.tables
+                .set(limits::BRIDGED, tracks_bridges.then(|| limits::bridged_table(view, size))),
             self.tables.set(limits::REQUESTS, limits::requests_table(view)),
         ];
         let needs = "they need the kernel modules `nft_limit` and `nft_connlimit`";

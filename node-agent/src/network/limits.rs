@@ -5,9 +5,11 @@
 
 use super::gateway::{block, chain, quoted, set};
 use super::nft::TableName;
+use super::taps;
 use super::view::View;
 
 pub(super) const CONNECTIONS: TableName = "inet holdfast_connections";
+pub(super) const BRIDGED: TableName = "bridge holdfast_connections";
 pub(super) const REQUESTS: TableName = "bridge holdfast_requests";
 
 /// A smaller connection table counts as this size, so that the limits allow ordinary work.
@@ -24,27 +26,50 @@ pub(super) fn connections_table(view: &View, table_size: u32) -> Option<String> 
     let bridges = set(view.overlays.iter().map(|overlay| quoted(&overlay.bridge)))?;
     // With br_netfilter, frames within a bridge pass the forward hook too.
     let pairs = set(view.overlays.iter().map(|it| format!("\"{0}\" . \"{0}\"", it.bridge)))?;
-    let table_size = table_size.max(SMALLEST_TABLE);
-    // `ct count` ignores closed TCP connections, which stay for 120 s. At this rate they fill less
-    // than half of the table.
-    let (count, rate) = (table_size / 16, (table_size / 256).min(HIGHEST_RATE));
-    let (nic, of_nics) = ("iifname . ether saddr", "type ifname . ether_addr; size 65535;");
-    let too_fast = format!("limit rate over {rate}/second burst {count} packets");
-    let opened = [
-        format!("update @rates {{ {nic} {too_fast} }} counter drop"),
-        format!("add @counts {{ {nic} ct count over {count} }} counter drop"),
-    ];
     let first = format!("ct state new ct status & confirmed == 0 iifname {bridges}");
     let routed = format!("{first} iifname . oifname != {pairs}");
     let parts = [
-        block("set rates", [format!("{of_nics} flags dynamic, timeout; timeout 1m;")]),
-        block("set counts", [format!("{of_nics} flags dynamic;")]),
-        block("chain opened", opened),
+        limiter(table_size, "iifname . ether saddr", "ifname . ether_addr"),
         // After the gateway's chains: a packet that they drop leaves no entry.
         chain("input", "filter", "-5", [format!("{first} goto opened")]),
         chain("forward", "filter", "-5", [format!("{routed} goto opened")]),
     ];
     Some(format!("table {CONNECTIONS} {{\n{}}}\n", parts.concat()))
+}
+
+/// Limits the connections that a NIC opens within its network, which the kernel tracks on every bridge
+/// while the table of VM rules exists. The key is the tap, because a bridged guest can change its MAC
+/// address. Routers are exempt.
+pub(super) fn bridged_table(view: &View, table_size: u32) -> String {
+    let routers = set(view.nics.iter().filter(|nic| !nic.guarded).map(|nic| quoted(&nic.tap)));
+    let exempt = routers.map(|routers| format!("iifname {routers} accept"));
+    let first = format!(
+        "ct state new ct status & confirmed == 0 iifname \"{}*\" goto opened",
+        taps::PREFIX
+    );
+    // After the rules for what VMs send.
+    let hook = chain("prerouting", "filter", "-140", exempt.into_iter().chain([first]));
+    format!("table {BRIDGED} {{\n{}{hook}}}\n", limiter(table_size, "iifname", "ifname"))
+}
+
+/// The chain `opened` and its sets. It drops a new connection beyond the limits of the key `nic`.
+fn limiter(table_size: u32, nic: &str, key_type: &str) -> String {
+    let table_size = table_size.max(SMALLEST_TABLE);
+    // `ct count` ignores closed TCP connections, which stay for 120 s. At this rate they fill less
+    // than half of the table.
+    let (count, rate) = (table_size / 16, (table_size / 256).min(HIGHEST_RATE));
+    let of_nics = format!("type {key_type}; size 65535;");
+    let too_fast = format!("limit rate over {rate}/second burst {count} packets");
+    let opened = [
+        format!("update @rates {{ {nic} {too_fast} }} counter drop"),
+        format!("add @counts {{ {nic} ct count over {count} }} counter drop"),
+    ];
+    let parts = [
+        block("set rates", [format!("{of_nics} flags dynamic, timeout; timeout 1m;")]),
+        block("set counts", [format!("{of_nics} flags dynamic;")]),
+        block("chain opened", opened),
+    ];
+    parts.concat()
 }
 
 /// Limits each NIC's DHCP requests and router solicitations, before they reach the socket that all

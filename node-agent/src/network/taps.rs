@@ -13,7 +13,7 @@ use super::handle::{Networks, Part, Status};
 use super::view::LocalNic;
 use super::{NetworkError, driver_of_nic};
 
-const PREFIX: &str = "hftap";
+pub(super) const PREFIX: &str = "hftap";
 const CONNECTING: &str = "connecting to network";
 
 fn label(vm: &Name, network: &Name, nic: &Nic) -> String {

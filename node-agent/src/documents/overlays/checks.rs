@@ -16,8 +16,9 @@ pub(in crate::documents) fn vm(
     for (index, nic) in spec.nics.iter().enumerate() {
         let problem = match networks.overlay(&nic.network) {
             Some(overlay) => on_overlay(&overlay, nic).or_else(|| static_address(spec, index)),
-            None if nic.addresses().next().is_some() || nic.guard.is_some() => Some(format!(
-                "`ip`, `ip6` and `guard` need an overlay network, but `{}` is bridged: remove them",
+            None if nic.addresses().next().is_some() || nic.guard == Some(true) => Some(format!(
+                "`ip`, `ip6` and `guard = true` need an overlay network, but `{}` is bridged: \
+                 remove them",
                 nic.network
             )),
             None => None,
