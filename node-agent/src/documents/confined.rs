@@ -29,7 +29,9 @@ pub(crate) fn denied(cause: impl std::fmt::Display) -> Failure {
 
 /// Whether an image holds no guest's data: it is an ISO, or unchanged since it was imported.
 pub(crate) fn is_library(image: &Image) -> bool {
-    image.unchanged || is_iso(&image.name)
+    // An operator of the cluster may have given a VM's disk such a name.
+    let is_disk = matches!(image.kind.as_str(), "disk" | "qcow2");
+    image.unchanged || (is_iso(&image.name) && !is_disk)
 }
 
 fn is_iso(name: &str) -> bool {
