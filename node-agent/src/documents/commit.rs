@@ -204,7 +204,7 @@ async fn try_commit(
             memory::grow(&documents.leader, snapshot.as_deref(), &plan.refits),
         ];
         drop(snapshot);
-        if let Err(refusals) = confined::check_plan(documents, caller, &present, &plan).await {
+        if let Err(refusals) = confined::check_plan(documents, caller, &present, &mut plan).await {
             return Ok(Err(refusals));
         }
         let refusals =

@@ -426,7 +426,7 @@ pub(super) async fn check_plan(
     documents: &Documents,
     caller: &Caller,
     present: &Present,
-    plan: &Plan,
+    plan: &mut Plan,
 ) -> Result<(), Vec<Rejection>> {
     let Some(scope) = caller.scope() else { return Ok(()) };
     let mut written = Vec::new();
@@ -438,7 +438,9 @@ pub(super) async fn check_plan(
     }
     let path = plan.look_at.first().map_or("", |(path, ..)| path.as_str());
     let admitted = quota::admit(documents, caller, &written).await;
-    admitted.map_err(|failure| vec![Rejection::of(path, failure)])
+    let ledger = admitted.map_err(|failure| vec![Rejection::of(path, failure)])?;
+    plan.txn = ledger.guard(std::mem::take(&mut plan.txn));
+    Ok(())
 }
 
 fn accesses(spec: Option<&VmSpec>) -> BTreeSet<(String, bool)> {

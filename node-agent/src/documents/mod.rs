@@ -30,6 +30,7 @@ mod paths;
 mod plan;
 pub(crate) mod pools;
 pub(crate) mod quota;
+mod quota_ledger;
 mod read;
 mod refusal;
 mod released;

@@ -1,18 +1,20 @@
 //! Quotas: the totals of the VMs that a user's operator grants cover.
 //!
-//! Invariant: whatever raises a total is checked and committed on the leader while it holds the
-//! [`turn`], so two requests never both fit into the same remainder.
+//! Invariant: two requests never both fit into the same remainder. Whatever raises a total commits
+//! through the [`Ledger`]. The [`turn`] spares one node's requests the conflicts; below feature
+//! level 2, the leader's turn is the only guard.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster::Consistency;
+use cluster::{Consistency, Txn};
 use proto::documents::{GrantSpec, Role};
 use proto::{ByteSize, DiskSpec, Name, NodeId, Reason, VmSpec};
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::Documents;
 use super::confined::find_image;
+use super::quota_ledger::{Ledger, Reservation};
 use crate::access::{Caller, Limits, Scope};
 use crate::failure::Failure;
 
@@ -144,8 +146,10 @@ pub(super) async fn admit(
     documents: &Documents,
     caller: &Caller,
     written: &[(&VmSpec, NodeId)],
-) -> Result<(), Failure> {
-    let Some(scope) = with_quota(caller).filter(|_| !written.is_empty()) else { return Ok(()) };
+) -> Result<Ledger, Failure> {
+    let Some(scope) = with_quota(caller).filter(|_| !written.is_empty()) else {
+        return Ok(Ledger::default());
+    };
     let disks = scope.quota.disk_bytes.is_some();
     let names: BTreeSet<&Name> = written.iter().map(|(spec, _)| &spec.name).collect();
     let before = covered(documents, Consistency::Stale, |spec: &VmSpec| names.contains(&spec.name));
@@ -190,30 +194,72 @@ pub(crate) async fn admit_copy(
 pub(crate) async fn admit_resize(
     documents: &Documents,
     caller: &Caller,
+    disk: (&Name, &DiskSpec),
+    size: (u64, bool),
+) -> Result<(), Failure> {
+    let more = growth(documents, caller, disk, size).await?;
+    admit_more(documents, caller, more).await.map(drop)
+}
+
+/// As [`admit_resize`], and the new size counts for as long as the key `holder` exists.
+pub(crate) async fn reserve(
+    documents: &Documents,
+    caller: &Caller,
+    holder: &str,
+    (vm, disk): (&Name, &DiskSpec),
+    size_bytes: u64,
+) -> Result<(), Failure> {
+    if with_quota(caller).is_none_or(|scope| scope.quota.disk_bytes.is_none()) {
+        return Ok(());
+    }
+    let more = growth(documents, caller, (vm, disk), (size_bytes, false)).await?;
+    if more == Used::default() {
+        return Ok(());
+    }
+    let _turn = turn(caller).await?;
+    cluster::retry_cas!(Failure::contended("the use of the quota"), {
+        let mut ledger = admit_more(documents, caller, more).await?;
+        let (holder, image) = (holder.to_owned(), disk.image.clone());
+        ledger.reservations.push(Reservation { holder, image, size_bytes });
+        let txn = ledger.guard(Txn::new().by(&caller.user));
+        if documents.store.cluster().txn(txn).await?.committed() {
+            return Ok(());
+        }
+    })
+}
+
+async fn growth(
+    documents: &Documents,
+    caller: &Caller,
     (vm, disk): (&Name, &DiskSpec),
     (size_bytes, relative): (u64, bool),
-) -> Result<(), Failure> {
+) -> Result<Used, Failure> {
     let counted = disk_bytes(documents, caller, (vm, None), disk).await?;
     let image = DiskSpec { size: None, ..disk.clone() };
     let present = disk_bytes(documents, caller, (vm, None), &image).await?.max(counted);
     let size = size_bytes.saturating_add(if relative { present } else { 0 });
-    let more = Used { disk_bytes: size.saturating_sub(counted), ..Used::default() };
-    admit_more(documents, caller, more).await
+    Ok(Used { disk_bytes: size.saturating_sub(counted), ..Used::default() })
 }
 
-async fn admit_more(documents: &Documents, caller: &Caller, more: Used) -> Result<(), Failure> {
-    let Some(scope) = with_quota(caller).filter(|_| more != Used::default()) else { return Ok(()) };
+async fn admit_more(documents: &Documents, caller: &Caller, more: Used) -> Result<Ledger, Failure> {
+    let Some(scope) = with_quota(caller).filter(|_| more != Used::default()) else {
+        return Ok(Ledger::default());
+    };
+    let ledger = Ledger::read(&documents.store).await?;
     let specs = covered(documents, Consistency::Linearizable, |spec: &VmSpec| {
         scope.operates(spec.name.as_str(), &spec.tags)
     });
-    let specs = specs.await?;
+    let mut specs = specs.await?;
+    for spec in &mut specs {
+        ledger.apply(spec);
+    }
     let disks = scope.quota.disk_bytes.is_some() && more.disk_bytes > 0;
     let mut used = Used::default();
     for spec in &specs {
         used = used.plus(size_of(documents, caller, (spec, None), disks).await?);
     }
     match excess(scope.quota, used, more) {
-        None => Ok(()),
+        None => Ok(ledger),
         Some(excess) => {
             let cause = format!("the quota of `{}` is exceeded: {excess}", caller.user);
             Err(Failure::new(Reason::QuotaExceeded, cause)
