@@ -31,6 +31,14 @@ pub(crate) struct Destination {
 }
 
 impl Destination {
+    /// The same pool, where new images carry the ID of `operation`. Blocks.
+    pub(crate) fn making(&self, operation: &str) -> Result<Self, Failure> {
+        let pools = self.pools.making(operation);
+        let volume = self.volume.clone().map(|volume| volume.created_by(pools.creator()));
+        let (pool, cluster_store) = (pools.open(self.pool.name())?, self.cluster_store.clone());
+        Ok(Self { pools, pool, cluster_store, volume })
+    }
+
     /// The destination of the disk `name`, which `vm` will write. `wanted_bytes` is the size in its
     /// document, or 0. Blocks.
     pub(crate) fn for_disk(
@@ -41,7 +49,8 @@ impl Destination {
     ) -> Result<Self, Failure> {
         let block = self.pools.block(self.pool.name());
         let volume = block.map(|context| VolumeTarget::new(&context, name, vm, wanted_bytes));
-        Ok(Self { volume: volume.transpose()?, ..self.clone() })
+        let volume = volume.transpose()?.map(|volume| volume.created_by(self.pools.creator()));
+        Ok(Self { volume, ..self.clone() })
     }
 }
 

@@ -12,6 +12,7 @@ use proto::v1::file_piece::Piece;
 use proto::v1::{TransferEvent, TransferProgress};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 use super::input::{Files, Input, Sparse, missing, shown};
 use crate::failure::Failure;
@@ -24,12 +25,19 @@ pub(crate) struct Progress {
     events: Option<mpsc::Sender<TransferEvent>>,
     /// The step and time of the last report.
     last: Arc<Mutex<(String, Instant)>>,
+    cancel: CancellationToken,
 }
 
 impl Progress {
     /// For a caller that cannot receive reports.
     pub(crate) fn none() -> Self {
-        Self { events: None, last: Arc::new(Mutex::new((String::new(), Instant::now()))) }
+        let last = Arc::new(Mutex::new((String::new(), Instant::now())));
+        Self { events: None, last, cancel: CancellationToken::new() }
+    }
+
+    /// The same, which also fails once a task is cancelled.
+    pub(crate) fn until(self, cancel: &CancellationToken) -> Self {
+        Self { cancel: cancel.clone(), ..self }
     }
 
     /// Never blocks: frequent reports are dropped. Fails as [`Self::check`] does.
@@ -53,11 +61,18 @@ impl Progress {
 
     /// Fails once the client is gone.
     pub(crate) fn check(&self) -> Result<(), Failure> {
+        if self.cancel.is_cancelled() {
+            return Err(task_cancelled());
+        }
         if self.events.as_ref().is_some_and(|events| events.is_closed()) {
             return Err(cancelled());
         }
         Ok(())
     }
+}
+
+fn task_cancelled() -> Failure {
+    Failure::new(Reason::Cancelled, "the task was cancelled")
 }
 
 fn cancelled() -> Failure {
@@ -79,6 +94,17 @@ impl Remote {
     ) -> (Self, Progress) {
         let progress = Progress { events: Some(events.clone()), ..Progress::none() };
         (Self { pieces, events, runtime: Handle::current() }, progress)
+    }
+
+    /// The same, which stops waiting for the client once a task is cancelled.
+    pub(crate) fn until(self, cancel: &CancellationToken) -> Self {
+        let cancel = cancel.clone();
+        let pieces = self.pieces.take_until(cancel.clone().cancelled_owned());
+        let end = async move {
+            Err::<Piece, _>(if cancel.is_cancelled() { task_cancelled() } else { cancelled() })
+        };
+        let pieces = pieces.chain(futures::stream::once(end)).boxed();
+        Self { pieces, events: self.events, runtime: self.runtime }
     }
 
     fn next(&mut self) -> Result<Piece, Failure> {

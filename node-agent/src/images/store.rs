@@ -1,7 +1,5 @@
 //! The course of an import, from a received file to a published image.
 
-use std::path::{Path, PathBuf};
-
 use proto::Reason;
 use vmm_core::virtio::Image;
 
@@ -11,10 +9,10 @@ use super::convert::{Disk, NO_BACKING};
 use super::format::{self, Format, Iso};
 use super::input::{invalid, parse_failure};
 use super::job::{Hashing, Job};
-use super::{Destination, Files, Input, Made, Progress, Staged, image_name, io_failure};
+use super::{Destination, Files, Input, Progress, Staged, image_name, io_failure};
 use crate::documents::pools::await_copies;
 use crate::failure::Failure;
-use crate::storage::block::{VolumeTarget, volume_identity};
+use crate::storage::block::VolumeTarget;
 use crate::storage::{Content, ISO_KIND, ImageInfo, ImageKind};
 
 /// Layers of compression and archives.
@@ -37,8 +35,8 @@ pub(crate) struct Wanted {
     pub(crate) iso: bool,
     /// How large the source may be when unpacked. `None`: the default limit.
     pub(crate) max_bytes: Option<u64>,
-    /// The journal that lists the image before it is published.
-    pub(crate) journal: Option<PathBuf>,
+    /// The image is made for one VM, so users with only grants may not read it.
+    pub(crate) of_vm: bool,
 }
 
 impl Wanted {
@@ -203,19 +201,13 @@ impl Destination {
     ) -> Result<ImageInfo, Failure> {
         job.progress.report("storing", name, 0, None)?;
         if let Some(volume) = job.volume {
-            return self.publish_volume(job, volume, name, staged, wanted);
+            return self.publish_volume(job, volume, name, staged);
         }
         let staged = job.move_to_file(name, staged)?;
         staged.file().sync_all().map_err(io_failure)?;
         job.progress.check()?;
         let mut import = self.pool.import(name, None)?;
-        // Only the creation and the import of a VM keep a journal.
-        import.of_vm = wanted.journal.is_some() && !wanted.iso;
-        if let Some(journal) = &wanted.journal {
-            let image = format!("{}/{name}", self.pool.name());
-            let file = staged.file().metadata().map_err(io_failure)?;
-            Made::record(journal, &image, import.hidden_paths(), &file).map_err(io_failure)?;
-        }
+        import.of_vm = wanted.of_vm && !wanted.iso;
         let info = import.commit_staged(staged, kind, sha256)?;
         let block = self.pools.block(self.pool.name());
         if let Some(context) = block.filter(|context| context.spec.kind.is_shared()) {
@@ -231,25 +223,13 @@ impl Destination {
         volume: &VolumeTarget,
         name: &str,
         raw: Staged,
-        wanted: &Wanted,
     ) -> Result<ImageInfo, Failure> {
         let size = raw.size().map_err(io_failure)?;
         let disk =
             volume.adopt(raw, &mut |done| job.converted(name, done, size)).map_err(io_failure)?;
         job.progress.check()?;
         volume.commit(disk)?;
-        // Not before the commit: the name could still go to another volume, which must never be removed.
-        if let Some(journal) = &wanted.journal {
-            self.record_volume(journal, name).inspect_err(|_| drop(self.pool.delete(name)))?;
-        }
         Ok(ImageInfo::new(name, ImageKind::Disk.word(), size, ""))
-    }
-
-    /// Lists a new volume in a journal. Does nothing for a file.
-    pub(crate) fn record_volume(&self, journal: &Path, name: &str) -> Result<(), Failure> {
-        let Some(context) = self.pools.block(self.pool.name()) else { return Ok(()) };
-        let Some(identity) = volume_identity(&context, name)? else { return Ok(()) };
-        Made::record_volume(journal, context.reference(name), identity).map_err(io_failure)
     }
 }
 

@@ -1,8 +1,7 @@
-//! `vm clone`: one task copies the disks of a VM, creates the new VM, and deletes the copies if that fails.
+//! `vm clone`: one operation copies the disks of a VM, and commits by creating the new VM.
 //! An older client asks for the copies only, and creates the VM itself.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use cluster::Consistency;
 use proto::documents::Role;
@@ -14,15 +13,17 @@ use vmm_core::machine::{TPM_IMAGE, VARIABLES_IMAGE};
 
 use super::copying::{Source, blocking, parse};
 use super::create::{create_on_leader, free_vmid};
-use super::{Vms, image_uses, read_specs};
+use super::{Vms, image_uses};
 use crate::access::Caller;
+use crate::documents::belongings::{self, Origin};
 use crate::documents::confined::{denied, inherited_tags, may_take_name};
 use crate::documents::limited::Closed;
 use crate::documents::{Documents, quota, space};
 use crate::failure::Failure;
-use crate::storage::{DiskCopy, ImageKind, Pools, StorageError};
+use crate::operation::{Begin, Kind, Operation, Resource};
+use crate::storage::{ImageKind, Pools, StorageError};
 use crate::store::Store;
-use crate::task::{TaskContext, TaskResult};
+use crate::task::TaskResult;
 
 /// What a clone task does.
 struct Plan {
@@ -69,6 +70,7 @@ pub(crate) async fn copy(
     let create = request.create;
     let spec = parse(vm, &source.document.value)?;
     let document = for_grants(vms, documents, caller, (&spec, name), document, create).await?;
+    let document = belongings::with_fresh_state(documents, caller, document).await?;
     let own = parse(name, &document)?;
     let copy_of = |(index, image): &(u32, String)| {
         let state = match u16::try_from(*index) {
@@ -89,12 +91,35 @@ pub(crate) async fn copy(
     let uses = image_uses(&spec).map(|used| (used.image.into_owned(), used.kind)).collect();
     let plan = Plan { source, name: name.clone(), document, images, uses, create, node };
     let (vms_, documents, caller_) = (vms.clone(), documents.clone(), caller.clone());
-    vms.tasks.start("vm.copy", vm.as_str(), &caller.user, move |task| async move {
+    let begin = plan.begin(vms, caller).await?;
+    let work = move |operation: Operation| async move {
         for warning in warnings {
-            task.log(format!("warning: {warning}"));
+            operation.task().log(format!("warning: {warning}"));
         }
-        run(&vms_, &documents, &caller_, Arc::new(task), plan).await
-    })
+        Box::pin(run(&vms_, &documents, &caller_, operation, plan)).await
+    };
+    vms.operations.start(begin, work).await
+}
+
+impl Plan {
+    async fn begin(&self, vms: &Vms, caller: &Caller) -> Result<Begin, Failure> {
+        let vm = &self.source.vm;
+        let pools = vms.store.open_pools(Consistency::Stale).await?;
+        let (mut copies, mut snapshots) = (Vec::new(), Vec::new());
+        for ((_, original), copy) in self.source.disks.iter().zip(&self.images) {
+            let (pool, _) = parse_image(copy).map_err(StorageError::from)?;
+            copies.push(Resource::NewImage { image: copy.clone() });
+            if pools.block(&pool).is_some() {
+                snapshots.push(Resource::CloneSnapshot { image: original.clone() });
+            }
+        }
+        let begin = Begin::new(Kind::Clone, vm, &caller.user).making(copies).temporary(snapshots);
+        if !self.source.concurrent {
+            return Ok(begin.of(self.source.id));
+        }
+        vms.operations.check_free(vm).await?;
+        Ok(begin.unlocked())
+    }
 }
 
 /// Checks a clone by a user with only grants, and gives it that user's tags and the inherited ones.
@@ -161,11 +186,11 @@ async fn run(
     vms: &Vms,
     documents: &Documents,
     caller: &Caller,
-    task: Arc<TaskContext>,
+    operation: Operation,
     plan: Plan,
 ) -> TaskResult {
     let Plan { source, name, document, images, uses, create, node } = plan;
-    let vm = &source.vm;
+    let (vm, task) = (&source.vm, operation.task());
     let pools = source.pools(vms).await?.creating_for(name.clone());
     let shared = uses.iter().all(|(image, _)| pools.is_shared(image).unwrap_or(true))
         && !images.iter().any(|image| is_replicated(&pools, image));
@@ -177,7 +202,7 @@ async fn run(
             .into());
     }
     let begin = {
-        let pools = pools.clone();
+        let pools = pools.making(&operation.id().to_string());
         let originals = source.disks.iter().map(|(_, image)| image.clone());
         let names: BTreeMap<String, String> = originals.zip(images.clone()).collect();
         move |image: &str| {
@@ -186,34 +211,23 @@ async fn run(
             pools.begin_clone(image, &names[image], kind)
         }
     };
-    let copies = source.copy(vms, &task, begin, None).await?.disks;
+    let copies = source.copy(vms, task, begin, None).await?.disks;
     check_unclaimed(&vms.store, &pools, &images).await?;
-    let (published, outcome) = blocking(move || publish(copies)).await?;
-    if let Err(error) = outcome {
-        // An image of the name that failed may be somebody else's.
-        discard(&vms.store, &task, &pools, &images[..published]).await;
-        return Err(error.into());
+    operation.step("publishing").await?;
+    for copy in copies {
+        blocking(move || copy.commit()).await??;
+        operation.point("published");
     }
     task.log(format!("copied the disks of {vm} for {name}"));
     if create {
-        let (document, at) = (document.clone(), at.clone());
-        let request = CreateVmRequest { document, node: at, ..CreateVmRequest::default() };
-        if let Err(failure) = create_on_leader(
-            vms,
-            documents,
-            &caller.for_new_request().handling(&images, Some(vm)),
-            request,
-        )
-        .await
-        {
-            if may_still_commit(failure.reason()) {
-                task.log(format!("kept {}: VM {name} may have been created", images.join(", ")));
-            } else {
-                discard(&vms.store, &task, &pools, &images).await;
-            }
-            return Err(failure.into());
+        let (document, node) = (document.clone(), at.clone());
+        let mut request = CreateVmRequest { document, node, ..CreateVmRequest::default() };
+        for warning in belongings::prepare(&vms.store, Origin::Clone(vm), &mut request).await? {
+            task.log(format!("warning: {warning}"));
         }
-        crate::documents::firewall::copy_to_clone(documents, caller, vm, &name).await?;
+        let caller = caller.for_new_request().handling(&images, Some(vm));
+        create_on_leader(vms, documents, &caller.committing(operation.ticket()), request).await?;
+        operation.committed().await;
     }
     Ok(Some(serde_json::json!({
         "document": document,
@@ -227,47 +241,6 @@ async fn run(
 fn is_replicated(pools: &Pools, image: &str) -> bool {
     let pool = parse_image(image).ok().and_then(|(pool, _)| pools.block(&pool));
     pool.is_some_and(|pool| pool.spec.kind == PoolKind::Replicated)
-}
-
-/// Gives the copies their names, in order, until one fails. Returns how many have theirs.
-fn publish(copies: Vec<DiskCopy>) -> (usize, Result<(), StorageError>) {
-    let mut published = 0;
-    let outcome = copies.into_iter().try_for_each(|copy| copy.commit().map(|()| published += 1));
-    (published, outcome)
-}
-
-/// Whether a transaction that failed for this reason can still take effect. An older leader reports
-/// an unknown outcome with the general reason.
-pub(crate) fn may_still_commit(reason: Reason) -> bool {
-    matches!(reason, Reason::OutcomeUnknown | Reason::DeadlineExceeded)
-}
-
-/// Deletes the images that this task made, and logs what became of each.
-async fn discard(store: &Store, task: &TaskContext, pools: &Pools, images: &[String]) {
-    for image in images {
-        match delete_unused(store, pools, image).await {
-            Ok(()) => task.log(format!("deleted the copy {image}")),
-            Err(failure) => task.log(format!("kept the copy {image}: {failure}")),
-        }
-    }
-}
-
-pub(crate) async fn delete_unused(
-    store: &Store,
-    pools: &Pools,
-    image: &str,
-) -> Result<(), Failure> {
-    for (vm, spec) in read_specs(store).await? {
-        if image_uses(&spec).any(|used| used.image == image) {
-            return Err(Failure::new(Reason::FailedPrecondition, format!("VM `{vm}` uses it")));
-        }
-    }
-    let (pools, image) = (pools.clone(), image.to_owned());
-    let delete = move || -> Result<(), StorageError> {
-        let (pool, name) = parse_image(&image)?;
-        pools.open(&pool)?.delete(name)
-    };
-    blocking(delete).await?.map_err(Failure::from)
 }
 
 /// The copy's name: the VM's own at its beginning is replaced, else the new one goes before it.

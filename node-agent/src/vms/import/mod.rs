@@ -1,8 +1,7 @@
 //! `vm import`: creates a VM from the definition or the archive of another hypervisor.
 //!
 //! `vm-import` parses the source. `review.rs` checks its plan against the cluster before any disk is
-//! read, `source.rs` and `store.rs` read the client's files, and a [`Journal`] removes the images of an
-//! import that did not create its VM.
+//! read, and `source.rs` and `store.rs` read the client's files. Creating the VM commits the operation.
 
 mod review;
 mod source;
@@ -20,14 +19,14 @@ use vm_import::{Options, Plan, Setting};
 
 use self::source::Reader;
 use super::Vms;
-use super::clone::may_still_commit;
 use super::copying::blocking;
 use super::create::create_on_leader;
-use super::journal::Journal;
 use crate::access::Caller;
 use crate::documents::Documents;
+use crate::documents::belongings::{self, Origin};
 use crate::failure::Failure;
-use crate::images::{Images, Progress, Remote};
+use crate::images::{Destination, Images, Progress, Remote};
+use crate::operation::{Begin, Kind, Operation, Resource};
 use crate::storage::StorageError;
 
 /// A request whose options are valid.
@@ -98,34 +97,49 @@ impl Import {
     /// Makes the images on this node, and creates the VM unless the report has blocking settings.
     pub(crate) async fn run(
         self,
-        mut files: Remote,
+        files: Remote,
         progress: Progress,
     ) -> Result<VmImportResult, Failure> {
         let destination = self.images.destination(&self.options.pool).await?;
-        let (import, pools) = (self.clone(), destination.pools.clone());
-        let read = move || {
-            let journal = Journal::new(&import.vms.store);
-            let plan = Reader::new(&import, &destination, &progress).run(&mut files, &journal);
-            (journal, plan.and_then(|plan| progress.check().map(|()| plan)))
-        };
-        let (journal, plan) = blocking(read).await?;
-        let result = match plan {
-            Ok(plan) => self.create(plan).await,
-            Err(failure) => Err(failure),
-        };
-        let is_used = match &result {
-            Ok(result) => result.vm.is_some(),
-            Err(failure) => may_still_commit(failure.reason()),
-        };
-        if is_used {
-            journal.close().await;
-        } else {
-            journal.discard(&self.vms.store, &pools).await;
+        if self.header.dry_run {
+            return Box::pin(self.import(None, destination, files, progress)).await;
         }
-        result
+        // The source may have the only name of the VM.
+        let subject = self.options.name.clone().map_or_else(|| parse_name("import"), Ok)?;
+        let scratch = Resource::Scratch { pool: self.options.pool.clone() };
+        let begin = Begin::new(Kind::Import, &subject, &self.caller.user);
+        let (operation, running) =
+            self.vms.operations.begin(begin.unlocked().making(vec![scratch])).await?;
+        let cancel = operation.task().cancel();
+        let (files, progress) = (files.until(cancel), progress.until(cancel));
+        let result = Box::pin(self.import(Some(&operation), destination, files, progress)).await;
+        if result.as_ref().is_ok_and(|result| !result.blocking.is_empty()) {
+            // The task fails, but the client gets the report.
+            let cause = "the source has settings that cannot be imported";
+            let _ = running.end::<()>(Err(Failure::new(Reason::FailedPrecondition, cause))).await;
+            return result;
+        }
+        running.end(result).await
     }
 
-    async fn create(&self, plan: Plan) -> Result<VmImportResult, Failure> {
+    /// A dry run has no operation.
+    async fn import(
+        &self,
+        operation: Option<&Operation>,
+        mut destination: Destination,
+        mut files: Remote,
+        progress: Progress,
+    ) -> Result<VmImportResult, Failure> {
+        let (import, reading) = (self.clone(), operation.cloned());
+        let read = move || -> Result<Plan, Failure> {
+            if let Some(operation) = &reading {
+                destination = destination.making(&operation.id().to_string())?;
+            }
+            let plan =
+                Reader::new(&import, &destination, &progress).run(&mut files, reading.as_ref())?;
+            progress.check().map(|()| plan)
+        };
+        let plan = blocking(read).await??;
         let lines = |settings: Vec<Setting>| -> Vec<v1::ImportedSetting> {
             let line = |Setting { key, value, detail }| v1::ImportedSetting { key, value, detail };
             settings.into_iter().map(line).collect()
@@ -140,15 +154,32 @@ impl Import {
             return Ok(result);
         }
         result.document = document(&plan.spec)?;
-        if !self.header.dry_run {
-            result.vm = self.submit(result.document.clone(), false).await?;
+        if let Some(operation) = operation {
+            result.vm = self.create(operation, result.document.clone()).await?;
         }
         Ok(result)
     }
 
-    async fn submit(&self, document: String, dry_run: bool) -> Result<Option<v1::Vm>, Failure> {
+    async fn create(
+        &self,
+        operation: &Operation,
+        document: String,
+    ) -> Result<Option<v1::Vm>, Failure> {
         let node = self.header.node.clone();
-        let request = CreateVmRequest { document, node, dry_run, ..CreateVmRequest::default() };
+        let mut request = CreateVmRequest { document, node, ..CreateVmRequest::default() };
+        for warning in belongings::prepare(&self.vms.store, Origin::Import, &mut request).await? {
+            operation.task().log(format!("warning: {warning}"));
+        }
+        let caller = self.caller.committing(operation.ticket());
+        let created = create_on_leader(&self.vms, &self.documents, &caller, request).await?;
+        operation.committed().await;
+        Ok(created.vm)
+    }
+
+    async fn validate(&self, document: String) -> Result<Option<v1::Vm>, Failure> {
+        let node = self.header.node.clone();
+        let request =
+            CreateVmRequest { document, node, dry_run: true, ..CreateVmRequest::default() };
         Ok(create_on_leader(&self.vms, &self.documents, &self.caller, request).await?.vm)
     }
 }

@@ -92,7 +92,7 @@ pub(super) async fn check(import: &Import, plan: &mut Plan) -> Result<(), Failur
         return Ok(());
     }
     let trial = document(&without_images(spec, import.options.pool.as_str()))?;
-    let Err(refusal) = import.submit(trial, true).await else { return Ok(()) };
+    let Err(refusal) = import.validate(trial).await else { return Ok(()) };
     let detail = match refusal.reason() {
         Reason::InUse if refusal.cause().contains("MAC") => {
             let cause = refusal.to_string();

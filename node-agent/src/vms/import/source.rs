@@ -17,7 +17,7 @@ use super::store::Contents;
 use super::{Import, review};
 use crate::failure::Failure;
 use crate::images::{Destination, Files, Input, Progress, Staged, decompressed, io_failure};
-use crate::vms::journal::Journal;
+use crate::operation::Operation;
 
 /// Enough to recognize any format.
 const HEAD_BYTES: u64 = 64 << 10;
@@ -48,7 +48,11 @@ impl<'a> Reader<'a> {
     }
 
     /// Plans the import. Makes the plan's images, unless this is a dry run or a setting is blocking.
-    pub(super) fn run(mut self, files: &mut dyn Files, journal: &Journal) -> Result<Plan, Failure> {
+    pub(super) fn run(
+        mut self,
+        files: &mut dyn Files,
+        operation: Option<&Operation>,
+    ) -> Result<Plan, Failure> {
         let mut is_first = true;
         let (mut plan, contents) = loop {
             match self.pass(files, is_first)? {
@@ -60,8 +64,10 @@ impl<'a> Reader<'a> {
         };
         let Report { mapped, blocking, .. } = &mut plan.report;
         mapped.retain(|line| blocking.iter().all(|other| other.key != line.key));
-        if !self.stops_at(&plan) {
-            self.store_all(&mut plan, contents, files, journal)?;
+        if let Some(operation) = operation
+            && !self.stops_at(&plan)
+        {
+            self.store_all(&mut plan, contents, files, operation)?;
         }
         Ok(plan)
     }

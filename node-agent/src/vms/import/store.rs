@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use proto::{ByteSize, DiskFormat, Reason};
+use tokio::runtime::Handle;
 use vm_import::{Image, ImageKind, Manifest, Plan, Source};
 
 use super::source::Reader;
 use crate::failure::Failure;
 use crate::images::{Destination, Files, Input, NoFiles, Staged, Wanted};
+use crate::operation::{Operation, Resource};
 use crate::storage::{self, ImageInfo};
-use crate::vms::journal::Journal;
 
 /// By how much Proxmox's `size=` may be rounded up: one LVM extent.
 const ROUNDING_MAX: u64 = 4 << 20;
@@ -44,14 +45,19 @@ impl Reader<'_> {
         plan: &mut Plan,
         mut contents: Contents,
         files: &mut dyn Files,
-        journal: &Journal,
+        operation: &Operation,
     ) -> Result<(), Failure> {
+        operation.set_subject(&plan.spec.name);
+        let images =
+            plan.images.iter().map(|image| format!("{}/{}", self.options.pool, image.name));
+        let images = images.map(|image| Resource::NewImage { image }).collect();
+        Handle::current().block_on(operation.making("storing", images))?;
         for (index, image) in plan.images.iter().enumerate() {
             let reference = format!("{}/{}", self.options.pool, image.name);
             let is_last_use = plan.images[index + 1..].iter().all(|it| it.source != image.source);
             let destination = self.destination_of(plan, image)?;
-            let stored =
-                self.store(&destination, image, is_last_use, &mut contents, files, journal)?;
+            let stored = self.store(&destination, image, is_last_use, &mut contents, files)?;
+            operation.point("published");
             let Some(disk) = plan.spec.disks.iter_mut().find(|disk| disk.image == reference) else {
                 continue;
             };
@@ -128,10 +134,9 @@ impl Reader<'_> {
         is_last_use: bool,
         contents: &mut Contents,
         files: &mut dyn Files,
-        journal: &Journal,
     ) -> Result<Option<ImageInfo>, Failure> {
         let progress = self.progress;
-        let wanted = Wanted { journal: Some(journal.path.clone()), ..self.wanted(image) };
+        let wanted = Wanted { of_vm: true, ..self.wanted(image) };
         let lost = || Failure::internal(format!("the content of `{}` is missing", image.name));
         let stored = match (&image.source, contents.found.get(&image.key)) {
             (Source::Blank, _) => return Ok(None),

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
-use std::path::Path;
 
 use proto::record::PoolKind;
 use proto::{ByteSize, Reason, parse_image};
@@ -12,17 +11,15 @@ use super::plan::{Plan, Source};
 use crate::failure::Failure;
 use crate::images::checksum::Checksum;
 use crate::images::download::{Download, given_checksum, stored};
-use crate::images::{
-    Destination, Files, Input, Made, NoFiles, Progress, Staged, Wanted, io_failure,
-};
-use crate::storage::{DiskCopy, ImageKind, StorageError};
+use crate::images::{Destination, Files, Input, NoFiles, Progress, Staged, Wanted, io_failure};
+use crate::operation::Operation;
+use crate::storage::{ImageKind, StorageError};
 
 pub(super) struct Media<'a> {
     pub(super) plan: &'a Plan,
     pub(super) destination: &'a Destination,
     pub(super) progress: &'a Progress,
-    /// Lists the images that are made, but not a cached download.
-    pub(super) journal: &'a Path,
+    pub(super) operation: &'a Operation,
 }
 
 /// Checks that the disk's name is free and that a source in a pool is usable. Changes nothing.
@@ -61,8 +58,6 @@ impl Media<'_> {
         // A volume grows to its `size` at the first start, when its owner attaches it.
         if let Some(size) = plan.size.filter(|_| pools.block(&plan.pool).is_none()) {
             pools.grow_disk(&image, size.0)?;
-            let grown = pools.existing(&image)?.metadata().map_err(io_failure)?;
-            Made::record(self.journal, &image, Vec::new(), &grown).map_err(io_failure)?;
         }
         Ok(())
     }
@@ -73,15 +68,8 @@ impl Media<'_> {
     }
 
     fn wanted(&self) -> Wanted {
-        let (name, journal) = (self.plan.disk.clone(), Some(self.journal.to_owned()));
-        Wanted { name, kind: Some(ImageKind::Disk), journal, ..Wanted::default() }
-    }
-
-    /// Journals the file of a copy as it is now.
-    fn record(&self, copy: &DiskCopy) -> io::Result<()> {
-        let Some((file, hidden)) = copy.clone_file() else { return Ok(()) };
-        file.sync_all()?;
-        Made::record(self.journal, &self.plan.disk_image(), hidden, &file.metadata()?)
+        let name = self.plan.disk.clone();
+        Wanted { name, kind: Some(ImageKind::Disk), of_vm: true, ..Wanted::default() }
     }
 
     fn disk(&self, source: &Source, files: &mut dyn Files) -> Result<(), Failure> {
@@ -99,7 +87,7 @@ impl Media<'_> {
                         .store(&self.disk_destination()?, &self.wanted(), progress)
                         .map(drop);
                 }
-                let kept = Wanted { journal: None, ..self.wanted() };
+                let kept = Wanted { of_vm: false, ..self.wanted() };
                 let cached = download.cached(destination, &kept, progress)?;
                 self.copy(&format!("{}/{}", self.plan.pool, cached.name))
             }
@@ -134,7 +122,6 @@ impl Media<'_> {
             let cause = format!("cannot copy image `{image}`: {error}");
             self.progress.check().err().unwrap_or_else(|| Failure::new(Reason::CopyFailed, cause))
         };
-        self.record(&copy).map_err(failed)?;
         if !copy.share().map_err(failed)? {
             let (mut done, total) = (0, copy.used_bytes());
             let copied = copy.copy_all(&mut |bytes| {
@@ -144,9 +131,8 @@ impl Media<'_> {
             });
             copied.map_err(failed)?;
         }
-        self.record(&copy).map_err(failed)?;
-        copy.commit()?;
-        self.destination.record_volume(self.journal, &self.plan.disk)
+        self.operation.point("copied");
+        Ok(copy.commit()?)
     }
 
     /// Stores an ISO as `image`, unless the pool has the same file under that name.

@@ -12,17 +12,16 @@ use proto::{Name, NodeId, Reason, keys};
 use self::media::Media;
 use self::plan::{Locality, Plan, Source};
 use super::Vms;
-use super::clone::may_still_commit;
 use super::copying::blocking;
 use super::create::create_on_leader;
-use super::journal::Journal;
 use crate::access::Caller;
-use crate::documents::Documents;
 use crate::documents::confined::{denied, may_read};
 use crate::documents::limited::Closed;
+use crate::documents::{Documents, belongings};
 use crate::failure::Failure;
 use crate::images::catalogue::Catalogue;
-use crate::images::{Images, Progress, Remote};
+use crate::images::{Destination, Images, Progress, Remote};
+use crate::operation::{Begin, Kind, Operation};
 
 /// A request that has passed validation.
 #[derive(Debug)]
@@ -89,57 +88,75 @@ impl Provision {
     /// Makes the images on this node, and creates the VM.
     pub(crate) async fn run(
         self,
-        mut files: Remote,
+        files: Remote,
         progress: Progress,
     ) -> Result<CreateVmResponse, Failure> {
         let destination = self.images.destination(&self.plan.pool).await?;
-        let pools = destination.pools.clone();
-        let (plan, dry_run) = (self.plan.clone(), self.header.dry_run);
-        let journal = Journal::new(&self.vms.store);
-        let path = journal.path.clone();
-        let make = move || {
-            let (plan, destination, progress) = (&plan, &destination, &progress);
-            let media = Media { plan, destination, progress, journal: &path };
-            media::check(plan, destination)
-                .and_then(|()| if dry_run { Ok(()) } else { media.make(&mut files) })
-                .and_then(|()| progress.check())
+        let (plan, checked) = (self.plan.clone(), destination.clone());
+        blocking(move || media::check(&plan, &checked)).await??;
+        if self.header.dry_run {
+            let mut checked = self.checked;
+            checked.vm.get_or_insert_default().document = self.plan.document;
+            return Ok(checked);
+        }
+        let begin = Begin::new(Kind::Create, &self.plan.vm, &self.caller.user);
+        let begin = begin.unlocked().making(self.plan.resources());
+        let (operation, running) = self.vms.operations.begin(begin).await?;
+        let created = match self.make_images(&operation, destination, files, progress).await {
+            Ok(()) => Box::pin(self.create(&operation)).await,
+            Err(failure) => Err(failure),
         };
-        let outcome = blocking(make).await?;
-        let failure = match outcome {
-            Ok(()) if dry_run => {
-                let mut checked = self.checked;
-                checked.vm.get_or_insert_default().document = self.plan.document;
-                return Ok(checked);
+        running.end(created).await
+    }
+
+    async fn make_images(
+        &self,
+        operation: &Operation,
+        destination: Destination,
+        files: Remote,
+        progress: Progress,
+    ) -> Result<(), Failure> {
+        let cancel = operation.task().cancel();
+        let (mut files, progress) = (files.until(cancel), progress.until(cancel));
+        let (plan, operation) = (self.plan.clone(), operation.clone());
+        let make = move || -> Result<(), Failure> {
+            let destination = &destination.making(&operation.id().to_string())?;
+            let (plan, progress, operation) = (&plan, &progress, &operation);
+            Media { plan, destination, progress, operation }.make(&mut files)?;
+            operation.point("published");
+            progress.check()
+        };
+        blocking(make).await?
+    }
+
+    async fn create(&self, operation: &Operation) -> Result<CreateVmResponse, Failure> {
+        let Self { vms, documents, caller, plan, header, .. } = self;
+        let request = CreateVmRequest {
+            document: belongings::with_fresh_state(documents, caller, plan.document.clone())
+                .await?,
+            node: header.node.clone(),
+            start: header.start,
+            ..CreateVmRequest::default()
+        };
+        let made = plan.image.as_ref().map(|_| plan.disk_image());
+        let caller = caller.handling(made.as_slice(), None).committing(operation.ticket());
+        let failure = match create_on_leader(vms, documents, &caller, request).await {
+            Ok(created) => {
+                operation.committed().await;
+                return Ok(created);
             }
-            Ok(()) => match self.create().await {
-                Err(failure) if !may_still_commit(failure.reason()) => failure,
-                created => {
-                    journal.close().await;
-                    return created;
-                }
-            },
             Err(failure) => failure,
         };
-        let vm = &self.plan.vm;
-        let exists = matches!(self.vms.store.placement(vm).await, Ok(Some(_)));
-        journal.discard(&self.vms.store, &pools).await;
-        if exists && self.header.start && failure.reason() != Reason::VmExists {
-            let cause = format!("VM `{vm}` was created, but not started: {failure}");
+        let is_start = header.start
+            && !matches!(
+                failure.reason(),
+                Reason::VmExists | Reason::OutcomeUnknown | Reason::DeadlineExceeded
+            );
+        if is_start && matches!(vms.store.placement(&plan.vm).await, Ok(Some(_))) {
+            let cause = format!("VM `{}` was created, but not started: {failure}", plan.vm);
             return Err(Failure::new(failure.reason(), cause));
         }
         Err(failure)
-    }
-
-    async fn create(&self) -> Result<CreateVmResponse, Failure> {
-        let request = CreateVmRequest {
-            document: self.plan.document.clone(),
-            node: self.header.node.clone(),
-            start: self.header.start,
-            ..CreateVmRequest::default()
-        };
-        let made = self.plan.image.as_ref().map(|_| self.plan.disk_image());
-        let caller = self.caller.handling(made.as_slice(), None);
-        create_on_leader(&self.vms, &self.documents, &caller, request).await
     }
 }
 

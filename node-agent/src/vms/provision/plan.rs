@@ -11,6 +11,7 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 use crate::failure::Failure;
 use crate::images::image_name;
 use crate::images::url::Url;
+use crate::operation::Resource;
 use crate::storage::{ImageKind, StorageError};
 
 /// The size of an empty disk if the request gives none.
@@ -156,6 +157,19 @@ impl Plan {
         let existing = cdrom.as_ref().filter(|_| matches!(iso, Some(Source::Pool(_))));
         let trial = with(size.or(Some(TRIAL_DISK)), existing);
         Ok(Self { vm, pool, disk, size, image, iso: iso.zip(cdrom), locality, document, trial })
+    }
+
+    /// What an undo deletes. A cached download stays.
+    pub(super) fn resources(&self) -> Vec<Resource> {
+        let iso = self.iso.as_ref().filter(|(source, _)| source.pool().is_none());
+        let disk = self.image.as_ref().map(|_| self.disk_image());
+        let images = iso.map(|(_, image)| image.clone()).into_iter().chain(disk);
+        let mut resources: Vec<Resource> =
+            images.map(|image| Resource::NewImage { image }).collect();
+        if let Some(Source::Pool(image)) = &self.image {
+            resources.push(Resource::CloneSnapshot { image: image.clone() });
+        }
+        resources
     }
 
     /// The VM's disk, as `pool/name`.

@@ -1,0 +1,156 @@
+//! Deletes the images of operations: new ones in an undo, and old ones after a commit.
+//!
+//! Never deletes an image that a VM uses, or another image that has taken the name.
+
+use std::collections::BTreeSet;
+
+use cluster::Consistency;
+use proto::{Name, NodeId, Reason, parse_image};
+
+use super::Vms;
+use super::copying::blocking;
+use crate::access::Caller;
+use crate::documents::{Documents, pools};
+use crate::failure::Failure;
+use crate::operation::{Cleaned, Cleanup, Resource};
+use crate::storage::{Pools, StorageError};
+use crate::store::Store;
+
+/// The resource that deletes `image` as it is now. `None`: it does not exist.
+pub(crate) async fn old(pools: &Pools, image: &str) -> Result<Option<Resource>, Failure> {
+    let (pools, image) = (pools.clone(), image.to_owned());
+    let identify = move || -> Result<Option<Resource>, StorageError> {
+        let identity = match is_served_here(&pools, &parse_image(&image)?.0)? {
+            true => pools.identity(&image)?,
+            false => Some(String::new()),
+        };
+        Ok(identity.map(|identity| Resource::OldImage { image, identity }))
+    };
+    Ok(blocking(identify).await??)
+}
+
+pub(crate) async fn new_image(
+    vms: &Vms,
+    cleanup: &Cleanup,
+    image: &str,
+) -> Result<Cleaned, Failure> {
+    let pool = pool_of(image)?;
+    if let Some(user) = user_of(&vms.store, image).await? {
+        scratch(vms, cleanup, &pool).await?;
+        return Ok(Cleaned::Kept(format!("VM `{user}` uses image `{image}`")));
+    }
+    let (name, id, task) = (image.to_owned(), cleanup.id.to_string(), cleanup.task.clone());
+    in_pool(vms, pool, move |pools| {
+        if pools.discard(&name, &id)? {
+            task.log(format!("deleted the new image {name}"));
+        }
+        Ok(Cleaned::Done)
+    })
+    .await
+}
+
+pub(crate) async fn scratch(vms: &Vms, cleanup: &Cleanup, pool: &Name) -> Result<Cleaned, Failure> {
+    let (name, id) = (pool.clone(), cleanup.id.to_string());
+    in_pool(vms, pool.clone(), move |pools| {
+        pools.discard_scratch(&name, &id).map(|()| Cleaned::Done)
+    })
+    .await
+}
+
+pub(crate) async fn clone_snapshot(
+    vms: &Vms,
+    cleanup: &Cleanup,
+    image: &str,
+) -> Result<Cleaned, Failure> {
+    let (source, id) = (image.to_owned(), cleanup.id.to_string());
+    in_pool(vms, pool_of(image)?, move |pools| {
+        pools.discard_clone_snapshot(&source, &id).map(|()| Cleaned::Done)
+    })
+    .await
+}
+
+/// An empty `identity` stands for an image in a pool that the operation's node does not serve.
+pub(crate) async fn old_image(
+    vms: &Vms,
+    documents: &Documents,
+    cleanup: &Cleanup,
+    image: &str,
+    identity: &str,
+) -> Result<Cleaned, Failure> {
+    if let Some(user) = user_of(&vms.store, image).await? {
+        return Ok(Cleaned::Kept(format!("VM `{user}` uses image `{image}`")));
+    }
+    if identity.is_empty() {
+        return delete_elsewhere(vms, documents, cleanup, image).await;
+    }
+    let (name, identity, task) = (image.to_owned(), identity.to_owned(), cleanup.task.clone());
+    in_pool(vms, pool_of(image)?, move |pools| {
+        if pools.delete_identified(&name, &identity)? {
+            task.log(format!("image {name} is deleted"));
+        } else if pools.identity(&name)?.is_some() {
+            return Ok(Cleaned::Kept(format!("image `{name}` was changed or replaced meanwhile")));
+        }
+        Ok(Cleaned::Done)
+    })
+    .await
+}
+
+/// Another node deletes by name, which is safe only right after the commit.
+async fn delete_elsewhere(
+    vms: &Vms,
+    documents: &Documents,
+    cleanup: &Cleanup,
+    image: &str,
+) -> Result<Cleaned, Failure> {
+    let (pool, name) = parse_image(image).map_err(StorageError::from)?;
+    let block = vms.store.open_pools(Consistency::Stale).await?.block(&pool);
+    let host: Option<NodeId> = match block.filter(|_| !cleanup.recovering) {
+        Some(block) => pools::other_host(documents, &pools::message(&pool, &block.spec)).await?,
+        None => None,
+    };
+    let Some(host) = host else {
+        return Ok(Cleaned::Kept(format!("image `{image}` may have been replaced meanwhile")));
+    };
+    match vms.peers.delete_image(host, &Caller::local(&cleanup.user), pool.as_str(), name).await {
+        Err(failure) if failure.reason() != Reason::ImageNotFound => Err(failure),
+        _ => Ok(Cleaned::Done),
+    }
+}
+
+/// A VM that uses the image, or whose unreadable document may.
+pub(crate) async fn user_of(store: &Store, image: &str) -> Result<Option<Name>, Failure> {
+    let accesses = BTreeSet::from([(image.to_owned(), false), (image.to_owned(), true)]);
+    match store.image_users(&accesses, Consistency::Linearizable).await?.pop_first() {
+        Some(user) => Ok(Some(user)),
+        None => Ok(store.unreadable_user(image).await?),
+    }
+}
+
+fn pool_of(image: &str) -> Result<Name, StorageError> {
+    Ok(parse_image(image)?.0)
+}
+
+/// False for a shared block pool whose nodes exclude this one. Blocks.
+fn is_served_here(pools: &Pools, pool: &Name) -> Result<bool, StorageError> {
+    let shared = pools.block(pool).filter(|block| block.spec.kind.is_shared());
+    shared.map_or(Ok(true), |block| block.is_served_here())
+}
+
+async fn in_pool(
+    vms: &Vms,
+    pool: Name,
+    clean: impl FnOnce(&Pools) -> Result<Cleaned, StorageError> + Send + 'static,
+) -> Result<Cleaned, Failure> {
+    let pools = vms.store.open_pools(Consistency::Linearizable).await?;
+    let work = move || -> Result<Cleaned, Failure> {
+        if !pools.records().any(|record| record.name == pool) {
+            return Ok(Cleaned::Kept(format!("pool `{pool}` no longer exists")));
+        }
+        if !is_served_here(&pools, &pool)? {
+            let cause = format!("this node does not serve pool `{pool}`");
+            return Err(Failure::new(Reason::StorageUnavailable, cause));
+        }
+        Ok(clean(&pools)?)
+    };
+    blocking(work).await?
+}
