@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which crate may depend on which other of the workspace. The three cores never meet.
-const DIRECTIONS: [(&str, &[&str]); 17] = [
+const DIRECTIONS: [(&str, &[&str]); 18] = [
     ("proto", &[]),
     ("cluster/histogram", &[]),
     ("cluster", &["proto"]),
@@ -27,8 +27,16 @@ const DIRECTIONS: [(&str, &[&str]); 17] = [
     ("node-agent/identity", &[]),
     (
         "node-agent/storage",
-        &["cluster", "ha-manager", "node-agent/vm-process", "proto", "vmm-core"],
+        &[
+            "cluster",
+            "ha-manager",
+            "node-agent/subprocess",
+            "node-agent/vm-process",
+            "proto",
+            "vmm-core",
+        ],
     ),
+    ("node-agent/subprocess", &[]),
     ("node-agent/web", &["proto"]),
     (
         "node-agent",
@@ -40,6 +48,7 @@ const DIRECTIONS: [(&str, &[&str]); 17] = [
             "node-agent/guest-services",
             "node-agent/identity",
             "node-agent/storage",
+            "node-agent/subprocess",
             "node-agent/vm-import",
             "node-agent/vm-process",
             "node-agent/web",

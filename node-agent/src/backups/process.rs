@@ -13,11 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
-use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::{Id, WaitPidFlag, waitid};
+use nix::sys::signal::Signal;
 use nix::unistd::{Pid, geteuid, sethostname};
+use subprocess::{Child, Confine as _, PidFd};
 use tokio::sync::oneshot;
 
 use super::view::{Gate, View};
@@ -63,8 +62,7 @@ struct Control {
 
 #[derive(Default)]
 struct State {
-    /// Cleared before the process is reaped, so that no other process gets a signal.
-    pid: Option<Pid>,
+    pidfd: Option<PidFd>,
     stopped: bool,
     stderr: VecDeque<String>,
 }
@@ -155,7 +153,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 /// Whether there was a process to signal.
 fn signal(state: &Mutex<State>, signal: Signal) -> bool {
     let state = lock(state);
-    state.pid.is_some_and(|pid| kill(pid, signal).is_ok())
+    state.pidfd.as_ref().is_some_and(|pidfd| pidfd.signal(signal))
 }
 
 fn supervise(launch: Launch, state: &Mutex<State>) -> io::Result<Option<i32>> {
@@ -168,30 +166,22 @@ fn supervise(launch: Launch, state: &Mutex<State>) -> io::Result<Option<i32>> {
         }
     }
     let _mounted = view.map(View::mount).transpose()?;
-    let end_with_thread =
-        || nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).map_err(io::Error::from);
-    // SAFETY: the closure makes one system call and allocates nothing, so it may run after fork.
-    unsafe { command.pre_exec(end_with_thread) };
-    let mut child = command.spawn()?;
-    // It holds the writing end of restic's output.
-    drop(command);
-    let pid = Pid::from_raw(child.id().cast_signed());
-    lock(state).pid = Some(pid);
+    command.die_with_thread();
+    let mut child = Child::spawn(command)?;
+    lock(state).pidfd = Some(child.pidfd());
     if lock(state).stopped {
         signal(state, Signal::SIGKILL);
     }
-    confine(pid);
+    child.set_oom_score_adj(500);
+    confine(child.pid());
     if let Some(stderr) = child.stderr.take() {
         keep_last_lines(stderr, state);
     }
-    while waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT) == Err(Errno::EINTR) {}
-    lock(state).pid = None;
     Ok(child.wait()?.code())
 }
 
 /// restic keeps a repository's index in memory. It must not take the memory of VMs or of the agent.
 fn confine(pid: Pid) {
-    let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), "500");
     let root = Path::new("/sys/fs/cgroup");
     // The names of the VMs' cgroups have no dot.
     let (ours, cgroup) = (root.join("holdfast"), root.join("holdfast/backup.restic"));

@@ -94,9 +94,10 @@ fn expected_watchdog(config: &Config) -> Option<String> {
                 .filter(fits)
         }
         Watchdog::Auto => identity("watchdog0").filter(fits).or_else(|| {
-            let mut modprobe = std::process::Command::new("modprobe");
-            let found = modprobe.args(["--dry-run", "softdog"]).output().ok()?;
-            found.status.success().then(|| SOFTDOG.to_owned())
+            subprocess::modprobe(&["--dry-run", "softdog"])
+                .run()
+                .is_ok()
+                .then(|| SOFTDOG.to_owned())
         }),
     }
 }

@@ -51,15 +51,9 @@ pub(crate) fn module() -> Option<&'static str> {
 /// Loads the KVM module if udev has not done so yet. A blacklisted module is left alone.
 pub(crate) async fn load_module() {
     let Some(module) = open().is_err().then(module).flatten() else { return };
-    let loading = tokio::spawn(async move {
-        let mut modprobe = tokio::process::Command::new("modprobe");
-        match modprobe.args(["--use-blacklist", module]).output().await {
-            Ok(output) if output.status.success() => {}
-            Ok(output) => {
-                let reason = String::from_utf8_lossy(&output.stderr);
-                tracing::warn!("cannot load {module}: {}", reason.trim());
-            }
-            Err(error) => tracing::warn!("cannot run modprobe to load {module}: {error}"),
+    let loading = tokio::task::spawn_blocking(move || {
+        if let Err(error) = subprocess::modprobe(&["--use-blacklist", module]).run() {
+            tracing::warn!("cannot load {module}: {error}");
         }
     });
     drop(tokio::time::timeout(MODPROBE_WAIT, loading).await);

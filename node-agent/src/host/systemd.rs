@@ -33,16 +33,16 @@ pub(crate) fn is_running() -> bool {
 }
 
 async fn systemctl(arguments: &[&str]) -> Result<String, String> {
-    let mut command = tokio::process::Command::new("systemctl");
+    let mut command = std::process::Command::new("systemctl");
     command.args(["--no-legend", "--plain", "--full"]).args(arguments);
-    command.env_remove("NOTIFY_SOCKET").kill_on_drop(true);
-    let output = tokio::time::timeout(SYSTEMCTL_LIMIT, command.output()).await;
-    let output = output.map_err(|_| format!("no answer within {} s", SYSTEMCTL_LIMIT.as_secs()))?;
+    command.env_remove("NOTIFY_SOCKET");
+    let output = subprocess::run(command, &[], SYSTEMCTL_LIMIT, usize::MAX).await;
     let output = output.map_err(|error| error.to_string())?;
-    if !output.status.success() {
-        return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned());
+    match output.status {
+        Some(status) if status.success() => Ok(output.stdout.text()),
+        Some(_) => Err(output.stderr.text().trim().to_owned()),
+        None => Err(format!("no answer within {} s", SYSTEMCTL_LIMIT.as_secs())),
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Reads the reason from systemd's job queue.

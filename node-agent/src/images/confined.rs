@@ -6,10 +6,11 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::path::Path;
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
+use std::time::Duration;
 
 use landlock::{
     ABI, Access, AccessFs, PathBeneath, Ruleset, RulesetAttr, RulesetCreatedAttr, RulesetError,
@@ -17,12 +18,11 @@ use landlock::{
 };
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
-use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::resource::{Resource, setrlimit};
-use nix::sys::signal::Signal;
 use nix::unistd::{geteuid, pipe2};
 use proto::Reason;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch};
+use subprocess::{Child, Confine as _, find_in_path, wait_readable};
 
 use super::input::{invalid, shown};
 use super::{Staged, io_failure};
@@ -50,7 +50,7 @@ const DENIED_CALLS: [i64; 13] = [
 ];
 /// Set in the number of a system call of the x32 ABI.
 const X32: i64 = 0x4000_0000;
-const TICK_MS: u16 = 200;
+const TICK: Duration = Duration::from_millis(200);
 const LINE_MAX: usize = 4096;
 
 /// A program and the Debian package that has it.
@@ -84,7 +84,7 @@ impl Program {
         reads: &[&Staged],
         writes: Option<&Staged>,
     ) -> Result<Confined, Failure> {
-        let path = self.find().ok_or_else(|| {
+        let path = find_in_path(self.name).ok_or_else(|| {
             let cause = format!("`{}` needs {}, which this node lacks", shown(subject), self.name);
             Failure::new(Reason::PackageMissing, cause)
                 .with_remedy(format!("install the Debian package {}", self.package))
@@ -92,19 +92,11 @@ impl Program {
         let (mut child, stderr) = start(&path, arguments, reads, writes).map_err(|error| {
             Failure::new(Reason::Internal, format!("cannot start {}: {error}", path.display()))
         })?;
-        // The agent is protected from the OOM killer, and a child inherits that.
-        let _ = std::fs::write(format!("/proc/{}/oom_score_adj", child.id()), "1000");
+        child.set_oom_score_adj(1000);
         let stdin = child.stdin.take();
         let stdout = child.stdout.take().ok_or_else(|| Failure::internal("no pipe"))?;
         let subject = subject.to_owned();
         Ok(Confined { program: self, subject, child, stdin, stdout, stderr, has_succeeded: false })
-    }
-
-    fn find(self) -> Option<PathBuf> {
-        let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
-        std::env::split_paths(&path)
-            .map(|directory| directory.join(self.name))
-            .find(|path| path.is_absolute() && path.is_file())
     }
 }
 
@@ -118,28 +110,25 @@ fn start(
     let mut command = Command::new(path);
     if geteuid().is_root() {
         files().try_for_each(|staged| staged.lend(USER))?;
-        command.uid(USER).gid(USER);
     }
     // Non-blocking: a program that complains a lot loses messages instead of hanging.
     let (stderr, complaints) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
-    command.args(arguments).env_clear().current_dir("/");
+    command.args(arguments).env_clear().unprivileged(USER).die_with_thread();
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(complaints);
     let ruleset = ruleset(path, reads, writes).map_err(io::Error::other)?;
     let filter = filter().map_err(io::Error::other)?;
-    let inherited: Vec<RawFd> = files().map(|staged| staged.file().as_raw_fd()).collect();
+    for staged in files() {
+        command.inherit(staged.file().as_raw_fd());
+    }
     let confine = move || -> io::Result<()> {
         setrlimit(Resource::RLIMIT_DATA, MEMORY_BYTES, MEMORY_BYTES)?;
         setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
         // The agent's unit lifts this limit.
         setrlimit(Resource::RLIMIT_MEMLOCK, 0, 0)?;
-        nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
         nix::sys::prctl::set_no_new_privs()?;
-        // SAFETY: these calls take only numbers, and the descriptors are open.
+        // SAFETY: these calls take only numbers, and the descriptor is open.
         unsafe {
             libc::nice(10);
-            for descriptor in &inherited {
-                Errno::result(libc::fcntl(*descriptor, libc::F_SETFD, 0))?;
-            }
             if let Some(ruleset) = &ruleset {
                 let ruleset = ruleset.as_raw_fd();
                 Errno::result(libc::syscall(libc::SYS_landlock_restrict_self, ruleset, 0))?;
@@ -149,7 +138,7 @@ fn start(
     };
     // SAFETY: the closure only makes system calls. It neither allocates nor takes a lock.
     unsafe { command.pre_exec(confine) };
-    Ok((command.spawn()?, File::from(stderr)))
+    Ok((Child::spawn(command)?, File::from(stderr)))
 }
 
 /// `None` if the kernel has no Landlock.
@@ -194,8 +183,7 @@ impl Confined {
         self.stdin = None;
         let (mut buffer, mut line) = ([0; LINE_MAX], Vec::new());
         loop {
-            let ready = poll(&mut [PollFd::new(self.stdout.as_fd(), PollFlags::POLLIN)], TICK_MS);
-            if matches!(ready, Ok(0) | Err(Errno::EINTR)) {
+            if !wait_readable(&self.stdout, TICK).map_err(io_failure)? {
                 each("")?;
                 continue;
             }
@@ -250,13 +238,6 @@ impl Read for Confined {
             self.finish().map_err(io::Error::other)?;
         }
         Ok(count)
-    }
-}
-
-impl Drop for Confined {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -1,28 +1,21 @@
 //! Fetches a URL with curl, and resumes a transfer that breaks off.
 
 use std::io::{self, BufReader, ErrorKind, Read, Write};
-use std::os::fd::AsFd;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, poll};
 use proto::Reason;
+use subprocess::{CancellableReader, Child, Confine as _, NOBODY};
 
 use super::Progress;
 use super::response::Head;
 use super::url::Url;
 use crate::failure::Failure;
 
-/// The user and group that curl runs as if the agent is root.
-const NOBODY: u32 = 65534;
 /// Attempts in a row without new data, after which a download fails.
 const TRIES: u32 = 5;
 /// Most bytes of headers and messages that are read from one curl process.
 const HEADERS_MAX: u64 = 1 << 20;
-/// How often a wait for the server checks for cancellation, in milliseconds.
-const POLL_MS: u16 = 250;
 /// `--disable` must come first. The URL goes through standard input, because it may hold a password.
 const ARGUMENTS: &str = "--disable --silent --show-error --fail --globoff --location --max-redirs 10 \
     --proto =http,https --connect-timeout 30 --speed-limit 1 --speed-time 60 \
@@ -77,7 +70,7 @@ impl Transfer<'_> {
             progress.check().err().unwrap_or_else(|| failed(url, &error.to_string()))
         };
         let mut curl = self.spawn()?;
-        let pipes = (curl.0.stdin.take(), curl.0.stdout.take(), curl.0.stderr.take());
+        let pipes = (curl.stdin.take(), curl.stdout.take(), curl.stderr.take());
         let (Some(mut config), Some(body), Some(headers)) = pipes else {
             return Err(Failure::internal("curl has no pipes"));
         };
@@ -87,14 +80,16 @@ impl Transfer<'_> {
         }
         config.write_all(url.curl_config().as_bytes()).map_err(broken)?;
         drop(config);
-        let mut headers = BufReader::new(Pipe(headers, progress).take(HEADERS_MAX));
+        let check = || progress.check().map_err(io::Error::other);
+        let headers = CancellableReader { pipe: headers, check };
+        let mut headers = BufReader::new(headers.take(HEADERS_MAX));
         let mut message = String::new();
         let Some(head) = Head::read(&mut headers, &mut message).map_err(broken)? else {
             return Ok(Some(or_unknown(message)));
         };
         let (mut offset, total) = (head.start, head.total);
         self.check_same_file(head)?;
-        let (mut body, mut buffer) = (Pipe(body, progress), vec![0; 256 << 10]);
+        let (mut body, mut buffer) = (CancellableReader { pipe: body, check }, vec![0; 256 << 10]);
         loop {
             let count = body.read(&mut buffer).map_err(broken)?;
             if count == 0 {
@@ -107,12 +102,12 @@ impl Transfer<'_> {
             offset += count as u64;
         }
         Head::read(&mut headers, &mut message).map_err(broken)?;
-        let succeeded = curl.0.wait().map_err(broken)?.success();
+        let succeeded = curl.wait().map_err(broken)?.success();
         let complete = succeeded && total.unwrap_or(offset) == self.received;
         Ok((!complete).then(|| or_unknown(message)))
     }
 
-    fn spawn(&self) -> Result<Curl, Failure> {
+    fn spawn(&self) -> Result<Child, Failure> {
         let secure = self.url.is_https() && !self.verified;
         let mut command = Command::new("curl");
         command.args(ARGUMENTS.split_whitespace());
@@ -120,12 +115,9 @@ impl Transfer<'_> {
         if self.received > 0 {
             command.arg("--range").arg(format!("{}-", self.received));
         }
-        if nix::unistd::geteuid().is_root() {
-            command.uid(NOBODY).gid(NOBODY);
-        }
-        command.current_dir("/").stdin(Stdio::piped());
+        command.unprivileged(NOBODY).stdin(Stdio::piped());
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.spawn().map(Curl).map_err(|error| match error.kind() {
+        Child::spawn(command).map_err(|error| match error.kind() {
             ErrorKind::NotFound => {
                 Failure::new(Reason::PackageMissing, "this node cannot download: curl is missing")
                     .with_remedy_after("; ", "install the Debian packages curl and ca-certificates")
@@ -158,32 +150,4 @@ impl Transfer<'_> {
 
 fn or_unknown(message: String) -> String {
     if message.is_empty() { "the server did not send the whole file".to_owned() } else { message }
-}
-
-/// Ends the process when dropped.
-struct Curl(Child);
-
-impl Drop for Curl {
-    fn drop(&mut self) {
-        // Both fail only if it has ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// A pipe whose reads fail once the client is gone.
-struct Pipe<'a, R>(R, &'a Progress);
-
-impl<R: Read + AsFd> Read for Pipe<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            self.1.check().map_err(io::Error::other)?;
-            let ready = poll(&mut [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)], POLL_MS);
-            match ready {
-                Ok(0) | Err(Errno::EINTR) => {}
-                Ok(_) => return self.0.read(buffer),
-                Err(errno) => return Err(errno.into()),
-            }
-        }
-    }
 }

@@ -11,8 +11,7 @@ use std::time::Duration;
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
 };
-
-use crate::storage::block::Program;
+use subprocess::Program;
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use super::bridge::interface;
 use super::check_name;
@@ -67,8 +66,9 @@ fn forward_drop(bridge: &str, program: &str) -> Option<BridgeProblem> {
     if !is_filtered {
         return None;
     }
-    let rules = Command::new(program).args(["-w", "2", "-S"]).stdin(Stdio::null()).output().ok()?;
-    drops(&String::from_utf8_lossy(&rules.stdout), bridge).then(|| BridgeProblem {
+    let rules =
+        subprocess::Program::new(program, "iptables").args(["-w", "2", "-S"]).output().ok()?;
+    drops(&rules.stdout, bridge).then(|| BridgeProblem {
         cause: format!(
             "br_netfilter passes the traffic of bridge {bridge} through the {program} FORWARD chain, \
              whose policy is DROP, so guests cannot reach the network"

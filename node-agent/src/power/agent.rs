@@ -14,8 +14,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::output::{KEPT_BYTES, is_unprintable, last_bytes};
-use super::process::{self, Ran};
+use subprocess::{KEPT_BYTES, Output, is_unprintable, last_bytes};
 
 /// Where distributions put fence agents.
 const FOLDERS: [&str; 3] = ["/usr/sbin", "/sbin", "/usr/local/sbin"];
@@ -487,14 +486,17 @@ impl Agent {
         let secrets = self.secrets();
         // Room for a secret at the cut, so that it is seen as one.
         let kept = KEPT_BYTES + secrets.iter().map(|secret| secret.len()).max().unwrap_or(0);
-        let ran = process::run(&path, self.input(action).as_bytes(), limit, kept).await;
+        let mut command = std::process::Command::new(&path);
+        command.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+        command.env("LC_ALL", "C.UTF-8").env("HOME", "/").current_dir("/");
+        let ran = subprocess::run(command, self.input(action).as_bytes(), limit, kept).await;
         let ran = ran.map_err(|source| AgentError::Io { path, action, source })?;
         self.judge(&ran, action, limit, told(&ran, &secrets))
     }
 
     fn judge(
         &self,
-        ran: &Ran,
+        ran: &Output,
         action: Action,
         limit: Duration,
         said: String,
@@ -526,8 +528,8 @@ impl Agent {
     }
 }
 
-fn told(ran: &Ran, secrets: &[&str]) -> String {
-    let both = [ran.stdout.told(secrets), ran.stderr.told(secrets)];
+fn told(ran: &Output, secrets: &[&str]) -> String {
+    let both = [ran.stdout.redacted(secrets), ran.stderr.redacted(secrets)];
     let both = both.into_iter().filter(|said| !said.is_empty()).collect::<Vec<_>>().join(" / ");
     last_bytes(&both, KEPT_BYTES).to_owned()
 }

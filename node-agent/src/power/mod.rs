@@ -24,8 +24,6 @@
 
 mod agent;
 mod levels;
-mod output;
-mod process;
 mod summary;
 
 pub use agent::{Action, Agent, AgentError, Denied, OptionValue, Power, Programs};
@@ -33,7 +31,6 @@ pub use levels::{
     AgentFailure, AgentReport, Level, LevelFailure, LevelReport, Levels, LevelsError, NotOff,
     Outcome,
 };
-pub(crate) use output::is_unprintable;
 pub use summary::switched_on;
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The lines of a VM's or a node's history: when, and what happened. The time is for people only.
 
-use crate::power::is_unprintable;
+use subprocess::is_unprintable;
 
 /// An event with the time in front.
 #[must_use]

@@ -288,8 +288,7 @@ impl Host {
         }
         let is_loaded = || bus.join("drivers").join(VFIO).exists();
         if !is_loaded() {
-            let modules = ["-a", VFIO, "vfio_iommu_type1"];
-            let _ = std::process::Command::new("modprobe").args(modules).output();
+            let _ = subprocess::modprobe(&["-a", VFIO, "vfio_iommu_type1"]).output();
         }
         if !is_loaded() {
             return Err(format!(

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use super::WatchdogError;
 use super::limits::SOFTDOG;
@@ -58,9 +57,9 @@ fn describe(sys: &Path, path: PathBuf) -> Candidate {
 
 /// Runs `modprobe softdog`. Blocks.
 pub(crate) fn load_softdog() -> Result<(), WatchdogError> {
-    Err(WatchdogError::None(match Command::new("modprobe").arg("softdog").output() {
-        Ok(output) if output.status.success() => return Ok(()),
-        Ok(output) => format!("failed: {}", String::from_utf8_lossy(&output.stderr).trim()),
+    Err(WatchdogError::None(match subprocess::modprobe(&["softdog"]).output() {
+        Ok(output) if output.code == Some(0) => return Ok(()),
+        Ok(output) => format!("failed: {}", output.stderr.trim()),
         Err(error) => format!("could not be run: {error}"),
     }))
 }

@@ -1,13 +1,11 @@
 //! Runs mount.nfs(8) and explains its failures.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Seek};
+use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use nix::sys::memfd::{MFdFlags, memfd_create};
 use proto::documents::NfsShare;
+use subprocess::{Error, Program};
 
 const PROGRAM: &str = "/sbin/mount.nfs";
 /// docs/storage.md gives the reason for each.
@@ -28,11 +26,15 @@ fn mount_with(
 ) -> Result<(), String> {
     let cause = if program.exists() {
         prepare_mount_point(path)?;
-        match run(program, limit, share, path) {
-            Ok((Some(status), _)) if status.success() => return Ok(()),
-            Ok((Some(_), output)) => explain(&output, share),
-            Ok((None, _)) => explain("timed out", share),
-            Err(error) => format!("{} cannot be run: {error}", program.display()),
+        let mount = Program::new(&program.to_string_lossy(), "nfs-common")
+            .args([share.to_string()])
+            .args([path])
+            .args(["-n", "-o", &format!("vers={},{OPTIONS}", share.version.word())]);
+        match mount.limit(limit).wait_after_kill().output() {
+            Ok(finished) if finished.code == Some(0) => return Ok(()),
+            Ok(finished) => explain(&finished.stderr, share),
+            Err(Error::TimedOut { .. }) => explain("timed out", share),
+            Err(error) => error.to_string(),
         }
     } else {
         format!("{} is missing: install the package nfs-common", program.display())
@@ -52,45 +54,6 @@ fn prepare_mount_point(path: &Path) -> Result<(), String> {
             Err(format!("the mount point {shown} is not empty: empty it or choose another path"))
         }
         Err(error) => Err(format!("cannot create the mount point {shown}: {error}")),
-    }
-}
-
-/// Returns the exit status (`None`: killed at the limit) and the error output.
-fn run(
-    program: &Path,
-    limit: Duration,
-    share: &NfsShare,
-    path: &Path,
-) -> io::Result<(Option<ExitStatus>, String)> {
-    // Not a pipe: for NFS 3 the program may start rpc.statd, which would keep a pipe open.
-    let mut errors = File::from(memfd_create("mount.nfs", MFdFlags::MFD_CLOEXEC)?);
-    let mut child = Command::new(program)
-        .arg(share.to_string())
-        .arg(path)
-        .args(["-n", "-o", &format!("vers={},{OPTIONS}", share.version.word())])
-        .env("LC_ALL", "C")
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(errors.try_clone()?)
-        .spawn()?;
-    let status = wait(&mut child, limit)?;
-    let mut output = Vec::new();
-    errors.rewind()?;
-    errors.take(4096).read_to_end(&mut output)?;
-    Ok((status, String::from_utf8_lossy(&output).into_owned()))
-}
-
-fn wait(child: &mut Child, limit: Duration) -> io::Result<Option<ExitStatus>> {
-    let begin = Instant::now();
-    while begin.elapsed() < limit {
-        if let Some(status) = child.try_wait()? {
-            return Ok(Some(status));
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    match child.kill() {
-        Err(error) if error.kind() != ErrorKind::InvalidInput => Err(error),
-        _ => Ok(Some(child.wait()?).filter(ExitStatus::success)),
     }
 }
 

@@ -75,14 +75,15 @@ pub(super) fn find_program() -> Result<PathBuf> {
 /// Reads the output as it comes: that of a large, fragmented volume has hundreds of megabytes.
 fn run(program: &Path, metadata: &Path, ids: [usize; 2], written: &[&str]) -> io::Result<Delta> {
     let (output, writer) = io::pipe()?;
-    let mut child = Command::new(program)
+    let mut command = Command::new(program);
+    command
         .arg("--metadata-snap")
         .args([format!("--snap1={}", ids[0]), format!("--snap2={}", ids[1])])
         .arg(metadata)
         .stdin(Stdio::null())
         .stdout(writer.try_clone()?)
-        .stderr(writer)
-        .spawn()?;
+        .stderr(writer);
+    let mut child = subprocess::Child::spawn(command)?;
     let delta = parse(BufReader::new(output), written);
     let status = child.wait()?;
     let delta = delta?;

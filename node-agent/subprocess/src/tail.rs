@@ -1,27 +1,27 @@
-//! What an agent printed: the end of it, without secrets and without what could fool a terminal.
+//! What a program printed: the end of it, without secrets and without what could fool a terminal.
 
-/// How much of an agent's words is kept, in bytes.
-pub(super) const KEPT_BYTES: usize = 4096;
+/// How much of a program's words is kept, in bytes.
+pub const KEPT_BYTES: usize = 4096;
 
 /// The last bytes of a stream, however long it is.
 #[derive(Debug)]
-pub(super) struct Tail {
+pub struct Tail {
     bytes: Vec<u8>,
     limit_bytes: usize,
     /// Earlier bytes are gone.
     begins_late: bool,
     /// More might have come: it was not read up to its end.
-    pub(super) ends_early: bool,
+    pub(crate) ends_early: bool,
 }
 
 impl Tail {
     /// `limit_bytes` is no less than the longest secret, lest only its middle be kept, which nothing
     /// tells from other words.
-    pub(super) fn new(limit_bytes: usize) -> Self {
+    pub(crate) fn new(limit_bytes: usize) -> Self {
         Self { bytes: Vec::new(), limit_bytes, begins_late: false, ends_early: true }
     }
 
-    pub(super) fn push(&mut self, more: &[u8]) {
+    pub(crate) fn push(&mut self, more: &[u8]) {
         self.bytes.extend_from_slice(more);
         let excess = self.bytes.len().saturating_sub(self.limit_bytes);
         if excess > 0 {
@@ -30,12 +30,17 @@ impl Tail {
         }
     }
 
+    /// The kept bytes as they were printed.
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(&self.bytes).into_owned()
+    }
+
     /// One line, its own lines separated by ` / `; each secret is `***`, also where only a part of
     /// it was kept. At most [`KEPT_BYTES`].
     ///
-    /// A secret is recognised as it was given: one that an agent prints in another encoding
+    /// A secret is recognised as it was given: one that a program prints in another encoding
     /// (base64, quoted for a shell) is not.
-    pub(super) fn told(&self, secrets: &[&str]) -> String {
+    pub fn redacted(&self, secrets: &[&str]) -> String {
         let text = String::from_utf8_lossy(&self.bytes).replace('\r', "\n");
         let lines = text.lines().map(|line| line.replace(is_unprintable, ""));
         let lines = lines.map(|line| line.trim().to_owned()).filter(|line| !line.is_empty());
@@ -60,14 +65,14 @@ impl Tail {
 
 /// Characters that move a cursor, split a line or reorder text. No option may hold them, so that
 /// removing them never makes a secret of what was none.
-pub(crate) fn is_unprintable(c: char) -> bool {
+pub fn is_unprintable(c: char) -> bool {
     let reorders = matches!(c,
         '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}');
     c.is_control() || reorders
 }
 
 /// The last bytes of `text`, from a whole character on.
-pub(super) fn last_bytes(text: &str, limit_bytes: usize) -> &str {
+pub fn last_bytes(text: &str, limit_bytes: usize) -> &str {
     let mut start = text.len().saturating_sub(limit_bytes);
     while !text.is_char_boundary(start) {
         start += 1;
@@ -105,12 +110,13 @@ mod tests {
     #[test]
     fn what_could_fool_a_terminal_is_gone() {
         let words = b"one\x1b[31m red\r\n\x07\r\n  two\xff\x00 \xe2\x80\xaethree \n";
-        assert_eq!(tail(words, 99, false).told(&[]), "one[31m red / two\u{fffd} three");
+        assert_eq!(tail(words, 99, false).redacted(&[]), "one[31m red / two\u{fffd} three");
     }
 
     #[test]
     fn a_secret_is_not_told() {
-        let told = |text: &str, secrets: &[&str]| tail(text.as_bytes(), 999, false).told(secrets);
+        let told =
+            |text: &str, secrets: &[&str]| tail(text.as_bytes(), 999, false).redacted(secrets);
         assert_eq!(told("passwd=hunter2x hunter2", &["hunter2", "hunter2x"]), "passwd=*** ***");
         assert_eq!(told("hun\x1bter2", &["hunter2"]), "***");
         assert_eq!(told("said", &["", "nothing"]), "said");
@@ -125,7 +131,7 @@ mod tests {
         // As many bytes as a secret has are always kept, see `Tail::new`.
         for limit in secret.len()..=text.len() {
             for end in 0..=text.len() {
-                let told = tail(&text.as_bytes()[..end], limit, true).told(&[secret]);
+                let told = tail(&text.as_bytes()[..end], limit, true).redacted(&[secret]);
                 for part in ["nter", "ünt", "ter2", "2-ö", "ther", "hü"] {
                     assert!(!told.contains(part), "{limit} {end}: {told}");
                 }
@@ -136,9 +142,9 @@ mod tests {
     #[test]
     fn it_is_bounded() {
         let long = "é".repeat(KEPT_BYTES * 5);
-        let told = tail(long.as_bytes(), KEPT_BYTES + 99, false).told(&[]);
+        let told = tail(long.as_bytes(), KEPT_BYTES + 99, false).redacted(&[]);
         assert!(told.len() <= KEPT_BYTES && told.starts_with('é'));
-        let told = tail(&[0xff; KEPT_BYTES * 3], KEPT_BYTES, false).told(&["x"]);
+        let told = tail(&[0xff; KEPT_BYTES * 3], KEPT_BYTES, false).redacted(&["x"]);
         assert!(told.len() <= KEPT_BYTES);
         assert_eq!(
             (last_bytes("aé", 1), last_bytes("aé", 2), last_bytes("aé", 9)),
