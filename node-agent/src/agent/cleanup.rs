@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 
 use proto::Reason;
 
+use crate::documents::Documents;
 use crate::failure::Failure;
 use crate::node::Node;
 use crate::operation::{Cleaned, Cleaner, Cleanup, Resource};
@@ -30,8 +31,12 @@ async fn clean(
     let vms = Vms::of(node);
     match resource {
         Resource::NewImage { image } => vms::cleanup::new_image(&vms, cleanup, image).await,
+        Resource::Scratch { pool } => vms::cleanup::scratch(&vms, cleanup, pool).await,
+        Resource::CloneSnapshot { image } => {
+            vms::cleanup::clone_snapshot(&vms, cleanup, image).await
+        }
         Resource::OldImage { image, identity } => {
-            vms::cleanup::old_image(&vms, cleanup, image, identity).await
+            vms::cleanup::old_image(&vms, &Documents::of(node), cleanup, image, identity).await
         }
     }
 }

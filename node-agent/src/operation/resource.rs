@@ -13,6 +13,10 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum Resource {
     /// An image that carries the operation's ID, and its unfinished files.
     NewImage { image: String },
+    /// The operation's unfinished files in a pool, before their images have names.
+    Scratch { pool: Name },
+    /// The snapshot of `image` from which the storage makes a clone.
+    CloneSnapshot { image: String },
     /// An image that existed before. `identity` tells it from a later image of that name.
     OldImage { image: String, identity: String },
     /// The copies and the record of a snapshot.
@@ -29,7 +33,8 @@ impl Resource {
     /// The images that it touches. Another node can clean it only if all are in shared pools.
     pub(crate) fn images(&self) -> &[String] {
         match self {
-            Self::NewImage { image } => std::slice::from_ref(image),
+            Self::Scratch { .. } => &[],
+            Self::NewImage { image } | Self::CloneSnapshot { image } => std::slice::from_ref(image),
             Self::OldImage { image, .. } | Self::Resize { image, .. } => {
                 std::slice::from_ref(image)
             }
@@ -48,6 +53,10 @@ impl Resource {
 impl fmt::Display for Resource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Scratch { pool } => write!(f, "delete unfinished files in pool `{pool}`"),
+            Self::CloneSnapshot { image } => {
+                write!(f, "delete the temporary snapshot of `{image}`")
+            }
             Self::NewImage { image } => write!(f, "delete the new image `{image}`"),
             Self::OldImage { image, .. } => write!(f, "delete image `{image}`"),
             Self::Snapshot { name, .. } => write!(f, "delete snapshot `{name}`"),

@@ -117,6 +117,20 @@ async fn delete_elsewhere(
     }
 }
 
+/// Deletes an image by name, unless a VM uses it.
+pub(crate) async fn delete_unused(
+    store: &Store,
+    pools: &Pools,
+    image: &str,
+) -> Result<(), Failure> {
+    if let Some(user) = user_of(store, image).await? {
+        return Err(Failure::new(Reason::InUse, format!("VM `{user}` uses it")));
+    }
+    let (pool, name) = parse_image(image).map_err(StorageError::from)?;
+    let (pools, name) = (pools.clone(), name.to_owned());
+    Ok(blocking(move || pools.open(&pool)?.delete(&name)).await??)
+}
+
 /// A VM that uses the image, or whose unreadable document may.
 pub(crate) async fn user_of(store: &Store, image: &str) -> Result<Option<Name>, Failure> {
     let accesses = BTreeSet::from([(image.to_owned(), false), (image.to_owned(), true)]);

@@ -115,7 +115,7 @@ impl Plan {
         }
         let begin = Begin::new(Kind::Clone, vm, &caller.user).making(copies).temporary(snapshots);
         if !self.source.concurrent {
-            return Ok(begin.of(self.source.id));
+            return Ok(begin);
         }
         vms.operations.check_free(vm).await?;
         Ok(begin.unlocked())
@@ -191,6 +191,12 @@ async fn run(
 ) -> TaskResult {
     let Plan { source, name, document, images, uses, create, node } = plan;
     let (vm, task) = (&source.vm, operation.task());
+    // The plan was made, and the caller's grants were checked, before the VM was locked.
+    let present = vms.store.document(vm, Consistency::Linearizable).await?;
+    if present.is_none_or(|present| present.revision != source.document.revision) {
+        let cause = format!("VM `{vm}` was changed before the copy began");
+        return Err(Failure::new(Reason::Conflict, cause).with_remedy("try again").into());
+    }
     let pools = source.pools(vms).await?.creating_for(name.clone());
     let shared = uses.iter().all(|(image, _)| pools.is_shared(image).unwrap_or(true))
         && !images.iter().any(|image| is_replicated(&pools, image));

@@ -8,6 +8,7 @@
 //!
 //! Never: chooses a node by itself (`ha-manager` does).
 
+pub(crate) mod cleanup;
 pub(crate) mod clone;
 pub(crate) mod commands;
 mod copying;

@@ -329,7 +329,7 @@ fn an_interrupted_import_leaves_nothing() {
     node.write("105.conf", CONF.as_bytes());
     let before = pool_files(&node);
     let is_clean = |node: &Node| {
-        pool_files(node) == before && fs::read_dir(node.path("data/imports")).unwrap().count() == 0
+        pool_files(node) == before && ctl(node, "task unfinished -o json").stdout.trim() == "[]"
     };
     let mut client = stalled(&node);
     client.kill().unwrap();
