@@ -2,14 +2,15 @@
 //! wires the replicated configuration (`cluster`), the HA decisions (`ha-manager`) and the virtual
 //! machine monitor (`vmm-core`) together.
 //!
-//! A module imports only from its own layer or a lower one. `tests/tests/tidy.rs` enforces that.
+//! A module imports only from its own layer or a lower one, and never in a cycle.
+//! `tests/tests/tidy/layers.rs` enforces that.
 //!
 //! | Layer | Modules |
 //! | --- | --- |
 //! | Entry points | [`agent`], [`api`] |
 //! | Operations | [`vms`], [`documents`], `backups`, `firewalls`, `images`, `volumes`, `maintenance`, `check`, `upgrade`, `users` |
 //! | Control loops | [`reconcile`], [`ha`], [`lease`], [`health`], `monitoring`, `notify`, and [`node`], their shared state |
-//! | Services | `https`, [`migration`], [`supervisor`], `peers`, `realms`, [`access`], `audit`, [`task`], [`store`] |
+//! | Services | `https`, [`migration`], [`supervisor`], `peers`, [`access`], `audit`, [`task`], [`store`] |
 //! | Drivers | [`storage`], [`network`], [`power`], `host`, [`config`], and [`failure`], the error of operations |
 //!
 //! Architecture invariants:

@@ -760,7 +760,7 @@ fn look_at_hardware(config: &Config) -> Hardware {
 ///
 /// A machine that has booted gets no lease before the leader has not heard it for a lease's time, and a VM that it was
 /// given meanwhile would have it fenced: so it stays absent until it has one. But no longer than that takes: one with other
-/// hardware gets its lease only when it is absent no more (`ha/holders.rs`).
+/// hardware gets its lease only when it is absent no more (`node/leader/holders.rs`).
 async fn keep_record(node: Arc<Node>) {
     let timing = node.lease.timing();
     let lease_due = Duration::from_millis(timing.lease_ms() + 2 * timing.heartbeat_interval_ms());

@@ -16,7 +16,7 @@ use proto::record::{Phase, Placement};
 use proto::v1::VmProcessEmpty;
 
 use super::Machine;
-use crate::node::departure::Guests;
+use crate::reconcile::departure::Guests;
 use crate::store::events::stamped;
 use crate::supervisor::{ExitReason, RunningVm, Stop, VmError, VmState};
 

@@ -9,7 +9,7 @@ use proto::{NodeId, keys};
 
 pub(crate) use super::handles::leave_while_drained;
 pub use super::released::leave_if_drained;
-use crate::node::departure::Departure;
+use crate::reconcile::departure::Departure;
 use crate::store::Store;
 
 /// Who may lead instead of a drained node: voters that are neither drained themselves nor

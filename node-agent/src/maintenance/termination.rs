@@ -22,7 +22,7 @@ pub(crate) use super::handles::prepare_exit as prepare;
 use super::{Machine, guests};
 use crate::host::systemd::{self, StopReason};
 use crate::host::telemetry::LastFailure;
-use crate::node::departure::Guests;
+use crate::reconcile::departure::Guests;
 
 const TRANSFER_ATTEMPTS: usize = 5;
 const RETRY_PAUSE: Duration = Duration::from_millis(300);

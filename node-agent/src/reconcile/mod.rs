@@ -51,6 +51,7 @@ pub use launch::{LaunchError, make_launch, may_run};
 pub(crate) use locks::fenced_locks;
 
 use crate::node::Node;
+pub(crate) use crate::node::departure;
 use crate::store::BoardView;
 use crate::supervisor::{ExitReason, RunningVm, VmExited};
 

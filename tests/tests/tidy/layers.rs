@@ -1,4 +1,5 @@
-//! No module imports from a layer above its own. Each crate's `src/lib.rs` describes its layers.
+//! No module imports from a layer above its own, or in a cycle.
+//! Each crate's `src/lib.rs` describes its layers.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -23,7 +24,7 @@ const AGENT: Layers = &[
         "firewalls",
     ],
     &["reconcile", "ha", "lease", "health", "monitoring", "notify", "node"],
-    &["migration", "supervisor", "peers", "https", "realms", "access", "audit", "task", "store"],
+    &["migration", "supervisor", "peers", "https", "access", "audit", "task", "store"],
     &["storage", "network", "power", "host", "config", "failure"],
 ];
 
@@ -79,9 +80,9 @@ fn imports(source: &str, depth: usize) -> BTreeSet<String> {
     names
 }
 
-fn upward_imports(sources: &Path, layers: Layers) -> Vec<String> {
-    let layer_of = |module: &str| layers.iter().position(|layer| layer.contains(&module));
-    let mut problems = Vec::new();
+/// Each product file's path, its top-level module, and the names that it imports.
+fn imports_by_file(sources: &Path) -> Vec<(String, String, BTreeSet<String>)> {
+    let mut found = Vec::new();
     for file in rust_files(sources) {
         let path = file.strip_prefix(sources).expect("it was found there").with_extension("");
         let parts: Vec<&str> = path.iter().filter_map(|part| part.to_str()).collect();
@@ -89,18 +90,58 @@ fn upward_imports(sources: &Path, layers: Layers) -> Vec<String> {
         if ["lib", "main", "bin"].contains(&parts[0]) || parts.iter().any(is_test) {
             continue;
         }
-        let Some(own) = layer_of(parts[0]) else {
-            problems.push(format!("{} is in no layer", path.display()));
+        let depth = parts.iter().filter(|part| **part != "mod").count();
+        found.push((parts.join("/"), parts[0].to_owned(), imports(&read(&file), depth)));
+    }
+    found
+}
+
+fn upward_imports(sources: &Path, layers: Layers) -> Vec<String> {
+    let layer_of = |module: &str| layers.iter().position(|layer| layer.contains(&module));
+    let mut problems = Vec::new();
+    for (path, module, names) in imports_by_file(sources) {
+        let Some(own) = layer_of(&module) else {
+            problems.push(format!("{path} is in no layer"));
             continue;
         };
-        let depth = parts.iter().filter(|part| **part != "mod").count();
-        for name in imports(&read(&file), depth) {
+        for name in names {
             if layer_of(&name).is_some_and(|other| other < own) {
-                problems.push(format!("{} imports {name}", path.display()));
+                problems.push(format!("{path} imports {name}"));
             }
         }
     }
     problems
+}
+
+/// The imports that lie on a cycle or between two cycles.
+fn cyclic(mut edges: BTreeSet<(&str, &str)>) -> Vec<String> {
+    edges.retain(|(from, to)| from != to);
+    loop {
+        let (importing, imported): (BTreeSet<&str>, BTreeSet<&str>) = edges.iter().copied().unzip();
+        if importing == imported {
+            return edges.iter().map(|(from, to)| format!("{from} imports {to}")).collect();
+        }
+        edges.retain(|(from, to)| imported.contains(from) && importing.contains(to));
+    }
+}
+
+#[test]
+fn the_agents_modules_form_no_cycle() {
+    let files = imports_by_file(&root().join("node-agent/src"));
+    let mut edges = BTreeSet::new();
+    for (_, module, names) in &files {
+        edges.extend(names.iter().map(|name| (module.as_str(), name.as_str())));
+    }
+    assert!(edges.contains(&("vms", "documents")), "the imports were not found");
+    assert_none(&cyclic(edges), "import cycles in node-agent");
+}
+
+#[test]
+fn an_indirect_cycle_is_found() {
+    let mut edges = BTreeSet::from([("top", "a"), ("a", "a"), ("a", "b"), ("b", "c"), ("c", "d")]);
+    assert!(cyclic(edges.clone()).is_empty());
+    edges.insert(("c", "a"));
+    assert_eq!(cyclic(edges), ["a imports b", "b imports c", "c imports a"]);
 }
 
 #[test]
