@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use subprocess::KEPT_BYTES;
+
 use super::test_agents::{Folder, LONG, agent, gone, plain, secret};
 use super::{Action, Agent, AgentError, Denied, OptionValue, Power, Programs};
-use subprocess::KEPT_BYTES;
 
 const SHORT: Duration = Duration::from_millis(300);
 

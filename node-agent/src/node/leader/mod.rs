@@ -1,4 +1,6 @@
 //! What the leader knows and says: heartbeats in, verdicts and the last plan out.
+//!
+//! [`crate::ha`] states the safety rules for acknowledging a heartbeat.
 
 pub(crate) mod checks;
 mod devices;
