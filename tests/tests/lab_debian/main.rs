@@ -11,12 +11,13 @@ mod outages;
 mod replicated;
 mod site;
 mod storage;
+mod tenants;
 mod upgrade;
 
 use site::{Pool, Site};
-use tests::lab::LEASE_MS;
 use tests::lab::debian::Release;
 use tests::lab::scenario::{CHOICE_VARIABLE, Scenario, play, requested};
+use tests::lab::{LEASE_MS, Options};
 
 /// On two slow cores, emulated nodes stall for longer than the default lease allows, and their
 /// watchdogs reset them.
@@ -82,6 +83,15 @@ fn full_long_lease() -> anyhow::Result<()> {
             ("growing-qcow2-nfs4", |site| growing::qcow2(site, Pool::Nfs)),
         ],
     )
+}
+
+#[test]
+fn a_guest_behind_nat_cannot_mount_the_pool() -> anyhow::Result<()> {
+    let options = Options { lease_ms: 4 * LEASE_MS, ..Options::crowded(1) };
+    let mut site = Site::boot_machines(Release::oldest_usable(), &options)?;
+    site.form_cluster()?;
+    tenants::nat_and_nfs(&mut site)?;
+    site.lab.down()
 }
 
 #[test]
