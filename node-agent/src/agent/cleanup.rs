@@ -30,6 +30,12 @@ async fn clean(
 ) -> Result<Cleaned, Failure> {
     let vms = Vms::of(node);
     match resource {
+        Resource::Snapshot { tag, images, memory, .. } => {
+            vms::snapshots::clean(&vms, cleanup, tag, images, *memory).await
+        }
+        Resource::Rollback { snapshot, tag, memory, .. } => {
+            vms::snapshots::finish_rollback(&vms, cleanup, snapshot, tag, *memory).await
+        }
         Resource::NewImage { image } => vms::cleanup::new_image(&vms, cleanup, image).await,
         Resource::Scratch { pool } => vms::cleanup::scratch(&vms, cleanup, pool).await,
         Resource::CloneSnapshot { image } => {

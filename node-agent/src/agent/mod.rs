@@ -438,6 +438,7 @@ impl Agent {
             self.background(crate::vms::journal::remove_interrupted(node.store.clone()));
             let jobs = crate::backups::jobs::BackupJobs::of(&node);
             self.background(crate::backups::jobs::schedule(jobs));
+            self.background(crate::vms::snapshots::schedule::follow(crate::vms::Vms::of(&node)));
             self.background(crate::documents::firewall::trial::roll_back_expired(
                 node.store.clone(),
             ));

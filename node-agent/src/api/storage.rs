@@ -307,6 +307,7 @@ impl Storage for Api {
             let in_use = Failure::new(Reason::InUse, cause);
             return Err(in_use.with_remedy("repair the document or delete the VM first").into());
         }
+        crate::vms::snapshots::check_not_needed(&node.store, &reference).await?;
         let document = read_pools(&node.store).await?.value;
         if let Some(host) = other_host(&node, &document, &pool).await? {
             let (request, peers) = (caller.request(message)?, node.peers());

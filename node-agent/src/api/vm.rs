@@ -81,15 +81,16 @@ macro_rules! at_owner {
 
 /// The same for a [`SnapshotRequest`].
 macro_rules! snapshot_at_owner {
-    ($self:ident, $request:ident, $method:ident, $message:ident => $options:expr) => {{
+    ($self:ident, $request:ident, $method:ident $(, $handles:ident)?) => {{
         let (node, caller) = ($self.node()?, Caller::of(&$request)?);
         let message = $request.into_inner();
         let (vm, snapshot) = (vm_named(&node, &message.vm).await?, parse_name(&message.snapshot)?);
         match owner(&node, &vm).await? {
             None => {
                 let handles = vms::Vms::of(&node);
-                let $message = message;
-                task(snapshots::$method(&handles, &caller, &vm, &snapshot, $options).await)
+                task(snapshots::$method(
+                    &handles, $(&$handles::of(&node),)? &caller, &vm, &snapshot, &message
+                ).await)
             }
             Some((to, channel)) => {
                 let answer = VmsClient::new(channel).$method(caller.request(message)?).await;
@@ -352,18 +353,18 @@ impl Vms for Api {
         &self,
         request: Request<SnapshotRequest>,
     ) -> Result<Response<TaskRef>, Status> {
-        snapshot_at_owner!(self, request, create_snapshot, message => &message)
+        snapshot_at_owner!(self, request, create_snapshot)
     }
 
     async fn list_snapshots(
         &self,
         request: Request<VmRequest>,
     ) -> Result<Response<ListSnapshotsResponse>, Status> {
-        Caller::of(&request)?;
+        let caller = Caller::of(&request)?;
         let node = self.node()?;
         let vm = vm_named(&node, &request.into_inner().vm).await?;
         let handles = vms::Vms::of(&node);
-        let snapshots = snapshots::list_snapshots(&handles, &vm).await.map_err(Failure::from)?;
+        let snapshots = snapshots::list_for(&handles, &caller, &vm).await?;
         Ok(Response::new(ListSnapshotsResponse { snapshots }))
     }
 
@@ -371,7 +372,7 @@ impl Vms for Api {
         &self,
         request: Request<SnapshotRequest>,
     ) -> Result<Response<TaskRef>, Status> {
-        snapshot_at_owner!(self, request, restore_snapshot, message => message.memory)
+        snapshot_at_owner!(self, request, restore_snapshot, Documents)
     }
 
     async fn delete_snapshot(

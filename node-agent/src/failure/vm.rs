@@ -30,7 +30,7 @@ pub(crate) fn restore_in_progress(vm: &Name, snapshot: &str) -> Failure {
     let cause =
         format!("the disks of VM `{vm}` are being replaced by those of snapshot `{snapshot}`");
     Failure::new(Reason::VmBusy, cause).with_remedy(format!(
-        "wait for that task; if it was interrupted, run it again: `clusterctl vm snapshot restore \
+        "wait for that task; if it has failed, run it again: `clusterctl vm snapshot restore \
          {vm} {snapshot}`"
     ))
 }

@@ -76,6 +76,21 @@ impl Peers {
         answer.map(drop).map_err(|status| self.unreachable(host, &status).into())
     }
 
+    /// Starts the deletion of a snapshot on the node that has its files.
+    pub(crate) async fn delete_snapshot(
+        &self,
+        holder: NodeId,
+        caller: &Caller,
+        vm: &proto::Name,
+        snapshot: &proto::Name,
+    ) -> Result<(), Failure> {
+        let (vm, snapshot) = (vm.to_string(), snapshot.to_string());
+        let request =
+            caller.request(proto::v1::SnapshotRequest { vm, snapshot, ..Default::default() })?;
+        let answer = VmsClient::new(self.channel(holder)?).delete_snapshot(request).await;
+        answer.map(drop).map_err(|status| self.unreachable(holder, &status).into())
+    }
+
     /// All VMs as another node sees them.
     pub(crate) async fn vms(&self, of: NodeId, caller: &Caller) -> Result<Vec<Vm>, Failure> {
         let request = caller.request(ListVmsRequest {})?;

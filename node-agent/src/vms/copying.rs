@@ -146,10 +146,6 @@ impl Source {
         begin: impl Fn(&str) -> Result<DiskCopy, StorageError> + Send + 'static,
         memory: Option<MemoryCopy>,
     ) -> Result<Copy, TaskError> {
-        let _copying = match self.concurrent && !vms.copies.is_held(&self.vm) {
-            true => None,
-            false => Some(vms.copies.try_begin(&self.vm).ok_or_else(|| busy(&self.vm))?),
-        };
         if !self.running {
             self.create_missing(vms).await?;
         }

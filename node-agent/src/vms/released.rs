@@ -130,7 +130,9 @@ pub async fn restore_snapshot(
     snapshot: &Name,
     with_memory: bool,
 ) -> Result<String, Status> {
-    super::snapshots::restore_snapshot(&Vms::of(node), caller, vm, snapshot, with_memory)
+    let request = proto::v1::SnapshotRequest { memory: with_memory, ..Default::default() };
+    let documents = crate::documents::Documents::of(node);
+    super::snapshots::restore_snapshot(&Vms::of(node), &documents, caller, vm, snapshot, &request)
         .await
         .map_err(Status::from)
 }

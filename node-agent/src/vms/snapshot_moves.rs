@@ -27,7 +27,6 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Vms;
-use super::copying::busy;
 use crate::failure::Failure;
 use crate::storage::{Pools, SnapshotFile, SnapshotReader};
 use crate::store::{Versioned, json};
@@ -298,7 +297,9 @@ pub(crate) async fn discard(
     record: &SnapshotRecord,
 ) -> Result<(), Failure> {
     // Held until the files are gone, so that they are not fetched again meanwhile.
-    let copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
+    // Only this node's lock: the operation that asks holds the cluster's.
+    let busy = || Failure::new(Reason::VmBusy, format!("this node is copying disks of VM `{vm}`"));
+    let copying = vms.copies.try_begin(vm).ok_or_else(busy)?;
     let present = read_record(vms, vm, snapshot).await?;
     if present.is_some_and(|it| it.value.tag == record.tag && it.value.node == vms.node_id) {
         return Ok(());

@@ -147,7 +147,8 @@ fn a_renamed_vm_keeps_everything_and_is_deleted_with_its_own_disks() {
     ctl(&node, "vm delete shop --with-disks").good();
     let exists = |image: &str| node.path("shared").join(image).exists();
     assert_eq!(["web.raw", "tools.raw", "vmlinuz"].map(exists), [false, true, true]);
-    assert_eq!(ctl(&node, "vm snapshot list shop -o json").json()["snapshots"], json!([]));
+    // A deleted VM is found only while it has snapshots.
+    ctl(&node, "vm snapshot list shop").refused(3, &["shop"]);
 }
 
 #[test]
