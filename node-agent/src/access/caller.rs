@@ -107,6 +107,11 @@ impl Caller {
         }
     }
 
+    /// A user whose earlier request is carried out now, within the grants that it was made with.
+    pub(crate) fn deferred(user: &str, scope: Option<Scope>) -> Self {
+        Self { role: Role::Operator, scope: scope.map(Arc::new), ..Self::local(user) }
+    }
+
     /// What limits a user who is no operator of the whole cluster. It holds on every node, also
     /// where `role` is that of the forwarding node.
     pub(crate) fn scope(&self) -> Option<&Scope> {

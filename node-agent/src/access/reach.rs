@@ -32,7 +32,7 @@ impl Reach {
                 "Users",
                 "SetPassword" | "EnableTotp" | "DisableTotp" | "CreateToken" | "RevokeToken",
             ) => Self::Own,
-            ("Vms", "Show" | "Log" | "Console" | "ConnectPort" | "Rename")
+            ("Vms", "Show" | "Log" | "Console" | "ConnectPort" | "Rename" | "RevertPending")
             | ("Vms", "Start" | "Shutdown" | "Stop" | "Reset" | "Reboot" | "Pause" | "Resume")
             | ("Vms", "Migrate" | "CheckMigration" | "Delete" | "DeleteWithDisks")
             | ("Vms", "CreateSnapshot" | "ListSnapshots" | "RestoreSnapshot" | "DeleteSnapshot")

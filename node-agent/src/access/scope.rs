@@ -62,6 +62,14 @@ impl Scope {
         Some(scope)
     }
 
+    /// The same rights after a VM was renamed.
+    pub(crate) fn renamed(mut self, from: &Name, to: &Name) -> Self {
+        if let Some(role) = self.vms.remove(from.as_str()) {
+            self.vms.insert(to.to_string(), role);
+        }
+        self
+    }
+
     /// The user's role on the VM with this name and these tags.
     pub(crate) fn role_on(&self, vm: &str, tags: &[String]) -> Option<Role> {
         let granted = tags.iter().filter_map(|tag| self.tags.get(tag)).chain(self.vms.get(vm));

@@ -99,7 +99,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
                  Vms.CheckMigration Vms.ConnectPort Vms.Console Vms.Copy Vms.Create \
                  Vms.CreateSnapshot Vms.Delete Vms.DeleteSnapshot Vms.DeleteWithDisks Vms.Migrate \
                  Vms.Pause Vms.Reboot Vms.Rename Vms.Reset Vms.RestoreSnapshot Vms.Resume \
-                 Vms.Shutdown Vms.Start Vms.Stop Volumes.MoveDisk Volumes.ResizeDisk";
+                 Vms.RevertPending Vms.Shutdown Vms.Start Vms.Stop \
+                 Volumes.MoveDisk Volumes.ResizeDisk";
     assert_eq!(more(&operator, &viewer).join(" "), works);
     let administers = "Audit.List Backups.CheckRepo Backups.CreateJob Backups.CreateRepo \
                        Backups.Delete Backups.DeleteJob Backups.DeleteRepo Backups.Prune \
@@ -142,7 +143,7 @@ fn nodes_and_root_are_limited_by_no_document_and_secrets_are_for_root() {
             ["Membership.Backup", "Membership.Init", "Membership.Join", "Membership.Restore"];
         assert_eq!(only_root, secret);
         let only_node: BTreeSet<_> = node.difference(&root).collect();
-        assert_eq!(only_node.len(), 24, "{only_node:?}");
+        assert_eq!(only_node.len(), 28, "{only_node:?}");
         let services = ["Firewall.Report", "Peer.", "PoolPeer.", "Raft."];
         assert!(only_node.iter().all(|call| services.iter().any(|it| call.starts_with(it))));
     }

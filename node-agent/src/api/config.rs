@@ -156,10 +156,11 @@ impl Config for Api {
         }
         let got = node.cluster().get(&message.key, consistency(message.consistency)).await;
         let (kv, revision) = got.map_err(Failure::from)?;
-        Ok(Response::new(v1::GetResponse {
-            kv: kv.filter(shown).map(Into::into),
-            revision: revision.0,
-        }))
+        let mut kv = kv.filter(shown);
+        if let Some(file) = kv.as_mut().filter(|_| message.pending) {
+            documents::pending::include(&node.store, file).await?;
+        }
+        Ok(Response::new(v1::GetResponse { kv: kv.map(Into::into), revision: revision.0 }))
     }
 
     async fn range(
@@ -264,7 +265,12 @@ impl Config for Api {
         }
         let wanted = Wanted { dry_run, ..Wanted::default() };
         let handles = Documents::of(&node);
-        let response = match documents::apply(&handles, &caller, &changes, &wanted).await? {
+        let outcome = if message.pending {
+            Box::pin(documents::pending::commit(&handles, &caller, &changes, dry_run)).await?
+        } else {
+            documents::apply(&handles, &caller, &changes, &wanted).await?
+        };
+        let response = match outcome {
             Ok(Done { revision, pending, effects, .. }) => {
                 v1::CommitResponse { revision: revision.0, refusals: Vec::new(), pending, effects }
             }

@@ -107,6 +107,20 @@ impl Peer for Api {
         Ok(Response::new(RefitResponse {}))
     }
 
+    async fn apply_pending(
+        &self,
+        request: Request<proto::v1::ApplyPendingRequest>,
+    ) -> Result<Response<proto::v1::ApplyPendingResponse>, Status> {
+        let node = self.node()?;
+        let owner = node.cluster().require_member(&request)?;
+        let message = request.into_inner();
+        let (vm, revision) =
+            (parse_name(&message.vm)?, proto::Revision(message.placement_revision));
+        let documents = crate::documents::Documents::of(&node);
+        crate::documents::pending::apply_at_boot(&documents, &vm, owner, revision).await?;
+        Ok(Response::new(proto::v1::ApplyPendingResponse {}))
+    }
+
     async fn probe(
         &self,
         request: Request<proto::v1::ProbeRequest>,

@@ -13,8 +13,9 @@ use proto::v1::vms_server::Vms;
 use proto::v1::{
     ConsoleInput, ConsoleOutput, CopyVmRequest, CreateVmRequest, CreateVmResponse,
     ListSnapshotsResponse, ListVmsRequest, ListVmsResponse, MigrateVmRequest, MigrationCheck,
-    NextVmidRequest, NextVmidResponse, PortInput, PortOutput, RenameVmRequest, SelectVmsRequest,
-    ShowVmRequest, ShutdownVmRequest, SnapshotRequest, TaskRef, Vm, VmLogRequest, VmRequest,
+    NextVmidRequest, NextVmidResponse, PortInput, PortOutput, RenameVmRequest,
+    RevertPendingRequest, SelectVmsRequest, ShowVmRequest, ShutdownVmRequest, SnapshotRequest,
+    TaskRef, Vm, VmLogRequest, VmRequest,
 };
 use proto::{Name, NodeId, keys};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
@@ -23,7 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Answers, Api, parse_name, port, vm_named};
 use crate::access::Caller;
-use crate::documents::Documents;
+use crate::documents::{Documents, pending};
 use crate::failure::Failure;
 use crate::node::Node;
 use crate::vms::{self, lifecycle, old_vmm, snapshots, view};
@@ -173,7 +174,10 @@ impl Vms for Api {
             async move { VmsClient::new(channel).start(request?).await }
         };
         match node.peers().run_on_leader(there).await? {
-            None => task(vms::start::start(&vms::Vms::of(&node), &caller, &vm).await),
+            None => {
+                Box::pin(pending::apply_before_start(&Documents::of(&node), &vm)).await;
+                task(vms::start::start(&vms::Vms::of(&node), &caller, &vm).await)
+            }
             Some(answer) => Ok(answer),
         }
     }
@@ -308,6 +312,24 @@ impl Vms for Api {
             return answer.map_err(|status| node.peers().unreachable(to, &status));
         }
         Ok(Response::new(vms::rename::rename(&vms::Vms::of(&node), &caller, &vm, &name).await?))
+    }
+
+    async fn revert_pending(
+        &self,
+        request: Request<RevertPendingRequest>,
+    ) -> Result<Response<Vm>, Status> {
+        let (node, caller) = (self.node()?, Caller::of(&request)?);
+        let message = request.into_inner();
+        let vm = vm_named(&node, &message.vm).await?;
+        let there = |channel| {
+            let request = caller.request(message.clone());
+            async move { VmsClient::new(channel).revert_pending(request?).await }
+        };
+        if let Some(answer) = node.peers().run_on_leader(there).await? {
+            return Ok(answer);
+        }
+        pending::revert(&Documents::of(&node), &caller, &vm, &message.keys).await?;
+        Ok(Response::new(view::show(&vms::Vms::of(&node), &vm).await?))
     }
 
     async fn select(

@@ -461,7 +461,7 @@ async fn at_leader(
 ) -> Result<Option<v1::CommitResponse>, FileRefused> {
     let there = |channel| {
         let changes = changes.iter().cloned().map(message).collect();
-        let request = caller.request(v1::CommitRequest { changes, dry_run: false });
+        let request = caller.request(v1::CommitRequest { changes, dry_run: false, pending: false });
         async move { ConfigClient::new(channel).commit(request?).await }
     };
     let answer = peers.run_on_leader(there).await;

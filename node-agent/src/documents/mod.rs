@@ -27,6 +27,7 @@ mod memory;
 pub(crate) mod overlays;
 pub(crate) mod owner;
 mod paths;
+pub(crate) mod pending;
 mod plan;
 pub(crate) mod pools;
 pub(crate) mod quota;

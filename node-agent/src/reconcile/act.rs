@@ -123,8 +123,9 @@ impl Acting<'_> {
             tracing::info!(vm = %self.vm, generation = %present.value.generation, "starting");
         }
         let Some(resume) = &present.value.resume else {
-            let made = launch::make_launch(self.node, self.vm, &present.value).await;
-            return self.run(made, true).await;
+            let now = Box::pin(super::pending::apply(self.node, self.vm, present)).await?;
+            let made = launch::make_launch(self.node, self.vm, &now.value).await;
+            return Acting { placement: Some(&now), ..*self }.run(made, true).await;
         };
         let now = self.take_resume(present, &resume.snapshot).await?;
         let made = resume::make_launch(self.node, self.vm, &now.value, resume).await;

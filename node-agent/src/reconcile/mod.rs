@@ -22,6 +22,7 @@ pub mod memory;
 pub mod migrated_disks;
 pub(crate) mod networks;
 pub(crate) mod nfs;
+pub(crate) mod pending;
 pub(crate) mod pool_files;
 pub mod readiness;
 pub(crate) mod replication;

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use cluster::Txn;
+use cluster::{Consistency, Txn};
 use ha_manager::transition::{self, NotStartable};
 use ha_manager::{Admitted, Policy, StartDenied, admit};
 use proto::record::{Phase, Placement, WaitCause};
-use proto::{Name, NodeId, Reason, Revision};
+use proto::{Name, NodeId, Reason, Revision, keys};
 
 use super::{Vms, update_placement, why_missing};
 use crate::access::Caller;
@@ -15,6 +15,7 @@ use crate::failure::Failure;
 use crate::failure::vm::{more_room, restore_in_progress};
 use crate::ha::await_heartbeats;
 use crate::host::telemetry::LastFailure;
+use crate::reconcile::pending::NOT_APPLIED;
 use crate::storage::LocalPools;
 use crate::store::events::stamped;
 use crate::store::{Board, BoardView, Versioned, giving_to};
@@ -170,6 +171,13 @@ async fn refuse_lost_mount(vms: &Vms, vm: &Name, asked: Revision) -> Failure {
     std::future::pending().await
 }
 
+/// Why a VM that has just started still has pending changes.
+async fn still_pending(vms: &Vms, vm: &Name) -> Option<String> {
+    let placement = vms.board.get(vm)?.value;
+    vms.store.text(&keys::pending(placement.vm_id), Consistency::Stale).await.ok()??;
+    placement.events.iter().rev().find_map(|it| Some(it[it.find(NOT_APPLIED)?..].to_owned()))
+}
+
 /// Waits for the owner's word on the start that was committed at revision `asked`.
 pub(super) async fn wait(
     vms: &Vms,
@@ -228,6 +236,9 @@ pub(super) async fn wait(
         outcome = outcome => {
             let owner = outcome.unwrap_or_else(|| Err(Failure::new(Reason::Unavailable, "the agent is shutting down")))?;
             let name = vms.peers.name_of(owner);
+            if let Some(why) = still_pending(vms, vm).await {
+                task.log(format!("warning: {why}"));
+            }
             task.log(format!("{vm} runs on {name}"));
             Ok(Some(serde_json::json!({ "node": name })))
         }

@@ -11,6 +11,7 @@ use proto::{Name, Reason, VmSpec, keys, v1};
 use super::Vms;
 use super::migrate::resident_bytes;
 use crate::documents::overlays::operations::nic_messages;
+use crate::documents::pending;
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
 use crate::store::{RecordError, Versioned, lenient};
@@ -67,6 +68,8 @@ fn view(
         stale: false,
         display: false,
         nics: Vec::new(),
+        pending: Vec::new(),
+        pending_document: String::new(),
         replicated_disks: Vec::new(),
         usage: vms.supervisor.usage(name).filter(|_| value.owner == vms.node_id),
     }
@@ -193,6 +196,7 @@ async fn list_at(vms: &Vms, consistency: Consistency) -> Result<Vec<v1::Vm>, Rec
         }
     });
     described.await?;
+    pending::describe(&vms.store, &mut listed).await?;
     listed.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(listed)
 }
@@ -224,5 +228,6 @@ async fn show_at(
     if let Ok(spec) = lenient::vm_spec(&vm.document) {
         describe(&mut vm, &spec);
     }
+    pending::describe(&vms.store, std::slice::from_mut(&mut vm)).await?;
     Ok(Some(vm))
 }

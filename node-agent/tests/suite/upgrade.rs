@@ -57,7 +57,7 @@ async fn nfs_refusals(rig: &Rig, path: &Path) -> Vec<v1::Refusal> {
         content: Some(text.into_bytes()),
         expected_revision: None,
     };
-    let request = v1::CommitRequest { changes: vec![change], dry_run: true };
+    let request = v1::CommitRequest { changes: vec![change], dry_run: true, pending: false };
     ConfigClient::new(rig.channel.clone()).commit(request).await.unwrap().into_inner().refusals
 }
 

@@ -280,7 +280,7 @@ async fn write_of(rig: &Rig, vm: &str, document: &str) -> CommitResponse {
 async fn write_to(rig: &Rig, path: String, document: &str) -> CommitResponse {
     let content = Some(document.as_bytes().to_vec());
     let change = FileChange { path, content, ..FileChange::default() };
-    let request = CommitRequest { changes: vec![change], dry_run: false };
+    let request = CommitRequest { changes: vec![change], dry_run: false, pending: false };
     ConfigClient::new(rig.channel.clone()).commit(request).await.unwrap().into_inner()
 }
 

@@ -241,7 +241,7 @@ async fn get(
     consistency: v1::Consistency,
 ) -> Result<Answer, Status> {
     let consistency = consistency.into();
-    let request = v1::GetRequest { key: key.to_owned(), consistency, at_revision: 0 };
+    let request = v1::GetRequest { key: key.to_owned(), consistency, ..v1::GetRequest::default() };
     let answer = client.get(request).await?.into_inner();
     Ok(Answer::Read { revision: answer.revision, found: shown(answer.kv) })
 }

@@ -95,7 +95,7 @@ pub(crate) async fn commit(
     channel: &Channel,
     changes: &[FileChange],
 ) -> Result<Vec<Refusal>, Status> {
-    let request = CommitRequest { changes: changes.to_vec(), dry_run: false };
+    let request = CommitRequest { changes: changes.to_vec(), dry_run: false, pending: false };
     let answer = ConfigClient::new(channel.clone()).commit(request).await?;
     Ok(answer.into_inner().refusals)
 }

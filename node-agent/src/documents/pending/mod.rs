@@ -1,0 +1,157 @@
+//! Pending changes: settings that a VM gets at its next cold start.
+//!
+//! The document always describes the running machine, so migration, backup and hot-plug need not
+//! know of them. One record under the VM's UUID holds the document before and after the changes.
+//! Their difference is merged into whatever the document has become since.
+//!
+//! Invariants:
+//! - A transaction that writes the record also writes the document, whose revision covers both.
+//! - The changes reserve nothing. They pass every check of a document write, within their author's
+//!   grants and quota, when they are made and again when they are applied.
+
+mod apply;
+mod merge;
+mod write;
+
+use cluster::{Consistency, KeyValue};
+use proto::documents::{DocumentPath, rewrite_vm};
+use proto::record::Placement;
+use proto::{Name, VmSpec, keys, v1};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::apply::{apply_at_boot, apply_before_start};
+use self::merge::Winner;
+pub(crate) use self::write::{commit, revert};
+use super::{Done, Rejection};
+use crate::access::Scope;
+use crate::failure::Failure;
+use crate::store::{RecordError, Store, Versioned, lenient};
+
+/// What a document write returns if it reaches the store.
+type Outcome = Result<Done, Vec<Rejection>>;
+
+/// The value of [`keys::pending`].
+#[derive(Debug, Serialize, Deserialize)]
+struct Record {
+    /// The VM's document when the changes were made.
+    base: String,
+    /// The same with the changes.
+    next: String,
+    author: Author,
+}
+
+/// The user who last edited the changes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Author {
+    user: String,
+    /// The VM's name in `scope`.
+    vm: Name,
+    scope: Option<Scope>,
+}
+
+/// A version of a VM's document.
+#[derive(Debug, Clone)]
+struct Version {
+    text: String,
+    spec: VmSpec,
+}
+
+impl Version {
+    fn parse(text: &str) -> Option<Self> {
+        Some(Self { text: text.to_owned(), spec: lenient::vm_spec(text).ok()?.get().clone() })
+    }
+
+    fn changed_to(&self, spec: VmSpec) -> Result<Self, Failure> {
+        let text = rewrite_vm(&self.text, &self.spec, &spec).map_err(Failure::internal)?;
+        Ok(Self { text, spec })
+    }
+}
+
+impl Record {
+    /// The document of the next start. `None`: no change is left.
+    fn merged_into(&self, current: &Version) -> Option<Version> {
+        let mut next = Version::parse(&self.next)?;
+        if current.text != self.base {
+            let base = Version::parse(&self.base)?;
+            let merged = merge::merge(&base.spec, &next.spec, &current.spec, Winner::Current);
+            next = current.changed_to(merged).ok()?;
+        }
+        (!merge::changes(&current.spec, &next.spec).is_empty()).then_some(next)
+    }
+}
+
+/// A VM with its pending changes.
+#[derive(Debug)]
+struct State {
+    placement: Versioned<Placement>,
+    current: Versioned<Version>,
+    pending: Option<(Version, Author)>,
+}
+
+impl State {
+    /// `None`: there is no such VM, or its document is unreadable.
+    async fn read(store: &Store, vm: &Name, at: Consistency) -> Result<Option<Self>, RecordError> {
+        // The document first: its revision must not be newer than the record.
+        let Some(document) = store.document(vm, at).await? else { return Ok(None) };
+        let placement = store.record::<Placement>(&keys::placement(vm), Consistency::Stale).await?;
+        let (Some(placement), Some(value)) = (placement, Version::parse(&document.value)) else {
+            return Ok(None);
+        };
+        let key = keys::pending(placement.value.vm_id);
+        let record = store.record_if_readable::<Record>(&key, Consistency::Stale).await?;
+        let record = record.and_then(|it| it.value);
+        let pending = record.and_then(|it| Some((it.merged_into(&value)?, it.author)));
+        Ok(Some(Self {
+            placement,
+            current: Versioned { value, revision: document.revision },
+            pending,
+        }))
+    }
+
+    fn next(&self) -> &Version {
+        self.pending.as_ref().map_or(&self.current.value, |(next, _)| next)
+    }
+
+    fn path(&self) -> String {
+        keys::vm_document(&self.current.value.spec.name)
+    }
+
+    fn key(&self) -> String {
+        keys::pending(self.placement.value.vm_id)
+    }
+}
+
+/// Adds the pending changes to a file that was just read, if it is a VM's document.
+pub(crate) async fn include(store: &Store, file: &mut KeyValue) -> Result<(), Failure> {
+    if let Some(DocumentPath::Vm(vm)) = DocumentPath::of(&file.key)
+        && let Some(state) = State::read(store, &vm, Consistency::Stale).await?
+        && state.current.revision == file.mod_revision
+    {
+        file.value = state.next().text.clone().into_bytes();
+    }
+    Ok(())
+}
+
+/// Fills in the pending changes of VMs that have their ID and document.
+pub(crate) async fn describe(store: &Store, vms: &mut [v1::Vm]) -> Result<(), RecordError> {
+    let only = if let [vm] = &*vms { vm.id.as_str() } else { "" };
+    let prefix = format!("{}{only}", keys::PENDING);
+    let records = store.cluster().range(&prefix, "", 0, Consistency::Stale).await?.kvs;
+    for vm in vms {
+        let found =
+            records.binary_search_by(|kv| kv.key[keys::PENDING.len()..].cmp(vm.id.as_str()));
+        if let Ok(at) = found
+            && let Ok(record) = serde_json::from_slice::<Record>(&records[at].value)
+            && let Some(current) = Version::parse(&vm.document)
+            && let Some(next) = record.merged_into(&current)
+        {
+            vm.pending = merge::changes(&current.spec, &next.spec);
+            vm.pending_document = next.text;
+        }
+    }
+    Ok(())
+}
+
+fn first_failure(refusals: &[Rejection]) -> Failure {
+    refusals.first().map_or_else(|| Failure::internal("refused"), Rejection::failure)
+}
