@@ -2,8 +2,11 @@
 
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use cluster::Consistency;
+use proto::record::Placement;
 use proto::{Level, Name, Reason, VmSpec, keys, v1};
 use serde_json::json;
 
@@ -20,9 +23,12 @@ use super::{Backups, coverage};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
+use crate::operation::{Begin, Kind, Operation};
 use crate::storage::{Pools, StorageError};
 use crate::task::{TaskContext, TaskResult};
 use crate::vms::instant::{DiskInstant, Part, Quiescence};
+
+const OWNER_POLL: Duration = Duration::from_millis(200);
 
 /// Starts the task, and returns its ID.
 pub(crate) async fn start(
@@ -39,18 +45,41 @@ pub(crate) async fn start(
     }
     let repo = named(backups, &request.repo).await?.limited(request.bandwidth_bytes_s);
     let (own, name) = (backups.clone(), vm.clone());
-    backups.tasks.start("backup.create", vm.as_str(), &caller.user, move |task| async move {
-        run(&own, &repo, &task, &name, &request).await
-    })
+    let work = move |op: Operation| async move {
+        let has_moved = AtomicBool::new(false);
+        let mut backup = Box::pin(run(&own, &repo, &op, &name, &request, &has_moved));
+        tokio::select! {
+            result = &mut backup => return result,
+            () = await_move(&own, &name) => has_moved.store(true, Ordering::Relaxed),
+        }
+        // The lock keeps the volumes attached here, and the new owner must not wait for restic.
+        tokio::join!(backup, op.unlock()).0
+    };
+    backups.operations.start(Begin::new(Kind::Backup, vm, &caller.user), work).await
 }
 
+/// Returns once another node owns the VM.
+async fn await_move(backups: &Backups, vm: &Name) {
+    let key = keys::placement(vm);
+    loop {
+        tokio::time::sleep(OWNER_POLL).await;
+        let placement = backups.store.record::<Placement>(&key, Consistency::Stale).await;
+        if matches!(placement, Ok(Some(it)) if it.value.owner != backups.node_id) {
+            return;
+        }
+    }
+}
+
+/// Leaves nothing to undo: an incomplete backup is never listed.
 async fn run(
     backups: &Backups,
     repo: &Repo,
-    task: &TaskContext,
+    op: &Operation,
     vm: &Name,
     request: &v1::CreateBackupRequest,
+    has_moved: &AtomicBool,
 ) -> TaskResult {
+    let task: &TaskContext = op.task();
     let scratch = backups.store.backups().await?.scratch_dir;
     let scratch =
         scratch.map_or_else(|| backups.config.data_dir.join("backup-scratch"), Into::into);
@@ -59,7 +88,12 @@ async fn run(
         if task.cancel().is_cancelled() {
             return Err(cancelled().into());
         }
+        if has_moved.load(Ordering::Relaxed) {
+            let failure = Failure::new(Reason::Conflict, format!("VM `{vm}` has moved"));
+            return Err(failure.with_remedy("try again").into());
+        }
         let instant = Arc::new(DiskInstant::take(&backups.vms, vm, &scratch, request.full).await?);
+        op.point("opened");
         let mut snapshot = describe(backups, repo, task, vm, &instant).await?;
         snapshot.label.job.clone_from(&request.job);
         let (vm_id, label) = (instant.vm_id, snapshot.label.clone());

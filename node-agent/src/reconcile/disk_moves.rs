@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
 use crate::node::Node;
+use crate::operation::{Cleaned, Cleanup};
 use crate::storage::StorageError;
 use crate::storage::replicated::successor;
 use crate::store::events::stamped;
@@ -38,13 +39,32 @@ pub(crate) async fn follow(node: Arc<Node>) {
     }
 }
 
+/// Ends an operation's copy in the VM's process, so that the process closes the image that it no longer needs.
+pub(crate) async fn end_live_copy(node: &Node, cleanup: &Cleanup) -> Result<Cleaned, Failure> {
+    let (vm, id) = (&cleanup.vm, cleanup.id.to_string());
+    if node.supervisor.get(vm).is_none() {
+        return Ok(Cleaned::Done);
+    }
+    let present = node.supervisor.disk_move(vm).await?.and_then(|present| present.request);
+    let Some(request) = present.filter(|request| request.id == id) else {
+        return Ok(Cleaned::Done);
+    };
+    let busy = || Failure::new(Reason::VmBusy, format!("VM `{vm}` is busy with another task"));
+    let _job = node.jobs.try_begin(vm).ok_or_else(busy)?;
+    end(node, vm, &request).await.map(|()| Cleaned::Done)
+}
+
 async fn settle(node: &Node, vm: &Name) -> Result<(), Failure> {
     let present = node.supervisor.disk_move(vm).await?.filter(|present| present.awaits_commit);
     let Some(request) = present.and_then(|present| present.request) else { return Ok(()) };
+    end(node, vm, &request).await
+}
+
+async fn end(node: &Node, vm: &Name, request: &MoveDisksRequest) -> Result<(), Failure> {
     let Some(disk) = request.images.first() else { return Ok(()) };
     let committed = outcome(&node.store, vm, disk).await?;
     tracing::info!(%vm, committed, to = %disk.to_image, "ending an interrupted disk move");
-    resolve(&node.supervisor, &node.board, vm, &request, committed).await
+    resolve(&node.supervisor, &node.board, vm, request, committed).await
 }
 
 /// A disk claim that says whether a move wrote it. Others read it as a [`DiskClaim`].

@@ -1,12 +1,12 @@
 //! `backup restore`: in place, as a new VM, or one disk.
 //!
-//! A restore never writes to an existing image. It imports new images, which a journal removes after
-//! a failure or a crash, and then writes the VM's document in one transaction. Only after that does
-//! it delete the images that it has replaced.
+//! A restore never writes to an existing image. It imports new images, and then writes the VM's
+//! document in the operation's commit. Only after that does it delete the images that it has replaced.
 
 mod contents;
 mod document;
 mod download;
+pub(crate) mod finish;
 mod names;
 mod plan;
 #[cfg(test)]
@@ -31,6 +31,7 @@ pub(crate) use super::handles::Restores;
 use super::repo::Repo;
 use crate::access::Caller;
 use crate::failure::Failure;
+use crate::operation::{Begin, Kind, Operation};
 use crate::storage::{StorageError, image_uses};
 use crate::store::lenient;
 use crate::task::{TaskContext, TaskResult};
@@ -101,10 +102,17 @@ pub(crate) async fn start(
     let pool = known_pool(handles, &request.pool).await?;
     let wish = Wish { name: name.clone(), pool, disk: request.disk.clone(), networks, mode };
     let (handles, caller_) = (handles.clone(), caller.clone());
-    backups.tasks.start("backup.restore", name.as_str(), &caller.user, move |task| async move {
-        let entry = find(&handles, &task, &repo, &vm, (&request.id, request.at_unix_ms)).await?;
-        run(&handles, &caller_, &task, (&repo, &entry), wish, (present, request.node)).await
-    })
+    let begin = Begin::new(Kind::Restore, &name, &caller.user);
+    let begin = match &present {
+        Some(Target::Present(placement, _)) => begin.of(placement.vm_id),
+        _ => begin.unlocked(),
+    };
+    let work = move |op: Operation| async move {
+        let entry =
+            find(&handles, op.task(), &repo, &vm, (&request.id, request.at_unix_ms)).await?;
+        run(&handles, &caller_, &op, (&repo, &entry), wish, (present, request.node)).await
+    };
+    backups.operations.start(begin, work).await
 }
 
 /// Also returns the VM that is replaced, if there is one.
@@ -147,24 +155,18 @@ async fn mode(
 async fn run(
     handles: &Restores,
     caller: &Caller,
-    task: &TaskContext,
+    op: &Operation,
     backup: (&Repo, &Entry),
     wish: Wish,
     (present, node): (Option<Target>, String),
 ) -> TaskResult {
-    let (name, id) = (wish.name.clone(), backup.1.short_id());
-    let work = Work::plan(handles, task, backup, wish).await?;
+    let (name, id, task) = (wish.name.clone(), backup.1.short_id(), op.task());
+    let work = Work::plan(handles, op, backup, wish).await?;
     let target = present.unwrap_or_else(|| {
         let id = if work.is_original { work.vm_id } else { VmId(uuid::Uuid::new_v4()) };
-        Target::New { id, node, start: false }
+        Target::New { id, node, temporary: false }
     });
-    work.run(caller, &target).await?;
-    work.restore_rules(caller, &target).await;
-    work.note_restored(&format!("restored from backup {id} by {}", caller.user)).await;
-    let kept = match &target {
-        Target::Present(placement, _) => work.delete_replaced(placement).await,
-        Target::New { .. } => Vec::new(),
-    };
+    let kept = work.run(caller, &target).await?;
     // Deleting the VM took it out of the jobs that named it.
     if work.is_original
         && !backup.1.label.job.is_empty()

@@ -59,6 +59,25 @@ pub(super) fn wait(pools: &Pools, task: &TaskContext, image: &str) -> Result<(),
     Ok(())
 }
 
+/// Fails where [`wait`] would wait. Blocks.
+pub(super) fn check(pools: &Pools, image: &str) -> Result<(), Failure> {
+    let (pool, name) = parse_image(image).map_err(StorageError::from)?;
+    let Some(context) = pools.block(&pool).filter(|it| it.spec.kind == PoolKind::Replicated) else {
+        return Ok(());
+    };
+    let key = VolumeRecord::key(&pool, name);
+    if let Some((record, _)) = context.get::<VolumeRecord>(&key, Consistency::Linearizable)?
+        && let Some(missing) = record.copies.iter().find(|copy| !copy.is_current())
+        && !is_away(&context, missing.node)?
+    {
+        return Err(Failure::new(
+            Reason::DiskDegraded,
+            format!("`{image}` has no second copy yet"),
+        ));
+    }
+    Ok(())
+}
+
 fn is_away(context: &Context, node: NodeId) -> Result<bool, StorageError> {
     let is_present = context.nodes()?.iter().any(|it| it.node_id == node && it.absence.is_none());
     Ok(!is_present || context.get::<IgnoredAny>(&keys::fenced(node), Consistency::Stale)?.is_some())

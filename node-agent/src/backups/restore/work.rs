@@ -1,13 +1,13 @@
 //! The steps of a restore: plan, check, make the images, write the document.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use cluster::{Consistency, FileChange};
+use cluster::Consistency;
 use proto::record::{Phase, Placement};
 use proto::v1::CreateVmRequest;
-use proto::{Name, Reason, Revision, VmId, keys, parse_image};
+use proto::{Name, Reason, Revision, VmId, VmSpec, parse_image};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use uuid::Uuid;
@@ -16,42 +16,47 @@ use super::contents::Contents;
 use super::download::download;
 use super::names::split;
 use super::plan::{Found, Item, Mode, Plan, Surroundings, Wish, plan};
-use super::second_copy;
+use super::{finish, second_copy};
 use crate::access::Caller;
 use crate::backups::catalog::Entry;
 use crate::backups::dump::Dumps;
 use crate::backups::handles::Restores;
 use crate::backups::repo::Repo;
-use crate::documents::{apply_to_stopped, firewall};
+use crate::documents::belongings::{self, Origin, Past, Revert};
 use crate::failure::Failure;
 use crate::images::{Destination, NoFiles, Progress, Wanted, io_failure};
+use crate::operation::{Operation, Resource};
 use crate::storage::StorageError;
-use crate::store::events::stamped;
 use crate::task::TaskContext;
-use crate::vms::clone::{delete_unused, may_still_commit};
+use crate::vms::cleanup;
 use crate::vms::create::{create_on_leader, free_vmid};
-use crate::vms::journal::Journal;
+
+/// The pool of a replaced image may hang, and be the reason for the restore.
+const OLD_POOL_LIMIT: Duration = Duration::from_secs(30);
 
 /// The VM that a restore writes.
 #[derive(Debug)]
 pub(in crate::backups) enum Target {
     /// A stopped VM, and the revision of its document.
     Present(Box<Placement>, Revision),
-    /// `node` may be empty.
-    New { id: VmId, node: String, start: bool },
+    /// `node` may be empty. A `temporary` VM is started, and its creation commits nothing.
+    New { id: VmId, node: String, temporary: bool },
 }
 
 /// The restore of one backup, on the node that makes its images.
 #[derive(Debug)]
 pub(in crate::backups) struct Work<'a> {
     handles: &'a Restores,
+    op: &'a Operation,
     task: &'a TaskContext,
     repo: Repo,
     snapshot: String,
     name: Name,
     plan: Plan,
-    /// The backup's firewall document, and the networks that replace those in it.
-    rules: Option<(String, BTreeMap<String, Name>)>,
+    /// The backup's firewall document.
+    firewall: Option<String>,
+    /// The networks that replace those of the backup.
+    networks: BTreeMap<String, Name>,
     /// The ID of the VM that was backed up.
     pub(in crate::backups) vm_id: VmId,
     /// The VM gets that ID again.
@@ -81,10 +86,11 @@ impl<'a> Work<'a> {
     /// Reads the backup's description, and plans. Changes nothing.
     pub(in crate::backups) async fn plan(
         handles: &'a Restores,
-        task: &'a TaskContext,
+        op: &'a Operation,
         (repo, entry): (&Repo, &Entry),
         mut wish: Wish,
     ) -> Result<Work<'a>, Failure> {
+        let task: &TaskContext = op.task();
         task.progress("reading the backup", 0, 0);
         let dumps = Dumps::new(repo, &entry.id, task);
         let contents = abandonable(task, move || Contents::read(&dumps)).await?;
@@ -96,7 +102,7 @@ impl<'a> Work<'a> {
             wish.mode = Mode::Copy;
         }
         let is_original = matches!(wish.mode, Mode::Original);
-        let rules = contents.firewall.clone().map(|text| (text, wish.networks.clone()));
+        let (firewall, networks) = (contents.firewall.clone(), wish.networks.clone());
         let vmid = contents.spec.vmid;
         let is_vmid_free = vmid.is_none() || free_vmid(&store, vmid).await.is_ok();
         let decide = move || {
@@ -122,7 +128,19 @@ impl<'a> Work<'a> {
         };
         let plan = abandonable(task, decide).await?;
         let (repo, snapshot) = (repo.clone(), entry.id.clone());
-        Ok(Self { handles, task, repo, snapshot, name, plan, rules, vm_id, is_original })
+        Ok(Self {
+            handles,
+            op,
+            task,
+            repo,
+            snapshot,
+            name,
+            plan,
+            firewall,
+            networks,
+            vm_id,
+            is_original,
+        })
     }
 
     /// The images that [`Self::run`] makes.
@@ -130,42 +148,70 @@ impl<'a> Work<'a> {
         self.plan.items.iter().map(|item| item.image.clone()).collect()
     }
 
-    /// Makes the images, then writes the document. A failure leaves no image that no VM uses.
+    /// The UEFI variables and the TPM state. The first start creates those that the backup lacks.
+    pub(in crate::backups) fn state_images(&self) -> Vec<String> {
+        VmSpec::parse(&self.plan.document).map(|spec| spec.state_images()).unwrap_or_default()
+    }
+
+    /// Makes the images, then writes the document. Returns the VM's former images that stay.
     pub(in crate::backups) async fn run(
         &self,
         caller: &Caller,
         target: &Target,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<String>, Failure> {
+        let op = self.op;
         if let Some(trial) = &self.plan.trial {
-            self.write(caller, target, trial, true).await?;
+            self.write(&caller.for_new_request(), target, trial, true).await?;
         }
-        let store = &self.handles.backups.store;
-        let pools = store.open_pools(Consistency::Stale).await?;
-        let (journal, mut made) = (Journal::new(store), Vec::new());
-        let mut outcome = self.make_images(journal.path.clone(), &mut made).await;
-        if outcome.is_ok() {
-            outcome = self.write(caller, target, &self.plan.document, false).await;
-            if outcome.as_ref().is_err_and(|failure| may_still_commit(failure.reason())) {
-                self.task.log(format!("kept {}: the VM may have them", made.join(", ")));
-                journal.close().await;
-                return outcome;
+        let images = self.images().into_iter().map(|image| Resource::NewImage { image }).collect();
+        op.making("restoring", images).await?;
+        self.make_images().await?;
+        let mut kept = BTreeMap::new();
+        let afterwards = match target {
+            Target::New { temporary: true, .. } => {
+                let caller = caller.for_new_request().committing(op.ticket().guard_only());
+                self.write(&caller, target, &self.plan.document, false).await?;
+                return Ok(Vec::new());
             }
-        }
-        if outcome.is_ok() {
-            journal.close().await;
-            self.plan.notes.iter().for_each(|note| self.task.log(format!("warning: {note}")));
-            return outcome;
-        }
-        for image in &made {
-            if let Err(failure) = delete_unused(store, &pools, image).await {
-                self.task.log(format!("kept {image}: {failure}"));
+            Target::New { id, .. } => {
+                vec![Resource::RestoredVm {
+                    id: *id,
+                    is_pc: self.is_pc(),
+                    event: self.event(caller),
+                }]
             }
+            Target::Present(present, _) => {
+                let mut replaced = Vec::new();
+                for image in &self.plan.replaced {
+                    match self.deletion(image, present).await {
+                        Ok(resource) => replaced.extend(resource),
+                        Err(failure) => {
+                            drop(kept.insert(image.clone(), failure.cause().to_owned()))
+                        }
+                    }
+                }
+                replaced
+            }
+        };
+        op.afterwards("switching", afterwards).await?;
+        let caller = caller.for_new_request().committing(op.ticket());
+        self.write(&caller, target, &self.plan.document, false).await?;
+        op.committed().await;
+        match target {
+            Target::Present(..) => Ok(self.report_former(kept).await),
+            Target::New { .. } => Ok(Vec::new()),
         }
-        journal.discard(store, &pools).await;
-        outcome
     }
 
-    async fn make_images(&self, journal: PathBuf, made: &mut Vec<String>) -> Result<(), Failure> {
+    fn is_pc(&self) -> bool {
+        VmSpec::parse(&self.plan.document).is_ok_and(|spec| spec.is_pc())
+    }
+
+    fn event(&self, caller: &Caller) -> String {
+        format!("restored from backup {:.8} by {}", self.snapshot, caller.user)
+    }
+
+    async fn make_images(&self) -> Result<(), Failure> {
         let bytes = |item: &Item| item.data_bytes().unwrap_or(item.size_bytes);
         let total: u64 = self.plan.items.iter().map(bytes).sum();
         let mut done = 0;
@@ -178,10 +224,12 @@ impl<'a> Work<'a> {
                 name: name.to_owned(),
                 kind: Some(item.kind),
                 raw: item.kind.is_disk(),
-                journal: Some(journal.clone()),
+                of_vm: true,
                 ..Wanted::default()
             };
+            let id = self.op.id().to_string();
             let make = move || {
+                let destination = destination.making(&id)?;
                 let to = if own.is_written {
                     destination.for_disk(&wanted.name, &vm, 0)?
                 } else {
@@ -193,7 +241,7 @@ impl<'a> Work<'a> {
             };
             spawn_blocking(make).await??;
             done += bytes(item);
-            made.push(item.image.clone());
+            self.op.point("restored");
             self.task.log(format!("restored {}", item.image));
         }
         if self.task.cancel().is_cancelled() { Err(cancelled()) } else { Ok(()) }
@@ -206,112 +254,85 @@ impl<'a> Work<'a> {
         document: &str,
         dry_run: bool,
     ) -> Result<(), Failure> {
-        let (backups, caller, vm) = (&self.handles.backups, caller.for_new_request(), &self.name);
-        match target {
-            Target::New { id, node, start } => {
-                let request = CreateVmRequest {
+        let (backups, vm) = (&self.handles.backups, &self.name);
+        let firewall = self.firewall.as_deref();
+        let warnings = match target {
+            Target::New { id, node, temporary } => {
+                let mut request = CreateVmRequest {
                     document: document.to_owned(),
                     node: if self.plan.is_bound { backups.peers.own_name() } else { node.clone() },
                     id: id.0.to_string(),
-                    start: *start && !dry_run,
+                    start: *temporary && !dry_run,
                     dry_run,
+                    ..CreateVmRequest::default()
                 };
-                create_on_leader(&backups.vms, &backups.documents, &caller, request).await.map(drop)
+                let firewall = if *temporary { None } else { firewall };
+                let origin = Origin::Backup { firewall, networks: &self.networks };
+                let warnings = belongings::prepare(&backups.store, origin, &mut request).await?;
+                Box::pin(create_on_leader(&backups.vms, &backups.documents, caller, request))
+                    .await?;
+                warnings
             }
             Target::Present(then, revision) => {
-                let now = backups.store.placement(vm).await?.map(|it| it.value);
-                if now.is_none_or(|it| (it.vm_id, it.generation) != (then.vm_id, then.generation)) {
-                    let cause =
-                        format!("VM `{vm}` was started, moved or deleted during the restore");
-                    return Err(Failure::new(Reason::Conflict, cause).with_remedy("try again"));
-                }
                 if self.plan.is_bound && then.owner != backups.node_id {
                     let owner = backups.peers.name_of(then.owner);
                     let cause = format!("the disks of VM `{vm}` must be restored on its node");
                     return Err(Failure::new(Reason::FailedPrecondition, cause)
                         .with_remedy(format!("add `--node {owner}`")));
                 }
-                // Saved memory must never resume on other disks. Its snapshot still has it.
-                if !dry_run && then.resume.is_some() {
-                    let forget = |placement: &mut Placement| -> Result<(), String> {
-                        if is_stopped(placement) {
-                            placement.resume = None;
-                        }
-                        Ok(())
-                    };
-                    backups.store.update_placement(vm, forget).await?;
-                }
-                let change = FileChange::write(keys::vm_document(vm), document.to_owned());
-                let change = change.if_revision(*revision);
-                apply_to_stopped(&backups.documents, &caller, change, dry_run).await
-            }
-        }
-    }
-
-    /// Gives a new VM the backup's firewall rules. A VM that was there keeps its own, which may have
-    /// closed a port since.
-    pub(super) async fn restore_rules(&self, caller: &Caller, target: &Target) {
-        let Some((text, networks)) = &self.rules else { return };
-        let (backups, vm) = (&self.handles.backups, &self.name);
-        let problem = match target {
-            Target::New { .. } => {
-                let caller = caller.for_new_request();
-                let written = firewall::restore(&backups.documents, &caller, vm, text, networks);
-                let Err(failure) = written.await else { return };
-                format!(
-                    "{vm} has no firewall rules of its own ({failure}); add them before it starts"
-                )
-            }
-            Target::Present(..) => {
-                if firewall::of_vm(&backups.store, vm).await.ok().flatten().as_ref() == Some(text) {
-                    return;
-                }
-                format!("{vm} keeps its present firewall rules, which differ from the backup's")
+                let (is_pc, event) = (self.is_pc(), self.event(caller));
+                let mark = |placement: &mut Placement| -> Result<(), Failure> {
+                    if placement.generation != then.generation {
+                        let cause = format!("VM `{vm}` was started or moved during the restore");
+                        return Err(Failure::new(Reason::Conflict, cause).with_remedy("try again"));
+                    }
+                    // Saved memory must never resume on other disks. Its snapshot still has it.
+                    placement.resume = None;
+                    finish::mark_restored(placement, is_pc, &event);
+                    Ok(())
+                };
+                let revert = Revert {
+                    past: Past::Backup { firewall },
+                    vm,
+                    vm_id: then.vm_id,
+                    document,
+                    revision: *revision,
+                    dry_run,
+                    placement: &mark,
+                    extend: &|txn| txn,
+                };
+                Box::pin(belongings::revert(&backups.documents, caller, revert)).await?
             }
         };
-        let file = format!("`restic dump {:.8} /files/firewall.toml`", self.snapshot);
-        self.task.log(format!("warning: {problem}. {file} prints the rules in the backup"));
-    }
-
-    /// Tells the guest that it was restored, and drops saved memory, which belongs to the old disks.
-    pub(super) async fn note_restored(&self, event: &str) {
-        let is_pc = proto::VmSpec::parse(&self.plan.document).is_ok_and(|spec| spec.is_pc());
-        let note = |placement: &mut Placement| -> Result<(), String> {
-            if is_stopped(placement) {
-                (placement.resume, placement.generation_id) = (None, is_pc.then(Uuid::new_v4));
+        if !dry_run {
+            for warning in self.plan.notes.iter().chain(&warnings) {
+                self.task.log(format!("warning: {warning}"));
             }
-            placement.note(stamped(event));
-            Ok(())
-        };
-        if let Err(error) = self.handles.backups.store.update_placement(&self.name, note).await {
-            self.task.log(format!("warning: the VM's generation ID is unchanged: {error}"));
+            if warnings.iter().any(|warning| warning.contains("firewall")) {
+                let file = format!("`restic dump {:.8} /files/firewall.toml`", self.snapshot);
+                self.task.log(format!("{file} prints the rules in the backup"));
+            }
         }
+        Ok(())
     }
 
-    /// Deletes the images that the restore has replaced. Returns the old images that remain.
-    pub(super) async fn delete_replaced(&self, present: &Placement) -> Vec<String> {
-        let mut kept = Vec::new();
+    /// Logs and returns the former images that stay. `kept` has those known before the commit, with
+    /// the reasons.
+    async fn report_former(&self, mut kept: BTreeMap<String, String>) -> Vec<String> {
         self.warn_of_snapshots().await;
-        let redundant = self.await_second_copies().await;
-        for image in &self.plan.replaced {
-            let deleted = match &redundant {
-                Ok(()) => self.delete_old(image, present).await,
-                Err(failure) => Err(failure.clone()),
-            };
-            match deleted {
-                Ok(()) => self.task.log(format!("deleted {image}")),
-                Err(failure) if failure.reason() == Reason::ImageNotFound => {}
-                Err(failure) => {
-                    self.task.log(format!("kept {image}: {}", failure.cause()));
-                    kept.push(image.clone());
-                }
+        if let Err(failure) = self.await_second_copies().await {
+            self.op.forget(|resource| matches!(resource, Resource::ReplacedImage { .. }));
+            for image in &self.plan.replaced {
+                kept.insert(image.clone(), failure.cause().to_owned());
             }
         }
         for image in &self.plan.detached {
-            self.task.log(format!("kept {image}: it is not in the backup, and is now detached"));
-            kept.push(image.clone());
+            kept.insert(image.clone(), "it is not in the backup, and is now detached".to_owned());
         }
-        kept
+        for (image, reason) in &kept {
+            self.task.log(format!("kept {image}: {reason}"));
+        }
+        kept.into_keys().collect()
     }
 
     async fn await_second_copies(&self) -> Result<(), Failure> {
@@ -340,7 +361,12 @@ impl<'a> Work<'a> {
         }
     }
 
-    async fn delete_old(&self, image: &str, present: &Placement) -> Result<(), Failure> {
+    /// The deletion of a replaced image, or why it must stay. `None`: it does not exist.
+    async fn deletion(
+        &self,
+        image: &str,
+        present: &Placement,
+    ) -> Result<Option<Resource>, Failure> {
         let store = &self.handles.backups.store;
         if present.vm_id != self.vm_id {
             return Err(Failure::new(Reason::InUse, "the backup is of another VM with this name"));
@@ -358,7 +384,11 @@ impl<'a> Work<'a> {
         if is_local && present.owner != self.handles.backups.node_id {
             return Err(Failure::new(Reason::InUse, "it is in a local pool of another node"));
         }
-        delete_unused(store, &pools, image).await
+        let old = tokio::time::timeout(OLD_POOL_LIMIT, cleanup::old(&pools, image)).await;
+        let old =
+            old.map_err(|_| Failure::new(Reason::StorageUnavailable, "its pool does not answer"))??;
+        let Some(Resource::OldImage { image, identity }) = old else { return Ok(None) };
+        Ok(Some(Resource::ReplacedImage { image, identity, by: self.images() }))
     }
 }
 

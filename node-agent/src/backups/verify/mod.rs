@@ -11,8 +11,7 @@ use proto::v1::VerifyBackupRequest;
 use proto::{Name, NodeId, Reason, VmId};
 use uuid::Uuid;
 
-use self::temporary::Temporary;
-pub(crate) use self::temporary::remove_interrupted;
+pub(crate) use self::temporary::{remove_interrupted, remove_temporary};
 use super::catalog;
 use super::coverage;
 use super::handles::Restores;
@@ -22,6 +21,7 @@ use crate::access::Caller;
 pub(crate) use crate::documents::VERIFY_TAG as TAG;
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
+use crate::operation::{Begin, Kind, Operation, Resource};
 use crate::task::{TaskContext, TaskResult};
 
 const TIMEOUT_DEFAULT_S: u32 = 300;
@@ -59,39 +59,41 @@ pub(crate) async fn start(
     let repo = repo.limited(request.bandwidth_bytes_s);
     let pool = restore::known_pool(handles, &request.pool).await?;
     let (handles_, caller_, vm_) = (handles.clone(), caller.clone(), vm.clone());
-    handles.backups.tasks.start("backup.verify", vm.as_str(), &caller.user, move |task| async move {
-        run(&handles_, &caller_, &task, (&repo, &vm_), pool, &request).await
-    })
+    let work = move |op: Operation| async move {
+        run(&handles_, &caller_, &op, (&repo, &vm_), pool, &request).await
+    };
+    handles
+        .backups
+        .operations
+        .start(Begin::new(Kind::Verify, &vm, &caller.user).unlocked(), work)
+        .await
 }
 
 async fn run(
     handles: &Restores,
     caller: &Caller,
-    task: &TaskContext,
+    op: &Operation,
     (repo, vm): (&Repo, &Name),
     pool: Option<Name>,
     request: &VerifyBackupRequest,
 ) -> TaskResult {
+    let task: &TaskContext = op.task();
     let entry = restore::find(handles, task, repo, vm, (&request.id, request.at_unix_ms)).await?;
     let (id, backup) = (Uuid::new_v4(), entry.short_id());
     let name = parse_name(&temporary_name(id))?;
     let purpose = format!("Temporary: task {} verifies backup {backup} of VM {vm}.", task.id());
     let (disk, networks, mode) = (String::new(), BTreeMap::new(), Mode::Isolated(purpose));
     let wish = Wish { name: name.clone(), pool, disk, networks, mode };
-    let work = Work::plan(handles, task, (repo, &entry), wish).await?;
-    let temporary = Temporary { name, id, images: work.images() };
-    temporary.record(handles).await?;
-    let target = Target::New { id: VmId(id), node: handles.backups.peers.own_name(), start: true };
-    let outcome = match work.run(caller, &target).await {
-        Ok(()) => watch(handles, task, &temporary.name, request).await,
-        Err(failure) => Err(failure),
-    };
-    task.progress("deleting the temporary VM", 0, 0);
-    if let Err(failure) = temporary.remove(handles).await {
-        task.log(format!("warning: VM {} is not deleted yet: {failure}", temporary.name));
-        tokio::spawn(temporary.keep_removing(handles.clone()));
-    }
-    let (sign, proven) = (outcome?, unix_ms());
+    let work = Work::plan(handles, op, (repo, &entry), wish).await?;
+    let (id, mut images) = (VmId(id), [work.images(), work.state_images()].concat());
+    images.sort();
+    images.dedup();
+    op.temporary("preparing", vec![Resource::TemporaryVm { name: name.clone(), id, images }])
+        .await?;
+    let target = Target::New { id, node: handles.backups.peers.own_name(), temporary: true };
+    work.run(caller, &target).await?;
+    op.point("started");
+    let (sign, proven) = (watch(handles, task, &name, request).await?, unix_ms());
     task.log(format!("backup {backup} of {vm} boots: {sign}"));
     if let Err(failure) = catalog::note_proof(repo, task, &entry, proven).await {
         task.log(format!("warning: the repository has no record of this proof: {failure}"));

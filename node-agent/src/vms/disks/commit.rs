@@ -11,6 +11,7 @@ use super::copy::{Target, check_unused};
 use super::plan::Plan;
 use super::{Subject, contended};
 use crate::failure::Failure;
+use crate::operation::Operation;
 use crate::reconcile::disk_moves::{MoveClaim, is_committed, outcome};
 use crate::storage::replicated::record::{CopyRecord, VOLUMES, VolumeRecord};
 use crate::store::events::stamped;
@@ -31,6 +32,7 @@ pub(super) struct Move {
     pub(super) user: String,
     /// The keys of the originals' claims, and their revisions before the copy: no other VM may have had them since.
     pub(super) claims: Vec<(String, Revision)>,
+    pub(super) delete_source: bool,
 }
 
 /// Why a move was not committed.
@@ -47,6 +49,7 @@ impl Move {
     pub(super) async fn commit(
         &self,
         vms: &Vms,
+        op: &Operation,
         targets: &[Arc<Target>],
     ) -> Result<(), NotCommitted> {
         let (vm, store) = (&self.subject.vm, &vms.store);
@@ -55,6 +58,8 @@ impl Move {
         };
         cluster::retry_cas!(NotCommitted::Refused(contended(vm)), {
             let txn = self.transaction(vms, targets).await.map_err(NotCommitted::Refused)?;
+            // The claims decide the outcome, because below feature level 2 the ticket is empty.
+            let txn = op.ticket().join(txn);
             let committed = match store.cluster().txn(txn).await.map_err(Failure::from) {
                 Ok(done) if done.committed() => Ok(true),
                 // A transaction that was delivered twice conflicts with itself.

@@ -1,4 +1,4 @@
-//! The new images of a disk move: creating them, filling them, deleting them.
+//! The new images of a disk move: creating and filling them.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -107,8 +107,7 @@ pub(super) fn check_free(pools: &Pools, image: &str) -> Result<(), Failure> {
         Err(error) => Err(error.into()),
         Ok(_) => Err(Failure::new(Reason::ImageExists, format!("image `{image}` already exists"))
             .with_remedy(format!(
-                "if an earlier move left it there, delete it with `clusterctl image delete {image}`; \
-                 otherwise choose another name with `--name`"
+                "choose another name with `--name`, or delete it with `clusterctl image delete {image}`"
             ))),
     }
 }
@@ -219,15 +218,4 @@ pub(super) async fn check_unused(vms: &Vms, image: &str) -> Result<(), Failure> 
         None => Ok(()),
         Some(vm) => Err(Failure::new(Reason::InUse, format!("VM `{vm}` uses `{image}`"))),
     }
-}
-
-/// Deletes an image, unless a VM uses it.
-pub(super) async fn delete_unused(vms: &Vms, image: &str) -> Result<(), Failure> {
-    check_unused(vms, image).await?;
-    let (pools, image) = (vms.store.open_pools(Consistency::Stale).await?, image.to_owned());
-    let delete = move || -> Result<(), StorageError> {
-        let (pool, name) = parse_image(&image)?;
-        pools.open(&pool)?.delete(name)
-    };
-    blocking(delete).await?.map_err(Failure::from)
 }

@@ -10,11 +10,11 @@ mod successor;
 
 use cluster::Consistency;
 use proto::record::{Phase, Placement};
-use proto::{DiskSpec, Generation, Name, Reason, VmSpec};
+use proto::{DiskSpec, Generation, Name, Reason, VmId, VmSpec};
 use toml_edit::{DocumentMut, TableLike, Value};
 
 pub(crate) use moving::move_disk;
-pub(crate) use resize::{check_quota, resize_disk};
+pub(crate) use resize::{check_quota, finish_resize, resize_disk};
 pub(crate) use successor::Replacement;
 
 use super::Vms;
@@ -30,6 +30,7 @@ use crate::supervisor::Launch;
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Subject {
     vm: Name,
+    vm_id: VmId,
     running: bool,
     /// Each start and each change of owner raises it.
     generation: Generation,
@@ -71,7 +72,12 @@ impl Subject {
                     .with_remedy("try again when it is running or stopped"));
             }
         };
-        Ok(Self { vm: vm.clone(), running, generation: placement.generation })
+        Ok(Self {
+            vm: vm.clone(),
+            vm_id: placement.vm_id,
+            running,
+            generation: placement.generation,
+        })
     }
 
     /// Reads the placement from a quorum. Fails if the VM was started, stopped or moved since.

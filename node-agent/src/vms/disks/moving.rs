@@ -1,4 +1,4 @@
-//! The task of `vm disk move`.
+//! The operation `vm disk move`.
 //!
 //! ```text
 //!  create empty images ─► copy (a running VM ends up paused) ─► commit ─► the VM resumes on the copies
@@ -22,12 +22,12 @@ use super::plan::Plan;
 use super::{Subject, live};
 use crate::access::Caller;
 use crate::failure::Failure;
+use crate::operation::{Begin, Kind, Operation, Resource};
 use crate::reconcile::disk_moves::resolve;
 use crate::storage::{Pools, StorageError};
-use crate::store::events::stamped;
-use crate::task::{TaskContext, TaskError, TaskResult};
-use crate::vms::Vms;
-use crate::vms::copying::{blocking, busy};
+use crate::task::{TaskError, TaskResult};
+use crate::vms::copying::blocking;
+use crate::vms::{Vms, cleanup};
 
 /// Starts the task that moves a disk to another pool, and returns its ID. For the owner.
 pub(crate) async fn move_disk(
@@ -41,7 +41,7 @@ pub(crate) async fn move_disk(
     let name = name.map_err(|error| Failure::new(Reason::InvalidArgument, error))?;
     let pool = vms.store.pools(Consistency::Stale).await?.into_iter().find(|it| it.name == name);
     let plan = Plan::new(vm, &document, request, pool.ok_or(StorageError::UnknownPool(name))?)?;
-    let copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
+    vms.operations.check_free(vm).await?;
     check_snapshots(vms, vm, &plan).await?;
     if request.delete_source {
         check_other_snapshots(vms, &plan).await?;
@@ -56,12 +56,14 @@ pub(crate) async fn move_disk(
         let claim = vms.store.record::<DiskClaim>(&key, Consistency::Stale).await?;
         claims.push((key, claim.map_or(Revision(0), |claim| claim.revision)));
     }
-    let work = Move { subject, plan, user: caller.user.clone(), claims };
+    let copies = plan.images().into_iter().map(|(_, image)| Resource::NewImage { image }).collect();
+    let begin = Begin::new(Kind::DiskMove, vm, &caller.user).of(subject.vm_id).making(copies);
+    let begin = if subject.running { begin.temporary(vec![Resource::LiveCopy]) } else { begin };
     let (vms_, delete_source) = (vms.clone(), request.delete_source);
-    vms.tasks.start("vm.disk-move", vm.as_str(), &caller.user, move |task| async move {
-        let _copying = copying;
-        run(&vms_, &Arc::new(task), &work, delete_source).await
-    })
+    let work = Move { subject, plan, user: caller.user.clone(), claims, delete_source };
+    vms.operations
+        .start(begin, move |op: Operation| async move { run(&vms_, &op, &work).await })
+        .await
 }
 
 /// Snapshots stay in the disk's pool, and can be restored only to a disk of the same name.
@@ -99,40 +101,27 @@ async fn check_other_snapshots(vms: &Vms, plan: &Plan) -> Result<(), Failure> {
         .with_remedy("delete that snapshot, or leave out `--delete-source`"))
 }
 
-async fn run(vms: &Vms, task: &Arc<TaskContext>, work: &Move, delete_source: bool) -> TaskResult {
+async fn run(vms: &Vms, op: &Operation, work: &Move) -> TaskResult {
     let (vm, from, to) = (&work.subject.vm, &work.plan.from.image, &work.plan.to.image);
+    // Again, now that the VM is locked.
+    check_snapshots(vms, vm, &work.plan).await?;
     let mut targets = Vec::new();
     let moved = match work.subject.running {
-        true => move_running(vms, task, work, &mut targets).await,
-        false => move_stopped(vms, task, work, &mut targets).await,
+        true => move_running(vms, op, work, &mut targets).await,
+        false => move_stopped(vms, op, work, &mut targets).await,
     };
+    let originals: Vec<_> = targets.iter().map(|it| it.moved.from_image.clone()).collect();
+    blocking(move || drop(targets)).await?;
     match moved {
-        Ok(()) => task.log(format!("{vm}: disk {from} is now {to}")),
-        Err(Stopped::Undone(error)) => {
-            for target in targets {
-                let image = target.moved.to_image.clone();
-                // The name may be another image's by now. This also closes the file.
-                if matches!(blocking(move || target.check_exists()).await, Ok(Ok(())))
-                    && let Err(failure) = copy::delete_unused(vms, &image).await
-                {
-                    task.log(format!("kept the unfinished copy {image}: {failure}"));
-                }
-            }
-            return Err(error);
-        }
+        Ok(()) => op.task().log(format!("{vm}: disk {from} is now {to}")),
+        Err(Stopped::Undone(error)) => return Err(error),
         Err(Stopped::Pending(failure)) => return Err(failure.into()),
     }
-    let originals: Vec<_> = targets.into_iter().map(|it| it.moved.from_image.clone()).collect();
-    for image in &originals {
-        if !delete_source {
-            task.log(format!("kept {image}; delete it with `clusterctl image delete {image}`"));
-            continue;
+    if !work.delete_source {
+        for image in originals {
+            op.task()
+                .log(format!("kept {image}; delete it with `clusterctl image delete {image}`"));
         }
-        copy::delete_unused(vms, image).await.map_err(|failure| {
-            let cause = format!("the disk was moved, but `{image}` was not deleted: {failure}");
-            Failure::new(failure.reason(), cause)
-        })?;
-        task.log(format!("deleted {image}"));
     }
     Ok(None)
 }
@@ -141,7 +130,7 @@ async fn run(vms: &Vms, task: &Arc<TaskContext>, work: &Move, delete_source: boo
 enum Stopped {
     /// The VM keeps its disk, and the copies are of no use.
     Undone(TaskError),
-    /// The commit may have happened, so all images stay.
+    /// The commit may have happened.
     Pending(Failure),
 }
 
@@ -151,38 +140,59 @@ impl From<TaskError> for Stopped {
     }
 }
 
+/// Records the originals for deletion after the commit. A file's identity changes with each write,
+/// so the guest must have stopped writing to it.
+async fn record_originals(vms: &Vms, op: &Operation, work: &Move) -> Result<(), TaskError> {
+    if work.delete_source {
+        let (pools, mut originals) = (vms.store.open_pools(Consistency::Stale).await?, Vec::new());
+        for (image, _) in work.plan.images() {
+            originals.extend(cleanup::old(&pools, &image).await?);
+        }
+        op.afterwards("switching", originals).await?;
+    }
+    Ok(())
+}
+
 async fn move_stopped(
     vms: &Vms,
-    task: &Arc<TaskContext>,
+    op: &Operation,
     work: &Move,
     targets: &mut Vec<Arc<Target>>,
 ) -> Result<(), Stopped> {
     let _job = vms.jobs.begin(&work.subject.vm).await;
-    create(vms, work, targets).await?;
-    work.wait_in_sync(vms, task, targets).await?;
-    copy::copy_stopped(vms, task, &work.subject, targets).await?;
-    commit(vms, work, targets).await
+    create(vms, op, work, targets).await?;
+    work.wait_in_sync(vms, op.task(), targets).await?;
+    copy::copy_stopped(vms, op.task(), &work.subject, targets).await?;
+    record_originals(vms, op, work).await?;
+    commit(vms, op, work, targets).await?;
+    op.committed().await;
+    Ok(())
 }
 
 async fn move_running(
     vms: &Vms,
-    task: &Arc<TaskContext>,
+    op: &Operation,
     work: &Move,
     targets: &mut Vec<Arc<Target>>,
 ) -> Result<(), Stopped> {
-    let vm = &work.subject.vm;
+    let (vm, task) = (&work.subject.vm, op.task());
     // Not held during the copy: the VM must be able to stop, or to leave its node.
     let job = vms.jobs.begin(vm).await;
-    create(vms, work, targets).await?;
+    create(vms, op, work, targets).await?;
     drop(job);
     work.wait_in_sync(vms, task, targets).await?;
     let images = targets.iter().map(|target| target.moved.clone()).collect();
     let pools = work.subject.pools(vms).await.map_err(TaskError::from)?;
+    let is_volume =
+        parse_image(&work.plan.from.image).is_ok_and(|(pool, _)| pools.block(&pool).is_some());
+    if is_volume {
+        // Not while the VM is paused: it runs the storage's programs.
+        record_originals(vms, op, work).await?;
+    }
     let request = MoveDisksRequest {
-        id: uuid::Uuid::new_v4().to_string(),
+        id: op.id().to_string(),
         images,
-        ranges_follow: parse_image(&work.plan.from.image)
-            .is_ok_and(|(pool, _)| pools.block(&pool).is_some()),
+        ranges_follow: is_volume,
         bytes_per_second: 0,
     };
     let (task_, to) = (Arc::clone(task), work.plan.to.image.clone());
@@ -194,13 +204,23 @@ async fn move_running(
         Ok(copy::check_reserve(&pools, &to)?)
     });
     let (moved, _job) = match live::copy(vms, vm, &request, watcher).await {
-        Ok(job) => (commit(vms, work, targets).await, Some(job)),
+        Ok(job) => {
+            let recorded = if is_volume { Ok(()) } else { record_originals(vms, op, work).await };
+            match recorded {
+                Ok(()) => (commit(vms, op, work, targets).await, Some(job)),
+                Err(error) => (Err(error.into()), Some(job)),
+            }
+        }
         Err(error) => (Err(error.into()), None),
     };
     if matches!(moved, Err(Stopped::Pending(_))) {
         return moved;
     }
-    match resolve(&vms.supervisor, &vms.board, vm, &request, moved.is_ok()).await {
+    let resumed = resolve(&vms.supervisor, &vms.board, vm, &request, moved.is_ok()).await;
+    if moved.is_ok() {
+        op.committed().await;
+    }
+    match resumed {
         Err(failure) if moved.is_ok() => {
             let cause = format!("the move is committed, but the VM has not resumed yet: {failure}");
             let failure = Failure::new(failure.reason(), cause);
@@ -210,13 +230,22 @@ async fn move_running(
             task.log(failure.to_string());
             moved
         }
-        Ok(()) => moved,
+        Ok(()) => {
+            op.forget(|resource| *resource == Resource::LiveCopy);
+            moved
+        }
     }
 }
 
-async fn commit(vms: &Vms, work: &Move, targets: &[Arc<Target>]) -> Result<(), Stopped> {
+async fn commit(
+    vms: &Vms,
+    op: &Operation,
+    work: &Move,
+    targets: &[Arc<Target>],
+) -> Result<(), Stopped> {
     let vm = &work.subject.vm;
-    work.commit(vms, targets).await.map_err(|error| match error {
+    op.point("copied");
+    work.commit(vms, op, targets).await.map_err(|error| match error {
         NotCommitted::Refused(failure) => Stopped::Undone(failure.into()),
         NotCommitted::Unknown(failure) => {
             let cause = format!("it is not known whether the move was committed: {failure}");
@@ -232,25 +261,24 @@ async fn commit(vms: &Vms, work: &Move, targets: &[Arc<Target>]) -> Result<(), S
 }
 
 /// Creates the empty images, and adds each to `targets`. The caller holds the VM's job.
-async fn create(vms: &Vms, work: &Move, targets: &mut Vec<Arc<Target>>) -> Result<(), TaskError> {
+async fn create(
+    vms: &Vms,
+    op: &Operation,
+    work: &Move,
+    targets: &mut Vec<Arc<Target>>,
+) -> Result<(), TaskError> {
     let (subject, plan) = (&work.subject, &work.plan);
     subject.confirm(vms).await?;
     let pools = subject.pools(vms).await?;
     let originals = originals(vms, work, &pools).await?;
-    // Names the images that a crash of this node would leave behind.
-    let names: Vec<String> = plan.images().into_iter().map(|(_, to)| to).collect();
-    let event = stamped(&format!("copying disk {} to {}", plan.from.image, names.join(" and ")));
-    let noted = vms.store.update_placement(&subject.vm, |placement| {
-        placement.note(event.clone());
-        Ok(())
-    });
-    noted.await?;
+    let pools = pools.making(&op.id().to_string());
     for from in originals {
         let planned = plan.images().into_iter().find(|(image, _)| *image == from.image);
         let Some((_, image)) = planned else { continue };
         let format = if image == plan.to.image { plan.to.format } else { DiskFormat::Raw };
         let (pools, to) = (pools.clone(), DiskSpec { image, format, ..plan.to.clone() });
         targets.push(Arc::new(blocking(move || Target::create(&pools, &from, &to)).await??));
+        op.point("created");
     }
     Ok(())
 }

@@ -1,7 +1,8 @@
-//! The task of `vm disk resize`.
+//! The operation `vm disk resize`.
 //!
-//! The image grows first, then the running VM's disk, then the document's `size`. So the document never promises more
-//! than the image has, and the same size can be asked for again to finish an interrupted resize.
+//! A disk cannot shrink, so the operation commits to the new size first. Then the image grows, then the running VM's
+//! disk, then the document's `size`. Each of these can be repeated, and the document never promises more than the
+//! image has.
 
 use cluster::{Consistency, Txn};
 use proto::v1::ResizeDiskRequest;
@@ -11,12 +12,12 @@ use super::{Subject, contended, edit_disk, find_disk, replace};
 use crate::access::Caller;
 use crate::documents::{Documents, quota, space};
 use crate::failure::Failure;
-use crate::storage::Pools;
+use crate::operation::{Begin, Cleaned, Cleanup, Kind, Operation, Resource};
 use crate::store::events::stamped;
 use crate::store::json;
-use crate::task::{TaskContext, TaskResult};
+use crate::task::TaskResult;
 use crate::vms::Vms;
-use crate::vms::copying::{blocking, busy, parse};
+use crate::vms::copying::{blocking, parse};
 use crate::vms::instant::resized::Before;
 
 /// Refuses a size that exceeds the caller's quota. For the leader, while it holds the quota's turn.
@@ -44,7 +45,6 @@ pub(crate) async fn resize_disk(
     crate::vms::template::refuse(&vms.store, vm, "have a disk resized").await?;
     let spec = parse(vm, &document)?;
     let disk = find_disk(&spec, &request.disk)?.clone();
-    let is_sata = spec.bus_of(&disk) == proto::DiskBus::Sata;
     if disk.format != DiskFormat::Raw {
         let cause = format!("disk `{}` is a qcow2 image, and only raw disks can grow", disk.image);
         return Err(Failure::new(Reason::FailedPrecondition, cause)
@@ -57,78 +57,148 @@ pub(crate) async fn resize_disk(
         plus_size_of: request.relative.then(|| disk.image.clone()),
     };
     let warnings = space::admit(&vms.store, &vms.peers, vms.timing, vec![growth]).await?.warnings;
-    let copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
-    let (vms_, request, user) = (vms.clone(), request.clone(), caller.user.clone());
-    vms.tasks.start("vm.disk-resize", vm.as_str(), &caller.user, move |task| async move {
-        let _copying = copying;
+    let begin = Begin::new(Kind::Resize, vm, &caller.user).of(subject.vm_id);
+    let (vms_, request) = (vms.clone(), request.clone());
+    let work = move |op: Operation| async move {
         for warning in warnings {
-            task.log(format!("warning: {warning}"));
+            op.task().log(format!("warning: {warning}"));
         }
-        run(&vms_, &task, &subject, (disk, is_sata), request, &user).await
-    })
+        decide(&vms_, &op, &subject, disk, request).await
+    };
+    vms.operations.start(begin, work).await
 }
 
-async fn run(
+/// Commits to the absolute size. [`finish_resize`] does the rest.
+async fn decide(
     vms: &Vms,
-    task: &TaskContext,
+    op: &Operation,
     subject: &Subject,
-    (disk, is_sata): (DiskSpec, bool),
+    disk: DiskSpec,
     request: ResizeDiskRequest,
-    user: &str,
 ) -> TaskResult {
     let (vm, image) = (&subject.vm, disk.image.clone());
-    let _job = vms.jobs.begin(vm).await;
+    let job = vms.jobs.begin(vm).await;
     subject.confirm(vms).await?;
-    let path = match subject.running {
-        true => Some(subject.path_in(&vms.supervisor.launch_of(vm).await?, &image)?),
-        false => None,
-    };
     let (pools, running) = (subject.pools(vms).await?, subject.running);
-    let (store, name) = (vms.store.clone(), vm.clone());
-    let resize = move || {
-        let before = if running { None } else { Before::read(&store, &pools, &name, &disk.image) };
-        let size = grow(&pools, &disk, &request, running)?;
-        if let Some(before) = before {
-            before.carry(&store, &pools, &name, &disk.image);
+    let measure = move || -> Result<u64, Failure> {
+        if !running {
+            // A VM that never ran may have no image yet.
+            pools.boot_disk(&disk)?;
         }
-        Ok::<_, Failure>(size)
+        let is_device =
+            parse_image(&disk.image).is_ok_and(|(pool, _)| pools.block(&pool).is_some());
+        new_size(&disk.image, pools.disk_size(&disk.image)?, &request, is_device)
     };
-    let size = blocking(resize).await??;
-    let told = async {
-        if let Some(path) = &path {
-            vms.supervisor.grow_disk(vm, path, size.0).await?;
-        }
-        let said = commit(vms, subject, &image, size, user).await?;
-        if running {
-            vms.supervisor.note_disk_size(vm, &image, said)?;
-        }
-        Ok::<(), Failure>(())
+    if running {
+        subject.path_in(&vms.supervisor.launch_of(vm).await?, &image)?;
+    }
+    let size_bytes = blocking(measure).await??;
+    drop(job);
+    op.afterwards("growing", vec![Resource::Resize { image, size_bytes }]).await?;
+    if op.commit(Txn::new()).await? { Ok(None) } else { Err(contended(vm).into()) }
+}
+
+/// Grows the image, the running VM's disk and the document's `size`. Idempotent.
+pub(crate) async fn finish_resize(
+    vms: &Vms,
+    cleanup: &Cleanup,
+    image: &str,
+    size_bytes: u64,
+) -> Result<Cleaned, Failure> {
+    let vm = &cleanup.vm;
+    let _job = vms.jobs.begin(vm).await;
+    let placement = vms.store.placement(vm).await?.map(|it| it.value);
+    let Some(placement) = placement.filter(|it| Some(it.vm_id) == cleanup.vm_id) else {
+        return Ok(Cleaned::Failed(Failure::vm_not_found(vm)));
     };
-    told.await.map_err(|failure| {
+    let again = format!("run `clusterctl vm disk resize {vm} {image} {}`", ByteSize(size_bytes));
+    if placement.owner != vms.node_id {
+        let cause = format!("VM `{vm}` moved to another node during the resize");
+        return Ok(Cleaned::Failed(Failure::new(Reason::Conflict, cause).with_remedy(again)));
+    }
+    let subject = Subject::of(vms, vm, &placement)?;
+    if subject.running && vms.supervisor.get(vm).is_none() {
+        // The node has rebooted, and the placement does not say so yet.
+        return Err(Failure::new(Reason::WrongState, format!("VM `{vm}` has no process")));
+    }
+    let spec = parse(vm, &subject.document(vms).await?.value)?;
+    let is_sata = match find_disk(&spec, image) {
+        Ok(disk) => spec.bus_of(disk) == proto::DiskBus::Sata,
+        Err(failure) => return Ok(Cleaned::Failed(failure)),
+    };
+    let size = match grow(vms, &subject, image, size_bytes).await {
+        Ok(size) => size,
+        // After a restart, a pool takes a while to become usable.
+        Err(failure) if cleanup.recovering && is_transient(&failure) => return Err(failure),
+        Err(failure) => return Ok(Cleaned::Failed(failure)),
+    };
+    cleanup.point("grown");
+    if let Err(failure) = update_vm(vms, cleanup, &subject, image, size).await {
         let cause = format!("`{image}` has grown, but VM `{vm}` was not updated: {failure}");
-        Failure::new(failure.reason(), cause)
-            .with_remedy_after("; ", format!("run `clusterctl vm disk resize {vm} {image} {size}`"))
-    })?;
-    let first = if running && is_sata { "reboot the guest, then" } else { "now" };
-    task.log(format!("{vm}: disk {image} has {size}; {first} grow its partition and file system"));
-    Ok(None)
+        let failure = Failure::new(failure.reason(), cause);
+        return match is_transient(&failure) {
+            true => Err(failure),
+            false => Ok(Cleaned::Failed(failure.with_remedy_after("; ", again))),
+        };
+    }
+    let first = if subject.running && is_sata { "reboot the guest, then" } else { "now" };
+    cleanup
+        .task
+        .log(format!("{vm}: disk {image} has {size}; {first} grow its partition and file system"));
+    Ok(Cleaned::Done)
+}
+
+fn is_transient(failure: &Failure) -> bool {
+    matches!(
+        failure.reason(),
+        Reason::NoQuorum
+            | Reason::LeaderChanging
+            | Reason::OutcomeUnknown
+            | Reason::Unavailable
+            | Reason::StorageUnavailable
+            | Reason::Conflict
+            | Reason::WrongState
+    )
 }
 
 /// Grows the image, and returns its size.
-fn grow(
-    pools: &Pools,
-    disk: &DiskSpec,
-    request: &ResizeDiskRequest,
-    running: bool,
+async fn grow(
+    vms: &Vms,
+    subject: &Subject,
+    image: &str,
+    size_bytes: u64,
 ) -> Result<ByteSize, Failure> {
-    if !running {
-        // A VM that never ran may have no image yet.
-        pools.boot_disk(disk)?;
+    let (pools, running) = (subject.pools(vms).await?, subject.running);
+    let (store, vm, image) = (vms.store.clone(), subject.vm.clone(), image.to_owned());
+    let resize = move || -> Result<ByteSize, Failure> {
+        let before = if running { None } else { Before::read(&store, &pools, &vm, &image) };
+        let size_bytes = size_bytes.max(pools.disk_size(&image)?);
+        pools.grow_disk(&image, size_bytes)?;
+        if let Some(before) = before {
+            before.carry(&store, &pools, &vm, &image);
+        }
+        Ok(ByteSize(size_bytes))
+    };
+    blocking(resize).await?
+}
+
+async fn update_vm(
+    vms: &Vms,
+    cleanup: &Cleanup,
+    subject: &Subject,
+    image: &str,
+    size: ByteSize,
+) -> Result<(), Failure> {
+    let vm = &subject.vm;
+    if subject.running {
+        let path = subject.path_in(&vms.supervisor.launch_of(vm).await?, image)?;
+        vms.supervisor.grow_disk(vm, &path, size.0).await?;
     }
-    let is_device = parse_image(&disk.image).is_ok_and(|(pool, _)| pools.block(&pool).is_some());
-    let size = new_size(&disk.image, pools.disk_size(&disk.image)?, request, is_device)?;
-    pools.grow_disk(&disk.image, size)?;
-    Ok(ByteSize(size))
+    let written = write_size(vms, cleanup, subject, image, size).await?;
+    if subject.running {
+        vms.supervisor.note_disk_size(vm, image, written)?;
+    }
+    Ok(())
 }
 
 fn new_size(
@@ -163,14 +233,14 @@ fn new_size(
 
 /// Updates the disk's `size` in the document, and returns it. A disk without one gets none: with a `size`, a missing
 /// image would be replaced by an empty one.
-async fn commit(
+async fn write_size(
     vms: &Vms,
+    cleanup: &Cleanup,
     subject: &Subject,
     image: &str,
     size: ByteSize,
-    user: &str,
 ) -> Result<Option<ByteSize>, Failure> {
-    let vm = &subject.vm;
+    let (vm, user) = (&subject.vm, cleanup.user.as_str());
     cluster::retry_cas!(contended(vm), {
         let mut placement = subject.confirm(vms).await?;
         let document = subject.document(vms).await?;
@@ -185,7 +255,7 @@ async fn commit(
         if text != document.value {
             txn = txn.put(keys::vm_document(vm), text);
         }
-        if vms.store.cluster().txn(txn).await?.committed() {
+        if vms.store.cluster().txn(cleanup.guard(txn)).await?.committed() {
             return Ok(spec
                 .disks
                 .iter()

@@ -25,14 +25,13 @@ use tokio::task::JoinHandle;
 
 use self::stopped::{OpenDisk, Untouched};
 use super::Vms;
-use super::copying::{blocking, busy, parse};
+use super::copying::{blocking, parse};
 use crate::failure::Failure;
 use crate::failure::vm::restore_in_progress;
 use crate::host::clock::unix_ms;
 use crate::storage::Pools;
 use crate::store::Versioned;
 use crate::supervisor::BackupReader;
-use crate::task::vm_lock::Job;
 
 /// The unit that has a version.
 pub(crate) const SEGMENT_BYTES: u64 = vmm_core::virtio::SEGMENT_BYTES;
@@ -88,8 +87,8 @@ pub(crate) struct DiskInstant {
 
 #[derive(Debug)]
 struct Shared {
-    /// With the VM's lock for copies. `None`: the instant is lost.
-    source: RwLock<Option<(Source, Job)>>,
+    /// `None`: the instant is lost.
+    source: RwLock<Option<Source>>,
     lost: watch::Sender<Option<Failure>>,
 }
 
@@ -112,14 +111,13 @@ struct Taken {
 
 impl DiskInstant {
     /// Takes the instant, on the VM's owner. A running VM keeps overwritten data in a file in `scratch_dir`. With `full`
-    /// all segments get new versions.
+    /// all segments get new versions. The caller's operation has locked the VM.
     pub(crate) async fn take(
         vms: &Vms,
         vm: &Name,
         scratch_dir: &Path,
         full: bool,
     ) -> Result<Self, Failure> {
-        let copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
         // Also before the job, which a migration or a shutdown holds for long.
         settled_here(vms, vm).await?;
         let job = vms.jobs.begin(vm).await;
@@ -132,7 +130,7 @@ impl DiskInstant {
                 Phase::Started => running::take(vms, &spec, job, scratch_dir, full).await?,
                 _ => stopped::take(vms, &spec, job, &placement, full).await?,
             };
-        let source = RwLock::new(Some((source, copying)));
+        let source = RwLock::new(Some(source));
         let shared = Arc::new(Shared { source, lost: watch::Sender::new(None) });
         let watcher = tokio::spawn(let_go_at(end, Arc::downgrade(&shared)));
         let (vm, vm_id) = (vm.clone(), placement.value.vm_id);
@@ -147,8 +145,8 @@ impl DiskInstant {
         };
         let source = self.shared.source.read().unwrap_or_else(PoisonError::into_inner);
         let read = match source.as_ref() {
-            Some((Source::Process(reader), _)) => reader.read_at(disk, offset, buffer),
-            Some((Source::Images(images), _)) => {
+            Some(Source::Process(reader)) => reader.read_at(disk, offset, buffer),
+            Some(Source::Images(images)) => {
                 let OpenDisk { image, reader, .. } = &images[disk];
                 reader.read_at(image, offset, buffer).map_err(|error| {
                     io::Error::other(format!("cannot read disk `{}`: {error}", described.image))
@@ -175,8 +173,8 @@ impl DiskInstant {
         }
         let source = self.shared.source.read().unwrap_or_else(PoisonError::into_inner);
         let mapped = match source.as_ref() {
-            Some((Source::Process(reader), _)) => reader.map(disk, &mut data),
-            Some((Source::Images(images), _)) => {
+            Some(Source::Process(reader)) => reader.map(disk, &mut data),
+            Some(Source::Images(images)) => {
                 let allocated = images[disk].image.allocated_segments(0..u64::MAX);
                 allocated
                     .map(|found| data.iter_mut().zip(found).for_each(|(it, found)| *it &= found))
@@ -191,7 +189,7 @@ impl DiskInstant {
     /// Says that these segments will not be read, so that a running VM need not keep them. Blocks.
     pub(crate) fn release(&self, disk: usize, segments: Range<u64>) {
         let source = self.shared.source.read().unwrap_or_else(PoisonError::into_inner);
-        if let Some((Source::Process(reader), _)) = source.as_ref() {
+        if let Some(Source::Process(reader)) = source.as_ref() {
             reader.release(disk, segments);
         }
     }
@@ -212,7 +210,7 @@ impl DiskInstant {
             let check_stamps = move || {
                 let source = shared.source.read().unwrap_or_else(PoisonError::into_inner);
                 match source.as_ref() {
-                    Some((Source::Images(images), _)) => stopped::check_stamps(&vm, images),
+                    Some(Source::Images(images)) => stopped::check_stamps(&vm, images),
                     _ => Ok(()),
                 }
             };
@@ -222,7 +220,7 @@ impl DiskInstant {
         lost.map_or(Ok(()), Err)
     }
 
-    /// Lets go of the VM and its disks, even if a reader still has the instant.
+    /// Closes the disks, even if a reader still has the instant.
     pub(crate) async fn end(&self) {
         let failure = failed(&self.vm, "its instant has ended");
         let _ = tokio::time::timeout(END_LIMIT, let_go(Arc::clone(&self.shared), failure)).await;
