@@ -168,13 +168,18 @@ impl<'a> Files<'a> {
         before: u64,
         limit: u32,
     ) -> Result<v1::HistoryResponse, Failure> {
-        let request = v1::HistoryRequest {
-            prefix: prefix.to_owned(),
-            exact,
-            before_revision: before,
-            limit: limit.clamp(1, PAGE),
-        };
-        let of = if prefix.is_empty() { "all" } else { prefix };
+        let (prefix, before_revision) = (prefix.to_owned(), before);
+        self.changes(v1::HistoryRequest { prefix, exact, before_revision, limit, follow: false })
+            .await
+    }
+
+    /// As [`Self::history`], with all options of the request.
+    pub(crate) async fn changes(
+        &mut self,
+        mut request: v1::HistoryRequest,
+    ) -> Result<v1::HistoryResponse, Failure> {
+        request.limit = request.limit.clamp(1, PAGE);
+        let of = if request.prefix.is_empty() { "all" } else { request.prefix.as_str() };
         let what = format!("read the history of {of}");
         self.session.call(&what, self.client.history(request)).await
     }

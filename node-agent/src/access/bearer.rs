@@ -83,6 +83,8 @@ fn judge(rule: &Rule, login: &Login, rights: &Rights) -> Result<By, Status> {
         ));
     }
     let granted = rights.grants.iter().map(|grant| grant.role).max();
+    // A user who deletes a VM may lose the last grant with it, and still waits for that task.
+    let granted = granted.max((call == "Tasks.Get").then_some(Role::Viewer));
     allows(rule, rights.role, granted).ok_or_else(|| {
         let has = rights.role.map_or("no role", Role::word);
         let holder = if login.is_token() { "this token of " } else { "" };

@@ -8,7 +8,7 @@ use cluster::{
     WatchEvent,
 };
 use futures::StreamExt as _;
-use proto::documents::{PathKind, PathRefused, classify};
+use proto::documents::{DocumentPath, PathKind, PathRefused, classify};
 use proto::v1::config_client::ConfigClient;
 use proto::v1::config_server::Config;
 use proto::v1::{self, watch_event, write_op};
@@ -229,11 +229,26 @@ impl Config for Api {
         check_read(&message.prefix)?;
         let before = Revision(message.before_revision);
         let limit = usize::try_from(message.limit).unwrap_or(usize::MAX);
-        let found = node.cluster().history(&message.prefix, message.exact, before, limit).await;
-        let history = found.map_err(Failure::from)?;
+        let history = if message.follow {
+            let Some(DocumentPath::Vm(vm)) = DocumentPath::of(&message.prefix) else {
+                let cause = "`follow` needs the path of a VM's document, such as vms/web.toml";
+                return Err(Reason::InvalidArgument.status(cause));
+            };
+            if !sight.sees(vm.as_str()) {
+                return Err(Failure::vm_not_found(&vm).into());
+            }
+            documents::belongings::history(&node.store, &vm, before, limit).await?
+        } else {
+            let found = node.cluster().history(&message.prefix, message.exact, before, limit).await;
+            found.map_err(Failure::from)?
+        };
         let mut changes: Vec<v1::Change> = history.changes.into_iter().map(Into::into).collect();
         changes.retain(|it| {
-            let version = (it.path.as_str(), Revision(it.revision));
+            let version = match message.follow {
+                // Each version is of the VM that has this name now.
+                true => (message.prefix.as_str(), Revision(u64::MAX)),
+                false => (it.path.as_str(), Revision(it.revision)),
+            };
             granted::version(&caller, &sight, version, it.content.as_deref())
         });
         Ok(Response::new(v1::HistoryResponse {

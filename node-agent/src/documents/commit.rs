@@ -9,6 +9,7 @@ use proto::{Name, NodeId, Reason, Revision, VmId, keys, v1};
 use tonic::Response;
 
 use super::HotPlug;
+use super::belongings::{self, Revert};
 use super::hot_plug::{Stage, refit_at};
 use super::overlays::{self, Completed, Completion};
 use super::owner::{check_images, choose};
@@ -68,7 +69,29 @@ pub(crate) async fn apply(
     changes: &[FileChange],
     wanted: &Wanted,
 ) -> Result<Result<Done, Vec<Rejection>>, Failure> {
-    try_commit(documents, caller, changes, wanted, false).await.map_err(Failure::from)
+    apply_as(documents, caller, changes, wanted, Mode::Plain).await
+}
+
+/// How a commit differs from a user's write.
+#[derive(Clone, Copy)]
+pub(super) enum Mode<'a> {
+    Plain,
+    /// A new VM uses the UEFI and TPM state that exists under its name.
+    KeepState,
+    /// The VM exists, and must be stopped.
+    Stopped,
+    /// As `Stopped`, for a restore in place or a rollback.
+    Revert(&'a Revert<'a>),
+}
+
+pub(super) async fn apply_as(
+    documents: &Documents,
+    caller: &Caller,
+    changes: &[FileChange],
+    wanted: &Wanted,
+    mode: Mode<'_>,
+) -> Result<Result<Done, Vec<Rejection>>, Failure> {
+    Box::pin(try_commit(documents, caller, changes, wanted, mode)).await.map_err(Failure::from)
 }
 
 /// Changes or removes the document of an existing VM, only while the VM is stopped. No node is chosen,
@@ -80,7 +103,8 @@ pub(crate) async fn apply_to_stopped(
     dry_run: bool,
 ) -> Result<(), Failure> {
     let wanted = Wanted { dry_run, ..Wanted::default() };
-    let Err(refusals) = try_commit(documents, caller, &[change], &wanted, true).await? else {
+    let Err(refusals) = try_commit(documents, caller, &[change], &wanted, Mode::Stopped).await?
+    else {
         return Ok(());
     };
     Err(refusals.first().map_or_else(|| Failure::internal("refused"), Rejection::failure))
@@ -121,7 +145,7 @@ async fn try_commit(
     caller: &Caller,
     changes: &[FileChange],
     wanted: &Wanted,
-    only_stopped: bool,
+    mode: Mode<'_>,
 ) -> Result<Result<Done, Vec<Rejection>>, Failed> {
     if changes.len() > paths::CHANGES_MAX {
         // Before each of them is read.
@@ -129,6 +153,7 @@ async fn try_commit(
             .map(|_| Done::default()));
     }
     let timing = documents.timing;
+    let only_stopped = matches!(mode, Mode::Stopped | Mode::Revert(_));
     if need_leader(changes) && !only_stopped {
         await_heartbeats(&documents.store, &documents.leader, timing)
             .await
@@ -157,6 +182,9 @@ async fn try_commit(
                 continue;
             }
             present = Present { addresses: present.addresses, ..more };
+        }
+        if let Mode::Revert(revert) = mode {
+            revert.prepare(documents, &mut present).await.map_err(Failed::Other)?;
         }
         let snapshot = match has_documents(changes) {
             // `read` has just asked the quorum.
@@ -195,15 +223,25 @@ async fn try_commit(
             let reason = format!("VM `{}` was started meanwhile: stop it first", refit.spec.name);
             return Ok(Err(vec![Rejection::new(&refit.path, Reason::WrongState, reason)]));
         }
-        if let Some(snapshot) = &snapshot {
-            let (store, state) = (&documents.store, &snapshot.state);
-            super::dangling::remove(store, state, &present, changes, &mut plan).await?;
+        if let Mode::Revert(revert) = mode {
+            revert.complete(&present, &mut plan);
         }
         let judged = [
             look_after(&documents.leader, snapshot.as_deref(), &plan.refits),
             memory::grow(&documents.leader, snapshot.as_deref(), &plan.refits),
         ];
         drop(snapshot);
+        let followed = belongings::follow(
+            documents,
+            caller,
+            (&present, changes),
+            (mode, wanted.id),
+            &mut plan,
+        );
+        let inherited = match Box::pin(followed).await? {
+            Ok(warnings) => warnings,
+            Err(refusal) => return Ok(Err(vec![refusal])),
+        };
         if let Err(refusals) = confined::check_plan(documents, caller, &present, &mut plan).await {
             return Ok(Err(refusals));
         }
@@ -219,7 +257,7 @@ async fn try_commit(
         let mut refusals = look(documents, caller, &present, changes, &plan, wanted).await;
         let (addresses, turn) = review::addresses(&documents.store, &present, changes).await?;
         refusals.extend(addresses.refusals);
-        let mut warnings = [values.warnings, addresses.warnings, notes].concat();
+        let mut warnings = [values.warnings, addresses.warnings, notes, inherited].concat();
         let (effects, mut pending) = (std::mem::take(&mut plan.effects), Vec::new());
         for told in judged {
             match told {
@@ -438,7 +476,8 @@ pub(super) async fn route(
         false => None,
     };
     let Some(answer) = answer else {
-        return match try_commit(documents, &caller, &changes, &Wanted::default(), false).await {
+        return match try_commit(documents, &caller, &changes, &Wanted::default(), Mode::Plain).await
+        {
             Ok(Ok(done)) => Ok(done.revision),
             Ok(Err(refusals)) => {
                 Err(first(refusals.into_iter().map(Refusal::from).map(Into::into)))

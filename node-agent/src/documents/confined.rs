@@ -93,7 +93,8 @@ pub(crate) async fn may_take_name(store: &Store, name: &Name) -> Result<(), Fail
         return Err(denied(format!("the name `{name}` could be another VM's numeric ID"))
             .with_remedy("choose a name with a letter"));
     }
-    if !store.snapshots(name).await?.is_empty() {
+    // An older node would not set them aside.
+    if store.cluster().level() < proto::Level::TWO && !store.snapshots(name).await?.is_empty() {
         return Err(denied(format!("snapshots of an earlier VM `{name}` exist"))
             .with_remedy("choose another name"));
     }
@@ -113,7 +114,10 @@ pub(crate) async fn may_rename(
 ) -> Result<(), Failure> {
     let Some(scope) = caller.scope() else { return Ok(()) };
     let spec = spec_of(store, vm).await?;
-    if !spec.is_some_and(|spec| scope.operates(name.as_str(), &spec.tags)) {
+    // An older node would not move the grant.
+    if store.cluster().level() < proto::Level::TWO
+        && !spec.is_some_and(|spec| scope.operates(name.as_str(), &spec.tags))
+    {
         return Err(denied(format!("the grant on VM `{vm}` would not cover the name `{name}`"))
             .with_remedy("ask an administrator to rename it"));
     }

@@ -13,6 +13,7 @@
 
 mod access;
 pub(crate) mod backups;
+pub(crate) mod belongings;
 mod commit;
 pub(crate) mod confined;
 pub(crate) mod dangling;
@@ -45,7 +46,6 @@ mod tests;
 pub(crate) mod uplinks;
 mod users;
 mod vm;
-pub(crate) mod vm_rename;
 mod vmid;
 
 use async_trait::async_trait;

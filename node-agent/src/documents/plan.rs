@@ -48,6 +48,8 @@ pub(super) struct Present {
     pub(super) members: Vec<Published>,
     /// Clients that a certificate lets in, where roles change.
     pub(super) certified: BTreeSet<String>,
+    /// This is a restore in place or a rollback, which has checked the phase itself.
+    pub(super) is_reverting: bool,
     /// What [`Self::specs`] has read: there may be thousands, and each change is held against all.
     pub(super) read: OnceLock<BTreeMap<Name, ValidatedVmSpec>>,
 }
@@ -121,6 +123,8 @@ pub(super) struct Plan {
     pub(super) retired_pools: Vec<Name>,
     /// How many of the free numeric IDs are used.
     pub(super) vmids_assigned: usize,
+    /// The transaction changes the placement of an existing VM.
+    pub(super) writes_placement: bool,
     /// Nothing would be different afterwards.
     pub(super) unchanged: bool,
 }

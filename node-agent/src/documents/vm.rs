@@ -103,6 +103,7 @@ fn edit(
     let had_bytes = placement.value.memory_bytes;
     let is_resized = had_bytes != spec.memory.0;
     match exchange {
+        _ if present.is_reverting => {}
         Some(exchange) if exchange == DeviceDiff::default() && ha.is_none() && !is_resized => {}
         Some(exchange) if placement.value.phase == Phase::Started => {
             let (path, owner) = (path.to_owned(), placement.value.owner);
@@ -163,9 +164,6 @@ pub(super) fn remove(
     let old = before.as_ref().map(ValidatedVmSpec::get);
     claims(plan, present, path, old, None, placement.value.vm_id)?;
     vmid::release(plan, &placement.value);
-    if !present.level.is_first_release() {
-        extend(plan, |txn| txn.delete(keys::disk_versions(placement.value.vm_id)));
-    }
     put_placement(plan, name, placement, None);
     Ok(())
 }
@@ -246,6 +244,7 @@ fn put_placement(
     becomes: Option<&Placement>,
 ) {
     let key = keys::placement(name);
+    plan.writes_placement |= becomes != Some(&is.value);
     extend(plan, |txn| {
         let txn = txn.if_revision(key.clone(), is.revision);
         match becomes {

@@ -2,16 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use cluster::FileChange;
 use proto::record::Phase;
 use proto::v1::{CreateVmRequest, CreateVmResponse};
-use proto::{MachineType, Name, Reason, Revision, VmId, VmSpec, keys};
+use proto::{MachineType, Name, Reason, VmId, VmSpec, keys};
 
 use super::Vms;
 use super::start::start;
 use super::view::show;
 use crate::access::Caller;
-use crate::documents::{self, Documents, Rejection, Wanted};
+use crate::documents::{self, Documents, Rejection, Wanted, belongings};
 use crate::failure::Failure;
 use crate::store::Store;
 
@@ -24,7 +23,9 @@ pub(crate) async fn create_on_leader(
 ) -> Result<CreateVmResponse, Failure> {
     let forwarded = vms.peers.create_vm(caller, &request).await?;
     match forwarded {
-        Some(created) => Ok(created),
+        Some(created) => {
+            belongings::ensure_rules(documents, caller, &request).await.map(|()| created)
+        }
         None => create(vms, documents, caller, request).await,
     }
 }
@@ -44,8 +45,6 @@ pub(super) async fn create(
     if let Some(pinned) = pinned(&request.document, &spec, MachineType::NEWEST_Q35) {
         request.document = pinned;
     }
-    let path = keys::vm_document(&spec.name);
-    let change = FileChange::write(path, request.document.clone()).if_revision(Revision(0));
     let no_id = || Failure::new(Reason::InvalidArgument, "`id` is not a valid VM ID (a UUID)");
     let id = match request.id.as_str() {
         "" => None,
@@ -57,7 +56,7 @@ pub(super) async fn create(
     }
     let (node_name, dry_run) = (request.node.clone(), request.dry_run);
     let wanted = Wanted { node: node_name, id, dry_run, make_folders: false };
-    let done = match documents::apply(documents, caller, &[change], &wanted).await? {
+    let done = match belongings::create(documents, caller, &spec, &request, &wanted).await? {
         Ok(done) => done,
         Err(refusals) => {
             let taken = |refusal: &&Rejection| refusal.present.is_some();

@@ -5,7 +5,7 @@ use proto::{Name, v1};
 use super::copying::busy;
 use super::{Vms, view};
 use crate::access::Caller;
-use crate::documents::vm_rename;
+use crate::documents::belongings;
 use crate::failure::Failure;
 
 /// Renames a stopped VM.
@@ -16,7 +16,7 @@ pub(crate) async fn rename(
     name: &Name,
 ) -> Result<v1::Vm, Failure> {
     let _copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
-    vm_rename::rename(&vms.store, vm, name, &caller.user).await?;
+    belongings::rename(&vms.store, vm, name, &caller.user).await?;
     tracing::info!(%vm, %name, user = %caller.user, "renamed");
     view::show(vms, name).await
 }

@@ -18,6 +18,7 @@ pub(super) struct Wanted {
     pub(super) before: u64,
     pub(super) patch: bool,
     pub(super) all: bool,
+    pub(super) follow: bool,
 }
 
 /// One change, for programs.
@@ -43,7 +44,7 @@ pub(super) async fn history(
     let is_prefix = path.is_empty() || path.ends_with('/');
     let prefix = if is_prefix { paths::prefix(path) } else { paths::key(path) };
     let (mut changes, compacted) = fetch(files, &prefix, !is_prefix, wanted).await?;
-    if changes.is_empty() && !is_prefix {
+    if changes.is_empty() && !is_prefix && !wanted.follow {
         // A folder, named without its slash.
         (changes, _) = fetch(files, &paths::prefix(&format!("{path}/")), false, wanted).await?;
     }
@@ -95,7 +96,14 @@ async fn fetch(
     let mut changes: Vec<v1::Change> = Vec::new();
     let mut before_revision = wanted.before;
     loop {
-        let page = files.history(prefix, exact, before_revision, wanted.limit).await?;
+        let request = v1::HistoryRequest {
+            prefix: prefix.to_owned(),
+            exact,
+            before_revision,
+            limit: wanted.limit,
+            follow: wanted.follow,
+        };
+        let page = files.changes(request).await?;
         let peoples = |change: &v1::Change| everything || paths::is_peoples(&change.path);
         changes.extend(page.changes.into_iter().filter(peoples));
         if changes.len() >= limit || !page.more || page.next_before_revision == 0 {

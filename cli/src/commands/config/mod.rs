@@ -217,6 +217,9 @@ pub(crate) enum Command {
         /// Include system records (status/)
         #[arg(short, long)]
         all: bool,
+        /// For a VM's document: follow the VM through renames, and omit earlier VMs of its name
+        #[arg(long)]
+        follow: bool,
     },
     /// Print a configuration file as of a revision
     #[command(after_help = "Examples:\n  clusterctl config show vms/web@12")]
@@ -294,8 +297,8 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         }
         Command::Explain { key, recursive } => explain(session.global.output, &key, recursive),
         Command::Export { folder, force } => local::export(&mut files, &folder, force).await,
-        Command::History { path, limit, before, patch, all } => {
-            let wanted = history::Wanted { limit, before, patch, all };
+        Command::History { path, limit, before, patch, all, follow } => {
+            let wanted = history::Wanted { limit, before, patch, all, follow };
             history::history(&mut files, &path, &wanted).await
         }
         Command::Rollback { path, to, dry_run, yes } => {

@@ -1,5 +1,5 @@
-//! What follows from a change for the firewall documents: their references are checked, a VM's
-//! document goes with the VM, and new node rules start a trial.
+//! What follows from a change for the firewall documents: their references are checked, and
+//! new node rules start a trial.
 
 mod references;
 mod text;
@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::{Consistency, FileChange, Txn};
 use proto::document::{Document, parse};
-use proto::documents::{DocumentPath, FirewallDocuments, FirewallRule, VmFirewallDocument};
+use proto::documents::{
+    DocumentPath, FirewallDocuments, FirewallRule, NetworksDocument, VmFirewallDocument,
+};
 use proto::{FirewallPeer, Level, Name, Reason, Revision, keys};
 
 use super::plan::{Plan, Present, extend};
@@ -22,7 +24,7 @@ use crate::store::{RecordError, Store};
 /// How often a change is tried when others write the same document.
 const TRIES: usize = 16;
 
-/// Every transaction that changes a firewall document or the trial goes through here.
+/// Every transaction that changes a firewall document or the trial writes this marker.
 fn marked(txn: Txn) -> Txn {
     txn.put(keys::FIREWALL_CHANGED, Vec::new())
 }
@@ -56,19 +58,8 @@ pub(super) async fn follow(
         let written = own.iter().filter(|change| change.content.is_some());
         return Ok(written.map(|change| too_low(present, &change.path)).collect());
     }
-    let mut is_changed = !own.is_empty();
-    for vm in &deleted_vms {
-        let path = keys::vm_firewall(vm);
-        if own.iter().all(|change| change.path != path) {
-            let revision = revision_of(store, &path).await?;
-            extend(plan, |txn| txn.if_revision(path.clone(), revision));
-            if revision != Revision(0) {
-                extend(plan, |txn| txn.delete(path));
-                is_changed = true;
-            }
-        }
-    }
-    if is_changed {
+    // The deletion of a VM with rules has written the marker already.
+    if !own.is_empty() && !plan.txn.names(keys::FIREWALL_CHANGED) {
         extend(plan, marked);
     }
     if own.is_empty() && !changes_networks {
@@ -220,7 +211,7 @@ pub(crate) async fn of_vm(store: &Store, vm: &Name) -> Result<Option<String>, Fa
     Ok(text.filter(|text| parse::<VmFirewallDocument>(text).is_ok()))
 }
 
-async fn write_vm(
+pub(super) async fn write_vm(
     documents: &Documents,
     caller: &Caller,
     vm: &Name,
@@ -231,14 +222,24 @@ async fn write_vm(
     applied.map(drop).map_err(|refusals| first(&refusals))
 }
 
-/// Gives a restored VM the rules of its backup. `networks` maps old names of networks to new ones.
-pub(crate) async fn restore(
-    documents: &Documents,
-    caller: &Caller,
+/// The rules of a backup for a new VM, or why this cluster cannot use them. `networks` maps old names
+/// of networks to new ones.
+pub(super) async fn restored(
+    store: &Store,
     vm: &Name,
     saved: &str,
     networks: &BTreeMap<String, Name>,
-) -> Result<(), Failure> {
+) -> Result<Result<String, Failure>, Failure> {
+    if store.cluster().level().is_first_release() {
+        return Ok(Err(Failure::new(
+            Reason::FeatureLevelTooLow,
+            "the firewall needs feature level 1",
+        )));
+    }
+    let known =
+        store.entries::<NetworksDocument>(keys::NETWORKS_DOCUMENT, Consistency::Linearizable);
+    let known = known.await?.value;
+    let shared = store.shared_firewall(Consistency::Stale).await?;
     let rename = |document: &mut VmFirewallDocument| -> Result<(), Failure> {
         for rule in &mut document.rules {
             let mut names: Vec<&mut Name> = rule.network.iter_mut().collect();
@@ -255,41 +256,15 @@ pub(crate) async fn restore(
         }
         Ok(())
     };
-    let (renamed, ()) = text::changed(&keys::vm_firewall(vm), saved, &rename)?;
-    write_vm(documents, caller, vm, renamed).await
-}
-
-/// Gives a clone the rules of its source.
-pub(crate) async fn copy_to_clone(
-    documents: &Documents,
-    caller: &Caller,
-    source: &Name,
-    clone: &Name,
-) -> Result<(), Failure> {
-    let Some(rules) = of_vm(&documents.store, source).await? else { return Ok(()) };
-    write_vm(documents, caller, clone, rules).await.map_err(|failure| {
-        let cause = format!("VM `{clone}` was created without the firewall rules of `{source}`");
-        Failure::new(failure.reason(), format!("{cause} ({failure})"))
-            .with_remedy("add the rules before you start it")
-    })
-}
-
-/// Moves a VM's document in the transaction that renames the VM.
-pub(super) async fn with_renamed_vm(
-    store: &Store,
-    txn: Txn,
-    old: &Name,
-    new: &Name,
-) -> Result<Txn, Failure> {
-    if store.cluster().level().is_first_release() {
-        return Ok(txn);
-    }
-    let from = keys::vm_firewall(old);
-    let Some(file) = store.text(&from, Consistency::Stale).await? else {
-        return Ok(txn.if_absent(from));
-    };
-    let txn = txn.if_revision(from.clone(), file.revision).delete(from);
-    Ok(marked(txn.put(keys::vm_firewall(new), file.value)))
+    let path = keys::vm_firewall(vm);
+    Ok(text::changed(&path, saved, &rename).and_then(|(renamed, ())| {
+        let mut own = FirewallDocuments::default();
+        own.set(&path, Some(renamed.as_bytes()));
+        let known = references::Known { cluster: &shared.documents.cluster, networks: &known };
+        let change = FileChange::write(path.as_str(), renamed.as_str());
+        let refusals = references::check(&own, &known, &known, &[&change]);
+        if refusals.is_empty() { Ok(renamed) } else { Err(first(&refusals)) }
+    }))
 }
 
 /// Copies a node's document before the node is renamed, so that it is never without its rules.

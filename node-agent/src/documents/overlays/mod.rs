@@ -200,7 +200,7 @@ fn incomplete(
 }
 
 /// The tables of a list, whether it is written as `[[list]]` or inline.
-fn tables_mut(list: &mut Item) -> Vec<&mut dyn TableLike> {
+pub(super) fn tables_mut(list: &mut Item) -> Vec<&mut dyn TableLike> {
     match list {
         Item::ArrayOfTables(tables) => {
             tables.iter_mut().map(|table| table as &mut dyn TableLike).collect()

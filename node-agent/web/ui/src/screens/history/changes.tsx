@@ -18,8 +18,10 @@ const PAGE = 50;
 /** System records share the history, and are skipped. One page reads at most this many answers. */
 const READS_PER_PAGE = 10;
 
-const historyOf = (path: string, exact: boolean, limit: number, before?: number) =>
-  withQuery("/history", { prefix: path, exact, limit, before_revision: before });
+const historyOf = (path: string, exact: boolean, limit: number, before?: number, follow = false) =>
+  withQuery("/history", { prefix: path, exact, limit, before_revision: before, follow });
+
+const documentOf = (vm: VmRef) => `vms/${vm.name}.toml`;
 
 interface Found {
   changes: Change[];
@@ -27,11 +29,11 @@ interface Found {
   compacted: number;
 }
 
-async function find(path: string, exact: boolean, pages: number, signal: AbortSignal): Promise<Found> {
+async function find(path: string, exact: boolean, follow: boolean, pages: number, signal: AbortSignal): Promise<Found> {
   const found: Found = { changes: [], more: true, compacted: 0 };
   let before: number | undefined;
   for (let reads = pages * READS_PER_PAGE; reads > 0 && found.more && found.changes.length < pages * PAGE; reads--) {
-    const answer = await api.get<HistoryResponse>(historyOf(path, exact, 4 * PAGE, before), { signal });
+    const answer = await api.get<HistoryResponse>(historyOf(path, exact, 4 * PAGE, before, follow), { signal });
     found.changes.push(...answer.changes.filter((change) => !change.path.startsWith("status/")));
     found.more = answer.more;
     found.compacted = answer.compacted_revision;
@@ -41,7 +43,7 @@ async function find(path: string, exact: boolean, pages: number, signal: AbortSi
   return { ...found, changes: found.changes.slice(0, pages * PAGE) };
 }
 
-function useChanges(path: string, exact: boolean, pages: number): Resource<Found> {
+function useChanges(path: string, exact: boolean, follow: boolean, pages: number): Resource<Found> {
   const newest = useResource<HistoryResponse>(historyOf(path, exact, 1));
   const revision = newest.data && (newest.data.changes[0]?.revision ?? newest.data.next_before_revision);
   const [state, setState] = useState<{ data?: Found; error?: ApiError }>({});
@@ -49,14 +51,14 @@ function useChanges(path: string, exact: boolean, pages: number): Resource<Found
   useEffect(() => {
     if (revision === undefined) return;
     const stop = new AbortController();
-    find(path, exact, pages, stop.signal).then(
+    find(path, exact, follow, pages, stop.signal).then(
       (data) => setState({ data }),
       (error: unknown) => {
         if (!stop.signal.aborted && error instanceof ApiError) setState({ error });
       },
     );
     return () => stop.abort();
-  }, [path, exact, pages, revision, attempt]);
+  }, [path, exact, follow, pages, revision, attempt]);
   const reload = () => {
     newest.reload();
     setAttempt(attempt + 1);
@@ -66,7 +68,10 @@ function useChanges(path: string, exact: boolean, pages: number): Resource<Found
 
 function Details({ change, latest, vm }: { change: Change; latest: boolean; vm?: VmRef }) {
   const { path, revision, content, previous_revision: previous } = change;
-  const older = useResource<HistoryResponse>(previous > 0 && historyOf(path, true, 1, revision));
+  // A rollback under a former name would write another VM's document.
+  const renamed = vm !== undefined && path.startsWith("vms/") && path !== documentOf(vm);
+  const query = historyOf(renamed ? documentOf(vm) : path, true, 1, revision, renamed);
+  const older = useResource<HistoryResponse>(previous > 0 && query);
   const before = older.data?.changes.find((it) => it.revision === previous);
   const diff = <Diff before={fromBase64(before?.content ?? "")} after={fromBase64(content ?? "")} />;
   return (
@@ -87,10 +92,10 @@ function Details({ change, latest, vm }: { change: Change; latest: boolean; vm?:
         <span class="grow hint">
           Revision {revision} by {change.author}, {dateTime(change.at_ms)}
         </span>
-        {content !== undefined && !latest && (
+        {content !== undefined && !latest && !renamed && (
           <ActionButton small action={rollBack("Roll back to this version", { path, revision, content }, vm)} />
         )}
-        {before?.content !== undefined && latest && (
+        {before?.content !== undefined && latest && !renamed && (
           <ActionButton
             small
             action={rollBack("Undo this change", { path, revision: previous, content: before.content }, vm)}
@@ -109,7 +114,8 @@ function Verb({ change }: { change: Change }) {
 /** The changes of the files whose paths begin with `path`, or of that one file. Grants on `vm` allow a rollback. */
 export function Changes({ path, exact = false, vm }: { path: string; exact?: boolean; vm?: VmRef }) {
   const [pages, setPages] = useState(1);
-  const resource = useChanges(path, exact, pages);
+  const follow = vm !== undefined && path === documentOf(vm);
+  const resource = useChanges(path, exact, follow, pages);
   return (
     <Card flush>
       <Loaded from={resource}>

@@ -3,11 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use cluster::{Consistency, KeyValue, Txn};
+use cluster::{Consistency, Txn};
 use proto::record::{Phase, Placement, VmidRecord};
-use proto::{Name, Reason, VmSpec, keys};
-use toml_edit::{Array, DocumentMut, Item, Value};
+use proto::{Name, Reason, Revision, VmSpec, keys};
+use toml_edit::{DocumentMut, Item};
 
+use super::edits::Edits;
+use super::references::{followers, replace, start_order, with_reference, without_exclusion};
+use super::{Belonging, firmware_state, grants, snapshots};
+use crate::documents::overlays::forwards;
 use crate::failure::Failure;
 use crate::failure::vm::{being_restored, stop_first};
 use crate::storage::image_uses;
@@ -47,30 +51,98 @@ async fn transaction(store: &Store, old: &Name, new: &Name, author: &str) -> Res
             .with_remedy("see `clusterctl cluster upgrade status`"));
     }
     let text = with_name(&document.value, &spec, new).map_err(|error| unreadable(&error))?;
-    placement.value.note(stamped(&format!("renamed from {old} by {author}")));
 
-    let mut txn = Txn::new();
-    if let Some(id) = vmid_in(new).filter(|id| placement.value.vmid != Some(*id)) {
-        if let Some(holder) = store.vmid_holder(id).await? {
-            let cause = format!("the name `{id}` is the numeric ID of VM `{holder}`");
-            return Err(Failure::new(Reason::VmExists, cause).with_remedy("choose another name"));
-        }
-        txn = txn.if_absent(keys::vmid(id));
+    let mut edits = Edits::new(store, store.cluster().level());
+    move_belongings(&mut edits, (spec.get(), &placement.value), old, new).await?;
+    for warning in &edits.warnings {
+        placement.value.note(stamped(warning));
     }
+    placement.value.note(stamped(&format!("renamed from {old} by {author}")));
+    edits.compare(&keys::vm_lock(placement.value.vm_id), Revision(0));
     for (from, revision, to, value) in [
         (keys::vm_document(old), document.revision, keys::vm_document(new), text.into_bytes()),
         (keys::placement(old), placement.revision, keys::placement(new), json(&placement.value)),
     ] {
-        txn = txn.if_revision(from.clone(), revision).delete(from);
-        txn = txn.if_absent(to.clone()).put(to, value);
+        edits.relocate((from.as_str(), revision), &to, value);
     }
-    if let Some(id) = placement.value.vmid {
-        txn = txn.put(keys::vmid(id), json(&VmidRecord { vm: new.clone() }));
+    Ok(edits.add_to(Txn::new()))
+}
+
+async fn move_belongings(
+    edits: &mut Edits<'_>,
+    (spec, placement): (&VmSpec, &Placement),
+    old: &Name,
+    new: &Name,
+) -> Result<(), Failure> {
+    for belonging in Belonging::ALL {
+        match belonging {
+            Belonging::BackupJobs | Belonging::Forwards | Belonging::FirewallRules
+                if edits.level.is_first_release() => {}
+            Belonging::Disks => move_disk_records(edits, spec, new).await?,
+            Belonging::NumericId => move_numeric_id(edits, placement.vmid, new).await?,
+            Belonging::Grants => grants::rename(edits, old, new).await?,
+            Belonging::BackupJobs => {
+                let path = keys::BACKUPS_DOCUMENT;
+                edits.pin(path).await?;
+                // A rename must not end a VM's backups.
+                edits.rewrite(path, &mut |text| without_exclusion(text, new)).await?;
+                edits.rewrite(path, &mut |text| with_reference(text, old, new)).await?;
+            }
+            Belonging::HaRules => {
+                edits.pin(keys::RULES_DOCUMENT).await?;
+                edits
+                    .rewrite(keys::RULES_DOCUMENT, &mut |text| with_reference(text, old, new))
+                    .await?;
+            }
+            Belonging::StartOrder => {
+                for path in followers(edits.store, &BTreeSet::from([old.clone()])).await? {
+                    edits.rewrite(&path, &mut |text| with_reference(text, old, new)).await?;
+                }
+            }
+            Belonging::Forwards => {
+                let path = keys::NETWORKS_DOCUMENT;
+                edits.pin(path).await?;
+                edits.rewrite(path, &mut |text| forwards::with_renamed(text, old, new)).await?;
+            }
+            Belonging::FirewallRules => {
+                if let Some(file) = edits.pin(&keys::vm_firewall(old)).await? {
+                    edits.delete(&file.key);
+                    edits.put(&keys::vm_firewall(new), file.value);
+                    edits.mark(keys::FIREWALL_CHANGED);
+                }
+            }
+            Belonging::Snapshots => {
+                snapshots::take_name(edits, new, None).await?;
+                snapshots::release_name(edits, old, Some(new)).await?;
+            }
+            // These move with the document; see `with_name`.
+            Belonging::FirmwareState | Belonging::Addresses | Belonging::Tags => {}
+            // These go by UUID.
+            Belonging::PendingChanges
+            | Belonging::Backups
+            | Belonging::History
+            | Belonging::Usage => {}
+        }
     }
-    let txn = with_disk_records(store, txn, &spec, new).await?;
-    let txn = with_snapshots(store, txn, old, new).await?;
-    let txn = super::firewall::with_renamed_vm(store, txn, old, new).await?;
-    with_references(store, txn, old, new).await
+    Ok(())
+}
+
+async fn move_numeric_id(
+    edits: &mut Edits<'_>,
+    own: Option<u32>,
+    new: &Name,
+) -> Result<(), Failure> {
+    if let Some(id) = vmid_in(new).filter(|id| own != Some(*id)) {
+        if let Some(holder) = edits.store.vmid_holder(id).await? {
+            let cause = format!("the name `{id}` is the numeric ID of VM `{holder}`");
+            return Err(Failure::new(Reason::VmExists, cause).with_remedy("choose another name"));
+        }
+        edits.compare(&keys::vmid(id), Revision(0));
+    }
+    if let Some(id) = own {
+        edits.put(&keys::vmid(id), json(&VmidRecord { vm: new.clone() }));
+    }
+    Ok(())
 }
 
 async fn check_free(store: &Store, new: &Name) -> Result<(), Failure> {
@@ -79,12 +151,6 @@ async fn check_free(store: &Store, new: &Name) -> Result<(), Failure> {
             let cause = format!("VM `{new}` already exists");
             return Err(Failure::new(Reason::VmExists, cause).with_remedy("choose another name"));
         }
-    }
-    if !range(store, &keys::snapshots(new)).await?.is_empty() {
-        let cause = format!("a deleted VM `{new}` still has snapshots");
-        return Err(Failure::new(Reason::SnapshotExists, cause).with_remedy(format!(
-            "choose another name, or delete them; see `clusterctl vm snapshot list {new}`"
-        )));
     }
     Ok(())
 }
@@ -101,76 +167,26 @@ fn check_at_rest(vm: &Name, placement: &Placement) -> Result<(), Failure> {
     Err(Failure::new(Reason::WrongState, cause).with_remedy("start it first, then shut it down"))
 }
 
-async fn range(store: &Store, prefix: &str) -> Result<Vec<KeyValue>, Failure> {
-    Ok(store.cluster().range(prefix, "", 0, Consistency::Stale).await?.kvs)
-}
-
 /// Rewrites the disk claims and the records of replicated volumes. A volume that kept the old name
 /// would take its writer from the placement of a later VM of that name.
-async fn with_disk_records(
-    store: &Store,
-    mut txn: Txn,
+async fn move_disk_records(
+    edits: &mut Edits<'_>,
     spec: &VmSpec,
     new: &Name,
-) -> Result<Txn, Failure> {
+) -> Result<(), Failure> {
     let mut paths = BTreeSet::new();
     for used in image_uses(spec) {
         paths.extend([keys::disk_claim(&used.image), format!("{}{}", keys::VOLUMES, used.image)]);
     }
     for key in paths {
-        let record = store.record::<serde_json::Value>(&key, Consistency::Stale).await?;
+        let record = edits.store.record::<serde_json::Value>(&key, Consistency::Stale).await?;
         if let Some(mut record) = record.filter(|it| it.value["vm"] == spec.name.as_str()) {
             record.value["vm"] = new.as_str().into();
-            txn = txn.if_revision(key.clone(), record.revision).put(key, json(&record.value));
+            edits.compare(&key, record.revision);
+            edits.put(&key, json(&record.value));
         }
     }
-    Ok(txn)
-}
-
-async fn with_snapshots(
-    store: &Store,
-    mut txn: Txn,
-    old: &Name,
-    new: &Name,
-) -> Result<Txn, Failure> {
-    let (from, to) = (keys::snapshots(old), keys::snapshots(new));
-    for kv in range(store, &from).await? {
-        let key = kv.key.replacen(&from, &to, 1);
-        txn = txn.if_revision(kv.key.clone(), kv.mod_revision).delete(kv.key);
-        txn = txn.if_absent(key.clone()).put(key, kv.value);
-    }
-    Ok(txn)
-}
-
-/// Rewrites the HA rules, the backup jobs, the port forwards, and `ha.after` of other VMs.
-async fn with_references(
-    store: &Store,
-    mut txn: Txn,
-    old: &Name,
-    new: &Name,
-) -> Result<Txn, Failure> {
-    let followers = store.with_specs(Consistency::Stale, |specs| {
-        let after = specs.iter().filter(|(name, spec)| *name != old && spec.ha.after.contains(old));
-        after.map(|(name, _)| keys::vm_document(name)).collect::<Vec<String>>()
-    });
-    let mut paths = followers.await?;
-    paths.push(keys::RULES_DOCUMENT.to_owned());
-    if !store.cluster().level().is_first_release() {
-        paths.push(keys::BACKUPS_DOCUMENT.to_owned());
-        paths.push(keys::NETWORKS_DOCUMENT.to_owned());
-    }
-    for path in paths {
-        let Some(file) = store.text(&path, Consistency::Stale).await? else { continue };
-        txn = txn.if_revision(path.clone(), file.revision);
-        let edited = match path == keys::NETWORKS_DOCUMENT {
-            true => super::overlays::forwards::with_renamed(&file.value, old, new),
-            false => with_reference(&file.value, old, new),
-        };
-        if let Some(text) = edited {
-            txn = txn.put(path, text);
-        }
-    }
-    Ok(txn)
+    Ok(())
 }
 
 /// The VM's own document. The images of the UEFI variables and of the TPM are named after the VM
@@ -184,58 +200,10 @@ fn with_name(text: &str, spec: &VmSpec, new: &Name) -> Result<String, toml_edit:
         // It may still list a deleted VM of that name.
         after.retain(|name| name.as_str() != Some(new.as_str()));
     }
-    if spec.boot.variables.is_none()
-        && !spec.state_images().is_empty()
-        && let Some(boot) = document.entry("boot").or_insert(toml_edit::table()).as_table_like_mut()
-    {
-        boot.insert("variables", toml_edit::value(spec.variables_name()));
+    if !firmware_state::default_images(spec).is_empty() {
+        firmware_state::set_name(&mut document, &spec.variables_name());
     }
     Ok(document.to_string())
-}
-
-/// The rules, the backup jobs or another VM's document; `None` if it does not name the VM.
-fn with_reference(text: &str, old: &Name, new: &Name) -> Option<String> {
-    let mut document: DocumentMut = text.parse().ok()?;
-    let mut changed = start_order(&mut document).is_some_and(|after| in_list(after, old, new));
-    if let Some(rules) = document.as_table_mut().get_mut("rules").and_then(Item::as_table_like_mut)
-    {
-        for (_, rule) in rules.iter_mut() {
-            let vms = rule.as_table_like_mut().and_then(|rule| rule.get_mut("vms"));
-            changed |= vms.and_then(Item::as_array_mut).is_some_and(|vms| in_list(vms, old, new));
-        }
-    }
-    if let Some(jobs) = document.as_table_mut().get_mut("jobs").and_then(Item::as_table_like_mut) {
-        for (_, job) in jobs.iter_mut() {
-            for key in ["vms", "exclude"] {
-                let vms = job.as_table_like_mut().and_then(|job| job.get_mut(key));
-                changed |=
-                    vms.and_then(Item::as_array_mut).is_some_and(|vms| in_list(vms, old, new));
-            }
-        }
-    }
-    changed.then(|| document.to_string())
-}
-
-fn start_order(document: &mut DocumentMut) -> Option<&mut Array> {
-    document.as_table_mut().get_mut("ha")?.as_table_like_mut()?.get_mut("after")?.as_array_mut()
-}
-
-fn in_list(names: &mut Array, old: &Name, new: &Name) -> bool {
-    if !names.iter().any(|name| name.as_str() == Some(old.as_str())) {
-        return false;
-    }
-    names.retain(|name| name.as_str() != Some(new.as_str()));
-    for name in names.iter_mut().filter(|name| name.as_str() == Some(old.as_str())) {
-        replace(name, new);
-    }
-    true
-}
-
-/// Keeps the comments and spaces around the value.
-fn replace(value: &mut Value, name: &Name) {
-    let decor = value.decor().clone();
-    *value = Value::from(name.as_str());
-    *value.decor_mut() = decor;
 }
 
 #[cfg(test)]
@@ -296,14 +264,5 @@ mod tests {
             assert_eq!(record.unwrap().unwrap().value, used_by(vm));
         }
         test.stop().await;
-    }
-
-    #[test]
-    fn only_references_to_the_vm_are_rewritten() {
-        let rewritten = |text: &str| with_reference(text, &name("web"), &name("shop"));
-        let rules = "[rules.web] # web\nvms = ['db', 'web']\nnodes = { web = 1 }\n";
-        assert_eq!(rewritten(rules).unwrap(), rules.replace("'web'", "\"shop\""));
-        assert_eq!(rewritten("[ha]\nafter = ['web']\n").unwrap(), "[ha]\nafter = [\"shop\"]\n");
-        assert_eq!(rewritten("[ha]\nafter = ['web-2']\n"), None);
     }
 }
