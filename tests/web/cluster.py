@@ -84,6 +84,8 @@ class Node:
         self.port = free_port()
         self.url = f"https://{self.host}:{self.port}"
         self.process = None
+        # A command that executes the agent.
+        self.wrapper = []
         if machine:
             # The PATH of its agent.
             (self.folder / "bin").mkdir()
@@ -105,7 +107,7 @@ class Node:
         return (self.folder / "log").read_text(errors="replace")
 
     def start(self):
-        command = [PROGRAMS / "node-agent", "--config", self.folder / "agent.toml"]
+        command = [*self.wrapper, PROGRAMS / "node-agent", "--config", self.folder / "agent.toml"]
         if self.machine:
             script = HERE.parent / "tests/clusterctl/machine.sh"
             command = ["sh", "-c", NAMESPACES, "sh", script, str(self.number), self.folder, *command]
