@@ -4,10 +4,13 @@ use std::sync::{Arc, Weak};
 
 use proto::Reason;
 
+use crate::backups::restore::{Restores, finish};
+use crate::backups::verify;
 use crate::documents::Documents;
 use crate::failure::Failure;
 use crate::node::Node;
 use crate::operation::{Cleaned, Cleaner, Cleanup, Resource};
+use crate::reconcile::disk_moves;
 use crate::vms::{self, Vms};
 
 /// Weak, because the node owns the operations.
@@ -30,6 +33,19 @@ async fn clean(
 ) -> Result<Cleaned, Failure> {
     let vms = Vms::of(node);
     match resource {
+        Resource::Resize { image, size_bytes } => {
+            vms::disks::finish_resize(&vms, cleanup, image, *size_bytes).await
+        }
+        Resource::LiveCopy => disk_moves::end_live_copy(node, cleanup).await,
+        Resource::TemporaryVm { name, id, images } => {
+            Box::pin(verify::remove_temporary(&Restores::of(node), name, *id, images)).await
+        }
+        Resource::ReplacedImage { image, identity, by } => {
+            finish::replaced_image(&Restores::of(node), cleanup, image, identity, by).await
+        }
+        Resource::RestoredVm { id, is_pc, event } => {
+            finish::restored_vm(&Restores::of(node), cleanup, *id, *is_pc, event).await
+        }
         Resource::Snapshot { tag, images, memory, .. } => {
             vms::snapshots::clean(&vms, cleanup, tag, images, *memory).await
         }

@@ -15,6 +15,7 @@ use crate::access::Caller;
 use crate::documents::Documents;
 use crate::failure::Failure;
 use crate::images::{Images, Progress, Remote};
+use crate::operation::{Begin, Kind};
 use crate::vms::Vms;
 use crate::vms::export::Export;
 use crate::vms::import::Import;
@@ -67,17 +68,34 @@ pub(super) async fn export(
         let answers = answers.map_err(|status| peers.unreachable(owner, &status))?;
         return Ok(Response::new(peers.relayed(owner, answers.into_inner())));
     }
-    let export = Export::begin(Vms::of(&node), &vm).await?;
+    let (op, running) = node.operations.begin(Begin::new(Kind::Export, &vm, &caller.user)).await?;
+    let export = match Export::begin(Vms::of(&node), op.clone(), &vm).await {
+        Ok(export) => export,
+        Err(failure) => return running.end(Err(failure)).await.map_err(Status::from),
+    };
     tracing::info!(%vm, user = %caller.user, "exporting");
     let (reporter, events) = mpsc::channel(16);
     let (_, progress) = Remote::new(futures::stream::empty().boxed(), reporter);
     let (sender, data) = mpsc::channel(4);
-    tokio::task::spawn_blocking(move || {
-        let written = export.write(BufWriter::with_capacity(CHUNK, Chunks(&sender)), &progress);
+    let chunks = sender.clone();
+    let mut writing = tokio::task::spawn_blocking(move || {
+        export.write(BufWriter::with_capacity(CHUNK, Chunks(&chunks)), &progress)
+    });
+    tokio::spawn(async move {
+        let written = tokio::select! {
+            written = &mut writing => written.map_err(Failure::from).and_then(|written| written),
+            () = op.task().cancel().cancelled() => {
+                // The error ends the response, and that ends the writer.
+                let cancelled = Failure::new(proto::Reason::Cancelled, "the export was cancelled");
+                drop(sender.send(Err(Status::from(cancelled.clone()))).await);
+                drop(writing.await);
+                Err(cancelled)
+            }
+        };
         // The client may delete the VM as soon as it has the last response.
-        drop(export);
+        let written = running.end(written).await;
         let end = VmExportResponse { complete: true, ..VmExportResponse::default() };
-        drop(sender.blocking_send(written.map(|()| end).map_err(Status::from)));
+        drop(sender.send(written.map(|()| end).map_err(Status::from)).await);
     });
     let events = ReceiverStream::new(events).map(|event| {
         Ok::<_, Status>(VmExportResponse {

@@ -5,6 +5,7 @@
 pub(crate) enum Kind {
     Create,
     Import,
+    Export,
     Clone,
     Delete,
     Snapshot,
@@ -24,6 +25,7 @@ impl Kind {
         match self {
             Self::Create => "vm.create",
             Self::Import => "vm.import",
+            Self::Export => "vm.export",
             Self::Clone => "vm.copy",
             Self::Delete => "vm.delete",
             Self::Snapshot => "vm.snapshot",

@@ -26,7 +26,13 @@ pub(crate) enum Resource {
     /// A disk to grow.
     Resize { image: String, size_bytes: u64 },
     /// The VM of a backup verification.
-    TemporaryVm { name: Name, id: VmId },
+    TemporaryVm { name: Name, id: VmId, images: Vec<String> },
+    /// A disk copy in the VM's process, which may have paused the VM.
+    LiveCopy,
+    /// An old image that stays until the images `by` have all their copies.
+    ReplacedImage { image: String, identity: String, by: Vec<String> },
+    /// A VM that a restore has created. It gets a new generation ID, and this event.
+    RestoredVm { id: VmId, is_pc: bool, event: String },
 }
 
 impl Resource {
@@ -39,7 +45,9 @@ impl Resource {
                 std::slice::from_ref(image)
             }
             Self::Snapshot { images, .. } | Self::Rollback { images, .. } => images,
-            Self::TemporaryVm { .. } => &[],
+            Self::TemporaryVm { images, .. } => images,
+            Self::ReplacedImage { image, .. } => std::slice::from_ref(image),
+            Self::LiveCopy | Self::RestoredVm { .. } => &[],
         }
     }
 
@@ -64,6 +72,9 @@ impl fmt::Display for Resource {
             Self::Resize { image, size_bytes } => {
                 write!(f, "grow `{image}` to {}", ByteSize(*size_bytes))
             }
+            Self::LiveCopy => f.write_str("end the disk copy of the running VM"),
+            Self::ReplacedImage { image, .. } => write!(f, "delete the replaced image `{image}`"),
+            Self::RestoredVm { .. } => f.write_str("renew the VM's generation ID"),
             Self::TemporaryVm { name, .. } => write!(f, "delete the temporary VM `{name}`"),
         }
     }

@@ -3,7 +3,7 @@
 //! The descriptor comes first and has the size of every file, so all disks are converted before the
 //! first byte is sent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::path::Path;
@@ -15,15 +15,16 @@ use tokio::runtime::Handle;
 use vm_import::{ExportFile, write_ova};
 use vmm_core::virtio::Image;
 
-use super::copying::{busy, parse};
+use super::copying::parse;
 use super::{Vms, image_uses, not_stopped};
+use crate::documents::belongings;
 use crate::failure::Failure;
 use crate::failure::vm::restore_in_progress;
 use crate::images::{Progress, Staged, to_vmdk};
+use crate::operation::{Operation, Resource};
 use crate::storage::block::{Role, User};
 use crate::storage::{OpenImage, Pools, StorageError};
 use crate::supervisor::mac_of;
-use crate::task::vm_lock::Job;
 
 /// A VM that can be exported.
 #[derive(Debug)]
@@ -33,8 +34,7 @@ pub(crate) struct Export {
     /// Each start raises it.
     generation: Generation,
     pools: Pools,
-    /// Keeps a restore or a deletion from changing the disks.
-    _copying: Job,
+    op: Operation,
 }
 
 /// A file of the OVA.
@@ -53,8 +53,8 @@ impl Member {
 }
 
 impl Export {
-    pub(crate) async fn begin(vms: Vms, vm: &Name) -> Result<Self, Failure> {
-        let copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
+    /// `op` has locked the VM.
+    pub(crate) async fn begin(vms: Vms, op: Operation, vm: &Name) -> Result<Self, Failure> {
         let placement = vms.store.placement(vm).await?;
         let placement = placement.ok_or_else(|| Failure::vm_not_found(vm))?.value;
         if let Some(snapshot) = placement.restoring() {
@@ -71,15 +71,22 @@ impl Export {
         let mut spec = parse(vm, &document.ok_or_else(|| Failure::vm_not_found(vm))?.value)?;
         for (index, nic) in spec.nics.iter_mut().enumerate() {
             nic.mac.get_or_insert_with(|| format_mac(mac_of(placement.vm_id, index)));
-            (nic.ip, nic.ip6, nic.guard) = (None, None, None);
         }
+        let left_out = belongings::export(&vms.store, &mut spec, placement.vm_id).await?;
+        if !left_out.is_empty() {
+            op.task().log(format!("not exported: {}", left_out.join(", ")));
+        }
+        let used: BTreeSet<Name> =
+            spec.disks.iter().filter_map(|disk| Some(parse_image(&disk.image).ok()?.0)).collect();
+        let scratch = used.into_iter().map(|pool| Resource::Scratch { pool }).collect();
+        op.temporary("converting", scratch).await?;
         if spec.is_pc() {
             spec.smbios.uuid = Some(spec.system_uuid(placement.vm_id).to_string());
         }
         let generation = placement.generation;
         let owner = User { vm: vm.clone(), generation, role: Role::Owner };
         let pools = vms.store.open_pools(Consistency::Stale).await?.for_user(owner);
-        Ok(Self { vms, spec, generation, pools, _copying: copying })
+        Ok(Self { vms, spec, generation, pools, op })
     }
 
     /// Writes the OVA. What was written is valid only if this succeeds. Blocks.
@@ -87,6 +94,7 @@ impl Export {
         let (mut files, mut members) = (Vec::new(), BTreeMap::new());
         for disk in &self.spec.disks {
             let (file, staged) = self.convert(disk, progress)?;
+            self.op.point("converted");
             files.push(file);
             members.insert(disk.image.clone(), Member::Converted(staged));
         }
@@ -135,7 +143,8 @@ impl Export {
         image.lock().map_err(|error| self.failed(error))?;
         let (pool, _) = parse_image(&disk.image).map_err(StorageError::from)?;
         let data = pools.data_ranges(&disk.image)?;
-        let staged = to_vmdk(&pools.open(&pool)?, &image, data.as_deref(), &disk.image, progress)?;
+        let pool = pools.making(&self.op.id().to_string()).open(&pool)?;
+        let staged = to_vmdk(&pool, &image, data.as_deref(), &disk.image, progress)?;
         let size_bytes = staged.size().map_err(|error| self.failed(error))?;
         let capacity_bytes = image.sectors() * 512;
         Ok((ExportFile { image: disk.image.clone(), size_bytes, capacity_bytes }, staged))

@@ -44,11 +44,12 @@ pub(crate) async fn restored_vm(
 pub(crate) async fn replaced_image(
     handles: &Restores,
     cleanup: &Cleanup,
-    (image, identity): (&str, &str),
+    image: &str,
+    identity: &str,
     by: &[String],
 ) -> Result<Cleaned, Failure> {
     let (pools, by) = (handles.backups.store.open_pools(Consistency::Stale).await?, by.to_vec());
     let check = move || by.iter().try_for_each(|image| second_copy::check(&pools, image));
     tokio::task::spawn_blocking(check).await??;
-    old_image(&handles.backups.vms, cleanup, image, identity).await
+    old_image(&handles.backups.vms, &handles.backups.documents, cleanup, image, identity).await
 }

@@ -37,9 +37,7 @@ pub(crate) async fn remove_temporary(
         match failure.reason() {
             Reason::ImageNotFound | Reason::PoolNotFound => {}
             // Somebody has renamed the VM, or given its disk to another.
-            Reason::FailedPrecondition => {
-                cleaned = Cleaned::Kept(format!("kept {image}: {failure}"))
-            }
+            Reason::InUse => cleaned = Cleaned::Kept(format!("image `{image}`: {failure}")),
             _ => return Err(failure),
         }
     }
