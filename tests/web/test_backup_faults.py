@@ -224,7 +224,7 @@ def test_the_agent_dies_and_then_the_node_loses_power(machines, vm):
         backup = interrupt(PACK, lambda: os.kill(named("node-agent")[0], signal.SIGKILL))
         vm.advance()
         machines.wait_online()
-        # A task ends with its agent.
+        # An interrupted backup fails.
         assert machines.ctl("task", "wait", backup.task, check=False).returncode != 0
         assert_recovers(vm, repo, first)
 

@@ -12,6 +12,7 @@ import pytest
 from cluster import PASSWORD, Cluster, wait
 
 MIB = 1 << 20
+needs_fuse = pytest.mark.skipif(not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="needs /dev/fuse")
 
 
 class Saved:
@@ -87,7 +88,7 @@ def names(cluster):
     return sorted(vm["name"] for vm in cluster.json("vm", "list")["vms"])
 
 
-@pytest.mark.skipif(not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="needs /dev/fuse")
+@needs_fuse
 def test_backups_follow_a_renamed_vm_and_not_its_name(cluster):
     def backup(*args):
         ran = cluster.ctl("backup", *args)
@@ -112,7 +113,7 @@ def test_backups_follow_a_renamed_vm_and_not_its_name(cluster):
     assert saved.read() == saved.content[1:]
 
 
-@pytest.mark.full
+@needs_fuse
 def test_in_place_needs_confirmation_and_leaves_only_sparse_restored_disks(cluster):
     saved = Saved(cluster, "place")
     changed, old = saved.scribble(), saved.disks()
@@ -150,7 +151,7 @@ def test_a_vmid_means_the_existing_vm(cluster):
     assert "no backup of VM `4713`" in absent.stdout + absent.stderr
 
 
-@pytest.mark.full
+@needs_fuse
 def test_a_copy_has_its_own_identity_in_another_pool(cluster):
     saved = Saved(cluster, "source", "vmid = 4711")
     changed = saved.scribble()
