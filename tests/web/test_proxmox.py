@@ -308,4 +308,4 @@ def test_ansible_snapshots(pve, cluster):
         ("snap", {"vmid": 980, "state": "absent"}, True))
     with open(disk, "rb") as file:
         assert file.read(5) == bytes(5)
-    assert [it["name"] for it in vm.snapshot.get()] == ["Second", "current"]
+    assert [(it["name"], it.get("parent")) for it in vm.snapshot.get()] == [("Second", None), ("current", "Second")]

@@ -359,6 +359,10 @@ def test_a_snapshot_is_taken_restored_and_deleted(site, ui):
     with dialog(ui, "snapshot-delete", "Delete"):
         pass
     expect(page.get_by_text("No snapshots")).to_be_visible()
+    button(page, "Schedule").click()
+    with dialog(ui, "snapshot-schedule", "Save") as form:
+        fill(form, {"When": "monthly", "Keep newest": "3"})
+    expect(page.get_by_text("Scheduled: monthly.")).to_be_visible()
 
 
 def test_bulk_actions_reach_only_the_selected_vms_that_the_filter_shows(site, ui):

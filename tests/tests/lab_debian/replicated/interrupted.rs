@@ -54,7 +54,7 @@ pub(super) fn rollback(it: &mut Trial<'_>) -> anyhow::Result<()> {
         let (nodes, pool) = (watch::settled(it.site, asked, &vm)?, it.subject.vm.pool.name());
         it.site.lab.check_copies(&nodes, pool, &it.subject.vm.guest, &all)?;
     }
-    // The VM stays locked if the fault came between the disk's rollback and the end of the task.
+    // A fault before the commit has undone the rollback.
     snapshot.restore(it.site, it.subject)?;
     snapshot.finish(it.site, it.subject)
 }
@@ -111,5 +111,9 @@ fn wait_tasks(site: &Site) -> anyhow::Result<()> {
     wait_until(LIMIT, "the interrupted task has ended", || {
         let listed = site.lab.ctl_json::<ListTasksResponse>(1, &["task", "list"]);
         Ok(listed.is_ok_and(|listed| listed.tasks.iter().all(|task| task.state != "running")))
+    })?;
+    wait_until(LIMIT, "the interrupted operation is undone or finished", || {
+        let listed = site.lab.ctl_json::<serde_json::Value>(1, &["task", "unfinished"]);
+        Ok(listed.is_ok_and(|it| it.as_array().is_some_and(Vec::is_empty)))
     })
 }
