@@ -46,6 +46,26 @@ pub(crate) enum Command {
         /// Task ID
         id: String,
     },
+    /// List the operations on VMs that are running or have cleanup left
+    #[command(after_help = "Examples:\n  clusterctl task unfinished")]
+    Unfinished,
+    /// Undo or finish an interrupted task that is waiting
+    ///
+    /// If the task's node is lost, this confirms that the node is powered off. After a cluster restore,
+    /// check first that the listed cleanup deletes nothing that you need.
+    #[command(
+        after_help = "Examples:\n  clusterctl task resolve 1-42\n  clusterctl task resolve 1-42 --forget"
+    )]
+    Resolve {
+        /// Task ID, or the operation's UUID
+        id: String,
+        /// Drop the record and its lock, and clean nothing
+        #[arg(long)]
+        forget: bool,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
 }
 
 pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failure> {
@@ -79,7 +99,35 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             let task = cancel(session, &id).await?;
             output::print(format, &task, |task| format!("task {} is {}", task.task_id, task.state))
         }
+        Command::Unfinished => {
+            let list = client.list_unfinished(v1::ListUnfinishedRequest {});
+            let list = session.call("list unfinished tasks", list).await?;
+            output::print(format, &list.operations, |all| unfinished_table(all))
+        }
+        Command::Resolve { id, forget, yes } => {
+            if !yes {
+                let effect = if forget { "is dropped" } else { "runs now, and may delete images" };
+                let warning = format!(
+                    "The cleanup that `clusterctl task unfinished` lists for task {id} {effect}. \
+                     If the task's node is lost, it must be powered off."
+                );
+                crate::terminal::confirmed(&warning, &id).await?;
+            }
+            let resolve = client.resolve(v1::ResolveTaskRequest { id: id.clone(), forget });
+            let answer = session.call(&format!("resolve task {id}"), resolve).await?;
+            let effect = if forget { "dropped" } else { "scheduled" };
+            output::print(format, &answer, |_| format!("the cleanup of task {id} is {effect}"))
+        }
     }
+}
+
+fn unfinished_table(tasks: &[v1::UnfinishedTask]) -> String {
+    let rows = tasks.iter().map(|task| {
+        let pending = if task.state == "running" { String::new() } else { task.pending.join(", ") };
+        [&task.task_id, &task.kind, &task.vm, &task.node, &task.state, &pending, &task.note]
+            .map(|text| or_dash(text.as_str()))
+    });
+    output::columns(["TASK", "KIND", "VM", "NODE", "STATE", "CLEANUP", "NOTE"], rows)
 }
 
 async fn log(

@@ -1,13 +1,15 @@
 //! Tasks: every change that takes time. Kept by the node that runs them, with log, progress,
-//! result and a way to cancel; the newest [`KEPT_MAX`] that have ended are kept.
+//! result and a way to cancel; the newest [`KEPT_MAX`] that have ended are kept. `history.rs`
+//! copies them to the replicated store.
 //!
 //! Ids are `<node id>-<number>`; a number is never given twice in a data folder's life, because a
 //! mark on disk is raised before the numbers below it are used.
 //!
-//! Never: decides what a task does, talks to the network.
+//! Never: decides what a task does.
 
 pub(crate) mod calendar;
 mod error;
+pub(crate) mod history;
 mod shutdowns;
 mod store;
 pub mod vm_lock;

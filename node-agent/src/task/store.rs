@@ -13,6 +13,7 @@ use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
+use super::history::StoredTask;
 use super::{KEPT_MAX, LOG_MAX, TaskError, TaskFailure, TaskResult};
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
@@ -86,6 +87,41 @@ struct State {
     log: std::collections::VecDeque<String>,
     /// Lines that were dropped before the first one in `log`.
     dropped: usize,
+    stored: Stored,
+}
+
+/// What the history has of a task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stored {
+    Nothing,
+    Beginning,
+    /// Its end, or it belongs to an operation.
+    All,
+}
+
+impl Stored {
+    fn of(task: &Task) -> Self {
+        if task.ended_unix_ms.is_some() { Self::All } else { Self::Beginning }
+    }
+}
+
+impl Entry {
+    fn stored(&self, outcome: Option<&TaskResult>) -> StoredTask {
+        let state = self.state.borrow();
+        let mut task = state.task.clone();
+        if let Some(outcome) = outcome {
+            set_outcome(&mut task, outcome.clone());
+        }
+        StoredTask::new(
+            task,
+            state.log.iter().rev(),
+            Revision(self.revision.load(Ordering::Relaxed)),
+        )
+    }
+
+    fn mark(&self, stored: Stored) {
+        self.state.send_modify(|state| state.stored = stored);
+    }
 }
 
 /// What a running task holds: its log, its progress, and the wish to cancel it.
@@ -171,10 +207,7 @@ impl TaskStore {
         F: FnOnce(TaskContext) -> Fut,
         Fut: Future<Output = TaskResult> + Send + 'static,
     {
-        let context = self.begin(kind, subject, user).map_err(|error| {
-            let cause = format!("cannot write the task counter in the data directory: {error}");
-            Failure::new(Reason::Internal, cause)
-        })?;
+        let context = self.begin(kind, subject, user).map_err(no_number)?;
         Ok(self.run(context.clone(), [kind, subject, user], work(context)))
     }
 
@@ -215,7 +248,7 @@ impl TaskStore {
                 }
             });
         }
-        store.shared.news.announce(&context);
+        store.publish(&context);
         tokio::spawn(
             async move {
                 // A panic in the work ends the task as failed instead of leaving it running for ever.
@@ -223,9 +256,7 @@ impl TaskStore {
                     Ok(outcome) => outcome,
                     Err(error) => Err(TaskError::Failed(error.into())),
                 };
-                context.end(outcome);
-                store.shared.news.announce(&context);
-                store.trim();
+                store.close(&context, outcome);
             }
             .instrument(span),
         );
@@ -243,7 +274,7 @@ impl TaskStore {
         inner.next = number.saturating_add(1);
         let id = format!("{}-{number}", self.shared.node);
         let task = Task {
-            task_id: id.clone(),
+            task_id: id,
             kind: kind.to_owned(),
             subject: subject.to_owned(),
             state: "running".to_owned(),
@@ -252,11 +283,57 @@ impl TaskStore {
             user: user.to_owned(),
             ..Task::default()
         };
-        let state = State { task, log: std::collections::VecDeque::new(), dropped: 0 };
-        let (cancel, state) = (CancellationToken::new(), watch::Sender::new(state));
-        let entry = Arc::new(Entry { cancel, state, revision: AtomicU64::new(0) });
-        inner.tasks.insert(number, entry.clone());
-        Ok(TaskContext { id, entry })
+        Ok(TaskContext::detached(&StoredTask { task, ..StoredTask::default() }))
+    }
+
+    /// The task of an operation. It is not listed before [`Self::publish`].
+    pub(crate) fn reserve(
+        &self,
+        kind: &str,
+        subject: &str,
+        user: &str,
+        began_at: Revision,
+    ) -> Result<TaskContext, Failure> {
+        let context = self.begin(kind, subject, user).map_err(no_number)?;
+        context.entry.revision.store(began_at.0, Ordering::Relaxed);
+        context.entry.mark(Stored::All);
+        Ok(context)
+    }
+
+    pub(crate) fn publish(&self, context: &TaskContext) {
+        if let Some((_, number)) = parse_id(&context.id) {
+            lock(&self.shared.inner).tasks.insert(number, context.entry.clone());
+        }
+        self.shared.news.announce(context);
+    }
+
+    /// Ends a task, and announces that.
+    pub(crate) fn close(&self, context: &TaskContext, outcome: TaskResult) {
+        context.end(outcome);
+        self.shared.news.announce(context);
+        self.trim();
+    }
+
+    pub(crate) fn stored(&self, id: &str) -> Option<StoredTask> {
+        Some(self.entry(id)?.stored(None))
+    }
+
+    /// The oldest tasks whose beginning or end is not in the history.
+    pub(super) fn unstored(&self, limit: usize) -> Vec<StoredTask> {
+        let inner = lock(&self.shared.inner);
+        let behind = inner.tasks.values().filter(|entry| {
+            let state = entry.state.borrow();
+            state.stored < Stored::of(&state.task)
+        });
+        behind.take(limit).map(|entry| entry.stored(None)).collect()
+    }
+
+    pub(super) fn mark_stored(&self, tasks: &[StoredTask]) {
+        for StoredTask { task, .. } in tasks {
+            if let Some(entry) = self.entry(&task.task_id) {
+                entry.mark(Stored::of(task));
+            }
+        }
     }
 
     /// Drops the oldest ended tasks beyond the limit.
@@ -371,6 +448,23 @@ impl Position {
 }
 
 impl TaskContext {
+    /// A task that no store lists.
+    pub(crate) fn detached(from: &StoredTask) -> Self {
+        let (task, log) = (from.task.clone(), from.log.clone().into());
+        let state = watch::Sender::new(State { task, log, dropped: 0, stored: Stored::Nothing });
+        let (cancel, revision) = (CancellationToken::new(), AtomicU64::new(from.began_at.0));
+        Self { id: from.task.task_id.clone(), entry: Arc::new(Entry { cancel, state, revision }) }
+    }
+
+    /// The task as it is now, or as it will be once it ends with `outcome`.
+    pub(crate) fn stored(&self, outcome: Option<&TaskResult>) -> StoredTask {
+        self.entry.stored(outcome)
+    }
+
+    pub(crate) fn set_subject(&self, subject: &str) {
+        self.entry.state.send_modify(|state| state.task.subject = subject.to_owned());
+    }
+
     /// The task's id.
     #[must_use]
     pub fn id(&self) -> &str {
@@ -407,31 +501,37 @@ impl TaskContext {
             Ok(_) => tracing::info!(task = %self.id, "done"),
             Err(failure) => tracing::warn!(task = %self.id, "{failure}"),
         }
-        self.entry.state.send_modify(|state| {
-            let task = &mut state.task;
-            task.ended_unix_ms = Some(unix_ms());
-            match outcome {
-                Ok(result) => {
-                    task.state = "done".to_owned();
-                    task.result = result.map(|value| value.to_string()).unwrap_or_default();
-                }
-                Err(TaskError::Failed(failure)) => {
-                    task.state = "failed".to_owned();
-                    task.reason = failure.reason().to_string();
-                    task.error = failure.to_string();
-                }
-                Err(TaskError::Cancelled) => {
-                    task.state = "cancelled".to_owned();
-                    task.reason = Reason::Cancelled.to_string();
-                }
-                Err(TaskError::Overruled(why)) => {
-                    task.state = "cancelled".to_owned();
-                    task.reason = Reason::Cancelled.to_string();
-                    task.error = why;
-                }
-            }
-        });
+        self.entry.state.send_modify(|state| set_outcome(&mut state.task, outcome));
     }
+}
+
+fn set_outcome(task: &mut Task, outcome: TaskResult) {
+    task.ended_unix_ms = Some(unix_ms());
+    match outcome {
+        Ok(result) => {
+            task.state = "done".to_owned();
+            task.result = result.map(|value| value.to_string()).unwrap_or_default();
+        }
+        Err(TaskError::Failed(failure)) => {
+            task.state = "failed".to_owned();
+            task.reason = failure.reason().to_string();
+            task.error = failure.to_string();
+        }
+        Err(TaskError::Cancelled) => {
+            task.state = "cancelled".to_owned();
+            task.reason = Reason::Cancelled.to_string();
+        }
+        Err(TaskError::Overruled(why)) => {
+            task.state = "cancelled".to_owned();
+            task.reason = Reason::Cancelled.to_string();
+            task.error = why;
+        }
+    }
+}
+
+fn no_number(error: std::io::Error) -> Failure {
+    let cause = format!("cannot write the task counter in the data directory: {error}");
+    Failure::new(Reason::Internal, cause)
 }
 
 fn write_mark(path: &std::path::Path, mark: u64) -> std::io::Result<()> {
