@@ -9,6 +9,8 @@ const ADDED_METHODS: &[(&str, &str)] = &[
     ("Peer", "track_connections"),
     ("Vms", "delete_with_disks"),
     ("Vms", "reboot"),
+    ("Tasks", "list_unfinished"),
+    ("Tasks", "resolve"),
     ("Vms", "rename"),
     ("Vms", "select"),
     ("Vms", "revert_pending"),

@@ -101,6 +101,10 @@ pub const NOTIFIED: &str = "status/notified";
 pub const SNAPSHOTS: &str = "status/snapshots/";
 /// The changes that wait for the next start of each VM, by the VM's UUID.
 pub const PENDING: &str = "status/pending/";
+/// The records of unfinished operations.
+pub const OPERATIONS: &str = "status/operations/";
+/// The newest tasks of each node.
+pub const TASKS: &str = "status/tasks/";
 /// All disk claims.
 pub const DISKS: &str = "status/disks/";
 /// The backup versions of the disks of stopped VMs.
@@ -147,6 +151,26 @@ pub fn disk_versions(vm_id: crate::VmId) -> String {
 #[must_use]
 pub fn pending(vm_id: crate::VmId) -> String {
     format!("{PENDING}{}", vm_id.0)
+}
+/// The record of an unfinished operation.
+#[must_use]
+pub fn operation(id: uuid::Uuid) -> String {
+    format!("{OPERATIONS}{id}")
+}
+/// Written by the transaction that is an operation's commit point.
+#[must_use]
+pub fn operation_commit(id: uuid::Uuid) -> String {
+    format!("{OPERATIONS}{id}/committed")
+}
+/// Names the task whose operation locks a VM.
+#[must_use]
+pub fn vm_lock(vm_id: crate::VmId) -> String {
+    format!("status/locks/{}", vm_id.0)
+}
+/// The newest tasks of a node.
+#[must_use]
+pub fn tasks(node: NodeId) -> String {
+    format!("{TASKS}{node}/")
 }
 /// The record of which VM has a numeric ID.
 #[must_use]

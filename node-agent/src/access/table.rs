@@ -248,6 +248,8 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("Get", VIEWER, ""),
             ("Follow", VIEWER, ""),
             ("Cancel", OPERATOR, "admin, but for tasks of VMs"),
+            ("ListUnfinished", VIEWER, ""),
+            ("Resolve", ADMIN, ""),
         ],
     ),
     (

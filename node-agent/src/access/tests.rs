@@ -85,6 +85,7 @@ fn each_role_may_do_what_it_may_and_no_more() {
                 Sessions.CreateLink Sessions.Current Sessions.FinishOidc Sessions.Login \
                 Sessions.Logout Sessions.Methods Sessions.Renew Storage.ListImages \
                 Storage.ListNetworks Storage.ListPools Tasks.Follow Tasks.Get Tasks.List \
+                Tasks.ListUnfinished \
                 Upgrades.GetRelease Upgrades.Status Users.BeginTotp Users.CreateToken \
                 Users.DisableTotp Users.EnableTotp Users.ListGroups Users.ListTokens \
                 Users.RevokeToken Users.SetPassword Users.Show Vms.List Vms.ListSnapshots Vms.Log \
@@ -114,7 +115,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
                        Nodes.Rename Nodes.Reset Nodes.Resume Nodes.SetSecret Nodes.Shutdown \
                        Nodes.TestFencing Notifications.List Notifications.Test \
                        Storage.CreateNetwork Storage.CreatePool Storage.DeleteNetwork \
-                       Storage.DeletePool Upgrades.Finish Users.CheckRealm Users.Create \
+                       Storage.DeletePool Tasks.Resolve \
+                       Upgrades.Finish Users.CheckRealm Users.Create \
                        Users.CreateGroup Users.Delete Users.DeleteGroup Users.List Users.Update \
                        Users.UpdateGroup Volumes.ConvertPool Volumes.MoveCopy Volumes.UseStaleCopy \
                        Volumes.VerifyCopies";

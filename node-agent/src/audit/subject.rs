@@ -100,7 +100,7 @@ pub(super) fn of_request(rule: &Rule, bytes: &[u8]) -> Option<String> {
         | ("Sessions", "Login" | "CreateLink")
         | ("Ha", "Disarm")
         | ("HaOperations", "Rehearse")
-        | ("Tasks", "Cancel")
+        | ("Tasks", "Cancel" | "Resolve")
         | ("Volumes", "VerifyCopies" | "ConvertPool")
         | ("Notifications", "Test") => first()?,
         _ => return None,

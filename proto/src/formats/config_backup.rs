@@ -49,6 +49,7 @@ pub fn is_kept(key: &str) -> bool {
             keys::POOL_FILES,
             keys::RBD_WRITERS,
             keys::FIREWALL_TRIAL,
+            keys::OPERATIONS,
         ]
         .iter()
         .any(|prefix| key.starts_with(prefix));

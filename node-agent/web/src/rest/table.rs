@@ -184,6 +184,8 @@ pub(crate) static TABLE: &[(&str, &[Route])] = &[
         get("/tasks/{task_id}", "Tasks.Get", "Show a task"),
         get("/tasks/{task_id}/follow", "Tasks.Follow", "Stream a task's log and progress").kind(Kind::Events),
         post("/tasks/{task_id}/cancel", "Tasks.Cancel", "Cancel a task"),
+        get("/operations", "Tasks.ListUnfinished", "List unfinished operations"),
+        post("/operations/{id}/resolve", "Tasks.Resolve", "Undo, finish or forget an interrupted operation"),
     ]),
     ("Sessions", &[
         get("/session", "Sessions.Current", "Show the caller and the caller's rights"),
