@@ -9,27 +9,42 @@ use proto::{Name, Revision, VmId, keys, v1};
 use super::jobs::selected;
 use super::{Backups, catalog};
 use crate::failure::Failure;
+use crate::operation::Operation;
 use crate::store::backups::{InRepo, LastBackups};
 use crate::store::{BoardView, Store, Versioned, json};
 
 /// Records a complete backup.
-pub(super) async fn note_backup(store: &Store, vm: VmId, repo: &Name, at_unix_ms: u64) {
+pub(super) async fn note_backup(
+    store: &Store,
+    op: &Operation,
+    vm: VmId,
+    repo: &Name,
+    at_unix_ms: u64,
+) {
     let note = |it: &mut InRepo| it.newest_unix_ms = it.newest_unix_ms.max(Some(at_unix_ms));
-    if let Err(failure) = change(store, vm, repo, note).await {
+    if let Err(failure) = change(store, op, vm, repo, note).await {
         tracing::warn!(%vm, %repo, "cannot record the backup: {failure}");
     }
 }
 
 /// Records that a backup has passed a verification.
-pub(super) async fn note_proof(store: &Store, vm: VmId, repo: &Name, at_unix_ms: u64) {
+pub(super) async fn note_proof(
+    store: &Store,
+    op: &Operation,
+    vm: VmId,
+    repo: &Name,
+    at_unix_ms: u64,
+) {
     let note = |it: &mut InRepo| it.proven_unix_ms = it.proven_unix_ms.max(Some(at_unix_ms));
-    if let Err(failure) = change(store, vm, repo, note).await {
+    if let Err(failure) = change(store, op, vm, repo, note).await {
         tracing::warn!(%vm, %repo, "cannot record the proof: {failure}");
     }
 }
 
+/// The write is the operation's commit.
 async fn change(
     store: &Store,
+    op: &Operation,
     vm: VmId,
     repo: &Name,
     edit: impl Fn(&mut InRepo),
@@ -41,22 +56,16 @@ async fn change(
         let revision = read.as_ref().map_or(Revision(0), |it| it.revision);
         let mut record = read.and_then(|it| it.value).unwrap_or_default();
         edit(record.repos.entry(repo.to_string()).or_default());
-        if write(store, &uuid, revision, &record).await? {
+        if op.commit(write(&uuid, revision, &record)).await? {
             return Ok(());
         }
     })
 }
 
-async fn write(
-    store: &Store,
-    uuid: &str,
-    revision: Revision,
-    record: &LastBackups,
-) -> Result<bool, Failure> {
+fn write(uuid: &str, revision: Revision, record: &LastBackups) -> Txn {
     let key = format!("{}{uuid}", keys::LAST_BACKUPS);
     let txn = Txn::new().if_revision(key.clone(), revision).by("system");
-    let txn = if record.repos.is_empty() { txn.delete(key) } else { txn.put(key, json(record)) };
-    Ok(store.cluster().txn(txn).await?.committed())
+    if record.repos.is_empty() { txn.delete(key) } else { txn.put(key, json(record)) }
 }
 
 /// Makes the records match all the backups that a repository has `left`.
@@ -87,7 +96,7 @@ async fn try_reconcile(store: &Store, repo: &Name, left: &[v1::Backup]) -> Resul
             None => new.repos.remove(repo.as_str()),
         };
         if new != old.value {
-            write(store, &uuid, old.revision, &new).await?;
+            store.cluster().txn(write(&uuid, old.revision, &new)).await?;
         }
     }
     Ok(())

@@ -105,7 +105,7 @@ async fn run(
             Err(unsaved) => attempts.recover(repo, task, unsaved).await?,
         }
     };
-    coverage::note_backup(&backups.store, vm_id, &repo.name, label.at_unix_ms).await;
+    coverage::note_backup(&backups.store, op, vm_id, &repo.name, label.at_unix_ms).await;
     let backup = Entry { id: saved.id, label, proven_unix_ms: None }.describe(&repo.name);
     task.log(format!(
         "{vm}: backup {} is complete in repository {}: read {} MiB, added {} MiB",

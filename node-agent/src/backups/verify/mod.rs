@@ -98,7 +98,7 @@ async fn run(
     if let Err(failure) = catalog::note_proof(repo, task, &entry, proven).await {
         task.log(format!("warning: the repository has no record of this proof: {failure}"));
     }
-    coverage::note_proof(&handles.backups.store, work.vm_id, &repo.name, proven).await;
+    coverage::note_proof(&handles.backups.store, op, work.vm_id, &repo.name, proven).await;
     Ok(Some(serde_json::json!({
         "vm": vm.as_str(),
         "id": backup,
