@@ -1,0 +1,1 @@
+"""The model-based test of whole sequences. See test_sequences.py, and docs/testing.md."""
