@@ -10,7 +10,7 @@
 //! | Entry points | [`agent`], [`api`] |
 //! | Operations | [`vms`], [`documents`], `backups`, `firewalls`, `images`, `volumes`, `maintenance`, `check`, `upgrade`, `users` |
 //! | Control loops | [`reconcile`], [`ha`], [`lease`], [`health`], `monitoring`, `notify`, and [`node`], their shared state |
-//! | Services | `https`, [`migration`], [`supervisor`], `peers`, [`access`], `audit`, [`task`], [`store`] |
+//! | Services | `https`, [`migration`], [`supervisor`], `peers`, [`access`], `audit`, `operation`, [`task`], [`store`] |
 //! | Drivers | [`storage`], [`network`], [`power`], `host`, [`config`], and [`failure`], the error of operations |
 //!
 //! Architecture invariants:
@@ -42,6 +42,7 @@ mod monitoring;
 pub mod network;
 pub mod node;
 mod notify;
+mod operation;
 mod peers;
 pub mod power;
 pub mod reconcile;

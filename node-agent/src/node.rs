@@ -27,6 +27,7 @@ use self::lease_file::LeaseFile;
 use crate::access::{Access, Named};
 use crate::config::Config;
 pub use crate::host::hardware::Hardware;
+use crate::operation::Operations;
 use crate::peers::Peers;
 use crate::store::{Board, Store};
 use crate::supervisor::Supervisor;
@@ -54,6 +55,8 @@ pub struct Node {
     pub supervisor: Supervisor,
     /// The tasks here.
     pub tasks: TaskStore,
+    /// The long operations here.
+    pub(crate) operations: Operations,
     /// The node lease.
     pub lease: Lease,
     /// Who holds it here: this machine, since its last boot.

@@ -12,9 +12,11 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Request, Status};
 
 use super::{Granted, Scope};
+use crate::store::ticket::Ticket;
 
 const USER: &str = "holdfast-user";
 const SCOPE: &str = "holdfast-scope";
+const TICKET: &str = "holdfast-ticket";
 const HOPS: &str = "holdfast-hops";
 /// A request that was passed on this often is going round in circles: owners change.
 const HOPS_MAX: u32 = 3;
@@ -32,6 +34,8 @@ pub struct Caller {
     /// Whose names for transactions are its own: `client/ann`, `node/2`, `root`.
     pub names: String,
     scope: Option<Arc<Scope>>,
+    /// Joined to the transaction that writes this request's documents.
+    pub(crate) ticket: Ticket,
 }
 
 /// Says for whom a request to another node is made.
@@ -69,12 +73,23 @@ impl Caller {
                         ))
                     })?
                     .map(Arc::new),
+                ticket: text(TICKET)
+                    .map_or(Ok(Ticket::default()), serde_json::from_str::<Ticket>)
+                    .map_err(|_| Status::invalid_argument("the forwarded ticket is invalid"))?,
             },
             PeerIdentity::Client(user) => {
                 let rests_on = granted.and_then(|granted| granted.rests_on());
                 let names = format!("client/{user}");
                 let scope = request.extensions().get::<Arc<Scope>>().cloned();
-                Self { user, role: role?, rests_on, hops: 0, names, scope }
+                Self {
+                    user,
+                    role: role?,
+                    rests_on,
+                    hops: 0,
+                    names,
+                    scope,
+                    ticket: Ticket::default(),
+                }
             }
             PeerIdentity::LocalRoot => Self { role: role?, ..Self::local("root") },
         })
@@ -104,6 +119,7 @@ impl Caller {
             hops: 0,
             names: "root".to_owned(),
             scope: None,
+            ticket: Ticket::default(),
         }
     }
 
@@ -143,6 +159,11 @@ impl Caller {
         Self { hops: 0, ..self.clone() }
     }
 
+    /// The same caller, for the request that is an operation's commit point.
+    pub(crate) fn committing(&self, ticket: Ticket) -> Self {
+        Self { ticket, ..self.clone() }
+    }
+
     /// Whether another node passed this on.
     #[must_use]
     pub fn is_forwarded(&self) -> bool {
@@ -167,6 +188,12 @@ impl Caller {
             let value = text.and_then(|text| MetadataValue::<Ascii>::try_from(text).ok());
             let value = value.ok_or_else(|| Status::internal("the grants cannot be forwarded"))?;
             request.metadata_mut().insert(SCOPE, value);
+        }
+        if !self.ticket.is_empty() {
+            let text = serde_json::to_string(&self.ticket).ok();
+            let value = text.and_then(|text| MetadataValue::<Ascii>::try_from(text).ok());
+            let value = value.ok_or_else(|| Status::internal("the ticket cannot be forwarded"))?;
+            request.metadata_mut().insert(TICKET, value);
         }
         if let Ok(hops) = MetadataValue::<Ascii>::try_from((self.hops + 1).to_string()) {
             request.metadata_mut().insert(HOPS, hops);

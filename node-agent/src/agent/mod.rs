@@ -11,6 +11,7 @@
 //! Invariants: VM processes are adopted before anything is started; a graceful end leaves them
 //! running; a member that can take no part any more ends its HA VMs before the agent ends.
 
+mod cleanup;
 mod error;
 mod join;
 pub mod mount;
@@ -356,10 +357,12 @@ impl Agent {
         let tasks = tasks.in_cluster(cluster.clone());
         address::early::remember(&config);
         let hardware = look_at_hardware(&config);
+        let (store, copies) = (Store::new(cluster.clone()), Jobs::default());
         let node = Arc::new(Node {
             id,
             first_name: name,
-            store: Store::new(cluster.clone()),
+            operations: Operations::new(store.clone(), tasks.clone(), copies.clone()),
+            store,
             board: Board::default(),
             access: Access::default(),
             named: std::sync::Mutex::default(),
@@ -370,7 +373,7 @@ impl Agent {
             lease_note: self.keeper.memory(),
             leader: Leader::new(id, timing),
             jobs: Jobs::default(),
-            copies: Jobs::default(),
+            copies,
             shutdowns: Shutdowns::default(),
             absence: Departure::default(),
             ends: AtomicBool::new(false),
@@ -381,6 +384,7 @@ impl Agent {
             watchdog: self.keeper.watchdog(),
             config,
         });
+        node.operations.set_cleaner(Arc::new(cleanup::NodeCleaner(Arc::downgrade(&node))));
         if let Err(error) = node.access.load(&node.store).await {
             tracing::warn!("the roles are not loaded yet: {error}");
         }
@@ -407,6 +411,7 @@ impl Agent {
         self.background(ha::run(node.clone()));
         self.background(ha::checks::run(node.clone()));
         self.background(reconcile::free_space::follow(node.clone()));
+        self.background(history::follow(node.tasks.clone(), cluster.clone()));
         self.background(keep_record(node.clone()));
         self.background(monitoring::events::relay(node.clone(), self.monitor.clone()));
         self.background(notify::run(node.clone(), self.outbox.clone()));
@@ -433,6 +438,7 @@ impl Agent {
             self.background(migrated_disks::follow(node.clone()));
             self.background(reconcile::space::follow(node.clone()));
             self.background(reconcile::disk_moves::follow(node.clone()));
+            self.background(node.operations.clone().recover());
             self.background(successors::follow(node.clone()));
             self.background(reconcile::local_pools::follow(node.clone()));
             self.background(crate::vms::journal::remove_interrupted(node.store.clone()));
@@ -491,6 +497,7 @@ impl Agent {
     pub async fn end(&self) {
         // Before the listeners go: the next leader needs this node's vote, where there are only two.
         if let Some(node) = self.node() {
+            history::flush_at_exit(&node.tasks, node.cluster()).await;
             node.cluster().hand_over().await;
             take_leave(&node).await;
         }

@@ -30,6 +30,11 @@ pub(super) async fn fence(
     }
     let target = node.find(&request.node).ok_or_else(|| super::node::unknown(&request.node))?;
     let vms = fence_manually(node, target, request.machine_is_off, &caller.user).await?;
+    if request.machine_is_off
+        && let Err(failure) = node.operations.confirm_off(target).await
+    {
+        tracing::warn!("the tasks of node {} still wait for it: {failure}", request.node);
+    }
     Ok(Response::new(FenceNodeResponse { vms }))
 }
 

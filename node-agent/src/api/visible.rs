@@ -13,7 +13,6 @@ use crate::documents::limited::Closed;
 use crate::failure::Failure;
 use crate::storage::image_uses;
 use crate::store::{Store, lenient};
-use crate::task::TaskStore;
 
 /// Whether the caller may read this version of a file: a document of a VM that the caller sees,
 /// from a time when a grant covered it, and not that of an earlier VM with the same name.
@@ -79,12 +78,12 @@ impl Watched {
 }
 
 /// A clone's task has the source as its subject, but describes the new VM.
-pub(super) fn task(caller: &Caller, sight: &Sight, tasks: &TaskStore, task: &Task) -> bool {
+pub(super) fn task(caller: &Caller, sight: &Sight, began_at: Revision, task: &Task) -> bool {
     sight.is_all()
         || task.user == caller.user
         || task.kind.starts_with("vm.")
             && task.kind != "vm.copy"
-            && sight.sees_at(&task.subject, tasks.began_at(&task.task_id))
+            && sight.sees_at(&task.subject, began_at)
 }
 
 /// The nodes' names and states, and the caller's VMs on them.

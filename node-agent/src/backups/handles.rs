@@ -9,6 +9,7 @@ use crate::config::Config;
 use crate::documents::Documents;
 use crate::images::Images;
 use crate::node::Node;
+use crate::operation::Operations;
 use crate::peers::Peers;
 use crate::store::{Board, Store};
 use crate::supervisor::Supervisor;
@@ -23,6 +24,7 @@ pub(crate) struct Backups {
     pub(super) config: Arc<Config>,
     pub(super) store: Store,
     pub(super) tasks: TaskStore,
+    pub(super) operations: Operations,
     pub(super) peers: Peers,
     pub(super) vms: Vms,
     pub(super) documents: Documents,
@@ -35,6 +37,7 @@ impl Backups {
             config: node.config.clone(),
             store: node.store.clone(),
             tasks: node.tasks.clone(),
+            operations: node.operations.clone(),
             peers: node.peers(),
             vms: Vms::of(node),
             documents: Documents::of(node),

@@ -276,7 +276,7 @@ async fn try_commit(
         };
         warnings.append(&mut admitted.warnings);
         let owner = plan.look_at.first().map(|(_, _, owner)| *owner);
-        if wanted.dry_run || plan.unchanged {
+        if wanted.dry_run || plan.unchanged && caller.ticket.is_empty() {
             return Ok(Ok(Done { revision, owner, pending: warnings.join("; "), effects }));
         }
         if plan.refits.iter().any(Refit::precedes) {
@@ -286,7 +286,7 @@ async fn try_commit(
         if let Err(refusal) = prepare(&documents.hot_plug, &plan.refits).await {
             return Ok(Err(vec![refusal]));
         }
-        match documents.store.cluster().txn(plan.txn.by(&caller.user)).await? {
+        match documents.store.cluster().txn(caller.ticket.join(plan.txn).by(&caller.user)).await? {
             TxnOutcome::Committed { revision } => {
                 drop((turn, quota_turn, admitted));
                 completion.end_turn();

@@ -108,9 +108,12 @@ impl Operations {
             };
             let operation = Operation::new(self, record, Place::File, task, job);
             if let Err(failure) = self.create_record(&operation).await {
-                // Deleting data may be the only way to free space.
-                let frees_space = matches!(kind, Kind::Delete | Kind::SnapshotDelete);
-                if !frees_space || failure.reason() != Reason::StoreFull {
+                // Deleting data may be the only way to free space, and saving it must stay possible.
+                let is_urgent = matches!(
+                    kind,
+                    Kind::Delete | Kind::SnapshotDelete | Kind::Backup | Kind::Export
+                );
+                if !is_urgent || failure.reason() != Reason::StoreFull {
                     return Err(failure);
                 }
                 operation.state().place = Place::Memory;

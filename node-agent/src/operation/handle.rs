@@ -128,16 +128,15 @@ impl Operation {
     /// Releases the VM before the operation ends.
     pub(crate) async fn unlock(&self) -> Result<(), Failure> {
         self.edit(|record| record.locked = false);
-        let saved = self.save().await;
         self.state().job = None;
-        saved
+        self.save().await
     }
 
     fn current_ticket(&self) -> Ticket {
         let state = self.state();
         match state.place {
-            Place::Store { revision, .. } => Ticket(Some((state.record.id, revision))),
-            Place::File | Place::Memory => Ticket(None),
+            Place::Store { revision, .. } => Ticket::new(state.record.id, revision),
+            Place::File | Place::Memory => Ticket::default(),
         }
     }
 

@@ -51,7 +51,7 @@ pub(super) struct Resources {
 pub(super) struct Recovery {
     /// Why the last cleanup failed.
     pub(super) problem: String,
-    /// Nodes that were confirmed off after they last executed the operation.
+    /// Nodes that are known to have stopped since they last executed the operation.
     pub(super) off: BTreeSet<NodeId>,
     /// Other nodes have done all that they can.
     pub(super) awaits_node: bool,

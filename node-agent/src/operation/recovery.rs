@@ -87,10 +87,14 @@ impl Operations {
     }
 
     pub(super) async fn executor(&self, record: &Record, nodes: &Nodes) -> Result<NodeId, Wait> {
+        takeover::executor(record, nodes, self.owner(record).await)
+    }
+
+    async fn owner(&self, record: &Record) -> Option<NodeId> {
         let key = keys::placement(&record.vm);
         let placement = self.store.record::<Placement>(&key, Consistency::Stale).await;
         let placement = placement.ok().flatten().filter(|it| Some(it.value.vm_id) == record.vm_id);
-        takeover::executor(record, nodes, placement.map(|it| it.value.owner))
+        placement.map(|it| it.value.owner)
     }
 
     /// Makes this process the executor. From then on, no earlier one can commit.
@@ -101,6 +105,14 @@ impl Operations {
             if present.iter().all(|(it, _)| *it != record) {
                 return Ok(None);
             }
+        } else if record.changes_in_place()
+            && let Some(owner) = self.owner(&record).await.filter(|owner| *owner != self.node)
+            && !self.is_lost(owner).await?
+        {
+            // Only the owner can attach the disks, and this node knows that it has stopped.
+            record.executor = owner;
+            record.recovery.off.insert(self.node);
+            return self.supersede(&mut record, place).await.map(|_| None);
         }
         let Ok(job) = record.locked.then(|| self.hold_locally(&record.vm)).transpose() else {
             return Ok(None);
@@ -142,8 +154,7 @@ impl Operation {
         };
         let outcome = if before.committed { cleaned } else { Err(before.interrupted()) };
         let outcome = outcome.map(|()| None).map_err(TaskError::Failed);
-        let is_unfinished = outcome.is_ok() && self.record().changes_in_place();
-        let outcome = (!before.task.has_ended() && !is_unfinished).then_some(outcome);
+        let outcome = (!before.task.has_ended()).then_some(outcome);
         self.state().job = None;
         self.conclude(outcome.as_ref()).await?;
         if let Some(outcome) = outcome {
@@ -162,7 +173,7 @@ impl Operation {
             pools.is_shared(image).unwrap_or(false) && (is_file || is_off)
         };
         let mut reachable: Vec<Resource> = before.pending();
-        reachable.retain(|resource| resource.images().iter().all(is_safe));
+        reachable.retain(|it| it.is_in_place() || it.images().iter().all(is_safe));
         let cleaned = self.clean(reachable).await;
         self.edit(|record| {
             if !is_off {

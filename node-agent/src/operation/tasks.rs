@@ -38,12 +38,12 @@ impl Operations {
         &self,
         node: NodeId,
         prefix: &str,
-        limit: u16,
+        limit: usize,
     ) -> Result<BTreeMap<String, StoredTask>, Failure> {
         let cluster = self.store.cluster();
         // Records first: a task moves from its record to the history.
         let records = self.records(Consistency::Stale).await?;
-        let history = cluster.range(prefix, "", limit.into(), Consistency::Stale).await?;
+        let history = cluster.range(prefix, "", limit, Consistency::Stale).await?;
         let is_gone = node == self.node || self.is_lost(node).await?;
         let mut tasks = BTreeMap::new();
         for (record, _) in records {

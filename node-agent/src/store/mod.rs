@@ -27,6 +27,7 @@ mod salvage;
 mod snapshot;
 #[cfg(test)]
 pub(crate) mod test_store;
+pub(crate) mod ticket;
 mod unreadable;
 #[cfg(test)]
 mod unreadable_tests;

@@ -8,22 +8,34 @@ use uuid::Uuid;
 /// An operation's ID and the revision of its record. Every write of the record, and so every new
 /// epoch, invalidates it. Empty if the record is not in the store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Ticket(pub(crate) Option<(Uuid, Revision)>);
+pub(crate) struct Ticket {
+    record: Option<(Uuid, Revision)>,
+    commits: bool,
+}
 
 impl Ticket {
+    pub(crate) fn new(id: Uuid, revision: Revision) -> Self {
+        Self { record: Some((id, revision)), commits: true }
+    }
+
+    /// A ticket for a transaction that is not the commit point.
+    pub(crate) fn guard_only(self) -> Self {
+        Self { commits: false, ..self }
+    }
+
     pub(crate) fn is_empty(self) -> bool {
-        self.0.is_none()
+        self.record.is_none()
     }
 
     /// Makes `txn` fail unless the ticket is still valid.
     pub(crate) fn guard(self, txn: Txn) -> Txn {
-        let Some((id, revision)) = self.0 else { return txn };
+        let Some((id, revision)) = self.record else { return txn };
         txn.if_revision(keys::operation(id), revision)
     }
 
     /// As [`Self::guard`], and marks the operation as committed.
     pub(crate) fn join(self, txn: Txn) -> Txn {
-        let Some((id, _)) = self.0 else { return txn };
+        let Some((id, _)) = self.record.filter(|_| self.commits) else { return self.guard(txn) };
         self.guard(txn).put(keys::operation_commit(id), "{}")
     }
 }

@@ -73,7 +73,7 @@ impl StoredTask {
 }
 
 /// Stores the tasks that have begun or ended since the last call. Operations store their own.
-pub(crate) async fn flush(tasks: &TaskStore, cluster: &Cluster) -> Result<(), StoreError> {
+async fn flush(tasks: &TaskStore, cluster: &Cluster) -> Result<(), StoreError> {
     while cluster.level() >= Level::TWO {
         let batch = tasks.unstored(BATCH);
         if batch.is_empty() {
@@ -84,6 +84,11 @@ pub(crate) async fn flush(tasks: &TaskStore, cluster: &Cluster) -> Result<(), St
         tasks.mark_stored(&batch);
     }
     Ok(())
+}
+
+/// Stores the last tasks, if that is possible at once.
+pub(crate) async fn flush_at_exit(tasks: &TaskStore, cluster: &Cluster) {
+    drop(tokio::time::timeout(DELAY, flush(tasks, cluster)).await);
 }
 
 /// Runs for the agent's life.

@@ -272,12 +272,6 @@ async fn if_created(vms: &Vms, image: Option<String>) -> Result<Option<String>, 
     blocking(look).await?.map_err(Failure::from)
 }
 
-/// Its disks are being copied, or put back.
-pub(super) fn busy(vm: &Name) -> Failure {
-    Failure::new(Reason::VmBusy, format!("the disks of VM `{vm}` are already being copied"))
-        .with_remedy("wait for that task, or cancel it (`clusterctl task list`)")
-}
-
 /// A VM's document.
 ///
 /// # Errors

@@ -10,6 +10,7 @@ use crate::ha::Leader;
 use crate::lease::Lease;
 use crate::node::Node;
 use crate::node::departure::Departure;
+use crate::operation::Operations;
 use crate::peers::Peers;
 use crate::reconcile::Reconciler;
 use crate::store::{Board, Store};
@@ -28,6 +29,7 @@ pub(crate) struct Vms {
     pub(super) board: Board,
     pub(super) supervisor: Supervisor,
     pub(super) tasks: TaskStore,
+    pub(super) operations: Operations,
     pub(super) peers: Peers,
     pub(super) leader: Leader,
     pub(super) lease: Lease,
@@ -47,6 +49,7 @@ impl Vms {
             board: node.board.clone(),
             supervisor: node.supervisor.clone(),
             tasks: node.tasks.clone(),
+            operations: node.operations.clone(),
             peers: node.peers(),
             leader: node.leader.clone(),
             lease: node.lease.clone(),

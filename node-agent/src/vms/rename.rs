@@ -2,7 +2,6 @@
 
 use proto::{Name, v1};
 
-use super::copying::busy;
 use super::{Vms, view};
 use crate::access::Caller;
 use crate::documents::belongings;
@@ -15,7 +14,7 @@ pub(crate) async fn rename(
     vm: &Name,
     name: &Name,
 ) -> Result<v1::Vm, Failure> {
-    let _copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
+    let _copying = vms.operations.hold(vm).await?;
     belongings::rename(&vms.store, vm, name, &caller.user).await?;
     tracing::info!(%vm, %name, user = %caller.user, "renamed");
     view::show(vms, name).await

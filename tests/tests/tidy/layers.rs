@@ -24,7 +24,7 @@ const AGENT: Layers = &[
         "firewalls",
     ],
     &["reconcile", "ha", "lease", "health", "monitoring", "notify", "node"],
-    &["migration", "supervisor", "peers", "https", "access", "audit", "task", "store"],
+    &["migration", "supervisor", "peers", "https", "access", "audit", "operation", "task", "store"],
     &["storage", "network", "power", "host", "config", "failure"],
 ];
 

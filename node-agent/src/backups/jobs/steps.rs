@@ -88,7 +88,10 @@ async fn at_task(jobs: &BackupJobs, id: &str, cancel: bool) -> Result<v1::Task, 
     let (node, _) = parse_id(id).ok_or_else(gone)?;
     if node == backups.node_id {
         let task = if cancel { backups.tasks.cancel(id) } else { backups.tasks.get(id) };
-        return task.ok_or_else(gone);
+        return match task {
+            Some(task) => Ok(task),
+            None => backups.operations.stored_task(id).await?.map(|it| it.task).ok_or_else(gone),
+        };
     }
     let request = Caller::local(SCHEDULER).request(v1::GetTaskRequest { task_id: id.into() })?;
     let mut client = TasksClient::new(backups.peers.channel(node)?);

@@ -19,7 +19,7 @@ use crate::storage::replicated::record::VolumeRecord;
 use crate::storage::replicated::successor::{self, Attempt, Goal, Usage};
 use crate::task::TaskError;
 use crate::vms::Vms;
-use crate::vms::copying::{blocking, busy};
+use crate::vms::copying::blocking;
 
 const QUEUE_POLL: Duration = Duration::from_millis(250);
 
@@ -141,13 +141,13 @@ impl Replacement {
         ticket: &Arc<Ticket>,
         activity: String,
     ) -> Result<(), TaskError> {
-        let _copying = vms.copies.try_begin(vm).ok_or_else(|| busy(vm))?;
+        let _copying = vms.operations.hold(vm).await?;
         let (subject, _) = Subject::find(vms, vm).await?;
         // A stopped VM's disk is detached soon, and an earlier move is settled soon.
         if !subject.running
             || vms.supervisor.disk_move(vm).await?.is_some_and(|it| it.request.is_some())
         {
-            return Err(busy(vm).into());
+            return Err(vms.operations.busy(vm).into());
         }
         let user = User { vm: vm.clone(), generation: subject.generation, role: Role::Owner };
         let ticket_ = Arc::clone(ticket);
