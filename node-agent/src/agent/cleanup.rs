@@ -53,6 +53,12 @@ async fn clean(
             vms::snapshots::finish_rollback(&vms, cleanup, snapshot, tag, *memory).await
         }
         Resource::NewImage { image } => vms::cleanup::new_image(&vms, cleanup, image).await,
+        Resource::ArrivedImage { image } => {
+            vms::migrate::offline::cleanup::arrived(&vms, cleanup, image).await
+        }
+        Resource::DepartedImage { node, .. } | Resource::SnapshotFiles { node, .. } => {
+            vms::migrate::offline::cleanup::discard_on(&vms, *node, resource).await
+        }
         Resource::Scratch { pool } => vms::cleanup::scratch(&vms, cleanup, pool).await,
         Resource::CloneSnapshot { image } => {
             vms::cleanup::clone_snapshot(&vms, cleanup, image).await

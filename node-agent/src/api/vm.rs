@@ -27,6 +27,7 @@ use crate::access::Caller;
 use crate::documents::{Documents, pending};
 use crate::failure::Failure;
 use crate::node::Node;
+use crate::vms::migrate::offline;
 use crate::vms::{self, lifecycle, old_vmm, snapshots, view};
 use crate::volumes::{self, Replication};
 
@@ -232,11 +233,19 @@ impl Vms for Api {
         request: Request<MigrateVmRequest>,
     ) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
-        let message = request.into_inner();
+        let mut message = request.into_inner();
         let vm = vm_named(&node, &message.vm).await?;
-        match owner(&node, &vm).await? {
+        let handles = vms::Vms::of(&node);
+        let executor = match offline::target(&handles, &caller, &vm, &mut message).await? {
+            Some(target) if target == node.id => {
+                return task(Box::pin(offline::start(&handles, &caller, &vm, message)).await);
+            }
+            Some(target) => Some((target, node.peers().channel(target)?)),
+            None => owner(&node, &vm).await?,
+        };
+        match executor {
             None => {
-                let (handles, wake_cleanup) = (vms::Vms::of(&node), node.disk_cleanup_waker());
+                let wake_cleanup = node.disk_cleanup_waker();
                 task(vms::migrate::migrate(&handles, &caller, &vm, message, wake_cleanup).await)
             }
             Some((to, channel)) => {
@@ -251,11 +260,19 @@ impl Vms for Api {
         request: Request<MigrateVmRequest>,
     ) -> Result<Response<MigrationCheck>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
-        let message = request.into_inner();
+        let mut message = request.into_inner();
         let vm = vm_named(&node, &message.vm).await?;
-        match owner(&node, &vm).await? {
+        let handles = vms::Vms::of(&node);
+        let executor = match offline::target(&handles, &caller, &vm, &mut message).await? {
+            Some(target) if target == node.id => {
+                return Ok(Response::new(offline::check(&handles, &vm, &message).await?));
+            }
+            Some(target) => Some((target, node.peers().channel(target)?)),
+            None => owner(&node, &vm).await?,
+        };
+        match executor {
             None => Ok(Response::new(
-                vms::migrate::check_migration(&vms::Vms::of(&node), &caller, &vm, &message).await?,
+                vms::migrate::check_migration(&handles, &caller, &vm, &message).await?,
             )),
             Some((to, channel)) => {
                 let answer =

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use proto::{ByteSize, Name, VmId};
+use proto::{ByteSize, Name, NodeId, VmId};
 use serde::{Deserialize, Serialize};
 
 /// Something to delete, or a change to complete. Images are `pool/name`.
@@ -25,6 +25,12 @@ pub(crate) enum Resource {
     Rollback { snapshot: Name, tag: String, images: Vec<String>, memory: bool },
     /// A disk to grow.
     Resize { image: String, size_bytes: u64 },
+    /// The copy of a stopped VM's local disk on the target of its migration.
+    ArrivedImage { image: String },
+    /// The original of that disk on the source.
+    DepartedImage { node: NodeId, image: String, identity: String },
+    /// One node's local files of the snapshots that migrate with a stopped VM.
+    SnapshotFiles { node: NodeId, images: Vec<String>, tags: Vec<String> },
     /// The VM of a backup verification.
     TemporaryVm { name: Name, id: VmId, images: Vec<String> },
     /// A disk copy in the VM's process, which may have paused the VM.
@@ -44,7 +50,12 @@ impl Resource {
             Self::OldImage { image, .. } | Self::Resize { image, .. } => {
                 std::slice::from_ref(image)
             }
-            Self::Snapshot { images, .. } | Self::Rollback { images, .. } => images,
+            Self::ArrivedImage { image } | Self::DepartedImage { image, .. } => {
+                std::slice::from_ref(image)
+            }
+            Self::SnapshotFiles { images, .. }
+            | Self::Snapshot { images, .. }
+            | Self::Rollback { images, .. } => images,
             Self::TemporaryVm { images, .. } => images,
             Self::ReplacedImage { image, .. } => std::slice::from_ref(image),
             Self::LiveCopy | Self::RestoredVm { .. } => &[],
@@ -75,6 +86,9 @@ impl fmt::Display for Resource {
             Self::LiveCopy => f.write_str("end the disk copy of the running VM"),
             Self::ReplacedImage { image, .. } => write!(f, "delete the replaced image `{image}`"),
             Self::RestoredVm { .. } => f.write_str("renew the VM's generation ID"),
+            Self::ArrivedImage { image } => write!(f, "delete the target's copy of `{image}`"),
+            Self::DepartedImage { image, .. } => write!(f, "delete the source's copy of `{image}`"),
+            Self::SnapshotFiles { .. } => f.write_str("delete the second copy of the snapshots"),
             Self::TemporaryVm { name, .. } => write!(f, "delete the temporary VM `{name}`"),
         }
     }

@@ -1,11 +1,12 @@
-//! The calls that move a snapshot's files between nodes.
+//! The calls that move the files of snapshots and of stopped VMs between nodes.
 
 use std::time::Duration;
 
 use proto::NodeId;
 use proto::v1::pool_peer_client::PoolPeerClient;
 use proto::v1::{
-    DiscardSnapshotRequest, FetchSnapshotRequest, ReadSnapshotFileRequest, SnapshotFileChunk,
+    DiscardMigratedRequest, DiscardSnapshotRequest, FetchSnapshotRequest, ReadSnapshotFileRequest,
+    SnapshotFileChunk, VmImage, VmImageRequest,
 };
 use tonic::{Status, Streaming};
 
@@ -28,7 +29,7 @@ impl SnapshotChunks {
     pub(crate) async fn receive(&mut self) -> Result<SnapshotFileChunk, Failure> {
         let answer = self.chunks.message().await;
         let chunk = answer.map_err(|status| self.peers.unreachable(self.from, &status))?;
-        chunk.ok_or_else(|| Status::aborted("the copy of a snapshot's file ended early").into())
+        chunk.ok_or_else(|| Status::aborted("the copy of a file ended early").into())
     }
 }
 
@@ -62,6 +63,38 @@ impl Peers {
         let answer = client.read_snapshot_file(request).await;
         let chunks = answer.map_err(|status| self.unreachable(from, &status))?.into_inner();
         Ok(SnapshotChunks { peers: self.clone(), from, chunks })
+    }
+
+    /// An image of a stopped VM, as its owner finds it.
+    pub(crate) async fn describe_vm_image(
+        &self,
+        owner: NodeId,
+        request: VmImageRequest,
+    ) -> Result<VmImage, Failure> {
+        let answer = PoolPeerClient::new(self.channel(owner)?).describe_vm_image(request).await;
+        Ok(answer.map_err(|status| self.unreachable(owner, &status))?.into_inner())
+    }
+
+    /// Begins to read that image.
+    pub(crate) async fn read_vm_image(
+        &self,
+        from: NodeId,
+        request: VmImageRequest,
+    ) -> Result<SnapshotChunks, Failure> {
+        let answer = PoolPeerClient::new(self.own_channel(from)?).read_vm_image(request).await;
+        let chunks = answer.map_err(|status| self.unreachable(from, &status))?.into_inner();
+        Ok(SnapshotChunks { peers: self.clone(), from, chunks })
+    }
+
+    /// Has another node delete what the migration of a stopped VM has left there.
+    pub(crate) async fn discard_migrated(
+        &self,
+        node: NodeId,
+        resource: Vec<u8>,
+    ) -> Result<(), Failure> {
+        let mut client = PoolPeerClient::new(self.channel(node)?);
+        let answer = client.discard_migrated(DiscardMigratedRequest { resource }).await;
+        answer.map(drop).map_err(|status| self.unreachable(node, &status).into())
     }
 
     /// Has another node delete its files of a snapshot.

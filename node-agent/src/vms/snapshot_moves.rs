@@ -33,7 +33,7 @@ use crate::store::{Versioned, json};
 use crate::task::TaskContext;
 
 /// Told the bytes copied of one file, and their total. An error ends the copy.
-type Report<'a> = &'a (dyn Fn(u64, u64) -> Result<(), Failure> + Sync);
+pub(super) type Report<'a> = &'a (dyn Fn(u64, u64) -> Result<(), Failure> + Sync);
 
 async fn read_record(
     vms: &Vms,
@@ -43,7 +43,7 @@ async fn read_record(
     Ok(vms.store.record(&keys::snapshot(vm, snapshot), Consistency::Linearizable).await?)
 }
 
-fn changed(vm: &Name, snapshot: &Name) -> Failure {
+pub(super) fn changed(vm: &Name, snapshot: &Name) -> Failure {
     let cause = format!("snapshot `{snapshot}` of VM `{vm}` was deleted or moved meanwhile");
     Failure::new(Reason::Conflict, cause)
 }
@@ -150,19 +150,7 @@ async fn fetch(
     if from == vms.node_id || !record.complete || files.is_empty() {
         return Ok(());
     }
-    let source = Source { vms, pools: &pools, node: from, bandwidth_limit_mib_s, report };
-    let mut received = Vec::new();
-    for (index, file) in (0..).zip(&files) {
-        let (vm, snapshot, tag) = (vm.to_string(), snapshot.to_string(), record.tag.clone());
-        match source.receive(file, ReadSnapshotFileRequest { vm, snapshot, tag, index }).await {
-            Ok(true) => received.push(file.clone()),
-            Ok(false) => {}
-            Err(failure) => {
-                delete(&pools, received).await?;
-                return Err(failure);
-            }
-        }
-    }
+    let received = copy_files(vms, (vm, snapshot), record, bandwidth_limit_mib_s, report).await?;
     let key = keys::snapshot(vm, snapshot);
     let moved = SnapshotRecord { node: vms.node_id, ..record.clone() };
     let txn = Txn::new().if_revision(key.clone(), stored.revision).put(key, json(&moved));
@@ -179,6 +167,32 @@ async fn fetch(
         tracing::warn!(%vm, %snapshot, %node, %error, "the previous copy of a snapshot is kept");
     }
     Ok(())
+}
+
+/// Copies the local files of a snapshot that this node lacks, and returns them. The record stays as it is.
+pub(super) async fn copy_files(
+    vms: &Vms,
+    (vm, snapshot): (&Name, &Name),
+    record: &SnapshotRecord,
+    bandwidth_limit_mib_s: u32,
+    report: Report<'_>,
+) -> Result<Vec<SnapshotFile>, Failure> {
+    let pools = vms.store.open_pools(Consistency::Stale).await?;
+    let files = SnapshotFile::local(&pools, record);
+    let source = Source { vms, pools: &pools, node: record.node, bandwidth_limit_mib_s, report };
+    let mut received = Vec::new();
+    for (index, file) in (0..).zip(&files) {
+        let (vm, snapshot, tag) = (vm.to_string(), snapshot.to_string(), record.tag.clone());
+        match source.receive(file, ReadSnapshotFileRequest { vm, snapshot, tag, index }).await {
+            Ok(true) => received.push(file.clone()),
+            Ok(false) => {}
+            Err(failure) => {
+                delete(&pools, received).await?;
+                return Err(failure);
+            }
+        }
+    }
+    Ok(received)
 }
 
 /// The node that a snapshot is fetched from.

@@ -201,7 +201,7 @@ async fn names_and_disks_belong_to_one_vm_until_it_is_deleted() {
     let mut vms = VmsClient::new(rig.channel.clone());
     let refused = vms.migrate(migrate("n1")).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
-    assert!(refused.message().contains("only a running VM"), "{refused}");
+    assert!(refused.message().contains("already there"), "{refused}");
     let refused = vms.stop(VmRequest { vm: "web".into() }).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     let refused = vms.stop(VmRequest { vm: "none".into() }).await.unwrap_err();

@@ -450,7 +450,7 @@ fn bad_files(stage: &mut Operations) -> anyhow::Result<()> {
 
     // A disk that was cut to an odd length behind the cluster's back.
     lab.ctl(1, &["vm", "stop", "web"])?;
-    refused(lab, 2, &["vm", "migrate", "web", "node2"], &["web", "start it first"])?;
+    refused(lab, 2, &["vm", "migrate", "web", "--disk-format", "raw"], &["web", "is stopped"])?;
     lab.sh(1, "cp /shared/pool/web.raw /shared/web.copy && truncate -s 1000 /shared/pool/web.raw")?;
     refused(lab, 1, &["vm", "start", "web"], &["web.raw"])?;
     lab.sh(1, "cat /shared/web.copy >/shared/pool/web.raw && rm /shared/web.copy")?;

@@ -1,4 +1,4 @@
-//! `vm migrate`, on the owner: checks first, then phase migrating, then the two VM processes do
+//! `vm migrate` of a running VM, on its owner: checks first, then phase migrating, then the two VM processes do
 //! the copying and this agent commits.
 //!
 //! A VM with disks in a local pool moves when a person says so, with its disks. It never moves so by itself:
@@ -10,6 +10,7 @@
 mod commit;
 mod handover;
 mod local_disks;
+pub(crate) mod offline;
 mod replicated;
 pub(crate) mod target;
 
@@ -19,7 +20,9 @@ use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
 use ha_manager::transition::{self, MovedBy};
-use ha_manager::{ClusterState, Denied, Mobility, Rules, check_target, owner, place};
+use ha_manager::{
+    ClusterState, Denied, Mobility, Observations, Rules, VmView, check_target, owner, place,
+};
 use proto::record::{Phase, Placement};
 use proto::v1::{MigrateVmRequest, MigrationCheck, MigrationDone, MigrationProgress, OnTimeout};
 use proto::{CpuModel, Name, NodeId, Reason, keys};
@@ -144,16 +147,8 @@ async fn find_target(
     vm: &Name,
     request: &MigrateVmRequest,
 ) -> Result<NodeId, Failure> {
-    let Vms { peers, store, leader, timing, .. } = vms;
-    let earlier = store.observe(*timing).await?;
-    let observations =
-        leader_observations_via(peers, store, leader, *timing, caller, &earlier).await?;
-    drop(earlier);
-    // Only now: a new leader may have taken seconds to hear all nodes, and others have decided meanwhile.
-    let snapshot = store.observe(*timing).await?;
-    let Some(mut view) = snapshot.state.vms.get(vm).cloned() else {
-        return Err(super::why_missing(store, vm).await);
-    };
+    let peers = &vms.peers;
+    let (snapshot, observations, view) = observe(vms, caller, vm).await?;
     check_phase(peers, vm, view.placement.phase)?;
     if view.placement.owner != vms.node_id {
         let cause = format!("VM `{vm}` now runs on {}", peers.name_of(view.placement.owner));
@@ -164,6 +159,39 @@ async fn find_target(
         let remedy = "shut the VM down and drain this node, or remove the device";
         return Err(Failure::new(Reason::NotMigratable, cause).with_remedy(remedy));
     }
+    let target = choose_target(vms, caller, (vm, view), request, (&snapshot, &observations))?;
+    check_process(&vms.supervisor, vm, &snapshot).await?;
+    Ok(target)
+}
+
+/// The cluster and the VM, as the leader sees them.
+async fn observe(
+    vms: &Vms,
+    caller: &Caller,
+    vm: &Name,
+) -> Result<(Arc<Snapshot>, Observations, VmView), Failure> {
+    let Vms { peers, store, leader, timing, .. } = vms;
+    let earlier = store.observe(*timing).await?;
+    let observations =
+        leader_observations_via(peers, store, leader, *timing, caller, &earlier).await?;
+    drop(earlier);
+    // Only now: a new leader may have taken seconds to hear all nodes, and others have decided meanwhile.
+    let snapshot = store.observe(*timing).await?;
+    let Some(view) = snapshot.state.vms.get(vm).cloned() else {
+        return Err(super::why_missing(store, vm).await);
+    };
+    Ok((snapshot, observations, view))
+}
+
+/// The node that the request names if it can take the VM, or else the best one.
+fn choose_target(
+    vms: &Vms,
+    caller: &Caller,
+    (vm, mut view): (&Name, VmView),
+    request: &MigrateVmRequest,
+    (snapshot, observations): (&Snapshot, &Observations),
+) -> Result<NodeId, Failure> {
+    let peers = &vms.peers;
     let refuse = |target: &str, why: Denied| {
         Failure::new(Reason::NoPlacement, format!("VM `{vm}` cannot move to {target}: {why}"))
     };
@@ -171,7 +199,7 @@ async fn find_target(
         if request.target.is_empty() && !request.with_disks {
             let cause = format!(
                 "VM `{vm}` has files in a local pool of {}, and its disks would be copied",
-                peers.own_name()
+                peers.name_of(view.placement.owner)
             );
             return Err(Failure::new(Reason::NotMigratable, cause)
                 .with_remedy("name the node to migrate it to, or pass --with-disks"));
@@ -181,9 +209,9 @@ async fn find_target(
     }
     // For a user, copies of replicated disks are waited for, and moved to a node that is named.
     let holders = snapshot.state.rules.copies(vm).filter(|_| caller.user != HA_USER);
-    let target = if request.target.is_empty() {
+    if request.target.is_empty() {
         let best =
-            |state: &ClusterState| place(state, &observations, &snapshot.policy, vm, &view, true);
+            |state: &ClusterState| place(state, observations, &snapshot.policy, vm, &view, true);
         let found = match best(&snapshot.state) {
             Err(_) if holders.is_some() => best(&with_eligible(&snapshot.state, vm, holders)),
             found => found,
@@ -195,18 +223,16 @@ async fn find_target(
                  to move a copy there",
             ),
             None => Failure::new(Reason::NoPlacement, nowhere),
-        })?
+        })
     } else {
         let target =
             peers.find(&request.target).ok_or_else(|| Failure::node_not_found(&request.target))?;
         let anywhere = holders.map(|_| with_eligible(&snapshot.state, vm, None));
         let state = anywhere.as_ref().unwrap_or(&snapshot.state);
-        check_target(state, &observations, &snapshot.policy, vm, &view, target)
+        check_target(state, observations, &snapshot.policy, vm, &view, target)
             .map_err(|denied| refuse(&request.target, denied))?;
-        target
-    };
-    check_process(&vms.supervisor, vm, &snapshot).await?;
-    Ok(target)
+        Ok(target)
+    }
 }
 
 fn check_phase(peers: &Peers, vm: &Name, phase: Phase) -> Result<(), Failure> {
@@ -217,8 +243,10 @@ fn check_phase(peers: &Peers, vm: &Name, phase: Phase) -> Result<(), Failure> {
             Err(Failure::new(Reason::VmBusy, cause))
         }
         phase => {
-            let cause = format!("VM `{vm}` is {}: only a running VM can be migrated", phase.word());
-            Err(Failure::new(Reason::WrongState, cause).with_remedy_after("; ", "start it first"))
+            let cause =
+                format!("VM `{vm}` is {}: only a running VM can be migrated live", phase.word());
+            Err(Failure::new(Reason::WrongState, cause)
+                .with_remedy_after("; ", "try again when it is running or stopped"))
         }
     }
 }
