@@ -95,6 +95,8 @@ pub(crate) struct Files<'a> {
     pub(crate) client: ConfigClient<Channel>,
     /// When running VMs have what was committed: at once, or after their next start.
     pub(crate) effects: Vec<String>,
+    /// A VM's document is read and written with its pending changes.
+    pub(crate) pending: bool,
 }
 
 impl<'a> Files<'a> {
@@ -102,7 +104,7 @@ impl<'a> Files<'a> {
         let client = ConfigClient::new(session.channel.clone())
             .max_decoding_message_size(MESSAGE_MAX)
             .max_encoding_message_size(MESSAGE_MAX);
-        Self { session, client, effects: Vec::new() }
+        Self { session, client, effects: Vec::new(), pending: false }
     }
 
     /// A file, and the revision of the answer.
@@ -112,7 +114,8 @@ impl<'a> Files<'a> {
         read: Read,
     ) -> Result<(Option<File>, u64), Failure> {
         let (consistency, at_revision) = read.parts();
-        let request = v1::GetRequest { key: key.to_owned(), consistency, at_revision };
+        let request =
+            v1::GetRequest { key: key.to_owned(), consistency, at_revision, pending: self.pending };
         let answer = self.session.call(&format!("read {key}"), self.client.get(request)).await;
         let answer = answer.map_err(|failure| compacted(failure, read, Some(key)))?;
         Ok((answer.kv.map(File::from), answer.revision))
@@ -201,6 +204,7 @@ impl<'a> Files<'a> {
         let request = v1::CommitRequest {
             changes: changes.into_iter().map(v1::FileChange::from).collect(),
             dry_run,
+            pending: self.pending,
         };
         let limit = self.session.global.timeout.unwrap_or(ANSWER_LIMIT);
         let deadline = Instant::now() + limit;

@@ -14,6 +14,7 @@ mod from_image;
 mod hardware;
 mod import;
 mod migrate;
+mod pending;
 mod select;
 mod snapshot;
 mod ssh;
@@ -147,7 +148,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         targets: Targets,
     },
-    /// Live-migrate a VM to another node
+    /// Migrate a VM to another node
     ///
     /// WARNING: post-copy migration (--post-copy, --on-timeout post-copy) can lose the guest's
     /// memory. If the source node fails before all memory is transferred, the VM must be restarted.
@@ -161,6 +162,8 @@ pub(crate) enum Command {
     ///
     /// Disks in local pools are copied if you name a target or pass --with-disks. The source images
     /// are deleted afterwards.
+    ///
+    /// A running VM migrates live. A stopped VM or a template moves without being started.
     #[command(
         after_help = "Examples:\n  clusterctl vm migrate web\n  clusterctl vm migrate web node2 --downtime 30ms --bandwidth 200MiB\n  clusterctl vm migrate web node2 --limit 5min --on-timeout force\n  clusterctl vm migrate web node2 --post-copy\n  clusterctl vm migrate web --with-disks --disk-format qcow2\n  clusterctl vm migrate web node2 --dry-run\n  clusterctl vm migrate web node2 -o json"
     )]
@@ -330,6 +333,9 @@ pub(crate) enum Command {
     Edit {
         /// Name or numeric ID of the VM
         vm: String,
+        /// Edit the document with its pending changes, and accept settings that need a restart
+        #[arg(long)]
+        pending: bool,
     },
     /// Set keys in a VM's document
     ///
@@ -338,9 +344,9 @@ pub(crate) enum Command {
     /// On a running VM, these changes take effect immediately: `cpus`, `memory` (from the size at
     /// boot up to `memory_max`), `ha`, `description`, `tags`, `protected`, `startup`,
     /// disk and NIC rate limits, and hot-plug or hot-unplug of
-    /// disks, CD-ROMs and NICs. Stop the VM to change anything else.
+    /// disks, CD-ROMs and NICs. To change anything else, stop the VM or pass --pending.
     #[command(
-        after_help = "Examples:\n  clusterctl vm set web memory=2GiB cpus=4\n  clusterctl vm set web 'disks[0].iops=2000' 'nics[0].bandwidth=50MiB' --dry-run\n  clusterctl vm set web 'disks[+].image=shared/data.raw' 'disks[1].size=10GiB'\n  clusterctl vm set web --unset 'nics[1]'\n  clusterctl vm set web --ssh-key ann.pub --user-data user-data.yaml\n  clusterctl vm set web --machine q35 --boot-order cdrom,disk 'disks[0].bus=scsi'"
+        after_help = "Examples:\n  clusterctl vm set web memory=2GiB cpus=4\n  clusterctl vm set web cpu=host --pending\n  clusterctl vm set web 'disks[0].iops=2000' 'nics[0].bandwidth=50MiB' --dry-run\n  clusterctl vm set web 'disks[+].image=shared/data.raw' 'disks[1].size=10GiB'\n  clusterctl vm set web --unset 'nics[1]'\n  clusterctl vm set web --ssh-key ann.pub --user-data user-data.yaml\n  clusterctl vm set web --machine q35 --boot-order cdrom,disk 'disks[0].bus=scsi'"
     )]
     #[command(mut_arg("assignments", |keys| keys.required_unless_present("cloud-init").required_unless_present("hardware")))]
     Set {
@@ -352,6 +358,23 @@ pub(crate) enum Command {
         cloud_init: Box<cloud_init::Flags>,
         #[command(flatten)]
         hardware: Box<hardware::Flags>,
+    },
+    /// List the changes that wait for a VM's next start
+    #[command(after_help = "Examples:\n  clusterctl vm pending web")]
+    Pending {
+        /// Name or numeric ID of the VM
+        vm: String,
+    },
+    /// Discard changes that wait for a VM's next start
+    #[command(
+        after_help = "Examples:\n  clusterctl vm revert web\n  clusterctl vm revert web memory 'disks[0].bus'"
+    )]
+    Revert {
+        /// Name or numeric ID of the VM
+        vm: String,
+        /// Keys as `clusterctl vm pending` lists them, or their tables [default: all]
+        #[arg(value_name = "KEY")]
+        keys: Vec<String>,
     },
     /// Rename a stopped VM
     ///
@@ -482,9 +505,11 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         Command::Disk(command) => disk::run(session, command).await,
         Command::Cdrom(command) => cdrom::run(session, command).await,
         Command::Exec(args) => exec::run(session, args).await,
-        Command::Edit { vm } => {
-            config::edit(session, &document_path(&name_of(session, vm).await?)?).await
+        Command::Edit { vm, pending } => {
+            config::edit(session, &document_path(&name_of(session, vm).await?)?, pending).await
         }
+        Command::Pending { vm } => pending::list(session, &mut client, vm).await,
+        Command::Revert { vm, keys } => pending::revert(session, &mut client, vm, keys).await,
         Command::Set { vm, mut keys, cloud_init, hardware } => {
             keys.assignments.extend(hardware.assignments());
             keys.assignments.extend(cloud_init.assignments()?);
@@ -492,7 +517,12 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         }
         Command::Template { vm } => {
             let assignments = vec!["template=true".to_owned()];
-            let keys = config::Assignments { assignments, unset: Vec::new(), dry_run: false };
+            let keys = config::Assignments {
+                assignments,
+                unset: Vec::new(),
+                dry_run: false,
+                pending: false,
+            };
             config::set(session, &document_path(&name_of(session, vm).await?)?, &keys).await
         }
         Command::Rename { vm, name } => {

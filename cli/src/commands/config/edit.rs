@@ -37,9 +37,9 @@ struct Draft {
     unread: bool,
 }
 
-pub(crate) async fn edit(session: &Session, path: &str) -> Result<(), Failure> {
+pub(crate) async fn edit(session: &Session, path: &str, pending: bool) -> Result<(), Failure> {
     let key = paths::key(path);
-    let mut files = Files::new(session);
+    let mut files = Files { pending, ..Files::new(session) };
     let (base, _) = files.get(&key, Read::Linearizable).await?;
     let content = base.as_ref().map(|file| file.content.clone()).unwrap_or_default();
     let text = String::from_utf8(content).map_err(|_| {

@@ -264,6 +264,9 @@ pub(crate) struct Assignments {
     /// Show the diff and validate it without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// For a running VM: accept settings that need a restart, and apply them at its next start
+    #[arg(long)]
+    pub(crate) pending: bool,
 }
 
 pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failure> {
@@ -283,7 +286,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
                 () = crate::wait::interrupt() => Ok(()),
             }
         }
-        Command::Edit { path } => edit(session, &path).await,
+        Command::Edit { path } => edit(session, &path, false).await,
         Command::Set { path, keys } => set(session, &path, &keys).await,
         Command::Diff { path, file: Some(file), prune, exit_code } => {
             apply::diff(&mut files, path, &file, prune, exit_code).await

@@ -17,7 +17,7 @@ const TRIES: u32 = 5;
 
 pub(crate) async fn set(session: &Session, path: &str, keys: &Assignments) -> Result<(), Failure> {
     let key = paths::key(path);
-    let mut files = Files::new(session);
+    let mut files = Files { pending: keys.pending, ..Files::new(session) };
     let mut last = None;
     for _ in 0..TRIES {
         let before = if begins_empty(&key) {

@@ -56,7 +56,7 @@ pub(super) async fn run(session: &Session, command: Command) -> Result<(), Failu
     };
     // A valid image name has nothing to escape.
     let assignments = vec![format!("cdroms[{drive}]=\"{image}\"")];
-    let keys = Assignments { assignments, unset: Vec::new(), dry_run: false };
+    let keys = Assignments { assignments, unset: Vec::new(), dry_run: false, pending: false };
     config::set(session, &document_path(&vm)?, &keys).await
 }
 

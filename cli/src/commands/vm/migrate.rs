@@ -20,6 +20,9 @@ struct MigrationResult {
     /// Agents of earlier releases report none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pause_steps: Vec<PauseStep>,
+    /// The VM was stopped.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    offline: bool,
 }
 
 /// A part of the downtime.
@@ -50,14 +53,19 @@ pub(super) async fn run(
         return session.print_task_id(&task_id);
     }
     let task = session.wait(&what, &task_id, OnInterrupt::OfferCancel).await?;
+    if task.result.is_empty() {
+        // The agent finished it after a restart.
+        return output::print(session.global.output, &task, |_| "the VM has moved".to_owned());
+    }
     let result = migration_result(&task)?;
     output::print(session.global.output, &result, |result| {
+        let live = |text: String| if result.offline { String::new() } else { text };
         output::fields([
             ("total", output::duration_ms(result.total_ms)),
-            ("downtime", output::duration_ms(result.downtime_ms)),
+            ("downtime", live(output::duration_ms(result.downtime_ms))),
             ("pause", pause_lines(&result.pause_steps)),
             ("sent", output::size(result.bytes)),
-            ("rounds", result.rounds.to_string()),
+            ("rounds", live(result.rounds.to_string())),
         ])
     })
 }
@@ -70,13 +78,14 @@ pub(super) async fn check(
     let what = format!("check the migration of vm {}", request.vm);
     let check = session.call(&what, client.check_migration(request)).await?;
     output::print(session.global.output, &check, |check| {
+        let live = |text: String| if check.offline { String::new() } else { text };
         output::fields([
             ("could move", format!("from {} to {}", check.source, check.target)),
             ("checked", check.checks.join("\n")),
-            ("memory", output::size(check.memory_bytes)),
+            ("memory", live(output::size(check.memory_bytes))),
             (
                 "in use",
-                format!("{}: approximate amount to transfer", output::size(check.used_bytes)),
+                live(format!("{}: approximate amount to transfer", output::size(check.used_bytes))),
             ),
             ("disks", disks_to_move(check)),
             ("copies", copies_to_move(check)),

@@ -21,6 +21,8 @@ fn state(vm: &v1::Vm) -> String {
 pub(super) fn list_table(vms: &[v1::Vm]) -> String {
     let rows = vms.iter().map(|vm| {
         let state = if vm.old_vmm { format!("{} (old VMM)", state(vm)) } else { state(vm) };
+        let state =
+            if vm.pending.is_empty() { state } else { format!("{state} (pending changes)") };
         let [cpu, disk, network, uptime] = usage::cells(vm.usage.as_ref(), vm.cpus);
         [
             vm.name.clone(),
@@ -92,6 +94,7 @@ pub(super) fn vm_table(vm: &v1::Vm) -> String {
         ("network", vm.network_cards.iter().map(network_card).collect::<Vec<_>>().join("\n")),
         ("nics", vm.nics.iter().filter_map(assigned).collect::<Vec<_>>().join("\n")),
         ("replication", replicated.collect::<Vec<_>>().join("\n")),
+        ("pending", super::pending::lines(&vm.pending)),
         ("generation", vm.generation.to_string()),
         ("revision", vm.revision.to_string()),
         ("events", vm.events.join("\n")),
