@@ -1,7 +1,7 @@
 //! Reads what is there, has the changes judged, and commits what they come to; again, if others
 //! were faster.
 
-use cluster::{Consistency, FileChange, FileRefused, StoreError, TxnOutcome};
+use cluster::{Consistency, FileChange, FileRefused, StoreError, Txn, TxnOutcome};
 use ha_manager::{ClusterState, admit_running};
 use proto::documents::{DocumentPath, PoolSpec};
 use proto::v1::config_client::ConfigClient;
@@ -82,6 +82,28 @@ pub(super) enum Mode<'a> {
     Stopped,
     /// As `Stopped`, for a restore in place or a rollback.
     Revert(&'a Revert<'a>),
+    /// It also writes the VM's pending changes, or applies them.
+    Pending(Extra<'a>),
+}
+
+/// See [`Mode::Pending`].
+#[derive(Clone, Copy)]
+pub(super) struct Extra<'a> {
+    /// The VM counts as stopped, whatever its phase.
+    pub(super) is_cold: bool,
+    /// Adds to the transaction.
+    pub(super) extend: &'a (dyn Fn(Txn) -> Txn + Sync),
+}
+
+pub(super) async fn apply_with(
+    documents: &Documents,
+    caller: &Caller,
+    change: FileChange,
+    dry_run: bool,
+    extra: Extra<'_>,
+) -> Result<Result<Done, Vec<Rejection>>, Failure> {
+    let wanted = Wanted { dry_run, ..Wanted::default() };
+    apply_as(documents, caller, &[change], &wanted, Mode::Pending(extra)).await
 }
 
 pub(super) async fn apply_as(
@@ -164,6 +186,7 @@ async fn try_commit(
         Completion::new(wanted.id.is_some() || only_stopped, caller.scope().is_none());
     cluster::retry_cas!(Failed::Other(Failure::contended("the configuration")), {
         let (mut present, revision) = read(&documents.store, changes).await?;
+        present.is_cold = matches!(mode, Mode::Pending(extra) if extra.is_cold);
         if let Err(refusals) = confined::check_changes(documents, caller, &present, changes).await {
             return Ok(Err(refusals));
         }
@@ -225,6 +248,9 @@ async fn try_commit(
         }
         if let Mode::Revert(revert) = mode {
             revert.complete(&present, &mut plan);
+        }
+        if let Mode::Pending(extra) = mode {
+            super::plan::extend(&mut plan, extra.extend);
         }
         let judged = [
             look_after(&documents.leader, snapshot.as_deref(), &plan.refits),

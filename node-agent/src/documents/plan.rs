@@ -50,6 +50,8 @@ pub(super) struct Present {
     pub(super) certified: BTreeSet<String>,
     /// This is a restore in place or a rollback, which has checked the phase itself.
     pub(super) is_reverting: bool,
+    /// The change is for the VM's next process, so its phase does not matter.
+    pub(super) is_cold: bool,
     /// What [`Self::specs`] has read: there may be thousands, and each change is held against all.
     pub(super) read: OnceLock<BTreeMap<Name, ValidatedVmSpec>>,
 }

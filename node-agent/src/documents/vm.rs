@@ -103,7 +103,7 @@ fn edit(
     let had_bytes = placement.value.memory_bytes;
     let is_resized = had_bytes != spec.memory.0;
     match exchange {
-        _ if present.is_reverting => {}
+        _ if present.is_reverting || present.is_cold => {}
         Some(exchange) if exchange == DeviceDiff::default() && ha.is_none() && !is_resized => {}
         Some(exchange) if placement.value.phase == Phase::Started => {
             let (path, owner) = (path.to_owned(), placement.value.owner);
@@ -115,6 +115,9 @@ fn edit(
         }
         Some(_) => in_motion(path, &spec.name, &placement.value)?,
         None => at_rest(path, &spec.name, &placement.value).map_err(|mut refusal| {
+            if refusal.reason == Reason::WrongState && present.level >= proto::Level::TWO && !spec.template {
+                refusal.fault.reason.push_str(", or use `--pending` to change it at its next start");
+            }
             if before.is_some_and(|before| before.most_memory() != spec.most_memory()) {
                 let most = before.map_or(spec.most_memory(), |before| before.most_memory());
                 let more = format!(

@@ -169,7 +169,8 @@ fn drafts(present: &Present, changes: &[FileChange]) -> Vec<Draft> {
 fn draft(present: &Present, name: Name, text: &str, spec: &VmSpec) -> Draft {
     let before = present.spec(&name).map(|old| old.nics.clone()).unwrap_or_default();
     let placement = present.placements.get(&name).map(|placement| &placement.value);
-    let stopped = placement.filter(|it| it.phase == Phase::Stopped).map(|it| it.vm_id);
+    let stopped =
+        placement.filter(|it| it.phase == Phase::Stopped || present.is_cold).map(|it| it.vm_id);
     Draft::new(name, text, spec, before, stopped)
 }
 
