@@ -123,10 +123,12 @@ fn gateway_parameters(route: &Route) -> Vec<Value> {
         Kind::GetDocument => vec![
             stale,
             parameter("query", "at_revision", "integer", "Read the file as of this revision."),
+            flag("pending", "Include a VM's pending changes."),
             header("If-None-Match", "An ETag. The answer is 304 if the file still has it."),
         ],
         Kind::PutDocument | Kind::PatchDocument | Kind::DeleteDocument => vec![
             flag("dry_run", "Check the change, and write nothing."),
+            flag("pending", "Keep settings that need a restart for the VM's next start."),
             header("If-Match", "The ETag that the file must have, or `*` if it must exist."),
             header("If-None-Match", "`*` if the file must not exist."),
         ],

@@ -12,7 +12,7 @@ use proto::v1::{
     RenameVmRequest, TaskRef, Vm,
 };
 use proto::{ByteSize, Reason, VmId, VmSpec};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tonic::{Code, Status};
 
 use super::config::{self, Context};
@@ -62,18 +62,29 @@ fn apply(
 }
 
 pub(super) async fn show(call: &Call, vm: &Vm, mut params: Params) -> Result<Reply> {
-    // There are no pending changes.
-    params.ignore(&["current"]);
+    let document =
+        if params.flag("current")? { vm.document.as_str() } else { vms::next_document(vm) };
     params.finish()?;
-    let spec = vms::parse_document(&vm.document)?;
+    Ok(Value::Object(settings(call, vm, document).await?).into())
+}
+
+pub(super) async fn pending(call: &Call, vm: &Vm, params: Params) -> Result<Reply> {
+    params.finish()?;
+    let current = settings(call, vm, &vm.document).await?;
+    let next = settings(call, vm, vms::next_document(vm)).await?;
+    Ok(config::list_pending(&current, &next).into())
+}
+
+async fn settings(call: &Call, vm: &Vm, document: &str) -> Result<Map<String, Value>> {
+    let spec = vms::parse_document(document)?;
     let context = Context { sizes: image_sizes(call, &spec).await, ..context(call, vm).await? };
     let mut settings = config::show(&spec, &context);
-    settings.insert("digest".to_owned(), config::digest(&vm.document).into());
+    settings.insert("digest".to_owned(), config::digest(vms::next_document(vm)).into());
     // Holdfast uses a guest agent without being told to.
     if vm.guest_agent.as_ref().is_some_and(|agent| agent.answers) {
         settings.entry("agent").or_insert_with(|| "1".into());
     }
-    Ok(Value::Object(settings).into())
+    Ok(settings)
 }
 
 /// The sizes that the document does not state, as far as this node finds the images.
@@ -132,11 +143,16 @@ pub(super) async fn update(call: &Call, vm: &Vm, mut params: Params) -> Result<R
     if name.is_some() && !vms::is_stopped(vm) {
         return Err(Error::parameter("name", "only a stopped VM can be renamed"));
     }
-    let digest = params.take("digest");
+    let (digest, reverted) = (params.take("digest"), params.take("revert"));
     params.ignore(&["background_delay", "storage"]);
     let context = context(call, vm).await?;
     let ignores_backup = ignores_backup(call, &params).await;
-    let apply = |spec: &mut VmSpec| apply(spec, params.clone(), &context, ignores_backup);
+    let apply = |spec: &mut VmSpec| {
+        if let Some(keys) = &reverted {
+            config::revert(spec, &vms::parse_document(&vm.document)?, keys, &context)?;
+        }
+        apply(spec, params.clone(), &context, ignores_backup)
+    };
     let (mut applied, pending) = change(call, vm, digest.as_deref(), apply).await?;
     for (key, image) in &applied.destroy {
         destroy(call, vm, key, image).await?;
@@ -195,7 +211,7 @@ pub(super) async fn template(call: &Call, vm: &Vm, params: Params) -> Result<Rep
     Ok(tasks::finished(call, "qmtemplate", vm, Vec::new()))
 }
 
-/// Changes a VM's document. Returns the result of `edit`, and what does not hold yet for a running VM.
+/// Changes a VM's document with its pending changes. Returns the result of `edit`, and what does not hold yet for a running VM.
 pub(super) async fn change<T: Send>(
     call: &Call,
     vm: &Vm,
@@ -205,7 +221,7 @@ pub(super) async fn change<T: Send>(
     let (path, mut client) = (format!("vms/{}.toml", vm.name), api!(ConfigClient, call.client));
     for _ in 0..TRIES {
         let file = client
-            .get(GetRequest { key: path.clone(), ..GetRequest::default() })
+            .get(GetRequest { key: path.clone(), pending: true, ..GetRequest::default() })
             .await?
             .into_inner()
             .kv;
@@ -219,7 +235,7 @@ pub(super) async fn change<T: Send>(
         let change =
             FileChange { path: path.clone(), expected_revision: Some(file.mod_revision), content };
         let committed = client
-            .commit(CommitRequest { changes: vec![change], dry_run: false })
+            .commit(CommitRequest { changes: vec![change], dry_run: false, pending: true })
             .await?
             .into_inner();
         match committed.refusals.first() {

@@ -129,6 +129,7 @@ async fn of_vm(
         ("POST", ["migrate"]) => power::migrate(call, vm, params).await,
         ("GET", ["agent", "network-get-interfaces"]) => vms::interfaces(vm),
         ("GET", ["config"]) => edit::show(call, vm, params).await,
+        ("GET", ["pending"]) => edit::pending(call, vm, params).await,
         ("PUT", ["config"]) => edit::update(call, vm, params).await,
         ("POST", ["config"]) => {
             let reply = edit::update(call, vm, params).await?;

@@ -63,6 +63,11 @@ pub(super) fn parse_document(text: &str) -> Result<VmSpec> {
     parsed.map_err(|error| Error::conflict(format!("the VM's document is invalid: {error}")))
 }
 
+/// The document with the pending changes.
+pub(super) fn next_document(vm: &Vm) -> &str {
+    if vm.pending_document.is_empty() { &vm.document } else { &vm.pending_document }
+}
+
 pub(super) fn request(vm: &Vm) -> VmRequest {
     VmRequest { vm: vm.name.clone() }
 }
@@ -265,7 +270,7 @@ pub(super) async fn delete(call: &Call, vm: &Vm, mut params: Params) -> Result<R
 
 /// The disk that the parameter `disk` names.
 fn named_disk(vm: &Vm, params: &mut Params) -> Result<DiskSpec> {
-    config::check_digest(params.take("digest").as_deref(), &vm.document)?;
+    config::check_digest(params.take("digest").as_deref(), next_document(vm))?;
     let slot = params.required("disk")?;
     let disk = config::disk_in(&parse_document(&vm.document)?, &slot);
     disk.ok_or_else(|| Error::missing(format!("disk '{slot}'")))

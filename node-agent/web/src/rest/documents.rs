@@ -37,9 +37,11 @@ pub(super) async fn list(mut call: Call) -> Result<Response, Problem> {
 
 pub(super) async fn get(mut call: Call) -> Result<Response, Problem> {
     let (stale, at_revision) = (call.take_flag("stale")?, call.take_number("at_revision")?);
+    let pending = call.take_flag("pending")?;
     call.refuse_query()?;
     let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
-    let file = read(&call, consistency, at_revision).await?.ok_or_else(|| absent(&call))?;
+    let file =
+        read(&call, consistency, at_revision, pending).await?.ok_or_else(|| absent(&call))?;
     let revision = file.mod_revision;
     let known = call.header(IF_NONE_MATCH).unwrap_or_default();
     if known == "*" || known.split(',').any(|tag| parse_tag(tag) == Some(revision)) {
@@ -61,7 +63,7 @@ pub(super) async fn patch(mut call: Call, body: Body) -> Result<Response, Proble
     let write = Write::of(&mut call).await?;
     let body = call.read(body).await?;
     for _ in 0..ATTEMPTS_MAX {
-        let file = read(&call, Consistency::Linearizable, 0).await?;
+        let file = read(&call, Consistency::Linearizable, 0, write.pending).await?;
         let (revision, old) = file.map_or((0, Vec::new()), |file| (file.mod_revision, file.value));
         if write.expected.is_some_and(|expected| expected != revision) {
             return Err(mismatch(&call, revision));
@@ -85,7 +87,7 @@ pub(super) async fn patch(mut call: Call, body: Body) -> Result<Response, Proble
 
 pub(super) async fn delete(mut call: Call) -> Result<Response, Problem> {
     let write = Write::of(&mut call).await?;
-    let existed = read(&call, Consistency::Linearizable, 0).await?.is_some();
+    let existed = read(&call, Consistency::Linearizable, 0, false).await?.is_some();
     // Also for a missing file, so that a caller without the right learns that first.
     // One that was created meanwhile must stay, since the answer is 404.
     let expected = write.expected.or((!existed).then_some(0));
@@ -100,19 +102,20 @@ pub(super) async fn delete(mut call: Call) -> Result<Response, Problem> {
 #[derive(Debug, Clone, Copy)]
 struct Write {
     dry_run: bool,
+    pending: bool,
     /// The revision that the headers require; 0: the file must not exist.
     expected: Option<u64>,
 }
 
 impl Write {
     async fn of(call: &mut Call) -> Result<Self, Problem> {
-        let dry_run = call.take_flag("dry_run")?;
+        let (dry_run, pending) = (call.take_flag("dry_run")?, call.take_flag("pending")?);
         call.refuse_query()?;
         let expected = match (call.header(IF_MATCH), call.header(IF_NONE_MATCH)) {
             (None, None) => None,
             (None, Some("*")) => Some(0),
             (Some("*"), None) => {
-                let file = read(call, Consistency::Linearizable, 0).await?;
+                let file = read(call, Consistency::Linearizable, 0, false).await?;
                 Some(file.ok_or_else(|| mismatch(call, 0))?.mod_revision)
             }
             (Some(tag), None) if parse_tag(tag).is_some() => parse_tag(tag),
@@ -122,7 +125,7 @@ impl Write {
                 ));
             }
         };
-        Ok(Self { dry_run, expected })
+        Ok(Self { dry_run, pending, expected })
     }
 
     async fn commit(
@@ -133,7 +136,8 @@ impl Write {
     ) -> Result<CommitResponse, Problem> {
         let path = call.parameter("path").to_owned();
         let changes = vec![FileChange { path, expected_revision, content }];
-        let request = CommitRequest { changes, dry_run: self.dry_run }.encode_to_vec();
+        let request =
+            CommitRequest { changes, dry_run: self.dry_run, pending: self.pending }.encode_to_vec();
         let answer = backend::unary(&call.client, "Config.Commit", request).await?;
         let mut done = CommitResponse::decode(answer)?;
         let Some(mut problem) = Problem::refused(std::mem::take(&mut done.refusals)) else {
@@ -151,7 +155,7 @@ impl Write {
         if self.dry_run {
             return response;
         }
-        match read(call, Consistency::Linearizable, done.revision).await {
+        match read(call, Consistency::Linearizable, done.revision, false).await {
             Ok(Some(file)) => tagged(response, file.mod_revision),
             Ok(None) | Err(_) => response,
         }
@@ -162,9 +166,11 @@ async fn read(
     call: &Call,
     consistency: Consistency,
     at_revision: u64,
+    pending: bool,
 ) -> Result<Option<KeyValue>, Problem> {
     let key = call.parameter("path").to_owned();
-    let request = GetRequest { key, consistency: consistency.into(), at_revision }.encode_to_vec();
+    let request =
+        GetRequest { key, consistency: consistency.into(), at_revision, pending }.encode_to_vec();
     Ok(GetResponse::decode(backend::unary(&call.client, "Config.Get", request).await?)?.kv)
 }
 

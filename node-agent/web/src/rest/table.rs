@@ -25,6 +25,7 @@ pub(crate) static TABLE: &[(&str, &[Route])] = &[
         post("/vms/{vm}/migrate", "Vms.Migrate", "Migrate a VM"),
         post("/vms/{vm}/check-migration", "Vms.CheckMigration", "Check a migration"),
         post("/vms/{vm}/rename", "Vms.Rename", "Rename a VM"),
+        post("/vms/{vm}/revert", "Vms.RevertPending", "Discard pending changes"),
         post("/vms/{vm}/clone", "Vms.Copy", "Clone a VM"),
         post("/vms/{vm}/move-disk", "Volumes.MoveDisk", "Move a disk to another pool"),
         post("/vms/{vm}/resize-disk", "Volumes.ResizeDisk", "Grow a disk"),

@@ -186,6 +186,30 @@ impl Drives {
         Ok(disk)
     }
 
+    /// Puts back the drive that `current` has in this slot, or none.
+    pub(super) fn revert(spec: &mut VmSpec, current: &VmSpec, slot: &str) {
+        let (mut drives, old) = (Self::of(spec), Self::of(current));
+        super::pending::revert_slot(&mut drives.disks, &old.disks, slot);
+        super::pending::revert_slot(&mut drives.cdroms, &old.cdroms, slot);
+        if [&drives.cloud_init, &old.cloud_init].iter().any(|it| it.as_deref() == Some(slot)) {
+            drives.cloud_init.clone_from(&old.cloud_init);
+            spec.cloud_init.clone_from(&current.cloud_init);
+        }
+        let is_attached = |disk: DiskSpec| drives.disks.iter().any(|it| it.1.image == disk.image);
+        let before = spec.clone();
+        spec.proxmox.retain(|key, _| !unused(&before, key).is_some_and(is_attached));
+        if matches!(slot, "boot" | "bootdisk") {
+            let rank = |slot: &str| old.disks.iter().position(|it| it.0 == slot);
+            drives.disks.sort_by_key(|it| rank(&it.0).unwrap_or(usize::MAX));
+        }
+        drives.store(spec, &[]);
+        // Storing has written down the slots that `current` may only imply.
+        let bare = |disk: &DiskSpec| DiskSpec { slot: None, ..disk.clone() };
+        if spec.disks.iter().map(bare).eq(current.disks.iter().map(bare)) {
+            spec.disks.clone_from(&current.disks);
+        }
+    }
+
     /// Writes the drives into the document. `keys` are the settings that were changed.
     pub(super) fn store(mut self, spec: &mut VmSpec, keys: &[&str]) {
         if let Some(index) = self.boot_disk(spec)

@@ -7,6 +7,7 @@ mod cloud_init;
 mod document;
 mod drives;
 mod nics;
+mod pending;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use serde_json::{Map, Value};
 pub(super) use self::document::rewrite;
 use self::drives::Drives;
 pub(super) use self::drives::{disk_in, format_word};
+pub(super) use self::pending::{list_pending, revert};
 use super::wire::{Error, Params, Result, items};
 
 pub(super) const NO_FIREWALL: &str =

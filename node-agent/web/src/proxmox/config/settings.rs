@@ -163,7 +163,7 @@ fn why_not(key: &str) -> &'static str {
         "archive" => "restore a backup with `clusterctl vm import`",
         "cicustom" => "set `cloud_init.user_data` or `cloud_init.network` in the VM's document",
         "pool" => "Holdfast has no resource pools: use `tags`",
-        "revert" => "Holdfast has no pending changes",
+        "revert" => "a new VM has no pending changes",
         _ => UNSUPPORTED,
     }
 }

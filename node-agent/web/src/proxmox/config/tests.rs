@@ -131,3 +131,28 @@ fn what_would_have_no_effect_is_refused_by_its_name() {
         assert!(error.message.starts_with(&format!("{key}: ")), "{error:?}");
     }
 }
+
+#[test]
+fn a_pending_setting_is_listed_and_reverted() {
+    for (key, value) in [
+        ("memory", "4096"),
+        ("cpu", "host"),
+        ("bios", "ovmf"),
+        ("sockets", "2"),
+        ("virtio1", "p:b,cache=directsync"),
+        ("virtio1", "p:8"),
+        ("scsi3", "p:8"),
+        ("boot", "order=virtio1"),
+        ("net0", "virtio,bridge=lan,queues=2"),
+        ("ciuser", "ann"),
+        ("cipassword", "secret"),
+    ] {
+        let (text, _) = edited(NATIVE, &[(key, value)]).unwrap();
+        let listed = list_pending(&shown(NATIVE), &shown(&text));
+        let entry = listed.as_array().unwrap().iter().find(|it| it["key"] == key).unwrap();
+        assert_eq!(entry["pending"], shown(&text)[key], "{key}");
+        let mut next = spec(&text);
+        revert(&mut next, &spec(NATIVE), key, &context()).unwrap();
+        assert_eq!(next, spec(NATIVE), "{key}={value}");
+    }
+}
