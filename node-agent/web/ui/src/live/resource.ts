@@ -17,6 +17,7 @@ const KINDS: Record<string, string[] | undefined> = {
   cluster: ["cluster", "node", "ha"],
   ha: ["ha", "node", "vm", "cluster"],
   tasks: ["task"],
+  operations: ["task"],
   pools: ["pool", "task"],
   images: ["pool", "task"],
   disks: ["pool", "task", "vm"],

@@ -6,6 +6,7 @@ import { TaskTable, taskTitle } from "../../components/task";
 import { capitalize } from "../../format";
 import { useTasks } from "../../live/lists";
 import { query, setQuery } from "../../router";
+import { Unfinished } from "./unfinished";
 
 /** The most that the API returns. */
 const LIMIT = 1000;
@@ -18,6 +19,7 @@ export function TaskList() {
   return (
     <>
       <PageHeader title="Tasks" description="Running and recent work on all nodes." />
+      <Unfinished />
       <div class="row wrap">
         <SearchBox label="Filter tasks" value={query("q")} onChange={(text) => setQuery("q", text)} />
         <Segmented label="State" options={STATES} value={state} onChange={(value) => setQuery("state", value)} />

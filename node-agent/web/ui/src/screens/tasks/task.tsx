@@ -21,7 +21,7 @@ export const cancel = (task: Task) =>
     needs: "Tasks.Cancel",
     vm: "any",
     when: task.state === "running",
-    confirm: `“${taskTitle(task)}” stops as soon as it safely can. Steps that are complete are not undone.`,
+    confirm: `“${taskTitle(task)}” stops as soon as it safely can. Changes that it has committed are not undone.`,
     command: () => clusterctl("task", "cancel", task.task_id),
     // The answer is the cancelled task, which must not be followed as this action's own.
     run: () => api.post(url`/tasks/${task.task_id}/cancel`).then(() => undefined),
