@@ -40,6 +40,7 @@ pub(crate) use self::begin::Begin;
 pub(crate) use self::cleanup::{Cleaned, Cleaner, Cleanup};
 pub(crate) use self::handle::Operation;
 pub(crate) use self::kind::Kind;
+pub(crate) use self::record::Holder;
 pub(crate) use self::resource::Resource;
 use crate::store::Store;
 use crate::task::TaskStore;

@@ -100,14 +100,14 @@ impl Record {
 
 /// The value of `keys::vm_lock`. It is written and deleted together with the record.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Holder {
+pub(crate) struct Holder {
     task: String,
     kind: String,
     node: String,
 }
 
 impl Holder {
-    pub(super) fn busy(&self, vm: &Name) -> Failure {
+    pub(crate) fn busy(&self, vm: &Name) -> Failure {
         let Self { task, kind, node } = self;
         let cause = format!("VM `{vm}` is busy with task {task} ({kind} on node {node})");
         Failure::new(Reason::VmBusy, cause).with_remedy(format!(

@@ -231,6 +231,14 @@ async fn run(
         for warning in belongings::prepare(&vms.store, Origin::Clone(vm), &mut request).await? {
             task.log(format!("warning: {warning}"));
         }
+        if source.concurrent {
+            // A template is not locked, so the rules under its name could be another VM's by now.
+            let now = vms.store.document(vm, Consistency::Stale).await?;
+            if now.is_none_or(|now| now.revision != source.document.revision) {
+                let cause = "the template was changed during the copy";
+                return Err(Failure::new(Reason::Conflict, cause).with_remedy("try again").into());
+            }
+        }
         let caller = caller.for_new_request().handling(&images, Some(vm));
         create_on_leader(vms, documents, &caller.committing(operation.ticket()), request).await?;
         operation.committed().await;

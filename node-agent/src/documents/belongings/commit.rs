@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster::{FileChange, StoreError};
+use cluster::{Consistency, FileChange, StoreError};
 use proto::documents::DocumentPath;
-use proto::{Name, VmId, keys};
+use proto::{Level, Name, Revision, VmId, keys};
 
 use super::edits::{Edits, Rewrite};
 use super::history::predates_deletion;
@@ -15,6 +15,7 @@ use crate::documents::commit::Mode;
 use crate::documents::overlays::forwards;
 use crate::documents::plan::{Plan, Present, extend};
 use crate::documents::{Documents, Rejection};
+use crate::operation::Holder;
 use crate::store::RecordError;
 
 /// Adds to the plan what follows from the VMs that it creates and deletes. Returns warnings.
@@ -36,6 +37,19 @@ pub(in crate::documents) async fn follow(
         let Some(DocumentPath::Vm(name)) = DocumentPath::of(&change.path) else { continue };
         let vm_id = present.placements.get(&name).map(|it| it.value.vm_id);
         if change.content.is_none() {
+            // An operation may be writing the disks. A caller with a ticket holds the lock itself.
+            if let Some(vm_id) = vm_id
+                && present.level >= Level::TWO
+                && caller.ticket.is_empty()
+            {
+                let key = keys::vm_lock(vm_id);
+                if let Some(lock) =
+                    documents.store.record::<Holder>(&key, Consistency::Stale).await?
+                {
+                    return Ok(Err(Rejection::of(&change.path, lock.value.busy(&name))));
+                }
+                edits.compare(&key, Revision(0));
+            }
             deleted.insert(name, vm_id);
         } else if vm_id.is_none() {
             created.insert(name);
