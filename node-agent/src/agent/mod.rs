@@ -62,11 +62,12 @@ use crate::monitoring::{self, Monitor};
 use crate::node::departure::Departure;
 use crate::node::{Node, Slot};
 use crate::notify::{self, Outbox};
+use crate::operation::Operations;
 use crate::reconcile::{liveness, memory, migrated_disks, nfs, readiness};
 use crate::store::{Board, Store};
 use crate::supervisor::{NodeFirmware, Supervisor, SupervisorConfig};
 use crate::task::vm_lock::Jobs;
-use crate::task::{Shutdowns, TaskStore};
+use crate::task::{Shutdowns, TaskStore, history};
 use crate::{ha, health, reconcile, upgrade};
 
 /// The exit status of [`Ended::Removed`]. The systemd unit does not start the agent again after it.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cluster::Consistency;
 use proto::record::Placement;
-use proto::{NodeId, keys, parse_image};
+use proto::{Name, NodeId, keys};
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
@@ -168,12 +168,12 @@ impl Operation {
         let pools = self.0.operations.store.open_pools(Consistency::Stale).await?;
         let is_off = before.recovery.off.contains(&before.node);
         // The blocks of a deleted volume go to another one, where late writes would land.
-        let is_safe = |image: &String| {
-            let is_file = parse_image(image).is_ok_and(|(pool, _)| pools.block(&pool).is_none());
-            pools.is_shared(image).unwrap_or(false) && (is_file || is_off)
+        let is_safe = |pool: &Name| {
+            pools.records().any(|it| it.name == *pool && it.kind.capabilities().shared)
+                && (is_off || pools.block(pool).is_none())
         };
         let mut reachable: Vec<Resource> = before.pending();
-        reachable.retain(|it| it.is_in_place() || it.images().iter().all(is_safe));
+        reachable.retain(|it| it.is_in_place() || it.pools().iter().all(is_safe));
         let cleaned = self.clean(reachable).await;
         self.edit(|record| {
             if !is_off {

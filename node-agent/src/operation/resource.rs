@@ -62,6 +62,13 @@ impl Resource {
         }
     }
 
+    pub(super) fn pools(&self) -> Vec<Name> {
+        if let Self::Scratch { pool } = self {
+            return vec![pool.clone()];
+        }
+        self.images().iter().filter_map(|image| Some(proto::parse_image(image).ok()?.0)).collect()
+    }
+
     /// Whether it changes a disk that the VM keeps. Two nodes must never do that at once.
     pub(crate) fn is_in_place(&self) -> bool {
         matches!(self, Self::Rollback { .. } | Self::Resize { .. })
