@@ -27,13 +27,15 @@ async fn resize_at_owner(
 ) -> Result<Response<TaskRef>, Status> {
     let vm = vm_named(node, &message.vm).await?;
     let Some((to, channel)) = owner(node, &vm).await? else {
-        return task(disks::resize_disk(&Vms::of(node), caller, &vm, &message).await);
+        let (vms, documents) = (Vms::of(node), Documents::of(node));
+        return task(disks::resize_disk(&vms, &documents, caller, &vm, &message).await);
     };
     let answer = VolumesClient::new(channel).resize_disk(caller.request(message)?).await;
     answer.map_err(|status| node.peers().unreachable(to, &status))
 }
 
-/// On the leader. The quota's turn lasts until the task has ended, and the new size counts.
+/// On the leader, below feature level 2, where a resize cannot reserve its size. The quota's turn
+/// lasts until the task has ended, and the new size counts.
 async fn resize_within_quota(
     node: Arc<Node>,
     caller: Caller,
@@ -101,7 +103,9 @@ impl Volumes for Api {
     ) -> Result<Response<TaskRef>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
-        if caller.scope().is_none_or(|scope| scope.quota.disk_bytes.is_none()) {
+        if node.cluster().level() >= proto::Level::TWO
+            || caller.scope().is_none_or(|scope| scope.quota.disk_bytes.is_none())
+        {
             return resize_at_owner(&node, &caller, message).await;
         }
         let there = |channel| {

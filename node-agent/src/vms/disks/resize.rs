@@ -20,7 +20,7 @@ use crate::vms::Vms;
 use crate::vms::copying::{blocking, parse};
 use crate::vms::instant::resized::Before;
 
-/// Refuses a size that exceeds the caller's quota. For the leader, while it holds the quota's turn.
+/// Refuses a size that exceeds the caller's quota.
 pub(crate) async fn check_quota(
     vms: &Vms,
     documents: &Documents,
@@ -37,6 +37,7 @@ pub(crate) async fn check_quota(
 /// Starts the task that grows a disk, and returns its ID. For the owner.
 pub(crate) async fn resize_disk(
     vms: &Vms,
+    documents: &Documents,
     caller: &Caller,
     vm: &Name,
     request: &ResizeDiskRequest,
@@ -50,6 +51,9 @@ pub(crate) async fn resize_disk(
         return Err(Failure::new(Reason::FailedPrecondition, cause)
             .with_remedy("move it to a block pool, which makes it raw, or add another disk"));
     }
+    if caller.scope().is_some_and(|scope| scope.quota.disk_bytes.is_some()) {
+        check_quota(vms, documents, caller, vm, request).await?;
+    }
     let growth = space::Growth {
         image: disk.image.clone(),
         node: vms.node_id,
@@ -59,11 +63,12 @@ pub(crate) async fn resize_disk(
     let warnings = space::admit(&vms.store, &vms.peers, vms.timing, vec![growth]).await?.warnings;
     let begin = Begin::new(Kind::Resize, vm, &caller.user).of(subject.vm_id);
     let (vms_, request) = (vms.clone(), request.clone());
+    let (documents, caller) = (documents.clone(), caller.for_new_request());
     let work = move |op: Operation| async move {
         for warning in warnings {
             op.task().log(format!("warning: {warning}"));
         }
-        decide(&vms_, &op, &subject, disk, request).await
+        Box::pin(decide(&vms_, (&documents, &caller), &op, &subject, disk, request)).await
     };
     vms.operations.start(begin, work).await
 }
@@ -71,6 +76,7 @@ pub(crate) async fn resize_disk(
 /// Commits to the absolute size. [`finish_resize`] does the rest.
 async fn decide(
     vms: &Vms,
+    (documents, caller): (&Documents, &Caller),
     op: &Operation,
     subject: &Subject,
     disk: DiskSpec,
@@ -80,6 +86,7 @@ async fn decide(
     let job = vms.jobs.begin(vm).await;
     subject.confirm(vms).await?;
     let (pools, running) = (subject.pools(vms).await?, subject.running);
+    let counted = disk.clone();
     let measure = move || -> Result<u64, Failure> {
         if !running {
             // A VM that never ran may have no image yet.
@@ -94,6 +101,8 @@ async fn decide(
     }
     let size_bytes = blocking(measure).await??;
     drop(job);
+    let holder = keys::operation(op.id());
+    quota::reserve(documents, caller, &holder, (vm, &counted), size_bytes).await?;
     op.afterwards("growing", vec![Resource::Resize { image, size_bytes }]).await?;
     if op.commit(Txn::new()).await? { Ok(None) } else { Err(contended(vm).into()) }
 }
