@@ -7,6 +7,7 @@ import { Card, Facts, PageHeader } from "../../components/layout";
 import { Empty, Loaded } from "../../components/states";
 import { Table, type Column } from "../../components/table";
 import { useResource } from "../../live/resource";
+import { limitToGrants } from "../users/limit";
 import { addForward, editOverlay, isOverlay, removeForward } from "./overlay";
 import { editNetworks } from "./page";
 
@@ -61,12 +62,14 @@ function Details({ network, nics }: { network: Network; nics: NetworkNic[] }) {
             ["Gateway and DNS", both(network.gateway, network.gateway6)],
             ["DNS domain", network.domain],
             ["NAT", overlay && (network.nat ? "On" : "Off")],
+            ["Storage servers", network.reach_storage && "Reachable"],
             ["Encryption", overlay && (network.encrypt ? "WireGuard" : "Off")],
             ["VNI", network.vni],
             ["Bridge", network.bridge],
             ["Uplink", network.uplink],
             ["VLAN", network.vlan],
             ["MTU", network.mtu],
+            ["Grant tags", network.grant_tags.join(", ")],
           ]}
         />
       </Card>
@@ -91,7 +94,11 @@ export function NetworkPage({ name }: { name: string }) {
   return (
     <>
       <PageHeader title={name} back={{ label: "Networks", href: "/networks" }}>
-        {network && <ActionBar actions={[editOverlay(network), editNetworks()]} />}
+        {network && (
+          <ActionBar
+            actions={[editOverlay(network), editNetworks(), limitToGrants("networks", name, network.grant_tags)]}
+          />
+        )}
       </PageHeader>
       <Loaded from={resource}>{({ nics }) => network && <Details network={network} nics={nics} />}</Loaded>
     </>

@@ -13,6 +13,7 @@ export interface Settings {
   domain: string;
   mtu: number;
   nat: boolean;
+  reach_storage: boolean;
   encrypt: boolean;
 }
 
@@ -33,14 +34,19 @@ export function OverlayFields({ form }: { form: Pick<Form<Settings>, "values" | 
         <NumberField label="MTU" min={576} max={65520} placeholder="Automatic" {...form.bind("mtu")} />
       </div>
       <CheckField label="Let VMs reach the outside through NAT" {...form.bind("nat")} />
+      <CheckField
+        label="Let VMs reach the storage servers"
+        hint="A server that checks only the node's address then gives them the disks of all VMs."
+        {...form.bind("reach_storage")}
+      />
       <CheckField label="Encrypt traffic between nodes" {...form.bind("encrypt")} />
     </>
   );
 }
 
 export function editOverlay(network: Network) {
-  const { name, subnet, subnet6, domain, encrypt, mtu = NaN, nat = true } = network;
-  const initial: Settings = { subnet, subnet6, domain, mtu, nat, encrypt };
+  const { name, subnet, subnet6, domain, reach_storage, encrypt, mtu = NaN, nat = true } = network;
+  const initial: Settings = { subnet, subnet6, domain, mtu, nat, reach_storage, encrypt };
   // An MTU of 0 restores the default.
   const changes = (values: Settings) =>
     (Object.keys(initial) as (keyof Settings)[])
@@ -59,7 +65,7 @@ export function editOverlay(network: Network) {
     command: (values) =>
       clusterctl(
         ["network", "set", name],
-        changes(values).map(([key, value]) => `--${key}=${value}`),
+        changes(values).map(([key, value]) => `--${key.replaceAll("_", "-")}=${value}`),
       ),
     run: (values) => api.patch(url`/networks/${name}`, Object.fromEntries(changes(values))),
   });

@@ -82,9 +82,9 @@ function NetworkFields({ form }: { form: Form<Values> }) {
 
 const differing = (uplinks: Record<string, string>) => Object.entries(uplinks).filter(([, nic]) => nic);
 
-const overlayWords = ({ subnet, subnet6, domain, nat, encrypt }: Values) => [
+const overlayWords = ({ subnet, subnet6, domain, nat, reach_storage, encrypt }: Values) => [
   ["--kind", "overlay", option("--subnet", subnet), option("--subnet6", subnet6), option("--domain", domain)],
-  [!nat && "--nat=false", encrypt && "--encrypt"],
+  [!nat && "--nat=false", reach_storage && "--reach-storage", encrypt && "--encrypt"],
 ];
 
 const bridgeWords = ({ bridge, uplink, uplinks, vlan }: Values) => [
@@ -95,7 +95,8 @@ const bridgeWords = ({ bridge, uplink, uplinks, vlan }: Values) => [
 
 function requestOf({ name, kind, mtu, subnet, subnet6, domain, nat, encrypt, bridge, uplink, ...more }: Values) {
   const common = { name, mtu: numberOrAbsent(mtu) };
-  if (kind === "overlay") return { network: { ...common, kind, subnet, subnet6, domain, nat, encrypt } };
+  const overlay = { subnet, subnet6, domain, nat, reach_storage: more.reach_storage, encrypt };
+  if (kind === "overlay") return { network: { ...common, kind, ...overlay } };
   const uplinks = Object.fromEntries(differing(more.uplinks));
   return { network: { ...common, bridge, uplink, uplinks, vlan: numberOrAbsent(more.vlan) }, force: more.force };
 }
@@ -108,7 +109,7 @@ export const createNetwork = () =>
     initial: {
       ...{ name: "", kind: "bridge", mtu: NaN },
       ...{ bridge: "hfbr0", uplink: "", uplinks: {}, vlan: NaN, force: false },
-      ...{ subnet: "", subnet6: "", domain: "", nat: true, encrypt: false },
+      ...{ subnet: "", subnet6: "", domain: "", nat: true, reach_storage: false, encrypt: false },
     },
     form: (form) => <NetworkFields form={form} />,
     command: (values) =>

@@ -6,6 +6,7 @@ import { ActionBar } from "../../actions/controls";
 import { api, url } from "../../api/client";
 import type { Pool, PoolNode, PoolStatus } from "../../api/schema";
 import { editDocument } from "../../components/editor";
+import { listOf } from "../../components/fields";
 import { Card, Facts, PageHeader } from "../../components/layout";
 import { Prose } from "../../components/prose";
 import { Empty, Loaded, Notice } from "../../components/states";
@@ -16,12 +17,15 @@ import { usePools } from "../../live/lists";
 import { useResource } from "../../live/resource";
 import { navigate } from "../../router";
 import { session } from "../../session";
+import { limitToGrants } from "../users/limit";
 import { Copies } from "./copies";
 import { createPool, KINDS } from "./create";
 import { Images } from "./images";
 import { importActions } from "./import";
 
 const editPools = () => editDocument("storage.toml", { needs: "admin" });
+
+const limitPool = ({ name, settings }: PoolStatus) => limitToGrants("pools", name, listOf(settings.grant_tags ?? ""));
 
 const deletePool = (name: string) =>
   action({
@@ -183,7 +187,10 @@ export function PoolPage({ name }: { name: string }) {
         description={pool && KINDS[pool.kind]?.hint}
       >
         {pool && (
-          <ActionBar primary actions={[...importActions(name), editPools(), convertPool(pool), deletePool(name)]} />
+          <ActionBar
+            primary
+            actions={[...importActions(name), editPools(), convertPool(pool), limitPool(pool), deletePool(name)]}
+          />
         )}
       </PageHeader>
       <Loaded from={resource}>
