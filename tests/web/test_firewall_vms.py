@@ -5,11 +5,12 @@ They need its bridge connection tracking, so `lab_network` runs them too.
 
 import os
 import random
+import socket
 from collections import Counter
 
 import pytest
 from conftest import formed
-from guests import OUTSIDE, Guest, connection, create_lab, exchange, has_bridge_conntrack, kernel, settle
+from guests import OUTSIDE, Guest, Host, connection, create_lab, exchange, has_bridge_conntrack, kernel, settle, splice
 from rules import SEEDS, Probe, counters, deciding_rules, random_policy, random_shared, write
 
 
@@ -104,3 +105,38 @@ def test_explain_agrees_with_the_kernel(machines, guests):
                 verdicts[explanation["accepted"]] += 1
         assert counters(machines) - before == decided, (seed, documents)
     assert len(verdicts) == 2, verdicts
+
+
+def test_a_bridged_guest_cannot_fill_the_connection_table(machines, guests):
+    web, cache, _ = guests
+    node = kernel(web.node)
+    machines.create_vm("greedy", 'nics = [{ network = "lan" }]', web.node.name, start=True)
+    greedy, peer = Host(node, "02:00:00:00:01:01"), Host(node, "02:00:00:00:01:02")
+    splice(node, greedy.port, next(name for name, it in node.links("tun").items() if "greedy" in it.get("ifalias", "")))
+    node.ip(f"link set {peer.port} master lan0 up")
+    greedy.ip("address add 10.40.0.1/24 dev eth0")
+    peer.ip("address add 10.40.0.2/24 dev eth0")
+    # Another VM's rules turn tracking on for all bridges.
+    write(machines, {"vms/web": {"default_in": "drop"}})
+    node.run("sysctl", "-w", "net.netfilter.nf_conntrack_udp_timeout=600")
+
+    def setting(name):
+        return int(node.run("sysctl", "-n", f"net.netfilter.nf_conntrack_{name}"))
+
+    def flood(thousands):
+        """How many entries the table gains."""
+        before = setting("count")
+        for _ in range(thousands):
+            with greedy.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
+                for port in range(30000, 31000):
+                    sender.sendto(b"", ("10.40.0.2", port))
+        return setting("count") - before
+    share = max(setting("max"), 65536) // 16
+    with connection(greedy, peer, "10.40.0.2") as ends:
+        # The node opens some connections of its own.
+        assert share / 2 < flood(share // 1000 + 2) < share + 200
+        exchange(*ends)
+    assert web.passes(cache, 9)
+    machines.ctl("vm", "set", "greedy", "nics[0].guard=false")
+    settle(machines)
+    assert flood(share // 1000 + 2) > share + 200
