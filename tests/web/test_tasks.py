@@ -132,7 +132,7 @@ def test_a_restored_cluster_deletes_nothing_by_itself():
     with formed(3) as (cluster, _):
         disk, backup = cluster.folder / "shared/web.raw", cluster.folder / "config.hfb"
         # Without fencing, no other node finishes the delete.
-        cluster.ctl("ha", "disarm", "freeze")
+        cluster.ctl("ha", "disarm")
         interrupt(cluster, "committed", "vm delete web --with-disks")
         task = unfinished(cluster)[0]["task_id"]
         cluster.ctl("cluster", "backup", backup)

@@ -34,10 +34,6 @@ impl Begin {
         Self { id, kind, vm, vm_id: None, user, locked: true, resources: Resources::default() }
     }
 
-    pub(crate) fn id(&self) -> Uuid {
-        self.id
-    }
-
     /// Refuses to lock another VM that has taken the name.
     pub(crate) fn of(self, vm_id: VmId) -> Self {
         Self { vm_id: Some(vm_id), ..self }

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use cluster::Txn;
-use proto::{Name, NodeId, VmId};
+use proto::{Name, VmId};
 use tracing::Instrument as _;
 use uuid::Uuid;
 
@@ -38,8 +38,6 @@ pub(crate) struct Cleanup {
     pub(crate) vm: Name,
     pub(crate) vm_id: Option<VmId>,
     pub(crate) user: String,
-    /// Where the operation began.
-    pub(crate) node: NodeId,
     pub(crate) committed: bool,
     /// The original task is gone.
     pub(crate) recovering: bool,
@@ -94,7 +92,6 @@ impl Operation {
             vm: record.vm,
             vm_id: record.vm_id,
             user: record.task.task.user,
-            node: record.node,
             committed: record.committed,
             recovering: record.epoch > 1,
             task: self.task().clone(),
