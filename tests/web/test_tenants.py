@@ -1,17 +1,20 @@
 """What keeps tenants apart: limited networks and pools, quotas across a leader change, encrypted TOTP secrets."""
 
+import hashlib
 import json
 import os
 import shutil
-import tarfile
+import struct
 import time
+import zlib
 from contextlib import contextmanager, suppress
 from unittest import mock
 
 import pytest
 import requests
-from cluster import HERE, PASSWORD, PROGRAMS, Api, Node, run, wait
+from cluster import PASSWORD, PROGRAMS, Api, Node, run, wait
 from conftest import formed
+from screens import choose, fill, press, submit
 from test_grants import MIB, create, disk, done, patch, provision, refused, tenant
 from test_users import attempt, code
 
@@ -78,6 +81,20 @@ def test_a_pool_is_limited_to_some_grants(cluster, ann, bob):
     patch(ann, "quick", cpus=2).raise_for_status()
     refused(clone(ann, "quick"), closed)
     assert {path.name for path in (cluster.folder / "fast").glob("*.raw")} == {"licensed.raw", "quick.raw"}
+
+
+@pytest.mark.full
+def test_the_ui_sets_and_removes_a_limit(cluster, ui, bob):
+    cluster.ctl("network", "create", "office", "--bridge", "office0")
+    cluster.ctl("storage", "create", "own", "--kind", "local-dir", "--create", "--path", cluster.folder / "own",
+                "--grant-tags", "ann")
+    page = ui.log_in(path="/networks/office")
+    fill(press(page, "Limit to grants"), {"Grant tags": "ann, cat"})
+    submit(ui, "Save", """clusterctl config set networks 'networks.office.grant_tags=["ann","cat"]'""")
+    page.goto(cluster.url + "/storage/own")
+    fill(choose(page, "More actions", "Limit to grants"), {"Grant tags": ""})
+    submit(ui, "Save", "clusterctl config set storage --unset pools.own.grant_tags")
+    assert "office" not in names(bob, "networks") and "own" in names(bob, "pools")
 
 
 def test_a_disk_that_is_named_like_an_iso_stays_private(cluster, ann):
@@ -174,17 +191,25 @@ def test_a_restore_locks_nobody_out_and_lets_nobody_in(cluster):
         assert log_in(node, "tina").json()["secret"]
 
 
+def empty_backup(level):
+    """Restoring it makes a cluster at that feature level. See proto/src/formats/config_backup.rs."""
+    def checked(data):
+        return data + struct.pack("<I", zlib.crc32(data))
+    header = json.dumps({"cluster_name": "old", "cluster_id": "0" * 20, "revision": 1, "at_unix_ms": 1, "node": "n1",
+                         "agent_version": "0.2.0", "about_bytes": 0, "level": level}).encode()
+    start = checked(b"HFBACKUP" + struct.pack("<II", 1, len(header)) + header)
+    return start + checked(struct.pack("<BIQQ", 255, 48, 0, 0) + hashlib.sha256(start).digest())
+
+
 def test_a_secret_survives_an_upgrade_and_a_recovery(cluster, tmp_path):
-    with tarfile.open(HERE.parent / "golden/8b4ac98.tar.xz") as archive:
-        (tmp_path / "level-1.hfb").write_bytes(archive.extractfile("./backup.hfb").read())
+    (tmp_path / "level-1.hfb").write_bytes(empty_backup(level=1))
     with restored(cluster, 3, tmp_path / "level-1.hfb") as (node, _):
         enrol(node, "uma")
         assert backup_shows_secret(node), "release 0.2.0 must be able to read it"
         wait("the upgrade is finished",
              lambda: node.ctl("cluster", "upgrade", "finish", "--yes", check=False).returncode == 0)
         wait("the secret is encrypted", lambda: not backup_shows_secret(node))
-        name = json.loads(node.ctl("cluster", "status", "-o", "json").stdout)["cluster_name"]
         node.kill()
-        run(PROGRAMS / "node-agent", "--config", node.folder / "agent.toml", "recover", "--confirm", f"{name}/n3")
+        run(PROGRAMS / "node-agent", "recover", "--config", node.folder / "agent.toml", "--confirm", "old/n3")
         node.start()
         assert wait("the code works", lambda: log_in(node, "uma")).json()["secret"]
