@@ -28,6 +28,7 @@ mod moves;
 mod networks;
 mod past;
 mod pc_hardware;
+mod pending;
 mod policy;
 mod previous_release;
 mod qcow2;
