@@ -2,8 +2,8 @@ import { FilePen } from "lucide-preact";
 import { useEffect, useState } from "preact/hooks";
 import { action, type Action } from "../actions/action";
 import { clusterctl } from "../actions/command";
-import { api, ApiError, url } from "../api/client";
-import type { CommitResponse, DocumentList } from "../api/schema";
+import { api, ApiError, url, withQuery } from "../api/client";
+import type { CommitResponse, Document, DocumentList } from "../api/schema";
 import { classes } from "../format";
 import { documentIn, listingOf } from "../live/documents";
 import type { Need, VmRef } from "../session";
@@ -76,20 +76,26 @@ interface Draft {
   base?: { text: string; revision: number };
 }
 
-function DraftFields({ path, template, form }: { path: string; template?: string; form: Form<Draft> }) {
+const urlOf = (path: string, query: { pending?: boolean; dry_run?: boolean }) =>
+  withQuery(url`/documents/${path}`, query);
+
+function DraftFields(props: { path: string; template?: string; pending?: boolean; form: Form<Draft> }) {
+  const { path, template, pending, form } = props;
   const { text, base } = form.values;
   const [view, setView] = useState<"Edit" | "Changes">("Edit");
   const [unread, setUnread] = useState<unknown>();
   // Not a resource: the edit must begin with the current version, and must not change under the user's hands.
   useEffect(() => {
-    api.get<DocumentList>(listingOf(path)).then((list) => {
-      const base = documentIn(list, path);
+    const read = pending
+      ? api.get<Document>(urlOf(path, { pending }))
+      : api.get<DocumentList>(listingOf(path)).then((list) => documentIn(list, path));
+    read.then((base) => {
       form.set({ text: base.revision > 0 ? base.text : (template ?? ""), base });
     }, setUnread);
   }, [path]);
 
   const { answer, error } = useDryRun(!!base && text !== base.text && text, (signal) =>
-    api.put<CommitResponse>(url`/documents/${path}?dry_run=true`, { text }, { signal, revision: base?.revision }),
+    api.put<CommitResponse>(urlOf(path, { pending, dry_run: true }), { text }, { signal, revision: base?.revision }),
   );
   if (!base) return unread ? <ErrorNotice error={unread} /> : <Loading />;
   const refusals = error instanceof ApiError ? error.refusals : [];
@@ -125,20 +131,21 @@ function DraftFields({ path, template, form }: { path: string; template?: string
 /** Edits a document as TOML, with a dry run while typing. Saving fails if somebody else has changed it since. */
 export function editDocument(
   path: string,
-  options: { needs: Need; vm?: VmRef; label?: string; template?: string },
+  options: { needs: Need; vm?: VmRef; label?: string; template?: string; pending?: boolean },
 ): Action {
+  const { pending, vm } = options;
   return action<Draft>({
     label: options.label ?? "Edit TOML",
     title: `Edit ${path}`,
     submit: "Save",
     icon: FilePen,
     needs: options.needs,
-    vm: options.vm,
+    vm,
     wide: true,
     initial: { text: "" },
-    form: (form) => <DraftFields path={path} template={options.template} form={form} />,
+    form: (form) => <DraftFields path={path} template={options.template} pending={pending} form={form} />,
     valid: ({ text, base }) => !!base && text !== base.text,
-    command: () => clusterctl("config", "edit", path),
-    run: ({ text, base }) => api.put(url`/documents/${path}`, { text }, { revision: base?.revision }),
+    command: () => clusterctl(pending && vm ? ["vm", "edit", vm.name, "--pending"] : ["config", "edit", path]),
+    run: ({ text, base }) => api.put(urlOf(path, { pending }), { text }, { revision: base?.revision }),
   });
 }

@@ -13,7 +13,7 @@ export function DocumentTab({ vm }: { vm: Vm }) {
     <Card
       title={path}
       description={resource.data && `Revision ${resource.data.revision}. Every setting of the VM is in this file.`}
-      actions={<ActionBar actions={[editDocument(path, { needs: "Config.Commit", vm })]} />}
+      actions={<ActionBar actions={[editDocument(path, { needs: "Config.Commit", vm, pending: true })]} />}
     >
       <Loaded from={resource}>
         {({ text }) => (

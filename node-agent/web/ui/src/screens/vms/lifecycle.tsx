@@ -22,7 +22,7 @@ import { CheckField, NumberField, TextField, type Form } from "../../components/
 import type { VmSummary } from "../../live/lists";
 import { currentPath, navigate } from "../../router";
 import { can, session } from "../../session";
-import { migrate } from "./migrate";
+import { canMigrate, migrate } from "./migrate";
 import { documentUrl, NAME_HINT, NAME_PATTERN } from "./spec";
 
 const isRunning = (vm: VmSummary) => vm.phase === "started";
@@ -37,7 +37,7 @@ export const APPLIES = {
   resume: (vm: VmSummary) => isRunning(vm) && vm.paused,
   reset: isRunning,
   stop: (vm: VmSummary) => !isStopped(vm),
-  migrate: isRunning,
+  migrate: canMigrate,
   delete: (vm: VmSummary) => ["stopped", "error", "unreadable"].includes(vm.phase) && !vm.protected,
 };
 

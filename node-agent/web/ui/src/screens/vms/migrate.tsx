@@ -53,11 +53,14 @@ function Checked({ check }: { check: MigrationCheck }) {
   const seconds = (check.used_bytes + check.disk_bytes) / 2 ** 20 / (limit || GIGABIT_MIB_S);
   const copyRate = Math.min(check.copy_limit_bytes_s || Infinity, Math.max(limit, GIGABIT_MIB_S) * 2 ** 20);
   const time = duration(1000 * (seconds + check.copy_bytes / copyRate));
+  const data = [
+    !check.offline && `${bytes(check.used_bytes)} of memory`,
+    (check.offline || check.disk_bytes > 0) && `${bytes(check.disk_bytes)} of disks`,
+  ];
   return (
     <Notice tone="ok" title={`It can move from ${check.source} to ${check.target}`}>
       <p>
-        {bytes(check.used_bytes)} of memory{check.disk_bytes > 0 && ` and ${bytes(check.disk_bytes)} of disks`} to send:
-        about {time} at {limit ? `${limit} MiB/s` : "1 Gbit/s"}.
+        {data.filter(Boolean).join(" and ")} to send: about {time} at {limit ? `${limit} MiB/s` : "1 Gbit/s"}.
         {check.copy_bytes > 0 &&
           ` This includes copying ${bytes(check.copy_bytes)} of replicated disks first, at ${bytes(copyRate)}/s.`}
       </p>
@@ -72,6 +75,7 @@ function Checked({ check }: { check: MigrationCheck }) {
 
 function Fields({ vm, form }: { vm: VmSummary; form: Form<Values> }) {
   const request = requestOf(form.values);
+  const live = vm.phase === "started";
   const { answer, error } = useDryRun(JSON.stringify(request), (signal) =>
     api.post<MigrationCheck>(url`/vms/${vm.name}/check-migration`, request, { signal }),
   );
@@ -88,16 +92,20 @@ function Fields({ vm, form }: { vm: VmSummary; form: Form<Values> }) {
       {!answer && !error && <Notice tone="neutral">Checking whether it can move…</Notice>}
       <More>
         <Columns>
-          <NumberField label="Downtime in ms" min={1} placeholder="Cluster's setting" {...form.bind("downtime")} />
+          {live && (
+            <NumberField label="Downtime in ms" min={1} placeholder="Cluster's setting" {...form.bind("downtime")} />
+          )}
           <NumberField label="Bandwidth in MiB/s" min={1} placeholder="Cluster's setting" {...form.bind("bandwidth")} />
         </Columns>
         {!request.target && <CheckField label="Copy disks that are in local pools" {...form.bind("withDisks")} />}
-        <CheckField label="Compress when the network is slow" {...form.bind("compress")} />
-        <CheckField
-          label="Switch to post-copy if the guest writes too fast"
-          hint="If the source node fails during post-copy, the guest's memory is lost."
-          {...form.bind("postCopy")}
-        />
+        {live && <CheckField label="Compress when the network is slow" {...form.bind("compress")} />}
+        {live && (
+          <CheckField
+            label="Switch to post-copy if the guest writes too fast"
+            hint="If the source node fails during post-copy, the guest's memory is lost."
+            {...form.bind("postCopy")}
+          />
+        )}
       </More>
     </>
   );
@@ -114,7 +122,8 @@ function Figures({ id }: { id: string }) {
     );
   }
   if (task?.state !== "done" || !task.result) return null;
-  const result = JSON.parse(task.result) as Record<"downtime_ms" | "bytes" | "rounds", number>;
+  const result = JSON.parse(task.result) as Record<"downtime_ms" | "bytes" | "rounds", number> & { offline?: boolean };
+  if (result.offline) return <Facts items={[["Sent", bytes(result.bytes)]]} />;
   return (
     <Facts
       items={[
@@ -126,6 +135,8 @@ function Figures({ id }: { id: string }) {
   );
 }
 
+export const canMigrate = (vm: VmSummary) => ["started", "stopped", "error"].includes(vm.phase);
+
 export const migrate = (vm: VmSummary) =>
   action({
     label: "Migrate",
@@ -133,8 +144,8 @@ export const migrate = (vm: VmSummary) =>
     icon: ArrowRightLeft,
     needs: "Vms.Migrate",
     vm,
-    when: vm.phase === "started",
-    description: `Moves the VM away from ${vm.node} while it keeps running.`,
+    when: canMigrate(vm),
+    description: `Moves the VM away from ${vm.node} ${vm.phase === "started" ? "while it keeps running" : "without starting it"}.`,
     initial: INITIAL,
     form: (form) => <Fields vm={vm} form={form} />,
     valid: ({ checked }) => checked,

@@ -20,6 +20,7 @@ import { DocumentTab } from "./document";
 import { Hardware } from "./hardware/tab";
 import { vmActions } from "./lifecycle";
 import { useVm, VmStatus } from "./parts";
+import { PendingChanges } from "./pending";
 import { Placement } from "./placement";
 import { Snapshots } from "./snapshots";
 import { documentPath } from "./spec";
@@ -91,6 +92,7 @@ function Body({ vm, name, tab }: { vm: Vm; name: string; tab: string }) {
       {running.map(({ task_id }) => (
         <RunningTask key={task_id} id={task_id} />
       ))}
+      {["hardware", "document"].includes(tab) && <PendingChanges vm={vm} />}
       {Content ? <Content key={tab} vm={vm} /> : <Empty icon={Compass} title="A VM has no such page" />}
     </>
   );
@@ -110,7 +112,8 @@ export function VmPage({ name, tab }: { name: string; tab: string }) {
               <VmStatus vm={vm} />
               {vm.ha && <Badge>HA</Badge>}
               {vm.protected && <Badge title="It cannot be deleted">Protected</Badge>}
-              {vm.node && !vm.template && <span class="muted">on {vm.node}</span>}
+              {vm.pending.length > 0 && <Badge tone="warn">Changes pending</Badge>}
+              {vm.node && <span class="muted">on {vm.node}</span>}
             </>
           )
         }

@@ -14,7 +14,9 @@ export type Stored = Omit<Document, "value"> & { value?: Spec };
 
 export const documentPath = (vm: string) => `vms/${vm}.toml`;
 export const documentUrl = (vm: string) => url`/documents/${documentPath(vm)}`;
-export const useDocument = (vm: string) => useResource<Stored>(documentUrl(vm));
+/** The document with the pending changes, which is what forms show and edit. */
+export const nextDocumentUrl = (vm: string) => `${documentUrl(vm)}?pending=true`;
+export const useDocument = (vm: string) => useResource<Stored>(nextDocumentUrl(vm));
 
 /** For the `pattern` of a field. */
 export const NAME_PATTERN = "[a-z0-9]([a-z0-9\\-]{0,61}[a-z0-9])?";

@@ -8,7 +8,7 @@ import type { CommitResponse, Vm } from "../../../api/schema";
 import { useDryRun } from "../../../components/editor";
 import { ErrorNotice, Notice } from "../../../components/states";
 import { isRefusal, Lines, useReport } from "../parts";
-import { changesOf, documentUrl, mergePatch, setArguments, type Edits, type Spec } from "../spec";
+import { changesOf, mergePatch, nextDocumentUrl, setArguments, type Edits, type Spec } from "../spec";
 
 /** A VM with the version of its document that is on the screen. A change fails if there is a newer one. */
 export interface Subject {
@@ -53,7 +53,7 @@ interface Editing<V extends object> extends Pick<ActionSpec<V, unknown>, Shared>
 
 export function edit<V extends object>({ vm, spec, revision }: Subject, editing: Editing<V>): Action {
   const write = (edits: Edits, dry_run: boolean, signal?: AbortSignal) =>
-    api.patch<CommitResponse>(withQuery(documentUrl(vm.name), { dry_run }), mergePatch(spec, edits), {
+    api.patch<CommitResponse>(withQuery(nextDocumentUrl(vm.name), { dry_run }), mergePatch(spec, edits), {
       revision,
       signal,
     });
@@ -83,7 +83,8 @@ export function edit<V extends object>({ vm, spec, revision }: Subject, editing:
     valid: (values) => ready(values) && !values.refused,
     command: (values) => {
       const secret = editing.secret?.(values);
-      return clusterctl("vm", "set", vm.name, setArguments(spec, editing.edits(values)), secret && secret.flag);
+      const flags = [secret && secret.flag, (vm.phase !== "stopped" || vm.pending.length > 0) && "--pending"];
+      return clusterctl("vm", "set", vm.name, setArguments(spec, editing.edits(values)), flags);
     },
     run: async (values) => {
       const secret = editing.secret?.(values);
