@@ -1,8 +1,11 @@
 //! Pending changes of a running VM, checked against the document that its process was given.
 
-use serde_json::Value;
+use std::process::Command;
+
+use serde_json::{Value, json};
 
 use super::machines::Machines;
+use super::rig::ran;
 
 fn pending(machines: &Machines, vm: &str) -> Vec<String> {
     machines.vm(vm).pending.into_iter().map(|change| change.key).collect()
@@ -70,4 +73,77 @@ fn pending_changes_wait_for_a_cold_start() {
     assert_eq!(pending(&machines, "shop"), ["boot.firmware"]);
     machines.ctl("vm revert shop").good();
     assert!(pending(&machines, "shop").is_empty());
+}
+
+/// Calls the Proxmox API of `n2` as `ann`. `line` is a method, a path below `qemu/`, and a form.
+fn proxmox(machines: &Machines, secret: &str, line: &str) -> (u16, Value) {
+    let words: Vec<&str> = line.split(' ').collect();
+    let mut curl = Command::new("curl");
+    curl.args(["-sS", "--noproxy", "*", "-w", "\n%{http_code}", "-X", words[0], "--cacert"]);
+    curl.arg(machines.node("n1").path("ca.pem"));
+    curl.args(["-H", &format!("Authorization: PVEAPIToken=ann@pve!ci={secret}")]);
+    curl.args(words[2..].iter().flat_map(|field| ["-d", *field]));
+    curl.arg(format!("https://192.0.2.2:8006/api2/json/nodes/n1/qemu/{}", words[1]));
+    let answer = ran(&mut curl).good();
+    let (body, status) = answer.trim_end().rsplit_once('\n').unwrap();
+    (status.parse().unwrap(), serde_json::from_str(body).unwrap())
+}
+
+#[test]
+fn pending_changes_of_a_proxmox_client_stay_within_its_grant_and_quota() {
+    let Some(machines) = Machines::up() else { return };
+    let first = machines.node("n1");
+    first.write("ca.pem", machines.ctl("web ca").good().as_bytes());
+    first.write("password", b"correct horse battery\n");
+    machines.ctl("user create ann --password-file password").good();
+    first.write(
+        "ann.toml",
+        b"grants = [{ role = 'operator', tag = 'ann' }]\nquota.memory = '160MiB'\n",
+    );
+    machines.ctl("config put access/users/ann.toml -f ann.toml").good();
+    let token = machines.ctl("user token create ann ci -o json").json();
+    let call = |line: &str| proxmox(&machines, token["secret"].as_str().unwrap(), line);
+    let good = |line: &str| {
+        let (status, mut body) = call(line);
+        assert_eq!(status, 200, "{line}: {body}");
+        body["data"].take()
+    };
+    let refused = |line: &str, words: &str| {
+        let (status, body) = call(line);
+        assert!(status >= 400 && body.to_string().contains(words), "{line}: {body}");
+    };
+    for (name, id) in [("web", 201), ("db", 202)] {
+        let document = format!(
+            "name = '{name}'\nvmid = {id}\nmemory = '64MiB'\ntags = ['ann']\n[boot]\nfirmware = 'shared/idle.bin'\n"
+        );
+        first.write("vm.toml", document.as_bytes());
+        machines.ctl("vm create vm.toml --node n1").good();
+    }
+    machines.ctl("vm start web").good();
+
+    refused("PUT 201/config memory=128", "quota");
+    good("PUT 201/config memory=96 cpu=host");
+    assert_eq!(good("GET 201/config")["memory"], 96);
+    assert_eq!(good("GET 201/config?current=1")["memory"], 64);
+    let memory = json!({ "key": "memory", "value": 64, "pending": 96 });
+    assert!(good("GET 201/pending").as_array().unwrap().contains(&memory));
+    good("PUT 201/config revert=cpu");
+    assert_eq!(pending(&machines, "web"), ["memory"]);
+
+    // Her quota counts again when the change is applied, whoever starts the VM.
+    good("PUT 202/config memory=96");
+    machines.ctl("vm reboot web --limit 1s --force").good();
+    assert_eq!(running(&machines, "web")["memory"], "64MiB");
+    assert!(machines.vm("web").events.iter().any(|it| it.contains("quota of `ann")));
+    good("PUT 202/config memory=64");
+    machines.ctl("vm reboot web --limit 1s --force").good();
+    assert_eq!(running(&machines, "web")["memory"], "96MiB");
+
+    // She can neither extend nor revert an administrator's change that her grant does not allow.
+    machines.ctl("vm set web disks[+].image=shared/extra.raw disks[0].size=1MiB").good();
+    machines.ctl("vm set web disks[0].size=2MiB --pending").good();
+    refused("PUT 201/config cpu=host", "a grant does not allow");
+    refused("PUT 201/config revert=virtio0", "a grant does not allow");
+    good("PUT 201/config description=mine");
+    assert_eq!(pending(&machines, "web"), ["disks[0].size"]);
 }
