@@ -56,7 +56,7 @@ CASES = {
                      (SNAPSHOT, overwrite, "vm set web memory=128MiB")),
     "resize": Case("vm.disk-resize", "vm disk resize web 0 2MiB"),
     "move": Case("vm.disk-move", "vm disk move web 0 local --delete-source"),
-    "migrate": Case("vm.migrate", "vm migrate web n2", pool="local", nodes=2),
+    "migrate": Case("vm.migrate", "vm migrate web n1", (SNAPSHOT, "vm migrate web n2"), pool="local", nodes=2),
     "backup": Case("backup.create", BACKUP, reads_only=True),
     "restore": Case("backup.restore", "backup restore web --repo repo --yes", (BACKUP, overwrite)),
     "restore-disk": Case("backup.restore", "backup restore web --repo repo --disk 1 --yes", (BACKUP, overwrite)),

@@ -218,7 +218,7 @@ export const vmActions = (vm: VmSummary): Action[] => [
     needs: "Vms.Shutdown",
     description: "Presses the VM's power button, and waits until the guest has powered off.",
   }),
-  migrate(vm),
+  ...(isRunning(vm) ? [migrate(vm)] : []),
   action({
     ...graceful(vm, "reboot", "Reboot"),
     icon: RotateCw,
@@ -232,6 +232,7 @@ export const vmActions = (vm: VmSummary): Action[] => [
     description: "The guest stands still, and keeps its memory, until you resume it.",
   }),
   clone(vm),
+  ...(isRunning(vm) ? [] : [migrate(vm)]),
   rename(vm),
   convert(vm),
   download(vm),
