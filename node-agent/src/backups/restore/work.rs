@@ -308,10 +308,6 @@ impl<'a> Work<'a> {
             for warning in self.plan.notes.iter().chain(&warnings) {
                 self.task.log(format!("warning: {warning}"));
             }
-            if warnings.iter().any(|warning| warning.contains("firewall")) {
-                let file = format!("`restic dump {:.8} /files/firewall.toml`", self.snapshot);
-                self.task.log(format!("{file} prints the rules in the backup"));
-            }
         }
         Ok(())
     }
