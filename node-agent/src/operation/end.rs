@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use proto::Reason;
 
-use super::Operation;
 use super::handle::is_uncertain;
 use super::storing::Place;
+use super::{Operation, Resource};
 use crate::failure::Failure;
 use crate::task::{TaskError, TaskResult};
 
@@ -84,8 +84,18 @@ impl Operation {
                 return Ok(());
             }
             Ok(_) => {
-                let committed = self.commit(cluster::Txn::new()).await?;
-                return committed.then_some(()).ok_or_else(|| record.interrupted());
+                return match self.commit(cluster::Txn::new()).await {
+                    // Finishing frees space, and a crash would have nothing to undo.
+                    Err(full)
+                        if full.reason() == Reason::StoreFull
+                            && record.resources.made.is_empty()
+                            && !record.resources.afterwards.iter().any(Resource::is_in_place) =>
+                    {
+                        self.committed().await;
+                        Ok(())
+                    }
+                    sent => sent?.then_some(()).ok_or_else(|| record.interrupted()),
+                };
             }
             Err(TaskError::Failed(failure)) => {
                 is_uncertain(failure) || failure.reason() == Reason::NodeUnreachable
