@@ -10,7 +10,7 @@ from cluster import LIMIT, PASSWORD, Api, wait
 from . import repository
 from .model import ADMIN, BASE, POOLS, USERS, Disk
 
-SNAPSHOTS = "status/snapshots/"
+SNAPSHOTS, LAST_BACKUPS = "status/snapshots/", "status/last-backups/"
 # Keys that belong to no VM, and whose number is bounded.
 CLUSTER_KEYS = ("status/tasks/", "status/ha/", "status/history-age", "status/verification", "status/notified",
                 "status/firewall/changed", "status/addresses")
@@ -86,7 +86,7 @@ class Site:
 
     def facts(self):
         """See Model.facts."""
-        facts, own_keys = self._file_facts(), []
+        facts, own_keys = self._file_facts(), [LAST_BACKUPS + uuid for uuid in self._backups()]
         for vm in self.get("/vms")["vms"]:
             name = vm["name"]
             [image] = [disk["image"] for disk in tomllib.loads(self.get(f"/vms/{name}")["document"])["disks"]]
@@ -96,7 +96,7 @@ class Site:
                       f"data of {name}": facts.get(f"file {image}"), f"tags of {name}": sorted(vm["tags"]),
                       f"snapshots of {name}": sorted(snapshots)}
             own_keys += [f"vms/{name}.toml", f"status/vms/{name}", f"status/vmids/{vm['vmid']}",
-                         f"status/disks/{image}", f"status/last-backups/{vm['id']}", f"status/disk-versions/{vm['id']}"]
+                         f"status/disks/{image}", f"status/disk-versions/{vm['id']}"]
         for user in USERS:
             facts[f"VMs of {user}"] = sorted(vm["name"] for vm in self.api[user].get("/vms").json()["vms"])
         keys = self.keys() - self.first_keys - set(own_keys)
@@ -133,3 +133,5 @@ class Site:
             grants = [{"role": "operator", "tag": user}]
             self.must(self.admin.patch(f"/documents/access%2Fusers%2F{user}.toml", json={"grants": grants}))
         repository.empty(self.repository)
+        if self.keys(LAST_BACKUPS):
+            self.must(self.admin.post("/backup-repos/nas/prune", json={}))
