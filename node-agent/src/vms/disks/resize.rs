@@ -123,7 +123,8 @@ pub(crate) async fn finish_resize(
     let again = format!("run `clusterctl vm disk resize {vm} {image} {}`", ByteSize(size_bytes));
     if placement.owner != vms.node_id {
         let cause = format!("VM `{vm}` moved to another node during the resize");
-        return Ok(Cleaned::Failed(Failure::new(Reason::Conflict, cause).with_remedy(again)));
+        // The recovery runs on the new owner.
+        return Err(Failure::new(Reason::Conflict, cause));
     }
     let subject = Subject::of(vms, vm, &placement)?;
     if subject.running && vms.supervisor.get(vm).is_none() {
@@ -167,6 +168,8 @@ fn is_transient(failure: &Failure) -> bool {
             | Reason::StorageUnavailable
             | Reason::Conflict
             | Reason::WrongState
+            | Reason::DiskDegraded
+            | Reason::NodeUnreachable
     )
 }
 
