@@ -1,8 +1,8 @@
 //! Takes a snapshot. Its record is written only once all copies are durable.
 
-use cluster::Txn;
+use cluster::{Consistency, Txn};
 use proto::record::{SnapshotDisk, SnapshotMemory, SnapshotRecord};
-use proto::{Level, Name, Reason, VmId, VmSpec, keys, v1};
+use proto::{Level, Name, Reason, Revision, VmId, VmSpec, keys, v1};
 
 use super::{hardware, resource, tree};
 use crate::access::Caller;
@@ -10,8 +10,8 @@ use crate::failure::Failure;
 use crate::operation::{Begin, Kind, Operation};
 use crate::store::json;
 use crate::task::TaskError;
-use crate::vms::Vms;
 use crate::vms::copying::{Source, blocking, parse};
+use crate::vms::{Vms, image_uses};
 
 /// Starts a snapshot on the VM's owner, and returns the task's ID.
 pub(crate) async fn create_snapshot(
@@ -144,6 +144,23 @@ async fn copy(
     copy.commit().await
 }
 
+/// Returns the revision of the VM's document, if that still has all of the snapshot's disks.
+async fn check_attached(
+    vms: &Vms,
+    vm: &Name,
+    record: &SnapshotRecord,
+) -> Result<Revision, Failure> {
+    let document = vms.store.document(vm, Consistency::Stale).await?;
+    let document = document.ok_or_else(|| Failure::vm_not_found(vm))?;
+    let spec = parse(vm, &document.value)?;
+    let own = |image: &str| image_uses(&spec).any(|used| used.written && used.image == image);
+    if let Some(lost) = record.disks.iter().find(|disk| !own(&disk.image)) {
+        let cause = format!("disk `{}` was detached during the snapshot", lost.image);
+        return Err(Failure::new(Reason::Conflict, cause).with_remedy("try again"));
+    }
+    Ok(document.revision)
+}
+
 async fn commit(
     vms: &Vms,
     op: &Operation,
@@ -161,9 +178,11 @@ async fn commit(
             // A transaction that was delivered twice conflicts with itself.
             return if same.record.tag == record.tag { Ok(()) } else { Err(exists(vm, snapshot)) };
         }
+        let document = check_attached(vms, vm, &record).await?;
         record.parent = entries.iter().find(|it| it.record.current).map(|it| it.name.clone());
         let txn = tree::make_current(Txn::new(), &entries, snapshot)
             .if_revision(keys::placement(vm), placement.revision)
+            .if_revision(keys::vm_document(vm), document)
             .if_absent(key.clone())
             .put(key.clone(), json(&record));
         if op.commit(txn).await? {

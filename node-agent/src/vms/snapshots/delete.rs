@@ -89,10 +89,12 @@ pub(crate) async fn clean(
     let found = tree::find(&vms.store, &cleanup.vm, tag).await?;
     let pools = vms.store.open_pools(Consistency::Stale).await?;
     let Some((Entry { vm, name, record, .. }, _)) = found else {
-        if !cleanup.committed {
-            delete_copies(&pools, tag, images, memory).await?;
-        }
-        return Ok(Cleaned::Done);
+        return match delete_copies(&pools, tag, images, memory).await {
+            Err(it) if !matches!(it.reason(), Reason::ImageNotFound | Reason::PoolNotFound) => {
+                Err(it)
+            }
+            _ => Ok(Cleaned::Done),
+        };
     };
     if !cleanup.committed {
         return Ok(Cleaned::Kept(format!("snapshot `{name}` was completed")));

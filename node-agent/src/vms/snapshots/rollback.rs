@@ -20,7 +20,7 @@ use crate::failure::vm::not_stopped;
 use crate::migration::Manifest;
 use crate::operation::{Begin, Kind, Operation, Resource};
 use crate::store::events::stamped;
-use crate::task::{TaskContext, TaskResult};
+use crate::task::{TaskContext, TaskError, TaskResult};
 use crate::vms::copying::parse;
 use crate::vms::{Vms, image_uses, snapshot_moves, template};
 
@@ -160,6 +160,9 @@ impl Rollback {
         check_stopped(vms, vm, &placement.value)?;
         let opened = self.disks.open(vms, placement.value.generation).await?;
         op.point("opened");
+        if task.cancel().is_cancelled() {
+            return Err(TaskError::Cancelled);
+        }
         let warnings = self.write(&self.caller.committing(op.ticket()), &entries, false).await?;
         op.committed().await;
         let result = self.report(task, &warnings);
