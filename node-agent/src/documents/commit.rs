@@ -251,6 +251,8 @@ async fn try_commit(
         }
         if let Mode::Pending(extra) = mode {
             super::plan::extend(&mut plan, extra.extend);
+        } else if matches!(mode, Mode::Plain) {
+            super::pending::rebase(&documents.store, &present, changes, &mut plan).await?;
         }
         let judged = [
             look_after(&documents.leader, snapshot.as_deref(), &plan.refits),

@@ -53,7 +53,11 @@ fn pending_changes_wait_for_a_cold_start() {
     // Only the VM's node knows that it cannot have less memory than at its start.
     machines.ctl("vm set web memory=80MiB memory_max=96MiB --pending").good();
     assert_eq!(pending(&machines, "web"), ["memory"]);
+    machines.ctl("vm set web cpus_max=4 --pending").good();
     machines.ctl("vm stop web").good();
+    machines.ctl("vm set web cpus_max=2").good();
+    machines.ctl("vm set web --unset cpus_max").good();
+    assert_eq!(pending(&machines, "web"), ["memory"], "a superseded change has returned");
     machines.ctl("vm rename web shop").good();
     machines.ctl("vm create vm.toml").good();
     assert!(pending(&machines, "web").is_empty());

@@ -13,7 +13,7 @@ mod apply;
 mod merge;
 mod write;
 
-use cluster::{Consistency, KeyValue};
+use cluster::{Consistency, FileChange, KeyValue};
 use proto::documents::{DocumentPath, rewrite_vm};
 use proto::record::Placement;
 use proto::{Name, VmSpec, keys, v1};
@@ -22,10 +22,11 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::apply::{apply_at_boot, apply_before_start};
 use self::merge::Winner;
 pub(crate) use self::write::{commit, revert};
+use super::plan::{Plan, Present, extend};
 use super::{Done, Rejection};
 use crate::access::Scope;
 use crate::failure::Failure;
-use crate::store::{RecordError, Store, Versioned, lenient};
+use crate::store::{RecordError, Store, Versioned, json, lenient};
 
 /// What a document write returns if it reaches the store.
 type Outcome = Result<Done, Vec<Rejection>>;
@@ -119,6 +120,37 @@ impl State {
     fn key(&self) -> String {
         keys::pending(self.placement.value.vm_id)
     }
+}
+
+/// Makes an ordinary write drop the pending changes that it supersedes, so that they do not return
+/// with the old value.
+pub(super) async fn rebase(
+    store: &Store,
+    present: &Present,
+    changes: &[FileChange],
+    plan: &mut Plan,
+) -> Result<(), RecordError> {
+    for change in changes {
+        let Some(DocumentPath::Vm(vm)) = DocumentPath::of(&change.path) else { continue };
+        let (Some(placement), Some(content)) = (present.placements.get(&vm), &change.content)
+        else {
+            continue;
+        };
+        let key = keys::pending(placement.value.vm_id);
+        let stored = store.record_if_readable::<Record>(&key, Consistency::Stale).await?;
+        let Some(record) = stored.and_then(|it| it.value) else { continue };
+        let Some(new) = Version::parse(&String::from_utf8_lossy(content)) else { continue };
+        match record.merged_into(&new) {
+            None => extend(plan, |txn| txn.delete(key)),
+            Some(next) if Version::parse(&next.text).is_some() => {
+                let record = Record { base: new.text, next: next.text, ..record };
+                extend(plan, |txn| txn.put(key, json(&record)));
+            }
+            // The changes no longer fit the document. They stay listed until they are reverted.
+            Some(_) => {}
+        }
+    }
+    Ok(())
 }
 
 /// Adds the pending changes to a file that was just read, if it is a VM's document.
