@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use cluster::{Consistency, FileChange};
-use proto::{Name, VmSpec, keys};
+use proto::{Name, Reason, VmSpec, keys, parse_image};
 
 use super::copying::parse;
 use super::lifecycle::{deletable, remove};
@@ -42,7 +42,12 @@ async fn run(
     vm: &Name,
     operation: &Operation,
 ) -> TaskResult {
-    let document = vms.store.document(vm, Consistency::Linearizable).await?;
+    if vms.store.placement(vm).await?.is_some_and(|placement| placement.value.owner != vms.node_id)
+    {
+        let cause = format!("VM `{vm}` has moved to another node");
+        return Err(Failure::new(Reason::Conflict, cause).with_remedy("try again").into());
+    }
+    let document = vms.store.document(vm, Consistency::Stale).await?;
     let document = document.ok_or_else(|| Failure::vm_not_found(vm))?;
     let images = own_images(&parse(vm, &document.value)?);
     let plan = Plan::new(vms, vm, &images).await?;
@@ -76,6 +81,8 @@ impl Plan {
     /// Fails while a pool of `images` is unavailable, so that the request can be repeated.
     async fn new(vms: &Vms, vm: &Name, images: &[String]) -> Result<Self, Failure> {
         let pools = vms.store.open_pools(Consistency::Stale).await?;
+        let is_volume =
+            |image: &str| parse_image(image).is_ok_and(|(pool, _)| pools.block(&pool).is_some());
         let (mut plan, mut detached) = (Self::default(), BTreeSet::new());
         for (name, record, owner) in belongings::snapshots(&vms.store, vm).await? {
             let disks: Vec<String> = record.disks.iter().map(|disk| disk.image.clone()).collect();
@@ -89,6 +96,13 @@ impl Plan {
             } else {
                 None
             };
+            let needed = disks.iter().find(|image| images.contains(image) && is_volume(image));
+            if let (Some(why), Some(image)) = (&kept, needed) {
+                // The snapshot of a volume may not outlive it.
+                let cause = format!("disk `{image}` has the snapshot `{name}`, and {why}");
+                let remedy = format!("run `clusterctl vm snapshot delete {vm} {name}` first");
+                return Err(Failure::new(Reason::InUse, cause).with_remedy(remedy));
+            }
             match kept {
                 Some(why) => plan.kept_snapshots.push((name, why)),
                 None => plan.resources.push(snapshots::resource(&name, &record)),
