@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use proto::Reason;
 
+use super::Operation;
 use super::handle::is_uncertain;
 use super::storing::Place;
-use super::{Operation, Resource};
 use crate::failure::Failure;
 use crate::task::{TaskError, TaskResult};
 
@@ -52,6 +52,13 @@ impl Operation {
     pub(super) async fn end(self, mut outcome: TaskResult) -> TaskResult {
         match self.decide(&outcome).await {
             Ok(()) => {
+                if self.record().committed
+                    && matches!(&outcome, Err(TaskError::Failed(it)) if is_uncertain(it))
+                {
+                    let cause = "the change was committed, but the answer to the request was lost";
+                    let failure = Failure::new(Reason::OutcomeUnknown, cause);
+                    outcome = Err(failure.with_remedy("do not repeat it; check the VM").into());
+                }
                 if let Err(failure) = self.clean(self.record().pending()).await {
                     outcome = outcome.and(Err(TaskError::Failed(failure)));
                 }
@@ -61,8 +68,16 @@ impl Operation {
             }
             Err(failure) => outcome = outcome.and(Err(TaskError::Failed(failure))),
         }
+        let superseded = self.state().superseded;
+        // The other executor may have finished the operation and deleted its record.
+        let stored = match superseded {
+            true => self.0.operations.stored_task(self.task().id()).await.ok().flatten(),
+            false => None,
+        };
         let mut state = self.state();
-        if state.superseded && !state.record.committed {
+        if stored.is_some_and(|it| it.task.state == "done") {
+            outcome = outcome.or(Ok(None));
+        } else if superseded && !state.record.committed {
             outcome = Err(TaskError::Failed(state.record.interrupted()));
         }
         state.job = None;
@@ -86,11 +101,7 @@ impl Operation {
             Ok(_) => {
                 return match self.commit(cluster::Txn::new()).await {
                     // Finishing frees space, and a crash would have nothing to undo.
-                    Err(full)
-                        if full.reason() == Reason::StoreFull
-                            && record.resources.made.is_empty()
-                            && !record.resources.afterwards.iter().any(Resource::is_in_place) =>
-                    {
+                    Err(full) if record.may_skip_write(&full) => {
                         self.committed().await;
                         Ok(())
                     }
@@ -108,7 +119,7 @@ impl Operation {
                 self.task().log("the change was committed before the task failed");
             }
         } else if has_ticket && may_commit {
-            for resource in &record.resources.made {
+            for resource in record.resources.made.iter().chain(&record.resources.afterwards) {
                 self.task().log(format!("did not {resource}: the change may have been committed"));
             }
             self.edit(|record| record.resources.made.clear());

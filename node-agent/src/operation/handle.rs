@@ -97,7 +97,11 @@ impl Operation {
     pub(crate) async fn step(&self, name: &str) -> Result<(), Failure> {
         let task = self.task().stored(None);
         self.edit(|record| (record.step, record.task) = (name.to_owned(), task));
-        self.save().await?;
+        if let Err(failure) = self.save().await
+            && !self.record().may_skip_write(&failure)
+        {
+            return Err(failure);
+        }
         self.point(name);
         Ok(())
     }

@@ -82,6 +82,15 @@ impl Record {
         self.pending().iter().any(Resource::is_in_place)
     }
 
+    /// Whether to go on after a failed write: there is no space, and the operation only deletes.
+    pub(super) fn may_skip_write(&self, failure: &Failure) -> bool {
+        let Resources { made, afterwards, temporary } = &self.resources;
+        failure.reason() == Reason::StoreFull
+            && made.is_empty()
+            && temporary.is_empty()
+            && !afterwards.iter().any(Resource::is_in_place)
+    }
+
     pub(super) fn holder(&self) -> Holder {
         let task = &self.task.task;
         Holder { task: task.task_id.clone(), kind: task.kind.clone(), node: task.node.clone() }

@@ -65,7 +65,7 @@ impl Operations {
                 }
             } else if self.executor(&record, &nodes).await == Ok(self.node)
                 && is_due(retries, &record)
-                && let Some(operation) = self.claim(record, place).await?
+                && let Ok(Some(operation)) = self.claim(record, place).await
             {
                 running.spawn(async move {
                     if let Err(failure) = operation.resume().await {
@@ -117,9 +117,15 @@ impl Operations {
         let Ok(job) = record.locked.then(|| self.hold_locally(&record.vm)).transpose() else {
             return Ok(None);
         };
-        record.executor = self.node;
+        let is_own = std::mem::replace(&mut record.executor, self.node) == self.node;
         record.recovery.off.remove(&self.node);
-        let Some(place) = self.supersede(&mut record, place).await? else { return Ok(None) };
+        let place = match self.supersede(&mut record, place).await {
+            Ok(Some(place)) => place,
+            Ok(None) => return Ok(None),
+            // No commit is left to exclude, and finishing frees space.
+            Err(full) if is_own && record.committed && record.may_skip_write(&full) => place,
+            Err(failure) => return Err(failure),
+        };
         // The task may have ended here while there was no quorum.
         if !record.task.has_ended()
             && let Some(ended) = self.tasks.stored(&record.task.task.task_id)
