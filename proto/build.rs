@@ -28,6 +28,10 @@ const ADDED_METHODS: &[(&str, &str)] = &[
     ("VmProcess", "start_command"),
     ("VmProcess", "poll_command"),
     ("VmProcess", "begin_backup"),
+    ("PoolPeer", "call_copy"),
+    ("Volumes", "convert_pool"),
+    ("VmProcess", "set_storage"),
+    ("VmProcess", "set_disk_move_ranges"),
 ];
 
 /// Fields that released messages gained later. JSON without them stays valid.
@@ -61,6 +65,9 @@ const ADDED_FIELDS: &[&str] = &[
     "Vm.stale",
     "Vm.pending",
     "Vm.pending_document",
+    "HistoryRequest.follow",
+    "CreateVmRequest.firewall",
+    "CreateVmRequest.keep_state",
     "GetRequest.pending",
     "CommitRequest.pending",
     "MigrationCheck.offline",

@@ -10,7 +10,7 @@ use std::time::Duration;
 use cluster::Consistency;
 use proto::record::DiskClaim;
 use proto::v1::{MoveDisksRequest, MovedImage};
-use proto::{Name, VmId, keys, parse_image};
+use proto::{Name, Reason, VmId, keys, parse_image};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;

@@ -129,6 +129,7 @@ pub(crate) async fn check_migration(
         checks,
         copy_bytes: copies.bytes,
         copy_limit_bytes_s: copies.limit_bytes_s.unwrap_or(0),
+        offline: false,
     })
 }
 
