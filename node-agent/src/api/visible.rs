@@ -77,12 +77,13 @@ impl Watched {
     }
 }
 
-/// A clone's task has the source as its subject, but describes the new VM.
+/// A clone's task has the source as its subject, but describes the new VM. A failed creation may
+/// have the name of somebody else's VM.
 pub(super) fn task(caller: &Caller, sight: &Sight, began_at: Revision, task: &Task) -> bool {
     sight.is_all()
         || task.user == caller.user
         || task.kind.starts_with("vm.")
-            && task.kind != "vm.copy"
+            && !matches!(task.kind.as_str(), "vm.copy" | "vm.create" | "vm.import")
             && sight.sees_at(&task.subject, began_at)
 }
 

@@ -240,8 +240,13 @@ async fn run(
             }
         }
         let caller = caller.for_new_request().handling(&images, Some(vm));
-        create_on_leader(vms, documents, &caller.committing(operation.ticket()), request).await?;
+        let created =
+            create_on_leader(vms, documents, &caller.committing(operation.ticket()), request)
+                .await?;
         operation.committed().await;
+        for warning in &created.warnings {
+            task.log(format!("warning: {warning}"));
+        }
     }
     Ok(Some(serde_json::json!({
         "document": document,

@@ -269,9 +269,8 @@ impl<'a> Work<'a> {
                 let firewall = if *temporary { None } else { firewall };
                 let origin = Origin::Backup { firewall, networks: &self.networks };
                 let warnings = belongings::prepare(&backups.store, origin, &mut request).await?;
-                Box::pin(create_on_leader(&backups.vms, &backups.documents, caller, request))
-                    .await?;
-                warnings
+                let created = create_on_leader(&backups.vms, &backups.documents, caller, request);
+                [warnings, Box::pin(created).await?.warnings].concat()
             }
             Target::Present(then, revision) => {
                 if self.plan.is_bound && then.owner != backups.node_id {

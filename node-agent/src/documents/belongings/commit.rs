@@ -129,7 +129,10 @@ async fn drop_stale_exclusions(
     for name in names {
         if text.contains(name.as_str())
             && without_exclusion(&text, name).is_some()
-            && predates_deletion(edits.store, name, file.mod_revision).await?
+            && predates_deletion(edits.store, name, &file, |text, vm| {
+                without_exclusion(text, vm).is_some()
+            })
+            .await?
         {
             edits.rewrite(&file.key, &mut |text| without_exclusion(text, name)).await?;
         }

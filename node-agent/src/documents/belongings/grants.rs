@@ -56,7 +56,9 @@ pub(super) async fn take_names(
         let mut granted = named(&String::from_utf8_lossy(&holder.value));
         granted.retain(|name| names.contains(name));
         for name in &granted {
-            if predates_deletion(edits.store, name, holder.mod_revision).await? {
+            if predates_deletion(edits.store, name, &holder, |text, vm| named(text).contains(vm))
+                .await?
+            {
                 let stale = BTreeSet::from([name.clone()]);
                 edits.compare(&holder.key, holder.mod_revision);
                 edits.rewrite(&holder.key, &mut |text| without(text, &stale)).await?;

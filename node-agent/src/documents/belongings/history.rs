@@ -63,12 +63,22 @@ async fn before_rename(
     }
 }
 
-/// Whether a VM gave up this free name after a revision. A reference that old meant that VM.
+/// Whether a file already referred to a free name when the last VM gave it up, and so means that VM.
 pub(super) async fn predates_deletion(
     store: &Store,
     name: &Name,
-    written: Revision,
+    file: &KeyValue,
+    refers: fn(&str, &Name) -> bool,
 ) -> Result<bool, StoreError> {
     let page = store.cluster().history(&keys::vm_document(name), true, Revision(0), 1).await?;
-    Ok(page.changes.first().is_some_and(|last| last.content.is_none() && last.revision > written))
+    let Some(last) = page.changes.first().filter(|it| it.content.is_none()) else {
+        return Ok(false);
+    };
+    match store.cluster().get_at(&file.key, last.revision).await {
+        Ok(then) => Ok(then.is_some_and(|it| refers(&String::from_utf8_lossy(&it.value), name))),
+        Err(ReadAtError::Store(error)) => Err(error),
+        Err(ReadAtError::Compacted(_) | ReadAtError::Future { .. }) => {
+            Ok(file.mod_revision <= last.revision)
+        }
+    }
 }

@@ -86,6 +86,11 @@ pub(crate) async fn revert(
                     ));
                 }
             }
+            Belonging::Addresses => {
+                if let (Some(now), Ok(then)) = (&now, VmSpec::parse(&text)) {
+                    warnings.extend(regained_networks(now, &then));
+                }
+            }
             // `Revert::complete` deletes them.
             Belonging::PendingChanges => {
                 let key = keys::pending(revert.vm_id);
@@ -97,7 +102,6 @@ pub(crate) async fn revert(
             Belonging::Disks
             | Belonging::FirmwareState
             | Belonging::NumericId
-            | Belonging::Addresses
             | Belonging::StartOrder => {}
             // These are outside the document, and the name and the UUID stay.
             Belonging::Grants
@@ -118,6 +122,22 @@ pub(crate) async fn revert(
             Err(refusals.first().map_or_else(|| Failure::internal("refused"), Rejection::failure))
         }
     }
+}
+
+/// A warning for each restored NIC whose access to a network no present NIC has.
+fn regained_networks(now: &VmSpec, then: &VmSpec) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (index, nic) in then.nics.iter().enumerate() {
+        let access = (&nic.network, &nic.vlan, &nic.trunks, nic.guard);
+        if !now.nics.iter().any(|it| (&it.network, &it.vlan, &it.trunks, it.guard) == access) {
+            warnings.push(format!(
+                "NIC {index} returns to network `{}` with its earlier `vlan`, `trunks` and `guard`; \
+                 check it before {} starts",
+                nic.network, now.name
+            ));
+        }
+    }
+    warnings
 }
 
 fn with_tags(text: String, tags: &[String]) -> Result<String, Failure> {

@@ -78,7 +78,7 @@ async fn a_new_vm_gets_only_what_was_written_after_the_earlier_one_was_deleted()
     create_web(&test, id(1)).await;
     test.commit(Txn::new().put(old, grant).put(keys::BACKUPS_DOCUMENT, job)).await;
     delete_web(&test).await;
-    test.commit(Txn::new().put(new, grant)).await;
+    test.commit(Txn::new().put(new, grant).put(old, format!("# edited\n{grant}"))).await;
 
     let mut edits = Edits::new(&test.store, Level::TWO);
     commit::create(&mut edits, &BTreeSet::from([name("web")]), None).await.unwrap();

@@ -173,6 +173,9 @@ impl Import {
         let caller = self.caller.committing(operation.ticket());
         let created = create_on_leader(&self.vms, &self.documents, &caller, request).await?;
         operation.committed().await;
+        for warning in &created.warnings {
+            operation.task().log(format!("warning: {warning}"));
+        }
         Ok(created.vm)
     }
 
