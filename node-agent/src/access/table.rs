@@ -337,10 +337,11 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("FetchSnapshot", NODE, ""),
             ("ReadSnapshotFile", NODE, ""),
             ("DiscardSnapshot", NODE, ""),
-            ("DescribeVmImage", NODE, ""),
-            ("ReadVmImage", NODE, ""),
-            ("DiscardMigrated", NODE, ""),
         ],
+    ),
+    (
+        "MigrationSource",
+        &[("DescribeVmImage", NODE, ""), ("ReadVmImage", NODE, ""), ("DiscardMigrated", NODE, "")],
     ),
     (
         "Raft",

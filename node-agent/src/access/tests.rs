@@ -146,7 +146,7 @@ fn nodes_and_root_are_limited_by_no_document_and_secrets_are_for_root() {
         assert_eq!(only_root, secret);
         let only_node: BTreeSet<_> = node.difference(&root).collect();
         assert_eq!(only_node.len(), 28, "{only_node:?}");
-        let services = ["Firewall.Report", "Peer.", "PoolPeer.", "Raft."];
+        let services = ["Firewall.Report", "MigrationSource.", "Peer.", "PoolPeer.", "Raft."];
         assert!(only_node.iter().all(|call| services.iter().any(|it| call.starts_with(it))));
     }
 }

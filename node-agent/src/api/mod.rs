@@ -16,6 +16,7 @@ mod https;
 mod imports;
 mod mappings;
 mod membership;
+mod migration_source;
 mod monitoring;
 mod networks;
 mod node;

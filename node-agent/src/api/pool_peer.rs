@@ -1,14 +1,13 @@
 //! `PoolPeer`, between agents only: this node's view of a pool, the pool's files, and snapshots
-//! and disks that move between local pools.
+//! that move between local pools.
 
 use cluster::Consistency;
 use futures::{StreamExt as _, TryStreamExt as _};
 use proto::v1::pool_peer_server::PoolPeer;
 use proto::v1::{
-    CallCopyRequest, CallCopyResponse, DiscardMigratedRequest, DiscardMigratedResponse,
-    DiscardSnapshotRequest, DiscardSnapshotResponse, FetchSnapshotProgress, FetchSnapshotRequest,
-    PoolFileChunk, PoolReport, ReadPoolFileRequest, ReadSnapshotFileRequest, ReportPoolRequest,
-    SnapshotFileChunk, VmImage, VmImageRequest,
+    CallCopyRequest, CallCopyResponse, DiscardSnapshotRequest, DiscardSnapshotResponse,
+    FetchSnapshotProgress, FetchSnapshotRequest, PoolFileChunk, PoolReport, ReadPoolFileRequest,
+    ReadSnapshotFileRequest, ReportPoolRequest, SnapshotFileChunk,
 };
 use tonic::{Request, Response, Status};
 
@@ -16,7 +15,6 @@ use super::{Answers, Api, parse_name};
 use crate::failure::Failure;
 use crate::storage::block::catalog;
 use crate::storage::{StorageError, replicated};
-use crate::vms::migrate::offline;
 use crate::vms::{Vms, snapshot_moves};
 use crate::volumes::Replication;
 use crate::volumes::report::{self, COPIES_ONLY, Detail};
@@ -91,44 +89,6 @@ impl PoolPeer for Api {
         let (vm, snapshot) = (parse_name(&message.vm)?, parse_name(&message.snapshot)?);
         let chunks = snapshot_moves::read_file(&Vms::of(&node), &vm, &snapshot, &message).await?;
         Ok(Response::new(chunks.map_err(Status::from).boxed()))
-    }
-
-    async fn describe_vm_image(
-        &self,
-        request: Request<VmImageRequest>,
-    ) -> Result<Response<VmImage>, Status> {
-        let node = self.node()?;
-        node.cluster().require_member(&request)?;
-        let message = request.into_inner();
-        let vm = parse_name(&message.vm)?;
-        Ok(Response::new(offline::transfer::describe(&Vms::of(&node), &vm, message).await?))
-    }
-
-    type ReadVmImageStream = Answers<SnapshotFileChunk>;
-
-    async fn read_vm_image(
-        &self,
-        request: Request<VmImageRequest>,
-    ) -> Result<Response<Self::ReadVmImageStream>, Status> {
-        let node = self.node()?;
-        node.cluster().require_member(&request)?;
-        let message = request.into_inner();
-        let vm = parse_name(&message.vm)?;
-        let chunks = offline::transfer::send(&Vms::of(&node), &vm, message).await?;
-        Ok(Response::new(chunks.map_err(Status::from).boxed()))
-    }
-
-    async fn discard_migrated(
-        &self,
-        request: Request<DiscardMigratedRequest>,
-    ) -> Result<Response<DiscardMigratedResponse>, Status> {
-        let node = self.node()?;
-        node.cluster().require_member(&request)?;
-        let resource =
-            serde_json::from_slice::<crate::operation::Resource>(&request.get_ref().resource);
-        let resource = resource.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        offline::cleanup::discard(&Vms::of(&node), &resource).await?;
-        Ok(Response::new(DiscardMigratedResponse {}))
     }
 
     async fn discard_snapshot(

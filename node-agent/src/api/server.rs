@@ -16,6 +16,7 @@ use proto::v1::ha_server::HaServer;
 use proto::v1::imports_server::ImportsServer;
 use proto::v1::mappings_server::MappingsServer;
 use proto::v1::membership_server::MembershipServer;
+use proto::v1::migration_source_server::MigrationSourceServer;
 use proto::v1::monitoring_server::MonitoringServer;
 use proto::v1::networks_server::NetworksServer;
 use proto::v1::nodes_server::NodesServer;
@@ -139,6 +140,7 @@ pub async fn serve_members(
     let cluster = node.cluster().clone();
     let recorder = recorder(&api);
     let routes = client_routes(&api, None).add_service(PeerServer::new(api.clone()));
+    let routes = routes.add_service(MigrationSourceServer::new(api.clone()));
     let routes = routes.add_service(PoolPeerServer::new(api)).add_service(cluster.raft_service());
     let incoming =
         cluster.incoming(listener).map_err(|error| ServeError::Tls(error.to_string()))?;

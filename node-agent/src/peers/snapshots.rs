@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use proto::NodeId;
+use proto::v1::migration_source_client::MigrationSourceClient;
 use proto::v1::pool_peer_client::PoolPeerClient;
 use proto::v1::{
     DiscardMigratedRequest, DiscardSnapshotRequest, FetchSnapshotRequest, ReadSnapshotFileRequest,
@@ -71,7 +72,8 @@ impl Peers {
         owner: NodeId,
         request: VmImageRequest,
     ) -> Result<VmImage, Failure> {
-        let answer = PoolPeerClient::new(self.channel(owner)?).describe_vm_image(request).await;
+        let answer =
+            MigrationSourceClient::new(self.channel(owner)?).describe_vm_image(request).await;
         Ok(answer.map_err(|status| self.unreachable(owner, &status))?.into_inner())
     }
 
@@ -81,7 +83,8 @@ impl Peers {
         from: NodeId,
         request: VmImageRequest,
     ) -> Result<SnapshotChunks, Failure> {
-        let answer = PoolPeerClient::new(self.own_channel(from)?).read_vm_image(request).await;
+        let answer =
+            MigrationSourceClient::new(self.own_channel(from)?).read_vm_image(request).await;
         let chunks = answer.map_err(|status| self.unreachable(from, &status))?.into_inner();
         Ok(SnapshotChunks { peers: self.clone(), from, chunks })
     }
@@ -92,7 +95,7 @@ impl Peers {
         node: NodeId,
         resource: Vec<u8>,
     ) -> Result<(), Failure> {
-        let mut client = PoolPeerClient::new(self.channel(node)?);
+        let mut client = MigrationSourceClient::new(self.channel(node)?);
         let answer = client.discard_migrated(DiscardMigratedRequest { resource }).await;
         answer.map(drop).map_err(|status| self.unreachable(node, &status).into())
     }

@@ -50,6 +50,7 @@ pub fn is_kept(key: &str) -> bool {
             keys::RBD_WRITERS,
             keys::FIREWALL_TRIAL,
             keys::OPERATIONS,
+            keys::PENDING,
         ]
         .iter()
         .any(|prefix| key.starts_with(prefix));

@@ -232,6 +232,7 @@ pub(super) static EXCLUDED: &[(&str, &str)] = &[
     ("Membership.Restore", "for root on the node"),
     ("Enrolment", "between agents"),
     ("Firewall.Report", "between agents"),
+    ("MigrationSource", "between agents"),
     ("Peer", "between agents"),
     ("PoolPeer", "between agents"),
     ("Raft", "between agents"),
