@@ -16,9 +16,10 @@ pub const CAS_ATTEMPTS: usize = 8;
 /// async closure cannot be required to be `Send`.
 #[macro_export]
 macro_rules! retry_cas {
-    ($error:expr, $attempt:block $(,)?) => {
-        $crate::retry_cas!($crate::CAS_ATTEMPTS, $error, $attempt)
-    };
+    ($error:expr, $attempt:block $(,)?) => {{
+        for _ in 0..$crate::CAS_ATTEMPTS $attempt
+        ::core::result::Result::Err($error)
+    }};
     ($attempts:expr, $error:expr, $attempt:block $(,)?) => {{
         for _ in 0..$attempts $attempt
         ::core::result::Result::Err($error)
