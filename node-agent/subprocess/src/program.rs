@@ -12,7 +12,7 @@ use std::time::Duration;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use zeroize::Zeroizing;
 
-use crate::Child;
+use crate::{Child, Confine as _};
 
 const DEFAULT_LIMIT: Duration = Duration::from_secs(60);
 /// Searched after `PATH`, which often lacks them.
@@ -43,6 +43,7 @@ pub struct Tool<E> {
     input: Zeroizing<Vec<u8>>,
     limit: Duration,
     waits_after_kill: bool,
+    dies_with_agent: bool,
     error: PhantomData<fn() -> E>,
 }
 
@@ -71,6 +72,7 @@ impl<E: From<Error>> Tool<E> {
             input: Zeroizing::default(),
             limit: DEFAULT_LIMIT,
             waits_after_kill: false,
+            dies_with_agent: false,
             error: PhantomData,
         }
     }
@@ -94,6 +96,13 @@ impl<E: From<Error>> Tool<E> {
     /// At the limit, waits until the killed program is gone, so that it has no effect after the call.
     pub fn wait_after_kill(mut self) -> Self {
         self.waits_after_kill = true;
+        self
+    }
+
+    /// Kills the program if the agent dies. This is not the default, because a killed `lvm` can
+    /// leave a device suspended.
+    pub fn die_with_agent(mut self) -> Self {
+        self.dies_with_agent = true;
         self
     }
 
@@ -138,6 +147,9 @@ impl<E: From<Error>> Tool<E> {
         let mut command = Command::new(path);
         command.args(&self.args).env("LC_ALL", "C");
         command.stdin(stdin).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
+        if self.dies_with_agent {
+            command.die_with_thread();
+        }
         let mut child = Child::spawn(command)?;
         child.reaps_in_background = true;
         let mut status = child.wait_timeout(self.limit)?;

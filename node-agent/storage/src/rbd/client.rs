@@ -80,6 +80,8 @@ impl Client {
             Some(key) => program.args(["--keyfile=/proc/self/fd/0"]).input(key.as_bytes()),
             None => program.args(["--auth-client-required=none"]),
         };
+        // A rollback that outlived the agent would still write after the VM is unlocked.
+        let program = if limit == SLOW_LIMIT { program.die_with_agent() } else { program };
         program.args(args).output()
     }
 
