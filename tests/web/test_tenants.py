@@ -101,7 +101,7 @@ def test_a_disk_that_is_named_like_an_iso_stays_private(cluster, ann):
     cluster.create_vm("odd", disk("odd.iso"))
     cluster.ctl("vm", "disk", "resize", "odd", "0", "5MiB")
     cluster.ctl("vm", "delete", "odd")
-    shutil.copy(cluster.folder / "shared/odd.iso", cluster.folder / "shared/copied-by-hand.iso")
+    (cluster.folder / "shared/copied-by-hand.iso").write_bytes((bytes(32768) + b"\1CD001\1").ljust(MIB, b"\0"))
     refused(create(ann, "reader", "ann", 'cdroms = ["shared/odd.iso"]'), "not an imported image")
     create(ann, "reader", "ann", 'cdroms = ["shared/copied-by-hand.iso"]').raise_for_status()
 

@@ -91,7 +91,15 @@ impl ImageInfo {
         if info.kind.is_empty() {
             let content = open_file(&folder.join(name)).and_then(|file| Content::of(&file));
             let kind = content.ok().and_then(Content::kind);
-            info.kind = kind.map(|kind| kind.word().to_owned()).unwrap_or_default();
+            let word = match kind {
+                // Copied in by hand. A disk that the cluster has made keeps its recorded kind.
+                Some(ImageKind::Disk) if name.to_ascii_lowercase().ends_with(".iso") => {
+                    crate::kind::ISO_KIND
+                }
+                Some(kind) => kind.word(),
+                None => "",
+            };
+            word.clone_into(&mut info.kind);
         }
         Some(info)
     }
