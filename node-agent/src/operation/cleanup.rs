@@ -109,7 +109,9 @@ impl Operation {
         if self.state().place == Place::Memory {
             return failure.clone();
         }
-        Failure::new(failure.reason(), problem)
-            .with_remedy_after(". ", "The node keeps trying: see `clusterctl task unfinished`")
+        Failure::new(failure.reason(), problem).with_remedy_after(
+            ". ",
+            "The node keeps trying, so do not repeat the command: see `clusterctl task unfinished`",
+        )
     }
 }

@@ -160,7 +160,9 @@ impl Operation {
         };
         let outcome = if before.committed { cleaned } else { Err(before.interrupted()) };
         let outcome = outcome.map(|()| None).map_err(TaskError::Failed);
-        let outcome = (!before.task.has_ended()).then_some(outcome);
+        // A committed task that failed would be repeated by its user, and then take effect twice.
+        let is_postponed = before.committed && !self.record().recovery.problem.is_empty();
+        let outcome = (!before.task.has_ended() && !is_postponed).then_some(outcome);
         self.state().job = None;
         self.conclude(outcome.as_ref()).await?;
         if let Some(outcome) = outcome {

@@ -38,7 +38,7 @@ impl Operations {
                 }
             } else if !nodes.live.contains(&record.executor) {
                 record.recovery.off.insert(record.executor);
-            } else if !record.task.has_ended() {
+            } else if !record.task.has_ended() && record.recovery.problem.is_empty() {
                 let cause = format!("task {id} is still running, and its node is not fenced");
                 return Err(Failure::new(Reason::WrongState, cause)
                     .with_remedy("wait for it, or use `clusterctl task cancel`"));

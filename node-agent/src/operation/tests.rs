@@ -143,6 +143,18 @@ async fn a_failed_cleanup_is_listed_until_it_is_forgotten() {
 }
 
 #[tokio::test]
+async fn a_committed_task_runs_while_its_recovery_is_retried() {
+    let fixture = Fixture::new().await;
+    let operation = fixture.begin().await;
+    operation.afterwards("switch", images(&["stuck"])).await.unwrap();
+    assert!(operation.commit(Txn::new()).await.unwrap());
+    assert_eq!(fixture.recover().await, ["pool/old"]);
+    assert_eq!(fixture.state(&operation).await, "running");
+    fixture.agent().resolve(operation.task().id(), true).await.unwrap();
+    fixture.stop().await;
+}
+
+#[tokio::test]
 async fn a_restored_record_waits_for_an_administrator() {
     let fixture = Fixture::new().await;
     let operation = fixture.begin().await;
