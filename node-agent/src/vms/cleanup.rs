@@ -35,7 +35,7 @@ pub(crate) async fn new_image(
     image: &str,
 ) -> Result<Cleaned, Failure> {
     let pool = pool_of(image)?;
-    if let Some(user) = user_of(&vms.store, image).await? {
+    if let Some(user) = user_here(vms, image).await? {
         scratch(vms, cleanup, &pool).await?;
         return Ok(Cleaned::Kept(format!("VM `{user}` uses image `{image}`")));
     }
@@ -77,7 +77,7 @@ pub(crate) async fn old_image(
     image: &str,
     identity: &str,
 ) -> Result<Cleaned, Failure> {
-    if let Some(user) = user_of(&vms.store, image).await? {
+    if let Some(user) = user_here(vms, image).await? {
         return Ok(Cleaned::Kept(format!("VM `{user}` uses image `{image}`")));
     }
     if identity.is_empty() {
@@ -138,6 +138,22 @@ pub(crate) async fn user_of(store: &Store, image: &str) -> Result<Option<Name>, 
         Some(user) => Ok(Some(user)),
         None => Ok(store.unreadable_user(image).await?),
     }
+}
+
+/// As [`user_of`], but a VM that writes a local image on another node has its own of that name.
+async fn user_here(vms: &Vms, image: &str) -> Result<Option<Name>, Failure> {
+    let store = &vms.store;
+    let Some(user) = user_of(store, image).await? else { return Ok(None) };
+    let is_shared = store.open_pools(Consistency::Stale).await?.is_shared(image).unwrap_or(true);
+    let written = BTreeSet::from([(image.to_owned(), true)]);
+    // An image that one VM writes has no other user.
+    if is_shared || !store.image_users(&written, Consistency::Stale).await?.contains(&user) {
+        return Ok(Some(user));
+    }
+    let owner = store.placement(&user).await?.map(|placement| placement.value.owner);
+    let is_elsewhere = owner != Some(vms.node_id)
+        && store.cluster().members().iter().any(|member| Some(member.node_id) == owner);
+    Ok((!is_elsewhere).then_some(user))
 }
 
 fn pool_of(image: &str) -> Result<Name, StorageError> {
