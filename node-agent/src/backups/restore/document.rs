@@ -31,6 +31,7 @@ pub(super) fn isolate(spec: &mut VmSpec, description: String) {
     spec.pci.clear();
     spec.usb.clear();
     spec.cpu_pins.clear();
+    spec.snapshots = None;
     spec.cdroms.fill(VmSpec::NO_DISC.to_owned());
     spec.boot.order.retain(|entry| entry.starts_with("disk"));
     if let Some(numa) = &mut spec.numa {
