@@ -57,7 +57,7 @@ async fn clean(
             vms::migrate::offline::cleanup::arrived(&vms, cleanup, image).await
         }
         Resource::DepartedImage { node, .. } | Resource::SnapshotFiles { node, .. } => {
-            vms::migrate::offline::cleanup::discard_on(&vms, *node, resource).await
+            vms::migrate::offline::cleanup::discard_on(&vms, cleanup, *node, resource).await
         }
         Resource::Scratch { pool } => vms::cleanup::scratch(&vms, cleanup, pool).await,
         Resource::CloneSnapshot { image } => {

@@ -46,6 +46,11 @@ pub(crate) struct Cleanup {
 }
 
 impl Cleanup {
+    /// The record comes from a restored configuration, so the operation may have gone further.
+    pub(crate) fn is_restored(&self) -> bool {
+        self.operation.record().recovery.adopted
+    }
+
     /// See [`Operation::guard`].
     pub(crate) fn guard(&self, txn: Txn) -> Txn {
         self.operation.guard(txn)

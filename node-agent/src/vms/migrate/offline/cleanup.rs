@@ -14,6 +14,9 @@ use crate::vms::cleanup::user_of;
 
 /// Undoes the copy of a disk.
 pub(crate) async fn arrived(vms: &Vms, cleanup: &Cleanup, image: &str) -> Result<Cleaned, Failure> {
+    if cleanup.is_restored() || is_used_here(vms, image).await? {
+        return Ok(Cleaned::Kept(format!("image `{image}` may be the only copy of a VM's disk")));
+    }
     let (name, id) = (image.to_owned(), cleanup.id.to_string());
     in_local_pool(vms, image, move |pools| pools.discard(&name, &id).map(drop)).await?;
     Ok(Cleaned::Done)
@@ -22,9 +25,15 @@ pub(crate) async fn arrived(vms: &Vms, cleanup: &Cleanup, image: &str) -> Result
 /// Runs [`discard`] on `node`.
 pub(crate) async fn discard_on(
     vms: &Vms,
+    cleanup: &Cleanup,
     node: NodeId,
     resource: &Resource,
 ) -> Result<Cleaned, Failure> {
+    if cleanup.is_restored() {
+        return Ok(Cleaned::Kept(
+            "the files of a migration from before the restore are kept".to_owned(),
+        ));
+    }
     if node == vms.node_id {
         discard(vms, resource).await?;
     } else if vms.store.cluster().members().iter().any(|member| member.node_id == node) {
@@ -39,9 +48,7 @@ pub(crate) async fn discard_on(
 pub(crate) async fn discard(vms: &Vms, resource: &Resource) -> Result<(), Failure> {
     match resource {
         Resource::DepartedImage { image, identity, .. } => {
-            if let Some(vm) = user_of(&vms.store, image).await?
-                && vms.store.placement(&vm).await?.is_some_and(|it| it.value.owner == vms.node_id)
-            {
+            if is_used_here(vms, image).await? {
                 return Ok(());
             }
             let (name, identity) = (image.clone(), identity.clone());
@@ -55,6 +62,11 @@ pub(crate) async fn discard(vms: &Vms, resource: &Resource) -> Result<(), Failur
         }
         _ => Err(Failure::new(Reason::InvalidArgument, "a migration leaves no such resource")),
     }
+}
+
+async fn is_used_here(vms: &Vms, image: &str) -> Result<bool, Failure> {
+    let Some(vm) = user_of(&vms.store, image).await? else { return Ok(false) };
+    Ok(vms.store.placement(&vm).await?.is_some_and(|it| it.value.owner == vms.node_id))
 }
 
 /// Finds the records by their tags, because the VM may have been renamed.
