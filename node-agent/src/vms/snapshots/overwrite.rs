@@ -145,7 +145,10 @@ pub(crate) async fn finish_rollback(
     };
     let Err(failure) = finished.await else { return Ok(Cleaned::Done) };
     let is_final = placement.owner != vms.node_id
-        || matches!(failure.reason(), Reason::ImageNotFound | Reason::SnapshotNotFound);
+        || matches!(
+            failure.reason(),
+            Reason::ImageNotFound | Reason::SnapshotNotFound | Reason::StorageFull
+        );
     // After a reboot, a pool may need time to return.
     if !is_final && (cleanup.recovering || is_transient(&failure)) {
         return Err(failure);
