@@ -152,6 +152,8 @@ def test_tpm_state_stays_with_its_disk(cluster):
     assert (cluster.folder / "shared/pc.tpm").read_bytes().startswith(b"keys")
     cluster.ctl("vm", "create", "-", stdin=pc(used))
     assert variables() is None
+    cluster.ctl("vm", "set", "pc", "tpm=false")
+    assert "uses the existing `shared/pc.tpm`" in cluster.ctl("vm", "set", "pc", "tpm=true").stderr
 
 
 def test_the_history_follows_the_vm(cluster):

@@ -63,6 +63,12 @@ pub(in crate::documents) async fn follow(
     }
     if !(matches!(mode, Mode::KeepState) || present.level.is_first_release()) {
         for (path, spec, owner) in &plan.look_at {
+            if !spec.state_images().is_empty()
+                && let Some(before) = present.spec(&spec.name)
+            {
+                let gained = firmware_state::gained(documents, caller, &before, spec, *owner).await;
+                edits.warnings.extend(gained);
+            }
             if created.contains(&spec.name)
                 && let Err(failure) =
                     firmware_state::check_new(documents, caller, spec, *owner).await

@@ -73,6 +73,29 @@ pub(super) async fn check_new(
     Ok(())
 }
 
+/// Warnings of used state that an existing VM begins to use. It is not refused, because a VM gets its
+/// own state back this way after `tpm = false`.
+pub(super) async fn gained(
+    documents: &Documents,
+    caller: &Caller,
+    before: &VmSpec,
+    spec: &VmSpec,
+    owner: NodeId,
+) -> Vec<String> {
+    let (had, mut warnings) = (before.state_images(), Vec::new());
+    for image in default_images(spec) {
+        if !had.contains(&image) && is_used(documents, caller, owner, &image).await.unwrap_or(false)
+        {
+            warnings.push(format!(
+                "VM `{}` now uses the existing `{image}`: if that is an earlier VM's, set \
+                 `boot.variables` to another image name",
+                spec.name
+            ));
+        }
+    }
+    warnings
+}
+
 async fn is_used(
     documents: &Documents,
     caller: &Caller,
