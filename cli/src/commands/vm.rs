@@ -521,7 +521,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
                 assignments,
                 unset: Vec::new(),
                 dry_run: false,
-                pending: false,
+                pending: true,
             };
             config::set(session, &document_path(&name_of(session, vm).await?)?, &keys).await
         }

@@ -49,6 +49,7 @@ async fn run(
     }
     let document = vms.store.document(vm, Consistency::Stale).await?;
     let document = document.ok_or_else(|| Failure::vm_not_found(vm))?;
+    crate::documents::pending::check_no_detach(&vms.store, vm).await?;
     let images = own_images(&parse(vm, &document.value)?);
     let plan = Plan::new(vms, vm, &images).await?;
     operation.afterwards("deleting", plan.resources.clone()).await?;

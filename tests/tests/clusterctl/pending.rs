@@ -150,4 +150,15 @@ fn pending_changes_of_a_proxmox_client_stay_within_its_grant_and_quota() {
     refused("PUT 201/config revert=virtio0", "a grant does not allow");
     good("PUT 201/config description=mine");
     assert_eq!(pending(&machines, "web"), ["disks[0].size"]);
+
+    // A disk whose removal is pending is not deleted with the VM.
+    machines.ctl("vm revert web").good();
+    machines.ctl("vm set web disks[+].image=shared/kept.raw disks[1].size=1MiB").good();
+    machines.ctl("vm set web disks[0].cache=writethrough --unset disks[1] --pending").good();
+    machines.ctl("vm stop web").good();
+    assert_ne!(machines.ctl("vm delete web --with-disks").exit, Some(0));
+    machines.ctl("vm template web").good();
+    machines.ctl("vm delete web --with-disks").good();
+    let images = machines.ctl("image list").good();
+    assert!(images.contains("kept.raw") && !images.contains("extra.raw"), "{images}");
 }

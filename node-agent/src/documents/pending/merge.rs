@@ -89,10 +89,10 @@ fn merge_devices(
     current: &[Value],
     winner: Winner,
 ) -> Vec<Value> {
-    let of_current = origins(base, current);
+    let of_current = origins(base, current, winner == Winner::Current);
     let mut merged = Vec::new();
     let mut added: Vec<usize> = (0..current.len()).filter(|at| of_current[*at].is_none()).collect();
-    for (device, origin) in changed.iter().zip(origins(base, changed)) {
+    for (device, origin) in changed.iter().zip(origins(base, changed, false)) {
         let Some(origin) = origin else {
             if let Some(twice) = added.iter().position(|at| current[*at] == *device) {
                 added.remove(twice);
@@ -112,7 +112,8 @@ fn merge_devices(
 
 /// For each device of `after`, its index in `before`. A setting never passes to a NIC on another
 /// network, or to another shared image.
-fn origins(before: &[Value], after: &[Value]) -> Vec<Option<usize>> {
+/// With `disks_move`, another image in a disk's place is that disk in another pool.
+fn origins(before: &[Value], after: &[Value], disks_move: bool) -> Vec<Option<usize>> {
     let mut origins = vec![None; after.len()];
     for pass in 0..4 {
         for (at, new) in after.iter().enumerate() {
@@ -124,7 +125,7 @@ fn origins(before: &[Value], after: &[Value]) -> Vec<Option<usize>> {
                         0 => old == new,
                         1 => shares("image") || shares("mac"),
                         2 => shares("network"),
-                        // A disk that has moved to another pool.
+                        _ if !disks_move && old.get("image").is_some() => false,
                         _ => *index == at && old.get("readonly").or(new.get("readonly")).is_none(),
                     }
             };
@@ -246,6 +247,10 @@ mod tests {
             let current = disks(&expected.replace('!', ""));
             assert_eq!(merge(&base, &next, &current, Winner::Current), disks(expected));
         }
+        let replaced = disks("{image='p/a'}, {image='p/new'}");
+        let grown = disks("{image='p/a'}, {image='p/b', size='1GiB'}");
+        assert_eq!(merge(&base, &replaced, &grown, Winner::Current), replaced);
+        assert_eq!(merge(&base, &grown, &replaced, Winner::Change), replaced);
         let (base, next) = (vm("nics = [{network='a'}]"), vm("nics = [{network='a', vlan=5}]"));
         let elsewhere = vm("nics = [{network='b'}]");
         assert_eq!(merge(&base, &next, &elsewhere, Winner::Current), elsewhere);

@@ -16,7 +16,7 @@ mod write;
 use cluster::{Consistency, FileChange, KeyValue};
 use proto::documents::{DocumentPath, rewrite_vm};
 use proto::record::Placement;
-use proto::{Name, VmSpec, keys, v1};
+use proto::{Name, Reason, VmSpec, keys, v1};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::apply::{apply_at_boot, apply_before_start};
@@ -162,6 +162,20 @@ pub(crate) async fn include(store: &Store, file: &mut KeyValue) -> Result<(), Fa
         file.value = state.next().text.clone().into_bytes();
     }
     Ok(())
+}
+
+/// Refuses to delete a VM's disks while the removal of one is pending: its user may want to keep it.
+pub(crate) async fn check_no_detach(store: &Store, vm: &Name) -> Result<(), Failure> {
+    let Some(state) = State::read(store, vm, Consistency::Stale).await? else { return Ok(()) };
+    let (disks, next) = (&state.current.value.spec.disks, &state.next().spec.disks);
+    let detached =
+        disks.iter().find(|disk| !disk.readonly && next.iter().all(|it| it.image != disk.image));
+    let Some(disk) = detached else { return Ok(()) };
+    let cause = format!("the removal of disk `{}` from VM `{vm}` is still pending", disk.image);
+    Err(Failure::new(Reason::WrongState, cause).with_remedy(format!(
+        "to keep the disk, remove it with `clusterctl vm edit {vm}`; to delete it too, run \
+         `clusterctl vm revert {vm}` first"
+    )))
 }
 
 /// Fills in the pending changes of VMs that have their ID and document.

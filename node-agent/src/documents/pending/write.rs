@@ -32,9 +32,11 @@ pub(crate) async fn commit(
     };
     let edit = Edit { documents, caller, state: &state, wanted: &wanted, dry_run };
     let current = &state.current.value.spec;
-    let requested = merge::merge(&state.next().spec, &wanted.spec, current, Winner::Change);
     let is_off =
         matches!(state.placement.value.phase, Phase::Stopped | Phase::Error | Phase::Unplaceable);
+    // A template never starts, so it takes the earlier changes now.
+    let base = if is_off && wanted.spec.template { current } else { &state.next().spec };
+    let requested = merge::merge(base, &wanted.spec, current, Winner::Change);
     // Only the VM's node knows what it was started with. If it refuses, less is tried.
     let mut outcome = Err(Vec::new());
     for attempt in 0..3 {

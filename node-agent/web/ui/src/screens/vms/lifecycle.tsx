@@ -23,7 +23,7 @@ import type { VmSummary } from "../../live/lists";
 import { currentPath, navigate } from "../../router";
 import { can, session } from "../../session";
 import { canMigrate, migrate } from "./migrate";
-import { documentUrl, NAME_HINT, NAME_PATTERN } from "./spec";
+import { NAME_HINT, NAME_PATTERN, nextDocumentUrl } from "./spec";
 
 const isRunning = (vm: VmSummary) => vm.phase === "started";
 export const isStopped = (vm: VmSummary) => vm.phase === "stopped";
@@ -169,7 +169,7 @@ const convert = (vm: VmSummary) =>
       : "A template can be cloned, but not started. You can convert it back.",
     command: () =>
       vm.template ? clusterctl("vm", "set", vm.name, "template=false") : clusterctl("vm", "template", vm.name),
-    run: () => api.patch(documentUrl(vm.name), { template: !vm.template }),
+    run: () => api.patch(nextDocumentUrl(vm.name), { template: !vm.template }),
   });
 
 const download = (vm: VmSummary) =>
