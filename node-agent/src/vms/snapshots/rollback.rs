@@ -64,6 +64,8 @@ pub(crate) async fn restore_snapshot(
         false => rewrite_vm(&stored.value, &present, &restored.spec).map_err(Failure::internal)?,
     };
     let (tag, images) = (record.tag.clone(), images(&record));
+    // The settings may turn UEFI or the TPM on again, whose images the snapshot overwrites.
+    let caller = &caller.handling(&images, None);
     let begin = Begin::new(Kind::Rollback, vm, &caller.user)
         .of(placement.vm_id)
         .afterwards(vec![Resource::Rollback { snapshot: snapshot.clone(), tag, images, memory }]);
