@@ -1646,6 +1646,46 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/operations": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List unfinished operations
+         * @description The operations on VMs that are running, or that have something left to undo or finish.
+         */
+        get: operations["get_operations"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/operations/{id}/resolve": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Undo, finish or forget an interrupted operation
+         * @description Lets a waiting operation proceed. If its node is lost, the caller confirms that the node is off.
+         */
+        post: operations["post_operations_resolve"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/pools": {
         parameters: {
             query?: never;
@@ -2431,7 +2471,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Migrate a VM */
+        /**
+         * Migrate a VM
+         * @description live if the VM runs; also a stopped VM or a template
+         */
         post: operations["post_vms_migrate"];
         delete?: never;
         options?: never;
@@ -2584,6 +2627,26 @@ export interface paths {
         put?: never;
         /** Resume a paused VM */
         post: operations["post_vms_resume"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/vms/{vm}/revert": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Discard pending changes
+         * @description Discards changes that wait for the VM's next start.
+         */
+        post: operations["post_vms_revert"];
         delete?: never;
         options?: never;
         head?: never;
@@ -3653,6 +3716,11 @@ export interface components {
             changes?: components["schemas"]["FileChange"][];
             /** @description checks everything and changes nothing */
             dry_run?: boolean;
+            /**
+             * @description For one VM's document, as Get returns it with `pending`: settings that need a restart wait for the VM's next start.
+             *     It replaces the VM's pending changes. Below feature level 2, such settings are still refused.
+             */
+            pending?: boolean;
         };
         CommitResponse: {
             /** @description when running VMs have it, or would with dry_run: at once, or after their next start */
@@ -3827,8 +3895,12 @@ export interface components {
             document?: string | components["schemas"]["VmDocument"];
             /** @description check only */
             dry_run?: boolean;
+            /** @description The VM's firewall document (TOML), written in the same transaction. Empty: none. */
+            firewall?: string;
             /** @description the one that it had in another cluster: its guest finds the same machine; empty: a new one */
             id?: string;
+            /** @description Use UEFI variables and TPM state that already exist under the VM's name. */
+            keep_state?: boolean;
             /** @description empty: the cluster chooses */
             node?: string;
             start?: boolean;
@@ -4909,6 +4981,9 @@ export interface components {
         ListTasksResponse: {
             tasks: components["schemas"]["Task"][];
         };
+        ListUnfinishedResponse: {
+            operations: components["schemas"]["UnfinishedTask"][];
+        };
         ListUsersResponse: {
             users: components["schemas"]["User"][];
         };
@@ -5134,6 +5209,8 @@ export interface components {
             disk_bytes: number;
             /** Format: int64 */
             memory_bytes: number;
+            /** @description the VM is stopped, so no memory is sent */
+            offline: boolean;
             source: string;
             target: string;
             /**
@@ -5166,6 +5243,8 @@ export interface components {
             gateway: string;
             /** @description their IPv6 address; ignored in a request */
             gateway6: string;
+            /** @description For both kinds: a user with only grants needs an operator grant on one of these tags. Empty: any. */
+            grant_tags: string[];
             /** @description bridge or overlay. Empty in a request: overlay if a subnet is given, else bridge. The fields below are for overlays. */
             kind: string;
             /**
@@ -5176,6 +5255,8 @@ export interface components {
             name: string;
             /** @description VMs reach the outside with their node's address; default: true */
             nat?: boolean;
+            /** @description VMs reach the nodes' storage servers through NAT */
+            reach_storage: boolean;
             /** @description IPv4, such as 10.10.0.0/24 */
             subnet: string;
             /** @description IPv6, such as fd10::/64 */
@@ -5224,6 +5305,8 @@ export interface components {
             gateway?: string;
             /** @description their IPv6 address; ignored in a request */
             gateway6?: string;
+            /** @description For both kinds: a user with only grants needs an operator grant on one of these tags. Empty: any. */
+            grant_tags?: string[];
             /** @description bridge or overlay. Empty in a request: overlay if a subnet is given, else bridge. The fields below are for overlays. */
             kind?: string;
             /**
@@ -5234,6 +5317,8 @@ export interface components {
             name?: string;
             /** @description VMs reach the outside with their node's address; default: true */
             nat?: boolean;
+            /** @description VMs reach the nodes' storage servers through NAT */
+            reach_storage?: boolean;
             /** @description IPv4, such as 10.10.0.0/24 */
             subnet?: string;
             /** @description IPv6, such as fd10::/64 */
@@ -5304,6 +5389,8 @@ export interface components {
                         /** @description VM that receives the connections, at the addresses of its first NIC on this network. */
                         vm: string;
                     }[];
+                    /** @description Limits the network to users who have an operator grant on one of these tags. Operators of the whole cluster can always use it, and VMs keep the NICs that they have. Constraint: at most 256 tags of 1 to 64 letters, digits and _-+.. Default: open to all grants. */
+                    grant_tags?: string[];
                     /**
                      * @description `bridge`: a bridge with the same name on every node. `overlay`: a VXLAN network across all nodes, with addresses, DHCP, DNS and a gateway. Default: `bridge`.
                      * @enum {string}
@@ -5313,6 +5400,11 @@ export interface components {
                     mtu?: number;
                     /** @description Let the VMs of an overlay reach the outside with the address of their node. Default: true on an overlay. */
                     nat?: boolean;
+                    /**
+                     * @description Let the VMs of an overlay reach the nodes' NFS, Ceph and iSCSI servers through NAT. A server that checks only the client's address then gives them the disks of all VMs.
+                     * @default false
+                     */
+                    reach_storage?: boolean;
                     /** @description IPv4 subnet of an overlay, for example "10.10.0.0/24". Its first address is the gateway. Constraint: an IPv4 subnet from /8 to /30. Default: no IPv4. */
                     subnet?: string;
                     /** @description IPv6 subnet of an overlay, for example "fd10::/64". Its first address is the gateway. Constraint: an IPv6 subnet from /48 to /120. Default: no IPv6. */
@@ -5632,6 +5724,15 @@ export interface components {
         } & {
             [key: string]: unknown;
         };
+        /** @description A key of a VM's document that changes at the next start. */
+        PendingChange: {
+            /** @description a TOML value; empty: not set */
+            current: string;
+            /** @description such as `memory` or `disks[0].bus` */
+            key: string;
+            /** @description a TOML value; empty: the key will be removed */
+            pending: string;
+        };
         /** @description A node as a place for a VM. */
         Place: {
             /**
@@ -5682,6 +5783,8 @@ export interface components {
             export: string;
             /** Format: int64 */
             free_bytes?: number;
+            /** @description a user with only grants needs an operator grant on one of these tags; empty: any */
+            grant_tags: string[];
             /** @description local-dir | shared-dir | nfs | replicated | rbd | lvm | lvm-thin */
             kind: string;
             /** Format: int64 */
@@ -5748,6 +5851,8 @@ export interface components {
             export?: string;
             /** Format: int64 */
             free_bytes?: number;
+            /** @description a user with only grants needs an operator grant on one of these tags; empty: any */
+            grant_tags?: string[];
             /** @description local-dir | shared-dir | nfs | replicated | rbd | lvm | lvm-thin */
             kind?: string;
             /** Format: int64 */
@@ -6128,6 +6233,11 @@ export interface components {
             /** Format: int64 */
             size_bytes?: number;
         };
+        ResolveTaskRequest: {
+            /** @description drop the record and its lock, and clean nothing */
+            forget?: boolean;
+        };
+        ResolveTaskResponse: Record<string, never>;
         /**
          * @description What a VM or a node uses, sampled every 5 s. A VM's counters start with its process, so a migration resets them.
          *     A node's counters start with its boot, and cover its physical disks and NICs. Rates are those since the previous sample.
@@ -6200,6 +6310,10 @@ export interface components {
             repo?: string;
             /** @description give the VM a new UUID and new MAC addresses; implied while the original exists */
             unique?: boolean;
+        };
+        RevertPendingRequest: {
+            /** @description keys of pending changes, or their tables, such as `boot`; none: all */
+            keys?: string[];
         };
         RevokeApiTokenResponse: Record<string, never>;
         RevokeCertificatesRequest: {
@@ -6391,6 +6505,10 @@ export interface components {
             alias?: string;
             /** @description of a new snapshot: free text, at most 8 KiB. Needs feature level 1 */
             description?: string;
+            /** @description of a restore: accept an unattributed snapshot. A grant does not allow it */
+            force?: boolean;
+            /** @description of a restore: do not restore the snapshot's hardware settings */
+            keep_hardware?: boolean;
             /**
              * @description Taken: with the VM's memory, and so it has to run. Restored: if the snapshot has memory, the VM goes on from there when
              *     it is started next.
@@ -6424,6 +6542,8 @@ export interface components {
                     encrypt?: boolean;
                     /** @description Directory that the NFS server exports. Required for kind `nfs`. Constraint: an absolute path without `..`. Default: none. */
                     export?: string;
+                    /** @description Limits the pool to users who have an operator grant on one of these tags. Operators of the whole cluster can always use it, and VMs keep the disks that they have. Constraint: at most 256 tags of 1 to 64 letters, digits and _-+.. Default: open to all grants. */
+                    grant_tags?: string[];
                     /**
                      * @description Pool type. `local-dir`: a separate directory on each node. `shared-dir`: one directory that you mount on all nodes (NFS or a cluster file system). `nfs`: shared like `shared-dir`, but every node mounts `export` from `server` at `path` automatically. `replicated`: each disk has two synchronous copies on the nodes' own disks. `rbd`: a pool of an existing Ceph cluster. `lvm`: a volume group on a LUN that all nodes reach. `lvm-thin`: an LVM thin pool on each node. All but `local-dir` and `lvm-thin` are shared. HA and automatic migration require all of a VM's files to be in shared pools. Other VMs can only be migrated manually, together with their disks.
                      * @enum {string}
@@ -6574,6 +6694,25 @@ export interface components {
             /** @description false: a compare did not hold, nothing was written */
             succeeded: boolean;
         };
+        UnfinishedTask: {
+            committed: boolean;
+            /** @description the operation's UUID */
+            id: string;
+            kind: string;
+            /** @description it holds the VM's lock */
+            locked: boolean;
+            /** @description where it began */
+            node: string;
+            /** @description why it waits, or why its last cleanup failed */
+            note: string;
+            /** @description what a cleanup would do now */
+            pending: string[];
+            /** @description running | undoing | finishing | waiting | restored */
+            state: string;
+            step: string;
+            task_id: string;
+            vm: string;
+        };
         UpdateFirewallRequest: {
             /** @description accept, drop, reject, or inherit to remove the setting; empty: unchanged */
             default_in?: string;
@@ -6592,9 +6731,12 @@ export interface components {
         UpdateNetworkRequest: {
             domain?: string;
             encrypt?: boolean;
+            /** @description separated by commas */
+            grant_tags?: string;
             /** Format: int64 */
             mtu?: number;
             nat?: boolean;
+            reach_storage?: boolean;
             subnet?: string;
             subnet6?: string;
         };
@@ -6858,6 +7000,10 @@ export interface components {
             /** @description Set while it is paused for lack of storage space. It resumes by itself, unless a user has paused it too. */
             pause_reason: string;
             paused: boolean;
+            /** @description the changes that wait for its next start */
+            pending: components["schemas"]["PendingChange"][];
+            /** @description its document with those changes; empty if there are none */
+            pending_document: string;
             /** @description stopped | starting | started | stopping | migrating | recovering | error | unplaceable | … */
             phase: string;
             protected: boolean;
@@ -6933,7 +7079,7 @@ export interface components {
         };
         /**
          * vms/NAME.toml
-         * @description A virtual machine. The file name is the VM name. These changes apply immediately to a running VM: removing entries from `disks`, `cdroms` and `nics`, or appending new ones; device limits (`iops`, `bandwidth`); `cpus`, up to `cpus_max`; `memory`, between its value at start and `memory_max`; `description`, `tags`, `protected` and `startup`; and `ha`, except `ha.after` and `ha.ready`, which apply from the next start. Stop the VM to change anything else.
+         * @description A virtual machine. The file name is the VM name. These changes apply immediately to a running VM: removing entries from `disks`, `cdroms` and `nics`, or appending new ones; device limits (`iops`, `bandwidth`); `cpus`, up to `cpus_max`; `memory`, between its value at start and `memory_max`; `description`, `tags`, `protected`, `snapshots` and `startup`; and `ha`, except `ha.after` and `ha.ready`, which apply from the next start. To change anything else, stop the VM or use `--pending`.
          */
         VmDocument: {
             /** @description Boot settings: direct kernel boot, a custom firmware image, or UEFI. Without `kernel` or `firmware`, the node's firmware (SeaBIOS or OVMF) boots the first disk. Default: BIOS boot from the first disk. */
@@ -7152,7 +7298,7 @@ export interface components {
             nics?: {
                 /** @description Throughput limit in bytes per second, applied separately to sending and receiving. Constraint: at least 128KiB. Default: no limit. */
                 bandwidth?: string | number;
-                /** @description On an overlay network, drop frames with a MAC or IP address that is not the NIC's, and DHCP replies and router advertisements. Set it to false for a VM that is a router. Default: true on an overlay network. */
+                /** @description On an overlay network, drop frames with a MAC or IP address that is not the NIC's, and DHCP replies and router advertisements. Set it to false for a VM that is a router. On any network, false also lifts the limit on connections within the network. Default: true on an overlay network. */
                 guard?: boolean;
                 /** @description IPv4 address of the NIC on an overlay network. The cluster writes it when it is missing. Default: the address that the NIC has, or a free one. */
                 ip?: string;
@@ -7240,6 +7386,33 @@ export interface components {
                 uuid?: string;
                 /** @description Product version. Constraint: 1 to 255 bytes, no control characters. Default: the machine type. */
                 version?: string;
+            };
+            /** @description A schedule for snapshots, and how many of them are kept. Default: none are scheduled. */
+            snapshots?: {
+                /**
+                 * @description Keep this many of the newest scheduled snapshots. Constraint: 1 to 64.
+                 * @default 7
+                 */
+                keep?: number;
+                /**
+                 * @description Also keep the newest snapshot of this many days that have one. Constraint: 0 to 64.
+                 * @default 0
+                 */
+                keep_daily?: number;
+                /**
+                 * @description Also keep the newest snapshot of this many months that have one. Constraint: 0 to 64.
+                 * @default 0
+                 */
+                keep_monthly?: number;
+                /**
+                 * @description Also keep the newest snapshot of this many weeks that have one. Constraint: 0 to 64.
+                 * @default 0
+                 */
+                keep_weekly?: number;
+                /** @description When a snapshot is taken: `hourly`, `daily`, `weekly`, `monthly`, a time such as `02:30`, days and a time such as `mon..fri 22:00`, an interval such as `every 6h`, or the five fields of cron. */
+                schedule: string;
+                /** @description The time zone of the schedule, such as "Europe/Berlin". Constraint: the name of a time zone. Default: UTC. */
+                timezone?: string;
             };
             /** @description Whether and in what order the VM starts when its node boots. Default: the VM starts if it was running. */
             startup?: {
@@ -7469,8 +7642,10 @@ export interface components {
             /** @description its name in the Proxmox-compatible API; empty: `name` */
             alias: string;
             by: string;
-            /** @description else it is being taken, or that was cut off: delete it */
+            /** @description otherwise it is being taken or deleted */
             complete: boolean;
+            /** @description the VM's disks descend directly from it */
+            current: boolean;
             description: string;
             disks: components["schemas"]["SnapshotDisk"][];
             /**
@@ -7480,6 +7655,10 @@ export interface components {
             document_revision: number;
             /** @description it ran, and its guest had written out its file systems: it finds them whole */
             frozen: boolean;
+            /** @description its hardware settings, as a VM document; empty: taken below feature level 2 */
+            hardware: string;
+            /** @description the hardware keys that would still differ from the snapshot afterwards */
+            leaves: string[];
             /**
              * Format: int64
              * @description it goes on where it was, with so much memory; 0: it boots
@@ -7488,10 +7667,18 @@ export interface components {
             name: string;
             /** @description where it was taken, and where the copies of disks in local pools are */
             node: string;
+            /** @description the snapshot that it descends from; empty: none */
+            parent: string;
+            /** @description the document keys that a restore would change now */
+            restores: string[];
             /** @description the VM ran: its guest finds what a power cut leaves */
             running: boolean;
+            /** @description the VM's schedule took it, and its retention may delete it */
+            scheduled: boolean;
             /** Format: int64 */
             taken_unix_ms: number;
+            /** @description it is not known to belong to a VM that has this name now */
+            unattributed: boolean;
         };
         WatchEvent: {
             deleted?: components["schemas"]["Deleted"];
@@ -7725,6 +7912,7 @@ export type ListPoolsResponse = components['schemas']['ListPoolsResponse'];
 export type ListReplicatedResponse = components['schemas']['ListReplicatedResponse'];
 export type ListSnapshotsResponse = components['schemas']['ListSnapshotsResponse'];
 export type ListTasksResponse = components['schemas']['ListTasksResponse'];
+export type ListUnfinishedResponse = components['schemas']['ListUnfinishedResponse'];
 export type ListUsersResponse = components['schemas']['ListUsersResponse'];
 export type ListVmsResponse = components['schemas']['ListVmsResponse'];
 export type LoginLink = components['schemas']['LoginLink'];
@@ -7766,6 +7954,7 @@ export type NotificationDelivery = components['schemas']['NotificationDelivery']
 export type NotificationTarget = components['schemas']['NotificationTarget'];
 export type OnTimeout = components['schemas']['OnTimeout'];
 export type PartialList = components['schemas']['PartialList'];
+export type PendingChange = components['schemas']['PendingChange'];
 export type Place = components['schemas']['Place'];
 export type Pool = components['schemas']['Pool'];
 export type PoolFile = components['schemas']['PoolFile'];
@@ -7797,8 +7986,11 @@ export type RenewedCertificate = components['schemas']['RenewedCertificate'];
 export type ReplicatedDisk = components['schemas']['ReplicatedDisk'];
 export type ResetNodeResponse = components['schemas']['ResetNodeResponse'];
 export type ResizeDiskRequest = components['schemas']['ResizeDiskRequest'];
+export type ResolveTaskRequest = components['schemas']['ResolveTaskRequest'];
+export type ResolveTaskResponse = components['schemas']['ResolveTaskResponse'];
 export type ResourceUsage = components['schemas']['ResourceUsage'];
 export type RestoreBackupRequest = components['schemas']['RestoreBackupRequest'];
+export type RevertPendingRequest = components['schemas']['RevertPendingRequest'];
 export type RevokeApiTokenResponse = components['schemas']['RevokeApiTokenResponse'];
 export type RevokeCertificatesRequest = components['schemas']['RevokeCertificatesRequest'];
 export type RevokeCertificatesResponse = components['schemas']['RevokeCertificatesResponse'];
@@ -7835,6 +8027,7 @@ export type TransferLeaderResponse = components['schemas']['TransferLeaderRespon
 export type TransferProgress = components['schemas']['TransferProgress'];
 export type TxnRequest = components['schemas']['TxnRequest'];
 export type TxnResponse = components['schemas']['TxnResponse'];
+export type UnfinishedTask = components['schemas']['UnfinishedTask'];
 export type UpdateFirewallRequest = components['schemas']['UpdateFirewallRequest'];
 export type UpdateGroupRequest = components['schemas']['UpdateGroupRequest'];
 export type UpdateNetworkRequest = components['schemas']['UpdateNetworkRequest'];
@@ -8810,6 +9003,8 @@ export interface operations {
                 stale?: boolean;
                 /** @description Read the file as of this revision. */
                 at_revision?: number;
+                /** @description Include a VM's pending changes. */
+                pending?: boolean;
             };
             header?: {
                 /** @description An ETag. The answer is 304 if the file still has it. */
@@ -8849,6 +9044,8 @@ export interface operations {
             query?: {
                 /** @description Check the change, and write nothing. */
                 dry_run?: boolean;
+                /** @description Keep settings that need a restart for the VM's next start. */
+                pending?: boolean;
             };
             header?: {
                 /** @description The ETag that the file must have, or `*` if it must exist. */
@@ -8887,6 +9084,8 @@ export interface operations {
             query?: {
                 /** @description Check the change, and write nothing. */
                 dry_run?: boolean;
+                /** @description Keep settings that need a restart for the VM's next start. */
+                pending?: boolean;
             };
             header?: {
                 /** @description The ETag that the file must have, or `*` if it must exist. */
@@ -8919,6 +9118,8 @@ export interface operations {
             query?: {
                 /** @description Check the change, and write nothing. */
                 dry_run?: boolean;
+                /** @description Keep settings that need a restart for the VM's next start. */
+                pending?: boolean;
             };
             header?: {
                 /** @description The ETag that the file must have, or `*` if it must exist. */
@@ -9536,6 +9737,8 @@ export interface operations {
                 before_revision?: number;
                 /** @description about so many; 0: 100. Fewer where they are large */
                 limit?: number;
+                /** @description `prefix` is a VM's document: list that VM's changes under all its names, and no other VM's. */
+                follow?: boolean;
                 /** @description Keep only these fields of each item, separated by commas. */
                 fields?: string;
             };
@@ -9808,6 +10011,8 @@ export interface operations {
                 consistency?: components["schemas"]["Consistency"];
                 /** @description as it was right after this revision; 0: now. Compacted: OUT_OF_RANGE */
                 at_revision?: number;
+                /** @description a VM's document includes its pending changes; not with `at_revision` */
+                pending?: boolean;
             };
             header?: never;
             path: {
@@ -10532,6 +10737,60 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["TestNotificationResponse"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    get_operations: {
+        parameters: {
+            query?: {
+                /** @description Keep only these fields of each item, separated by commas. */
+                fields?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ListUnfinishedResponse"] | components["schemas"]["PartialList"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_operations_resolve: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description of the operation or of its task */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["ResolveTaskRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ResolveTaskResponse"];
                 };
             };
             "4XX": components["responses"]["Problem"];
@@ -12087,6 +12346,34 @@ export interface operations {
             "5XX": components["responses"]["Problem"];
         };
     };
+    post_vms_revert: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["RevertPendingRequest"];
+            };
+        };
+        responses: {
+            /** @description Success. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Vm"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
     get_vms_screenshot: {
         parameters: {
             query?: never;
@@ -12238,6 +12525,10 @@ export interface operations {
                 description?: string;
                 /** @description of a new snapshot: its name in the Proxmox-compatible API, at most 63 bytes */
                 alias?: string;
+                /** @description of a restore: do not restore the snapshot's hardware settings */
+                keep_hardware?: boolean;
+                /** @description of a restore: accept an unattributed snapshot. A grant does not allow it */
+                force?: boolean;
             };
             header?: never;
             path: {

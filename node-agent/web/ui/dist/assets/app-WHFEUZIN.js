@@ -91,11 +91,11 @@ function startRouter() {
 }
 
 // src/screens/login/login.tsx
-import { KeyRound } from "./lib-lucide-c471c0d9.js";
+import { KeyRound } from "./lib-lucide-7ba844bf.js";
 import { useEffect as useEffect3, useLayoutEffect as useLayoutEffect2, useRef as useRef2, useState as useState2 } from "./lib-preact-3d10af82.js";
 
 // src/components/button.tsx
-import { LoaderCircle } from "./lib-lucide-c471c0d9.js";
+import { LoaderCircle } from "./lib-lucide-7ba844bf.js";
 
 // src/format.ts
 var UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -153,7 +153,7 @@ function Button({ icon: Icon, children, ...props }) {
 }
 
 // src/components/form.tsx
-import { Search } from "./lib-lucide-c471c0d9.js";
+import { Search } from "./lib-lucide-7ba844bf.js";
 import { useId, useState } from "./lib-preact-3d10af82.js";
 import { jsx as jsx2, jsxs as jsxs2 } from "./lib-preact-3d10af82.js";
 function useForm(initial2) {
@@ -282,7 +282,7 @@ function SearchBox({ label, value, onChange }) {
 }
 
 // src/components/layout.tsx
-import { ChevronLeft } from "./lib-lucide-c471c0d9.js";
+import { ChevronLeft } from "./lib-lucide-7ba844bf.js";
 import { Fragment as Fragment2 } from "./lib-preact-3d10af82.js";
 import { useEffect, useRef } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment3, jsx as jsx3, jsxs as jsxs3 } from "./lib-preact-3d10af82.js";
@@ -354,7 +354,7 @@ function Facts({ items }) {
 }
 
 // src/components/states.tsx
-import { CircleAlert, CircleCheck, Inbox, Info, TriangleAlert } from "./lib-lucide-c471c0d9.js";
+import { CircleAlert, CircleCheck, Inbox, Info, TriangleAlert } from "./lib-lucide-7ba844bf.js";
 
 // src/components/prose.tsx
 import { Fragment as Fragment4, jsx as jsx4 } from "./lib-preact-3d10af82.js";
@@ -435,6 +435,7 @@ var KINDS = {
   cluster: ["cluster", "node", "ha"],
   ha: ["ha", "node", "vm", "cluster"],
   tasks: ["task"],
+  operations: ["task"],
   pools: ["pool", "task"],
   images: ["pool", "task"],
   disks: ["pool", "task", "vm"],
@@ -738,18 +739,18 @@ function Login() {
 }
 
 // src/shell/shell.tsx
-import { Bug, Compass as Compass3, Lock as Lock3 } from "./lib-lucide-c471c0d9.js";
+import { Bug, Compass as Compass3, Lock as Lock3 } from "./lib-lucide-7ba844bf.js";
 import { useEffect as useEffect21, useErrorBoundary, useRef as useRef12, useState as useState25 } from "./lib-preact-3d10af82.js";
 
 // src/actions/action.tsx
 import { signal as signal6 } from "./lib-preact-3d10af82.js";
 
 // src/actions/dialog.tsx
-import { SquareTerminal } from "./lib-lucide-c471c0d9.js";
+import { SquareTerminal } from "./lib-lucide-7ba844bf.js";
 import { useEffect as useEffect6, useMemo as useMemo3, useRef as useRef6, useState as useState7 } from "./lib-preact-3d10af82.js";
 
 // src/components/code.tsx
-import { Check, Copy } from "./lib-lucide-c471c0d9.js";
+import { Check, Copy } from "./lib-lucide-7ba844bf.js";
 import { useLayoutEffect as useLayoutEffect3, useRef as useRef3, useState as useState3 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx7, jsxs as jsxs6 } from "./lib-preact-3d10af82.js";
 function CopyButton({ text, label = "Copy" }) {
@@ -801,7 +802,7 @@ function Log({ label, text }) {
 }
 
 // src/components/dialog.tsx
-import { X } from "./lib-lucide-c471c0d9.js";
+import { X } from "./lib-lucide-7ba844bf.js";
 import { useLayoutEffect as useLayoutEffect4, useRef as useRef4 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx8, jsxs as jsxs7 } from "./lib-preact-3d10af82.js";
 function Modal(props) {
@@ -868,7 +869,7 @@ function Tags({ tags }) {
 }
 function Meter({ label, value, max, text }) {
   const share = max > 0 ? Math.min(1, value / max) : 0;
-  const shown = text ?? percent(value, max);
+  const shown2 = text ?? percent(value, max);
   return /* @__PURE__ */ jsxs8("div", { class: "meter", children: [
     /* @__PURE__ */ jsx9("div", { class: "meter-track", role: "meter", "aria-label": label, "aria-valuenow": Math.round(100 * share), children: /* @__PURE__ */ jsx9(
       "div",
@@ -877,7 +878,7 @@ function Meter({ label, value, max, text }) {
         style: { width: `${100 * share}%` }
       }
     ) }),
-    shown && /* @__PURE__ */ jsx9("span", { class: "meter-text", children: shown })
+    shown2 && /* @__PURE__ */ jsx9("span", { class: "meter-text", children: shown2 })
   ] });
 }
 function Progress({ label, done, total }) {
@@ -897,7 +898,7 @@ function Time({ unixMs }) {
 }
 
 // src/components/table.tsx
-import { ArrowDown, ArrowUp } from "./lib-lucide-c471c0d9.js";
+import { ArrowDown, ArrowUp } from "./lib-lucide-7ba844bf.js";
 import { useLayoutEffect as useLayoutEffect5, useMemo as useMemo2, useRef as useRef5, useState as useState4 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment7, jsx as jsx10, jsxs as jsxs9 } from "./lib-preact-3d10af82.js";
 var ROW_HEIGHT = 44;
@@ -1141,7 +1142,7 @@ function TaskLog({ id }) {
 
 // src/components/toast.tsx
 import { signal as signal5 } from "./lib-preact-3d10af82.js";
-import { LoaderCircle as LoaderCircle2, X as X2 } from "./lib-lucide-c471c0d9.js";
+import { LoaderCircle as LoaderCircle2, X as X2 } from "./lib-lucide-7ba844bf.js";
 import { useEffect as useEffect5, useState as useState6 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx12, jsxs as jsxs11 } from "./lib-preact-3d10af82.js";
 var MOST = 4;
@@ -1149,14 +1150,14 @@ var SHOWN_MS = 7e3;
 var toasts = signal5([]);
 var lastId = 0;
 function toast(content, id = ++lastId) {
-  const others = toasts.peek().filter((shown) => shown.id !== id);
+  const others = toasts.peek().filter((shown2) => shown2.id !== id);
   toasts.value = [...others, { ...content, id }].slice(-MOST).sort((a, b) => a.id - b.id);
   return id;
 }
 function ToastView({ id, title, tone, body, busy }) {
   const [held, setHeld] = useState6(false);
   const dismiss = () => {
-    toasts.value = toasts.value.filter((shown) => shown.id !== id);
+    toasts.value = toasts.value.filter((shown2) => shown2.id !== id);
   };
   useEffect5(() => {
     if (busy || held || tone === "danger") return;
@@ -1185,7 +1186,7 @@ function ToastView({ id, title, tone, body, busy }) {
 }
 function Toasts() {
   useEffect5(() => () => void (toasts.value = []), []);
-  return /* @__PURE__ */ jsx12("section", { class: "toasts", "aria-label": "Notifications", "aria-live": "polite", children: toasts.value.map((shown) => /* @__PURE__ */ jsx12(ToastView, { ...shown }, shown.id)) });
+  return /* @__PURE__ */ jsx12("section", { class: "toasts", "aria-label": "Notifications", "aria-live": "polite", children: toasts.value.map((shown2) => /* @__PURE__ */ jsx12(ToastView, { ...shown2 }, shown2.id)) });
 }
 
 // src/actions/outcome.tsx
@@ -1401,16 +1402,16 @@ function followNotices() {
 }
 
 // src/screens/index.tsx
-import { LayoutDashboard, ListChecks as ListChecks4 } from "./lib-lucide-c471c0d9.js";
+import { LayoutDashboard, ListChecks as ListChecks4 } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/backups/index.tsx
-import { Archive as Archive3, Compass } from "./lib-lucide-c471c0d9.js";
+import { Archive as Archive3, Compass } from "./lib-lucide-7ba844bf.js";
 
 // src/actions/controls.tsx
 import { useEffect as useEffect7 } from "./lib-preact-3d10af82.js";
 
 // src/components/menu.tsx
-import { Check as Check2, Ellipsis } from "./lib-lucide-c471c0d9.js";
+import { Check as Check2, Ellipsis } from "./lib-lucide-7ba844bf.js";
 import { useLayoutEffect as useLayoutEffect6, useRef as useRef7, useState as useState8 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment11, jsx as jsx16, jsxs as jsxs14 } from "./lib-preact-3d10af82.js";
 var DOTS = /* @__PURE__ */ jsx16(Ellipsis, {});
@@ -1568,7 +1569,7 @@ function ActionBar({
 }
 
 // src/components/editor.tsx
-import { FilePen } from "./lib-lucide-c471c0d9.js";
+import { FilePen } from "./lib-lucide-7ba844bf.js";
 import { useEffect as useEffect8, useState as useState9 } from "./lib-preact-3d10af82.js";
 
 // src/actions/command.ts
@@ -1671,19 +1672,21 @@ function useDryRun(key, check2) {
   }, [key]);
   return outcome?.key === key ? outcome : {};
 }
-function DraftFields({ path, template, form }) {
+var urlOf = (path, query2) => withQuery(url`/documents/${path}`, query2);
+function DraftFields(props) {
+  const { path, template, pending, form } = props;
   const { text, base } = form.values;
   const [view, setView] = useState9("Edit");
   const [unread, setUnread] = useState9();
   useEffect8(() => {
-    api.get(listingOf(path)).then((list) => {
-      const base2 = documentIn(list, path);
+    const read2 = pending ? api.get(urlOf(path, { pending })) : api.get(listingOf(path)).then((list) => documentIn(list, path));
+    read2.then((base2) => {
       form.set({ text: base2.revision > 0 ? base2.text : template ?? "", base: base2 });
     }, setUnread);
   }, [path]);
   const { answer, error } = useDryRun(
     !!base && text !== base.text && text,
-    (signal11) => api.put(url`/documents/${path}?dry_run=true`, { text }, { signal: signal11, revision: base?.revision })
+    (signal11) => api.put(urlOf(path, { pending, dry_run: true }), { text }, { signal: signal11, revision: base?.revision })
   );
   if (!base) return unread ? /* @__PURE__ */ jsx19(ErrorNotice, { error: unread }) : /* @__PURE__ */ jsx19(Loading, {});
   const refusals = error instanceof ApiError ? error.refusals : [];
@@ -1703,27 +1706,28 @@ function DraftFields({ path, template, form }) {
   ] });
 }
 function editDocument(path, options3) {
+  const { pending, vm } = options3;
   return action({
     label: options3.label ?? "Edit TOML",
     title: `Edit ${path}`,
     submit: "Save",
     icon: FilePen,
     needs: options3.needs,
-    vm: options3.vm,
+    vm,
     wide: true,
     initial: { text: "" },
-    form: (form) => /* @__PURE__ */ jsx19(DraftFields, { path, template: options3.template, form }),
+    form: (form) => /* @__PURE__ */ jsx19(DraftFields, { path, template: options3.template, pending, form }),
     valid: ({ text, base }) => !!base && text !== base.text,
-    command: () => clusterctl("config", "edit", path),
-    run: ({ text, base }) => api.put(url`/documents/${path}`, { text }, { revision: base?.revision })
+    command: () => clusterctl(pending && vm ? ["vm", "edit", vm.name, "--pending"] : ["config", "edit", path]),
+    run: ({ text, base }) => api.put(urlOf(path, { pending }), { text }, { revision: base?.revision })
   });
 }
 
 // src/screens/backups/actions.tsx
-import { Archive, BadgeCheck, CopyPlus, Trash2, Undo2 } from "./lib-lucide-c471c0d9.js";
+import { Archive, BadgeCheck, CopyPlus, Trash2, Undo2 } from "./lib-lucide-7ba844bf.js";
 
 // src/components/fields.tsx
-import { Plus, X as X3 } from "./lib-lucide-c471c0d9.js";
+import { Plus, X as X3 } from "./lib-lucide-7ba844bf.js";
 import { useState as useState10 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx20, jsxs as jsxs18 } from "./lib-preact-3d10af82.js";
 function NameField({ taken = [], ...bound }) {
@@ -2031,7 +2035,7 @@ function backupActions(backup, vms2) {
 }
 
 // src/screens/backups/jobs.tsx
-import { BadgeCheck as BadgeCheck2, CalendarClock, Pencil, Play, Plus as Plus2, Trash2 as Trash22 } from "./lib-lucide-c471c0d9.js";
+import { BadgeCheck as BadgeCheck2, CalendarClock, Pencil, Play, Plus as Plus2, Trash2 as Trash22 } from "./lib-lucide-7ba844bf.js";
 
 // src/actions/column.tsx
 import { jsx as jsx23 } from "./lib-preact-3d10af82.js";
@@ -2230,7 +2234,7 @@ function Jobs() {
 }
 
 // src/screens/backups/list.tsx
-import { Archive as Archive2 } from "./lib-lucide-c471c0d9.js";
+import { Archive as Archive2 } from "./lib-lucide-7ba844bf.js";
 import { Fragment as Fragment16, jsx as jsx25, jsxs as jsxs21 } from "./lib-preact-3d10af82.js";
 var CONSISTENCY = {
   frozen: "File systems frozen",
@@ -2344,7 +2348,7 @@ function Coverage() {
 }
 
 // src/screens/backups/repos.tsx
-import { Database, Plus as Plus3, Scissors, ShieldCheck, Trash2 as Trash23 } from "./lib-lucide-c471c0d9.js";
+import { Database, Plus as Plus3, Scissors, ShieldCheck, Trash2 as Trash23 } from "./lib-lucide-7ba844bf.js";
 import { Fragment as Fragment17, jsx as jsx26, jsxs as jsxs22 } from "./lib-preact-3d10af82.js";
 var KINDS3 = {
   directory: { label: "Directory", example: "/mnt/nas/backups" },
@@ -2591,11 +2595,11 @@ import {
   Server as Server2,
   Settings,
   ShieldCheck as ShieldCheck6,
-  Users as Users2
-} from "./lib-lucide-c471c0d9.js";
+  Users as Users3
+} from "./lib-lucide-7ba844bf.js";
 
 // src/screens/audit/page.tsx
-import { ScrollText } from "./lib-lucide-c471c0d9.js";
+import { ScrollText } from "./lib-lucide-7ba844bf.js";
 import { useEffect as useEffect11, useMemo as useMemo5, useState as useState11 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment19, jsx as jsx28, jsxs as jsxs24 } from "./lib-preact-3d10af82.js";
 var FIRST = 100;
@@ -2704,10 +2708,10 @@ function AuditPage() {
 }
 
 // src/screens/firewall/page.tsx
-import { List } from "./lib-lucide-c471c0d9.js";
+import { List } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/firewall/actions.tsx
-import { ListPlus, Pencil as Pencil2, Plus as Plus4, Settings2, Trash2 as Trash24 } from "./lib-lucide-c471c0d9.js";
+import { ListPlus, Pencil as Pencil2, Plus as Plus4, Settings2, Trash2 as Trash24 } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/firewall/scope.ts
 function scopeOf(id, vm) {
@@ -2933,10 +2937,10 @@ var deleteSet = ({ name }) => action({
 });
 
 // src/screens/firewall/rules.tsx
-import { BrickWall } from "./lib-lucide-c471c0d9.js";
+import { BrickWall } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/firewall/explain.tsx
-import { SearchCheck } from "./lib-lucide-c471c0d9.js";
+import { SearchCheck } from "./lib-lucide-7ba844bf.js";
 import { jsx as jsx30, jsxs as jsxs26 } from "./lib-preact-3d10af82.js";
 var BLANK3 = { direction: "in", protocol: "tcp", port: NaN, source: "", destination: "" };
 var packetOf = ({ direction, protocol, port, source, destination }) => ({
@@ -2983,7 +2987,7 @@ var explain = (scope) => action({
 });
 
 // src/screens/firewall/pending.tsx
-import { Check as Check3, Undo2 as Undo22 } from "./lib-lucide-c471c0d9.js";
+import { Check as Check3, Undo2 as Undo22 } from "./lib-lucide-7ba844bf.js";
 import { jsx as jsx31, jsxs as jsxs27 } from "./lib-preact-3d10af82.js";
 async function connectAgain() {
   try {
@@ -3204,10 +3208,10 @@ function FirewallPage() {
 }
 
 // src/screens/ha/page.tsx
-import { ShieldCheck as ShieldCheck3, ShieldOff } from "./lib-lucide-c471c0d9.js";
+import { ShieldCheck as ShieldCheck3, ShieldOff } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/ha/events.tsx
-import { Activity } from "./lib-lucide-c471c0d9.js";
+import { Activity } from "./lib-lucide-7ba844bf.js";
 import { Fragment as Fragment23, jsx as jsx34, jsxs as jsxs30 } from "./lib-preact-3d10af82.js";
 var LIMIT = 200;
 var COLUMNS6 = [
@@ -3243,7 +3247,7 @@ function HaEvents({ subject }) {
 }
 
 // src/screens/ha/rules.tsx
-import { Pencil as Pencil3, Plus as Plus5, Trash2 as Trash25, Waypoints } from "./lib-lucide-c471c0d9.js";
+import { Pencil as Pencil3, Plus as Plus5, Trash2 as Trash25, Waypoints } from "./lib-lucide-7ba844bf.js";
 
 // src/actions/documents.ts
 var isBlank = (value) => value === void 0 || value === "" || Array.isArray(value) && !value.length;
@@ -3435,7 +3439,7 @@ function Rules2() {
 }
 
 // src/screens/ha/simulate.tsx
-import { FlaskConical } from "./lib-lucide-c471c0d9.js";
+import { FlaskConical } from "./lib-lucide-7ba844bf.js";
 import { Fragment as Fragment25, jsx as jsx36, jsxs as jsxs32 } from "./lib-preact-3d10af82.js";
 var EVENTS = {
   fail: "Loses power",
@@ -3555,7 +3559,7 @@ function Simulation() {
 }
 
 // src/screens/ha/status.tsx
-import { ShieldCheck as ShieldCheck2 } from "./lib-lucide-c471c0d9.js";
+import { ShieldCheck as ShieldCheck2 } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/overview/findings.ts
 var FAILED_TASK_MS = 36e5;
@@ -3676,7 +3680,7 @@ function findings(known) {
 }
 
 // src/screens/overview/losses.tsx
-import { ShieldQuestionMark } from "./lib-lucide-c471c0d9.js";
+import { ShieldQuestionMark } from "./lib-lucide-7ba844bf.js";
 import { jsx as jsx37, jsxs as jsxs33 } from "./lib-preact-3d10af82.js";
 function Verdict2({ loss }) {
   if (!loss.quorum) return /* @__PURE__ */ jsx37(Badge, { tone: "danger", children: "Quorum is lost" });
@@ -3902,11 +3906,11 @@ function HaPage({ tab = "" }) {
 }
 
 // src/screens/history/changes.tsx
-import { History } from "./lib-lucide-c471c0d9.js";
+import { History } from "./lib-lucide-7ba844bf.js";
 import { useEffect as useEffect13, useState as useState14 } from "./lib-preact-3d10af82.js";
 
 // src/components/fold.tsx
-import { ChevronRight } from "./lib-lucide-c471c0d9.js";
+import { ChevronRight } from "./lib-lucide-7ba844bf.js";
 import { useState as useState12 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx40, jsxs as jsxs36 } from "./lib-preact-3d10af82.js";
 function Fold({ summary, children }) {
@@ -3921,7 +3925,7 @@ function Fold({ summary, children }) {
 }
 
 // src/screens/history/rollback.tsx
-import { Undo2 as Undo23 } from "./lib-lucide-c471c0d9.js";
+import { Undo2 as Undo23 } from "./lib-lucide-7ba844bf.js";
 import { useEffect as useEffect12, useState as useState13 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment28, jsx as jsx41, jsxs as jsxs37 } from "./lib-preact-3d10af82.js";
 function Preview({ version, form }) {
@@ -3956,12 +3960,13 @@ var rollBack2 = (label, version, vm) => action({
 import { Fragment as Fragment29, jsx as jsx42, jsxs as jsxs38 } from "./lib-preact-3d10af82.js";
 var PAGE = 50;
 var READS_PER_PAGE = 10;
-var historyOf = (path, exact, limit, before) => withQuery("/history", { prefix: path, exact, limit, before_revision: before });
-async function find(path, exact, pages, signal11) {
+var historyOf = (path, exact, limit, before, follow2 = false) => withQuery("/history", { prefix: path, exact, limit, before_revision: before, follow: follow2 });
+var documentOf = (vm) => `vms/${vm.name}.toml`;
+async function find(path, exact, follow2, pages, signal11) {
   const found = { changes: [], more: true, compacted: 0 };
   let before;
   for (let reads = pages * READS_PER_PAGE; reads > 0 && found.more && found.changes.length < pages * PAGE; reads--) {
-    const answer = await api.get(historyOf(path, exact, 4 * PAGE, before), { signal: signal11 });
+    const answer = await api.get(historyOf(path, exact, 4 * PAGE, before, follow2), { signal: signal11 });
     found.changes.push(...answer.changes.filter((change3) => !change3.path.startsWith("status/")));
     found.more = answer.more;
     found.compacted = answer.compacted_revision;
@@ -3970,7 +3975,7 @@ async function find(path, exact, pages, signal11) {
   found.more ||= found.changes.length > pages * PAGE;
   return { ...found, changes: found.changes.slice(0, pages * PAGE) };
 }
-function useChanges(path, exact, pages) {
+function useChanges(path, exact, follow2, pages) {
   const newest = useResource(historyOf(path, exact, 1));
   const revision = newest.data && (newest.data.changes[0]?.revision ?? newest.data.next_before_revision);
   const [state, setState] = useState14({});
@@ -3978,14 +3983,14 @@ function useChanges(path, exact, pages) {
   useEffect13(() => {
     if (revision === void 0) return;
     const stop = new AbortController();
-    find(path, exact, pages, stop.signal).then(
+    find(path, exact, follow2, pages, stop.signal).then(
       (data) => setState({ data }),
       (error) => {
         if (!stop.signal.aborted && error instanceof ApiError) setState({ error });
       }
     );
     return () => stop.abort();
-  }, [path, exact, pages, revision, attempt]);
+  }, [path, exact, follow2, pages, revision, attempt]);
   const reload = () => {
     newest.reload();
     setAttempt(attempt + 1);
@@ -3994,7 +3999,9 @@ function useChanges(path, exact, pages) {
 }
 function Details({ change: change3, latest, vm }) {
   const { path, revision, content, previous_revision: previous } = change3;
-  const older = useResource(previous > 0 && historyOf(path, true, 1, revision));
+  const renamed = vm !== void 0 && path.startsWith("vms/") && path !== documentOf(vm);
+  const query2 = historyOf(renamed ? documentOf(vm) : path, true, 1, revision, renamed);
+  const older = useResource(previous > 0 && query2);
   const before = older.data?.changes.find((it) => it.revision === previous);
   const diff = /* @__PURE__ */ jsx42(Diff, { before: fromBase64(before?.content ?? ""), after: fromBase64(content ?? "") });
   return /* @__PURE__ */ jsxs38(Fragment29, { children: [
@@ -4011,8 +4018,8 @@ function Details({ change: change3, latest, vm }) {
         ", ",
         dateTime(change3.at_ms)
       ] }),
-      content !== void 0 && !latest && /* @__PURE__ */ jsx42(ActionButton, { small: true, action: rollBack2("Roll back to this version", { path, revision, content }, vm) }),
-      before?.content !== void 0 && latest && /* @__PURE__ */ jsx42(
+      content !== void 0 && !latest && !renamed && /* @__PURE__ */ jsx42(ActionButton, { small: true, action: rollBack2("Roll back to this version", { path, revision, content }, vm) }),
+      before?.content !== void 0 && latest && !renamed && /* @__PURE__ */ jsx42(
         ActionButton,
         {
           small: true,
@@ -4028,7 +4035,8 @@ function Verb({ change: change3 }) {
 }
 function Changes({ path, exact = false, vm }) {
   const [pages, setPages] = useState14(1);
-  const resource = useChanges(path, exact, pages);
+  const follow2 = vm !== void 0 && path === documentOf(vm);
+  const resource = useChanges(path, exact, follow2, pages);
   return /* @__PURE__ */ jsx42(Card, { flush: true, children: /* @__PURE__ */ jsx42(Loaded, { from: resource, children: ({ changes, more, compacted }) => /* @__PURE__ */ jsxs38(Fragment29, { children: [
     changes.length === 0 && /* @__PURE__ */ jsx42(Empty, { icon: History, title: more ? "No recent changes" : "No changes", children: path && `No change of ${path} is recorded.` }),
     changes.map((change3) => /* @__PURE__ */ jsx42(
@@ -4089,16 +4097,45 @@ function HistoryPage() {
 }
 
 // src/screens/networks/network.tsx
-import { ArrowRightLeft, Monitor } from "./lib-lucide-c471c0d9.js";
+import { ArrowRightLeft, Monitor } from "./lib-lucide-7ba844bf.js";
+
+// src/screens/users/limit.tsx
+import { Users } from "./lib-lucide-7ba844bf.js";
+import { jsx as jsx44 } from "./lib-preact-3d10af82.js";
+function limitToGrants(section, name, present) {
+  const file = section === "pools" ? "storage" : "networks";
+  const key = `${section}.${name}.grant_tags`;
+  const listed = (text) => listOf(text).length > 0 ? listOf(text) : null;
+  return action({
+    label: "Limit to grants",
+    title: `Limit ${name} to some grants`,
+    submit: "Save",
+    icon: Users,
+    needs: "admin",
+    description: "Operators of the whole cluster can always use it, and VMs keep what they have.",
+    initial: { tags: present.join(", ") },
+    form: (form) => /* @__PURE__ */ jsx44(
+      TextField,
+      {
+        label: "Grant tags",
+        placeholder: "Open to all grants",
+        hint: "A user needs an operator grant on one of these tags.",
+        ...form.bind("tags")
+      }
+    ),
+    command: ({ tags }) => clusterctl("config", "set", file, listed(tags) ? `${key}=${JSON.stringify(listed(tags))}` : ["--unset", key]),
+    run: ({ tags }) => api.patch(url`/documents/${file}.toml`, { [section]: { [name]: { grant_tags: listed(tags) } } })
+  });
+}
 
 // src/screens/networks/overlay.tsx
-import { Pencil as Pencil4, Plus as Plus6, Trash2 as Trash26 } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment31, jsx as jsx44, jsxs as jsxs40 } from "./lib-preact-3d10af82.js";
+import { Pencil as Pencil4, Plus as Plus6, Trash2 as Trash26 } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment31, jsx as jsx45, jsxs as jsxs40 } from "./lib-preact-3d10af82.js";
 var isOverlay = (network) => network.kind === "overlay";
 function OverlayFields({ form }) {
   return /* @__PURE__ */ jsxs40(Fragment31, { children: [
     /* @__PURE__ */ jsxs40("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx44(
+      /* @__PURE__ */ jsx45(
         TextField,
         {
           label: "IPv4 subnet",
@@ -4107,17 +4144,25 @@ function OverlayFields({ form }) {
           ...form.bind("subnet")
         }
       ),
-      /* @__PURE__ */ jsx44(TextField, { label: "IPv6 subnet", placeholder: "None", hint: "Such as fd10::/64.", ...form.bind("subnet6") }),
-      /* @__PURE__ */ jsx44(TextField, { label: "DNS domain", placeholder: "NAME.internal", ...form.bind("domain") }),
-      /* @__PURE__ */ jsx44(NumberField, { label: "MTU", min: 576, max: 65520, placeholder: "Automatic", ...form.bind("mtu") })
+      /* @__PURE__ */ jsx45(TextField, { label: "IPv6 subnet", placeholder: "None", hint: "Such as fd10::/64.", ...form.bind("subnet6") }),
+      /* @__PURE__ */ jsx45(TextField, { label: "DNS domain", placeholder: "NAME.internal", ...form.bind("domain") }),
+      /* @__PURE__ */ jsx45(NumberField, { label: "MTU", min: 576, max: 65520, placeholder: "Automatic", ...form.bind("mtu") })
     ] }),
-    /* @__PURE__ */ jsx44(CheckField, { label: "Let VMs reach the outside through NAT", ...form.bind("nat") }),
-    /* @__PURE__ */ jsx44(CheckField, { label: "Encrypt traffic between nodes", ...form.bind("encrypt") })
+    /* @__PURE__ */ jsx45(CheckField, { label: "Let VMs reach the outside through NAT", ...form.bind("nat") }),
+    /* @__PURE__ */ jsx45(
+      CheckField,
+      {
+        label: "Let VMs reach the storage servers",
+        hint: "A server that checks only the node's address then gives them the disks of all VMs.",
+        ...form.bind("reach_storage")
+      }
+    ),
+    /* @__PURE__ */ jsx45(CheckField, { label: "Encrypt traffic between nodes", ...form.bind("encrypt") })
   ] });
 }
 function editOverlay(network) {
-  const { name, subnet, subnet6, domain, encrypt, mtu = NaN, nat = true } = network;
-  const initial2 = { subnet, subnet6, domain, mtu, nat, encrypt };
+  const { name, subnet, subnet6, domain, reach_storage, encrypt, mtu = NaN, nat = true } = network;
+  const initial2 = { subnet, subnet6, domain, mtu, nat, reach_storage, encrypt };
   const changes = (values) => Object.keys(initial2).filter((key) => !Object.is(values[key], initial2[key])).map((key) => [key, Number.isNaN(values[key]) ? 0 : values[key]]);
   return action({
     label: "Edit",
@@ -4127,11 +4172,11 @@ function editOverlay(network) {
     needs: "Networks.Update",
     when: isOverlay(network),
     initial: initial2,
-    form: (form) => /* @__PURE__ */ jsx44(OverlayFields, { form }),
+    form: (form) => /* @__PURE__ */ jsx45(OverlayFields, { form }),
     valid: (values) => changes(values).length > 0,
     command: (values) => clusterctl(
       ["network", "set", name],
-      changes(values).map(([key, value]) => `--${key}=${value}`)
+      changes(values).map(([key, value]) => `--${key.replaceAll("_", "-")}=${value}`)
     ),
     run: (values) => api.patch(url`/networks/${name}`, Object.fromEntries(changes(values)))
   });
@@ -4148,10 +4193,10 @@ function addForward({ name }, nics) {
     description: "The port leads to the VM on every node, wherever the VM runs.",
     initial: { protocol: "tcp", port: NaN, vm: vms2[0] ?? "", to_port: NaN },
     form: (form) => /* @__PURE__ */ jsxs40("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx44(NumberField, { label: "Node port", required: true, min: 1, max: 65535, ...form.bind("port") }),
-      /* @__PURE__ */ jsx44(SelectField, { label: "Protocol", options: ["tcp", "udp"], ...form.bind("protocol") }),
-      /* @__PURE__ */ jsx44(SelectField, { label: "VM", options: vms2, ...form.bind("vm") }),
-      /* @__PURE__ */ jsx44(NumberField, { label: "VM port", min: 1, max: 65535, placeholder: "The same", ...form.bind("to_port") })
+      /* @__PURE__ */ jsx45(NumberField, { label: "Node port", required: true, min: 1, max: 65535, ...form.bind("port") }),
+      /* @__PURE__ */ jsx45(SelectField, { label: "Protocol", options: ["tcp", "udp"], ...form.bind("protocol") }),
+      /* @__PURE__ */ jsx45(SelectField, { label: "VM", options: vms2, ...form.bind("vm") }),
+      /* @__PURE__ */ jsx45(NumberField, { label: "VM port", min: 1, max: 65535, placeholder: "The same", ...form.bind("to_port") })
     ] }),
     command: ({ protocol, port, vm, to_port }) => clusterctl(
       ["network", "forward", "add", name, port || "PORT", to_port ? `${vm}:${to_port}` : vm],
@@ -4171,15 +4216,15 @@ var removeForward = ({ name }, { protocol, port, vm }) => action({
 });
 
 // src/screens/networks/page.tsx
-import { Network as NetworkIcon, Plus as Plus7, Trash2 as Trash27 } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment32, jsx as jsx45, jsxs as jsxs41 } from "./lib-preact-3d10af82.js";
+import { Network as NetworkIcon, Plus as Plus7, Trash2 as Trash27 } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment32, jsx as jsx46, jsxs as jsxs41 } from "./lib-preact-3d10af82.js";
 function BridgeFields({ form }) {
   const nodes = useNodes().data?.nodes ?? [];
   const { uplink, uplinks } = form.values;
   return /* @__PURE__ */ jsxs41(Fragment32, { children: [
     /* @__PURE__ */ jsxs41("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx45(TextField, { label: "Bridge", required: true, hint: "Created on each node if it is missing.", ...form.bind("bridge") }),
-      /* @__PURE__ */ jsx45(
+      /* @__PURE__ */ jsx46(TextField, { label: "Bridge", required: true, hint: "Created on each node if it is missing.", ...form.bind("bridge") }),
+      /* @__PURE__ */ jsx46(
         TextField,
         {
           label: "Uplink",
@@ -4188,11 +4233,11 @@ function BridgeFields({ form }) {
           ...form.bind("uplink")
         }
       ),
-      /* @__PURE__ */ jsx45(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "Untagged", ...form.bind("vlan") }),
-      /* @__PURE__ */ jsx45(NumberField, { label: "MTU", min: 576, max: 65520, placeholder: "The bridge's", ...form.bind("mtu") })
+      /* @__PURE__ */ jsx46(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "Untagged", ...form.bind("vlan") }),
+      /* @__PURE__ */ jsx46(NumberField, { label: "MTU", min: 576, max: 65520, placeholder: "The bridge's", ...form.bind("mtu") })
     ] }),
     /* @__PURE__ */ jsxs41(Advanced, { children: [
-      /* @__PURE__ */ jsx45(Fieldset, { label: "Uplinks that differ", children: /* @__PURE__ */ jsx45("div", { class: "grid triples", children: nodes.map(({ name }) => /* @__PURE__ */ jsx45(
+      /* @__PURE__ */ jsx46(Fieldset, { label: "Uplinks that differ", children: /* @__PURE__ */ jsx46("div", { class: "grid triples", children: nodes.map(({ name }) => /* @__PURE__ */ jsx46(
         TextField,
         {
           label: `On ${name}`,
@@ -4202,7 +4247,7 @@ function BridgeFields({ form }) {
         },
         name
       )) }) }),
-      /* @__PURE__ */ jsx45(
+      /* @__PURE__ */ jsx46(
         CheckField,
         {
           label: "Create it even if a node lacks the uplink, or has addresses on it",
@@ -4220,15 +4265,15 @@ var KINDS5 = [
 function NetworkFields({ form }) {
   const taken = useNetworks().data?.networks.map((network) => network.name);
   return /* @__PURE__ */ jsxs41(Fragment32, { children: [
-    /* @__PURE__ */ jsx45(NameField, { taken, ...form.bind("name") }),
-    /* @__PURE__ */ jsx45(SelectField, { label: "Kind", options: KINDS5, ...form.bind("kind") }),
-    form.values.kind === "overlay" ? /* @__PURE__ */ jsx45(OverlayFields, { form }) : /* @__PURE__ */ jsx45(BridgeFields, { form })
+    /* @__PURE__ */ jsx46(NameField, { taken, ...form.bind("name") }),
+    /* @__PURE__ */ jsx46(SelectField, { label: "Kind", options: KINDS5, ...form.bind("kind") }),
+    form.values.kind === "overlay" ? /* @__PURE__ */ jsx46(OverlayFields, { form }) : /* @__PURE__ */ jsx46(BridgeFields, { form })
   ] });
 }
 var differing = (uplinks) => Object.entries(uplinks).filter(([, nic]) => nic);
-var overlayWords = ({ subnet, subnet6, domain, nat, encrypt }) => [
+var overlayWords = ({ subnet, subnet6, domain, nat, reach_storage, encrypt }) => [
   ["--kind", "overlay", option("--subnet", subnet), option("--subnet6", subnet6), option("--domain", domain)],
-  [!nat && "--nat=false", encrypt && "--encrypt"]
+  [!nat && "--nat=false", reach_storage && "--reach-storage", encrypt && "--encrypt"]
 ];
 var bridgeWords = ({ bridge, uplink, uplinks, vlan }) => [
   [option("--bridge", bridge), option("--uplink", uplink)],
@@ -4237,7 +4282,8 @@ var bridgeWords = ({ bridge, uplink, uplinks, vlan }) => [
 ];
 function requestOf({ name, kind, mtu, subnet, subnet6, domain, nat, encrypt, bridge, uplink, ...more }) {
   const common = { name, mtu: numberOrAbsent(mtu) };
-  if (kind === "overlay") return { network: { ...common, kind, subnet, subnet6, domain, nat, encrypt } };
+  const overlay = { subnet, subnet6, domain, nat, reach_storage: more.reach_storage, encrypt };
+  if (kind === "overlay") return { network: { ...common, kind, ...overlay } };
   const uplinks = Object.fromEntries(differing(more.uplinks));
   return { network: { ...common, bridge, uplink, uplinks, vlan: numberOrAbsent(more.vlan) }, force: more.force };
 }
@@ -4248,9 +4294,9 @@ var createNetwork = () => action({
   initial: {
     ...{ name: "", kind: "bridge", mtu: NaN },
     ...{ bridge: "hfbr0", uplink: "", uplinks: {}, vlan: NaN, force: false },
-    ...{ subnet: "", subnet6: "", domain: "", nat: true, encrypt: false }
+    ...{ subnet: "", subnet6: "", domain: "", nat: true, reach_storage: false, encrypt: false }
   },
-  form: (form) => /* @__PURE__ */ jsx45(NetworkFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx46(NetworkFields, { form }),
   command: (values) => clusterctl(
     ["network", "create", values.name || "NAME"],
     values.kind === "overlay" ? overlayWords(values) : bridgeWords(values),
@@ -4273,30 +4319,30 @@ var COLUMNS7 = [
   {
     title: "Network",
     sort: (it) => it.name,
-    cell: (it) => /* @__PURE__ */ jsx45("a", { class: "name", href: url`/networks/${it.name}`, children: it.name })
+    cell: (it) => /* @__PURE__ */ jsx46("a", { class: "name", href: url`/networks/${it.name}`, children: it.name })
   },
   { title: "Kind", sort: (it) => it.kind, cell: (it) => isOverlay(it) ? "Overlay" : "Bridge" },
   {
     title: "Subnets or bridge",
     wrap: true,
-    cell: (it) => /* @__PURE__ */ jsx45("span", { class: "mono", children: [it.subnet, it.subnet6].filter(Boolean).join(", ") || it.bridge })
+    cell: (it) => /* @__PURE__ */ jsx46("span", { class: "mono", children: [it.subnet, it.subnet6].filter(Boolean).join(", ") || it.bridge })
   },
   {
     title: "Uplink",
     wrap: true,
     wideOnly: true,
     cell: ({ uplink, uplinks }) => /* @__PURE__ */ jsxs41(Fragment32, { children: [
-      uplink ? /* @__PURE__ */ jsx45("span", { class: "mono", children: uplink }) : /* @__PURE__ */ jsx45("span", { class: "muted", children: "None" }),
-      /* @__PURE__ */ jsx45("div", { class: "hint", children: Object.entries(uplinks).map(([node, nic]) => `${nic || "none"} on ${node}`).join(", ") })
+      uplink ? /* @__PURE__ */ jsx46("span", { class: "mono", children: uplink }) : /* @__PURE__ */ jsx46("span", { class: "muted", children: "None" }),
+      /* @__PURE__ */ jsx46("div", { class: "hint", children: Object.entries(uplinks).map(([node, nic]) => `${nic || "none"} on ${node}`).join(", ") })
     ] })
   },
   {
     title: "VLAN",
     wideOnly: true,
     sort: (it) => it.vlan ?? 0,
-    cell: (it) => it.vlan ?? /* @__PURE__ */ jsx45("span", { class: "muted", children: "Untagged" })
+    cell: (it) => it.vlan ?? /* @__PURE__ */ jsx46("span", { class: "muted", children: "Untagged" })
   },
-  { title: "MTU", wideOnly: true, cell: (it) => it.mtu ?? /* @__PURE__ */ jsx45("span", { class: "muted", children: "The bridge's" }) },
+  { title: "MTU", wideOnly: true, cell: (it) => it.mtu ?? /* @__PURE__ */ jsx46("span", { class: "muted", children: "The bridge's" }) },
   actionColumn(
     (it) => it.name,
     (it) => [editOverlay(it), editNetworks(), deleteNetwork(it)]
@@ -4305,8 +4351,8 @@ var COLUMNS7 = [
 function NetworkList() {
   const resource = useNetworks();
   return /* @__PURE__ */ jsxs41(Fragment32, { children: [
-    /* @__PURE__ */ jsx45(PageHeader, { title: "Networks", description: "Overlays that span the cluster, and bridges to your own network.", children: /* @__PURE__ */ jsx45(ActionBar, { primary: true, actions: [createNetwork(), editNetworks()] }) }),
-    /* @__PURE__ */ jsx45(Card, { flush: true, children: /* @__PURE__ */ jsx45(Loaded, { from: resource, children: ({ networks }) => /* @__PURE__ */ jsx45(
+    /* @__PURE__ */ jsx46(PageHeader, { title: "Networks", description: "Overlays that span the cluster, and bridges to your own network.", children: /* @__PURE__ */ jsx46(ActionBar, { primary: true, actions: [createNetwork(), editNetworks()] }) }),
+    /* @__PURE__ */ jsx46(Card, { flush: true, children: /* @__PURE__ */ jsx46(Loaded, { from: resource, children: ({ networks }) => /* @__PURE__ */ jsx46(
       Table,
       {
         label: "Networks",
@@ -4315,16 +4361,16 @@ function NetworkList() {
         rowKey: (it) => it.name,
         href: (it) => url`/networks/${it.name}`,
         sortBy: "Network",
-        empty: /* @__PURE__ */ jsx45(Empty, { icon: NetworkIcon, title: "No networks yet", children: "A VM needs a network to reach anything outside itself." })
+        empty: /* @__PURE__ */ jsx46(Empty, { icon: NetworkIcon, title: "No networks yet", children: "A VM needs a network to reach anything outside itself." })
       }
     ) }) })
   ] });
 }
 
 // src/screens/networks/network.tsx
-import { Fragment as Fragment33, jsx as jsx46, jsxs as jsxs42 } from "./lib-preact-3d10af82.js";
-var vmLink2 = ({ vm }) => /* @__PURE__ */ jsx46("a", { class: "name", href: url`/vms/${vm}`, children: vm });
-var mono = (text) => /* @__PURE__ */ jsx46("span", { class: "mono", children: text || "\u2013" });
+import { Fragment as Fragment33, jsx as jsx47, jsxs as jsxs42 } from "./lib-preact-3d10af82.js";
+var vmLink2 = ({ vm }) => /* @__PURE__ */ jsx47("a", { class: "name", href: url`/vms/${vm}`, children: vm });
+var mono = (text) => /* @__PURE__ */ jsx47("span", { class: "mono", children: text || "\u2013" });
 var NIC_COLUMNS = [
   { title: "VM", sort: (it) => it.vm, cell: vmLink2 },
   { title: "NIC", wideOnly: true, cell: (it) => it.nic },
@@ -4340,7 +4386,7 @@ function Forwards({ network, nics }) {
     { title: "VM port", cell: (it) => it.to_port },
     actionColumn(key, (it) => [removeForward(network, it)])
   ];
-  return /* @__PURE__ */ jsx46(Card, { title: "Port forwards", actions: /* @__PURE__ */ jsx46(ActionBar, { actions: [addForward(network, nics)] }), flush: true, children: /* @__PURE__ */ jsx46(
+  return /* @__PURE__ */ jsx47(Card, { title: "Port forwards", actions: /* @__PURE__ */ jsx47(ActionBar, { actions: [addForward(network, nics)] }), flush: true, children: /* @__PURE__ */ jsx47(
     Table,
     {
       label: "Port forwards",
@@ -4348,7 +4394,7 @@ function Forwards({ network, nics }) {
       columns: columns4,
       rowKey: key,
       sortBy: "Node port",
-      empty: /* @__PURE__ */ jsx46(Empty, { icon: ArrowRightLeft, title: "No port is forwarded" })
+      empty: /* @__PURE__ */ jsx47(Empty, { icon: ArrowRightLeft, title: "No port is forwarded" })
     }
   ) });
 }
@@ -4356,7 +4402,7 @@ function Details2({ network, nics }) {
   const overlay = isOverlay(network);
   const both = (...values) => values.filter(Boolean).join(", ");
   return /* @__PURE__ */ jsxs42(Fragment33, { children: [
-    /* @__PURE__ */ jsx46(Card, { title: "Settings", children: /* @__PURE__ */ jsx46(
+    /* @__PURE__ */ jsx47(Card, { title: "Settings", children: /* @__PURE__ */ jsx47(
       Facts,
       {
         items: [
@@ -4365,17 +4411,19 @@ function Details2({ network, nics }) {
           ["Gateway and DNS", both(network.gateway, network.gateway6)],
           ["DNS domain", network.domain],
           ["NAT", overlay && (network.nat ? "On" : "Off")],
+          ["Storage servers", network.reach_storage && "Reachable"],
           ["Encryption", overlay && (network.encrypt ? "WireGuard" : "Off")],
           ["VNI", network.vni],
           ["Bridge", network.bridge],
           ["Uplink", network.uplink],
           ["VLAN", network.vlan],
-          ["MTU", network.mtu]
+          ["MTU", network.mtu],
+          ["Grant tags", network.grant_tags.join(", ")]
         ]
       }
     ) }),
-    overlay && /* @__PURE__ */ jsx46(Forwards, { network, nics }),
-    /* @__PURE__ */ jsx46(Card, { title: "NICs", flush: true, children: /* @__PURE__ */ jsx46(
+    overlay && /* @__PURE__ */ jsx47(Forwards, { network, nics }),
+    /* @__PURE__ */ jsx47(Card, { title: "NICs", flush: true, children: /* @__PURE__ */ jsx47(
       Table,
       {
         label: "NICs",
@@ -4383,7 +4431,7 @@ function Details2({ network, nics }) {
         columns: overlay ? NIC_COLUMNS : NIC_COLUMNS.slice(0, 3),
         rowKey: (it) => `${it.vm}/${it.nic}`,
         sortBy: "VM",
-        empty: /* @__PURE__ */ jsx46(Empty, { icon: Monitor, title: "No VM uses this network" })
+        empty: /* @__PURE__ */ jsx47(Empty, { icon: Monitor, title: "No VM uses this network" })
       }
     ) })
   ] });
@@ -4392,8 +4440,13 @@ function NetworkPage({ name }) {
   const resource = useResource(url`/networks/${name}`);
   const network = resource.data?.network;
   return /* @__PURE__ */ jsxs42(Fragment33, { children: [
-    /* @__PURE__ */ jsx46(PageHeader, { title: name, back: { label: "Networks", href: "/networks" }, children: network && /* @__PURE__ */ jsx46(ActionBar, { actions: [editOverlay(network), editNetworks()] }) }),
-    /* @__PURE__ */ jsx46(Loaded, { from: resource, children: ({ nics }) => network && /* @__PURE__ */ jsx46(Details2, { network, nics }) })
+    /* @__PURE__ */ jsx47(PageHeader, { title: name, back: { label: "Networks", href: "/networks" }, children: network && /* @__PURE__ */ jsx47(
+      ActionBar,
+      {
+        actions: [editOverlay(network), editNetworks(), limitToGrants("networks", name, network.grant_tags)]
+      }
+    ) }),
+    /* @__PURE__ */ jsx47(Loaded, { from: resource, children: ({ nics }) => network && /* @__PURE__ */ jsx47(Details2, { network, nics }) })
   ] });
 }
 
@@ -4410,8 +4463,8 @@ import {
   RotateCw,
   ShieldOff as ShieldOff2,
   Trash2 as Trash28
-} from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment34, jsx as jsx47, jsxs as jsxs43 } from "./lib-preact-3d10af82.js";
+} from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment34, jsx as jsx48, jsxs as jsxs43 } from "./lib-preact-3d10af82.js";
 var LIFETIMES = { "10m": 600, "1h": 3600, "24h": 86400 };
 var joinNode = () => action({
   label: "Add node",
@@ -4420,7 +4473,7 @@ var joinNode = () => action({
   needs: "Membership.CreateToken",
   description: "A new node joins with a token, which works once.",
   initial: { ttl: "1h" },
-  form: (form) => /* @__PURE__ */ jsx47(
+  form: (form) => /* @__PURE__ */ jsx48(
     SelectField,
     {
       label: "The token expires after",
@@ -4435,14 +4488,14 @@ var joinNode = () => action({
   command: ({ ttl }) => clusterctl("cluster", "token", "create", "--ttl", ttl),
   run: ({ ttl }) => api.post("/cluster/join-tokens", { ttl_s: LIFETIMES[ttl] }),
   result: ({ token: token2, expires_unix_s }) => /* @__PURE__ */ jsxs43("ol", { class: "steps", children: [
-    /* @__PURE__ */ jsx47("li", { children: "Install Holdfast on the new machine, and start its agent." }),
+    /* @__PURE__ */ jsx48("li", { children: "Install Holdfast on the new machine, and start its agent." }),
     /* @__PURE__ */ jsxs43("li", { children: [
       "Run this there as root before ",
       dateTime(1e3 * expires_unix_s),
       ". Keep the token secret.",
-      /* @__PURE__ */ jsx47(CodeBlock, { text: clusterctl("cluster", "join", token2), copyLabel: "Copy join command" })
+      /* @__PURE__ */ jsx48(CodeBlock, { text: clusterctl("cluster", "join", token2), copyLabel: "Copy join command" })
     ] }),
-    /* @__PURE__ */ jsx47("li", { children: "The node appears in the list when it has joined." })
+    /* @__PURE__ */ jsx48("li", { children: "The node appears in the list when it has joined." })
   ] })
 });
 function FencingAnswers({ answers, silent }) {
@@ -4468,7 +4521,7 @@ var testFencing = ({ name }) => action({
   description: "Each node that can become leader asks each fence agent for the power status. Nothing is switched.",
   command: () => clusterctl("node", "fence", name, "--test"),
   run: () => api.post(url`/nodes/${name}/test-fencing`),
-  result: (answer) => /* @__PURE__ */ jsx47(FencingAnswers, { ...answer })
+  result: (answer) => /* @__PURE__ */ jsx48(FencingAnswers, { ...answer })
 });
 var TEMPLATE = `# notes = "Rack 4"
 # labels = { zone = "east" }
@@ -4536,7 +4589,7 @@ function nodeActions(node) {
       needs: "Nodes.Rename",
       description: "Nothing is restarted.",
       initial: { to: name },
-      form: (form) => /* @__PURE__ */ jsx47(NameField, { ...form.bind("to") }),
+      form: (form) => /* @__PURE__ */ jsx48(NameField, { ...form.bind("to") }),
       valid: ({ to }) => to !== name,
       command: ({ to }) => clusterctl("node", "rename", name, to),
       run: ({ to }) => api.post(`${path}/rename`, { name: to }),
@@ -4564,7 +4617,7 @@ function nodeActions(node) {
       confirm: "This really resets the machine. Its VMs crash, and unsaved guest data is lost.",
       confirmName: name,
       initial: { with_others: false },
-      form: (form) => /* @__PURE__ */ jsx47(
+      form: (form) => /* @__PURE__ */ jsx48(
         CheckField,
         {
           label: "Proceed even if VMs without HA run there",
@@ -4588,7 +4641,7 @@ function nodeActions(node) {
       confirmName: name,
       command: () => clusterctl("node", "fence", name, "--yes-it-is-off"),
       run: () => api.post(`${path}/fence`, { machine_is_off: true }),
-      result: ({ vms: vms2 }) => /* @__PURE__ */ jsx47(Notice, { tone: "ok", title: `${name} is fenced`, children: vms2.map(({ vm, bound, phase }) => /* @__PURE__ */ jsxs43("p", { children: [
+      result: ({ vms: vms2 }) => /* @__PURE__ */ jsx48(Notice, { tone: "ok", title: `${name} is fenced`, children: vms2.map(({ vm, bound, phase }) => /* @__PURE__ */ jsxs43("p", { children: [
         vm,
         ": ",
         bound ? "its files are on this node, so it can start nowhere else" : phase
@@ -4610,34 +4663,34 @@ function nodeActions(node) {
 }
 
 // src/screens/nodes/list.tsx
-import { Server, ShieldCheck as ShieldCheck4, Vote } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment35, jsx as jsx48, jsxs as jsxs44 } from "./lib-preact-3d10af82.js";
+import { Server, ShieldCheck as ShieldCheck4, Vote } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment35, jsx as jsx49, jsxs as jsxs44 } from "./lib-preact-3d10af82.js";
 function NodeState({ node }) {
-  return /* @__PURE__ */ jsx48(Status, { state: node.draining && node.state === "online" ? "draining" : node.state });
+  return /* @__PURE__ */ jsx49(Status, { state: node.draining && node.state === "online" ? "draining" : node.state });
 }
 var COLUMNS8 = [
   {
     title: "Node",
     sort: (node) => node.name,
     cell: (node) => /* @__PURE__ */ jsxs44("span", { class: "row", children: [
-      /* @__PURE__ */ jsx48("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
-      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx48(Badge, { children: "Leader" }),
-      node.troubles.length > 0 && /* @__PURE__ */ jsx48(Badge, { tone: "warn", title: node.troubles.join("; "), children: "Problem" })
+      /* @__PURE__ */ jsx49("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
+      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx49(Badge, { children: "Leader" }),
+      node.troubles.length > 0 && /* @__PURE__ */ jsx49(Badge, { tone: "warn", title: node.troubles.join("; "), children: "Problem" })
     ] })
   },
-  { title: "State", sort: (node) => node.state, cell: (node) => /* @__PURE__ */ jsx48(NodeState, { node }) },
-  { title: "Address", wideOnly: true, cell: (node) => /* @__PURE__ */ jsx48("span", { class: "mono", children: node.api_address }) },
+  { title: "State", sort: (node) => node.state, cell: (node) => /* @__PURE__ */ jsx49(NodeState, { node }) },
+  { title: "Address", wideOnly: true, cell: (node) => /* @__PURE__ */ jsx49("span", { class: "mono", children: node.api_address }) },
   {
     title: "CPU",
     width: "15%",
     wideOnly: true,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx48(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx49(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   {
     title: "Memory",
     width: "22%",
     wideOnly: true,
-    cell: ({ name, usage, memory_bytes: total }) => usage ? /* @__PURE__ */ jsx48(
+    cell: ({ name, usage, memory_bytes: total }) => usage ? /* @__PURE__ */ jsx49(
       Meter,
       {
         label: `Memory of ${name}`,
@@ -4663,9 +4716,9 @@ function NodeList() {
   const status = useResource("/cluster").data;
   const voters = status?.members.filter(({ member }) => member?.voter).length ?? 0;
   return /* @__PURE__ */ jsxs44(Fragment35, { children: [
-    /* @__PURE__ */ jsx48(PageHeader, { title: "Nodes", description: "The machines that run VMs and keep the configuration.", children: /* @__PURE__ */ jsx48(ActionBar, { primary: true, actions: [joinNode()] }) }),
+    /* @__PURE__ */ jsx49(PageHeader, { title: "Nodes", description: "The machines that run VMs and keep the configuration.", children: /* @__PURE__ */ jsx49(ActionBar, { primary: true, actions: [joinNode()] }) }),
     /* @__PURE__ */ jsxs44("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx48(
+      /* @__PURE__ */ jsx49(
         Stat,
         {
           label: "Online",
@@ -4674,7 +4727,7 @@ function NodeList() {
           unit: nodes && `of ${nodes.length}`
         }
       ),
-      /* @__PURE__ */ jsx48(
+      /* @__PURE__ */ jsx49(
         Stat,
         {
           label: "Quorum",
@@ -4683,9 +4736,9 @@ function NodeList() {
           unit: status && `needs ${Math.floor(voters / 2) + 1} of ${voters}`
         }
       ),
-      /* @__PURE__ */ jsx48(Stat, { label: "Failures tolerated", icon: ShieldCheck4, value: status?.quorum ? status.failures_tolerated : "\u2013" })
+      /* @__PURE__ */ jsx49(Stat, { label: "Failures tolerated", icon: ShieldCheck4, value: status?.quorum ? status.failures_tolerated : "\u2013" })
     ] }),
-    /* @__PURE__ */ jsx48(Card, { flush: true, children: /* @__PURE__ */ jsx48(Loaded, { from: resource, children: ({ nodes: nodes2 }) => /* @__PURE__ */ jsx48(
+    /* @__PURE__ */ jsx49(Card, { flush: true, children: /* @__PURE__ */ jsx49(Loaded, { from: resource, children: ({ nodes: nodes2 }) => /* @__PURE__ */ jsx49(
       Table,
       {
         label: "Nodes",
@@ -4700,7 +4753,7 @@ function NodeList() {
 }
 
 // src/screens/nodes/node.tsx
-import { Cpu, MemoryStick, Monitor as Monitor2, PieChart } from "./lib-lucide-c471c0d9.js";
+import { Cpu, MemoryStick, Monitor as Monitor2, PieChart } from "./lib-lucide-7ba844bf.js";
 
 // src/components/usage.tsx
 import { useMemo as useMemo6 } from "./lib-preact-3d10af82.js";
@@ -4730,7 +4783,7 @@ function color(token2) {
 }
 
 // src/components/graph.tsx
-import { jsx as jsx49, jsxs as jsxs45 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx50, jsxs as jsxs45 } from "./lib-preact-3d10af82.js";
 var HEIGHT = 160;
 var TOKENS = ["--fill", "--info", "--fill-warn", "--danger"];
 var token = (index) => TOKENS[index % TOKENS.length] ?? "--fill";
@@ -4804,26 +4857,26 @@ function Graph(props) {
   const pointed = cursor === void 0 ? void 0 : props.times[cursor];
   return /* @__PURE__ */ jsxs45("figure", { class: "graph", children: [
     /* @__PURE__ */ jsxs45("figcaption", { children: [
-      /* @__PURE__ */ jsx49("strong", { class: "grow", children: props.title }),
+      /* @__PURE__ */ jsx50("strong", { class: "grow", children: props.title }),
       props.series.map(({ label, values }, index) => {
         const value = values.at(cursor ?? -1);
         return /* @__PURE__ */ jsxs45("span", { class: "number nowrap", children: [
-          /* @__PURE__ */ jsx49("span", { class: "swatch", style: { background: `var(${token(index)})` } }),
-          /* @__PURE__ */ jsx49("span", { class: "muted", children: label }),
+          /* @__PURE__ */ jsx50("span", { class: "swatch", style: { background: `var(${token(index)})` } }),
+          /* @__PURE__ */ jsx50("span", { class: "muted", children: label }),
           " ",
           typeof value === "number" ? props.format(value) : "\u2013"
         ] }, label);
       })
     ] }),
     /* @__PURE__ */ jsxs45("div", { class: "graph-plot", title: pointed ? dateTime(pointed) : void 0, children: [
-      /* @__PURE__ */ jsx49("div", { ref: host }),
-      (failed || props.times.length < 2) && /* @__PURE__ */ jsx49("p", { class: "muted", children: failed ? "The graph could not be loaded. Reload the page." : "No samples yet" })
+      /* @__PURE__ */ jsx50("div", { ref: host }),
+      (failed || props.times.length < 2) && /* @__PURE__ */ jsx50("p", { class: "muted", children: failed ? "The graph could not be loaded. Reload the page." : "No samples yet" })
     ] })
   ] });
 }
 
 // src/components/usage.tsx
-import { jsx as jsx50, jsxs as jsxs46 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx51, jsxs as jsxs46 } from "./lib-preact-3d10af82.js";
 var RANGES = [
   { value: "", label: "Hour" },
   { value: "day", label: "Day" }
@@ -4843,7 +4896,7 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
     values: steps.map(({ point }) => point ? point[key] * scale : null)
   });
   return /* @__PURE__ */ jsxs46("div", { class: "grid graphs", children: [
-    /* @__PURE__ */ jsx50(
+    /* @__PURE__ */ jsx51(
       Graph,
       {
         title: "CPU",
@@ -4853,7 +4906,7 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
         max: 100
       }
     ),
-    /* @__PURE__ */ jsx50(
+    /* @__PURE__ */ jsx51(
       Graph,
       {
         title: "Memory",
@@ -4864,7 +4917,7 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
         binary: true
       }
     ),
-    /* @__PURE__ */ jsx50(
+    /* @__PURE__ */ jsx51(
       Graph,
       {
         title: "Disks",
@@ -4874,7 +4927,7 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
         binary: true
       }
     ),
-    /* @__PURE__ */ jsx50(
+    /* @__PURE__ */ jsx51(
       Graph,
       {
         title: "Network",
@@ -4889,24 +4942,24 @@ function Graphs({ history: history2, cpus, memoryBytes }) {
 function UsageGraphs({ path, ...size }) {
   const range = query("range") === "day" ? "day" : "";
   const history2 = useResource(`${path}?range=${range || "hour"}`, { everyMs: 15e3 });
-  return /* @__PURE__ */ jsx50(
+  return /* @__PURE__ */ jsx51(
     Card,
     {
       title: "Usage",
-      actions: /* @__PURE__ */ jsx50(Segmented, { label: "Period", options: RANGES, value: range, onChange: (to) => setQuery("range", to) }),
-      children: /* @__PURE__ */ jsx50(Loaded, { from: history2, children: (history3) => history3.points.length === 0 ? /* @__PURE__ */ jsxs46("p", { class: "muted", children: [
+      actions: /* @__PURE__ */ jsx51(Segmented, { label: "Period", options: RANGES, value: range, onChange: (to) => setQuery("range", to) }),
+      children: /* @__PURE__ */ jsx51(Loaded, { from: history2, children: (history3) => history3.points.length === 0 ? /* @__PURE__ */ jsxs46("p", { class: "muted", children: [
         "No usage was recorded in the last ",
         range || "hour",
         "."
-      ] }) : /* @__PURE__ */ jsx50(Graphs, { history: history3, ...size }) })
+      ] }) : /* @__PURE__ */ jsx51(Graphs, { history: history3, ...size }) })
     }
   );
 }
 
 // src/screens/nodes/checks.tsx
-import { RefreshCw } from "./lib-lucide-c471c0d9.js";
+import { RefreshCw } from "./lib-lucide-7ba844bf.js";
 import { useState as useState16 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment36, jsx as jsx51, jsxs as jsxs47 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment36, jsx as jsx52, jsxs as jsxs47 } from "./lib-preact-3d10af82.js";
 var titleOf = (check2) => ["kvm", "cpu"].includes(check2) ? check2.toUpperCase() : capitalize(check2);
 function Checks({ name }) {
   const [run2, setRun] = useState16(0);
@@ -4915,53 +4968,53 @@ function Checks({ name }) {
     (signal11) => api.post(url`/nodes/${name}/check`, {}, { signal: signal11 })
   );
   return /* @__PURE__ */ jsxs47(Fragment36, { children: [
-    /* @__PURE__ */ jsx51(
+    /* @__PURE__ */ jsx52(
       Card,
       {
         title: "Checks",
         description: "What VMs, migration and failover need of this node.",
         flush: true,
-        actions: /* @__PURE__ */ jsx51(Button, { small: true, icon: RefreshCw, busy: !answer && !error, onClick: () => setRun(run2 + 1), children: "Check again" }),
-        children: answer ? /* @__PURE__ */ jsx51("ul", { class: "list", children: answer.checks.map(({ name: name2, status, found, remedy }) => /* @__PURE__ */ jsxs47("li", { children: [
-          /* @__PURE__ */ jsx51("span", { class: "status-slot", children: /* @__PURE__ */ jsx51(Status, { state: status, label: status === "ok" ? "OK" : void 0 }) }),
+        actions: /* @__PURE__ */ jsx52(Button, { small: true, icon: RefreshCw, busy: !answer && !error, onClick: () => setRun(run2 + 1), children: "Check again" }),
+        children: answer ? /* @__PURE__ */ jsx52("ul", { class: "list", children: answer.checks.map(({ name: name2, status, found, remedy }) => /* @__PURE__ */ jsxs47("li", { children: [
+          /* @__PURE__ */ jsx52("span", { class: "status-slot", children: /* @__PURE__ */ jsx52(Status, { state: status, label: status === "ok" ? "OK" : void 0 }) }),
           /* @__PURE__ */ jsxs47("div", { class: "grow", children: [
-            /* @__PURE__ */ jsx51("strong", { children: titleOf(name2) }),
-            /* @__PURE__ */ jsx51("p", { class: "hint", children: /* @__PURE__ */ jsx51(Prose, { text: found }) }),
-            /* @__PURE__ */ jsx51("p", { class: "small-text", children: /* @__PURE__ */ jsx51(Prose, { text: capitalize(remedy) }) })
+            /* @__PURE__ */ jsx52("strong", { children: titleOf(name2) }),
+            /* @__PURE__ */ jsx52("p", { class: "hint", children: /* @__PURE__ */ jsx52(Prose, { text: found }) }),
+            /* @__PURE__ */ jsx52("p", { class: "small-text", children: /* @__PURE__ */ jsx52(Prose, { text: capitalize(remedy) }) })
           ] })
-        ] }, name2 + found)) }) : error ? /* @__PURE__ */ jsx51(Empty, { icon: TONE_ICONS.danger, tone: "danger", title: "The node could not be checked", children: messageOf(error) }) : /* @__PURE__ */ jsx51(Loading, {})
+        ] }, name2 + found)) }) : error ? /* @__PURE__ */ jsx52(Empty, { icon: TONE_ICONS.danger, tone: "danger", title: "The node could not be checked", children: messageOf(error) }) : /* @__PURE__ */ jsx52(Loading, {})
       }
     ),
-    /* @__PURE__ */ jsx51(Command, { text: clusterctl("node", "check", name) })
+    /* @__PURE__ */ jsx52(Command, { text: clusterctl("node", "check", name) })
   ] });
 }
 
 // src/screens/nodes/node.tsx
-import { Fragment as Fragment37, jsx as jsx52, jsxs as jsxs48 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment37, jsx as jsx53, jsxs as jsxs48 } from "./lib-preact-3d10af82.js";
 var VM_COLUMNS = [
   {
     title: "VM",
     sort: (vm) => vm.name,
     cell: (vm) => /* @__PURE__ */ jsxs48("span", { class: "row", children: [
-      /* @__PURE__ */ jsx52("a", { class: "name", href: url`/vms/${vm.name}`, children: vm.name }),
-      vm.ha && /* @__PURE__ */ jsx52(Badge, { children: "HA" })
+      /* @__PURE__ */ jsx53("a", { class: "name", href: url`/vms/${vm.name}`, children: vm.name }),
+      vm.ha && /* @__PURE__ */ jsx53(Badge, { children: "HA" })
     ] })
   },
-  { title: "State", sort: (vm) => vm.phase, cell: (vm) => /* @__PURE__ */ jsx52(Status, { state: vm.paused ? "paused" : vm.phase }) },
-  { title: "Tags", wideOnly: true, cell: (vm) => /* @__PURE__ */ jsx52(Tags, { tags: vm.tags.slice(0, 3) }) },
+  { title: "State", sort: (vm) => vm.phase, cell: (vm) => /* @__PURE__ */ jsx53(Status, { state: vm.paused ? "paused" : vm.phase }) },
+  { title: "Tags", wideOnly: true, cell: (vm) => /* @__PURE__ */ jsx53(Tags, { tags: vm.tags.slice(0, 3) }) },
   {
     title: "CPU",
     width: "20%",
     wideOnly: true,
     sort: (vm) => (vm.usage?.cpu_milli ?? -1) / vm.cpus,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx52(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx53(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   { title: "vCPUs", right: true, wideOnly: true, sort: (vm) => vm.cpus, cell: (vm) => vm.cpus },
   { title: "Memory", right: true, sort: (vm) => vm.memory_bytes, cell: (vm) => bytes(vm.memory_bytes) }
 ];
 function NodeVms({ name }) {
   const resource = useVms(USAGE_MS);
-  return /* @__PURE__ */ jsx52(Card, { flush: true, children: /* @__PURE__ */ jsx52(Loaded, { from: resource, children: ({ vms: vms2 }) => /* @__PURE__ */ jsx52(
+  return /* @__PURE__ */ jsx53(Card, { flush: true, children: /* @__PURE__ */ jsx53(Loaded, { from: resource, children: ({ vms: vms2 }) => /* @__PURE__ */ jsx53(
     Table,
     {
       label: `VMs on ${name}`,
@@ -4970,7 +5023,7 @@ function NodeVms({ name }) {
       rowKey: (vm) => vm.name,
       href: (vm) => url`/vms/${vm.name}`,
       sortBy: "VM",
-      empty: /* @__PURE__ */ jsx52(Empty, { icon: Monitor2, title: `No VM is on ${name}` })
+      empty: /* @__PURE__ */ jsx53(Empty, { icon: Monitor2, title: `No VM is on ${name}` })
     }
   ) }) });
 }
@@ -4983,46 +5036,46 @@ function Summary({ node }) {
   const labels = Object.entries(node.labels).map(([key, value]) => `${key}=${value}`);
   return /* @__PURE__ */ jsxs48(Fragment37, { children: [
     /* @__PURE__ */ jsxs48("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx52(
+      /* @__PURE__ */ jsx53(
         Stat,
         {
           label: "CPU",
           icon: Cpu,
           value: usage ? percent(usage.cpu_milli, 1e3 * cpus) : "\u2013",
           unit: `of ${plural(cpus, "CPU")}`,
-          children: usage && /* @__PURE__ */ jsx52(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" })
+          children: usage && /* @__PURE__ */ jsx53(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" })
         }
       ),
-      /* @__PURE__ */ jsx52(
+      /* @__PURE__ */ jsx53(
         Stat,
         {
           label: "Memory in use",
           icon: MemoryStick,
           value: usage ? bytes(usage.memory_used_bytes) : "\u2013",
           unit: `of ${bytes(memory)}`,
-          children: usage && /* @__PURE__ */ jsx52(Meter, { label: "Memory in use", value: usage.memory_used_bytes, max: memory })
+          children: usage && /* @__PURE__ */ jsx53(Meter, { label: "Memory in use", value: usage.memory_used_bytes, max: memory })
         }
       ),
-      /* @__PURE__ */ jsx52(Stat, { label: "Reserved by VMs", icon: PieChart, value: bytes(node.memory_reserved_bytes), children: /* @__PURE__ */ jsx52(Meter, { label: "Reserved by VMs", value: node.memory_reserved_bytes, max: assignable }) }),
-      /* @__PURE__ */ jsx52(Stat, { label: "VMs", icon: Monitor2, value: node.vms.length, href: url`/nodes/${name}/vms` })
+      /* @__PURE__ */ jsx53(Stat, { label: "Reserved by VMs", icon: PieChart, value: bytes(node.memory_reserved_bytes), children: /* @__PURE__ */ jsx53(Meter, { label: "Reserved by VMs", value: node.memory_reserved_bytes, max: assignable }) }),
+      /* @__PURE__ */ jsx53(Stat, { label: "VMs", icon: Monitor2, value: node.vms.length, href: url`/nodes/${name}/vms` })
     ] }),
-    usage && /* @__PURE__ */ jsx52(UsageGraphs, { path: url`/nodes/${name}/usage`, cpus, memoryBytes: memory }),
+    usage && /* @__PURE__ */ jsx53(UsageGraphs, { path: url`/nodes/${name}/usage`, cpus, memoryBytes: memory }),
     /* @__PURE__ */ jsxs48("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx52(Card, { title: "Details", children: /* @__PURE__ */ jsx52(
+      /* @__PURE__ */ jsx53(Card, { title: "Details", children: /* @__PURE__ */ jsx53(
         Facts,
         {
           items: [
-            ["Address", /* @__PURE__ */ jsx52("span", { class: "mono", children: node.api_address })],
+            ["Address", /* @__PURE__ */ jsx53("span", { class: "mono", children: node.api_address })],
             ["Version", node.version],
             ["Uptime", usage && duration(1e3 * usage.uptime_s)],
             ["Virtualization", KVM[node.kvm] ?? node.kvm],
             ["Saved by KSM", !!usage?.ksm_saved_bytes && bytes(usage.ksm_saved_bytes)],
-            ["Labels", labels.length > 0 && /* @__PURE__ */ jsx52(Tags, { tags: labels })],
+            ["Labels", labels.length > 0 && /* @__PURE__ */ jsx53(Tags, { tags: labels })],
             ["Notes", node.notes]
           ]
         }
       ) }),
-      /* @__PURE__ */ jsx52(Card, { title: "Fencing", actions: levels.length > 0 && /* @__PURE__ */ jsx52(ActionButton, { small: true, action: testFencing(node) }), children: /* @__PURE__ */ jsx52(
+      /* @__PURE__ */ jsx53(Card, { title: "Fencing", actions: levels.length > 0 && /* @__PURE__ */ jsx53(ActionButton, { small: true, action: testFencing(node) }), children: /* @__PURE__ */ jsx53(
         Facts,
         {
           items: [
@@ -5051,36 +5104,36 @@ function NodePage({ name, tab = "" }) {
   ].map((it) => ({ ...it, href: url`/nodes/${name}` + (it.id && `/${it.id}`) }));
   const current = tabs.some(({ id }) => id === tab) ? tab : "";
   return /* @__PURE__ */ jsxs48(Fragment37, { children: [
-    /* @__PURE__ */ jsx52(
+    /* @__PURE__ */ jsx53(
       PageHeader,
       {
         title: name,
         back: { label: "Nodes", href: "/nodes" },
         badges: node && /* @__PURE__ */ jsxs48(Fragment37, { children: [
-          /* @__PURE__ */ jsx52(NodeState, { node }),
-          node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx52(Badge, { children: "Leader" })
+          /* @__PURE__ */ jsx53(NodeState, { node }),
+          node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx53(Badge, { children: "Leader" })
         ] }),
-        children: node && /* @__PURE__ */ jsx52(ActionBar, { actions: nodeActions(node) })
+        children: node && /* @__PURE__ */ jsx53(ActionBar, { actions: nodeActions(node) })
       }
     ),
-    /* @__PURE__ */ jsx52(Loaded, { from: resource, children: (node2) => /* @__PURE__ */ jsxs48(Fragment37, { children: [
-      node2.troubles.map((trouble) => /* @__PURE__ */ jsx52(Notice, { tone: "warn", children: capitalize(trouble) }, trouble)),
-      /* @__PURE__ */ jsx52(Tabs, { current, tabs }),
-      current === "" && /* @__PURE__ */ jsx52(Summary, { node: node2 }),
-      current === "vms" && /* @__PURE__ */ jsx52(NodeVms, { name: node2.name }),
-      current === "checks" && /* @__PURE__ */ jsx52(Checks, { name: node2.name }),
-      current === "firewall" && /* @__PURE__ */ jsx52(FirewallTab, { id: `node/${node2.name}` }),
-      current === "events" && /* @__PURE__ */ jsx52(HaEvents, { subject: node2.name })
+    /* @__PURE__ */ jsx53(Loaded, { from: resource, children: (node2) => /* @__PURE__ */ jsxs48(Fragment37, { children: [
+      node2.troubles.map((trouble) => /* @__PURE__ */ jsx53(Notice, { tone: "warn", children: capitalize(trouble) }, trouble)),
+      /* @__PURE__ */ jsx53(Tabs, { current, tabs }),
+      current === "" && /* @__PURE__ */ jsx53(Summary, { node: node2 }),
+      current === "vms" && /* @__PURE__ */ jsx53(NodeVms, { name: node2.name }),
+      current === "checks" && /* @__PURE__ */ jsx53(Checks, { name: node2.name }),
+      current === "firewall" && /* @__PURE__ */ jsx53(FirewallTab, { id: `node/${node2.name}` }),
+      current === "events" && /* @__PURE__ */ jsx53(HaEvents, { subject: node2.name })
     ] }) })
   ] });
 }
 
 // src/screens/reference/page.tsx
-import { Download, SearchX } from "./lib-lucide-c471c0d9.js";
+import { Download, SearchX } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/reference/schema.tsx
 import { useState as useState17 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx53, jsxs as jsxs49 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx54, jsxs as jsxs49 } from "./lib-preact-3d10af82.js";
 var nameOf = ($ref) => $ref.replace(/.*\//, "");
 function typeOf(schema) {
   const { $ref, items, additionalProperties: values, anyOf = schema.oneOf } = schema;
@@ -5108,25 +5161,25 @@ function FieldRow({ field: { name, schema, note, description }, all }) {
   const nested = fieldsOf(schema, all);
   const words2 = schema.$ref && inner(schema, all).enum?.join(" | ");
   return /* @__PURE__ */ jsxs49("li", { children: [
-    /* @__PURE__ */ jsx53("code", { class: "name", children: name }),
+    /* @__PURE__ */ jsx54("code", { class: "name", children: name }),
     " ",
-    /* @__PURE__ */ jsx53("span", { class: "muted", children: [words2 || typeOf(schema), note].filter(Boolean).join(", ") }),
-    /* @__PURE__ */ jsx53("p", { children: /* @__PURE__ */ jsx53(Prose, { text: description }) }),
+    /* @__PURE__ */ jsx54("span", { class: "muted", children: [words2 || typeOf(schema), note].filter(Boolean).join(", ") }),
+    /* @__PURE__ */ jsx54("p", { children: /* @__PURE__ */ jsx54(Prose, { text: description }) }),
     nested.length > 0 && /* @__PURE__ */ jsxs49("details", { onToggle: (event) => setOpen(event.currentTarget.open), children: [
       /* @__PURE__ */ jsxs49("summary", { children: [
         "Fields of ",
         name
       ] }),
-      open2 && /* @__PURE__ */ jsx53(Fields2, { fields: nested, all })
+      open2 && /* @__PURE__ */ jsx54(Fields2, { fields: nested, all })
     ] })
   ] });
 }
 function Fields2({ fields, all }) {
-  return /* @__PURE__ */ jsx53("ul", { class: "schema", children: fields.map((field) => /* @__PURE__ */ jsx53(FieldRow, { field, all }, field.name)) });
+  return /* @__PURE__ */ jsx54("ul", { class: "schema", children: fields.map((field) => /* @__PURE__ */ jsx54(FieldRow, { field, all }, field.name)) });
 }
 
 // src/screens/reference/page.tsx
-import { Fragment as Fragment38, jsx as jsx54, jsxs as jsxs50 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment38, jsx as jsx55, jsxs as jsxs50 } from "./lib-preact-3d10af82.js";
 var TONES = {
   GET: "info",
   POST: "ok",
@@ -5152,31 +5205,31 @@ function Body({ title, content, all }) {
     /* @__PURE__ */ jsxs50("h3", { children: [
       title,
       " ",
-      /* @__PURE__ */ jsx54("span", { class: "muted mono", children: Object.keys(content).join(", ") })
+      /* @__PURE__ */ jsx55("span", { class: "muted mono", children: Object.keys(content).join(", ") })
     ] }),
-    fields.length > 0 && /* @__PURE__ */ jsx54(Fields2, { fields, all })
+    fields.length > 0 && /* @__PURE__ */ jsx55(Fields2, { fields, all })
   ] });
 }
 function Details3({ route, all }) {
   const { description, parameters, requestBody, responses, ...operation } = route.operation;
   return /* @__PURE__ */ jsxs50(Fragment38, { children: [
     /* @__PURE__ */ jsxs50("div", { children: [
-      /* @__PURE__ */ jsx54("p", { children: /* @__PURE__ */ jsx54(Prose, { text: description }) }),
+      /* @__PURE__ */ jsx55("p", { children: /* @__PURE__ */ jsx55(Prose, { text: description }) }),
       /* @__PURE__ */ jsxs50("p", { class: "hint", children: [
         "Role: ",
         operation["x-role"],
         " \xB7 gRPC call: ",
-        /* @__PURE__ */ jsx54("code", { children: operation["x-call"] })
+        /* @__PURE__ */ jsx55("code", { children: operation["x-call"] })
       ] })
     ] }),
-    !operation["x-websocket"] && /* @__PURE__ */ jsx54(CodeBlock, { text: curl(route), copyLabel: "Copy example" }),
+    !operation["x-websocket"] && /* @__PURE__ */ jsx55(CodeBlock, { text: curl(route), copyLabel: "Copy example" }),
     parameters.length > 0 && /* @__PURE__ */ jsxs50("div", { class: "stack tight", children: [
-      /* @__PURE__ */ jsx54("h3", { children: "Parameters" }),
-      /* @__PURE__ */ jsx54(Fields2, { fields: parameters.map((it) => ({ ...it, note: `in the ${it.in}` })), all })
+      /* @__PURE__ */ jsx55("h3", { children: "Parameters" }),
+      /* @__PURE__ */ jsx55(Fields2, { fields: parameters.map((it) => ({ ...it, note: `in the ${it.in}` })), all })
     ] }),
-    requestBody && /* @__PURE__ */ jsx54(Body, { title: "Request", content: requestBody.content, all }),
+    requestBody && /* @__PURE__ */ jsx55(Body, { title: "Request", content: requestBody.content, all }),
     Object.entries(responses).map(
-      ([status, { content }]) => content && /* @__PURE__ */ jsx54(Body, { title: `Answer ${status}`, content, all }, status)
+      ([status, { content }]) => content && /* @__PURE__ */ jsx55(Body, { title: `Answer ${status}`, content, all }, status)
     )
   ] });
 }
@@ -5191,73 +5244,73 @@ function Sections({ file }) {
     })
   ).filter(({ method, path, operation: it }) => matches2(method, path, it.summary, it["x-call"], ...it.tags));
   const documents = Object.keys(all).filter((name) => /.Document$/.test(name) && matches2(name));
-  if (routes.length + documents.length === 0) return /* @__PURE__ */ jsx54(Empty, { icon: SearchX, title: "No route matches" });
+  if (routes.length + documents.length === 0) return /* @__PURE__ */ jsx55(Empty, { icon: SearchX, title: "No route matches" });
   return /* @__PURE__ */ jsxs50(Fragment38, { children: [
     file.tags.map(({ name }) => {
       const own = routes.filter((route) => route.operation.tags.includes(name));
-      return own.length > 0 && /* @__PURE__ */ jsx54(Card, { title: name, flush: true, children: own.map((route) => /* @__PURE__ */ jsx54(
+      return own.length > 0 && /* @__PURE__ */ jsx55(Card, { title: name, flush: true, children: own.map((route) => /* @__PURE__ */ jsx55(
         Fold,
         {
           summary: /* @__PURE__ */ jsxs50(Fragment38, { children: [
-            /* @__PURE__ */ jsx54(Badge, { tone: TONES[route.method], children: route.operation["x-websocket"] ? "WS" : route.method }),
-            /* @__PURE__ */ jsx54("code", { class: "grow name", children: route.path }),
-            /* @__PURE__ */ jsx54("span", { class: "grow muted wide-only", children: route.operation.summary })
+            /* @__PURE__ */ jsx55(Badge, { tone: TONES[route.method], children: route.operation["x-websocket"] ? "WS" : route.method }),
+            /* @__PURE__ */ jsx55("code", { class: "grow name", children: route.path }),
+            /* @__PURE__ */ jsx55("span", { class: "grow muted wide-only", children: route.operation.summary })
           ] }),
-          children: () => /* @__PURE__ */ jsx54(Details3, { route, all })
+          children: () => /* @__PURE__ */ jsx55(Details3, { route, all })
         },
         route.method + route.path
       )) }, name);
     }),
-    documents.length > 0 && /* @__PURE__ */ jsx54(Card, { title: "Document schemas", flush: true, children: documents.map((name) => /* @__PURE__ */ jsx54(Fold, { summary: /* @__PURE__ */ jsx54("code", { class: "name", children: name }), children: () => /* @__PURE__ */ jsxs50(Fragment38, { children: [
-      /* @__PURE__ */ jsx54("p", { children: /* @__PURE__ */ jsx54(Prose, { text: capitalize(all[name]?.description ?? "") }) }),
-      /* @__PURE__ */ jsx54(Fields2, { fields: fieldsOf(all[name] ?? {}, all), all })
+    documents.length > 0 && /* @__PURE__ */ jsx55(Card, { title: "Document schemas", flush: true, children: documents.map((name) => /* @__PURE__ */ jsx55(Fold, { summary: /* @__PURE__ */ jsx55("code", { class: "name", children: name }), children: () => /* @__PURE__ */ jsxs50(Fragment38, { children: [
+      /* @__PURE__ */ jsx55("p", { children: /* @__PURE__ */ jsx55(Prose, { text: capitalize(all[name]?.description ?? "") }) }),
+      /* @__PURE__ */ jsx55(Fields2, { fields: fieldsOf(all[name] ?? {}, all), all })
     ] }) }, name)) })
   ] });
 }
 function ReferencePage() {
   const resource = useResource("/openapi.json");
   return /* @__PURE__ */ jsxs50(Fragment38, { children: [
-    /* @__PURE__ */ jsx54(
+    /* @__PURE__ */ jsx55(
       PageHeader,
       {
         title: "API reference",
         description: /* @__PURE__ */ jsxs50(Fragment38, { children: [
           "The REST API at ",
-          /* @__PURE__ */ jsx54("code", { children: location.origin + API }),
+          /* @__PURE__ */ jsx55("code", { children: location.origin + API }),
           ". Send a ",
-          /* @__PURE__ */ jsx54("a", { href: "/account", children: "token" }),
+          /* @__PURE__ */ jsx55("a", { href: "/account", children: "token" }),
           " as",
           " ",
-          /* @__PURE__ */ jsx54("code", { children: "Authorization: Bearer SECRET" }),
+          /* @__PURE__ */ jsx55("code", { children: "Authorization: Bearer SECRET" }),
           "."
         ] }),
-        children: /* @__PURE__ */ jsx54(Button, { icon: Download, href: `${API}/openapi.json`, children: "openapi.json" })
+        children: /* @__PURE__ */ jsx55(Button, { icon: Download, href: `${API}/openapi.json`, children: "openapi.json" })
       }
     ),
-    /* @__PURE__ */ jsx54("div", { class: "row", children: /* @__PURE__ */ jsx54(SearchBox, { label: "Filter routes", value: query("q"), onChange: (text) => setQuery("q", text) }) }),
-    /* @__PURE__ */ jsx54(Loaded, { from: resource, children: (file) => /* @__PURE__ */ jsx54(Sections, { file }) })
+    /* @__PURE__ */ jsx55("div", { class: "row", children: /* @__PURE__ */ jsx55(SearchBox, { label: "Filter routes", value: query("q"), onChange: (text) => setQuery("q", text) }) }),
+    /* @__PURE__ */ jsx55(Loaded, { from: resource, children: (file) => /* @__PURE__ */ jsx55(Sections, { file }) })
   ] });
 }
 
 // src/screens/settings/page.tsx
-import { GitCompare, KeyRound as KeyRound2, Trash2 as Trash210 } from "./lib-lucide-c471c0d9.js";
+import { GitCompare, KeyRound as KeyRound2, Trash2 as Trash210 } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/settings/certificates.tsx
-import { Ban, CircleCheck as CircleCheck2, Download as Download2, RefreshCw as RefreshCw2, RotateCcwKey } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment39, jsx as jsx55, jsxs as jsxs51 } from "./lib-preact-3d10af82.js";
+import { Ban, CircleCheck as CircleCheck2, Download as Download2, RefreshCw as RefreshCw2, RotateCcwKey } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment39, jsx as jsx56, jsxs as jsxs51 } from "./lib-preact-3d10af82.js";
 var SOURCES = { cluster: "The cluster's CA", file: "A file", acme: "ACME" };
 var LISTENERS = [
-  { title: "Node", cell: (it) => /* @__PURE__ */ jsx55("span", { class: "name", children: it.node }) },
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx56("span", { class: "name", children: it.node }) },
   {
     title: "State",
-    cell: ({ state, problems }) => /* @__PURE__ */ jsx55(Status, { state, tone: problems.length > 0 ? "warn" : state === "listening" ? "ok" : void 0 })
+    cell: ({ state, problems }) => /* @__PURE__ */ jsx56(Status, { state, tone: problems.length > 0 ? "warn" : state === "listening" ? "ok" : void 0 })
   },
   {
     title: "Address",
     wrap: true,
     cell: ({ url: url2, problems }) => /* @__PURE__ */ jsxs51(Fragment39, { children: [
-      url2.startsWith("https://") && /* @__PURE__ */ jsx55("a", { href: url2, children: url2 }),
-      /* @__PURE__ */ jsx55("div", { class: "hint error", children: problems.join("; ") })
+      url2.startsWith("https://") && /* @__PURE__ */ jsx56("a", { href: url2, children: url2 }),
+      /* @__PURE__ */ jsx56("div", { class: "hint error", children: problems.join("; ") })
     ] })
   },
   { title: "Source", wideOnly: true, cell: ({ certificate }) => SOURCES[certificate?.source ?? ""] ?? "\u2013" },
@@ -5266,7 +5319,7 @@ var LISTENERS = [
     title: "Expires",
     right: true,
     wideOnly: true,
-    cell: ({ certificate }) => certificate && /* @__PURE__ */ jsx55(Time, { unixMs: 1e3 * certificate.expires_unix_s })
+    cell: ({ certificate }) => certificate && /* @__PURE__ */ jsx56(Time, { unixMs: 1e3 * certificate.expires_unix_s })
   }
 ];
 var renew = (node) => action({
@@ -5295,19 +5348,19 @@ var certificateActions = ({ kind, name, serial, state }) => kind === "node" && [
 ];
 var TONES2 = { valid: "ok", expiring: "warn", future: "warn", expired: "danger" };
 var CERTIFICATES = [
-  { title: "Name", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx55("span", { class: "name", children: it.name }) },
+  { title: "Name", sort: (it) => it.name, cell: (it) => /* @__PURE__ */ jsx56("span", { class: "name", children: it.name }) },
   { title: "Kind", sort: (it) => it.kind, cell: ({ kind }) => kind === "ca" ? "CA" : capitalize(kind) },
   {
     title: "State",
-    cell: ({ state, trouble }) => /* @__PURE__ */ jsx55("span", { title: trouble, children: /* @__PURE__ */ jsx55(Status, { state, tone: trouble ? "warn" : TONES2[state] }) })
+    cell: ({ state, trouble }) => /* @__PURE__ */ jsx56("span", { title: trouble, children: /* @__PURE__ */ jsx56(Status, { state, tone: trouble ? "warn" : TONES2[state] }) })
   },
-  { title: "Serial number", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx55("span", { class: "mono muted", children: it.serial }) },
+  { title: "Serial number", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx56("span", { class: "mono muted", children: it.serial }) },
   {
     title: "Expires",
     right: true,
     wideOnly: true,
     sort: (it) => it.expires_unix_s,
-    cell: (it) => /* @__PURE__ */ jsx55(Time, { unixMs: 1e3 * it.expires_unix_s })
+    cell: (it) => /* @__PURE__ */ jsx56(Time, { unixMs: 1e3 * it.expires_unix_s })
   },
   actionColumn((it) => `${it.kind} ${it.name}`, certificateActions)
 ];
@@ -5354,35 +5407,35 @@ function Certificates() {
   const listed = can("Membership.ListCertificates");
   const certificates = useResource(listed && "/cluster/certificates", options3);
   return /* @__PURE__ */ jsxs51(Fragment39, { children: [
-    /* @__PURE__ */ jsx55(Card, { title: "HTTPS", description: "Each node's address and certificate are set in its node-agent.toml.", flush: true, children: /* @__PURE__ */ jsx55(Loaded, { from: listeners, children: (list) => /* @__PURE__ */ jsx55(Table, { label: "HTTPS", rows: list.listeners, columns: LISTENERS, rowKey: (it) => it.node }) }) }),
-    /* @__PURE__ */ jsx55(Card, { title: "Certificate authority", actions: ca.data && /* @__PURE__ */ jsx55(ActionBar, { actions: caActions(ca.data) }), children: /* @__PURE__ */ jsx55(Loaded, { from: ca, children: ({ phase, fingerprint, expires_unix_s, waiting_for }) => /* @__PURE__ */ jsxs51(Fragment39, { children: [
-      phase !== "stable" && /* @__PURE__ */ jsx55(Notice, { title: `A rotation is in the phase ${phase}`, children: phase === "renewed" ? "Renew each client with clusterctl context renew, then finish the rotation." : waiting_for.length > 0 && `Waiting for ${waiting_for.join("; ")}.` }),
-      /* @__PURE__ */ jsx55(
+    /* @__PURE__ */ jsx56(Card, { title: "HTTPS", description: "Each node's address and certificate are set in its node-agent.toml.", flush: true, children: /* @__PURE__ */ jsx56(Loaded, { from: listeners, children: (list) => /* @__PURE__ */ jsx56(Table, { label: "HTTPS", rows: list.listeners, columns: LISTENERS, rowKey: (it) => it.node }) }) }),
+    /* @__PURE__ */ jsx56(Card, { title: "Certificate authority", actions: ca.data && /* @__PURE__ */ jsx56(ActionBar, { actions: caActions(ca.data) }), children: /* @__PURE__ */ jsx56(Loaded, { from: ca, children: ({ phase, fingerprint, expires_unix_s, waiting_for }) => /* @__PURE__ */ jsxs51(Fragment39, { children: [
+      phase !== "stable" && /* @__PURE__ */ jsx56(Notice, { title: `A rotation is in the phase ${phase}`, children: phase === "renewed" ? "Renew each client with clusterctl context renew, then finish the rotation." : waiting_for.length > 0 && `Waiting for ${waiting_for.join("; ")}.` }),
+      /* @__PURE__ */ jsx56(
         Facts,
         {
           items: [
-            ["SHA-256", /* @__PURE__ */ jsx55("span", { class: "mono", children: fingerprint })],
+            ["SHA-256", /* @__PURE__ */ jsx56("span", { class: "mono", children: fingerprint })],
             ["Expires", dateTime(1e3 * expires_unix_s)]
           ]
         }
       )
     ] }) }) }),
-    listed && /* @__PURE__ */ jsx55(
+    listed && /* @__PURE__ */ jsx56(
       Card,
       {
         title: "Certificates of nodes and clients",
         description: "Nodes renew theirs automatically.",
         flush: true,
-        actions: /* @__PURE__ */ jsx55(ActionBar, { actions: [renew()] }),
-        children: /* @__PURE__ */ jsx55(Loaded, { from: certificates, children: (list) => /* @__PURE__ */ jsx55(Table, { label: "Certificates", rows: list.certificates, columns: CERTIFICATES, rowKey: (it) => it.serial }) })
+        actions: /* @__PURE__ */ jsx56(ActionBar, { actions: [renew()] }),
+        children: /* @__PURE__ */ jsx56(Loaded, { from: certificates, children: (list) => /* @__PURE__ */ jsx56(Table, { label: "Certificates", rows: list.certificates, columns: CERTIFICATES, rowKey: (it) => it.serial }) })
       }
     )
   ] });
 }
 
 // src/screens/settings/general.tsx
-import { Pencil as Pencil6 } from "./lib-lucide-c471c0d9.js";
-import { jsx as jsx56, jsxs as jsxs52 } from "./lib-preact-3d10af82.js";
+import { Pencil as Pencil6 } from "./lib-lucide-7ba844bf.js";
+import { jsx as jsx57, jsxs as jsxs52 } from "./lib-preact-3d10af82.js";
 var CLUSTER = "cluster.toml";
 var BALANCING = /balance/;
 var CONCURRENCY = /(migrations|starts)$/;
@@ -5401,10 +5454,10 @@ var LABELS = {
 var textOf = (value) => typeof value === "boolean" ? value ? "On" : "Off" : String(value);
 var defaultOf = ({ default: value, description = "" }) => value === void 0 ? capitalize(/Default: (.*)\.$/.exec(description)?.[1] ?? "") : textOf(value);
 function SettingField({ setting: { label, schema }, ...bound }) {
-  const shared = { label, hint: /* @__PURE__ */ jsx56(Prose, { text: schema.description }), ...bound };
+  const shared = { label, hint: /* @__PURE__ */ jsx57(Prose, { text: schema.description }), ...bound };
   const fallback = `Default (${defaultOf(schema)})`;
   const choices = schema.type === "boolean" ? [true, false].map((it) => ({ value: String(it), label: textOf(it) })) : schema.enum;
-  return choices ? /* @__PURE__ */ jsx56(SelectField, { ...shared, options: [{ value: "", label: fallback }, ...choices] }) : /* @__PURE__ */ jsx56(TextField, { ...shared, placeholder: fallback, pattern: schema.type === "integer" ? "\\d+" : void 0 });
+  return choices ? /* @__PURE__ */ jsx57(SelectField, { ...shared, options: [{ value: "", label: fallback }, ...choices] }) : /* @__PURE__ */ jsx57(TextField, { ...shared, placeholder: fallback, pattern: schema.type === "integer" ? "\\d+" : void 0 });
 }
 function change(setting) {
   const { table, key, schema, value } = setting;
@@ -5419,7 +5472,7 @@ function change(setting) {
     icon: Pencil6,
     needs: "admin",
     initial: { text: String(value ?? "") },
-    form: (form) => /* @__PURE__ */ jsx56(SettingField, { setting, ...form.bind("text") }),
+    form: (form) => /* @__PURE__ */ jsx57(SettingField, { setting, ...form.bind("text") }),
     valid: ({ text }) => text.trim() !== String(value ?? ""),
     command: ({ text }) => configSet(CLUSTER, patch(text)),
     run: ({ text }) => api.patch(`/documents/${CLUSTER}`, patch(text))
@@ -5429,21 +5482,21 @@ function Row({ setting }) {
   const { label, schema, value } = setting;
   return /* @__PURE__ */ jsxs52("li", { children: [
     /* @__PURE__ */ jsxs52("div", { class: "grow", children: [
-      /* @__PURE__ */ jsx56("span", { class: "name", children: label }),
-      /* @__PURE__ */ jsx56("p", { class: "hint", children: /* @__PURE__ */ jsx56(Prose, { text: schema.description?.split(/(?<=\.) (?=[A-Z`\d])/)[0] }) })
+      /* @__PURE__ */ jsx57("span", { class: "name", children: label }),
+      /* @__PURE__ */ jsx57("p", { class: "hint", children: /* @__PURE__ */ jsx57(Prose, { text: schema.description?.split(/(?<=\.) (?=[A-Z`\d])/)[0] }) })
     ] }),
     /* @__PURE__ */ jsxs52("div", { class: "row setting-value", children: [
-      value === void 0 ? /* @__PURE__ */ jsx56("span", { class: "muted", title: "The default", children: defaultOf(schema) }) : /* @__PURE__ */ jsx56(Badge, { tone: "info", title: `The default is ${defaultOf(schema)}`, children: textOf(value) }),
-      /* @__PURE__ */ jsx56(ActionButton, { iconOnly: true, small: true, variant: "ghost", action: change(setting) })
+      value === void 0 ? /* @__PURE__ */ jsx57("span", { class: "muted", title: "The default", children: defaultOf(schema) }) : /* @__PURE__ */ jsx57(Badge, { tone: "info", title: `The default is ${defaultOf(schema)}`, children: textOf(value) }),
+      /* @__PURE__ */ jsx57(ActionButton, { iconOnly: true, small: true, variant: "ghost", action: change(setting) })
     ] })
   ] });
 }
 function Tables({ schema, document: document2 }) {
   const card = (title, table, has = () => true) => {
     const values = document2.value?.[table] ?? {};
-    return /* @__PURE__ */ jsx56(Card, { title, flush: true, children: /* @__PURE__ */ jsx56("ul", { class: "list", children: Object.entries(schema.properties?.[table]?.properties ?? {}).filter(([key]) => has(key)).map(([key, schema2]) => {
+    return /* @__PURE__ */ jsx57(Card, { title, flush: true, children: /* @__PURE__ */ jsx57("ul", { class: "list", children: Object.entries(schema.properties?.[table]?.properties ?? {}).filter(([key]) => has(key)).map(([key, schema2]) => {
       const label = LABELS[`${table}.${key}`] ?? capitalize(key.replaceAll("_", " "));
-      return /* @__PURE__ */ jsx56(Row, { setting: { table, key, label, schema: schema2, value: values[key] } }, key);
+      return /* @__PURE__ */ jsx57(Row, { setting: { table, key, label, schema: schema2, value: values[key] } }, key);
     }) }) });
   };
   return /* @__PURE__ */ jsxs52("div", { class: "grid", children: [
@@ -5463,15 +5516,15 @@ function Tables({ schema, document: document2 }) {
 function General() {
   const schema = useResource("/schemas/cluster");
   const document2 = useDocument(CLUSTER);
-  return /* @__PURE__ */ jsx56(Loaded, { from: schema, children: (schema2) => /* @__PURE__ */ jsx56(Loaded, { from: document2, children: (document3) => /* @__PURE__ */ jsx56(Tables, { schema: schema2, document: document3 }) }) });
+  return /* @__PURE__ */ jsx57(Loaded, { from: schema, children: (schema2) => /* @__PURE__ */ jsx57(Loaded, { from: document2, children: (document3) => /* @__PURE__ */ jsx57(Tables, { schema: schema2, document: document3 }) }) });
 }
 
 // src/screens/settings/notifications.tsx
-import { Bell, Send } from "./lib-lucide-c471c0d9.js";
+import { Bell, Send } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/settings/targets.tsx
-import { Mail, Pencil as Pencil7, Trash2 as Trash29, Webhook } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment40, jsx as jsx57, jsxs as jsxs53 } from "./lib-preact-3d10af82.js";
+import { Mail, Pencil as Pencil7, Trash2 as Trash29, Webhook } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment40, jsx as jsx58, jsxs as jsxs53 } from "./lib-preact-3d10af82.js";
 var EVENTS2 = ["fencing", "task-failed", "degraded"];
 function TargetFields(props) {
   const { form } = props;
@@ -5482,9 +5535,9 @@ function TargetFields(props) {
     ...form.bind("password")
   };
   return /* @__PURE__ */ jsxs53(Fragment40, { children: [
-    props.taken && /* @__PURE__ */ jsx57(NameField, { taken: props.taken, ...form.bind("name") }),
+    props.taken && /* @__PURE__ */ jsx58(NameField, { taken: props.taken, ...form.bind("name") }),
     props.kind === "webhooks" ? /* @__PURE__ */ jsxs53(Fragment40, { children: [
-      /* @__PURE__ */ jsx57(
+      /* @__PURE__ */ jsx58(
         TextField,
         {
           label: "URL",
@@ -5494,7 +5547,7 @@ function TargetFields(props) {
           ...form.bind("url")
         }
       ),
-      /* @__PURE__ */ jsx57(
+      /* @__PURE__ */ jsx58(
         TextField,
         {
           label: "Secret",
@@ -5503,8 +5556,8 @@ function TargetFields(props) {
         }
       )
     ] }) : /* @__PURE__ */ jsxs53("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx57(TextField, { label: "SMTP server", required: true, placeholder: "mail.example.org", ...form.bind("server") }),
-      /* @__PURE__ */ jsx57(
+      /* @__PURE__ */ jsx58(TextField, { label: "SMTP server", required: true, placeholder: "mail.example.org", ...form.bind("server") }),
+      /* @__PURE__ */ jsx58(
         SelectField,
         {
           label: "Encryption",
@@ -5516,12 +5569,12 @@ function TargetFields(props) {
           ...form.bind("security")
         }
       ),
-      /* @__PURE__ */ jsx57(TextField, { label: "Sender", required: true, type: "email", ...form.bind("from") }),
-      /* @__PURE__ */ jsx57(TextField, { label: "Recipients", required: true, placeholder: "Separated by commas", ...form.bind("to") }),
-      /* @__PURE__ */ jsx57(TextField, { label: "SMTP user", placeholder: "The sender", ...form.bind("user") }),
-      /* @__PURE__ */ jsx57(TextField, { label: "SMTP password", ...secret })
+      /* @__PURE__ */ jsx58(TextField, { label: "Sender", required: true, type: "email", ...form.bind("from") }),
+      /* @__PURE__ */ jsx58(TextField, { label: "Recipients", required: true, placeholder: "Separated by commas", ...form.bind("to") }),
+      /* @__PURE__ */ jsx58(TextField, { label: "SMTP user", placeholder: "The sender", ...form.bind("user") }),
+      /* @__PURE__ */ jsx58(TextField, { label: "SMTP password", ...secret })
     ] }),
-    /* @__PURE__ */ jsx57(PickField, { label: "Events to report", options: EVENTS2, ...form.bind("events") })
+    /* @__PURE__ */ jsx58(PickField, { label: "Events to report", options: EVENTS2, ...form.bind("events") })
   ] });
 }
 var targetsIn = (document2) => document2.value?.notifications ?? {};
@@ -5547,7 +5600,7 @@ function setTarget(document2, kind, name) {
     icon: name ? Pencil7 : kind === "webhooks" ? Webhook : Mail,
     needs: "admin",
     initial: { name: name ?? "", url: url2, server, security, from, to: to.join(", "), user: user2, password: "", events: events2 },
-    form: (form) => /* @__PURE__ */ jsx57(TargetFields, { kind, form, taken, hasSecret: !!stored2.secret }),
+    form: (form) => /* @__PURE__ */ jsx58(TargetFields, { kind, form, taken, hasSecret: !!stored2.secret }),
     valid: (values) => values.events.length > 0 && !taken?.includes(values.name),
     command: (values) => withSecret(!!values.password && secretOf2(values), configSet(CLUSTER, patchOf2(values))),
     run: async (values) => {
@@ -5571,7 +5624,7 @@ function deleteTarget(kind, name) {
 }
 
 // src/screens/settings/notifications.tsx
-import { Fragment as Fragment41, jsx as jsx58, jsxs as jsxs54 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment41, jsx as jsx59, jsxs as jsxs54 } from "./lib-preact-3d10af82.js";
 function targetActions(document2, { name, kind }) {
   const table = kind === "mail" ? "mail" : "webhooks";
   return [
@@ -5597,50 +5650,50 @@ var DELIVERIES = [
     width: "50%",
     cell: (it) => /* @__PURE__ */ jsxs54(Fragment41, { children: [
       it.title,
-      /* @__PURE__ */ jsx58("div", { class: "hint error", children: it.state !== "sent" && it.error })
+      /* @__PURE__ */ jsx59("div", { class: "hint error", children: it.state !== "sent" && it.error })
     ] })
   },
-  { title: "State", cell: ({ state }) => /* @__PURE__ */ jsx58(Status, { state, tone: state === "sent" ? "ok" : void 0 }) },
+  { title: "State", cell: ({ state }) => /* @__PURE__ */ jsx59(Status, { state, tone: state === "sent" ? "ok" : void 0 }) },
   { title: "Target", wideOnly: true, cell: (it) => it.target },
   { title: "From", wideOnly: true, cell: (it) => it.node },
   { title: "Attempts", right: true, wideOnly: true, cell: (it) => it.attempts },
-  { title: "Time", right: true, wideOnly: true, cell: (it) => /* @__PURE__ */ jsx58(Time, { unixMs: it.at_unix_ms }) }
+  { title: "Time", right: true, wideOnly: true, cell: (it) => /* @__PURE__ */ jsx59(Time, { unixMs: it.at_unix_ms }) }
 ];
 function Notifications() {
   const resource = useResource("/notifications", { everyMs: 1e4 });
   const document2 = useDocument(CLUSTER).data;
   const deliveries = resource.data?.deliveries ?? [];
   const columns4 = [
-    { title: "Name", cell: (it) => /* @__PURE__ */ jsx58("span", { class: "name", children: it.name }) },
+    { title: "Name", cell: (it) => /* @__PURE__ */ jsx59("span", { class: "name", children: it.name }) },
     { title: "Type", wideOnly: true, cell: (it) => capitalize(it.kind) },
     { title: "Destination", wrap: true, cell: (it) => it.destination },
-    { title: "Events", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx58(Tags, { tags: it.events }) },
+    { title: "Events", wideOnly: true, cell: (it) => /* @__PURE__ */ jsx59(Tags, { tags: it.events }) },
     actionColumn(
       (it) => it.name,
       (it) => targetActions(document2, it)
     )
   ];
   return /* @__PURE__ */ jsxs54(Fragment41, { children: [
-    /* @__PURE__ */ jsx58(
+    /* @__PURE__ */ jsx59(
       Card,
       {
         title: "Targets",
         description: "Where fencing, failed tasks and a degraded state are reported.",
         flush: true,
-        actions: document2 && /* @__PURE__ */ jsx58(ActionBar, { actions: [setTarget(document2, "webhooks"), setTarget(document2, "mail")] }),
-        children: /* @__PURE__ */ jsx58(Loaded, { from: resource, children: ({ targets }) => /* @__PURE__ */ jsx58(
+        actions: document2 && /* @__PURE__ */ jsx59(ActionBar, { actions: [setTarget(document2, "webhooks"), setTarget(document2, "mail")] }),
+        children: /* @__PURE__ */ jsx59(Loaded, { from: resource, children: ({ targets }) => /* @__PURE__ */ jsx59(
           Table,
           {
             label: "Targets",
             rows: targets,
             columns: columns4,
             rowKey: (it) => it.name,
-            empty: /* @__PURE__ */ jsx58(Empty, { icon: Bell, title: "Nobody is notified", children: "Add a webhook or mail recipients, to hear of a failure when it happens." })
+            empty: /* @__PURE__ */ jsx59(Empty, { icon: Bell, title: "Nobody is notified", children: "Add a webhook or mail recipients, to hear of a failure when it happens." })
           }
         ) })
       }
     ),
-    deliveries.length > 0 && /* @__PURE__ */ jsx58(Card, { title: "Recent deliveries", flush: true, children: /* @__PURE__ */ jsx58(
+    deliveries.length > 0 && /* @__PURE__ */ jsx59(Card, { title: "Recent deliveries", flush: true, children: /* @__PURE__ */ jsx59(
       Table,
       {
         label: "Recent deliveries",
@@ -5653,11 +5706,11 @@ function Notifications() {
 }
 
 // src/screens/settings/upgrade.tsx
-import { CircleArrowUp } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment42, jsx as jsx59, jsxs as jsxs55 } from "./lib-preact-3d10af82.js";
+import { CircleArrowUp } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment42, jsx as jsx60, jsxs as jsxs55 } from "./lib-preact-3d10af82.js";
 var COLUMNS9 = [
-  { title: "Node", cell: (it) => /* @__PURE__ */ jsx59("span", { class: "name", children: it.name }) },
-  { title: "State", cell: (it) => /* @__PURE__ */ jsx59(Status, { state: it.online ? "online" : "offline" }) },
+  { title: "Node", cell: (it) => /* @__PURE__ */ jsx60("span", { class: "name", children: it.name }) },
+  { title: "State", cell: (it) => /* @__PURE__ */ jsx60(Status, { state: it.online ? "online" : "offline" }) },
   { title: "Version", cell: (it) => it.version || "Unknown" },
   { title: "Highest level", right: true, cell: (it) => it.max_level }
 ];
@@ -5673,7 +5726,7 @@ var finish = ({ level, max_level }) => action({
 });
 function Upgrade() {
   const resource = useResource("/cluster/upgrade", { everyMs: 15e3 });
-  return /* @__PURE__ */ jsx59(Loaded, { from: resource, children: (status) => /* @__PURE__ */ jsxs55(Fragment42, { children: [
+  return /* @__PURE__ */ jsx60(Loaded, { from: resource, children: (status) => /* @__PURE__ */ jsxs55(Fragment42, { children: [
     /* @__PURE__ */ jsxs55(
       Notice,
       {
@@ -5681,25 +5734,25 @@ function Upgrade() {
         title: `The cluster is at feature level ${status.level}`,
         children: [
           "Next step: ",
-          /* @__PURE__ */ jsx59(Prose, { text: status.next_step })
+          /* @__PURE__ */ jsx60(Prose, { text: status.next_step })
         ]
       }
     ),
-    /* @__PURE__ */ jsx59(
+    /* @__PURE__ */ jsx60(
       Card,
       {
         title: "Releases",
         description: "Upgrade one node at a time: drain it, install the new package, and resume it.",
         flush: true,
-        actions: /* @__PURE__ */ jsx59(ActionBar, { actions: [finish(status)] }),
-        children: /* @__PURE__ */ jsx59(Table, { label: "Releases", rows: status.nodes, columns: COLUMNS9, rowKey: (it) => it.name })
+        actions: /* @__PURE__ */ jsx60(ActionBar, { actions: [finish(status)] }),
+        children: /* @__PURE__ */ jsx60(Table, { label: "Releases", rows: status.nodes, columns: COLUMNS9, rowKey: (it) => it.name })
       }
     )
   ] }) });
 }
 
 // src/screens/settings/page.tsx
-import { Fragment as Fragment43, jsx as jsx60, jsxs as jsxs56 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment43, jsx as jsx61, jsxs as jsxs56 } from "./lib-preact-3d10af82.js";
 var actions = () => [
   editDocument(CLUSTER, { needs: "admin", label: "Edit cluster.toml" }),
   action({
@@ -5711,8 +5764,8 @@ var actions = () => [
     confirm: "If a secret has this name already, its value is replaced and lost.",
     initial: { name: "", value: "" },
     form: (form) => /* @__PURE__ */ jsxs56(Fragment43, { children: [
-      /* @__PURE__ */ jsx60(NameField, { ...form.bind("name") }),
-      /* @__PURE__ */ jsx60(TextField, { label: "Value", required: true, type: "password", autocomplete: "new-password", ...form.bind("value") })
+      /* @__PURE__ */ jsx61(NameField, { ...form.bind("name") }),
+      /* @__PURE__ */ jsx61(TextField, { label: "Value", required: true, type: "password", autocomplete: "new-password", ...form.bind("value") })
     ] }),
     command: ({ name }) => clusterctl("node", "secret", "set", name || "NAME"),
     run: ({ name, value }) => storeSecret(name, value)
@@ -5725,7 +5778,7 @@ var actions = () => [
     description: "Checks that all nodes have identical copies of the configuration.",
     command: () => clusterctl("cluster", "verify"),
     run: () => api.post("/cluster/verify"),
-    result: ({ summary, members }) => /* @__PURE__ */ jsx60(Notice, { tone: members.every(({ outcome }) => outcome === "same") ? "ok" : "warn", title: capitalize(summary), children: members.map(({ node, outcome, detail }) => /* @__PURE__ */ jsxs56("p", { children: [
+    result: ({ summary, members }) => /* @__PURE__ */ jsx61(Notice, { tone: members.every(({ outcome }) => outcome === "same") ? "ok" : "warn", title: capitalize(summary), children: members.map(({ node, outcome, detail }) => /* @__PURE__ */ jsxs56("p", { children: [
       node,
       ": ",
       detail || outcome
@@ -5738,7 +5791,7 @@ var actions = () => [
     needs: "Nodes.DeleteSecret",
     confirm: "Its value is lost for good.",
     initial: { name: "" },
-    form: (form) => /* @__PURE__ */ jsx60(NameField, { ...form.bind("name") }),
+    form: (form) => /* @__PURE__ */ jsx61(NameField, { ...form.bind("name") }),
     command: ({ name }) => clusterctl("node", "secret", "delete", name || "NAME"),
     run: ({ name }) => api.delete(url`/secrets/${name}`)
   })
@@ -5752,15 +5805,15 @@ function SettingsPage({ tab = "" }) {
   ].map((it) => ({ ...it, href: `/settings${it.id && `/${it.id}`}` }));
   const { id, View } = tabs.find((it) => it.id === tab) ?? { id: "", View: General };
   return /* @__PURE__ */ jsxs56(Fragment43, { children: [
-    /* @__PURE__ */ jsx60(PageHeader, { title: "Settings", description: "For the whole cluster. Changes take effect at once.", children: /* @__PURE__ */ jsx60(ActionBar, { actions: actions() }) }),
-    /* @__PURE__ */ jsx60(Tabs, { current: id, tabs }),
-    /* @__PURE__ */ jsx60(View, {})
+    /* @__PURE__ */ jsx61(PageHeader, { title: "Settings", description: "For the whole cluster. Changes take effect at once.", children: /* @__PURE__ */ jsx61(ActionBar, { actions: actions() }) }),
+    /* @__PURE__ */ jsx61(Tabs, { current: id, tabs }),
+    /* @__PURE__ */ jsx61(View, {})
   ] });
 }
 
 // src/screens/storage/create.tsx
-import { Plus as Plus9 } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment44, jsx as jsx61, jsxs as jsxs57 } from "./lib-preact-3d10af82.js";
+import { Plus as Plus9 } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment44, jsx as jsx62, jsxs as jsxs57 } from "./lib-preact-3d10af82.js";
 var required = (key, label, placeholder) => ({
   key,
   label,
@@ -5856,7 +5909,7 @@ function PoolFields({ form }) {
   const { values } = form;
   const taken = usePools().data?.pools.map((pool) => pool.name);
   const nodes = useNodes().data?.nodes.map((node) => node.name) ?? [];
-  const fields = (wanted) => settingsOf(values).filter((setting) => !!setting.advanced === wanted).map(({ key, ...setting }) => /* @__PURE__ */ jsx61(
+  const fields = (wanted) => settingsOf(values).filter((setting) => !!setting.advanced === wanted).map(({ key, ...setting }) => /* @__PURE__ */ jsx62(
     TextField,
     {
       ...setting,
@@ -5867,8 +5920,8 @@ function PoolFields({ form }) {
   ));
   const replicated = values.kind === "replicated";
   return /* @__PURE__ */ jsxs57(Fragment44, { children: [
-    /* @__PURE__ */ jsx61(NameField, { taken, ...form.bind("name") }),
-    /* @__PURE__ */ jsx61(
+    /* @__PURE__ */ jsx62(NameField, { taken, ...form.bind("name") }),
+    /* @__PURE__ */ jsx62(
       SelectField,
       {
         label: "Type",
@@ -5877,7 +5930,7 @@ function PoolFields({ form }) {
         ...form.bind("kind")
       }
     ),
-    values.kind === "lvm" && /* @__PURE__ */ jsx61(
+    values.kind === "lvm" && /* @__PURE__ */ jsx62(
       Segmented,
       {
         label: "Connection",
@@ -5886,7 +5939,7 @@ function PoolFields({ form }) {
         onChange: (how) => form.set({ iscsi: how === "iSCSI" })
       }
     ),
-    replicated ? /* @__PURE__ */ jsx61(
+    replicated ? /* @__PURE__ */ jsx62(
       PickField,
       {
         label: "Nodes that keep copies",
@@ -5896,7 +5949,7 @@ function PoolFields({ form }) {
       }
     ) : /* @__PURE__ */ jsxs57("div", { class: "grid pairs", children: [
       fields(false),
-      takesSecret(values) && /* @__PURE__ */ jsx61(
+      takesSecret(values) && /* @__PURE__ */ jsx62(
         TextField,
         {
           label: values.kind === "rbd" ? "Ceph key" : "CHAP password",
@@ -5906,10 +5959,10 @@ function PoolFields({ form }) {
         }
       )
     ] }),
-    isDirectory(values) && /* @__PURE__ */ jsx61(CheckField, { label: "Create the directory if it is missing", ...form.bind("create") }),
+    isDirectory(values) && /* @__PURE__ */ jsx62(CheckField, { label: "Create the directory if it is missing", ...form.bind("create") }),
     fields(true).length > 0 && /* @__PURE__ */ jsxs57(Advanced, { children: [
-      /* @__PURE__ */ jsx61("div", { class: "grid pairs", children: fields(true) }),
-      replicated && /* @__PURE__ */ jsx61(
+      /* @__PURE__ */ jsx62("div", { class: "grid pairs", children: fields(true) }),
+      replicated && /* @__PURE__ */ jsx62(
         CheckField,
         {
           label: "Encrypt the replication",
@@ -5917,7 +5970,7 @@ function PoolFields({ form }) {
           ...form.bind("encrypt")
         }
       ),
-      replicated && /* @__PURE__ */ jsx61(
+      replicated && /* @__PURE__ */ jsx62(
         CheckField,
         {
           label: "Thin disks",
@@ -5943,7 +5996,7 @@ var createPool = () => action({
     thin: true,
     create: false
   },
-  form: (form) => /* @__PURE__ */ jsx61(PoolFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx62(PoolFields, { form }),
   command: (values) => clusterctl(
     ["storage", "create", values.name || "NAME", "--kind", values.kind],
     given(values).map(([key, text]) => option(`--${key.replaceAll("_", "-")}`, text)),
@@ -5973,13 +6026,13 @@ var createPool = () => action({
 
 // src/screens/storage/import.tsx
 import { signal as signal9 } from "./lib-preact-3d10af82.js";
-import { CloudDownload, Upload } from "./lib-lucide-c471c0d9.js";
+import { CloudDownload, Upload } from "./lib-lucide-7ba844bf.js";
 
 // src/api/transfer.ts
 var PIECE_BYTES = 512 * 1024;
 var BUFFERED_BYTES = 8 * PIECE_BYTES;
 function transfer(path, header, options3 = {}) {
-  return new Promise((resolve, reject) => {
+  return new Promise((resolve2, reject) => {
     const socket = openSocket(path);
     const fail = (error) => {
       reject(error);
@@ -6007,7 +6060,7 @@ function transfer(path, header, options3 = {}) {
     socket.onmessage = ({ data }) => {
       const message = JSON.parse(data);
       if (message.problem) fail(ApiError.from(message.problem));
-      else if (!message.event) resolve(message);
+      else if (!message.event) resolve2(message);
       else if (message.event.wanted !== void 0) sendFile(message.event.wanted).catch(fail);
       else if (message.event.progress) options3.onProgress?.(message.event.progress);
     };
@@ -6015,7 +6068,7 @@ function transfer(path, header, options3 = {}) {
 }
 
 // src/screens/storage/import.tsx
-import { Fragment as Fragment45, jsx as jsx62, jsxs as jsxs58 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment45, jsx as jsx63, jsxs as jsxs58 } from "./lib-preact-3d10af82.js";
 var IMAGE_KINDS = {
   disk: "Raw disk",
   qcow2: "qcow2 disk",
@@ -6030,8 +6083,8 @@ function ImportFields({ form, progress }) {
   const catalogue = useResource(source !== "File" && "/catalogue").data?.images ?? [];
   const now2 = progress.value;
   return /* @__PURE__ */ jsxs58(Fragment45, { children: [
-    source !== "File" && /* @__PURE__ */ jsx62(Segmented, { label: "Source", options: ["Catalogue", "URL"], ...form.bind("source") }),
-    source === "File" && /* @__PURE__ */ jsx62(Field, { label: "File", required: true, hint: "A disk image or an ISO, also compressed. Disks are converted to raw.", children: (control) => /* @__PURE__ */ jsx62(
+    source !== "File" && /* @__PURE__ */ jsx63(Segmented, { label: "Source", options: ["Catalogue", "URL"], ...form.bind("source") }),
+    source === "File" && /* @__PURE__ */ jsx63(Field, { label: "File", required: true, hint: "A disk image or an ISO, also compressed. Disks are converted to raw.", children: (control) => /* @__PURE__ */ jsx63(
       "input",
       {
         ...control,
@@ -6040,7 +6093,7 @@ function ImportFields({ form, progress }) {
         onChange: (event) => form.set({ file: event.currentTarget.files?.[0] })
       }
     ) }),
-    source === "Catalogue" && /* @__PURE__ */ jsx62(
+    source === "Catalogue" && /* @__PURE__ */ jsx63(
       SelectField,
       {
         label: "Cloud image",
@@ -6053,7 +6106,7 @@ function ImportFields({ form, progress }) {
         ...form.bind("listed")
       }
     ),
-    source === "URL" && /* @__PURE__ */ jsx62(
+    source === "URL" && /* @__PURE__ */ jsx63(
       TextField,
       {
         label: "URL",
@@ -6065,7 +6118,7 @@ function ImportFields({ form, progress }) {
       }
     ),
     /* @__PURE__ */ jsxs58("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx62(
+      /* @__PURE__ */ jsx63(
         SelectField,
         {
           label: "Pool",
@@ -6074,10 +6127,10 @@ function ImportFields({ form, progress }) {
           ...form.bind("pool")
         }
       ),
-      /* @__PURE__ */ jsx62(TextField, { label: "Name", placeholder: "As the source", ...form.bind("name") })
+      /* @__PURE__ */ jsx63(TextField, { label: "Name", placeholder: "As the source", ...form.bind("name") })
     ] }),
     /* @__PURE__ */ jsxs58(Advanced, { children: [
-      /* @__PURE__ */ jsx62(
+      /* @__PURE__ */ jsx63(
         SelectField,
         {
           label: "Type",
@@ -6088,7 +6141,7 @@ function ImportFields({ form, progress }) {
           ...form.bind("kind")
         }
       ),
-      /* @__PURE__ */ jsx62(
+      /* @__PURE__ */ jsx63(
         TextField,
         {
           label: "Expected SHA-256",
@@ -6106,7 +6159,7 @@ function ImportFields({ form, progress }) {
         !!now2.total_bytes && ` of ${bytes(now2.total_bytes)}`,
         ". Closing this dialog cancels the import."
       ] }),
-      /* @__PURE__ */ jsx62(Progress, { label: "Import", done: now2.done_bytes, total: now2.total_bytes ?? 0 })
+      /* @__PURE__ */ jsx63(Progress, { label: "Import", done: now2.done_bytes, total: now2.total_bytes ?? 0 })
     ] })
   ] });
 }
@@ -6119,7 +6172,7 @@ function importImage(upload, pool) {
     icon: upload ? Upload : CloudDownload,
     needs: "Imports.ImportImage",
     initial: { source: upload ? "File" : "Catalogue", listed: "", url: "", pool, name: "", kind: "", sha256: "" },
-    form: (form) => /* @__PURE__ */ jsx62(ImportFields, { form, progress }),
+    form: (form) => /* @__PURE__ */ jsx63(ImportFields, { form, progress }),
     command: (values) => clusterctl(
       ["image", "import", sourceOf(values).replace(/^-/, "./-") || values.source.toUpperCase()],
       ["--pool", values.pool || "POOL", option("--name", values.name), option("--kind", values.kind)],
@@ -6140,18 +6193,18 @@ function importImage(upload, pool) {
 var importActions = (pool = "") => [importImage(true, pool), importImage(false, pool)];
 
 // src/screens/storage/pools.tsx
-import { HardDrive, Layers, Trash2 as Trash212 } from "./lib-lucide-c471c0d9.js";
+import { HardDrive, Layers, Trash2 as Trash212 } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/storage/copies.tsx
-import { ArrowRightLeft as ArrowRightLeft2, GitCompare as GitCompare2, TriangleAlert as TriangleAlert2 } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment46, jsx as jsx63, jsxs as jsxs59 } from "./lib-preact-3d10af82.js";
+import { ArrowRightLeft as ArrowRightLeft2, GitCompare as GitCompare2, TriangleAlert as TriangleAlert2 } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment46, jsx as jsx64, jsxs as jsxs59 } from "./lib-preact-3d10af82.js";
 var TONES3 = { "in-sync": "ok", syncing: "info" };
 function Loss2({ image, node }) {
   const { answer, error } = useDryRun(
     node,
     (signal11) => api.post("/disks/use-stale-copy", { image, node }, { signal: signal11 })
   );
-  return answer ? /* @__PURE__ */ jsx63(Notice, { tone: "danger", children: capitalize(answer.loss) }) : /* @__PURE__ */ jsx63(ErrorNotice, { error });
+  return answer ? /* @__PURE__ */ jsx64(Notice, { tone: "danger", children: capitalize(answer.loss) }) : /* @__PURE__ */ jsx64(ErrorNotice, { error });
 }
 function diskActions({ image, copies, retired, state }, nodes) {
   const others = nodes.filter((node) => !copies.some((copy) => copy.node === node));
@@ -6173,7 +6226,7 @@ function diskActions({ image, copies, retired, state }, nodes) {
       when: others.length > 0,
       description: "The copy on the VM's node stays. The other one is kept until the new copy is complete; the task warns if that is not possible.",
       initial: { node: others[0] ?? "" },
-      form: (form) => /* @__PURE__ */ jsx63(SelectField, { label: "To node", options: others, ...form.bind("node") }),
+      form: (form) => /* @__PURE__ */ jsx64(SelectField, { label: "To node", options: others, ...form.bind("node") }),
       follow: true,
       command: ({ node }) => clusterctl("storage", "copy", "move", image, node),
       run: ({ node }) => api.post("/disks/move-copy", { image, node })
@@ -6185,7 +6238,7 @@ function diskActions({ image, copies, retired, state }, nodes) {
         needs: "Volumes.UseStaleCopy",
         confirm: "All writes that this copy lacks are lost for good, even if the other node returns.",
         confirmName: image,
-        form: () => /* @__PURE__ */ jsx63(Loss2, { image, node }),
+        form: () => /* @__PURE__ */ jsx64(Loss2, { image, node }),
         command: () => clusterctl("storage", "copy", "use-stale", image, node, "--accept-data-loss"),
         run: () => api.post("/disks/use-stale-copy", { image, node, accept_data_loss: true })
       })
@@ -6204,13 +6257,13 @@ var sizeText = ({ size_bytes: size, allocated_bytes: used, thin }) => `${used ==
 function Copies({ pool }) {
   const nodes = pool.nodes.filter((node) => !node.unavailable).map(({ node }) => node);
   const columns4 = [
-    { title: "Disk", sort: (disk) => disk.image, cell: (disk) => /* @__PURE__ */ jsx63("span", { class: "name", children: disk.image }) },
-    { title: "VM", wideOnly: true, cell: ({ vm }) => vm ? /* @__PURE__ */ jsx63("a", { href: url`/vms/${vm}`, children: vm }) : "\u2013" },
+    { title: "Disk", sort: (disk) => disk.image, cell: (disk) => /* @__PURE__ */ jsx64("span", { class: "name", children: disk.image }) },
+    { title: "VM", wideOnly: true, cell: ({ vm }) => vm ? /* @__PURE__ */ jsx64("a", { href: url`/vms/${vm}`, children: vm }) : "\u2013" },
     { title: "Size", wideOnly: true, sort: (disk) => disk.size_bytes, cell: sizeText },
     {
       title: "State",
       sort: (disk) => disk.state,
-      cell: ({ state }) => /* @__PURE__ */ jsx63(Status, { state, tone: TONES3[state], label: capitalize(state.replace("-", " ")) })
+      cell: ({ state }) => /* @__PURE__ */ jsx64(Status, { state, tone: TONES3[state], label: capitalize(state.replace("-", " ")) })
     },
     {
       title: "Copies",
@@ -6218,27 +6271,27 @@ function Copies({ pool }) {
       wideOnly: true,
       cell: (disk) => /* @__PURE__ */ jsxs59(Fragment46, { children: [
         disk.copies.map(copyText).join(" \xB7 "),
-        /* @__PURE__ */ jsx63("div", { children: [...notesOf(disk)].join(" \xB7 ") }),
-        /* @__PURE__ */ jsx63("div", { class: "hint", children: capitalize(disk.risk) })
+        /* @__PURE__ */ jsx64("div", { children: [...notesOf(disk)].join(" \xB7 ") }),
+        /* @__PURE__ */ jsx64("div", { class: "hint", children: capitalize(disk.risk) })
       ] })
     },
     {
       title: "Compared",
       right: true,
       wideOnly: true,
-      cell: ({ verified_unix_ms: at }) => at ? /* @__PURE__ */ jsx63(Time, { unixMs: at }) : "Never"
+      cell: ({ verified_unix_ms: at }) => at ? /* @__PURE__ */ jsx64(Time, { unixMs: at }) : "Never"
     },
     actionColumn(
       (disk) => disk.image,
       (disk) => diskActions(disk, nodes)
     )
   ];
-  return /* @__PURE__ */ jsx63(Card, { title: "Replicated disks", flush: true, children: /* @__PURE__ */ jsx63(Table, { label: "Replicated disks", rows: pool.disks, columns: columns4, rowKey: (disk) => disk.image, sortBy: "Disk" }) });
+  return /* @__PURE__ */ jsx64(Card, { title: "Replicated disks", flush: true, children: /* @__PURE__ */ jsx64(Table, { label: "Replicated disks", rows: pool.disks, columns: columns4, rowKey: (disk) => disk.image, sortBy: "Disk" }) });
 }
 
 // src/screens/storage/images.tsx
-import { Disc3, Trash2 as Trash211 } from "./lib-lucide-c471c0d9.js";
-import { jsx as jsx64 } from "./lib-preact-3d10af82.js";
+import { Disc3, Trash2 as Trash211 } from "./lib-lucide-7ba844bf.js";
+import { jsx as jsx65 } from "./lib-preact-3d10af82.js";
 var deleteImage = ({ pool, name }) => action({
   label: "Delete",
   title: `Delete ${pool}/${name}`,
@@ -6252,12 +6305,12 @@ var deleteImage = ({ pool, name }) => action({
 });
 var kindOf = (image) => IMAGE_KINDS[image.kind] ?? "Unknown";
 var COLUMNS10 = [
-  { title: "Name", sort: (image) => image.name, cell: (image) => /* @__PURE__ */ jsx64("span", { class: "name", children: image.name }) },
+  { title: "Name", sort: (image) => image.name, cell: (image) => /* @__PURE__ */ jsx65("span", { class: "name", children: image.name }) },
   { title: "Type", wideOnly: true, sort: kindOf, cell: kindOf },
   {
     title: "SHA-256",
     wideOnly: true,
-    cell: ({ sha256 }) => /* @__PURE__ */ jsx64("span", { class: "mono muted", title: sha256, children: sha256.slice(0, 16) || "\u2013" })
+    cell: ({ sha256 }) => /* @__PURE__ */ jsx65("span", { class: "mono muted", title: sha256, children: sha256.slice(0, 16) || "\u2013" })
   },
   {
     title: "Size",
@@ -6274,13 +6327,13 @@ var COLUMNS10 = [
 function Images({ pool }) {
   const resource = useResource(url`/images?pool=${pool}`, { everyMs: 3e4 });
   const text = query("q").trim().toLowerCase();
-  return /* @__PURE__ */ jsx64(
+  return /* @__PURE__ */ jsx65(
     Card,
     {
       title: "Images and disks",
       flush: true,
-      actions: /* @__PURE__ */ jsx64(SearchBox, { label: "Filter images", value: query("q"), onChange: (to) => setQuery("q", to) }),
-      children: /* @__PURE__ */ jsx64(Loaded, { from: resource, children: ({ images }) => /* @__PURE__ */ jsx64(
+      actions: /* @__PURE__ */ jsx65(SearchBox, { label: "Filter images", value: query("q"), onChange: (to) => setQuery("q", to) }),
+      children: /* @__PURE__ */ jsx65(Loaded, { from: resource, children: ({ images }) => /* @__PURE__ */ jsx65(
         Table,
         {
           label: "Images",
@@ -6288,12 +6341,12 @@ function Images({ pool }) {
           columns: COLUMNS10,
           rowKey: (image) => image.name,
           sortBy: "Name",
-          empty: images.length > 0 ? /* @__PURE__ */ jsx64(Empty, { icon: Disc3, title: "No image matches" }) : /* @__PURE__ */ jsx64(
+          empty: images.length > 0 ? /* @__PURE__ */ jsx65(Empty, { icon: Disc3, title: "No image matches" }) : /* @__PURE__ */ jsx65(
             Empty,
             {
               icon: Disc3,
               title: "This pool is empty",
-              action: importActions(pool).slice(1).map((download2) => /* @__PURE__ */ jsx64(ActionButton, { action: { ...download2, label: "Browse the catalogue" } })),
+              action: importActions(pool).slice(1).map((download2) => /* @__PURE__ */ jsx65(ActionButton, { action: { ...download2, label: "Browse the catalogue" } })),
               children: "Cloud images, ISOs and the disks of VMs appear here."
             }
           )
@@ -6304,8 +6357,9 @@ function Images({ pool }) {
 }
 
 // src/screens/storage/pools.tsx
-import { Fragment as Fragment47, jsx as jsx65, jsxs as jsxs60 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment47, jsx as jsx66, jsxs as jsxs60 } from "./lib-preact-3d10af82.js";
 var editPools = () => editDocument("storage.toml", { needs: "admin" });
+var limitPool = ({ name, settings }) => limitToGrants("pools", name, listOf(settings.grant_tags ?? ""));
 var deletePool = (name) => action({
   label: "Delete pool",
   title: `Delete pool ${name}`,
@@ -6329,20 +6383,20 @@ var convertPool = ({ name, kind, settings, disks }) => action({
   command: () => clusterctl("storage", "convert", name),
   run: () => api.post(url`/pools/${name}/convert`, {})
 });
-var SpaceWarnings = ({ of }) => /* @__PURE__ */ jsx65(Fragment47, { children: [...new Set(of.flatMap((it) => it.space_warnings))].map((warning) => /* @__PURE__ */ jsx65(Notice, { tone: "warn", children: /* @__PURE__ */ jsx65(Prose, { text: capitalize(warning) }) }, warning)) });
+var SpaceWarnings = ({ of }) => /* @__PURE__ */ jsx66(Fragment47, { children: [...new Set(of.flatMap((it) => it.space_warnings))].map((warning) => /* @__PURE__ */ jsx66(Notice, { tone: "warn", children: /* @__PURE__ */ jsx66(Prose, { text: capitalize(warning) }) }, warning)) });
 function Space({ label, of }) {
   const { capacity_bytes: capacity, free_bytes: free = 0, promised_bytes: promised } = of;
-  if (!capacity) return /* @__PURE__ */ jsx65(Fragment47, { children: "\u2013" });
+  if (!capacity) return /* @__PURE__ */ jsx66(Fragment47, { children: "\u2013" });
   const used = capacity - free;
   return /* @__PURE__ */ jsxs60(Fragment47, { children: [
-    /* @__PURE__ */ jsx65(Meter, { label, value: used, max: capacity, text: `${bytes(used)} of ${bytes(capacity)}` }),
+    /* @__PURE__ */ jsx66(Meter, { label, value: used, max: capacity, text: `${bytes(used)} of ${bytes(capacity)}` }),
     /* @__PURE__ */ jsxs60("div", { class: "hint", children: [
       promised !== void 0 && `${bytes(promised)} promised (${percent(promised, capacity)})`,
       of.metadata_used_percent !== void 0 && ` \xB7 metadata ${of.metadata_used_percent}% used`
     ] })
   ] });
 }
-var Availability = ({ unavailable }) => /* @__PURE__ */ jsx65("span", { title: unavailable, children: /* @__PURE__ */ jsx65(Status, { state: unavailable ? "unavailable" : "available" }) });
+var Availability = ({ unavailable }) => /* @__PURE__ */ jsx66("span", { title: unavailable, children: /* @__PURE__ */ jsx66(Status, { state: unavailable ? "unavailable" : "available" }) });
 function locationOf(pool) {
   if (pool.server) return `${pool.server}:${pool.export}`;
   return pool.ceph_pool || [pool.vg, pool.thin_pool].filter(Boolean).join("/") || pool.path;
@@ -6352,12 +6406,12 @@ var POOLS = [
   {
     title: "Pool",
     sort: (pool) => pool.name,
-    cell: ({ name }) => /* @__PURE__ */ jsx65("a", { class: "name", href: url`/storage/${name}`, children: name })
+    cell: ({ name }) => /* @__PURE__ */ jsx66("a", { class: "name", href: url`/storage/${name}`, children: name })
   },
-  { title: "State", cell: (pool) => /* @__PURE__ */ jsx65(Availability, { ...pool }) },
+  { title: "State", cell: (pool) => /* @__PURE__ */ jsx66(Availability, { ...pool }) },
   { title: "Type", wideOnly: true, sort: kindOf2, cell: kindOf2 },
-  { title: "Location", wideOnly: true, wrap: true, cell: (pool) => /* @__PURE__ */ jsx65("span", { class: "mono", children: locationOf(pool) }) },
-  { title: "Used", wideOnly: true, width: "28%", cell: (pool) => /* @__PURE__ */ jsx65(Space, { label: `Use of ${pool.name}`, of: pool }) },
+  { title: "Location", wideOnly: true, wrap: true, cell: (pool) => /* @__PURE__ */ jsx66("span", { class: "mono", children: locationOf(pool) }) },
+  { title: "Used", wideOnly: true, width: "28%", cell: (pool) => /* @__PURE__ */ jsx66(Space, { label: `Use of ${pool.name}`, of: pool }) },
   {
     title: "Free",
     right: true,
@@ -6373,12 +6427,12 @@ function PoolList() {
   const resource = usePools();
   const [only, second] = resource.data?.pools ?? [];
   return /* @__PURE__ */ jsxs60(Fragment47, { children: [
-    /* @__PURE__ */ jsx65(
+    /* @__PURE__ */ jsx66(
       PageHeader,
       {
         title: "Storage",
         description: `Pools hold disks, cloud images and ISOs. The figures are those that ${session.value?.node ?? "this node"} sees.`,
-        children: /* @__PURE__ */ jsx65(
+        children: /* @__PURE__ */ jsx66(
           ActionBar,
           {
             primary: true,
@@ -6388,8 +6442,8 @@ function PoolList() {
         )
       }
     ),
-    /* @__PURE__ */ jsx65(SpaceWarnings, { of: resource.data?.pools ?? [] }),
-    /* @__PURE__ */ jsx65(Card, { flush: true, children: /* @__PURE__ */ jsx65(Loaded, { from: resource, children: ({ pools }) => /* @__PURE__ */ jsx65(
+    /* @__PURE__ */ jsx66(SpaceWarnings, { of: resource.data?.pools ?? [] }),
+    /* @__PURE__ */ jsx66(Card, { flush: true, children: /* @__PURE__ */ jsx66(Loaded, { from: resource, children: ({ pools }) => /* @__PURE__ */ jsx66(
       Table,
       {
         label: "Pools",
@@ -6398,7 +6452,7 @@ function PoolList() {
         rowKey: (pool) => pool.name,
         href: (pool) => url`/storage/${pool.name}`,
         sortBy: "Pool",
-        empty: /* @__PURE__ */ jsx65(Empty, { icon: HardDrive, title: "No pools yet", children: "VMs need a pool for their disks. A replicated pool needs only the nodes' own disks." })
+        empty: /* @__PURE__ */ jsx66(Empty, { icon: HardDrive, title: "No pools yet", children: "VMs need a pool for their disks. A replicated pool needs only the nodes' own disks." })
       }
     ) }) })
   ] });
@@ -6406,35 +6460,41 @@ function PoolList() {
 var NODES2 = [
   {
     title: "Node",
-    cell: ({ node }) => /* @__PURE__ */ jsx65("a", { class: "name", href: url`/nodes/${node}`, children: node })
+    cell: ({ node }) => /* @__PURE__ */ jsx66("a", { class: "name", href: url`/nodes/${node}`, children: node })
   },
-  { title: "State", cell: (node) => /* @__PURE__ */ jsx65(Availability, { ...node }) },
+  { title: "State", cell: (node) => /* @__PURE__ */ jsx66(Availability, { ...node }) },
   {
     title: "Used",
     wrap: true,
     width: "60%",
-    cell: (node) => capitalize(node.unavailable) || /* @__PURE__ */ jsx65(Space, { label: `Use on ${node.node}`, of: node })
+    cell: (node) => capitalize(node.unavailable) || /* @__PURE__ */ jsx66(Space, { label: `Use on ${node.node}`, of: node })
   }
 ];
 function PoolPage({ name }) {
   const resource = useResource(url`/pools/${name}`, { everyMs: 1e4 });
   const pool = resource.data;
   return /* @__PURE__ */ jsxs60(Fragment47, { children: [
-    /* @__PURE__ */ jsx65(
+    /* @__PURE__ */ jsx66(
       PageHeader,
       {
         title: name,
         back: { label: "Storage", href: "/storage" },
-        badges: pool && /* @__PURE__ */ jsx65(Badge, { children: kindOf2(pool) }),
+        badges: pool && /* @__PURE__ */ jsx66(Badge, { children: kindOf2(pool) }),
         description: pool && KINDS6[pool.kind]?.hint,
-        children: pool && /* @__PURE__ */ jsx65(ActionBar, { primary: true, actions: [...importActions(name), editPools(), convertPool(pool), deletePool(name)] })
+        children: pool && /* @__PURE__ */ jsx66(
+          ActionBar,
+          {
+            primary: true,
+            actions: [...importActions(name), editPools(), convertPool(pool), limitPool(pool), deletePool(name)]
+          }
+        )
       }
     ),
-    /* @__PURE__ */ jsx65(Loaded, { from: resource, children: (pool2) => /* @__PURE__ */ jsxs60(Fragment47, { children: [
-      /* @__PURE__ */ jsx65(SpaceWarnings, { of: pool2.nodes }),
+    /* @__PURE__ */ jsx66(Loaded, { from: resource, children: (pool2) => /* @__PURE__ */ jsxs60(Fragment47, { children: [
+      /* @__PURE__ */ jsx66(SpaceWarnings, { of: pool2.nodes }),
       /* @__PURE__ */ jsxs60("div", { class: "split", children: [
-        /* @__PURE__ */ jsx65(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx65(Table, { label: "Nodes", rows: pool2.nodes, columns: NODES2, rowKey: ({ node }) => node }) }),
-        /* @__PURE__ */ jsx65(Card, { title: "Settings", children: /* @__PURE__ */ jsx65(
+        /* @__PURE__ */ jsx66(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx66(Table, { label: "Nodes", rows: pool2.nodes, columns: NODES2, rowKey: ({ node }) => node }) }),
+        /* @__PURE__ */ jsx66(Card, { title: "Settings", children: /* @__PURE__ */ jsx66(
           Facts,
           {
             items: [
@@ -6445,20 +6505,20 @@ function PoolPage({ name }) {
           }
         ) })
       ] }),
-      pool2.disks.length > 0 && /* @__PURE__ */ jsx65(Copies, { pool: pool2 }),
-      /* @__PURE__ */ jsx65(Images, { pool: name })
+      pool2.disks.length > 0 && /* @__PURE__ */ jsx66(Copies, { pool: pool2 }),
+      /* @__PURE__ */ jsx66(Images, { pool: name })
     ] }) })
   ] });
 }
 
 // src/screens/overview/capacity.tsx
-import { Cpu as Cpu2, HardDrive as HardDrive2, MemoryStick as MemoryStick2, Monitor as Monitor3 } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment48, jsx as jsx66, jsxs as jsxs61 } from "./lib-preact-3d10af82.js";
+import { Cpu as Cpu2, HardDrive as HardDrive2, MemoryStick as MemoryStick2, Monitor as Monitor3 } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment48, jsx as jsx67, jsxs as jsxs61 } from "./lib-preact-3d10af82.js";
 function VmCount({ vms: vms2 }) {
   const machines = vms2?.filter((vm) => !vm.template) ?? [];
   const running = machines.filter((vm) => vm.phase === "started" || vm.phase === "migrating");
   const stopped = machines.filter((vm) => vm.phase === "stopped");
-  return /* @__PURE__ */ jsx66(
+  return /* @__PURE__ */ jsx67(
     Stat,
     {
       label: "Running VMs",
@@ -6477,13 +6537,13 @@ function VmCount({ vms: vms2 }) {
 }
 function Share(props) {
   const { used, total, format } = props;
-  return /* @__PURE__ */ jsx66(
+  return /* @__PURE__ */ jsx67(
     Stat,
     {
       ...props,
       value: total === 0 && used === 0 ? "\u2013" : format(used),
       unit: total === void 0 ? "no limit" : total > 0 ? `of ${format(total)}` : "",
-      children: !!total && /* @__PURE__ */ jsx66(Meter, { label: props.label, value: used, max: total })
+      children: !!total && /* @__PURE__ */ jsx67(Meter, { label: props.label, value: used, max: total })
     }
   );
 }
@@ -6493,7 +6553,7 @@ function ClusterCapacity({ nodes, pools }) {
   const busy = sum(reporting, (node) => node.usage?.cpu_milli ?? 0) / 1e3;
   const space = sum(pools, (pool) => pool.capacity_bytes ?? 0);
   return /* @__PURE__ */ jsxs61(Fragment48, { children: [
-    /* @__PURE__ */ jsx66(
+    /* @__PURE__ */ jsx67(
       Stat,
       {
         label: "CPU",
@@ -6501,10 +6561,10 @@ function ClusterCapacity({ nodes, pools }) {
         href: "/nodes",
         value: cpus ? percent(busy, cpus) : "\u2013",
         unit: cpus ? `of ${plural(cpus, "CPU")}` : "",
-        children: cpus > 0 && /* @__PURE__ */ jsx66(Meter, { label: "CPU", value: busy, max: cpus, text: "" })
+        children: cpus > 0 && /* @__PURE__ */ jsx67(Meter, { label: "CPU", value: busy, max: cpus, text: "" })
       }
     ),
-    /* @__PURE__ */ jsx66(
+    /* @__PURE__ */ jsx67(
       Share,
       {
         label: "Memory",
@@ -6515,7 +6575,7 @@ function ClusterCapacity({ nodes, pools }) {
         total: sum(reporting, (node) => node.memory_bytes)
       }
     ),
-    /* @__PURE__ */ jsx66(
+    /* @__PURE__ */ jsx67(
       Share,
       {
         label: "Storage",
@@ -6530,8 +6590,8 @@ function ClusterCapacity({ nodes, pools }) {
 }
 function QuotaUse({ quota, used }) {
   return /* @__PURE__ */ jsxs61(Fragment48, { children: [
-    /* @__PURE__ */ jsx66(Share, { label: "vCPU quota", icon: Cpu2, format: String, used: used?.cpus ?? 0, total: quota.cpus }),
-    /* @__PURE__ */ jsx66(
+    /* @__PURE__ */ jsx67(Share, { label: "vCPU quota", icon: Cpu2, format: String, used: used?.cpus ?? 0, total: quota.cpus }),
+    /* @__PURE__ */ jsx67(
       Share,
       {
         label: "Memory quota",
@@ -6541,37 +6601,37 @@ function QuotaUse({ quota, used }) {
         total: quota.memory_bytes
       }
     ),
-    /* @__PURE__ */ jsx66(Share, { label: "Disk quota", icon: HardDrive2, format: bytes, used: used?.disk_bytes ?? 0, total: quota.disk_bytes })
+    /* @__PURE__ */ jsx67(Share, { label: "Disk quota", icon: HardDrive2, format: bytes, used: used?.disk_bytes ?? 0, total: quota.disk_bytes })
   ] });
 }
 var COLUMNS11 = [
   {
     title: "Node",
     cell: (node) => /* @__PURE__ */ jsxs61("span", { class: "row", children: [
-      /* @__PURE__ */ jsx66("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
-      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx66(Badge, { children: "Leader" })
+      /* @__PURE__ */ jsx67("a", { class: "name", href: url`/nodes/${node.name}`, children: node.name }),
+      node.leader && node.state !== "unknown" && /* @__PURE__ */ jsx67(Badge, { children: "Leader" })
     ] })
   },
   {
     title: "State",
-    cell: (node) => /* @__PURE__ */ jsx66(Status, { state: node.draining && node.state === "online" ? "draining" : node.state })
+    cell: (node) => /* @__PURE__ */ jsx67(Status, { state: node.draining && node.state === "online" ? "draining" : node.state })
   },
   {
     title: "CPU",
     width: "24%",
     wideOnly: true,
-    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx66(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
+    cell: ({ name, usage, cpus }) => usage ? /* @__PURE__ */ jsx67(Meter, { label: `CPU of ${name}`, value: usage.cpu_milli, max: 1e3 * cpus }) : "\u2013"
   },
   {
     title: "Memory",
     width: "24%",
     wideOnly: true,
-    cell: ({ name, usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx66(Meter, { label: `Memory of ${name}`, value: usage.memory_used_bytes, max: memory_bytes }) : "\u2013"
+    cell: ({ name, usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx67(Meter, { label: `Memory of ${name}`, value: usage.memory_used_bytes, max: memory_bytes }) : "\u2013"
   },
   { title: "VMs", right: true, cell: (node) => node.vms.length }
 ];
 function NodeTable({ nodes }) {
-  return /* @__PURE__ */ jsx66(
+  return /* @__PURE__ */ jsx67(
     Table,
     {
       label: "Nodes",
@@ -6584,14 +6644,14 @@ function NodeTable({ nodes }) {
 }
 
 // src/screens/users/credentials.tsx
-import { KeyRound as KeyRound4, ShieldCheck as ShieldCheck5, ShieldOff as ShieldOff3 } from "./lib-lucide-c471c0d9.js";
+import { KeyRound as KeyRound4, ShieldCheck as ShieldCheck5, ShieldOff as ShieldOff3 } from "./lib-lucide-7ba844bf.js";
 import { useEffect as useEffect15, useState as useState18 } from "./lib-preact-3d10af82.js";
 
 // src/screens/users/tokens.tsx
-import { KeyRound as KeyRound3, Plus as Plus10, Trash2 as Trash213 } from "./lib-lucide-c471c0d9.js";
+import { KeyRound as KeyRound3, Plus as Plus10, Trash2 as Trash213 } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/users/rights.tsx
-import { Fragment as Fragment49, jsx as jsx67, jsxs as jsxs62 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment49, jsx as jsx68, jsxs as jsxs62 } from "./lib-preact-3d10af82.js";
 var GIB = 2 ** 30;
 var useGroups = () => useResource(can("Users.ListGroups") && "/groups");
 var rightsOf = (settings) => ({
@@ -6635,7 +6695,7 @@ function RightsFields({ value: rights2, onChange }) {
     onChange: (value) => onChange({ ...rights2, [key]: value })
   });
   return /* @__PURE__ */ jsxs62(Fragment49, { children: [
-    /* @__PURE__ */ jsx67(
+    /* @__PURE__ */ jsx68(
       SelectField,
       {
         label: "Role on the whole cluster",
@@ -6644,7 +6704,7 @@ function RightsFields({ value: rights2, onChange }) {
         ...bind("role")
       }
     ),
-    /* @__PURE__ */ jsx67(
+    /* @__PURE__ */ jsx68(
       RowsField,
       {
         label: "Grants",
@@ -6653,8 +6713,8 @@ function RightsFields({ value: rights2, onChange }) {
         blank: { role: "operator", on: "tag", name: "" },
         ...bind("grants"),
         children: (bind2, grant) => /* @__PURE__ */ jsxs62(Fragment49, { children: [
-          /* @__PURE__ */ jsx67(SelectField, { label: "Granted role", options: ROLES2.slice(1, 3), ...bind2("role") }),
-          /* @__PURE__ */ jsx67(
+          /* @__PURE__ */ jsx68(SelectField, { label: "Granted role", options: ROLES2.slice(1, 3), ...bind2("role") }),
+          /* @__PURE__ */ jsx68(
             SelectField,
             {
               label: "On",
@@ -6665,34 +6725,34 @@ function RightsFields({ value: rights2, onChange }) {
               ...bind2("on")
             }
           ),
-          /* @__PURE__ */ jsx67(TextField, { label: grant.on === "vm" ? "VM" : "Tag", required: true, ...bind2("name") })
+          /* @__PURE__ */ jsx68(TextField, { label: grant.on === "vm" ? "VM" : "Tag", required: true, ...bind2("name") })
         ] })
       }
     ),
-    /* @__PURE__ */ jsx67(Fieldset, { label: "Quota", hint: "Totals over the VMs that the operator grants cover.", children: /* @__PURE__ */ jsxs62("div", { class: "grid triples", children: [
-      /* @__PURE__ */ jsx67(NumberField, { label: "vCPUs", min: 0, placeholder: "No limit", ...bind("cpus") }),
-      /* @__PURE__ */ jsx67(NumberField, { label: "Memory (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("memory") }),
-      /* @__PURE__ */ jsx67(NumberField, { label: "Disk (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("disk") })
+    /* @__PURE__ */ jsx68(Fieldset, { label: "Quota", hint: "Totals over the VMs that the operator grants cover.", children: /* @__PURE__ */ jsxs62("div", { class: "grid triples", children: [
+      /* @__PURE__ */ jsx68(NumberField, { label: "vCPUs", min: 0, placeholder: "No limit", ...bind("cpus") }),
+      /* @__PURE__ */ jsx68(NumberField, { label: "Memory (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("memory") }),
+      /* @__PURE__ */ jsx68(NumberField, { label: "Disk (GiB)", min: 0, step: "any", placeholder: "No limit", ...bind("disk") })
     ] }) })
   ] });
 }
 function Role({ role }) {
-  if (!role) return /* @__PURE__ */ jsx67("span", { class: "muted", children: "None" });
-  return /* @__PURE__ */ jsx67(Badge, { tone: role === "admin" ? "info" : "neutral", children: capitalize(role) });
+  if (!role) return /* @__PURE__ */ jsx68("span", { class: "muted", children: "None" });
+  return /* @__PURE__ */ jsx68(Badge, { tone: role === "admin" ? "info" : "neutral", children: capitalize(role) });
 }
-var Names = ({ names }) => names.length > 0 ? /* @__PURE__ */ jsx67(Tags, { tags: names }) : /* @__PURE__ */ jsx67("span", { class: "muted", children: "None" });
-var Grants = ({ grants = [] }) => /* @__PURE__ */ jsx67(Names, { names: grants.map(({ role, vm, tag }) => `${role} of ${vm ? `VM ${vm}` : `tag ${tag}`}`) });
+var Names = ({ names }) => names.length > 0 ? /* @__PURE__ */ jsx68(Tags, { tags: names }) : /* @__PURE__ */ jsx68("span", { class: "muted", children: "None" });
+var Grants = ({ grants = [] }) => /* @__PURE__ */ jsx68(Names, { names: grants.map(({ role, vm, tag }) => `${role} of ${vm ? `VM ${vm}` : `tag ${tag}`}`) });
 function QuotaText({ quota }) {
   const limits = [
     quota?.cpus !== void 0 && plural(quota.cpus, "vCPU"),
     quota?.memory_bytes !== void 0 && `${bytes(quota.memory_bytes)} memory`,
     quota?.disk_bytes !== void 0 && `${bytes(quota.disk_bytes)} disk`
   ].filter(Boolean);
-  return limits.length > 0 ? /* @__PURE__ */ jsx67(Fragment49, { children: limits.join(", ") }) : /* @__PURE__ */ jsx67("span", { class: "muted", children: "No limit" });
+  return limits.length > 0 ? /* @__PURE__ */ jsx68(Fragment49, { children: limits.join(", ") }) : /* @__PURE__ */ jsx68("span", { class: "muted", children: "No limit" });
 }
 
 // src/screens/users/tokens.tsx
-import { Fragment as Fragment50, jsx as jsx68, jsxs as jsxs63 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment50, jsx as jsx69, jsxs as jsxs63 } from "./lib-preact-3d10af82.js";
 var shortName = (user2) => user2.replace(/@local$/, "");
 var LIFETIMES2 = [
   ...["7", "30", "90", "365"].map((days) => ({ value: days, label: `In ${days} days` })),
@@ -6705,7 +6765,7 @@ var createToken = (user2) => action({
   needs: "Users.CreateToken",
   initial: { name: "", description: "", role: "", days: "90" },
   form: (form) => /* @__PURE__ */ jsxs63(Fragment50, { children: [
-    /* @__PURE__ */ jsx68(
+    /* @__PURE__ */ jsx69(
       TextField,
       {
         label: "Name",
@@ -6715,9 +6775,9 @@ var createToken = (user2) => action({
         ...form.bind("name")
       }
     ),
-    /* @__PURE__ */ jsx68(TextField, { label: "Description", placeholder: "What the token is for", ...form.bind("description") }),
+    /* @__PURE__ */ jsx69(TextField, { label: "Description", placeholder: "What the token is for", ...form.bind("description") }),
     /* @__PURE__ */ jsxs63("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx68(
+      /* @__PURE__ */ jsx69(
         SelectField,
         {
           label: "Rights",
@@ -6729,7 +6789,7 @@ var createToken = (user2) => action({
           ...form.bind("role")
         }
       ),
-      /* @__PURE__ */ jsx68(SelectField, { label: "Expires", options: LIFETIMES2, ...form.bind("days") })
+      /* @__PURE__ */ jsx69(SelectField, { label: "Expires", options: LIFETIMES2, ...form.bind("days") })
     ] })
   ] }),
   command: ({ name, description, role, days }) => clusterctl(
@@ -6738,13 +6798,13 @@ var createToken = (user2) => action({
   ),
   run: ({ days, ...token2 }) => api.post(url`/users/${user2}/tokens`, { ...token2, ttl_s: 86400 * Number(days) }),
   result: ({ secret }) => /* @__PURE__ */ jsxs63(Fragment50, { children: [
-    /* @__PURE__ */ jsx68(Notice, { tone: "warn", children: "Copy the secret now. It is not shown again." }),
-    /* @__PURE__ */ jsx68(CodeBlock, { text: secret, copyLabel: "Copy secret" }),
+    /* @__PURE__ */ jsx69(Notice, { tone: "warn", children: "Copy the secret now. It is not shown again." }),
+    /* @__PURE__ */ jsx69(CodeBlock, { text: secret, copyLabel: "Copy secret" }),
     /* @__PURE__ */ jsxs63("p", { class: "hint", children: [
       "Send it as ",
-      /* @__PURE__ */ jsx68("code", { children: "Authorization: Bearer SECRET" }),
+      /* @__PURE__ */ jsx69("code", { children: "Authorization: Bearer SECRET" }),
       " to ",
-      /* @__PURE__ */ jsx68("code", { children: location.origin + API }),
+      /* @__PURE__ */ jsx69("code", { children: location.origin + API }),
       "."
     ] })
   ] })
@@ -6759,8 +6819,8 @@ var revokeToken = ({ user: user2, name }) => action({
   run: () => api.delete(url`/users/${user2}/tokens/${name}`)
 });
 function Expiry({ unixS }) {
-  if (unixS === 0) return /* @__PURE__ */ jsx68("span", { class: "muted", children: "Never" });
-  return 1e3 * unixS < Date.now() ? /* @__PURE__ */ jsx68(Badge, { tone: "warn", children: "Expired" }) : /* @__PURE__ */ jsx68(Time, { unixMs: 1e3 * unixS });
+  if (unixS === 0) return /* @__PURE__ */ jsx69("span", { class: "muted", children: "Never" });
+  return 1e3 * unixS < Date.now() ? /* @__PURE__ */ jsx69(Badge, { tone: "warn", children: "Expired" }) : /* @__PURE__ */ jsx69(Time, { unixMs: 1e3 * unixS });
 }
 var COLUMNS12 = [
   {
@@ -6768,17 +6828,17 @@ var COLUMNS12 = [
     wrap: true,
     sort: (token2) => token2.name,
     cell: (token2) => /* @__PURE__ */ jsxs63(Fragment50, { children: [
-      /* @__PURE__ */ jsx68("span", { class: "name", children: token2.name }),
-      /* @__PURE__ */ jsx68("div", { class: "hint", children: token2.description })
+      /* @__PURE__ */ jsx69("span", { class: "name", children: token2.name }),
+      /* @__PURE__ */ jsx69("div", { class: "hint", children: token2.description })
     ] })
   },
   {
     title: "Rights",
     wideOnly: true,
-    cell: ({ role }) => role ? /* @__PURE__ */ jsx68(Role, { role }) : /* @__PURE__ */ jsx68("span", { class: "muted", children: "As the user" })
+    cell: ({ role }) => role ? /* @__PURE__ */ jsx69(Role, { role }) : /* @__PURE__ */ jsx69("span", { class: "muted", children: "As the user" })
   },
-  { title: "Created", wideOnly: true, cell: (token2) => /* @__PURE__ */ jsx68(Time, { unixMs: 1e3 * token2.created_unix_s }) },
-  { title: "Expires", cell: (token2) => /* @__PURE__ */ jsx68(Expiry, { unixS: token2.expires_unix_s }) },
+  { title: "Created", wideOnly: true, cell: (token2) => /* @__PURE__ */ jsx69(Time, { unixMs: 1e3 * token2.created_unix_s }) },
+  { title: "Expires", cell: (token2) => /* @__PURE__ */ jsx69(Expiry, { unixS: token2.expires_unix_s }) },
   actionColumn(
     (token2) => token2.name,
     (token2) => [revokeToken(token2)]
@@ -6786,7 +6846,7 @@ var COLUMNS12 = [
 ];
 function Tokens({ user: user2 }) {
   const resource = useResource(url`/users/${user2}/tokens`, { everyMs: 3e4 });
-  return /* @__PURE__ */ jsx68(Card, { title: "API tokens", flush: true, actions: /* @__PURE__ */ jsx68(ActionBar, { actions: [createToken(user2)] }), children: /* @__PURE__ */ jsx68(Loaded, { from: resource, children: ({ tokens }) => /* @__PURE__ */ jsx68(
+  return /* @__PURE__ */ jsx69(Card, { title: "API tokens", flush: true, actions: /* @__PURE__ */ jsx69(ActionBar, { actions: [createToken(user2)] }), children: /* @__PURE__ */ jsx69(Loaded, { from: resource, children: ({ tokens }) => /* @__PURE__ */ jsx69(
     Table,
     {
       label: "API tokens",
@@ -6794,13 +6854,13 @@ function Tokens({ user: user2 }) {
       columns: COLUMNS12,
       rowKey: (token2) => token2.name,
       sortBy: "Token",
-      empty: /* @__PURE__ */ jsx68(Empty, { icon: KeyRound3, title: "No tokens", children: "Scripts, Prometheus and Proxmox tools use a token in place of a password." })
+      empty: /* @__PURE__ */ jsx69(Empty, { icon: KeyRound3, title: "No tokens", children: "Scripts, Prometheus and Proxmox tools use a token in place of a password." })
     }
   ) }) });
 }
 
 // src/screens/users/credentials.tsx
-import { Fragment as Fragment51, jsx as jsx69, jsxs as jsxs64 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment51, jsx as jsx70, jsxs as jsxs64 } from "./lib-preact-3d10af82.js";
 var isMe = (user2) => user2 === session.value?.user;
 var PASSWORD_FIELD = { type: "password", autocomplete: "new-password", pattern: ".{8,}" };
 var setPassword = (user2, when) => action({
@@ -6812,7 +6872,7 @@ var setPassword = (user2, when) => action({
   description: isMe(user2) ? "All your sessions end, so you log in again with the new password. Your tokens keep working." : "The user's sessions end. Tokens keep working.",
   initial: { current_password: "", password: "", again: "" },
   form: (form) => /* @__PURE__ */ jsxs64(Fragment51, { children: [
-    isMe(user2) && /* @__PURE__ */ jsx69(
+    isMe(user2) && /* @__PURE__ */ jsx70(
       TextField,
       {
         label: "Current password",
@@ -6821,7 +6881,7 @@ var setPassword = (user2, when) => action({
         ...form.bind("current_password")
       }
     ),
-    /* @__PURE__ */ jsx69(
+    /* @__PURE__ */ jsx70(
       TextField,
       {
         label: "New password",
@@ -6831,7 +6891,7 @@ var setPassword = (user2, when) => action({
         ...form.bind("password")
       }
     ),
-    /* @__PURE__ */ jsx69(
+    /* @__PURE__ */ jsx70(
       TextField,
       {
         label: "Repeat it",
@@ -6848,7 +6908,7 @@ var setPassword = (user2, when) => action({
 });
 function QrCode({ modules }) {
   const squares = modules.flatMap((row, y) => row.map((dark, x) => dark ? `M${x} ${y}h1v1h-1z` : ""));
-  return /* @__PURE__ */ jsx69("svg", { class: "qr", role: "img", "aria-label": "QR code", viewBox: `0 0 ${modules.length} ${modules.length}`, children: /* @__PURE__ */ jsx69("path", { d: squares.join(""), "shape-rendering": "crispEdges" }) });
+  return /* @__PURE__ */ jsx70("svg", { class: "qr", role: "img", "aria-label": "QR code", viewBox: `0 0 ${modules.length} ${modules.length}`, children: /* @__PURE__ */ jsx70("path", { d: squares.join(""), "shape-rendering": "crispEdges" }) });
 }
 function Enrolment({ user: user2, form }) {
   const [modules, setModules] = useState18();
@@ -6861,13 +6921,13 @@ function Enrolment({ user: user2, form }) {
   }, []);
   return /* @__PURE__ */ jsxs64(Fragment51, { children: [
     modules ? /* @__PURE__ */ jsxs64("div", { class: "qr-row", children: [
-      /* @__PURE__ */ jsx69(QrCode, { modules }),
+      /* @__PURE__ */ jsx70(QrCode, { modules }),
       /* @__PURE__ */ jsxs64("div", { class: "grow stack tight", children: [
-        /* @__PURE__ */ jsx69("p", { children: "Scan the picture with an authenticator app, or give the app this key:" }),
-        /* @__PURE__ */ jsx69(CodeBlock, { text: form.values.secret, copyLabel: "Copy key" })
+        /* @__PURE__ */ jsx70("p", { children: "Scan the picture with an authenticator app, or give the app this key:" }),
+        /* @__PURE__ */ jsx70(CodeBlock, { text: form.values.secret, copyLabel: "Copy key" })
       ] })
-    ] }) : error ? /* @__PURE__ */ jsx69(ErrorNotice, { error }) : /* @__PURE__ */ jsx69(Loading, {}),
-    /* @__PURE__ */ jsx69(TextField, { label: "Code from the app", required: true, autocomplete: "one-time-code", ...form.bind("code") })
+    ] }) : error ? /* @__PURE__ */ jsx70(ErrorNotice, { error }) : /* @__PURE__ */ jsx70(Loading, {}),
+    /* @__PURE__ */ jsx70(TextField, { label: "Code from the app", required: true, autocomplete: "one-time-code", ...form.bind("code") })
   ] });
 }
 var enableTotp = (user2, when) => action({
@@ -6878,13 +6938,13 @@ var enableTotp = (user2, when) => action({
   needs: "Users.EnableTotp",
   when,
   initial: { secret: "", code: "" },
-  form: (form) => /* @__PURE__ */ jsx69(Enrolment, { user: user2, form }),
+  form: (form) => /* @__PURE__ */ jsx70(Enrolment, { user: user2, form }),
   valid: ({ secret }) => !!secret,
   command: () => clusterctl("user", "totp", "enable", shortName(user2)),
   run: ({ secret, code }) => api.post(url`/users/${user2}/totp/enable`, { secret, code: code.replace(/\s/g, "") }),
   result: ({ recovery_codes }) => /* @__PURE__ */ jsxs64(Fragment51, { children: [
-    /* @__PURE__ */ jsx69(Notice, { tone: "warn", title: "Save these recovery codes now", children: "Each one replaces a code from the app once. They are not shown again." }),
-    /* @__PURE__ */ jsx69(CodeBlock, { text: recovery_codes.join("\n"), copyLabel: "Copy recovery codes" })
+    /* @__PURE__ */ jsx70(Notice, { tone: "warn", title: "Save these recovery codes now", children: "Each one replaces a code from the app once. They are not shown again." }),
+    /* @__PURE__ */ jsx70(CodeBlock, { text: recovery_codes.join("\n"), copyLabel: "Copy recovery codes" })
   ] })
 });
 var disableTotp = (user2, when) => action({
@@ -6895,7 +6955,7 @@ var disableTotp = (user2, when) => action({
   when,
   confirm: "The password alone is then enough to log in. The recovery codes are deleted.",
   initial: { code: "" },
-  form: (form) => isMe(user2) && /* @__PURE__ */ jsx69(
+  form: (form) => isMe(user2) && /* @__PURE__ */ jsx70(
     TextField,
     {
       label: "Code",
@@ -6910,61 +6970,61 @@ var disableTotp = (user2, when) => action({
 });
 
 // src/screens/users/account.tsx
-import { Fragment as Fragment52, jsx as jsx70, jsxs as jsxs65 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment52, jsx as jsx71, jsxs as jsxs65 } from "./lib-preact-3d10af82.js";
 function AccountPage() {
   const me = session.value;
   if (!me) return null;
   const { user: user2, totp } = me;
   return /* @__PURE__ */ jsxs65(Fragment52, { children: [
-    /* @__PURE__ */ jsx70(PageHeader, { title: "Your account", description: `Logged in as ${user2}` }),
+    /* @__PURE__ */ jsx71(PageHeader, { title: "Your account", description: `Logged in as ${user2}` }),
     me.kind !== "user" && /* @__PURE__ */ jsxs65(Notice, { title: "This session began with a one-time link", children: [
       "It acts as ",
       me.kind === "root" ? "root on the node" : `the certificate ${user2}`,
       ", which has no password and no tokens. Create a user to log in without a link."
     ] }),
-    me.quota && /* @__PURE__ */ jsx70("div", { class: "grid small", children: /* @__PURE__ */ jsx70(QuotaUse, { quota: me.quota, used: me.used }) }),
+    me.quota && /* @__PURE__ */ jsx71("div", { class: "grid small", children: /* @__PURE__ */ jsx71(QuotaUse, { quota: me.quota, used: me.used }) }),
     /* @__PURE__ */ jsxs65("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx70(Card, { title: "Profile and rights", children: /* @__PURE__ */ jsx70(
+      /* @__PURE__ */ jsx71(Card, { title: "Profile and rights", children: /* @__PURE__ */ jsx71(
         Facts,
         {
           items: [
             ["User", user2],
             ["Full name", me.full_name],
             ["Email", me.email],
-            ["Role", /* @__PURE__ */ jsx70(Role, { role: me.role })],
-            ["Groups", /* @__PURE__ */ jsx70(Names, { names: me.groups })],
-            ["Grants", /* @__PURE__ */ jsx70(Grants, { grants: me.grants })]
+            ["Role", /* @__PURE__ */ jsx71(Role, { role: me.role })],
+            ["Groups", /* @__PURE__ */ jsx71(Names, { names: me.groups })],
+            ["Grants", /* @__PURE__ */ jsx71(Grants, { grants: me.grants })]
           ]
         }
       ) }),
-      me.kind === "user" && /* @__PURE__ */ jsx70(Card, { title: "Login", flush: true, children: /* @__PURE__ */ jsxs65("ul", { class: "list", children: [
+      me.kind === "user" && /* @__PURE__ */ jsx71(Card, { title: "Login", flush: true, children: /* @__PURE__ */ jsxs65("ul", { class: "list", children: [
         /* @__PURE__ */ jsxs65("li", { class: "centered", children: [
           /* @__PURE__ */ jsxs65("div", { class: "grow", children: [
-            /* @__PURE__ */ jsx70("strong", { children: "Password" }),
-            /* @__PURE__ */ jsx70("p", { class: "hint", children: me.realm === "local" ? "Changing it ends all your sessions." : `The realm ${me.realm} manages it.` })
+            /* @__PURE__ */ jsx71("strong", { children: "Password" }),
+            /* @__PURE__ */ jsx71("p", { class: "hint", children: me.realm === "local" ? "Changing it ends all your sessions." : `The realm ${me.realm} manages it.` })
           ] }),
-          /* @__PURE__ */ jsx70(ActionButton, { action: setPassword(user2, me.can_change_password) })
+          /* @__PURE__ */ jsx71(ActionButton, { action: setPassword(user2, me.can_change_password) })
         ] }),
         /* @__PURE__ */ jsxs65("li", { class: "centered", children: [
           /* @__PURE__ */ jsxs65("div", { class: "grow", children: [
             /* @__PURE__ */ jsxs65("div", { class: "row", children: [
-              /* @__PURE__ */ jsx70("strong", { children: "Two-factor login" }),
-              /* @__PURE__ */ jsx70(Status, { state: totp ? "ok" : "", label: totp ? "On" : "Off" })
+              /* @__PURE__ */ jsx71("strong", { children: "Two-factor login" }),
+              /* @__PURE__ */ jsx71(Status, { state: totp ? "ok" : "", label: totp ? "On" : "Off" })
             ] }),
-            /* @__PURE__ */ jsx70("p", { class: "hint", children: totp ? `${plural(me.recovery_codes_left, "recovery code")} left.` : me.can_use_totp ? "Asks for a code from an authenticator app at each login." : `The realm ${me.realm} manages it.` })
+            /* @__PURE__ */ jsx71("p", { class: "hint", children: totp ? `${plural(me.recovery_codes_left, "recovery code")} left.` : me.can_use_totp ? "Asks for a code from an authenticator app at each login." : `The realm ${me.realm} manages it.` })
           ] }),
-          /* @__PURE__ */ jsx70(ActionButton, { action: enableTotp(user2, me.can_use_totp && !totp) }),
-          /* @__PURE__ */ jsx70(ActionButton, { action: disableTotp(user2, me.can_use_totp && totp) })
+          /* @__PURE__ */ jsx71(ActionButton, { action: enableTotp(user2, me.can_use_totp && !totp) }),
+          /* @__PURE__ */ jsx71(ActionButton, { action: disableTotp(user2, me.can_use_totp && totp) })
         ] })
       ] }) })
     ] }),
-    me.can_manage_credentials && /* @__PURE__ */ jsx70(Tokens, { user: user2 })
+    me.can_manage_credentials && /* @__PURE__ */ jsx71(Tokens, { user: user2 })
   ] });
 }
 
 // src/screens/users/actions.tsx
-import { Link, Pencil as Pencil8, Plus as Plus11, Trash2 as Trash214, UserCheck, UserX } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment53, jsx as jsx71, jsxs as jsxs66 } from "./lib-preact-3d10af82.js";
+import { Link, Pencil as Pencil8, Plus as Plus11, Trash2 as Trash214, UserCheck, UserX } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment53, jsx as jsx72, jsxs as jsxs66 } from "./lib-preact-3d10af82.js";
 var valuesOf2 = (user2) => ({
   name: user2?.name ?? "",
   password: "",
@@ -6990,8 +7050,8 @@ function UserFields({ form, creating }) {
   const groups = useGroups().data?.groups.map((group) => group.name) ?? [];
   return /* @__PURE__ */ jsxs66(Fragment53, { children: [
     /* @__PURE__ */ jsxs66("div", { class: "grid pairs", children: [
-      creating && /* @__PURE__ */ jsx71(NameField, { ...form.bind("name") }),
-      creating && /* @__PURE__ */ jsx71(
+      creating && /* @__PURE__ */ jsx72(NameField, { ...form.bind("name") }),
+      creating && /* @__PURE__ */ jsx72(
         TextField,
         {
           label: "Password",
@@ -7000,11 +7060,11 @@ function UserFields({ form, creating }) {
           ...form.bind("password")
         }
       ),
-      /* @__PURE__ */ jsx71(TextField, { label: "Full name", ...form.bind("full_name") }),
-      /* @__PURE__ */ jsx71(TextField, { label: "Email", type: "email", ...form.bind("email") })
+      /* @__PURE__ */ jsx72(TextField, { label: "Full name", ...form.bind("full_name") }),
+      /* @__PURE__ */ jsx72(TextField, { label: "Email", type: "email", ...form.bind("email") })
     ] }),
-    groups.length + form.values.groups.length > 0 && /* @__PURE__ */ jsx71(PickField, { label: "Groups", options: groups, ...form.bind("groups") }),
-    /* @__PURE__ */ jsx71(RightsFields, { ...form.bind("rights") })
+    groups.length + form.values.groups.length > 0 && /* @__PURE__ */ jsx72(PickField, { label: "Groups", options: groups, ...form.bind("groups") }),
+    /* @__PURE__ */ jsx72(RightsFields, { ...form.bind("rights") })
   ] });
 }
 var createUser = () => action({
@@ -7012,7 +7072,7 @@ var createUser = () => action({
   icon: Plus11,
   needs: "Users.Create",
   initial: valuesOf2(),
-  form: (form) => /* @__PURE__ */ jsx71(UserFields, { form, creating: true }),
+  form: (form) => /* @__PURE__ */ jsx72(UserFields, { form, creating: true }),
   command: (values) => clusterctl(
     ["user", "create", values.name || "NAME"],
     [options2(values, valuesOf2()), !!values.password && "--ask-password"]
@@ -7035,7 +7095,7 @@ function userActions(user2) {
       needs: "Users.Update",
       when: local,
       initial: valuesOf2(user2),
-      form: (form) => /* @__PURE__ */ jsx71(UserFields, { form }),
+      form: (form) => /* @__PURE__ */ jsx72(UserFields, { form }),
       valid: (values) => JSON.stringify(values) !== JSON.stringify(valuesOf2(user2)),
       command: (values) => clusterctl("user", "set", name, options2(values, valuesOf2(user2))),
       run: (values) => update({ ...userSettings(values), disabled })
@@ -7051,7 +7111,7 @@ function userActions(user2) {
       command: () => clusterctl("ui", "--user", name),
       run: () => api.post("/session/links", { user: user2.user }),
       result: (link) => /* @__PURE__ */ jsxs66(Fragment53, { children: [
-        /* @__PURE__ */ jsx71(CodeBlock, { text: link.url, copyLabel: "Copy link" }),
+        /* @__PURE__ */ jsx72(CodeBlock, { text: link.url, copyLabel: "Copy link" }),
         /* @__PURE__ */ jsxs66("p", { class: "hint", children: [
           "It works once, until ",
           dateTime(1e3 * link.expires_unix_s),
@@ -7086,10 +7146,10 @@ function userActions(user2) {
 }
 
 // src/screens/users/groups.tsx
-import { Pencil as Pencil9, Plus as Plus12, Trash2 as Trash215, UsersRound } from "./lib-lucide-c471c0d9.js";
+import { Pencil as Pencil9, Plus as Plus12, Trash2 as Trash215, UsersRound } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/users/header.tsx
-import { Fragment as Fragment54, jsx as jsx72, jsxs as jsxs67 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment54, jsx as jsx73, jsxs as jsxs67 } from "./lib-preact-3d10af82.js";
 var TABS3 = [
   { id: "users", label: "Users", href: "/access" },
   { id: "groups", label: "Groups", href: "/access/groups" },
@@ -7097,21 +7157,21 @@ var TABS3 = [
 ];
 function AccessHeader({ tab, create }) {
   return /* @__PURE__ */ jsxs67(Fragment54, { children: [
-    /* @__PURE__ */ jsx72(PageHeader, { title: "Users and access", description: "Who can log in, and what they may do.", children: /* @__PURE__ */ jsx72(ActionBar, { primary: true, actions: [create] }) }),
-    /* @__PURE__ */ jsx72(Tabs, { current: tab, tabs: TABS3 })
+    /* @__PURE__ */ jsx73(PageHeader, { title: "Users and access", description: "Who can log in, and what they may do.", children: /* @__PURE__ */ jsx73(ActionBar, { primary: true, actions: [create] }) }),
+    /* @__PURE__ */ jsx73(Tabs, { current: tab, tabs: TABS3 })
   ] });
 }
 
 // src/screens/users/groups.tsx
-import { Fragment as Fragment55, jsx as jsx73, jsxs as jsxs68 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment55, jsx as jsx74, jsxs as jsxs68 } from "./lib-preact-3d10af82.js";
 var createGroup2 = () => action({
   label: "Create group",
   icon: Plus12,
   needs: "Users.CreateGroup",
   initial: { name: "", rights: rightsOf() },
   form: (form) => /* @__PURE__ */ jsxs68(Fragment55, { children: [
-    /* @__PURE__ */ jsx73(NameField, { ...form.bind("name") }),
-    /* @__PURE__ */ jsx73(RightsFields, { ...form.bind("rights") })
+    /* @__PURE__ */ jsx74(NameField, { ...form.bind("name") }),
+    /* @__PURE__ */ jsx74(RightsFields, { ...form.bind("rights") })
   ] }),
   command: ({ name, rights: rights2 }) => clusterctl("group", "create", name || "NAME", rightsOptions(rights2)),
   run: ({ name, rights: rights2 }) => api.post("/groups", { name, settings: settingsOf2(rights2) })
@@ -7125,7 +7185,7 @@ var groupActions = ({ name, settings, revision, problem }) => [
     needs: "Users.UpdateGroup",
     confirm: problem ? "The group's document cannot be read. Saving replaces all of it." : void 0,
     initial: { rights: rightsOf(settings) },
-    form: (form) => /* @__PURE__ */ jsx73(RightsFields, { ...form.bind("rights") }),
+    form: (form) => /* @__PURE__ */ jsx74(RightsFields, { ...form.bind("rights") }),
     valid: ({ rights: rights2 }) => JSON.stringify(rights2) !== JSON.stringify(rightsOf(settings)),
     command: ({ rights: rights2 }) => clusterctl("group", "set", name, rightsOptions(rights2, rightsOf(settings))),
     run: ({ rights: rights2 }) => api.put(url`/groups/${name}`, { settings: settingsOf2(rights2), revision })
@@ -7147,26 +7207,26 @@ var COLUMNS13 = [
     wrap: true,
     sort: (group) => group.name,
     cell: (group) => /* @__PURE__ */ jsxs68(Fragment55, { children: [
-      /* @__PURE__ */ jsx73("span", { class: "name", children: group.name }),
-      /* @__PURE__ */ jsx73("div", { class: "hint error", children: group.problem })
+      /* @__PURE__ */ jsx74("span", { class: "name", children: group.name }),
+      /* @__PURE__ */ jsx74("div", { class: "hint error", children: group.problem })
     ] })
   },
-  { title: "Role", cell: (group) => /* @__PURE__ */ jsx73(Role, { role: group.settings?.role ?? "" }) },
-  { title: "Grants", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx73(Grants, { grants: group.settings?.grants }) },
-  { title: "Quota", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx73(QuotaText, { quota: group.settings?.quota }) },
+  { title: "Role", cell: (group) => /* @__PURE__ */ jsx74(Role, { role: group.settings?.role ?? "" }) },
+  { title: "Grants", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx74(Grants, { grants: group.settings?.grants }) },
+  { title: "Quota", wideOnly: true, cell: (group) => /* @__PURE__ */ jsx74(QuotaText, { quota: group.settings?.quota }) },
   {
     title: "Members",
     wrap: true,
     wideOnly: true,
-    cell: (group) => someOf(group.members.map(shortName), 6) || /* @__PURE__ */ jsx73("span", { class: "muted", children: "None" })
+    cell: (group) => someOf(group.members.map(shortName), 6) || /* @__PURE__ */ jsx74("span", { class: "muted", children: "None" })
   },
   actionColumn((group) => group.name, groupActions)
 ];
 function GroupList() {
   const resource = useGroups();
   return /* @__PURE__ */ jsxs68(Fragment55, { children: [
-    /* @__PURE__ */ jsx73(AccessHeader, { tab: "groups", create: createGroup2() }),
-    /* @__PURE__ */ jsx73(Card, { flush: true, children: /* @__PURE__ */ jsx73(Loaded, { from: resource, children: ({ groups }) => /* @__PURE__ */ jsx73(
+    /* @__PURE__ */ jsx74(AccessHeader, { tab: "groups", create: createGroup2() }),
+    /* @__PURE__ */ jsx74(Card, { flush: true, children: /* @__PURE__ */ jsx74(Loaded, { from: resource, children: ({ groups }) => /* @__PURE__ */ jsx74(
       Table,
       {
         label: "Groups",
@@ -7174,18 +7234,18 @@ function GroupList() {
         columns: COLUMNS13,
         rowKey: (group) => group.name,
         sortBy: "Group",
-        empty: /* @__PURE__ */ jsx73(Empty, { icon: UsersRound, title: "No groups yet", children: "A group gives its members a role, grants and a quota. Users of realms get all their rights this way." })
+        empty: /* @__PURE__ */ jsx74(Empty, { icon: UsersRound, title: "No groups yet", children: "A group gives its members a role, grants and a quota. Users of realms get all their rights this way." })
       }
     ) }) })
   ] });
 }
 
 // src/screens/users/realms.tsx
-import { Building2, PlugZap as PlugZap2, Trash2 as Trash216 } from "./lib-lucide-c471c0d9.js";
+import { Building2, PlugZap as PlugZap2, Trash2 as Trash216 } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/users/realm-form.tsx
-import { Pencil as Pencil10, Plus as Plus13 } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment56, jsx as jsx74, jsxs as jsxs69 } from "./lib-preact-3d10af82.js";
+import { Pencil as Pencil10, Plus as Plus13 } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment56, jsx as jsx75, jsxs as jsxs69 } from "./lib-preact-3d10af82.js";
 var REALMS = "access/realms/";
 var REALM_KINDS = {
   ldap: "LDAP",
@@ -7211,7 +7271,7 @@ function RealmFields({ form, old }) {
   const groups = useGroups().data?.groups.map((group) => group.name) ?? [];
   const { name, kind } = form.values;
   const oidc = kind === "oidc";
-  const secret = /* @__PURE__ */ jsx74(
+  const secret = /* @__PURE__ */ jsx75(
     TextField,
     {
       label: oidc ? "Client secret" : "Bind password",
@@ -7223,8 +7283,8 @@ function RealmFields({ form, old }) {
   );
   return /* @__PURE__ */ jsxs69(Fragment56, { children: [
     !old && /* @__PURE__ */ jsxs69("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx74(NameField, { ...form.bind("name") }),
-      /* @__PURE__ */ jsx74(
+      /* @__PURE__ */ jsx75(NameField, { ...form.bind("name") }),
+      /* @__PURE__ */ jsx75(
         SelectField,
         {
           label: "Type",
@@ -7234,7 +7294,7 @@ function RealmFields({ form, old }) {
       )
     ] }),
     oidc ? /* @__PURE__ */ jsxs69(Fragment56, { children: [
-      /* @__PURE__ */ jsx74(
+      /* @__PURE__ */ jsx75(
         TextField,
         {
           label: "Issuer URL",
@@ -7245,16 +7305,16 @@ function RealmFields({ form, old }) {
         }
       ),
       /* @__PURE__ */ jsxs69("div", { class: "grid pairs", children: [
-        /* @__PURE__ */ jsx74(TextField, { label: "Client ID", required: true, ...form.bind("client_id") }),
+        /* @__PURE__ */ jsx75(TextField, { label: "Client ID", required: true, ...form.bind("client_id") }),
         secret
       ] })
     ] }) : /* @__PURE__ */ jsxs69("div", { class: "grid pairs", children: [
-      /* @__PURE__ */ jsx74(TextField, { label: "Servers", required: true, placeholder: "ldaps://ldap.example.org", ...form.bind("servers") }),
-      /* @__PURE__ */ jsx74(TextField, { label: "Base DN", required: true, placeholder: "dc=example,dc=org", ...form.bind("base_dn") }),
-      /* @__PURE__ */ jsx74(TextField, { label: "Bind DN", placeholder: "Anonymous", ...form.bind("bind_dn") }),
+      /* @__PURE__ */ jsx75(TextField, { label: "Servers", required: true, placeholder: "ldaps://ldap.example.org", ...form.bind("servers") }),
+      /* @__PURE__ */ jsx75(TextField, { label: "Base DN", required: true, placeholder: "dc=example,dc=org", ...form.bind("base_dn") }),
+      /* @__PURE__ */ jsx75(TextField, { label: "Bind DN", placeholder: "Anonymous", ...form.bind("bind_dn") }),
       secret
     ] }),
-    /* @__PURE__ */ jsx74(
+    /* @__PURE__ */ jsx75(
       RowsField,
       {
         label: "Group mapping",
@@ -7263,19 +7323,19 @@ function RealmFields({ form, old }) {
         blank: { theirs: "", ours: "" },
         ...form.bind("mappings"),
         children: (bind, { ours }) => /* @__PURE__ */ jsxs69(Fragment56, { children: [
-          /* @__PURE__ */ jsx74(TextField, { label: oidc ? "Value of the claim" : "DN of their group", required: true, ...bind("theirs") }),
-          /* @__PURE__ */ jsx74(SelectField, { label: "Holdfast group", required: true, options: [.../* @__PURE__ */ new Set([ours, ...groups])], ...bind("ours") })
+          /* @__PURE__ */ jsx75(TextField, { label: oidc ? "Value of the claim" : "DN of their group", required: true, ...bind("theirs") }),
+          /* @__PURE__ */ jsx75(SelectField, { label: "Holdfast group", required: true, options: [.../* @__PURE__ */ new Set([ours, ...groups])], ...bind("ours") })
         ] })
       }
     ),
     /* @__PURE__ */ jsxs69(Advanced, { children: [
-      /* @__PURE__ */ jsx74(TextField, { label: "Name on the login page", placeholder: name, ...form.bind("description") }),
-      /* @__PURE__ */ jsx74(PickField, { label: "Groups of every user", options: groups, none: "None", ...form.bind("default_groups") }),
-      /* @__PURE__ */ jsx74("div", { class: "grid pairs", children: oidc ? /* @__PURE__ */ jsxs69(Fragment56, { children: [
-        /* @__PURE__ */ jsx74(TextField, { label: "User name claim", placeholder: "preferred_username", ...form.bind("username_claim") }),
-        /* @__PURE__ */ jsx74(TextField, { label: "Groups claim", placeholder: "groups", ...form.bind("groups_claim") })
+      /* @__PURE__ */ jsx75(TextField, { label: "Name on the login page", placeholder: name, ...form.bind("description") }),
+      /* @__PURE__ */ jsx75(PickField, { label: "Groups of every user", options: groups, none: "None", ...form.bind("default_groups") }),
+      /* @__PURE__ */ jsx75("div", { class: "grid pairs", children: oidc ? /* @__PURE__ */ jsxs69(Fragment56, { children: [
+        /* @__PURE__ */ jsx75(TextField, { label: "User name claim", placeholder: "preferred_username", ...form.bind("username_claim") }),
+        /* @__PURE__ */ jsx75(TextField, { label: "Groups claim", placeholder: "groups", ...form.bind("groups_claim") })
       ] }) : /* @__PURE__ */ jsxs69(Fragment56, { children: [
-        /* @__PURE__ */ jsx74(
+        /* @__PURE__ */ jsx75(
           TextField,
           {
             label: "User attribute",
@@ -7283,9 +7343,9 @@ function RealmFields({ form, old }) {
             ...form.bind("user_attribute")
           }
         ),
-        /* @__PURE__ */ jsx74(TextField, { label: "User filter", placeholder: "None", ...form.bind("user_filter") })
+        /* @__PURE__ */ jsx75(TextField, { label: "User filter", placeholder: "None", ...form.bind("user_filter") })
       ] }) }),
-      /* @__PURE__ */ jsx74(
+      /* @__PURE__ */ jsx75(
         TextField,
         {
           label: "CA certificates (PEM)",
@@ -7336,7 +7396,7 @@ function setRealm(existing) {
     icon: existing ? Pencil10 : Plus13,
     needs: "admin",
     initial: valuesOf3(old),
-    form: (form) => /* @__PURE__ */ jsx74(RealmFields, { form, old: existing }),
+    form: (form) => /* @__PURE__ */ jsx75(RealmFields, { form, old: existing }),
     command: (values) => withSecret(
       !!values.password && secretOf(old, values.name),
       existing ? configSet(pathOf(values.name), patchOf(old, values)) : createCommand(values)
@@ -7349,7 +7409,7 @@ function setRealm(existing) {
 }
 
 // src/screens/users/realms.tsx
-import { Fragment as Fragment57, jsx as jsx75, jsxs as jsxs70 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment57, jsx as jsx76, jsxs as jsxs70 } from "./lib-preact-3d10af82.js";
 function realmActions(realm) {
   const { name } = realm;
   const path = `${REALMS}${name}.toml`;
@@ -7361,11 +7421,11 @@ function realmActions(realm) {
       needs: "Users.CheckRealm",
       description: "Connects to the realm's server.",
       initial: { user: "" },
-      form: (form) => realm.value.kind !== "oidc" && /* @__PURE__ */ jsx75(TextField, { label: "User to look up", placeholder: "None", ...form.bind("user") }),
+      form: (form) => realm.value.kind !== "oidc" && /* @__PURE__ */ jsx76(TextField, { label: "User to look up", placeholder: "None", ...form.bind("user") }),
       command: ({ user: user2 }) => clusterctl("realm", "test", name, option("--user", user2)),
       run: (values) => api.post(url`/realms/${name}/check`, values),
       result: ({ detail, groups }, { user: user2 }) => /* @__PURE__ */ jsxs70(Notice, { tone: "ok", children: [
-        /* @__PURE__ */ jsx75("p", { children: capitalize(detail) }),
+        /* @__PURE__ */ jsx76("p", { children: capitalize(detail) }),
         user2 && /* @__PURE__ */ jsxs70("p", { children: [
           "Holdfast groups: ",
           groups.join(", ") || "none, so the user cannot log in"
@@ -7391,8 +7451,8 @@ var COLUMNS14 = [
     title: "Realm",
     wrap: true,
     cell: ({ name, value }) => /* @__PURE__ */ jsxs70(Fragment57, { children: [
-      /* @__PURE__ */ jsx75("span", { class: "name", children: name }),
-      /* @__PURE__ */ jsx75("div", { class: "hint", children: value.description })
+      /* @__PURE__ */ jsx76("span", { class: "name", children: name }),
+      /* @__PURE__ */ jsx76("div", { class: "hint", children: value.description })
     ] })
   },
   { title: "Type", cell: ({ value }) => REALM_KINDS[value.kind ?? ""] ?? "Unknown" },
@@ -7400,20 +7460,20 @@ var COLUMNS14 = [
     title: "Server",
     wrap: true,
     wideOnly: true,
-    cell: ({ value }) => /* @__PURE__ */ jsx75("span", { class: "mono", children: value.issuer ?? value.servers?.join(", ") })
+    cell: ({ value }) => /* @__PURE__ */ jsx76("span", { class: "mono", children: value.issuer ?? value.servers?.join(", ") })
   },
   {
     title: "Groups",
     wideOnly: true,
-    cell: ({ value }) => /* @__PURE__ */ jsx75(Names, { names: [.../* @__PURE__ */ new Set([...Object.keys(value.groups ?? {}), ...value.default_groups ?? []])] })
+    cell: ({ value }) => /* @__PURE__ */ jsx76(Names, { names: [.../* @__PURE__ */ new Set([...Object.keys(value.groups ?? {}), ...value.default_groups ?? []])] })
   },
   actionColumn((realm) => realm.name, realmActions)
 ];
 function RealmList() {
   const resource = useResource(url`/documents?prefix=${REALMS}`);
   return /* @__PURE__ */ jsxs70(Fragment57, { children: [
-    /* @__PURE__ */ jsx75(AccessHeader, { tab: "realms", create: setRealm() }),
-    /* @__PURE__ */ jsx75(Card, { flush: true, children: /* @__PURE__ */ jsx75(Loaded, { from: resource, children: ({ documents }) => /* @__PURE__ */ jsx75(
+    /* @__PURE__ */ jsx76(AccessHeader, { tab: "realms", create: setRealm() }),
+    /* @__PURE__ */ jsx76(Card, { flush: true, children: /* @__PURE__ */ jsx76(Loaded, { from: resource, children: ({ documents }) => /* @__PURE__ */ jsx76(
       Table,
       {
         label: "Realms",
@@ -7424,20 +7484,20 @@ function RealmList() {
         })),
         columns: COLUMNS14,
         rowKey: (realm) => realm.name,
-        empty: /* @__PURE__ */ jsx75(Empty, { icon: Building2, title: "Only local users can log in", children: "Add a realm for the users of an LDAP directory, Active Directory or an OpenID Connect provider." })
+        empty: /* @__PURE__ */ jsx76(Empty, { icon: Building2, title: "Only local users can log in", children: "Add a realm for the users of an LDAP directory, Active Directory or an OpenID Connect provider." })
       }
     ) }) })
   ] });
 }
 
 // src/screens/users/users.tsx
-import { Users } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment58, jsx as jsx76, jsxs as jsxs71 } from "./lib-preact-3d10af82.js";
+import { Users as Users2 } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment58, jsx as jsx77, jsxs as jsxs71 } from "./lib-preact-3d10af82.js";
 var useUsers = () => useResource("/users", { everyMs: 3e4 });
 var pageOf = (user2) => url`/access/users/${shortName(user2.user)}`;
 function State({ user: user2 }) {
-  if (user2.settings?.disabled) return /* @__PURE__ */ jsx76(Status, { state: "disabled" });
-  return user2.problem ? /* @__PURE__ */ jsx76(Status, { state: "failed", label: "Blocked" }) : /* @__PURE__ */ jsx76(Status, { state: "active" });
+  if (user2.settings?.disabled) return /* @__PURE__ */ jsx77(Status, { state: "disabled" });
+  return user2.problem ? /* @__PURE__ */ jsx77(Status, { state: "failed", label: "Blocked" }) : /* @__PURE__ */ jsx77(Status, { state: "active" });
 }
 var loginOf = (user2) => [
   user2.realm === "local" ? user2.has_password && "password" : `realm ${user2.realm}`,
@@ -7450,19 +7510,19 @@ var COLUMNS15 = [
     wrap: true,
     sort: (user2) => user2.user,
     cell: (user2) => /* @__PURE__ */ jsxs71(Fragment58, { children: [
-      /* @__PURE__ */ jsx76("a", { class: "name", href: pageOf(user2), children: shortName(user2.user) }),
-      /* @__PURE__ */ jsx76("div", { class: "hint", children: user2.settings?.full_name })
+      /* @__PURE__ */ jsx77("a", { class: "name", href: pageOf(user2), children: shortName(user2.user) }),
+      /* @__PURE__ */ jsx77("div", { class: "hint", children: user2.settings?.full_name })
     ] })
   },
-  { title: "Role", sort: (user2) => user2.effective_role, cell: (user2) => /* @__PURE__ */ jsx76(Role, { role: user2.effective_role }) },
-  { title: "Groups", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx76(Names, { names: user2.settings?.groups ?? [] }) },
-  { title: "Own grants", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx76(Grants, { grants: user2.settings?.grants }) },
+  { title: "Role", sort: (user2) => user2.effective_role, cell: (user2) => /* @__PURE__ */ jsx77(Role, { role: user2.effective_role }) },
+  { title: "Groups", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx77(Names, { names: user2.settings?.groups ?? [] }) },
+  { title: "Own grants", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx77(Grants, { grants: user2.settings?.grants }) },
   {
     title: "Credentials",
     wideOnly: true,
-    cell: (user2) => capitalize(loginOf(user2)) || /* @__PURE__ */ jsx76("span", { class: "muted", children: "None" })
+    cell: (user2) => capitalize(loginOf(user2)) || /* @__PURE__ */ jsx77("span", { class: "muted", children: "None" })
   },
-  { title: "State", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx76(State, { user: user2 }) },
+  { title: "State", wideOnly: true, cell: (user2) => /* @__PURE__ */ jsx77(State, { user: user2 }) },
   actionColumn((user2) => shortName(user2.user), userActions)
 ];
 function UserList() {
@@ -7470,9 +7530,9 @@ function UserList() {
   const text = query("q").trim().toLowerCase();
   const matches2 = ({ user: user2, settings, effective_role }) => [user2, effective_role, settings?.full_name, settings?.email, settings?.groups].join(" ").toLowerCase().includes(text);
   return /* @__PURE__ */ jsxs71(Fragment58, { children: [
-    /* @__PURE__ */ jsx76(AccessHeader, { tab: "users", create: createUser() }),
-    /* @__PURE__ */ jsx76("div", { class: "row", children: /* @__PURE__ */ jsx76(SearchBox, { label: "Filter users", value: query("q"), onChange: (to) => setQuery("q", to) }) }),
-    /* @__PURE__ */ jsx76(Card, { flush: true, children: /* @__PURE__ */ jsx76(Loaded, { from: resource, children: ({ users }) => /* @__PURE__ */ jsx76(
+    /* @__PURE__ */ jsx77(AccessHeader, { tab: "users", create: createUser() }),
+    /* @__PURE__ */ jsx77("div", { class: "row", children: /* @__PURE__ */ jsx77(SearchBox, { label: "Filter users", value: query("q"), onChange: (to) => setQuery("q", to) }) }),
+    /* @__PURE__ */ jsx77(Card, { flush: true, children: /* @__PURE__ */ jsx77(Loaded, { from: resource, children: ({ users }) => /* @__PURE__ */ jsx77(
       Table,
       {
         label: "Users",
@@ -7481,7 +7541,7 @@ function UserList() {
         rowKey: (user2) => user2.user,
         href: pageOf,
         sortBy: "User",
-        empty: /* @__PURE__ */ jsx76(Empty, { icon: Users, title: users.length > 0 ? "No user matches" : "No users yet", children: users.length === 0 && "Create an administrator, so that you can log in without a one-time link." })
+        empty: /* @__PURE__ */ jsx77(Empty, { icon: Users2, title: users.length > 0 ? "No user matches" : "No users yet", children: users.length === 0 && "Create an administrator, so that you can log in without a one-time link." })
       }
     ) }) })
   ] });
@@ -7489,25 +7549,25 @@ function UserList() {
 function UserDetails({ user: user2 }) {
   const { settings } = user2;
   return /* @__PURE__ */ jsxs71(Fragment58, { children: [
-    user2.problem && /* @__PURE__ */ jsx76(Notice, { tone: "warn", children: capitalize(user2.problem) }),
+    user2.problem && /* @__PURE__ */ jsx77(Notice, { tone: "warn", children: capitalize(user2.problem) }),
     /* @__PURE__ */ jsxs71("div", { class: "grid", children: [
-      /* @__PURE__ */ jsx76(Card, { title: "Rights", children: /* @__PURE__ */ jsx76(
+      /* @__PURE__ */ jsx77(Card, { title: "Rights", children: /* @__PURE__ */ jsx77(
         Facts,
         {
           items: [
-            ["Role", /* @__PURE__ */ jsx76(Role, { role: user2.effective_role })],
-            ["Groups", /* @__PURE__ */ jsx76(Names, { names: settings?.groups ?? [] })],
-            ["Own grants", /* @__PURE__ */ jsx76(Grants, { grants: settings?.grants })],
-            ["Own quota", /* @__PURE__ */ jsx76(QuotaText, { quota: settings?.quota })]
+            ["Role", /* @__PURE__ */ jsx77(Role, { role: user2.effective_role })],
+            ["Groups", /* @__PURE__ */ jsx77(Names, { names: settings?.groups ?? [] })],
+            ["Own grants", /* @__PURE__ */ jsx77(Grants, { grants: settings?.grants })],
+            ["Own quota", /* @__PURE__ */ jsx77(QuotaText, { quota: settings?.quota })]
           ]
         }
       ) }),
-      /* @__PURE__ */ jsx76(
+      /* @__PURE__ */ jsx77(
         Card,
         {
           title: "Login",
-          actions: /* @__PURE__ */ jsx76(Button, { small: true, href: url`/audit?user=${user2.user}`, children: "Audit log" }),
-          children: /* @__PURE__ */ jsx76(
+          actions: /* @__PURE__ */ jsx77(Button, { small: true, href: url`/audit?user=${user2.user}`, children: "Audit log" }),
+          children: /* @__PURE__ */ jsx77(
             Facts,
             {
               items: [
@@ -7521,29 +7581,29 @@ function UserDetails({ user: user2 }) {
         }
       )
     ] }),
-    /* @__PURE__ */ jsx76(Tokens, { user: user2.user })
+    /* @__PURE__ */ jsx77(Tokens, { user: user2.user })
   ] });
 }
 function UserPage({ name }) {
   const resource = useUsers();
   const user2 = resource.data?.users.find(({ user: user3 }) => shortName(user3) === shortName(name));
   return /* @__PURE__ */ jsxs71(Fragment58, { children: [
-    /* @__PURE__ */ jsx76(
+    /* @__PURE__ */ jsx77(
       PageHeader,
       {
         title: shortName(name),
         back: { label: "Users", href: "/access" },
-        badges: user2 && /* @__PURE__ */ jsx76(State, { user: user2 }),
+        badges: user2 && /* @__PURE__ */ jsx77(State, { user: user2 }),
         description: user2?.settings?.full_name,
-        children: user2 && /* @__PURE__ */ jsx76(ActionBar, { actions: userActions(user2) })
+        children: user2 && /* @__PURE__ */ jsx77(ActionBar, { actions: userActions(user2) })
       }
     ),
-    /* @__PURE__ */ jsx76(Loaded, { from: resource, children: () => user2 ? /* @__PURE__ */ jsx76(UserDetails, { user: user2 }) : /* @__PURE__ */ jsx76(Empty, { icon: Users, title: "There is no such user" }) })
+    /* @__PURE__ */ jsx77(Loaded, { from: resource, children: () => user2 ? /* @__PURE__ */ jsx77(UserDetails, { user: user2 }) : /* @__PURE__ */ jsx77(Empty, { icon: Users2, title: "There is no such user" }) })
   ] });
 }
 
 // src/screens/cluster/index.tsx
-import { jsx as jsx77 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx78 } from "./lib-preact-3d10af82.js";
 var page = (path, needs, render2, nav) => ({
   path,
   render: render2,
@@ -7560,33 +7620,33 @@ var infrastructure = entryIn("Infrastructure");
 var administration = entryIn("Administration");
 var cluster = {
   routes: [
-    page("/nodes", "viewer", () => /* @__PURE__ */ jsx77(NodeList, {}), infrastructure(40, "Nodes", Server2)),
-    page("/nodes/:name/:tab?", "viewer", ({ name = "", tab }) => /* @__PURE__ */ jsx77(NodePage, { name, tab }, name)),
+    page("/nodes", "viewer", () => /* @__PURE__ */ jsx78(NodeList, {}), infrastructure(40, "Nodes", Server2)),
+    page("/nodes/:name/:tab?", "viewer", ({ name = "", tab }) => /* @__PURE__ */ jsx78(NodePage, { name, tab }, name)),
     page(
       "/ha/:tab?",
       "viewer",
-      ({ tab }) => /* @__PURE__ */ jsx77(HaPage, { tab }),
+      ({ tab }) => /* @__PURE__ */ jsx78(HaPage, { tab }),
       infrastructure(41, "High availability", ShieldCheck6)
     ),
-    page("/storage", "viewer", () => /* @__PURE__ */ jsx77(PoolList, {}), infrastructure(42, "Storage", HardDrive3)),
-    page("/storage/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx77(PoolPage, { name }, name)),
-    page("/networks", "viewer", () => /* @__PURE__ */ jsx77(NetworkList, {}), infrastructure(43, "Networks", Network)),
-    page("/networks/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx77(NetworkPage, { name }, name)),
-    page("/firewall", "viewer", () => /* @__PURE__ */ jsx77(FirewallPage, {}), infrastructure(44, "Firewall", BrickWall2)),
-    page("/access", "Users.List", () => /* @__PURE__ */ jsx77(UserList, {}), administration(50, "Users and access", Users2)),
-    page("/access/users/:name", "Users.List", ({ name = "" }) => /* @__PURE__ */ jsx77(UserPage, { name }, name)),
-    page("/access/groups", "Users.List", () => /* @__PURE__ */ jsx77(GroupList, {})),
-    page("/access/realms", "Users.List", () => /* @__PURE__ */ jsx77(RealmList, {})),
-    page("/history", "viewer", () => /* @__PURE__ */ jsx77(HistoryPage, {}), administration(51, "History", History2)),
-    page("/audit", "Audit.List", () => /* @__PURE__ */ jsx77(AuditPage, {}), administration(52, "Audit log", ScrollText2)),
+    page("/storage", "viewer", () => /* @__PURE__ */ jsx78(PoolList, {}), infrastructure(42, "Storage", HardDrive3)),
+    page("/storage/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx78(PoolPage, { name }, name)),
+    page("/networks", "viewer", () => /* @__PURE__ */ jsx78(NetworkList, {}), infrastructure(43, "Networks", Network)),
+    page("/networks/:name", "viewer", ({ name = "" }) => /* @__PURE__ */ jsx78(NetworkPage, { name }, name)),
+    page("/firewall", "viewer", () => /* @__PURE__ */ jsx78(FirewallPage, {}), infrastructure(44, "Firewall", BrickWall2)),
+    page("/access", "Users.List", () => /* @__PURE__ */ jsx78(UserList, {}), administration(50, "Users and access", Users3)),
+    page("/access/users/:name", "Users.List", ({ name = "" }) => /* @__PURE__ */ jsx78(UserPage, { name }, name)),
+    page("/access/groups", "Users.List", () => /* @__PURE__ */ jsx78(GroupList, {})),
+    page("/access/realms", "Users.List", () => /* @__PURE__ */ jsx78(RealmList, {})),
+    page("/history", "viewer", () => /* @__PURE__ */ jsx78(HistoryPage, {}), administration(51, "History", History2)),
+    page("/audit", "Audit.List", () => /* @__PURE__ */ jsx78(AuditPage, {}), administration(52, "Audit log", ScrollText2)),
     page(
       "/settings/:tab?",
       "viewer",
-      ({ tab }) => /* @__PURE__ */ jsx77(SettingsPage, { tab }),
+      ({ tab }) => /* @__PURE__ */ jsx78(SettingsPage, { tab }),
       administration(53, "Settings", Settings)
     ),
-    { path: "/reference", render: () => /* @__PURE__ */ jsx77(ReferencePage, {}), nav: administration(54, "API reference", BookOpen) },
-    { path: "/account", render: () => /* @__PURE__ */ jsx77(AccountPage, {}) }
+    { path: "/reference", render: () => /* @__PURE__ */ jsx78(ReferencePage, {}), nav: administration(54, "API reference", BookOpen) },
+    { path: "/account", render: () => /* @__PURE__ */ jsx78(AccountPage, {}) }
   ],
   actions: ({ nodes }) => [
     ...nodes.flatMap(nodeActions),
@@ -7599,9 +7659,9 @@ var cluster = {
 };
 
 // src/screens/overview/overview.tsx
-import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus14 } from "./lib-lucide-c471c0d9.js";
+import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus14 } from "./lib-lucide-7ba844bf.js";
 import { useState as useState19 } from "./lib-preact-3d10af82.js";
-import { Fragment as Fragment59, jsx as jsx78, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment59, jsx as jsx79, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
 var FIRST_FINDINGS = 5;
 var RECENT_TASKS = 5;
 function Findings({ found }) {
@@ -7610,14 +7670,14 @@ function Findings({ found }) {
     (all ? found : found.slice(0, FIRST_FINDINGS)).map(({ tone, title, detail, href }) => {
       const Icon = TONE_ICONS[tone];
       return /* @__PURE__ */ jsxs72("li", { children: [
-        /* @__PURE__ */ jsx78(Icon, { class: `toned tone-${tone}` }),
+        /* @__PURE__ */ jsx79(Icon, { class: `toned tone-${tone}` }),
         /* @__PURE__ */ jsxs72("div", { class: "grow", children: [
-          /* @__PURE__ */ jsx78("a", { class: "name", href, children: title }),
-          /* @__PURE__ */ jsx78("p", { class: "hint", children: /* @__PURE__ */ jsx78(Prose, { text: detail }) })
+          /* @__PURE__ */ jsx79("a", { class: "name", href, children: title }),
+          /* @__PURE__ */ jsx79("p", { class: "hint", children: /* @__PURE__ */ jsx79(Prose, { text: detail }) })
         ] })
       ] }, title + (detail ?? ""));
     }),
-    !all && found.length > FIRST_FINDINGS && /* @__PURE__ */ jsx78("li", { children: /* @__PURE__ */ jsxs72(Button, { small: true, onClick: () => setAll(true), children: [
+    !all && found.length > FIRST_FINDINGS && /* @__PURE__ */ jsx79("li", { children: /* @__PURE__ */ jsxs72(Button, { small: true, onClick: () => setAll(true), children: [
       "Show all ",
       found.length
     ] }) })
@@ -7630,8 +7690,8 @@ function Overview() {
   const jobs = useJobs().data?.jobs;
   if (!can("viewer", "any")) {
     return /* @__PURE__ */ jsxs72(Fragment59, { children: [
-      /* @__PURE__ */ jsx78(PageHeader, { title: "Overview" }),
-      /* @__PURE__ */ jsx78(Card, { children: /* @__PURE__ */ jsx78(Empty, { icon: Lock, title: "You have no access yet", children: "Ask an administrator for a role, or for a grant on your VMs." }) })
+      /* @__PURE__ */ jsx79(PageHeader, { title: "Overview" }),
+      /* @__PURE__ */ jsx79(Card, { children: /* @__PURE__ */ jsx79(Empty, { icon: Lock, title: "You have no access yet", children: "Ask an administrator for a role, or for a grant on your VMs." }) })
     ] });
   }
   const found = findings({
@@ -7643,44 +7703,81 @@ function Overview() {
   const loading = sources.some((source) => !source.data && !source.error);
   const uncertain = readOnly.value || !connected.value || sources.some((source) => source.error);
   const online = nodes.data?.nodes.filter((node) => node.state === "online").length;
-  const health = readOnly.value ? /* @__PURE__ */ jsx78(Status, { state: "failed", label: "No quorum" }) : found[0] ? /* @__PURE__ */ jsx78(Status, { state: "", tone: found[0].tone, label: plural(found.length, "issue") }) : !loading && !uncertain && /* @__PURE__ */ jsx78(Status, { state: "ok", label: "Healthy" });
+  const health = readOnly.value ? /* @__PURE__ */ jsx79(Status, { state: "failed", label: "No quorum" }) : found[0] ? /* @__PURE__ */ jsx79(Status, { state: "", tone: found[0].tone, label: plural(found.length, "issue") }) : !loading && !uncertain && /* @__PURE__ */ jsx79(Status, { state: "ok", label: "Healthy" });
   return /* @__PURE__ */ jsxs72(Fragment59, { children: [
-    /* @__PURE__ */ jsx78(
+    /* @__PURE__ */ jsx79(
       PageHeader,
       {
         title: "Overview",
         badges: health,
         description: wholeCluster && nodes.data && !readOnly.value ? `Cluster ${me?.cluster ?? ""} \xB7 ${online ?? 0} of ${plural(nodes.data.nodes.length, "node")} online` : `Cluster ${me?.cluster ?? ""}`,
-        children: !readOnly.value && (can("Vms.Create") || !!me?.create_tags.length) && /* @__PURE__ */ jsx78(Button, { variant: "primary", icon: Plus14, href: "/create", children: "Create VM" })
+        children: !readOnly.value && (can("Vms.Create") || !!me?.create_tags.length) && /* @__PURE__ */ jsx79(Button, { variant: "primary", icon: Plus14, href: "/create", children: "Create VM" })
       }
     ),
     /* @__PURE__ */ jsxs72("div", { class: "grid small", children: [
-      /* @__PURE__ */ jsx78(VmCount, { vms: vms2.data?.vms }),
-      wholeCluster && /* @__PURE__ */ jsx78(ClusterCapacity, { nodes: nodes.data?.nodes ?? [], pools: pools.data?.pools ?? [] }),
-      me?.quota && /* @__PURE__ */ jsx78(QuotaUse, { quota: me.quota, used: me.used })
+      /* @__PURE__ */ jsx79(VmCount, { vms: vms2.data?.vms }),
+      wholeCluster && /* @__PURE__ */ jsx79(ClusterCapacity, { nodes: nodes.data?.nodes ?? [], pools: pools.data?.pools ?? [] }),
+      me?.quota && /* @__PURE__ */ jsx79(QuotaUse, { quota: me.quota, used: me.used })
     ] }),
     /* @__PURE__ */ jsxs72("div", { class: wholeCluster ? "split" : "stack", children: [
       /* @__PURE__ */ jsxs72("div", { class: "stack", children: [
-        /* @__PURE__ */ jsx78(Card, { title: "Needs attention", flush: true, children: found.length > 0 ? /* @__PURE__ */ jsx78(Findings, { found }) : loading ? /* @__PURE__ */ jsx78(Loading, {}) : uncertain ? /* @__PURE__ */ jsx78(Empty, { icon: TONE_ICONS.warn, tone: "warn", title: "The current state is not known", children: sources.find((source) => source.error)?.error?.message }) : /* @__PURE__ */ jsx78(Empty, { icon: CircleCheck3, tone: "ok", title: "Nothing needs attention", children: wholeCluster ? "Nodes, VMs, pools and HA report no problems." : "Your VMs report no problems." }) }),
-        wholeCluster && /* @__PURE__ */ jsx78(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx78(Loaded, { from: nodes, children: (list) => /* @__PURE__ */ jsx78(NodeTable, { nodes: list.nodes }) }) })
+        /* @__PURE__ */ jsx79(Card, { title: "Needs attention", flush: true, children: found.length > 0 ? /* @__PURE__ */ jsx79(Findings, { found }) : loading ? /* @__PURE__ */ jsx79(Loading, {}) : uncertain ? /* @__PURE__ */ jsx79(Empty, { icon: TONE_ICONS.warn, tone: "warn", title: "The current state is not known", children: sources.find((source) => source.error)?.error?.message }) : /* @__PURE__ */ jsx79(Empty, { icon: CircleCheck3, tone: "ok", title: "Nothing needs attention", children: wholeCluster ? "Nodes, VMs, pools and HA report no problems." : "Your VMs report no problems." }) }),
+        wholeCluster && /* @__PURE__ */ jsx79(Card, { title: "Nodes", flush: true, children: /* @__PURE__ */ jsx79(Loaded, { from: nodes, children: (list) => /* @__PURE__ */ jsx79(NodeTable, { nodes: list.nodes }) }) })
       ] }),
-      can("Monitoring.ListLosses") && /* @__PURE__ */ jsx78(Losses, {})
+      can("Monitoring.ListLosses") && /* @__PURE__ */ jsx79(Losses, {})
     ] }),
-    /* @__PURE__ */ jsx78(
+    /* @__PURE__ */ jsx79(
       Card,
       {
         title: "Recent tasks",
         flush: true,
-        actions: /* @__PURE__ */ jsx78(Button, { small: true, href: "/tasks", children: "View all" }),
-        children: /* @__PURE__ */ jsx78(Loaded, { from: tasks, children: (list) => list.tasks.length > 0 ? /* @__PURE__ */ jsx78(TaskTable, { tasks: list.tasks.slice(0, RECENT_TASKS) }) : /* @__PURE__ */ jsx78(Empty, { icon: ListChecks, title: "No tasks yet" }) })
+        actions: /* @__PURE__ */ jsx79(Button, { small: true, href: "/tasks", children: "View all" }),
+        children: /* @__PURE__ */ jsx79(Loaded, { from: tasks, children: (list) => list.tasks.length > 0 ? /* @__PURE__ */ jsx79(TaskTable, { tasks: list.tasks.slice(0, RECENT_TASKS) }) : /* @__PURE__ */ jsx79(Empty, { icon: ListChecks, title: "No tasks yet" }) })
       }
     )
   ] });
 }
 
 // src/screens/tasks/list.tsx
-import { ListChecks as ListChecks2, SearchX as SearchX2 } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment60, jsx as jsx79, jsxs as jsxs73 } from "./lib-preact-3d10af82.js";
+import { ListChecks as ListChecks2, SearchX as SearchX2 } from "./lib-lucide-7ba844bf.js";
+
+// src/screens/tasks/unfinished.tsx
+import { jsx as jsx80 } from "./lib-preact-3d10af82.js";
+function resolve(task, forget) {
+  const label = forget ? "Forget" : "Resolve";
+  const cleanup = task.pending.join(", ") || "nothing";
+  const off = task.state === "waiting" ? ` Node ${task.node} must be powered off.` : "";
+  return action({
+    label,
+    title: `${label} task ${task.task_id}`,
+    needs: "Tasks.Resolve",
+    confirm: `This cleanup ${forget ? "is dropped" : "runs now"}: ${cleanup}.${off}`,
+    confirmName: task.vm,
+    command: () => clusterctl("task", "resolve", task.id, forget ? "--forget" : void 0),
+    run: () => api.post(url`/operations/${task.id}/resolve`, { forget })
+  });
+}
+var COLUMNS16 = [
+  { title: "Task", sort: (task) => task.task_id, cell: (task) => `${task.task_id} (${task.kind} ${task.vm})` },
+  { title: "State", cell: (task) => capitalize(task.state) },
+  { title: "Cleanup", wideOnly: true, cell: (task) => task.pending.join(", ") },
+  { title: "Note", wideOnly: true, cell: (task) => task.note },
+  {
+    title: "Actions",
+    right: true,
+    cell: (task) => /* @__PURE__ */ jsx80(ActionMenu, { label: `Actions for task ${task.task_id}`, actions: [resolve(task, false), resolve(task, true)] })
+  }
+];
+function Unfinished() {
+  const path = can("Tasks.ListUnfinished") && "/operations";
+  const { data } = useResource(path, { everyMs: 5e3 });
+  const rows = data?.operations.filter((task) => task.note) ?? [];
+  if (rows.length === 0) return null;
+  return /* @__PURE__ */ jsx80(Card, { title: "Unfinished operations", flush: true, children: /* @__PURE__ */ jsx80(Table, { label: "Unfinished operations", rows, columns: COLUMNS16, rowKey: (task) => task.id, sortBy: "Task" }) });
+}
+
+// src/screens/tasks/list.tsx
+import { Fragment as Fragment60, jsx as jsx81, jsxs as jsxs73 } from "./lib-preact-3d10af82.js";
 var LIMIT3 = 1e3;
 var STATES2 = ["", "running", "failed", "done"].map((value) => ({ value, label: capitalize(value || "all") }));
 function TaskList() {
@@ -7688,27 +7785,28 @@ function TaskList() {
   const state = query("state");
   const words2 = query("q").toLowerCase().split(/\s+/);
   return /* @__PURE__ */ jsxs73(Fragment60, { children: [
-    /* @__PURE__ */ jsx79(PageHeader, { title: "Tasks", description: "Running and recent work on all nodes." }),
+    /* @__PURE__ */ jsx81(PageHeader, { title: "Tasks", description: "Running and recent work on all nodes." }),
+    /* @__PURE__ */ jsx81(Unfinished, {}),
     /* @__PURE__ */ jsxs73("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsx79(SearchBox, { label: "Filter tasks", value: query("q"), onChange: (text) => setQuery("q", text) }),
-      /* @__PURE__ */ jsx79(Segmented, { label: "State", options: STATES2, value: state, onChange: (value) => setQuery("state", value) })
+      /* @__PURE__ */ jsx81(SearchBox, { label: "Filter tasks", value: query("q"), onChange: (text) => setQuery("q", text) }),
+      /* @__PURE__ */ jsx81(Segmented, { label: "State", options: STATES2, value: state, onChange: (value) => setQuery("state", value) })
     ] }),
-    /* @__PURE__ */ jsx79(Card, { flush: true, children: /* @__PURE__ */ jsx79(Loaded, { from: resource, children: ({ tasks }) => {
-      const shown = tasks.filter((task) => {
+    /* @__PURE__ */ jsx81(Card, { flush: true, children: /* @__PURE__ */ jsx81(Loaded, { from: resource, children: ({ tasks }) => {
+      const shown2 = tasks.filter((task) => {
         const text = [taskTitle(task), task.task_id, task.kind, task.node, task.user, task.error].join(" ").toLowerCase();
         return (!state || task.state === state) && words2.every((word) => text.includes(word));
       });
-      if (shown.length > 0) return /* @__PURE__ */ jsx79(TaskTable, { tasks: shown });
+      if (shown2.length > 0) return /* @__PURE__ */ jsx81(TaskTable, { tasks: shown2 });
       if (tasks.length > 0)
-        return /* @__PURE__ */ jsx79(Empty, { icon: SearchX2, title: "No task matches", children: "Change the filter or the state." });
-      return /* @__PURE__ */ jsx79(Empty, { icon: ListChecks2, title: "No tasks yet", children: "Starts, migrations and other work that takes time appear here with their logs." });
+        return /* @__PURE__ */ jsx81(Empty, { icon: SearchX2, title: "No task matches", children: "Change the filter or the state." });
+      return /* @__PURE__ */ jsx81(Empty, { icon: ListChecks2, title: "No tasks yet", children: "Starts, migrations and other work that takes time appear here with their logs." });
     } }) })
   ] });
 }
 
 // src/screens/tasks/task.tsx
-import { CircleX } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment61, jsx as jsx80, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
+import { CircleX } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment61, jsx as jsx82, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
 var cancel = (task) => action({
   label: "Cancel task",
   title: `Cancel task ${task.task_id}`,
@@ -7716,14 +7814,14 @@ var cancel = (task) => action({
   needs: "Tasks.Cancel",
   vm: "any",
   when: task.state === "running",
-  confirm: `\u201C${taskTitle(task)}\u201D stops as soon as it safely can. Steps that are complete are not undone.`,
+  confirm: `\u201C${taskTitle(task)}\u201D stops as soon as it safely can. Changes that it has committed are not undone.`,
   command: () => clusterctl("task", "cancel", task.task_id),
   // The answer is the cancelled task, which must not be followed as this action's own.
   run: () => api.post(url`/tasks/${task.task_id}/cancel`).then(() => void 0)
 });
 function Subject({ task: { kind, subject } }) {
-  if (kind.startsWith("vm.") && kind !== "vm.delete") return /* @__PURE__ */ jsx80("a", { href: url`/vms/${subject}`, children: subject });
-  return /^(node|ha)\./.test(kind) ? /* @__PURE__ */ jsx80("a", { href: url`/nodes/${subject}`, children: subject }) : /* @__PURE__ */ jsx80(Fragment61, { children: subject });
+  if (kind.startsWith("vm.") && kind !== "vm.delete") return /* @__PURE__ */ jsx82("a", { href: url`/vms/${subject}`, children: subject });
+  return /^(node|ha)\./.test(kind) ? /* @__PURE__ */ jsx82("a", { href: url`/nodes/${subject}`, children: subject }) : /* @__PURE__ */ jsx82(Fragment61, { children: subject });
 }
 function indented(json) {
   try {
@@ -7736,47 +7834,47 @@ function TaskPage({ id }) {
   const resource = useResource(url`/tasks/${id}`);
   const known = resource.data;
   return /* @__PURE__ */ jsxs74(Fragment61, { children: [
-    /* @__PURE__ */ jsx80(
+    /* @__PURE__ */ jsx82(
       PageHeader,
       {
         title: known ? taskTitle(known) : `Task ${id}`,
         back: { label: "Tasks", href: "/tasks" },
-        badges: known && /* @__PURE__ */ jsx80(Status, { state: known.state }),
-        children: known && /* @__PURE__ */ jsx80(ActionBar, { actions: [cancel(known)] })
+        badges: known && /* @__PURE__ */ jsx82(Status, { state: known.state }),
+        children: known && /* @__PURE__ */ jsx82(ActionBar, { actions: [cancel(known)] })
       }
     ),
-    /* @__PURE__ */ jsx80(Loaded, { from: resource, children: (task) => /* @__PURE__ */ jsxs74("div", { class: "split", children: [
-      /* @__PURE__ */ jsx80(Card, { title: "Log", children: /* @__PURE__ */ jsx80(TaskLog, { id }) }),
+    /* @__PURE__ */ jsx82(Loaded, { from: resource, children: (task) => /* @__PURE__ */ jsxs74("div", { class: "split", children: [
+      /* @__PURE__ */ jsx82(Card, { title: "Log", children: /* @__PURE__ */ jsx82(TaskLog, { id }) }),
       /* @__PURE__ */ jsxs74("div", { class: "stack", children: [
         /* @__PURE__ */ jsxs74(Card, { title: "Details", children: [
-          /* @__PURE__ */ jsx80(
+          /* @__PURE__ */ jsx82(
             Facts,
             {
               items: [
-                ["ID", /* @__PURE__ */ jsx80("code", { children: task.task_id })],
-                ["Kind", /* @__PURE__ */ jsx80("code", { children: task.kind })],
-                ["Subject", /* @__PURE__ */ jsx80(Subject, { task })],
+                ["ID", /* @__PURE__ */ jsx82("code", { children: task.task_id })],
+                ["Kind", /* @__PURE__ */ jsx82("code", { children: task.kind })],
+                ["Subject", /* @__PURE__ */ jsx82(Subject, { task })],
                 ["Node", task.node],
                 ["User", task.user],
                 ["Started", dateTime(task.started_unix_ms)],
-                ["Duration", /* @__PURE__ */ jsx80(TaskDuration, { task })],
-                ["Reason code", task.reason && /* @__PURE__ */ jsx80("code", { children: task.reason })]
+                ["Duration", /* @__PURE__ */ jsx82(TaskDuration, { task })],
+                ["Reason code", task.reason && /* @__PURE__ */ jsx82("code", { children: task.reason })]
               ]
             }
           ),
-          /* @__PURE__ */ jsx80(Command, { text: clusterctl("task", "log", id) })
+          /* @__PURE__ */ jsx82(Command, { text: clusterctl("task", "log", id) })
         ] }),
-        task.result && /* @__PURE__ */ jsx80(Card, { title: "Result", children: /* @__PURE__ */ jsx80(CodeBlock, { text: indented(task.result) }) })
+        task.result && /* @__PURE__ */ jsx82(Card, { title: "Result", children: /* @__PURE__ */ jsx82(CodeBlock, { text: indented(task.result) }) })
       ] })
     ] }) })
   ] });
 }
 
 // src/screens/vms/index.tsx
-import { Monitor as Monitor5, Plus as Plus18 } from "./lib-lucide-c471c0d9.js";
+import { Monitor as Monitor5, Plus as Plus18 } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/vms/console.tsx
-import { ClipboardPaste, ExternalLink, Scaling } from "./lib-lucide-c471c0d9.js";
+import { ClipboardPaste, ExternalLink, Scaling } from "./lib-lucide-7ba844bf.js";
 import { useEffect as useEffect17, useRef as useRef10, useState as useState20 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/parts.tsx
@@ -7785,7 +7883,8 @@ import { useEffect as useEffect16 } from "./lib-preact-3d10af82.js";
 // src/screens/vms/spec.ts
 var documentPath = (vm) => `vms/${vm}.toml`;
 var documentUrl = (vm) => url`/documents/${documentPath(vm)}`;
-var useDocument2 = (vm) => useResource(documentUrl(vm));
+var nextDocumentUrl = (vm) => `${documentUrl(vm)}?pending=true`;
+var useDocument2 = (vm) => useResource(nextDocumentUrl(vm));
 var NAME_PATTERN = "[a-z0-9]([a-z0-9\\-]{0,61}[a-z0-9])?";
 var NAME_HINT = "Lower-case letters, digits and hyphens.";
 var SIZE_PATTERN = "\\d+(\\.\\d+)? ?[KMGTkmgt]([iI][bB]?)?";
@@ -7804,12 +7903,12 @@ function toToml(value) {
 var isEmpty = (value) => value === void 0 || value === "" || Number.isNaN(value) || Array.isArray(value) && value.length === 0;
 var tomlLines = (table) => Object.entries(table).flatMap(([key, value]) => isEmpty(value) ? [] : `${key} = ${toToml(value)}`);
 var stepsOf = (key) => key.split(/[.[\]]+/).flatMap((step) => /^\d+$/.test(step) ? +step : step || []);
-var valueAt = (tree, steps) => steps.reduce((node, step) => node?.[step], tree);
-function setAt(tree, [step = "", ...rest], value) {
-  if (rest.length > 0) setAt(tree[step] ??= typeof rest[0] === "number" ? [] : {}, rest, value);
-  else if (value !== void 0) tree[step] = value;
-  else if (Array.isArray(tree)) tree.splice(Number(step), 1);
-  else Reflect.deleteProperty(tree, step);
+var valueAt = (tree2, steps) => steps.reduce((node, step) => node?.[step], tree2);
+function setAt(tree2, [step = "", ...rest], value) {
+  if (rest.length > 0) setAt(tree2[step] ??= typeof rest[0] === "number" ? [] : {}, rest, value);
+  else if (value !== void 0) tree2[step] = value;
+  else if (Array.isArray(tree2)) tree2.splice(Number(step), 1);
+  else Reflect.deleteProperty(tree2, step);
 }
 function changesOf(spec, edits) {
   const text = (value) => isEmpty(value) ? "" : toToml(value);
@@ -7834,39 +7933,39 @@ var setArguments = (spec, edits) => changesOf(spec, edits).map(
 var unlessDefault = (value, usual, written) => value === usual && written !== usual ? void 0 : value;
 
 // src/screens/vms/parts.tsx
-import { Fragment as Fragment62, jsx as jsx81, jsxs as jsxs75 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment62, jsx as jsx83, jsxs as jsxs75 } from "./lib-preact-3d10af82.js";
 var CREATE_PAGE = "/vms/_new";
 var useVm = (name) => useResource(url`/vms/${name}`, { everyMs: USAGE_MS });
 var stateOf = (vm) => vm.template ? "template" : vm.paused && vm.phase === "started" ? "paused" : vm.phase;
 function VmStatus({ vm }) {
-  return /* @__PURE__ */ jsx81(Status, { state: stateOf(vm), tone: vm.phase === "relocating" ? "info" : void 0 });
+  return /* @__PURE__ */ jsx83(Status, { state: stateOf(vm), tone: vm.phase === "relocating" ? "info" : void 0 });
 }
 function NodeLink({ node }) {
-  return node && can("viewer") ? /* @__PURE__ */ jsx81("a", { href: url`/nodes/${node}`, children: node }) : /* @__PURE__ */ jsx81(Fragment62, { children: node });
+  return node && can("viewer") ? /* @__PURE__ */ jsx83("a", { href: url`/nodes/${node}`, children: node }) : /* @__PURE__ */ jsx83(Fragment62, { children: node });
 }
 function MemoryMeter({ used, all }) {
-  return /* @__PURE__ */ jsx81("div", { class: "vm-memory", children: /* @__PURE__ */ jsx81(Meter, { label: "Memory", value: used, max: all, text: `${bytes(used)} of ${bytes(all)}` }) });
+  return /* @__PURE__ */ jsx83("div", { class: "vm-memory", children: /* @__PURE__ */ jsx83(Meter, { label: "Memory", value: used, max: all, text: `${bytes(used)} of ${bytes(all)}` }) });
 }
 function EventList({ events: events2 }) {
-  if (events2.length === 0) return /* @__PURE__ */ jsx81("p", { class: "vm-none", children: "Nothing has happened to this VM yet." });
-  return /* @__PURE__ */ jsx81("ul", { class: "list", children: events2.toReversed().map((event, index) => {
+  if (events2.length === 0) return /* @__PURE__ */ jsx83("p", { class: "vm-none", children: "Nothing has happened to this VM yet." });
+  return /* @__PURE__ */ jsx83("ul", { class: "list", children: events2.toReversed().map((event, index) => {
     const [, time, text = event] = /^(\d{4}-\S+Z) (.*)/s.exec(event) ?? [];
     return /* @__PURE__ */ jsxs75("li", { class: "small-text", children: [
-      /* @__PURE__ */ jsx81("span", { class: "grow", children: text }),
-      /* @__PURE__ */ jsx81("span", { class: "muted", children: time && /* @__PURE__ */ jsx81(Time, { unixMs: Date.parse(time) }) })
+      /* @__PURE__ */ jsx83("span", { class: "grow", children: text }),
+      /* @__PURE__ */ jsx83("span", { class: "muted", children: time && /* @__PURE__ */ jsx83(Time, { unixMs: Date.parse(time) }) })
     ] }, index);
   }) });
 }
-var Columns = ({ children }) => /* @__PURE__ */ jsx81("div", { class: "grid vm-fields", children });
+var Columns = ({ children }) => /* @__PURE__ */ jsx83("div", { class: "grid vm-fields", children });
 function More({ label = "Advanced", children }) {
   return /* @__PURE__ */ jsxs75("details", { class: "vm-more", children: [
-    /* @__PURE__ */ jsx81("summary", { children: label }),
-    /* @__PURE__ */ jsx81("div", { class: "stack", children })
+    /* @__PURE__ */ jsx83("summary", { children: label }),
+    /* @__PURE__ */ jsx83("div", { class: "stack", children })
   ] });
 }
 function SizeField(props) {
   const wrong = props.value && !new RegExp(`^${SIZE_PATTERN}$`).test(props.value);
-  return /* @__PURE__ */ jsx81(TextField, { ...props, pattern: SIZE_PATTERN, error: wrong ? "Write a size such as 4GiB." : void 0 });
+  return /* @__PURE__ */ jsx83(TextField, { ...props, pattern: SIZE_PATTERN, error: wrong ? "Write a size such as 4GiB." : void 0 });
 }
 var poolOption = ({ name, kind, free_bytes }) => ({
   value: name,
@@ -7883,10 +7982,10 @@ var isRefusal = (error) => error instanceof ApiError && error.status >= 400 && e
 function useReport(value, report) {
   useEffect16(() => report(value), [value]);
 }
-var Lines = ({ lines }) => /* @__PURE__ */ jsx81(Fragment62, { children: lines.map((line) => line && /* @__PURE__ */ jsx81("p", { children: line }, line)) });
+var Lines = ({ lines }) => /* @__PURE__ */ jsx83(Fragment62, { children: lines.map((line) => line && /* @__PURE__ */ jsx83("p", { children: line }, line)) });
 
 // src/screens/vms/console.tsx
-import { Fragment as Fragment63, jsx as jsx82, jsxs as jsxs76 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment63, jsx as jsx84, jsxs as jsxs76 } from "./lib-preact-3d10af82.js";
 async function pasteInto(terminal) {
   try {
     terminal?.paste(await navigator.clipboard.readText());
@@ -7916,9 +8015,9 @@ function Console({ vm, start, end: end2 }) {
   return /* @__PURE__ */ jsxs76("div", { ref: frame, class: "stack tight vm-console", children: [
     /* @__PURE__ */ jsxs76("div", { class: "row wrap", children: [
       start,
-      /* @__PURE__ */ jsx82("span", { class: "grow nowrap vm-line", role: "status", children: line.connected ? /* @__PURE__ */ jsx82(Status, { state: "ok", label: `Connected to ${vm.node}` }) : /* @__PURE__ */ jsx82(Status, { state: runs ? "starting" : "stopped", label: runs ? "Connecting" : "Not running" }) }),
-      /* @__PURE__ */ jsx82(Button, { icon: ClipboardPaste, disabled: !line.connected, onClick: () => void pasteInto(terminal), children: "Paste" }),
-      /* @__PURE__ */ jsx82(
+      /* @__PURE__ */ jsx84("span", { class: "grow nowrap vm-line", role: "status", children: line.connected ? /* @__PURE__ */ jsx84(Status, { state: "ok", label: `Connected to ${vm.node}` }) : /* @__PURE__ */ jsx84(Status, { state: runs ? "starting" : "stopped", label: runs ? "Connecting" : "Not running" }) }),
+      /* @__PURE__ */ jsx84(Button, { icon: ClipboardPaste, disabled: !line.connected, onClick: () => void pasteInto(terminal), children: "Paste" }),
+      /* @__PURE__ */ jsx84(
         Button,
         {
           class: "wide-only",
@@ -7931,22 +8030,22 @@ function Console({ vm, start, end: end2 }) {
       ),
       end2
     ] }),
-    line.problem && /* @__PURE__ */ jsx82(Notice, { tone: "warn", children: line.problem }),
+    line.problem && /* @__PURE__ */ jsx84(Notice, { tone: "warn", children: line.problem }),
     /* @__PURE__ */ jsxs76("div", { class: "vm-screen", children: [
-      /* @__PURE__ */ jsx82("div", { ref: host }),
-      !runs && /* @__PURE__ */ jsx82("p", { children: "The console connects when the VM runs." })
+      /* @__PURE__ */ jsx84("div", { ref: host }),
+      !runs && /* @__PURE__ */ jsx84("p", { children: "The console connects when the VM runs." })
     ] }),
     /* @__PURE__ */ jsxs76("p", { class: "hint wide-only", children: [
       "If the screen is empty, press ",
-      /* @__PURE__ */ jsx82("kbd", { children: "Enter" }),
+      /* @__PURE__ */ jsx84("kbd", { children: "Enter" }),
       ". ",
-      /* @__PURE__ */ jsx82("kbd", { children: "Ctrl-Shift-C" }),
+      /* @__PURE__ */ jsx84("kbd", { children: "Ctrl-Shift-C" }),
       " copies, ",
-      /* @__PURE__ */ jsx82("kbd", { children: "Ctrl-Shift-V" }),
+      /* @__PURE__ */ jsx84("kbd", { children: "Ctrl-Shift-V" }),
       " pastes, and ",
-      /* @__PURE__ */ jsx82("kbd", { children: "Ctrl-]" }),
+      /* @__PURE__ */ jsx84("kbd", { children: "Ctrl-]" }),
       " leaves the console. In a shell: ",
-      /* @__PURE__ */ jsx82("code", { children: clusterctl("vm", "console", vm.name) })
+      /* @__PURE__ */ jsx84("code", { children: clusterctl("vm", "console", vm.name) })
     ] })
   ] });
 }
@@ -7970,9 +8069,9 @@ function ConsoleLog({ vm }) {
     return () => stop.abort();
   }, [vm]);
   return /* @__PURE__ */ jsxs76(Card, { title: "Console log", description: "The latest output of the VM on its current node.", children: [
-    /* @__PURE__ */ jsx82(ErrorNotice, { error }),
-    text === void 0 ? !error && /* @__PURE__ */ jsx82(Loading, {}) : /* @__PURE__ */ jsx82(Log, { label: "Console log", text: text || "There is no output yet." }),
-    /* @__PURE__ */ jsx82(Command, { text: clusterctl("vm", "log", vm.name, "--tail", LOG_BYTES) })
+    /* @__PURE__ */ jsx84(ErrorNotice, { error }),
+    text === void 0 ? !error && /* @__PURE__ */ jsx84(Loading, {}) : /* @__PURE__ */ jsx84(Log, { label: "Console log", text: text || "There is no output yet." }),
+    /* @__PURE__ */ jsx84(Command, { text: clusterctl("vm", "log", vm.name, "--tail", LOG_BYTES) })
   ] });
 }
 var VIEWS = [
@@ -7980,36 +8079,36 @@ var VIEWS = [
   { value: "log", label: "Log" }
 ];
 function ConsoleTab({ vm }) {
-  if (!can("Vms.Console", vm)) return /* @__PURE__ */ jsx82(ConsoleLog, { vm });
+  if (!can("Vms.Console", vm)) return /* @__PURE__ */ jsx84(ConsoleLog, { vm });
   const view = query("view");
-  const views = /* @__PURE__ */ jsx82(Segmented, { label: "View", options: VIEWS, value: view, onChange: (to) => setQuery("view", to) });
+  const views = /* @__PURE__ */ jsx84(Segmented, { label: "View", options: VIEWS, value: view, onChange: (to) => setQuery("view", to) });
   if (view === "log") {
     return /* @__PURE__ */ jsxs76(Fragment63, { children: [
       views,
-      /* @__PURE__ */ jsx82(ConsoleLog, { vm })
+      /* @__PURE__ */ jsx84(ConsoleLog, { vm })
     ] });
   }
   const popOut = () => open(url`/vms/${vm.name}/console/window`, `console-${vm.name}`, "popup,width=960,height=640");
-  return /* @__PURE__ */ jsx82(
+  return /* @__PURE__ */ jsx84(
     Console,
     {
       vm,
       start: views,
-      end: /* @__PURE__ */ jsx82(Button, { class: "wide-only", icon: ExternalLink, onClick: popOut, children: "Pop out" })
+      end: /* @__PURE__ */ jsx84(Button, { class: "wide-only", icon: ExternalLink, onClick: popOut, children: "Pop out" })
     }
   );
 }
 function ConsoleWindow({ name }) {
   useTitle(`Console of ${name}`);
-  return /* @__PURE__ */ jsx82("div", { class: "vm-window", children: /* @__PURE__ */ jsx82(Loaded, { from: useVm(name), children: (vm) => can("Vms.Console", vm) ? /* @__PURE__ */ jsx82(Console, { vm, start: /* @__PURE__ */ jsx82("h1", { children: vm.name }) }) : /* @__PURE__ */ jsx82(Empty, { title: "Your role does not allow this console" }) }) });
+  return /* @__PURE__ */ jsx84("div", { class: "vm-window", children: /* @__PURE__ */ jsx84(Loaded, { from: useVm(name), children: (vm) => can("Vms.Console", vm) ? /* @__PURE__ */ jsx84(Console, { vm, start: /* @__PURE__ */ jsx84("h1", { children: vm.name }) }) : /* @__PURE__ */ jsx84(Empty, { title: "Your role does not allow this console" }) }) });
 }
 
 // src/screens/vms/create/page.tsx
-import { Cloud, Disc3 as Disc32, FileCode, Import, LayoutTemplate as LayoutTemplate3 } from "./lib-lucide-c471c0d9.js";
+import { Cloud, Disc3 as Disc32, FileCode, Import, LayoutTemplate as LayoutTemplate3 } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/vms/migrate.tsx
-import { ArrowRightLeft as ArrowRightLeft3 } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment64, jsx as jsx83, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
+import { ArrowRightLeft as ArrowRightLeft3 } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment64, jsx as jsx85, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
 var INITIAL = {
   target: "",
   withDisks: false,
@@ -8034,7 +8133,7 @@ function NodeField({ except, ...field }) {
     const note = state === "online" ? free : state;
     return { value: name, label: note ? `${name} (${note})` : name, disabled: state !== "online" };
   });
-  return /* @__PURE__ */ jsx83(SelectField, { ...field, options: [{ value: "", label: "Let the cluster choose" }, ...options3] });
+  return /* @__PURE__ */ jsx85(SelectField, { ...field, options: [{ value: "", label: "Let the cluster choose" }, ...options3] });
 }
 var GIGABIT_MIB_S = 112;
 function Checked({ check: check2 }) {
@@ -8042,11 +8141,13 @@ function Checked({ check: check2 }) {
   const seconds = (check2.used_bytes + check2.disk_bytes) / 2 ** 20 / (limit || GIGABIT_MIB_S);
   const copyRate = Math.min(check2.copy_limit_bytes_s || Infinity, Math.max(limit, GIGABIT_MIB_S) * 2 ** 20);
   const time = duration(1e3 * (seconds + check2.copy_bytes / copyRate));
+  const data = [
+    !check2.offline && `${bytes(check2.used_bytes)} of memory`,
+    (check2.offline || check2.disk_bytes > 0) && `${bytes(check2.disk_bytes)} of disks`
+  ];
   return /* @__PURE__ */ jsxs77(Notice, { tone: "ok", title: `It can move from ${check2.source} to ${check2.target}`, children: [
     /* @__PURE__ */ jsxs77("p", { children: [
-      bytes(check2.used_bytes),
-      " of memory",
-      check2.disk_bytes > 0 && ` and ${bytes(check2.disk_bytes)} of disks`,
+      data.filter(Boolean).join(" and "),
       " to send: about ",
       time,
       " at ",
@@ -8054,29 +8155,30 @@ function Checked({ check: check2 }) {
       ".",
       check2.copy_bytes > 0 && ` This includes copying ${bytes(check2.copy_bytes)} of replicated disks first, at ${bytes(copyRate)}/s.`
     ] }),
-    /* @__PURE__ */ jsx83("ul", { class: "vm-bullets", children: check2.checks.map((line) => /* @__PURE__ */ jsx83("li", { children: capitalize(line) }, line)) })
+    /* @__PURE__ */ jsx85("ul", { class: "vm-bullets", children: check2.checks.map((line) => /* @__PURE__ */ jsx85("li", { children: capitalize(line) }, line)) })
   ] });
 }
 function Fields3({ vm, form }) {
   const request = requestOf2(form.values);
+  const live = vm.phase === "started";
   const { answer, error } = useDryRun(
     JSON.stringify(request),
     (signal11) => api.post(url`/vms/${vm.name}/check-migration`, request, { signal: signal11 })
   );
   useReport(!!answer, (checked) => form.set({ checked }));
   return /* @__PURE__ */ jsxs77(Fragment64, { children: [
-    /* @__PURE__ */ jsx83(NodeField, { label: "Target node", except: vm.node, ...form.bind("target") }),
-    answer && /* @__PURE__ */ jsx83(Checked, { check: answer }),
-    !!error && /* @__PURE__ */ jsx83(Notice, { tone: "danger", title: "It cannot move", children: messageOf(error) }),
-    !answer && !error && /* @__PURE__ */ jsx83(Notice, { tone: "neutral", children: "Checking whether it can move\u2026" }),
+    /* @__PURE__ */ jsx85(NodeField, { label: "Target node", except: vm.node, ...form.bind("target") }),
+    answer && /* @__PURE__ */ jsx85(Checked, { check: answer }),
+    !!error && /* @__PURE__ */ jsx85(Notice, { tone: "danger", title: "It cannot move", children: messageOf(error) }),
+    !answer && !error && /* @__PURE__ */ jsx85(Notice, { tone: "neutral", children: "Checking whether it can move\u2026" }),
     /* @__PURE__ */ jsxs77(More, { children: [
       /* @__PURE__ */ jsxs77(Columns, { children: [
-        /* @__PURE__ */ jsx83(NumberField, { label: "Downtime in ms", min: 1, placeholder: "Cluster's setting", ...form.bind("downtime") }),
-        /* @__PURE__ */ jsx83(NumberField, { label: "Bandwidth in MiB/s", min: 1, placeholder: "Cluster's setting", ...form.bind("bandwidth") })
+        live && /* @__PURE__ */ jsx85(NumberField, { label: "Downtime in ms", min: 1, placeholder: "Cluster's setting", ...form.bind("downtime") }),
+        /* @__PURE__ */ jsx85(NumberField, { label: "Bandwidth in MiB/s", min: 1, placeholder: "Cluster's setting", ...form.bind("bandwidth") })
       ] }),
-      !request.target && /* @__PURE__ */ jsx83(CheckField, { label: "Copy disks that are in local pools", ...form.bind("withDisks") }),
-      /* @__PURE__ */ jsx83(CheckField, { label: "Compress when the network is slow", ...form.bind("compress") }),
-      /* @__PURE__ */ jsx83(
+      !request.target && /* @__PURE__ */ jsx85(CheckField, { label: "Copy disks that are in local pools", ...form.bind("withDisks") }),
+      live && /* @__PURE__ */ jsx85(CheckField, { label: "Compress when the network is slow", ...form.bind("compress") }),
+      live && /* @__PURE__ */ jsx85(
         CheckField,
         {
           label: "Switch to post-copy if the guest writes too fast",
@@ -8091,13 +8193,14 @@ function Figures({ id }) {
   const task = useResource(url`/tasks/${id}`).data;
   if (task?.state === "running") {
     return /* @__PURE__ */ jsxs77("div", { class: "row spread", children: [
-      /* @__PURE__ */ jsx83("span", { class: "hint", children: "The migration continues if you close this dialog." }),
-      /* @__PURE__ */ jsx83(ActionButton, { small: true, action: cancel(task) })
+      /* @__PURE__ */ jsx85("span", { class: "hint", children: "The migration continues if you close this dialog." }),
+      /* @__PURE__ */ jsx85(ActionButton, { small: true, action: cancel(task) })
     ] });
   }
   if (task?.state !== "done" || !task.result) return null;
   const result = JSON.parse(task.result);
-  return /* @__PURE__ */ jsx83(
+  if (result.offline) return /* @__PURE__ */ jsx85(Facts, { items: [["Sent", bytes(result.bytes)]] });
+  return /* @__PURE__ */ jsx85(
     Facts,
     {
       items: [
@@ -8108,16 +8211,17 @@ function Figures({ id }) {
     }
   );
 }
+var canMigrate = (vm) => ["started", "stopped", "error"].includes(vm.phase);
 var migrate = (vm) => action({
   label: "Migrate",
   title: `Migrate ${vm.name}`,
   icon: ArrowRightLeft3,
   needs: "Vms.Migrate",
   vm,
-  when: vm.phase === "started",
-  description: `Moves the VM away from ${vm.node} while it keeps running.`,
+  when: canMigrate(vm),
+  description: `Moves the VM away from ${vm.node} ${vm.phase === "started" ? "while it keeps running" : "without starting it"}.`,
   initial: INITIAL,
-  form: (form) => /* @__PURE__ */ jsx83(Fields3, { vm, form }),
+  form: (form) => /* @__PURE__ */ jsx85(Fields3, { vm, form }),
   valid: ({ checked }) => checked,
   command: (values) => clusterctl(
     ["vm", "migrate", vm.name, values.target || void 0],
@@ -8129,7 +8233,7 @@ var migrate = (vm) => action({
   ),
   run: (values) => api.post(url`/vms/${vm.name}/migrate`, requestOf2(values)),
   follow: true,
-  result: ({ task_id }) => /* @__PURE__ */ jsx83(Figures, { id: task_id })
+  result: ({ task_id }) => /* @__PURE__ */ jsx85(Figures, { id: task_id })
 });
 
 // src/screens/vms/create/form.tsx
@@ -8148,8 +8252,8 @@ import {
   RotateCcw,
   RotateCw as RotateCw2,
   Trash2 as Trash217
-} from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment65, jsx as jsx84, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
+} from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment65, jsx as jsx86, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
 var isRunning = (vm) => vm.phase === "started";
 var isStopped = (vm) => vm.phase === "stopped";
 var APPLIES = {
@@ -8160,7 +8264,7 @@ var APPLIES = {
   resume: (vm) => isRunning(vm) && vm.paused,
   reset: isRunning,
   stop: (vm) => !isStopped(vm),
-  migrate: isRunning,
+  migrate: canMigrate,
   delete: (vm) => ["stopped", "error", "unreadable"].includes(vm.phase) && !vm.protected
 };
 var post = (vm, verb, body) => api.post(url`/vms/${vm}/${verb}`, body);
@@ -8169,8 +8273,8 @@ var POWER_CUT = "This is like pulling the plug: whatever the guest has not saved
 var GRACEFUL = { timeout_s: 60, force: false };
 function GracefulFields({ form }) {
   return /* @__PURE__ */ jsxs78(Fragment65, { children: [
-    /* @__PURE__ */ jsx84(NumberField, { label: "Time limit in seconds", required: true, min: 1, ...form.bind("timeout_s") }),
-    /* @__PURE__ */ jsx84(
+    /* @__PURE__ */ jsx86(NumberField, { label: "Time limit in seconds", required: true, min: 1, ...form.bind("timeout_s") }),
+    /* @__PURE__ */ jsx86(
       CheckField,
       {
         label: "Force off when the time is up",
@@ -8186,7 +8290,7 @@ var gracefulFlags = ({ timeout_s, force }) => [
 ];
 var mustDeleteDisks = () => session.value?.quota?.disk_bytes !== void 0;
 function DisksField({ form }) {
-  return /* @__PURE__ */ jsx84(
+  return /* @__PURE__ */ jsx86(
     CheckField,
     {
       label: "Also delete the disks and snapshots",
@@ -8212,7 +8316,7 @@ function simple(vm, verb, label) {
 var graceful = (vm, verb, label) => ({
   ...simple(vm, verb, label),
   initial: GRACEFUL,
-  form: (form) => /* @__PURE__ */ jsx84(GracefulFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx86(GracefulFields, { form }),
   command: (values) => clusterctl("vm", verb, vm.name, gracefulFlags(values)),
   run: (values) => post(vm.name, verb, values)
 });
@@ -8227,8 +8331,8 @@ var clone = (vm) => action({
   description: "The clone gets copies of the writable disks, and new MAC addresses.",
   initial: { name: `${vm.name}-copy`, start: false },
   form: (form) => /* @__PURE__ */ jsxs78(Fragment65, { children: [
-    /* @__PURE__ */ jsx84(TextField, { label: "Name of the clone", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
-    /* @__PURE__ */ jsx84(CheckField, { label: "Start the clone", ...form.bind("start") })
+    /* @__PURE__ */ jsx86(TextField, { label: "Name of the clone", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
+    /* @__PURE__ */ jsx86(CheckField, { label: "Start the clone", ...form.bind("start") })
   ] }),
   command: ({ name, start }) => clusterctl("vm", "clone", vm.name, name, start && "--start"),
   run: ({ name }) => post(vm.name, "clone", { name, create: true }),
@@ -8248,7 +8352,7 @@ var rename = (vm) => action({
   when: isStopped(vm),
   description: "The VM keeps its IDs, MAC addresses, disks and snapshots.",
   initial: { name: vm.name },
-  form: (form) => /* @__PURE__ */ jsx84(TextField, { label: "New name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
+  form: (form) => /* @__PURE__ */ jsx86(TextField, { label: "New name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("name") }),
   valid: ({ name }) => name !== vm.name,
   command: ({ name }) => clusterctl("vm", "rename", vm.name, name),
   run: (values) => post(vm.name, "rename", values),
@@ -8264,7 +8368,7 @@ var convert = (vm) => action({
   when: isStopped(vm),
   description: vm.template ? "It can then be started, and writes to its disks. Its clones are not affected." : "A template can be cloned, but not started. You can convert it back.",
   command: () => vm.template ? clusterctl("vm", "set", vm.name, "template=false") : clusterctl("vm", "template", vm.name),
-  run: () => api.patch(documentUrl(vm.name), { template: !vm.template })
+  run: () => api.patch(nextDocumentUrl(vm.name), { template: !vm.template })
 });
 var download = (vm) => action({
   label: "Export",
@@ -8294,7 +8398,7 @@ var destroy = (vm) => action({
   confirm: `${vm.name} is removed from the cluster. Deleted disks cannot be brought back.`,
   confirmName: vm.name,
   initial: { withDisks: mustDeleteDisks() },
-  form: (form) => /* @__PURE__ */ jsx84(DisksField, { form }),
+  form: (form) => /* @__PURE__ */ jsx86(DisksField, { form }),
   command: ({ withDisks }) => clusterctl("vm", "delete", vm.name, withDisks && "--with-disks"),
   run: async ({ withDisks }) => {
     const task = await remove3(vm.name, withDisks);
@@ -8311,7 +8415,7 @@ var vmActions = (vm) => [
     needs: "Vms.Shutdown",
     description: "Presses the VM's power button, and waits until the guest has powered off."
   }),
-  migrate(vm),
+  ...isRunning(vm) ? [migrate(vm)] : [],
   action({
     ...graceful(vm, "reboot", "Reboot"),
     icon: RotateCw2,
@@ -8325,6 +8429,7 @@ var vmActions = (vm) => [
     description: "The guest stands still, and keeps its memory, until you resume it."
   }),
   clone(vm),
+  ...isRunning(vm) ? [] : [migrate(vm)],
   rename(vm),
   convert(vm),
   download(vm),
@@ -8334,7 +8439,7 @@ var vmActions = (vm) => [
 ];
 
 // src/screens/vms/create/form.tsx
-import { jsx as jsx85, jsxs as jsxs79 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx87, jsxs as jsxs79 } from "./lib-preact-3d10af82.js";
 function Quota({ amounts }) {
   const { quota, used } = session.value ?? {};
   if (!quota) return null;
@@ -8344,9 +8449,9 @@ function Quota({ amounts }) {
     return /* @__PURE__ */ jsxs79("div", { children: [
       /* @__PURE__ */ jsxs79("div", { class: "row spread small-text", children: [
         label,
-        /* @__PURE__ */ jsx85("span", { class: "muted number", children: `${format(total)} of ${format(limit)}` })
+        /* @__PURE__ */ jsx87("span", { class: "muted number", children: `${format(total)} of ${format(limit)}` })
       ] }),
-      /* @__PURE__ */ jsx85(Meter, { label, value: total, max: limit, text: "" })
+      /* @__PURE__ */ jsx87(Meter, { label, value: total, max: limit, text: "" })
     ] });
   };
   return /* @__PURE__ */ jsxs79(Card, { title: "Your quota", description: "With this VM.", children: [
@@ -8356,10 +8461,10 @@ function Quota({ amounts }) {
   ] });
 }
 function Verdict3({ missing, check: check2 }) {
-  if (missing) return /* @__PURE__ */ jsx85(Notice, { tone: "neutral", children: missing });
-  if (check2.error) return /* @__PURE__ */ jsx85(ErrorNotice, { error: check2.error });
-  if (check2.answer === void 0) return /* @__PURE__ */ jsx85(Notice, { tone: "neutral", children: "Checking with the cluster\u2026" });
-  return /* @__PURE__ */ jsx85(Notice, { tone: "ok", children: "The VM can be created." });
+  if (missing) return /* @__PURE__ */ jsx87(Notice, { tone: "neutral", children: missing });
+  if (check2.error) return /* @__PURE__ */ jsx87(ErrorNotice, { error: check2.error });
+  if (check2.answer === void 0) return /* @__PURE__ */ jsx87(Notice, { tone: "neutral", children: "Checking with the cluster\u2026" });
+  return /* @__PURE__ */ jsx87(Notice, { tone: "ok", children: "The VM can be created." });
 }
 function CreateForm(props) {
   const [running, setRunning] = useState21();
@@ -8383,11 +8488,11 @@ function CreateForm(props) {
       const { name, startTask, warnings = [] } = await props.create({ signal: stop.signal, onProgress });
       if (startTask) startInBackground(name, Promise.resolve({ task_id: startTask }));
       else toast({ title: `Created ${name}`, tone: "ok" });
-      for (const text of warnings) toast({ title: `Warning for ${name}`, tone: "warn", body: /* @__PURE__ */ jsx85(Prose, { text }) });
+      for (const text of warnings) toast({ title: `Warning for ${name}`, tone: "warn", body: /* @__PURE__ */ jsx87(Prose, { text }) });
       if (page2.open) navigate(url`/vms/${name}`);
     } catch (error) {
       setFailure({ command: props.command, error });
-      if (!page2.open) toast({ title: "The VM was not created", tone: "danger", body: /* @__PURE__ */ jsx85(ErrorNotice, { error }) });
+      if (!page2.open) toast({ title: "The VM was not created", tone: "danger", body: /* @__PURE__ */ jsx87(ErrorNotice, { error }) });
     }
     setRunning(void 0);
   };
@@ -8400,23 +8505,23 @@ function CreateForm(props) {
         void submit();
       },
       children: [
-        /* @__PURE__ */ jsx85("fieldset", { class: "stack vm-fieldset", disabled: !!running, children: props.children }),
+        /* @__PURE__ */ jsx87("fieldset", { class: "stack vm-fieldset", disabled: !!running, children: props.children }),
         /* @__PURE__ */ jsxs79("div", { class: "stack vm-review", children: [
-          /* @__PURE__ */ jsx85(Quota, { amounts: props.amounts ?? {} }),
+          /* @__PURE__ */ jsx87(Quota, { amounts: props.amounts ?? {} }),
           /* @__PURE__ */ jsxs79(Card, { title: "Review", children: [
             running ? /* @__PURE__ */ jsxs79("div", { class: "field", role: "status", children: [
               /* @__PURE__ */ jsxs79("span", { class: "hint", children: [
                 progress ? `${capitalize(progress.step)} ${progress.file}` : "Creating the VM",
                 !!progress?.done_bytes && `: ${bytes(progress.done_bytes)}`
               ] }),
-              /* @__PURE__ */ jsx85(Progress, { label: "Progress", done: progress?.done_bytes ?? 0, total: progress?.total_bytes ?? 0 })
-            ] }) : failure?.command === props.command ? /* @__PURE__ */ jsx85(ErrorNotice, { error: failure.error }) : /* @__PURE__ */ jsx85(Verdict3, { missing: props.missing, check: props.check }),
-            props.check.answer && /* @__PURE__ */ jsx85(More, { label: "The VM's document", children: /* @__PURE__ */ jsx85(CodeBlock, { text: props.check.answer, copyLabel: "Copy document" }) }),
-            /* @__PURE__ */ jsx85(Command, { text: props.command }),
+              /* @__PURE__ */ jsx87(Progress, { label: "Progress", done: progress?.done_bytes ?? 0, total: progress?.total_bytes ?? 0 })
+            ] }) : failure?.command === props.command ? /* @__PURE__ */ jsx87(ErrorNotice, { error: failure.error }) : /* @__PURE__ */ jsx87(Verdict3, { missing: props.missing, check: props.check }),
+            props.check.answer && /* @__PURE__ */ jsx87(More, { label: "The VM's document", children: /* @__PURE__ */ jsx87(CodeBlock, { text: props.check.answer, copyLabel: "Copy document" }) }),
+            /* @__PURE__ */ jsx87(Command, { text: props.command }),
             props.options,
             /* @__PURE__ */ jsxs79("div", { class: "row", children: [
-              /* @__PURE__ */ jsx85(Button, { submit: true, variant: "primary", class: "grow", disabled: blocked, busy: !!running, children: props.submit ?? "Create VM" }),
-              running && /* @__PURE__ */ jsx85(Button, { onClick: () => running.abort(), children: "Cancel" })
+              /* @__PURE__ */ jsx87(Button, { submit: true, variant: "primary", class: "grow", disabled: blocked, busy: !!running, children: props.submit ?? "Create VM" }),
+              running && /* @__PURE__ */ jsx87(Button, { onClick: () => running.abort(), children: "Cancel" })
             ] })
           ] })
         ] })
@@ -8426,10 +8531,10 @@ function CreateForm(props) {
 }
 function NameField2(props) {
   const error = props.value && !isName(props.value.replace(/-$/, "")) ? `Use only: ${NAME_HINT.toLowerCase()}` : "";
-  return /* @__PURE__ */ jsx85(TextField, { label: "Name", pattern: NAME_PATTERN, hint: NAME_HINT, error, ...props });
+  return /* @__PURE__ */ jsx87(TextField, { label: "Name", pattern: NAME_PATTERN, hint: NAME_HINT, error, ...props });
 }
 function FileField(props) {
-  return /* @__PURE__ */ jsx85(Field, { label: props.label, hint: props.hint, children: (control) => /* @__PURE__ */ jsx85(
+  return /* @__PURE__ */ jsx87(Field, { label: props.label, hint: props.hint, children: (control) => /* @__PURE__ */ jsx87(
     "input",
     {
       ...control,
@@ -8442,7 +8547,7 @@ function FileField(props) {
 }
 
 // src/screens/vms/create/document.tsx
-import { jsx as jsx86, jsxs as jsxs80 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx88, jsxs as jsxs80 } from "./lib-preact-3d10af82.js";
 var EXAMPLE = `name = "example"
 cpus = 2
 memory = "2GiB"
@@ -8462,20 +8567,20 @@ function FromDocument() {
     !missing && JSON.stringify([document2, node]),
     (signal11) => api.post("/vms", { document: document2, node, dry_run: true }, { signal: signal11 })
   );
-  return /* @__PURE__ */ jsx86(
+  return /* @__PURE__ */ jsx88(
     CreateForm,
     {
       missing,
       check: { answer: answer && "", error },
       amounts: answer?.vm,
       command: withInput(clusterctl("vm", "create", "-", option("--node", node), start && "--start"), document2),
-      options: /* @__PURE__ */ jsx86(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx88(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create: async ({ signal: signal11 }) => {
         const created = await api.post("/vms", form.values, { signal: signal11 });
         return { name: created.vm?.name ?? "", startTask: created.task_id, warnings: created.warnings };
       },
       children: /* @__PURE__ */ jsxs80(Card, { title: "Document", description: "\u201Cclusterctl config explain vm\u201D lists all keys.", children: [
-        /* @__PURE__ */ jsx86(
+        /* @__PURE__ */ jsx88(
           TomlEditor,
           {
             label: "VM document",
@@ -8484,14 +8589,14 @@ function FromDocument() {
           }
         ),
         /* @__PURE__ */ jsxs80(Columns, { children: [
-          /* @__PURE__ */ jsx86(
+          /* @__PURE__ */ jsx88(
             FileField,
             {
               label: "Open a file",
               onChange: ([file]) => void file?.text().then(form.bind("document").onChange)
             }
           ),
-          /* @__PURE__ */ jsx86(NodeField, { label: "Node", ...form.bind("node") })
+          /* @__PURE__ */ jsx88(NodeField, { label: "Node", ...form.bind("node") })
         ] })
       ] })
     }
@@ -8535,21 +8640,21 @@ async function hashPassword(password) {
 }
 
 // src/screens/vms/hardware/edit.tsx
-import { Pencil as Pencil12 } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment66, jsx as jsx87, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
+import { Pencil as Pencil12 } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment66, jsx as jsx89, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
 function Preview2(props) {
   const { answer, error } = useDryRun(props.change, props.check);
   useReport(isRefusal(error), props.onRefused);
   const { effects = [], pending = "" } = answer ?? {};
   if (error instanceof ApiError && error.status === 412)
-    return /* @__PURE__ */ jsx87(Notice, { tone: "danger", children: "The VM has been changed meanwhile. Close this dialog and open it again." });
+    return /* @__PURE__ */ jsx89(Notice, { tone: "danger", children: "The VM has been changed meanwhile. Close this dialog and open it again." });
   if (error instanceof ApiError && error.refusals.length > 0)
-    return /* @__PURE__ */ jsx87(Notice, { tone: "danger", children: /* @__PURE__ */ jsx87(Lines, { lines: error.refusals.map(({ reason }) => reason) }) });
-  if (effects.length === 0 && !pending) return /* @__PURE__ */ jsx87(ErrorNotice, { error });
-  return /* @__PURE__ */ jsx87(Notice, { children: /* @__PURE__ */ jsx87(Lines, { lines: [...effects, pending] }) });
+    return /* @__PURE__ */ jsx89(Notice, { tone: "danger", children: /* @__PURE__ */ jsx89(Lines, { lines: error.refusals.map(({ reason }) => reason) }) });
+  if (effects.length === 0 && !pending) return /* @__PURE__ */ jsx89(ErrorNotice, { error });
+  return /* @__PURE__ */ jsx89(Notice, { children: /* @__PURE__ */ jsx89(Lines, { lines: [...effects, pending] }) });
 }
 function edit({ vm, spec, revision }, editing) {
-  const write = (edits, dry_run, signal11) => api.patch(withQuery(documentUrl(vm.name), { dry_run }), mergePatch(spec, edits), {
+  const write = (edits, dry_run, signal11) => api.patch(withQuery(nextDocumentUrl(vm.name), { dry_run }), mergePatch(spec, edits), {
     revision,
     signal: signal11
   });
@@ -8564,7 +8669,7 @@ function edit({ vm, spec, revision }, editing) {
       const edits = editing.edits(form.values);
       return /* @__PURE__ */ jsxs81(Fragment66, { children: [
         editing.form?.(form),
-        /* @__PURE__ */ jsx87(
+        /* @__PURE__ */ jsx89(
           Preview2,
           {
             change: ready(form.values) && JSON.stringify(edits),
@@ -8577,7 +8682,8 @@ function edit({ vm, spec, revision }, editing) {
     valid: (values) => ready(values) && !values.refused,
     command: (values) => {
       const secret = editing.secret?.(values);
-      return clusterctl("vm", "set", vm.name, setArguments(spec, editing.edits(values)), secret && secret.flag);
+      const flags = [secret && secret.flag, (vm.phase !== "stopped" || vm.pending.length > 0) && "--pending"];
+      return clusterctl("vm", "set", vm.name, setArguments(spec, editing.edits(values)), flags);
     },
     run: async (values) => {
       const secret = editing.secret?.(values);
@@ -8587,7 +8693,7 @@ function edit({ vm, spec, revision }, editing) {
 }
 
 // src/screens/vms/hardware/cloud-init.tsx
-import { Fragment as Fragment67, jsx as jsx88, jsxs as jsxs82 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment67, jsx as jsx90, jsxs as jsxs82 } from "./lib-preact-3d10af82.js";
 function guestValues(present = {}) {
   const addresses = present.addresses ?? [];
   return {
@@ -8630,8 +8736,8 @@ function GuestFields({ value: guest, onChange, hasPassword }) {
   });
   return /* @__PURE__ */ jsxs82(Fragment67, { children: [
     /* @__PURE__ */ jsxs82(Columns, { children: [
-      /* @__PURE__ */ jsx88(TextField, { label: "Guest user", placeholder: "The image's default", ...bind("user") }),
-      /* @__PURE__ */ jsx88(
+      /* @__PURE__ */ jsx90(TextField, { label: "Guest user", placeholder: "The image's default", ...bind("user") }),
+      /* @__PURE__ */ jsx90(
         TextField,
         {
           label: "Guest password",
@@ -8643,7 +8749,7 @@ function GuestFields({ value: guest, onChange, hasPassword }) {
         }
       )
     ] }),
-    /* @__PURE__ */ jsx88(
+    /* @__PURE__ */ jsx90(
       TextField,
       {
         label: "SSH public keys",
@@ -8655,16 +8761,16 @@ function GuestFields({ value: guest, onChange, hasPassword }) {
       }
     ),
     /* @__PURE__ */ jsxs82(Columns, { children: [
-      /* @__PURE__ */ jsx88(TextField, { label: "IP addresses", placeholder: "dhcp", hint: "Such as 192.0.2.10/24.", ...bind("addresses") }),
-      /* @__PURE__ */ jsx88(TextField, { label: "Gateway", error: gatewayProblem(guest), ...bind("gateways") })
+      /* @__PURE__ */ jsx90(TextField, { label: "IP addresses", placeholder: "dhcp", hint: "Such as 192.0.2.10/24.", ...bind("addresses") }),
+      /* @__PURE__ */ jsx90(TextField, { label: "Gateway", error: gatewayProblem(guest), ...bind("gateways") })
     ] }),
     /* @__PURE__ */ jsxs82(More, { label: "Host name, DNS and user data", children: [
       /* @__PURE__ */ jsxs82(Columns, { children: [
-        /* @__PURE__ */ jsx88(TextField, { label: "Host name", placeholder: "The VM's name", ...bind("hostname") }),
-        /* @__PURE__ */ jsx88(TextField, { label: "DNS servers", ...bind("dns") }),
-        /* @__PURE__ */ jsx88(TextField, { label: "Search domains", ...bind("search") })
+        /* @__PURE__ */ jsx90(TextField, { label: "Host name", placeholder: "The VM's name", ...bind("hostname") }),
+        /* @__PURE__ */ jsx90(TextField, { label: "DNS servers", ...bind("dns") }),
+        /* @__PURE__ */ jsx90(TextField, { label: "Search domains", ...bind("search") })
       ] }),
-      /* @__PURE__ */ jsx88(TextField, { label: "User data", rows: 6, mono: true, hint: "A #cloud-config document or a script.", ...bind("userData") })
+      /* @__PURE__ */ jsx90(TextField, { label: "User data", rows: 6, mono: true, hint: "A #cloud-config document or a script.", ...bind("userData") })
     ] })
   ] });
 }
@@ -8678,7 +8784,7 @@ function editCloudInit(subject) {
     description: "The guest reads these settings when it boots.",
     wide: true,
     initial: { guest: initial2 },
-    form: (form) => /* @__PURE__ */ jsx88(GuestFields, { hasPassword: !!present?.password_hash, ...form.bind("guest") }),
+    form: (form) => /* @__PURE__ */ jsx90(GuestFields, { hasPassword: !!present?.password_hash, ...form.bind("guest") }),
     valid: ({ guest }) => isGuestValid(guest),
     // Only what the user has changed: the fields cannot express every way to write these keys.
     edits: ({ guest }) => Object.fromEntries(
@@ -8692,7 +8798,7 @@ function editCloudInit(subject) {
 }
 
 // src/screens/vms/hardware/machine.tsx
-import { Fragment as Fragment68, jsx as jsx89, jsxs as jsxs83 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment68, jsx as jsx91, jsxs as jsxs83 } from "./lib-preact-3d10af82.js";
 var DEFAULT = { value: "", label: "Default" };
 var SYSTEMS = [
   { value: "linux", label: "Linux" },
@@ -8751,8 +8857,8 @@ function editMachine(subject) {
     },
     form: (form) => /* @__PURE__ */ jsxs83(Fragment68, { children: [
       /* @__PURE__ */ jsxs83(Columns, { children: [
-        /* @__PURE__ */ jsx89(SelectField, { label: "Machine type", options: MACHINES, ...form.bind("machine") }),
-        /* @__PURE__ */ jsx89(
+        /* @__PURE__ */ jsx91(SelectField, { label: "Machine type", options: MACHINES, ...form.bind("machine") }),
+        /* @__PURE__ */ jsx91(
           SelectField,
           {
             label: "Guest system",
@@ -8760,10 +8866,10 @@ function editMachine(subject) {
             ...form.bind("os")
           }
         ),
-        /* @__PURE__ */ jsx89(SelectField, { label: "TPM", options: SWITCH, ...form.bind("tpm") }),
-        /* @__PURE__ */ jsx89(SelectField, { label: "Secure Boot", options: SWITCH, ...form.bind("secureBoot") })
+        /* @__PURE__ */ jsx91(SelectField, { label: "TPM", options: SWITCH, ...form.bind("tpm") }),
+        /* @__PURE__ */ jsx91(SelectField, { label: "Secure Boot", options: SWITCH, ...form.bind("secureBoot") })
       ] }),
-      /* @__PURE__ */ jsx89(
+      /* @__PURE__ */ jsx91(
         TextField,
         {
           label: "Boot order",
@@ -8772,13 +8878,13 @@ function editMachine(subject) {
           ...form.bind("order")
         }
       ),
-      /* @__PURE__ */ jsx89(More, { children: /* @__PURE__ */ jsxs83(Columns, { children: [
-        /* @__PURE__ */ jsx89(SelectField, { label: "Display", options: [DEFAULT, "vga", "none"], ...form.bind("display") }),
-        /* @__PURE__ */ jsx89(SelectField, { label: "USB tablet", options: SWITCH, ...form.bind("tablet") }),
-        /* @__PURE__ */ jsx89(SelectField, { label: "CD-ROM bus", options: [DEFAULT, "sata", "scsi"], ...form.bind("cdromBus") }),
-        /* @__PURE__ */ jsx89(SelectField, { label: "Real-time clock", options: [DEFAULT, "utc", "local"], ...form.bind("rtc") }),
-        /* @__PURE__ */ jsx89(SelectField, { label: "Hyper-V enlightenments", options: SWITCH, ...form.bind("hyperv") }),
-        /* @__PURE__ */ jsx89(SelectField, { label: "Nested virtualization", options: SWITCH, ...form.bind("nested") })
+      /* @__PURE__ */ jsx91(More, { children: /* @__PURE__ */ jsxs83(Columns, { children: [
+        /* @__PURE__ */ jsx91(SelectField, { label: "Display", options: [DEFAULT, "vga", "none"], ...form.bind("display") }),
+        /* @__PURE__ */ jsx91(SelectField, { label: "USB tablet", options: SWITCH, ...form.bind("tablet") }),
+        /* @__PURE__ */ jsx91(SelectField, { label: "CD-ROM bus", options: [DEFAULT, "sata", "scsi"], ...form.bind("cdromBus") }),
+        /* @__PURE__ */ jsx91(SelectField, { label: "Real-time clock", options: [DEFAULT, "utc", "local"], ...form.bind("rtc") }),
+        /* @__PURE__ */ jsx91(SelectField, { label: "Hyper-V enlightenments", options: SWITCH, ...form.bind("hyperv") }),
+        /* @__PURE__ */ jsx91(SelectField, { label: "Nested virtualization", options: SWITCH, ...form.bind("nested") })
       ] }) })
     ] }),
     edits: (values) => ({
@@ -8798,7 +8904,7 @@ function editMachine(subject) {
 }
 
 // src/screens/vms/hardware/settings.tsx
-import { Fragment as Fragment69, jsx as jsx90, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment69, jsx as jsx92, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
 var sizeText2 = (size) => /^\d+$/.test(String(size)) ? `${parseSize(size) / 1024}KiB` : String(size ?? "");
 function editCompute(subject) {
   const { vm, spec } = subject;
@@ -8814,12 +8920,12 @@ function editCompute(subject) {
     },
     form: (form) => /* @__PURE__ */ jsxs84(Fragment69, { children: [
       /* @__PURE__ */ jsxs84(Columns, { children: [
-        /* @__PURE__ */ jsx90(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
-        /* @__PURE__ */ jsx90(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
-        /* @__PURE__ */ jsx90(NumberField, { label: "Hot-plug limit for vCPUs", min: 1, max: 64, placeholder: "8", ...form.bind("cpusMax") }),
-        /* @__PURE__ */ jsx90(SizeField, { label: "Hot-plug limit for memory", placeholder: "No hot-plug", ...form.bind("memoryMax") })
+        /* @__PURE__ */ jsx92(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
+        /* @__PURE__ */ jsx92(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
+        /* @__PURE__ */ jsx92(NumberField, { label: "Hot-plug limit for vCPUs", min: 1, max: 64, placeholder: "8", ...form.bind("cpusMax") }),
+        /* @__PURE__ */ jsx92(SizeField, { label: "Hot-plug limit for memory", placeholder: "No hot-plug", ...form.bind("memoryMax") })
       ] }),
-      /* @__PURE__ */ jsx90(
+      /* @__PURE__ */ jsx92(
         SelectField,
         {
           label: "CPU model",
@@ -8858,7 +8964,7 @@ function editHa(subject, label = "Edit") {
       heartbeat: ha.heartbeat ?? ""
     },
     form: (form) => /* @__PURE__ */ jsxs84(Fragment69, { children: [
-      /* @__PURE__ */ jsx90(
+      /* @__PURE__ */ jsx92(
         CheckField,
         {
           label: "Restart on another node if its node fails",
@@ -8866,9 +8972,9 @@ function editHa(subject, label = "Edit") {
           ...form.bind("enabled")
         }
       ),
-      /* @__PURE__ */ jsx90(CheckField, { label: "Return to the node that a rule prefers", ...form.bind("failback") }),
+      /* @__PURE__ */ jsx92(CheckField, { label: "Return to the node that a rule prefers", ...form.bind("failback") }),
       /* @__PURE__ */ jsxs84(Columns, { children: [
-        /* @__PURE__ */ jsx90(
+        /* @__PURE__ */ jsx92(
           NumberField,
           {
             label: "Priority",
@@ -8880,13 +8986,13 @@ function editHa(subject, label = "Edit") {
             ...form.bind("priority")
           }
         ),
-        /* @__PURE__ */ jsx90(TextField, { label: "Start after", hint: "Names of VMs.", ...form.bind("after") })
+        /* @__PURE__ */ jsx92(TextField, { label: "Start after", hint: "Names of VMs.", ...form.bind("after") })
       ] }),
-      /* @__PURE__ */ jsx90(More, { children: /* @__PURE__ */ jsxs84(Columns, { children: [
-        /* @__PURE__ */ jsx90(NumberField, { label: "Retries on its node", placeholder: "1", min: 0, max: 10, ...form.bind("restarts") }),
-        /* @__PURE__ */ jsx90(NumberField, { label: "Other nodes to try", placeholder: "1", min: 0, max: 10, ...form.bind("relocations") }),
-        /* @__PURE__ */ jsx90(TextField, { label: "Readiness probe", hint: probe, ...form.bind("ready") }),
-        /* @__PURE__ */ jsx90(TextField, { label: "Liveness probe", hint: probe, ...form.bind("heartbeat") })
+      /* @__PURE__ */ jsx92(More, { children: /* @__PURE__ */ jsxs84(Columns, { children: [
+        /* @__PURE__ */ jsx92(NumberField, { label: "Retries on its node", placeholder: "1", min: 0, max: 10, ...form.bind("restarts") }),
+        /* @__PURE__ */ jsx92(NumberField, { label: "Other nodes to try", placeholder: "1", min: 0, max: 10, ...form.bind("relocations") }),
+        /* @__PURE__ */ jsx92(TextField, { label: "Readiness probe", hint: probe, ...form.bind("ready") }),
+        /* @__PURE__ */ jsx92(TextField, { label: "Liveness probe", hint: probe, ...form.bind("heartbeat") })
       ] }) })
     ] }),
     edits: (values) => ({
@@ -8927,18 +9033,18 @@ function editOptions(subject) {
       delay: startup.delay ?? ""
     },
     form: (form) => /* @__PURE__ */ jsxs84(Fragment69, { children: [
-      /* @__PURE__ */ jsx90(TextField, { label: "Notes", rows: 3, ...form.bind("description") }),
-      /* @__PURE__ */ jsx90(TextField, { label: "Tags", hint: "Separated by commas.", ...form.bind("tags") }),
-      boot.kernel && /* @__PURE__ */ jsx90(TextField, { label: "Kernel command line", mono: true, ...form.bind("cmdline") }),
+      /* @__PURE__ */ jsx92(TextField, { label: "Notes", rows: 3, ...form.bind("description") }),
+      /* @__PURE__ */ jsx92(TextField, { label: "Tags", hint: "Separated by commas.", ...form.bind("tags") }),
+      boot.kernel && /* @__PURE__ */ jsx92(TextField, { label: "Kernel command line", mono: true, ...form.bind("cmdline") }),
       /* @__PURE__ */ jsxs84(Columns, { children: [
-        !boot.kernel && !boot.firmware && /* @__PURE__ */ jsx90(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") }),
-        /* @__PURE__ */ jsx90(SelectField, { label: "When its node boots", options: ON_BOOT, ...form.bind("onBoot") })
+        !boot.kernel && !boot.firmware && /* @__PURE__ */ jsx92(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") }),
+        /* @__PURE__ */ jsx92(SelectField, { label: "When its node boots", options: ON_BOOT, ...form.bind("onBoot") })
       ] }),
       can("operator") && /* @__PURE__ */ jsxs84(Columns, { children: [
-        /* @__PURE__ */ jsx90(NumberField, { label: "Start order", hint: "Lower numbers start first.", min: 0, ...form.bind("order") }),
-        /* @__PURE__ */ jsx90(TextField, { label: "Delay after its start", hint: "Such as 30s.", ...form.bind("delay") })
+        /* @__PURE__ */ jsx92(NumberField, { label: "Start order", hint: "Lower numbers start first.", min: 0, ...form.bind("order") }),
+        /* @__PURE__ */ jsx92(TextField, { label: "Delay after its start", hint: "Such as 30s.", ...form.bind("delay") })
       ] }),
-      /* @__PURE__ */ jsx90(CheckField, { label: "Protect against deletion", ...form.bind("protected") })
+      /* @__PURE__ */ jsx92(CheckField, { label: "Protect against deletion", ...form.bind("protected") })
     ] }),
     edits: (values) => ({
       description: values.description,
@@ -8954,7 +9060,7 @@ function editOptions(subject) {
 }
 
 // src/screens/vms/create/image.tsx
-import { jsx as jsx91, jsxs as jsxs85 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx93, jsxs as jsxs85 } from "./lib-preact-3d10af82.js";
 var NO_NETWORK = "-";
 var DEFAULT_NETWORK = "default";
 var ownTags = () => can("Vms.Create") ? [] : session.value?.create_tags ?? [];
@@ -8980,7 +9086,7 @@ var initial = (iso) => ({
   start: true,
   guest: guestValues()
 });
-function documentOf(values, iso, password_hash) {
+function documentOf2(values, iso, password_hash) {
   const { name, vmid, description, os, cpus, memory } = values;
   return [
     tomlLines({ name, vmid, description, tags: listOf2(values.tags), os, cpus, memory }),
@@ -8993,7 +9099,7 @@ function documentOf(values, iso, password_hash) {
 function headerOf(values, iso, passwordHash) {
   const { file, reference, sha256, network } = values;
   return {
-    document: documentOf(values, iso, passwordHash),
+    document: documentOf2(values, iso, passwordHash),
     [iso ? "iso" : "image"]: { ...file ? { file: file.name } : { reference: reference.trim() }, sha256 },
     disk_bytes: parseSize(values.disk) || void 0,
     pool: values.pool,
@@ -9083,14 +9189,14 @@ function FromImage({ iso }) {
         disk_bytes: parseSize(values.disk) || imageBytes
       },
       command: commandOf(values, iso),
-      options: /* @__PURE__ */ jsx91(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx93(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create,
       children: [
         /* @__PURE__ */ jsxs85(
           Card,
           {
             title: "Source",
-            actions: sources.length > 1 && /* @__PURE__ */ jsx91(
+            actions: sources.length > 1 && /* @__PURE__ */ jsx93(
               Segmented,
               {
                 label: "Source",
@@ -9100,14 +9206,14 @@ function FromImage({ iso }) {
               }
             ),
             children: [
-              from === "Upload" ? /* @__PURE__ */ jsx91(
+              from === "Upload" ? /* @__PURE__ */ jsx93(
                 FileField,
                 {
                   label: `${what} file`,
                   hint: iso ? void 0 : "Such as raw, qcow2 or VMDK. It may be compressed.",
                   onChange: ([file]) => form.set({ file })
                 }
-              ) : from === "URL" ? /* @__PURE__ */ jsx91(TextField, { label: `${what} URL`, type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx91(
+              ) : from === "URL" ? /* @__PURE__ */ jsx93(TextField, { label: `${what} URL`, type: "url", hint: "The node downloads it.", ...form.bind("reference") }) : /* @__PURE__ */ jsx93(
                 SelectField,
                 {
                   label: what,
@@ -9119,15 +9225,15 @@ function FromImage({ iso }) {
                   ...form.bind("reference")
                 }
               ),
-              from === "Catalogue" && /* @__PURE__ */ jsx91(ErrorNotice, { error: catalogue.error }),
-              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx91(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
+              from === "Catalogue" && /* @__PURE__ */ jsx93(ErrorNotice, { error: catalogue.error }),
+              ["URL", "Upload"].includes(from) && /* @__PURE__ */ jsx93(TextField, { label: "SHA-256", placeholder: "Optional", mono: true, ...form.bind("sha256") })
             ]
           }
         ),
         /* @__PURE__ */ jsxs85(Card, { title: "General", children: [
           /* @__PURE__ */ jsxs85(Columns, { children: [
-            /* @__PURE__ */ jsx91(NameField2, { ...form.bind("name") }),
-            /* @__PURE__ */ jsx91(
+            /* @__PURE__ */ jsx93(NameField2, { ...form.bind("name") }),
+            /* @__PURE__ */ jsx93(
               TextField,
               {
                 label: "Tags",
@@ -9135,16 +9241,16 @@ function FromImage({ iso }) {
                 ...form.bind("tags")
               }
             ),
-            /* @__PURE__ */ jsx91(NodeField, { label: "Node", ...form.bind("node") })
+            /* @__PURE__ */ jsx93(NodeField, { label: "Node", ...form.bind("node") })
           ] }),
-          /* @__PURE__ */ jsx91(CheckField, { label: "High availability", hint: "Restart on another node if its node fails.", ...form.bind("ha") }),
+          /* @__PURE__ */ jsx93(CheckField, { label: "High availability", hint: "Restart on another node if its node fails.", ...form.bind("ha") }),
           /* @__PURE__ */ jsxs85(More, { label: "Notes and ID", children: [
-            /* @__PURE__ */ jsx91(TextField, { label: "Notes", rows: 2, ...form.bind("description") }),
-            /* @__PURE__ */ jsx91(NumberField, { label: "Numeric ID", min: 100, placeholder: "The lowest free one", ...form.bind("vmid") })
+            /* @__PURE__ */ jsx93(TextField, { label: "Notes", rows: 2, ...form.bind("description") }),
+            /* @__PURE__ */ jsx93(NumberField, { label: "Numeric ID", min: 100, placeholder: "The lowest free one", ...form.bind("vmid") })
           ] })
         ] }),
         /* @__PURE__ */ jsxs85(Card, { title: "Hardware", children: [
-          /* @__PURE__ */ jsx91(
+          /* @__PURE__ */ jsx93(
             SelectField,
             {
               label: "Guest system",
@@ -9155,11 +9261,11 @@ function FromImage({ iso }) {
             }
           ),
           /* @__PURE__ */ jsxs85(Columns, { children: [
-            /* @__PURE__ */ jsx91(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
-            /* @__PURE__ */ jsx91(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
-            /* @__PURE__ */ jsx91(SizeField, { label: "Disk size", required: iso, placeholder: iso ? "" : "As the image", ...form.bind("disk") })
+            /* @__PURE__ */ jsx93(NumberField, { label: "vCPUs", required: true, min: 1, max: 64, ...form.bind("cpus") }),
+            /* @__PURE__ */ jsx93(SizeField, { label: "Memory", required: true, ...form.bind("memory") }),
+            /* @__PURE__ */ jsx93(SizeField, { label: "Disk size", required: iso, placeholder: iso ? "" : "As the image", ...form.bind("disk") })
           ] }),
-          /* @__PURE__ */ jsx91(
+          /* @__PURE__ */ jsx93(
             SelectField,
             {
               label: "Pool for the disk",
@@ -9170,7 +9276,7 @@ function FromImage({ iso }) {
             }
           ),
           /* @__PURE__ */ jsxs85(Columns, { children: [
-            /* @__PURE__ */ jsx91(
+            /* @__PURE__ */ jsx93(
               SelectField,
               {
                 label: "Network",
@@ -9183,7 +9289,7 @@ function FromImage({ iso }) {
                 value: values.network
               }
             ),
-            /* @__PURE__ */ jsx91(
+            /* @__PURE__ */ jsx93(
               NumberField,
               {
                 label: "VLAN",
@@ -9194,15 +9300,15 @@ function FromImage({ iso }) {
                 ...form.bind("vlan")
               }
             ),
-            /* @__PURE__ */ jsx91(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") })
+            /* @__PURE__ */ jsx93(SelectField, { label: "Firmware", options: FIRMWARE, ...form.bind("firmware") })
           ] })
         ] }),
-        !iso && /* @__PURE__ */ jsx91(
+        !iso && /* @__PURE__ */ jsx93(
           Card,
           {
             title: "First boot",
             description: "For images with cloud-init. Set a password or a key to be able to log in.",
-            children: /* @__PURE__ */ jsx91(GuestFields, { ...form.bind("guest") })
+            children: /* @__PURE__ */ jsx93(GuestFields, { ...form.bind("guest") })
           }
         )
       ]
@@ -9211,7 +9317,7 @@ function FromImage({ iso }) {
 }
 
 // src/screens/vms/create/import.tsx
-import { Fragment as Fragment70, jsx as jsx92, jsxs as jsxs86 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment70, jsx as jsx94, jsxs as jsxs86 } from "./lib-preact-3d10af82.js";
 var DEFINITION = /\.(ova|ovf|vmx|conf|xml|vma(\.\w+)?)$/i;
 var STORAGE_CFG = "storage.cfg";
 var DROP = "/drop";
@@ -9226,21 +9332,21 @@ var INITIAL2 = {
   /** For a key of the report: DROP, or the name of the file to read it from. */
   remedies: {}
 };
-var COLUMNS16 = [
-  { title: "Setting", cell: (row) => /* @__PURE__ */ jsx92("code", { children: row.key }) },
-  { title: "Outcome", cell: (row) => /* @__PURE__ */ jsx92(Badge, { tone: row.tone, children: row.outcome }) },
+var COLUMNS17 = [
+  { title: "Setting", cell: (row) => /* @__PURE__ */ jsx94("code", { children: row.key }) },
+  { title: "Outcome", cell: (row) => /* @__PURE__ */ jsx94(Badge, { tone: row.tone, children: row.outcome }) },
   {
     title: "Details",
     wrap: true,
     cell: (row) => /* @__PURE__ */ jsxs86(Fragment70, { children: [
-      /* @__PURE__ */ jsx92("div", { children: row.detail }),
-      /* @__PURE__ */ jsx92("div", { class: "muted", children: row.value })
+      /* @__PURE__ */ jsx94("div", { children: row.detail }),
+      /* @__PURE__ */ jsx94("div", { class: "muted", children: row.value })
     ] })
   }
 ];
 function Report({ result }) {
   const rows = (settings, outcome, tone) => settings.map((setting) => ({ ...setting, outcome, tone }));
-  return /* @__PURE__ */ jsx92(Card, { title: "What happens to each setting", flush: true, children: /* @__PURE__ */ jsx92(
+  return /* @__PURE__ */ jsx94(Card, { title: "What happens to each setting", flush: true, children: /* @__PURE__ */ jsx94(
     Table,
     {
       label: "Settings",
@@ -9249,7 +9355,7 @@ function Report({ result }) {
         ...rows(result.ignored, "Ignored", "warn"),
         ...rows(result.mapped, "Kept", "ok")
       ],
-      columns: COLUMNS16,
+      columns: COLUMNS17,
       rowKey: (row) => [row.outcome, row.key, row.detail].join()
     }
   ) });
@@ -9263,7 +9369,7 @@ function Remedies({ form, blocking }) {
     { value: DROP, label: "Import without it" },
     ...files.filter(({ name }) => !DEFINITION.test(name)).map(({ name }) => ({ value: name, label: `Read from ${name}` }))
   ];
-  return /* @__PURE__ */ jsx92(Card, { title: "Settings that need a decision", children: keys.map((key) => /* @__PURE__ */ jsx92(
+  return /* @__PURE__ */ jsx94(Card, { title: "Settings that need a decision", children: keys.map((key) => /* @__PURE__ */ jsx94(
     SelectField,
     {
       label: key,
@@ -9326,7 +9432,7 @@ function FromImport() {
         return { name: result?.vm?.name ?? name };
       },
       children: [
-        /* @__PURE__ */ jsx92(Card, { title: "Source", children: /* @__PURE__ */ jsx92(
+        /* @__PURE__ */ jsx94(Card, { title: "Source", children: /* @__PURE__ */ jsx94(
           FileField,
           {
             label: "Files",
@@ -9337,14 +9443,14 @@ function FromImport() {
         ) }),
         /* @__PURE__ */ jsxs86(Card, { title: "General", children: [
           /* @__PURE__ */ jsxs86(Columns, { children: [
-            /* @__PURE__ */ jsx92(NameField2, { placeholder: "As in the source", ...form.bind("name") }),
-            /* @__PURE__ */ jsx92(NodeField, { label: "Node", ...form.bind("node") })
+            /* @__PURE__ */ jsx94(NameField2, { placeholder: "As in the source", ...form.bind("name") }),
+            /* @__PURE__ */ jsx94(NodeField, { label: "Node", ...form.bind("node") })
           ] }),
           /* @__PURE__ */ jsxs86(Columns, { children: [
-            /* @__PURE__ */ jsx92(SelectField, { label: "Pool for the disks", options: pools.map(poolOption), ...form.bind("pool"), value: pool }),
-            /* @__PURE__ */ jsx92(SelectField, { label: "Disk format", options: ["raw", "qcow2"], ...form.bind("format") })
+            /* @__PURE__ */ jsx94(SelectField, { label: "Pool for the disks", options: pools.map(poolOption), ...form.bind("pool"), value: pool }),
+            /* @__PURE__ */ jsx94(SelectField, { label: "Disk format", options: ["raw", "qcow2"], ...form.bind("format") })
           ] }),
-          /* @__PURE__ */ jsx92(
+          /* @__PURE__ */ jsx94(
             TextField,
             {
               label: "Networks",
@@ -9353,7 +9459,7 @@ function FromImport() {
               ...form.bind("networks")
             }
           ),
-          /* @__PURE__ */ jsx92(
+          /* @__PURE__ */ jsx94(
             CheckField,
             {
               label: "New MAC addresses and a new ID",
@@ -9362,16 +9468,16 @@ function FromImport() {
             }
           )
         ] }),
-        /* @__PURE__ */ jsx92(Remedies, { form, blocking: answer?.blocking ?? [] }),
-        answer && /* @__PURE__ */ jsx92(Report, { result: answer })
+        /* @__PURE__ */ jsx94(Remedies, { form, blocking: answer?.blocking ?? [] }),
+        answer && /* @__PURE__ */ jsx94(Report, { result: answer })
       ]
     }
   );
 }
 
 // src/screens/vms/create/template.tsx
-import { LayoutTemplate as LayoutTemplate2 } from "./lib-lucide-c471c0d9.js";
-import { jsx as jsx93, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
+import { LayoutTemplate as LayoutTemplate2 } from "./lib-lucide-7ba844bf.js";
+import { jsx as jsx95, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
 function Choose({ vms: vms2, templates, first }) {
   const form = useForm({ template: first.name, name: "", start: true });
   const { name, start } = form.values;
@@ -9393,41 +9499,41 @@ function Choose({ vms: vms2, templates, first }) {
       check: taken ? { error: new ApiError(409, "vm-exists", `There is a VM named ${name} already.`) } : { answer: "" },
       amounts: { ...template, disk_bytes: sum(disks, (disk) => parseSize(disk.size) || 0) },
       command: clusterctl("vm", "clone", template.name, name || "NAME", start && "--start"),
-      options: /* @__PURE__ */ jsx93(CheckField, { label: "Start the VM", ...form.bind("start") }),
+      options: /* @__PURE__ */ jsx95(CheckField, { label: "Start the VM", ...form.bind("start") }),
       create,
       children: [
         /* @__PURE__ */ jsxs87(Card, { title: "Source", children: [
-          /* @__PURE__ */ jsx93(SelectField, { label: "Template", options: templates.map((vm) => vm.name), ...form.bind("template") }),
-          /* @__PURE__ */ jsx93(
+          /* @__PURE__ */ jsx95(SelectField, { label: "Template", options: templates.map((vm) => vm.name), ...form.bind("template") }),
+          /* @__PURE__ */ jsx95(
             Facts,
             {
               items: [
                 ["Size", `${plural(template.cpus, "vCPU")}, ${bytes(template.memory_bytes)}`],
                 ["Disks to copy", disks.map((disk) => disk.image).join(", ")],
                 ["Networks", spec?.nics?.map((nic) => nic.network).join(", ")],
-                ["Notes", spec?.description && /* @__PURE__ */ jsx93("span", { class: "vm-notes", children: spec.description })]
+                ["Notes", spec?.description && /* @__PURE__ */ jsx95("span", { class: "vm-notes", children: spec.description })]
               ]
             }
           )
         ] }),
-        /* @__PURE__ */ jsx93(Card, { title: "General", children: /* @__PURE__ */ jsx93(NameField2, { ...form.bind("name") }) })
+        /* @__PURE__ */ jsx95(Card, { title: "General", children: /* @__PURE__ */ jsx95(NameField2, { ...form.bind("name") }) })
       ]
     }
   );
 }
 function FromTemplate() {
-  return /* @__PURE__ */ jsx93(Loaded, { from: useVms(), children: ({ vms: vms2 }) => {
+  return /* @__PURE__ */ jsx95(Loaded, { from: useVms(), children: ({ vms: vms2 }) => {
     const templates = vms2.filter((vm) => vm.template);
-    if (templates[0]) return /* @__PURE__ */ jsx93(Choose, { vms: vms2, templates, first: templates[0] });
-    return /* @__PURE__ */ jsx93(Card, { flush: true, children: /* @__PURE__ */ jsx93(Empty, { icon: LayoutTemplate2, title: "No templates yet", children: "Prepare a VM, shut it down, and choose \u201CConvert to template\u201D in its menu." }) });
+    if (templates[0]) return /* @__PURE__ */ jsx95(Choose, { vms: vms2, templates, first: templates[0] });
+    return /* @__PURE__ */ jsx95(Card, { flush: true, children: /* @__PURE__ */ jsx95(Empty, { icon: LayoutTemplate2, title: "No templates yet", children: "Prepare a VM, shut it down, and choose \u201CConvert to template\u201D in its menu." }) });
   } });
 }
 
 // src/screens/vms/create/page.tsx
-import { Fragment as Fragment71, jsx as jsx94, jsxs as jsxs88 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment71, jsx as jsx96, jsxs as jsxs88 } from "./lib-preact-3d10af82.js";
 var WAYS = [
-  { id: "image", label: "Image", hint: "A ready-made disk", Icon: Cloud, Form: () => /* @__PURE__ */ jsx94(FromImage, { iso: false }) },
-  { id: "iso", label: "ISO", hint: "Run an installer", Icon: Disc32, Form: () => /* @__PURE__ */ jsx94(FromImage, { iso: true }) },
+  { id: "image", label: "Image", hint: "A ready-made disk", Icon: Cloud, Form: () => /* @__PURE__ */ jsx96(FromImage, { iso: false }) },
+  { id: "iso", label: "ISO", hint: "Run an installer", Icon: Disc32, Form: () => /* @__PURE__ */ jsx96(FromImage, { iso: true }) },
   { id: "template", label: "Template", hint: "Clone a prepared VM", Icon: LayoutTemplate3, Form: FromTemplate },
   { id: "import", label: "Import", hint: "Proxmox, VMware, libvirt", Icon: Import, Form: FromImport },
   { id: "document", label: "Document", hint: "Write it in TOML", Icon: FileCode, Form: FromDocument }
@@ -9436,8 +9542,8 @@ function CreatePage() {
   const ways = WAYS.filter(({ id }) => id !== "import" || can("Imports.ImportVm"));
   const chosen = ways.find(({ id }) => id === query("from")) ?? ways[0];
   return /* @__PURE__ */ jsxs88(Fragment71, { children: [
-    /* @__PURE__ */ jsx94(PageHeader, { title: "Create a VM", back: { label: "Virtual machines", href: "/vms" } }),
-    /* @__PURE__ */ jsx94("div", { class: "vm-ways", role: "group", "aria-label": "Create from", children: ways.map(({ id, label, hint, Icon }) => /* @__PURE__ */ jsxs88(
+    /* @__PURE__ */ jsx96(PageHeader, { title: "Create a VM", back: { label: "Virtual machines", href: "/vms" } }),
+    /* @__PURE__ */ jsx96("div", { class: "vm-ways", role: "group", "aria-label": "Create from", children: ways.map(({ id, label, hint, Icon }) => /* @__PURE__ */ jsxs88(
       "button",
       {
         type: "button",
@@ -9445,25 +9551,25 @@ function CreatePage() {
         "aria-pressed": id === chosen?.id,
         onClick: () => setQuery("from", id),
         children: [
-          /* @__PURE__ */ jsx94(Icon, {}),
-          /* @__PURE__ */ jsx94("strong", { children: label }),
-          /* @__PURE__ */ jsx94("span", { class: "hint wide-only", children: hint })
+          /* @__PURE__ */ jsx96(Icon, {}),
+          /* @__PURE__ */ jsx96("strong", { children: label }),
+          /* @__PURE__ */ jsx96("span", { class: "hint wide-only", children: hint })
         ]
       },
       id
     )) }),
-    chosen && /* @__PURE__ */ jsx94(chosen.Form, {})
+    chosen && /* @__PURE__ */ jsx96(chosen.Form, {})
   ] });
 }
 
 // src/screens/vms/list.tsx
-import { Lock as Lock2, Monitor as Monitor4, Plus as Plus15, SearchX as SearchX3, ShieldCheck as ShieldCheck7, X as X4 } from "./lib-lucide-c471c0d9.js";
+import { Lock as Lock2, Monitor as Monitor4, Plus as Plus15, SearchX as SearchX3, ShieldCheck as ShieldCheck7, X as X4 } from "./lib-lucide-7ba844bf.js";
 import { useMemo as useMemo8, useState as useState22 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/bulk.tsx
 import { signal as signal10 } from "./lib-preact-3d10af82.js";
-import { ArrowRightLeft as ArrowRightLeft4, OctagonX as OctagonX2, Pause as Pause2, Play as Play4, Power as Power3, RotateCw as RotateCw3, Tag, Trash2 as Trash218 } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment72, jsx as jsx95, jsxs as jsxs89 } from "./lib-preact-3d10af82.js";
+import { ArrowRightLeft as ArrowRightLeft4, OctagonX as OctagonX2, Pause as Pause2, Play as Play4, Power as Power3, RotateCw as RotateCw3, Tag, Trash2 as Trash218 } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment72, jsx as jsx97, jsxs as jsxs89 } from "./lib-preact-3d10af82.js";
 function Outcome2({ total, failures }) {
   if (failures.length === 0) return /* @__PURE__ */ jsxs89(Notice, { tone: "ok", children: [
     "Done for ",
@@ -9478,7 +9584,7 @@ function Outcome2({ total, failures }) {
       plural(total, "VM"),
       "."
     ] }),
-    /* @__PURE__ */ jsx95(Facts, { items: failures })
+    /* @__PURE__ */ jsx97(Facts, { items: failures })
   ] });
 }
 function bulk(selected, spec) {
@@ -9511,7 +9617,7 @@ function bulk(selected, spec) {
     vm: "any",
     when: names.length > 0,
     description: /* @__PURE__ */ jsxs89(Fragment72, { children: [
-      /* @__PURE__ */ jsx95("p", { children: someOf(names, 12) }),
+      /* @__PURE__ */ jsx97("p", { children: someOf(names, 12) }),
       skipped > 0 && /* @__PURE__ */ jsxs89("p", { children: [
         "Skipped, because this does not apply to them: ",
         plural(skipped, "selected VM"),
@@ -9525,11 +9631,11 @@ function bulk(selected, spec) {
         names.length,
         " finished. Cancel skips those that have not begun."
       ] }),
-      /* @__PURE__ */ jsx95(Progress, { label: "Progress", done: finished.value, total: names.length })
+      /* @__PURE__ */ jsx97(Progress, { label: "Progress", done: finished.value, total: names.length })
     ] }),
     command: (values) => spec.command(names, values),
     run: run2,
-    result: (failures) => /* @__PURE__ */ jsx95(Outcome2, { total: names.length, failures })
+    result: (failures) => /* @__PURE__ */ jsx97(Outcome2, { total: names.length, failures })
   });
 }
 var simple2 = (verb) => ({
@@ -9540,7 +9646,7 @@ var simple2 = (verb) => ({
 var graceful2 = (verb) => ({
   applies: APPLIES[verb],
   initial: GRACEFUL,
-  form: (form) => /* @__PURE__ */ jsx95(GracefulFields, { form }),
+  form: (form) => /* @__PURE__ */ jsx97(GracefulFields, { form }),
   command: (names, values) => clusterctl("vm", verb, names, gracefulFlags(values)),
   run: (name, values) => post(name, verb, values)
 });
@@ -9559,7 +9665,7 @@ var bulkActions = (vms2) => [
     applies: APPLIES.migrate,
     atOnce: 1,
     initial: { target: "" },
-    form: (form) => /* @__PURE__ */ jsx95(NodeField, { label: "Target node", ...form.bind("target") }),
+    form: (form) => /* @__PURE__ */ jsx97(NodeField, { label: "Target node", ...form.bind("target") }),
     command: (names, { target }) => names.map((name) => clusterctl("vm", "migrate", name, target || void 0)).join("\n"),
     run: (name, values) => post(name, "migrate", values)
   }),
@@ -9571,7 +9677,7 @@ var bulkActions = (vms2) => [
     applies: () => true,
     atOnce: 4,
     initial: { tag: "" },
-    form: (form) => /* @__PURE__ */ jsx95(TextField, { label: "Tag", required: true, pattern: "[\\w+.\\-]{1,64}", ...form.bind("tag") }),
+    form: (form) => /* @__PURE__ */ jsx97(TextField, { label: "Tag", required: true, pattern: "[\\w+.\\-]{1,64}", ...form.bind("tag") }),
     command: (names, { tag }) => {
       const tagged = new Set(vms2.filter((vm) => vm.tags.includes(tag)).map((vm) => vm.name));
       const commands = names.filter((name) => !tagged.has(name));
@@ -9592,35 +9698,35 @@ var bulkActions = (vms2) => [
     confirm: "These VMs are removed from the cluster. Deleted disks cannot be brought back.",
     confirmName: "delete",
     initial: { withDisks: mustDeleteDisks() },
-    form: (form) => /* @__PURE__ */ jsx95(DisksField, { form }),
+    form: (form) => /* @__PURE__ */ jsx97(DisksField, { form }),
     command: (names, { withDisks }) => clusterctl("vm", "delete", names, withDisks && "--with-disks"),
     run: (name, { withDisks }) => remove3(name, withDisks)
   })
 ];
 
 // src/screens/vms/list.tsx
-import { Fragment as Fragment73, jsx as jsx96, jsxs as jsxs90 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment73, jsx as jsx98, jsxs as jsxs90 } from "./lib-preact-3d10af82.js";
 var SHOWN_TAGS = 2;
-var HA_ICON = /* @__PURE__ */ jsx96(ShieldCheck7, { class: "muted", role: "img", "aria-label": "High availability" });
-var PROTECTED_ICON = /* @__PURE__ */ jsx96(Lock2, { class: "muted", role: "img", "aria-label": "Protected" });
+var HA_ICON = /* @__PURE__ */ jsx98(ShieldCheck7, { class: "muted", role: "img", "aria-label": "High availability" });
+var PROTECTED_ICON = /* @__PURE__ */ jsx98(Lock2, { class: "muted", role: "img", "aria-label": "Protected" });
 var cpuShare = ({ usage, cpus }) => usage ? usage.cpu_milli / (1e3 * cpus) : -1;
-var COLUMNS17 = [
+var COLUMNS18 = [
   {
     title: "Name",
     sort: (vm) => vm.name,
     cell: (vm) => /* @__PURE__ */ jsxs90("div", { class: "row", children: [
-      /* @__PURE__ */ jsx96("a", { class: "name truncate", href: url`/vms/${vm.name}`, children: vm.name }),
+      /* @__PURE__ */ jsx98("a", { class: "name truncate", href: url`/vms/${vm.name}`, children: vm.name }),
       vm.ha && HA_ICON,
       vm.protected && PROTECTED_ICON
     ] })
   },
-  { title: "State", width: "124px", sort: stateOf, cell: (vm) => /* @__PURE__ */ jsx96(VmStatus, { vm }) },
+  { title: "State", width: "124px", sort: stateOf, cell: (vm) => /* @__PURE__ */ jsx98(VmStatus, { vm }) },
   {
     title: "ID",
     width: "68px",
     wideOnly: true,
     sort: (vm) => vm.vmid ?? 0,
-    cell: (vm) => /* @__PURE__ */ jsx96("span", { class: "muted number", children: vm.vmid })
+    cell: (vm) => /* @__PURE__ */ jsx98("span", { class: "muted number", children: vm.vmid })
   },
   { title: "Node", width: "8%", wideOnly: true, sort: (vm) => vm.node, cell: (vm) => vm.node },
   {
@@ -9628,7 +9734,7 @@ var COLUMNS17 = [
     width: "16%",
     wideOnly: true,
     cell: ({ tags }) => /* @__PURE__ */ jsxs90("div", { class: "row vm-tags", children: [
-      tags.slice(0, SHOWN_TAGS).map((tag, at) => /* @__PURE__ */ jsx96(
+      tags.slice(0, SHOWN_TAGS).map((tag, at) => /* @__PURE__ */ jsx98(
         "button",
         {
           type: "button",
@@ -9650,14 +9756,14 @@ var COLUMNS17 = [
     width: "12%",
     wideOnly: true,
     sort: cpuShare,
-    cell: (vm) => vm.usage ? /* @__PURE__ */ jsx96("div", { class: "vm-cpu", children: /* @__PURE__ */ jsx96(Meter, { label: "CPU", value: cpuShare(vm), max: 1, text: `${Math.round(100 * cpuShare(vm))}% of ${vm.cpus}` }) }) : /* @__PURE__ */ jsx96("span", { class: "muted", children: plural(vm.cpus, "vCPU") })
+    cell: (vm) => vm.usage ? /* @__PURE__ */ jsx98("div", { class: "vm-cpu", children: /* @__PURE__ */ jsx98(Meter, { label: "CPU", value: cpuShare(vm), max: 1, text: `${Math.round(100 * cpuShare(vm))}% of ${vm.cpus}` }) }) : /* @__PURE__ */ jsx98("span", { class: "muted", children: plural(vm.cpus, "vCPU") })
   },
   {
     title: "Memory",
     width: "17%",
     wideOnly: true,
     sort: (vm) => vm.usage?.memory_used_bytes ?? -1 / vm.memory_bytes,
-    cell: ({ usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx96(MemoryMeter, { used: usage.memory_used_bytes, all: memory_bytes }) : /* @__PURE__ */ jsx96("span", { class: "muted", children: bytes(memory_bytes) })
+    cell: ({ usage, memory_bytes }) => usage ? /* @__PURE__ */ jsx98(MemoryMeter, { used: usage.memory_used_bytes, all: memory_bytes }) : /* @__PURE__ */ jsx98("span", { class: "muted", children: bytes(memory_bytes) })
   },
   {
     title: "Uptime",
@@ -9673,7 +9779,7 @@ var COLUMNS17 = [
     width: "56px",
     right: true,
     // The actions are made when the menu opens, not for each row.
-    cell: (vm) => (can("Vms.Start", vm) || mayClone(vm)) && /* @__PURE__ */ jsx96(Menu, { label: `Actions for ${vm.name}`, items: () => menuItems(vmActions(vm)) })
+    cell: (vm) => (can("Vms.Start", vm) || mayClone(vm)) && /* @__PURE__ */ jsx98(Menu, { label: `Actions for ${vm.name}`, items: () => menuItems(vmActions(vm)) })
   }
 ];
 function Filter2({ name, counts }) {
@@ -9720,61 +9826,61 @@ function Filtered({ all }) {
   const [text, state, node, tag] = [query("q"), query("state"), query("node"), query("tag")];
   const [keys, setKeys] = useState22(/* @__PURE__ */ new Set());
   const index = useMemo8(() => indexOf(vms2), [vms2]);
-  const shown = useMemo8(() => {
+  const shown2 = useMemo8(() => {
     const words2 = text.toLowerCase().split(/\s+/);
     const hasWords = (found = "") => words2.every((word) => found.includes(word));
     return vms2.filter(
       (vm, at) => (!state || stateOf(vm) === state) && (!node || vm.node === node) && (!tag || vm.tags.includes(tag)) && hasWords(index.texts[at])
     );
   }, [vms2, text, state, node, tag]);
-  const selected = keys.size > 0 ? shown.filter((vm) => keys.has(vm.name)) : [];
+  const selected = keys.size > 0 ? shown2.filter((vm) => keys.has(vm.name)) : [];
   return /* @__PURE__ */ jsxs90(Fragment73, { children: [
     /* @__PURE__ */ jsxs90("div", { class: "row wrap vm-toolbar", children: [
-      /* @__PURE__ */ jsx96(SearchBox, { label: "Search VMs", value: text, onChange: (value) => typeQuery("q", value) }),
-      /* @__PURE__ */ jsx96(Filter2, { name: "state", counts: index.states }),
-      /* @__PURE__ */ jsx96(Filter2, { name: "node", counts: index.nodes }),
-      /* @__PURE__ */ jsx96(Filter2, { name: "tag", counts: index.tags }),
-      /* @__PURE__ */ jsx96("span", { class: "muted small-text", role: "status", children: shown.length < vms2.length && `${grouped(shown.length)} of ${plural(vms2.length, "VM")}` })
+      /* @__PURE__ */ jsx98(SearchBox, { label: "Search VMs", value: text, onChange: (value) => typeQuery("q", value) }),
+      /* @__PURE__ */ jsx98(Filter2, { name: "state", counts: index.states }),
+      /* @__PURE__ */ jsx98(Filter2, { name: "node", counts: index.nodes }),
+      /* @__PURE__ */ jsx98(Filter2, { name: "tag", counts: index.tags }),
+      /* @__PURE__ */ jsx98("span", { class: "muted small-text", role: "status", children: shown2.length < vms2.length && `${grouped(shown2.length)} of ${plural(vms2.length, "VM")}` })
     ] }),
-    /* @__PURE__ */ jsx96(Card, { flush: true, children: /* @__PURE__ */ jsx96(
+    /* @__PURE__ */ jsx98(Card, { flush: true, children: /* @__PURE__ */ jsx98(
       Table,
       {
         label: "Virtual machines",
-        rows: shown,
-        columns: COLUMNS17,
+        rows: shown2,
+        columns: COLUMNS18,
         rowKey: (vm) => vm.name,
         href: (vm) => url`/vms/${vm.name}`,
         sortBy: "Name",
         presorted: true,
         selection: can("Vms.Start", "any") ? { keys, onChange: setKeys } : void 0,
-        empty: /* @__PURE__ */ jsx96(
+        empty: /* @__PURE__ */ jsx98(
           Empty,
           {
             icon: SearchX3,
             title: "No VM matches",
-            action: /* @__PURE__ */ jsx96(Button, { onClick: () => navigate("/vms", { replace: true }), children: "Clear the filters" }),
+            action: /* @__PURE__ */ jsx98(Button, { onClick: () => navigate("/vms", { replace: true }), children: "Clear the filters" }),
             children: "The search covers names, IDs, nodes and tags."
           }
         )
       }
     ) }),
     selected.length > 0 && /* @__PURE__ */ jsxs90("div", { class: "row wrap vm-selection", role: "group", "aria-label": "Selected VMs", children: [
-      /* @__PURE__ */ jsx96(Button, { variant: "ghost", small: true, icon: X4, label: "Clear the selection", onClick: () => setKeys(/* @__PURE__ */ new Set()) }),
+      /* @__PURE__ */ jsx98(Button, { variant: "ghost", small: true, icon: X4, label: "Clear the selection", onClick: () => setKeys(/* @__PURE__ */ new Set()) }),
       /* @__PURE__ */ jsxs90("strong", { children: [
         grouped(selected.length),
         " selected"
       ] }),
-      /* @__PURE__ */ jsx96(ActionBar, { actions: bulkActions(selected), buttons: 3 })
+      /* @__PURE__ */ jsx98(ActionBar, { actions: bulkActions(selected), buttons: 3 })
     ] })
   ] });
 }
 function VmList() {
   const resource = useVms(USAGE_MS);
   const vms2 = resource.data?.vms ?? [];
-  const create = can("Vms.Create", "any") && /* @__PURE__ */ jsx96(Button, { variant: "primary", icon: Plus15, href: CREATE_PAGE, children: "Create VM" });
+  const create = can("Vms.Create", "any") && /* @__PURE__ */ jsx98(Button, { variant: "primary", icon: Plus15, href: CREATE_PAGE, children: "Create VM" });
   const running = vms2.filter((vm) => vm.phase === "started").length;
   return /* @__PURE__ */ jsxs90(Fragment73, { children: [
-    /* @__PURE__ */ jsx96(
+    /* @__PURE__ */ jsx98(
       PageHeader,
       {
         title: "Virtual machines",
@@ -9782,17 +9888,17 @@ function VmList() {
         children: vms2.length > 0 && create
       }
     ),
-    /* @__PURE__ */ jsx96(Loaded, { from: resource, children: ({ vms: vms3 }) => vms3.length > 0 ? /* @__PURE__ */ jsx96(Filtered, { all: vms3 }) : /* @__PURE__ */ jsx96(Card, { flush: true, children: /* @__PURE__ */ jsx96(Empty, { icon: Monitor4, title: "No VMs yet", action: create, children: create ? "Begin with a cloud image, an installer ISO, or a VM from another hypervisor." : "The VMs that you may see appear here." }) }) })
+    /* @__PURE__ */ jsx98(Loaded, { from: resource, children: ({ vms: vms3 }) => vms3.length > 0 ? /* @__PURE__ */ jsx98(Filtered, { all: vms3 }) : /* @__PURE__ */ jsx98(Card, { flush: true, children: /* @__PURE__ */ jsx98(Empty, { icon: Monitor4, title: "No VMs yet", action: create, children: create ? "Begin with a cloud image, an installer ISO, or a VM from another hypervisor." : "The VMs that you may see appear here." }) }) })
   ] });
 }
 
 // src/screens/vms/page.tsx
-import { Compass as Compass2, ListChecks as ListChecks3 } from "./lib-lucide-c471c0d9.js";
+import { Compass as Compass2, ListChecks as ListChecks3 } from "./lib-lucide-7ba844bf.js";
 
 // src/screens/vms/display.tsx
-import { ClipboardPaste as ClipboardPaste2, Keyboard, Maximize } from "./lib-lucide-c471c0d9.js";
+import { ClipboardPaste as ClipboardPaste2, Keyboard, Maximize } from "./lib-lucide-7ba844bf.js";
 import { useEffect as useEffect19, useRef as useRef11, useState as useState23 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx97, jsxs as jsxs91 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx99, jsxs as jsxs91 } from "./lib-preact-3d10af82.js";
 var LABELS2 = { connecting: "Connecting\u2026", connected: "Connected", reconnecting: "Reconnecting\u2026" };
 var pasteText = (vm) => action({
   label: "Paste text\u2026",
@@ -9803,7 +9909,7 @@ var pasteText = (vm) => action({
   vm,
   description: "The text is typed as on a US keyboard: up to 4096 ASCII characters.",
   initial: { text: "" },
-  form: (form) => /* @__PURE__ */ jsx97(TextField, { label: "Text", rows: 5, mono: true, required: true, ...form.bind("text") }),
+  form: (form) => /* @__PURE__ */ jsx99(TextField, { label: "Text", rows: 5, mono: true, required: true, ...form.bind("text") }),
   // The text may be a password.
   command: () => clusterctl("vm", "send-keys", vm.name, "--text-file", "-"),
   run: (values, signal11) => api.post(url`/vms/${vm.name}/send-keys`, values, { signal: signal11 })
@@ -9842,56 +9948,56 @@ function Display({ vm }) {
   };
   return /* @__PURE__ */ jsxs91("div", { ref: frame, class: "stack tight vm-console vm-display", children: [
     /* @__PURE__ */ jsxs91("div", { class: "row wrap", children: [
-      /* @__PURE__ */ jsx97("span", { class: "grow nowrap vm-line", role: "status", children: /* @__PURE__ */ jsx97(
+      /* @__PURE__ */ jsx99("span", { class: "grow nowrap vm-line", role: "status", children: /* @__PURE__ */ jsx99(
         Status,
         {
           state: connected2 ? "ok" : runs ? "starting" : "stopped",
           label: runs ? LABELS2[link] : "Not running"
         }
       ) }),
-      /* @__PURE__ */ jsx97(CheckField, { label: "Scale to fit", value: scaled, onChange: setScaled }),
-      connected2 && /* @__PURE__ */ jsx97(ActionButton, { action: pasteText(vm) }),
-      /* @__PURE__ */ jsx97(Button, { icon: Keyboard, disabled: !connected2, onClick: () => viewer?.pressCtrlAltDel(), children: "Ctrl-Alt-Del" }),
-      document.fullscreenEnabled && /* @__PURE__ */ jsx97(Button, { icon: Maximize, onClick: () => void toggleFullScreen(), children: "Full screen" })
+      /* @__PURE__ */ jsx99(CheckField, { label: "Scale to fit", value: scaled, onChange: setScaled }),
+      connected2 && /* @__PURE__ */ jsx99(ActionButton, { action: pasteText(vm) }),
+      /* @__PURE__ */ jsx99(Button, { icon: Keyboard, disabled: !connected2, onClick: () => viewer?.pressCtrlAltDel(), children: "Ctrl-Alt-Del" }),
+      document.fullscreenEnabled && /* @__PURE__ */ jsx99(Button, { icon: Maximize, onClick: () => void toggleFullScreen(), children: "Full screen" })
     ] }),
-    problem && /* @__PURE__ */ jsx97(Notice, { tone: "warn", children: problem }),
+    problem && /* @__PURE__ */ jsx99(Notice, { tone: "warn", children: problem }),
     /* @__PURE__ */ jsxs91("div", { class: "vm-screen", children: [
-      /* @__PURE__ */ jsx97("div", { ref: host, role: "group", "aria-label": `Display of ${vm.name}` }),
-      !runs && /* @__PURE__ */ jsx97("p", { children: "The display connects when the VM runs." })
+      /* @__PURE__ */ jsx99("div", { ref: host, role: "group", "aria-label": `Display of ${vm.name}` }),
+      !runs && /* @__PURE__ */ jsx99("p", { children: "The display connects when the VM runs." })
     ] }),
     /* @__PURE__ */ jsxs91("p", { class: "hint wide-only", children: [
-      /* @__PURE__ */ jsx97("kbd", { children: "Ctrl-]" }),
+      /* @__PURE__ */ jsx99("kbd", { children: "Ctrl-]" }),
       " leaves the display. For your own VNC viewer: ",
-      /* @__PURE__ */ jsx97("code", { children: clusterctl("vm", "vnc", vm.name) })
+      /* @__PURE__ */ jsx99("code", { children: clusterctl("vm", "vnc", vm.name) })
     ] })
   ] });
 }
 var showsDisplay = (vm) => vm.display && !vm.template && can("Displays.ConnectDisplay", vm);
 function DisplayTab({ vm }) {
-  if (showsDisplay(vm)) return /* @__PURE__ */ jsx97(Display, { vm });
-  if (vm.display && !vm.template) return /* @__PURE__ */ jsx97(Empty, { title: "Your role does not allow this display" });
-  return /* @__PURE__ */ jsx97(Empty, { title: "This VM has no display", children: "A display needs the Q35 machine. See the Hardware tab." });
+  if (showsDisplay(vm)) return /* @__PURE__ */ jsx99(Display, { vm });
+  if (vm.display && !vm.template) return /* @__PURE__ */ jsx99(Empty, { title: "Your role does not allow this display" });
+  return /* @__PURE__ */ jsx99(Empty, { title: "This VM has no display", children: "A display needs the Q35 machine. See the Hardware tab." });
 }
 
 // src/screens/vms/document.tsx
-import { jsx as jsx98 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx100 } from "./lib-preact-3d10af82.js";
 function DocumentTab({ vm }) {
   const resource = useDocument2(vm.name);
   const path = documentPath(vm.name);
-  return /* @__PURE__ */ jsx98(
+  return /* @__PURE__ */ jsx100(
     Card,
     {
       title: path,
       description: resource.data && `Revision ${resource.data.revision}. Every setting of the VM is in this file.`,
-      actions: /* @__PURE__ */ jsx98(ActionBar, { actions: [editDocument(path, { needs: "Config.Commit", vm })] }),
-      children: /* @__PURE__ */ jsx98(Loaded, { from: resource, children: ({ text }) => /* @__PURE__ */ jsx98("div", { class: "vm-document", children: /* @__PURE__ */ jsx98(CodeBlock, { text, copyLabel: "Copy document" }) }) })
+      actions: /* @__PURE__ */ jsx100(ActionBar, { actions: [editDocument(path, { needs: "Config.Commit", vm, pending: true })] }),
+      children: /* @__PURE__ */ jsx100(Loaded, { from: resource, children: ({ text }) => /* @__PURE__ */ jsx100("div", { class: "vm-document", children: /* @__PURE__ */ jsx100(CodeBlock, { text, copyLabel: "Copy document" }) }) })
     }
   );
 }
 
 // src/screens/vms/hardware/devices.tsx
-import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus16, Unplug } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment74, jsx as jsx99, jsxs as jsxs92 } from "./lib-preact-3d10af82.js";
+import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus16, Unplug } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment74, jsx as jsx101, jsxs as jsxs92 } from "./lib-preact-3d10af82.js";
 function editNic(subject, at, all) {
   const networks = all.map(({ name }) => name);
   const onOverlay = ({ network }) => all.some((it) => it.name === network && isOverlay(it));
@@ -9912,7 +10018,7 @@ function editNic(subject, at, all) {
       bandwidth: sizeText2(nic?.bandwidth)
     },
     form: (form) => /* @__PURE__ */ jsxs92(Fragment74, { children: [
-      /* @__PURE__ */ jsx99(
+      /* @__PURE__ */ jsx101(
         SelectField,
         {
           label: "Network",
@@ -9921,19 +10027,19 @@ function editNic(subject, at, all) {
           onChange: (network) => form.set({ network, ip: "", ip6: "" })
         }
       ),
-      isPc(subject.spec) && /* @__PURE__ */ jsx99(SelectField, { label: "Model", options: MODELS, ...form.bind("model") }),
+      isPc(subject.spec) && /* @__PURE__ */ jsx101(SelectField, { label: "Model", options: MODELS, ...form.bind("model") }),
       /* @__PURE__ */ jsxs92(Columns, { children: [
-        /* @__PURE__ */ jsx99(TextField, { label: "MAC address", placeholder: "Automatic", ...form.bind("mac") }),
-        /* @__PURE__ */ jsx99(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
+        /* @__PURE__ */ jsx101(TextField, { label: "MAC address", placeholder: "Automatic", ...form.bind("mac") }),
+        /* @__PURE__ */ jsx101(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
       ] }),
       onOverlay(form.values) && /* @__PURE__ */ jsxs92(Columns, { children: [
-        /* @__PURE__ */ jsx99(TextField, { label: "IPv4 address", placeholder: "Automatic", ...form.bind("ip") }),
-        /* @__PURE__ */ jsx99(TextField, { label: "IPv6 address", placeholder: "Automatic", ...form.bind("ip6") })
+        /* @__PURE__ */ jsx101(TextField, { label: "IPv4 address", placeholder: "Automatic", ...form.bind("ip") }),
+        /* @__PURE__ */ jsx101(TextField, { label: "IPv6 address", placeholder: "Automatic", ...form.bind("ip6") })
       ] }),
-      can("operator") && onOverlay(form.values) && /* @__PURE__ */ jsx99(CheckField, { label: "Drop spoofed packets", hint: "Turn this off for a router.", ...form.bind("guard") }),
+      can("operator") && onOverlay(form.values) && /* @__PURE__ */ jsx101(CheckField, { label: "Drop spoofed packets", hint: "Turn this off for a router.", ...form.bind("guard") }),
       can("operator") && !onOverlay(form.values) && /* @__PURE__ */ jsxs92(Columns, { children: [
-        /* @__PURE__ */ jsx99(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "The network's", ...form.bind("vlan") }),
-        /* @__PURE__ */ jsx99(TextField, { label: "Tagged VLANs", hint: "Such as 10, 20-29.", ...form.bind("trunks") })
+        /* @__PURE__ */ jsx101(NumberField, { label: "VLAN", min: 1, max: 4094, placeholder: "The network's", ...form.bind("vlan") }),
+        /* @__PURE__ */ jsx101(TextField, { label: "Tagged VLANs", hint: "Such as 10, 20-29.", ...form.bind("trunks") })
       ] })
     ] }),
     edits: (values) => ({
@@ -9973,7 +10079,7 @@ function Nics({ subject }) {
   const networks = useNetworks().data?.networks ?? [];
   const rows = (subject.spec.nics ?? []).map((nic, at) => ({ ...nic, at }));
   const columns4 = [
-    { title: "Network", cell: (nic) => /* @__PURE__ */ jsx99("span", { class: "name", children: nic.network }) },
+    { title: "Network", cell: (nic) => /* @__PURE__ */ jsx101("span", { class: "name", children: nic.network }) },
     {
       title: "MAC address",
       width: "20%",
@@ -9985,7 +10091,7 @@ function Nics({ subject }) {
       hideTitle: true,
       right: true,
       width: "56px",
-      cell: ({ at, network }) => /* @__PURE__ */ jsx99(
+      cell: ({ at, network }) => /* @__PURE__ */ jsx101(
         ActionMenu,
         {
           label: `Actions for NIC ${at}`,
@@ -9997,7 +10103,7 @@ function Nics({ subject }) {
       )
     }
   ];
-  return /* @__PURE__ */ jsx99(Card, { title: "Network interfaces", actions: /* @__PURE__ */ jsx99(ActionBar, { actions: [editNic(subject, rows.length, networks)] }), flush: true, children: /* @__PURE__ */ jsx99(
+  return /* @__PURE__ */ jsx101(Card, { title: "Network interfaces", actions: /* @__PURE__ */ jsx101(ActionBar, { actions: [editNic(subject, rows.length, networks)] }), flush: true, children: /* @__PURE__ */ jsx101(
     Table,
     {
       label: "Network interfaces",
@@ -10016,7 +10122,7 @@ var NO_DISC = "none";
 function DiscField(field) {
   const options3 = imageOptions(useImages(), "iso");
   const unlisted = field.value !== NO_DISC && !options3.some(({ value }) => value === field.value);
-  return /* @__PURE__ */ jsx99(
+  return /* @__PURE__ */ jsx101(
     SelectField,
     {
       label: "Disc",
@@ -10031,7 +10137,7 @@ function editDrive(subject, at) {
   return edit(subject, {
     ...disc ? { label: "Change disc", title: `Change the disc of ${subject.vm.name}`, icon: Disc33 } : { label: "Add drive", title: `Add a CD-ROM drive to ${subject.vm.name}`, submit: "Add", icon: Plus16 },
     initial: { disc: disc ?? NO_DISC },
-    form: (form) => /* @__PURE__ */ jsx99(DiscField, { ...form.bind("disc") }),
+    form: (form) => /* @__PURE__ */ jsx101(DiscField, { ...form.bind("disc") }),
     edits: (values) => ({ [`cdroms[${at}]`]: values.disc })
   });
 }
@@ -10047,12 +10153,12 @@ var eject = (subject, at) => edit(subject, {
 });
 function Drives({ subject }) {
   const discs = subject.spec.cdroms ?? [];
-  return /* @__PURE__ */ jsxs92(Card, { title: "CD-ROM drives", actions: /* @__PURE__ */ jsx99(ActionBar, { actions: [editDrive(subject, discs.length)] }), flush: true, children: [
-    discs.length === 0 && /* @__PURE__ */ jsx99("p", { class: "vm-none", children: "The VM has no CD-ROM drive." }),
+  return /* @__PURE__ */ jsxs92(Card, { title: "CD-ROM drives", actions: /* @__PURE__ */ jsx101(ActionBar, { actions: [editDrive(subject, discs.length)] }), flush: true, children: [
+    discs.length === 0 && /* @__PURE__ */ jsx101("p", { class: "vm-none", children: "The VM has no CD-ROM drive." }),
     discs.map((disc, at) => /* @__PURE__ */ jsxs92("div", { class: "row vm-drive", children: [
-      /* @__PURE__ */ jsx99(Disc33, { class: "muted" }),
-      /* @__PURE__ */ jsx99("span", { class: disc === NO_DISC ? "grow muted" : "grow name", children: disc === NO_DISC ? "No disc" : disc }),
-      /* @__PURE__ */ jsx99(
+      /* @__PURE__ */ jsx101(Disc33, { class: "muted" }),
+      /* @__PURE__ */ jsx101("span", { class: disc === NO_DISC ? "grow muted" : "grow name", children: disc === NO_DISC ? "No disc" : disc }),
+      /* @__PURE__ */ jsx101(
         ActionMenu,
         {
           label: `Actions for drive ${at}`,
@@ -10068,12 +10174,12 @@ function Drives({ subject }) {
 }
 
 // src/screens/vms/hardware/disks.tsx
-import { ArrowRightLeft as ArrowRightLeft5, Maximize2, Plus as Plus17, Unplug as Unplug2 } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment75, jsx as jsx100, jsxs as jsxs93 } from "./lib-preact-3d10af82.js";
+import { ArrowRightLeft as ArrowRightLeft5, Maximize2, Plus as Plus17, Unplug as Unplug2 } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment75, jsx as jsx102, jsxs as jsxs93 } from "./lib-preact-3d10af82.js";
 var poolOf = (disk) => disk?.image.split("/")[0];
 function PoolField2({ form, except }) {
   const pools = (usePools().data?.pools ?? []).filter(({ name }) => name !== except);
-  return /* @__PURE__ */ jsx100(
+  return /* @__PURE__ */ jsx102(
     SelectField,
     {
       label: "Pool",
@@ -10098,15 +10204,15 @@ function AddFields({ form, hasBuses }) {
   const isNew = form.values.source === NEW_DISK.source;
   const images = imageOptions(useImages(!isNew), "disk");
   return /* @__PURE__ */ jsxs93(Fragment75, { children: [
-    /* @__PURE__ */ jsx100(Segmented, { label: "Source", options: [NEW_DISK.source, "Existing image"], ...form.bind("source") }),
+    /* @__PURE__ */ jsx102(Segmented, { label: "Source", options: [NEW_DISK.source, "Existing image"], ...form.bind("source") }),
     isNew ? /* @__PURE__ */ jsxs93(Fragment75, { children: [
-      /* @__PURE__ */ jsx100(PoolField2, { form }),
+      /* @__PURE__ */ jsx102(PoolField2, { form }),
       /* @__PURE__ */ jsxs93(Columns, { children: [
-        /* @__PURE__ */ jsx100(SizeField, { label: "Size", required: true, ...form.bind("size") }),
-        /* @__PURE__ */ jsx100(TextField, { label: "Name", required: true, pattern: "[\\w.\\-]+", ...form.bind("name") })
+        /* @__PURE__ */ jsx102(SizeField, { label: "Size", required: true, ...form.bind("size") }),
+        /* @__PURE__ */ jsx102(TextField, { label: "Name", required: true, pattern: "[\\w.\\-]+", ...form.bind("name") })
       ] })
     ] }) : /* @__PURE__ */ jsxs93(Fragment75, { children: [
-      /* @__PURE__ */ jsx100(
+      /* @__PURE__ */ jsx102(
         SelectField,
         {
           label: "Image",
@@ -10115,10 +10221,10 @@ function AddFields({ form, hasBuses }) {
           ...form.bind("image")
         }
       ),
-      /* @__PURE__ */ jsx100(CheckField, { label: "Read-only", hint: "Several VMs can share a read-only image.", ...form.bind("readonly") })
+      /* @__PURE__ */ jsx102(CheckField, { label: "Read-only", hint: "Several VMs can share a read-only image.", ...form.bind("readonly") })
     ] }),
-    /* @__PURE__ */ jsx100(SelectField, { label: "Format", options: ["raw", "qcow2"], ...form.bind("format") }),
-    hasBuses && /* @__PURE__ */ jsx100(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
+    /* @__PURE__ */ jsx102(SelectField, { label: "Format", options: ["raw", "qcow2"], ...form.bind("format") }),
+    hasBuses && /* @__PURE__ */ jsx102(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
   ] });
 }
 function add(subject, pool, taken) {
@@ -10133,7 +10239,7 @@ function add(subject, pool, taken) {
     submit: "Add",
     icon: Plus17,
     initial: { ...NEW_DISK, pool, name: name() },
-    form: (form) => /* @__PURE__ */ jsx100(AddFields, { form, hasBuses: isPc(spec) }),
+    form: (form) => /* @__PURE__ */ jsx102(AddFields, { form, hasBuses: isPc(spec) }),
     valid: (it) => it.source === NEW_DISK.source ? !!it.pool && !!it.name && parseSize(it.size) > 0 : !!it.image,
     edits: (values) => {
       const isNew = values.source === NEW_DISK.source;
@@ -10160,10 +10266,10 @@ var change2 = (subject, disk) => edit(subject, {
   },
   form: (form) => /* @__PURE__ */ jsxs93(Fragment75, { children: [
     /* @__PURE__ */ jsxs93(Columns, { children: [
-      /* @__PURE__ */ jsx100(NumberField, { label: "Requests per second", min: 10, placeholder: "No limit", ...form.bind("iops") }),
-      /* @__PURE__ */ jsx100(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
+      /* @__PURE__ */ jsx102(NumberField, { label: "Requests per second", min: 10, placeholder: "No limit", ...form.bind("iops") }),
+      /* @__PURE__ */ jsx102(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
     ] }),
-    /* @__PURE__ */ jsx100(
+    /* @__PURE__ */ jsx102(
       SelectField,
       {
         label: "Write cache",
@@ -10172,8 +10278,8 @@ var change2 = (subject, disk) => edit(subject, {
         ...form.bind("cache")
       }
     ),
-    /* @__PURE__ */ jsx100(CheckField, { label: "Include in backups", ...form.bind("backup") }),
-    isPc(subject.spec) && /* @__PURE__ */ jsx100(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
+    /* @__PURE__ */ jsx102(CheckField, { label: "Include in backups", ...form.bind("backup") }),
+    isPc(subject.spec) && /* @__PURE__ */ jsx102(SelectField, { label: "Bus", options: BUSES, ...form.bind("bus") })
   ] }),
   edits: (values) => ({
     [`disks[${disk.at}].bus`]: values.bus,
@@ -10195,7 +10301,7 @@ var grow = ({ vm }, disk) => action({
   form: (form) => {
     const after = disk.sizeBytes + parseSize(form.values.more);
     const hint = after ? `From ${bytes(disk.sizeBytes)} to ${bytes(after)}.` : void 0;
-    return /* @__PURE__ */ jsx100(SizeField, { label: "Size to add", required: true, hint, ...form.bind("more") });
+    return /* @__PURE__ */ jsx102(SizeField, { label: "Size to add", required: true, hint, ...form.bind("more") });
   },
   command: ({ more }) => clusterctl("vm", "disk", "resize", vm.name, disk.image, `+${more}`),
   run: ({ more }) => post(vm.name, "resize-disk", { disk: disk.image, size_bytes: parseSize(more), relative: true })
@@ -10210,8 +10316,8 @@ var move = ({ vm }, disk) => action({
   description: "The VM can keep running while its disk is copied.",
   initial: { pool: "", delete_source: false },
   form: (form) => /* @__PURE__ */ jsxs93(Fragment75, { children: [
-    /* @__PURE__ */ jsx100(PoolField2, { form, except: poolOf(disk) }),
-    /* @__PURE__ */ jsx100(CheckField, { label: "Delete the old image afterwards", ...form.bind("delete_source") })
+    /* @__PURE__ */ jsx102(PoolField2, { form, except: poolOf(disk) }),
+    /* @__PURE__ */ jsx102(CheckField, { label: "Delete the old image afterwards", ...form.bind("delete_source") })
   ] }),
   command: ({ pool, delete_source }) => clusterctl("vm", "disk", "move", vm.name, disk.image, pool || "POOL", delete_source && "--delete-source"),
   run: (values) => post(vm.name, "move-disk", { disk: disk.image, ...values }),
@@ -10243,7 +10349,7 @@ function Disks({ subject }) {
     return { ...disk, at, sizeBytes: image?.size_bytes ?? parseSize(disk.size) };
   });
   const columns4 = [
-    { title: "Image", wrap: true, cell: (disk) => /* @__PURE__ */ jsx100("span", { class: "name", children: disk.image }) },
+    { title: "Image", wrap: true, cell: (disk) => /* @__PURE__ */ jsx102("span", { class: "name", children: disk.image }) },
     { title: "Size", width: "20%", cell: (disk) => disk.sizeBytes ? bytes(disk.sizeBytes) : "\u2013" },
     { title: "Settings", width: "35%", wideOnly: true, cell: (disk) => settingsOf4(disk).join(", ") },
     {
@@ -10251,7 +10357,7 @@ function Disks({ subject }) {
       hideTitle: true,
       right: true,
       width: "56px",
-      cell: (disk) => /* @__PURE__ */ jsx100(
+      cell: (disk) => /* @__PURE__ */ jsx102(
         ActionMenu,
         {
           label: `Actions for ${disk.image}`,
@@ -10262,22 +10368,22 @@ function Disks({ subject }) {
   ];
   const taken = [...disks.map((disk) => disk.image), ...images.map(imageId)];
   const adding = add(subject, poolOf(disks[0]) ?? pools?.[0]?.name ?? "", taken);
-  return /* @__PURE__ */ jsx100(Card, { title: "Disks", actions: /* @__PURE__ */ jsx100(ActionBar, { actions: [adding] }), flush: true, children: /* @__PURE__ */ jsx100(
+  return /* @__PURE__ */ jsx102(Card, { title: "Disks", actions: /* @__PURE__ */ jsx102(ActionBar, { actions: [adding] }), flush: true, children: /* @__PURE__ */ jsx102(
     Table,
     {
       label: "Disks",
       rows,
       columns: columns4,
       rowKey: (disk) => disk.image,
-      empty: /* @__PURE__ */ jsx100("p", { class: "vm-none", children: "The VM has no disk." })
+      empty: /* @__PURE__ */ jsx102("p", { class: "vm-none", children: "The VM has no disk." })
     }
   ) });
 }
 
 // src/screens/vms/hardware/tab.tsx
-import { jsx as jsx101, jsxs as jsxs94 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx103, jsxs as jsxs94 } from "./lib-preact-3d10af82.js";
 function Settings3(props) {
-  return /* @__PURE__ */ jsx101(Card, { title: props.title, actions: /* @__PURE__ */ jsx101(ActionBar, { actions: [props.edit] }), children: /* @__PURE__ */ jsx101(Facts, { items: props.items }) });
+  return /* @__PURE__ */ jsx103(Card, { title: props.title, actions: /* @__PURE__ */ jsx103(ActionBar, { actions: [props.edit] }), children: /* @__PURE__ */ jsx103(Facts, { items: props.items }) });
 }
 function cloudInitFacts({ spec: { cloud_init: init } }) {
   if (!init) return [["State", "Not set up"]];
@@ -10299,7 +10405,7 @@ function Cards({ subject }) {
   const limit = (most) => most ? `, up to ${most} with hot-plug` : "";
   return /* @__PURE__ */ jsxs94("div", { class: "split", children: [
     /* @__PURE__ */ jsxs94("div", { class: "stack", children: [
-      /* @__PURE__ */ jsx101(
+      /* @__PURE__ */ jsx103(
         Settings3,
         {
           title: "Processors and memory",
@@ -10311,28 +10417,28 @@ function Cards({ subject }) {
           ]
         }
       ),
-      /* @__PURE__ */ jsx101(Settings3, { title: "Machine", edit: editMachine(subject), items: machineFacts(spec) }),
-      /* @__PURE__ */ jsx101(Disks, { subject }),
-      /* @__PURE__ */ jsx101(Nics, { subject }),
-      /* @__PURE__ */ jsx101(Drives, { subject })
+      /* @__PURE__ */ jsx103(Settings3, { title: "Machine", edit: editMachine(subject), items: machineFacts(spec) }),
+      /* @__PURE__ */ jsx103(Disks, { subject }),
+      /* @__PURE__ */ jsx103(Nics, { subject }),
+      /* @__PURE__ */ jsx103(Drives, { subject })
     ] }),
     /* @__PURE__ */ jsxs94("div", { class: "stack", children: [
-      /* @__PURE__ */ jsx101(
+      /* @__PURE__ */ jsx103(
         Settings3,
         {
           title: "Options",
           edit: editOptions(subject),
           items: [
             ["Boots with", boot.kernel ?? boot.firmware ?? (boot.uefi ? "UEFI" : "BIOS")],
-            ["Command line", boot.cmdline && /* @__PURE__ */ jsx101("code", { children: boot.cmdline })],
+            ["Command line", boot.cmdline && /* @__PURE__ */ jsx103("code", { children: boot.cmdline })],
             ["At node boot", ON_BOOT.find(({ value }) => value === String(startup.on_boot ?? ""))?.label],
             ["Start order", startup.order],
             ["Protected", spec.protected ? "Yes" : "No"],
-            ["Tags", vm.tags.length > 0 ? /* @__PURE__ */ jsx101(Tags, { tags: vm.tags }) : "None"]
+            ["Tags", vm.tags.length > 0 ? /* @__PURE__ */ jsx103(Tags, { tags: vm.tags }) : "None"]
           ]
         }
       ),
-      /* @__PURE__ */ jsx101(
+      /* @__PURE__ */ jsx103(
         Settings3,
         {
           title: "High availability",
@@ -10346,17 +10452,62 @@ function Cards({ subject }) {
           ]
         }
       ),
-      /* @__PURE__ */ jsx101(Settings3, { title: "cloud-init", edit: editCloudInit(subject), items: cloudInitFacts(subject) })
+      /* @__PURE__ */ jsx103(Settings3, { title: "cloud-init", edit: editCloudInit(subject), items: cloudInitFacts(subject) })
     ] })
   ] });
 }
 function Hardware({ vm }) {
-  return /* @__PURE__ */ jsx101(Loaded, { from: useDocument2(vm.name), children: ({ value, revision }) => value && vm.phase !== "unreadable" ? /* @__PURE__ */ jsx101(Cards, { subject: { vm, spec: value, revision } }) : /* @__PURE__ */ jsx101(Notice, { tone: "danger", children: "The VM's document cannot be read. Repair it on the Document tab." }) });
+  return /* @__PURE__ */ jsx103(Loaded, { from: useDocument2(vm.name), children: ({ value, revision }) => value && vm.phase !== "unreadable" ? /* @__PURE__ */ jsx103(Cards, { subject: { vm, spec: value, revision } }) : /* @__PURE__ */ jsx103(Notice, { tone: "danger", children: "The VM's document cannot be read. Repair it on the Document tab." }) });
+}
+
+// src/screens/vms/pending.tsx
+import { Undo2 as Undo24 } from "./lib-lucide-7ba844bf.js";
+import { jsx as jsx104 } from "./lib-preact-3d10af82.js";
+var revert = (vm, key) => action({
+  label: key ? "Revert" : "Revert all",
+  title: `Revert ${key ?? "the pending changes"} of ${vm.name}`,
+  icon: Undo24,
+  needs: "Vms.RevertPending",
+  vm,
+  command: () => clusterctl("vm", "revert", vm.name, key),
+  run: () => api.post(url`/vms/${vm.name}/revert`, { keys: key ? [key] : [] })
+});
+var shown = (value) => value ? /* @__PURE__ */ jsx104("code", { children: value }) : /* @__PURE__ */ jsx104("span", { class: "muted", children: "Not set" });
+function PendingChanges({ vm }) {
+  if (vm.pending.length === 0) return null;
+  return /* @__PURE__ */ jsx104(
+    Card,
+    {
+      flush: true,
+      title: "Pending changes",
+      description: "They take effect at the VM's next start or reboot. The settings below include them.",
+      actions: /* @__PURE__ */ jsx104(ActionBar, { actions: [revert(vm)] }),
+      children: /* @__PURE__ */ jsx104(
+        Table,
+        {
+          label: "Pending changes",
+          rows: vm.pending,
+          rowKey: ({ key }) => key,
+          columns: [
+            { title: "Setting", cell: ({ key }) => key },
+            { title: "Current", wrap: true, cell: ({ current }) => shown(current) },
+            { title: "Pending", wrap: true, cell: ({ pending }) => shown(pending) },
+            {
+              title: "Actions",
+              hideTitle: true,
+              right: true,
+              cell: ({ key }) => /* @__PURE__ */ jsx104(ActionButton, { small: true, action: revert(vm, key) })
+            }
+          ]
+        }
+      )
+    }
+  );
 }
 
 // src/screens/vms/placement.tsx
-import { Eye, EyeOff } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment76, jsx as jsx102, jsxs as jsxs95 } from "./lib-preact-3d10af82.js";
+import { Eye, EyeOff } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment76, jsx as jsx105, jsxs as jsxs95 } from "./lib-preact-3d10af82.js";
 var MOBILITY = {
   live: "It can move while it runs",
   cold: "It has to be stopped to move",
@@ -10369,10 +10520,10 @@ function verdict(place, best) {
     place.together > 0 && `has ${plural(place.together, "VM")} to stay with`,
     place.apart > 0 && `has ${plural(place.apart, "VM")} to stay away from`
   ].filter(Boolean);
-  const other = place.denied ? /* @__PURE__ */ jsx102(Badge, { tone: "warn", children: "Excluded" }) : /* @__PURE__ */ jsx102(Badge, { children: best ? "Next choice" : "Possible" });
+  const other = place.denied ? /* @__PURE__ */ jsx105(Badge, { tone: "warn", children: "Excluded" }) : /* @__PURE__ */ jsx105(Badge, { children: best ? "Next choice" : "Possible" });
   return /* @__PURE__ */ jsxs95("div", { class: "row wrap", children: [
-    place.here ? /* @__PURE__ */ jsx102(Badge, { tone: "ok", children: "Current node" }) : other,
-    /* @__PURE__ */ jsx102("span", { class: "muted", children: capitalize(notes.join("; ")) })
+    place.here ? /* @__PURE__ */ jsx105(Badge, { tone: "ok", children: "Current node" }) : other,
+    /* @__PURE__ */ jsx105("span", { class: "muted", children: capitalize(notes.join("; ")) })
   ] });
 }
 function columns2(places) {
@@ -10385,11 +10536,11 @@ function columns2(places) {
       title: "Memory reserved",
       width: "26%",
       wideOnly: true,
-      cell: ({ memory_bytes: used, memory_total_bytes: all }) => /* @__PURE__ */ jsx102(MemoryMeter, { used, all })
+      cell: ({ memory_bytes: used, memory_total_bytes: all }) => /* @__PURE__ */ jsx105(MemoryMeter, { used, all })
     }
   ];
   return [
-    { title: "Node", cell: (place) => /* @__PURE__ */ jsx102(NodeLink, { node: place.node }) },
+    { title: "Node", cell: (place) => /* @__PURE__ */ jsx105(NodeLink, { node: place.node }) },
     { title: "Verdict", wrap: true, cell: (place) => verdict(place, place === best) },
     ...places.some((place) => place.cpus_total > 0) ? load : []
   ];
@@ -10409,7 +10560,7 @@ function Outlook({ vm, why }) {
   const next = why.places.find((place) => !place.here && !place.denied)?.node;
   const ignoredBy = why.resource?.ignored_by;
   if (!why.ha)
-    return /* @__PURE__ */ jsx102(Notice, { tone: "neutral", children: "HA is off. If its node fails, the VM stays down until the node is back." });
+    return /* @__PURE__ */ jsx105(Notice, { tone: "neutral", children: "HA is off. If its node fails, the VM stays down until the node is back." });
   if (ignoredBy) return /* @__PURE__ */ jsxs95(Notice, { tone: "warn", children: [
     "HA ignores this VM, at the request of ",
     ignoredBy,
@@ -10431,25 +10582,25 @@ function Outlook({ vm, why }) {
 function Placement({ vm }) {
   const stored2 = useDocument2(vm.name).data;
   const settings = stored2?.value ? [editHa({ vm, spec: stored2.value, revision: stored2.revision }, "Settings")] : [];
-  return /* @__PURE__ */ jsx102(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs95(Fragment76, { children: [
-    /* @__PURE__ */ jsx102(Outlook, { vm, why }),
-    /* @__PURE__ */ jsx102(Card, { title: "Where it can run", description: "The best nodes come first.", flush: true, children: /* @__PURE__ */ jsx102(Table, { label: "Nodes", rows: why.places, columns: columns2(why.places), rowKey: (place) => place.node }) }),
+  return /* @__PURE__ */ jsx105(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs95(Fragment76, { children: [
+    /* @__PURE__ */ jsx105(Outlook, { vm, why }),
+    /* @__PURE__ */ jsx105(Card, { title: "Where it can run", description: "The best nodes come first.", flush: true, children: /* @__PURE__ */ jsx105(Table, { label: "Nodes", rows: why.places, columns: columns2(why.places), rowKey: (place) => place.node }) }),
     /* @__PURE__ */ jsxs95("div", { class: "split", children: [
-      /* @__PURE__ */ jsx102(Card, { title: "What happened, and why", flush: true, children: /* @__PURE__ */ jsx102(EventList, { events: why.events }) }),
+      /* @__PURE__ */ jsx105(Card, { title: "What happened, and why", flush: true, children: /* @__PURE__ */ jsx105(EventList, { events: why.events }) }),
       /* @__PURE__ */ jsxs95(
         Card,
         {
           title: "Placement",
-          actions: /* @__PURE__ */ jsx102(ActionBar, { actions: [...settings, attention(vm, !!why.resource?.ignored_by)] }),
+          actions: /* @__PURE__ */ jsx105(ActionBar, { actions: [...settings, attention(vm, !!why.resource?.ignored_by)] }),
           children: [
-            /* @__PURE__ */ jsx102(
+            /* @__PURE__ */ jsx105(
               Facts,
               {
                 items: [
                   ["Should be", capitalize(why.resource?.requested ?? "")],
                   ["Reason", why.resource?.reason],
                   ["Mobility", MOBILITY[why.mobility] ?? why.mobility],
-                  ["Rules", why.rules.length > 0 ? /* @__PURE__ */ jsx102(Lines, { lines: why.rules }) : "None"],
+                  ["Rules", why.rules.length > 0 ? /* @__PURE__ */ jsx105(Lines, { lines: why.rules }) : "None"],
                   ["Returns to", why.home],
                   ["Priority", why.ha && why.priority],
                   ["Starts after", why.after.join(", ")],
@@ -10458,11 +10609,11 @@ function Placement({ vm }) {
                     why.ha && `${why.max_restarts} here, then on ${plural(why.max_relocations, "other node")}`
                   ],
                   ["Failed starts", why.start_failures > 0 && why.start_failures],
-                  ["Next try", why.retry_at_unix_ms && /* @__PURE__ */ jsx102(Time, { unixMs: why.retry_at_unix_ms })]
+                  ["Next try", why.retry_at_unix_ms && /* @__PURE__ */ jsx105(Time, { unixMs: why.retry_at_unix_ms })]
                 ]
               }
             ),
-            /* @__PURE__ */ jsx102(Command, { text: clusterctl("ha", "explain", vm.name) })
+            /* @__PURE__ */ jsx105(Command, { text: clusterctl("ha", "explain", vm.name) })
           ]
         }
       )
@@ -10471,8 +10622,8 @@ function Placement({ vm }) {
 }
 
 // src/screens/vms/snapshots.tsx
-import { Camera, Trash2 as Trash219, Undo2 as Undo24 } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment77, jsx as jsx103, jsxs as jsxs96 } from "./lib-preact-3d10af82.js";
+import { Camera, Clock, Trash2 as Trash219, Undo2 as Undo25 } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment77, jsx as jsx106, jsxs as jsxs96 } from "./lib-preact-3d10af82.js";
 var take = (vm) => action({
   label: "Take snapshot",
   title: `Take a snapshot of ${vm.name}`,
@@ -10481,9 +10632,9 @@ var take = (vm) => action({
   vm,
   initial: { snapshot: "", description: "", memory: false },
   form: (form) => /* @__PURE__ */ jsxs96(Fragment77, { children: [
-    /* @__PURE__ */ jsx103(TextField, { label: "Name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("snapshot") }),
-    /* @__PURE__ */ jsx103(TextField, { label: "Description", rows: 2, ...form.bind("description") }),
-    vm.phase === "started" && /* @__PURE__ */ jsx103(
+    /* @__PURE__ */ jsx106(TextField, { label: "Name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("snapshot") }),
+    /* @__PURE__ */ jsx106(TextField, { label: "Description", rows: 2, ...form.bind("description") }),
+    vm.phase === "started" && /* @__PURE__ */ jsx106(
       CheckField,
       {
         label: "Include memory",
@@ -10498,19 +10649,58 @@ var take = (vm) => action({
   ),
   run: (values) => api.post(url`/vms/${vm.name}/snapshots`, values)
 });
-function restore2(vm, { name, complete, memory_bytes, taken_unix_ms }) {
+function schedule(subject) {
+  const stored2 = subject.spec.snapshots;
+  return edit(subject, {
+    label: "Schedule",
+    title: `Schedule snapshots of ${subject.vm.name}`,
+    icon: Clock,
+    initial: {
+      schedule: stored2?.schedule ?? "",
+      timezone: stored2?.timezone ?? "",
+      keep: stored2?.keep ?? NaN,
+      keep_daily: stored2?.keep_daily ?? NaN,
+      keep_weekly: stored2?.keep_weekly ?? NaN,
+      keep_monthly: stored2?.keep_monthly ?? NaN
+    },
+    form: (form) => /* @__PURE__ */ jsxs96(Fragment77, { children: [
+      /* @__PURE__ */ jsx106(TextField, { label: "When", hint: "Such as hourly or 02:30. Empty: never.", ...form.bind("schedule") }),
+      /* @__PURE__ */ jsx106(TextField, { label: "Time zone", placeholder: "UTC", ...form.bind("timezone") }),
+      /* @__PURE__ */ jsx106(NumberField, { label: "Keep newest", min: 1, max: 64, placeholder: "7", ...form.bind("keep") }),
+      /* @__PURE__ */ jsx106(NumberField, { label: "Keep daily", min: 0, max: 64, placeholder: "0", ...form.bind("keep_daily") }),
+      /* @__PURE__ */ jsx106(NumberField, { label: "Keep weekly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_weekly") }),
+      /* @__PURE__ */ jsx106(NumberField, { label: "Keep monthly", min: 0, max: 64, placeholder: "0", ...form.bind("keep_monthly") })
+    ] }),
+    edits: (values) => {
+      if (!values.schedule) return { snapshots: void 0 };
+      const keys = ["schedule", "timezone", "keep", "keep_daily", "keep_weekly", "keep_monthly"];
+      return Object.fromEntries(keys.map((key) => [`snapshots.${key}`, values[key]]));
+    }
+  });
+}
+function restore2(vm, { name, complete, unattributed, restores, leaves, memory_bytes, taken_unix_ms }) {
   const restoring = action({
     label: "Restore",
     title: `Restore ${vm.name} to ${name}`,
-    icon: Undo24,
+    icon: Undo25,
     needs: "Vms.RestoreSnapshot",
     vm,
-    when: complete,
+    when: complete && !unattributed,
     confirm: `Everything that was written to the disks since ${dateTime(taken_unix_ms)} is lost.`,
-    initial: { memory: true },
-    form: (form) => memory_bytes > 0 && /* @__PURE__ */ jsx103(CheckField, { label: "Resume from the saved memory at the next start", ...form.bind("memory") }),
-    command: ({ memory }) => clusterctl("vm", "snapshot", "restore", vm.name, name, !memory && "--disks-only"),
-    run: (values) => api.post(url`/vms/${vm.name}/snapshots/${name}/restore`, values)
+    initial: { hardware: true, memory: true },
+    form: (form) => /* @__PURE__ */ jsxs96(Fragment77, { children: [
+      restores.length > 0 && /* @__PURE__ */ jsx106(CheckField, { label: "Restore the hardware settings", hint: restores.join(", "), ...form.bind("hardware") }),
+      memory_bytes > 0 && form.values.hardware && /* @__PURE__ */ jsx106(CheckField, { label: "Resume from the saved memory at the next start", ...form.bind("memory") }),
+      /* @__PURE__ */ jsxs96(Notice, { children: [
+        "Attached disks and networks, tags, grants, firewall rules, cloud-init data and HA settings do not change.",
+        leaves.length > 0 && ` These settings will still differ from the snapshot: ${leaves.join(", ")}.`
+      ] })
+    ] }),
+    command: ({ hardware, memory }) => clusterctl("vm", "snapshot", "restore", vm.name, name, hardware ? !memory && "--no-memory" : "--disks-only"),
+    run: ({ hardware, memory }) => api.post(url`/vms/${vm.name}/snapshots/${name}/restore`, {
+      memory: memory && hardware,
+      keep_hardware: !hardware
+    })
   });
   return isStopped(vm) ? restoring : { ...restoring, blocked: "Shut the VM down first." };
 }
@@ -10525,18 +10715,35 @@ var discard2 = (vm, { name }) => action({
   run: () => api.delete(url`/vms/${vm.name}/snapshots/${name}`)
 });
 function contents({ complete, running, frozen, memory_bytes }) {
-  if (!complete) return /* @__PURE__ */ jsx103(Badge, { tone: "warn", children: "Incomplete" });
+  if (!complete) return /* @__PURE__ */ jsx106(Badge, { tone: "warn", children: "Incomplete" });
   if (memory_bytes > 0) return "Disks and memory";
   return !running ? "Disks of the stopped VM" : frozen ? "Disks, flushed by the guest" : "Disks, as after a power cut";
+}
+function tree(snapshots) {
+  const visit = (snapshot, lines, indent) => {
+    const children = snapshots.filter((it) => it.parent === snapshot.name);
+    const below = children.flatMap((child, index) => {
+      if (children.length === 1) return visit(child, `${indent}\u21B3 `, indent);
+      if (index === children.length - 1) return visit(child, `${indent}\u2514\u2500 `, `${indent}   `);
+      return visit(child, `${indent}\u251C\u2500 `, `${indent}\u2502  `);
+    });
+    return [{ ...snapshot, lines }, ...below];
+  };
+  const names = new Set(snapshots.map((it) => it.name));
+  return snapshots.filter((it) => !names.has(it.parent)).flatMap((it) => visit(it, "", ""));
 }
 var columns3 = (vm) => [
   {
     title: "Snapshot",
     wrap: true,
-    sort: (it) => it.name,
     cell: (it) => /* @__PURE__ */ jsxs96(Fragment77, { children: [
-      /* @__PURE__ */ jsx103("div", { class: "name", children: it.name }),
-      /* @__PURE__ */ jsx103("div", { class: "muted vm-notes", children: it.description })
+      /* @__PURE__ */ jsxs96("div", { class: "name", title: it.parent && `Descends from ${it.parent}`, children: [
+        /* @__PURE__ */ jsx106("span", { class: "mono muted vm-notes", "aria-hidden": "true", children: it.lines }),
+        it.name,
+        " ",
+        it.unattributed ? /* @__PURE__ */ jsx106(Badge, { tone: "warn", children: "Unattributed" }) : it.current && /* @__PURE__ */ jsx106(Badge, { children: "Current" })
+      ] }),
+      /* @__PURE__ */ jsx106("div", { class: "muted vm-notes", children: it.description })
     ] })
   },
   { title: "Contents", wideOnly: true, cell: contents },
@@ -10547,33 +10754,36 @@ var columns3 = (vm) => [
     cell: (it) => bytes(it.memory_bytes + sum(it.disks, (disk) => disk.size_bytes))
   },
   { title: "By", wideOnly: true, cell: (it) => it.by },
-  { title: "Taken", sort: (it) => it.taken_unix_ms, cell: (it) => /* @__PURE__ */ jsx103(Time, { unixMs: it.taken_unix_ms }) },
+  { title: "Taken", cell: (it) => /* @__PURE__ */ jsx106(Time, { unixMs: it.taken_unix_ms }) },
   {
     title: "Actions",
     hideTitle: true,
     right: true,
     width: "56px",
-    cell: (it) => /* @__PURE__ */ jsx103(ActionMenu, { label: `Actions for ${it.name}`, actions: [restore2(vm, it), discard2(vm, it)] })
+    cell: (it) => /* @__PURE__ */ jsx106(ActionMenu, { label: `Actions for ${it.name}`, actions: [restore2(vm, it), discard2(vm, it)] })
   }
 ];
 function Snapshots({ vm }) {
-  return /* @__PURE__ */ jsx103(
+  const { value: spec, revision = 0 } = useDocument2(vm.name).data ?? {};
+  const notes = [
+    spec?.snapshots && `Scheduled: ${spec.snapshots.schedule}.`,
+    !isStopped(vm) && "To restore a snapshot, shut the VM down first."
+  ];
+  return /* @__PURE__ */ jsx106(
     Card,
     {
       title: "Snapshots",
-      description: !isStopped(vm) && "To restore a snapshot, shut the VM down first.",
-      actions: /* @__PURE__ */ jsx103(ActionBar, { actions: [take(vm)] }),
+      description: notes.filter(Boolean).join(" "),
+      actions: /* @__PURE__ */ jsx106(ActionBar, { actions: [take(vm), ...spec ? [schedule({ vm, spec, revision })] : []] }),
       flush: true,
-      children: /* @__PURE__ */ jsx103(Loaded, { from: useResource(url`/vms/${vm.name}/snapshots`), children: ({ snapshots }) => /* @__PURE__ */ jsx103(
+      children: /* @__PURE__ */ jsx106(Loaded, { from: useResource(url`/vms/${vm.name}/snapshots`), children: ({ snapshots }) => /* @__PURE__ */ jsx106(
         Table,
         {
           label: "Snapshots",
-          rows: snapshots,
+          rows: tree(snapshots),
           columns: columns3(vm),
           rowKey: (it) => it.name,
-          sortBy: "Taken",
-          descending: true,
-          empty: /* @__PURE__ */ jsx103(Empty, { icon: Camera, title: "No snapshots", children: "A snapshot keeps the VM's disks as they are now, so that you can go back after a risky change." })
+          empty: /* @__PURE__ */ jsx106(Empty, { icon: Camera, title: "No snapshots", children: "A snapshot keeps the VM's disks and hardware settings, so that you can go back after a risky change." })
         }
       ) })
     }
@@ -10581,20 +10791,20 @@ function Snapshots({ vm }) {
 }
 
 // src/screens/vms/summary.tsx
-import { Cpu as Cpu3, HardDrive as HardDrive4, MemoryStick as MemoryStick3, Network as Network2 } from "./lib-lucide-c471c0d9.js";
-import { Fragment as Fragment78, jsx as jsx104, jsxs as jsxs97 } from "./lib-preact-3d10af82.js";
+import { Cpu as Cpu3, HardDrive as HardDrive4, MemoryStick as MemoryStick3, Network as Network2 } from "./lib-lucide-7ba844bf.js";
+import { Fragment as Fragment78, jsx as jsx107, jsxs as jsxs97 } from "./lib-preact-3d10af82.js";
 function Current({ vm: { usage, cpus, memory_bytes } }) {
   if (!usage) return null;
   return /* @__PURE__ */ jsxs97("div", { class: "grid small", children: [
-    /* @__PURE__ */ jsx104(Stat, { label: "CPU", icon: Cpu3, value: percent(usage.cpu_milli, 1e3 * cpus), unit: `of ${plural(cpus, "vCPU")}`, children: /* @__PURE__ */ jsx104(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" }) }),
-    /* @__PURE__ */ jsx104(Stat, { label: "Memory", icon: MemoryStick3, value: bytes(usage.memory_used_bytes), unit: `of ${bytes(memory_bytes)}`, children: /* @__PURE__ */ jsx104(Meter, { label: "Memory", value: usage.memory_used_bytes, max: memory_bytes, text: "" }) }),
-    /* @__PURE__ */ jsx104(Stat, { label: "Disk", icon: HardDrive4, value: rate(usage.disk_read_bytes_s + usage.disk_written_bytes_s), children: /* @__PURE__ */ jsxs97("span", { class: "hint", children: [
+    /* @__PURE__ */ jsx107(Stat, { label: "CPU", icon: Cpu3, value: percent(usage.cpu_milli, 1e3 * cpus), unit: `of ${plural(cpus, "vCPU")}`, children: /* @__PURE__ */ jsx107(Meter, { label: "CPU", value: usage.cpu_milli, max: 1e3 * cpus, text: "" }) }),
+    /* @__PURE__ */ jsx107(Stat, { label: "Memory", icon: MemoryStick3, value: bytes(usage.memory_used_bytes), unit: `of ${bytes(memory_bytes)}`, children: /* @__PURE__ */ jsx107(Meter, { label: "Memory", value: usage.memory_used_bytes, max: memory_bytes, text: "" }) }),
+    /* @__PURE__ */ jsx107(Stat, { label: "Disk", icon: HardDrive4, value: rate(usage.disk_read_bytes_s + usage.disk_written_bytes_s), children: /* @__PURE__ */ jsxs97("span", { class: "hint", children: [
       bytes(usage.disk_read_bytes),
       " read, ",
       bytes(usage.disk_written_bytes),
       " written"
     ] }) }),
-    /* @__PURE__ */ jsx104(Stat, { label: "Network", icon: Network2, value: rate(usage.network_received_bytes_s + usage.network_sent_bytes_s), children: /* @__PURE__ */ jsxs97("span", { class: "hint", children: [
+    /* @__PURE__ */ jsx107(Stat, { label: "Network", icon: Network2, value: rate(usage.network_received_bytes_s + usage.network_sent_bytes_s), children: /* @__PURE__ */ jsxs97("span", { class: "hint", children: [
       bytes(usage.network_received_bytes),
       " in, ",
       bytes(usage.network_sent_bytes),
@@ -10609,27 +10819,27 @@ function agentOf({ guest_agent: agent }) {
 }
 var addressesOf2 = ({ nics, guest_agent: agent }) => [.../* @__PURE__ */ new Set([...nics.flatMap(({ ip, ip6 }) => [ip, ip6]), ...agent?.addresses ?? []])].filter(Boolean);
 function Summary2({ vm }) {
-  const tags = vm.tags.map((tag) => /* @__PURE__ */ jsx104("a", { class: "tag", href: url`/vms?tag=${tag}`, children: tag }, tag));
-  const events2 = /* @__PURE__ */ jsx104(Card, { title: "Recent events", flush: true, children: /* @__PURE__ */ jsx104(EventList, { events: vm.events.slice(-6) }) });
+  const tags = vm.tags.map((tag) => /* @__PURE__ */ jsx107("a", { class: "tag", href: url`/vms?tag=${tag}`, children: tag }, tag));
+  const events2 = /* @__PURE__ */ jsx107(Card, { title: "Recent events", flush: true, children: /* @__PURE__ */ jsx107(EventList, { events: vm.events.slice(-6) }) });
   return /* @__PURE__ */ jsxs97(Fragment78, { children: [
-    /* @__PURE__ */ jsx104(Current, { vm }),
+    /* @__PURE__ */ jsx107(Current, { vm }),
     /* @__PURE__ */ jsxs97("div", { class: "split", children: [
       /* @__PURE__ */ jsxs97("div", { class: "stack", children: [
-        vm.description && /* @__PURE__ */ jsx104(Card, { title: "Notes", children: /* @__PURE__ */ jsx104("p", { class: "vm-notes", children: vm.description }) }),
-        vm.template ? /* @__PURE__ */ jsx104(Card, { title: "Template", children: /* @__PURE__ */ jsx104("p", { class: "muted", children: "A template never runs. Each clone of it is a new VM with its own copy of the disks." }) }) : /* @__PURE__ */ jsx104(UsageGraphs, { path: url`/vms/${vm.name}/usage`, cpus: vm.cpus, memoryBytes: vm.memory_bytes }),
+        vm.description && /* @__PURE__ */ jsx107(Card, { title: "Notes", children: /* @__PURE__ */ jsx107("p", { class: "vm-notes", children: vm.description }) }),
+        vm.template ? /* @__PURE__ */ jsx107(Card, { title: "Template", children: /* @__PURE__ */ jsx107("p", { class: "muted", children: "A template never runs. Each clone of it is a new VM with its own copy of the disks." }) }) : /* @__PURE__ */ jsx107(UsageGraphs, { path: url`/vms/${vm.name}/usage`, cpus: vm.cpus, memoryBytes: vm.memory_bytes }),
         !vm.usage && events2
       ] }),
       /* @__PURE__ */ jsxs97("div", { class: "stack", children: [
-        /* @__PURE__ */ jsx104(Card, { title: "Details", children: /* @__PURE__ */ jsx104(
+        /* @__PURE__ */ jsx107(Card, { title: "Details", children: /* @__PURE__ */ jsx107(
           Facts,
           {
             items: [
-              ["Node", vm.node && /* @__PURE__ */ jsx104(NodeLink, { node: vm.node })],
+              ["Node", vm.node && /* @__PURE__ */ jsx107(NodeLink, { node: vm.node })],
               ["Status", vm.message],
               ["Uptime", vm.usage && duration(1e3 * Math.max(1, vm.usage.uptime_s))],
               ["Size", `${plural(vm.cpus, "vCPU")}, ${bytes(vm.memory_bytes)}`],
               ["ID", vm.vmid],
-              ["Tags", tags.length > 0 && /* @__PURE__ */ jsx104("span", { class: "row wrap", children: tags })],
+              ["Tags", tags.length > 0 && /* @__PURE__ */ jsx107("span", { class: "row wrap", children: tags })],
               ["HA", vm.ha ? "Restarts on another node if its node fails" : "Off"],
               ["Guest agent", agentOf(vm)],
               ["Addresses", addressesOf2(vm).join(", ")],
@@ -10644,10 +10854,10 @@ function Summary2({ vm }) {
 }
 
 // src/screens/vms/page.tsx
-import { Fragment as Fragment79, jsx as jsx105, jsxs as jsxs98 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment79, jsx as jsx108, jsxs as jsxs98 } from "./lib-preact-3d10af82.js";
 var tasksOf = (vm, tasks = []) => tasks.filter((task) => /^(vm\.|backup\.(create|restore|verify)$)/.test(task.kind) && task.subject === vm.name);
 function Tasks({ vm }) {
-  return /* @__PURE__ */ jsx105(Card, { flush: true, children: /* @__PURE__ */ jsx105(Loaded, { from: useTasks(1e3), children: ({ tasks }) => tasksOf(vm, tasks).length > 0 ? /* @__PURE__ */ jsx105(TaskTable, { tasks: tasksOf(vm, tasks) }) : /* @__PURE__ */ jsx105(Empty, { icon: ListChecks3, title: "No recent tasks", children: "Starts, migrations and snapshots of this VM appear here with their logs." }) }) });
+  return /* @__PURE__ */ jsx108(Card, { flush: true, children: /* @__PURE__ */ jsx108(Loaded, { from: useTasks(1e3), children: ({ tasks }) => tasksOf(vm, tasks).length > 0 ? /* @__PURE__ */ jsx108(TaskTable, { tasks: tasksOf(vm, tasks) }) : /* @__PURE__ */ jsx108(Empty, { icon: ListChecks3, title: "No recent tasks", children: "Starts, migrations and snapshots of this VM appear here with their logs." }) }) });
 }
 function RunningTask({ id }) {
   const task = useResource(url`/tasks/${id}`, { everyMs: 1e3 }).data;
@@ -10656,9 +10866,9 @@ function RunningTask({ id }) {
     /* @__PURE__ */ jsxs98("p", { children: [
       capitalize(task.progress.text),
       " \xB7 ",
-      /* @__PURE__ */ jsx105("a", { href: url`/tasks/${id}`, children: "View task" })
+      /* @__PURE__ */ jsx108("a", { href: url`/tasks/${id}`, children: "View task" })
     ] }),
-    /* @__PURE__ */ jsx105(Progress, { label: taskTitle(task), done: task.progress.done, total: task.progress.total })
+    /* @__PURE__ */ jsx108(Progress, { label: taskTitle(task), done: task.progress.done, total: task.progress.total })
   ] });
 }
 var TABS4 = [
@@ -10666,11 +10876,11 @@ var TABS4 = [
   { id: "display", label: "Display", Content: DisplayTab },
   { id: "console", label: "Console", Content: ConsoleTab },
   { id: "hardware", label: "Hardware", Content: Hardware },
-  { id: "firewall", label: "Firewall", Content: ({ vm }) => /* @__PURE__ */ jsx105(FirewallTab, { id: `vm/${vm.name}`, vm }) },
+  { id: "firewall", label: "Firewall", Content: ({ vm }) => /* @__PURE__ */ jsx108(FirewallTab, { id: `vm/${vm.name}`, vm }) },
   { id: "snapshots", label: "Snapshots", Content: Snapshots },
   { id: "backups", label: "Backups", Content: VmBackups },
   { id: "ha", label: "High availability", Content: Placement },
-  { id: "history", label: "History", Content: ({ vm }) => /* @__PURE__ */ jsx105(Changes, { path: documentPath(vm.name), exact: true, vm }) },
+  { id: "history", label: "History", Content: ({ vm }) => /* @__PURE__ */ jsx108(Changes, { path: documentPath(vm.name), exact: true, vm }) },
   { id: "document", label: "Document", Content: DocumentTab },
   { id: "tasks", label: "Tasks", Content: Tasks }
 ];
@@ -10682,43 +10892,45 @@ function Body2({ vm, name, tab }) {
   ).filter(({ id }) => id !== "backups" || can("Backups.List", vm));
   const tone = toneOf(vm.phase);
   return /* @__PURE__ */ jsxs98(Fragment79, { children: [
-    /* @__PURE__ */ jsx105(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
+    /* @__PURE__ */ jsx108(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
     vm.pause_reason && /* @__PURE__ */ jsxs98(Notice, { tone: "warn", children: [
       "Paused until there is space: ",
       vm.pause_reason
     ] }),
-    vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && /* @__PURE__ */ jsx105(Notice, { tone: tone === "danger" ? tone : "warn", children: vm.message }),
-    running.map(({ task_id }) => /* @__PURE__ */ jsx105(RunningTask, { id: task_id }, task_id)),
-    Content2 ? /* @__PURE__ */ jsx105(Content2, { vm }, tab) : /* @__PURE__ */ jsx105(Empty, { icon: Compass2, title: "A VM has no such page" })
+    vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && /* @__PURE__ */ jsx108(Notice, { tone: tone === "danger" ? tone : "warn", children: vm.message }),
+    running.map(({ task_id }) => /* @__PURE__ */ jsx108(RunningTask, { id: task_id }, task_id)),
+    ["hardware", "document"].includes(tab) && /* @__PURE__ */ jsx108(PendingChanges, { vm }),
+    Content2 ? /* @__PURE__ */ jsx108(Content2, { vm }, tab) : /* @__PURE__ */ jsx108(Empty, { icon: Compass2, title: "A VM has no such page" })
   ] });
 }
 function VmPage({ name, tab }) {
   const resource = useVm(name);
   const vm = resource.data;
   return /* @__PURE__ */ jsxs98(Fragment79, { children: [
-    /* @__PURE__ */ jsx105(
+    /* @__PURE__ */ jsx108(
       PageHeader,
       {
         title: vm?.name ?? name,
         back: { label: "Virtual machines", href: "/vms" },
         badges: vm && /* @__PURE__ */ jsxs98(Fragment79, { children: [
-          /* @__PURE__ */ jsx105(VmStatus, { vm }),
-          vm.ha && /* @__PURE__ */ jsx105(Badge, { children: "HA" }),
-          vm.protected && /* @__PURE__ */ jsx105(Badge, { title: "It cannot be deleted", children: "Protected" }),
-          vm.node && !vm.template && /* @__PURE__ */ jsxs98("span", { class: "muted", children: [
+          /* @__PURE__ */ jsx108(VmStatus, { vm }),
+          vm.ha && /* @__PURE__ */ jsx108(Badge, { children: "HA" }),
+          vm.protected && /* @__PURE__ */ jsx108(Badge, { title: "It cannot be deleted", children: "Protected" }),
+          vm.pending.length > 0 && /* @__PURE__ */ jsx108(Badge, { tone: "warn", children: "Changes pending" }),
+          vm.node && /* @__PURE__ */ jsxs98("span", { class: "muted", children: [
             "on ",
             vm.node
           ] })
         ] }),
-        children: vm && /* @__PURE__ */ jsx105(ActionBar, { actions: vmActions(vm), primary: vm.phase !== "started" || vm.paused })
+        children: vm && /* @__PURE__ */ jsx108(ActionBar, { actions: vmActions(vm), primary: vm.phase !== "started" || vm.paused })
       }
     ),
-    /* @__PURE__ */ jsx105(Loaded, { from: resource, children: (vm2) => /* @__PURE__ */ jsx105(Body2, { vm: vm2, name, tab }) })
+    /* @__PURE__ */ jsx108(Loaded, { from: resource, children: (vm2) => /* @__PURE__ */ jsx108(Body2, { vm: vm2, name, tab }) })
   ] });
 }
 
 // src/screens/vms/index.tsx
-import { jsx as jsx106 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx109 } from "./lib-preact-3d10af82.js";
 var mayList = () => can("Vms.Select");
 var openCreatePage = () => ({
   ...action({
@@ -10735,15 +10947,15 @@ var vms = {
   routes: [
     {
       path: "/vms",
-      render: () => /* @__PURE__ */ jsx106(VmList, {}),
+      render: () => /* @__PURE__ */ jsx109(VmList, {}),
       allowed: mayList,
       nav: { label: "Virtual machines", icon: Monitor5, section: "", order: 20 }
     },
-    { path: CREATE_PAGE, render: () => /* @__PURE__ */ jsx106(CreatePage, {}), allowed: () => can("Vms.Create", "any") },
-    { path: "/vms/:vm/console/window", render: ({ vm = "" }) => /* @__PURE__ */ jsx106(ConsoleWindow, { name: vm }), bare: true },
+    { path: CREATE_PAGE, render: () => /* @__PURE__ */ jsx109(CreatePage, {}), allowed: () => can("Vms.Create", "any") },
+    { path: "/vms/:vm/console/window", render: ({ vm = "" }) => /* @__PURE__ */ jsx109(ConsoleWindow, { name: vm }), bare: true },
     {
       path: "/vms/:vm/:tab?",
-      render: ({ vm = "", tab = "" }) => /* @__PURE__ */ jsx106(VmPage, { name: vm, tab }, vm),
+      render: ({ vm = "", tab = "" }) => /* @__PURE__ */ jsx109(VmPage, { name: vm, tab }, vm),
       allowed: mayList
     }
   ],
@@ -10751,21 +10963,21 @@ var vms = {
 };
 
 // src/screens/index.tsx
-import { jsx as jsx107 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx110 } from "./lib-preact-3d10af82.js";
 var general = {
   routes: [
     {
       path: "/",
-      render: () => /* @__PURE__ */ jsx107(Overview, {}),
+      render: () => /* @__PURE__ */ jsx110(Overview, {}),
       nav: { label: "Overview", icon: LayoutDashboard, section: "", order: 10 }
     },
     {
       path: "/tasks",
-      render: () => /* @__PURE__ */ jsx107(TaskList, {}),
+      render: () => /* @__PURE__ */ jsx110(TaskList, {}),
       allowed: () => can("Tasks.List"),
       nav: { label: "Tasks", icon: ListChecks4, section: "", order: 30 }
     },
-    { path: "/tasks/:id", render: ({ id = "" }) => /* @__PURE__ */ jsx107(TaskPage, { id }, id), allowed: () => can("Tasks.List") }
+    { path: "/tasks/:id", render: ({ id = "" }) => /* @__PURE__ */ jsx110(TaskPage, { id }, id), allowed: () => can("Tasks.List") }
   ]
 };
 var AREAS = [general, vms, cluster, backups];
@@ -10774,13 +10986,13 @@ var isAllowed = (route) => route.allowed?.() ?? true;
 var navigation = () => ROUTES.filter(isAllowed).flatMap(({ nav, path }) => nav ? [{ ...nav, href: path.replace(/\/:.*/, "") }] : []).sort((a, b) => a.order - b.order);
 
 // src/shell/palette.tsx
-import { HardDrive as HardDrive5, LogOut as LogOut2, Monitor as Monitor7, Search as Search3, Server as Server3, Zap } from "./lib-lucide-c471c0d9.js";
+import { HardDrive as HardDrive5, LogOut as LogOut2, Monitor as Monitor7, Search as Search3, Server as Server3, Zap } from "./lib-lucide-7ba844bf.js";
 import { Fragment as Fragment80 } from "./lib-preact-3d10af82.js";
 import { useEffect as useEffect20, useState as useState24 } from "./lib-preact-3d10af82.js";
 
 // src/shell/sidebar.tsx
-import { ChevronsUpDown, LogOut, UserRound } from "./lib-lucide-c471c0d9.js";
-import { jsx as jsx108, jsxs as jsxs99 } from "./lib-preact-3d10af82.js";
+import { ChevronsUpDown, LogOut, UserRound } from "./lib-lucide-7ba844bf.js";
+import { jsx as jsx111, jsxs as jsxs99 } from "./lib-preact-3d10af82.js";
 function leave2() {
   logOut().catch((error) => toast({ title: "Logging out failed", tone: "danger", body: messageOf(error) }));
 }
@@ -10800,13 +11012,13 @@ function Account() {
         { label: "Log out", icon: LogOut, onSelect: leave2 }
       ],
       children: [
-        /* @__PURE__ */ jsx108("span", { class: "visually-hidden", children: "Account:" }),
-        /* @__PURE__ */ jsx108("span", { class: "avatar", "aria-hidden": "true", children: Array.from(name)[0] }),
+        /* @__PURE__ */ jsx111("span", { class: "visually-hidden", children: "Account:" }),
+        /* @__PURE__ */ jsx111("span", { class: "avatar", "aria-hidden": "true", children: Array.from(name)[0] }),
         /* @__PURE__ */ jsxs99("span", { class: "grow truncate", children: [
           name,
-          /* @__PURE__ */ jsx108("small", { children: capitalize(me.role) || (me.grants.length > 0 ? "Granted VMs only" : "No role") })
+          /* @__PURE__ */ jsx111("small", { children: capitalize(me.role) || (me.grants.length > 0 ? "Granted VMs only" : "No role") })
         ] }),
-        /* @__PURE__ */ jsx108(ChevronsUpDown, {})
+        /* @__PURE__ */ jsx111(ChevronsUpDown, {})
       ]
     }
   );
@@ -10816,9 +11028,9 @@ function Sidebar() {
   const isCurrent = (href) => currentPath.value === href || currentPath.value.startsWith(`${href}/`);
   return /* @__PURE__ */ jsxs99("aside", { class: "sidebar", children: [
     /* @__PURE__ */ jsxs99("a", { class: "brand", href: "/", children: [
-      /* @__PURE__ */ jsx108("img", { src: "/favicon.svg", alt: "", width: 32, height: 32 }),
+      /* @__PURE__ */ jsx111("img", { src: "/favicon.svg", alt: "", width: 32, height: 32 }),
       /* @__PURE__ */ jsxs99("span", { class: "grow", children: [
-        /* @__PURE__ */ jsx108("strong", { children: "Holdfast" }),
+        /* @__PURE__ */ jsx111("strong", { children: "Holdfast" }),
         /* @__PURE__ */ jsxs99("small", { class: "truncate", children: [
           session.value?.cluster,
           " \xB7 ",
@@ -10826,23 +11038,23 @@ function Sidebar() {
         ] })
       ] })
     ] }),
-    /* @__PURE__ */ jsx108("nav", { "aria-label": "Main", children: SECTIONS.map((section) => {
+    /* @__PURE__ */ jsx111("nav", { "aria-label": "Main", children: SECTIONS.map((section) => {
       const links = entries2.filter((entry) => entry.section === section);
       return links.length > 0 && /* @__PURE__ */ jsxs99("div", { children: [
-        section && /* @__PURE__ */ jsx108("div", { class: "nav-section", children: section }),
+        section && /* @__PURE__ */ jsx111("div", { class: "nav-section", children: section }),
         links.map(({ href, label, icon: Icon }) => /* @__PURE__ */ jsxs99("a", { class: "nav-link", href, "aria-current": isCurrent(href) ? "page" : void 0, children: [
-          /* @__PURE__ */ jsx108(Icon, {}),
+          /* @__PURE__ */ jsx111(Icon, {}),
           label
         ] }, href))
       ] }, section);
     }) }),
-    /* @__PURE__ */ jsx108(Account, {})
+    /* @__PURE__ */ jsx111(Account, {})
   ] });
 }
 
 // src/shell/topbar.tsx
-import { ListChecks as ListChecks5, LoaderCircle as LoaderCircle3, Menu as MenuIcon, Monitor as Monitor6, Moon, Search as Search2, Sun } from "./lib-lucide-c471c0d9.js";
-import { jsx as jsx109, jsxs as jsxs100 } from "./lib-preact-3d10af82.js";
+import { ListChecks as ListChecks5, LoaderCircle as LoaderCircle3, Menu as MenuIcon, Monitor as Monitor6, Moon, Search as Search2, Sun } from "./lib-lucide-7ba844bf.js";
+import { jsx as jsx112, jsxs as jsxs100 } from "./lib-preact-3d10af82.js";
 var THEMES = [
   ["system", "System theme", Monitor6],
   ["light", "Light theme", Sun],
@@ -10870,28 +11082,28 @@ function RunningTasks() {
         { label: "All tasks", icon: ListChecks5, onSelect: () => navigate("/tasks") }
       ],
       children: [
-        /* @__PURE__ */ jsx109(LoaderCircle3, { class: "spin toned tone-info" }),
+        /* @__PURE__ */ jsx112(LoaderCircle3, { class: "spin toned tone-info" }),
         running.length,
         " ",
-        /* @__PURE__ */ jsx109("span", { class: "wide-only", children: "running" })
+        /* @__PURE__ */ jsx112("span", { class: "wide-only", children: "running" })
       ]
     }
   );
 }
 function Topbar(props) {
   return /* @__PURE__ */ jsxs100("header", { class: "topbar", children: [
-    /* @__PURE__ */ jsx109(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
+    /* @__PURE__ */ jsx112(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
     /* @__PURE__ */ jsxs100(Button, { class: "search-button", icon: Search2, onClick: props.onSearch, children: [
-      /* @__PURE__ */ jsx109("span", { class: "grow truncate", children: "Search or run a command" }),
-      /* @__PURE__ */ jsx109("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
+      /* @__PURE__ */ jsx112("span", { class: "grow truncate", children: "Search or run a command" }),
+      /* @__PURE__ */ jsx112("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
     ] }),
-    /* @__PURE__ */ jsx109(RunningTasks, {}),
-    /* @__PURE__ */ jsx109(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx109(Moon, {}) : /* @__PURE__ */ jsx109(Sun, {}) })
+    /* @__PURE__ */ jsx112(RunningTasks, {}),
+    /* @__PURE__ */ jsx112(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx112(Moon, {}) : /* @__PURE__ */ jsx112(Sun, {}) })
   ] });
 }
 
 // src/shell/palette.tsx
-import { jsx as jsx110, jsxs as jsxs101 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx113, jsxs as jsxs101 } from "./lib-preact-3d10af82.js";
 var PER_GROUP = 8;
 var WITH_ACTIONS = 3;
 var ofActions = (actions2) => actions2.filter((action2) => action2.offered && !action2.blocked).map((action2) => ({
@@ -10961,8 +11173,8 @@ function Palette({ onClose }) {
   };
   return /* @__PURE__ */ jsxs101(Modal, { label: "Command palette", class: "palette", light: true, onClose, children: [
     /* @__PURE__ */ jsxs101("div", { class: "palette-input", children: [
-      /* @__PURE__ */ jsx110(Search3, { class: "muted" }),
-      /* @__PURE__ */ jsx110(
+      /* @__PURE__ */ jsx113(Search3, { class: "muted" }),
+      /* @__PURE__ */ jsx113(
         "input",
         {
           type: "text",
@@ -10982,14 +11194,14 @@ function Palette({ onClose }) {
           }
         }
       ),
-      /* @__PURE__ */ jsx110("kbd", { children: "Esc" })
+      /* @__PURE__ */ jsx113("kbd", { children: "Esc" })
     ] }),
     entries2.length === 0 && /* @__PURE__ */ jsxs101("p", { class: "empty muted", role: "status", children: [
       "Nothing matches \u201C",
       text,
       "\u201D."
     ] }),
-    /* @__PURE__ */ jsx110(
+    /* @__PURE__ */ jsx113(
       "div",
       {
         id: "palette-results",
@@ -10998,7 +11210,7 @@ function Palette({ onClose }) {
         "aria-label": "Results",
         hidden: entries2.length === 0,
         children: entries2.map((entry, index) => /* @__PURE__ */ jsxs101(Fragment80, { children: [
-          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx110("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
+          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx113("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
           /* @__PURE__ */ jsxs101(
             "div",
             {
@@ -11008,9 +11220,9 @@ function Palette({ onClose }) {
               onPointerMove: () => setWanted(index),
               onClick: () => choose(entry),
               children: [
-                entry.icon && /* @__PURE__ */ jsx110(entry.icon, {}),
-                /* @__PURE__ */ jsx110("span", { class: "grow truncate", children: entry.label }),
-                /* @__PURE__ */ jsx110("span", { class: "muted mono truncate wide-only", children: entry.hint })
+                entry.icon && /* @__PURE__ */ jsx113(entry.icon, {}),
+                /* @__PURE__ */ jsx113("span", { class: "grow truncate", children: entry.label }),
+                /* @__PURE__ */ jsx113("span", { class: "muted mono truncate wide-only", children: entry.hint })
               ]
             }
           )
@@ -11021,50 +11233,50 @@ function Palette({ onClose }) {
 }
 
 // src/shell/shell.tsx
-import { Fragment as Fragment81, jsx as jsx111, jsxs as jsxs102 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment81, jsx as jsx114, jsxs as jsxs102 } from "./lib-preact-3d10af82.js";
 function Banner() {
   useLiveSession();
   if (!connected.value) {
-    return /* @__PURE__ */ jsx111(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
+    return /* @__PURE__ */ jsx114(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
   }
-  return readOnly.value ? /* @__PURE__ */ jsx111(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
+  return readOnly.value ? /* @__PURE__ */ jsx114(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
 }
 function Boundary({ children }) {
   const [error, reset] = useErrorBoundary((thrown) => reportError(thrown));
   useEffect21(reset, [currentPath.value]);
-  if (!error) return /* @__PURE__ */ jsx111(Fragment81, { children });
-  return /* @__PURE__ */ jsx111(
+  if (!error) return /* @__PURE__ */ jsx114(Fragment81, { children });
+  return /* @__PURE__ */ jsx114(
     Empty,
     {
       icon: Bug,
       tone: "danger",
       title: "This page failed",
-      action: /* @__PURE__ */ jsx111(Button, { onClick: () => location.reload(), children: "Reload" }),
+      action: /* @__PURE__ */ jsx114(Button, { onClick: () => location.reload(), children: "Reload" }),
       children: messageOf(error)
     }
   );
 }
 function currentScreen() {
-  const home = /* @__PURE__ */ jsx111(Button, { href: "/", children: "Go to the overview" });
+  const home = /* @__PURE__ */ jsx114(Button, { href: "/", children: "Go to the overview" });
   for (const route of ROUTES) {
     const params = match(route.path, currentPath.value);
     if (!params) continue;
     if (isAllowed(route)) return { content: route.render(params), bare: route.bare };
     return {
       content: /* @__PURE__ */ jsxs102(Fragment81, { children: [
-        /* @__PURE__ */ jsx111(PageHeader, { title: "No access" }),
-        /* @__PURE__ */ jsx111(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
+        /* @__PURE__ */ jsx114(PageHeader, { title: "No access" }),
+        /* @__PURE__ */ jsx114(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
       ] })
     };
   }
   return {
     content: /* @__PURE__ */ jsxs102(Fragment81, { children: [
-      /* @__PURE__ */ jsx111(PageHeader, { title: "Page not found" }),
-      /* @__PURE__ */ jsx111(Empty, { icon: Compass3, title: "There is nothing at this address", action: home })
+      /* @__PURE__ */ jsx114(PageHeader, { title: "Page not found" }),
+      /* @__PURE__ */ jsx114(Empty, { icon: Compass3, title: "There is nothing at this address", action: home })
     ] })
   };
 }
-var OpenDialog = () => /* @__PURE__ */ jsx111(Fragment81, { children: actionDialog.value });
+var OpenDialog = () => /* @__PURE__ */ jsx114(Fragment81, { children: actionDialog.value });
 function useShortcuts(openPalette) {
   useEffect21(() => {
     const onKeyDown = (event) => {
@@ -11092,31 +11304,31 @@ function Shell() {
   const { content, bare } = currentScreen();
   return /* @__PURE__ */ jsxs102(Fragment81, { children: [
     bare ? /* @__PURE__ */ jsxs102("main", { children: [
-      /* @__PURE__ */ jsx111(Banner, {}),
-      /* @__PURE__ */ jsx111(Boundary, { children: content })
+      /* @__PURE__ */ jsx114(Banner, {}),
+      /* @__PURE__ */ jsx114(Boundary, { children: content })
     ] }) : /* @__PURE__ */ jsxs102("div", { class: "shell", children: [
-      /* @__PURE__ */ jsx111(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
-      /* @__PURE__ */ jsx111(Sidebar, {}),
+      /* @__PURE__ */ jsx114(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
+      /* @__PURE__ */ jsx114(Sidebar, {}),
       /* @__PURE__ */ jsxs102("div", { children: [
-        /* @__PURE__ */ jsx111(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
+        /* @__PURE__ */ jsx114(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
         /* @__PURE__ */ jsxs102("main", { ref: main, class: "page stack", tabIndex: -1, children: [
-          /* @__PURE__ */ jsx111(Banner, {}),
-          /* @__PURE__ */ jsx111(Boundary, { children: content })
+          /* @__PURE__ */ jsx114(Banner, {}),
+          /* @__PURE__ */ jsx114(Boundary, { children: content })
         ] })
       ] })
     ] }),
-    overlay === "palette" && /* @__PURE__ */ jsx111(Palette, { onClose: close }),
-    overlay === "navigation" && /* @__PURE__ */ jsx111(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx111(Sidebar, {}) }),
-    /* @__PURE__ */ jsx111(OpenDialog, {}),
-    /* @__PURE__ */ jsx111(Toasts, {})
+    overlay === "palette" && /* @__PURE__ */ jsx114(Palette, { onClose: close }),
+    overlay === "navigation" && /* @__PURE__ */ jsx114(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx114(Sidebar, {}) }),
+    /* @__PURE__ */ jsx114(OpenDialog, {}),
+    /* @__PURE__ */ jsx114(Toasts, {})
   ] });
 }
 
 // src/main.tsx
-import { jsx as jsx112 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx115 } from "./lib-preact-3d10af82.js";
 var user = computed3(() => session.value?.user);
 function App() {
-  return user.value === void 0 ? /* @__PURE__ */ jsx112(Login, {}) : /* @__PURE__ */ jsx112(Shell, {}, user.value);
+  return user.value === void 0 ? /* @__PURE__ */ jsx115(Login, {}) : /* @__PURE__ */ jsx115(Shell, {}, user.value);
 }
 startRouter();
-render(/* @__PURE__ */ jsx112(App, {}), document.getElementById("app") ?? document.body);
+render(/* @__PURE__ */ jsx115(App, {}), document.getElementById("app") ?? document.body);
