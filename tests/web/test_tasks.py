@@ -141,7 +141,7 @@ def test_a_restored_cluster_deletes_nothing_by_itself():
         fresh = Node(cluster.folder, 4)
         cluster.nodes.append(fresh)
         fresh.start()
-        fresh.ctl("cluster", "restore", backup)
+        fresh.ctl("cluster", "restore", backup, "--yes")
         # The recovery loop makes its first pass when the agent starts.
         fresh.kill()
         fresh.start()
