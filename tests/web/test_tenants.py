@@ -15,7 +15,7 @@ import requests
 from cluster import PASSWORD, PROGRAMS, Api, Node, run, wait
 from conftest import formed
 from screens import choose, fill, press, submit
-from test_grants import MIB, create, disk, done, patch, provision, refused, tenant
+from test_grants import MIB, create, disk, document, done, patch, provision, refused, tenant
 from test_users import attempt, code
 
 SECRET = "GEZDGNBVGY3TQOJQGEZDGNBVGY3TQOJQ"
@@ -47,7 +47,8 @@ def test_a_network_is_limited_to_some_grants(cluster, ann, bob):
     create(ann, "in", "ann", nic).raise_for_status()
     refused(create(bob, "out", "bob", nic), closed)
     refused(create(bob, "out", 'bob", "cat', nic), closed)
-    provision(bob, "out", "bob", network=None, disk_bytes=MIB).raise_for_status()
+    header = {"document": document("out", "bob"), "disk_bytes": MIB}
+    bob.post("/api/v1/imports/create-vm", json=header).raise_for_status()
     assert [it["network"] for it in bob.get("/api/v1/vms/out").json()["nics"]] == ["open"]
     refused(patch(bob, "out", nics=[{"network": "inner"}]), closed)
 

@@ -27,13 +27,16 @@ class Site:
             self.api[user] = Api(cluster.url + "/api/v1", cluster.ca, cluster.token(user))
         self.admin = self.api[ADMIN]
         repository.create(self.repository)
-        self.must(self.admin.post("/backup-repos", json={
-            "name": "nas", "url": str(self.repository), "password": PASSWORD}))
+        self._add_repository()
         self.upload("shared/base.raw", BASE)
         self.restart()
         self.first_files, self.first_keys = self.files(), self.keys()
         self.listed_backups = {(): []}
         self.clear()
+
+    def _add_repository(self):
+        self.must(self.admin.post("/backup-repos", json={
+            "name": "nas", "url": str(self.repository), "password": PASSWORD}))
 
     def get(self, path, **params):
         answer = self.admin.get(path, params=params)
@@ -134,4 +137,5 @@ class Site:
             self.must(self.admin.patch(f"/documents/access%2Fusers%2F{user}.toml", json={"grants": grants}))
         repository.empty(self.repository)
         if self.keys(LAST_BACKUPS):
-            self.must(self.admin.post("/backup-repos/nas/prune", json={}))
+            self.must(self.admin.delete("/backup-repos/nas"))
+            self._add_repository()
