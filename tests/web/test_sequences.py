@@ -13,7 +13,7 @@ from sequences.site import Site
 FIRST, COUNT = int(os.environ.get("HOLDFAST_FIRST_SEQUENCE", 1)), int(os.environ.get("HOLDFAST_SEQUENCES", 3))
 WEB, NEXT = Create("web", "ann", "shared/a.raw"), Create("next", "bob", "shared/b.raw")
 SWAP = [Rename("web", "old"), Rename("next", "web")]
-# Release 0.2.0 fails each of these.
+# Each is written after a known fault of release 0.2.0.
 FIXED = {
     "a restore after two renames": [WEB, NEXT, BackUp("web"), BackUp("next"), *SWAP, Restore("web"), Restore("old")],
     "a restore keeps withdrawn access away": [WEB, BackUp("web"), Tag("web", ("bob",)), Restore("web")],
