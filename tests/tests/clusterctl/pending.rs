@@ -15,7 +15,7 @@ fn pending(machines: &Machines, vm: &str) -> Vec<String> {
 fn running(machines: &Machines, vm: &str) -> Value {
     let node = machines.wait_runs(vm, |_| true);
     let launch = std::fs::read(machines.node(&node).path(&format!("run/vms/{vm}/launch.json")));
-    serde_json::from_slice::<Value>(&launch.unwrap()).unwrap()["spec"].take()
+    serde_json::from_slice::<Value>(&launch.unwrap()).unwrap()["launch"]["spec"].take()
 }
 
 #[test]
