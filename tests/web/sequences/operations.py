@@ -5,7 +5,6 @@
     send(site)     makes the request, and returns its response
 """
 
-import re
 import tomllib
 from dataclasses import dataclass, replace
 
@@ -20,15 +19,6 @@ def operation(weight, atomic=True):
         cls.atomic, WEIGHTS[cls] = atomic, weight
         return dataclass(frozen=True)(cls)
     return register
-
-
-def may_have_happened(operation, error):
-    """Whether the manual allows an operation to have taken effect, although its task ends so after a kill."""
-    if isinstance(operation, Delete) and not operation.with_disks:
-        # One transaction, whose task is stored a moment later.
-        return error.startswith(("task-not-found", "outcome-unknown"))
-    # A backup that restic has completed stays.
-    return isinstance(operation, BackUp) and error.startswith("aborted")
 
 
 class Pick:
@@ -280,9 +270,7 @@ class Restore:
         backup, vm = model.newest_backup(self.name), model.vms.get(self.name)
         if not vm:
             return model.add(self.name, Vm(backup.disk, backup.tags))
-        # A disk that a move has renamed counts as one that is not in the backup.
-        files = {re.sub(r"^.*/|-r[0-9a-f]{6}(?=\.)", "", image) for image in (vm.image, backup.image)}
-        if vm.has_snapshot_of_disk() or len(files) > 1:
+        if vm.has_snapshot_of_disk():
             model.kept_images[vm.image] = vm.disk
         vm.disk, vm.image = backup.disk, None
 

@@ -10,7 +10,7 @@ from random import Random
 from requests import RequestException
 
 from .model import Disk, Model, Refused
-from .operations import WEIGHTS, Pick, may_have_happened
+from .operations import WEIGHTS, Pick
 
 STEPS = 30
 KILLS = 2
@@ -88,12 +88,10 @@ class Player:
         after, _ = predict(self.model, kill.operation)
         answer = self._interrupt(kill)
         self.site.restart()
-        error = None if answer is None else self.site.error_of(answer) or ""
-        outcome = self._match({"if it was undone": self.model, "if it was finished": after})
-        if error is None or may_have_happened(kill.operation, error):
-            return outcome
+        if answer is None:
+            return self._match({"if it was undone": self.model, "if it was finished": after})
         # The task outlives the agent, and tells which it is.
-        assert not error.startswith("task-not-found"), error
+        error = self.site.error_of(answer)
         return self._match({f"after the error {error}": self.model} if error else {"after its success": after})
 
     def _interrupt(self, kill):

@@ -48,10 +48,10 @@ class Site:
         if answer.status_code != 202:
             return None if answer.ok else answer.text
         end, pause = time.monotonic() + LIMIT, 0.004
-        while (task := self.admin.get(f"/tasks/{answer.json()['task_id']}").json()).get("state") == "running":
+        while (task := self.get(f"/tasks/{answer.json()['task_id']}"))["state"] == "running":
             assert time.monotonic() < end, f"does not end: {task}"
             time.sleep(pause := min(1.3 * pause, 0.05))
-        return None if task.get("state") == "done" else f"{task['reason']}: {task.get('error') or task['detail']}"
+        return None if task["state"] == "done" else f"{task['state']}: {task['error']}"
 
     def must(self, answer):
         error = self.error_of(answer)
