@@ -1,4 +1,4 @@
-"""Runs the tests in tests/web that need connection tracking on bridges in an emulated node, with Debian's kernel."""
+"""Runs the tests in tests/system that need connection tracking on bridges in an emulated node, with Debian's kernel."""
 
 import os
 import shlex
@@ -25,5 +25,5 @@ echo 'test result: ok. 1 passed'
         program, queue = Path(directory, "test"), Path(directory, "queue")
         program.write_text(script)
         program.chmod(0o755)
-        queue.write_text(f"test_firewall_vms.py\t{program}\t{TOP / 'tests/web'}\n")
+        queue.write_text(f"test_firewall_vms.py\t{program}\t{TOP / 'tests/system'}\n")
         subprocess.run([TOP / "tests/in-node", queue], env={**os.environ, "HOLDFAST_NODE_LIMIT": "540"}, check=True)

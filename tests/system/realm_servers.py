@@ -105,7 +105,7 @@ class Provider(Server):
         (folder / "clients.json").write_text(json.dumps([
             {"client_id": "holdfast", "client_secret": self.SECRET, "redirect_uris": redirect_uris},
             {"client_id": "public", "token_endpoint_auth_method": "none", "redirect_uris": redirect_uris}]))
-        assert "HOLDFAST_NPM" in os.environ, "run the tests with tests/web/run"
+        assert "HOLDFAST_NPM" in os.environ, "run the tests with tests/system/run"
         self.command = ["node", Path(__file__).with_name("oidc_provider.js"), folder, str(self.port)]
 
     def account(self, subject, **claims):

@@ -1,9 +1,9 @@
 # shellcheck shell=bash disable=SC2154 # `top` is the caller's
-# Sourced after deploy/env.sh by tests/web/run and tests/pc/run, which share one virtual environment.
+# Sourced after deploy/env.sh by tests/system/run and tests/pc/run, which share one virtual environment.
 
 # Installs the Python packages, and puts them on the PATH.
 python_environment() {
-    local venv=$HOLDFAST_CACHE/web-tests/python wanted=$top/tests/web/requirements.txt
+    local venv=$HOLDFAST_CACHE/web-tests/python wanted=$top/tests/system/requirements.txt
     mkdir -p "$HOLDFAST_CACHE/web-tests"
     (
         flock 8

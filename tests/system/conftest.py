@@ -1,4 +1,4 @@
-"""Fixtures. Run these tests with tests/web/run, which gives them a network namespace."""
+"""Fixtures. Run these tests with tests/system/run, which gives them a network namespace."""
 
 import os
 import shutil
