@@ -1,4 +1,4 @@
-# Example alert rules for Holdfast. docs/monitoring.md has the scrape configuration.
+# Example alert rules for Holdfast. docs/how-to/monitoring.md has the scrape configuration.
 # Every node reports the whole cluster, so the rules aggregate by `job`: use one job for each cluster.
 groups:
   - name: holdfast

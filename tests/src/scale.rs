@@ -1,5 +1,5 @@
 //! How much a leader sends and hears, by the size of its cluster: the traffic model in
-//! docs/benchmarks.md. `tests/tests/scale/` compares it with what real voters send to stand-ins for
+//! docs/reference/benchmarks.md. `tests/tests/scale/` compares it with what real voters send to stand-ins for
 //! learners.
 //!
 //! Units: messages a second, bytes a second, seconds. A message is a request; the answer that each

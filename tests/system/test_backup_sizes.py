@@ -64,7 +64,7 @@ def test_a_backup_has_neither_holes_nor_excluded_disks(cluster, tmp_path):
         # The last segment is always stored.
         assert back_up(repo, "web") == len(SCATTERED) + 1
         assert list(map(content, restore(repo, "web", "--as", "copy"))) == [content(disk), (SIZE, {})]
-        manual = (HERE / "../../docs/backups.md").read_text()
+        manual = (HERE / "../../docs/how-to/backups.md").read_text()
         [recipe] = re.findall(r"^    restic restore .*\n(?:    .*\n)*", manual, re.M)
         subprocess.run(["sh", "-ec", recipe], cwd=tmp_path, env=repo.restic_environment(), check=True, timeout=LIMIT)
         assert content(tmp_path / "web.raw") == content(disk)

@@ -449,10 +449,10 @@ fn documentation_has_no_examples_that_nobody_runs() {
 
 #[test]
 fn every_reason_code_is_documented() {
-    let page = read(&root().join("docs/troubleshooting.md"));
+    let page = read(&root().join("docs/how-to/troubleshooting.md"));
     let names = proto::Reason::ALL.iter().map(|reason| format!("`{reason}`"));
     let missing: Vec<String> = names.filter(|name| !page.contains(name.as_str())).collect();
-    assert_none(&missing, "reason codes that docs/troubleshooting.md does not list");
+    assert_none(&missing, "reason codes that docs/how-to/troubleshooting.md does not list");
 }
 
 #[test]

@@ -147,7 +147,7 @@ fn check_document(word: &str, text: &str) -> Result<(), String> {
             let outcome = ha_simulator::run(&scenario.map_err(|error| error.to_string())?);
             if outcome.ok { Ok(()) } else { Err(format!("violations: {:?}", outcome.violations)) }
         }
-        _ => Err(format!("unknown document type `{word}`: see docs/testing.md")),
+        _ => Err(format!("unknown document type `{word}`: see docs/contributing/testing.md")),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests that the released commands, RPCs, reason codes, REST routes and the simulator's Rust paths
 //! still exist. The lists here are of commit 9e770f0, and `8b4ac98/` has what that commit added.
-//! See docs/compatibility.md.
+//! See docs/reference/compatibility.md.
 //!
 //! The lists are frozen: if a test fails, restore the name. A line of a list is
 //! `OWNER: MEMBER; MEMBER`, and an owner can have several lines.

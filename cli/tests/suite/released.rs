@@ -1,5 +1,5 @@
 //! Tests that `-o json` still prints the fields of the first release, commit 9e770f0, where the
-//! output is not a protobuf message. The lists are frozen; see docs/compatibility.md.
+//! output is not a protobuf message. The lists are frozen; see docs/reference/compatibility.md.
 
 use std::fs;
 

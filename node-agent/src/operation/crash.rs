@@ -1,4 +1,4 @@
-//! Crash points for tests, described in `docs/tasks.md`. Off without `HOLDFAST_CRASH_FILE`.
+//! Crash points for tests, described in `docs/explanation/tasks.md`. Off without `HOLDFAST_CRASH_FILE`.
 
 use std::fs;
 use std::sync::{LazyLock, Mutex};

@@ -1,7 +1,7 @@
 //! The stable reason codes of failed requests and tasks.
 //!
 //! A failed request carries its reason in the status metadata, and a failed task in `Task.reason`.
-//! Invariant: a released reason keeps its name and its gRPC code. `docs/troubleshooting.md` lists them.
+//! Invariant: a released reason keeps its name and its gRPC code. `docs/how-to/troubleshooting.md` lists them.
 
 use std::fmt;
 

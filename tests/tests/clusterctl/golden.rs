@@ -50,7 +50,7 @@ fn golden_repository_is_listed_and_restored_in_another_cluster() {
     assert!(node.get("firewall/vms/win.toml").contains("443"));
 }
 
-/// The output that is no protobuf message. The lists are frozen; see docs/compatibility.md.
+/// The output that is no protobuf message. The lists are frozen; see docs/reference/compatibility.md.
 #[test]
 fn commands_print_the_released_fields() {
     if !can_run("commands_print_the_released_fields") {

@@ -1,7 +1,7 @@
 //! Encoding version 0 of Raft's values, as release 0.1.0 wrote them.
 //!
 //! postcard is positional: never add, remove or reorder a field or a variant here. A change needs a
-//! new encoding version; see docs/formats.md.
+//! new encoding version; see docs/reference/formats.md.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

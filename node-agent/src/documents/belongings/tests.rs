@@ -91,7 +91,7 @@ async fn a_new_vm_gets_only_what_was_written_after_the_earlier_one_was_deleted()
 
 #[test]
 fn the_manual_has_a_row_for_each_entry() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/vm-identity.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/explanation/vm-identity.md");
     let manual = std::fs::read_to_string(path).unwrap().to_lowercase();
     for belonging in Belonging::ALL {
         let row = format!("\n| {} |", belonging.words().to_lowercase());

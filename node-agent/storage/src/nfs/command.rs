@@ -8,7 +8,7 @@ use proto::documents::NfsShare;
 use subprocess::{Error, Program};
 
 const PROGRAM: &str = "/sbin/mount.nfs";
-/// docs/storage.md gives the reason for each.
+/// docs/how-to/storage.md gives the reason for each.
 const OPTIONS: &str = "hard,timeo=100,retrans=2,retry=0,lookupcache=positive,nosuid,nodev,noexec";
 /// A server that drops packets would hold one attempt for minutes.
 pub(super) const LIMIT: Duration = Duration::from_secs(15);

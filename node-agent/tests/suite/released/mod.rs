@@ -1,5 +1,5 @@
 //! Tests that the Rust paths and the `node-agent` command line of the commits 9e770f0 and
-//! 8b4ac98 still exist. The lists are frozen; see docs/compatibility.md.
+//! 8b4ac98 still exist. The lists are frozen; see docs/reference/compatibility.md.
 
 mod paths;
 mod paths_8b4ac98;

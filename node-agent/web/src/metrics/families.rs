@@ -1,4 +1,4 @@
-//! The metrics. `docs/monitoring.md` lists them, and `deploy/prometheus/alerts.yml` uses them.
+//! The metrics. `docs/how-to/monitoring.md` lists them, and `deploy/prometheus/alerts.yml` uses them.
 
 use proto::v1::BackupJobMeasurement;
 use proto::v1::{Measurements, NodeMeasurement, PoolMeasurement, ResourceUsage, VmMeasurement};

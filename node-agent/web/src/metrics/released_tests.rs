@@ -1,4 +1,4 @@
-//! The metrics of commit 8b4ac98 keep their names and labels. See docs/compatibility.md.
+//! The metrics of commit 8b4ac98 keep their names and labels. See docs/reference/compatibility.md.
 
 use proto::v1::{Measurements, NodeMeasurement, PoolMeasurement, VmMeasurement};
 

@@ -1,7 +1,7 @@
 //! A subset of the Proxmox VE API under `/api2/json`, translated into calls of the agent's services.
 //!
 //! Invariants: a VM is reported `stopped` only if a quorum has confirmed that it does not run, and a
-//! setting that would have no effect on what its user expects is refused. See `docs/proxmox-api.md`.
+//! setting that would have no effect on what its user expects is refused. See `docs/reference/proxmox-api.md`.
 
 mod auth;
 mod cluster;
