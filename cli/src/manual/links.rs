@@ -1,7 +1,8 @@
-//! Checks that relative links resolve, and that the README is a short index of the manual.
+//! Checks that relative links resolve, that the index is complete, and that the README is short.
 
 use super::{Page, assert_none, locations, pages, root};
 
+const INDEX: &str = "docs/README.md";
 const README_LINES_MAX: usize = 150;
 
 /// The targets of a page's relative links, inline or defined by `[label]: target`, with their lines.
@@ -73,19 +74,14 @@ fn broken_links(pages: &[Page]) -> Vec<String> {
     problems
 }
 
-fn readme_problems(pages: &[Page]) -> Vec<String> {
-    let readme = pages.iter().find(|page| page.path == "README.md").expect("README.md exists");
-    let linked: Vec<String> =
-        links(readme).into_iter().map(|(_, target)| resolve(&readme.path, target).0).collect();
-    let unlinked =
-        pages.iter().filter(|page| page.path != readme.path && !linked.contains(&page.path));
-    let mut problems: Vec<String> =
-        unlinked.map(|page| format!("{}: README.md does not link to it", page.path)).collect();
-    let lines = readme.text.lines().count();
-    if lines > README_LINES_MAX {
-        problems.push(format!("README.md: {lines} lines; the limit is {README_LINES_MAX}"));
-    }
-    problems
+/// `deploy/manual` renders the pages that begin a row of the index's tables.
+fn unlisted_pages(pages: &[Page]) -> Vec<String> {
+    let index = pages.iter().find(|page| page.path == INDEX).expect("the index exists");
+    let rows = index.text.lines().filter(|line| line.starts_with("| ["));
+    let targets = rows.filter_map(|row| row.split_once("](")?.1.split(')').next());
+    let listed: Vec<String> = targets.map(|target| resolve(INDEX, target).0).collect();
+    let unlisted = pages.iter().filter(|page| page.path != INDEX && !listed.contains(&page.path));
+    unlisted.map(|page| format!("{}: {INDEX} has no row for it", page.path)).collect()
 }
 
 #[test]
@@ -94,8 +90,17 @@ fn every_link_resolves() {
 }
 
 #[test]
-fn the_readme_is_short_and_links_to_every_page() {
-    assert_none(&readme_problems(&pages()));
+fn the_index_lists_every_page() {
+    assert_none(&unlisted_pages(&pages()));
+}
+
+#[test]
+fn the_readme_is_short() {
+    let lines = Page::read("README.md").text.lines().count();
+    assert!(
+        lines <= README_LINES_MAX,
+        "README.md has {lines} lines; the limit is {README_LINES_MAX}"
+    );
 }
 
 #[test]
@@ -110,8 +115,8 @@ fn broken_links_are_reported() {
 }
 
 #[test]
-fn a_long_or_incomplete_readme_is_reported() {
-    let readme = Page::new("README.md", &"[a](docs/a.md#top)\n".repeat(README_LINES_MAX + 1));
-    let pages = [readme, Page::new("docs/a.md", ""), Page::new("docs/b.md", "")];
-    assert_eq!(locations(&readme_problems(&pages)), ["docs/b.md", "README.md"]);
+fn an_unlisted_page_is_reported() {
+    let index = Page::new(INDEX, "[b](b.md)\n| [a](a.md) | [b](b.md) |\n");
+    let pages = [index, Page::new("docs/a.md", ""), Page::new("docs/b.md", "")];
+    assert_eq!(locations(&unlisted_pages(&pages)), ["docs/b.md"]);
 }

@@ -1,4 +1,4 @@
-//! The HTTPS gateway: REST, metrics, the Proxmox-compatible API and the web UI.
+//! The HTTPS gateway: REST, metrics, the Proxmox-compatible API, the web UI and the manual.
 //!
 //! The gateway is a gRPC client of the agent's own services. It passes on each request's credential,
 //! and decides nothing about access.
@@ -9,6 +9,7 @@ mod client;
 mod credential;
 mod gateway;
 mod gzip;
+mod manual;
 mod metrics;
 mod openapi;
 mod proxmox;

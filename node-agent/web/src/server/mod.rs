@@ -27,7 +27,7 @@ use tower::ServiceExt as _;
 pub use self::plain::serve_challenges;
 use self::socket::Socket;
 use crate::gateway::{Gateway, Remote};
-use crate::{assets, credential, gzip, metrics, proxmox, rest};
+use crate::{assets, credential, gzip, manual, metrics, proxmox, rest};
 
 /// How long a client may take for its first byte, and again for the TLS handshake.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
@@ -76,6 +76,7 @@ pub async fn serve(
     let router = rest::router(gateway.clone())
         .merge(metrics::router(gateway.clone()))
         .merge(proxmox::router(gateway))
+        .merge(manual::router())
         .fallback(assets::serve);
     let serve = move |socket, remote| connection(socket, remote, acceptor.clone(), router.clone());
     admission::accept(listener, serve).await;
