@@ -25,6 +25,7 @@ use tests::lab::{LEASE_MS, Options};
 fn smoke() -> anyhow::Result<()> {
     let mut site = Site::boot(Release::oldest_usable(), 3 * LEASE_MS)?;
     let mut vm = site.start(Pool::Nfs, site::ha("web"), 1)?;
+    conformance::smoke::run(&site, &vm)?;
     operations::migrate(&site, &vm, 2)?;
     let cut = failover::cut_owner(&mut site, &vm)?;
     failover::check_recovery(&site, &mut vm, &cut)?;

@@ -85,6 +85,24 @@ fn wal(files: &BTreeMap<PathBuf, Vec<u8>>) -> Outcome<(PathBuf, usize)> {
     Ok((path.clone(), bytes.len()))
 }
 
+/// The check runs on the agent's runtime. If it waited for a hung disk, the node would lose its lease and its HA VMs.
+#[test]
+fn the_check_for_migrations_does_not_wait_for_a_hung_write() -> Outcome {
+    let directory = tempfile::tempdir()?;
+    let db = &filled(directory.path())?;
+    let (answer, answered) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        // This write hangs until the check has answered.
+        db.write_log(|_| {
+            scope.spawn(move || answer.send(db.needs_migration(Level(1))));
+            let waited = answered.recv_timeout(std::time::Duration::from_secs(20));
+            waited.map(drop).map_err(std::io::Error::other)
+        })
+    })?;
+    assert!(db.needs_migration(Level(1)), "the migration was forgotten");
+    Ok(())
+}
+
 #[test]
 fn level_0_keeps_format_8() -> Outcome {
     let directory = tempfile::tempdir()?;

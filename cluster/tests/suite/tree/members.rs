@@ -266,6 +266,24 @@ fn a_write_fails_within_a_second_when_the_majority_has_just_fallen_silent() -> O
     Ok(())
 }
 
+/// Unlike the test above, this one sets no time limit, so it passes on a busy machine.
+#[test]
+fn a_silent_majority_makes_the_tree_read_only() -> Outcome {
+    if !can_mount("a_silent_majority_makes_the_tree_read_only") {
+        return Ok(());
+    }
+    let tree = Mounted::new(3)?;
+    let survivor = (tree.lab.leader()? + 1) % 3;
+    let file = tree.at(survivor, "f");
+    wait("it can be written", || write(&file, b"content").is_ok());
+    let others = (0..3).filter(|member| *member != survivor);
+    let hangs = others.map(|other| tree.lab.nodes[other].hang()).collect::<Outcome<Vec<_>>>()?;
+    assert_eq!(write(&file, b"perhaps"), Err(Errno::EROFS));
+    drop(hangs);
+    wait("it can be written again", || write(&file, b"new").is_ok());
+    Ok(())
+}
+
 #[test]
 fn a_quorum_that_falls_silent_is_missed_before_anybody_writes() -> Outcome {
     if !can_mount("a_quorum_that_falls_silent_is_missed_before_anybody_writes") {

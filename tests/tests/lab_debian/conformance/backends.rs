@@ -124,6 +124,10 @@ pub(super) fn start_ceph(site: &Site) -> anyhow::Result<String> {
     serve(site, "ceph-server", CEPH_SERVER, &format!("start {}", qemu::address(SERVER)))
 }
 
+pub(super) fn stop_ceph(site: &Site) -> anyhow::Result<()> {
+    serve(site, "ceph-server", CEPH_SERVER, "stop").map(drop)
+}
+
 pub(super) fn ceph_flags() -> String {
     let monitor = qemu::address(SERVER);
     format!(

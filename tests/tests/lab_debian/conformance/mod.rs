@@ -5,6 +5,7 @@ mod backends;
 mod bad_input;
 mod fencing;
 mod full;
+pub(crate) mod smoke;
 mod suite;
 
 use std::time::Duration;

@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use tests::guest::extents::{Action, Extents};
+use tests::lab::acknowledged::now;
 use tests::lab::replicated::POOLS;
 
 use super::MIB;
@@ -64,6 +65,16 @@ impl Large {
         repair(site)?;
         watch::settled(site, 1, self.name())?;
         self.subject.recover(site)
+    }
+
+    /// Cuts the primary's power. The secondary is promoted without its peer, and has every acknowledged write.
+    pub(super) fn fail_over(&mut self, site: &mut Site) -> anyhow::Result<()> {
+        let pair = self.subject.pair;
+        site.lab.power_off(pair.primary)?;
+        let last = self.subject.wait_writes(site, now())?;
+        ensure!(last.node == pair.secondary, "the guest did not fail over: {last:?}");
+        self.recover(site)?;
+        self.subject.check(site).map(drop)
     }
 
     /// Checks the records and the data in both copies.

@@ -68,6 +68,7 @@ pub(crate) fn smoke() -> anyhow::Result<()> {
                 costs::rollback(site, large, snapshot)
             })
         }),
+        ("failover", |it| it.with_large(|site, large| large.fail_over(site))),
     ];
     run(None, 256 * GIB, 16 * MIB, |sizes| play_all(sizes, STEPS))
 }

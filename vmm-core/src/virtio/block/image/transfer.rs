@@ -257,6 +257,23 @@ mod tests {
         assert!(content(&transfer.target) == content(&source));
     }
 
+    /// DRBD does not resynchronize what its peer had completed, but not flushed, before a power cut.
+    #[test]
+    fn writes_and_erases_on_drbd_are_durable_without_a_flush() {
+        for (is_drbd, expected_erases) in [(false, 1), (true, 2)] {
+            let mut disk = image(BYTES);
+            disk.provisioning.is_drbd = is_drbd;
+            assert_eq!(disk.begin_write().1, is_drbd);
+            let erases = std::cell::Cell::new(0);
+            let erase = || {
+                erases.set(erases.get() + 1);
+                Ok(())
+            };
+            disk.on_both_copies(erase).unwrap();
+            assert_eq!(erases.get(), expected_erases);
+        }
+    }
+
     #[test]
     fn scattered_pages_reach_a_drbd_target_in_batches() {
         let (source, mut target) = (Arc::new(image(BYTES)), image(BYTES));

@@ -1,0 +1,25 @@
+//! The default set's test of a shared LUN and of Ceph. It borrows a running VM, so that nothing has to boot.
+
+use super::backends::{ceph_flags, start_ceph, stop_ceph, store_secret, target};
+use super::suite;
+use crate::site::{Pool, Site, Vm};
+
+/// The VM must run on node 1. The VM and the cluster's pools end as they began.
+pub(crate) fn run(site: &Site, vm: &Vm) -> anyhow::Result<()> {
+    use_pool(site, vm, "san", &target(site, "san", false)?)?;
+    // An emulated guest would take CPU time from Ceph's start.
+    site.lab.ctl(1, &["vm", "pause", vm.name()])?;
+    store_secret(site, &start_ceph(site)?)?;
+    site.lab.ctl(1, &["vm", "resume", vm.name()])?;
+    use_pool(site, vm, "ceph", &ceph_flags())?;
+    stop_ceph(site)
+}
+
+/// The guest reads and writes a disk that was imported into a new pool.
+fn use_pool(site: &Site, vm: &Vm, name: &'static str, flags: &str) -> anyhow::Result<()> {
+    site.ctl(1, &format!("storage create {name} {flags}"))?;
+    let vm = Vm { guest: vm.guest.clone(), pool: Pool::Block(name), boot_id: vm.boot_id.clone() };
+    suite::hot_plug(site, &vm)?;
+    suite::unplug(site, &vm)?;
+    site.ctl(1, &format!("storage delete {name}")).map(drop)
+}
