@@ -47,8 +47,8 @@ pub(super) fn the_vmms_own_tests(stage: &mut OneNode) -> anyhow::Result<()> {
     // Rubbish also reaches the interrupt controllers: what QEMU's emulated SVM makes of that tells nothing of ours. Of the
     // unit tests, those of network cards want the node's taps and its vhost-net.
     let suites = [
-        ("machine", "--skip rubbish"),
-        ("migrate_kvm", "--skip rubbish"),
+        ("machine", "--skip rubbish --skip migrate_kvm::"),
+        ("machine", "migrate_kvm::"),
         ("vmm_core", "virtio::net"),
     ];
     for (suite, chosen) in suites {

@@ -11,6 +11,7 @@ mod postcopy;
 #[allow(dead_code, unreachable_pub, reason = "it is the interface of another crate")]
 #[path = "../../../tests/src/skip.rs"]
 mod skip;
+mod state_golden;
 mod tls;
 
 use std::sync::Arc;

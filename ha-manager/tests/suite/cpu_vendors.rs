@@ -1,10 +1,9 @@
 //! Placement in a cluster whose nodes have CPUs of different vendors.
 
-mod common;
-
-use common::{Cluster, id, name};
 use ha_manager::{Denied, check_target, place};
 use proto::record::CpuidRecord;
+
+use crate::common::{Cluster, id, name};
 
 /// node1 and node3 have Intel CPUs, node2 has an AMD CPU.
 fn mixed(text: &str) -> Cluster {

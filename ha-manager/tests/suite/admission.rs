@@ -1,9 +1,8 @@
 //! What `vm start` comes to, of clusters in words.
 
-mod common;
-
-use common::{Cluster, id, name};
 use ha_manager::{Admission, Admitted, Disarm, admit, admit_memory};
+
+use crate::common::{Cluster, id, name};
 
 /// Where it starts and what is said of that, or why it does not.
 fn start(cluster: &Cluster, vm: &str) -> (String, String) {

@@ -4,10 +4,6 @@
 //! hold what the last round left there, and gets the next value. A page that a migration lost or
 //! brought too early is found by the guest itself, on whichever side it runs then.
 
-#[allow(dead_code, unreachable_pub, reason = "it is the interface of another crate")]
-#[path = "../../tests/src/skip.rs"]
-mod skip;
-
 use std::fs::File;
 use std::io::Write;
 use std::net::TcpListener;
@@ -246,7 +242,7 @@ fn move_ahead(kvm: &Kvm, source: &Machine, generation: u64, faults: Userfault) -
 
 fn open_kvm() -> Option<Kvm> {
     Kvm::new()
-        .inspect_err(|error| skip::this_test(&format!("/dev/kvm cannot be opened: {error}")))
+        .inspect_err(|error| crate::skip::this_test(&format!("/dev/kvm cannot be opened: {error}")))
         .ok()
 }
 
@@ -260,7 +256,7 @@ fn a_guest_that_checks_its_own_memory_runs_ahead_of_it() {
         match Userfault::open() {
             Ok(faults) => machine = move_ahead(&kvm, &machine, generation, faults),
             Err(error) => {
-                return skip::this_test(&format!("userfaultfd cannot be opened: {error}"));
+                return crate::skip::this_test(&format!("userfaultfd cannot be opened: {error}"));
             }
         }
     }

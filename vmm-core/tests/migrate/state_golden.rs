@@ -14,7 +14,7 @@ fn sections() -> Vec<Section> {
 
 #[test]
 fn container_version_1() {
-    let golden = include_bytes!("golden/state-1.bin");
+    let golden = include_bytes!("../golden/state-1.bin");
     assert_eq!(read_sections(golden).expect("the golden file reads"), sections());
     assert_eq!(write_sections(&sections()).expect("the sections write"), golden);
 }

@@ -1,7 +1,5 @@
 //! A cluster in words, and a plan in words, so that tests read like transcripts.
 
-#![allow(dead_code, reason = "each test file uses its part")]
-
 use std::sync::Arc;
 
 use ha_manager::{

@@ -1,16 +1,15 @@
 //! Clusters in words, and what the plan makes of them.
 
-mod common;
-
 use std::sync::Arc;
 
-use common::{Cluster, id, name};
 use ha_manager::{
     Action, Attempts, Balance, Denied, NodeState, Now, Policy, Shutdown, Timing, check_target,
     place,
 };
 use proto::TimeSpan;
 use proto::documents::HaSettings;
+
+use crate::common::{self, Cluster, id, name};
 
 #[test]
 fn a_quiet_cluster_needs_nothing() {

@@ -1,29 +1,20 @@
 //! The machine with real guests on this host's /dev/kvm: flat firmware that any KVM can run.
 
-#[path = "machine/cpu.rs"]
 mod cpu;
-#[path = "machine/display.rs"]
 mod display;
-#[path = "machine/flash.rs"]
 mod flash;
-#[path = "flat/mod.rs"]
+#[path = "../flat/mod.rs"]
 mod flat;
-#[path = "machine/memory.rs"]
 mod memory;
-#[path = "machine/pc.rs"]
+mod migrate_kvm;
 mod pc;
-#[path = "machine/pvh.rs"]
 mod pvh;
-#[path = "machine/rubbish.rs"]
 mod rubbish;
-#[path = "machine/saved.rs"]
 mod saved;
 #[allow(dead_code, unreachable_pub, reason = "it is the interface of another crate")]
-#[path = "../../tests/src/skip.rs"]
+#[path = "../../../tests/src/skip.rs"]
 mod skip;
-#[path = "machine/smp.rs"]
 mod smp;
-#[path = "machine/virtio.rs"]
 mod virtio;
 
 use std::collections::BTreeSet;

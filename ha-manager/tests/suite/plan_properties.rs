@@ -1,11 +1,8 @@
 //! Whatever the records and the verdicts are, a plan keeps the rules; and a world that carries
 //! plans out, late ones too, never runs a VM twice.
 
-mod common;
-
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::{Cluster, MIB};
 use ha_manager::{
     Action, DiskFault, Explainer, Heat, Mobility, NodeState, NodeView, Plan, Verdict, VmRef, edits,
 };
@@ -13,6 +10,8 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proto::record::{Absence, AbsenceKind, DisksFailed, Phase, Placement, Requested};
 use proto::{Generation, Name, NodeId, Revision};
+
+use crate::common::{self, Cluster, MIB};
 
 fn any_node() -> impl Strategy<Value = String> {
     let verdict = prop_oneof![4 => Just("alive"), 1 => Just("unknown"), 1 => Just("dead")];

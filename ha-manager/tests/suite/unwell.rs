@@ -1,9 +1,8 @@
 //! Nodes that overheat, VMs whose disks fail and power fencing that would, in words, and what the plan makes of them.
 
-mod common;
-
-use common::{Cluster, id, name};
 use ha_manager::{Attempts, DiskFault, FencingCheck, Heat};
+
+use crate::common::{Cluster, id, name};
 
 fn overheats(cluster: &mut Cluster, node: &str, cools: bool) {
     let heat =

@@ -1,14 +1,13 @@
 //! A VM is placed, recovered and migrated only on the nodes that reach its storage, and only if
 //! its configuration is readable.
 
-mod common;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use common::{Cluster, id, name};
 use ha_manager::reserve::{loss, shortfall};
 use ha_manager::{Action, Denied, Rules, Unreadable, admit, check_start, check_target, place};
+
+use crate::common::{Cluster, id, name};
 
 /// node3 has the least memory and the last name, so it is chosen only for lack of another node.
 const OTHERS: &str = "node2 alive 4096MiB\nnode3 alive 1024MiB";

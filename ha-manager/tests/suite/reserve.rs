@@ -1,11 +1,10 @@
 //! What the loss of nodes would mean, of clusters in words.
 
-mod common;
-
 use std::collections::BTreeSet;
 
-use common::{Cluster, id, name};
 use ha_manager::reserve::{loss, shortfall};
+
+use crate::common::{Cluster, id, name};
 
 /// The VMs that would be left without a place, and for which nodes.
 fn left(cluster: &Cluster, failures: usize) -> Option<String> {

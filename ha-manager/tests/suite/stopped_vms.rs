@@ -1,11 +1,10 @@
 //! The reserve check of a start ignores stopped VMs. That must not change its answer.
 
-mod common;
-
-use common::{Cluster, name};
 use ha_manager::admit;
 use ha_manager::reserve::{in_words, shortfall};
 use proto::record::{Phase, Requested};
+
+use crate::common::{Cluster, name};
 
 #[test]
 fn a_start_warns_as_the_reserve_of_the_whole_cluster_does() {

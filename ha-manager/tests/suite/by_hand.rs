@@ -1,11 +1,10 @@
 //! `node fence NODE` in words: when it is refused, and what it does.
 
-mod common;
-
-use common::{Cluster, id, name, words};
 use ha_manager::{ByHand, FenceDenied, Timing, Verdict, plan_by_hand};
 use proptest::prelude::*;
 use proto::record::Phase;
+
+use crate::common::{Cluster, id, name, words};
 
 fn by_hand(cluster: &Cluster, node: &str, off: bool) -> Result<ByHand, FenceDenied> {
     let timing = Timing::default();

@@ -16,12 +16,12 @@ fn runs_twice(scenario: &str, mistake: Mistake) {
 
 #[test]
 fn a_lock_passed_at_the_fencing_lets_a_late_reset_through() {
-    let scenario = include_str!("../../../tests/scenarios/locks/late-reset.toml");
+    let scenario = include_str!("../../../../tests/scenarios/locks/late-reset.toml");
     runs_twice(scenario, Mistake::PassesLockAtFencing);
 }
 
 #[test]
 fn a_lock_passed_without_proof_lets_a_paused_node_through() {
-    let scenario = include_str!("../../../tests/scenarios/locks/paused-node.toml");
+    let scenario = include_str!("../../../../tests/scenarios/locks/paused-node.toml");
     runs_twice(scenario, Mistake::PassesUnprovenLock);
 }
