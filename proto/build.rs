@@ -1,8 +1,8 @@
-//! Compiles the .proto files with protox, so no system protoc is needed, and lists their methods.
+//! Generates the code of the public .proto files, and lists the methods and descriptors of all files.
 
-/// Methods that released server traits gained later. Their default body keeps older implementations
-/// compiling. Tonic's `generate_default_stubs` cannot do this: it applies to all methods, and removes
-/// the associated types of streaming ones.
+mod codegen;
+
+/// Methods that released server traits gained later.
 const ADDED_METHODS: &[(&str, &str)] = &[
     ("Nodes", "check"),
     ("Peer", "probe"),
@@ -16,37 +16,14 @@ const ADDED_METHODS: &[(&str, &str)] = &[
     ("Vms", "revert_pending"),
     ("Peer", "apply_pending"),
     ("Vms", "next_vmid"),
-    ("VmProcess", "guest_shutdown"),
-    ("VmProcess", "sample_vcpu"),
-    ("VmProcess", "set_handover"),
-    ("VmProcess", "move_disks"),
-    ("VmProcess", "show_disk_move"),
-    ("VmProcess", "resolve_disk_move"),
-    ("VmProcess", "grow_disk"),
-    ("VmProcess", "change_disc"),
-    ("VmProcess", "allow_merging"),
-    ("VmProcess", "start_command"),
-    ("VmProcess", "poll_command"),
-    ("VmProcess", "begin_backup"),
-    ("PoolPeer", "call_copy"),
     ("Volumes", "convert_pool"),
-    ("VmProcess", "set_storage"),
-    ("VmProcess", "set_disk_move_ranges"),
 ];
 
 /// Fields that released messages gained later. JSON without them stays valid.
 const ADDED_FIELDS: &[&str] = &[
     "HaStatus.pending",
     "HaStatus.unreadable",
-    "MemberStatus.clock",
-    "MigrateOutRequest.overhead_us",
-    "MigrateOutRequest.handover",
-    "MigrationDone.downtime_us",
-    "MigrationDone.pause",
     "Refusal.reason_code",
-    "EnrolRequest.max_level",
-    "RaftMessage.version",
-    "SnapshotChunk.version",
     "Task.reason",
     "Vm.old_vmm",
     "RunningVm.old_vmm",
@@ -55,7 +32,6 @@ const ADDED_FIELDS: &[&str] = &[
     "RunningVm.pause_reason",
     "HaNode.node_id",
     "CopyVmRequest.create",
-    "VmProcessStatus.awaits_disk_move",
     "Vm.replicated_disks",
     "Vm.vmid",
     "Vm.description",
@@ -74,8 +50,6 @@ const ADDED_FIELDS: &[&str] = &[
     "Vm.display",
     "VmCreateHeader.disk_bus",
     "VmCreateHeader.nic_model",
-    "PlugRequest.bus",
-    "GuestAgent.interface_addresses",
     "CopyVmRequest.vmid",
     "CopyVmRequest.node",
     "CopyVmRequest.description",
@@ -98,24 +72,7 @@ const ADDED_FIELDS: &[&str] = &[
     "Node.memory_overcommit",
     "NodeReport.usage",
     "RunningVm.usage",
-    "DeviceList.changes_discs",
-    "VmProcessStatus.disk_transfers",
     "Image.unchanged",
-    "Network.uplinks",
-    "Network.vlan",
-    "Network.mtu",
-    "Network.kind",
-    "Network.subnet",
-    "Network.subnet6",
-    "Network.vni",
-    "Network.nat",
-    "Network.encrypt",
-    "Network.domain",
-    "Network.forwards",
-    "Network.gateway",
-    "Network.gateway6",
-    "Network.reach_storage",
-    "Network.grant_tags",
     "RestoreResponse.lost_totp_users",
     "Vm.nics",
     "HasInterfaceRequest.underlay",
@@ -124,61 +81,21 @@ const ADDED_FIELDS: &[&str] = &[
     "HasInterfaceResponse.addresses",
     "HasInterfaceResponse.node_address",
     "HasInterfaceResponse.bridge",
-    "PoolNode.space_warnings",
-    "PoolReport.image_bytes",
     "NodeReport.space_warnings",
     "HaStatus.space_warnings",
-    "ClusterStatus.space_warnings",
     "CreateVmResponse.warnings",
     "ReplicatedDisk.thin",
     "ReplicatedDisk.moving_to",
     "ReplicatedDisk.retired",
-    "DiskCopyStatus.activity",
-    "DiskCopyStatus.activity_done_bytes",
-    "DiskCopyStatus.activity_total_bytes",
 ];
 
-/// Fields of `Pool` that JSON leaves out when they are empty, by the function that tells.
-const POOL_FIELDS: [(&str, &[&str]); 3] = [
-    (
-        "String::is_empty",
-        &[
-            "server",
-            "export",
-            "nfs_version",
-            "unavailable",
-            "vg",
-            "network",
-            "resync_rate",
-            "replace_after",
-            "verify_every",
-            "ceph_pool",
-            "user",
-            "secret",
-            "device",
-            "portal",
-            "target",
-            "thin_pool",
-        ],
-    ),
-    (
-        "Vec::is_empty",
-        &["nodes", "monitors", "warnings", "secret_value", "space_warnings", "grant_tags"],
-    ),
-    (
-        "Option::is_none",
-        &["encrypt", "lun", "thin", "overcommit_limit", "promised_bytes", "metadata_used_percent"],
-    ),
-];
-
-fn main() -> Result<(), Box<dyn std::error::Error>> {
+fn main() -> codegen::Result<()> {
     let files = [
         "audit",
         "backups",
         "config",
         "display",
         "firewall",
-        "raft",
         "mappings",
         "membership",
         "monitoring",
@@ -192,12 +109,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "imports",
         "users",
         "volume",
-        "vm_process",
         "web",
     ]
-    .map(|name| format!("proto/holdfast/v1/{name}.proto"));
+    .map(|name| format!("holdfast/v1/{name}.proto"));
+    let files = files.iter().map(String::as_str).chain(codegen::INTERNAL_FILES);
     println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(&files, ["proto"])?;
+    let mut descriptors = protox::compile(files, ["proto"])?;
     let mut methods = String::from("&[\n");
     for service in descriptors.file.iter().flat_map(|file| &file.service) {
         for method in &service.method {
@@ -213,39 +130,17 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(out.join("methods.rs"), methods)?;
     let encoded = protox::prost::Message::encode_to_vec(&descriptors);
     std::fs::write(out.join("descriptors.bin"), encoded)?;
-    let builder =
-        POOL_FIELDS.iter().fold(tonic_prost_build::configure(), |builder, (empty, fields)| {
-            let optional = format!("#[serde(default, skip_serializing_if = {empty:?})]");
-            fields.iter().fold(builder, |builder, field| {
-                builder.field_attribute(format!(".holdfast.v1.Pool.{field}"), &optional)
-            })
-        });
-    let builder = ADDED_FIELDS.iter().fold(builder, |builder, field| {
-        builder.field_attribute(format!(".holdfast.v1.{field}"), "#[serde(default)]")
-    });
-    builder
-        .type_attribute(".", "#[derive(serde::Serialize, serde::Deserialize)]")
-        .compile_fds(descriptors)?;
-    let generated = out.join("holdfast.v1.rs");
-    let mut code = std::fs::read_to_string(&generated)?;
-    for &(service, method) in ADDED_METHODS {
-        let end = declaration_end(&code, service, method).ok_or_else(|| {
-            format!("the generated trait {service} has no method {method} without a body")
-        })?;
-        let message = format!("this server does not implement {service}::{method}");
-        let body = format!(" {{ Err(tonic::Status::unimplemented({message:?})) }}");
-        code.replace_range(end..=end, &body);
-    }
-    std::fs::write(generated, code)?;
-    Ok(())
-}
 
-/// The position of the semicolon that ends the declaration of a method in a server trait.
-fn declaration_end(code: &str, service: &str, method: &str) -> Option<usize> {
-    let start = code.find(&format!("pub trait {service}:"))?;
-    // The server's struct follows its trait.
-    let length = code[start..].find(&format!("pub struct {service}Server<"))?;
-    let declaration = start + code[start..start + length].find(&format!("async fn {method}("))?;
-    let end = declaration + code[declaration..].find([';', '{'])?;
-    code[end..].starts_with(';').then_some(end)
+    let mut builder = tonic_prost_build::configure();
+    for file in &mut descriptors.file {
+        if codegen::INTERNAL_FILES.contains(&file.name()) {
+            file.service.clear();
+            let messages = file.message_type.iter().map(|message| message.name());
+            for name in messages.chain(file.enum_type.iter().map(|item| item.name())) {
+                let path = format!("::proto_internal::v1::{name}");
+                builder = builder.extern_path(format!(".holdfast.v1.{name}"), path);
+            }
+        }
+    }
+    codegen::generate(builder, descriptors, ADDED_METHODS, ADDED_FIELDS)
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use futures::Stream;
 use futures::stream::BoxStream;
-use proto::v1::enrolment_server::EnrolmentServer;
-use proto::v1::raft_server::RaftServer;
-use proto::{Level, Name, NodeId, Revision, keys, v1};
+use proto_internal::v1;
+use proto_internal::v1::enrolment_server::EnrolmentServer;
+use proto_internal::v1::raft_server::RaftServer;
+use proto_types::{Level, Name, NodeId, Revision, keys};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
@@ -301,7 +302,7 @@ impl Cluster {
 
     /// Whether a certificate is accepted now: not revoked, not expired, and of a trusted CA.
     #[must_use]
-    pub fn admits_certificate(&self, record: &proto::record::CertificateRecord) -> bool {
+    pub fn admits_certificate(&self, record: &proto_types::record::CertificateRecord) -> bool {
         certificates::admits(&self.node, record)
     }
     /// Every change of keys with a prefix from a revision on (0: from now on), as this node
@@ -402,7 +403,7 @@ impl Cluster {
     pub async fn verify(&self) -> Result<v1::Verification, StoreError> {
         verify::verify(&self.node).await.map(verify::to_api)
     }
-    /// The bytes of a backup ([`proto::backup`]) of the present state, piece by piece, while writes
+    /// The bytes of a backup ([`proto_types::backup`]) of the present state, piece by piece, while writes
     /// go on. Memory does not grow with the state; a reader that is too slow is given up.
     ///
     /// # Errors
@@ -615,7 +616,7 @@ impl Cluster {
     pub fn own_peer_channel_at(&self, node: NodeId, address: std::net::IpAddr) -> Option<Channel> {
         let members = self.node.members();
         let member = members.iter().find(|member| member.node_id == node)?;
-        let (_, port) = proto::split_host_port(&member.api_address)?;
+        let (_, port) = proto_types::split_host_port(&member.api_address)?;
         self.node.peers().dedicated_at(node, std::net::SocketAddr::new(address, port).to_string())
     }
     /// Whether the other end of a connection may still ask for anything: it is no removed node, and

@@ -1,6 +1,7 @@
 //! What callers say to the store and hear from it.
 
-use proto::{NodeId, Revision, v1};
+use proto_internal::v1;
+use proto_types::{NodeId, Revision};
 
 /// One key's present state.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use proto::record::{Phase, Requested};
-use proto::{Name, NodeId};
+use proto_types::record::{Phase, Requested};
+use proto_types::{Name, NodeId};
 
 use crate::owner::forget_failures;
 use crate::placement::{Denied, NoPlace, Placer, Wanted};

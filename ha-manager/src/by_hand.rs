@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::record::{Phase, Placement};
-use proto::{Name, NodeId, Revision};
+use proto_types::record::{Phase, Placement};
+use proto_types::{Name, NodeId, Revision};
 
 use crate::detector::Verdict;
 use crate::plan::{Action, FencedVm, phase_after_fencing};

@@ -17,8 +17,8 @@
 
 use std::collections::BTreeMap;
 
-use proto::NodeId;
-use proto::record::NodeRecord;
+use proto_types::NodeId;
+use proto_types::record::NodeRecord;
 use serde::Serialize;
 
 use crate::lease::Timing;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::{Name, NodeId};
+use proto_types::{Name, NodeId};
 
 /// The devices of each mapping are interchangeable, and each serves one VM at a time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

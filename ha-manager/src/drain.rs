@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use proto::record::{Phase, Requested};
-use proto::{Name, NodeId};
+use proto_types::record::{Phase, Requested};
+use proto_types::{Name, NodeId};
 
 use crate::placement::{Placer, Wanted};
 use crate::{ClusterState, Denied, Observations, Policy, Rules};

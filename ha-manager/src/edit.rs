@@ -1,7 +1,7 @@
 //! What an action's transaction writes: pure, so that whoever carries it out decides nothing.
 
-use proto::record::{EndProof, Phase, Placement, Requested};
-use proto::{Name, NodeId, Revision};
+use proto_types::record::{EndProof, Phase, Placement, Requested};
+use proto_types::{Name, NodeId, Revision};
 
 use crate::handover::{self, Message};
 use crate::locks;

@@ -13,8 +13,8 @@
 //! have run on after it sent that state. The VM then boots on the target, so a handover needs disks that both nodes
 //! share: the target's copy of a local or replicated disk may be stale.
 
-use proto::NodeId;
-use proto::record::{Handover, Phase, Placement};
+use proto_types::NodeId;
+use proto_types::record::{Handover, Phase, Placement};
 
 use crate::owner::{Process, ProcessState, Step};
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use proto::record::Phase;
-use proto::{Name, NodeId, vm_needs_bytes};
+use proto_types::record::Phase;
+use proto_types::{Name, NodeId, vm_needs_bytes};
 
 use crate::detector::NodeState;
 use crate::policy::{Balance, Policy};

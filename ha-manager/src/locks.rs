@@ -17,8 +17,8 @@
 //! The fencing transaction records the proof in the placement, and the new owner counts the delay on its own clock from
 //! the moment that it reads the record. No further transaction or leader is needed.
 
-use proto::NodeId;
-use proto::record::{EndProof, FencedWriter, Phase, Placement};
+use proto_types::NodeId;
+use proto_types::record::{EndProof, FencedWriter, Phase, Placement};
 
 use crate::lease::Timing;
 use crate::state::NodeView;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::{Name, NodeId};
+use proto_types::{Name, NodeId};
 
 use crate::state::Outages;
 

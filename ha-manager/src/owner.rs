@@ -17,8 +17,8 @@
 //! RunIncoming, ResolveCommit, Kill. A source that still has memory of a VM that runs elsewhere by now is kept for as
 //! long as that VM may need it. An open handover has its own rules, in [`crate::handover`].
 
-use proto::record::{Disarm, Phase, Placement, Requested, WaitCause, Waiting};
-use proto::{Generation, NodeId, VmId};
+use proto_types::record::{Disarm, Phase, Placement, Requested, WaitCause, Waiting};
+use proto_types::{Generation, NodeId, VmId};
 
 /// A VM that has not answered for so long since it was first asked whether it serves, milliseconds, is
 /// waited for no more: what is started after it is started all the same.

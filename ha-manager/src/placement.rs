@@ -6,7 +6,7 @@
 //! failed, then the heavier one by node affinity (of all that must be together), the one with more VMs it
 //! should be with, with fewer it should not, the one where it is, the least loaded, the first by name. No
 //! preference is random, so the same cluster gives the same answer.
-//! What a VM takes is [`proto::vm_needs_bytes`], by which its node's agent admits it as well.
+//! What a VM takes is [`proto_types::vm_needs_bytes`], by which its node's agent admits it as well.
 //!
 //! Never: overcommits memory, or chooses a node that is not known to be well.
 
@@ -14,8 +14,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use proto::record::Phase;
-use proto::{Name, NodeId};
+use proto_types::record::Phase;
+use proto_types::{Name, NodeId};
 use serde::Serialize;
 
 use crate::detector::NodeState;

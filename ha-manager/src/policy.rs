@@ -1,7 +1,7 @@
 //! What an operator can choose for the whole cluster.
 
-use proto::documents::HaSettings;
-pub use proto::documents::{Admission, BalanceBy as Balance, ShutdownPolicy as Shutdown};
+use proto_types::documents::HaSettings;
+pub use proto_types::documents::{Admission, BalanceBy as Balance, ShutdownPolicy as Shutdown};
 
 use crate::lease::Timing;
 

@@ -4,7 +4,7 @@
 //! as: off, if its process ends. Its node's lease binds it all the same, so that HA can look after it again at any
 //! moment, wherever it is by then.
 
-use proto::record::{Ignored, Phase, Placement, Requested};
+use proto_types::record::{Ignored, Phase, Placement, Requested};
 
 use crate::owner::forget_failures;
 
@@ -85,7 +85,7 @@ pub fn end_ha(placement: &mut Placement) {
 
 #[cfg(test)]
 mod tests {
-    use proto::NodeId;
+    use proto_types::NodeId;
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proto::record::{Phase, Placement, Requested};
-use proto::{Name, NodeId, Revision};
+use proto_types::record::{Phase, Placement, Requested};
+use proto_types::{Name, NodeId, Revision};
 
 use crate::detector::{NodeState, Verdict};
 use crate::owner::forget_failures;

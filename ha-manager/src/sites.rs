@@ -1,6 +1,6 @@
 //! What a plan knows of each node, worked out once: it is asked for each VM.
 
-use proto::NodeId;
+use proto_types::NodeId;
 
 use crate::detector::NodeState;
 use crate::state::{ClusterState, NodeView, Observations};

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-pub use proto::record::Disarm;
-use proto::record::{NodeRecord, Phase, Placement, Requested};
-use proto::{Generation, Name, NodeId, Revision, VmId};
+pub use proto_types::record::Disarm;
+use proto_types::record::{NodeRecord, Phase, Placement, Requested};
+use proto_types::{Generation, Name, NodeId, Revision, VmId};
 
 use crate::detector::{NodeState, Verdict};
 use crate::policy::Policy;

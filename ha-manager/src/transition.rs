@@ -19,8 +19,8 @@
 //!
 //! Architecture invariant: the agent and the simulator change a stored phase only through this crate.
 
-use proto::NodeId;
-use proto::record::{Phase, Placement, Requested, Resume};
+use proto_types::NodeId;
+use proto_types::record::{Phase, Placement, Requested, Resume};
 
 use crate::owner::forget_failures;
 use crate::requested::ask;
@@ -154,8 +154,8 @@ pub fn finish_restore(placement: &mut Placement, lock: &str, resume: Option<&Res
 
 #[cfg(test)]
 mod tests {
-    use proto::record::DisksFailed;
-    use proto::{Generation, Revision};
+    use proto_types::record::DisksFailed;
+    use proto_types::{Generation, Revision};
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::{Name, NodeId};
+use proto_types::{Name, NodeId};
 
 /// The VMs and nodes whose configuration cannot be read. See [`crate::Rules::with_unreadable`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

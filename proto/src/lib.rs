@@ -1,54 +1,25 @@
-//! The gRPC API, data model and file formats that every crate shares.
+//! The public gRPC API. This crate also re-exports the two crates below it.
 //!
-//! | Source | Public path | Contents |
+//! | Crate | Contents | Direct users |
 //! | --- | --- | --- |
-//! | `rpc/` | [`v1`], [`methods`], [`Reason`] | code generated from `proto/holdfast/v1/*.proto`; reason codes |
-//! | `values/` | crate root | IDs, names, revisions, sizes, time spans, probes, image references |
-//! | `documents/` | [`documents`] | the TOML documents that users write, and their parser |
-//! | `schema/` | [`schema`] | the macro that declares a document's fields, checks and help |
-//! | `record/` | [`record`] | the JSON records that the system writes, by topic |
-//! | `ha/` | [`ha`] | HA states, events and rehearsal checks that the agent and the CLI share |
-//! | `keys.rs` | [`keys`] | the store keys of documents and records |
-//! | `level.rs` | [`Level`] | the cluster's feature level |
-//! | `formats/` | [`backup`] | the file format of configuration backups |
-//! | `mounts.rs` | crate root | a parser for the kernel's mount table |
+//! | [`proto_types`] | IDs, documents, records and keys | the VMM, the HA planner and other pure code |
+//! | [`proto_internal`] | [`Reason`], the internal protocols and their messages | the store, the VM process, storage |
+//! | `proto` | the rest of [`v1`], [`methods`], [`ha`] | the agent, the web server, the CLI |
 //!
-//! Architecture invariant: no I/O, no clock, no async of its own.
+//! Architecture invariant: no I/O and no clock. A new public RPC changes this crate only, so it
+//! rebuilds neither the VMM nor the store.
 
-pub mod documents;
-mod formats;
 pub mod ha;
-pub mod keys;
-mod level;
-mod mounts;
-pub mod record;
-mod rpc;
-pub mod schema;
-mod values;
+pub mod methods;
 
-#[doc(hidden)]
-pub use documents::parse as document;
-pub use documents::parse::DocumentError;
-pub use documents::{
-    BootDevice, CdromBus, DiskBus, DisplayKind, GuestOs, MachineType, NicModel, NumaSpec,
-    Passthrough, RtcBase, SmbiosSpec, TopologySpec,
-};
-pub use documents::{
-    BootSpec, CMDLINE_MAX, CPUS_MAX, CloudInitAddress, CloudInitSpec, CpuModel, DiskCache,
-    DiskFormat, DiskSpec, HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, StartupSpec, VMIDS,
-    ValidatedVmSpec, VmSpec, is_tag, parse_mac,
-};
-pub use formats::config_backup as backup;
-pub use level::Level;
-pub use mounts::{NfsMount, TREE_TYPE, nfs_mounts, tree_mounts};
-pub use rpc::{Reason, methods, v1};
-pub use values::MIGRATION_PORTS;
-pub use values::{AddressRange, FirewallPeer, InvalidMatch, PortRange};
-pub use values::{
-    ByteSize, Generation, InvalidImage, InvalidLifeSign, InvalidName, InvalidSize, InvalidTimeSpan,
-    InvalidVlanRange, LifeSign, Name, NodeId, Revision, TimeSpan, VLAN_IDS, VM_OVERHEAD_BYTES,
-    VlanRange, VmId, format_mac, parse_image, vm_needs_bytes,
-};
-pub use values::{InvalidSchedule, Schedule};
-pub use values::{InvalidSubnet, Subnet};
-pub use values::{split_host_port, unbracketed};
+pub use proto_internal::Reason;
+use proto_internal::unary;
+pub use proto_types::*;
+
+/// Generated messages, clients and servers of the package `holdfast.v1`.
+#[allow(clippy::all, clippy::pedantic)]
+pub mod v1 {
+    pub use proto_internal::v1::*;
+
+    tonic::include_proto!("holdfast.v1");
+}

@@ -19,9 +19,9 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
     StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use proto::NodeId;
-use proto::v1::raft_client::RaftClient;
-use proto::v1::{RaftMessage, RenewRequest, SnapshotChunk};
+use proto_internal::v1::raft_client::RaftClient;
+use proto_internal::v1::{RaftMessage, RenewRequest, SnapshotChunk};
+use proto_types::NodeId;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;

@@ -10,7 +10,7 @@ use std::vec::IntoIter;
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
-use proto::{Level, keys};
+use proto_types::{Level, keys};
 use tokio::sync::watch;
 
 use super::checksum::Checksums;

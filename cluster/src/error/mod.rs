@@ -5,7 +5,7 @@ mod status;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use proto::{NodeId, Revision};
+use proto_types::{NodeId, Revision};
 
 /// A read or a transaction that was not answered.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -249,7 +249,7 @@ pub enum OpenError {
 pub enum InitError {
     /// A name that is not a DNS label.
     #[error(transparent)]
-    Name(#[from] proto::InvalidName),
+    Name(#[from] proto_types::InvalidName),
     /// Keys or certificates could not be made.
     #[error("cannot create the cluster's identity: {0}")]
     Identity(String),
@@ -266,7 +266,7 @@ pub enum InitError {
 pub enum JoinError {
     /// A name that is not a DNS label.
     #[error(transparent)]
-    Name(#[from] proto::InvalidName),
+    Name(#[from] proto_types::InvalidName),
     /// Not a token at all.
     #[error(
         "this is not a join token: {0}; create one with `clusterctl cluster token create` on a \

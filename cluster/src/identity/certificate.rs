@@ -130,7 +130,7 @@ pub(crate) fn dates(pem: &str) -> Option<(String, u64, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use proto::NodeId;
+    use proto_types::NodeId;
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use proto::NodeId;
+use proto_types::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{Certificate, Trusted};

@@ -1,6 +1,6 @@
 //! How holders are named in certificates.
 
-use proto::NodeId;
+use proto_types::NodeId;
 use rustls_pki_types::ServerName;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 

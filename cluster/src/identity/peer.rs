@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use proto::NodeId;
+use proto_types::NodeId;
 
 /// The authenticated other end.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -4,7 +4,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use proto::record::Unknown;
+use proto_types::record::Unknown;
 use ring::digest;
 use serde::{Deserialize, Serialize};
 

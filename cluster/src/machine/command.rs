@@ -2,7 +2,7 @@
 //! wire (postcard): do not add or reorder fields. A new variant goes at the end and needs a feature
 //! level.
 
-use proto::Revision;
+use proto_types::Revision;
 use serde::{Deserialize, Serialize};
 
 use super::{DataLimits, Full, Lane, Oversized};
@@ -55,7 +55,7 @@ pub(crate) struct Judged {
 impl TxnCommand {
     /// Whether it only says which leader may act for HA. No lease is renewed in a term before that is committed.
     pub(crate) fn opens_epoch(&self) -> bool {
-        matches!(&self.writes[..], [KeyWrite { key, value: Some(_) }] if key == proto::keys::HA_LEADER)
+        matches!(&self.writes[..], [KeyWrite { key, value: Some(_) }] if key == proto_types::keys::HA_LEADER)
     }
 }
 

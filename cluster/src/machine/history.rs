@@ -2,7 +2,7 @@
 
 use std::io;
 
-use proto::keys;
+use proto_types::keys;
 
 use super::{
     Lane, Place, Read, Record, Row, Table, Version, VersionHead, decode, decode_head, floor,

@@ -1,6 +1,6 @@
 //! Which history a key belongs to, and under which folders its changes are found.
 
-use proto::keys;
+use proto_types::keys;
 use serde::{Deserialize, Serialize};
 
 /// Folders of one file that the Journal has rows for, the topmost ones. Changes under a deeper

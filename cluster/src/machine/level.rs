@@ -2,8 +2,8 @@
 
 use std::io;
 
-use proto::record::LevelRecord;
-use proto::{Level, keys};
+use proto_types::record::LevelRecord;
+use proto_types::{Level, keys};
 
 use super::{Read, Record, Table, decode};
 

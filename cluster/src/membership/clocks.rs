@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use proto::NodeId;
+use proto_types::NodeId;
 use rustls::{AlertDescription, CertificateError};
 
 use crate::node::Node;

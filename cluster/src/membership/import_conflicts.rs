@@ -1,8 +1,9 @@
 //! What a node that had a cluster of its own brings into this one, held against what is there.
 
-use proto::document::parse;
-use proto::documents::{NetworksDocument, StorageDocument, word_level};
-use proto::{Level, Name, Reason, Subnet, keys, v1};
+use proto_internal::{Reason, v1};
+use proto_types::document::parse;
+use proto_types::documents::{NetworksDocument, StorageDocument, word_level};
+use proto_types::{Level, Name, Subnet, keys};
 use tonic::Status;
 
 use crate::error::StoreError;
@@ -19,9 +20,9 @@ pub(crate) async fn check(node: &Node, brings: &v1::Brought) -> Result<(), Statu
     let networks = parse::<NetworksDocument>(&networks).unwrap_or_default();
     let mut clashes = clashes(brings, &storage, &networks);
     for vm in &brings.vms {
-        let name: Name = vm
-            .parse()
-            .map_err(|error: proto::InvalidName| Status::invalid_argument(error.to_string()))?;
+        let name: Name = vm.parse().map_err(|error: proto_types::InvalidName| {
+            Status::invalid_argument(error.to_string())
+        })?;
         if node.get(&keys::vm_document(&name), Consistency::Stale).await?.0.is_some() {
             clashes.push(format!("VM `{name}` already exists"));
         }

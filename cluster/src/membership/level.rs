@@ -5,8 +5,9 @@
 //! changes `Joins` once more after it has become a member, and only if it still meets the level. So
 //! either the raise sees that member, or the raise conflicts, or the joiner is removed again.
 
-use proto::record::LevelRecord;
-use proto::{Level, NodeId, Reason, Revision, keys};
+use proto_internal::Reason;
+use proto_types::record::LevelRecord;
+use proto_types::{Level, NodeId, Revision, keys};
 use tonic::Status;
 
 use super::{ATTEMPTS, NEXT_NODE_ID, read, removal};

@@ -11,8 +11,9 @@ pub(crate) mod rename;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::record::{RemovalRecord, RemovalState, Unknown};
-use proto::{Level, Name, NodeId, keys, v1};
+use proto_internal::v1;
+use proto_types::record::{RemovalRecord, RemovalState, Unknown};
+use proto_types::{Level, Name, NodeId, keys};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -136,7 +137,7 @@ pub(crate) async fn issue_client(
 ) -> Result<v1::IssueClientResponse, MembershipError> {
     let name: Name = name
         .parse()
-        .map_err(|error: proto::InvalidName| MembershipError::Invalid(error.to_string()))?;
+        .map_err(|error: proto_types::InvalidName| MembershipError::Invalid(error.to_string()))?;
     check_client(&name)?;
     let (certificate_pem, record) =
         certificates::issue_client(node, name.as_str(), csr_pem, caller).await?;
@@ -213,7 +214,7 @@ pub(crate) async fn enrol(
     let name: Name = request
         .node_name
         .parse()
-        .map_err(|error: proto::InvalidName| Status::invalid_argument(error.to_string()))?;
+        .map_err(|error: proto_types::InvalidName| Status::invalid_argument(error.to_string()))?;
     check_clock(request.now_unix_s, unix_now_s())?;
     check_label(&name).map_err(|error| Status::invalid_argument(error.to_string()))?;
     check_described(&request.api_address, &request.enrol_address, &request.zone)

@@ -12,8 +12,8 @@
 //!
 //! Each step can be repeated: whatever interrupted a removal, asking again (by name or id) ends it.
 
-use proto::record::{Phase, Placement, RemovalRecord, RemovalState};
-use proto::{NodeId, Revision, keys};
+use proto_types::record::{Phase, Placement, RemovalRecord, RemovalState};
+use proto_types::{NodeId, Revision, keys};
 use serde_json::Value;
 use tokio::time::Instant;
 

@@ -9,7 +9,7 @@
 //! Invariants: a name that a member is called by is always claimed; what is claimed when a node's
 //! removal is announced is given back by the removal, and nothing is claimed after.
 
-use proto::{Name, NodeId, Revision, keys};
+use proto_types::{Name, NodeId, Revision, keys};
 use tokio::time::Instant;
 
 use crate::consensus::{Forward, Forwarded};

@@ -11,8 +11,8 @@
 use std::io;
 use std::time::Duration;
 
-use proto::record::{AgeMark, AgeRecord};
-use proto::{Revision, keys};
+use proto_types::record::{AgeMark, AgeRecord};
+use proto_types::{Revision, keys};
 use tokio::time::Instant;
 
 use super::Node;

@@ -1,4 +1,4 @@
-//! A backup: the latest values of one view of the database, in the format of [`proto::backup`].
+//! A backup: the latest values of one view of the database, in the format of [`proto_types::backup`].
 //!
 //! A thread reads the view and hands out pieces through a channel that holds a few; so neither the
 //! state nor the file is ever in memory, and writes go on meanwhile. The view keeps RocksDB from
@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::stream::{BoxStream, StreamExt};
-use proto::Level;
-use proto::backup::{Header, Writer, is_kept};
+use proto_types::Level;
+use proto_types::backup::{Header, Writer, is_kept};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio_stream::wrappers::ReceiverStream;

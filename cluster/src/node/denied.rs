@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use proto::record::CertificateRecord;
-use proto::{NodeId, keys};
+use proto_types::record::CertificateRecord;
+use proto_types::{NodeId, keys};
 use tonic::{Request, Status};
 
 use super::Node;
@@ -63,8 +63,8 @@ fn each(view: &View<'_>, prefix: &str, mut f: impl FnMut(&str, &[u8])) -> std::i
 pub(super) async fn follow(node: Arc<Node>) {
     while node.alive().is_ok() {
         let watches = (
-            node.watch(keys::REMOVALS, proto::Revision(0)),
-            node.watch(keys::CERTIFICATES, proto::Revision(0)),
+            node.watch(keys::REMOVALS, proto_types::Revision(0)),
+            node.watch(keys::CERTIFICATES, proto_types::Revision(0)),
         );
         // After the watches began: what changes between is seen by them.
         node.refresh_denied();

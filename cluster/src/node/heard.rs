@@ -5,7 +5,7 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use proto::NodeId;
+use proto_types::NodeId;
 use tokio::time::Instant;
 
 use super::Node;

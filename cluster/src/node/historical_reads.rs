@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::Revision;
+use proto_types::Revision;
 use tokio::time::Instant;
 
 use super::Node;

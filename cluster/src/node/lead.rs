@@ -94,7 +94,7 @@ impl Node {
                 Ok(confirmed) => Forwarded::ReadIndex(confirmed.index),
                 Err(other) => other,
             },
-            Forward::AddLearner { id, .. } if self.is_leaving(proto::NodeId(id)) => {
+            Forward::AddLearner { id, .. } if self.is_leaving(proto_types::NodeId(id)) => {
                 Forwarded::Refused(
                     "it was removed from the cluster, or is being removed".to_owned(),
                 )

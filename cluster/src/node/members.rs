@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use proto::NodeId;
+use proto_types::NodeId;
 
 use super::Node;
 use crate::consensus::{Forward, Forwarded, MemberNode, Metrics, change, rebuild};

@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use proto::NodeId;
+use proto_types::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

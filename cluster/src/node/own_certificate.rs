@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, PoisonError};
 
-use proto::NodeId;
+use proto_types::NodeId;
 use tokio::sync::Notify;
 
 use crate::identity::{Certificate, Identity, Pair, PeerIdentity};

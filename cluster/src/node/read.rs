@@ -1,6 +1,6 @@
 //! Reads of the present state.
 
-use proto::{Revision, keys};
+use proto_types::{Revision, keys};
 use tokio::time::Instant;
 
 use super::Node;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use proto::record::{RemovalRecord, RemovalState};
-use proto::{NodeId, keys};
+use proto_types::record::{RemovalRecord, RemovalState};
+use proto_types::{NodeId, keys};
 
 use super::Node;
 use crate::machine::{Read, Record, Table, decode};

@@ -5,9 +5,9 @@
 use std::io;
 use std::time::Duration;
 
-use proto::document::parse;
-use proto::documents::ClusterDocument;
-use proto::keys;
+use proto_types::document::parse;
+use proto_types::documents::ClusterDocument;
+use proto_types::keys;
 
 use crate::config::{ClusterConfig, Limits, Retention};
 use crate::machine::{DataLimits, Read, Record, Table, Usage, decode, limits};

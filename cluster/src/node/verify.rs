@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::record::{MemberVerification, VerificationOutcome, VerificationRecord};
-use proto::{keys, v1};
+use proto_internal::v1;
+use proto_types::keys;
+use proto_types::record::{MemberVerification, VerificationOutcome, VerificationRecord};
 use tokio::time::Instant;
 
 use crate::consensus::{Checked, Checksum, Forward, Forwarded};
@@ -284,7 +285,7 @@ impl Drop for Turns {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::NodeId;
+    use proto_types::NodeId;
 
     fn member(id: u64) -> Member {
         Member {

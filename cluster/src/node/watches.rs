@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{BoxStream, StreamExt};
-use proto::{Revision, keys};
+use proto_types::{Revision, keys};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
-use proto::Revision;
+use proto_types::Revision;
 
 use super::Node;
 use crate::consensus::{Forward, Forwarded};

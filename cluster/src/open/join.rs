@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use proto::v1::enrolment_client::EnrolmentClient;
-use proto::v1::{Brought, EnrolRequest, EnrolResponse};
-use proto::{Level, Name, NodeId};
+use proto_internal::v1::enrolment_client::EnrolmentClient;
+use proto_internal::v1::{Brought, EnrolRequest, EnrolResponse};
+use proto_types::{Level, Name, NodeId};
 use tonic::Code;
 
 use crate::config::ClusterConfig;

@@ -7,7 +7,8 @@
 
 use std::path::{Path, PathBuf};
 
-use proto::{NodeId, v1};
+use proto_internal::v1;
+use proto_types::NodeId;
 
 use crate::cluster::Cluster;
 use crate::config::ClusterConfig;

@@ -9,7 +9,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use proto::{Level, Name, NodeId, v1};
+use proto_internal::v1;
+use proto_types::{Level, Name, NodeId};
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::Instant;
 

@@ -20,9 +20,9 @@ use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::sync::Arc;
 
-use proto::backup::{BackupError, Header, Reader, Row, is_kept};
-use proto::record::{Phase, Placement, Requested};
-use proto::{Generation, InvalidName, Level, Name, NodeId, VmId, keys};
+use proto_types::backup::{BackupError, Header, Reader, Row, is_kept};
+use proto_types::record::{Phase, Placement, Requested};
+use proto_types::{Generation, InvalidName, Level, Name, NodeId, VmId, keys};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 

@@ -1,6 +1,6 @@
 //! The private records of logins, under [`keys::LOGINS`], and the key that signs sessions.
 
-use proto::keys;
+use proto_types::keys;
 use ring::hmac;
 
 use crate::error::StoreError;

@@ -17,8 +17,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use proto::NodeId;
-use proto::v1::RenewRequest;
+use proto_internal::v1::RenewRequest;
+use proto_types::NodeId;
 use tokio::time::Instant;
 
 use crate::config::ClusterConfig;

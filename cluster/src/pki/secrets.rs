@@ -1,7 +1,7 @@
 //! Secrets that people give to the cluster (the password of a BMC, say): encrypted in the store under
 //! the key that each member has on its disk, see `identity::seal`. No request gives them back.
 
-use proto::{Name, Revision, keys};
+use proto_types::{Name, Revision, keys};
 use zeroize::Zeroizing;
 
 use crate::error::StoreError;

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::{Revision, keys};
+use proto_types::{Revision, keys};
 
 use crate::error::StoreError;
 use crate::host::blocking;

@@ -38,8 +38,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use proto::record::Placement;
-use proto::{Name, NodeId, VmId, keys};
+use proto_types::record::Placement;
+use proto_types::{Name, NodeId, VmId, keys};
 use zeroize::Zeroizing;
 
 use crate::config::ClusterConfig;

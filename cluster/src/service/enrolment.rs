@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::v1;
-use proto::v1::enrolment_server::Enrolment;
+use proto_internal::v1;
+use proto_internal::v1::enrolment_server::Enrolment;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use proto::NodeId;
-use proto::v1::raft_server::Raft as RaftApi;
-use proto::v1::{RaftMessage, RenewRequest, RenewResponse, SnapshotChunk};
+use proto_internal::v1::raft_server::Raft as RaftApi;
+use proto_internal::v1::{RaftMessage, RenewRequest, RenewResponse, SnapshotChunk};
+use proto_types::NodeId;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, TryLockError};
 
-use proto::Level;
+use proto_types::Level;
 use rocksdb::{DB, FlushOptions, WriteBatch};
 
 use super::FolderLock;

@@ -14,7 +14,7 @@
 use std::io;
 use std::path::Path;
 
-use proto::Level;
+use proto_types::Level;
 use rocksdb::{DB, WriteBatch};
 
 use super::db::{LOG, io_error, open_error};

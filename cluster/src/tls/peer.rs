@@ -1,6 +1,6 @@
 //! Who is at the other end of a connection.
 
-use proto::NodeId;
+use proto_types::NodeId;
 use tonic::{Extensions, Request, Status};
 
 use crate::identity::PeerIdentity;

@@ -168,7 +168,7 @@ impl ServerCertVerifier for Roots {
 
 #[cfg(test)]
 mod tests {
-    use proto::NodeId;
+    use proto_types::NodeId;
 
     use super::*;
     use crate::identity::{Ca, Life, request};

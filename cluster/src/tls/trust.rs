@@ -17,8 +17,8 @@ use std::task::{Context, Poll};
 
 use arc_swap::ArcSwap;
 use futures::task::AtomicWaker;
-use proto::NodeId;
-use proto::record::CertificateHolder;
+use proto_types::NodeId;
+use proto_types::record::CertificateHolder;
 use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nix::errno::Errno;
-use proto::Revision;
+use proto_types::Revision;
 
 use super::commit::Failure;
 use super::inode::{Body, ROOT};

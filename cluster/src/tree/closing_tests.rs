@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::poll;
-use proto::Revision;
+use proto_types::Revision;
 use tempfile::TempDir;
 use tokio::sync::{Semaphore, watch};
 

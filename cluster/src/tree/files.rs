@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use nix::errno::Errno;
-use proto::Revision;
+use proto_types::Revision;
 
 use super::buffer::{Buffer, Plan};
 use super::commit::Failure;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use proto::{Revision, keys};
+use proto_types::{Revision, keys};
 
 use super::names;
 use super::namespace::Change;

@@ -1,7 +1,7 @@
 //! Files that nobody wrote: what this node knows, as text for scripts and people.
 
-use proto::record::Placement;
-use proto::{Revision, keys};
+use proto_types::record::Placement;
+use proto_types::{Revision, keys};
 use serde::Serialize;
 
 use super::inode::Generated;

@@ -176,7 +176,7 @@ fn attach(
         device.as_raw_fd()
     );
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOATIME;
-    mount(Some(SOURCE), path, Some(proto::TREE_TYPE), flags, Some(options.as_str()))?;
+    mount(Some(SOURCE), path, Some(proto_types::TREE_TYPE), flags, Some(options.as_str()))?;
     let serving = serve(tree, runtime, OwnedFd::from(device), ends);
     if serving.is_err() {
         detach(path);
@@ -257,5 +257,5 @@ async fn look(wanted: &Path) -> Result<Look, MountError> {
 fn is_mounted(path: &Path) -> io::Result<bool> {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
     let path = path.to_string_lossy();
-    Ok(proto::tree_mounts(&mounts).iter().any(|mount| *mount == path))
+    Ok(proto_types::tree_mounts(&mounts).iter().any(|mount| *mount == path))
 }

@@ -4,8 +4,8 @@
 use std::ffi::OsStr;
 
 use nix::errno::Errno;
-use proto::documents::DocumentPath;
-use proto::keys;
+use proto_types::documents::DocumentPath;
+use proto_types::keys;
 
 /// Longest name of one file or folder, bytes.
 pub(super) const NAME_MAX: usize = 255;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
-use proto::Revision;
+use proto_types::Revision;
 
 use super::change::{is_empty, keep};
 use super::commit::Failure;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use nix::errno::Errno;
-use proto::{Revision, keys};
+use proto_types::{Revision, keys};
 
 use super::names;
 use crate::error::{StoreError, WatchError};

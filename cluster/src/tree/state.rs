@@ -137,10 +137,10 @@ impl Tree {
 
     /// Reads `priv/` again. The watch does not show it; it changes rarely.
     pub(super) async fn refresh_private(&self) -> Result<(), Errno> {
-        let files = self.source.list_under(proto::keys::PRIV).await?;
+        let files = self.source.list_under(proto_types::keys::PRIV).await?;
         let files = files.into_iter();
         let files = files.map(|file| (file.key, file.revision, file.size, file.seconds));
-        self.change(|names| ((), names.replace(proto::keys::PRIV, files.collect())));
+        self.change(|names| ((), names.replace(proto_types::keys::PRIV, files.collect())));
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 //! mounted tree, the API and the commands use it.
 
 use async_trait::async_trait;
-use proto::Revision;
+use proto_types::Revision;
 
 /// One file to write or to remove.
 #[derive(Debug, Clone, PartialEq, Eq)]

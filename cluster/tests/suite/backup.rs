@@ -10,9 +10,9 @@ use cluster::{
     Cluster, Consistency, Opened, RestoreError, Restored, SecretError, StoreError, Txn, open,
 };
 use futures::StreamExt;
-use proto::backup::{Header, Reader, Writer};
-use proto::record::{DiskClaim, Phase, Placement, Requested, Resume};
-use proto::{Generation, Level, Name, NodeId, Revision, VmId, keys};
+use proto_types::backup::{Header, Reader, Writer};
+use proto_types::record::{DiskClaim, Phase, Placement, Requested, Resume};
+use proto_types::{Generation, Level, Name, NodeId, Revision, VmId, keys};
 
 use crate::common::{LIMIT, Lab, Outcome, TestNode, serve, test_config};
 

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use cluster::{MembershipError, Txn};
-use proto::{Name, NodeId};
+use proto_types::{Name, NodeId};
 
 use crate::common::{Lab, Outcome, TestNode};
 use crate::joining::papers_from;

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use cluster::{MembershipError, Txn};
-use proto::v1::CaStatus;
+use proto_internal::v1::CaStatus;
 
 use crate::certificates::{any, connect, hangs_up, list, node_papers};
 use crate::common::{Lab, Outcome, TestNode};

@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cluster::{Cluster, ClusterConfig, MembershipError, Txn};
-use proto::record::{RemovalRecord, RemovalState};
-use proto::v1::raft_client::RaftClient;
-use proto::{keys, v1};
+use proto_internal::v1;
+use proto_internal::v1::raft_client::RaftClient;
+use proto_types::keys;
+use proto_types::record::{RemovalRecord, RemovalState};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::io::AsyncReadExt;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::common::{Lab, Outcome};
 use cluster::{Change, Cluster, ReadAtError, StoreError, Txn};
-use proto::{Revision, keys};
+use proto_types::{Revision, keys};
 
 async fn put(cluster: &Cluster, key: &str, value: &str, author: &str) -> Outcome<Revision> {
     let txn = Txn::new().put(key, value).by(author);

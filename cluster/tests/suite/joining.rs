@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use crate::common::{LIMIT, Lab, Outcome, TestNode};
 use cluster::{JoinError, OpenError, Opened, open};
-use proto::v1;
-use proto::v1::enrolment_client::EnrolmentClient;
-use proto::v1::raft_client::RaftClient;
+use proto_internal::v1;
+use proto_internal::v1::enrolment_client::EnrolmentClient;
+use proto_internal::v1::raft_client::RaftClient;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::net::TcpStream;

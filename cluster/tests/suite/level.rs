@@ -6,9 +6,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use cluster::{Cluster, Consistency, StoreError, Txn};
-use proto::v1::EnrolRequest;
-use proto::v1::enrolment_client::EnrolmentClient;
-use proto::{Level, Reason, keys};
+use proto_internal::Reason;
+use proto_internal::v1::EnrolRequest;
+use proto_internal::v1::enrolment_client::EnrolmentClient;
+use proto_types::{Level, keys};
 use tokio::runtime::Runtime;
 use tonic::Status;
 

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use cluster::{Cluster, Consistency, StoreError, Txn, WatchError};
-use proto::{Revision, keys};
+use proto_types::{Revision, keys};
 
 use crate::common::{Lab, Outcome};
 use crate::replication::has_been_cut_off;

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use crate::common::{Lab, Outcome};
 use cluster::{Cluster, Consistency, MembershipError, Txn};
-use proto::record::{RemovalRecord, RemovalState};
-use proto::{NodeId, keys};
+use proto_types::record::{RemovalRecord, RemovalState};
+use proto_types::{NodeId, keys};
 
 fn voters(lab: &Lab, on: usize) -> Outcome<Vec<u64>> {
     let members = lab.members(on)?;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster::{Consistency, Member, RebuildError, Txn};
-use proto::v1::RaftMessage;
-use proto::v1::raft_client::RaftClient;
+use proto_internal::v1::RaftMessage;
+use proto_internal::v1::raft_client::RaftClient;
 use tonic::Code;
 
 use crate::common::{Lab, Outcome, TestNode};

@@ -6,10 +6,10 @@ use std::os::unix::fs::PermissionsExt;
 use cluster::{
     Cluster, Consistency, OpenError, Opened, RecoverError, Recovered, Survivor, Txn, open,
 };
-use proto::record::{Phase, Placement, Requested};
-use proto::v1::RaftMessage;
-use proto::v1::raft_client::RaftClient;
-use proto::{Generation, Name, NodeId, VmId, keys};
+use proto_internal::v1::RaftMessage;
+use proto_internal::v1::raft_client::RaftClient;
+use proto_types::record::{Phase, Placement, Requested};
+use proto_types::{Generation, Name, NodeId, VmId, keys};
 
 use crate::common::{Lab, Outcome, TestNode};
 use crate::joining::{Papers, dial};

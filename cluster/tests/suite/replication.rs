@@ -12,7 +12,7 @@ use cluster::{
     Cluster, Consistency, MembershipError, StoreError, Txn, TxnOutcome, WatchError, WatchEvent,
 };
 use futures::StreamExt;
-use proto::{NodeId, Revision};
+use proto_types::{NodeId, Revision};
 
 async fn value(cluster: &Cluster, key: &str) -> Outcome<Option<String>> {
     let (kv, _) = cluster.get(key, Consistency::Linearizable).await?;
@@ -602,7 +602,7 @@ fn where_all_disks_are_full_one_is_elected_stays_and_reads() -> Outcome {
     };
     lab.wait("there is a leader that reads", reads)?;
     let (leader, begin) = (lab.leader()?, Instant::now());
-    let epoch = Txn::new().put(proto::keys::HA_LEADER, "{}");
+    let epoch = Txn::new().put(proto_types::keys::HA_LEADER, "{}");
     assert!(lab.nodes[leader].run(|c| async move { c.txn(epoch).await })??.committed());
     while begin.elapsed() < Duration::from_secs(4) {
         let confirmed = lab.nodes[leader].run(|c| async move { c.await_confirmation().await })?;

@@ -1,8 +1,8 @@
 //! Placements that this release cannot read, in recovery and in the removal of a node.
 
 use cluster::{Consistency, MembershipError, Txn};
-use proto::record::{Phase, Placement, Requested};
-use proto::{Generation, NodeId};
+use proto_types::record::{Phase, Placement, Requested};
+use proto_types::{Generation, NodeId};
 use serde_json::json;
 
 use crate::backup::placement;

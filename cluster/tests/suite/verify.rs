@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use cluster::Txn;
-use proto::v1;
+use proto_internal::v1;
 
 use crate::common::{Lab, Outcome};
 

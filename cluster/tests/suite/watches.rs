@@ -6,7 +6,7 @@ use crate::common::{LIMIT, Lab, Outcome};
 use cluster::{Cluster, Txn, WatchBatch, WatchError, WatchEvent};
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use proto::Revision;
+use proto_types::Revision;
 
 type Batches = BoxStream<'static, Result<WatchBatch, WatchError>>;
 

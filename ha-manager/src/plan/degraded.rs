@@ -1,8 +1,8 @@
 //! What an operator should know: protection that is missing, rules that do not hold, and a failure
 //! that the cluster could not bear.
 
-use proto::record::Requested;
-use proto::{Name, NodeId};
+use proto_types::record::Requested;
+use proto_types::{Name, NodeId};
 
 use super::lost::Lost;
 use super::{Explainer, heat};

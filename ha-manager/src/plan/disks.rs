@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use proto::record::DisksFailed;
-use proto::{Name, NodeId};
+use proto_types::record::DisksFailed;
+use proto_types::{Name, NodeId};
 
 use super::lost::Lost;
 use super::moves::Move;

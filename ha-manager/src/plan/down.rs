@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::record::{Phase, Requested};
-use proto::{Name, NodeId};
+use proto_types::record::{Phase, Requested};
+use proto_types::{Name, NodeId};
 
 use super::{Action, Planner, VmReport, because, vm_ref};
 use crate::detector::{NodeState, Verdict};

@@ -1,8 +1,8 @@
 //! Why a VM is where it is, and why not elsewhere: asked for one VM, of a plan and what it was
 //! decided on.
 
-use proto::record::{Phase, Requested};
-use proto::{Name, NodeId};
+use proto_types::record::{Phase, Requested};
+use proto_types::{Name, NodeId};
 use serde::Serialize;
 
 use super::{Plan, VmReport, because};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use proto::NodeId;
-use proto::record::{Phase, Placement, Requested};
+use proto_types::NodeId;
+use proto_types::record::{Phase, Placement, Requested};
 
 use super::{Action, FencedVm, Planner, because, vm_ref};
 use crate::detector::{NodeState, Verdict};
@@ -14,7 +14,7 @@ use crate::state::{NodeView, PowerFencing, VmView};
 impl<'a> Planner<'a> {
     pub(super) fn plan_fencing(&mut self) {
         self.forgive();
-        let mut owned: BTreeMap<NodeId, Vec<(&'a proto::Name, &'a VmView)>> = BTreeMap::new();
+        let mut owned: BTreeMap<NodeId, Vec<(&'a proto_types::Name, &'a VmView)>> = BTreeMap::new();
         let suspects: Vec<(&NodeId, &NodeView)> = self
             .state()
             .nodes
@@ -41,7 +41,7 @@ impl<'a> Planner<'a> {
         &mut self,
         node: NodeId,
         view: &NodeView,
-        owned: &[(&'a proto::Name, &'a VmView)],
+        owned: &[(&'a proto_types::Name, &'a VmView)],
     ) {
         let name = &view.record.name;
         let state = self.node_state(node);
@@ -126,7 +126,7 @@ impl Planner<'_> {
         &mut self,
         node: NodeId,
         view: &NodeView,
-        owned: &[(&proto::Name, &VmView)],
+        owned: &[(&proto_types::Name, &VmView)],
         age_ms: u64,
     ) -> bool {
         match self.placer.observations.power.get(&node) {
@@ -146,7 +146,7 @@ impl Planner<'_> {
 
     /// An unreadable placement counts: once it is repaired, its VM is taken from a fenced node at once. So does a VM
     /// that is being handed over to the node.
-    fn may_run_vms(&self, node: NodeId, owned: &[(&proto::Name, &VmView)]) -> bool {
+    fn may_run_vms(&self, node: NodeId, owned: &[(&proto_types::Name, &VmView)]) -> bool {
         let is_handed = |it: &Placement| it.ha && it.handed_to() == Some(node);
         may_run_any(owned)
             || self.state().rules.unreadable.may_run_any(node)
@@ -155,7 +155,11 @@ impl Planner<'_> {
 
     /// Whether the silence of a dead node leaves open that it hangs, with VMs in it, and wakes again:
     /// nothing has reset it.
-    fn may_hang_with_vms(&mut self, view: &NodeView, owned: &[(&proto::Name, &VmView)]) -> bool {
+    fn may_hang_with_vms(
+        &mut self,
+        view: &NodeView,
+        owned: &[(&proto_types::Name, &VmView)],
+    ) -> bool {
         let may_run = self.may_run_vms(view.record.node_id, owned);
         if !(may_run && (!view.silence_is_enough() || view.unarmed)) {
             return false;
@@ -176,7 +180,7 @@ impl Planner<'_> {
 }
 
 /// Whether a process of one of these VMs may be at its owner.
-fn may_run_any(owned: &[(&proto::Name, &VmView)]) -> bool {
+fn may_run_any(owned: &[(&proto_types::Name, &VmView)]) -> bool {
     let at_rest = |phase| {
         matches!(phase, Phase::Stopped | Phase::Error | Phase::Recovering | Phase::Unplaceable)
     };

@@ -4,7 +4,7 @@
 //!
 //! Never: stops a VM for it, or moves one where nothing should go either.
 
-use proto::Name;
+use proto_types::Name;
 
 use super::moves::Move;
 use super::{Cause, Planner};

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::{Name, NodeId};
+use proto_types::{Name, NodeId};
 
 use crate::detector::NodeState;
 use crate::state::{ClusterState, Observations, Outages, VmView};

@@ -43,8 +43,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
-use proto::record::{DisksFailed, Phase};
-use proto::{Name, NodeId, Revision};
+use proto_types::record::{DisksFailed, Phase};
+use proto_types::{Name, NodeId, Revision};
 use serde::Serialize;
 
 pub use explain::{Explainer, Place};

@@ -7,8 +7,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use proto::record::{Absence, AbsenceKind, Phase};
-use proto::{Name, NodeId};
+use proto_types::record::{Absence, AbsenceKind, Phase};
+use proto_types::{Name, NodeId};
 
 use super::{Action, Cause, Planner, VmReport, because, vm_ref};
 use crate::detector::NodeState;
@@ -504,5 +504,5 @@ impl<'a> Planner<'a> {
 
 /// People asked HA to leave it alone, or it is not asked to run by HA but may be moved all the same.
 fn may_be_touched(vm: &VmView) -> bool {
-    vm.placement.requested != proto::record::Requested::Ignored
+    vm.placement.requested != proto_types::record::Requested::Ignored
 }

@@ -1,6 +1,6 @@
 //! Starts that wait at their owner.
 
-use proto::Name;
+use proto_types::Name;
 
 use super::{Action, Planner, because, vm_ref};
 use crate::detector::NodeState;

@@ -1,6 +1,6 @@
 //! The record of a disk's two copies, and the changes that decisions propose to it.
 
-use proto::NodeId;
+use proto_types::NodeId;
 
 /// Counts the committed changes of one record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

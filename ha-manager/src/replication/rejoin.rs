@@ -1,6 +1,6 @@
 //! How a copy becomes current again: attach, connect, resync, mark.
 
-use proto::NodeId;
+use proto_types::NodeId;
 
 use super::{Change, Copies, Denied, Disk, Link, Standing, View};
 

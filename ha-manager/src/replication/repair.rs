@@ -1,6 +1,6 @@
 //! What to do when a copy is lost: record a failed disk, replace the copy, or accept data loss.
 
-use proto::NodeId;
+use proto_types::NodeId;
 
 use super::{Change, Copies, Denied, Disk, Replica, Standing, View};
 

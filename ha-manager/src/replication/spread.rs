@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use proto::NodeId;
+use proto_types::NodeId;
 
 /// A live node of the pool, other than the one that keeps the first copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The refusals and bad inputs. The formal model checks the protocol as a whole.
 
-use proto::{Generation, NodeId};
+use proto_types::{Generation, NodeId};
 
 use super::Standing::{Current, Stale, Unconfirmed};
 use super::*;

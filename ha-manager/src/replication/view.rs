@@ -1,6 +1,6 @@
 //! The inputs of a decision besides the record: DRBD's state on one node, and the VM's owner.
 
-use proto::{Generation, NodeId};
+use proto_types::{Generation, NodeId};
 
 use super::Denied;
 

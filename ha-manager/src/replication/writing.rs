@@ -1,6 +1,6 @@
 //! Which node may be primary, write without its peer, or change its peer.
 
-use proto::NodeId;
+use proto_types::NodeId;
 
 use super::{Change, Copies, Denied, Disk, Link, Replica, Standing, View, Writer};
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::Name;
+use proto_types::Name;
 
 use super::{Kind, Rule, Rules, WEIGHT_MAX};
 

@@ -14,14 +14,14 @@ use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::fmt;
 use std::iter::Peekable;
 
-use proto::documents::{RuleSpec, RulesDocument};
-use proto::{ByteSize, Name, NodeId};
+use proto_types::documents::{RuleSpec, RulesDocument};
+use proto_types::{ByteSize, Name, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::{Devices, Unreadable};
 
 pub use conflicts::Conflict;
-pub use proto::documents::{RuleKind as Kind, WEIGHT_MAX};
+pub use proto_types::documents::{RuleKind as Kind, WEIGHT_MAX};
 
 /// One rule, as it is written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

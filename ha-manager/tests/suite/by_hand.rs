@@ -2,7 +2,7 @@
 
 use ha_manager::{ByHand, FenceDenied, Timing, Verdict, plan_by_hand};
 use proptest::prelude::*;
-use proto::record::Phase;
+use proto_types::record::Phase;
 
 use crate::common::{Cluster, id, name, words};
 

@@ -6,8 +6,8 @@ use ha_manager::{
     Action, ClusterState, Explainer, Mobility, NodeView, Now, Observations, Plan, Policy, Rules,
     Verdict, VmRef, VmReport, VmView, Wishes,
 };
-use proto::record::{NodeRecord, Phase, Placement, Requested};
-use proto::{Name, NodeId, Revision};
+use proto_types::record::{NodeRecord, Phase, Placement, Requested};
+use proto_types::{Name, NodeId, Revision};
 
 pub(crate) const MIB: u64 = 1 << 20;
 
@@ -139,7 +139,7 @@ fn number(flags: &[&str], prefix: &str) -> Option<u64> {
 }
 
 fn size(flags: &[&str]) -> Option<u64> {
-    flags.iter().find_map(|flag| Some(flag.parse::<proto::ByteSize>().ok()?.0))
+    flags.iter().find_map(|flag| Some(flag.parse::<proto_types::ByteSize>().ok()?.0))
 }
 
 fn absence(flags: &[&str]) -> serde_json::Value {

@@ -1,7 +1,7 @@
 //! Placement in a cluster whose nodes have CPUs of different vendors.
 
 use ha_manager::{Denied, check_target, place};
-use proto::record::CpuidRecord;
+use proto_types::record::CpuidRecord;
 
 use crate::common::{Cluster, id, name};
 

@@ -246,7 +246,7 @@ fn huge_pages_are_counted_by_size_and_apart_from_other_memory() {
     }
     cluster.state.nodes.get_mut(&id("node3")).unwrap().record.huge_bytes = Some([3 << 30, 0]);
     let sizes = [("a", 1 << 30), ("b", 2 << 20), ("c", 2 << 20)];
-    let sizes = sizes.map(|(vm, bytes)| (name(vm), proto::ByteSize(bytes)));
+    let sizes = sizes.map(|(vm, bytes)| (name(vm), proto_types::ByteSize(bytes)));
     cluster.state.rules = Arc::new(Rules::default().with_huge_pages(sizes));
     let mut actions = cluster.actions();
     actions.sort();

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ha_manager::{Detector, LeaseState, NodeLease, Timing, Verdict};
-use proto::NodeId;
+use proto_types::NodeId;
 
 /// splitmix64 (Steele, Lea, Flood 2014): enough for choices, the same everywhere.
 struct Random(u64);

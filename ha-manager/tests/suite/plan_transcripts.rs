@@ -6,8 +6,8 @@ use ha_manager::{
     Action, Attempts, Balance, Denied, NodeState, Now, Policy, Shutdown, Timing, check_target,
     place,
 };
-use proto::TimeSpan;
-use proto::documents::HaSettings;
+use proto_types::TimeSpan;
+use proto_types::documents::HaSettings;
 
 use crate::common::{self, Cluster, id, name};
 
@@ -809,7 +809,7 @@ fn new_vms_go_to_the_least_loaded_then_by_name() {
     let place = |cluster: &Cluster, mib: u64, leaving: Option<&str>| {
         let mut vm = cluster.state.vms[&name("new")].clone();
         vm.placement.memory_bytes = mib * common::MIB;
-        vm.placement.owner = leaving.map_or(proto::NodeId(0), common::id);
+        vm.placement.owner = leaving.map_or(proto_types::NodeId(0), common::id);
         let (state, observations) = (&cluster.state, &cluster.observations);
         let policy = &cluster.policy;
         place(state, observations, policy, &name("new"), &vm, leaving.is_some())

@@ -2,7 +2,7 @@
 
 use ha_manager::admit;
 use ha_manager::reserve::{in_words, shortfall};
-use proto::record::{Phase, Requested};
+use proto_types::record::{Phase, Requested};
 
 use crate::common::{Cluster, name};
 

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use proto::documents::{
+use proto_types::documents::{
     FirewallAction, FirewallDirection, FirewallDocuments, FirewallProtocol, FirewallRule,
     FirewallScope,
 };
-use proto::{AddressRange, FirewallPeer, PortRange};
+use proto_types::{AddressRange, FirewallPeer, PortRange};
 
 use crate::counter_names;
 use crate::rules::{Peers, Subject};

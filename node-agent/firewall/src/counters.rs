@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::documents::{FirewallDocuments, FirewallRule, FirewallScope};
+use proto_types::documents::{FirewallDocuments, FirewallRule, FirewallScope};
 
 use crate::hash;
 

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use proto::documents::{
+use proto_types::documents::{
     FirewallAction, FirewallDirection, FirewallDocuments, FirewallProtocol, FirewallRule,
     FirewallScope,
 };
-use proto::{FirewallPeer, Name, PortRange};
+use proto_types::{FirewallPeer, Name, PortRange};
 
 use crate::rules::Subject;
 use crate::{ClusterTraffic, Nic, Peers, guards, vms};

@@ -5,8 +5,8 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use proto::documents::FirewallProtocol;
-use proto::format_mac;
+use proto_types::documents::FirewallProtocol;
+use proto_types::format_mac;
 
 use crate::table::{Table, interface};
 use crate::{Nic, Packet};

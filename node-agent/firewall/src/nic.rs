@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use proto::{Name, format_mac};
+use proto_types::{Name, format_mac};
 
 use crate::hash;
 use crate::table::{interface, is_plain};

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use proto::documents::FirewallDirection::{In, Out};
-use proto::documents::FirewallProtocol::{Tcp, Udp};
-use proto::documents::{FirewallDirection, FirewallDocuments, FirewallProtocol};
-use proto::{MIGRATION_PORTS, Name};
+use proto_types::documents::FirewallDirection::{In, Out};
+use proto_types::documents::FirewallProtocol::{Tcp, Udp};
+use proto_types::documents::{FirewallDirection, FirewallDocuments, FirewallProtocol};
+use proto_types::{MIGRATION_PORTS, Name};
 
 use crate::chains::{Chains, merged};
 use crate::rules::Subject;

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use proto::documents::{
+use proto_types::documents::{
     FirewallAction, FirewallDirection, FirewallDocuments, FirewallRule, FirewallScope,
 };
-use proto::{AddressRange, FirewallPeer, Name};
+use proto_types::{AddressRange, FirewallPeer, Name};
 
 use crate::Nic;
 

@@ -1,12 +1,12 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use proto::documents::FirewallAction::{Accept, Drop, Reject};
-use proto::documents::FirewallDirection::{In, Out};
-use proto::documents::{
+use proto_types::documents::FirewallAction::{Accept, Drop, Reject};
+use proto_types::documents::FirewallDirection::{In, Out};
+use proto_types::documents::{
     FirewallAction, FirewallDirection, FirewallDocuments, FirewallProtocol, FirewallScope,
 };
-use proto::{AddressRange, Name};
+use proto_types::{AddressRange, Name};
 
 use crate::{
     Cause, ClusterTraffic, Nic, Packet, Peers, Trial, counter_names, explain_node, explain_vm,
@@ -127,7 +127,7 @@ fn no_node_rule_stops_the_clusters_traffic() {
         (tcp(In, "198.51.100.1", "192.0.2.1", 7400), Accept),
         (tcp(In, "192.0.2.2", "192.0.2.1", 7500), Drop),
         (tcp(Out, "192.0.2.1", "192.0.2.2", 7500), Accept),
-        (tcp(In, "198.51.100.1", "192.0.2.1", *proto::MIGRATION_PORTS.end()), Accept),
+        (tcp(In, "198.51.100.1", "192.0.2.1", *proto_types::MIGRATION_PORTS.end()), Accept),
         (tcp(In, "192.0.2.2", "192.0.2.1", 7800), Accept),
         (tcp(In, "198.51.100.1", "192.0.2.1", 8006), Drop),
         (tcp(In, "192.0.2.2", "192.0.2.1", 22), Drop),

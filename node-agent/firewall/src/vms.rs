@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use proto::documents::{FirewallDirection, FirewallDocuments, FirewallProtocol};
+use proto_types::documents::{FirewallDirection, FirewallDocuments, FirewallProtocol};
 
 use crate::chains::Chains;
 use crate::rules::Subject;

@@ -28,7 +28,7 @@ mod tests {
     #[test]
     fn only_the_names_of_downloads_count_as_cached() {
         let image = format!("p/{}", cached_name(&"0a".repeat(32), &"x".repeat(128)));
-        assert!(is_cached(&image) && proto::parse_image(&image).is_ok(), "{image}");
+        assert!(is_cached(&image) && proto_types::parse_image(&image).is_ok(), "{image}");
         assert!(!is_cached("p/cache-server-1.raw") && !is_cached("p/cache-01-data.raw"));
     }
 }

@@ -4,7 +4,8 @@
 //! node and for every kind of pool, and ends when the disk leaves its VM.
 
 use cluster::{Cluster, Consistency, Txn};
-use proto::{Reason, Revision, keys};
+use proto_internal::Reason;
+use proto_types::{Revision, keys};
 use serde_json::{Map, Value};
 use tokio::runtime::Handle;
 

@@ -3,7 +3,7 @@
 //! An operation records a name before it creates the image, and another image may take that name first.
 //! So each image gets an ID before it gets its name, and an undo deletes only images with its own IDs.
 
-use proto::{Name, parse_image};
+use proto_types::{Name, parse_image};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;

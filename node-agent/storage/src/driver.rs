@@ -12,8 +12,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use proto::record::{PoolKind, PoolRecord};
-use proto::{DiskSpec, NodeId};
+use proto_types::record::{PoolKind, PoolRecord};
+use proto_types::{DiskSpec, NodeId};
 use vmm_core::virtio::Image;
 
 use super::block::{ByRecord, Hold};

@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::str::FromStr;
 
-use proto::DiskFormat;
+use proto_types::DiskFormat;
 
 /// The word for a CD or DVD image, which VMs use as an [`ImageKind::Disk`].
 pub const ISO_KIND: &str = "iso";

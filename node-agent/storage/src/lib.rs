@@ -53,14 +53,15 @@ pub use usage::{usage, usage_of};
 
 use std::path::PathBuf;
 
-use proto::{Name, Reason};
+use proto_internal::Reason;
+use proto_types::Name;
 
 /// Why something in a pool failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// Not `pool/name`, or a name that is not a plain file name.
     #[error(transparent)]
-    Reference(#[from] proto::InvalidImage),
+    Reference(#[from] proto_types::InvalidImage),
     /// No such pool in the cluster.
     #[error("storage pool `{0}` does not exist: see `clusterctl storage list`")]
     UnknownPool(Name),

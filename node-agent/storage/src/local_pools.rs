@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
-use proto::record::{PoolKind, PoolRecord};
+use proto_types::record::{PoolKind, PoolRecord};
 
 use super::StorageError;
 use super::directory::{MARKER, read_marker, sync_folder};

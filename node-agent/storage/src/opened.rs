@@ -76,7 +76,7 @@ impl Pools {
     /// completed before the call. `None`: it is no volume that is attached here, or its driver
     /// cannot tell.
     pub fn data_ranges(&self, image: &str) -> Result<Option<Vec<Range<u64>>>, StorageError> {
-        let (pool, name) = proto::parse_image(image)?;
+        let (pool, name) = proto_types::parse_image(image)?;
         let Some(driver) = self.block(&pool).map(|context| context.driver()) else {
             return Ok(None);
         };

@@ -5,8 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
 
-use proto::Reason;
-use proto::record::PoolRecord;
+use proto_internal::Reason;
+use proto_types::record::PoolRecord;
 
 use super::StorageError;
 
@@ -119,7 +119,7 @@ fn resolved(path: &Path) -> PathBuf {
 mod tests {
     use std::fs;
 
-    use proto::record::PoolKind;
+    use proto_types::record::PoolKind;
 
     use super::*;
     use crate::Pool;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use proto::Name;
-use proto::record::PoolRecord;
+use proto_types::Name;
+use proto_types::record::PoolRecord;
 
 use super::driver::{Volumes, driver};
 use super::{ImageInfo, ImageKind, Import, StorageError};

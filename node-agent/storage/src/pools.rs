@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cluster::Cluster;
-use proto::documents::StorageDocument;
-use proto::record::PoolRecord;
-use proto::{DiskFormat, DiskSpec, Name, NodeId, VmSpec, parse_image};
+use proto_types::documents::StorageDocument;
+use proto_types::record::PoolRecord;
+use proto_types::{DiskFormat, DiskSpec, Name, NodeId, VmSpec, parse_image};
 use vmm_core::virtio::{Image, Qcow2Header, open_undelegated};
 
 use super::block::{BlockPool, Context, Hint, Role, User};
@@ -404,7 +404,7 @@ fn read_only(error: StorageError) -> StorageError {
                 "disk `{image}` has {found_bytes} bytes, and a read-only disk does not grow to the \
                  {size_bytes} bytes of its document: remove `size` or `readonly`"
             );
-            StorageError::refused(proto::Reason::ImageUnusable, message)
+            StorageError::refused(proto_internal::Reason::ImageUnusable, message)
         }
         other => other,
     }
@@ -412,7 +412,7 @@ fn read_only(error: StorageError) -> StorageError {
 
 #[cfg(test)]
 mod tests {
-    use proto::record::PoolKind;
+    use proto_types::record::PoolKind;
 
     use super::*;
 

@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 
-use proto::{DiskFormat, Generation, VmId};
+use proto_types::{DiskFormat, Generation, VmId};
 use serde::{Deserialize, Serialize};
 
 use super::{Pool, Pools, StorageError};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use proto::record::PoolRecord;
+use proto_types::record::PoolRecord;
 
 use super::{PoolUsage, Pools, StorageError};
 

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use proto::{Name, VmSpec};
+use proto_types::{Name, VmSpec};
 
 use super::ImageKind;
 
@@ -114,7 +114,7 @@ mod tests {
 
     fn by_uefi(name: &str) -> VmSpec {
         let mut spec = spec(name, "k", &[("base", true)]);
-        spec.boot = proto::BootSpec { uefi: true, ..proto::BootSpec::default() };
+        spec.boot = proto_types::BootSpec { uefi: true, ..proto_types::BootSpec::default() };
         spec
     }
 

@@ -6,7 +6,7 @@ mod tests;
 
 use std::io::{self, Read, Write};
 
-use proto::VmSpec;
+use proto_types::VmSpec;
 use tar::{EntryType, Header};
 
 use crate::Error;

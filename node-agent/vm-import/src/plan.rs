@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::{DiskFormat, Name, VmSpec};
+use proto_types::{DiskFormat, Name, VmSpec};
 
 use crate::{Report, text};
 

@@ -7,8 +7,9 @@ pub(crate) fn options(file_name: &str) -> Options {
     let mut options = Options::new("pool".parse().unwrap(), file_name);
     let networks =
         [("vmbr0", "lan"), ("vmbr1", "dmz"), ("lan", "lan"), ("vm-network", "vm-network")];
-    options.networks =
-        networks.map(|(from, to)| (from.to_owned(), to.parse::<proto::Name>().unwrap())).into();
+    options.networks = networks
+        .map(|(from, to)| (from.to_owned(), to.parse::<proto_types::Name>().unwrap()))
+        .into();
     options
 }
 
@@ -28,7 +29,7 @@ pub(crate) fn image_keys(plan: &Plan) -> Vec<&str> {
 #[track_caller]
 pub(crate) fn assert_imports_as(plan: &Plan, document: &str) {
     assert!(plan.report.blocking.is_empty(), "{:?}", plan.report.blocking);
-    assert_eq!(&plan.spec, proto::VmSpec::parse(document).unwrap().get());
+    assert_eq!(&plan.spec, proto_types::VmSpec::parse(document).unwrap().get());
 }
 
 /// Asserts that exactly `key` blocks the import, and that dropping it is enough.

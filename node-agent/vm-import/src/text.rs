@@ -1,7 +1,7 @@
 //! The encodings, escapes and number formats of other hypervisors' files.
 
 use base64::Engine as _;
-use proto::Name;
+use proto_types::Name;
 
 /// Decodes UTF-8 or UTF-16, without the BOM. Anything else is read as Latin-1, which is close to
 /// the windows-1252 of older VMware products.

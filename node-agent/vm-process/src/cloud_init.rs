@@ -10,7 +10,7 @@ use std::path::Path;
 
 use fatfs::{FileSystem, FormatVolumeOptions, FsOptions};
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use proto::{CloudInitSpec, Name, VmId};
+use proto_types::{CloudInitSpec, Name, VmId};
 use vmm_core::virtio::Image;
 
 use super::cloud_init_files::files;

@@ -3,7 +3,7 @@
 //! The user and the password go into `vendor-data`. cloud-init merges it below `user-data`, so the
 //! user's own text is never parsed or rewritten here. JSON is valid YAML, and quotes every value.
 
-use proto::{CloudInitAddress, CloudInitSpec, Name, NicSpec, VmId, format_mac};
+use proto_types::{CloudInitAddress, CloudInitSpec, Name, NicSpec, VmId, format_mac};
 use serde_json::{Map, Value, json};
 
 /// Each file's name and content. `macs` has the address of each NIC.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use proto::v1::{ConsoleInput, ConsoleOutput};
+use proto_internal::v1::{ConsoleInput, ConsoleOutput};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 use vmm_core::legacy::serial::SerialLine;

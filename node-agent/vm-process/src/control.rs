@@ -24,8 +24,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
-use proto::v1::{PageRange, VmProcessStatus};
-use proto::{Generation, LifeSign, Name, VmId};
+use proto_internal::v1::{PageRange, VmProcessStatus};
+use proto_types::{Generation, LifeSign, Name, VmId};
 use tonic::Status;
 use vmm_core::gate::{WriteGate, boottime_ns};
 use vmm_core::machine::{Machine, MachineError, MachineEvent, ResetCause};

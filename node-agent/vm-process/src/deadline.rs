@@ -10,7 +10,7 @@ use std::sync::{Mutex, TryLockError};
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use proto::v1::BindDeadlineRequest;
+use proto_internal::v1::BindDeadlineRequest;
 use tonic::Status;
 use vmm_core::gate::{NO_DEADLINE, WriteGate, boottime_ns};
 use vmm_core::threads::{self, Kind};

@@ -5,10 +5,10 @@ use std::num::NonZeroU64;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-use proto::DiskFormat;
-use proto::v1::{
+use proto_internal::v1::{
     DeviceList, GrowDiskRequest, LimitRequest, NetworkCard, PlugRequest, UnplugRequest,
 };
+use proto_types::DiskFormat;
 use tonic::Status;
 use vmm_core::pci::NewDevice;
 use vmm_core::virtio::{Backing, BlockConfig, Image, NetConfig, NicStatus, RateLimits, Tap};

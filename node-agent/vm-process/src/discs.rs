@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use proto::v1::ChangeDiscRequest;
+use proto_internal::v1::ChangeDiscRequest;
 use tonic::Status;
 use vmm_core::virtio::{Backing, Image};
 

@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use proto::DiskFormat;
-use proto::v1::{
+use proto_internal::v1::{
     DiskMoveRanges, DiskMoveStatus, MoveDisksRequest, MovedImage, ResolveDiskMoveRequest,
 };
+use proto_types::DiskFormat;
 use tonic::Status;
 use vmm_core::virtio::{Image, ImageTransfer};
 

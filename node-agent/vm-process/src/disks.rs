@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use proto::v1::{DiskTransfers, FailingDisk};
+use proto_internal::v1::{DiskTransfers, FailingDisk};
 use vmm_core::pci::PciRoot;
 use vmm_core::virtio::DiskHealth;
 

@@ -4,8 +4,8 @@ use std::io;
 use std::sync::{Arc, Weak};
 
 use futures::stream::{BoxStream, StreamExt as _, iter, unfold};
-use proto::v1::vm_display_server::VmDisplay;
-use proto::v1::{
+use proto_internal::v1::vm_display_server::VmDisplay;
+use proto_internal::v1::{
     DisplayInput, DisplayOutput, ScreenPart, ScreenshotRequest, SendKeysRequest, SendKeysResponse,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

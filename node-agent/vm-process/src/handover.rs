@@ -12,7 +12,7 @@ use vmm_core::migrate::tls::CONNECTIONS_MAX;
 
 /// Most files at a time: those of a migration. A network card has two for each pair of its queues.
 const FILES_MAX: usize = CONNECTIONS_MAX;
-const _: () = assert!(FILES_MAX >= 2 * proto::NIC_QUEUES_MAX as usize);
+const _: () = assert!(FILES_MAX >= 2 * proto_types::NIC_QUEUES_MAX as usize);
 
 /// Where they come in. What may come at the same time has sockets of its own, as only what came last counts.
 #[derive(Debug)]

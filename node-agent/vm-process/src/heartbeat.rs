@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use proto::LifeSign;
-use proto::v1::{GuestAgent, Heartbeat, VmProcessStatus};
+use proto_internal::v1::{GuestAgent, Heartbeat, VmProcessStatus};
+use proto_types::LifeSign;
 use tonic::Status;
 
 use super::control::{Control, Copying, Phase, State, internal};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 
-use proto::{
+use proto_types::{
     ByteSize, CpuModel, DiskCache, DiskFormat, DiskSpec, Generation, LifeSign, Name, VmId, VmSpec,
 };
 use serde::{Deserialize, Serialize};
@@ -198,7 +198,7 @@ pub struct IncomingLaunch {
     pub migration_id: String,
     /// SHA-256 of the source's one-off certificate, hexadecimal; no other peer is accepted.
     pub source_fingerprint: String,
-    /// Where to listen; port 0 stands for any free one of [`proto::MIGRATION_PORTS`].
+    /// Where to listen; port 0 stands for any free one of [`proto_types::MIGRATION_PORTS`].
     pub listen: SocketAddr,
     /// The wire version both sides agreed on.
     pub protocol: u32,
@@ -285,7 +285,7 @@ impl Launch {
 
     /// The controller of a disk.
     #[must_use]
-    pub fn bus(&self, disk: &DiskFile) -> proto::DiskBus {
+    pub fn bus(&self, disk: &DiskFile) -> proto_types::DiskBus {
         self.said_of(disk).map_or(self.spec.default_bus(), |said| self.spec.bus_of(said))
     }
 

@@ -71,8 +71,8 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
 use nix::sys::prctl::set_name;
-use proto::v1::vm_display_server::VmDisplayServer;
-use proto::v1::vm_process_server::VmProcessServer;
+use proto_internal::v1::vm_display_server::VmDisplayServer;
+use proto_internal::v1::vm_process_server::VmProcessServer;
 use tokio_stream::wrappers::UnixListenerStream;
 use vmm_core::machine::{Machine, MachineError, MachineEvent};
 use vmm_core::migrate::MovedDisk;

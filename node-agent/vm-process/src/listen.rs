@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener};
 
-use proto::MIGRATION_PORTS;
+use proto_types::MIGRATION_PORTS;
 use vmm_core::gate::boottime_ns;
 
 /// Listens at `address`. Port 0 stands for any free port of [`MIGRATION_PORTS`].

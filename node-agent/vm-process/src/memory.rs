@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use proto::v1::GuestMemory;
+use proto_internal::v1::GuestMemory;
 use tonic::Status;
 use vmm_core::memory::hotplug::BLOCK_BYTES;
 use vmm_core::virtio::{GuestStats, MemControl};

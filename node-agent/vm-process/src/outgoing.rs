@@ -6,8 +6,8 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use proto::v1::migrate_out_event::Event;
-use proto::v1::{
+use proto_internal::v1::migrate_out_event::Event;
+use proto_internal::v1::{
     MigrateOutEvent, MigrateOutRequest, MigrationDone, MigrationProgress, PauseTimes,
     VmProcessEmpty,
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
-use proto::Name;
+use proto_types::Name;
 use serde::{Deserialize, Serialize};
 use vmm_core::pc::vfio::{VfioConfig, VfioGroup};
 

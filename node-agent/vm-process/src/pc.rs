@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 
-use proto::{CdromBus, DiskBus};
+use proto_types::{CdromBus, DiskBus};
 use uuid::Uuid;
 use vmm_core::pc::platform::BootDevice;
 use vmm_core::pc::{DriveBus, NicModel, PcConfig};
@@ -55,7 +55,10 @@ pub(super) fn config(launch: &Launch) -> Result<PcConfig, BoxError> {
 /// The bus and the model that `PlugRequest.bus` names. Only one of them applies to a device.
 pub(super) fn attachment(word: &str) -> (DriveBus, NicModel) {
     let bus = DiskBus::from_word(word).map(drive_bus);
-    (bus.unwrap_or_default(), proto::NicModel::from_word(word).map(nic_model).unwrap_or_default())
+    (
+        bus.unwrap_or_default(),
+        proto_types::NicModel::from_word(word).map(nic_model).unwrap_or_default(),
+    )
 }
 
 fn drive_bus(bus: DiskBus) -> DriveBus {
@@ -66,18 +69,18 @@ fn drive_bus(bus: DiskBus) -> DriveBus {
     }
 }
 
-fn nic_model(model: proto::NicModel) -> NicModel {
+fn nic_model(model: proto_types::NicModel) -> NicModel {
     match model {
-        proto::NicModel::Virtio => NicModel::Virtio,
-        proto::NicModel::E1000 => NicModel::E1000,
+        proto_types::NicModel::Virtio => NicModel::Virtio,
+        proto_types::NicModel::E1000 => NicModel::E1000,
     }
 }
 
-fn boot_device(device: proto::BootDevice) -> BootDevice {
+fn boot_device(device: proto_types::BootDevice) -> BootDevice {
     match device {
-        proto::BootDevice::Disk(index) => BootDevice::Disk(index),
-        proto::BootDevice::Cdrom(index) => BootDevice::Cdrom(index),
-        proto::BootDevice::Nic(index) => BootDevice::Nic(index),
+        proto_types::BootDevice::Disk(index) => BootDevice::Disk(index),
+        proto_types::BootDevice::Cdrom(index) => BootDevice::Cdrom(index),
+        proto_types::BootDevice::Nic(index) => BootDevice::Nic(index),
     }
 }
 

@@ -6,10 +6,9 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures::Stream;
-use proto::Generation;
-use proto::v1::vm_process_server::VmProcess;
-use proto::v1::{BeginBackupRequest, BeginBackupResponse};
-use proto::v1::{
+use proto_internal::v1::vm_process_server::VmProcess;
+use proto_internal::v1::{BeginBackupRequest, BeginBackupResponse};
+use proto_internal::v1::{
     BindDeadlineRequest, ConsoleInput, ConsoleOutput, DeviceList, DiskMoveRanges, DiskMoveStatus,
     GrowDiskRequest, Heartbeat, LimitRequest, MigrateOutEvent, MigrateOutRequest,
     MigrationIdentityResponse, MoveDisksRequest, PlugRequest, PortInput, RecordWritesRequest,
@@ -17,8 +16,11 @@ use proto::v1::{
     SetMemoryRequest, SetMemoryResponse, UnplugRequest, VcpuSample, VmProcessEmpty,
     VmProcessStatus, VmProcessStatusRequest, WrittenPages,
 };
-use proto::v1::{ChangeDiscRequest, GuestCommand, PollCommandRequest, StartCommandRequest};
-use proto::v1::{SetHandoverRequest, SetStorageRequest};
+use proto_internal::v1::{
+    ChangeDiscRequest, GuestCommand, PollCommandRequest, StartCommandRequest,
+};
+use proto_internal::v1::{SetHandoverRequest, SetStorageRequest};
+use proto_types::Generation;
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 use vmm_core::migrate::tls::Identity;

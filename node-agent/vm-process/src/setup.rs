@@ -207,7 +207,7 @@ fn machine_config(
             announced.push((first.try_clone()?, nic.mac));
         }
         let model = launch.spec.nics.get(index).map(|said| launch.spec.model_of(said));
-        let is_e1000 = model == Some(proto::NicModel::E1000);
+        let is_e1000 = model == Some(proto_types::NicModel::E1000);
         let vhost = if is_e1000 { Vec::new() } else { vhost::open_vhost(files.len()) };
         let tap = Tap::from_files(files.into_iter().map(Into::into).collect())?;
         config.nics.push(NetConfig { tap, vhost, mac: nic.mac, mtu });

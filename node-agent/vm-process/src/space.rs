@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use proto::v1::SetStorageRequest;
+use proto_internal::v1::SetStorageRequest;
 use tonic::Status;
 
 use super::control::{Control, chain};

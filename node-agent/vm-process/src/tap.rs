@@ -7,7 +7,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
-use proto::VlanRange;
+use proto_types::VlanRange;
 use serde::{Deserialize, Serialize};
 
 /// `struct virtio_net_hdr_v1`: stands before each frame (virtio 1.2 §5.1.6).

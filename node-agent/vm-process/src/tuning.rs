@@ -1,7 +1,7 @@
 //! Translates a VM's keys for CPU features, pinning, huge pages and NUMA.
 
 use kvm_ioctls::Kvm;
-use proto::VmSpec;
+use proto_types::VmSpec;
 use vmm_core::pc::Tuning;
 use vmm_core::vcpu::host_has_hyperv;
 

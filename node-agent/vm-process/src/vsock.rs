@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{BoxStream, StreamExt as _, unfold};
-use proto::v1::{PortInput, PortOutput};
+use proto_internal::v1::{PortInput, PortOutput};
 use tokio::task::JoinSet;
 use tonic::{Status, Streaming};
 use vmm_core::machine::Machine;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::v1::{PageRange, RecordWritesRequest, WrittenPages};
+use proto_internal::v1::{PageRange, RecordWritesRequest, WrittenPages};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};

@@ -1,7 +1,7 @@
 //! Parses the state words that HA reads from the API. They are part of the protocol: released nodes send them.
 
 use crate::record::{Phase, Requested};
-use crate::v1::{HaNode, HaResource, MemberStatus, Task};
+use crate::v1::{HaNode, HaResource, Task};
 
 /// A node's state as the leader reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,13 +74,5 @@ impl HaResource {
     #[must_use]
     pub fn should_run(&self) -> bool {
         self.requested == Requested::Started.word()
-    }
-}
-
-impl MemberStatus {
-    /// Whether the member is the leader or answers it.
-    #[must_use]
-    pub fn is_up(&self) -> bool {
-        matches!(self.health.as_str(), "leader" | "well" | "behind")
     }
 }

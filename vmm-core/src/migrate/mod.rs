@@ -81,9 +81,9 @@ pub struct Subject {
     /// This migration, chosen by the agents; at most 64 bytes.
     pub migration_id: String,
     /// The VM.
-    pub vm_id: proto::VmId,
+    pub vm_id: proto_types::VmId,
     /// The VM's name; at most 63 bytes.
     pub vm_name: String,
     /// The generation at which the source runs it.
-    pub generation: proto::Generation,
+    pub generation: proto_types::Generation,
 }

@@ -321,8 +321,8 @@ impl Hello {
         let [protocol_min, protocol_max, data_connections] =
             [fields.u16()?, fields.u16()?, fields.u16()?];
         let page_bytes = fields.u32()?;
-        let vm_id = proto::VmId(uuid::Uuid::from_bytes(fields.array()?));
-        let generation = proto::Generation(fields.u64()?);
+        let vm_id = proto_types::VmId(uuid::Uuid::from_bytes(fields.array()?));
+        let generation = proto_types::Generation(fields.u64()?);
         let subject =
             Subject { migration_id: fields.text()?, vm_id, vm_name: fields.text()?, generation };
         let regions = usize::from(fields.u16()?);
@@ -494,9 +494,9 @@ mod tests {
             page_bytes: 4096,
             subject: Subject {
                 migration_id: "7".to_owned(),
-                vm_id: proto::VmId(uuid::Uuid::from_u128(7)),
+                vm_id: proto_types::VmId(uuid::Uuid::from_u128(7)),
                 vm_name: "web".to_owned(),
-                generation: proto::Generation(3),
+                generation: proto_types::Generation(3),
             },
             layout: vec![RegionLayout { start: 0, bytes: 1 << 20 }],
             disks: vec![DiskLayout { index: 1, sectors: 8 }],

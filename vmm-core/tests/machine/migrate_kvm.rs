@@ -153,9 +153,9 @@ fn let_it_work(machine: &Machine, more: u32) {
 fn subject(generation: u64) -> Subject {
     Subject {
         migration_id: format!("test/{generation}"),
-        vm_id: proto::VmId(uuid::Uuid::from_u128(1)),
+        vm_id: proto_types::VmId(uuid::Uuid::from_u128(1)),
         vm_name: "ring".to_owned(),
-        generation: proto::Generation(generation),
+        generation: proto_types::Generation(generation),
     }
 }
 

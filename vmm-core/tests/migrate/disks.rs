@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::DiskFormat;
+use proto_types::DiskFormat;
 use vmm_core::migrate::{MigrationVm, MovedDisk, Phase, SourceOptions, TargetOptions};
 use vmm_core::virtio::{Image, Qcow2Header};
 

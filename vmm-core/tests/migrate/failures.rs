@@ -160,9 +160,9 @@ fn a_target_that_refuses_the_state_is_quoted() {
 fn a_target_that_expects_something_else_refuses() {
     let (from, to) = fast();
     let mut other_vm = to.clone();
-    other_vm.subject.vm_id = proto::VmId(uuid::Uuid::from_u128(8));
+    other_vm.subject.vm_id = proto_types::VmId(uuid::Uuid::from_u128(8));
     let mut other_generation = to.clone();
-    other_generation.subject.generation = proto::Generation(2);
+    other_generation.subject.generation = proto_types::Generation(2);
     let mut other_migration = to.clone();
     other_migration.subject.migration_id = "2026-11-21/6".to_owned();
     let cases =

@@ -28,9 +28,9 @@ use vmm_core::migrate::{
 fn subject() -> Subject {
     Subject {
         migration_id: "2026-11-21/7".to_owned(),
-        vm_id: proto::VmId(uuid::Uuid::from_u128(7)),
+        vm_id: proto_types::VmId(uuid::Uuid::from_u128(7)),
         vm_name: "web".to_owned(),
-        generation: proto::Generation(3),
+        generation: proto_types::Generation(3),
     }
 }
 

@@ -12,7 +12,7 @@ mod tests;
 
 use std::io;
 
-use proto::v1::RaftMessage;
+use proto_internal::v1::RaftMessage;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tonic::Status;

@@ -8,8 +8,8 @@ use openraft::raft::{
     AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use proto::Level;
-use proto::v1::RaftMessage;
+use proto_internal::v1::RaftMessage;
+use proto_types::Level;
 use serde::de::DeserializeOwned;
 
 use super::{Encoded, decode, encode, from_message, to_message};

@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 use openraft::EntryPayload;
 use prost::Message;
-use proto::{keys, v1};
+use proto_internal::v1;
+use proto_types::keys;
 
 use super::encoding::encode;
 use super::log_store::entry;

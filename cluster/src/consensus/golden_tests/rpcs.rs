@@ -8,7 +8,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use prost::Message;
-use proto::v1::{RaftMessage, SnapshotChunk};
+use proto_internal::v1::{RaftMessage, SnapshotChunk};
 
 use super::calls::{self, Call};
 use super::{archive, assert_variants, expected_keys, log_rows, open_db, variant};

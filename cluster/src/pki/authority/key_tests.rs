@@ -4,7 +4,7 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
-use proto::v1::RenewRequest;
+use proto_internal::v1::RenewRequest;
 
 use super::*;
 use crate::cluster::Cluster;

@@ -11,8 +11,8 @@ pub(crate) mod rotation;
 
 use std::path::Path;
 
-use proto::Revision;
-use proto::record::Unknown;
+use proto_types::Revision;
+use proto_types::record::Unknown;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{MembershipError, StoreError};

@@ -20,8 +20,9 @@
 
 use std::collections::BTreeSet;
 
-use proto::record::{CertificateHolder, CertificateRecord};
-use proto::{NodeId, Revision, keys, v1};
+use proto_internal::v1;
+use proto_types::record::{CertificateHolder, CertificateRecord};
+use proto_types::{NodeId, Revision, keys};
 
 use super::{Before, CA_KEY, CaRecord, OwnCopy, Rotation, Signer, read, signer};
 use crate::error::{MembershipError, StoreError};

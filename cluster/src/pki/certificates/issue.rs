@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use proto::record::{CertificateHolder, CertificateRecord, RemovalRecord, RemovalState};
-use proto::v1::RenewRequest;
-use proto::{NodeId, Revision, keys};
+use proto_internal::v1::RenewRequest;
+use proto_types::record::{CertificateHolder, CertificateRecord, RemovalRecord, RemovalState};
+use proto_types::{NodeId, Revision, keys};
 use tonic::Status;
 
 use super::{ATTEMPTS, Known, all, not_signed, recorded};
@@ -201,8 +201,11 @@ mod tests {
         // What is over, or revoked, is none of them.
         check_number(&all, "ann", NOW + 1200).unwrap();
         let by = "root".to_owned();
-        all[0].record.revoked =
-            Some(proto::record::Revocation { at_unix_s: NOW, by, unknown: Default::default() });
+        all[0].record.revoked = Some(proto_types::record::Revocation {
+            at_unix_s: NOW,
+            by,
+            unknown: Default::default(),
+        });
         check_number(&all, "ann", NOW).unwrap();
     }
 

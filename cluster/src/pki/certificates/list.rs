@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::record::{CertificateHolder, CertificateRecord};
-use proto::{NodeId, Revision, v1};
+use proto_internal::v1;
+use proto_types::record::{CertificateHolder, CertificateRecord};
+use proto_types::{NodeId, Revision};
 
 use super::{Known, all, record_of, removed, shown_since};
 use crate::error::StoreError;
@@ -162,7 +163,7 @@ pub(crate) fn shown_own(node: &Node, own: &Certificate) -> Option<v1::Certificat
 
 #[cfg(test)]
 mod tests {
-    use proto::record::Revocation;
+    use proto_types::record::Revocation;
 
     use super::super::tests::{NOW, known};
     use super::*;

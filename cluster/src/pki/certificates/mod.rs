@@ -20,8 +20,8 @@ mod revoke;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::record::{CertificateHolder, CertificateRecord, RemovalRecord, RemovalState};
-use proto::{NodeId, Revision, keys};
+use proto_types::record::{CertificateHolder, CertificateRecord, RemovalRecord, RemovalState};
+use proto_types::{NodeId, Revision, keys};
 
 use tonic::Status;
 
@@ -302,7 +302,7 @@ mod record_tests;
 
 #[cfg(test)]
 mod tests {
-    use proto::record::Revocation;
+    use proto_types::record::Revocation;
 
     use super::*;
 

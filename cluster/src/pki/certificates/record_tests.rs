@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use proto::record::CertificateHolder;
+use proto_types::record::CertificateHolder;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 

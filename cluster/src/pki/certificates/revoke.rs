@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use proto::documents::{Role, roles};
-use proto::record::{AdministrationRecord, CertificateHolder, CertificateRecord, Revocation};
-use proto::{Name, Revision, keys, v1};
+use proto_internal::v1;
+use proto_types::documents::{Role, roles};
+use proto_types::record::{AdministrationRecord, CertificateHolder, CertificateRecord, Revocation};
+use proto_types::{Name, Revision, keys};
 
 use super::list::show;
 use super::{Known, all, removed, shown_since};
@@ -187,7 +188,7 @@ fn check_revocable(node: &Node, known: &Known) -> Result<(), MembershipError> {
 
 #[cfg(test)]
 mod tests {
-    use proto::NodeId;
+    use proto_types::NodeId;
 
     use super::super::tests::{NOW, known};
     use super::*;

@@ -1,7 +1,8 @@
 use std::path::Path;
 
-use proto::record::{CertificateHolder, CertificateRecord, Revocation};
-use proto::{keys, v1};
+use proto_internal::v1;
+use proto_types::keys;
+use proto_types::record::{CertificateHolder, CertificateRecord, Revocation};
 
 use super::*;
 use crate::cluster::Cluster;

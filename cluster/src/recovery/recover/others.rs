@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::NodeId;
+use proto_types::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use proto::Level;
+use proto_types::Level;
 use rocksdb::{DB, Options};
 
 use super::{CURSOR_KEY, FORMAT_KEY, STEP_ROWS, split_entry};

@@ -110,10 +110,10 @@ impl TestNode {
     }
 
     pub(crate) fn init(&mut self) -> Outcome {
-        self.init_at(proto::Level::MAX)
+        self.init_at(proto_types::Level::MAX)
     }
 
-    fn init_at(&mut self, level: proto::Level) -> Outcome {
+    fn init_at(&mut self, level: proto_types::Level) -> Outcome {
         let (runtime, config, name) = (runtime()?, self.config.clone(), self.name.clone());
         let cluster = runtime.block_on(async move {
             let Opened::Fresh(fresh) = open(config.clone()).await? else {
@@ -249,12 +249,12 @@ impl TestNode {
 impl Lab {
     /// A cluster with as many voters as it gets; `tune` adjusts each one's settings.
     pub(crate) fn with(count: usize, tune: impl Fn(&mut ClusterConfig)) -> Outcome<Self> {
-        Self::at(proto::Level::MAX, count, tune)
+        Self::at(proto_types::Level::MAX, count, tune)
     }
 
     /// The same, at a given feature level.
     pub(crate) fn at(
-        level: proto::Level,
+        level: proto_types::Level,
         count: usize,
         tune: impl Fn(&mut ClusterConfig),
     ) -> Outcome<Self> {

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use cluster::tree::{Mount, TreeConfig};
 use cluster::{Cluster, FileChange, FileRefused, FileWriter, StoreError, Txn, TxnOutcome};
 use nix::errno::Errno;
-use proto::Revision;
+use proto_types::Revision;
 use tempfile::TempDir;
 
 use crate::common::{Lab, Outcome};

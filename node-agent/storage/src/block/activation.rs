@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use proto::Name;
-use proto::documents::PoolSpec;
+use proto_types::Name;
+use proto_types::documents::PoolSpec;
 
 use super::Context;
 use super::attachments::Turn;

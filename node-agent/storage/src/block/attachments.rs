@@ -13,7 +13,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use proto::{Name, Reason};
+use proto_internal::Reason;
+use proto_types::Name;
 
 use super::{BlockDriver, Context, Role, User};
 use crate::StorageError;

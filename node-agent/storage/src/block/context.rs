@@ -4,9 +4,9 @@ use std::future::Future;
 use std::sync::Arc;
 
 use cluster::{Cluster, Consistency, StoreError, Txn};
-use proto::documents::PoolSpec;
-use proto::record::{NodeRecord, Placement, PoolKind, PoolRecord};
-use proto::{Name, NodeId, Revision, keys};
+use proto_types::documents::PoolSpec;
+use proto_types::record::{NodeRecord, Placement, PoolKind, PoolRecord};
+use proto_types::{Name, NodeId, Revision, keys};
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 use zeroize::Zeroizing;

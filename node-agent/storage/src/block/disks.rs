@@ -7,7 +7,8 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use proto::{DiskFormat, DiskSpec, Reason};
+use proto_internal::Reason;
+use proto_types::{DiskFormat, DiskSpec};
 use vmm_core::virtio::Image;
 
 use super::attachments::{Hold, Turn};

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use proto::{Generation, Name, NodeId};
+use proto_types::{Generation, Name, NodeId};
 
 use crate::{Creator, PoolUsage, StorageError};
 

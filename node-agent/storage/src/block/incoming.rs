@@ -10,8 +10,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use nix::sys::stat::{Mode, SFlag, mknod};
-use proto::record::PoolKind;
-use proto::{Name, Reason};
+use proto_internal::Reason;
+use proto_types::Name;
+use proto_types::record::PoolKind;
 use uuid::Uuid;
 
 use super::{BlockPool, Context, Hint, activation};

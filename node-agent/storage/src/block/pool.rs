@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use proto::record::PoolRecord;
-use proto::{Name, NodeId, Reason};
+use proto_internal::Reason;
+use proto_types::record::PoolRecord;
+use proto_types::{Name, NodeId};
 
 use super::attachments::Turn;
 use super::files::Files;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use proto::Reason;
+use proto_internal::Reason;
 use subprocess::Error;
 pub use subprocess::Finished;
 

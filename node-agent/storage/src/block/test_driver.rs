@@ -27,7 +27,10 @@ fn check(failing: &Mutex<&'static str>, operation: &str) -> Result<()> {
     if *failing.lock().unwrap() != operation {
         return Ok(());
     }
-    Err(StorageError::refused(proto::Reason::FailedPrecondition, format!("{operation} is broken")))
+    Err(StorageError::refused(
+        proto_internal::Reason::FailedPrecondition,
+        format!("{operation} is broken"),
+    ))
 }
 
 impl FileDriver {

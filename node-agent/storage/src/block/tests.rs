@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cluster::Retention;
-use proto::documents::PoolSpec;
-use proto::record::{PoolKind, PoolRecord};
-use proto::{DiskSpec, Generation, Name, Reason, VmSpec};
+use proto_internal::Reason;
+use proto_types::documents::PoolSpec;
+use proto_types::record::{PoolKind, PoolRecord};
+use proto_types::{DiskSpec, Generation, Name, VmSpec};
 use vmm_core::virtio::Image;
 
 use super::test_driver::FileDriver;

@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use proto::{DiskFormat, DiskSpec};
+use proto_types::{DiskFormat, DiskSpec};
 use serde_json::Value;
 use vmm_core::virtio::{Image, Qcow2Header, open_undelegated};
 
@@ -119,8 +119,8 @@ fn grow(path: &Path, format: DiskFormat, size_bytes: u64) -> io::Result<()> {
 mod tests {
     use std::os::unix::fs::MetadataExt;
 
-    use proto::VmSpec;
-    use proto::record::{PoolKind, PoolRecord};
+    use proto_types::VmSpec;
+    use proto_types::record::{PoolKind, PoolRecord};
 
     use super::*;
     use crate::{ImageKind, Pools};

@@ -87,7 +87,7 @@ impl Directory {
 
 #[cfg(test)]
 mod tests {
-    use proto::record::{PoolKind, PoolRecord};
+    use proto_types::record::{PoolKind, PoolRecord};
 
     use super::*;
     use crate::{ImageKind, Pools};

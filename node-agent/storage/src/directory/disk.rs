@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use proto::{DiskFormat, DiskSpec};
+use proto_types::{DiskFormat, DiskSpec};
 use vmm_core::virtio::{Image, Qcow2Header, open_undelegated};
 
 use super::{Directory, ImageInfo, Import, length, open_file, qcow2, variables};
@@ -184,8 +184,8 @@ mod tests {
     use std::fs::File;
     use std::os::unix::fs::FileExt;
 
-    use proto::VmSpec;
-    use proto::record::{PoolKind, PoolRecord};
+    use proto_types::VmSpec;
+    use proto_types::record::{PoolKind, PoolRecord};
 
     use super::*;
     use crate::Pools;

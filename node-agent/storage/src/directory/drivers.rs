@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::statvfs::{FsFlags, statvfs};
-use proto::record::PoolRecord;
-use proto::{Name, NodeId};
+use proto_types::record::PoolRecord;
+use proto_types::{Name, NodeId};
 
 use super::{Directory, open_file, read_file, sync_folder};
 use crate::StorageError;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-use proto::DiskFormat;
+use proto_types::DiskFormat;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use vmm_core::virtio::{Image, open_undelegated};
@@ -426,7 +426,7 @@ fn hex(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::record::{PoolKind, PoolRecord};
+    use proto_types::record::{PoolKind, PoolRecord};
 
     use std::os::unix::fs::FileExt;
 

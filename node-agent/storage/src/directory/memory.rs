@@ -86,7 +86,7 @@ mod tests {
     use std::fs;
     use std::io::Write;
 
-    use proto::record::{PoolKind, PoolRecord};
+    use proto_types::record::{PoolKind, PoolRecord};
 
     use super::*;
     use crate::Pools;

@@ -24,8 +24,9 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::statvfs;
-use proto::record::PoolRecord;
-use proto::{Name, Reason, parse_image};
+use proto_internal::Reason;
+use proto_types::record::PoolRecord;
+use proto_types::{Name, parse_image};
 use vmm_core::virtio::open_undelegated;
 
 pub(super) use drivers::{

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use imago::qcow2::Qcow2;
 use imago::{DenyImplicitOpenGate, FormatAccess, FormatDriverBuilder, Mapping};
-use proto::DiskFormat;
+use proto_types::DiskFormat;
 use vmm_core::memory::PAGE_SIZE;
 use vmm_core::virtio::{Image, Qcow2Header};
 

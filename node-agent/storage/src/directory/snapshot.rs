@@ -460,7 +460,7 @@ fn copy_range(
 
 #[cfg(test)]
 mod tests {
-    use proto::record::{PoolKind, PoolRecord};
+    use proto_types::record::{PoolKind, PoolRecord};
 
     use super::*;
     use crate::Pools;

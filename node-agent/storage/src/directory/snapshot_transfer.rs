@@ -6,8 +6,9 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, MetadataExt};
 
 use nix::unistd::Whence;
-use proto::record::SnapshotRecord;
-use proto::{Reason, parse_image};
+use proto_internal::Reason;
+use proto_types::parse_image;
+use proto_types::record::SnapshotRecord;
 
 use super::snapshot::{free_bytes, seek};
 use super::unfinished::{Unfinished, snapshot_path};

@@ -53,7 +53,7 @@ fn write_blocks(
 mod tests {
     use std::os::unix::fs::MetadataExt;
 
-    use proto::record::{PoolKind, PoolRecord};
+    use proto_types::record::{PoolKind, PoolRecord};
 
     use crate::{ImageKind, Pools};
 

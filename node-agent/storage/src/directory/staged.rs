@@ -17,7 +17,7 @@ use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags};
 use nix::sys::statvfs::fstatvfs;
 use nix::unistd::{Whence, linkat, lseek64};
-use proto::DiskFormat;
+use proto_types::DiskFormat;
 use vmm_core::virtio::Image;
 
 use super::import::{HIDDEN_PREFIX, hidden_file};

@@ -98,8 +98,8 @@ impl Directory {
 
 #[cfg(test)]
 mod tests {
-    use proto::record::{PoolKind, PoolRecord};
-    use proto::{DiskFormat, Generation, VmId};
+    use proto_types::record::{PoolKind, PoolRecord};
+    use proto_types::{DiskFormat, Generation, VmId};
 
     use super::*;
     use crate::Pools;

@@ -36,7 +36,7 @@ fn create(pool: &Directory, image: &str, content: &[u8]) -> Result<PathBuf, Stor
 
 #[cfg(test)]
 mod tests {
-    use proto::record::{PoolKind, PoolRecord};
+    use proto_types::record::{PoolKind, PoolRecord};
 
     use super::*;
     use crate::Pools;

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::fs::File;
 use std::path::PathBuf;
 
-use proto::NodeId;
+use proto_types::NodeId;
 
 use super::busy::Busy;
 use super::{Result, mapper, naming};

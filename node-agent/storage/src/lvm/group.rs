@@ -6,7 +6,8 @@ use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::sys::stat::{major, minor};
-use proto::{Name, Reason};
+use proto_internal::Reason;
+use proto_types::Name;
 
 use super::{REPORT, Result, lvm, mapper, misconfigured, naming, rows};
 use crate::block::{Program, Volume};

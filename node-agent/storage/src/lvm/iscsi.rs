@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
-use proto::{NodeId, Reason, keys};
+use proto_internal::Reason;
+use proto_types::{NodeId, keys};
 use zeroize::Zeroizing;
 
 use super::group::Lun;

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
-use proto::{NodeId, Revision, keys};
+use proto_types::{NodeId, Revision, keys};
 use serde::{Deserialize, Serialize};
 
 use super::Result;

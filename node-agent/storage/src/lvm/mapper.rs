@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use proto::Name;
+use proto_types::Name;
 
 use super::Result;
 use super::naming::lv_name;

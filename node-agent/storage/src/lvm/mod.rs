@@ -24,7 +24,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nix::fcntl::{FallocateFlags, fallocate};
-use proto::Reason;
+use proto_internal::Reason;
 
 use super::StorageError;
 use super::block::{BlockDriver, Context, Program};

@@ -3,7 +3,8 @@
 //! LVM limits the length of names, reserves some words and rounds sizes up to extents. So an LV's name is derived
 //! from the volume's, and its tags hold the exact name and size. An LV is a volume only if name and tags agree.
 
-use proto::{Name, NodeId, Reason};
+use proto_internal::Reason;
+use proto_types::{Name, NodeId};
 use ring::digest::{SHA256, digest};
 
 use super::Result;

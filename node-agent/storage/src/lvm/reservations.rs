@@ -10,7 +10,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use cluster::Consistency;
-use proto::{NodeId, Reason, Revision, keys};
+use proto_internal::Reason;
+use proto_types::{NodeId, Revision, keys};
 use serde::de::IgnoredAny;
 
 use super::group::Lun;

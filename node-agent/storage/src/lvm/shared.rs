@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use proto::Reason;
+use proto_internal::Reason;
 
 use super::busy::Busy;
 use super::draft::{self, Draft, Drafts};

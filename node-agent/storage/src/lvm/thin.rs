@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 
-use proto::Reason;
+use proto_internal::Reason;
 
 use super::busy::Busy;
 use super::draft::{self, Draft, Drafts};

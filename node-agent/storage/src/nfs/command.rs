@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use proto::documents::NfsShare;
+use proto_types::documents::NfsShare;
 use subprocess::{Error, Program};
 
 const PROGRAM: &str = "/sbin/mount.nfs";
@@ -90,7 +90,7 @@ fn explain(output: &str, share: &NfsShare) -> String {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use proto::documents::NfsVersion;
+    use proto_types::documents::NfsVersion;
 
     use super::*;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
-use proto::documents::NfsShare;
-use proto::record::PoolRecord;
+use proto_types::documents::NfsShare;
+use proto_types::record::PoolRecord;
 use vm_process::jail::NFS_DISK_GROUP;
 
 use super::{command, mount_options};

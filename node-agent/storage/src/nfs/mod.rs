@@ -14,8 +14,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use proto::NodeId;
-use proto::record::PoolRecord;
+use proto_types::NodeId;
+use proto_types::record::PoolRecord;
 use vm_process::jail::NFS_DISK_GROUP;
 use vmm_core::virtio::is_on_nfs;
 
@@ -101,7 +101,7 @@ fn mount_options(path: &Path) -> Option<String> {
     // Resolving the mount point itself would wait for its server.
     let point = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
     let table = fs::read("/proc/thread-self/mountinfo").ok()?;
-    let mounts = proto::nfs_mounts(&String::from_utf8_lossy(&table));
+    let mounts = proto_types::nfs_mounts(&String::from_utf8_lossy(&table));
     mounts.into_iter().rfind(|mount| Path::new(&mount.point) == point).map(|mount| mount.options)
 }
 
@@ -144,7 +144,7 @@ fn give_to_disk_group(path: &Path) -> std::io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use proto::record::PoolKind;
+    use proto_types::record::PoolKind;
 
     use super::*;
     use crate::{Pool, Pools};

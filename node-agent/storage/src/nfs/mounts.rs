@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use nix::mount::{MntFlags, umount2};
-use proto::documents::NfsShare;
+use proto_types::documents::NfsShare;
 
 use super::{command, failures, mount_options};
 
@@ -174,7 +174,7 @@ fn report(path: &Path, outcome: Result<(), String>) {
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use proto::documents::NfsVersion;
+    use proto_types::documents::NfsVersion;
 
     use super::*;
 

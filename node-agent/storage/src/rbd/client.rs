@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use proto::Reason;
+use proto_internal::Reason;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 

@@ -5,7 +5,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use proto::{Name, Reason};
+use proto_internal::Reason;
+use proto_types::Name;
 use zeroize::Zeroizing;
 
 use super::client::{Client, ceph_pool};

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use proto::Reason;
+use proto_internal::Reason;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

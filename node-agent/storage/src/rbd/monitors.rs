@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Result;
 use crate::StorageError;
 use crate::block::Context;
-use proto::{split_host_port, unbracketed};
+use proto_types::{split_host_port, unbracketed};
 
 /// Of the messenger v2 protocol, which can encrypt.
 const PORT: u16 = 3300;

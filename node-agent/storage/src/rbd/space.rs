@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use proto::Name;
-use proto::documents::PoolSpec;
+use proto_types::Name;
+use proto_types::documents::PoolSpec;
 use serde::Deserialize;
 
 use super::Result;

@@ -12,8 +12,9 @@
 use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
-use proto::record::{Phase, Placement, Unknown};
-use proto::{Generation, Reason, Revision, VmId, keys};
+use proto_internal::Reason;
+use proto_types::record::{Phase, Placement, Unknown};
+use proto_types::{Generation, Revision, VmId, keys};
 use serde::{Deserialize, Serialize};
 
 use super::Result;

@@ -4,9 +4,9 @@
 use std::cell::{Cell, RefCell};
 
 use cluster::{Retention, Txn};
-use proto::documents::PoolSpec;
-use proto::record::Placement;
-use proto::{Generation, Name, VmId, keys};
+use proto_types::documents::PoolSpec;
+use proto_types::record::Placement;
+use proto_types::{Generation, Name, VmId, keys};
 
 use super::Result;
 use super::kernel::Mapping;

@@ -10,7 +10,8 @@ use std::fs::File;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use proto::{Name, Reason};
+use proto_internal::Reason;
+use proto_types::Name;
 use serde::{Deserialize, Serialize};
 
 use super::metadata::{self, Origin};

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
 use ha_manager::replication::Denied;
-use proto::{NodeId, Reason};
+use proto_internal::Reason;
+use proto_types::NodeId;
 
 use super::backing::Backing;
 use super::call::{Branch, Command, Remote};

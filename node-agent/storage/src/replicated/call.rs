@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use proto::v1::CallCopyRequest;
-use proto::v1::pool_peer_client::PoolPeerClient;
-use proto::{NodeId, Reason};
+use proto_internal::Reason;
+use proto_internal::v1::CallCopyRequest;
+use proto_internal::v1::pool_peer_client::PoolPeerClient;
+use proto_types::NodeId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tonic::transport::Channel;

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use cluster::Consistency;
-use proto::{Name, Revision};
+use proto_types::{Name, Revision};
 
 use super::device::Device;
 use super::helper::ResyncRequest;

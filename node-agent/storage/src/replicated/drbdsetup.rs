@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-use proto::Reason;
+use proto_internal::Reason;
 use serde::{Deserialize, Serialize};
 
 use super::Result;

@@ -7,8 +7,8 @@ use std::fs;
 use std::path::Path;
 
 use cluster::Retention;
-use proto::NodeId;
-use proto::documents::StorageDocument;
+use proto_types::NodeId;
+use proto_types::documents::StorageDocument;
 use serde::Serialize;
 use serde_json::Value;
 

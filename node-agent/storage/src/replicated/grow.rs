@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
 use ha_manager::replication::{Denied, Standing};
-use proto::Reason;
+use proto_internal::Reason;
 
 use super::backing::Backing;
 use super::device::{self, Connection, Device};

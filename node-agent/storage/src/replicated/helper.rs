@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
-use proto::Reason;
+use proto_internal::Reason;
 
 use super::{RUN_DIR, Result, drbdsetup, lock, remove_file, replace_file};
 use crate::StorageError;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ha_manager::replication::{Denied, Standing};
-use proto::NodeId;
+use proto_types::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::random;

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use proto::{NodeId, Revision};
+use proto_types::{NodeId, Revision};
 
 use super::device::{Connection, Device};
 use super::queue::Ticket;

@@ -59,8 +59,8 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cluster::Consistency;
-use proto::record::NodeRecord;
-use proto::{NodeId, keys};
+use proto_types::record::NodeRecord;
+use proto_types::{NodeId, keys};
 
 pub use control::{Dispatcher, shut_down};
 pub use receive::answer;
@@ -96,7 +96,7 @@ fn node_name(context: &Context, node: NodeId) -> String {
 
 fn to_json(value: &impl serde::Serialize) -> Result<Vec<u8>> {
     serde_json::to_vec(value)
-        .map_err(|error| StorageError::refused(proto::Reason::Internal, error.to_string()))
+        .map_err(|error| StorageError::refused(proto_internal::Reason::Internal, error.to_string()))
 }
 
 /// Replaces a file atomically and durably.

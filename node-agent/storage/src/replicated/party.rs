@@ -9,7 +9,7 @@ use std::sync::{Arc, Barrier, Mutex};
 use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
-use proto::{NodeId, Revision};
+use proto_types::{NodeId, Revision};
 
 use super::record::{VOLUMES, VolumeRecord};
 use super::turn::Seen;

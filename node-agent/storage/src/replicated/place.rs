@@ -10,9 +10,10 @@ use ha_manager::Rules;
 use ha_manager::replication::Standing;
 use ha_manager::replication::spread::{self, Candidate, Departure};
 use ha_manager::transition::may_have_process;
-use proto::documents::RulesDocument;
-use proto::record::{NodeRecord, Phase, Placement};
-use proto::{ByteSize, Name, NodeId, Reason, Revision, VmSpec, keys};
+use proto_internal::Reason;
+use proto_types::documents::RulesDocument;
+use proto_types::record::{NodeRecord, Phase, Placement};
+use proto_types::{ByteSize, Name, NodeId, Revision, VmSpec, keys};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -384,7 +385,7 @@ impl Wishes {
         let Some(vm) = vm else { return Ok(Self::default()) };
         // Unreadable rules hold their VMs in place, so they need not move a copy.
         let document = text(context, keys::RULES_DOCUMENT)?;
-        let document = proto::document::parse::<RulesDocument>(&document).unwrap_or_default();
+        let document = proto_types::document::parse::<RulesDocument>(&document).unwrap_or_default();
         let rules = Rules::unchecked(ha_manager::rules::of_document(&document));
         let vms = match rules.bundle(vm) {
             [] => vec![vm.clone()],
@@ -444,7 +445,7 @@ fn text(context: &Context, key: &str) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use proto::VmId;
+    use proto_types::VmId;
 
     use super::*;
 

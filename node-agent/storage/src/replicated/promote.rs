@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
 use ha_manager::replication::{self as decide, Denied, Standing, Writer};
-use proto::record::{Phase, Placement};
-use proto::{Revision, keys};
+use proto_types::record::{Phase, Placement};
+use proto_types::{Revision, keys};
 
 use super::record::VolumeRecord;
 use super::turn::{Seen, Turn};

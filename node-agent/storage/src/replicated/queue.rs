@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use proto::Name;
+use proto_types::Name;
 
 use super::device::{Connection, Device};
 use super::lock;

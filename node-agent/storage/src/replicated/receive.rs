@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cluster::Consistency;
-use proto::Reason;
-use proto::v1::CallCopyRequest;
+use proto_internal::Reason;
+use proto_internal::v1::CallCopyRequest;
 
 use super::backing::{self, Backing};
 use super::call::{Action, Call, Command, Opened};

@@ -4,8 +4,8 @@ use std::ops::RangeInclusive;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ha_manager::replication::{self, Change, Copies, Denied, Epoch, Replica, Standing};
-use proto::record::Unknown;
-use proto::{Name, NodeId};
+use proto_types::record::Unknown;
+use proto_types::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 
 pub(super) use super::lineage::snapshot_volume;
@@ -13,7 +13,7 @@ pub use super::lineage::{SnapshotRecord, Transfer};
 use super::successor::Successor;
 
 /// The prefix of all volume records. The rest of a key is the volume's `pool/name`.
-pub const VOLUMES: &str = proto::keys::VOLUMES;
+pub const VOLUMES: &str = proto_types::keys::VOLUMES;
 /// The DRBD minors that volumes use.
 pub const MINORS: RangeInclusive<u32> = 1000..=1999;
 /// A restore adds this to the node ids in a record, because the new cluster gives its ids out again.

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
-use proto::{Generation, Name, Reason};
+use proto_internal::Reason;
+use proto_types::{Generation, Name};
 use serde::{Deserialize, Serialize};
 
 use super::backing::Backing;

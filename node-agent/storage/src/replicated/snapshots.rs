@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use cluster::{Consistency, Txn};
 use ha_manager::replication::Denied;
-use proto::Reason;
+use proto_internal::Reason;
 
 use super::backing::Backing;
 use super::call::{Command, Remote};

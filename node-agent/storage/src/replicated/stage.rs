@@ -5,7 +5,8 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-use proto::{ByteSize, Reason};
+use proto_internal::Reason;
+use proto_types::ByteSize;
 
 use super::backing::{self, Backing};
 use super::metadata::Origin;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cluster::Consistency;
 use ha_manager::replication::Standing;
-use proto::v1::DiskCopyStatus;
+use proto_internal::v1::DiskCopyStatus;
 
 use super::backing::Backing;
 use super::device::{Connection, Device, DiskState};

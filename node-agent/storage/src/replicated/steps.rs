@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
 use ha_manager::replication::{self as decide, Denied, Standing, Writer};
-use proto::{Generation, Level, NodeId, keys};
+use proto_types::{Generation, Level, NodeId, keys};
 use serde::de::IgnoredAny;
 use tokio::net::TcpSocket;
 

@@ -23,8 +23,8 @@ use std::os::unix::fs::MetadataExt as _;
 
 use cluster::Consistency;
 use ha_manager::transition::may_have_process;
-use proto::record::{Placement, Unknown};
-use proto::{Level, Name, NodeId, VmSpec, keys};
+use proto_types::record::{Placement, Unknown};
+use proto_types::{Level, Name, NodeId, VmSpec, keys};
 use serde::{Deserialize, Serialize};
 
 pub use attempt::{Attempt, Goal, NewDevice, Usage, usage};
@@ -202,7 +202,7 @@ mod tests {
     fn no_disk_of_a_user_is_taken_for_an_auxiliary_volume() {
         assert_eq!(origin("web-1.raw@new-3-0a"), Some(("web-1.raw", NodeId(3))));
         assert!(is_auxiliary("web@old-3-0a") && !is_unfinished("web@old-3-0a"));
-        assert!(!is_auxiliary("new-3-0a") && proto::parse_image("p/web@new-3-0a").is_err());
+        assert!(!is_auxiliary("new-3-0a") && proto_types::parse_image("p/web@new-3-0a").is_err());
     }
 
     #[test]

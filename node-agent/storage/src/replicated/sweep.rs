@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use cluster::{Consistency, Txn};
-use proto::{NodeId, Revision};
+use proto_types::{NodeId, Revision};
 
 use super::backing::{Backing, Label};
 use super::chunks::Temporary;

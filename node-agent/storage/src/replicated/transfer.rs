@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 use cluster::Txn;
 use ha_manager::replication::{self as decide, Denied, Standing};
-use proto::{NodeId, Reason};
+use proto_internal::Reason;
+use proto_types::NodeId;
 
 use super::call::{Action, Command, Opened};
 use super::device::{self, Connection};

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant, SystemTime};
 use cluster::{Consistency, Txn};
 use ha_manager::replication::{self as decide, Denied, Standing, View, Writer};
 use ha_manager::transition::may_have_process;
-use proto::record::{Phase, Placement};
-use proto::{Generation, Level, NodeId, Revision, keys};
+use proto_types::record::{Phase, Placement};
+use proto_types::{Generation, Level, NodeId, Revision, keys};
 
 use super::backing::Backing;
 use super::device::{self, Connection, Device, DiskState};

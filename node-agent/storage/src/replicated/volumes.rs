@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use cluster::{Consistency, Txn};
-use proto::{ByteSize, Reason, Revision};
+use proto_internal::Reason;
+use proto_types::{ByteSize, Revision};
 
 use super::backing::Backing;
 use super::device::{self, Device, DiskState};

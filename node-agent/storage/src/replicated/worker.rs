@@ -8,7 +8,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
-use proto::{NodeId, Reason};
+use proto_internal::Reason;
+use proto_types::NodeId;
 
 use super::backing::Backing;
 use super::call::{Action, Command, Remote};

@@ -5,9 +5,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::Consistency;
-use proto::documents::PoolSpec;
-use proto::record::PoolKind;
-use proto::{Name, NodeId, Reason, parse_image};
+use proto_internal::Reason;
+use proto_types::documents::PoolSpec;
+use proto_types::record::PoolKind;
+use proto_types::{Name, NodeId, parse_image};
 
 use super::percent;
 use crate::block::Context;

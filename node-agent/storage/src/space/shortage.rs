@@ -9,8 +9,8 @@ use std::sync::{Mutex, PoisonError};
 
 use cluster::Consistency;
 use ha_manager::replication::Standing;
-use proto::record::PoolKind;
-use proto::{Name, NodeId, keys};
+use proto_types::record::PoolKind;
+use proto_types::{Name, NodeId, keys};
 use serde::de::IgnoredAny;
 
 use super::{reserve_bytes, watermark_bytes};

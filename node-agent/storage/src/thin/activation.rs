@@ -9,7 +9,7 @@ use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use proto::Reason;
+use proto_internal::Reason;
 
 use super::names::Names;
 use super::parts::{self, Part};

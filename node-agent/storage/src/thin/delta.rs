@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use proto::Reason;
+use proto_internal::Reason;
 
 use super::{CHUNK_BYTES, Result, ThinPool, lock};
 use crate::StorageError;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use proto::Reason;
+use proto_internal::Reason;
 
 use super::dm::{self, Device, Target};
 use super::{Result, ThinPool, lock, parts};

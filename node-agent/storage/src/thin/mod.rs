@@ -29,7 +29,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use delta::Delta;
-use proto::Reason;
+use proto_internal::Reason;
 pub(crate) use target::lvm_pool_usage;
 
 use crate::block::{Context, load_module};

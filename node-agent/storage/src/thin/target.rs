@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use proto::Reason;
+use proto_internal::Reason;
 
 use super::dm::{Device, Target};
 use super::{CHUNK_BYTES, MIB, Result, ThinPool};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use proto::Reason;
+use proto_internal::Reason;
 
 use super::names::{self, Names};
 use super::target::Mode;

@@ -1,6 +1,6 @@
 //! The cloud-init settings of a draft.
 
-use proto::CloudInitSpec;
+use proto_types::CloudInitSpec;
 
 use super::Draft;
 use crate::{Snippet, Source, text};

@@ -1,6 +1,6 @@
 //! The disks, CD-ROMs and boot files of a draft.
 
-use proto::{DiskBus, DiskCache, DiskFormat, DiskSpec};
+use proto_types::{DiskBus, DiskCache, DiskFormat, DiskSpec};
 
 use super::Draft;
 use crate::{Image, ImageKind, Source, text};

@@ -1,6 +1,6 @@
 //! The Q35 hardware of a draft. Without [`crate::Options::pc`], each method reports what is lost.
 
-use proto::{
+use proto_types::{
     DiskBus, DisplayKind, GuestOs, MachineType, NicModel, RtcBase, SmbiosSpec, TopologySpec, VmSpec,
 };
 

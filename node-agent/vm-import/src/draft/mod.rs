@@ -7,7 +7,7 @@ mod hardware;
 mod nics;
 mod notes;
 
-use proto::{ByteSize, CPUS_MAX, CpuModel, MachineType, VmSpec};
+use proto_types::{ByteSize, CPUS_MAX, CpuModel, MachineType, VmSpec};
 
 pub(crate) use self::disks::Disk;
 pub(crate) use self::hardware::Sockets;

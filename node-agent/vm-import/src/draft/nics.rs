@@ -1,6 +1,6 @@
 //! The NICs of a draft.
 
-use proto::{ByteSize, NIC_QUEUES_MAX, NicModel, NicSpec, VlanRange, parse_mac};
+use proto_types::{ByteSize, NIC_QUEUES_MAX, NicModel, NicSpec, VlanRange, parse_mac};
 
 use super::hardware::same_model;
 use super::{Draft, NOT_A_NUMBER};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use base64::Engine as _;
-use proto::{GuestOs, VmSpec};
+use proto_types::{GuestOs, VmSpec};
 
 use super::ExportFile;
 use crate::Error;

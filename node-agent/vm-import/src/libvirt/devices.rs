@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::{ByteSize, DiskBus, DiskCache};
+use proto_types::{ByteSize, DiskBus, DiskCache};
 use roxmltree::Node;
 
 use crate::draft::{self, Disk, Draft};

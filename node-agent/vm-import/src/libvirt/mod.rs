@@ -114,7 +114,7 @@ fn setting(draft: &mut Draft<'_>, node: Node<'_, '_>) {
     }
 }
 
-fn sysinfo(spec: &mut proto::SmbiosSpec, node: Node<'_, '_>) {
+fn sysinfo(spec: &mut proto_types::SmbiosSpec, node: Node<'_, '_>) {
     for entry in xml::child(node, "system").map(xml::elements).unwrap_or_default() {
         let field = match attribute(entry, "name") {
             "uuid" => &mut spec.uuid,

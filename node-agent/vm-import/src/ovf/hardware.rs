@@ -1,6 +1,6 @@
 //! The `VirtualHardwareSection` of an OVF descriptor. The numbers are CIM resource types.
 
-use proto::{DiskBus, NicSpec, VmSpec};
+use proto_types::{DiskBus, NicSpec, VmSpec};
 use roxmltree::Node;
 
 use super::package::{Package, unit};

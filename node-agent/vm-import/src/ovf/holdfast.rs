@@ -2,7 +2,7 @@
 //!
 //! The standard sections decide the vCPUs, memory, disks and NICs, so that edits to them count.
 
-use proto::{BootSpec, CloudInitAddress, HaSpec, VmSpec};
+use proto_types::{BootSpec, CloudInitAddress, HaSpec, VmSpec};
 use roxmltree::Node;
 
 use super::package::Package;
@@ -44,7 +44,7 @@ pub(super) fn restore(
             secure_boot: original.secure_boot,
             cdrom_bus: original.cdrom_bus,
             topology: original.topology.clone(),
-            smbios: proto::SmbiosSpec { uuid, ..original.smbios.clone() },
+            smbios: proto_types::SmbiosSpec { uuid, ..original.smbios.clone() },
             cpus_max: original.cpus_max.map(|most| most.max(spec.cpus)),
             memory_max: original.memory_max.map(|most| most.max(spec.memory)),
             template: original.template,

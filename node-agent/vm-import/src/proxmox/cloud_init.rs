@@ -1,6 +1,6 @@
 //! The cloud-init settings of a Proxmox VM.
 
-use proto::CloudInitAddress;
+use proto_types::CloudInitAddress;
 
 use super::config::{Config, properties, property};
 use super::storage::Storages;

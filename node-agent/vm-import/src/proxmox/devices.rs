@@ -1,6 +1,6 @@
 //! The drives and NICs of a Proxmox VM.
 
-use proto::{ByteSize, DiskBus, DiskCache};
+use proto_types::{ByteSize, DiskBus, DiskCache};
 
 use super::config::{Config, properties, property};
 use super::storage::Storages;

@@ -9,7 +9,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-use proto::{SmbiosSpec, TimeSpan, is_tag};
+use proto_types::{SmbiosSpec, TimeSpan, is_tag};
 
 use self::config::{Config, properties};
 use crate::draft::{self, Draft, Sockets};
@@ -69,7 +69,9 @@ fn vmid(file_name: &str, config: &Config<'_>) -> Option<u32> {
     };
     let owners: Vec<u32> = config.settings.values().filter_map(of_volume).collect();
     let owner = owners.first().copied().filter(|first| owners.iter().all(|other| other == first));
-    name.and_then(|digits| digits.parse().ok()).or(owner).filter(|id| proto::VMIDS.contains(id))
+    name.and_then(|digits| digits.parse().ok())
+        .or(owner)
+        .filter(|id| proto_types::VMIDS.contains(id))
 }
 
 fn cpus(draft: &mut Draft<'_>, config: &mut Config<'_>) {

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use proto::v1::{BeginBackupRequest, BeginBackupResponse, CapturedImage};
+use proto_internal::v1::{BeginBackupRequest, BeginBackupResponse, CapturedImage};
 use tonic::Status;
 use vmm_core::gate::WriteGate;
 use vmm_core::machine::VARIABLES_IMAGE;

@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use proto::{Generation, VmId};
+use proto_types::{Generation, VmId};
 use serde::{Deserialize, Serialize};
 use vmm_core::virtio::{Image, Versions};
 

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use proto::Generation;
+use proto_types::Generation;
 use tonic::Status;
 use vmm_core::gate::boottime_ns;
 use vmm_core::memory::GuestMemory;

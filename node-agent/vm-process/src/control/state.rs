@@ -3,7 +3,7 @@
 use std::sync::mpsc::SyncSender;
 use std::time::Instant;
 
-use proto::Generation;
+use proto_types::Generation;
 use tonic::Status;
 use vmm_core::migrate::CancelToken;
 

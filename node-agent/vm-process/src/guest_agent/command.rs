@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use proto::v1::{GuestCommand, StartCommandRequest};
+use proto_internal::v1::{GuestCommand, StartCommandRequest};
 use tonic::Status;
 
 use super::talk::{CommandStatus, OUTPUT_BYTES, Unanswered};

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use proto::v1::InterfaceAddress;
+use proto_internal::v1::InterfaceAddress;
 use tonic::Status;
 use vmm_core::virtio::ConsolePort;
 

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use proto::v1::InterfaceAddress;
+use proto_internal::v1::InterfaceAddress;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
@@ -428,7 +428,8 @@ fn told(interfaces: &[Interface]) -> Vec<InterfaceAddress> {
             };
             let address = address.to_string();
             if told.len() < ADDRESSES_MAX && told.iter().all(|known| known.address != address) {
-                let mac = proto::parse_mac(&interface.hardware_address).map(proto::format_mac);
+                let mac = proto_types::parse_mac(&interface.hardware_address)
+                    .map(proto_types::format_mac);
                 told.push(InterfaceAddress {
                     address,
                     prefix: u32::try_from(said.prefix).unwrap_or(0).min(128),

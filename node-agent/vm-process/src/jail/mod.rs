@@ -88,7 +88,7 @@ pub fn enter_namespaces() -> Result<(), JailError> {
 /// outlives its agent would keep them mounted for ever.
 fn leave_trees() -> io::Result<()> {
     let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo")?;
-    for point in proto::tree_mounts(&mounts).iter().rev() {
+    for point in proto_types::tree_mounts(&mounts).iter().rev() {
         umount2(Path::new(point), MntFlags::MNT_DETACH)?;
     }
     Ok(())
@@ -117,7 +117,7 @@ pub fn drop_privileges(root: &Path, uid: Option<u32>) -> Result<(), JailError> {
             setgroups(&[]).map_err(step("setgroups"))?;
             let gid = Gid::from_raw(uid);
             setresgid(gid, gid, gid).map_err(step("setresgid"))?;
-            if !proto::nfs_mounts(&mounts).is_empty() {
+            if !proto_types::nfs_mounts(&mounts).is_empty() {
                 // Not a supplementary group: servers with `manage-gids`, Debian's default, ignore those.
                 setfsgid(Gid::from_raw(NFS_DISK_GROUP));
             }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use kvm_ioctls::Kvm;
-use proto::{Generation, VmId, VmSpec};
+use proto_types::{Generation, VmId, VmSpec};
 
 use super::open;
 use crate::folder::Folder;

@@ -12,7 +12,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use proto::DiskFormat;
+use proto_types::DiskFormat;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use vm_memory::{Bytes, GuestAddress};

@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
-use proto::DiskFormat;
+use proto_types::DiskFormat;
 
 pub use self::capture::{Capture, Scratch};
 use self::copy::Written;
@@ -508,8 +508,8 @@ mod tests {
     fn a_vm_flushes_a_block_device_only_while_it_holds_the_lock() {
         let file = tempfile::tempfile().unwrap();
         file.set_len(512).unwrap();
-        let vm_id = proto::VmId(uuid::Uuid::from_u128(7));
-        let writer = Writer { vm_id, generation: proto::Generation(2), fenced: Vec::new() };
+        let vm_id = proto_types::VmId(uuid::Uuid::from_u128(7));
+        let writer = Writer { vm_id, generation: proto_types::Generation(2), fenced: Vec::new() };
         let mut image = Image::from_file(file, Path::new("disk"), false).unwrap();
         image = image.with_writer(&writer);
         image.is_device = true;

@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, MetadataExt};
 
 use proptest::prelude::*;
-use proto::DiskFormat;
+use proto_types::DiskFormat;
 
 use super::*;
 use crate::gate::{Refused, boottime_ns};

@@ -11,9 +11,10 @@ use cluster::{Consistency, Txn};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use nix::sys::statvfs::fstatvfs;
-use proto::v1::ReadPoolFileRequest;
-use proto::v1::pool_peer_client::PoolPeerClient;
-use proto::{NodeId, Reason, Revision};
+use proto_internal::Reason;
+use proto_internal::v1::ReadPoolFileRequest;
+use proto_internal::v1::pool_peer_client::PoolPeerClient;
+use proto_types::{NodeId, Revision};
 use serde::Deserialize;
 use tonic::Status;
 
@@ -104,7 +105,7 @@ impl Copier {
         problems().retain(|(path, id), _| *path != context.spec.path || ids.contains(id));
         let cleaned = delete_unpublished(context, &local, &ids);
         let name = context.cluster.node_name().borrow().clone();
-        let is_wanted = name.parse::<proto::Name>().is_ok_and(|name| context.includes(&name));
+        let is_wanted = name.parse::<proto_types::Name>().is_ok_and(|name| context.includes(&name));
         files.sort_by_key(|(_, record, _)| record.used_bytes);
         for (file, record, revision) in &files {
             let has = local.has(file, &record.id);

@@ -12,7 +12,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-use proto::Reason;
+use proto_internal::Reason;
 use serde::{Deserialize, Serialize};
 
 use super::{Context, Result};

@@ -16,8 +16,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
-use proto::record::Unknown;
-use proto::{NodeId, Reason, keys};
+use proto_internal::Reason;
+use proto_types::record::Unknown;
+use proto_types::{NodeId, keys};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use cluster::Consistency;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use proto::Reason;
-use proto::v1::{PoolFileChunk, ReadPoolFileRequest};
+use proto_internal::Reason;
+use proto_internal::v1::{PoolFileChunk, ReadPoolFileRequest};
 use tonic::Status;
 
 use super::local::Local;

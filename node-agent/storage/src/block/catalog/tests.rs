@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 
 use cluster::Retention;
 use futures::StreamExt as _;
-use proto::documents::PoolSpec;
-use proto::v1::ReadPoolFileRequest;
+use proto_internal::v1::ReadPoolFileRequest;
+use proto_types::documents::PoolSpec;
 use tonic::Status;
 
 use super::copier::{Opening, Source};

@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
 use cluster::{Cluster, Consistency};
-use proto::record::Unknown;
-use proto::{Name, NodeId};
+use proto_types::record::Unknown;
+use proto_types::{Name, NodeId};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -171,7 +171,7 @@ pub fn tunnel_address(cluster_id: &str, node: NodeId) -> Ipv6Addr {
 #[cfg(test)]
 mod tests {
     use cluster::{Retention, Txn};
-    use proto::documents::PoolSpec;
+    use proto_types::documents::PoolSpec;
 
     use super::*;
     use crate::test_store::TestStore;

@@ -5,8 +5,8 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use cluster::{Cluster, Consistency, Txn};
-use proto::Revision;
-use proto::documents::PoolSpec;
+use proto_types::Revision;
+use proto_types::documents::PoolSpec;
 
 use super::{LinkRecord, Member, Result, interface, is_included, key, takes_part};
 use crate::PoolUsage;

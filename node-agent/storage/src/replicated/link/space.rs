@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use cluster::{Consistency, Txn};
-use proto::{Level, NodeId};
+use proto_types::{Level, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{LinkRecord, Result, key};

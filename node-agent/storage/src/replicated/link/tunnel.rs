@@ -13,7 +13,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::Cluster;
-use proto::{NodeId, Reason};
+use proto_internal::Reason;
+use proto_types::NodeId;
 use tokio::runtime::Handle;
 use zeroize::Zeroizing;
 

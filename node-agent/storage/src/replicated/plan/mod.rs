@@ -7,7 +7,7 @@
 mod tests;
 
 use ha_manager::replication::{self as decide, Copies, Link, Standing, View, Writer};
-use proto::NodeId;
+use proto_types::NodeId;
 
 use super::device::{Connection, Device, DiskState};
 

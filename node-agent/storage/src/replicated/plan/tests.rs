@@ -2,7 +2,7 @@
 
 use ha_manager::replication::Standing::{Current, Stale, Unconfirmed};
 use ha_manager::replication::{Epoch, Replica};
-use proto::Generation;
+use proto_types::Generation;
 
 use super::super::device::Connection::{Connected, Connecting, Resync, StandAlone};
 use super::super::device::DiskState::{Changing, Consistent, Diskless, Inconsistent, UpToDate};

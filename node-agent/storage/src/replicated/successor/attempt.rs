@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
 use ha_manager::replication::Denied;
-use proto::record::Phase;
-use proto::{Name, NodeId, Reason, keys};
+use proto_internal::Reason;
+use proto_types::record::Phase;
+use proto_types::{Name, NodeId, keys};
 
 use super::{NEW, attempted, change, contended, data_bytes, is_conversion_wanted, is_possible};
 use crate::block::{Context, Hint, Hold, Staged, User};

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use cluster::{Consistency, Txn};
 use ha_manager::transition::may_have_process;
-use proto::{Name, NodeId, Revision, keys};
+use proto_types::{Name, NodeId, Revision, keys};
 use serde::de::IgnoredAny;
 
 use super::{Goal, Successor, attempted, change, is_auxiliary, origin, placement, update};

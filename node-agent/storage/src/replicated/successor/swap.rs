@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use cluster::{Consistency, Txn};
-use proto::keys;
+use proto_types::keys;
 
 use super::{Attempt, Goal, NEW, OLD, contended, is_conversion_wanted, update, want_conversion};
 use crate::block::Hold;
@@ -161,7 +161,7 @@ fn inherit(disk: &VolumeRecord, successor: &VolumeRecord, goal: Goal) -> VolumeR
 
 #[cfg(test)]
 mod tests {
-    use proto::NodeId;
+    use proto_types::NodeId;
 
     use super::*;
 

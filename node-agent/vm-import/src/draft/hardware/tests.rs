@@ -1,5 +1,5 @@
-use proto::DiskBus::{Sata, Scsi, Virtio};
-use proto::{DiskBus, GuestOs, MachineType, NicModel, VmSpec};
+use proto_types::DiskBus::{Sata, Scsi, Virtio};
+use proto_types::{DiskBus, GuestOs, MachineType, NicModel, VmSpec};
 
 use crate::test_support::{keys, options, planned};
 use crate::{Options, Plan};

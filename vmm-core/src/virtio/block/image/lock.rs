@@ -18,7 +18,7 @@
 use std::io;
 use std::os::fd::RawFd;
 
-use proto::{Generation, VmId};
+use proto_types::{Generation, VmId};
 use serde::{Deserialize, Serialize};
 
 use crate::gate::boottime_ns;

@@ -97,7 +97,7 @@ pub(super) fn file_system(file: &File) -> io::Result<libc::statfs> {
 pub(super) mod tests {
     use std::path::Path;
 
-    use proto::DiskFormat;
+    use proto_types::DiskFormat;
 
     use super::super::Qcow2Header;
     use super::*;

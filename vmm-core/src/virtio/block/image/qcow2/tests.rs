@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Barrier;
 
 use proptest::prelude::*;
-use proto::DiskFormat;
+use proto_types::DiskFormat;
 
 use super::*;
 use crate::memory::PAGE_SIZE;
