@@ -24,7 +24,8 @@ Apache-2.0, Copyright The Rust Project Developers) and the crates below. The
 copyright notices and license texts of these crates, and of the C and C++
 libraries that they bundle, are in third-party-notices.gz in this directory.
 The web UI in node-agent bundles JavaScript libraries. Each library file that it
-serves under /assets/ begins with their license texts.
+serves under /assets/ begins with their license texts. The notices for the manual
+in the holdfast package are in /usr/share/holdfast/manual/manual-notices.txt.
 
 """
 

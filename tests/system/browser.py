@@ -38,7 +38,7 @@ class Ui:
         if "HOLDFAST_UI" in os.environ:
             # A replaced page has no address, so Chromium would ask before it opens a WebSocket to loopback.
             self.context.grant_permissions(["local-network-access"])
-            self.context.route(re.compile(r"^https://[^/]+/(?!api/)"), self._replace)
+            self.context.route(re.compile(r"^https://[^/]+/(?!api/|manual/)"), self._replace)
         self.page = self.context.new_page()
 
     def _logged(self, message):

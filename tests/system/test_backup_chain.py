@@ -89,7 +89,8 @@ def test_stock_restic_finds_no_damage(chain, kind):
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_manuals_recipe_rebuilds_a_disk(chain, kind, tmp_path):
     repos, vm, _ = chain
-    [recipe] = re.findall(r"^    restic restore .*\n(?:    .*\n)*", (HERE / "../../docs/how-to/backups.md").read_text(), re.M)
+    manual = (HERE / "../../docs/how-to/backups.md").read_text()
+    [recipe] = re.findall(r"^    restic restore .*\n(?:    .*\n)*", manual, re.M)
     subprocess.run(["sh", "-ec", recipe], cwd=tmp_path, env=repos[kind].restic_environment(), check=True, timeout=LIMIT)
     # The last backup is of the stopped VM.
     same = (tmp_path / "web.raw").read_bytes() == vm.images()[0].read_bytes()

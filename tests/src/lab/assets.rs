@@ -122,6 +122,17 @@ pub(super) fn collect_converters(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Puts the manual that `HOLDFAST_MANUAL` names, if any, where the agent in `bin/` looks for it.
+pub(super) fn collect_manual(folder: &Path) -> anyhow::Result<()> {
+    let manual = std::env::var_os("HOLDFAST_MANUAL").filter(|value| !value.is_empty());
+    let Some(manual) = manual else { return Ok(()) };
+    let to = folder.join("share/holdfast/manual");
+    std::fs::create_dir_all(&to)?;
+    let status = Command::new("cp").arg("-rLT").arg(manual).arg(to).status().context("cp")?;
+    ensure!(status.success(), "cannot copy the directory that HOLDFAST_MANUAL names");
+    Ok(())
+}
+
 /// Copies files of this machine to the same paths in the nodes.
 fn copy_to_root(folder: &Path, files: &[PathBuf]) -> anyhow::Result<()> {
     for file in files {

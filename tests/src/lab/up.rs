@@ -169,6 +169,7 @@ impl Lab {
         assets::collect_programs(&programs, &[&["lab-node"], agent].concat())?;
         assets::collect_firmware(&programs)?;
         assets::collect_converters(&programs)?;
+        assets::collect_manual(&programs)?;
         self.write_node_files()?;
         if self.state.pc {
             let last = nodes.to_string();

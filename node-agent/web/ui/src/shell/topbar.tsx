@@ -6,6 +6,7 @@ import { taskTitle } from "../components/task";
 import { useTasks } from "../live/lists";
 import { navigate } from "../router";
 import { isDark, theme } from "../theme";
+import { Help } from "./help";
 
 const THEMES = [
   ["system", "System theme", Monitor],
@@ -51,6 +52,7 @@ export function Topbar(props: { onNavigation: () => void; onSearch: () => void }
         <kbd class="wide-only">{navigator.userAgent.includes("Mac") ? "⌘ K" : "Ctrl K"}</kbd>
       </Button>
       <RunningTasks />
+      <Help />
       <Menu label="Theme" class="ghost icon-only" items={themeItems}>
         {isDark.value ? <Moon /> : <Sun />}
       </Menu>
