@@ -13,7 +13,7 @@ from cluster import Cluster
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
     for item in items:
-        if "machines" in item.fixturenames:
+        if "machines" in item.fixturenames and not item.get_closest_marker("quick"):
             item.add_marker(pytest.mark.full)
 
 

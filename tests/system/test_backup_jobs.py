@@ -151,6 +151,17 @@ def test_roles_and_the_audit_log(cluster):
     assert ("Backups.CreateRepo", "nas") in {(it["call"], it["subject"]) for it in log.json()["entries"]}
 
 
+def test_a_job_runs_on_schedule(tmp_path):
+    with Cluster(tmp_path) as cluster:
+        add_repo(cluster)
+        add_vm(cluster, "web")
+        schedule, at = once(5)
+        add_job(cluster, "once", all=True, schedule=schedule)
+        runs = ended(cluster, "once")
+        assert runs["state"] == "done" and runs["started_unix_ms"] >= at * 1000, runs
+        assert [it["vm"] for it in backups(cluster, "once")] == ["web"]
+
+
 @pytest.mark.full
 def test_a_job_saves_its_vms_and_the_configuration_and_applies_its_retention(cluster):
     cluster.ctl("backup", "create", "db", "--repo", "nas")

@@ -60,7 +60,6 @@ def test_a_bad_repository_is_refused_before_restic_starts(cluster):
     assert "bad" not in names(cluster) and cluster.starts.read_text() == before
 
 
-@pytest.mark.full
 def test_only_its_password_opens_an_existing_repository_and_none_is_shown(cluster):
     with Repository(cluster, "first") as repo:
         backup = back_up(repo)["id"]
@@ -77,7 +76,6 @@ def test_only_its_password_opens_an_existing_repository_and_none_is_shown(cluste
         assert PASSWORD not in document + cluster.starts.read_text() + cluster.nodes[0].log()
 
 
-@pytest.mark.full
 def test_a_backup_starts_restic_once_and_survives_the_loss_of_its_parent(cluster):
     with Repository(cluster, "once") as repo:
         assert back_up(repo)["full"]

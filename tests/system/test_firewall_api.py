@@ -1,7 +1,9 @@
-"""Firewall documents and their REST API. No packet is sent here."""
+"""Firewall documents, their REST API, and one rule against the kernel. No VM runs here."""
 
 import pytest
-from cluster import wait
+from cluster import Cluster, wait
+from guests import is_open, settle
+from rules import counters
 
 API = "/api/v1/firewall"
 # It matches nothing that the tests send.
@@ -135,3 +137,14 @@ def test_a_rollback_restores_node_rules_and_keeps_vm_rules(cluster):
     assert not ok(api.delete(f"{API}/rules/1", params={"scope": "nodes"})).get("pending")
     # The answer comes after the node has removed its table.
     ok(api.get(f"{API}/status"))
+
+
+def test_a_node_rule_drops_packets_and_counts_them(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("rule"), machines=True) as cluster:
+        [node] = cluster.nodes
+        assert is_open(node, 9)
+        cluster.ctl("firewall", "add", "--node", "n1", "in", "drop", "--protocol", "udp", "--port", 9)
+        cluster.ctl("firewall", "confirm")
+        settle(cluster)
+        assert (is_open(node, 9), is_open(node, 10)) == (False, True)
+        assert counters(cluster) == {("node/n1", 1): 1}

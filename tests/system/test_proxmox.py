@@ -292,7 +292,6 @@ def test_ansible_nics(pve):
     assert found["mac"] in before and "net0" not in vm.config.get()
 
 
-@pytest.mark.full
 def test_ansible_snapshots(pve, cluster):
     vm = create(pve, 980, scsi0="shared:0.125")
     default = {"vmid": 980, "description": "Before <the> upgrade"}
