@@ -1,5 +1,6 @@
 //! Reads of the present state.
 
+use futures::future::BoxFuture;
 use proto_types::{Revision, keys};
 use tokio::time::Instant;
 
@@ -28,9 +29,12 @@ impl Node {
         }
     }
 
-    pub(super) async fn catch_up(&self, deadline: Instant) -> Result<(), StoreError> {
-        let index = self.confirm.index(deadline).await?;
-        self.has_applied(deadline, |applied| applied.index >= index).await
+    /// Boxed, so that it is compiled once and not in each caller.
+    pub(super) fn catch_up(&self, deadline: Instant) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            let index = self.confirm.index(deadline).await?;
+            self.has_applied(deadline, |applied| applied.index >= index).await
+        })
     }
 
     /// Waits until this node has applied so much.

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures::future::BoxFuture;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
@@ -149,24 +150,28 @@ async fn await_heartbeats(
 
 impl Node {
     /// Hands leadership over, ends Raft, then the database.
-    pub(crate) async fn shutdown(&self) {
-        if self.stopping.swap(true, Ordering::SeqCst) {
-            return;
-        }
-        self.hand_over().await;
-        lead::stop(&self.raft).await;
-        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
-        for task in tasks {
-            task.abort();
-        }
-        let db = self.db.clone();
-        if blocking(self.db.host(), move || db.close()).await.is_err() {
-            tracing::error!("the database could not be closed");
-        }
-        // Watches and waiting callers look again, and find the end.
-        self.failure.send_if_modified(|failure| {
-            failure.get_or_insert(crate::error::StoreError::Shutdown);
-            true
-        });
+    /// Boxed, so that it is compiled once and not in each caller.
+    pub(crate) fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.stopping.swap(true, Ordering::SeqCst) {
+                return;
+            }
+            self.hand_over().await;
+            lead::stop(&self.raft).await;
+            let tasks =
+                std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+            for task in tasks {
+                task.abort();
+            }
+            let db = self.db.clone();
+            if blocking(self.db.host(), move || db.close()).await.is_err() {
+                tracing::error!("the database could not be closed");
+            }
+            // Watches and waiting callers look again, and find the end.
+            self.failure.send_if_modified(|failure| {
+                failure.get_or_insert(crate::error::StoreError::Shutdown);
+                true
+            });
+        })
     }
 }

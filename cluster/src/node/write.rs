@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
+use futures::future::BoxFuture;
 use proto_types::Revision;
 
 use super::Node;
@@ -35,50 +36,57 @@ fn too_large(found: Oversized) -> StoreError {
 
 impl Node {
     /// Commits a transaction, on any key.
-    pub(crate) async fn txn(&self, txn: Txn) -> Result<TxnOutcome, StoreError> {
-        let Judged { txn: mut command, rests_on } = Judged::from(txn);
-        if command.author.is_empty() {
-            command.author = format!("node {}", *self.label.borrow());
-        }
-        command.at_ms = unix_now_ms();
-        validate(&command).map_err(|unfit| match unfit {
-            Unfit::Invalid(why) => StoreError::Invalid(why),
-            Unfit::TooLarge(why) => StoreError::TooLarge(why),
-        })?;
-        if command.client.is_empty() {
-            command.client.clone_from(&self.client);
-            command.sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
-        }
-        let (client, sequence) = (command.client.clone(), command.sequence);
-        let asked = Forward::Txn(Judged { txn: command, rests_on });
-        match self.ask_leader(asked, self.deadline()).await? {
-            Forwarded::Reply(Reply::Committed { revision }) => {
-                Ok(TxnOutcome::Committed { revision: Revision(revision) })
+    /// Boxed, so that it is compiled once and not in each caller.
+    pub(crate) fn txn(&self, txn: Txn) -> BoxFuture<'_, Result<TxnOutcome, StoreError>> {
+        Box::pin(async move {
+            let Judged { txn: mut command, rests_on } = Judged::from(txn);
+            if command.author.is_empty() {
+                command.author = format!("node {}", *self.label.borrow());
             }
-            Forwarded::Reply(Reply::Conflict { revision, conflicts }) => Ok(TxnOutcome::Conflict {
-                revision: Revision(revision),
-                conflicts: conflicts
-                    .into_iter()
-                    .map(|kv| KeyValue {
-                        key: kv.key,
-                        value: kv.value,
-                        create_revision: Revision(kv.create_revision),
-                        mod_revision: Revision(kv.mod_revision),
+            command.at_ms = unix_now_ms();
+            validate(&command).map_err(|unfit| match unfit {
+                Unfit::Invalid(why) => StoreError::Invalid(why),
+                Unfit::TooLarge(why) => StoreError::TooLarge(why),
+            })?;
+            if command.client.is_empty() {
+                command.client.clone_from(&self.client);
+                command.sequence = self.sequence.fetch_add(1, Ordering::Relaxed) + 1;
+            }
+            let (client, sequence) = (command.client.clone(), command.sequence);
+            let asked = Forward::Txn(Judged { txn: command, rests_on });
+            match self.ask_leader(asked, self.deadline()).await? {
+                Forwarded::Reply(Reply::Committed { revision }) => {
+                    Ok(TxnOutcome::Committed { revision: Revision(revision) })
+                }
+                Forwarded::Reply(Reply::Conflict { revision, conflicts }) => {
+                    Ok(TxnOutcome::Conflict {
+                        revision: Revision(revision),
+                        conflicts: conflicts
+                            .into_iter()
+                            .map(|kv| KeyValue {
+                                key: kv.key,
+                                value: kv.value,
+                                create_revision: Revision(kv.create_revision),
+                                mod_revision: Revision(kv.mod_revision),
+                            })
+                            .collect(),
                     })
-                    .collect(),
-            }),
-            Forwarded::Reply(Reply::Forgotten) => Err(StoreError::Forgotten { client, sequence }),
-            Forwarded::Reply(Reply::Full(full)) => Err(no_space(full)),
-            Forwarded::Reply(Reply::Oversized(found)) => Err(too_large(found)),
-            // Also where an earlier attempt may be in the log still: it rests on the same, which never
-            // comes back.
-            Forwarded::Reply(Reply::Overtaken) => Err(StoreError::Overtaken),
-            Forwarded::DiskFull { folder, free_bytes } => {
-                Err(StoreError::DiskFull { path: PathBuf::from(folder), free_bytes })
+                }
+                Forwarded::Reply(Reply::Forgotten) => {
+                    Err(StoreError::Forgotten { client, sequence })
+                }
+                Forwarded::Reply(Reply::Full(full)) => Err(no_space(full)),
+                Forwarded::Reply(Reply::Oversized(found)) => Err(too_large(found)),
+                // Also where an earlier attempt may be in the log still: it rests on the same, which never
+                // comes back.
+                Forwarded::Reply(Reply::Overtaken) => Err(StoreError::Overtaken),
+                Forwarded::DiskFull { folder, free_bytes } => {
+                    Err(StoreError::DiskFull { path: PathBuf::from(folder), free_bytes })
+                }
+                other => Err(StoreError::UnknownOutcome {
+                    why: format!("unexpected answer from the leader ({other})"),
+                }),
             }
-            other => Err(StoreError::UnknownOutcome {
-                why: format!("unexpected answer from the leader ({other})"),
-            }),
-        }
+        })
     }
 }

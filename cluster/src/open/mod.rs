@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use proto_internal::v1;
 use proto_types::{Level, Name, NodeId};
 use tokio::sync::Mutex as AsyncMutex;
@@ -100,13 +101,16 @@ pub async fn open(config: ClusterConfig) -> Result<Opened, OpenError> {
 }
 
 /// Starts a member together with its certificate loops.
-async fn start(
+/// Boxed, so that it is compiled once and not in each caller.
+fn start(
     config: ClusterConfig,
     mut identity: Identity,
     db: Arc<Db>,
-) -> Result<Arc<Node>, OpenError> {
-    pki::prepare(&config, &mut identity, &db)?;
-    node::start(config, identity, db, pki::spawn).await
+) -> BoxFuture<'static, Result<Arc<Node>, OpenError>> {
+    Box::pin(async move {
+        pki::prepare(&config, &mut identity, &db)?;
+        node::start(config, identity, db, pki::spawn).await
+    })
 }
 
 /// [`Db::open`] or [`Db::create`].
@@ -147,48 +151,51 @@ impl Uninitialized {
     }
 
     /// The same, with what a backup holds.
-    pub(crate) async fn form(
-        &self,
-        cluster_name: &str,
-        node_name: &str,
+    /// Boxed, so that it is compiled once and not in each caller.
+    pub(crate) fn form<'a>(
+        &'a self,
+        cluster_name: &'a str,
+        node_name: &'a str,
         level: Level,
-        data: Option<&restore::Checked>,
-    ) -> Result<Cluster, InitError> {
-        let _one = self.busy.lock().await;
-        let cluster_name: Name = cluster_name.parse()?;
-        let node_name: Name = node_name.parse()?;
-        let made = |error: &dyn std::fmt::Display| InitError::Identity(error.to_string());
-        let (key_pem, csr) = request().map_err(|error| made(&error))?;
-        let cluster_id = new_id().map_err(|error| made(&error))?;
-        let ca = Ca::make(&cluster_id).map_err(|error| made(&error))?;
-        let sealing_key = SealingKey::make().map_err(|error| made(&error))?;
-        let sealed = CaRecord::first(&ca, &sealing_key, &cluster_id).map_err(|e| made(&e))?;
-        let node_id = NodeId(1);
-        let life = Life::from_now(self.config.certificates.node);
-        let certificate =
-            ca.sign_node(&cluster_id, node_id, &csr, life).map_err(|error| made(&error))?;
-        let identity = Identity {
-            pair: Pair::new(&key_pem, &certificate),
-            previous: None,
-            trusted: Trusted::only(&ca.certificate_pem),
-            record: NodeIdentity {
-                cluster_id,
-                cluster_name: cluster_name.to_string(),
-                node_id,
-                node_name: node_name.to_string(),
-            },
-        };
-        let node = self.start_empty(identity.clone()).await?;
-        let mut done = self.first_records(&node, &sealed, &node_name, level).await;
-        if let (Ok(()), Some(data)) = (&done, data) {
-            done = data.write(&node).await;
-        }
-        if let Err(error) = done.and_then(|()| Ok(self.keep(&sealing_key, &identity)?)) {
-            self.give_back(&node).await;
-            return Err(error);
-        }
-        join::forget_key(&self.config.data_dir);
-        Ok(Cluster::new(node))
+        data: Option<&'a restore::Checked>,
+    ) -> BoxFuture<'a, Result<Cluster, InitError>> {
+        Box::pin(async move {
+            let _one = self.busy.lock().await;
+            let cluster_name: Name = cluster_name.parse()?;
+            let node_name: Name = node_name.parse()?;
+            let made = |error: &dyn std::fmt::Display| InitError::Identity(error.to_string());
+            let (key_pem, csr) = request().map_err(|error| made(&error))?;
+            let cluster_id = new_id().map_err(|error| made(&error))?;
+            let ca = Ca::make(&cluster_id).map_err(|error| made(&error))?;
+            let sealing_key = SealingKey::make().map_err(|error| made(&error))?;
+            let sealed = CaRecord::first(&ca, &sealing_key, &cluster_id).map_err(|e| made(&e))?;
+            let node_id = NodeId(1);
+            let life = Life::from_now(self.config.certificates.node);
+            let certificate =
+                ca.sign_node(&cluster_id, node_id, &csr, life).map_err(|error| made(&error))?;
+            let identity = Identity {
+                pair: Pair::new(&key_pem, &certificate),
+                previous: None,
+                trusted: Trusted::only(&ca.certificate_pem),
+                record: NodeIdentity {
+                    cluster_id,
+                    cluster_name: cluster_name.to_string(),
+                    node_id,
+                    node_name: node_name.to_string(),
+                },
+            };
+            let node = self.start_empty(identity.clone()).await?;
+            let mut done = self.first_records(&node, &sealed, &node_name, level).await;
+            if let (Ok(()), Some(data)) = (&done, data) {
+                done = data.write(&node).await;
+            }
+            if let Err(error) = done.and_then(|()| Ok(self.keep(&sealing_key, &identity)?)) {
+                self.give_back(&node).await;
+                return Err(error);
+            }
+            join::forget_key(&self.config.data_dir);
+            Ok(Cluster::new(node))
+        })
     }
 
     /// Puts the identity on disk: from then on the folder is a member's.

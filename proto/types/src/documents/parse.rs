@@ -87,8 +87,17 @@ pub struct Faults {
 impl Faults {
     /// Looks at what is below a key, or at an index.
     pub fn within(&mut self, key: impl ToString, look: impl FnOnce(&mut Self)) {
-        self.path.push(key.to_string());
+        self.enter(&key);
         look(self);
+        self.leave();
+    }
+
+    // Not part of `within`, which is compiled for every field of every document.
+    fn enter(&mut self, key: &dyn ToString) {
+        self.path.push(key.to_string());
+    }
+
+    fn leave(&mut self) {
         self.path.pop();
     }
 
