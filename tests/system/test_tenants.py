@@ -193,7 +193,7 @@ def test_a_restore_locks_nobody_out_and_lets_nobody_in(cluster):
 
 
 def empty_backup(level):
-    """Restoring it makes a cluster at that feature level. See proto/src/formats/config_backup.rs."""
+    """Restoring it makes a cluster at that feature level. See proto/types/src/formats/config_backup.rs."""
     def checked(data):
         return data + struct.pack("<I", zlib.crc32(data))
     header = json.dumps({"cluster_name": "old", "cluster_id": "0" * 20, "revision": 1, "at_unix_ms": 1, "node": "n1",

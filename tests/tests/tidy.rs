@@ -12,17 +12,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which crate may depend on which other of the workspace. The three cores never meet.
-const DIRECTIONS: [(&str, &[&str]); 18] = [
-    ("proto", &[]),
+const DIRECTIONS: [(&str, &[&str]); 20] = [
+    ("proto/types", &[]),
+    ("proto/internal", &[]),
+    ("proto", &["proto/internal", "proto/types"]),
     ("cluster/histogram", &[]),
-    ("cluster", &["proto"]),
-    ("vmm-core", &["proto"]),
-    ("ha-manager", &["proto"]),
+    ("cluster", &["proto/internal", "proto/types"]),
+    ("vmm-core", &["proto/types"]),
+    ("ha-manager", &["proto/types"]),
     ("ha-manager/simulator", &["ha-manager", "proto"]),
     // What faces a guest has nothing of the cluster in it.
-    ("node-agent/vm-process", &["proto", "vmm-core"]),
-    ("node-agent/vm-import", &["proto"]),
-    ("node-agent/firewall", &["proto"]),
+    ("node-agent/vm-process", &["proto/internal", "proto/types", "vmm-core"]),
+    ("node-agent/vm-import", &["proto/types"]),
+    ("node-agent/firewall", &["proto/types"]),
     ("node-agent/guest-services", &[]),
     ("node-agent/identity", &[]),
     (
@@ -32,7 +34,8 @@ const DIRECTIONS: [(&str, &[&str]); 18] = [
             "ha-manager",
             "node-agent/subprocess",
             "node-agent/vm-process",
-            "proto",
+            "proto/internal",
+            "proto/types",
             "vmm-core",
         ],
     ),
@@ -113,7 +116,7 @@ const EFFECTS: &[&str] = &[
     "thread::spawn",
 ];
 
-const BANS: [Ban; 15] = [
+const BANS: [Ban; 16] = [
     Ban {
         folder: "node-agent/src/vms",
         words: &["Status", "tonic", "_client::"],
@@ -172,6 +175,7 @@ const BANS: [Ban; 15] = [
         reason: "the codec of saved states is pure",
     },
     Ban { folder: "proto/src", words: EFFECTS, reason: "plain types: no I/O, no async" },
+    Ban { folder: "proto/types/src", words: EFFECTS, reason: "plain types: no I/O, no async" },
     Ban {
         folder: "node-agent/src/bin",
         words: &["node_agent", "cluster", "ha_manager", "clap"],
@@ -183,7 +187,8 @@ const BANS: [Ban; 15] = [
 const RELEASED_WRAPPERS: &str = "node-agent/src/vms/released.rs";
 
 /// Crates that must not be among a crate's dependencies, tests included.
-const CRATE_BANS: [(&str, &[&str]); 4] = [
+const CRATE_BANS: [(&str, &[&str]); 5] = [
+    ("proto/types", &["tokio", "tonic", "prost"]),
     ("vmm-core", &["tokio", "tonic", "prost", "hyper", "futures", "async-trait", "openraft"]),
     ("ha-manager", &["tokio", "tonic", "rand", "getrandom", "libc", "nix", "uuid", "futures"]),
     ("cli", &["rocksdb", "openraft", "kvm-ioctls"]),
@@ -322,6 +327,23 @@ fn dependencies_point_one_way() {
         problems.extend(hits.map(|(dependency, _)| format!("{name} depends on {dependency}")));
     }
     assert_none(&problems, "only node-agent wires the cores, and the cores stay pure");
+}
+
+/// Whether `DIRECTIONS` lets one crate depend on another, directly or indirectly.
+fn may_reach(from: &str, to: &str) -> bool {
+    let (_, allowed) = DIRECTIONS.iter().find(|(name, _)| *name == from).expect(from);
+    allowed.iter().any(|next| *next == to || may_reach(next, to))
+}
+
+#[test]
+fn a_new_public_rpc_rebuilds_neither_the_vmm_nor_the_store() {
+    assert!(may_reach("cli", "proto/internal"), "indirect dependencies count");
+    for name in ["cluster", "node-agent/storage", "node-agent/vm-process"] {
+        assert!(!may_reach(name, "proto"), "{name} must not depend on the public API");
+    }
+    for name in ["vmm-core", "ha-manager", "node-agent/firewall", "node-agent/vm-import"] {
+        assert!(!may_reach(name, "proto/internal"), "{name} must not depend on any gRPC code");
+    }
 }
 
 #[test]

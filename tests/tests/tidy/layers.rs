@@ -193,7 +193,7 @@ fn operations_do_not_take_the_node() {
 
 #[test]
 fn few_files_lie_loose() {
-    for name in ["node-agent", "cluster", "proto"] {
+    for name in ["node-agent", "cluster", "proto", "proto/types"] {
         let sources = root().join(name).join("src");
         let files = rust_files(&sources);
         let loose: Vec<_> = files.iter().filter(|file| file.parent() == Some(&sources)).collect();

@@ -187,7 +187,7 @@ fn every_document_key_and_word_has_a_level() {
         unreleased.extend(added.last().filter(|_| feature.since >= Level::TWO).cloned());
     }
     let problems = differences(&present, &first_release("[documents]"), &added, &['.', '=']);
-    assert_none(&problems, "list each new key and word in proto/src/documents/features.rs");
+    assert_none(&problems, "list each new key and word in proto/types/src/documents/features.rs");
     let problems = differences(&present, &second_release("[documents]"), &unreleased, &['.', '=']);
     assert_none(&problems, "level 1 is released: a new key or word needs a higher level");
 }
@@ -196,7 +196,7 @@ fn every_document_key_and_word_has_a_level() {
 fn every_record_field_and_variant_has_a_level() {
     let mut present = BTreeSet::new();
     for path in ["record", "documents", "level.rs"] {
-        for file in rust_files(&root().join("proto/src").join(path)) {
+        for file in rust_files(&root().join("proto/types/src").join(path)) {
             present.extend(stored_items(&read(&file)));
         }
     }
