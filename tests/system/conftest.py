@@ -1,13 +1,13 @@
 """Fixtures. Run these tests with tests/system/run, which gives them a network namespace."""
 
-import os
 import shutil
 import tempfile
 from pathlib import Path
 
 import pytest
-from browser import Ui, chromium
 from cluster import Cluster
+
+pytest_plugins = ["in_node"]
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -44,13 +44,13 @@ def cluster():
 
 @pytest.fixture(scope="module")
 def machines():
-    if not os.access("/dev/kvm", os.R_OK | os.W_OK):
-        pytest.skip("needs /dev/kvm")
     yield from formed(count=3, machines=True)
 
 
 @pytest.fixture(scope="module")
 def browser():
+    # Imported late: an emulated node takes seconds to load Playwright.
+    from browser import chromium
     with chromium() as browser:
         yield browser
 
@@ -58,6 +58,7 @@ def browser():
 @pytest.fixture
 def ui(browser, request):
     """A fresh browser profile, on `machines` if the test uses those, else on `cluster`."""
+    from browser import Ui
     opened = Ui(browser, request.getfixturevalue("machines" if "machines" in request.fixturenames else "cluster"))
     yield opened
     opened.close()

@@ -15,8 +15,6 @@ pytestmark = pytest.mark.full
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory):
     """Nodes whose UEFI firmware is tpm.s."""
-    if not os.access("/dev/kvm", os.R_OK | os.W_OK):
-        pytest.skip("needs /dev/kvm")
     folder = tmp_path_factory.mktemp("devices")
     code, variables = folder / "code.fd", folder / "variables.fd"
     run("as", "--32", HERE / "tpm.s", "-o", folder / "tpm.o")

@@ -16,8 +16,6 @@ from writer import Writer, assert_full, assert_incremental
 @pytest.fixture(scope="module")
 def machines():
     """One machine, which restarts its agent."""
-    if not os.access("/dev/kvm", os.R_OK | os.W_OK):
-        pytest.skip("needs /dev/kvm")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("RESTART_AGENT", "1")
         yield from formed(machines=True)

@@ -12,7 +12,7 @@ import pytest
 from cluster import PASSWORD, Cluster, wait
 
 MIB = 1 << 20
-needs_fuse = pytest.mark.skipif(not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="needs /dev/fuse")
+needs_fuse = pytest.mark.needs("fuse")
 
 
 class Saved:

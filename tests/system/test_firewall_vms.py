@@ -3,23 +3,20 @@
 They need its bridge connection tracking, so `lab_network` runs them too.
 """
 
-import os
 import random
 import socket
 from collections import Counter
 
 import pytest
 from conftest import formed
-from guests import OUTSIDE, Guest, Host, connection, create_lab, exchange, has_bridge_conntrack, kernel, settle, splice
+from guests import OUTSIDE, Guest, Host, connection, create_lab, exchange, kernel, settle, splice
 from rules import SEEDS, Probe, counters, deciding_rules, random_policy, random_shared, write
+
+pytestmark = pytest.mark.needs("bridge-conntrack")
 
 
 @pytest.fixture(scope="module")
 def machines():
-    if not os.access("/dev/kvm", os.R_OK | os.W_OK):
-        pytest.skip("needs /dev/kvm")
-    if not has_bridge_conntrack():
-        pytest.skip("the kernel lacks CONFIG_NF_CONNTRACK_BRIDGE; `tests/run lab_network` runs these tests")
     yield from formed(count=2, machines=True)
 
 

@@ -9,11 +9,11 @@ import packets
 import pytest
 from cluster import LIMIT, Node, wait
 from guests import (OUTSIDE, Guest, accepted_by, add_ipv6, connection, create_lab, delivered, exchange, family,
-                    from_outside, kernel, process_of, source_port, supports, token)
+                    from_outside, kernel, process_of, source_port, token)
+from in_node import without_module
 
 # Of n2. Like the nodes' IPv6 addresses, it is not advertised.
 SECOND_ADDRESS = "192.0.2.102"
-WIREGUARD = "ip link add wg0 type wireguard"
 FOREIGN = "table inet filter {\n\tchain input {\n\t\ttype filter hook input priority filter; policy accept;\n" \
           "\t\ttcp dport 23 drop\n\t}\n}\n"
 
@@ -193,9 +193,8 @@ def test_the_gateway_leads_neither_to_the_nodes_nor_to_other_overlays(machines, 
     machines.ctl("network", "delete", "other")
 
 
+@pytest.mark.needs("nft-limits")
 def test_one_guest_exhausts_neither_dhcp_nor_the_connection_table(machines, web, tmp_path):
-    if not supports("nft 'table inet t { chain c { ct count over 1 limit rate 1/second; }; }'"):
-        pytest.skip("the kernel lacks nft_connlimit or nft_limit")
     node, greedy = kernel(web.node), Guest.create(machines, "greedy", "n1")
 
     def setting(name):
@@ -238,9 +237,9 @@ def test_vxlan_is_taken_from_members_only(web, db):
         assert not delivered(wire, dict([tunnelled("192.0.2.254")]), tunnelled(db.node.host), [receiver])
 
 
+@pytest.mark.needs("node")
+@without_module("wireguard")
 def test_an_encrypted_network_never_falls_back_to_plain_text(machines, web):
-    if supports(WIREGUARD):
-        pytest.skip("needs a kernel without WireGuard")
     machines.ctl("network", "create", "vault", "--subnet", "10.30.0.0/24", "--encrypt")
     machines.create_vm("secret", 'nics = [{ network = "vault" }]', "n1")
     wait("n1 reports it", lambda: "network `vault` is not set up" in web.node.log())
@@ -251,10 +250,8 @@ def test_an_encrypted_network_never_falls_back_to_plain_text(machines, web):
     machines.ctl("network", "delete", "vault")
 
 
+@pytest.mark.needs("wireguard")
 def test_an_encrypted_network_shows_nothing_on_the_wire(machines, web, db):
-    if not supports(WIREGUARD):
-        pytest.skip("the kernel has no WireGuard")
-
     def is_readable(sender, receiver):
         mark = token()
         with kernel(sender.node).raw() as cable, connection(sender, receiver, receiver.ip4) as (near, far):

@@ -1,4 +1,4 @@
-"""The Q35 machine's devices, driven by SeaBIOS and iPXE, and a backup of a running VM. `lab_pc` has the Linux guests."""
+"""The Q35 machine's devices, driven by SeaBIOS and iPXE, and a backup of a running VM. `lab_pc` has Linux guests."""
 
 import json
 import shutil
@@ -114,6 +114,7 @@ def test_a_vm_gets_a_cloud_init_disk_that_mtools_reads(machines):
     assert "shop" in text and "#!/bin/sh\necho hello" in text
 
 
+@pytest.mark.needs("node")
 def test_a_guest_reads_a_usb_stick_of_its_node(machines):
     """Only the emulated stick of a test node has this serial number."""
     run("/run/modprobe", "-a", "xhci-pci", "usb-storage", "sd_mod")
@@ -123,7 +124,8 @@ def test_a_guest_reads_a_usb_stick_of_its_node(machines):
                 for disk in serial.parent.glob("*/host*/target*/*/block/*") if Path("/dev", disk.name).exists()]
     [disk] = wait("the node has its stick", disks)
     Path("/dev", disk.name).write_bytes(b"from the stick\0")
-    [address] = [it["address"] for it in machines.json("mapping", "devices", "n1")["devices"] if it["id"] == "46f4:0001"]
+    devices = machines.json("mapping", "devices", "n1")["devices"]
+    [address] = [it["address"] for it in devices if it["id"] == "46f4:0001"]
     machines.ctl("mapping", "create", "stick", "--device", f"n1={address}")
     with started(machines, "reader", 'usb = [{ mapping = "stick" }]') as vm:
         vm.prints("from the stick")

@@ -28,6 +28,7 @@ def test_an_overlay_spans_the_nodes_and_has_dhcp_dns_and_nat(guests, tmp_path):
     assert web.dig(web.gateway(), "db") == ("NOERROR", [db.ip4])
 
 
+@pytest.mark.needs("bridge-conntrack")
 def test_firewall_rules_follow_their_vm(machines, guests):
     web, db = guests
 

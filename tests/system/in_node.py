@@ -1,0 +1,135 @@
+"""A pytest plugin that runs in emulated nodes the tests which this host's kernel cannot run.
+
+After the other tests, tests/in-node runs one pytest per module. That one writes its reports to a file, and this one
+publishes them as its own. A test without a complete report fails.
+"""
+
+import json
+import os
+import shlex
+import subprocess
+import sys
+import tempfile
+from contextlib import contextmanager
+from functools import cache
+from pathlib import Path
+
+import pytest
+from guests import has_bridge_conntrack, supports
+
+HERE = Path(__file__).parent
+# Set only inside a node.
+REPORTS = os.environ.get("HOLDFAST_NODE_REPORTS")
+
+# The arguments of the marker `needs`, and whether this host provides them.
+PROBES = {
+    "kvm": lambda: os.access("/dev/kvm", os.R_OK | os.W_OK),
+    "fuse": lambda: os.access("/dev/fuse", os.R_OK | os.W_OK),
+    "bridge-conntrack": has_bridge_conntrack,
+    "nft-limits": lambda: supports("nft 'table inet t { chain c { ct count over 1 limit rate 1/second; }; }'"),
+    "wireguard": lambda: supports("ip link add wg0 type wireguard"),
+    "node": lambda: False,
+}
+
+
+@cache
+def host_has(feature):
+    return PROBES[feature]()
+
+
+def needs_node(item):
+    features = [feature for marker in item.iter_markers("needs") for feature in marker.args]
+    if "machines" in item.fixturenames:
+        features.append("kvm")
+    return not all([host_has(feature) for feature in features])
+
+
+@contextmanager
+def without_module(name):
+    """Takes a module from the node's kernel."""
+    assert REPORTS, 'mark this test with needs("node")'
+    rule = Path(f"/run/modprobe.d/{name}.conf")
+    rule.parent.mkdir(exist_ok=True)
+    rule.write_text(f"install {name} /bin/false\n")
+    try:
+        if Path("/sys/module", name).exists():
+            subprocess.run(["rmmod", name], check=True)
+        yield
+    finally:
+        rule.unlink()
+
+
+class Job:
+    """The queued tests of one module."""
+
+    def __init__(self, items, directory):
+        self.items, self.name = items, items[0].path.name
+        self.selection, self.reports = directory / f"{self.name}.tests", directory / f"{self.name}.reports"
+        self.selection.write_text("\n".join(item.nodeid for item in items))
+        self.reports.touch()
+
+    def queue_line(self):
+        kept = [f"{key}={value}" for key, value in os.environ.items()
+                if key.startswith("HOLDFAST_") or key in ("PATH", "PYTHONPYCACHEPREFIX")]
+        # Importing the other plugins would take longer than most tests.
+        arguments = [*kept, f"HOLDFAST_NODE_REPORTS={self.reports}", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1",
+                     "unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh",
+                     sys.executable, "-m", "pytest", "-p", "pytest_timeout", "-v", "-rfE", f"@{self.selection}"]
+        return f"{self.name}\tenv\t{HERE}\t{shlex.join(arguments)}\n"
+
+    def publish(self, config):
+        # A node that crashed may have left half a line.
+        reports = [config.hook.pytest_report_from_serializable(config=config, data=json.loads(line))
+                   for line in self.reports.read_text().split("\n")[:-1]]
+        for item in self.items:
+            own = [report for report in reports if report.nodeid == item.nodeid]
+            if not own or own[-1].when != "teardown":
+                own = [pytest.TestReport(item.nodeid, item.location, {}, "failed",
+                                         "its node did not finish this test: see the output of tests/in-node", "call")]
+            item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+            for report in own:
+                if isinstance(report.longrepr, list):  # JSON has no tuple for a skip's reason.
+                    report.longrepr = tuple(report.longrepr)
+                item.ihook.pytest_runtest_logreport(report=report)
+            item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+
+
+def run_in_nodes(config, items):
+    print(f"\nrunning {len(items)} tests in emulated nodes", flush=True)
+    with tempfile.TemporaryDirectory(prefix="reports.", dir=os.environ["HOLDFAST_CACHE"]) as directory:
+        jobs = [Job([item for item in items if item.path == path], Path(directory))
+                for path in sorted({item.path for item in items})]
+        queue = Path(directory, "queue")
+        queue.write_text("".join(job.queue_line() for job in jobs))
+        limit = int(config.getini("timeout")) * max(len(job.items) for job in jobs)
+        subprocess.run([HERE.parent / "in-node", queue],
+                       env={"HOLDFAST_NODE_LIMIT": str(limit), **os.environ, "HOLDFAST_NODE_WRITABLE": directory})
+        for job in jobs:
+            job.publish(config)
+
+
+class OnHost:
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtestloop(self, session):
+        queued = [] if session.config.option.collectonly else list(filter(needs_node, session.items))
+        session.items = [item for item in session.items if item not in queued]
+        result = yield
+        if queued:
+            run_in_nodes(session.config, queued)
+        return result
+
+
+class InNode:
+    def __init__(self, config):
+        self.config = config
+        # A retry replaces the reports of the first try.
+        Path(REPORTS).write_text("")
+
+    def pytest_runtest_logreport(self, report):
+        data = self.config.hook.pytest_report_to_serializable(config=self.config, report=report)
+        with open(REPORTS, "a") as file:
+            print(json.dumps(data), file=file)
+
+
+def pytest_configure(config):
+    config.pluginmanager.register(InNode(config) if REPORTS else OnHost())
