@@ -292,6 +292,13 @@ def test_ansible_nics(pve):
     assert found["mac"] in before and "net0" not in vm.config.get()
 
 
+def test_ansible_creates_a_vm(pve, cluster):
+    pve.play(("kvm", {"node": "n1", "name": "played", "vmid": 7000, "memory": 128, "cores": 2}, True))
+    assert pve.document("played")["cpus"] == 2
+    cluster.ctl("vm", "delete", "played")
+
+
+@pytest.mark.full
 def test_ansible_snapshots(pve, cluster):
     vm = create(pve, 980, scsi0="shared:0.125")
     default = {"vmid": 980, "description": "Before <the> upgrade"}
