@@ -82,7 +82,7 @@ pub(super) enum Mode<'a> {
     Stopped,
     /// As `Stopped`, for a restore in place or a rollback.
     Revert(&'a Revert<'a>),
-    /// It also writes the VM's pending changes, or applies them.
+    /// It also writes the VM's pending changes, applies them, or deletes them with the VM.
     Pending(Extra<'a>),
 }
 
@@ -104,6 +104,19 @@ pub(super) async fn apply_with(
 ) -> Result<Result<Done, Vec<Rejection>>, Failure> {
     let wanted = Wanted { dry_run, ..Wanted::default() };
     apply_as(documents, caller, &[change], &wanted, Mode::Pending(extra)).await
+}
+
+/// Deletes a VM. `extend` adds to the transaction.
+pub(crate) async fn remove_vm(
+    documents: &Documents,
+    caller: &Caller,
+    vm: &Name,
+    extend: &(dyn Fn(Txn) -> Txn + Sync),
+) -> Result<(), Failure> {
+    let removal = FileChange::remove(keys::vm_document(vm));
+    let applied = apply_with(documents, caller, removal, false, Extra { is_cold: false, extend });
+    let Err(refusals) = applied.await? else { return Ok(()) };
+    Err(refusals.first().map_or_else(|| Failure::vm_not_found(vm), Rejection::failure))
 }
 
 pub(super) async fn apply_as(

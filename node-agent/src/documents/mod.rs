@@ -53,7 +53,7 @@ use cluster::{FileChange, FileRefused, FileWriter};
 use proto::Revision;
 
 pub use commit::{Done, Wanted, need_leader};
-pub(crate) use commit::{apply, apply_to_stopped};
+pub(crate) use commit::{apply, apply_to_stopped, remove_vm};
 pub use entry::Entry;
 pub use handles::Documents;
 pub(crate) use handles::HotPlug;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use cluster::{Consistency, FileChange, Txn};
 use ha_manager::transition;
 use proto::record::{Phase, Placement, Requested};
-use proto::{Name, Reason, keys};
+use proto::{Level, Name, Reason, keys};
 
 use super::{Vms, not_stopped, protected, update_placement};
 use crate::access::Caller;
@@ -14,8 +14,12 @@ use crate::failure::Failure;
 use crate::store::events::stamped;
 use crate::store::{Store, lenient};
 use crate::supervisor::{Stop, VmError};
+use crate::task::history::StoredTask;
 use crate::task::vm_lock::Job;
 use crate::task::{Overrule, TaskContext, TaskError, TaskResult};
+
+/// How long a failed delete waits for its task to be stored. The quorum may be gone.
+const STORE_FAILURE_LIMIT: Duration = Duration::from_secs(2);
 
 pub(super) async fn placement(store: &Store, vm: &Name) -> Result<Placement, Failure> {
     let placement = store.placement(vm).await?;
@@ -307,20 +311,45 @@ pub(crate) async fn delete(
             ));
         }
     }
-    let (store, documents) = (vms.store.clone(), documents.clone());
-    let (vm_, caller_) = (vm.clone(), caller.clone());
-    vms.tasks.start("vm.delete", vm.as_str(), &caller.user, move |task| async move {
-        remove(&documents, &caller_, &vm_, FileChange::remove(keys::vm_document(&vm_))).await?;
-        task.log(format!(
-            "{vm_} is deleted; its disk images are kept, see `clusterctl image list`"
-        ));
-        if !store.snapshots(&vm_).await?.is_empty() {
-            task.log(format!(
-                "its snapshots are also kept, see `clusterctl vm snapshot list {vm_}`"
-            ));
+    // Spawned, because the request may be dropped.
+    tokio::spawn(delete_with_task(vms.clone(), documents.clone(), caller.clone(), vm.clone()))
+        .await?
+}
+
+/// The transaction that deletes the VM also stores the ended task, so a crash cannot separate them.
+async fn delete_with_task(
+    vms: Vms,
+    documents: Documents,
+    caller: Caller,
+    vm: Name,
+) -> Result<String, Failure> {
+    let (cluster, prefix) = (vms.store.cluster(), keys::snapshots(&vm));
+    let mut log =
+        vec![format!("{vm} is deleted; its disk images are kept, see `clusterctl image list`")];
+    if !cluster.range(&prefix, "", 1, Consistency::Stale).await?.kvs.is_empty() {
+        log.push(format!("its snapshots are also kept, see `clusterctl vm snapshot list {vm}`"));
+    }
+    let (_, revision) = cluster.get(keys::LEVEL, Consistency::Stale).await?;
+    let task = vms.tasks.reserve("vm.delete", vm.as_str(), &caller.user, revision)?;
+    vms.tasks.publish(&task);
+    let has_history = cluster.level() >= Level::TWO;
+    let done = StoredTask { log, ..task.stored(Some(&Ok(None))) };
+    let with_task = |txn: Txn| if has_history { done.put(txn) } else { txn };
+    let mut removed = documents::remove_vm(&documents, &caller, &vm, &with_task).await;
+    if matches!(&removed, Err(failure) if failure.reason() == Reason::StoreFull) {
+        removed = documents::remove_vm(&documents, &caller, &vm, &|txn: Txn| txn).await;
+    }
+    let outcome: TaskResult = removed.map(|()| None).map_err(TaskError::from);
+    if outcome.is_ok() {
+        for line in &done.log {
+            task.log(line.as_str());
         }
-        Ok(None)
-    })
+    } else if has_history {
+        let failed = task.stored(Some(&outcome)).put(Txn::new());
+        drop(tokio::time::timeout(STORE_FAILURE_LIMIT, cluster.txn(failed)).await);
+    }
+    vms.tasks.close(&task, outcome);
+    Ok(task.id().to_owned())
 }
 
 /// Refuses before a task begins. The removal of the document checks the same again.
