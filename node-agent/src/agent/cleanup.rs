@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use proto::Reason;
 
 use crate::backups::restore::{Restores, finish};
-use crate::backups::verify;
+use crate::backups::{Backups, interrupted, verify};
 use crate::documents::Documents;
 use crate::failure::Failure;
 use crate::node::Node;
@@ -35,6 +35,9 @@ async fn clean(
     match resource {
         Resource::Resize { image, size_bytes } => {
             vms::disks::finish_resize(&vms, cleanup, image, *size_bytes).await
+        }
+        Resource::Backup { repo } => {
+            Box::pin(interrupted::settle(&Backups::of(node), cleanup, repo)).await
         }
         Resource::LiveCopy => disk_moves::end_live_copy(node, cleanup).await,
         Resource::TemporaryVm { name, id, images } => {

@@ -23,7 +23,7 @@ use super::{Backups, coverage};
 use crate::access::Caller;
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
-use crate::operation::{Begin, Kind, Operation};
+use crate::operation::{Begin, Kind, Operation, Resource};
 use crate::storage::{Pools, StorageError};
 use crate::task::{TaskContext, TaskResult};
 use crate::vms::instant::{DiskInstant, Part, Quiescence};
@@ -44,10 +44,19 @@ pub(crate) async fn start(
             .map_err(|error| Failure::new(Reason::InvalidArgument, error))?;
     }
     let repo = named(backups, &request.repo).await?.limited(request.bandwidth_bytes_s);
+    let mut begin = Begin::new(Kind::Backup, vm, &caller.user);
+    if backups.store.cluster().level() >= Level::TWO {
+        begin = begin.making(vec![Resource::Backup { repo: repo.name.clone() }]);
+    }
     let (own, name) = (backups.clone(), vm.clone());
     let work = move |op: Operation| async move {
         let has_moved = AtomicBool::new(false);
-        let mut backup = Box::pin(run(&own, &repo, &op, &name, &request, &has_moved));
+        let mut backup = Box::pin(async {
+            let result = run(&own, &repo, &op, &name, &request, &has_moved).await;
+            // The outcome is known without asking the repository.
+            op.forget(|resource| matches!(resource, Resource::Backup { .. }));
+            result
+        });
         tokio::select! {
             result = &mut backup => return result,
             () = await_move(&own, &name) => has_moved.store(true, Ordering::Relaxed),
@@ -55,7 +64,7 @@ pub(crate) async fn start(
         // The lock keeps the volumes attached here, and the new owner must not wait for restic.
         tokio::join!(backup, op.unlock()).0
     };
-    backups.operations.start(Begin::new(Kind::Backup, vm, &caller.user), work).await
+    backups.operations.start(begin, work).await
 }
 
 /// Returns once another node owns the VM.
@@ -96,6 +105,9 @@ async fn run(
         op.point("opened");
         let mut snapshot = describe(backups, repo, task, vm, &instant).await?;
         snapshot.label.job.clone_from(&request.job);
+        if backups.store.cluster().level() >= Level::TWO {
+            snapshot.label.operation = op.id().to_string();
+        }
         let (vm_id, label) = (instant.vm_id, snapshot.label.clone());
         let outcome = save::attempt(repo, task, snapshot, Some(&*instant), attempts.force).await;
         // Dropping is not enough: a restic that hangs in the kernel keeps the view, and so the instant.

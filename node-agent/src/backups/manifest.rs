@@ -54,6 +54,9 @@ pub(crate) struct Label {
     /// Of a proof: the ID of the backup that passed a verification.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) proves: String,
+    /// The operation that made it, from feature level 2.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) operation: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

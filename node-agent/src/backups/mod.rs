@@ -11,6 +11,7 @@ pub(crate) mod coverage;
 pub(crate) mod create;
 mod dump;
 mod handles;
+pub(crate) mod interrupted;
 pub(crate) mod jobs;
 pub(crate) mod maintain;
 pub(crate) mod manifest;

@@ -42,7 +42,7 @@ pub(crate) struct Cleanup {
     /// The original task is gone.
     pub(crate) recovering: bool,
     pub(crate) task: Arc<TaskContext>,
-    operation: Operation,
+    pub(crate) operation: Operation,
 }
 
 impl Cleanup {

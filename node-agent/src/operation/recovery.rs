@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cluster::Consistency;
 use proto::record::Placement;
-use proto::{Name, NodeId, keys};
+use proto::{Name, NodeId, Reason, keys};
 use tokio::task::JoinSet;
 use uuid::Uuid;
 
@@ -158,10 +158,15 @@ impl Operation {
             true => self.clean(before.pending()).await,
             false => self.clean_for_lost_node(&before).await,
         };
-        let outcome = if before.committed { cleaned } else { Err(before.interrupted()) };
+        // A cleaner may find that the work was complete, or that nobody can tell.
+        let after = self.record();
+        let is_unknown = after.recovery.problem.is_empty()
+            && matches!(&cleaned, Err(failure) if failure.reason() == Reason::OutcomeUnknown);
+        let outcome =
+            if after.committed || is_unknown { cleaned } else { Err(before.interrupted()) };
         let outcome = outcome.map(|()| None).map_err(TaskError::Failed);
         // A committed task that failed would be repeated by its user, and then take effect twice.
-        let is_postponed = before.committed && !self.record().recovery.problem.is_empty();
+        let is_postponed = after.committed && !after.recovery.problem.is_empty();
         let outcome = (!before.task.has_ended() && !is_postponed).then_some(outcome);
         self.state().job = None;
         self.conclude(outcome.as_ref()).await?;

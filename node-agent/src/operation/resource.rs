@@ -33,6 +33,8 @@ pub(crate) enum Resource {
     SnapshotFiles { node: NodeId, images: Vec<String>, tags: Vec<String> },
     /// The VM of a backup verification.
     TemporaryVm { name: Name, id: VmId, images: Vec<String> },
+    /// A backup that restic may have completed. If it has, cleaning commits the operation.
+    Backup { repo: Name },
     /// A disk copy in the VM's process, which may have paused the VM.
     LiveCopy,
     /// An old image that stays until the images `by` have all their copies.
@@ -58,7 +60,7 @@ impl Resource {
             | Self::Rollback { images, .. } => images,
             Self::TemporaryVm { images, .. } => images,
             Self::ReplacedImage { image, .. } => std::slice::from_ref(image),
-            Self::LiveCopy | Self::RestoredVm { .. } => &[],
+            Self::Backup { .. } | Self::LiveCopy | Self::RestoredVm { .. } => &[],
         }
     }
 
@@ -90,6 +92,7 @@ impl fmt::Display for Resource {
             Self::Resize { image, size_bytes } => {
                 write!(f, "grow `{image}` to {}", ByteSize(*size_bytes))
             }
+            Self::Backup { repo } => write!(f, "look for the backup in repository `{repo}`"),
             Self::LiveCopy => f.write_str("end the disk copy of the running VM"),
             Self::ReplacedImage { image, .. } => write!(f, "delete the replaced image `{image}`"),
             Self::RestoredVm { .. } => f.write_str("renew the VM's generation ID"),
