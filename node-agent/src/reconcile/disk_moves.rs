@@ -74,6 +74,17 @@ pub(crate) struct MoveClaim {
     pub(crate) vm: Name,
     /// The original. Absent in a claim that an edit of the document wrote.
     pub(crate) moved_from: Option<String>,
+    /// The disk's images before `moved_from`, newest first. From feature level 2.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) earlier: Vec<String>,
+}
+
+/// The images from which moves have brought a VM's disk to `image`, newest first.
+pub(crate) async fn former_images(store: &Store, image: &str) -> Result<Vec<String>, Failure> {
+    let key = keys::disk_claim(image);
+    let claim = store.record_if_readable::<MoveClaim>(&key, Consistency::Stale).await?;
+    let Some(claim) = claim.and_then(|it| it.value) else { return Ok(Vec::new()) };
+    Ok(claim.moved_from.into_iter().chain(claim.earlier).collect())
 }
 
 /// Whether the copy has replaced the original. Call it after a linearizable read.
@@ -151,7 +162,12 @@ mod tests {
     fn with_both_images_claimed_only_a_claim_by_the_move_shows_the_commit() {
         let (vm_id, vm) = (VmId(uuid::Uuid::new_v4()), "web".parse::<Name>().unwrap());
         let plain = DiskClaim { vm_id, vm: vm.clone() };
-        let by_move = json(&MoveClaim { vm_id, vm, moved_from: Some("a/disk".to_owned()) });
+        let by_move = json(&MoveClaim {
+            vm_id,
+            vm,
+            moved_from: Some("a/disk".to_owned()),
+            earlier: Vec::new(),
+        });
         assert_eq!(serde_json::from_slice::<DiskClaim>(&by_move).unwrap(), plain);
         let read = |bytes: &[u8]| serde_json::from_slice::<MoveClaim>(bytes).unwrap();
         assert!(read(&by_move).replaces("a/disk", true));

@@ -55,6 +55,8 @@ pub(super) struct Surroundings<'a> {
     pub(super) pools: &'a [PoolRecord],
     pub(super) find: &'a dyn Fn(&str) -> Result<Found, Failure>,
     pub(super) has_vm: &'a dyn Fn(&Name) -> bool,
+    /// For each disk of the present VM, the images that it had before it was moved.
+    pub(super) former: &'a [Vec<String>],
     pub(super) is_vmid_free: bool,
     /// Random. It makes image names unique.
     pub(super) mark: u32,
@@ -254,7 +256,7 @@ impl Planner<'_> {
         match self.counterpart(present, index) {
             Some(at) => {
                 let old = &present.disks[at];
-                let like = DiskSpec { size: saved.size, ..old.clone() };
+                let like = DiskSpec { image: saved.image.clone(), size: saved.size, ..old.clone() };
                 spec.disks[at] = self.disk(index, &like, Some(old))?;
             }
             None => {
@@ -272,9 +274,28 @@ impl Planner<'_> {
         Ok(spec)
     }
 
-    /// The present disk that the backup's disk is a version of. A move or a restore may have changed
-    /// its pool or its mark.
+    /// The present disk that the backup's disk is a version of.
     fn counterpart(&self, present: &VmSpec, index: usize) -> Option<usize> {
+        self.by_name(present, index).or_else(|| self.by_former_name(present, index))
+    }
+
+    /// A disk that a move has renamed. It gets deleted, so the match must be the only one for both.
+    fn by_former_name(&self, present: &VmSpec, index: usize) -> Option<usize> {
+        let (saved, former) = (&self.contents.spec.disks, self.around.former);
+        let named: Vec<_> = (0..saved.len()).map(|it| self.by_name(present, it)).collect();
+        let fits = |index: usize, at: usize| {
+            let name = parts(split(&saved[index].image).1);
+            named[index].is_none()
+                && !named.contains(&Some(at))
+                && former[at].iter().any(|image| parts(split(image).1) == name)
+        };
+        let found: Vec<usize> = (0..former.len()).filter(|at| fits(index, *at)).collect();
+        let [at] = found[..] else { return None };
+        (0..saved.len()).all(|other| other == index || !fits(other, at)).then_some(at)
+    }
+
+    /// A move or a restore may have changed the disk's pool or its mark.
+    fn by_name(&self, present: &VmSpec, index: usize) -> Option<usize> {
         let saved = &self.contents.spec.disks;
         let (pool, name) = split(&saved[index].image);
         let is_alike = |disk: &DiskSpec| parts(split(&disk.image).1) == parts(name);

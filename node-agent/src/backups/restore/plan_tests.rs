@@ -21,6 +21,15 @@ fn wish(name: &str, mode: Mode) -> Wish {
 }
 
 fn planned(document: &str, wish: &Wish, existing: &[&str]) -> Result<Plan, Failure> {
+    after_moves(document, wish, existing, &[])
+}
+
+fn after_moves(
+    document: &str,
+    wish: &Wish,
+    existing: &[&str],
+    former: &[Vec<String>],
+) -> Result<Plan, Failure> {
     let contents = Contents {
         vm_id: VmId(uuid::Uuid::nil()),
         document: document.to_owned(),
@@ -36,8 +45,14 @@ fn planned(document: &str, wish: &Wish, existing: &[&str]) -> Result<Plan, Failu
         Ok(if existing.contains(&image) { Found::Image } else { Found::Nothing })
     };
     let has_vm = |_: &Name| false;
-    let around =
-        Surroundings { pools: &pools, find: &find, has_vm: &has_vm, is_vmid_free: true, mark: 1 };
+    let around = Surroundings {
+        pools: &pools,
+        find: &find,
+        has_vm: &has_vm,
+        former,
+        is_vmid_free: true,
+        mark: 1,
+    };
     plan(&contents, wish, &around)
 }
 
@@ -114,4 +129,13 @@ fn a_verification_has_no_network_and_its_own_state() {
     let spec = VmSpec::parse(&plan.document).unwrap();
     assert!(spec.nics.is_empty() && !spec.ha.enabled);
     assert_eq!(images(&plan), ["p/v.raw", "p/v-data", "p/v.efivars", "p/v.tpm"]);
+}
+
+#[test]
+fn a_disk_with_another_name_is_replaced_only_if_a_move_renamed_it() {
+    let in_place = wish("web", Mode::InPlace(WEB.replace("p/data", "p/logs")));
+    assert_eq!(planned(WEB, &in_place, &[]).unwrap().detached, ["p/logs"]);
+    let former = [Vec::new(), vec!["lv/between".to_owned(), "p/data-rabcdef".to_owned()]];
+    let plan = after_moves(WEB, &in_place, &[], &former).unwrap();
+    assert_eq!(plan.replaced, ["p/web.raw", "p/logs", "p/web.efivars", "p/web.tpm"]);
 }

@@ -26,6 +26,7 @@ use crate::documents::belongings::{self, Origin, Past, Revert};
 use crate::failure::Failure;
 use crate::images::{Destination, NoFiles, Progress, Wanted, io_failure};
 use crate::operation::{Operation, Resource};
+use crate::reconcile::disk_moves::former_images;
 use crate::storage::StorageError;
 use crate::task::TaskContext;
 use crate::vms::cleanup;
@@ -105,6 +106,13 @@ impl<'a> Work<'a> {
         let (firewall, networks) = (contents.firewall.clone(), wish.networks.clone());
         let vmid = contents.spec.vmid;
         let is_vmid_free = vmid.is_none() || free_vmid(&store, vmid).await.is_ok();
+        let mut former = Vec::new();
+        if let Mode::InPlace(text) = &wish.mode {
+            let disks = VmSpec::parse(text).map(|spec| spec.disks.clone()).unwrap_or_default();
+            for disk in disks {
+                former.push(former_images(&store, &disk.image).await?);
+            }
+        }
         let decide = move || {
             let find = |image: &str| -> Result<Found, Failure> {
                 match pools.existing(image) {
@@ -121,6 +129,7 @@ impl<'a> Work<'a> {
                 pools: &records,
                 find: &find,
                 has_vm: &|vm: &Name| vms.contains(vm),
+                former: &former,
                 is_vmid_free,
                 mark: Uuid::new_v4().as_fields().0,
             };

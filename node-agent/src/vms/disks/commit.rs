@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use cluster::{Consistency, Txn};
 use proto::record::{Placement, PoolKind};
-use proto::{Reason, Revision, keys};
+use proto::{Level, Reason, Revision, keys};
 
 use super::copy::{Target, check_unused};
 use super::plan::Plan;
 use super::{Subject, contended};
 use crate::failure::Failure;
 use crate::operation::Operation;
-use crate::reconcile::disk_moves::{MoveClaim, is_committed, outcome};
+use crate::reconcile::disk_moves::{MoveClaim, former_images, is_committed, outcome};
 use crate::storage::replicated::record::{CopyRecord, VOLUMES, VolumeRecord};
 use crate::store::events::stamped;
 use crate::store::{Versioned, json};
@@ -23,6 +23,8 @@ use crate::vms::copying::blocking;
 /// How long the copies of a new replicated volume may take to connect.
 const CONNECT_LIMIT: Duration = Duration::from_secs(120);
 const SYNC_POLL: Duration = Duration::from_millis(200);
+/// How many earlier images of a disk its claim keeps.
+const EARLIER_MAX: usize = 32;
 
 /// Everything that a move's commit depends on.
 #[derive(Debug)]
@@ -122,7 +124,13 @@ impl Move {
         }
         for (from, image) in self.plan.images() {
             let (vm_id, vm) = (placement.vm_id, self.subject.vm.clone());
-            let claim = MoveClaim { vm_id, vm, moved_from: Some(from) };
+            let mut earlier = former_images(&vms.store, &from).await?;
+            earlier.truncate(if vms.store.cluster().level() >= Level::TWO {
+                EARLIER_MAX
+            } else {
+                0
+            });
+            let claim = MoveClaim { vm_id, vm, moved_from: Some(from), earlier };
             check_unused(vms, &image).await?;
             let key = keys::disk_claim(&image);
             txn = txn.if_absent(key.clone()).put(key, json(&claim));
