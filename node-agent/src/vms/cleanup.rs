@@ -5,7 +5,8 @@
 use std::collections::BTreeSet;
 
 use cluster::Consistency;
-use proto::{Name, NodeId, Reason, parse_image};
+use proto::record::SnapshotRecord;
+use proto::{Name, NodeId, Reason, VmId, keys, parse_image};
 
 use super::Vms;
 use super::copying::blocking;
@@ -138,6 +139,26 @@ pub(crate) async fn user_of(store: &Store, image: &str) -> Result<Option<Name>, 
         Some(user) => Ok(Some(user)),
         None => Ok(store.unreadable_user(image).await?),
     }
+}
+
+/// The VM and the name of a snapshot that needs the image. Each snapshot of a volume does. That of a
+/// file is a copy, and counts only if it belongs to the VM `of`.
+pub(crate) async fn snapshot_needing(
+    store: &Store,
+    image: &str,
+    of: Option<VmId>,
+) -> Result<Option<(String, String)>, Failure> {
+    let all = store.cluster().range(keys::SNAPSHOTS, "", 0, Consistency::Linearizable).await?;
+    let pools = store.open_pools(Consistency::Stale).await?;
+    let is_volume = pools.block(&pool_of(image)?).is_some();
+    let needs = |record: SnapshotRecord| {
+        // A record without a UUID may be that VM's.
+        let is_own = of.is_some() && record.vm_id.or(of) == of;
+        (is_volume || is_own) && record.disks.iter().any(|disk| disk.image == image)
+    };
+    let found = all.kvs.iter().find(|kv| serde_json::from_slice(&kv.value).is_ok_and(needs));
+    let names = found.and_then(|kv| kv.key[keys::SNAPSHOTS.len()..].split_once('/'));
+    Ok(names.map(|(vm, snapshot)| (vm.to_owned(), snapshot.to_owned())))
 }
 
 /// As [`user_of`], but a VM that writes a local image on another node has its own of that name.

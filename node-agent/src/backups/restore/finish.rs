@@ -9,7 +9,7 @@ use super::{Restores, is_stopped, second_copy};
 use crate::failure::Failure;
 use crate::operation::{Cleaned, Cleanup};
 use crate::store::events::stamped;
-use crate::vms::cleanup::old_image;
+use crate::vms::cleanup::{old_image, snapshot_needing};
 
 /// A new generation ID tells the guest that it was restored.
 pub(super) fn mark_restored(placement: &mut Placement, is_pc: bool, event: &str) {
@@ -51,5 +51,10 @@ pub(crate) async fn replaced_image(
     let (pools, by) = (handles.backups.store.open_pools(Consistency::Stale).await?, by.to_vec());
     let check = move || by.iter().try_for_each(|image| second_copy::check(&pools, image));
     tokio::task::spawn_blocking(check).await??;
+    // The VM is not locked between attempts.
+    if let Some((vm, name)) = snapshot_needing(&handles.backups.store, image, cleanup.vm_id).await?
+    {
+        return Ok(Cleaned::Kept(format!("kept {image}: snapshot `{name}` of VM `{vm}` needs it")));
+    }
     old_image(&handles.backups.vms, &handles.backups.documents, cleanup, image, identity).await
 }

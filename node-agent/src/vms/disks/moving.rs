@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use cluster::Consistency;
-use proto::record::{DiskClaim, SnapshotRecord};
+use proto::record::DiskClaim;
 use proto::v1::{MoveDiskRequest, MoveDisksRequest};
 use proto::{DiskFormat, DiskSpec, Name, Reason, Revision, keys, parse_image};
 
@@ -86,14 +86,8 @@ async fn check_snapshots(vms: &Vms, vm: &Name, plan: &Plan) -> Result<(), Failur
 
 /// A VM that had the disk earlier may still have snapshots of it. Native ones would go with the source.
 async fn check_other_snapshots(vms: &Vms, plan: &Plan) -> Result<(), Failure> {
-    let (all, image) = (
-        vms.store.cluster().range(keys::SNAPSHOTS, "", 0, Consistency::Stale).await?,
-        &plan.from.image,
-    );
-    let has_disk = |record: SnapshotRecord| record.disks.iter().any(|disk| disk.image == *image);
-    let found = all.kvs.iter().find(|kv| serde_json::from_slice(&kv.value).is_ok_and(has_disk));
-    let Some((vm, snapshot)) = found.and_then(|kv| kv.key[keys::SNAPSHOTS.len()..].split_once('/'))
-    else {
+    let image = &plan.from.image;
+    let Some((vm, snapshot)) = cleanup::snapshot_needing(&vms.store, image, None).await? else {
         return Ok(());
     };
     let cause = format!("disk `{image}` is part of snapshot `{snapshot}` of VM `{vm}`");
