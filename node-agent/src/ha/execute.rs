@@ -136,7 +136,7 @@ async fn unknown_of_failures(node: &Node, of: NodeId) -> Unknown {
 /// A machine that was switched off for it is switched on once it is fenced.
 async fn on_again(node: Arc<Node>, dead: NodeId, fenced: oneshot::Receiver<Fenced>) {
     if fenced.await == Ok(Fenced::Committed) && node.leader.take_confirmed_off(dead) {
-        super::power::switch_on(&node, dead, &Journal::of(&node, dead)).await;
+        super::power::after_fencing(&node, dead, &Journal::of(&node, dead)).await;
     }
 }
 

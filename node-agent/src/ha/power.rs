@@ -131,9 +131,17 @@ pub(super) fn switch_off(node: &Arc<Node>, target: NodeId, epoch: Epoch, reason:
             && fenced.is_ok_and(|(record, _)| record.is_some())
             && node.leader.take_confirmed_off(target)
         {
-            switch_on(&node, target, &journal).await;
+            after_fencing(&node, target, &journal).await;
         }
     });
+}
+
+/// The node is fenced and confirmed off. Other nodes may finish its operations, and it may start again.
+pub(super) async fn after_fencing(node: &Node, target: NodeId, journal: &Journal) {
+    if let Err(failure) = node.operations.confirm_off(target).await {
+        tracing::warn!("the tasks of node {} still wait for it: {failure}", node.name_of(target));
+    }
+    switch_on(node, target, journal).await;
 }
 
 async fn off(node: &Node, target: NodeId, journal: &Journal) -> PowerFencing {
@@ -197,7 +205,7 @@ pub(super) async fn levels_of(node: &Node, target: NodeId) -> Result<Levels, NoL
 }
 
 /// Switches a node that was switched off and is fenced on again, if its document lets it.
-pub(super) async fn switch_on(node: &Node, target: NodeId, journal: &Journal) {
+async fn switch_on(node: &Node, target: NodeId, journal: &Journal) {
     let name = node.name_of(target);
     let documents = node.store.node_documents(Consistency::Stale).await.unwrap_or_default();
     let wanted = documents.iter().any(|(node, said)| node.as_str() == name && said.power_on);
