@@ -10,6 +10,7 @@ use tokio::task::spawn_blocking;
 
 use super::{is_stopped, started_meanwhile};
 use crate::access::Caller;
+use crate::documents::space;
 use crate::failure::Failure;
 use crate::operation::Resource;
 use crate::storage::{ImageKind, Pools, SnapshotFile, StorageError, image_uses};
@@ -24,6 +25,8 @@ pub(super) struct Disk {
     pub(super) kind: ImageKind,
     /// Without an identity, the VM's first start creates it.
     pub(super) found: VmImage,
+    /// Its `size` in the VM's document, or 0.
+    declared_bytes: u64,
     /// Changes if the disk leaves the VM for a while.
     claimed_at: Option<Revision>,
 }
@@ -60,7 +63,20 @@ impl Plan {
             check_room(&pools, &disks, &here)?;
             Ok(Self { placement, disks, snapshots: to_copy(&pools, snapshots)? })
         };
-        spawn_blocking(check).await?
+        let plan = spawn_blocking(check).await??;
+        space::admit(&vms.store, &vms.peers, vms.timing, plan.growth(vms.node_id)).await?;
+        Ok(plan)
+    }
+
+    /// What the pools of `node` have to promise.
+    fn growth(&self, node: NodeId) -> Vec<space::Growth> {
+        let growth = |disk: &Disk| space::Growth {
+            image: disk.request.image.clone(),
+            node,
+            size_bytes: disk.found.size_bytes.max(disk.declared_bytes),
+            plus_size_of: None,
+        };
+        self.disks.iter().map(growth).collect()
     }
 
     /// Checks that the VM still has the disks that were copied. Returns its document's revision.
@@ -136,11 +152,14 @@ async fn local_disks(
             check_same_file(vms, &pools, placement.owner, &image).await?;
             continue;
         }
+        let declared =
+            spec.disks.iter().find(|disk| disk.image == image).and_then(|disk| disk.size);
+        let declared_bytes = declared.map_or(0, |size| size.0);
         let claimed_at = vms.store.claimed_at(&image).await?;
         let request =
             VmImageRequest { vm: vm.to_string(), generation: placement.generation.0, image };
         let found = vms.peers.describe_vm_image(placement.owner, request.clone()).await?;
-        disks.push(Disk { request, kind, found, claimed_at });
+        disks.push(Disk { request, kind, found, declared_bytes, claimed_at });
     }
     Ok((disks, document.revision))
 }
