@@ -13,7 +13,7 @@ from sequences.site import Site
 FIRST, COUNT = int(os.environ.get("HOLDFAST_FIRST_SEQUENCE", 1)), int(os.environ.get("HOLDFAST_SEQUENCES", 3))
 WEB, NEXT = Create("web", "ann", "shared/a.raw"), Create("next", "bob", "shared/b.raw")
 SWAP = [Rename("web", "old"), Rename("next", "web")]
-# Each is written after a known fault of release 0.2.0.
+# Each is written after a known fault.
 FIXED = {
     "a restore after two renames": [WEB, NEXT, BackUp("web"), BackUp("next"), *SWAP, Restore("web"), Restore("old")],
     "a restore keeps withdrawn access away": [WEB, BackUp("web"), Tag("web", ("bob",)), Restore("web")],
@@ -25,6 +25,14 @@ FIXED = {
     "a killed clone leaves nothing": [WEB, Resize("web", 64 << 20), Kill(Clone("web", "db"), at_new_file=True)],
     "a killed move leaves nothing": [WEB, Resize("web", 64 << 20), Kill(Move("web", "local/b.raw"), at_new_file=True)],
     "a task outlives its agent": [WEB, Snapshot("web", "s1"), Kill(Delete("web"))],
+    "a plain delete keeps its task": [WEB, Kill(Delete("web", with_disks=False))],
+    "a killed backup ends as its task says": [
+        WEB, Kill(BackUp("web"), point="opened"), Kill(BackUp("web"), point="commit")],
+    "a restore replaces a renamed disk": [
+        WEB, BackUp("web"), Move("web", "local/b.raw"), Rename("web", "db"), Move("db", "shared/c.raw"), Restore("db")],
+    "a deleted vm does not hold its disk": [
+        WEB, Snapshot("web", "s1"), Delete("web", with_disks=False), Adopt("db", "bob", WEB.image),
+        Move("db", "local/b.raw")],
 }
 
 
