@@ -153,7 +153,24 @@ def test_tpm_state_stays_with_its_disk(cluster):
     cluster.ctl("vm", "create", "-", stdin=pc(used))
     assert variables() is None
     cluster.ctl("vm", "set", "pc", "tpm=false")
-    assert "uses the existing `shared/pc.tpm`" in cluster.ctl("vm", "set", "pc", "tpm=true").stderr
+    cluster.ctl("vm", "set", "pc", "tpm=true")
+
+    cluster.ctl("vm", "delete", "pc", "--yes")
+    cluster.ctl("vm", "create", "-", stdin=pc(disk(cluster, "third.raw")).replace("tpm = true\n", ""))
+    ran = cluster.ctl("vm", "set", "pc", "tpm=true", check=False)
+    assert ran.returncode != 0 and "state of an earlier VM" in ran.stderr
+    cluster.ctl("vm", "set", "pc", "tpm=true", "boot.variables=pc.efivars")
+
+
+def test_the_error_says_how_to_reuse_a_renamed_vms_name(cluster):
+    disk(cluster, "cloud.raw")
+    flags = "--image", "shared/cloud.raw", "--pool", "shared", "--memory", "64MiB"
+    cluster.ctl("vm", "create", "shop", *flags)
+    cluster.ctl("vm", "rename", "shop", "archive")
+    ran = cluster.ctl("vm", "create", "shop", *flags, check=False)
+    assert "vm rename NAME shop" in ran.stderr
+    cluster.ctl("vm", "create", "shop2", *flags)
+    cluster.ctl("vm", "rename", "shop2", "shop")
 
 
 def test_the_history_follows_the_vm(cluster):

@@ -385,7 +385,8 @@ def test_bulk_actions_reach_only_the_selected_vms_that_the_filter_shows(site, ui
 
     button(page, "old").first.click()
     expect(rows).to_have_count(2)
-    button(page, "Delete").click()
+    expect(page.get_by_role("group", name="Selected VMs")).to_contain_text("2 selected")
+    choose(page, "More actions", "Delete")
     with dialog(ui, "bulk-delete", "Delete", stays=True) as form:
         assert command(form) == "clusterctl vm delete batch-a batch-b"
         fill(form, {"Type delete to confirm": "delete"})

@@ -59,15 +59,19 @@ pub(in crate::documents) async fn follow(
         delete(&mut edits, &deleted).await?;
     }
     if !created.is_empty() {
-        create(&mut edits, &created, id).await?;
+        let user = caller.user.strip_suffix("@local").and_then(|it| it.parse::<Name>().ok());
+        create(&mut edits, &created, id, user.as_ref()).await?;
     }
     if !(matches!(mode, Mode::KeepState) || present.level.is_first_release()) {
         for (path, spec, owner) in &plan.look_at {
-            if !spec.state_images().is_empty()
+            // A restore or rollback brings its own state.
+            if !matches!(mode, Mode::Revert(_))
+                && !spec.state_images().is_empty()
                 && let Some(before) = present.spec(&spec.name)
+                && let Err(failure) =
+                    firmware_state::check_gained(documents, caller, &before, spec, *owner).await
             {
-                let gained = firmware_state::gained(documents, caller, &before, spec, *owner).await;
-                edits.warnings.extend(gained);
+                return Ok(Err(Rejection::of(path, failure)));
             }
             if created.contains(&spec.name)
                 && let Err(failure) =
@@ -88,11 +92,12 @@ pub(super) async fn create(
     edits: &mut Edits<'_>,
     names: &BTreeSet<Name>,
     id: Option<VmId>,
+    creator: Option<&Name>,
 ) -> Result<(), StoreError> {
     for belonging in Belonging::ALL {
         match belonging {
             Belonging::Grants => {
-                for name in grants::take_names(edits, names).await? {
+                for name in grants::take_names(edits, names, creator).await? {
                     edits
                         .warnings
                         .push(format!("an existing grant on the name `{name}` covers this VM"));

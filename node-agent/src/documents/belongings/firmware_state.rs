@@ -5,6 +5,7 @@ use cluster::Consistency;
 use proto::{NodeId, Reason, VmSpec, keys};
 use toml_edit::DocumentMut;
 
+use super::history::had_state;
 use crate::access::Caller;
 use crate::documents::Documents;
 use crate::documents::confined::find_image;
@@ -64,36 +65,39 @@ pub(super) async fn check_new(
             && !is_used(documents, caller, owner, &first.image).await?
         {
             let cause = format!("`{image}` holds the UEFI or TPM state of an earlier VM");
-            return Err(Failure::new(Reason::InUse, cause).with_remedy(format!(
-                "set `boot.variables` to another image name, or to \"{}\" to use that state",
-                spec.variables_name()
-            )));
+            return Err(refusal(spec, cause));
         }
     }
     Ok(())
 }
 
-/// Warnings of used state that an existing VM begins to use. It is not refused, because a VM gets its
-/// own state back this way after `tpm = false`.
-pub(super) async fn gained(
+/// Refuses used state that an existing VM would begin to use, unless its history shows that the state
+/// is its own, as after `tpm = false`.
+pub(super) async fn check_gained(
     documents: &Documents,
     caller: &Caller,
     before: &VmSpec,
     spec: &VmSpec,
     owner: NodeId,
-) -> Vec<String> {
-    let (had, mut warnings) = (before.state_images(), Vec::new());
+) -> Result<(), Failure> {
+    let had = before.state_images();
     for image in default_images(spec) {
-        if !had.contains(&image) && is_used(documents, caller, owner, &image).await.unwrap_or(false)
+        if !had.contains(&image)
+            && is_used(documents, caller, owner, &image).await?
+            && !had_state(&documents.store, &spec.name, &image).await?
         {
-            warnings.push(format!(
-                "VM `{}` now uses the existing `{image}`: if that is an earlier VM's, set \
-                 `boot.variables` to another image name",
-                spec.name
-            ));
+            let cause = format!("`{image}` may hold the UEFI or TPM state of an earlier VM");
+            return Err(refusal(spec, cause));
         }
     }
-    warnings
+    Ok(())
+}
+
+fn refusal(spec: &VmSpec, cause: String) -> Failure {
+    Failure::new(Reason::InUse, cause).with_remedy(format!(
+        "set `boot.variables` to another image name, or to \"{}\" to use that state",
+        spec.variables_name()
+    ))
 }
 
 async fn is_used(

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use cluster::{KeyValue, StoreError};
 use proto::documents::DocumentPath;
-use proto::{Name, Reason, keys};
+use proto::{Name, Reason, Revision, keys};
 use toml_edit::{DocumentMut, Item, TableLike};
 
 use super::edits::Edits;
-use super::history::predates_deletion;
+use super::history::{predates_deletion, predates_history};
 use super::references::replace;
 use crate::documents::overlays::tables_mut;
 use crate::failure::Failure;
@@ -47,34 +47,60 @@ pub(super) async fn remove(edits: &mut Edits<'_>, vms: &BTreeSet<Name>) -> Resul
 
 /// Removes the grants that an earlier release left on these free names. Returns the names that have
 /// other grants, which are for a VM that is yet to be created.
+///
+/// A grant that could be of either kind stays only if its holder is the VM's `creator`.
 pub(super) async fn take_names(
     edits: &mut Edits<'_>,
     names: &BTreeSet<Name>,
+    creator: Option<&Name>,
 ) -> Result<BTreeSet<Name>, StoreError> {
     let mut awaited = BTreeSet::new();
     for holder in holders(edits, names).await? {
         let mut granted = named(&String::from_utf8_lossy(&holder.value));
         granted.retain(|name| names.contains(name));
+        let is_creator = creator.is_some_and(|user| keys::user_document(user) == holder.key);
         for name in &granted {
-            if predates_deletion(edits.store, name, &holder, |text, vm| named(text).contains(vm))
-                .await?
-            {
-                let stale = BTreeSet::from([name.clone()]);
-                edits.compare(&holder.key, holder.mod_revision);
-                edits.rewrite(&holder.key, &mut |text| without(text, &stale)).await?;
-                edits.mark(keys::LOGINS_CHANGED);
-                edits.warnings.push(format!("a grant on an earlier VM `{name}` is removed"));
+            let warning = if predates_deletion(edits.store, name, &holder, has_grant).await? {
+                format!("a grant on an earlier VM `{name}` is removed")
+            } else if !is_creator && is_unattributed(edits, name, &holder).await? {
+                format!(
+                    "an unattributed grant on the name `{name}` is removed, because it may be for \
+                     an earlier VM: see `clusterctl config history access/`"
+                )
             } else {
                 awaited.insert(name.clone());
-            }
+                continue;
+            };
+            let stale = BTreeSet::from([name.clone()]);
+            edits.compare(&holder.key, holder.mod_revision);
+            edits.rewrite(&holder.key, &mut |text| without(text, &stale)).await?;
+            edits.mark(keys::LOGINS_CHANGED);
+            edits.warnings.push(warning);
         }
     }
     Ok(awaited)
 }
 
+async fn is_unattributed(
+    edits: &Edits<'_>,
+    name: &Name,
+    holder: &KeyValue,
+) -> Result<bool, StoreError> {
+    let page =
+        edits.store.cluster().history(&keys::vm_document(name), true, Revision(0), 1).await?;
+    if !page.changes.is_empty() {
+        return Ok(false);
+    }
+    predates_history(edits.store, name, holder, (edits.level, page.compacted), has_grant).await
+}
+
+pub(super) fn has_grant(text: &str, vm: &Name) -> bool {
+    named(text).contains(vm)
+}
+
 pub(super) async fn rename(edits: &mut Edits<'_>, old: &Name, new: &Name) -> Result<(), Failure> {
     edits.pin(keys::LOGINS_CHANGED).await?;
-    if !take_names(edits, &BTreeSet::from([new.clone()])).await?.is_empty() {
+    if !take_names(edits, &BTreeSet::from([new.clone()]), None).await?.is_empty() {
         let cause =
             format!("a grant on the name `{new}` would give its holder access to VM `{old}`");
         return Err(Failure::new(Reason::InUse, cause)

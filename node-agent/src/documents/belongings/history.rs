@@ -1,8 +1,8 @@
 //! The history of a VM's document, under each name that the VM has had.
 
-use cluster::{History, KeyValue, ReadAtError, StoreError};
+use cluster::{Consistency, History, KeyValue, ReadAtError, StoreError};
 use proto::record::Placement;
-use proto::{Name, Revision, VmId, keys};
+use proto::{Level, Name, Revision, VmId, VmSpec, keys};
 
 use crate::failure::Failure;
 use crate::store::Store;
@@ -43,6 +43,15 @@ pub(crate) async fn history(
     Ok(all)
 }
 
+/// Whether a recent version of the VM's document had this UEFI or TPM image.
+pub(super) async fn had_state(store: &Store, vm: &Name, image: &str) -> Result<bool, Failure> {
+    let page = history(store, vm, Revision(0), 1000).await?;
+    Ok(page.changes.iter().filter_map(|it| it.content.as_deref()).any(|content| {
+        VmSpec::parse(&String::from_utf8_lossy(content))
+            .is_ok_and(|spec| spec.state_images().iter().any(|it| it == image))
+    }))
+}
+
 fn vm_id(placement: &KeyValue) -> Option<VmId> {
     serde_json::from_slice::<Placement>(&placement.value).ok().map(|it| it.vm_id)
 }
@@ -74,11 +83,34 @@ pub(super) async fn predates_deletion(
     let Some(last) = page.changes.first().filter(|it| it.content.is_none()) else {
         return Ok(false);
     };
-    match store.cluster().get_at(&file.key, last.revision).await {
+    referred_at(store, name, file, last.revision, refers).await
+}
+
+/// Whether a file's reference to a free name may mean a VM that the history has forgotten: it is
+/// older than `compacted`, and older than level 2, at which every deletion removes its references.
+pub(super) async fn predates_history(
+    store: &Store,
+    name: &Name,
+    file: &KeyValue,
+    (level, compacted): (Level, Revision),
+    refers: fn(&str, &Name) -> bool,
+) -> Result<bool, StoreError> {
+    let (record, _) = store.cluster().get(keys::LEVEL, Consistency::Stale).await?;
+    let raised = record.filter(|_| level >= Level::TWO);
+    let at = raised.map_or(compacted, |raised| raised.mod_revision.min(compacted));
+    referred_at(store, name, file, at, refers).await
+}
+
+async fn referred_at(
+    store: &Store,
+    name: &Name,
+    file: &KeyValue,
+    at: Revision,
+    refers: fn(&str, &Name) -> bool,
+) -> Result<bool, StoreError> {
+    match store.cluster().get_at(&file.key, at).await {
         Ok(then) => Ok(then.is_some_and(|it| refers(&String::from_utf8_lossy(&it.value), name))),
         Err(ReadAtError::Store(error)) => Err(error),
-        Err(ReadAtError::Compacted(_) | ReadAtError::Future { .. }) => {
-            Ok(file.mod_revision <= last.revision)
-        }
+        Err(ReadAtError::Compacted(_) | ReadAtError::Future { .. }) => Ok(file.mod_revision <= at),
     }
 }

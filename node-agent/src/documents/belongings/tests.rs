@@ -9,6 +9,8 @@ use proto::record::{DiskClaim, Placement};
 use proto::{Level, Name, NodeId, Revision, VmId, keys};
 
 use super::edits::Edits;
+use super::grants::has_grant;
+use super::history::predates_history;
 use super::{Belonging, Owner, commit, rename, snapshots};
 use crate::store::json;
 use crate::store::test_store::TestStore;
@@ -81,11 +83,29 @@ async fn a_new_vm_gets_only_what_was_written_after_the_earlier_one_was_deleted()
     test.commit(Txn::new().put(new, grant).put(old, format!("# edited\n{grant}"))).await;
 
     let mut edits = Edits::new(&test.store, Level::TWO);
-    commit::create(&mut edits, &BTreeSet::from([name("web")]), None).await.unwrap();
+    commit::create(&mut edits, &BTreeSet::from([name("web")]), None, None).await.unwrap();
     test.commit(edits.add_to(Txn::new())).await;
     assert_eq!(parse::<UserDocument>(&text(&test, old).await).unwrap(), UserDocument::default());
     assert_eq!(text(&test, new).await, grant);
     assert_eq!(text(&test, keys::BACKUPS_DOCUMENT).await, job.replace(", 'web'", ""));
+    test.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grant_is_unattributed_if_it_is_older_than_the_history_and_level_2() {
+    let test = TestStore::start(Retention::default()).await;
+    let (path, web) = ("access/users/ann.toml", name("web"));
+    let before = test.commit(Txn::new().put(path, "# no grant\n")).await;
+    let grant = "[[grants]]\nrole = 'operator'\nvm = 'web'\n";
+    let granted = test.commit(Txn::new().put(path, grant)).await;
+    test.commit(Txn::new().put(path, format!("# edited\n{grant}"))).await;
+    let file = test.store.cluster().get(path, Consistency::Linearizable).await.unwrap().0.unwrap();
+    for (state, expected) in
+        [((Level(1), granted), true), ((Level(1), before), false), ((Level::TWO, granted), false)]
+    {
+        let found = predates_history(&test.store, &web, &file, state, has_grant).await.unwrap();
+        assert_eq!(found, expected, "{state:?}");
+    }
     test.stop().await;
 }
 

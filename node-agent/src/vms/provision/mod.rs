@@ -75,7 +75,11 @@ impl Provision {
             ..CreateVmRequest::default()
         };
         let caller = caller.for_new_request();
-        let checked = create_on_leader(&vms, &documents, &caller, trial).await?;
+        let checked = create_on_leader(&vms, &documents, &caller, trial).await;
+        if checked.as_ref().is_err_and(|failure| failure.reason() == Reason::InUse) {
+            check_unclaimed(&vms, &plan).await?;
+        }
+        let checked = checked?;
         if plan.locality != Locality::Shared {
             header.node = checked.vm.as_ref().map(|vm| vm.node.clone()).unwrap_or_default();
             let owner = vms.peers.find(&header.node);
@@ -158,6 +162,19 @@ impl Provision {
         }
         Err(failure)
     }
+}
+
+/// A renamed VM's disk still has the name that the new disk would get.
+async fn check_unclaimed(vms: &Vms, plan: &Plan) -> Result<(), Failure> {
+    let image = plan.disk_image();
+    if vms.store.text(&keys::disk_claim(&image), Consistency::Stale).await?.is_none() {
+        return Ok(());
+    }
+    let cause = format!("image `{image}`, which would be the new VM's disk, belongs to another VM");
+    Err(Failure::new(Reason::InUse, cause).with_remedy(format!(
+        "create the VM under another name, then run `clusterctl vm rename NAME {}`",
+        plan.vm
+    )))
 }
 
 /// A user with only grants has the node fetch no URL, and stores no file outside the quota.
