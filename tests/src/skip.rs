@@ -1,16 +1,16 @@
 //! Tests that cannot run here say so: one line per test in the file that `tests/run` names, which
 //! prints and counts them. Nothing is ever skipped silently.
 //!
-//! A test whose reason names `/dev/kvm` is not skipped under `tests/run`: it is queued for
-//! `tests/in-node`, which runs it in an emulated node.
+//! Under `tests/run`, such a test is first queued for `tests/in-node`, which runs it in an emulated node
+//! with KVM and Debian's kernel. The exceptions are lab suites, and tests that lack only root.
 
 use std::io::Write;
 use std::path::Path;
 
 /// The environment variable that names the file.
 pub const FILE_VARIABLE: &str = "HOLDFAST_SKIPPED";
-/// The environment variable that names the queue of tests that need KVM.
-const KVM_QUEUE_VARIABLE: &str = "HOLDFAST_NEEDS_KVM";
+/// The environment variable that names the queue of tests that need a node.
+const QUEUE_VARIABLE: &str = "HOLDFAST_NODE_QUEUE";
 
 /// Records that the calling test (libtest names its thread after it) did not run, and why.
 ///
@@ -27,7 +27,8 @@ pub fn this_test(reason: &str) {
 pub fn skip(test: &str, reason: &str) {
     let line = format!("SKIPPED: {test}: {reason}\n");
     print!("{line}");
-    let queue = std::env::var_os(KVM_QUEUE_VARIABLE).filter(|_| reason.contains("/dev/kvm"));
+    let lacks_only_root = reason.contains("root") && !reason.contains("/dev/");
+    let queue = std::env::var_os(QUEUE_VARIABLE).filter(|_| !lacks_only_root);
     if let Some((queue, entry)) = queue.zip(queue_entry()) {
         append(queue.as_ref(), &entry);
     } else if let Some(path) = std::env::var_os(FILE_VARIABLE) {
@@ -35,10 +36,13 @@ pub fn skip(test: &str, reason: &str) {
     }
 }
 
-/// The running test's name, program and working directory, separated by tabs.
+/// The running test's name, program and working directory, separated by tabs. `None` in a lab suite.
 fn queue_entry() -> Option<String> {
     let name = std::env::var("NEXTEST_TEST_NAME").ok()?;
     let (program, directory) = (std::env::current_exe().ok()?, std::env::current_dir().ok()?);
+    if program.file_name()?.to_str()?.starts_with("lab_") {
+        return None;
+    }
     Some(format!("{name}\t{}\t{}\n", program.display(), directory.display()))
 }
 

@@ -101,8 +101,7 @@ fn system_arguments(state: &State, number: u32) -> [String; 6] {
         (options, "virtconsole", "file=root.qcow2,format=qcow2")
     } else {
         let (address, agent) = (address(number), u8::from(state.agent));
-        let iommu = if state.pc { " intel_iommu=on iommu=pt" } else { "" };
-        let options = format!("hf.node={number} hf.address={address}/24 hf.agent={agent}{iommu}");
+        let options = format!("hf.node={number} hf.address={address}/24 hf.agent={agent}");
         (options, "virtserialport", "file=data.raw,format=raw")
     };
     // The host's page cache survives a kill of QEMU, as a disk survives a power cut; what the
@@ -111,10 +110,11 @@ fn system_arguments(state: &State, number: u32) -> [String; 6] {
         true => disks::DRIVE.to_owned(),
         false => format!("{disk},cache=unsafe"),
     };
+    let iommu = if state.pc { " intel_iommu=on iommu=pt" } else { "" };
     [
         "-append".to_owned(),
         format!(
-            "console=ttyS0 quiet panic=-1 mitigations=off nokaslr random.trust_cpu=on {options}"
+            "console=ttyS0 quiet panic=-1 mitigations=off nokaslr random.trust_cpu=on {options}{iommu}"
         ),
         "-device".to_owned(),
         format!("{log},chardev=agent,name=agent-log"),

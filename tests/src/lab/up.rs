@@ -190,6 +190,11 @@ impl Lab {
 
     fn start_debian(&mut self, debian: &Debian, say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
         self.create_debian_machines(debian)?;
+        if self.state.pc {
+            let last = self.state.nodes.len().to_string();
+            let arguments = [self.folder.as_os_str(), last.as_ref(), "debian".as_ref()];
+            assets::run_script("deploy/node/pc", &arguments)?;
+        }
         for number in self.machines() {
             self.launch(number, &debian::boot_files(&self.folder, number))?;
         }

@@ -70,7 +70,7 @@ enum Command {
         #[arg(long, conflicts_with = "backend")]
         volatile_disks: bool,
         /// Nodes for Q35 VMs; the last one has an IOMMU and devices to pass through
-        #[arg(long, conflicts_with_all = ["backend", "debian"])]
+        #[arg(long, conflicts_with = "backend")]
         pc: bool,
     },
     /// Ends the lab and removes all it made

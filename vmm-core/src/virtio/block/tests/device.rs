@@ -34,7 +34,7 @@ fn on_device(sector_bytes: &str) -> Option<(Rig, LoopDevice)> {
     let arguments = ["--find", "--show", "--sector-size", sector_bytes];
     let output = Command::new("losetup").args(arguments).arg(rig.file.path()).output();
     let Some(output) = output.ok().filter(|output| output.status.success()) else {
-        crate::skip::this_test("it needs root and a loop device");
+        crate::skip::this_test("it needs root and /dev/loop-control");
         return None;
     };
     let device = LoopDevice(String::from_utf8(output.stdout).unwrap().trim().into());
