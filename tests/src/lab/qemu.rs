@@ -95,7 +95,7 @@ fn system_arguments(state: &State, number: u32) -> [String; 6] {
         // Self-tests, tracing and unused security modules cost an emulated CPU much time.
         let options =
             "net.ifnames=0 no_timer_check tsc=reliable cryptomgr.notests systemd.show_status=0 \
-             lsm=landlock,yama audit=0 init_on_alloc=0 \
+             lsm=landlock,yama,apparmor audit=0 init_on_alloc=0 \
              initcall_blacklist=ftrace_check_for_weak_functions,tracer_init_tracefs,trace_eval_init"
                 .to_owned();
         (options, "virtconsole", "file=root.qcow2,format=qcow2")
