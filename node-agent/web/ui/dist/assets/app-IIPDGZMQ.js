@@ -91,11 +91,11 @@ function startRouter() {
 }
 
 // src/screens/login/login.tsx
-import { KeyRound } from "./lib-lucide-7ba844bf.js";
+import { KeyRound } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect3, useLayoutEffect as useLayoutEffect2, useRef as useRef2, useState as useState2 } from "./lib-preact-3d10af82.js";
 
 // src/components/button.tsx
-import { LoaderCircle } from "./lib-lucide-7ba844bf.js";
+import { LoaderCircle } from "./lib-lucide-a0a83696.js";
 
 // src/format.ts
 var UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -153,7 +153,7 @@ function Button({ icon: Icon, children, ...props }) {
 }
 
 // src/components/form.tsx
-import { Search } from "./lib-lucide-7ba844bf.js";
+import { Search } from "./lib-lucide-a0a83696.js";
 import { useId, useState } from "./lib-preact-3d10af82.js";
 import { jsx as jsx2, jsxs as jsxs2 } from "./lib-preact-3d10af82.js";
 function useForm(initial2) {
@@ -282,7 +282,7 @@ function SearchBox({ label, value, onChange }) {
 }
 
 // src/components/layout.tsx
-import { ChevronLeft } from "./lib-lucide-7ba844bf.js";
+import { ChevronLeft } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment2 } from "./lib-preact-3d10af82.js";
 import { useEffect, useRef } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment3, jsx as jsx3, jsxs as jsxs3 } from "./lib-preact-3d10af82.js";
@@ -354,7 +354,7 @@ function Facts({ items }) {
 }
 
 // src/components/states.tsx
-import { CircleAlert, CircleCheck, Inbox, Info, TriangleAlert } from "./lib-lucide-7ba844bf.js";
+import { CircleAlert, CircleCheck, Inbox, Info, TriangleAlert } from "./lib-lucide-a0a83696.js";
 
 // src/components/prose.tsx
 import { Fragment as Fragment4, jsx as jsx4 } from "./lib-preact-3d10af82.js";
@@ -739,18 +739,18 @@ function Login() {
 }
 
 // src/shell/shell.tsx
-import { Bug, Compass as Compass3, Lock as Lock3 } from "./lib-lucide-7ba844bf.js";
+import { Bug, Compass as Compass3, Lock as Lock3 } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect21, useErrorBoundary, useRef as useRef12, useState as useState25 } from "./lib-preact-3d10af82.js";
 
 // src/actions/action.tsx
 import { signal as signal6 } from "./lib-preact-3d10af82.js";
 
 // src/actions/dialog.tsx
-import { SquareTerminal } from "./lib-lucide-7ba844bf.js";
+import { SquareTerminal } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect6, useMemo as useMemo3, useRef as useRef6, useState as useState7 } from "./lib-preact-3d10af82.js";
 
 // src/components/code.tsx
-import { Check, Copy } from "./lib-lucide-7ba844bf.js";
+import { Check, Copy } from "./lib-lucide-a0a83696.js";
 import { useLayoutEffect as useLayoutEffect3, useRef as useRef3, useState as useState3 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx7, jsxs as jsxs6 } from "./lib-preact-3d10af82.js";
 function CopyButton({ text, label = "Copy" }) {
@@ -802,7 +802,7 @@ function Log({ label, text }) {
 }
 
 // src/components/dialog.tsx
-import { X } from "./lib-lucide-7ba844bf.js";
+import { X } from "./lib-lucide-a0a83696.js";
 import { useLayoutEffect as useLayoutEffect4, useRef as useRef4 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx8, jsxs as jsxs7 } from "./lib-preact-3d10af82.js";
 function Modal(props) {
@@ -898,7 +898,7 @@ function Time({ unixMs }) {
 }
 
 // src/components/table.tsx
-import { ArrowDown, ArrowUp } from "./lib-lucide-7ba844bf.js";
+import { ArrowDown, ArrowUp } from "./lib-lucide-a0a83696.js";
 import { useLayoutEffect as useLayoutEffect5, useMemo as useMemo2, useRef as useRef5, useState as useState4 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment7, jsx as jsx10, jsxs as jsxs9 } from "./lib-preact-3d10af82.js";
 var ROW_HEIGHT = 44;
@@ -1142,7 +1142,7 @@ function TaskLog({ id }) {
 
 // src/components/toast.tsx
 import { signal as signal5 } from "./lib-preact-3d10af82.js";
-import { LoaderCircle as LoaderCircle2, X as X2 } from "./lib-lucide-7ba844bf.js";
+import { LoaderCircle as LoaderCircle2, X as X2 } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect5, useState as useState6 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx12, jsxs as jsxs11 } from "./lib-preact-3d10af82.js";
 var MOST = 4;
@@ -1402,16 +1402,16 @@ function followNotices() {
 }
 
 // src/screens/index.tsx
-import { LayoutDashboard, ListChecks as ListChecks4 } from "./lib-lucide-7ba844bf.js";
+import { LayoutDashboard, ListChecks as ListChecks4 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/backups/index.tsx
-import { Archive as Archive3, Compass } from "./lib-lucide-7ba844bf.js";
+import { Archive as Archive3, Compass } from "./lib-lucide-a0a83696.js";
 
 // src/actions/controls.tsx
 import { useEffect as useEffect7 } from "./lib-preact-3d10af82.js";
 
 // src/components/menu.tsx
-import { Check as Check2, Ellipsis } from "./lib-lucide-7ba844bf.js";
+import { Check as Check2, Ellipsis } from "./lib-lucide-a0a83696.js";
 import { useLayoutEffect as useLayoutEffect6, useRef as useRef7, useState as useState8 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment11, jsx as jsx16, jsxs as jsxs14 } from "./lib-preact-3d10af82.js";
 var DOTS = /* @__PURE__ */ jsx16(Ellipsis, {});
@@ -1569,7 +1569,7 @@ function ActionBar({
 }
 
 // src/components/editor.tsx
-import { FilePen } from "./lib-lucide-7ba844bf.js";
+import { FilePen } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect8, useState as useState9 } from "./lib-preact-3d10af82.js";
 
 // src/actions/command.ts
@@ -1724,10 +1724,10 @@ function editDocument(path, options3) {
 }
 
 // src/screens/backups/actions.tsx
-import { Archive, BadgeCheck, CopyPlus, Trash2, Undo2 } from "./lib-lucide-7ba844bf.js";
+import { Archive, BadgeCheck, CopyPlus, Trash2, Undo2 } from "./lib-lucide-a0a83696.js";
 
 // src/components/fields.tsx
-import { Plus, X as X3 } from "./lib-lucide-7ba844bf.js";
+import { Plus, X as X3 } from "./lib-lucide-a0a83696.js";
 import { useState as useState10 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx20, jsxs as jsxs18 } from "./lib-preact-3d10af82.js";
 function NameField({ taken = [], ...bound }) {
@@ -2035,7 +2035,7 @@ function backupActions(backup, vms2) {
 }
 
 // src/screens/backups/jobs.tsx
-import { BadgeCheck as BadgeCheck2, CalendarClock, Pencil, Play, Plus as Plus2, Trash2 as Trash22 } from "./lib-lucide-7ba844bf.js";
+import { BadgeCheck as BadgeCheck2, CalendarClock, Pencil, Play, Plus as Plus2, Trash2 as Trash22 } from "./lib-lucide-a0a83696.js";
 
 // src/actions/column.tsx
 import { jsx as jsx23 } from "./lib-preact-3d10af82.js";
@@ -2234,7 +2234,7 @@ function Jobs() {
 }
 
 // src/screens/backups/list.tsx
-import { Archive as Archive2 } from "./lib-lucide-7ba844bf.js";
+import { Archive as Archive2 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment16, jsx as jsx25, jsxs as jsxs21 } from "./lib-preact-3d10af82.js";
 var CONSISTENCY = {
   frozen: "File systems frozen",
@@ -2348,7 +2348,7 @@ function Coverage() {
 }
 
 // src/screens/backups/repos.tsx
-import { Database, Plus as Plus3, Scissors, ShieldCheck, Trash2 as Trash23 } from "./lib-lucide-7ba844bf.js";
+import { Database, Plus as Plus3, Scissors, ShieldCheck, Trash2 as Trash23 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment17, jsx as jsx26, jsxs as jsxs22 } from "./lib-preact-3d10af82.js";
 var KINDS3 = {
   directory: { label: "Directory", example: "/mnt/nas/backups" },
@@ -2596,10 +2596,10 @@ import {
   Settings,
   ShieldCheck as ShieldCheck6,
   Users as Users3
-} from "./lib-lucide-7ba844bf.js";
+} from "./lib-lucide-a0a83696.js";
 
 // src/screens/audit/page.tsx
-import { ScrollText } from "./lib-lucide-7ba844bf.js";
+import { ScrollText } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect11, useMemo as useMemo5, useState as useState11 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment19, jsx as jsx28, jsxs as jsxs24 } from "./lib-preact-3d10af82.js";
 var FIRST = 100;
@@ -2708,10 +2708,10 @@ function AuditPage() {
 }
 
 // src/screens/firewall/page.tsx
-import { List } from "./lib-lucide-7ba844bf.js";
+import { List } from "./lib-lucide-a0a83696.js";
 
 // src/screens/firewall/actions.tsx
-import { ListPlus, Pencil as Pencil2, Plus as Plus4, Settings2, Trash2 as Trash24 } from "./lib-lucide-7ba844bf.js";
+import { ListPlus, Pencil as Pencil2, Plus as Plus4, Settings2, Trash2 as Trash24 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/firewall/scope.ts
 function scopeOf(id, vm) {
@@ -2937,10 +2937,10 @@ var deleteSet = ({ name }) => action({
 });
 
 // src/screens/firewall/rules.tsx
-import { BrickWall } from "./lib-lucide-7ba844bf.js";
+import { BrickWall } from "./lib-lucide-a0a83696.js";
 
 // src/screens/firewall/explain.tsx
-import { SearchCheck } from "./lib-lucide-7ba844bf.js";
+import { SearchCheck } from "./lib-lucide-a0a83696.js";
 import { jsx as jsx30, jsxs as jsxs26 } from "./lib-preact-3d10af82.js";
 var BLANK3 = { direction: "in", protocol: "tcp", port: NaN, source: "", destination: "" };
 var packetOf = ({ direction, protocol, port, source, destination }) => ({
@@ -2987,7 +2987,7 @@ var explain = (scope) => action({
 });
 
 // src/screens/firewall/pending.tsx
-import { Check as Check3, Undo2 as Undo22 } from "./lib-lucide-7ba844bf.js";
+import { Check as Check3, Undo2 as Undo22 } from "./lib-lucide-a0a83696.js";
 import { jsx as jsx31, jsxs as jsxs27 } from "./lib-preact-3d10af82.js";
 async function connectAgain() {
   try {
@@ -3208,10 +3208,10 @@ function FirewallPage() {
 }
 
 // src/screens/ha/page.tsx
-import { ShieldCheck as ShieldCheck3, ShieldOff } from "./lib-lucide-7ba844bf.js";
+import { ShieldCheck as ShieldCheck3, ShieldOff } from "./lib-lucide-a0a83696.js";
 
 // src/screens/ha/events.tsx
-import { Activity } from "./lib-lucide-7ba844bf.js";
+import { Activity } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment23, jsx as jsx34, jsxs as jsxs30 } from "./lib-preact-3d10af82.js";
 var LIMIT = 200;
 var COLUMNS6 = [
@@ -3247,7 +3247,7 @@ function HaEvents({ subject }) {
 }
 
 // src/screens/ha/rules.tsx
-import { Pencil as Pencil3, Plus as Plus5, Trash2 as Trash25, Waypoints } from "./lib-lucide-7ba844bf.js";
+import { Pencil as Pencil3, Plus as Plus5, Trash2 as Trash25, Waypoints } from "./lib-lucide-a0a83696.js";
 
 // src/actions/documents.ts
 var isBlank = (value) => value === void 0 || value === "" || Array.isArray(value) && !value.length;
@@ -3439,7 +3439,7 @@ function Rules2() {
 }
 
 // src/screens/ha/simulate.tsx
-import { FlaskConical } from "./lib-lucide-7ba844bf.js";
+import { FlaskConical } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment25, jsx as jsx36, jsxs as jsxs32 } from "./lib-preact-3d10af82.js";
 var EVENTS = {
   fail: "Loses power",
@@ -3559,7 +3559,7 @@ function Simulation() {
 }
 
 // src/screens/ha/status.tsx
-import { ShieldCheck as ShieldCheck2 } from "./lib-lucide-7ba844bf.js";
+import { ShieldCheck as ShieldCheck2 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/overview/findings.ts
 var FAILED_TASK_MS = 36e5;
@@ -3680,7 +3680,7 @@ function findings(known) {
 }
 
 // src/screens/overview/losses.tsx
-import { ShieldQuestionMark } from "./lib-lucide-7ba844bf.js";
+import { ShieldQuestionMark } from "./lib-lucide-a0a83696.js";
 import { jsx as jsx37, jsxs as jsxs33 } from "./lib-preact-3d10af82.js";
 function Verdict2({ loss }) {
   if (!loss.quorum) return /* @__PURE__ */ jsx37(Badge, { tone: "danger", children: "Quorum is lost" });
@@ -3906,11 +3906,11 @@ function HaPage({ tab = "" }) {
 }
 
 // src/screens/history/changes.tsx
-import { History } from "./lib-lucide-7ba844bf.js";
+import { History } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect13, useState as useState14 } from "./lib-preact-3d10af82.js";
 
 // src/components/fold.tsx
-import { ChevronRight } from "./lib-lucide-7ba844bf.js";
+import { ChevronRight } from "./lib-lucide-a0a83696.js";
 import { useState as useState12 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx40, jsxs as jsxs36 } from "./lib-preact-3d10af82.js";
 function Fold({ summary, children }) {
@@ -3925,7 +3925,7 @@ function Fold({ summary, children }) {
 }
 
 // src/screens/history/rollback.tsx
-import { Undo2 as Undo23 } from "./lib-lucide-7ba844bf.js";
+import { Undo2 as Undo23 } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect12, useState as useState13 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment28, jsx as jsx41, jsxs as jsxs37 } from "./lib-preact-3d10af82.js";
 function Preview({ version, form }) {
@@ -4097,10 +4097,10 @@ function HistoryPage() {
 }
 
 // src/screens/networks/network.tsx
-import { ArrowRightLeft, Monitor } from "./lib-lucide-7ba844bf.js";
+import { ArrowRightLeft, Monitor } from "./lib-lucide-a0a83696.js";
 
 // src/screens/users/limit.tsx
-import { Users } from "./lib-lucide-7ba844bf.js";
+import { Users } from "./lib-lucide-a0a83696.js";
 import { jsx as jsx44 } from "./lib-preact-3d10af82.js";
 function limitToGrants(section, name, present) {
   const file = section === "pools" ? "storage" : "networks";
@@ -4129,7 +4129,7 @@ function limitToGrants(section, name, present) {
 }
 
 // src/screens/networks/overlay.tsx
-import { Pencil as Pencil4, Plus as Plus6, Trash2 as Trash26 } from "./lib-lucide-7ba844bf.js";
+import { Pencil as Pencil4, Plus as Plus6, Trash2 as Trash26 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment31, jsx as jsx45, jsxs as jsxs40 } from "./lib-preact-3d10af82.js";
 var isOverlay = (network) => network.kind === "overlay";
 function OverlayFields({ form }) {
@@ -4216,7 +4216,7 @@ var removeForward = ({ name }, { protocol, port, vm }) => action({
 });
 
 // src/screens/networks/page.tsx
-import { Network as NetworkIcon, Plus as Plus7, Trash2 as Trash27 } from "./lib-lucide-7ba844bf.js";
+import { Network as NetworkIcon, Plus as Plus7, Trash2 as Trash27 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment32, jsx as jsx46, jsxs as jsxs41 } from "./lib-preact-3d10af82.js";
 function BridgeFields({ form }) {
   const nodes = useNodes().data?.nodes ?? [];
@@ -4463,7 +4463,7 @@ import {
   RotateCw,
   ShieldOff as ShieldOff2,
   Trash2 as Trash28
-} from "./lib-lucide-7ba844bf.js";
+} from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment34, jsx as jsx48, jsxs as jsxs43 } from "./lib-preact-3d10af82.js";
 var LIFETIMES = { "10m": 600, "1h": 3600, "24h": 86400 };
 var joinNode = () => action({
@@ -4663,7 +4663,7 @@ function nodeActions(node) {
 }
 
 // src/screens/nodes/list.tsx
-import { Server, ShieldCheck as ShieldCheck4, Vote } from "./lib-lucide-7ba844bf.js";
+import { Server, ShieldCheck as ShieldCheck4, Vote } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment35, jsx as jsx49, jsxs as jsxs44 } from "./lib-preact-3d10af82.js";
 function NodeState({ node }) {
   return /* @__PURE__ */ jsx49(Status, { state: node.draining && node.state === "online" ? "draining" : node.state });
@@ -4753,7 +4753,7 @@ function NodeList() {
 }
 
 // src/screens/nodes/node.tsx
-import { Cpu, MemoryStick, Monitor as Monitor2, PieChart } from "./lib-lucide-7ba844bf.js";
+import { Cpu, MemoryStick, Monitor as Monitor2, PieChart } from "./lib-lucide-a0a83696.js";
 
 // src/components/usage.tsx
 import { useMemo as useMemo6 } from "./lib-preact-3d10af82.js";
@@ -4957,7 +4957,7 @@ function UsageGraphs({ path, ...size }) {
 }
 
 // src/screens/nodes/checks.tsx
-import { RefreshCw } from "./lib-lucide-7ba844bf.js";
+import { RefreshCw } from "./lib-lucide-a0a83696.js";
 import { useState as useState16 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment36, jsx as jsx52, jsxs as jsxs47 } from "./lib-preact-3d10af82.js";
 var titleOf = (check2) => ["kvm", "cpu"].includes(check2) ? check2.toUpperCase() : capitalize(check2);
@@ -5129,7 +5129,7 @@ function NodePage({ name, tab = "" }) {
 }
 
 // src/screens/reference/page.tsx
-import { Download, SearchX } from "./lib-lucide-7ba844bf.js";
+import { Download, SearchX } from "./lib-lucide-a0a83696.js";
 
 // src/screens/reference/schema.tsx
 import { useState as useState17 } from "./lib-preact-3d10af82.js";
@@ -5293,10 +5293,10 @@ function ReferencePage() {
 }
 
 // src/screens/settings/page.tsx
-import { GitCompare, KeyRound as KeyRound2, Trash2 as Trash210 } from "./lib-lucide-7ba844bf.js";
+import { GitCompare, KeyRound as KeyRound2, Trash2 as Trash210 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/settings/certificates.tsx
-import { Ban, CircleCheck as CircleCheck2, Download as Download2, RefreshCw as RefreshCw2, RotateCcwKey } from "./lib-lucide-7ba844bf.js";
+import { Ban, CircleCheck as CircleCheck2, Download as Download2, RefreshCw as RefreshCw2, RotateCcwKey } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment39, jsx as jsx56, jsxs as jsxs51 } from "./lib-preact-3d10af82.js";
 var SOURCES = { cluster: "The cluster's CA", file: "A file", acme: "ACME" };
 var LISTENERS = [
@@ -5434,7 +5434,7 @@ function Certificates() {
 }
 
 // src/screens/settings/general.tsx
-import { Pencil as Pencil6 } from "./lib-lucide-7ba844bf.js";
+import { Pencil as Pencil6 } from "./lib-lucide-a0a83696.js";
 import { jsx as jsx57, jsxs as jsxs52 } from "./lib-preact-3d10af82.js";
 var CLUSTER = "cluster.toml";
 var BALANCING = /balance/;
@@ -5520,10 +5520,10 @@ function General() {
 }
 
 // src/screens/settings/notifications.tsx
-import { Bell, Send } from "./lib-lucide-7ba844bf.js";
+import { Bell, Send } from "./lib-lucide-a0a83696.js";
 
 // src/screens/settings/targets.tsx
-import { Mail, Pencil as Pencil7, Trash2 as Trash29, Webhook } from "./lib-lucide-7ba844bf.js";
+import { Mail, Pencil as Pencil7, Trash2 as Trash29, Webhook } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment40, jsx as jsx58, jsxs as jsxs53 } from "./lib-preact-3d10af82.js";
 var EVENTS2 = ["fencing", "task-failed", "degraded"];
 function TargetFields(props) {
@@ -5706,7 +5706,7 @@ function Notifications() {
 }
 
 // src/screens/settings/upgrade.tsx
-import { CircleArrowUp } from "./lib-lucide-7ba844bf.js";
+import { CircleArrowUp } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment42, jsx as jsx60, jsxs as jsxs55 } from "./lib-preact-3d10af82.js";
 var COLUMNS9 = [
   { title: "Node", cell: (it) => /* @__PURE__ */ jsx60("span", { class: "name", children: it.name }) },
@@ -5812,7 +5812,7 @@ function SettingsPage({ tab = "" }) {
 }
 
 // src/screens/storage/create.tsx
-import { Plus as Plus9 } from "./lib-lucide-7ba844bf.js";
+import { Plus as Plus9 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment44, jsx as jsx62, jsxs as jsxs57 } from "./lib-preact-3d10af82.js";
 var required = (key, label, placeholder) => ({
   key,
@@ -6026,7 +6026,7 @@ var createPool = () => action({
 
 // src/screens/storage/import.tsx
 import { signal as signal9 } from "./lib-preact-3d10af82.js";
-import { CloudDownload, Upload } from "./lib-lucide-7ba844bf.js";
+import { CloudDownload, Upload } from "./lib-lucide-a0a83696.js";
 
 // src/api/transfer.ts
 var PIECE_BYTES = 512 * 1024;
@@ -6193,10 +6193,10 @@ function importImage(upload, pool) {
 var importActions = (pool = "") => [importImage(true, pool), importImage(false, pool)];
 
 // src/screens/storage/pools.tsx
-import { HardDrive, Layers, Trash2 as Trash212 } from "./lib-lucide-7ba844bf.js";
+import { HardDrive, Layers, Trash2 as Trash212 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/storage/copies.tsx
-import { ArrowRightLeft as ArrowRightLeft2, GitCompare as GitCompare2, TriangleAlert as TriangleAlert2 } from "./lib-lucide-7ba844bf.js";
+import { ArrowRightLeft as ArrowRightLeft2, GitCompare as GitCompare2, TriangleAlert as TriangleAlert2 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment46, jsx as jsx64, jsxs as jsxs59 } from "./lib-preact-3d10af82.js";
 var TONES3 = { "in-sync": "ok", syncing: "info" };
 function Loss2({ image, node }) {
@@ -6290,7 +6290,7 @@ function Copies({ pool }) {
 }
 
 // src/screens/storage/images.tsx
-import { Disc3, Trash2 as Trash211 } from "./lib-lucide-7ba844bf.js";
+import { Disc3, Trash2 as Trash211 } from "./lib-lucide-a0a83696.js";
 import { jsx as jsx65 } from "./lib-preact-3d10af82.js";
 var deleteImage = ({ pool, name }) => action({
   label: "Delete",
@@ -6512,7 +6512,7 @@ function PoolPage({ name }) {
 }
 
 // src/screens/overview/capacity.tsx
-import { Cpu as Cpu2, HardDrive as HardDrive2, MemoryStick as MemoryStick2, Monitor as Monitor3 } from "./lib-lucide-7ba844bf.js";
+import { Cpu as Cpu2, HardDrive as HardDrive2, MemoryStick as MemoryStick2, Monitor as Monitor3 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment48, jsx as jsx67, jsxs as jsxs61 } from "./lib-preact-3d10af82.js";
 function VmCount({ vms: vms2 }) {
   const machines = vms2?.filter((vm) => !vm.template) ?? [];
@@ -6644,11 +6644,11 @@ function NodeTable({ nodes }) {
 }
 
 // src/screens/users/credentials.tsx
-import { KeyRound as KeyRound4, ShieldCheck as ShieldCheck5, ShieldOff as ShieldOff3 } from "./lib-lucide-7ba844bf.js";
+import { KeyRound as KeyRound4, ShieldCheck as ShieldCheck5, ShieldOff as ShieldOff3 } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect15, useState as useState18 } from "./lib-preact-3d10af82.js";
 
 // src/screens/users/tokens.tsx
-import { KeyRound as KeyRound3, Plus as Plus10, Trash2 as Trash213 } from "./lib-lucide-7ba844bf.js";
+import { KeyRound as KeyRound3, Plus as Plus10, Trash2 as Trash213 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/users/rights.tsx
 import { Fragment as Fragment49, jsx as jsx68, jsxs as jsxs62 } from "./lib-preact-3d10af82.js";
@@ -7023,7 +7023,7 @@ function AccountPage() {
 }
 
 // src/screens/users/actions.tsx
-import { Link, Pencil as Pencil8, Plus as Plus11, Trash2 as Trash214, UserCheck, UserX } from "./lib-lucide-7ba844bf.js";
+import { Link, Pencil as Pencil8, Plus as Plus11, Trash2 as Trash214, UserCheck, UserX } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment53, jsx as jsx72, jsxs as jsxs66 } from "./lib-preact-3d10af82.js";
 var valuesOf2 = (user2) => ({
   name: user2?.name ?? "",
@@ -7146,7 +7146,7 @@ function userActions(user2) {
 }
 
 // src/screens/users/groups.tsx
-import { Pencil as Pencil9, Plus as Plus12, Trash2 as Trash215, UsersRound } from "./lib-lucide-7ba844bf.js";
+import { Pencil as Pencil9, Plus as Plus12, Trash2 as Trash215, UsersRound } from "./lib-lucide-a0a83696.js";
 
 // src/screens/users/header.tsx
 import { Fragment as Fragment54, jsx as jsx73, jsxs as jsxs67 } from "./lib-preact-3d10af82.js";
@@ -7241,10 +7241,10 @@ function GroupList() {
 }
 
 // src/screens/users/realms.tsx
-import { Building2, PlugZap as PlugZap2, Trash2 as Trash216 } from "./lib-lucide-7ba844bf.js";
+import { Building2, PlugZap as PlugZap2, Trash2 as Trash216 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/users/realm-form.tsx
-import { Pencil as Pencil10, Plus as Plus13 } from "./lib-lucide-7ba844bf.js";
+import { Pencil as Pencil10, Plus as Plus13 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment56, jsx as jsx75, jsxs as jsxs69 } from "./lib-preact-3d10af82.js";
 var REALMS = "access/realms/";
 var REALM_KINDS = {
@@ -7491,7 +7491,7 @@ function RealmList() {
 }
 
 // src/screens/users/users.tsx
-import { Users as Users2 } from "./lib-lucide-7ba844bf.js";
+import { Users as Users2 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment58, jsx as jsx77, jsxs as jsxs71 } from "./lib-preact-3d10af82.js";
 var useUsers = () => useResource("/users", { everyMs: 3e4 });
 var pageOf = (user2) => url`/access/users/${shortName(user2.user)}`;
@@ -7659,7 +7659,7 @@ var cluster = {
 };
 
 // src/screens/overview/overview.tsx
-import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus14 } from "./lib-lucide-7ba844bf.js";
+import { CircleCheck as CircleCheck3, ListChecks, Lock, Plus as Plus14 } from "./lib-lucide-a0a83696.js";
 import { useState as useState19 } from "./lib-preact-3d10af82.js";
 import { Fragment as Fragment59, jsx as jsx79, jsxs as jsxs72 } from "./lib-preact-3d10af82.js";
 var FIRST_FINDINGS = 5;
@@ -7739,7 +7739,7 @@ function Overview() {
 }
 
 // src/screens/tasks/list.tsx
-import { ListChecks as ListChecks2, SearchX as SearchX2 } from "./lib-lucide-7ba844bf.js";
+import { ListChecks as ListChecks2, SearchX as SearchX2 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/tasks/unfinished.tsx
 import { jsx as jsx80 } from "./lib-preact-3d10af82.js";
@@ -7805,7 +7805,7 @@ function TaskList() {
 }
 
 // src/screens/tasks/task.tsx
-import { CircleX } from "./lib-lucide-7ba844bf.js";
+import { CircleX } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment61, jsx as jsx82, jsxs as jsxs74 } from "./lib-preact-3d10af82.js";
 var cancel = (task) => action({
   label: "Cancel task",
@@ -7871,10 +7871,10 @@ function TaskPage({ id }) {
 }
 
 // src/screens/vms/index.tsx
-import { Monitor as Monitor5, Plus as Plus18 } from "./lib-lucide-7ba844bf.js";
+import { Monitor as Monitor5, Plus as Plus18 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/vms/console.tsx
-import { ClipboardPaste, ExternalLink, Scaling } from "./lib-lucide-7ba844bf.js";
+import { ClipboardPaste, ExternalLink, Scaling } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect17, useRef as useRef10, useState as useState20 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/parts.tsx
@@ -8104,10 +8104,10 @@ function ConsoleWindow({ name }) {
 }
 
 // src/screens/vms/create/page.tsx
-import { Cloud, Disc3 as Disc32, FileCode, Import, LayoutTemplate as LayoutTemplate3 } from "./lib-lucide-7ba844bf.js";
+import { Cloud, Disc3 as Disc32, FileCode, Import, LayoutTemplate as LayoutTemplate3 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/vms/migrate.tsx
-import { ArrowRightLeft as ArrowRightLeft3 } from "./lib-lucide-7ba844bf.js";
+import { ArrowRightLeft as ArrowRightLeft3 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment64, jsx as jsx85, jsxs as jsxs77 } from "./lib-preact-3d10af82.js";
 var INITIAL = {
   target: "",
@@ -8252,7 +8252,7 @@ import {
   RotateCcw,
   RotateCw as RotateCw2,
   Trash2 as Trash217
-} from "./lib-lucide-7ba844bf.js";
+} from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment65, jsx as jsx86, jsxs as jsxs78 } from "./lib-preact-3d10af82.js";
 var isRunning = (vm) => vm.phase === "started";
 var isStopped = (vm) => vm.phase === "stopped";
@@ -8640,7 +8640,7 @@ async function hashPassword(password) {
 }
 
 // src/screens/vms/hardware/edit.tsx
-import { Pencil as Pencil12 } from "./lib-lucide-7ba844bf.js";
+import { Pencil as Pencil12 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment66, jsx as jsx89, jsxs as jsxs81 } from "./lib-preact-3d10af82.js";
 function Preview2(props) {
   const { answer, error } = useDryRun(props.change, props.check);
@@ -9476,7 +9476,7 @@ function FromImport() {
 }
 
 // src/screens/vms/create/template.tsx
-import { LayoutTemplate as LayoutTemplate2 } from "./lib-lucide-7ba844bf.js";
+import { LayoutTemplate as LayoutTemplate2 } from "./lib-lucide-a0a83696.js";
 import { jsx as jsx95, jsxs as jsxs87 } from "./lib-preact-3d10af82.js";
 function Choose({ vms: vms2, templates, first }) {
   const form = useForm({ template: first.name, name: "", start: true });
@@ -9563,12 +9563,12 @@ function CreatePage() {
 }
 
 // src/screens/vms/list.tsx
-import { Lock as Lock2, Monitor as Monitor4, Plus as Plus15, SearchX as SearchX3, ShieldCheck as ShieldCheck7, X as X4 } from "./lib-lucide-7ba844bf.js";
+import { Lock as Lock2, Monitor as Monitor4, Plus as Plus15, SearchX as SearchX3, ShieldCheck as ShieldCheck7, X as X4 } from "./lib-lucide-a0a83696.js";
 import { useMemo as useMemo8, useState as useState22 } from "./lib-preact-3d10af82.js";
 
 // src/screens/vms/bulk.tsx
 import { signal as signal10 } from "./lib-preact-3d10af82.js";
-import { ArrowRightLeft as ArrowRightLeft4, OctagonX as OctagonX2, Pause as Pause2, Play as Play4, Power as Power3, RotateCw as RotateCw3, Tag, Trash2 as Trash218 } from "./lib-lucide-7ba844bf.js";
+import { ArrowRightLeft as ArrowRightLeft4, OctagonX as OctagonX2, Pause as Pause2, Play as Play4, Power as Power3, RotateCw as RotateCw3, Tag, Trash2 as Trash218 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment72, jsx as jsx97, jsxs as jsxs89 } from "./lib-preact-3d10af82.js";
 function Outcome2({ total, failures }) {
   if (failures.length === 0) return /* @__PURE__ */ jsxs89(Notice, { tone: "ok", children: [
@@ -9893,10 +9893,10 @@ function VmList() {
 }
 
 // src/screens/vms/page.tsx
-import { Compass as Compass2, ListChecks as ListChecks3 } from "./lib-lucide-7ba844bf.js";
+import { Compass as Compass2, ListChecks as ListChecks3 } from "./lib-lucide-a0a83696.js";
 
 // src/screens/vms/display.tsx
-import { ClipboardPaste as ClipboardPaste2, Keyboard, Maximize } from "./lib-lucide-7ba844bf.js";
+import { ClipboardPaste as ClipboardPaste2, Keyboard, Maximize } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect19, useRef as useRef11, useState as useState23 } from "./lib-preact-3d10af82.js";
 import { jsx as jsx99, jsxs as jsxs91 } from "./lib-preact-3d10af82.js";
 var LABELS2 = { connecting: "Connecting\u2026", connected: "Connected", reconnecting: "Reconnecting\u2026" };
@@ -9996,7 +9996,7 @@ function DocumentTab({ vm }) {
 }
 
 // src/screens/vms/hardware/devices.tsx
-import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus16, Unplug } from "./lib-lucide-7ba844bf.js";
+import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus16, Unplug } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment74, jsx as jsx101, jsxs as jsxs92 } from "./lib-preact-3d10af82.js";
 function editNic(subject, at, all) {
   const networks = all.map(({ name }) => name);
@@ -10174,7 +10174,7 @@ function Drives({ subject }) {
 }
 
 // src/screens/vms/hardware/disks.tsx
-import { ArrowRightLeft as ArrowRightLeft5, Maximize2, Plus as Plus17, Unplug as Unplug2 } from "./lib-lucide-7ba844bf.js";
+import { ArrowRightLeft as ArrowRightLeft5, Maximize2, Plus as Plus17, Unplug as Unplug2 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment75, jsx as jsx102, jsxs as jsxs93 } from "./lib-preact-3d10af82.js";
 var poolOf = (disk) => disk?.image.split("/")[0];
 function PoolField2({ form, except }) {
@@ -10461,7 +10461,7 @@ function Hardware({ vm }) {
 }
 
 // src/screens/vms/pending.tsx
-import { Undo2 as Undo24 } from "./lib-lucide-7ba844bf.js";
+import { Undo2 as Undo24 } from "./lib-lucide-a0a83696.js";
 import { jsx as jsx104 } from "./lib-preact-3d10af82.js";
 var revert = (vm, key) => action({
   label: key ? "Revert" : "Revert all",
@@ -10506,7 +10506,7 @@ function PendingChanges({ vm }) {
 }
 
 // src/screens/vms/placement.tsx
-import { Eye, EyeOff } from "./lib-lucide-7ba844bf.js";
+import { Eye, EyeOff } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment76, jsx as jsx105, jsxs as jsxs95 } from "./lib-preact-3d10af82.js";
 var MOBILITY = {
   live: "It can move while it runs",
@@ -10622,7 +10622,7 @@ function Placement({ vm }) {
 }
 
 // src/screens/vms/snapshots.tsx
-import { Camera, Clock, Trash2 as Trash219, Undo2 as Undo25 } from "./lib-lucide-7ba844bf.js";
+import { Camera, Clock, Trash2 as Trash219, Undo2 as Undo25 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment77, jsx as jsx106, jsxs as jsxs96 } from "./lib-preact-3d10af82.js";
 var take = (vm) => action({
   label: "Take snapshot",
@@ -10791,7 +10791,7 @@ function Snapshots({ vm }) {
 }
 
 // src/screens/vms/summary.tsx
-import { Cpu as Cpu3, HardDrive as HardDrive4, MemoryStick as MemoryStick3, Network as Network2 } from "./lib-lucide-7ba844bf.js";
+import { Cpu as Cpu3, HardDrive as HardDrive4, MemoryStick as MemoryStick3, Network as Network2 } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment78, jsx as jsx107, jsxs as jsxs97 } from "./lib-preact-3d10af82.js";
 function Current({ vm: { usage, cpus, memory_bytes } }) {
   if (!usage) return null;
@@ -10986,12 +10986,12 @@ var isAllowed = (route) => route.allowed?.() ?? true;
 var navigation = () => ROUTES.filter(isAllowed).flatMap(({ nav, path }) => nav ? [{ ...nav, href: path.replace(/\/:.*/, "") }] : []).sort((a, b) => a.order - b.order);
 
 // src/shell/palette.tsx
-import { HardDrive as HardDrive5, LogOut as LogOut2, Monitor as Monitor7, Search as Search3, Server as Server3, Zap } from "./lib-lucide-7ba844bf.js";
+import { HardDrive as HardDrive5, LogOut as LogOut2, Monitor as Monitor7, Search as Search3, Server as Server3, Zap } from "./lib-lucide-a0a83696.js";
 import { Fragment as Fragment80 } from "./lib-preact-3d10af82.js";
 import { useEffect as useEffect20, useState as useState24 } from "./lib-preact-3d10af82.js";
 
 // src/shell/sidebar.tsx
-import { ChevronsUpDown, LogOut, UserRound } from "./lib-lucide-7ba844bf.js";
+import { ChevronsUpDown, LogOut, UserRound } from "./lib-lucide-a0a83696.js";
 import { jsx as jsx111, jsxs as jsxs99 } from "./lib-preact-3d10af82.js";
 function leave2() {
   logOut().catch((error) => toast({ title: "Logging out failed", tone: "danger", body: messageOf(error) }));
@@ -11053,8 +11053,55 @@ function Sidebar() {
 }
 
 // src/shell/topbar.tsx
-import { ListChecks as ListChecks5, LoaderCircle as LoaderCircle3, Menu as MenuIcon, Monitor as Monitor6, Moon, Search as Search2, Sun } from "./lib-lucide-7ba844bf.js";
+import { ListChecks as ListChecks5, LoaderCircle as LoaderCircle3, Menu as MenuIcon, Monitor as Monitor6, Moon, Search as Search2, Sun } from "./lib-lucide-a0a83696.js";
+
+// src/shell/help.tsx
+import { CircleQuestionMark } from "./lib-lucide-a0a83696.js";
 import { jsx as jsx112, jsxs as jsxs100 } from "./lib-preact-3d10af82.js";
+var PAGES = [
+  ["/vms/_new", "how-to/vms.html#create-a-vm"],
+  ["/vms/:vm/display", "how-to/console.html"],
+  ["/vms/:vm/console", "how-to/web.html#virtual-machines"],
+  ["/vms/:vm/hardware", "how-to/vms.html#change-a-running-vm"],
+  ["/vms/:vm/snapshots", "how-to/vms.html#snapshots"],
+  ["/vms/:vm/backups", "how-to/backups.html"],
+  ["/vms/:vm/firewall", "how-to/firewall.html"],
+  ["/vms/:vm/ha", "how-to/ha.html#settings"],
+  ["/vms/:vm/history", "how-to/configuration.html#history"],
+  ["/vms/:vm/document", "reference/documents.html"],
+  ["/vms/:vm/tasks", "explanation/tasks.html"],
+  ["/vms/:vm?", "how-to/vms.html"],
+  ["/tasks/:id?", "explanation/tasks.html"],
+  ["/nodes/:name/firewall", "how-to/firewall.html"],
+  ["/nodes/:name?/:tab?", "how-to/nodes.html"],
+  ["/ha/rules", "how-to/ha.html#placement-rules"],
+  ["/ha/simulate", "how-to/ha.html#simulate-a-failure"],
+  ["/ha/:tab?", "how-to/ha.html"],
+  ["/storage/:name?", "how-to/storage.html"],
+  ["/networks/:name?", "how-to/networks.html"],
+  ["/firewall", "how-to/firewall.html"],
+  ["/backups/:tab?", "how-to/backups.html"],
+  ["/access/realms", "how-to/realms.html"],
+  ["/access/:tab?/:name?", "how-to/users.html"],
+  ["/account", "how-to/users.html"],
+  ["/history", "how-to/configuration.html#history"],
+  ["/audit", "how-to/access.html#audit-log"],
+  ["/settings/notifications", "how-to/monitoring.html#notifications"],
+  ["/settings/certificates", "how-to/web.html#certificates"],
+  ["/settings/upgrade", "how-to/upgrading.html"],
+  ["/settings", "how-to/configuration.html"],
+  ["/reference", "reference/rest.html"]
+];
+function Help() {
+  const page2 = PAGES.find(([pattern]) => match(pattern, currentPath.value))?.[1] ?? "";
+  return /* @__PURE__ */ jsxs100("a", { class: "button ghost", href: `/manual/${page2}`, target: "_blank", rel: "noreferrer", "aria-label": "Help", children: [
+    /* @__PURE__ */ jsx112(CircleQuestionMark, {}),
+    /* @__PURE__ */ jsx112("span", { class: "wide-only", children: "Help" })
+  ] });
+}
+
+// src/shell/topbar.tsx
+import { jsx as jsx113, jsxs as jsxs101 } from "./lib-preact-3d10af82.js";
 var THEMES = [
   ["system", "System theme", Monitor6],
   ["light", "Light theme", Sun],
@@ -11069,7 +11116,7 @@ var themeItems = () => THEMES.map(([value, label, icon]) => ({
 function RunningTasks() {
   const running = useTasks().data?.tasks.filter((task) => task.state === "running") ?? [];
   if (running.length === 0) return null;
-  return /* @__PURE__ */ jsxs100(
+  return /* @__PURE__ */ jsxs101(
     Menu,
     {
       label: `${running.length} running`,
@@ -11082,28 +11129,29 @@ function RunningTasks() {
         { label: "All tasks", icon: ListChecks5, onSelect: () => navigate("/tasks") }
       ],
       children: [
-        /* @__PURE__ */ jsx112(LoaderCircle3, { class: "spin toned tone-info" }),
+        /* @__PURE__ */ jsx113(LoaderCircle3, { class: "spin toned tone-info" }),
         running.length,
         " ",
-        /* @__PURE__ */ jsx112("span", { class: "wide-only", children: "running" })
+        /* @__PURE__ */ jsx113("span", { class: "wide-only", children: "running" })
       ]
     }
   );
 }
 function Topbar(props) {
-  return /* @__PURE__ */ jsxs100("header", { class: "topbar", children: [
-    /* @__PURE__ */ jsx112(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
-    /* @__PURE__ */ jsxs100(Button, { class: "search-button", icon: Search2, onClick: props.onSearch, children: [
-      /* @__PURE__ */ jsx112("span", { class: "grow truncate", children: "Search or run a command" }),
-      /* @__PURE__ */ jsx112("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
+  return /* @__PURE__ */ jsxs101("header", { class: "topbar", children: [
+    /* @__PURE__ */ jsx113(Button, { class: "nav-toggle", variant: "ghost", icon: MenuIcon, label: "Open navigation", onClick: props.onNavigation }),
+    /* @__PURE__ */ jsxs101(Button, { class: "search-button", icon: Search2, onClick: props.onSearch, children: [
+      /* @__PURE__ */ jsx113("span", { class: "grow truncate", children: "Search or run a command" }),
+      /* @__PURE__ */ jsx113("kbd", { class: "wide-only", children: navigator.userAgent.includes("Mac") ? "\u2318 K" : "Ctrl K" })
     ] }),
-    /* @__PURE__ */ jsx112(RunningTasks, {}),
-    /* @__PURE__ */ jsx112(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx112(Moon, {}) : /* @__PURE__ */ jsx112(Sun, {}) })
+    /* @__PURE__ */ jsx113(RunningTasks, {}),
+    /* @__PURE__ */ jsx113(Help, {}),
+    /* @__PURE__ */ jsx113(Menu, { label: "Theme", class: "ghost icon-only", items: themeItems, children: isDark.value ? /* @__PURE__ */ jsx113(Moon, {}) : /* @__PURE__ */ jsx113(Sun, {}) })
   ] });
 }
 
 // src/shell/palette.tsx
-import { jsx as jsx113, jsxs as jsxs101 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx114, jsxs as jsxs102 } from "./lib-preact-3d10af82.js";
 var PER_GROUP = 8;
 var WITH_ACTIONS = 3;
 var ofActions = (actions2) => actions2.filter((action2) => action2.offered && !action2.blocked).map((action2) => ({
@@ -11171,10 +11219,10 @@ function Palette({ onClose }) {
     else return;
     event.preventDefault();
   };
-  return /* @__PURE__ */ jsxs101(Modal, { label: "Command palette", class: "palette", light: true, onClose, children: [
-    /* @__PURE__ */ jsxs101("div", { class: "palette-input", children: [
-      /* @__PURE__ */ jsx113(Search3, { class: "muted" }),
-      /* @__PURE__ */ jsx113(
+  return /* @__PURE__ */ jsxs102(Modal, { label: "Command palette", class: "palette", light: true, onClose, children: [
+    /* @__PURE__ */ jsxs102("div", { class: "palette-input", children: [
+      /* @__PURE__ */ jsx114(Search3, { class: "muted" }),
+      /* @__PURE__ */ jsx114(
         "input",
         {
           type: "text",
@@ -11194,14 +11242,14 @@ function Palette({ onClose }) {
           }
         }
       ),
-      /* @__PURE__ */ jsx113("kbd", { children: "Esc" })
+      /* @__PURE__ */ jsx114("kbd", { children: "Esc" })
     ] }),
-    entries2.length === 0 && /* @__PURE__ */ jsxs101("p", { class: "empty muted", role: "status", children: [
+    entries2.length === 0 && /* @__PURE__ */ jsxs102("p", { class: "empty muted", role: "status", children: [
       "Nothing matches \u201C",
       text,
       "\u201D."
     ] }),
-    /* @__PURE__ */ jsx113(
+    /* @__PURE__ */ jsx114(
       "div",
       {
         id: "palette-results",
@@ -11209,9 +11257,9 @@ function Palette({ onClose }) {
         role: "listbox",
         "aria-label": "Results",
         hidden: entries2.length === 0,
-        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs101(Fragment80, { children: [
-          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx113("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
-          /* @__PURE__ */ jsxs101(
+        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs102(Fragment80, { children: [
+          entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx114("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
+          /* @__PURE__ */ jsxs102(
             "div",
             {
               id: `palette-${index}`,
@@ -11220,9 +11268,9 @@ function Palette({ onClose }) {
               onPointerMove: () => setWanted(index),
               onClick: () => choose(entry),
               children: [
-                entry.icon && /* @__PURE__ */ jsx113(entry.icon, {}),
-                /* @__PURE__ */ jsx113("span", { class: "grow truncate", children: entry.label }),
-                /* @__PURE__ */ jsx113("span", { class: "muted mono truncate wide-only", children: entry.hint })
+                entry.icon && /* @__PURE__ */ jsx114(entry.icon, {}),
+                /* @__PURE__ */ jsx114("span", { class: "grow truncate", children: entry.label }),
+                /* @__PURE__ */ jsx114("span", { class: "muted mono truncate wide-only", children: entry.hint })
               ]
             }
           )
@@ -11233,50 +11281,50 @@ function Palette({ onClose }) {
 }
 
 // src/shell/shell.tsx
-import { Fragment as Fragment81, jsx as jsx114, jsxs as jsxs102 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment81, jsx as jsx115, jsxs as jsxs103 } from "./lib-preact-3d10af82.js";
 function Banner() {
   useLiveSession();
   if (!connected.value) {
-    return /* @__PURE__ */ jsx114(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
+    return /* @__PURE__ */ jsx115(Notice, { tone: "warn", title: "This node does not answer", children: "You see the last known state. The page keeps trying to reconnect. Every other node serves the same UI." });
   }
-  return readOnly.value ? /* @__PURE__ */ jsx114(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
+  return readOnly.value ? /* @__PURE__ */ jsx115(Notice, { tone: "warn", title: "The cluster has no quorum", children: "You see what this node last knew. Nothing can be changed until most voters are back." }) : null;
 }
 function Boundary({ children }) {
   const [error, reset] = useErrorBoundary((thrown) => reportError(thrown));
   useEffect21(reset, [currentPath.value]);
-  if (!error) return /* @__PURE__ */ jsx114(Fragment81, { children });
-  return /* @__PURE__ */ jsx114(
+  if (!error) return /* @__PURE__ */ jsx115(Fragment81, { children });
+  return /* @__PURE__ */ jsx115(
     Empty,
     {
       icon: Bug,
       tone: "danger",
       title: "This page failed",
-      action: /* @__PURE__ */ jsx114(Button, { onClick: () => location.reload(), children: "Reload" }),
+      action: /* @__PURE__ */ jsx115(Button, { onClick: () => location.reload(), children: "Reload" }),
       children: messageOf(error)
     }
   );
 }
 function currentScreen() {
-  const home = /* @__PURE__ */ jsx114(Button, { href: "/", children: "Go to the overview" });
+  const home = /* @__PURE__ */ jsx115(Button, { href: "/", children: "Go to the overview" });
   for (const route of ROUTES) {
     const params = match(route.path, currentPath.value);
     if (!params) continue;
     if (isAllowed(route)) return { content: route.render(params), bare: route.bare };
     return {
-      content: /* @__PURE__ */ jsxs102(Fragment81, { children: [
-        /* @__PURE__ */ jsx114(PageHeader, { title: "No access" }),
-        /* @__PURE__ */ jsx114(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
+      content: /* @__PURE__ */ jsxs103(Fragment81, { children: [
+        /* @__PURE__ */ jsx115(PageHeader, { title: "No access" }),
+        /* @__PURE__ */ jsx115(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
       ] })
     };
   }
   return {
-    content: /* @__PURE__ */ jsxs102(Fragment81, { children: [
-      /* @__PURE__ */ jsx114(PageHeader, { title: "Page not found" }),
-      /* @__PURE__ */ jsx114(Empty, { icon: Compass3, title: "There is nothing at this address", action: home })
+    content: /* @__PURE__ */ jsxs103(Fragment81, { children: [
+      /* @__PURE__ */ jsx115(PageHeader, { title: "Page not found" }),
+      /* @__PURE__ */ jsx115(Empty, { icon: Compass3, title: "There is nothing at this address", action: home })
     ] })
   };
 }
-var OpenDialog = () => /* @__PURE__ */ jsx114(Fragment81, { children: actionDialog.value });
+var OpenDialog = () => /* @__PURE__ */ jsx115(Fragment81, { children: actionDialog.value });
 function useShortcuts(openPalette) {
   useEffect21(() => {
     const onKeyDown = (event) => {
@@ -11302,33 +11350,33 @@ function Shell() {
   useEffect21(close, [currentPath.value]);
   useShortcuts(() => setOverlay("palette"));
   const { content, bare } = currentScreen();
-  return /* @__PURE__ */ jsxs102(Fragment81, { children: [
-    bare ? /* @__PURE__ */ jsxs102("main", { children: [
-      /* @__PURE__ */ jsx114(Banner, {}),
-      /* @__PURE__ */ jsx114(Boundary, { children: content })
-    ] }) : /* @__PURE__ */ jsxs102("div", { class: "shell", children: [
-      /* @__PURE__ */ jsx114(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
-      /* @__PURE__ */ jsx114(Sidebar, {}),
-      /* @__PURE__ */ jsxs102("div", { children: [
-        /* @__PURE__ */ jsx114(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
-        /* @__PURE__ */ jsxs102("main", { ref: main, class: "page stack", tabIndex: -1, children: [
-          /* @__PURE__ */ jsx114(Banner, {}),
-          /* @__PURE__ */ jsx114(Boundary, { children: content })
+  return /* @__PURE__ */ jsxs103(Fragment81, { children: [
+    bare ? /* @__PURE__ */ jsxs103("main", { children: [
+      /* @__PURE__ */ jsx115(Banner, {}),
+      /* @__PURE__ */ jsx115(Boundary, { children: content })
+    ] }) : /* @__PURE__ */ jsxs103("div", { class: "shell", children: [
+      /* @__PURE__ */ jsx115(Button, { class: "skip", onClick: () => main.current?.focus(), children: "Skip to content" }),
+      /* @__PURE__ */ jsx115(Sidebar, {}),
+      /* @__PURE__ */ jsxs103("div", { children: [
+        /* @__PURE__ */ jsx115(Topbar, { onNavigation: () => setOverlay("navigation"), onSearch: () => setOverlay("palette") }),
+        /* @__PURE__ */ jsxs103("main", { ref: main, class: "page stack", tabIndex: -1, children: [
+          /* @__PURE__ */ jsx115(Banner, {}),
+          /* @__PURE__ */ jsx115(Boundary, { children: content })
         ] })
       ] })
     ] }),
-    overlay === "palette" && /* @__PURE__ */ jsx114(Palette, { onClose: close }),
-    overlay === "navigation" && /* @__PURE__ */ jsx114(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx114(Sidebar, {}) }),
-    /* @__PURE__ */ jsx114(OpenDialog, {}),
-    /* @__PURE__ */ jsx114(Toasts, {})
+    overlay === "palette" && /* @__PURE__ */ jsx115(Palette, { onClose: close }),
+    overlay === "navigation" && /* @__PURE__ */ jsx115(Modal, { label: "Navigation", class: "drawer", light: true, onClose: close, children: /* @__PURE__ */ jsx115(Sidebar, {}) }),
+    /* @__PURE__ */ jsx115(OpenDialog, {}),
+    /* @__PURE__ */ jsx115(Toasts, {})
   ] });
 }
 
 // src/main.tsx
-import { jsx as jsx115 } from "./lib-preact-3d10af82.js";
+import { jsx as jsx116 } from "./lib-preact-3d10af82.js";
 var user = computed3(() => session.value?.user);
 function App() {
-  return user.value === void 0 ? /* @__PURE__ */ jsx115(Login, {}) : /* @__PURE__ */ jsx115(Shell, {}, user.value);
+  return user.value === void 0 ? /* @__PURE__ */ jsx116(Login, {}) : /* @__PURE__ */ jsx116(Shell, {}, user.value);
 }
 startRouter();
-render(/* @__PURE__ */ jsx115(App, {}), document.getElementById("app") ?? document.body);
+render(/* @__PURE__ */ jsx116(App, {}), document.getElementById("app") ?? document.body);
