@@ -102,8 +102,11 @@ def run_in_nodes(config, items):
         queue = Path(directory, "queue")
         queue.write_text("".join(job.queue_line() for job in jobs))
         limit = int(config.getini("timeout")) * max(len(job.items) for job in jobs)
+        # Only the quick tests are written for the speed of an emulated CPU.
+        clock = "retry" if all(item.get_closest_marker("quick") for item in items) else "instructions"
+        settings = {"HOLDFAST_NODE_LIMIT": str(limit), "HOLDFAST_NODE_CLOCK": clock}
         subprocess.run([HERE.parent / "in-node", queue],
-                       env={"HOLDFAST_NODE_LIMIT": str(limit), **os.environ, "HOLDFAST_NODE_WRITABLE": directory})
+                       env={**settings, **os.environ, "HOLDFAST_NODE_WRITABLE": directory})
         for job in jobs:
             job.publish(config)
 
