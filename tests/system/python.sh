@@ -14,6 +14,8 @@ python_environment() {
         fi
     ) 8>>"$HOLDFAST_CACHE/web-tests/lock"
     export PATH=$venv/bin:$PATH:/usr/sbin PYTHONPYCACHEPREFIX=$HOLDFAST_CACHE/web-tests/bytecode
+    # With that prefix and no cache, every process would compile even the standard library.
+    unset PYTHONDONTWRITEBYTECODE
 }
 
 # Call it after the last download.
