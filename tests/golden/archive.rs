@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use proto::Level;
+use proto_types::Level;
 use tempfile::TempDir;
 
 /// A fresh copy of the files that one release wrote.
