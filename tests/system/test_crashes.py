@@ -167,7 +167,7 @@ def crash_everywhere(case, recovery_points):
 
 
 def test_every_kind_of_operation_has_a_case():
-    kinds = re.findall(r'=> "(.+)"', (HERE / "../../node-agent/src/operation/kind.rs").read_text())
+    kinds = re.findall(r'=> "(.+)"', (HERE / "../../node-agent/services/src/operation/kind.rs").read_text())
     assert set(kinds) == {case.kind for case in CASES.values()}
 
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Which crate may depend on which other of the workspace. The three cores never meet.
-const DIRECTIONS: [(&str, &[&str]); 20] = [
+const DIRECTIONS: [(&str, &[&str]); 24] = [
     ("proto/types", &[]),
     ("proto/internal", &[]),
     ("proto", &["proto/internal", "proto/types"]),
@@ -41,27 +41,36 @@ const DIRECTIONS: [(&str, &[&str]); 20] = [
     ),
     ("node-agent/subprocess", &[]),
     ("node-agent/web", &["proto"]),
-    (
-        "node-agent",
-        &[
-            "cluster",
-            "ha-manager",
-            "ha-manager/simulator",
-            "node-agent/firewall",
-            "node-agent/guest-services",
-            "node-agent/identity",
-            "node-agent/storage",
-            "node-agent/subprocess",
-            "node-agent/vm-import",
-            "node-agent/vm-process",
-            "node-agent/web",
-            "proto",
-            "vmm-core",
-        ],
-    ),
+    ("node-agent/drivers", AGENT_LIBRARIES.split_at(4).1),
+    ("node-agent/services", AGENT_LIBRARIES.split_at(3).1),
+    ("node-agent/control", AGENT_LIBRARIES.split_at(2).1),
+    ("node-agent/operations", AGENT_LIBRARIES.split_at(1).1),
+    ("node-agent", AGENT_LIBRARIES),
     ("cli", &["ha-manager/simulator", "proto"]),
-    ("tests", &["cluster", "ha-manager", "node-agent", "proto", "vmm-core", "cli"]),
+    ("tests", &["cluster", "ha-manager", "node-agent", "proto", "proto/types", "vmm-core", "cli"]),
     ("tests/features", &["ha-manager/simulator", "node-agent", "tests"]),
+];
+
+/// The agent's layers from the top down, then the crates that any layer may use.
+const AGENT_LIBRARIES: &[&str] = &[
+    "node-agent/operations",
+    "node-agent/control",
+    "node-agent/services",
+    "node-agent/drivers",
+    "cluster",
+    "ha-manager",
+    "ha-manager/simulator",
+    "node-agent/firewall",
+    "node-agent/guest-services",
+    "node-agent/identity",
+    "node-agent/storage",
+    "node-agent/subprocess",
+    "node-agent/vm-import",
+    "node-agent/vm-process",
+    "node-agent/web",
+    "proto",
+    "proto/types",
+    "vmm-core",
 ];
 
 /// In place of a crate of another project, under its name and version: `[patch.crates-io]`.
@@ -116,22 +125,26 @@ const EFFECTS: &[&str] = &[
     "thread::spawn",
 ];
 
-const BANS: [Ban; 16] = [
+const fn no_state_changes(folder: &'static str) -> Ban {
     Ban {
-        folder: "node-agent/src/vms",
+        folder,
+        words: &[".phase = ", "placement.requested = "],
+        reason: "ha-manager owns the changes of a VM's state",
+    }
+}
+
+const BANS: [Ban; 20] = [
+    Ban {
+        folder: "node-agent/operations/src/vms",
         words: &["Status", "tonic", "_client::"],
         reason: "operations return a Failure, and call other nodes through peers",
     },
-    Ban {
-        folder: "node-agent/src",
-        words: &[".phase = ", "placement.requested = "],
-        reason: "ha-manager owns the changes of a VM's state",
-    },
-    Ban {
-        folder: "node-agent/storage/src",
-        words: &[".phase = ", "placement.requested = "],
-        reason: "ha-manager owns the changes of a VM's state",
-    },
+    no_state_changes("node-agent/src"),
+    no_state_changes("node-agent/operations/src"),
+    no_state_changes("node-agent/control/src"),
+    no_state_changes("node-agent/services/src"),
+    no_state_changes("node-agent/drivers/src"),
+    no_state_changes("node-agent/storage/src"),
     Ban {
         folder: "ha-manager/simulator/src",
         words: &["placement.owner = ", "placement.generation = ", "placement.requested = "],
@@ -184,7 +197,7 @@ const BANS: [Ban; 16] = [
 ];
 
 /// Exempt from the bans: it keeps released signatures, which name `Status`.
-const RELEASED_WRAPPERS: &str = "node-agent/src/vms/released.rs";
+const RELEASED_WRAPPERS: &str = "node-agent/operations/src/vms/released.rs";
 
 /// Crates that must not be among a crate's dependencies, tests included.
 const CRATE_BANS: [(&str, &[&str]); 5] = [
@@ -384,6 +397,20 @@ fn versions_and_lints_live_in_the_workspace() {
         unused.map(|name| format!("{name} is named in the workspace, and no crate uses it")),
     );
     assert_none(&problems, "dependencies, versions and lints are named once, in the workspace");
+}
+
+/// `dist` inherits the overrides of `release`, and they outrank its own `opt-level`.
+#[test]
+fn packages_are_fully_optimized() {
+    let profiles = &manifest("")["profile"];
+    assert_eq!(profiles["dist"]["opt-level"].as_integer(), Some(3));
+    let level =
+        |profile: &str, name: &str| profiles[profile]["package"].get(name)?.get("opt-level");
+    let names = profiles["release"]["package"].as_table().expect("package is a table").keys();
+    let slow = names.filter(|name| {
+        level("dist", name).or(level("release", name)).is_some_and(|n| n.as_integer() != Some(3))
+    });
+    assert_none(&slow.cloned().collect::<Vec<_>>(), "missing in [profile.dist.package]");
 }
 
 fn is_member(name: &str) -> bool {

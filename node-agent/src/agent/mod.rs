@@ -12,7 +12,6 @@
 //! running; a member that can take no part any more ends its HA VMs before the agent ends.
 
 mod cleanup;
-mod error;
 mod join;
 pub mod mount;
 pub mod rebuild;

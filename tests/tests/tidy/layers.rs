@@ -9,23 +9,13 @@ use super::{assert_none, code, read, root, rust_files};
 /// From the top down.
 type Layers = &'static [&'static [&'static str]];
 
-const AGENT: Layers = &[
-    &["agent", "api"],
-    &[
-        "vms",
-        "documents",
-        "images",
-        "volumes",
-        "maintenance",
-        "check",
-        "upgrade",
-        "users",
-        "backups",
-        "firewalls",
-    ],
-    &["reconcile", "ha", "lease", "health", "monitoring", "notify", "node"],
-    &["migration", "supervisor", "peers", "https", "access", "audit", "operation", "task", "store"],
-    &["storage", "network", "power", "host", "config", "failure"],
+/// The agent's layers are crates, so the compiler keeps them in order.
+const AGENT: [&str; 5] = [
+    "node-agent",
+    "node-agent/operations",
+    "node-agent/control",
+    "node-agent/services",
+    "node-agent/drivers",
 ];
 
 const CLUSTER: Layers = &[
@@ -127,7 +117,7 @@ fn cyclic(mut edges: BTreeSet<(&str, &str)>) -> Vec<String> {
 
 #[test]
 fn the_agents_modules_form_no_cycle() {
-    let files = imports_by_file(&root().join("node-agent/src"));
+    let files = AGENT.map(|name| imports_by_file(&root().join(name).join("src"))).concat();
     let mut edges = BTreeSet::new();
     for (_, module, names) in &files {
         edges.extend(names.iter().map(|name| (module.as_str(), name.as_str())));
@@ -146,41 +136,19 @@ fn an_indirect_cycle_is_found() {
 
 #[test]
 fn no_import_points_upward() {
-    for (name, layers) in [("node-agent", AGENT), ("cluster", CLUSTER)] {
-        let problems = upward_imports(&root().join(name).join("src"), layers);
-        assert_none(&problems, &format!("upward imports in {name}"));
-    }
-}
-
-/// A released path such as `crate::drain` would hide an upward import.
-#[test]
-fn the_agent_does_not_use_its_own_aliases() {
-    let mut problems = Vec::new();
-    let modules = AGENT.concat();
-    for file in rust_files(&root().join("node-agent/src")) {
-        let source = read(&file);
-        let paths = source.lines().flat_map(|line| code(line).split("crate::").skip(1));
-        let aliases = paths.filter(|path| {
-            !modules.iter().any(|module| {
-                let rest = path.strip_prefix(module);
-                rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_alphanumeric()))
-            }) && !path.starts_with('{')
-        });
-        problems.extend(aliases.map(|path| format!("{}: crate::{path}", file.display())));
-    }
-    assert_none(&problems, "paths that do not begin with a module of a layer");
+    assert_none(&upward_imports(&root().join("cluster/src"), CLUSTER), "upward imports in cluster");
 }
 
 /// An operation takes the handles that it needs, so its signature shows what it can touch. Only
 /// `handles.rs`, which builds them, and `released.rs`, which keeps old signatures, see the node.
 #[test]
 fn operations_do_not_take_the_node() {
-    let sources = root().join("node-agent/src");
+    let sources = root().join("node-agent/operations/src");
     let mut problems = Vec::new();
     for file in rust_files(&sources) {
         let path = file.strip_prefix(&sources).expect("it was found there").with_extension("");
         let parts: Vec<&str> = path.iter().filter_map(|part| part.to_str()).collect();
-        if !AGENT[1].contains(&parts[0]) || matches!(parts[..], [_, "handles" | "released"]) {
+        if matches!(parts[..], ["lib"] | [_, "handles" | "released"]) {
             continue;
         }
         let depth = parts.iter().filter(|part| **part != "mod").count();
@@ -193,7 +161,7 @@ fn operations_do_not_take_the_node() {
 
 #[test]
 fn few_files_lie_loose() {
-    for name in ["node-agent", "cluster", "proto", "proto/types"] {
+    for name in AGENT.into_iter().chain(["cluster", "proto", "proto/types"]) {
         let sources = root().join(name).join("src");
         let files = rust_files(&sources);
         let loose: Vec<_> = files.iter().filter(|file| file.parent() == Some(&sources)).collect();

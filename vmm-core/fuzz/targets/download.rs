@@ -3,10 +3,10 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../../node-agent/src/images/checksum.rs"]
+#[path = "../../../node-agent/operations/src/images/checksum.rs"]
 mod checksum;
 #[allow(dead_code)]
-#[path = "../../../node-agent/src/images/url.rs"]
+#[path = "../../../node-agent/operations/src/images/url.rs"]
 mod url;
 
 use libfuzzer_sys::fuzz_target;

@@ -3,16 +3,16 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../../node-agent/src/images/format.rs"]
+#[path = "../../../node-agent/operations/src/images/format.rs"]
 mod format;
 #[allow(dead_code)]
-#[path = "../../../node-agent/src/images/members.rs"]
+#[path = "../../../node-agent/operations/src/images/members.rs"]
 mod members;
 #[allow(dead_code)]
-#[path = "../../../node-agent/src/images/qcow2.rs"]
+#[path = "../../../node-agent/operations/src/images/qcow2.rs"]
 mod qcow2;
 #[allow(dead_code)]
-#[path = "../../../node-agent/src/images/response.rs"]
+#[path = "../../../node-agent/operations/src/images/response.rs"]
 mod response;
 
 use std::fs::File;

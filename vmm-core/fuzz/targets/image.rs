@@ -5,7 +5,7 @@
 #[allow(dead_code)]
 mod file;
 #[allow(dead_code)]
-#[path = "../../../node-agent/src/images/format.rs"]
+#[path = "../../../node-agent/operations/src/images/format.rs"]
 mod format;
 
 use std::fs::File;

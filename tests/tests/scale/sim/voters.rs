@@ -1,6 +1,6 @@
 //! The voters: real members (openraft, RocksDB, TLS, gRPC), each on a runtime of its own, whose
 //! threads are told apart by their name. Beside Raft they answer lease heartbeats by the same two
-//! calls of the cluster crate as the agent does (`node-agent/src/node/leader/mod.rs`).
+//! calls of the cluster crate as the agent does (`node-agent/control/src/node/leader/mod.rs`).
 
 use std::collections::HashMap;
 use std::path::PathBuf;

@@ -1,0 +1,68 @@
+//! The latest results of the health checks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use proto::Name;
+use proto::v1::{DiskFault, HotSensor, ResourceUsage};
+
+use super::Hardware;
+
+/// What a VM takes of its node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct VmUsage {
+    /// Thousandths of a CPU, over the last minute or so.
+    pub cpu_milli: u32,
+    /// Resident memory, bytes, falling slowly; 0: not known yet.
+    pub memory_bytes: u64,
+}
+
+/// What was found when it was last looked.
+#[derive(Debug, Clone, Default)]
+pub struct HealthReport {
+    /// Shared pools that do not answer here, or are not mounted.
+    pub pools_lost: BTreeSet<Name>,
+    /// VM networks whose link to the outside is down here.
+    pub uplinks_down: BTreeSet<Name>,
+    /// The machine overheats, or did a moment ago.
+    pub hot: Option<HotSensor>,
+    /// VMs whose disks fail here although their pools answer.
+    pub disk_faults: BTreeMap<Name, DiskFault>,
+    /// What VMs take.
+    pub usage: BTreeMap<Name, VmUsage>,
+}
+
+/// Handle on what was seen last.
+#[derive(Debug, Default)]
+pub struct Health {
+    seen: Mutex<Arc<HealthReport>>,
+    pub usage: Mutex<Option<ResourceUsage>>,
+    /// The file system of the data directory is full.
+    pub(crate) disk_full: AtomicBool,
+    /// Pools that are nearly full or overcommitted, keyed as in `NodeReport`.
+    pub(crate) pool_warnings: tokio::sync::watch::Sender<BTreeMap<String, String>>,
+    /// The hardware as probed last: KVM can appear or disappear.
+    pub hardware: tokio::sync::watch::Sender<Hardware>,
+}
+
+impl Health {
+    pub fn new(hardware: Hardware) -> Self {
+        Self { hardware: tokio::sync::watch::Sender::new(hardware), ..Self::default() }
+    }
+
+    /// The last sample of this machine's usage.
+    pub fn usage(&self) -> Option<ResourceUsage> {
+        *self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What was found last.
+    #[must_use]
+    pub fn look(&self) -> Arc<HealthReport> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn put(&self, seen: HealthReport) {
+        *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(seen);
+    }
+}

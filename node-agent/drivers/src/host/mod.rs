@@ -1,0 +1,13 @@
+//! The machine that the agent runs on: clocks, hardware, KVM, the watchdog, systemd and logs.
+//!
+//! Nothing here knows the cluster.
+
+pub mod clock;
+pub mod counters;
+pub mod hardware;
+pub mod ksm;
+pub mod kvm;
+pub mod passthrough;
+pub mod systemd;
+pub mod telemetry;
+pub mod watchdog;

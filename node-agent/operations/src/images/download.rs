@@ -1,0 +1,186 @@
+//! Images from a URL or from the catalogue: downloaded by the node, verified, and cached in the pool.
+
+use proto::{Reason, v1};
+use ring::digest::Context;
+
+use super::catalogue::{Catalogue, Published};
+use super::checksum::Checksum;
+use super::url::Url;
+use super::{Destination, NoFiles, Progress, Staged, Wanted, curl, image_name, io_failure};
+use crate::failure::Failure;
+use crate::storage::{ImageInfo, ImageKind, cached_name};
+
+/// Largest checksum file, in bytes.
+const LIST_MAX: usize = 1 << 20;
+/// Largest download, in bytes.
+const DOWNLOAD_MAX: u64 = 4 << 40;
+
+/// A file on a server.
+#[derive(Debug)]
+pub(crate) struct Download {
+    url: Url,
+    /// The name in the catalogue, else that of the file.
+    name: String,
+    pub(crate) checksum: Option<Checksum>,
+}
+
+/// Imports `header.url`. With `header.cache`, a checksum and no name, the image is named after the
+/// checksum, and is not downloaded if the pool has it. Blocks.
+pub fn import(
+    destination: &Destination,
+    header: &v1::ImageImportHeader,
+    wanted: &Wanted,
+    progress: &Progress,
+) -> Result<ImageInfo, Failure> {
+    let download = Download::resolve(destination, &header.url, &header.sha256, progress)?;
+    if header.cache && wanted.name.is_empty() && download.checksum.is_some() {
+        return download.cached(destination, wanted, progress);
+    }
+    let mut wanted = wanted.clone();
+    if wanted.name.is_empty() && !header.url.contains("://") {
+        wanted.name = download.image_name(&wanted);
+    }
+    if stored(destination, &wanted.name)?.is_some() {
+        let image = format!("{}/{}", destination.pool.name(), wanted.name);
+        return Err(crate::storage::StorageError::Exists(image).into());
+    }
+    download.store(destination, &wanted, progress)
+}
+
+/// The image of this name, if the pool has it.
+pub fn stored(destination: &Destination, name: &str) -> Result<Option<ImageInfo>, Failure> {
+    Ok(destination.pool.images_where(|found| found == name)?.pop())
+}
+
+/// The value of `--sha256`, which may be empty.
+pub(crate) fn given_checksum(sha256: &str) -> Result<Option<Checksum>, Failure> {
+    let checksum = Checksum::parse(sha256.trim()).filter(|it| it.as_str().len() == 64);
+    if checksum.is_none() && !sha256.is_empty() {
+        return Err(Failure::new(Reason::InvalidArgument, "a SHA-256 has 64 hexadecimal digits"));
+    }
+    Ok(checksum)
+}
+
+impl Download {
+    /// `source` is a URL or a name in the catalogue. `sha256` replaces the published checksum. Blocks.
+    pub(crate) fn resolve(
+        destination: &Destination,
+        source: &str,
+        sha256: &str,
+        progress: &Progress,
+    ) -> Result<Self, Failure> {
+        let given = given_checksum(sha256)?;
+        if source.contains("://") {
+            let url = Url::parse(source)?;
+            return Ok(Self { name: url.file_name(), url, checksum: given });
+        }
+        let catalogue = Catalogue::read(&destination.cluster_store);
+        let (url, published) =
+            tokio::runtime::Handle::current().block_on(catalogue)?.find(source)?;
+        let checksum = match (given, published) {
+            (Some(checksum), _) | (None, Published::Fixed(checksum)) => checksum,
+            (None, Published::InFile(list)) => {
+                published_checksum(&list, &url.file_name(), progress)?
+            }
+        };
+        Ok(Self { url, name: source.to_owned(), checksum: Some(checksum) })
+    }
+
+    /// Downloads the file into a scratch file, and verifies it.
+    pub(crate) fn stage(
+        &self,
+        destination: &Destination,
+        progress: &Progress,
+    ) -> Result<Staged, Failure> {
+        let job = destination.job(progress, false);
+        let mut staged = job.stage()?;
+        let mut digest = self.checksum.as_ref().map(|it| Context::new(it.algorithm()));
+        let verified = digest.is_some();
+        let length = curl::fetch(&self.url, verified, progress, &mut |data, offset, total| {
+            let done = offset + data.len() as u64;
+            if total.unwrap_or(0).max(done) > DOWNLOAD_MAX {
+                let cause = format!("{} is larger than the limit of 4 TiB", self.url);
+                return Err(Failure::new(Reason::DownloadFailed, cause));
+            }
+            if offset == 0 && job.volume.is_some() {
+                staged = job.stage_file(total)?;
+            }
+            staged.write_at(data, offset).map_err(io_failure)?;
+            if let Some(digest) = &mut digest {
+                digest.update(data);
+            }
+            progress.report("downloading", &self.name, done, total)
+        })?;
+        staged.set_len(length).map_err(io_failure)?;
+        if let (Some(expected), Some(found)) = (&self.checksum, digest.map(Checksum::of))
+            && *expected != found
+        {
+            let cause = format!(
+                "the download of {} has the wrong checksum: {found} instead of {expected}",
+                self.url
+            );
+            let remedy = "the file is damaged, or was replaced on the server: check the checksum, and try again";
+            return Err(Failure::new(Reason::DownloadFailed, cause).with_remedy_after("; ", remedy));
+        }
+        Ok(staged)
+    }
+
+    /// Downloads, unpacks and converts the file, and stores it as an image.
+    pub(crate) fn store(
+        &self,
+        destination: &Destination,
+        wanted: &Wanted,
+        progress: &Progress,
+    ) -> Result<ImageInfo, Failure> {
+        let staged = self.stage(destination, progress)?;
+        let wanted = Wanted { sha256: String::new(), ..wanted.clone() };
+        destination.store_staged(staged, &self.url.file_name(), &wanted, &mut NoFiles, progress)
+    }
+
+    /// The image that is named after the checksum. Downloads it if the pool lacks it.
+    pub(crate) fn cached(
+        &self,
+        destination: &Destination,
+        wanted: &Wanted,
+        progress: &Progress,
+    ) -> Result<ImageInfo, Failure> {
+        let checksum = self.checksum.as_ref().ok_or_else(|| Failure::internal("no checksum"))?;
+        let name = cached_name(checksum.as_str(), &self.image_name(wanted));
+        if let Some(image) = stored(destination, &name)? {
+            return Ok(image);
+        }
+        let wanted = Wanted { name, ..wanted.clone() };
+        match self.store(destination, &wanted, progress) {
+            // Another request has downloaded the same file meanwhile.
+            Err(failure) if failure.reason() == Reason::ImageExists => {
+                stored(destination, &wanted.name)?.ok_or(failure)
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn image_name(&self, wanted: &Wanted) -> String {
+        let file = self.url.file_name();
+        let extension = if file.ends_with(".iso") { "iso" } else { "qcow2" };
+        let name = if self.name == file { file } else { format!("{}.{extension}", self.name) };
+        image_name(&name, wanted.kind.unwrap_or(ImageKind::Disk))
+    }
+}
+
+fn published_checksum(list: &Url, file: &str, progress: &Progress) -> Result<Checksum, Failure> {
+    let refuse = |why: &str| {
+        Failure::new(Reason::DownloadFailed, format!("the checksum file {list} {why}"))
+            .with_remedy_after("; ", "correct the image's entry or its mirror in catalogue.toml")
+    };
+    let mut text = Vec::new();
+    curl::fetch(list, false, progress, &mut |data, _, _| {
+        text.extend_from_slice(data);
+        if text.len() > LIST_MAX {
+            Err(refuse("is larger than the limit of 1 MiB"))
+        } else {
+            Ok(())
+        }
+    })?;
+    Checksum::find(&String::from_utf8_lossy(&text), file)
+        .ok_or_else(|| refuse(&format!("has no SHA-256 or SHA-512 of {file}")))
+}

@@ -1,0 +1,35 @@
+//! A real store with one member, in a temporary directory. It opens no socket.
+
+use cluster::{ClusterConfig, Opened, Retention, Txn};
+use proto::Revision;
+use tempfile::TempDir;
+
+use crate::store::Store;
+
+pub(crate) struct TestStore {
+    pub(crate) store: Store,
+    _directory: TempDir,
+}
+
+impl TestStore {
+    pub(crate) async fn start(retention: Retention) -> Self {
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let directory = tempfile::tempdir().unwrap();
+        let (api, enrol) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
+        let config = ClusterConfig::new(directory.path().join("data"), api, enrol);
+        let opened = cluster::open(ClusterConfig { retention, ..config }).await.unwrap();
+        let Opened::Fresh(fresh) = opened else { panic!("the directory is new") };
+        let store = Store::new(fresh.init("test", "n1").await.unwrap());
+        Self { store, _directory: directory }
+    }
+
+    pub(crate) async fn commit(&self, txn: Txn) -> Revision {
+        let outcome = self.store.cluster().txn(txn).await.unwrap();
+        assert!(outcome.committed(), "{outcome:?}");
+        outcome.revision()
+    }
+
+    pub(crate) async fn stop(self) {
+        self.store.cluster().shutdown().await;
+    }
+}

@@ -1,0 +1,88 @@
+//! Killed VM processes that need no reset of the machine, because their storage fences them.
+//!
+//! The kernel cannot cancel a request to Ceph, so a killed process stays for as long as Ceph is out of
+//! reach. The VM's next owner blocklists this node's clients before it opens the disks.
+
+use std::path::Path;
+
+use super::{Entry, Live, Supervisor};
+use crate::storage::rbd;
+
+/// A directory pool at /dev has such paths too, but fences nobody. Its paths end in the image's name.
+fn is_in_rbd_pool(image: &str, path: &Path) -> bool {
+    rbd::is_device(path) && image.rsplit_once('/').is_some_and(|(_, name)| !path.ends_with(name))
+}
+
+impl Live {
+    /// False in any doubt. The launch file lists a disk before the process writes the guest's data to it.
+    fn is_killed_and_fenced_by_storage(&self) -> bool {
+        let is_killed = self.last().killed_at.is_some();
+        is_killed
+            && self.files.read_launch().is_ok_and(|launch| {
+                let images = launch.images().map(|(_, file)| file);
+                let mut written = images.filter(|file| !file.readonly).peekable();
+                written.peek().is_some()
+                    && written.all(|file| is_in_rbd_pool(&file.image, &file.path))
+            })
+    }
+}
+
+impl Supervisor {
+    /// As [`Supervisor::ha_count`], without the processes whose writes cannot reach a disk once another
+    /// node has it.
+    pub fn ha_count_for_watchdog(&self) -> usize {
+        let vms = self.vms();
+        let counted = vms.values().filter(|entry| match entry {
+            Entry::Live(live) => live.is_ha() && !live.is_killed_and_fenced_by_storage(),
+            Entry::Starting { ha, .. } => *ha,
+        });
+        counted.count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use vm_process::{DiskFile, Folder, ProcessLaunch};
+
+    use super::*;
+    use crate::supervisor::test_strangers::Stranger;
+    use crate::supervisor::{SupervisorConfig, start_tests};
+
+    #[test]
+    fn a_device_in_a_directory_pool_is_not_fenced() {
+        assert!(is_in_rbd_pool("ceph/web", Path::new("/dev/rbd0")));
+        assert!(!is_in_rbd_pool("devices/rbd0", Path::new("/dev/rbd0")));
+    }
+
+    #[tokio::test]
+    async fn only_a_killed_process_with_all_disks_in_ceph_is_left_out() {
+        let directory = tempfile::tempdir().unwrap();
+        let (supervisor, _exits) =
+            Supervisor::new(SupervisorConfig::new(directory.path())).unwrap();
+        let stranger = Stranger::leave(directory.path(), "web", true);
+        supervisor.adopt_all().unwrap();
+        let (name, files) = (&stranger.state.name, &stranger.files);
+        let count_with = |disks: &[&str], variables: Option<&str>| {
+            let file = |path: &str| DiskFile {
+                path: path.into(),
+                readonly: false,
+                image: "p/a".to_owned(),
+            };
+            let mut launch = start_tests::launch(name, true);
+            launch.disks = disks.iter().copied().map(file).collect();
+            launch.variables = variables.map(file);
+            let folder = Folder::clone(files);
+            files.write_launch(&ProcessLaunch { launch, folder, uid: None, cgroup: None }).unwrap();
+            supervisor.ha_count_for_watchdog()
+        };
+        assert_eq!(count_with(&["/dev/rbd0"], None), 1, "it still runs");
+        // Without the signal, so that it stays like a process that hangs.
+        supervisor.live(name).unwrap().last().killed_at = Some(Instant::now());
+        assert_eq!(count_with(&["/dev/rbd0"], Some("/dev/rbd1")), 0);
+        assert_eq!(count_with(&["/dev/rbd0", "/srv/nfs/a"], None), 1);
+        assert_eq!(count_with(&["/dev/rbd0"], Some("/dev/drbd1000")), 1);
+        assert_eq!(count_with(&[], None), 1);
+    }
+}
