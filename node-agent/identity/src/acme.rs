@@ -148,7 +148,10 @@ async fn validate(order: &mut Order, challenges: &Challenges) -> Result<(), Acme
         };
         let response = challenge.key_authorization().as_str().to_owned();
         challenges.lock().insert(challenge.token.clone(), response);
-        challenge.set_ready().await?;
+        // A quick server reports the failed validation in this answer already.
+        if let Err(error) = challenge.set_ready().await {
+            return Err(failed_challenge(order).await.unwrap_or(error.into()));
+        }
     }
     let outcome = match order.poll_ready(&POLLING).await {
         Ok(OrderStatus::Ready) => return Ok(()),
