@@ -1,4 +1,4 @@
-//! The agent's drivers: its configuration file, the host, networks, pools and fence agents.
+//! The agent's drivers: its configuration file, the host, networks and fence agents.
 //!
 //! One layer of the crate `node-agent`, which re-exports the released paths.
 

@@ -14,9 +14,11 @@ use crate::config::Log;
 
 /// Installs tracing's subscriber once; `RUST_LOG` overrides the configured filter.
 pub fn install(log: &Log) {
-    let filter = EnvFilter::try_from_default_env()
-        .or_else(|_| EnvFilter::try_new(&log.filter))
-        .unwrap_or_else(|_| EnvFilter::new("info"));
+    let filter = std::env::var(EnvFilter::DEFAULT_ENV)
+        .ok()
+        .and_then(|text| parse_filter(&text))
+        .or_else(|| parse_filter(&log.filter))
+        .unwrap_or_else(|| EnvFilter::new("info"));
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     let installed = if log.json {
         builder.json().finish().with(QuietRaft).try_init()
@@ -25,6 +27,23 @@ pub fn install(log: &Log) {
     };
     // A second call (tests) keeps the first subscriber.
     drop(installed);
+}
+
+/// `node_agent::MODULE` selects the module in whichever of the agent's crates it is.
+fn parse_filter(text: &str) -> Option<EnvFilter> {
+    let mut directives = Vec::new();
+    for rest in text.split(',').filter_map(|directive| directive.strip_prefix("node_agent")) {
+        if rest.starts_with("::") {
+            let layers = ["drivers", "services", "control", "operations"];
+            directives.extend(layers.map(|layer| format!("node_agent_{layer}{rest}")));
+            directives.extend(rest.strip_prefix("::storage").map(|rest| format!("storage{rest}")));
+        } else if rest.is_empty() || rest.starts_with('=') {
+            // First, because the last directive for a target wins.
+            directives.insert(0, format!("storage{rest}"));
+        }
+    }
+    directives.push(text.to_owned());
+    EnvFilter::try_new(directives.join(",")).ok()
 }
 
 /// Drops openraft's warning for each failed request to a member: the cluster logs the outage once.
@@ -119,6 +138,17 @@ mod tests {
         });
         let log = std::fs::read_to_string(file.path()).unwrap();
         assert_eq!((log.matches("kept").count(), log.contains("dropped")), (3, false), "{log}");
+    }
+
+    #[test]
+    fn a_filter_finds_a_module_in_any_layer() {
+        let filter = parse_filter("node_agent::storage=info,node_agent::ha=debug,node_agent=warn");
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
+            assert!(tracing::enabled!(target: "node_agent_control::ha::fence", Level::DEBUG));
+            assert!(!tracing::enabled!(target: "node_agent_control::lease", Level::INFO));
+            assert!(tracing::enabled!(target: "node_agent_control::lease", Level::WARN));
+            assert!(tracing::enabled!(target: "storage::nfs", Level::INFO));
+        });
     }
 
     #[test]
