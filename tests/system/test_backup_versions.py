@@ -9,7 +9,7 @@ from repositories import Repository, rebuilt
 
 SEGMENT = 4 << 20
 SIZE = 2 * SEGMENT
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.needs("kvm")]
 
 
 @pytest.fixture(scope="module")

@@ -59,10 +59,10 @@ def test_only_a_failed_piece_runs_again(full, failure):
     assert full()[:2] == (0, ["lab_x/one"])
 
 
-def test_a_safety_violation_stays_a_failure(full):
-    assert 'say "promises broken:"' in (Path(__file__).parent.parent / "run").read_text()
-    full(one="echo 'tests: promises broken:'; exit 1")
-    assert full()[:2] == (1, [])
+@pytest.mark.parametrize("end", ["exit 1", "kill -INT 0"])
+def test_a_safety_violation_stays_a_failure(full, end):
+    full(one=f'echo two writers >"$HOLDFAST_VIOLATIONS"; {end}')
+    assert full("one")[:2] == (1, [])
 
 
 def test_results_hold_for_one_tree_and_one_choice_of_scenarios(full):
