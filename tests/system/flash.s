@@ -1,7 +1,7 @@
-# A firmware of 64 KiB in the place of OVMF. From outside system management mode, it tries to program the last byte of the
+# The last 64 KiB of a stand-in for OVMF. From outside system management mode, it tries to program the last byte of the
 # UEFI variables. It prints "written" or "refused".
     .code16
-    .set LAST, 0xfffeffff
+    .set LAST, 0xffc83fff
 start:
     lgdtl %cs:descriptor
     mov %cr0, %eax

@@ -24,6 +24,8 @@ REPORTS = os.environ.get("HOLDFAST_NODE_REPORTS")
 # The arguments of the marker `needs`, and whether this host provides them.
 PROBES = {
     "kvm": lambda: os.access("/dev/kvm", os.R_OK | os.W_OK),
+    # Without it, KVM interprets each instruction of a guest: too slow for more than a boot sector.
+    "virtualization": lambda: bool({"vmx", "svm"} & set(Path("/proc/cpuinfo").read_text().split())),
     "fuse": lambda: os.access("/dev/fuse", os.R_OK | os.W_OK),
     "bridge-conntrack": has_bridge_conntrack,
     "nft-limits": lambda: supports("nft 'table inet t { chain c { ct count over 1 limit rate 1/second; }; }'"),

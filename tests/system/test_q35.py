@@ -13,7 +13,7 @@ from guests import kernel, process_of
 from PIL import Image
 from repositories import Repository
 
-pytestmark = pytest.mark.quick
+pytestmark = [pytest.mark.quick, pytest.mark.needs("virtualization")]
 MIB = 1 << 20
 # Where boot_sector.s stores a typed character.
 STORED = 8 * MIB
@@ -28,6 +28,8 @@ def assemble(source, target, address=0):
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory):
     uefi = assemble("flash.s", tmp_path_factory.mktemp("uefi") / "code.fd")
+    # Firmware and variables together must fill OVMF's 4 MiB.
+    uefi.write_bytes(uefi.read_bytes().rjust(0x37c000, b"\xff"))
     shutil.copy(uefi, uefi.with_suffix(".secboot.fd"))
     yield from formed(machines=True, config=f'uefi = "{uefi}"')
 
@@ -110,8 +112,9 @@ def test_a_vm_gets_a_cloud_init_disk_that_mtools_reads(machines):
     with started(machines, "cloud", '[cloud_init]\nhostname = "shop"\nuser_data = "#!/bin/sh\\necho hello"'):
         files = Path(f"/proc/{process_of(machines.nodes[0], 'vms/cloud')}/fd").iterdir()
         disk = next(file for file in files if "cloud-init" in str(file.resolve()))
-        text = subprocess.check_output(["mtype", "-i", disk, "::meta-data", "::user-data"], text=True)
-    assert "shop" in text and "#!/bin/sh\necho hello" in text
+        meta, user = (subprocess.check_output(["mtype", "-i", disk, f"::{name}-data"], text=True)
+                      for name in ("meta", "user"))
+    assert "shop" in meta and "#!/bin/sh\necho hello" in user
 
 
 @pytest.mark.needs("node")
