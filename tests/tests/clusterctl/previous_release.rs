@@ -69,6 +69,10 @@ fn a_cluster_at_level_1_rolls_forward_and_back_under_a_running_vm() {
     machines.ctl("vm snapshot create web old-process --memory").good();
     machines.ctl("cluster upgrade finish").refused(4, &["n2, n3"]);
     let new_key = "vm set web disks[1].backup=false";
+    // The leader checks VM documents.
+    wait("n2 leads", || machines.ctl("cluster transfer-leader n2").exit == Some(0));
+    machines.ctl(new_key).refused(2, &["unknown key `backup`"]);
+    wait("n1 leads", || machines.ctl("cluster transfer-leader n1").exit == Some(0));
     machines.ctl(new_key).refused(4, &["feature level 2", "n2, n3"]);
     migrate(&machines, "n2");
     migrate(&machines, "n1");

@@ -1,6 +1,7 @@
 //! The target's side of a migration. The source's requests are checked against the placement first.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster::Consistency;
 use proto::record::{Phase, Placement};
@@ -24,6 +25,7 @@ pub async fn prepare(
     vm: &Name,
     message: &PrepareMigrationRequest,
 ) -> Result<PrepareMigrationResponse, Failure> {
+    await_first_lease(target).await;
     let job = Arc::new(target.jobs.begin(vm).await);
     let placement = expected(target, vm, from, message).await?;
     let fenced = fenced_locks(&placement, target.lease.timing(), boottime_ns());
@@ -43,6 +45,16 @@ pub async fn prepare(
     let prepared = prepared?;
     tracing::info!(%vm, from = %target.peers.name_of(from), "receiving by live migration");
     Ok(prepared)
+}
+
+/// A restarted agent shows as online before its first heartbeat is answered.
+async fn await_first_lease(target: &MigrationTarget) {
+    let mut renewals = target.lease.subscribe();
+    if target.lease.deadline_ns().is_none() {
+        let limit = Duration::from_millis(2 * target.lease.timing().heartbeat_interval_ms());
+        // If none comes, the supervisor refuses an HA VM.
+        drop(tokio::time::timeout(limit, renewals.changed()).await);
+    }
 }
 
 /// Checks that this node could receive the VM, and returns what was checked. Changes nothing.
