@@ -118,7 +118,7 @@ async fn describe(
         pool.unavailable = "this node is not among the pool's nodes".to_owned();
         return pool;
     }
-    match PoolSpace::here(&node.store, node.lease.timing(), &record.name, spec).measure(all).await {
+    match PoolSpace::here(&node.store, &record.name, spec).measure(all).await {
         Ok((space, _)) => {
             pool.capacity_bytes = space.capacity_bytes;
             pool.free_bytes = space.free_bytes;

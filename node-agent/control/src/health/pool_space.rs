@@ -5,8 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use cluster::Consistency;
-use ha_manager::Timing;
+use cluster::StoreError;
 use proto::documents::PoolSpec;
 use proto::record::{PoolKind, PoolRecord};
 use proto::v1::PoolNode;
@@ -14,7 +13,8 @@ use proto::{Name, NodeId};
 
 use crate::storage::space::{self, Promise, percent};
 use crate::storage::{Pools, StorageError, usage_of};
-use crate::store::{RecordError, Store};
+use crate::store::Store;
+use crate::store::declared::Declared;
 
 const WARN_PERCENT: u32 = 80;
 /// A slower pool is shown without its promised space,
@@ -24,22 +24,19 @@ const LIMITED_LIST_LIMIT: Duration = Duration::from_secs(10);
 
 /// The full sizes of a pool's images, as in `PoolReport`.
 pub type Images = HashMap<String, u64>;
-/// The disks that have a `size` in a VM's document, with the VM's node.
-pub(crate) type Declared = BTreeMap<String, (u64, NodeId)>;
 
 /// One pool on one node.
 #[derive(Debug, Clone, Copy)]
 pub struct PoolSpace<'a> {
     pub store: &'a Store,
-    pub timing: Timing,
     pub name: &'a Name,
     pub spec: &'a PoolSpec,
     pub node: NodeId,
 }
 
 impl<'a> PoolSpace<'a> {
-    pub fn here(store: &'a Store, timing: Timing, name: &'a Name, spec: &'a PoolSpec) -> Self {
-        Self { store, timing, name, spec, node: store.cluster().node_id() }
+    pub fn here(store: &'a Store, name: &'a Name, spec: &'a PoolSpec) -> Self {
+        Self { store, name, spec, node: store.cluster().node_id() }
     }
 
     /// Only for this node. Leaves `node` and `unavailable` empty.
@@ -57,7 +54,8 @@ impl<'a> PoolSpace<'a> {
         if let Some(inventory) = space::inventory(pools, (name, spec), limit).await {
             images.extend(inventory.image_bytes);
             space.metadata_used_percent = inventory.metadata_used_percent;
-            space.promised_bytes = self.declared().await.ok().map(|it| self.promised(&images, &it));
+            space.promised_bytes =
+                self.declared(&images, &[]).await.ok().map(|it| self.promised(&images, &it));
         }
         space.space_warnings = self.warnings(&space).into_values().collect();
         Ok((space, images))
@@ -75,24 +73,10 @@ impl<'a> PoolSpace<'a> {
         self.measure(pools).await.map(|(space, _)| self.warnings(&space)).unwrap_or_default()
     }
 
-    /// As far as this node knows.
-    pub async fn declared(self) -> Result<Declared, RecordError> {
-        let snapshot = self.store.observe_at(self.timing, Consistency::Stale).await?;
-        let prefix = format!("{}/", self.name);
-        let read = self.store.with_specs(Consistency::Stale, |specs| {
-            let mut declared = Declared::new();
-            for (vm, spec) in specs {
-                for disk in &spec.disks {
-                    if let (Some(name), Some(size)) = (disk.image.strip_prefix(&prefix), disk.size)
-                        && let Some(view) = snapshot.state.vms.get(vm)
-                    {
-                        declared.insert(name.to_owned(), (size.0, view.placement.owner));
-                    }
-                }
-            }
-            declared
-        });
-        Ok(read.await?)
+    /// Lists the disks in `images` and `more` by name, and sums up the rest.
+    pub async fn declared(self, images: &Images, more: &[&str]) -> Result<Declared, StoreError> {
+        let names = images.keys().map(String::as_str).chain(more.iter().copied()).collect();
+        self.store.declared_disks(self.name, &names).await
     }
 
     pub fn promised(self, images: &Images, declared: &Declared) -> u64 {
@@ -148,7 +132,9 @@ fn promised(
     images: &Images,
     declared: &Declared,
 ) -> u64 {
-    let more = declared.iter().map(|(name, &(size_bytes, owner))| match images.get(name) {
+    let named = declared.named.iter().map(|(name, disk)| (images.get(name), disk));
+    let all = named.chain(declared.others.iter().map(|sum| (None, sum)));
+    let more = all.map(|(present, &(size_bytes, owner))| match present {
         Some(0) => 0,
         _ if owner != node && !kind.is_shared() => 0,
         Some(present_bytes) => size_bytes.saturating_sub(*present_bytes),
@@ -168,14 +154,9 @@ mod tests {
         let (me, other) = (NodeId(1), NodeId(2));
         let images = [("unused", 1), ("growing", 10), ("elsewhere", 0)];
         let images: Images = images.map(|(name, bytes)| (name.to_owned(), bytes)).into();
-        let declared = [
-            ("growing", 20, me),
-            ("elsewhere", 7, other),
-            ("new", 300, me),
-            ("theirs", 4000, other),
-        ];
-        let declared: Declared =
-            declared.map(|(name, bytes, owner)| (name.to_owned(), (bytes, owner))).into();
+        let declared = [("growing", 20, me), ("elsewhere", 7, other), ("new", 300, me)];
+        let named = declared.map(|(name, bytes, owner)| (name.to_owned(), (bytes, owner))).into();
+        let declared = Declared { named, others: vec![(4000, other)] };
         let kinds = [PoolKind::LocalDir, PoolKind::Replicated, PoolKind::Nfs];
         assert_eq!(
             kinds.map(|kind| promised((kind, 3), me, &images, &declared)),

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::Consistency;
-use ha_manager::Timing;
 use proto::documents::StorageDocument;
 use proto::v1::PoolMeasurement;
 use proto::{Name, keys};
@@ -31,9 +30,8 @@ pub(super) async fn measure(node: &Node, gauge: &Gauge) -> Vec<PoolMeasurement> 
     let mut latest = gauge.last.subscribe();
     if let Ok(turn) = Arc::clone(&gauge.running).try_lock_owned() {
         let (store, name, last) = (node.store.clone(), node.name(), gauge.last.clone());
-        let timing = node.lease.timing();
         tokio::spawn(async move {
-            let pools = measure_now(&store, timing, &name).await.unwrap_or_default();
+            let pools = measure_now(&store, &name).await.unwrap_or_default();
             last.send_replace(pools);
             drop(turn);
         });
@@ -42,18 +40,14 @@ pub(super) async fn measure(node: &Node, gauge: &Gauge) -> Vec<PoolMeasurement> 
     latest.borrow().clone()
 }
 
-async fn measure_now(
-    store: &Store,
-    timing: Timing,
-    node: &Name,
-) -> Result<Vec<PoolMeasurement>, RecordError> {
+async fn measure_now(store: &Store, node: &Name) -> Result<Vec<PoolMeasurement>, RecordError> {
     let read = store.entries::<StorageDocument>(keys::STORAGE_DOCUMENT, Consistency::Stale).await?;
     let all = &Pools::of(&read.value, store.cluster());
     let mut pools = Vec::new();
     for (name, spec) in &read.value.pools {
         if spec.includes(node) {
             pools.push(async move {
-                let measured = PoolSpace::here(store, timing, name, spec).measure(all).await;
+                let measured = PoolSpace::here(store, name, spec).measure(all).await;
                 let (available, (space, _)) = (measured.is_ok(), measured.unwrap_or_default());
                 PoolMeasurement {
                     name: name.to_string(),

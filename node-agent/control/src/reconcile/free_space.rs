@@ -101,7 +101,7 @@ async fn watch_pools(node: &Node) {
             if is_slow && is_recent || !spec.includes(&node.name()) {
                 continue;
             }
-            let pool = PoolSpace::here(&node.store, node.lease.timing(), name, spec);
+            let pool = PoolSpace::here(&node.store, name, spec);
             let warnings = pool.watch(&pools).await;
             measured.insert(
                 name.clone(),

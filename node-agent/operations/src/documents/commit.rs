@@ -310,7 +310,7 @@ async fn try_commit(
             return Ok(Err(refusals));
         }
         let (path, disks) = space::planned(&present, &plan);
-        let admit = space::admit(&documents.store, &documents.peers, timing, disks);
+        let admit = space::admit(&documents.store, &documents.peers, disks);
         let mut admitted = match Box::pin(admit).await {
             Ok(admitted) => admitted,
             Err(failure) => return Ok(Err(vec![Rejection::of(path, failure)])),

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster::Consistency;
-use ha_manager::Timing;
 use proto::documents::StorageDocument;
 use proto::v1::pool_peer_client::PoolPeerClient;
 use proto::v1::{PoolNode, ReportPoolRequest};
@@ -64,12 +63,7 @@ pub(super) fn planned<'a>(present: &Present, plan: &'a Plan) -> (&'a str, Vec<Gr
 }
 
 /// Fails if a pool would exceed its limit, or has one and cannot be measured.
-pub async fn admit(
-    store: &Store,
-    peers: &Peers,
-    timing: Timing,
-    disks: Vec<Growth>,
-) -> Result<Admitted, Failure> {
+pub async fn admit(store: &Store, peers: &Peers, disks: Vec<Growth>) -> Result<Admitted, Failure> {
     let mut admitted = Admitted::default();
     if disks.is_empty() {
         return Ok(admitted);
@@ -87,7 +81,7 @@ pub async fn admit(
         if !peers.name_of(node).parse().is_ok_and(|node| spec.includes(&node)) {
             continue;
         }
-        let pool = PoolSpace { store, timing, name: &name, spec, node };
+        let pool = PoolSpace { store, name: &name, spec, node };
         let Some(limit) = spec.overcommit_limit else {
             let after = forecast(pool, (peers, &pools), &disks, WARNING_WAIT).await;
             admitted
@@ -119,15 +113,21 @@ async fn forecast(
         return Err(Failure::new(Reason::StorageUnavailable, cause)
             .with_remedy(format!("see `clusterctl storage show {}`", pool.name)));
     };
-    let mut declared = pool.declared().await?;
-    let (before_bytes, prefix) = (pool.promised(&images, &declared), format!("{}/", pool.name));
+    let prefix = format!("{}/", pool.name);
+    let mut involved = Vec::new();
+    for disk in disks {
+        involved.extend(disk.image.strip_prefix(&prefix));
+        involved.extend(disk.plus_size_of.as_ref().and_then(|image| image.strip_prefix(&prefix)));
+    }
+    let mut declared = pool.declared(&images, &involved).await?;
+    let before_bytes = pool.promised(&images, &declared);
     for disk in disks {
         let Some(name) = disk.image.strip_prefix(&prefix) else { continue };
         let base = disk.plus_size_of.as_ref().and_then(|image| image.strip_prefix(&prefix));
         let base_bytes =
-            base.and_then(|it| images.get(it).copied().max(declared.get(it).map(|it| it.0)));
+            base.and_then(|it| images.get(it).copied().max(declared.named.get(it).map(|it| it.0)));
         let size_bytes = disk.size_bytes.saturating_add(base_bytes.unwrap_or(0));
-        declared.insert(name.to_owned(), (size_bytes, disk.node));
+        declared.named.insert(name.to_owned(), (size_bytes, disk.node));
     }
     let promised_bytes = pool.promised(&images, &declared);
     let after = Promise { promised_bytes, capacity_bytes: space.capacity_bytes() };

@@ -86,7 +86,7 @@ pub async fn copy(
         let (image, plus_size_of) = (copy_of(disk), Some(disk.1.clone()));
         copies.push(space::Growth { image, node: vms.node_id, size_bytes: 0, plus_size_of });
     }
-    let warnings = space::admit(&vms.store, &vms.peers, vms.timing, copies).await?.warnings;
+    let warnings = space::admit(&vms.store, &vms.peers, copies).await?.warnings;
     source.concurrent = spec.template && !source.running;
     let uses = image_uses(&spec).map(|used| (used.image.into_owned(), used.kind)).collect();
     let plan = Plan { source, name: name.clone(), document, images, uses, create, node };

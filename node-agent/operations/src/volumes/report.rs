@@ -87,7 +87,7 @@ pub async fn own(
     let mut image_bytes = Images::new();
     if detail == Detail::CopiesAndSpace {
         let spec = handles.pool(pool).await?;
-        match PoolSpace::here(&handles.store, handles.timing, pool, &spec).measure(&pools).await {
+        match PoolSpace::here(&handles.store, pool, &spec).measure(&pools).await {
             Ok((measured, images)) => {
                 space = PoolNode { node: space.node, ..measured };
                 image_bytes = images;

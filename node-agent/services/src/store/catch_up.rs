@@ -17,6 +17,7 @@ use tokio::sync::MutexGuard;
 use tokio::task::coop::consume_budget;
 
 use super::addresses::GuestAddress;
+use super::declared::Declared;
 use super::index::{ImageAccess, Index};
 use super::{RecordError, Reservation, Snapshot, Store};
 
@@ -129,6 +130,15 @@ impl Store {
         consistency: Consistency,
     ) -> Result<BTreeSet<Name>, StoreError> {
         Ok(self.catch_up(consistency).await?.index.users(accesses))
+    }
+
+    /// The disks that VMs declare in a pool, as far as this node has applied.
+    pub async fn declared_disks(
+        &self,
+        pool: &Name,
+        names: &BTreeSet<&str>,
+    ) -> Result<Declared, StoreError> {
+        Ok(self.catch_up(Consistency::Stale).await?.index.declared.select(pool, names))
     }
 
     /// Reads the usable VM documents without parsing them again. `read` blocks other readers.

@@ -16,6 +16,7 @@ use proto::{ByteSize, Name, NodeId, Revision, ValidatedVmSpec, VmSpec, keys};
 use serde::de::DeserializeOwned;
 
 use super::addresses::{Addresses, GuestAddress};
+use super::declared::DeclaredDisks;
 use super::documents::name_in;
 use super::lenient::{self, Partial};
 use super::replicas::Replicas;
@@ -52,6 +53,7 @@ pub(super) struct Index {
     huge_pages: BTreeMap<Name, ByteSize>,
     replicas: Replicas,
     pub(super) addresses: Addresses,
+    pub(super) declared: DeclaredDisks,
     pub(super) vmids: Vmids,
     unreadable_placements: BTreeMap<Name, UnreadablePlacement>,
     /// The snapshot records and disk claims that cannot be decoded, by key.
@@ -89,6 +91,7 @@ impl Default for Index {
             huge_pages: BTreeMap::new(),
             replicas: Replicas::default(),
             addresses: Addresses::default(),
+            declared: DeclaredDisks::default(),
             vmids: Vmids::default(),
             unreadable_placements: BTreeMap::new(),
             unreadable_records: BTreeMap::new(),
@@ -250,6 +253,7 @@ impl Index {
             self.derived_for = None;
         }
         self.addresses.set(&name, Vec::new());
+        self.declared.set(&name, None);
         if self.devices.set_needs(&name, Vec::new()) {
             self.derived_for = None;
         }
@@ -305,6 +309,7 @@ impl Index {
         let spec = self.specs.get(&name).map(ValidatedVmSpec::get);
         let addresses = spec.map(|spec| GuestAddress::all(spec, Some(placement.vm_id)));
         self.addresses.set(&name, addresses.unwrap_or_default());
+        self.declared.set(&name, spec.map(|spec| (spec, placement.owner)));
         let wishes = Arc::new(spec.map(wishes).unwrap_or_default());
         let (mobility, eligible) = match spec {
             Some(spec) => mobility(spec, placement.owner, &self.pools),

@@ -11,6 +11,7 @@ mod addresses;
 pub mod backups;
 mod cache;
 mod catch_up;
+pub mod declared;
 mod disk_versions;
 mod documents;
 mod error;

@@ -60,7 +60,7 @@ pub async fn resize_disk(
         size_bytes: request.size_bytes,
         plus_size_of: request.relative.then(|| disk.image.clone()),
     };
-    let warnings = space::admit(&vms.store, &vms.peers, vms.timing, vec![growth]).await?.warnings;
+    let warnings = space::admit(&vms.store, &vms.peers, vec![growth]).await?.warnings;
     let begin = Begin::new(Kind::Resize, vm, &caller.user).of(subject.vm_id);
     let (vms_, request) = (vms.clone(), request.clone());
     let (documents, caller) = (documents.clone(), caller.for_new_request());

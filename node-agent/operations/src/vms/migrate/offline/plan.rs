@@ -64,7 +64,7 @@ impl Plan {
             Ok(Self { placement, disks, snapshots: to_copy(&pools, snapshots)? })
         };
         let plan = spawn_blocking(check).await??;
-        space::admit(&vms.store, &vms.peers, vms.timing, plan.growth(vms.node_id)).await?;
+        space::admit(&vms.store, &vms.peers, plan.growth(vms.node_id)).await?;
         Ok(plan)
     }
 
