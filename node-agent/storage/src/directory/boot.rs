@@ -4,7 +4,7 @@
 //! through its pool removes the record.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use proto_types::{DiskFormat, DiskSpec};
@@ -78,8 +78,11 @@ impl Directory {
         let info = ImageInfo::read(self.folder(), name).map(serde_json::to_value);
         let Some(Ok(Value::Object(mut record))) = info else { return };
         record.insert(DISK_BYTES.to_owned(), size_bytes.into());
-        let draft = self.folder().join(format!(".record-{}", uuid::Uuid::new_v4()));
-        let written = fs::write(&draft, Value::Object(record).to_string())
+        // Only the disk's writer gets here. With one name per disk, a retry removes what a crash left.
+        let draft = self.folder().join(format!(".{name}.size"));
+        let _ = fs::remove_file(&draft);
+        let written = File::create_new(&draft)
+            .and_then(|mut file| file.write_all(Value::Object(record).to_string().as_bytes()))
             .and_then(|()| open_file(&draft)?.sync_all())
             .and_then(|()| fs::rename(&draft, ImageInfo::record_path(self.folder(), name)));
         if let Err(error) = written {
@@ -141,6 +144,19 @@ mod tests {
         let mut import = pools.open(&"p".parse().unwrap()).unwrap().import("disk", None).unwrap();
         import.write(&[7; 4096]).unwrap();
         import.commit(Some(kind), "").unwrap();
+    }
+
+    #[test]
+    fn a_repeated_resize_removes_a_half_written_record() {
+        let folder = tempfile::tempdir().unwrap();
+        let pools = pools(folder.path());
+        import(&pools, ImageKind::Disk);
+        let draft = folder.path().join(".disk.size");
+        fs::write(&draft, "{").unwrap();
+        pools.grow_disk("p/disk", MIB).unwrap();
+        assert!(!draft.exists());
+        let record = fs::read(ImageInfo::record_path(folder.path(), "disk")).unwrap();
+        assert_eq!(serde_json::from_slice::<Value>(&record).unwrap()[DISK_BYTES], MIB);
     }
 
     #[test]
