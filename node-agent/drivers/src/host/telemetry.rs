@@ -37,6 +37,9 @@ fn parse_filter(text: &str) -> Option<EnvFilter> {
             let layers = ["drivers", "services", "control", "operations"];
             directives.extend(layers.map(|layer| format!("node_agent_{layer}{rest}")));
             directives.extend(rest.strip_prefix("::storage").map(|rest| format!("storage{rest}")));
+            if rest.starts_with("::realms") {
+                directives.push(format!("node_agent_services::access{rest}"));
+            }
         } else if rest.is_empty() || rest.starts_with('=') {
             // First, because the last directive for a target wins.
             directives.insert(0, format!("storage{rest}"));
