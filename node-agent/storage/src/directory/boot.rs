@@ -3,9 +3,11 @@
 //! The record beside an image tells that it existed and how large it was. Only deleting the image
 //! through its pool removes the record.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use proto_types::{DiskFormat, DiskSpec};
 use serde_json::Value;
@@ -17,6 +19,7 @@ use crate::{StorageError, claims};
 
 /// In an image's record: the size of its disk, which for qcow2 is not that of the file.
 const DISK_BYTES: &str = "disk_bytes";
+const DRAFT_SUFFIX: &str = ".size-draft";
 
 impl Directory {
     /// `had_bytes`: the size that the cluster knows the disk to have had.
@@ -79,15 +82,36 @@ impl Directory {
         let Some(Ok(Value::Object(mut record))) = info else { return };
         record.insert(DISK_BYTES.to_owned(), size_bytes.into());
         // Only the disk's writer gets here. With one name per disk, a retry removes what a crash left.
-        let draft = self.folder().join(format!(".{name}.size"));
+        let draft = self.folder().join(format!(".{name}{DRAFT_SUFFIX}"));
         let _ = fs::remove_file(&draft);
-        let written = File::create_new(&draft)
-            .and_then(|mut file| file.write_all(Value::Object(record).to_string().as_bytes()))
-            .and_then(|()| open_file(&draft)?.sync_all())
-            .and_then(|()| fs::rename(&draft, ImageInfo::record_path(self.folder(), name)));
+        let text = Value::Object(record).to_string();
+        let write = || {
+            File::create_new(&draft)?.write_all(text.as_bytes())?;
+            open_file(&draft)?.sync_all()?;
+            fs::rename(&draft, ImageInfo::record_path(self.folder(), name))
+        };
+        // An agent that starts just now may remove the draft.
+        let written = write().or_else(|error| match error.kind() {
+            ErrorKind::NotFound | ErrorKind::StaleNetworkFileHandle => write(),
+            _ => Err(error),
+        });
         if let Err(error) = written {
             let _ = fs::remove_file(&draft);
             tracing::warn!(image = %self.reference(name), "cannot record the disk's size: {error}");
+        }
+    }
+}
+
+/// Removes the drafts of size records that a crash left. A process does so once per directory.
+pub(super) fn remove_drafts(folder: &Path) {
+    static DONE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+    if !DONE.lock().is_ok_and(|mut done| done.insert(folder.to_owned())) {
+        return;
+    }
+    let is_draft = |name: &str| name.starts_with('.') && name.ends_with(DRAFT_SUFFIX);
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        if entry.file_name().to_str().is_some_and(is_draft) {
+            let _ = fs::remove_file(entry.path());
         }
     }
 }
@@ -151,12 +175,23 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let pools = pools(folder.path());
         import(&pools, ImageKind::Disk);
-        let draft = folder.path().join(".disk.size");
+        let draft = folder.path().join(".disk.size-draft");
         fs::write(&draft, "{").unwrap();
         pools.grow_disk("p/disk", MIB).unwrap();
         assert!(!draft.exists());
         let record = fs::read(ImageInfo::record_path(folder.path(), "disk")).unwrap();
         assert_eq!(serde_json::from_slice::<Value>(&record).unwrap()[DISK_BYTES], MIB);
+    }
+
+    #[test]
+    fn opening_a_pool_removes_half_written_records_and_nothing_else() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = [".disk.size-draft", "disk.size-draft", ".disk.size-draft.json"];
+        for name in files {
+            fs::write(folder.path().join(name), "{").unwrap();
+        }
+        pools(folder.path()).open(&"p".parse().unwrap()).unwrap();
+        assert_eq!(files.map(|name| folder.path().join(name).exists()), [false, true, true]);
     }
 
     #[test]

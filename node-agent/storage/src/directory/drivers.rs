@@ -104,6 +104,7 @@ pub(crate) fn open_marked(
     if marker != record.name.as_str() {
         return Err(StorageError::OtherPool { path, other: marker });
     }
+    super::boot::remove_drafts(&path);
     Ok(Arc::new(Directory::new(record.name.clone(), path)))
 }
 
