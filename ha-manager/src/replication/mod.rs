@@ -52,6 +52,7 @@
 //! - A retired copy can have the present data generation without the present data, so it is never
 //!   connected. If an operator chooses it, the other copy is made again.
 
+mod handover;
 mod record;
 mod rejoin;
 mod repair;
@@ -61,6 +62,7 @@ mod tests;
 mod view;
 mod writing;
 
+pub use handover::{may_resync, open_handover, sole_writer};
 pub use record::{Change, Copies, Denied, Epoch, Replica, Standing};
 pub use rejoin::{Connect, attach, begin_resync, connect, mark_current};
 pub use repair::{note_failed_disk, replace, start_from_stale};

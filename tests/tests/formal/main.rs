@@ -38,7 +38,7 @@
 //! restart but for what it does to a migration; the disk of a VM that is mirrored; a clock that stands still.
 //! locks.rs is a second, small model: of the disk locks that guard a paused node and a delayed reset.
 //! replication/ is a third: of the arbitration between the two copies of a replicated disk.
-//! handover.rs is a fourth: of a migration that gives the VM away with one message, and commits afterwards.
+//! handover/ is a fourth: of a migration that gives the VM away with one message, and commits afterwards.
 mod cluster;
 mod handover;
 mod leader;

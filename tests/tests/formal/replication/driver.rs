@@ -183,12 +183,12 @@ impl State {
     }
 
     /// Every transaction in flight that compares the placement fails from now on.
-    fn rewrite_placement(&mut self) {
+    pub(super) fn rewrite_placement(&mut self) {
         self.peer_was_current = false;
         self.in_flight = self.in_flight.filter(|sent| !sent.compares_placement);
     }
 
-    fn give_to(&mut self, side: Side) {
+    pub(super) fn give_to(&mut self, side: Side) {
         self.owner = side;
         self.rewrite_placement();
     }

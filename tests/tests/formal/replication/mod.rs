@@ -22,6 +22,7 @@
 //! copy although it lacks those writes. The model does not contain this case.
 //!
 //! [`transfer`] adds a third node. Here, a replacement is an empty copy under the same node id.
+//! [`handover`] adds migrations whose target runs the VM before it is the owner.
 //!
 //! Not covered: several blocks or volumes, partial resyncs, lost or corrupt metadata,
 //! reads by a fenced VM, read-only volumes,
@@ -29,6 +30,7 @@
 
 mod drbd;
 mod driver;
+mod handover;
 mod model;
 mod scenarios;
 mod state;

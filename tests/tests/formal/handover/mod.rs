@@ -3,10 +3,13 @@
 //! One VM migrates once. There are three faults in all, of any kind and at any moment: an agent restarts, a process
 //! dies, a node is cut off or hangs, the replication link breaks. The message, the permission to send it and every
 //! transaction arrive late or never, and an agent may act on a placement that it read long ago. The guest writes
-//! whenever it runs. The disk is shared, local or replicated; the last two commit in the pause.
+//! whenever it runs. The disk is a shared or local file, replicated, in Ceph or on a LUN ([`pools`]). Local and replicated
+//! disks are also checked with a commit in the pause.
 //!
 //! The lease is taken from the main model: a node is fenced only after its processes have ended. A node that hangs has
 //! no watchdog, and is switched off first if it may run the VM. [`owner::decide`] and [`handover`] decide.
+
+mod pools;
 
 use ha_manager::handover::{self, Message};
 use ha_manager::owner::{self, Ended, ProcessState, Step};
@@ -24,6 +27,7 @@ const CURRENT: &str = "the VM never runs with stale memory or a stale disk";
 const TARGET_FIRST: &str = "after the message, the VM is the target's before it is anybody else's";
 const CLOSES: &str = "an open handover can always be closed";
 const SPARED: &str = "without a fault, the VM is never restarted";
+const WRITABLE: &str = "the storage never refuses the node that runs the VM";
 const REACHED: [&str; 4] = [
     "the target runs the VM before it is the owner",
     "the target resumes the VM although the message is lost",
@@ -45,8 +49,18 @@ enum Mistake {
     AssumesSent,
     /// A target that hangs is not switched off, because it owns no VM.
     OverlooksTarget,
-    /// Local and replicated disks are handed over too.
+    /// Local disks are handed over too.
     AnyDisk,
+    /// The source records the target's copy as stale while the handover is open.
+    WritesAlone,
+    /// After a lost link, the task waits for the migration to fail.
+    WaitsForFailure,
+    /// After a lost link, the task ends the migration whatever its process answers.
+    RevokesUnconfirmed,
+    /// An owner blocklists or preempts every other node.
+    BarsTarget,
+    /// A target that boots the VM fences nobody, because it has attached the volume already.
+    BootsUnfenced,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -54,6 +68,8 @@ enum Disk {
     Shared,
     Local,
     Replicated,
+    Ceph,
+    Lun,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -120,11 +136,14 @@ struct Node {
     /// A transaction on its way. Every change of the placement voids it.
     proposed: Option<Record>,
     copy_is_stale: bool,
+    /// It is blocklisted, or has lost its reservation key.
+    is_barred: bool,
+    /// A write outlives the lease. Until it lands, the agent does not take the process for gone.
+    late_write: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct State {
-    disk: Disk,
     record: Record,
     nodes: [Node; 2],
     may_migrate: bool,
@@ -159,7 +178,11 @@ enum Event {
     EndTask,
     /// A source that has given the VM away exits.
     Exit,
+    Revoke,
     Write(usize),
+    Land(usize),
+    /// The owner of a running VM attaches the volume again, as after a migration.
+    Attach(usize),
     Read(usize),
     Act(usize),
     Apply(usize),
@@ -177,6 +200,8 @@ enum Event {
 #[derive(Debug)]
 struct Handover {
     disk: Disk,
+    /// Otherwise the migration commits in its pause.
+    hands_over: bool,
     mistake: Option<Mistake>,
     vm_id: VmId,
 }
@@ -211,21 +236,6 @@ impl State {
         Some(())
     }
 
-    fn write(&mut self, node: usize) -> Option<()> {
-        self.nodes[node].process.filter(|process| process.runs())?;
-        let alone = self.disk == Disk::Replicated && self.link_lost;
-        if alone && self.recorded_stale != Some(1 - node) {
-            // Only the owner commits that the other copy is stale, and rewrites the placement with that.
-            (self.record.owner == node && self.nodes[node].health == Health::Well).then_some(())?;
-            self.recorded_stale = Some(1 - node);
-            self.put(self.record);
-        }
-        let other = &mut self.nodes[1 - node];
-        other.copy_is_stale |= alone || self.disk == Disk::Local;
-        other.process.iter_mut().for_each(|process| process.is_current = false);
-        Some(())
-    }
-
     fn runs(&self, node: usize) -> bool {
         self.nodes[node].process.is_some_and(Process::runs)
     }
@@ -234,15 +244,12 @@ impl State {
 impl Handover {
     fn new(disk: Disk, mistake: Option<Mistake>) -> Self {
         let vm_id = serde_json::from_str("\"00000000-0000-4000-8000-000000000007\"").unwrap();
-        Self { disk, mistake, vm_id }
+        let hands_over = disk != Disk::Local || mistake == Some(Mistake::AnyDisk);
+        Self { disk, hands_over, mistake, vm_id }
     }
 
     fn makes(&self, mistake: Mistake) -> bool {
         self.mistake == Some(mistake)
-    }
-
-    fn hands_over(&self) -> bool {
-        self.disk == Disk::Shared || self.makes(Mistake::AnyDisk)
     }
 
     fn placement(&self, record: Record) -> Placement {
@@ -335,6 +342,10 @@ impl Handover {
                 let generation = state.record.generation;
                 let process = Process { generation, doing: Doing::Runs, is_current: true };
                 (state.nodes[node].process, state.has_booted) = (Some(process), true);
+                state.nodes[node].is_barred = false;
+                if !(node == TARGET && generation == 2 && self.makes(Mistake::BootsUnfenced)) {
+                    self.bar_other(state, node);
+                }
             }
             Step::Kill | Step::ResolveCommit { committed: true } => {
                 state.nodes[node].process = None
@@ -388,7 +399,8 @@ impl Handover {
                 (state.may_migrate, state.task) = (false, true);
             }
             Event::Open => {
-                only(asks && self.hands_over() && record.stage == Stage::Migrating)?;
+                only(asks && self.hands_over && record.stage == Stage::Migrating)?;
+                only(state.recorded_stale.is_none())?;
                 only(state.doing(SOURCE) == Some(Doing::Copies))?;
                 state.nodes[SOURCE].proposed = Some(Record { stage: Stage::Open, ..record });
             }
@@ -401,7 +413,7 @@ impl Handover {
                 state.turn(SOURCE, &[Doing::Copies], Doing::Granted);
             }
             Event::Pause => {
-                match self.hands_over() {
+                match self.hands_over {
                     true => state.turn(SOURCE, &[Doing::Granted], Doing::Paused)?,
                     false => state.turn(SOURCE, &[Doing::Copies], Doing::AwaitsCommit)?,
                 }
@@ -410,6 +422,7 @@ impl Handover {
                 state.nodes[TARGET].copy_is_stale &= self.disk != Disk::Local;
             }
             Event::Fail => {
+                only(!state.is_stuck())?;
                 state.turn(SOURCE, &[Doing::Copies, Doing::Granted, Doing::Paused], Doing::Runs)?;
             }
             Event::Send => {
@@ -452,7 +465,14 @@ impl Handover {
         let record = state.record;
         let is_well = |node: usize| only(state.nodes[node].health == Health::Well);
         match event {
-            Event::Write(node) => state.write(node)?,
+            Event::Revoke => self.revoke(state)?,
+            Event::Write(node) => self.write(state, node)?,
+            Event::Land(node) => state.land(node)?,
+            Event::Act(node) | Event::Return(node) if state.nodes[node].late_write => return None,
+            Event::Attach(node) => {
+                is_well(node).and(only(record.owner == node && state.runs(node)))?;
+                self.bar_other(state, node);
+            }
             Event::Read(node) => {
                 is_well(node).and(only(!(state.task && node == SOURCE)))?;
                 state.nodes[node].read = Some((record, true));
@@ -468,12 +488,14 @@ impl Handover {
             }
             Event::Expire(node) => {
                 only(state.nodes[node].health == Health::Cut)?;
+                let may_write = self.disk.fences() && state.runs(node);
+                state.nodes[node].late_write |= may_write;
                 state.nodes[node].process = None;
             }
             Event::Fence(node) => self.fence(state, node)?,
             Event::Recover(node) => {
                 let has_disk = match self.disk {
-                    Disk::Shared => true,
+                    Disk::Shared | Disk::Ceph | Disk::Lun => true,
                     Disk::Local => record.owner == node,
                     Disk::Replicated => state.recorded_stale != Some(node),
                 };
@@ -508,8 +530,9 @@ impl Handover {
     fn closes(&self, state: &State) -> bool {
         let mut state = state.clone();
         let source = [Event::Read(SOURCE), Event::Act(SOURCE), Event::Apply(SOURCE)];
-        let task = [Event::Return(SOURCE), Event::Fail, Event::Commit, Event::EndTask];
-        for event in task.into_iter().chain(source) {
+        let back = [Event::Land(SOURCE), Event::Return(SOURCE)];
+        let task = [Event::Revoke, Event::Fail, Event::Commit, Event::EndTask];
+        for event in back.into_iter().chain(task).chain(source) {
             self.happen(&mut state, event);
         }
         state.record.stage != Stage::Open
@@ -524,7 +547,6 @@ impl Model for Handover {
         let process = Process { generation: 1, doing: Doing::Runs, is_current: true };
         let source = Node { process: Some(process), ..Node::default() };
         vec![State {
-            disk: self.disk,
             record: Record { owner: SOURCE, generation: 1, stage: Stage::Started },
             nodes: [source, Node { copy_is_stale: self.disk == Disk::Local, ..Node::default() }],
             may_migrate: true,
@@ -548,8 +570,9 @@ impl Model for Handover {
             return events.push(Begin);
         }
         events.extend([Open, SendGrant, Grant, Pause, Fail, Send, Receive, Commit, EndTask, Exit]);
+        events.push(Revoke);
         for node in [SOURCE, TARGET] {
-            let ordinary = [Write, Read, Act, Apply, Expire, Fence, Recover, Return];
+            let ordinary = [Write, Land, Attach, Read, Act, Apply, Expire, Fence, Recover, Return];
             events.extend(ordinary.map(|event| event(node)));
             if state.faults < FAULTS {
                 events.extend([Crash(node), Cut(node), Hang(node)]);
@@ -587,6 +610,9 @@ impl Model for Handover {
                 !state.was_sent || state.target_has_owned || state.record.stage == Stage::Open
             }),
             always(CLOSES, |model, state| state.record.stage != Stage::Open || model.closes(state)),
+            always(WRITABLE, |_, state| {
+                ![SOURCE, TARGET].into_iter().any(|it| state.runs(it) && state.nodes[it].is_barred)
+            }),
             always(SPARED, |_, state| state.faults > 0 || !state.has_booted),
             sometimes(REACHED[0], |_, state| state.runs(TARGET) && state.record.owner == SOURCE),
             sometimes(REACHED[1], |_, state| {
@@ -604,18 +630,29 @@ impl Model for Handover {
     }
 }
 
+fn keeps_its_promises(disk: Disk, hands_over: bool) {
+    let checker = Handover { hands_over, ..Handover::new(disk, None) }.checker().spawn_bfs().join();
+    println!("{disk:?}: {} states", checker.unique_state_count());
+    for promise in [ONCE, CURRENT, TARGET_FIRST, CLOSES, WRITABLE, SPARED] {
+        let path = checker.discovery(promise).map(stateright::Path::into_actions);
+        assert_eq!(path, None, "{disk:?}: {promise}");
+    }
+    for name in REACHED {
+        assert_eq!(checker.discovery(name).is_some(), hands_over, "{disk:?}: {name}");
+    }
+}
+
 #[test]
 fn a_handover_keeps_its_promises_in_every_reachable_state() {
-    for disk in [Disk::Shared, Disk::Local, Disk::Replicated] {
-        let checker = Handover::new(disk, None).checker().spawn_bfs().join();
-        println!("{disk:?}: {} states", checker.unique_state_count());
-        for promise in [ONCE, CURRENT, TARGET_FIRST, CLOSES, SPARED] {
-            let path = checker.discovery(promise).map(stateright::Path::into_actions);
-            assert_eq!(path, None, "{disk:?}: {promise}");
-        }
-        for name in REACHED {
-            assert_eq!(checker.discovery(name).is_some(), disk == Disk::Shared, "{disk:?}: {name}");
-        }
+    keeps_its_promises(Disk::Shared, true);
+    keeps_its_promises(Disk::Local, false);
+    keeps_its_promises(Disk::Replicated, false);
+}
+
+#[test]
+fn a_handover_keeps_its_promises_on_block_pools() {
+    for disk in [Disk::Replicated, Disk::Ceph, Disk::Lun] {
+        keeps_its_promises(disk, true);
     }
 }
 
@@ -629,7 +666,13 @@ fn mistakes_in_a_handover_are_found() {
         (Mistake::AssumesSent, Disk::Shared, CURRENT),
         (Mistake::OverlooksTarget, Disk::Shared, ONCE),
         (Mistake::AnyDisk, Disk::Local, CURRENT),
-        (Mistake::AnyDisk, Disk::Replicated, CURRENT),
+        (Mistake::WritesAlone, Disk::Replicated, CURRENT),
+        (Mistake::WaitsForFailure, Disk::Replicated, CLOSES),
+        (Mistake::RevokesUnconfirmed, Disk::Replicated, TARGET_FIRST),
+        (Mistake::BarsTarget, Disk::Ceph, WRITABLE),
+        (Mistake::BarsTarget, Disk::Lun, WRITABLE),
+        (Mistake::BootsUnfenced, Disk::Ceph, CURRENT),
+        (Mistake::BootsUnfenced, Disk::Lun, CURRENT),
     ] {
         let checker = Handover::new(disk, Some(mistake)).checker();
         let checker = checker.finish_when(HasDiscoveries::AnyOf([promise].into()));
