@@ -1,6 +1,7 @@
 //! Pure decisions: who is dead, what runs where, what to do next.
 //!
 //! - [`lease`]: how long a node may act for its HA VMs without hearing from the leader.
+//! - [`isolation`]: when a VM may outlive its lease in memory, and resume.
 //! - [`detector`]: when the leader may call a node dead.
 //! - [`placement`]: which node can take a VM, and why the others cannot.
 //! - [`admission`]: whether a VM that a person starts may, and where; and whether one that runs can have more memory.
@@ -31,6 +32,7 @@ mod devices;
 pub mod drain;
 pub mod edit;
 pub mod handover;
+pub mod isolation;
 pub mod lease;
 mod load;
 pub mod locks;
