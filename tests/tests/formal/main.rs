@@ -39,8 +39,10 @@
 //! locks.rs is a second, small model: of the disk locks that guard a paused node and a delayed reset.
 //! replication/ is a third: of the arbitration between the two copies of a replicated disk.
 //! handover/ is a fourth: of a migration that gives the VM away with one message, and commits afterwards.
+//! isolation/ is a fifth: of a VM that keeps its memory when its lease ends.
 mod cluster;
 mod handover;
+mod isolation;
 mod leader;
 mod locks;
 mod model;
