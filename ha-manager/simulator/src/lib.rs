@@ -4,6 +4,7 @@
 //! - [`run`]: plays it with the real decisions of [`ha_manager`], and judges each instant.
 //! - [`live`]: the same for a real cluster's configuration.
 //! - [`replicated`]: the same with disks that have two copies.
+//! - [`isolation`]: the same with VMs that keep their memory when the lease ends.
 //! - [`generate`]: random scenarios, a seed each; [`shrink`]: what of one is enough to fail.
 //!
 //! Architecture invariant: no I/O, no clock, no async, and no chance but a seed's. The same scenario
@@ -13,6 +14,7 @@
 
 pub mod command;
 pub mod generate;
+pub mod isolation;
 pub mod live;
 pub mod outcome;
 mod policy;

@@ -1,11 +1,15 @@
 //! The agent of a node: its lease, and the VMs that the placements say are its own.
 
+use std::collections::BTreeSet;
+
+use ha_manager::isolation::Stage;
 use ha_manager::owner::{self, Ended, ProcessState, STEADY_AFTER_MS, Step};
 use ha_manager::{Ack, Edit, transition};
 use proto::record::{Phase, Placement, WaitCause};
 use proto::{Generation, Name, VmId};
 
 use super::hang::Signs;
+use super::isolation::QUIET;
 use super::locks::Locked;
 use super::store::{Proposal, Then, What};
 use super::{Event, Health, Index, Mistake, World, index};
@@ -36,12 +40,14 @@ pub(super) enum State {
     AwaitsCommit,
     /// Has given it away with one message, and released its disks.
     Migrated,
+    /// Keeps its memory without a lease.
+    Isolated(Stage),
 }
 
 impl Process {
     pub(super) fn seen(&self) -> owner::Process {
         let (receives, state) = match self.state {
-            State::Runs => (false, ProcessState::Answers),
+            State::Runs | State::Isolated(_) => (false, ProcessState::Answers),
             State::Receives { complete: false } => (true, ProcessState::Answers),
             State::Receives { complete: true } => (true, ProcessState::Complete),
             State::AwaitsCommit => (false, ProcessState::AwaitingCommit),
@@ -109,6 +115,11 @@ impl World {
             return;
         }
         if matches!(lease.acknowledged(sequence, term), Ack::Renewed { .. }) {
+            let clock_ms = self.machines[node].clock(self.now_ms);
+            self.machines[node].grace.quorum(clock_ms);
+            if self.isolation.is_some() && self.young_deadline_ms(node).is_some() {
+                self.pet_watchdog(node);
+            }
             self.set_deadlines(node);
         }
     }
@@ -127,8 +138,10 @@ impl World {
     pub(super) fn set_deadlines(&mut self, node: Index) {
         let deadline_ms = self.deadline_ms(node);
         let enforces = self.machines[node].enforces;
-        for process in self.machines[node].processes.values_mut() {
-            if process.ha && !matches!(process.state, State::Receives { .. }) {
+        let unrenewed = self.unrenewed(node);
+        for (name, process) in &mut self.machines[node].processes {
+            let receives = matches!(process.state, State::Receives { .. });
+            if process.ha && !receives && !unrenewed.contains(name) {
                 process.deadline_ms = match enforces {
                     true => deadline_ms.or(process.deadline_ms).or(Some(0)),
                     false => None,
@@ -140,14 +153,17 @@ impl World {
 
     pub(super) fn watch_deadlines(&mut self, node: Index) {
         let machine = &self.machines[node];
-        let first_ms = machine.processes.values().filter_map(|process| process.deadline_ms).min();
-        if let Some(deadline_ms) = first_ms {
-            let wait_ms = machine.until(self.now_ms, deadline_ms);
+        let deadlines = machine.processes.values().filter_map(|process| process.deadline_ms);
+        let waits: BTreeSet<u64> = deadlines.map(|ms| machine.until(self.now_ms, ms)).collect();
+        // With isolation, a renewal does not reach every process.
+        let watched = if self.isolation.is_some() { waits.len() } else { 1 };
+        for wait_ms in waits.into_iter().take(watched) {
             self.push(wait_ms, Event::LeaseEnds(node));
         }
     }
 
     pub(super) fn lease_ends(&mut self, node: Index) {
+        self.isolate_expired(node);
         let clock_ms = self.machines[node].clock(self.now_ms);
         let agent = self.machines[node].agent;
         let over = |process: &Process| {
@@ -178,7 +194,7 @@ impl World {
             machine.power
                 && !self.reads(node)
                 && machine.enforces
-                && machine.processes.values().any(|process| process.ha && !process.stuck)
+                && machine.processes.values().any(|it| it.ha && !it.stuck && it.state != QUIET)
         })
     }
 
@@ -288,6 +304,9 @@ impl World {
     }
 
     fn reconcile_vm(&mut self, node: Index, name: &Name) {
+        if self.reconcile_isolated(node, name) {
+            return;
+        }
         let is_open = self.store.vms.get(name).is_some_and(|vm| vm.placement.handed_to().is_some());
         let state = self.machines[node].processes.get(name).map(|process| process.state);
         if state == Some(State::Migrated) && !is_open {

@@ -8,7 +8,8 @@
 //!   that they ended with;
 //! - I6 what should run, and could, runs again within [`BOUND_MS`];
 //! - I7 no healthy node resets itself, or ends its VMs;
-//! - I8 no acknowledged write to a replicated disk is lost (judged in replicas/).
+//! - I8 no acknowledged write to a replicated disk is lost (judged in replicas/);
+//! - I9 an isolated VM resumes only if it has not run elsewhere (judged in isolation.rs).
 //!
 //! What it knows for that: truth.rs.
 
@@ -60,6 +61,7 @@ impl World {
 
     /// A process of the VM is about to run on `node`.
     pub(super) fn judge_start(&mut self, node: Index, name: &Name) {
+        self.last_ran_on.insert(name.clone(), node);
         let id = self.id_of(name);
         let here = self.machines[node].name.clone();
         let others: Vec<Index> = self.running_on(name).filter(|other| *other != node).collect();

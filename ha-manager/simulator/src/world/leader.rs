@@ -204,6 +204,7 @@ impl World {
     fn hear_quorum(&mut self, leader: Index) {
         let clock_ms = self.machines[leader].clock(self.now_ms);
         self.machines[leader].detector.confirmed(clock_ms);
+        self.machines[leader].grace.quorum(clock_ms);
     }
 
     /// There is a leader that works and has said that it is the one that acts.
@@ -344,9 +345,8 @@ impl World {
 
     pub(super) fn observations(&self, node: Index) -> Observations {
         let machine = &self.machines[node];
-        let clock_ms = machine.clock(self.now_ms);
         let Some(leads) = &machine.leads else { return Observations::default() };
-        let verdict = |id: &NodeId| (*id, machine.detector.verdict(*id, clock_ms));
+        let verdict = |id: &NodeId| (*id, self.verdict_on(node, *id));
         let verdicts: BTreeMap<NodeId, Verdict> = self.store.nodes.keys().map(verdict).collect();
         Observations {
             unkillable: self.unkillable(&verdicts),

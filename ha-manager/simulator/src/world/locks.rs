@@ -5,6 +5,7 @@ use proto::record::{EndProof, Placement};
 use proto::{Generation, Name};
 
 use super::agent::State;
+use super::isolation::{PREPARED, QUIET};
 use super::{Index, Mistake, World};
 
 /// A lock whose process is gone without having released it.
@@ -30,8 +31,8 @@ impl World {
     /// The node's process of this VM ends, and the storage is not told.
     pub(super) fn leave_lock(&mut self, node: Index, vm: &Name) {
         let process = self.machines[node].processes.get(vm);
-        let holder =
-            process.filter(|it| !matches!(it.state, State::Receives { .. } | State::Migrated));
+        let holder = process
+            .filter(|it| !matches!(it.state, State::Receives { .. } | State::Migrated | QUIET));
         if let (Some(holder), Some(lease_ms)) = (holder, self.lock_lease_ms) {
             let (generation, until_ms) = (holder.generation, self.now_ms + lease_ms);
             self.stale_locks.push(StaleLock { vm: vm.clone(), generation, until_ms });
@@ -43,8 +44,9 @@ impl World {
         if self.lock_lease_ms.is_none() {
             return Vec::new();
         }
-        let others = self.running_on(vm).filter(|other| *other != node);
+        let others = (0..self.machines.len()).filter(|other| *other != node);
         let alive = others.filter_map(|other| self.machines[other].processes.get(vm));
+        let alive = alive.filter(|process| matches!(process.state, State::Runs | PREPARED));
         let stale = self.stale_locks.iter().filter(|it| it.vm == *vm && it.until_ms > self.now_ms);
         alive.map(|process| process.generation).chain(stale.map(|lock| lock.generation)).collect()
     }
@@ -56,6 +58,12 @@ impl World {
             lock.until_ms + 2_000 > self.now_ms
                 && vm.is_some_and(|vm| vm.placement.waits_for().is_some())
         })
+    }
+
+    /// Whether an isolated process gets its locks back. The storage may never have learned of their release.
+    pub(super) fn lock_again(&mut self, node: Index, vm: &Name, placement: &Placement) -> bool {
+        self.stale_locks.retain(|it| it.vm != *vm || it.generation != placement.generation);
+        self.locked(node, vm, placement) == Locked::No
     }
 
     pub(super) fn locked(&mut self, node: Index, vm: &Name, placement: &Placement) -> Locked {

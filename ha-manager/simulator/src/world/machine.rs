@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use ha_manager::isolation::Grace;
 use ha_manager::{Detector, NodeLease};
 use proto::record::{Absence, AbsenceKind, NodeRecord};
 use proto::{Name, NodeId};
 
 use super::agent::{Job, JobId, Process};
+use super::isolation::QUIET;
 use super::leader::Leadership;
 use super::store::{NodeChange, Proposal, What};
 use super::{Event, Index, World, node_id};
@@ -55,6 +57,7 @@ pub(super) struct Machine {
     pub(super) fenced_read_ms: BTreeMap<(Name, proto::Generation), u64>,
     pub(super) term: u64,
     pub(super) detector: Detector,
+    pub(super) grace: Grace,
     pub(super) leads: Option<Leadership>,
     /// When something was last wrong with it, or between it and the others.
     pub(super) unwell_ms: u64,
@@ -148,6 +151,7 @@ impl World {
             fenced_read_ms: BTreeMap::new(),
             term: 0,
             detector: Detector::new(id, self.timing),
+            grace: Grace::new(self.timing),
             leads: None,
             unwell_ms: self.now_ms,
         });
@@ -194,7 +198,7 @@ impl World {
         self.push(interval_ms, Event::Pet(node));
         let machine = &self.machines[node];
         let clock_ms = machine.clock(self.now_ms);
-        let guarded = machine.processes.values().filter(|process| process.ha).count();
+        let guarded = machine.processes.values().filter(|it| it.ha && it.state != QUIET).count();
         let former = machine.former_ms.is_some_and(|former_ms| {
             machine.lease.age_ms(clock_ms).is_none()
                 && clock_ms < former_ms + self.timing.pet_limit_ms()
@@ -213,7 +217,7 @@ impl World {
         }
     }
 
-    fn pet_watchdog(&mut self, node: Index) {
+    pub(super) fn pet_watchdog(&mut self, node: Index) {
         if self.machines[node].watchdog {
             let timeout_ms = self.timing.watchdog_timeout_s() * 1000;
             self.machines[node].fires_ms = Some(self.now_ms + timeout_ms);
@@ -260,6 +264,7 @@ impl World {
         machine.former_ms = None;
         machine.lease = NodeLease::new(timing);
         machine.detector = Detector::new(machine.id, timing);
+        machine.grace = Grace::new(timing);
         machine.unwell_ms = now_ms;
         for name in &names {
             self.note_running(name);
@@ -309,7 +314,8 @@ impl World {
 
     pub(super) fn restart_agent(&mut self, node: Index) {
         if self.end_agent(node) {
-            let up_ms = self.random.between(500, 2_500);
+            let fixed_ms = self.isolation.as_ref().and_then(|setup| setup.agent_restart_ms);
+            let up_ms = fixed_ms.unwrap_or_else(|| self.random.between(500, 2_500));
             self.push(up_ms, Event::AgentUp(node));
         }
     }
@@ -339,10 +345,14 @@ impl World {
         machine.cleaning = false;
         machine.lease = NodeLease::new(timing);
         machine.detector = Detector::new(machine.id, timing);
+        machine.grace = Grace::new(timing);
         machine.processes.values_mut().for_each(|process| process.signs.forget_agent());
         // Linux pets the watchdog when its holder dies. Only locks cover that, so it is modelled where there are some.
         if self.lock_lease_ms.is_some() && machine.hangs_until_ms <= now_ms {
             self.pet_watchdog(node);
+        }
+        if self.isolation.as_ref().is_some_and(|setup| setup.pets_without_agent) {
+            self.push(0, Event::Pet(node));
         }
         // The processes' own deadlines go on without an agent.
         self.watch_deadlines(node);

@@ -21,6 +21,7 @@ mod disks;
 mod fencing;
 mod handover;
 mod hang;
+mod isolation;
 mod judge;
 mod leader;
 mod locks;
@@ -228,6 +229,10 @@ pub(crate) struct World {
     lock_lease_ms: Option<u64>,
     stale_locks: Vec<locks::StaleLock>,
     replicas: replicas::Replicas,
+    /// `None`: no VM process supports isolation.
+    isolation: Option<crate::isolation::Setup>,
+    /// Where each VM last began to run. Only the judge knows this.
+    last_ran_on: BTreeMap<Name, Index>,
     bodies: BTreeMap<Name, Body>,
     ids: BTreeMap<String, Name>,
     usage: BTreeMap<Name, ha_manager::Usage>,
@@ -267,6 +272,8 @@ impl World {
             lock_lease_ms: scenario.spec.lock_lease.map(proto::TimeSpan::as_ms),
             stale_locks: Vec::new(),
             replicas: replicas::Replicas::default(),
+            isolation: None,
+            last_ran_on: BTreeMap::new(),
             bodies: BTreeMap::new(),
             ids: scenario.names.clone(),
             usage: BTreeMap::new(),
@@ -505,6 +512,7 @@ impl World {
             && self.leader_at_rest()
             && !self.lease_is_running_out()
             && !self.lock_is_running_out()
+            && !self.isolation_is_ending()
     }
 
     fn finish(mut self) -> Outcome {

@@ -199,6 +199,13 @@ impl World {
         })
     }
 
+    /// True of a VM without a replicated disk.
+    pub(in crate::world) fn copy_allows_resume(&self, name: &Name, node: Index) -> bool {
+        let Some(volume) = self.replicas.volumes.get(name) else { return true };
+        let view = volume.side_of(node).map(|side| self.copy_view(name, volume, side));
+        view.is_some_and(|view| ha_manager::isolation::copy_is_usable(&volume.record, view))
+    }
+
     pub(in crate::world) fn is_replicated(&self, name: &Name) -> bool {
         self.replicas.volumes.contains_key(name)
     }

@@ -3,6 +3,7 @@
 //! as a scenario, as small as it gets: to be kept in `tests/scenarios/found/`.
 
 mod handover;
+mod isolation;
 mod replicated;
 
 use ha_simulator::{Checked, Mistake, Outcome, Scenario, generate, run, run_with, shrink};
