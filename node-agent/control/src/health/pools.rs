@@ -9,10 +9,14 @@ use proto::Name;
 use proto::record::PoolRecord;
 
 use crate::storage::Pools;
+use crate::storage::block::activation;
 
 /// A pool that has not answered for so long is reported as lost. A server restart takes longer: the leader
 /// recognizes one because all nodes report it, and moves nothing.
 const LOST_AFTER: Duration = Duration::from_secs(20);
+/// After a boot, a block pool loads modules and checks its metadata, and a probe may wait for that. This much of
+/// the first activation does not count towards [`LOST_AFTER`].
+const ACTIVATION_LIMIT: Duration = Duration::from_secs(120);
 
 /// One pool's questions.
 #[derive(Debug)]
@@ -22,6 +26,20 @@ struct Probe {
     answered: Instant,
     /// A question is under way.
     asks: bool,
+    first_asked: Instant,
+}
+
+impl Probe {
+    fn new(record: PoolRecord, now: Instant) -> Self {
+        Self { record, answered: now, asks: false, first_asked: now }
+    }
+
+    fn poll_lost(&mut self, now: Instant, is_activating: bool) -> bool {
+        if is_activating {
+            self.answered = self.answered.max(now.min(self.first_asked + ACTIVATION_LIMIT));
+        }
+        now.saturating_duration_since(self.answered) >= LOST_AFTER
+    }
 }
 
 /// The questions under way and answered.
@@ -37,14 +55,17 @@ impl Probes {
         let mut probes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         probes.retain(|_, probe| records.contains(&probe.record));
         for record in records {
-            let new = Probe { record: record.clone(), answered: now, asks: false };
+            let new = Probe::new(record.clone(), now);
             let probe = probes.entry(record.name.clone()).or_insert(new);
             if !std::mem::replace(&mut probe.asks, true) {
                 self.ask(pools.clone(), record);
             }
         }
-        let lost = |probe: &Probe| now.saturating_duration_since(probe.answered) >= LOST_AFTER;
-        probes.iter().filter(|(_, probe)| lost(probe)).map(|(name, _)| name.clone()).collect()
+        let lost = probes.iter_mut().filter_map(|(name, probe)| {
+            let is_activating = pools.block(name).is_some() && activation::is_pending(name);
+            probe.poll_lost(now, is_activating).then(|| name.clone())
+        });
+        lost.collect()
     }
 
     fn ask(&self, pools: Pools, record: PoolRecord) {
@@ -80,6 +101,19 @@ mod tests {
 
     fn answered(probes: &Probes, name: &Name) -> bool {
         !probes.0.lock().unwrap()[name].asks
+    }
+
+    #[test]
+    fn a_pool_that_is_being_activated_is_lost_only_if_that_fails_or_hangs() {
+        let (name, begin) = ("data".parse().unwrap(), Instant::now());
+        let record = PoolRecord { name, kind: PoolKind::Replicated, path: String::new() };
+        let mut slow = Probe::new(record.clone(), begin);
+        assert!(!slow.poll_lost(begin + LOST_AFTER * 3, true));
+        assert!(!slow.poll_lost(begin + LOST_AFTER * 7 / 2, false), "the probe needs time too");
+        assert!(slow.poll_lost(begin + LOST_AFTER * 4, false));
+        let mut hung = Probe::new(record, begin);
+        assert!(!hung.poll_lost(begin + ACTIVATION_LIMIT, true));
+        assert!(hung.poll_lost(begin + ACTIVATION_LIMIT + LOST_AFTER, true));
     }
 
     #[test]

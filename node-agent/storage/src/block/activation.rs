@@ -65,6 +65,11 @@ pub fn failure(pool: &Name) -> Option<String> {
     pools().get(pool)?.failure.clone()
 }
 
+/// Whether this agent's first activation of the pool has neither succeeded nor failed yet.
+pub fn is_pending(pool: &Name) -> bool {
+    !pools().contains_key(pool)
+}
+
 /// Forgets a deleted pool, so that a new one of its name is activated.
 pub fn forget(pool: &Name) {
     pools().remove(pool);

@@ -307,8 +307,10 @@ async fn a_start_waits_with_the_reason_while_the_pool_cannot_be_activated() {
             assert_eq!(error.unavailable_because(), Some("activate is broken"));
             assert!(site.pool().usage().is_err());
         };
+        assert!(super::activation::is_pending(&site.context.name));
         site.fail("activate");
         waits();
+        assert!(!super::activation::is_pending(&site.context.name));
         site.fail("");
         site.owner.boot_disk(&disk).unwrap();
         site.pools.probe(&site.context.name).unwrap();
