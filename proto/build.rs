@@ -71,6 +71,7 @@ const ADDED_FIELDS: &[&str] = &[
     "Node.usage",
     "Node.memory_overcommit",
     "NodeReport.usage",
+    "NodeReport.ended_vms",
     "RunningVm.usage",
     "Image.unchanged",
     "RestoreResponse.lost_totp_users",

@@ -27,6 +27,12 @@ groups:
         annotations:
           summary: Node {{ $labels.node }} is silent or fenced.
 
+      - alert: HoldfastLeaseMarginLow
+        expr: max by (job, node) (holdfast_node_lease_margin_low) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.node }} came close to losing its lease, or lost it. Check its load and the cluster network.
+
       - alert: HoldfastHaVmDown
         expr: >-
           max by (job, vm) (holdfast_vm_running) == 0

@@ -17,6 +17,19 @@ tests:
           - exp_labels: { job: holdfast, node: c, severity: critical }
             exp_annotations: { summary: Node c is silent or fenced. }
 
+  - name: a low lease margin alerts at once
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_node_lease_margin_low{job="holdfast",node="a"}', values: 0 1 0 }
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: HoldfastLeaseMarginLow
+        exp_alerts:
+          - exp_labels: { job: holdfast, node: a, severity: warning }
+            exp_annotations:
+              summary: Node a came close to losing its lease, or lost it. Check its load and the cluster network.
+      - { eval_time: 2m, alertname: HoldfastLeaseMarginLow, exp_alerts: [] }
+
   - name: only an HA VM that should run is missed
     interval: 1m
     input_series:

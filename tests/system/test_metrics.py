@@ -70,6 +70,14 @@ def test_the_alert_rules_are_valid_and_use_metrics_that_exist(cluster):
     assert used - {sample.name for sample in complete(cluster).samples} == {f"holdfast_pool_{it}" for it in absent}
 
 
+def test_the_lease_margin_is_measured(cluster: Cluster) -> None:
+    def measured() -> bool:
+        # The lease lasts 6 s, and is about 1 s old when it is renewed.
+        margin = Scrape(cluster.admin).value("node_lease_margin_seconds", node="n1")
+        return margin is not None and bool(margin < 5.5)
+    wait("a renewal is measured", measured)
+
+
 def test_a_failed_task_is_counted(cluster):
     before = Scrape(cluster.admin).value("node_tasks_failed_total", node="n1")
     fail_a_task(cluster, "broken")

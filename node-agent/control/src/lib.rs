@@ -14,6 +14,7 @@ pub mod monitoring;
 pub mod node;
 pub mod notify;
 pub mod reconcile;
+pub mod resets;
 
 #[cfg(test)]
 #[path = "../../drivers/src/network/test_view.rs"]

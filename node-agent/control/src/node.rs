@@ -3,10 +3,12 @@
 //! The submodules hold the state of the control loops: the loops import them, never the reverse.
 
 pub mod departure;
+pub mod ended;
 pub mod health;
 pub mod leader;
 pub mod lease;
 pub(crate) mod lease_file;
+pub(crate) mod vitals;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -154,6 +156,7 @@ impl Node {
     pub fn report(&self) -> NodeReport {
         let running = self.supervisor.running();
         let health = self.health.look();
+        let vitals = self.health.vitals.read(lease::boottime_ms(), self.lease.timing());
         NodeReport {
             cpus: self.hardware.cpus,
             memory_bytes: self.hardware.memory_bytes,
@@ -183,6 +186,10 @@ impl Node {
             pools_lost: health.pools_lost.iter().map(ToString::to_string).collect(),
             uplinks_down: health.uplinks_down.iter().map(ToString::to_string).collect(),
             hot: health.hot.clone(),
+            lease_margin_ms: vitals.margin_ms,
+            lease_margin_low: Some(vitals.margin_is_low),
+            stall_ms: Some(vitals.stall_ms),
+            ended_vms: self.health.ended_vms.all().into_iter().collect(),
             disk_faults: health
                 .disk_faults
                 .iter()

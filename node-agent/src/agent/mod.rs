@@ -32,6 +32,7 @@ use cluster::{
 };
 use futures::future::BoxFuture;
 use ha_manager::Timing;
+use node_agent_control::resets::Recorder;
 use proto::record::NodeRecord;
 use proto::v1::{
     InitRequest, InitResponse, JoinRequest, JoinResponse, RestoreNames, RestoreRequest,
@@ -106,6 +107,8 @@ pub struct Agent {
     tree: std::sync::Mutex<Option<tokio::task::JoinHandle<()>>>,
     /// Has the watchdog, and this node's lease, from the first moment on.
     keeper: Arc<Keeper>,
+    /// Saves the evidence that explains a reset, once the node is a member.
+    recorder: std::sync::OnceLock<Recorder>,
     /// The state of the HTTPS listener.
     https: Https,
     monitor: Arc<Monitor>,
@@ -257,6 +260,7 @@ impl Agent {
             failure,
             tree: std::sync::Mutex::default(),
             keeper,
+            recorder: std::sync::OnceLock::new(),
             https: Https::default(),
             monitor: Arc::default(),
             outbox: Outbox::default(),
@@ -463,7 +467,12 @@ impl Agent {
         let tree = self.background(tree);
         *self.tree.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(tree);
         self.background(self.clone().watch_member(node.clone(), cluster));
-        self.keeper.member(node);
+        self.keeper.member(node.clone());
+        self.recorder.get_or_init(|| {
+            let (recorder, report) = Recorder::start(node);
+            self.background(report);
+            recorder
+        });
         Ok(())
     }
 
@@ -497,6 +506,9 @@ impl Agent {
     pub async fn end(&self) {
         // Before the listeners go: the next leader needs this node's vote, where there are only two.
         if let Some(node) = self.node() {
+            if let Some(recorder) = self.recorder.get() {
+                recorder.end(&node).await;
+            }
             history::flush_at_exit(&node.tasks, node.cluster()).await;
             node.cluster().hand_over().await;
             take_leave(&node).await;

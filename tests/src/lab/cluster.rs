@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use proto::v1::{ClusterStatus, CreateTokenResponse, HaStatus, Vm};
+use proto::v1::{ClusterStatus, CreateTokenResponse, HaEvent, HaStatus, Vm};
 use serde::de::DeserializeOwned;
 
 use super::exec::{ExecError, Output};
@@ -162,6 +162,23 @@ impl Lab {
             Ok(ha.is_ok_and(|ha| {
                 ha.nodes.len() == nodes && ha.nodes.iter().all(|node| node.state == "online")
             }))
+        })
+    }
+
+    /// Waits until the event that explains a node's latest boot exists. It must name `cause`.
+    ///
+    /// # Errors
+    /// If there is no such event in time, or it names another cause.
+    pub fn wait_boot_cause(&self, asked: u32, node: u32, cause: &str) -> anyhow::Result<()> {
+        let name = format!("node{node}");
+        wait_until(SETTLE, &format!("{name} explains its boot"), || {
+            let events = self.ctl_json::<Vec<HaEvent>>(asked, &["ha", "events", &name]);
+            let newest_first = events.unwrap_or_default().into_iter().rev().map(|it| it.event);
+            let mut since_boot = newest_first.take_while(|event| event != "has booted");
+            match since_boot.find(|event| event.starts_with("previous boot ended")) {
+                Some(event) if !event.contains(cause) => bail!("expected {cause}: {event}"),
+                found => Ok(found.is_some()),
+            }
         })
     }
 

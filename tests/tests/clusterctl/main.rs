@@ -33,6 +33,7 @@ mod policy;
 mod previous_release;
 mod qcow2;
 mod recovery;
+mod resets;
 mod rig;
 mod running;
 mod sick_leader;

@@ -82,6 +82,7 @@ pub(crate) fn leader_reboot(site: &mut Site) -> anyhow::Result<()> {
     let mark = site.sh(SERVER, &format!("tail -c 512 {} | tr -d '\\0'", local.image()))?;
     ensure!(mark == local.boot_id, "{} did not finish its shutdown", local.name());
     site.wait_ready()?;
+    site.lab.wait_boot_cause(leader, leader, "clean shutdown")?;
     site.wait_new_boot(&mut local)?;
     site.wait_writes(&other, 5)?;
     ensure!(site.placement(&other)? == placement, "{} moved", other.name());

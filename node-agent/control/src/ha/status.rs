@@ -16,8 +16,8 @@ use super::tolerance::{self, outlook, voices};
 use super::{Snapshot, ask_warm_leader, leader_observations};
 use crate::access::Caller;
 use crate::failure::Failure;
-use crate::node::Node;
 use crate::node::leader::troubles::hot_sensor;
+use crate::node::{Node, ended};
 use crate::peers::{node_states_of, status_of};
 
 /// A node that was removed hears so from whom it asks for a quorum, and knows it so much later.
@@ -111,11 +111,14 @@ async fn if_fails(
 pub fn resource(node: &Node, name: &Name, vm: &VmView, reason: String) -> HaResource {
     let placement = &vm.placement;
     let ignored = placement.ignored.clone().unwrap_or_default();
+    let phase = node.health.ended_vms.shown_phase(&node.leader, placement);
+    let owner = node.name_of(placement.owner);
+    let reason = if phase == placement.phase { reason } else { ended::explanation(&owner) };
     HaResource {
         vm: name.to_string(),
-        state: placement.phase.word().to_owned(),
+        state: phase.word().to_owned(),
         requested: placement.requested.word().to_owned(),
-        node: node.name_of(placement.owner),
+        node: owner,
         generation: placement.generation.0,
         reason,
         ignored_by: ignored.by,
@@ -206,6 +209,7 @@ async fn as_leader(node: &Node, lease_ms: u32) -> Result<HaStatus, Failure> {
         resource(node, name, vm, why)
     });
     let degraded = tolerance::no_reserve(&members).into_iter().chain(explainer.degraded());
+    let degraded = degraded.chain(node.leader.lease_warnings(|id| node.name_of(id)));
     Ok(HaStatus {
         resources: resources.collect(),
         report: plan.report.iter().map(|(name, report)| format!("{name}: {report}")).collect(),

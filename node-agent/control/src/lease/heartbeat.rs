@@ -21,7 +21,9 @@ use super::takeover::Takeover;
 use crate::host::clock::boottime_ns;
 use crate::host::telemetry::LastFailure;
 use crate::node::Node;
+use crate::node::lease::boottime_ms;
 use crate::node::lease_file::{LeaseFile, PreviousLease};
+use crate::node::vitals::Pass;
 use crate::supervisor::RunningVm;
 
 /// How often the lease is looked at while there are HA VMs. The self-stop is late by at most this much.
@@ -96,6 +98,7 @@ impl Beat {
                 0 => due.saturating_duration_since(now),
                 _ => LOOK_EVERY,
             };
+            self.measure(wait);
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = tokio::time::sleep(wait) => {}
@@ -113,6 +116,17 @@ impl Beat {
         let alive = processes + in_flight;
         let of_former = !self.had_lease() && self.former.may_pet(boottime_ns());
         Allowed { pet: self.node.lease.may_pet(alive) || of_former, stop: alive == 0 }
+    }
+
+    fn measure(&self, wait: Duration) {
+        let (lease, allowed) = (&self.node.lease, self.allowed());
+        let pass = Pass {
+            lease_age_ms: lease.age_ms(),
+            has_ha_vms: !allowed.stop && !lease.is_lifted(),
+            may_pet: allowed.pet,
+            wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
+        };
+        self.node.health.vitals.note_pass(boottime_ms(), pass);
     }
 
     fn had_lease(&self) -> bool {
@@ -171,6 +185,7 @@ impl Beat {
                     }
                 }
                 Ok(Ok(answer)) => {
+                    node.health.vitals.note_age(boottime_ms(), node.lease.age_ms());
                     refused.lock().unwrap_or_else(PoisonError::into_inner).end();
                     if let Some(deadline_ns) = node.lease.acknowledged(sequence, answer.term) {
                         had_lease.store(true, Ordering::Release);

@@ -144,6 +144,7 @@ pub fn degraded(node: &Node, snapshot: &Snapshot, observed: &Observations) -> Ve
     let plan = node.leader.last_plan();
     let explainer = Explainer::new(&snapshot.state, observed, &snapshot.policy, &plan);
     let lines = no_reserve(&voices(node, observed)).into_iter().chain(explainer.degraded());
+    let lines = lines.chain(node.leader.lease_warnings(|id| node.name_of(id)));
     lines.chain(node.leader.space_warnings()).collect()
 }
 
@@ -166,6 +167,9 @@ fn nodes(
             cpus: view.record.cpus,
             memory_bytes: view.record.memory_bytes,
             lease_age_ms: look.age_ms,
+            lease_margin_ms: report.lease_margin_ms,
+            lease_margin_low: report.lease_margin_low,
+            stall_ms: report.stall_ms,
             usage: report.usage,
             hot: report.hot.is_some(),
             pools_lost: report.pools_lost,
@@ -213,7 +217,7 @@ fn vms(
             name: name.to_string(),
             vmid: placement.vmid,
             node: names.get(&placement.owner).cloned().unwrap_or_default(),
-            phase: placement.phase.word().to_owned(),
+            phase: node.health.ended_vms.shown_phase(&node.leader, placement).word().to_owned(),
             requested: placement.requested.word().to_owned(),
             ha: placement.ha,
             template: false,

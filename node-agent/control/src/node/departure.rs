@@ -97,6 +97,11 @@ impl Departure {
             && if ha { suspended.ha } else { suspended.without_ha }
     }
 
+    /// Whether the whole machine goes down. If only the agent stops, guests without HA keep running.
+    pub(crate) fn takes_machine_down(&self) -> bool {
+        self.state().suspended.without_ha
+    }
+
     /// Its record says that it is here.
     pub fn arrived(&self) {
         self.state().arrived = true;

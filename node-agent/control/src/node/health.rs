@@ -8,6 +8,8 @@ use proto::Name;
 use proto::v1::{DiskFault, HotSensor, ResourceUsage};
 
 use super::Hardware;
+use super::ended::EndedVms;
+use super::vitals::Vitals;
 
 /// What a VM takes of its node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -37,6 +39,8 @@ pub struct HealthReport {
 #[derive(Debug, Default)]
 pub struct Health {
     seen: Mutex<Arc<HealthReport>>,
+    pub(crate) vitals: Arc<Vitals>,
+    pub ended_vms: EndedVms,
     pub usage: Mutex<Option<ResourceUsage>>,
     /// The file system of the data directory is full.
     pub(crate) disk_full: AtomicBool,

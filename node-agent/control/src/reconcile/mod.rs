@@ -42,7 +42,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use ha_manager::owner::{self, Step};
-use proto::record::{Placement, Requested};
+use proto::record::{Phase, Placement, Requested};
 use proto::{Generation, Name, NodeId, Revision};
 use tokio::sync::mpsc;
 use turns::Turns;
@@ -60,6 +60,9 @@ use crate::supervisor::{ExitReason, RunningVm, VmExited};
 /// document that it was bound for may be on its way.
 const BOUND_FOR_NOTHING: Duration = Duration::from_secs(10);
 
+/// The end of a process is usually recorded sooner, with its real outcome. Status reports it after this.
+const UNRECORDED_END: Duration = Duration::from_millis(500);
+
 /// What the loop remembers between two looks.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
@@ -69,6 +72,8 @@ pub(crate) struct Memory {
     steady: Mutex<BTreeMap<Name, Instant>>,
     /// Since when processes were seen bound for nothing, for [`BOUND_FOR_NOTHING`].
     bound: Mutex<BTreeMap<Name, Instant>>,
+    /// Since when started VMs have had no process, for [`UNRECORDED_END`].
+    missing: Mutex<BTreeMap<Name, Instant>>,
     starts: Turns,
     startup: startup::Gate,
     fenced: locks::FirstRead,
@@ -188,6 +193,18 @@ fn heed_ha(
     lasts(&memory.bound, vm, for_nothing, BOUND_FOR_NOTHING)
 }
 
+/// Tells status which of this node's VMs are recorded as started and have no process.
+fn publish_ended(node: &Node, memory: &Memory, view: &BoardView, own: &[Name]) {
+    let placements = own.iter().filter_map(|vm| Some((vm, &view.placements.get(vm)?.value)));
+    let mut missing: BTreeMap<&Name, &Placement> = placements
+        .filter(|(vm, it)| it.phase == Phase::Started && !node.supervisor.is_busy(vm))
+        .collect();
+    let since = &memory.missing;
+    since.lock().unwrap_or_else(PoisonError::into_inner).retain(|vm, _| missing.contains_key(vm));
+    missing.retain(|vm, _| lasts(since, vm, true, UNRECORDED_END));
+    node.health.ended_vms.set(missing.into_values());
+}
+
 /// Looks at every VM that concerns this node, and begins what is to be done.
 fn look(
     node: &Arc<Node>,
@@ -211,6 +228,7 @@ fn look(
         memory.note_exit(exited);
     }
     memory.keep_those(|name| processes.contains_key(name));
+    publish_ended(node, memory, &view, awake.names(node.id, &view));
     let mut listed = BTreeSet::new();
     let names = awake.names(node.id, &view).iter().chain(processes.keys());
     // A turn that ends during this look must not go to a later VM.

@@ -10,6 +10,7 @@ use crate::ha::Leader;
 use crate::lease::Lease;
 use crate::node::Node;
 use crate::node::departure::Departure;
+use crate::node::ended::EndedVms;
 use crate::operation::Operations;
 use crate::peers::Peers;
 use crate::reconcile::Reconciler;
@@ -33,6 +34,7 @@ pub struct Vms {
     pub(super) peers: Peers,
     pub(super) leader: Leader,
     pub(super) lease: Lease,
+    pub(super) ended: EndedVms,
     /// Held while a VM's process or placement is changed.
     pub(super) jobs: Jobs,
     /// Held while a VM's disks are copied or restored.
@@ -53,6 +55,7 @@ impl Vms {
             peers: node.peers(),
             leader: node.leader.clone(),
             lease: node.lease.clone(),
+            ended: node.health.ended_vms.clone(),
             jobs: node.jobs.clone(),
             copies: node.copies.clone(),
             shutdowns: node.shutdowns.clone(),

@@ -14,6 +14,7 @@ use crate::documents::overlays::operations::nic_messages;
 use crate::documents::pending;
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
+use crate::node::ended;
 use crate::store::{RecordError, Versioned, lenient};
 use crate::supervisor::VmState;
 
@@ -28,6 +29,7 @@ fn view(
     reported_old: bool,
 ) -> v1::Vm {
     let value = &placement.value;
+    let phase = vms.ended.shown_phase(&vms.leader, value);
     let here = vms.supervisor.get(name).filter(|_| value.owner == vms.node_id);
     let used_here = here.as_ref().and_then(|vm| resident_bytes(vm.pid));
     let guest_memory = vms.supervisor.guest_memory(name).filter(|_| here.is_some());
@@ -41,13 +43,14 @@ fn view(
         id: value.vm_id.to_string(),
         node: vms.peers.name_of(value.owner),
         generation: value.generation.0,
-        phase: value.phase.word().to_owned(),
+        phase: phase.word().to_owned(),
         requested: value.requested.word().to_owned(),
         ha: value.ha,
         cpus: value.cpus,
         memory_bytes: value.memory_bytes,
         document,
         message: match unkillable {
+            None if phase != value.phase => ended::explanation(&vms.peers.name_of(value.owner)),
             Some(since) => hangs(&vms.peers.own_name(), since),
             None => pause_reason.clone().unwrap_or_else(|| message(value, unix_ms())),
         },

@@ -28,6 +28,15 @@ const NODE: &[Row<NodeMeasurement>] = &[
     ("cpus", "Logical CPUs.", |it| Some(Whole(it.cpus.into()))),
     ("memory_bytes", "Installed memory.", |it| Some(Whole(it.memory_bytes))),
     ("lease_age_seconds", "Time since its last heartbeat.", |it| it.lease_age_ms.map(Thousandths)),
+    ("lease_margin_seconds", "Least time left of its lease in the last 5 minutes.", |it| {
+        it.lease_margin_ms.map(Thousandths)
+    }),
+    ("lease_margin_low", "Whether less than half was left while it ran HA VMs.", |it| {
+        it.lease_margin_low.map(Into::into)
+    }),
+    ("stall_seconds", "Longest delay of its lease thread in the last 5 minutes.", |it| {
+        it.stall_ms.map(Thousandths)
+    }),
     ("hot", "Whether the node overheats.", |it| Some(it.hot.into())),
     ("disk_full", "Whether the data directory's disk is full.", |it| it.disk_full.map(Into::into)),
     ("ksm_saved_bytes", "Memory saved by KSM.", |it| Some(Whole(it.usage?.ksm_saved_bytes))),

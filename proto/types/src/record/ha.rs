@@ -58,8 +58,8 @@ pub struct FencedRecord {
     pub vms: String,
 }
 
-/// What was last done to a node's power from outside, or tried. What was done before is in the record's
-/// history.
+/// What was last done to a node's power from outside, or tried, or how its previous boot ended.
+/// Earlier events are in the record's history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PowerRecord {
     /// Why, by which agents of which levels, and what came of it, for people. Never an agent's own words.

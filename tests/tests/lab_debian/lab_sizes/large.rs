@@ -74,6 +74,7 @@ impl Large {
         let last = self.subject.wait_writes(site, now())?;
         ensure!(last.node == pair.secondary, "the guest did not fail over: {last:?}");
         self.recover(site)?;
+        site.lab.wait_boot_cause(pair.secondary, pair.primary, "unknown cause")?;
         self.subject.check(site).map(drop)
     }
 

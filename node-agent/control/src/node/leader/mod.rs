@@ -6,6 +6,7 @@ pub mod checks;
 mod devices;
 pub mod fencing;
 mod holders;
+mod reported;
 pub mod troubles;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::WatchdogError;
 use super::limits::SOFTDOG;
+use super::{WDIOF_CARDRESET, WatchdogError};
 
 /// A device that exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +53,14 @@ fn describe(sys: &Path, path: PathBuf) -> Candidate {
     let read = |file| fs::read_to_string(directory.join(file)).unwrap_or_default();
     let identity = read("identity").trim().to_owned();
     Candidate { path, identity, may_be_armed: read("state").trim() != "inactive" }
+}
+
+/// Whether a driver says that its watchdog caused this boot. Many cannot tell, softdog among them.
+pub fn reports_reset() -> bool {
+    fs::read_dir("/sys/class/watchdog").into_iter().flatten().flatten().any(|device| {
+        let status = fs::read_to_string(device.path().join("bootstatus")).unwrap_or_default();
+        status.trim().parse::<libc::c_int>().is_ok_and(|status| status & WDIOF_CARDRESET != 0)
+    })
 }
 
 /// Runs `modprobe softdog`. Blocks.

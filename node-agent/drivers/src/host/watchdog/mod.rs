@@ -18,7 +18,7 @@ use std::time::Duration;
 use ha_manager::{Timing, UnfitWatchdog};
 use nix::errno::Errno;
 
-pub use self::devices::{Candidate, candidates, load_softdog};
+pub use self::devices::{Candidate, candidates, load_softdog, reports_reset};
 pub use self::limits::{SOFTDOG, check_shortest_timeout};
 
 /// The `action` of a [`WatchdogError::Io`] for a device that could not be opened.
