@@ -32,6 +32,7 @@ mod devices;
 pub mod drain;
 pub mod edit;
 pub mod handover;
+mod host_cpus;
 pub mod isolation;
 pub mod lease;
 mod load;
@@ -55,6 +56,7 @@ pub use by_hand::{ByHand, FenceDenied, plan_by_hand};
 pub use detector::{Detector, NodeState, Verdict};
 pub use devices::Devices;
 pub use edit::{Edit, edits, edits_confirmed_off};
+pub use host_cpus::HostCpus;
 pub use lease::{Ack, InvalidLease, LeaseState, NodeLease, Timing, UnfitWatchdog};
 pub use outages::note_lost_pools;
 pub use placement::{

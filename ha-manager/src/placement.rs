@@ -103,6 +103,12 @@ pub enum Denied {
     /// Too few of its reserved huge pages are left.
     #[error("the node does not have enough free huge pages of the VM's size: reserve more")]
     NoHugePages,
+    /// See [`crate::HostCpus`].
+    #[error(
+        "the VM has cpu = \"host\", and the node's CPU lacks features or protections of the present \
+         one, or one of the nodes is not upgraded: stop the VM to move it there"
+    )]
+    OtherCpu,
 }
 
 /// No node can take the VM; each with its reason.
@@ -135,6 +141,8 @@ pub(crate) struct Wanted<'a> {
     pub(crate) stay: Option<NodeId>,
     /// It runs, and cannot stay: it takes the room of those that only wait for their start.
     pub(crate) flees: bool,
+    /// It breaks a rule where it is.
+    pub(crate) misplaced: bool,
     /// It is to run there, and not only to belong to the node while it is stopped.
     pub(crate) runs: bool,
 }
@@ -142,7 +150,7 @@ pub(crate) struct Wanted<'a> {
 impl<'a> Wanted<'a> {
     /// A VM that runs nowhere.
     pub(crate) fn start(name: &'a Name, vm: &'a VmView) -> Self {
-        Self { name, vm, leaving: None, stay: None, flees: false, runs: true }
+        Self { name, vm, leaving: None, stay: None, flees: false, misplaced: false, runs: true }
     }
 
     /// A VM that is to leave its owner.
@@ -240,8 +248,11 @@ impl<'a> Placer<'a> {
             self.check_huge_pages([takes], (node, view))?;
         }
         // An HA VM that cannot stay is restarted there instead.
-        if self.changes_vendor(wanted, view) && !(wanted.flees && wanted.vm.managed()) {
-            return Err(Denied::OtherVendor);
+        if let Some(denied) = self.cpu_obstacle(wanted, (node, view)) {
+            let must_leave = wanted.flees || wanted.misplaced && denied == Denied::OtherCpu;
+            if !(must_leave && wanted.vm.managed()) {
+                return Err(denied);
+            }
         }
         // What runs nowhere is better off there than nowhere.
         if wanted.leaving.is_some() && self.observations.cut_off(node, wanted.vm).is_some() {
@@ -283,12 +294,21 @@ impl<'a> Placer<'a> {
         devices.suffice(name, node, is_there).then_some(()).ok_or(Denied::DeviceTaken)
     }
 
-    /// Whether this would be a live migration to a CPU of another vendor.
-    pub(crate) fn changes_vendor(&self, wanted: Wanted<'_>, target: &NodeView) -> bool {
-        let source = wanted.leaving.and_then(|node| self.state.nodes.get(&node));
-        wanted.vm.mobility == Mobility::Live
-            && source.is_some_and(|source| source.record.cpu_vendor_differs(&target.record))
-            && wanted.vm.places().at.is_some()
+    /// Why the target's CPU rules out a live migration, if this move would be one.
+    pub(crate) fn cpu_obstacle(
+        &self,
+        wanted: Wanted<'_>,
+        (node, target): (NodeId, &NodeView),
+    ) -> Option<Denied> {
+        let from = wanted.leaving?;
+        if wanted.vm.mobility != Mobility::Live || wanted.vm.places().at.is_none() {
+            return None;
+        }
+        if self.state.rules.host_cpus.forbids(wanted.name, from, node) {
+            return Some(Denied::OtherCpu);
+        }
+        let source = self.state.nodes.get(&from)?;
+        source.record.cpu_vendor_differs(&target.record).then_some(Denied::OtherVendor)
     }
 
     pub(crate) fn check_node(
@@ -525,8 +545,8 @@ impl<'a> Placer<'a> {
             match self.check_with(wanted, takes, (*node, view), mates.as_ref()) {
                 Ok(()) => {
                     let rank = self.rank_with(wanted, takes, (*node, view), ruled);
-                    let ranked =
-                        ((self.changes_vendor(wanted, view), rank), &view.record.name, *node);
+                    let restarts = self.cpu_obstacle(wanted, (*node, view)).is_some();
+                    let ranked = ((restarts, rank), &view.record.name, *node);
                     if best.as_ref().is_none_or(|best| ranked < *best) {
                         best = Some(ranked);
                     }

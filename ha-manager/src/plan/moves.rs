@@ -388,9 +388,8 @@ impl<'a> Planner<'a> {
         }
         let moving = match cause {
             Cause::Evacuation => Wanted::fleeing(name, vm),
-            Cause::Heat | Cause::Rule | Cause::Failback | Cause::Rebalance => {
-                Wanted::moving(name, vm)
-            }
+            Cause::Rule => Wanted { misplaced: true, ..Wanted::moving(name, vm) },
+            Cause::Heat | Cause::Failback | Cause::Rebalance => Wanted::moving(name, vm),
         };
         let choice = match to {
             None => self.placer.choose(moving),
@@ -440,10 +439,10 @@ impl<'a> Planner<'a> {
         self.placer.load.place(name, |places| places.to = Some(to));
         let to_name = self.name_of(to);
         let target = self.state().nodes.get(&to);
-        let other_vendor =
-            target.is_some_and(|view| self.placer.changes_vendor(Wanted::moving(name, vm), view));
+        let obstacle =
+            target.and_then(|view| self.placer.cpu_obstacle(Wanted::moving(name, vm), (to, view)));
         let live = vm.mobility == Mobility::Live
-            && !other_vendor
+            && obstacle.is_none()
             && !self.migrations_are_hopeless(name, vm);
         let vm = vm_ref(name, vm);
         let (report, action);
@@ -461,7 +460,10 @@ impl<'a> Planner<'a> {
     fn migrations_are_hopeless(&self, name: &Name, vm: &VmView) -> bool {
         let owner = vm.placement.owner;
         let view = self.state().nodes.get(&owner);
+        // Only the target finds out whether it can give such a guest its TSC rate.
+        let has_host_cpu = self.state().rules.host_cpus.vms.contains(name);
         let urgent = view.is_some_and(|view| view.record.absence.is_some())
+            || has_host_cpu && view.is_some_and(|view| view.record.maintenance)
             || self.placer.observations.pool_lost(owner, vm).is_some()
             || self.placer.observations.disk_faults.contains_key(name) && vm.disks_failed_on(owner);
         let failed = self.placer.observations.failed_migrations.get(name);

@@ -18,7 +18,7 @@ use proto_types::documents::{RuleSpec, RulesDocument};
 use proto_types::{ByteSize, Name, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::{Devices, Unreadable};
+use crate::{Devices, HostCpus, Unreadable};
 
 pub use conflicts::Conflict;
 pub use proto_types::documents::{RuleKind as Kind, WEIGHT_MAX};
@@ -84,6 +84,7 @@ pub struct Rules {
     devices: Devices,
     /// The page size of each VM with huge pages.
     huge_pages: BTreeMap<Name, ByteSize>,
+    pub(crate) host_cpus: HostCpus,
     pub(crate) unreadable: Unreadable,
 }
 
@@ -165,6 +166,12 @@ impl Rules {
     pub fn with_huge_pages(mut self, vms: impl IntoIterator<Item = (Name, ByteSize)>) -> Self {
         self.huge_pages.extend(vms);
         self
+    }
+
+    /// Limits the live migrations of VMs with `cpu = "host"`.
+    #[must_use]
+    pub fn with_host_cpus(self, host_cpus: HostCpus) -> Self {
+        Self { host_cpus, ..self }
     }
 
     /// The index in a node's `huge_bytes` of the pages that the VM needs, if it needs any.

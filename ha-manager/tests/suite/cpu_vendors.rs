@@ -1,6 +1,8 @@
-//! Placement in a cluster whose nodes have CPUs of different vendors.
+//! Placement in a cluster whose nodes have CPUs of different vendors or models.
 
-use ha_manager::{Denied, check_target, place};
+use std::sync::Arc;
+
+use ha_manager::{Attempts, Denied, HostCpus, Rules, check_target, place};
 use proto_types::record::CpuidRecord;
 
 use crate::common::{Cluster, id, name};
@@ -41,4 +43,31 @@ fn a_drain_migrates_within_the_vendor_and_else_restarts_only_ha_vms() {
 
     let cluster = mixed(&format!("node1 alive drained\nnode2 alive\nnode3 alive drained\n{vms}"));
     assert_eq!(cluster.actions(), ["relocate a g3 r40 node1 -> node2"]);
+}
+
+#[test]
+fn a_drain_migrates_a_host_cpu_where_it_can_and_else_restarts_only_ha_vms() {
+    let with_node3 = |node3: &str| {
+        let vms = "vm a on node1 started ha home=node1\nvm b on node1 started";
+        let mut cluster =
+            Cluster::new(&format!("node1 alive drained\nnode2 alive\nnode3 {node3}\n{vms}"));
+        cluster.state.rules = Arc::new(Rules::default().with_host_cpus(HostCpus {
+            vms: [name("a"), name("b")].into(),
+            models: [(id("node1"), 1), (id("node2"), 0), (id("node3"), 1)].into(),
+            compatible: [(0, 0), (0, 1), (1, 1)].into(),
+        }));
+        cluster
+    };
+    let mut cluster = with_node3("alive");
+    let live = ["migrate a g3 r40 node1 -> node3", "migrate b g3 r40 node1 -> node3"];
+    assert_eq!(cluster.actions(), live);
+    assert_eq!(with_node3("alive drained").actions(), ["relocate a g3 r40 node1 -> node2"]);
+
+    let (Cluster { state, observations, policy, .. }, a) = (&cluster, name("a"));
+    let by_hand = check_target(state, observations, policy, &a, &state.vms[&a], id("node2"));
+    assert_eq!(by_hand, Err(Denied::OtherCpu));
+
+    cluster.observations.failed_migrations.insert(a, Attempts { failures: 3, last_ms: 0 });
+    cluster.now.boottime_ms = 3_600_000;
+    assert!(cluster.actions().iter().any(|it| it == "relocate a g3 r40 node1 -> node3"));
 }

@@ -14,6 +14,7 @@ mod edit;
 mod golden;
 mod guards;
 mod ha;
+mod host_cpu;
 mod image_formats;
 mod images;
 mod ipv6;

@@ -33,7 +33,6 @@ fn pending_changes_wait_for_a_cold_start() {
     machines.ctl("vm set web protected=true").good();
     assert_eq!(pending(&machines, "web"), ["cpu", "memory"]);
     assert_eq!(machines.vm("web").description, "live");
-    // `cpu = "host"` would forbid this.
     machines.ctl("vm migrate web n2").good();
     assert_eq!(running(&machines, "web")["memory"], "64MiB");
     assert_ne!(machines.ctl("vm revert web cpus").exit, Some(0));

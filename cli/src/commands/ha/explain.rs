@@ -19,7 +19,9 @@ fn table(explanation: &v1::Explanation) -> String {
     let retry = explanation.retry_at_unix_ms.map(output::from_now).unwrap_or_default();
     let moves = match explanation.mobility.as_str() {
         "live" => "live",
-        "cold" => "only while stopped: it uses the host's CPU model or host devices",
+        "cold" => {
+            "only while stopped: it uses host devices, or the host's CPU under a leader of an earlier release"
+        }
         _ => "never: some of its files are on node-local storage",
     };
     let managed = match (explanation.ha, super::ignored::asked(&resource)) {

@@ -119,6 +119,12 @@ pub fn arch_capabilities() -> Option<u64> {
     kvm_ioctls::Kvm::new().ok().map(|kvm| host_arch_capabilities(&kvm))
 }
 
+/// The CPU that a node has published.
+#[must_use]
+pub fn cpu_of(node: &NodeRecord) -> Cpu {
+    Cpu { cpuid: list(&node.cpuid), arch_capabilities: node.arch_capabilities }
+}
+
 /// The CPUID and IA32_ARCH_CAPABILITIES of a VM that boots here with `cpu = "baseline"`: what this host shares with
 /// the `nodes` of its vendor. Empty without KVM. It asks KVM, because this node's own record may be out of date.
 ///
@@ -126,11 +132,7 @@ pub fn arch_capabilities() -> Option<u64> {
 /// If KVM does not say what it supports.
 pub fn baseline(nodes: &[NodeRecord]) -> Result<(Vec<CpuidLeaf>, Option<u64>), CpuidError> {
     let Ok(kvm) = kvm_ioctls::Kvm::new() else { return Ok((Vec::new(), None)) };
-    let cpu = |node: &NodeRecord| Cpu {
-        cpuid: list(&node.cpuid),
-        arch_capabilities: node.arch_capabilities,
-    };
-    let shared = Cpu::of_host(&kvm)?.baseline(&nodes.iter().map(cpu).collect::<Vec<_>>())?;
+    let shared = Cpu::of_host(&kvm)?.baseline(&nodes.iter().map(cpu_of).collect::<Vec<_>>())?;
     Ok((shared.cpuid.entries.iter().map(leaf).collect(), shared.arch_capabilities))
 }
 

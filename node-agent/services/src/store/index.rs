@@ -12,7 +12,7 @@ use ha_manager::{ClusterState, Devices, Mobility, Policy, Timing, VmView};
 use proto::documents::{MappingsDocument, NetworksDocument, StorageDocument};
 use proto::record::{DiskClaim, Placement, SnapshotRecord};
 use proto::v1::HaUnreadable;
-use proto::{ByteSize, Name, NodeId, Revision, ValidatedVmSpec, VmSpec, keys};
+use proto::{ByteSize, CpuModel, Name, NodeId, Revision, ValidatedVmSpec, VmSpec, keys};
 use serde::de::DeserializeOwned;
 
 use super::addresses::{Addresses, GuestAddress};
@@ -23,7 +23,7 @@ use super::replicas::Replicas;
 use super::salvage::UnreadablePlacement;
 use super::snapshot::{ClusterKeys, Findings, mobility, wishes};
 use super::vmids::Vmids;
-use super::{Snapshot, mappings, unreadable};
+use super::{Snapshot, host_cpus, mappings, unreadable};
 use crate::storage::{Pools, image_uses};
 
 /// An image as `pool/name`, and whether it is written.
@@ -51,6 +51,8 @@ pub(super) struct Index {
     devices: Devices,
     /// The page size of each VM with huge pages.
     huge_pages: BTreeMap<Name, ByteSize>,
+    /// The VMs with `cpu = "host"`.
+    host_cpu: BTreeSet<Name>,
     replicas: Replicas,
     pub(super) addresses: Addresses,
     pub(super) declared: DeclaredDisks,
@@ -89,6 +91,7 @@ impl Default for Index {
             eligible: BTreeMap::new(),
             devices: Devices::default(),
             huge_pages: BTreeMap::new(),
+            host_cpu: BTreeSet::new(),
             replicas: Replicas::default(),
             addresses: Addresses::default(),
             declared: DeclaredDisks::default(),
@@ -164,6 +167,8 @@ impl Index {
             findings.add(keys::MAPPINGS_DOCUMENT, &read.skipped, unreadable::MAPPING);
             let devices = mappings::with_supply(self.devices.clone(), &read.value, &wanted.0);
             let rules = Arc::unwrap_or_clone(new.state.rules).with_devices(devices);
+            let records = new.state.nodes.values().map(|view| &view.record);
+            let rules = rules.with_host_cpus(host_cpus::compare(&self.host_cpu, records));
             new.state.rules = Arc::new(rules.with_huge_pages(self.huge_pages.clone()));
             new.pools = self.storage.value.records();
             let old = Arc::make_mut(&mut self.snapshot);
@@ -258,6 +263,7 @@ impl Index {
             self.derived_for = None;
         }
         self.set_huge_pages(&name, None);
+        self.set_host_cpu(&name, false);
         self.set_eligible(&name, None);
         self.set_held(&name, false);
         Arc::make_mut(&mut self.snapshot).state.vms.remove(&name);
@@ -326,11 +332,21 @@ impl Index {
             self.derived_for = None;
         }
         let page_size = spec.and_then(|spec| spec.hugepages);
+        let has_host_cpu = spec.is_some_and(|spec| spec.cpu == CpuModel::Host);
         self.set_huge_pages(&name, page_size);
+        self.set_host_cpu(&name, has_host_cpu);
         self.set_eligible(&name, eligible);
         self.set_held(&name, is_held);
         let view = VmView { placement, mod_revision, mobility, wishes };
         Arc::make_mut(&mut self.snapshot).state.vms.insert(name, view);
+    }
+
+    fn set_host_cpu(&mut self, name: &Name, has: bool) {
+        let changed =
+            if has { self.host_cpu.insert(name.clone()) } else { self.host_cpu.remove(name) };
+        if changed {
+            self.derived_for = None;
+        }
     }
 
     fn set_huge_pages(&mut self, name: &Name, page_size: Option<ByteSize>) {

@@ -51,8 +51,9 @@ fn any_write(random: &mut Random) -> (String, Vec<u8>) {
             let (image, readonly) = (random.pick(&IMAGES), random.pick(&["true", "false"]));
             // A document with the third model is invalid.
             let cpu = random.pick(&["baseline", "baseline", "host", "unknown"]);
+            let usb = if number == 1 { "machine = 'q35'\nusb = [{ mapping = 'a' }]\n" } else { "" };
             let text = format!(
-                "name = \"{vm}\"\nmemory = \"64MiB\"\ncpu = \"{cpu}\"\n[boot]\nkernel = \"a/kernel\"\n\
+                "name = \"{vm}\"\nmemory = \"64MiB\"\ncpu = \"{cpu}\"\n{usb}[boot]\nkernel = \"a/kernel\"\n\
                  [[disks]]\nimage = \"{image}\"\nreadonly = {readonly}\n[ha]\npriority = {number}\n"
             );
             (keys::vm_document(&vm), text)

@@ -17,6 +17,7 @@ mod documents;
 mod error;
 pub mod events;
 pub mod firewall;
+mod host_cpus;
 mod index;
 #[cfg(test)]
 mod index_tests;

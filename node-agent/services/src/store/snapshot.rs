@@ -12,7 +12,7 @@ use proto::record::{
     DisarmedRecord, FailuresRecord, NodeRecord, PoolRecord, UnarmedRecord, Unknown,
 };
 use proto::v1::HaUnreadable;
-use proto::{CpuModel, Name, NodeId, Revision, VmSpec, keys, parse_image};
+use proto::{Name, NodeId, Revision, VmSpec, keys, parse_image};
 use serde::de::DeserializeOwned;
 
 use super::documents::name_in;
@@ -211,11 +211,7 @@ pub(super) fn mobility(
     if !(spec.pci.is_empty() && spec.usb.is_empty()) {
         return (Mobility::Cold, eligible);
     }
-    match spec.cpu {
-        // Another processor may lack what the guest has found.
-        CpuModel::Host => (Mobility::Cold, eligible),
-        CpuModel::Baseline => (Mobility::Live, eligible),
-    }
+    (Mobility::Live, eligible)
 }
 
 pub(super) fn wishes(spec: &VmSpec) -> Wishes {

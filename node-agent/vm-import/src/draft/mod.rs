@@ -169,7 +169,7 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn cpu_model(&mut self, key: &str, value: &str, is_host: bool) {
         if is_host {
-            let detail = "cpu = host; set it to baseline to allow live migration";
+            let detail = "cpu = host: it migrates live only to nodes that can provide the same CPU";
             self.set(key, value, detail, |spec| spec.cpu = CpuModel::Host);
         } else {
             self.mapped(key, value, "cpu = baseline: the features that all nodes have");

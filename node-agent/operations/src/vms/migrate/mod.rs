@@ -25,7 +25,7 @@ use ha_manager::{
 };
 use proto::record::{Phase, Placement};
 use proto::v1::{MigrateVmRequest, MigrationCheck, MigrationDone, MigrationProgress, OnTimeout};
-use proto::{CpuModel, Name, NodeId, Reason, keys};
+use proto::{Name, NodeId, Reason, keys};
 
 use self::local_disks::LocalDisks;
 use super::Vms;
@@ -161,7 +161,7 @@ async fn find_target(
         return Err(Failure::new(Reason::NotMigratable, cause).with_remedy(remedy));
     }
     let target = choose_target(vms, caller, (vm, view), request, (&snapshot, &observations))?;
-    check_process(&vms.supervisor, vm, &snapshot).await?;
+    check_process(&vms.supervisor, vm).await?;
     Ok(target)
 }
 
@@ -253,18 +253,7 @@ fn check_phase(peers: &Peers, vm: &Name, phase: Phase) -> Result<(), Failure> {
 }
 
 /// Whether the VM's process is in a state to be moved.
-async fn check_process(
-    supervisor: &Supervisor,
-    vm: &Name,
-    snapshot: &Snapshot,
-) -> Result<(), Failure> {
-    let spec =
-        snapshot.documents.get(vm).and_then(|text| crate::store::lenient::vm_spec(text).ok());
-    if spec.is_some_and(|spec| spec.cpu == CpuModel::Host) {
-        let cause = format!("VM `{vm}` has cpu = \"host\", which ties it to this node's processor");
-        let remedy = "set cpu = \"baseline\" in its document, then stop and start the VM";
-        return Err(Failure::new(Reason::NotMigratable, cause).with_remedy_after("; ", remedy));
-    }
+pub(super) async fn check_process(supervisor: &Supervisor, vm: &Name) -> Result<(), Failure> {
     let refuse = |why: &str| Failure::new(Reason::WrongState, format!("VM `{vm}` {why}"));
     match supervisor.status(vm).await?.state {
         VmState::Running => Ok(()),
