@@ -9,6 +9,7 @@ const ADDED_METHODS: &[(&str, &str)] = &[
     ("Peer", "track_connections"),
     ("Vms", "delete_with_disks"),
     ("Vms", "reboot"),
+    ("Vms", "refresh"),
     ("Tasks", "list_unfinished"),
     ("Tasks", "resolve"),
     ("Vms", "rename"),

@@ -126,6 +126,15 @@ pub(crate) enum Command {
         #[command(flatten)]
         targets: Targets,
     },
+    /// Replace a running VM's VMM without a reboot
+    ///
+    /// Moves the guest into a new process on the same node, which needs free memory for a second
+    /// copy of the VM. Disks are not copied. Filters and `--all` select only VMs with an old VMM.
+    #[command(after_help = "Examples:\n  clusterctl vm refresh web\n  clusterctl vm refresh --all")]
+    Refresh {
+        #[command(flatten)]
+        targets: Targets,
+    },
     /// Hard-reset a VM
     ///
     /// WARNING: this is equivalent to pressing the reset button, and unsaved guest data is lost.
@@ -495,6 +504,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         }
         Command::Start { targets } => action::run(session, Action::Start, targets).await,
         Command::Stop { targets } => action::run(session, Action::Stop, targets).await,
+        Command::Refresh { targets } => action::run(session, Action::Refresh, targets).await,
         Command::Reset { targets } => action::run(session, Action::Reset, targets).await,
         Command::Pause { targets } => action::run(session, Action::Pause, targets).await,
         Command::Resume { targets } => action::run(session, Action::Resume, targets).await,

@@ -318,6 +318,17 @@ impl Vms for Api {
         task(vms::reboot::reboot(&vms::Vms::of(&node), &caller, &vm, timeout_s, force).await)
     }
 
+    async fn refresh(&self, request: Request<VmRequest>) -> Result<Response<TaskRef>, Status> {
+        let (node, caller) = (self.node()?, Caller::of(&request)?);
+        let message = request.into_inner();
+        let vm = vm_named(&node, &message.vm).await?;
+        if let Some((to, channel)) = owner(&node, &vm).await? {
+            let answer = VmsClient::new(channel).refresh(caller.request(message)?).await;
+            return answer.map_err(|status| node.peers().unreachable(to, &status));
+        }
+        task(vms::refresh::refresh(&vms::Vms::of(&node), &caller, &vm).await)
+    }
+
     async fn rename(&self, request: Request<RenameVmRequest>) -> Result<Response<Vm>, Status> {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();

@@ -213,12 +213,19 @@ pub struct IncomingLaunch {
     pub heard: Option<LifeSign>,
 }
 
+impl IncomingLaunch {
+    /// Begins the ID of a refresh: a migration within one node, which keeps the generation.
+    pub const REFRESH: &str = "refresh-";
+}
+
 impl Launch {
     /// In whose name it locks its disks. A receiving process runs at the generation that the commit will give it.
     #[must_use]
     pub fn writer(&self) -> Writer {
-        let generation =
-            if self.incoming.is_some() { self.generation.next() } else { self.generation };
+        let changes_node =
+            |it: &IncomingLaunch| !it.migration_id.starts_with(IncomingLaunch::REFRESH);
+        let is_raised = self.incoming.as_ref().is_some_and(changes_node);
+        let generation = if is_raised { self.generation.next() } else { self.generation };
         Writer { vm_id: self.vm_id, generation, fenced: self.fenced_locks.clone() }
     }
 

@@ -42,6 +42,11 @@ impl Machines {
         Self::with_disks(&[("RESTART_AGENT", "1")])
     }
 
+    /// The same with agents that crash at the point that their machine's `/run/crash` names.
+    pub(crate) fn with_crash_points() -> Option<Self> {
+        Self::with_disks(&[("RESTART_AGENT", "1"), ("HOLDFAST_CRASH_FILE", "/run/crash")])
+    }
+
     /// The same with restarting agents of another release; see `machine.sh`.
     pub(crate) fn with_old_agents(program: String) -> Option<Self> {
         Self::with_disks(vec![("OLD_AGENT", &*program.leak())].leak())

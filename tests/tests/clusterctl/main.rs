@@ -34,6 +34,7 @@ mod policy;
 mod previous_release;
 mod qcow2;
 mod recovery;
+mod refresh;
 mod resets;
 mod rig;
 mod running;

@@ -91,6 +91,11 @@ fn a_cluster_at_level_1_rolls_forward_and_back_under_a_running_vm() {
     for node in ["n3", "n2", "n1"] {
         install(&machines, node, NEW);
     }
+    assert!(machines.vm("web").old_vmm);
+    let generation = machines.vm("web").generation;
+    machines.ctl("vm refresh web").good();
+    let refreshed = machines.vm("web");
+    assert_eq!((refreshed.old_vmm, refreshed.generation), (false, generation));
     let finished = machines.ctl("cluster upgrade finish").good();
     assert!(finished.contains(&format!("from 1 to {}", Level::MAX)), "{finished}");
     resume("old-process");

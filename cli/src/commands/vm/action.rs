@@ -1,5 +1,5 @@
 //! The actions that apply to one VM or to several: start, shutdown, reboot, stop, reset, pause,
-//! resume and delete. Each VM gets its own request and its own task.
+//! resume, refresh and delete. Each VM gets its own request and its own task.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +26,7 @@ pub(super) enum Action {
     Reset,
     Pause,
     Resume,
+    Refresh,
     Delete { with_disks: bool, yes: bool },
 }
 
@@ -39,6 +40,7 @@ impl Action {
             Self::Reset => "reset",
             Self::Pause => "pause",
             Self::Resume => "resume",
+            Self::Refresh => "refresh",
             Self::Delete { .. } => "delete",
         }
     }
@@ -58,6 +60,7 @@ impl Action {
             Self::Stop => phase == "stopped" && vm.requested != "started",
             Self::Shutdown { .. } | Self::Reboot { .. } => is_off,
             Self::Reset | Self::Pause | Self::Resume => is_off,
+            Self::Refresh => !vm.old_vmm,
             Self::Delete { .. } => false,
         }
     }
@@ -79,6 +82,7 @@ impl Action {
                 Self::Reset => client.reset(plain).await,
                 Self::Pause => client.pause(plain).await,
                 Self::Resume => client.resume(plain).await,
+                Self::Refresh => client.refresh(plain).await,
                 Self::Delete { with_disks: false, .. } => client.delete(plain).await,
                 Self::Delete { with_disks: true, .. } => client.delete_with_disks(plain).await,
             }

@@ -63,7 +63,7 @@ pub(super) fn list_table(vms: &[v1::Vm]) -> String {
 }
 
 pub(super) fn vm_table(vm: &v1::Vm) -> String {
-    let old_vmm = "old; to renew it, migrate the VM to an upgraded node";
+    let old_vmm = "old; to renew it, use `clusterctl vm refresh` once its node is upgraded";
     let replicated = vm.replicated_disks.iter().map(storage::status::disk_lines);
     let [cpu_used, disk_io, network_io, uptime] = usage::fields(vm.usage.as_ref(), vm.cpus);
     output::fields([

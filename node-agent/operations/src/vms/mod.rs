@@ -27,6 +27,7 @@ pub mod migrate;
 pub mod old_vmm;
 pub mod provision;
 pub mod reboot;
+pub mod refresh;
 mod released;
 pub mod rename;
 pub mod snapshot_moves;

@@ -33,7 +33,7 @@ pub async fn reboot(
     })
 }
 
-async fn check_running(vms: &Vms, vm: &Name) -> Result<Placement, Failure> {
+pub(super) async fn check_running(vms: &Vms, vm: &Name) -> Result<Placement, Failure> {
     let present = placement(&vms.store, vm).await?;
     refuse_migrating(vm, present.phase)?;
     running_here(vms, vm, &present)?;

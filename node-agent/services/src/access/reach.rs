@@ -34,7 +34,7 @@ impl Reach {
             ) => Self::Own,
             ("Vms", "Show" | "Log" | "Console" | "ConnectPort" | "Rename" | "RevertPending")
             | ("Vms", "Start" | "Shutdown" | "Stop" | "Reset" | "Reboot" | "Pause" | "Resume")
-            | ("Vms", "Migrate" | "CheckMigration" | "Delete" | "DeleteWithDisks")
+            | ("Vms", "Migrate" | "CheckMigration" | "Refresh" | "Delete" | "DeleteWithDisks")
             | ("Vms", "CreateSnapshot" | "ListSnapshots" | "RestoreSnapshot" | "DeleteSnapshot")
             | ("Displays", "ConnectDisplay" | "Screenshot" | "SendKeys")
             | ("Guests", "StartCommand" | "PollCommand")

@@ -102,6 +102,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("Delete", OPERATOR, ""),
             ("DeleteWithDisks", OPERATOR, ""),
             ("Reboot", OPERATOR, ""),
+            ("Refresh", OPERATOR, ""),
             ("Rename", OPERATOR, ""),
             ("RevertPending", OPERATOR, ""),
             ("Select", VIEWER, ""),

@@ -99,7 +99,7 @@ fn each_role_may_do_what_it_may_and_no_more() {
                  Imports.ImportVm Storage.DeleteImage Storage.ImportImage Tasks.Cancel \
                  Vms.CheckMigration Vms.ConnectPort Vms.Console Vms.Copy Vms.Create \
                  Vms.CreateSnapshot Vms.Delete Vms.DeleteSnapshot Vms.DeleteWithDisks Vms.Migrate \
-                 Vms.Pause Vms.Reboot Vms.Rename Vms.Reset Vms.RestoreSnapshot Vms.Resume \
+                 Vms.Pause Vms.Reboot Vms.Refresh Vms.Rename Vms.Reset Vms.RestoreSnapshot Vms.Resume \
                  Vms.RevertPending Vms.Shutdown Vms.Start Vms.Stop \
                  Volumes.MoveDisk Volumes.ResizeDisk";
     assert_eq!(more(&operator, &viewer).join(" "), works);

@@ -9,7 +9,7 @@ static FILE: LazyLock<Option<Mutex<String>>> =
     LazyLock::new(|| std::env::var("HOLDFAST_CRASH_FILE").ok().map(Mutex::new));
 
 /// Counts a point, and kills or stops the agent if it is the one that the file names.
-pub(super) fn point(kind: &str, name: &str) {
+pub fn point(kind: &str, name: &str) {
     let Some(file) = &*FILE else { return };
     let file = super::lock(file);
     let Ok(text) = fs::read_to_string(&*file) else { return };

@@ -38,6 +38,7 @@ use uuid::Uuid;
 
 pub use self::begin::Begin;
 pub use self::cleanup::{Cleaned, Cleaner, Cleanup};
+pub use self::crash::point as crash_point;
 pub use self::handle::Operation;
 pub use self::kind::Kind;
 pub use self::record::Holder;

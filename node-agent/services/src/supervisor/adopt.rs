@@ -8,7 +8,7 @@ use proto::Name;
 use super::process::ProcessHandle;
 use super::{
     Entry, ExitReason, Files, Live, RunningVm, StateFile, Supervisor, VmError, VmState, client,
-    rebuild,
+    rebuild, refresh, spare,
 };
 use crate::host::clock;
 
@@ -29,6 +29,7 @@ impl Supervisor {
     /// would be started once more.
     pub fn adopt_all(&self) -> Result<Vec<RunningVm>, VmError> {
         for (name, files) in Files::all(&self.shared.config.run_dir)? {
+            spare::discard(&Files::spare(&self.shared.config.run_dir, &name));
             if let Err(error) = self.adopt(&name, files.clone()) {
                 tracing::error!(
                     vm = %name,
@@ -127,6 +128,10 @@ impl Supervisor {
 
     fn retire(&self, live: &Arc<Live>, reason: ExitReason) {
         let name = &live.state.name;
+        if self.is_replaced(live) {
+            live.gone.send_replace(Some(ExitReason::Migrated));
+            return;
+        }
         tracing::info!(vm = %name, %reason, "its process ended");
         let drained = matches!(
             reason,
@@ -139,7 +144,8 @@ impl Supervisor {
         self.clean_up(&live.files, &live.state);
         let mut generation = live.last().generation;
         // After a handover, the guest may power off before a status has reported its new generation.
-        if reason == ExitReason::GuestShutdown && live.last().incoming.is_some() {
+        let arrives = live.last().incoming.as_deref().is_some_and(|id| !refresh::is_refresh(id));
+        if reason == ExitReason::GuestShutdown && arrives {
             generation = live.state.generation.next();
         }
         let vm_id = live.state.vm_id;
@@ -205,6 +211,7 @@ impl Live {
             ha: std::sync::atomic::AtomicBool::new(state.ha),
             memory: super::memory::ToldMemory::new(state.memory_bytes),
             usage: std::sync::Arc::default(),
+            replaced: std::sync::atomic::AtomicBool::new(false),
             merges: std::sync::atomic::AtomicBool::new(false),
             left_alone: std::sync::atomic::AtomicBool::new(false),
             files,

@@ -6,7 +6,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
-use proto::Name;
 
 const ROOT: &str = "/sys/fs/cgroup";
 /// File caches and the VMM's own memory may grow to this beside the guest's memory.
@@ -18,7 +17,7 @@ const THREADS_MAX: u32 = 768;
 
 /// Makes a VM's cgroup; `None` where the host has no writable cgroup v2, with the reason logged.
 #[must_use]
-pub(super) fn make(run_dir: &Path, vm: &Name, memory_bytes: u64, cpus: u32) -> Option<PathBuf> {
+pub(super) fn make(run_dir: &Path, vm: &str, memory_bytes: u64, cpus: u32) -> Option<PathBuf> {
     let root = Path::new(ROOT);
     let unified = statfs(root).is_ok_and(|found| found.filesystem_type() == CGROUP2_SUPER_MAGIC);
     if !unified {
@@ -37,13 +36,13 @@ pub(super) fn make(run_dir: &Path, vm: &Name, memory_bytes: u64, cpus: u32) -> O
 fn try_make(
     root: &Path,
     run_dir: &Path,
-    vm: &Name,
+    vm: &str,
     memory_bytes: u64,
     cpus: u32,
 ) -> io::Result<PathBuf> {
     let ours = root.join("holdfast");
     let instance = ours.join(instance_name(run_dir));
-    let cgroup = instance.join(vm.as_str());
+    let cgroup = instance.join(vm);
     fs::create_dir_all(&cgroup)?;
     for parent in [root, ours.as_path(), instance.as_path()] {
         // Controllers that the host keeps for itself are missing below; the limits then are too.

@@ -149,26 +149,7 @@ pub fn resolve(
         Purpose::Receive { .. } => reading.existing(image),
     };
     let cdroms = spec.cdroms.iter().map(disc).collect::<Result<_, _>>()?;
-    let mut nics = Vec::with_capacity(spec.nics.len());
-    for (index, nic) in spec.nics.iter().enumerate() {
-        let network = networks
-            .iter()
-            .find(|network| network.name == nic.network)
-            .ok_or_else(|| ResolveError::UnknownNetwork(nic.network.clone()))?;
-        let mac = match &nic.mac {
-            Some(text) => parse_mac(text).ok_or_else(|| ResolveError::Mac(text.clone()))?,
-            None => mac_of(vm_id, index),
-        };
-        let (bridge, uplink) = (network.bridge.clone(), network.uplink.clone());
-        let queues = u16::try_from(spec.queues_of(nic)).unwrap_or(1);
-        let port = vm_process::Port {
-            vlan: nic.vlan.or(network.vlan),
-            trunks: nic.trunks.clone(),
-            mtu: network.mtu,
-            node_address: network.node_address.clone(),
-        };
-        nics.push(Nic { bridge, uplink, mac, queues, port });
-    }
+    let nics = resolve_nics(spec, vm_id, networks)?;
     Ok(Launch {
         name: spec.name.clone(),
         vm_id,
@@ -194,6 +175,35 @@ pub fn resolve(
             ..super::roms::find(spec, &firmware.bios)?
         },
     })
+}
+
+/// The NICs of a document, on this node's bridges.
+pub fn resolve_nics(
+    spec: &VmSpec,
+    vm_id: VmId,
+    networks: &[NetworkRecord],
+) -> Result<Vec<Nic>, ResolveError> {
+    let mut nics = Vec::with_capacity(spec.nics.len());
+    for (index, nic) in spec.nics.iter().enumerate() {
+        let network = networks
+            .iter()
+            .find(|network| network.name == nic.network)
+            .ok_or_else(|| ResolveError::UnknownNetwork(nic.network.clone()))?;
+        let mac = match &nic.mac {
+            Some(text) => parse_mac(text).ok_or_else(|| ResolveError::Mac(text.clone()))?,
+            None => mac_of(vm_id, index),
+        };
+        let (bridge, uplink) = (network.bridge.clone(), network.uplink.clone());
+        let queues = u16::try_from(spec.queues_of(nic)).unwrap_or(1);
+        let port = vm_process::Port {
+            vlan: nic.vlan.or(network.vlan),
+            trunks: nic.trunks.clone(),
+            mtu: network.mtu,
+            node_address: network.node_address.clone(),
+        };
+        nics.push(Nic { bridge, uplink, mac, queues, port });
+    }
+    Ok(nics)
 }
 
 /// A new TPM's image is all zeros. One that was lost is refused, as a lost disk is.

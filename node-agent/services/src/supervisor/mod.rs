@@ -12,7 +12,8 @@
 //! ```
 //!
 //! Invariants: one process per VM name; a process is identified by pid *and* start time, and is
-//! signalled through its pidfd only; a process that ends is reported exactly once.
+//! signalled through its pidfd only; a process that ends is reported exactly once. The second
+//! process of a [`Refresh`] never runs the guest, and is not listed or reported.
 
 mod adopt;
 mod backup;
@@ -40,9 +41,11 @@ mod passthrough;
 mod process;
 mod program;
 mod rebuild;
+mod refresh;
 mod roms;
 mod sockets;
 mod space;
+mod spare;
 mod start;
 #[cfg(test)]
 mod start_tests;
@@ -70,9 +73,10 @@ use tonic::transport::Channel;
 
 pub use backup::BackupReader;
 pub use disks::VmDisks;
-pub use launch::{NodeFirmware, Purpose, ResolveError, mac_of, resolve};
+pub use launch::{NodeFirmware, Purpose, ResolveError, mac_of, resolve, resolve_nics};
 pub use left::LeftRunning;
 pub use program::NoProgram;
+pub use refresh::Refresh;
 pub use space::WrittenDisks;
 pub use start::{StartError, Started};
 pub use state::Files;
@@ -235,9 +239,11 @@ impl RunningVm {
             | VmState::Incoming
             | VmState::Stopped => owner::ProcessState::Answers,
         };
+        // The decision expects a receiver to know the generation before the one at which it will run.
+        let behind = u64::from(self.migration_id.as_deref().is_some_and(refresh::is_refresh));
         owner::Process {
             vm_id: self.vm_id,
-            generation: self.generation,
+            generation: Generation(self.generation.0.saturating_sub(behind)),
             receives: self.migration_id.is_some(),
             state,
         }
@@ -378,6 +384,10 @@ struct Shared {
     vms: Mutex<BTreeMap<Name, Entry>>,
     exits: mpsc::UnboundedSender<VmExited>,
     deadlines: deadline::Renewer,
+    /// For the new processes of refreshes, until their commits.
+    spare_deadlines: deadline::Renewer,
+    /// Held during a refresh: each needs its VM's memory twice.
+    refreshing: tokio::sync::Mutex<()>,
     in_flight: in_flight::InFlight,
     networks: crate::network::Networks,
     /// The latest deadline of the node's lease, `CLOCK_BOOTTIME` in nanoseconds.
@@ -408,6 +418,8 @@ struct Live {
     ha: AtomicBool,
     memory: memory::ToldMemory,
     usage: Arc<usage::Gauge>,
+    /// A refresh has given the VM and `files` to another process. Set under the lock of `vms`.
+    replaced: AtomicBool,
     /// The process was asked to allow KSM.
     merges: AtomicBool,
     /// HA leaves the VM alone at present: see [`Supervisor::leave_alone`].
@@ -458,6 +470,8 @@ impl Supervisor {
             vms: Mutex::default(),
             exits,
             deadlines: deadline::Renewer::new(),
+            spare_deadlines: deadline::Renewer::new(),
+            refreshing: tokio::sync::Mutex::new(()),
             in_flight: in_flight::InFlight::default(),
             networks: crate::network::Networks::default(),
             renewed_ns: AtomicU64::new(0),
@@ -603,7 +617,12 @@ impl Supervisor {
         loop {
             let entry = self.vms().get(name).cloned();
             match entry {
-                Some(Entry::Live(live)) => return live.stop(how).await,
+                Some(Entry::Live(live)) => {
+                    let stopped = live.stop(how).await;
+                    if !self.is_replaced(&live) {
+                        return stopped;
+                    }
+                }
                 Some(Entry::Starting { .. }) => tokio::time::sleep(GONE_EVERY).await,
                 None => return Ok(()),
             }
@@ -614,6 +633,7 @@ impl Supervisor {
     /// and needs no runtime: safe to call from any thread.
     pub fn renew_deadlines(&self, deadline_ns: u64) {
         self.shared.renewed_ns.fetch_max(deadline_ns, Ordering::AcqRel);
+        self.shared.spare_deadlines.renew(deadline_ns);
         self.shared.deadlines.renew(deadline_ns);
     }
 
@@ -737,8 +757,13 @@ impl Supervisor {
     }
 
     pub async fn wait_gone(&self, name: &Name) -> Option<ExitReason> {
-        let live = self.live(name).ok()?;
-        Some(live.wait_gone().await)
+        loop {
+            let live = self.live(name).ok()?;
+            let reason = live.wait_gone().await;
+            if !self.is_replaced(&live) {
+                return Some(reason);
+            }
+        }
     }
 
     fn vms(&self) -> MutexGuard<'_, BTreeMap<Name, Entry>> {

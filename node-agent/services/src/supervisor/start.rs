@@ -156,7 +156,7 @@ impl Supervisor {
         self.claim_devices(&mut launch).await?;
         let cgroup = self.shared.config.cgroups.then(|| {
             let memory_bytes = vm_needs_bytes(launch.spec.memory.0);
-            cgroup::make(&self.shared.config.run_dir, &name, memory_bytes, launch.spec.cpus)
+            cgroup::make(&self.shared.config.run_dir, name.as_str(), memory_bytes, launch.spec.cpus)
         });
         attempt.cgroup = cgroup.flatten();
         let process_launch = ProcessLaunch {
@@ -169,7 +169,16 @@ impl Supervisor {
         if process_launch.launch.ha {
             self.shared.deadlines.add(&name, files.deadline_socket());
         }
-        self.spawn(&files, &process_launch, taps, attempt).await
+        let (process, state, started) =
+            self.spawn(&files, &process_launch, taps, &mut attempt.process).await?;
+        let client = client::connect(files.control_socket());
+        let live = Arc::new(Live::new(files, state, process, client));
+        // In the books before anything is waited for: whoever drops this start leaves no VM that
+        // nobody knows of.
+        self.admit(Arc::clone(&live));
+        attempt.over = true;
+        live.refresh().await;
+        Ok(started)
     }
 
     pub(super) fn has_start_margin(&self, deadline_ns: Option<u64>) -> bool {
@@ -179,14 +188,15 @@ impl Supervisor {
         until_ns.saturating_sub(margin_ns.unwrap_or(u64::MAX)) > clock::boottime_ns()
     }
 
-    /// Spawns the process, writes its state file, lets it go on, and waits for its word.
-    async fn spawn(
+    /// Spawns the process, writes its state file, lets it go on, and waits for its word. Until then it
+    /// is in `spawned`, for the caller to end after a failure.
+    pub(super) async fn spawn(
         &self,
         files: &Files,
         process_launch: &ProcessLaunch,
         taps: Vec<TapFiles>,
-        attempt: &mut Attempt,
-    ) -> Result<Started, StartError> {
+        spawned: &mut Option<ProcessHandle>,
+    ) -> Result<(ProcessHandle, StateFile, Started), StartError> {
         let launch = &process_launch.launch;
         let name = &launch.name;
         let program = &self.shared.program;
@@ -234,7 +244,7 @@ impl Supervisor {
             migration_id: launch.incoming.as_ref().map(|incoming| incoming.migration_id.clone()),
             program: program.build().to_owned(),
         };
-        attempt.process = Some(process);
+        *spawned = Some(process);
         files.write_state(&state)?;
         let talk = converse(ours, taps);
         let answer = tokio::time::timeout(self.shared.config.start_timeout, talk).await;
@@ -246,7 +256,7 @@ impl Supervisor {
         let (listen, fingerprint) = match answer {
             Err(_) => return Err(lost("was not ready in time and was killed")),
             Ok(Err(error)) => {
-                let ended = attempt.process.as_ref().map(ProcessHandle::reap_soon);
+                let ended = spawned.as_ref().map(ProcessHandle::reap_soon);
                 // Not the VM's fault: it is started again once the node has a lease.
                 if ExitRecord::read(&files.exit_record()) == Some(ExitRecord::Lease) {
                     return Err(StartError::NoLease(name.clone()));
@@ -267,15 +277,8 @@ impl Supervisor {
             }
             Ok(Ok(Startup::Ready { listen, fingerprint })) => (listen, fingerprint),
         };
-        let Some(process) = attempt.process.take() else { return Err(lost("vanished")) };
-        let client = client::connect(files.control_socket());
-        let live = Arc::new(Live::new(files.clone(), state, process, client));
-        // In the books before anything is waited for: whoever drops this start leaves no VM that
-        // nobody knows of.
-        self.admit(Arc::clone(&live));
-        attempt.over = true;
-        live.refresh().await;
-        Ok(Started { listen, fingerprint })
+        let Some(process) = spawned.take() else { return Err(lost("vanished")) };
+        Ok((process, state, Started { listen, fingerprint }))
     }
 
     /// Nothing of a start that failed runs any more: frees what it had.
@@ -299,6 +302,17 @@ impl Supervisor {
     /// [`StartError::AlreadyRunning`], [`StartError::Memory`].
     pub fn check_room(&self, launch: &Launch) -> Result<(), StartError> {
         self.check_room_beside(&self.vms(), launch)
+    }
+
+    /// Whether a second copy of a running VM's memory fits into what is free, without overcommit.
+    pub fn check_room_for_copy(&self, launch: &Launch) -> Result<(), StartError> {
+        let starting: u64 = self.vms().values().map(Entry::starting_bytes).sum();
+        let available_bytes = HostMemory::read().available_bytes.saturating_sub(starting);
+        let (name, needed_bytes) = (launch.name.clone(), ordinary_bytes(launch));
+        if needed_bytes > available_bytes {
+            return Err(StartError::Memory { name, needed_bytes, available_bytes });
+        }
+        Ok(())
     }
 
     fn check_room_beside(

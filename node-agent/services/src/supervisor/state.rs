@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use proto::{Generation, Name, VmId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -64,6 +65,18 @@ impl Files {
 
     pub fn new(run_dir: &Path, name: &Name) -> Self {
         Self(Folder::new(run_dir.join("vms").join(name.as_str())))
+    }
+
+    /// The directory of a refresh's second process. Its path is no longer than the VM's own, for the sockets' sake.
+    pub(super) fn spare(run_dir: &Path, name: &Name) -> Self {
+        Self(Folder::new(run_dir.join("alt").join(name.as_str())))
+    }
+
+    /// Exchanges two directories atomically.
+    pub(super) fn exchange(&self, other: &Self) -> Result<(), VmError> {
+        let _alone = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+        renameat2(AT_FDCWD, self.path(), AT_FDCWD, other.path(), RenameFlags::RENAME_EXCHANGE)
+            .map_err(|errno| VmError::io("exchanging", self.path())(errno.into()))
     }
 
     /// Every VM that has a folder.

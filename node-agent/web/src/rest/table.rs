@@ -22,6 +22,7 @@ pub(crate) static TABLE: &[(&str, &[Route])] = &[
         post("/vms/{vm}/pause", "Vms.Pause", "Pause a VM"),
         post("/vms/{vm}/resume", "Vms.Resume", "Resume a paused VM"),
         post("/vms/{vm}/reboot", "Vms.Reboot", "Reboot a VM"),
+        post("/vms/{vm}/refresh", "Vms.Refresh", "Replace the VMM of a running VM"),
         post("/vms/{vm}/migrate", "Vms.Migrate", "Migrate a VM"),
         post("/vms/{vm}/check-migration", "Vms.CheckMigration", "Check a migration"),
         post("/vms/{vm}/rename", "Vms.Rename", "Rename a VM"),

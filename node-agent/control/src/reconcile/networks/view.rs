@@ -173,13 +173,20 @@ fn vm_in(spec: &ValidatedVmSpec) -> Option<Vm> {
 /// that the document no longer has gets no address, because another VM may have been given it.
 fn complete(taps: &mut [LocalNic], nics: &[NicSpec]) {
     let mut unused: Vec<&NicSpec> = nics.iter().collect();
+    // During a refresh, each NIC has a second tap.
+    let mut used: BTreeMap<(Name, [u8; 6]), &NicSpec> = BTreeMap::new();
     for tap in taps {
         let find = |mac: Option<[u8; 6]>| {
             let has_mac = |nic: &NicSpec| nic.mac.as_deref().and_then(parse_mac) == mac;
             unused.iter().position(|nic| nic.network == tap.network && has_mac(nic))
         };
-        let Some(position) = find(Some(tap.mac)).or_else(|| find(None)) else { continue };
-        let nic = unused.remove(position);
+        let key = (tap.network.clone(), tap.mac);
+        let nic = match (find(Some(tap.mac)), used.get(&key).copied(), find(None)) {
+            (Some(position), ..) | (None, None, Some(position)) => unused.remove(position),
+            (None, Some(nic), _) => nic,
+            (None, None, None) => continue,
+        };
+        used.insert(key, nic);
         tap.addresses = nic.addresses().collect();
         tap.guarded = nic.guard.unwrap_or(true);
     }
@@ -249,10 +256,11 @@ mod tests {
             nic("network = 'lab'\nip = '10.10.0.2'\nmac = '02:00:00:00:00:02'\nguard = false"),
             nic("network = 'lab'\nip = '10.10.0.3'"),
         ];
-        let mut taps = [tap(1), tap(2), tap(3)];
+        let mut taps = [tap(1), tap(2), tap(3), tap(1), tap(2)];
         complete(&mut taps, &nics);
         let found = taps.map(|tap| format!("{:?} {}", tap.addresses, tap.guarded));
-        assert_eq!(found, ["[10.10.0.3] true", "[10.10.0.2] false", "[] true"]);
+        assert_eq!(found[..3], ["[10.10.0.3] true", "[10.10.0.2] false", "[] true"]);
+        assert_eq!(found[3..], found[..2], "the second taps of a refresh");
     }
 
     #[test]

@@ -393,7 +393,7 @@ async fn follow(
 }
 
 /// Tells the task how far the migration is; its log, at each round.
-fn reporter(task: &TaskContext) -> impl FnMut(MigrationProgress) + Send + use<> {
+pub(super) fn reporter(task: &TaskContext) -> impl FnMut(MigrationProgress) + Send + use<> {
     let task = task.clone();
     let mut round = 0;
     move |now: MigrationProgress| {

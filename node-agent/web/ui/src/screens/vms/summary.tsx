@@ -84,7 +84,7 @@ export function Summary({ vm }: { vm: Vm }) {
                 ["HA", vm.ha ? "Restarts on another node if its node fails" : "Off"],
                 ["Guest agent", agentOf(vm)],
                 ["Addresses", addressesOf(vm).join(", ")],
-                ["VMM", vm.old_vmm && "An older release. Migrate or reboot the VM to renew it."],
+                ["VMM", vm.old_vmm && "An older release. Choose Refresh VMM to renew it."],
               ]}
             />
           </Card>
