@@ -70,6 +70,8 @@ const ADDED_FIELDS: &[&str] = &[
     "HaStatus.replicated_disks",
     "Vm.usage",
     "Node.usage",
+    "Node.links",
+    "NodeReport.links",
     "Node.memory_overcommit",
     "NodeReport.usage",
     "NodeReport.ended_vms",

@@ -1,6 +1,7 @@
 //! `clusterctl node`: the machines that VMs run on.
 
 mod check;
+mod link;
 mod secret;
 
 use clap::Subcommand;
@@ -81,6 +82,9 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with = "yes_it_is_off")]
         test: bool,
     },
+    /// Manage redundant cluster links
+    #[command(subcommand)]
+    Link(link::Command),
     /// Manage power fencing secrets (stored encrypted, cannot be read back)
     #[command(subcommand)]
     Secret(secret::Command),
@@ -137,6 +141,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         }
         Command::Shutdown(going) => go_down(session, client, going, false).await,
         Command::Reboot(going) => go_down(session, client, going, true).await,
+        Command::Link(command) => link::run(session, client, command).await,
         Command::Secret(command) => secret::run(session, client, command).await,
         Command::Fence { node, test: true, .. } => test_fencing(session, client, node).await,
         Command::Fence { node, yes_it_is_off, .. } => {
@@ -254,6 +259,7 @@ fn node_table(node: &v1::Node, events: &[String]) -> String {
         ("draining", yes(node.draining)),
         ("leader", yes(node.leader)),
         ("address", node.api_address.clone()),
+        ("links", link::summary(&node.links)),
         ("cpus", node.cpus.to_string()),
         ("memory", format!("{} reserved", memory(node))),
         ("overcommit", overcommit.map(|percent| format!("{percent}%")).unwrap_or_default()),

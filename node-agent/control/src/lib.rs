@@ -10,6 +10,7 @@
 pub mod ha;
 pub mod health;
 pub mod lease;
+pub mod links;
 pub mod monitoring;
 pub mod node;
 pub mod notify;

@@ -190,6 +190,7 @@ impl Node {
             lease_margin_low: Some(vitals.margin_is_low),
             stall_ms: Some(vitals.stall_ms),
             ended_vms: self.health.ended_vms.all().into_iter().collect(),
+            links: self.health.links.borrow().clone(),
             disk_faults: health
                 .disk_faults
                 .iter()

@@ -98,8 +98,21 @@ pub fn explain_node(
     traffic: &ClusterTraffic,
     packet: &Packet,
 ) -> Explanation {
+    explain_node_with_links(documents, peers, node, traffic, false, packet)
+}
+
+/// As [`explain_node`]. With `has_links`, the probes of redundant cluster links always pass.
+#[must_use]
+pub fn explain_node_with_links(
+    documents: &FirewallDocuments,
+    peers: &Peers,
+    node: &Name,
+    traffic: &ClusterTraffic,
+    has_links: bool,
+    packet: &Packet,
+) -> Explanation {
     let search = Search { documents, peers, subject: Subject::Node(node), packet };
-    search.explain(traffic.built_in(packet))
+    search.explain(traffic.built_in(packet, has_links))
 }
 
 struct Search<'a> {

@@ -27,10 +27,10 @@ mod tests;
 mod vms;
 
 pub use counters::{counter_names, with_counts};
-pub use explain::{Cause, Explanation, Packet, explain_node, explain_vm};
+pub use explain::{Cause, Explanation, Packet, explain_node, explain_node_with_links, explain_vm};
 pub use guards::{GUARDS_TABLE, guards_table};
 pub use nic::{Nic, nic_mark, zone};
-pub use node::{ClusterTraffic, NODE_TABLE, Trial, node_table};
+pub use node::{ClusterTraffic, NODE_TABLE, Trial, node_table, node_table_with_links};
 pub use rules::{Peers, is_filtered};
 pub use vms::{VMS_TABLE, vms_table};
 

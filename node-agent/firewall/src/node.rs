@@ -49,7 +49,7 @@ struct Pass {
 }
 
 impl ClusterTraffic {
-    fn passes(&self) -> Vec<Pass> {
+    fn passes(&self, has_links: bool) -> Vec<Pass> {
         let mut passes = Vec::new();
         let mut add = |direction, protocol, ports: &[(u16, u16)], members_only, what| {
             if !ports.is_empty() {
@@ -63,6 +63,9 @@ impl ClusterTraffic {
             // Clients and joining nodes are not members, and no record has the address from which a
             // node migrates. These protocols authenticate the other end.
             add(direction, Tcp, &api, false, "the cluster's API");
+            if has_links {
+                add(direction, Udp, &api, false, "probes of the cluster links");
+            }
             add(direction, Tcp, &[migration], false, "migration");
             add(direction, Udp, &[(7799, 7799)], false, "WireGuard between members");
             add(direction, Tcp, &[(7800, 8799)], true, "replication between members");
@@ -77,12 +80,12 @@ impl ClusterTraffic {
     }
 
     /// What the packet is, if `always_in` or `always_out` accepts it.
-    pub(crate) fn built_in(&self, packet: &Packet) -> Option<&'static str> {
+    pub(crate) fn built_in(&self, packet: &Packet, has_links: bool) -> Option<&'static str> {
         if packet.destination.is_loopback() || packet.source == packet.destination {
             return Some("traffic within the node");
         }
         let peer = if packet.direction == In { packet.source } else { packet.destination };
-        let pass = self.passes().into_iter().find(|pass| {
+        let pass = self.passes(has_links).into_iter().find(|pass| {
             (pass.direction, pass.protocol) == (packet.direction, packet.protocol)
                 && pass.ports.iter().any(|(first, last)| (*first..=*last).contains(&packet.port))
                 && (!pass.members_only || self.members.contains(&peer))
@@ -91,13 +94,13 @@ impl ClusterTraffic {
     }
 
     /// The rules of `always_in` or `always_out`.
-    fn rules(&self, direction: FirewallDirection) -> Vec<String> {
+    fn rules(&self, direction: FirewallDirection, has_links: bool) -> Vec<String> {
         let (fixed, peer) = match direction {
             In => (ALWAYS_IN, "saddr"),
             Out => (ALWAYS_OUT, "daddr"),
         };
         let mut lines = vec![fixed.to_owned()];
-        for pass in self.passes() {
+        for pass in self.passes(has_links) {
             let range = |(first, last): &(u16, u16)| {
                 if first == last { first.to_string() } else { format!("{first}-{last}") }
             };
@@ -151,6 +154,19 @@ pub fn node_table(
     node: &Name,
     traffic: &ClusterTraffic,
 ) -> Option<String> {
+    node_table_with_links(documents, trial, peers, node, traffic, false)
+}
+
+/// As [`node_table`]. With `has_links`, the probes of redundant cluster links always pass.
+#[must_use]
+pub fn node_table_with_links(
+    documents: &FirewallDocuments,
+    trial: Option<&Trial>,
+    peers: &Peers,
+    node: &Name,
+    traffic: &ClusterTraffic,
+    has_links: bool,
+) -> Option<String> {
     let subject = Subject::Node(node);
     let mut versions = vec![(documents, "rules", String::new())];
     if let Some(trial) = trial {
@@ -178,8 +194,8 @@ pub fn node_table(
     table.set("set members6", "type ipv6_addr", traffic.members.iter().filter(|it| it.is_ipv6()));
     let bridges = traffic.overlay_bridges.iter().map(|name| interface(name));
     table.set("set overlays", "type ifname", bridges);
-    table.chain("always_in", &traffic.rules(In));
-    table.chain("always_out", &traffic.rules(Out));
+    table.chain("always_in", &traffic.rules(In, has_links));
+    table.chain("always_out", &traffic.rules(Out, has_links));
     table.chain("to_node", &input);
     table.chain("from_node", &output);
     Some(table.finish(NODE_TABLE))

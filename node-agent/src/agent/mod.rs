@@ -409,6 +409,7 @@ impl Agent {
             let node = node.clone();
             async move { node.access.follow(&node.store).await }
         });
+        let links = self.background(node_agent_control::links::follow(node.clone()));
         self.background(reconcile::networks::follow(node.clone(), network_requests));
         self.background(reconcile::run(node.clone(), exits));
         self.background(reconcile::vmids::assign_missing(node.store.clone()));
@@ -466,7 +467,7 @@ impl Agent {
         let tree = mount::run(node.config.tree.clone(), cluster.clone(), writer);
         let tree = self.background(tree);
         *self.tree.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(tree);
-        self.background(self.clone().watch_member(node.clone(), cluster));
+        self.background(self.clone().watch_member(node.clone(), cluster, links));
         self.keeper.member(node.clone());
         self.recorder.get_or_init(|| {
             let (recorder, report) = Recorder::start(node);
@@ -490,12 +491,19 @@ impl Agent {
     }
 
     /// Ends the agent when its member cannot go on: removed, or its database broken.
-    async fn watch_member(self: Arc<Self>, node: Arc<Node>, cluster: Cluster) {
+    async fn watch_member(
+        self: Arc<Self>,
+        node: Arc<Node>,
+        cluster: Cluster,
+        links: tokio::task::JoinHandle<()>,
+    ) {
         let error = cluster.failed().await;
         let ended = node.supervisor.kill_all_ha();
         tracing::error!(ha_vms_ended = ended.len(), "{error}");
         // Gone, not only killed: else the watchdog is left running, and resets the machine.
         drop(tokio::time::timeout(END_LIMIT, node.supervisor.end_all_ha()).await);
+        // A removed node deletes its routes.
+        drop(tokio::time::timeout(END_LIMIT, links).await);
         drop(self.failure.send(match error {
             StoreError::Removed => Ended::Removed(error.to_string()),
             error => Ended::Failed(error.to_string()),

@@ -236,9 +236,14 @@ async fn list(node: &Node) -> Result<Vec<proto::v1::Node>, Failure> {
         let record = state.nodes.get(&id).map(|view| view.record.clone());
         let owned = || placements.iter().filter(|(_, p)| p.value.owner == id);
         let look = node.leader.look(id);
-        let told = look.report.unwrap_or_default();
-        let troubles = troubles::in_words(&told);
+        let mut told = look.report.unwrap_or_default();
         let is_recent = look.age_ms.is_some_and(|ms| ms < node.lease.timing().lease_ms());
+        if id == node.id {
+            told.links = node.health.links.borrow().clone();
+        } else if !is_recent {
+            told.links.clear();
+        }
+        let troubles = troubles::in_words(&told);
         let usage =
             if id == node.id { node.health.usage() } else { told.usage.filter(|_| is_recent) };
         let said = documents.iter().find(|(name, _)| name.as_str() == member.name);
@@ -264,6 +269,7 @@ async fn list(node: &Node) -> Result<Vec<proto::v1::Node>, Failure> {
             labels: said.labels.into_iter().map(|(key, value)| (key.to_string(), value)).collect(),
             notes: said.notes,
             troubles,
+            links: told.links,
             usage,
             memory_overcommit,
         }

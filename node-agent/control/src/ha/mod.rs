@@ -38,6 +38,6 @@ pub use remote::observations;
 pub use warmup::hear_out;
 pub use warmup::{ask_warm_leader, await_heartbeats};
 
-pub use crate::node::leader::{HA_USER, troubles};
+pub use crate::node::leader::{HA_USER, links, troubles};
 pub use crate::node::leader::{Leader, NodeObservation as NodeLook};
 pub use crate::store::Snapshot;

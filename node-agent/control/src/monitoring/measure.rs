@@ -145,6 +145,7 @@ pub fn degraded(node: &Node, snapshot: &Snapshot, observed: &Observations) -> Ve
     let explainer = Explainer::new(&snapshot.state, observed, &snapshot.policy, &plan);
     let lines = no_reserve(&voices(node, observed)).into_iter().chain(explainer.degraded());
     let lines = lines.chain(node.leader.lease_warnings(|id| node.name_of(id)));
+    let lines = lines.chain(node.leader.link_warnings(node.cluster()));
     lines.chain(node.leader.space_warnings()).collect()
 }
 

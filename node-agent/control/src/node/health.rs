@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use proto::Name;
-use proto::v1::{DiskFault, HotSensor, ResourceUsage};
+use proto::v1::{DiskFault, HotSensor, NodeLink, ResourceUsage};
 
 use super::Hardware;
 use super::ended::EndedVms;
@@ -42,6 +42,8 @@ pub struct Health {
     pub(crate) vitals: Arc<Vitals>,
     pub ended_vms: EndedVms,
     pub usage: Mutex<Option<ResourceUsage>>,
+    /// The cluster links; empty if the node has no extra ones.
+    pub links: tokio::sync::watch::Sender<Vec<NodeLink>>,
     /// The file system of the data directory is full.
     pub(crate) disk_full: AtomicBool,
     /// Pools that are nearly full or overcommitted, keyed as in `NodeReport`.

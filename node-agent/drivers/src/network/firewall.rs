@@ -31,6 +31,8 @@ pub struct Documents {
     pub listen_ports: Vec<u16>,
     /// The members' addresses on the networks of replicated pools.
     pub replication_addresses: BTreeSet<IpAddr>,
+    /// The cluster has redundant links.
+    pub has_links: bool,
 }
 
 impl PartialEq for Documents {
@@ -40,6 +42,7 @@ impl PartialEq for Documents {
             && (&self.trial, &self.node) == (&other.trial, &other.node)
             && self.listen_ports == other.listen_ports
             && self.replication_addresses == other.replication_addresses
+            && self.has_links == other.has_links
     }
 }
 
@@ -81,7 +84,8 @@ pub fn tables(view: &View, documents: &Documents) -> [(TableName, Option<String>
         vms = firewall::vms_table(current, &peers, &nics);
         node = documents.node_name(view).and_then(|name| {
             let traffic = cluster_traffic(view, documents);
-            firewall::node_table(current, documents.trial.as_ref(), &peers, &name, &traffic)
+            let (trial, has_links) = (documents.trial.as_ref(), documents.has_links);
+            firewall::node_table_with_links(current, trial, &peers, &name, &traffic, has_links)
         });
     }
     [(GUARDS_TABLE, firewall::guards_table(&nics)), (VMS_TABLE, vms), (NODE_TABLE, node)]
@@ -109,7 +113,8 @@ pub fn explain_node(view: &View, documents: &Documents, packet: &Packet) -> Expl
         return Explanation { action, cause: firewall::Cause::Unfiltered };
     };
     let traffic = cluster_traffic(view, documents);
-    firewall::explain_node(documents.in_force(), &peers(view), &name, &traffic, packet)
+    let (rules, has_links) = (documents.in_force(), documents.has_links);
+    firewall::explain_node_with_links(rules, &peers(view), &name, &traffic, has_links, packet)
 }
 
 /// This node's counts: a rule's scope and position (from 1), then packets and bytes. Blocks.

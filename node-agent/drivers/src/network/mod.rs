@@ -5,7 +5,8 @@
 //! `view::View`, with `overlay.rs` for interfaces and `gateway.rs` and `firewall.rs` for nftables.
 //!
 //! Owns the bridges and tunnels that it creates, and the nftables tables `holdfast_*`. Never changes
-//! another table, or the addresses and routes of the host's interfaces.
+//! another table, or the addresses and routes of the host's interfaces. `links/` adds host routes
+//! of its own.
 
 mod addresses;
 mod bridge;
@@ -16,6 +17,7 @@ mod gateway;
 mod handle;
 mod kernel;
 mod limits;
+pub mod links;
 mod mtu;
 pub(crate) mod nft;
 mod overlay;

@@ -1,4 +1,4 @@
-//! The kernel settings that overlays need. Each is written only if it differs.
+//! The kernel settings that overlays and cluster links need. Each is written only if it differs.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -26,6 +26,13 @@ fn set(setting: &str, value: &str) -> Result<(), NetworkError> {
 /// The most connections that the kernel tracks. `None` until a table has loaded `nf_conntrack`.
 pub(super) fn connection_table_size() -> Option<u32> {
     get("netfilter/nf_conntrack_max")?.parse().ok()
+}
+
+/// Makes a strict reverse path filter loose. The kernel uses the higher of the two settings.
+pub(super) fn loosen_rp_filter(interface: &str) -> Result<(), NetworkError> {
+    let setting = format!("ipv4/conf/{interface}/rp_filter");
+    let mode = get("ipv4/conf/all/rp_filter").max(get(&setting));
+    if mode.as_deref() == Some("1") { set(&setting, "2") } else { Ok(()) }
 }
 
 pub(super) fn disable_ipv6(interface: &str) -> Result<(), NetworkError> {

@@ -18,6 +18,7 @@ pub struct LocalNode {
     pub(super) store: Store,
     pub(super) supervisor: Supervisor,
     pub(super) peers: Peers,
+    pub(super) links: Vec<proto::v1::NodeLink>,
 }
 
 impl LocalNode {
@@ -29,6 +30,7 @@ impl LocalNode {
             store: node.store.clone(),
             supervisor: node.supervisor.clone(),
             peers: node.peers(),
+            links: node.health.links.borrow().clone(),
         }
     }
 }

@@ -9,6 +9,7 @@ mod cpu;
 mod failover;
 mod handles;
 mod host;
+mod links;
 mod mounts;
 mod networks;
 mod peers;
@@ -124,6 +125,9 @@ pub async fn run(
     report.add("ports", network.ports);
     let mut applied = Arc::<crate::network::Status>::default();
     if let Some(node) = node {
+        for link in &node.links {
+            report.add(&format!("link {}", link.name), [links::check(link, &others)]);
+        }
         applied = node.supervisor.networks().refresh().await;
         report.add("firewall", networks::firewall(&applied));
     }

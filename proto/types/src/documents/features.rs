@@ -113,6 +113,7 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "cluster.memory", word: None, since: Level(1) },
     Feature { key: "cluster.notifications", word: None, since: Level(1) },
     Feature { key: "storage.pools.overcommit_limit", word: None, since: Level::TWO },
+    Feature { key: "node.links", word: None, since: Level::TWO },
     Feature { key: "vm.snapshots", word: None, since: Level::TWO },
     Feature { key: "vm.disks.backup", word: None, since: Level::TWO },
     Feature { key: "backups.scratch_dir", word: None, since: Level::TWO },

@@ -1,6 +1,7 @@
 //! What people say about a node.
 
-use std::collections::BTreeMap;
+use core::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::parse::Document;
 use crate::schema::table;
@@ -41,6 +42,13 @@ table! {
         /// Power the node on again after power fencing has powered it off and it is fenced.
         #[serde(default = "yes")]
         power_on: bool, default "true";
+        /// Redundant cluster links: the node's IP addresses on further networks, by link name, for
+        /// example `spare = "10.1.0.1"`. Use the same names on all nodes. When a link fails, its
+        /// traffic moves to another one. The cluster address is the link `main`.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        links: BTreeMap<Name, IpAddr>, otherwise "none",
+            where "at most 7 links, none named `main`, with distinct unicast addresses that are \
+                   neither loopback nor link-local" => are_valid_links;
     }
 
     /// A fencing level: fence agents that must all succeed to power off the node, for example one
@@ -84,8 +92,28 @@ impl Default for NodeDocument {
             temperature_limit: None,
             fencing: Vec::new(),
             power_on: true,
+            links: BTreeMap::new(),
         }
     }
+}
+
+impl NodeDocument {
+    /// The name of the link that has the node's cluster address.
+    pub const MAIN_LINK: &'static str = "main";
+}
+
+fn are_valid_links(links: &BTreeMap<Name, IpAddr>) -> bool {
+    let is_usable = |address: &IpAddr| {
+        let is_special = match address {
+            IpAddr::V4(it) => it.is_link_local() || it.is_broadcast(),
+            IpAddr::V6(it) => it.is_unicast_link_local() || it.to_ipv4_mapped().is_some(),
+        };
+        !(is_special || address.is_loopback() || address.is_unspecified() || address.is_multicast())
+    };
+    links.len() <= 7
+        && links.keys().all(|name| name.as_str() != NodeDocument::MAIN_LINK)
+        && links.values().all(is_usable)
+        && links.values().collect::<BTreeSet<_>>().len() == links.len()
 }
 
 fn yes() -> bool {

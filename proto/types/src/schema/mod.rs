@@ -100,6 +100,7 @@ plain! {
     crate::TimeSpan = "time",
     crate::Schedule = "schedule",
     crate::Subnet = "subnet",
+    core::net::IpAddr = "IP address",
     core::net::Ipv4Addr = "IPv4 address",
     core::net::Ipv6Addr = "IPv6 address",
     crate::VlanRange = "VLAN ID or range",

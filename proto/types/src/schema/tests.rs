@@ -34,6 +34,7 @@ fn example(kind: DocumentKind) -> &'static str {
         }
         DocumentKind::Node => {
             "notes = \"rack 4\"\nreserved_memory = \"1GiB\"\ntemperature_limit = 85\npower_on = false\n\
+             [links]\nspare = \"10.1.0.1\"\n\
              [labels]\nzone = \"east\"\n[[fencing]]\ntimeout = \"9s\"\n\
              [[fencing.agents]]\nprogram = \"fence_ipmilan\"\noptions = { ip = \"10.0.0.9\" }\n\
              secrets = { password = \"bmc\" }\n"

@@ -6,6 +6,7 @@ pub mod checks;
 mod devices;
 pub mod fencing;
 mod holders;
+pub mod links;
 mod reported;
 pub mod troubles;
 
@@ -228,6 +229,20 @@ impl Leader {
             age_ms: inner.detector.age_ms(node, boottime_ms()),
             report: inner.reports.get(&node).cloned(),
         }
+    }
+
+    /// Faults of cluster links, from the reports that are younger than a lease.
+    pub fn link_warnings(&self, cluster: &cluster::Cluster) -> Vec<String> {
+        let members = cluster.members();
+        let inner = self.lock();
+        let (now_ms, lease_ms) = (boottime_ms(), inner.detector.timing().lease_ms());
+        let reports = members.into_iter().filter_map(|member| {
+            inner.detector.age_ms(member.node_id, now_ms).filter(|ms| *ms < lease_ms)?;
+            Some((member.name, inner.reports.get(&member.node_id)?.links.clone()))
+        });
+        let reports = reports.collect();
+        drop(inner);
+        links::warnings(&reports)
     }
 
     /// The VM processes that their nodes report as running an old VMM.

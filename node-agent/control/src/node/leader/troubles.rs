@@ -85,7 +85,10 @@ pub fn in_words(report: &NodeReport) -> Vec<String> {
         let is = if heat.cools { "overheated and is cooling down" } else { "overheats" };
         format!("it {is}: {heat}")
     });
-    pools.chain(uplinks).chain(heat).collect()
+    let links = report.links.iter();
+    let links =
+        links.filter_map(|it| Some(format!("link {} {}", it.name, super::links::fault(it)?)));
+    pools.chain(uplinks).chain(heat).chain(links).collect()
 }
 
 #[cfg(test)]

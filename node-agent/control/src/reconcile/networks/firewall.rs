@@ -13,7 +13,8 @@ use crate::storage::replicated::link;
 use crate::store::firewall::FirewallState;
 
 /// The keys whose changes can change what [`read`] returns.
-pub(super) const PREFIXES: &[&str] = &[keys::FIREWALL, "status/firewall/", link::PREFIX];
+pub(super) const PREFIXES: &[&str] =
+    &[keys::FIREWALL, "status/firewall/", link::PREFIX, keys::NODE_DOCUMENTS];
 
 /// Needs no quorum.
 pub(super) async fn read(node: &Node) -> Result<Documents, String> {
@@ -33,6 +34,8 @@ pub(super) async fn read(node: &Node) -> Result<Documents, String> {
     let links = links.map_err(|error| format!("cannot read the replication links: {error}"))?;
     let replication_addresses: BTreeSet<_> =
         links.kvs.iter().flat_map(|kv| link::addresses_in(&kv.value)).collect();
+    let nodes = node.store.node_documents(Consistency::Stale).await;
+    let nodes = nodes.map_err(|error| format!("cannot read the node documents: {error}"))?;
     let stored: Arc<dyn Stored> = state;
     Ok(Documents {
         stored: Some(stored),
@@ -40,5 +43,6 @@ pub(super) async fn read(node: &Node) -> Result<Documents, String> {
         node: Some(node.name()),
         listen_ports: vec![node.config.listen.port(), node.config.enrol_listen.port()],
         replication_addresses,
+        has_links: nodes.values().any(|it| !it.links.is_empty()),
     })
 }

@@ -86,6 +86,7 @@ export const testFencing = ({ name }: Node) =>
 
 const TEMPLATE = `# notes = "Rack 4"
 # labels = { zone = "east" }
+# links = { spare = "10.1.0.1" }
 
 # [[fencing]]
 # [[fencing.agents]]

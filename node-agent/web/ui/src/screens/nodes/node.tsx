@@ -16,6 +16,7 @@ import { FirewallTab } from "../firewall/rules";
 import { HaEvents } from "../ha/events";
 import { nodeActions, testFencing } from "./actions";
 import { Checks } from "./checks";
+import { Links } from "./links";
 import { NodeState } from "./list";
 
 const VM_COLUMNS: Column<VmSummary>[] = [
@@ -132,6 +133,7 @@ function Summary({ node }: { node: Node }) {
           />
         </Card>
       </div>
+      {node.links.length > 0 && <Links links={node.links} />}
     </>
   );
 }

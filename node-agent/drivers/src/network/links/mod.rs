@@ -1,0 +1,4 @@
+//! The kernel's part of redundant cluster links: probe sockets and host routes.
+
+pub mod routes;
+pub mod socket;
