@@ -75,7 +75,8 @@ pub fn events(changes: &[v1::Change], names: &Names) -> Vec<HaEvent> {
     let mut events = Vec::new();
     for change in changes.iter().rev() {
         let before = before.insert(&change.path, change);
-        if before.is_none() && change.previous_revision != 0 {
+        let stands_alone = change.path.starts_with(keys::HA_POWER);
+        if before.is_none() && change.previous_revision != 0 && !stands_alone {
             continue; // what it changed is not known
         }
         let before = before.and_then(|before| before.content.as_deref());
@@ -296,6 +297,12 @@ mod tests {
                 "14 node3: its failure count was reset: resumed by ann",
             ]
         );
+    }
+
+    #[test]
+    fn a_power_event_does_not_need_the_one_before_it() {
+        let power = change(9, &keys::power(NodeId(1)), Some(json!({"event": "powered off"})));
+        assert_eq!(events(&[v1::Change { previous_revision: 2, ..power }], &Names::new()).len(), 1);
     }
 
     #[test]

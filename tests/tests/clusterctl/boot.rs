@@ -31,7 +31,7 @@ fn log(node: &Node) -> String {
 }
 
 /// Starts a VM without HA on n3. `acpi`: its guest obeys the power button.
-fn start_plain(machines: &Machines, name: &str, acpi: bool) {
+pub(crate) fn start_plain(machines: &Machines, name: &str, acpi: bool) {
     let n1 = machines.node("n1");
     let firmware = if acpi { acpi_firmware() } else { tests::guest::idle_firmware() };
     n1.write(name, &firmware);

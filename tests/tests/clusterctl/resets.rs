@@ -5,6 +5,7 @@ use std::fs;
 use nix::sys::signal::{Signal, kill};
 use proto::v1::ClusterStatus;
 
+use super::boot::start_plain;
 use super::machines::Machines;
 use super::rig::wait;
 
@@ -19,9 +20,11 @@ fn an_outage_shows_no_dead_vm_as_started_and_explains_each_boot() {
         let members = serde_json::from_str::<ClusterStatus>(&status).unwrap_or_default().members;
         members.into_iter().filter_map(|it| it.member).filter(|it| it.voter).count() == 3
     });
+    start_plain(&machines, "plain", true);
     machines.start("web", "n1", "");
     wait("n2 has saved evidence", || has(&machines, "n2", "data/boots.json", "boot_id"));
     machines.go_down("reboot", "n3");
+    assert_eq!(machines.vm("plain").phase, "frozen");
     machines.cut_power("n2");
 
     // Without a quorum, n1 can neither renew its lease nor record the end of the process.
@@ -53,4 +56,5 @@ fn an_outage_shows_no_dead_vm_as_started_and_explains_each_boot() {
         machines.ha().degraded.iter().any(|it| it.starts_with("n1 had a low lease margin"))
     });
     machines.wait_runs("web", |_| true);
+    machines.wait_runs("plain", |node| node == "n3");
 }

@@ -16,8 +16,8 @@ use super::tolerance::{self, outlook, voices};
 use super::{Snapshot, ask_warm_leader, leader_observations};
 use crate::access::Caller;
 use crate::failure::Failure;
+use crate::node::Node;
 use crate::node::leader::troubles::hot_sensor;
-use crate::node::{Node, ended};
 use crate::peers::{node_states_of, status_of};
 
 /// A node that was removed hears so from whom it asks for a quorum, and knows it so much later.
@@ -111,9 +111,11 @@ async fn if_fails(
 pub fn resource(node: &Node, name: &Name, vm: &VmView, reason: String) -> HaResource {
     let placement = &vm.placement;
     let ignored = placement.ignored.clone().unwrap_or_default();
-    let phase = node.health.ended_vms.shown_phase(&node.leader, placement);
+    let ended = &node.health.ended_vms;
+    let phase = ended.shown_phase(&node.leader, placement);
     let owner = node.name_of(placement.owner);
-    let reason = if phase == placement.phase { reason } else { ended::explanation(&owner) };
+    let reason =
+        if phase == placement.phase { reason } else { ended.explanation(placement, &owner) };
     HaResource {
         vm: name.to_string(),
         state: phase.word().to_owned(),

@@ -33,6 +33,25 @@ pub(super) struct Evidence {
 }
 
 impl Evidence {
+    /// Until a restarted agent has a lease, the previous agent's lease and watchdog still count.
+    pub(super) fn updated(
+        &self,
+        saved_unix_ms: u64,
+        mut watchdog: String,
+        mut reading: Reading,
+    ) -> Self {
+        if reading.lease_age_ms.is_none() {
+            let passed_ms = saved_unix_ms.saturating_sub(self.saved_unix_ms);
+            reading.lease_age_ms = self.reading.lease_age_ms.map(|ms| ms.saturating_add(passed_ms));
+            reading.margin_ms = self.reading.margin_ms;
+            reading.stall_ms = reading.stall_ms.max(self.reading.stall_ms);
+            if watchdog.is_empty() {
+                watchdog.clone_from(&self.watchdog);
+            }
+        }
+        Self { saved_unix_ms, watchdog, reading, ..self.clone() }
+    }
+
     /// The text of the event.
     pub(super) fn event(&self) -> String {
         let saved = UNIX_EPOCH + Duration::from_millis(self.saved_unix_ms.min(LATEST_UNIX_MS));
@@ -101,6 +120,15 @@ mod tests {
                 Evidence { watchdog, reading, exit, driver_reports_reset, ..Default::default() };
             assert!(it.cause().starts_with(expected), "{it:?}: {}", it.cause());
         }
+    }
+
+    #[test]
+    fn a_reset_during_an_agent_restart_keeps_the_previous_measurements() {
+        let old = Reading { lease_age_ms: Some(700), margin_ms: Some(4_900), ..Reading::default() };
+        let new = Reading { withholds_keepalives: true, ..Reading::default() };
+        let before = Evidence::default().updated(1_000, "iTCO".to_owned(), old);
+        let event = before.updated(6_000, String::new(), new).event();
+        assert!(event.contains("watchdog reset") && event.contains("age 5700 ms"), "{event}");
     }
 
     #[test]

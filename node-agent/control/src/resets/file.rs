@@ -28,9 +28,13 @@ pub(super) struct Boots {
 impl Boots {
     /// An agent starts. In a series of resets the first ones are kept, and the latest.
     pub(super) fn begin(&mut self, boot_id: String, driver_reports_reset: bool) {
+        if self.current.boot_id == boot_id {
+            self.current.exit = None;
+            return;
+        }
         let last =
             std::mem::replace(&mut self.current, Evidence { boot_id, ..Evidence::default() });
-        if !last.boot_id.is_empty() && last.boot_id != self.current.boot_id {
+        if !last.boot_id.is_empty() {
             self.unreported.truncate(UNREPORTED_MAX - 1);
             self.unreported.push(Evidence { driver_reports_reset, ..last });
         }

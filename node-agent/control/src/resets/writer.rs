@@ -89,7 +89,7 @@ impl Writer {
     fn sample(&self, last: &Evidence) -> Evidence {
         let watchdog = self.watchdog.borrow().clone();
         let reading = self.vitals.read(boottime_ms(), self.timing);
-        Evidence { watchdog, reading, saved_unix_ms: unix_ms(), ..last.clone() }
+        last.updated(unix_ms(), watchdog, reading)
     }
 }
 
@@ -109,7 +109,8 @@ fn is_urgent(saved: &Evidence, now: &Evidence, timing: Timing) -> bool {
         || in_danger(saved)
         || state(now) != state(saved)
         || now.watchdog != saved.watchdog
-        || now.reading.stall_ms >= saved.reading.stall_ms + timing.heartbeat_interval_ms()
+        || now.reading.stall_ms
+            >= saved.reading.stall_ms.saturating_add(timing.heartbeat_interval_ms())
 }
 
 #[cfg(test)]

@@ -14,7 +14,6 @@ use crate::documents::overlays::operations::nic_messages;
 use crate::documents::pending;
 use crate::failure::Failure;
 use crate::host::clock::unix_ms;
-use crate::node::ended;
 use crate::store::{RecordError, Versioned, lenient};
 use crate::supervisor::VmState;
 
@@ -50,7 +49,9 @@ fn view(
         memory_bytes: value.memory_bytes,
         document,
         message: match unkillable {
-            None if phase != value.phase => ended::explanation(&vms.peers.name_of(value.owner)),
+            None if phase != value.phase => {
+                vms.ended.explanation(value, &vms.peers.name_of(value.owner))
+            }
             Some(since) => hangs(&vms.peers.own_name(), since),
             None => pause_reason.clone().unwrap_or_else(|| message(value, unix_ms())),
         },
