@@ -74,6 +74,11 @@ def detours(node):
     return {route["dst"]: route["gateway"] for text in listed for route in json.loads(text)}
 
 
+def saved(node):
+    file = node.folder / "data/links.json"
+    return file.read_text() if file.exists() else ""
+
+
 def over_spare(*peers):
     return {peer.on["main"]: peer.on["spare"] for peer in peers}
 
@@ -200,6 +205,20 @@ def test_links_fail_over_without_a_quorum(site):
 
 
 @pytest.mark.full
+def test_the_cluster_returns_from_a_power_cut_without_its_main_switch(site):
+    for node in site.nodes:
+        wait("the links are saved", lambda: all(it.on["spare"] in saved(node) for it in site.nodes))
+    for node in site.nodes:
+        node.kill()
+    OUTSIDE.ip("link set switch down")
+    for node in site.nodes:
+        node.start()
+        plug_in(node, "/24")
+    for node in site.nodes:
+        wait_writes(node)
+
+
+@pytest.mark.full
 def test_detours_outlast_restarts_and_renames_and_end_with_the_member(site):
     n1, n2, n3 = site.nodes
     cable(n2, "main", "down")
@@ -216,12 +235,6 @@ def test_detours_outlast_restarts_and_renames_and_end_with_the_member(site):
 
     kernel(n2).ip("route flush proto 104")
     wait("deleted routes return", lambda: detours(n2) == over_spare(n1, n3))
-    # As after a boot, the agent starts without routes.
-    agent = agent_of(n2)
-    os.kill(agent, signal.SIGSTOP)
-    kernel(n2).ip("route flush proto 104")
-    os.kill(agent, signal.SIGKILL)
-    wait_writes(n2)
 
     site.ctl("node", "rename", "n2", "other")
     n2.name = "other"
@@ -255,4 +268,5 @@ def test_mistakes_are_reported_and_removed_links_leave_nothing(site):
         site.ctl("node", "link", "remove", node.name, "spare")
     wait("no link or detour is left", lambda: not links(site) and not any(map(detours, site.nodes)))
     wait("the rule applies to the port", lambda: not is_open(n2, port))
+    wait("the file is deleted", lambda: not saved(n2))
     assert kernel(n2).run("ss", "-Hlun") == ""

@@ -16,6 +16,7 @@ mod endpoint;
 mod paths;
 mod probe;
 mod prober;
+mod saved;
 mod status;
 mod topology;
 
@@ -29,6 +30,7 @@ use cluster::{Consistency, StoreError};
 use proto::keys;
 
 use self::prober::Running;
+use self::saved::Saved;
 use self::topology::{Resolver, Topology};
 use crate::network::links::routes;
 use crate::node::Node;
@@ -42,33 +44,36 @@ pub async fn follow(node: Arc<Node>) {
     let cluster = node.cluster();
     let mut changes = StoreChanges::of(cluster, &[keys::NODE_DOCUMENTS]);
     let (mut resolver, mut prober) = (Resolver::default(), None);
+    let mut saved = Saved::load(cluster).await;
     loop {
-        let mut is_idle = false;
-        if let Ok(documents) = node.store.node_documents(Consistency::Stale).await {
-            match resolver.resolve(node.id, &cluster.members(), &documents) {
-                Some(topology) => {
-                    if let Err(error) = configure(&node, &mut prober, &topology) {
-                        withdraw(&node, prober.take()).await;
-                        let links = status::unusable(&topology.own, &format!("{error:#}"));
-                        node.health.links.send_replace(links);
+        let documents = node.store.node_documents(Consistency::Stale).await.ok();
+        let topology = match &documents {
+            Some(documents) => resolver.resolve(node.id, &cluster.members(), documents),
+            None => saved.topology.clone(),
+        };
+        if let Some(topology) = &topology {
+            if let Err(error) = configure(&node, &mut prober, topology) {
+                withdraw(&node, prober.take()).await;
+                let links = status::unusable(&topology.own, &format!("{error:#}"));
+                node.health.links.send_replace(links);
+            }
+        } else if documents.is_some() {
+            withdraw(&node, prober.take()).await;
+            node.health.links.send_replace(Vec::new());
+        }
+        saved.set(topology).await;
+        let is_unused = documents.is_some_and(|all| all.values().all(|it| it.links.is_empty()));
+        let is_idle = is_unused && !marker(&node).exists();
+        tokio::select! {
+                    () = changes.wait((!is_idle).then_some(READ_EVERY)) => {}
+                    error = cluster.failed() => {
+                        if matches!(error, StoreError::Removed) {
+                            withdraw(&node, prober.take()).await;
+        saved.set(None).await;
+                        }
+                        return;
                     }
                 }
-                None => {
-                    withdraw(&node, prober.take()).await;
-                    node.health.links.send_replace(Vec::new());
-                }
-            }
-            is_idle = documents.values().all(|it| it.links.is_empty()) && !marker(&node).exists();
-        }
-        tokio::select! {
-            () = changes.wait((!is_idle).then_some(READ_EVERY)) => {}
-            error = cluster.failed() => {
-                if matches!(error, StoreError::Removed) {
-                    withdraw(&node, prober.take()).await;
-                }
-                return;
-            }
-        }
     }
 }
 
@@ -83,7 +88,7 @@ fn configure(node: &Node, prober: &mut Option<Running>, topology: &Topology) -> 
         "the node's cluster address is a host name: set `advertise` in node-agent.toml to an IP \
          address, and restart the agent"
     );
-    if !prober.as_ref().is_some_and(|it| it.update(topology.clone())) {
+    if !prober.as_ref().is_some_and(|it| it.update(topology.clone(), node.lease.is_fresh())) {
         let key = probe::key(&node.cluster().session_key().context("cannot sign probes")?);
         if let Err(error) = std::fs::write(marker(node), "") {
             tracing::warn!("cannot create {}: {error}", marker(node).display());

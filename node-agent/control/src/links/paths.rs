@@ -14,8 +14,8 @@ const ROUNDS_UP: u32 = 50;
 const ROUNDS_LATE: u64 = 10;
 /// A peer that answers on no link for this long is shown as silent.
 const ROUNDS_SILENT: u32 = 20;
-/// After this long its detours end. It may have stopped probing because of a change to the links,
-/// which a detour through a dead link would keep from this node for ever.
+/// After this long a node without a lease ends its detours. The peer may have stopped probing because
+/// of a change to the links, which a detour through a dead link would keep from this node for ever.
 const ROUNDS_GIVE_UP: u32 = 300;
 
 /// One link to one peer.
@@ -114,10 +114,10 @@ impl Paths {
     }
 
     /// `can_carry`: whether the path's remote address can be a gateway.
-    pub(super) fn end_round(&mut self, can_carry: impl Fn(&Path) -> bool) {
+    pub(super) fn end_round(&mut self, has_lease: bool, can_carry: impl Fn(&Path) -> bool) {
         if !self.all.iter().any(|path| path.has_answered) {
             self.quiet_rounds = self.quiet_rounds.saturating_add(1);
-            if self.quiet_rounds == ROUNDS_GIVE_UP {
+            if self.quiet_rounds >= ROUNDS_GIVE_UP && !has_lease {
                 self.all = self.all.iter().map(|path| Path::new(path.link, path.remote)).collect();
             }
             return;
@@ -147,6 +147,7 @@ mod tests {
         paths: Paths,
         addresses: Vec<IpAddr>,
         round: u64,
+        has_lease: bool,
     }
 
     impl Peer {
@@ -154,7 +155,7 @@ mod tests {
             let [main, spare] = [0_u8, 1].map(|link| IpAddr::from([10, link, 0, 2]));
             let gateway_of = |to| (has_detour && to == main).then_some(spare);
             let paths = Paths::new(&[(0, main), (1, spare)], gateway_of);
-            Self { paths, addresses: vec![main, spare], round: 100 }
+            Self { paths, addresses: vec![main, spare], round: 100, has_lease: false }
         }
 
         fn answers(&mut self, links: &[usize], rounds: u32) -> Vec<Option<usize>> {
@@ -162,7 +163,7 @@ mod tests {
                 for link in links {
                     self.paths.handle_reply(*link, self.round, self.round, &self.addresses);
                 }
-                self.paths.end_round(|_| true);
+                self.paths.end_round(self.has_lease, |_| true);
                 self.round += 1;
             }
             self.paths.all.iter().map(|path| path.via).collect()
@@ -188,9 +189,12 @@ mod tests {
     }
 
     #[test]
-    fn silence_keeps_a_detour_but_not_for_ever() {
+    fn silence_keeps_a_detour_unless_the_node_is_cut_off_for_long() {
         let mut peer = Peer::new(true);
         assert_eq!(peer.answers(&[], ROUNDS_GIVE_UP - 1), OVER_SPARE);
+        peer.has_lease = true;
+        assert_eq!(peer.answers(&[], 10), OVER_SPARE);
+        peer.has_lease = false;
         assert_eq!(peer.answers(&[], 1), DIRECT);
         assert_eq!(peer.answers(&[1], MISSES_DOWN), OVER_SPARE);
     }

@@ -32,7 +32,7 @@ const PACKET_MAX: usize = 256;
 /// Dropping this ends the thread and leaves the routes.
 #[derive(Debug)]
 pub(super) struct Running {
-    updates: mpsc::Sender<Topology>,
+    updates: mpsc::Sender<(Topology, bool)>,
     thread: JoinHandle<()>,
 }
 
@@ -40,19 +40,21 @@ impl Running {
     pub(super) fn start(
         key: hmac::Key,
         topology: Topology,
-        status: watch::Sender<Vec<NodeLink>>,
+        shown: watch::Sender<Vec<NodeLink>>,
     ) -> std::io::Result<Self> {
         let (updates, received) = mpsc::channel();
-        let run = move || match Prober::new(key, topology) {
-            Ok(prober) => prober.run(&received, &status),
-            Err(error) => tracing::error!("cannot probe the cluster links: {error}"),
+        let run = move || match Prober::new(key, topology.clone()) {
+            Ok(prober) => prober.run(&received, &shown),
+            Err(error) => {
+                shown.send_replace(status::unusable(&topology.own, &error.to_string()));
+            }
         };
         Ok(Self { updates, thread: std::thread::Builder::new().name("links".into()).spawn(run)? })
     }
 
     /// Returns false if the thread has ended.
-    pub(super) fn update(&self, topology: Topology) -> bool {
-        self.updates.send(topology).is_ok()
+    pub(super) fn update(&self, topology: Topology, has_lease: bool) -> bool {
+        self.updates.send((topology, has_lease)).is_ok()
     }
 
     pub(super) async fn stop(self) {
@@ -74,6 +76,7 @@ struct Prober {
     round: u64,
     detours: BTreeSet<Detour>,
     route_error: Option<String>,
+    has_lease: bool,
 }
 
 impl Prober {
@@ -88,15 +91,23 @@ impl Prober {
             peers: Vec::new(),
             round: uuid::Uuid::new_v4().as_u64_pair().0 >> 1,
             route_error: None,
+            has_lease: false,
         };
         prober.configure(topology);
         Ok(prober)
     }
 
-    fn run(mut self, updates: &mpsc::Receiver<Topology>, shown: &watch::Sender<Vec<NodeLink>>) {
+    fn run(
+        mut self,
+        updates: &mpsc::Receiver<(Topology, bool)>,
+        shown: &watch::Sender<Vec<NodeLink>>,
+    ) {
         loop {
             match updates.try_recv() {
-                Ok(topology) => self.configure(topology),
+                Ok((topology, has_lease)) => {
+                    self.has_lease = has_lease;
+                    self.configure(topology);
+                }
                 Err(TryRecvError::Empty) => {}
                 Err(TryRecvError::Disconnected) => return,
             }
@@ -158,7 +169,9 @@ impl Prober {
             }
         }
         for (_, paths) in &mut self.peers {
-            paths.end_round(|path| self.endpoints[path.link].is_adjacent(path.remote));
+            paths.end_round(self.has_lease, |path| {
+                self.endpoints[path.link].is_adjacent(path.remote)
+            });
         }
     }
 

@@ -25,7 +25,7 @@ pub(super) fn of(
     route_error: Option<&str>,
 ) -> Vec<NodeLink> {
     let links = endpoints.iter().enumerate().map(|(index, endpoint)| {
-        let mut link = reach(index, endpoint, peers);
+        let mut link = reach(index, endpoints, peers);
         let route_error = route_error.filter(|_| !link.carries.is_empty()).map(str::to_owned);
         let problem = endpoint.problem.clone().or(route_error);
         link.problem = problem.or_else(|| useless(index, endpoint, peers)).unwrap_or_default();
@@ -34,7 +34,8 @@ pub(super) fn of(
     links.collect()
 }
 
-fn reach(index: usize, endpoint: &Endpoint, peers: &[(Member, Paths)]) -> NodeLink {
+fn reach(index: usize, endpoints: &[Endpoint], peers: &[(Member, Paths)]) -> NodeLink {
+    let endpoint = &endpoints[index];
     let mut link = NodeLink {
         name: endpoint.name.clone(),
         address: endpoint.address.to_string(),
@@ -50,7 +51,11 @@ fn reach(index: usize, endpoint: &Endpoint, peers: &[(Member, Paths)]) -> NodeLi
         } else if paths.all[at].is_up() {
             link.up.push(peer.name.clone());
         }
-        if paths.all.iter().any(|path| path.via == Some(at)) {
+        if paths
+            .all
+            .iter()
+            .any(|path| path.via == Some(at) && endpoints[path.link].socket.is_some())
+        {
             link.carries.push(peer.name.clone());
         }
     }

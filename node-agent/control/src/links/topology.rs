@@ -5,8 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use proto::documents::NodeDocument;
 use proto::{Name, NodeId};
+use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Member {
     pub(super) id: NodeId,
     pub(super) name: String,
@@ -41,7 +42,7 @@ impl Member {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Topology {
     pub(super) own: Member,
     /// The members that share at least two links with this node.
