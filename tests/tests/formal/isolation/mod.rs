@@ -21,11 +21,14 @@ const FILE: Rules = Rules {
     storage: Storage::Drains,
     has_dma: false,
     is_virtual: false,
+    uses_mark: false,
     tick_ms: 2_000,
     mistake: None,
 };
 const VIRTUAL: Rules = Rules { is_virtual: true, ..FILE };
 const REPLICATED: Rules = Rules { storage: Storage::Fences, ..FILE };
+/// The margin is one tick of the others, so this needs shorter ones.
+const MARK: Rules = Rules { uses_mark: true, tick_ms: 1_000, ..FILE };
 const NFS: Rules = Rules { storage: Storage::MayWriteLate, ..FILE };
 const DMA: Rules = Rules { has_dma: true, ..FILE };
 
@@ -42,7 +45,7 @@ fn check(rules: Rules, isolates: bool) {
 
 #[test]
 fn an_isolated_vm_never_disturbs_its_successor() {
-    for rules in [FILE, VIRTUAL, REPLICATED] {
+    for rules in [FILE, MARK, VIRTUAL, REPLICATED] {
         check(rules, true);
     }
 }
@@ -61,6 +64,7 @@ fn each_rule_of_isolation_is_needed() {
         (FILE, Mistake::IgnoresGeneration),
         (FILE, Mistake::IgnoresWrites),
         (FILE, Mistake::TrustsOldAnswer),
+        (MARK, Mistake::NoResumeMargin),
         (VIRTUAL, Mistake::UnlocksBeforeDraining),
         (VIRTUAL, Mistake::ReadsOnlyBeforeLocking),
         (VIRTUAL, Mistake::IgnoresUnlocking),

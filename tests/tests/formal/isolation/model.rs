@@ -207,7 +207,9 @@ impl Rules {
                     state.run(left_ms);
                 }
             }
-            (Step::Resume { deadline_ms: left_ms @ 1.. }, PREPARED) if has_kept_lock => {
+            (Step::Resume { deadline_ms: left_ms }, PREPARED)
+                if has_kept_lock && self.is_in_time(left_ms) =>
+            {
                 state.run(left_ms);
             }
             (Step::End, _) => (state.process, state.deadline_ms) = (Process::Exiting, 0),
@@ -251,7 +253,7 @@ impl Model for Rules {
             (Action::Ack(Timing::default().pet_limit_ms()), true),
             (Action::Renew, true),
             (Action::Pet, self.may_pet(state)),
-            (Action::Poll, true),
+            (Action::Poll, !self.uses_mark),
             (Action::RestartAgent, true),
             (Action::Ask, round.is_none()),
             (Action::Read, matches!(round, Some(Round::Asked(..)))),
