@@ -85,8 +85,11 @@ pub enum Denied {
     /// It has no usable `/dev/kvm`.
     #[error("the node has no usable KVM; `clusterctl node check` says why")]
     NoKvm,
-    /// A running guest cannot change between Intel and AMD.
-    #[error("the node's CPU is from another vendor: stop the VM to move it there")]
+    /// A running guest cannot change between Intel and AMD, nor lose its [host CPU](crate::HostCpus).
+    #[error(
+        "the node's CPU is from another vendor, or the node cannot provide the host CPU of the VM or \
+         of a VM that must run with it: stop that VM to move it there"
+    )]
     OtherVendor,
     /// See [`crate::Unreadable::held_vms`].
     #[error("the VM's document, pool, network or rule is unreadable; see `clusterctl ha status`")]
@@ -103,12 +106,6 @@ pub enum Denied {
     /// Too few of its reserved huge pages are left.
     #[error("the node does not have enough free huge pages of the VM's size: reserve more")]
     NoHugePages,
-    /// See [`crate::HostCpus`].
-    #[error(
-        "the VM has cpu = \"host\", and the node's CPU lacks features or protections of the present \
-         one, or one of the nodes is not upgraded: stop the VM to move it there"
-    )]
-    OtherCpu,
 }
 
 /// No node can take the VM; each with its reason.
@@ -248,11 +245,11 @@ impl<'a> Placer<'a> {
             self.check_huge_pages([takes], (node, view))?;
         }
         // An HA VM that cannot stay is restarted there instead.
-        if let Some(denied) = self.cpu_obstacle(wanted, (node, view)) {
-            let must_leave = wanted.flees || wanted.misplaced && denied == Denied::OtherCpu;
-            if !(must_leave && wanted.vm.managed()) {
-                return Err(denied);
-            }
+        if self.changes_cpu(wanted, (node, view)) && !self.may_restart(wanted) {
+            return Err(Denied::OtherVendor);
+        }
+        if self.mates_losing_cpu(wanted, node).any(|mate| !self.may_restart(mate)) {
+            return Err(Denied::OtherVendor);
         }
         // What runs nowhere is better off there than nowhere.
         if wanted.leaving.is_some() && self.observations.cut_off(node, wanted.vm).is_some() {
@@ -294,21 +291,49 @@ impl<'a> Placer<'a> {
         devices.suffice(name, node, is_there).then_some(()).ok_or(Denied::DeviceTaken)
     }
 
-    /// Why the target's CPU rules out a live migration, if this move would be one.
-    pub(crate) fn cpu_obstacle(
+    /// Whether this would be a live migration to a CPU that cannot run the guest.
+    pub(crate) fn changes_cpu(
         &self,
         wanted: Wanted<'_>,
         (node, target): (NodeId, &NodeView),
-    ) -> Option<Denied> {
-        let from = wanted.leaving?;
-        if wanted.vm.mobility != Mobility::Live || wanted.vm.places().at.is_none() {
-            return None;
-        }
-        if self.state.rules.host_cpus.forbids(wanted.name, from, node) {
-            return Some(Denied::OtherCpu);
-        }
-        let source = self.state.nodes.get(&from)?;
-        source.record.cpu_vendor_differs(&target.record).then_some(Denied::OtherVendor)
+    ) -> bool {
+        let Some(from) = wanted.leaving else { return false };
+        let other_vendor = |source: &NodeView| source.record.cpu_vendor_differs(&target.record);
+        wanted.vm.mobility == Mobility::Live
+            && wanted.vm.places().at.is_some()
+            && (self.state.nodes.get(&from).is_some_and(other_vendor)
+                || self.state.rules.host_cpus.forbids(wanted.name, from, node))
+    }
+
+    /// Whether the move is worth a restart on another CPU.
+    fn may_restart(&self, wanted: Wanted<'_>) -> bool {
+        let has_host_cpu = self.state.rules.host_cpus.vms.contains(wanted.name);
+        wanted.vm.managed() && (wanted.flees || wanted.misplaced && has_host_cpu)
+    }
+
+    /// The running VMs that would have to follow this one, and whose host CPU `node` cannot provide.
+    fn mates_losing_cpu<'w>(
+        &'w self,
+        wanted: Wanted<'w>,
+        node: NodeId,
+    ) -> impl Iterator<Item = Wanted<'w>> + 'w {
+        let state: &'w ClusterState = self.state;
+        let bundle = wanted.leaving.map(|_| state.rules.bundle(wanted.name)).unwrap_or_default();
+        bundle.iter().filter_map(move |name| {
+            let (from, vm) = (wanted.leaving?, state.vms.get(name)?);
+            let follows = name != wanted.name && vm.places().at == Some(from);
+            (follows && state.rules.host_cpus.forbids(name, from, node)).then_some(Wanted {
+                name,
+                vm,
+                ..wanted
+            })
+        })
+    }
+
+    /// Whether a running VM can get to `node`: live, or by a restart that HA may order.
+    pub(crate) fn can_reach(&self, name: &Name, vm: &VmView, node: NodeId) -> bool {
+        vm.can_leave()
+            && (vm.managed() || !self.state.rules.host_cpus.forbids(name, vm.placement.owner, node))
     }
 
     pub(crate) fn check_node(
@@ -511,7 +536,7 @@ impl<'a> Placer<'a> {
             let Some(vm) = self.state.vms.get(name) else { continue };
             let can_come = match self.load.places(name).goes_to() {
                 Some(now) if now == node => None,
-                Some(_) => Some(vm.can_leave()),
+                Some(_) => Some(self.can_reach(name, vm, node)),
                 None if vm.is_to_start() => Some(vm.bound_to().is_none_or(|at| at == node)),
                 None => continue,
             };
@@ -545,7 +570,8 @@ impl<'a> Placer<'a> {
             match self.check_with(wanted, takes, (*node, view), mates.as_ref()) {
                 Ok(()) => {
                     let rank = self.rank_with(wanted, takes, (*node, view), ruled);
-                    let restarts = self.cpu_obstacle(wanted, (*node, view)).is_some();
+                    let restarts = self.changes_cpu(wanted, (*node, view))
+                        || self.mates_losing_cpu(wanted, *node).next().is_some();
                     let ranked = ((restarts, rank), &view.record.name, *node);
                     if best.as_ref().is_none_or(|best| ranked < *best) {
                         best = Some(ranked);

@@ -332,7 +332,11 @@ impl<'a> Planner<'a> {
     fn can_leave(&self, name: &Name, vm: &VmView) -> bool {
         let here = |name: &&Name| self.placer.load.places(name).at == Some(vm.placement.owner);
         let mut moved = self.state().rules.moved_with(name).iter().filter(here);
-        moved.all(|name| self.state().vms.get(name).is_none_or(VmView::can_leave))
+        let has_target = |name: &Name, vm: &VmView| {
+            let mut others = self.state().nodes.keys().filter(|node| **node != vm.placement.owner);
+            others.any(|node| self.placer.can_reach(name, vm, *node))
+        };
+        moved.all(|name| self.state().vms.get(name).is_none_or(|vm| has_target(name, vm)))
     }
 
     /// Back to a node that the VM prefers, with those that it must be with.
@@ -439,11 +443,11 @@ impl<'a> Planner<'a> {
         self.placer.load.place(name, |places| places.to = Some(to));
         let to_name = self.name_of(to);
         let target = self.state().nodes.get(&to);
-        let obstacle =
-            target.and_then(|view| self.placer.cpu_obstacle(Wanted::moving(name, vm), (to, view)));
+        let other_cpu = target
+            .is_some_and(|view| self.placer.changes_cpu(Wanted::moving(name, vm), (to, view)));
         let live = vm.mobility == Mobility::Live
-            && obstacle.is_none()
-            && !self.migrations_are_hopeless(name, vm);
+            && !other_cpu
+            && !self.migrations_are_hopeless(name, vm, cause);
         let vm = vm_ref(name, vm);
         let (report, action);
         if live {
@@ -457,13 +461,13 @@ impl<'a> Planner<'a> {
     }
 
     /// Its node cannot wait, and it has not moved while it runs.
-    fn migrations_are_hopeless(&self, name: &Name, vm: &VmView) -> bool {
+    fn migrations_are_hopeless(&self, name: &Name, vm: &VmView, cause: Cause) -> bool {
         let owner = vm.placement.owner;
         let view = self.state().nodes.get(&owner);
         // Only the target finds out whether it can give such a guest its TSC rate.
         let has_host_cpu = self.state().rules.host_cpus.vms.contains(name);
         let urgent = view.is_some_and(|view| view.record.absence.is_some())
-            || has_host_cpu && view.is_some_and(|view| view.record.maintenance)
+            || has_host_cpu && matches!(cause, Cause::Evacuation | Cause::Rule)
             || self.placer.observations.pool_lost(owner, vm).is_some()
             || self.placer.observations.disk_faults.contains_key(name) && vm.disks_failed_on(owner);
         let failed = self.placer.observations.failed_migrations.get(name);

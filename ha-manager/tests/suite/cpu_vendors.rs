@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use ha_manager::{Attempts, Denied, HostCpus, Rules, check_target, place};
+use ha_manager::rules::Kind;
+use ha_manager::{Attempts, Denied, HostCpus, Rule, Rules, check_target, place};
 use proto_types::record::CpuidRecord;
 
 use crate::common::{Cluster, id, name};
@@ -65,9 +66,27 @@ fn a_drain_migrates_a_host_cpu_where_it_can_and_else_restarts_only_ha_vms() {
 
     let (Cluster { state, observations, policy, .. }, a) = (&cluster, name("a"));
     let by_hand = check_target(state, observations, policy, &a, &state.vms[&a], id("node2"));
-    assert_eq!(by_hand, Err(Denied::OtherCpu));
+    assert_eq!(by_hand, Err(Denied::OtherVendor));
 
     cluster.observations.failed_migrations.insert(a, Attempts { failures: 3, last_ms: 0 });
     cluster.now.boottime_ms = 3_600_000;
     assert!(cluster.actions().iter().any(|it| it == "relocate a g3 r40 node1 -> node3"));
+}
+
+#[test]
+fn a_vm_goes_only_where_the_host_cpu_of_its_bundle_can_follow() {
+    let vms = "vm a on node1 started ha home=node1\nvm b on node1 started ha home=node1";
+    let mut cluster =
+        Cluster::new(&format!("node1 alive drained\nnode2 alive\nnode3 alive\n{vms}"));
+    let resources = vec![name("a"), name("b")];
+    let rule = Rule { name: None, kind: Kind::Affinity, resources, nodes: [].into(), strict: true };
+    cluster.state.rules = Arc::new(Rules::unchecked(vec![rule]).with_host_cpus(HostCpus {
+        vms: [name("b")].into(),
+        models: [(id("node1"), 0), (id("node3"), 0)].into(),
+        compatible: [(0, 0)].into(),
+    }));
+    assert_eq!(cluster.actions()[0], "migrate a g3 r40 node1 -> node3");
+    let (Cluster { state, observations, policy, .. }, a) = (&cluster, name("a"));
+    let unforced = check_target(state, observations, policy, &a, &state.vms[&a], id("node2"));
+    assert_eq!(unforced, Err(Denied::OtherVendor));
 }

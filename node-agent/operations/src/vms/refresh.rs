@@ -2,6 +2,8 @@
 //!
 //! The cluster sees only a task and an event. The commit and the recovery are the supervisor's.
 
+use std::time::Duration;
+
 use cluster::Consistency;
 use proto::v1::MigrationDone;
 use proto::{Name, Reason};
@@ -17,6 +19,8 @@ use crate::supervisor::{Launch, Nic, resolve_nics};
 use crate::task::{TaskContext, TaskError, TaskResult};
 
 const KIND: &str = "vm.refresh";
+/// How long a busy VM may hold up the node's other refreshes.
+const JOB_LIMIT: Duration = Duration::from_secs(30);
 
 /// Gives the task's id.
 pub async fn refresh(vms: &Vms, caller: &Caller, vm: &Name) -> Result<String, Failure> {
@@ -38,7 +42,17 @@ async fn check(vms: &Vms, vm: &Name) -> Result<Launch, Failure> {
         return Err(Failure::new(Reason::NotMigratable, cause)
             .with_remedy(format!("use `clusterctl vm reboot {vm}`")));
     }
+    check_armed(vms, vm, launch.ha)?;
     Ok(launch)
+}
+
+/// The new process starts with a deadline, which the network work that HA was disarmed for could let pass.
+fn check_armed(vms: &Vms, vm: &Name, ha: bool) -> Result<(), Failure> {
+    if ha && vms.lease.is_lifted() {
+        let cause = format!("HA VM `{vm}` cannot be refreshed while HA is disarmed");
+        return Err(Failure::new(Reason::WrongState, cause).with_remedy("arm HA first"));
+    }
+    Ok(())
 }
 
 async fn run(vms: &Vms, task: &TaskContext, vm: &Name, user: &str) -> TaskResult {
@@ -46,7 +60,11 @@ async fn run(vms: &Vms, task: &TaskContext, vm: &Name, user: &str) -> TaskResult
     let locks = async {
         let turn = vms.supervisor.refresh_turn().await;
         let held = vms.operations.hold(vm).await?;
-        Ok::<_, Failure>((turn, held, vms.jobs.begin(vm).await))
+        let job = tokio::time::timeout(JOB_LIMIT, vms.jobs.begin(vm)).await.map_err(|_| {
+            Failure::new(Reason::VmBusy, format!("VM `{vm}` is busy with another task"))
+                .with_remedy("wait for it; see `clusterctl task list`")
+        })?;
+        Ok::<_, Failure>((turn, held, job))
     };
     let _locks = tokio::select! {
         locks = locks => locks?,
@@ -100,21 +118,21 @@ async fn replace(
 ) -> Result<MigrationDone, TaskError> {
     let downtime = vms.store.settings(Consistency::Stale).await?.migration.downtime;
     let downtime_ms = u32::try_from(downtime.as_ms()).unwrap_or(u32::MAX);
+    let ha = launch.ha;
     let mut refresh = vms.supervisor.begin_refresh(launch).await.map_err(not_replaced)?;
     crash_point(KIND, "begin");
     let copied = refresh.copy(downtime_ms, reporter(task), task.cancel()).await;
     crash_point(KIND, "commit");
-    let committed = copied.and_then(|so_far| refresh.commit().map(|()| so_far));
+    let committed = copied.map_err(not_replaced).and_then(|so_far| {
+        check_armed(vms, vm, ha)?;
+        refresh.commit().map(|()| so_far).map_err(not_replaced)
+    });
     let so_far = match committed {
         Ok(so_far) => so_far,
         Err(error) => {
             refresh.abort().await;
             let is_cancelled = task.cancel().is_cancelled();
-            return Err(if is_cancelled {
-                TaskError::Cancelled
-            } else {
-                not_replaced(error).into()
-            });
+            return Err(if is_cancelled { TaskError::Cancelled } else { error.into() });
         }
     };
     crash_point(KIND, "committed");

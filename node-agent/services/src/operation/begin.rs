@@ -186,8 +186,9 @@ impl Operations {
                 return state.record.holder().busy(vm);
             }
         }
-        let cause =
-            format!("VM `{vm}` is busy with an export, a rename or a transfer of its disks");
+        let cause = format!(
+            "VM `{vm}` is busy with an export, a refresh, a rename or a transfer of its disks"
+        );
         Failure::new(Reason::VmBusy, cause).with_remedy("try again when that has ended")
     }
 }

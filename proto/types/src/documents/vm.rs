@@ -54,7 +54,7 @@ table! {
         };
         /// CPU model presented to the guest. `baseline`: the features common to all nodes of the
         /// same CPU vendor, so the VM can migrate between them. `host`: all features of the node's
-        /// CPU; the VM cannot be live-migrated.
+        /// CPU; the VM migrates live only to nodes that have all of it.
         #[serde(default, skip_serializing_if = "is_default")]
         cpu: CpuModel, default "\"baseline\"";
         /// Machine type. `virt`: a minimal machine with virtio devices and a serial console.

@@ -34,7 +34,7 @@ export function editCompute(subject: Subject) {
           label="CPU model"
           options={[
             { value: "baseline", label: "Baseline: can migrate between nodes" },
-            { value: "host", label: "Host: all features, no live migration" },
+            { value: "host", label: "Host: all features, fewer migration targets" },
           ]}
           {...form.bind("cpu")}
         />
