@@ -92,7 +92,7 @@ pub fn at_expiry(
 pub enum Stage {
     /// It may still write or send, and holds its disk locks.
     Draining,
-    /// See [`is_quiet`]. It releases its disk locks.
+    /// See [`is_quiet`]. It releases its disk locks, and does not count for [`NodeLease::may_pet`] until it resumes.
     Quiet,
     /// It holds its disk locks again, until its deadline.
     Prepared,
@@ -103,15 +103,6 @@ pub enum Stage {
 #[must_use]
 pub fn is_quiet(has_stopped: bool, pending: impl IntoIterator<Item = Storage>) -> bool {
     has_stopped && pending.into_iter().all(|storage| storage == Storage::Fences)
-}
-
-/// Whether a process counts for [`NodeLease::may_pet`].
-///
-/// `quiet_at_ms` is when the node asked the last question that the process answered with [`Stage::Quiet`].
-/// `sent_deadline_ms` is the latest deadline that any agent has sent to it: until then a delayed resume can wake it.
-#[must_use]
-pub fn needs_reset(quiet_at_ms: Option<u64>, sent_deadline_ms: u64) -> bool {
-    quiet_at_ms.is_none_or(|at_ms| at_ms < sent_deadline_ms)
 }
 
 /// The deadline for a renewal or a resume; `None` if the lease is too old to pet the watchdog.
@@ -159,7 +150,8 @@ pub enum Step {
     },
     /// Run the guest. The process refuses if it has released its locks since it reported its stage.
     Resume {
-        /// Its new deadline. The process refuses one that has passed.
+        /// Its new deadline. The process first counts for the watchdog again, and then refuses unless
+        /// [`crate::Timing::start_margin_ms`] is left.
         deadline_ms: u64,
     },
     /// Kill it. Fail its suspended writes and demote its replicated disks before they reconnect.

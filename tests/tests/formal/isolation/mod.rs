@@ -21,14 +21,13 @@ const FILE: Rules = Rules {
     storage: Storage::Drains,
     has_dma: false,
     is_virtual: false,
-    uses_mark: false,
     tick_ms: 2_000,
     mistake: None,
 };
 const VIRTUAL: Rules = Rules { is_virtual: true, ..FILE };
 const REPLICATED: Rules = Rules { storage: Storage::Fences, ..FILE };
-/// The margin is one tick of the others, so this needs shorter ones.
-const MARK: Rules = Rules { uses_mark: true, tick_ms: 1_000, ..FILE };
+/// With the longer ticks, any deadline in the future has the margin for a resume.
+const SHORT_TICKS: Rules = Rules { tick_ms: 1_000, ..FILE };
 const NFS: Rules = Rules { storage: Storage::MayWriteLate, ..FILE };
 const DMA: Rules = Rules { has_dma: true, ..FILE };
 
@@ -45,7 +44,7 @@ fn check(rules: Rules, isolates: bool) {
 
 #[test]
 fn an_isolated_vm_never_disturbs_its_successor() {
-    for rules in [FILE, MARK, VIRTUAL, REPLICATED] {
+    for rules in [SHORT_TICKS, VIRTUAL, REPLICATED] {
         check(rules, true);
     }
 }
@@ -63,8 +62,7 @@ fn each_rule_of_isolation_is_needed() {
         (FILE, Mistake::RenewalResumes),
         (FILE, Mistake::IgnoresGeneration),
         (FILE, Mistake::IgnoresWrites),
-        (FILE, Mistake::TrustsOldAnswer),
-        (MARK, Mistake::NoResumeMargin),
+        (SHORT_TICKS, Mistake::NoResumeMargin),
         (VIRTUAL, Mistake::UnlocksBeforeDraining),
         (VIRTUAL, Mistake::ReadsOnlyBeforeLocking),
         (VIRTUAL, Mistake::IgnoresUnlocking),

@@ -56,8 +56,6 @@ pub(super) struct State {
     has_kept_lock: bool,
     pub(super) lease_age_ms: u64,
     sent_deadline_ms: u64,
-    /// The process has answered that it is quiet. `true`: after the latest deadline that was sent.
-    pub(super) quiet_after_deadline: Option<bool>,
     round: Option<Round>,
     /// Until the watchdog fires; 0 once it has.
     reset_ms: u64,
@@ -78,7 +76,6 @@ pub(super) enum Action {
     Ack(u64),
     Renew,
     Pet,
-    Poll,
     RestartAgent,
     Ask,
     Read,
@@ -115,7 +112,6 @@ impl State {
 
     fn record_deadline(&mut self, deadline_ms: u64) {
         self.sent_deadline_ms = self.sent_deadline_ms.max(deadline_ms);
-        self.quiet_after_deadline = self.quiet_after_deadline.map(|_| false);
     }
 }
 
@@ -253,7 +249,6 @@ impl Model for Rules {
             (Action::Ack(Timing::default().pet_limit_ms()), true),
             (Action::Renew, true),
             (Action::Pet, self.may_pet(state)),
-            (Action::Poll, !self.uses_mark),
             (Action::RestartAgent, true),
             (Action::Ask, round.is_none()),
             (Action::Read, matches!(round, Some(Round::Asked(..)))),
@@ -287,13 +282,8 @@ impl Model for Rules {
             }
             Action::Renew => self.renew(&mut state, deadline_ms(before)?),
             Action::Pet => state.reset_ms = timeout_ms(),
-            Action::Poll => {
-                state.quiet_after_deadline =
-                    (state.process == QUIET).then_some(state.sent_deadline_ms == 0);
-            }
             Action::RestartAgent => {
                 state.lease_age_ms = Timing::default().self_stop_ms();
-                state.quiet_after_deadline = None;
                 state.round = state.round.filter(|round| matches!(round, Round::Sent(_)));
             }
             Action::Ask | Action::Read | Action::Send | Action::Deliver => {

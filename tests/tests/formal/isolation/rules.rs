@@ -27,9 +27,7 @@ pub(super) enum Mistake {
     IgnoresWrites,
     /// A process is quiet while vhost-net runs.
     IgnoresVhost,
-    /// The watchdog is petted for a process that was quiet before its latest deadline.
-    TrustsOldAnswer,
-    /// A process that clears its mark resumes with any deadline in the future.
+    /// A process resumes with any deadline in the future.
     NoResumeMargin,
     /// The lock is released at the deadline.
     UnlocksBeforeDraining,
@@ -48,9 +46,6 @@ pub(super) struct Rules {
     pub(super) storage: Storage,
     pub(super) has_dma: bool,
     pub(super) is_virtual: bool,
-    /// The agent does not poll. The process keeps a mark from becoming quiet until it resumes, which it does only with
-    /// the margin of a start.
-    pub(super) uses_mark: bool,
     /// One step of the node's clock, with the default lease.
     pub(super) tick_ms: u64,
     pub(super) mistake: Option<Mistake>,
@@ -100,17 +95,15 @@ impl Rules {
         let counts = match state.process {
             // The agent counts an ended process until its storage answers.
             Process::Gone => state.write != Write::None,
-            Process::Isolated(stage) if self.uses_mark => stage == Stage::Draining,
-            _ if self.errs(Mistake::TrustsOldAnswer) => state.quiet_after_deadline.is_none(),
-            // Only the order of the two times matters.
-            _ => isolation::needs_reset(state.quiet_after_deadline.map(u64::from), 1),
+            Process::Isolated(stage) => stage == Stage::Draining,
+            Process::Runs | Process::Exiting => true,
         };
         let (lease, now_ms) = lease(state);
         lease.may_pet(now_ms, usize::from(counts))
     }
 
     pub(super) fn is_in_time(&self, left_ms: u64) -> bool {
-        let needs_margin = self.uses_mark && !self.errs(Mistake::NoResumeMargin);
+        let needs_margin = !self.errs(Mistake::NoResumeMargin);
         left_ms >= if needs_margin { Timing::default().start_margin_ms() } else { 1 }
     }
 
