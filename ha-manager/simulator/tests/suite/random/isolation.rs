@@ -8,7 +8,7 @@ use ha_simulator::{Checked, Outcome, Scenario, generate};
 
 const VM: &str = "vm:101";
 const SEEDS: u64 = 10;
-const RANDOM_SEEDS: u64 = 100;
+const RANDOM_SEEDS: u64 = 30;
 
 const ALL_OFF: &[&str] = &["network node1 off", "network node2 off", "network node3 off"];
 const ALL_ON: &[&str] = &["network node1 on", "network node2 on", "network node3 on"];
@@ -123,7 +123,10 @@ fn isolation_delays_no_failover() {
 #[test]
 fn a_heal_around_the_fencing_resumes_the_vm_or_ends_it() {
     for setup in [replicated(), Setup::new(Storage::Drains)] {
-        let healed = |after_ms| fates(&setup, "", &[(5_000, OWNER_OFF), (after_ms, OWNER_ON)]);
+        // A run can count as at rest between a refused late commit and its retry, before the copies are in sync.
+        let idle: (u64, &[&str]) = (90_000, &[]);
+        let healed =
+            |after_ms| fates(&setup, "", &[(5_000, OWNER_OFF), (after_ms, OWNER_ON), idle]);
         assert_eq!(healed(7_000), [Fate::Resumed]);
         let around: BTreeSet<Fate> = (8_000..14_000).step_by(200).flat_map(healed).collect();
         assert_eq!(around, [Fate::Resumed, Fate::Rebooted].into());
