@@ -2559,6 +2559,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/vms/{vm}/refresh": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Replace the VMM of a running VM
+         * @description replaces a running VM's VMM on the same node
+         */
+        post: operations["post_vms_refresh"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/vms/{vm}/rename": {
         parameters: {
             query?: never;
@@ -5446,6 +5466,8 @@ export interface components {
              * @description since the leader last heard from it
              */
             lease_age_ms?: number;
+            /** @description empty: it has no extra links, or there is no recent report of it */
+            links: components["schemas"]["NodeLink"][];
             /** Format: int64 */
             memory_bytes: number;
             /**
@@ -5514,6 +5536,10 @@ export interface components {
             }[];
             /** @description Key/value labels that identify the node, for example `zone = "east"`. Shown by `node show`. Constraint: at most 64 labels, with values of at most 256 bytes. Default: none. */
             labels?: {
+                [key: string]: string;
+            };
+            /** @description Redundant cluster links: the node's IP addresses on further networks, by link name, for example `spare = "10.1.0.1"`. Use the same names on all nodes. When a link fails, its traffic moves to another one. The cluster address is the link `main`. Constraint: at most 7 links, none named `main`, with distinct unicast addresses that are neither loopback nor link-local. Default: none. */
+            links?: {
                 [key: string]: string;
             };
             /**
@@ -5624,6 +5650,26 @@ export interface components {
                 tags?: string[];
             }[];
         };
+        /** @description One cluster link of a node, as that node sees it. The lists hold node names. */
+        NodeLink: {
+            address: string;
+            /** @description this link replaces a failed link to them */
+            carries: string[];
+            /** @description answer only on other links */
+            down: string[];
+            /** @description empty: no interface has the address */
+            interface: string;
+            /** @description `main` has the cluster address */
+            name: string;
+            /** @description a fault of the configuration; empty: none */
+            problem: string;
+            /** @description answer on no link */
+            silent: string[];
+            /** @description up | degraded | down | unknown */
+            state: string;
+            /** @description answer on this link */
+            up: string[];
+        };
         NodeMeasurement: {
             /** Format: int64 */
             cpus: number;
@@ -5633,6 +5679,13 @@ export interface components {
             leader: boolean;
             /** Format: int64 */
             lease_age_ms?: number;
+            /** @description Less than half was left in the last 5 minutes, while it ran HA VMs. */
+            lease_margin_low?: boolean;
+            /**
+             * Format: int64
+             * @description The least time that was left of its lease in the last 5 minutes. Absent: there is no recent report.
+             */
+            lease_margin_ms?: number;
             /** Format: int64 */
             memory_bytes: number;
             name: string;
@@ -5649,6 +5702,11 @@ export interface components {
             /** @description those that it uses; empty if it did not answer in time */
             pools: components["schemas"]["PoolMeasurement"][];
             pools_lost: string[];
+            /**
+             * Format: int64
+             * @description The longest delay of its lease thread in the last 5 minutes.
+             */
+            stall_ms?: number;
             /** @description online | maintenance | unknown | fencing | fenced | gone */
             state: string;
             /**
@@ -7162,7 +7220,7 @@ export interface components {
                 user_data?: string;
             };
             /**
-             * @description CPU model presented to the guest. `baseline`: the features common to all nodes of the same CPU vendor, so the VM can migrate between them. `host`: all features of the node's CPU; the VM cannot be live-migrated.
+             * @description CPU model presented to the guest. `baseline`: the features common to all nodes of the same CPU vendor, so the VM can migrate between them. `host`: all features of the node's CPU; the VM migrates live only to nodes that have all of it.
              * @default baseline
              * @enum {string}
              */
@@ -7947,6 +8005,7 @@ export type NodeCheck = components['schemas']['NodeCheck'];
 export type NodeDocument = components['schemas']['NodeDocument'];
 export type NodeFailure = components['schemas']['NodeFailure'];
 export type NodeFirewallDocument = components['schemas']['NodeFirewallDocument'];
+export type NodeLink = components['schemas']['NodeLink'];
 export type NodeMeasurement = components['schemas']['NodeMeasurement'];
 export type NodeRelease = components['schemas']['NodeRelease'];
 export type Notice = components['schemas']['Notice'];
@@ -12220,6 +12279,32 @@ export interface operations {
                 "application/json": components["schemas"]["ShutdownVmRequest"];
             };
         };
+        responses: {
+            /** @description A task has started. */
+            202: {
+                headers: {
+                    /** @description The path of the task. */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskRef"];
+                };
+            };
+            "4XX": components["responses"]["Problem"];
+            "5XX": components["responses"]["Problem"];
+        };
+    };
+    post_vms_refresh: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                vm: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
         responses: {
             /** @description A task has started. */
             202: {
