@@ -61,7 +61,7 @@ CASES = {
     "restore": Case("backup.restore", "backup restore web --repo repo --yes", (BACKUP, overwrite)),
     "restore-disk": Case("backup.restore", "backup restore web --repo repo --disk 1 --yes", (BACKUP, overwrite)),
     "restore-as": Case("backup.restore", "backup restore web --repo repo --as new", (BACKUP,)),
-    "verify": Case("backup.verify", "backup verify web --repo repo --console >", (BACKUP,), reads_only=True,
+    "verify": Case("backup.verify", "backup verify web --repo repo --console ready", (BACKUP,), reads_only=True,
                    error="" if os.access("/dev/kvm", os.R_OK | os.W_OK) else "KVM"),
 }
 
