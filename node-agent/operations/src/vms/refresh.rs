@@ -56,7 +56,7 @@ fn check_armed(vms: &Vms, vm: &Name, ha: bool) -> Result<(), Failure> {
 }
 
 async fn run(vms: &Vms, task: &TaskContext, vm: &Name, user: &str) -> TaskResult {
-    task.progress("waiting for other work on the VM or its node", 0, 0);
+    task.progress("reserving the VM and its node", 0, 0);
     let locks = async {
         let turn = vms.supervisor.refresh_turn().await;
         let held = vms.operations.hold(vm).await?;
