@@ -15,7 +15,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: The cluster has no quorum. It accepts no changes, and its HA VMs stop.
+          summary: The cluster has no quorum. It accepts no changes, and its HA VMs stop or pause.
 
       - alert: HoldfastNodeDown
         expr: >-

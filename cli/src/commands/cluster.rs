@@ -278,11 +278,12 @@ fn status_table(status: &v1::ClusterStatus) -> String {
     let quorum = if status.quorum {
         format!("yes; voter failures tolerated: {}", status.failures_tolerated)
     } else if !clocks.is_empty() {
-        "NO: the configuration cannot be changed and HA VMs stop; a member's clock is wrong"
+        "NO: the configuration cannot be changed and HA VMs stop or pause; a member's clock is \
+         wrong"
             .to_owned()
     } else {
-        "NO: the configuration cannot be changed and HA VMs stop; bring voters back online (if \
-         they are permanently lost, see `clusterctl cluster recover --help`)"
+        "NO: the configuration cannot be changed and HA VMs stop or pause; bring voters back \
+         online (if they are permanently lost, see `clusterctl cluster recover --help`)"
             .to_owned()
     };
     let head = output::fields([

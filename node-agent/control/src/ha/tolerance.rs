@@ -59,7 +59,7 @@ pub fn no_reserve(members: &[Voice]) -> Option<String> {
     };
     Some(format!(
         "no further failure is tolerated ({up} of {voters} voters answer): if one more fails, the \
-         configuration becomes read-only and all HA VMs stop. {remedy}"
+         configuration becomes read-only and all HA VMs stop or pause. {remedy}"
     ))
 }
 
@@ -102,7 +102,7 @@ impl Outlook {
         if !self.quorum() {
             let mut text = format!(
                 "if {} fails: quorum is lost ({left} of {voters} voters left): the configuration \
-                 becomes read-only and all HA VMs stop; VMs without HA keep running",
+                 becomes read-only and all HA VMs stop or pause; VMs without HA keep running",
                 self.node
             );
             if let Some(name) = &self.rebuilding {

@@ -216,8 +216,8 @@ async fn report_lost_quorum(node: &Node, outbox: &Outbox) -> bool {
     let mut details: Vec<String> =
         silent.iter().map(|member| format!("{} does not answer.", member.name)).collect();
     details.push(
-        "Nodes without a quorum accept no changes and stop their HA VMs. See `clusterctl cluster \
-         status`."
+        "Nodes without a quorum accept no changes and stop or pause their HA VMs. See \
+         `clusterctl cluster status`."
             .to_owned(),
     );
     post(node, outbox, Degraded, "error", &format!("{} has no quorum", node.name()), &details)
