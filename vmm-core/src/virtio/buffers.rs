@@ -14,8 +14,8 @@ use vm_memory::{Bytes, GuestAddress, GuestMemory as _, Permissions, VolatileSlic
 
 use crate::memory::GuestMemory;
 
-/// Most descriptors of a chain: more than any driver of this world sends to these devices.
-pub const MAX_DESCRIPTORS: usize = 512;
+/// Most descriptors of a chain, as in QEMU. Windows' vioscsi ignores `seg_max` and sends up to 515.
+pub const MAX_DESCRIPTORS: usize = 1024;
 
 /// Most parts of one system call (`IOV_MAX`).
 const MAX_IOVECS: usize = 1024;

@@ -32,7 +32,11 @@ pub(crate) struct Bench {
 
 impl Bench {
     pub(crate) fn new(queues: u16) -> Self {
-        let memory = GuestMemory::from_ranges(&[(GuestAddress(0), MEMORY_BYTES)]).unwrap();
+        Self::with_memory(queues, MEMORY_BYTES)
+    }
+
+    pub(crate) fn with_memory(queues: u16, bytes: usize) -> Self {
+        let memory = GuestMemory::from_ranges(&[(GuestAddress(0), bytes)]).unwrap();
         let platform = FakePlatform::default();
         let events = Arc::new(Mutex::new(Vec::new()));
         let msix = Msix::new(&platform, queues + 1).unwrap();
@@ -148,6 +152,16 @@ impl Bench {
         self.next_descriptor[at] = (head + u16::try_from(parts.len()).unwrap()) % RING;
         self.offer(queue, head);
         head
+    }
+
+    /// As [`Self::push`], through an indirect table at `table`.
+    pub(crate) fn push_indirect(&mut self, queue: u16, table: u64, parts: &[(u64, u32, u16)]) {
+        let count = u16::try_from(parts.len()).unwrap();
+        for (index, (address, length, flags)) in (0..count).zip(parts) {
+            let flags = flags | if index + 1 == count { 0 } else { DESC_NEXT };
+            self.put_descriptor(table, index, (*address, *length, flags, index + 1));
+        }
+        self.push(queue, &[(table, u32::from(count) * 16, DESC_INDIRECT)]);
     }
 
     /// Puts any head into the available ring and rings.

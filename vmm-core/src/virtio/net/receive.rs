@@ -19,8 +19,8 @@ use crate::virtio::queue::{QueueBroken, Request};
 pub(super) const FRAME_BYTES: usize = HEADER_BYTES + 65_535 + 18;
 /// What a frame is taken to have before one has come.
 const USUAL_BYTES: usize = HEADER_BYTES + 1514;
-/// Parts of buffers that the kernel is given at once: those of the first chain always.
-const PARTS_MAX: usize = crate::virtio::MAX_DESCRIPTORS;
+/// Parts of buffers that the kernel is given at once, well below `IOV_MAX`. The rest of a frame is copied.
+const PARTS_MAX: usize = 512;
 /// Offset of `num_buffers` in the header.
 const NUM_BUFFERS: usize = 10;
 

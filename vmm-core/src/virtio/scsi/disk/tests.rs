@@ -159,3 +159,54 @@ fn a_write_that_finds_no_space_stays_in_flight_until_it_succeeds() {
     rig.bench.wait_used(5, 1);
     assert_eq!((rig.bench.read(RESPONSE + 10, 2), rig.sector(9)), (vec![0, 0], [7; 512]));
 }
+
+/// Windows' vioscsi sends 2 MiB that start within a page as 513 pieces, whatever `seg_max` says.
+#[test]
+fn the_largest_request_of_vioscsi_is_written_and_read() {
+    const TABLE: u64 = 0x4_0000;
+    const PAGES: u64 = 0x10_0000;
+    const BYTES: usize = 2 << 20;
+    let file = tempfile::tempfile().unwrap();
+    file.set_len(4 << 20).unwrap();
+    let image = Image::from_file(file.try_clone().unwrap(), Path::new("disk"), false).unwrap();
+    let config = BlockConfig { image, serial: String::new() };
+    let (mut bench, mut disk) =
+        (Bench::with_memory(6, 8 << 20), ScsiDisk::new(config, WriteGate::default()));
+    bench.start(&mut disk, 0);
+    // No two pages are adjacent.
+    let pieces = (0..=512).map(|page| match page {
+        0 => (PAGES + 512, 4096 - 512),
+        512 => (PAGES + page * 8192, 512),
+        _ => (PAGES + page * 8192, 4096),
+    });
+    let pieces: Vec<(u64, u32)> = pieces.collect();
+    let run = |bench: &mut Bench, code: u8, flags: u16| {
+        bench.write(REQUEST, &[1, 0, 0x40, 0]);
+        bench.write(REQUEST + 19, &[code, 0, 0, 0, 0, 1, 0, 0x10, 0]);
+        bench.write(RESPONSE, &[0xee; 108]);
+        let mut parts = vec![(REQUEST, 51, 0), (RESPONSE, 108, DESC_WRITE)];
+        let data = pieces.iter().map(|(address, length)| (*address, *length, flags));
+        let at = if flags == 0 { 1 } else { 2 };
+        parts.splice(at..at, data);
+        bench.push_indirect(2, TABLE, &parts);
+        bench.wait_used(2, 1);
+        assert_eq!(bench.read(RESPONSE, 12), [0; 12], "no sense, no residue, good status");
+    };
+    let gather = |bench: &Bench| -> Vec<u8> {
+        pieces.iter().flat_map(|(address, length)| bench.read(*address, *length as usize)).collect()
+    };
+
+    for (byte, (address, length)) in (1..=251).cycle().zip(&pieces) {
+        bench.write(*address, &vec![byte; *length as usize]);
+    }
+    let sent = gather(&bench);
+    run(&mut bench, 0x2a, 0);
+    let mut stored = vec![0; BYTES];
+    file.read_exact_at(&mut stored, 512).unwrap();
+    assert!(stored == sent, "the disk has other bytes");
+
+    bench.write(PAGES, &vec![0; 513 * 8192]);
+    run(&mut bench, 0x28, DESC_WRITE);
+    assert!(gather(&bench) == sent, "the guest got other bytes");
+    assert_eq!(disk.stop().len(), 6);
+}
