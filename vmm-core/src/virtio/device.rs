@@ -170,6 +170,10 @@ pub trait VirtioDevice: Send + std::fmt::Debug {
     /// # Errors
     /// [`DeviceError`]; [`Self::stop`] then gives those queues back that it has begun to work on.
     fn start(&mut self, run: Run) -> Result<(), DeviceError>;
+    /// Whether a doorbell between FEATURES_OK and DRIVER_OK starts it.
+    fn may_start_early(&self) -> bool {
+        true
+    }
     /// Stops: no I/O is in flight and no guest memory is written afterwards. Gives the queues of
     /// [`Self::start`] back.
     fn stop(&mut self) -> Vec<DeviceQueue>;

@@ -8,13 +8,18 @@
 //!
 //! States: set up (the registers are the driver's) → running (the worker owns the queues) ⇄ paused
 //! (the queues are back in the registers) → set up, by a reset.
+//!
+//! DRIVER_OK starts the device. So does a doorbell after FEATURES_OK, as in QEMU and against virtio 1.2 §3.1.1:
+//! FreeBSD's console driver waits for a reply before it sets DRIVER_OK.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use vmm_sys_util::eventfd::EventFd;
 
-use super::common::{COMMON_BYTES, CommonConfig, DEVICE_STATUS, QUEUE_VECTOR, STATUS_FEATURES_OK};
+use super::common::{
+    COMMON_BYTES, CommonConfig, DEVICE_STATUS, QUEUE_ENABLE, QUEUE_VECTOR, STATUS_FEATURES_OK,
+};
 use super::queue::doorbell;
 use super::signal::STATUS_DRIVER_OK;
 use super::{DeviceError, DeviceQueue, EventSink, Run, Signal, VirtioDevice, feature};
@@ -274,25 +279,61 @@ impl VirtioPci {
         let (area, at) = (offset - offset % AREA_BYTES, offset % AREA_BYTES);
         match (area, at) {
             (COMMON, DEVICE_STATUS) if data.len() == 1 => self.write_status(data[0]),
+            (COMMON, QUEUE_ENABLE) if self.runs_early() => {
+                self.stop();
+                self.common.write(at, data, &self.max_sizes, &self.signal);
+                self.restart();
+            }
             (COMMON, _) => {
                 self.common.write(at, data, &self.max_sizes, &self.signal);
                 if at == QUEUE_VECTOR && self.phase == Phase::Running {
                     self.device.vectors_changed();
                 }
             }
+            (DEVICE, _) if self.runs_early() => {
+                self.stop();
+                self.device.write_config(at, data);
+                self.restart();
+            }
             (DEVICE, _) => self.device.write_config(at, data),
-            (DOORBELLS, _) => self.ring(at),
+            (DOORBELLS, _) => {
+                let index = usize::try_from(at / u64::from(DOORBELL_STEP)).unwrap_or(usize::MAX);
+                self.ring(index);
+                if self.starts_early(index) {
+                    self.activate();
+                }
+            }
             (TABLE, _) => self.signal.with_msix(|msix| msix.write_table(at, data)),
             _ => (),
         }
     }
 
     /// A doorbell that did not come by ioeventfd.
-    fn ring(&self, at: u64) {
-        let index = usize::try_from(at / u64::from(DOORBELL_STEP)).unwrap_or(usize::MAX);
+    fn ring(&self, index: usize) {
         if let Some(doorbell) = self.doorbells.get(index) {
             // Fails only when the counter is full, which is a doorbell that rings.
             let _ = doorbell.write(1);
+        }
+    }
+
+    /// Whether the doorbell of this queue starts the device.
+    fn starts_early(&self, index: usize) -> bool {
+        self.phase == Phase::SetUp
+            && self.signal.status() & STATUS_FEATURES_OK != 0
+            && self.common.queues.get(index).is_some_and(|queue| queue.enabled)
+            && self.device.may_start_early()
+    }
+
+    /// Whether the device runs while its driver may still change its queues and configuration.
+    fn runs_early(&self) -> bool {
+        self.phase == Phase::Running && self.signal.status() & STATUS_DRIVER_OK == 0
+    }
+
+    /// Starts a device that ran early and was stopped. Its worker may have left requests behind.
+    fn restart(&mut self) {
+        if self.signal.status() & super::signal::STATUS_NEEDS_RESET == 0 {
+            self.activate();
+            (0..self.doorbells.len()).for_each(|index| self.ring(index));
         }
     }
 
@@ -306,15 +347,22 @@ impl VirtioPci {
         if added & STATUS_FEATURES_OK != 0 && !self.common.features_agree(self.offered()) {
             added &= !STATUS_FEATURES_OK;
         }
+        let ran_early = self.runs_early();
         let starts = added & STATUS_DRIVER_OK != 0
             && (before | added) & STATUS_FEATURES_OK != 0
-            && self.phase == Phase::SetUp;
+            && (self.phase == Phase::SetUp || ran_early);
         if !starts {
             added &= !STATUS_DRIVER_OK;
         }
         self.signal.add_status(added & !super::signal::STATUS_NEEDS_RESET);
-        if starts {
+        if starts && ran_early {
+            self.stop();
+            self.restart();
+        } else if starts {
             self.activate();
+        } else {
+            // Doorbells that were registered ahead of a restore would hide an early one.
+            self.place_doorbells();
         }
     }
 
@@ -413,7 +461,7 @@ impl VirtioPci {
         self.place_doorbells();
         for (index, state) in (0_u16..).zip(&self.common.queues) {
             if state.enabled {
-                self.ring(u64::from(index) * u64::from(DOORBELL_STEP));
+                self.ring(index.into());
                 self.signal.queue(index);
             }
         }
@@ -575,7 +623,8 @@ impl VirtioPci {
             return Err(DeviceError::State { device: self.signal.name().to_owned(), reason });
         }
         self.restore_checked(state)?;
-        if ahead != self.config.bar().map(|(base, _)| base + DOORBELLS) {
+        let is_being_set_up = !state.running && state.status != 0;
+        if is_being_set_up || ahead != self.config.bar().map(|(base, _)| base + DOORBELLS) {
             self.move_doorbells(None);
         }
         if !device.is_empty() {

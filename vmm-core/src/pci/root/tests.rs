@@ -1,6 +1,8 @@
 //! A driver's way to its device: configuration ports and ECAM, capabilities, the common
 //! configuration, a request, an interrupt; and a whole bus saved and restored.
 
+mod early;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, Ordering};
 

@@ -207,6 +207,11 @@ impl VirtioDevice for Net {
         Ok(())
     }
 
+    /// Drivers post receive buffers before they can handle a frame.
+    fn may_start_early(&self) -> bool {
+        false
+    }
+
     fn stop(&mut self) -> Vec<DeviceQueue> {
         // First: it might begin with another pair.
         let control = self.control.take().and_then(Worker::stop);
