@@ -8,11 +8,13 @@
 //! Invariant: a gate that was closed stays closed; no renewal opens it again.
 
 mod hold;
+mod vcpus;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 pub(crate) use hold::{Pass, PendingWrites};
+pub use vcpus::VcpuHold;
 
 /// The deadline of a virtual machine that is bound to no lease.
 pub const NO_DEADLINE: u64 = u64::MAX;
@@ -44,6 +46,7 @@ pub enum Refused {
 pub struct WriteGate {
     deadline_ns: Arc<AtomicU64>,
     hold: Arc<hold::Hold>,
+    vcpu_holds: Arc<AtomicUsize>,
 }
 
 impl Default for WriteGate {
@@ -56,7 +59,8 @@ impl WriteGate {
     /// A gate that is open until `deadline_ns` of `CLOCK_BOOTTIME`; [`NO_DEADLINE`] for ever.
     #[must_use]
     pub fn new(deadline_ns: u64) -> Self {
-        Self { deadline_ns: Arc::new(AtomicU64::new(deadline_ns)), hold: Arc::default() }
+        let deadline_ns = Arc::new(AtomicU64::new(deadline_ns));
+        Self { deadline_ns, hold: Arc::default(), vcpu_holds: Arc::default() }
     }
 
     /// Asks whether a write may be submitted now.

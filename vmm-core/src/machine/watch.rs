@@ -1,5 +1,5 @@
-//! Gets vCPUs out of the guest when the deadline passes while they are in it, or when the guest does not
-//! pet its watchdog.
+//! Gets vCPUs out of the guest when the deadline passes while they are in it, when a device holds them, or when the
+//! guest does not pet its watchdog.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,6 +55,9 @@ impl DeadlineWatch {
                 drop(watchdog);
                 if expired {
                     notify(MachineEvent::Reset(ResetCause::Watchdog));
+                }
+                if gate.holds_vcpus() {
+                    control.kick();
                 }
                 let Some(refused) = refused.filter(|_| control.is_running()) else { continue };
                 if gate.holds(refused) {

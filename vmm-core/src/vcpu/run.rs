@@ -4,6 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use kvm_bindings::KVM_RUN_X86_SMM;
 use kvm_ioctls::{VcpuExit, VcpuFd};
@@ -16,6 +17,9 @@ use crate::gate::WriteGate;
 use crate::legacy::Notify;
 use crate::machine::{MachineEvent, ResetCause};
 use crate::threads::{self, Kind};
+
+/// How often a vCPU checks whether a device still holds it.
+const HOLD_POLL: Duration = Duration::from_millis(5);
 
 /// Where a vCPU's port and memory accesses go.
 #[derive(Debug, Clone)]
@@ -116,6 +120,11 @@ impl VcpuContext {
                 } else {
                     self.report_deadline(&refused.to_string());
                 }
+                continue;
+            }
+            if self.gate.holds_vcpus() {
+                std::thread::sleep(HOLD_POLL);
+                let _ = vcpu.kvmclock_ctrl();
                 continue;
             }
             match self.enter(vcpu) {

@@ -78,6 +78,33 @@ fn wait_count(guest: &Flat, vcpus: u8) {
 }
 
 #[test]
+fn held_vcpus_stay_out_of_the_guest_and_can_be_paused() {
+    let Some(kvm) = kvm() else { return };
+    let config = MachineConfig { vcpus: VCPUS, ..config(&image(count_together)) };
+    let (machine, events) = Machine::create(&kvm, config).unwrap();
+    let guest = Flat { machine, events };
+    let counts = || -> Vec<u32> {
+        (0..u64::from(VCPUS)).map(|vcpu| guest.word(COUNTS + 4 * vcpu)).collect()
+    };
+    let is_still = || {
+        let before = counts();
+        std::thread::sleep(std::time::Duration::from_millis(500));
+        counts() == before
+    };
+    guest.machine.resume().unwrap();
+    guest.wait_printed(8);
+    wait_count(&guest, VCPUS);
+    // These vCPUs never leave the guest by themselves.
+    let hold = guest.machine.gate().hold_vcpus();
+    wait_until("all vCPUs to stop", is_still);
+    guest.machine.pause().unwrap();
+    guest.machine.resume().unwrap();
+    assert!(is_still(), "a resume does not end the hold");
+    drop(hold);
+    wait_count(&guest, VCPUS);
+}
+
+#[test]
 fn eight_vcpus_start_pause_move_and_reset() {
     let Some(kvm) = kvm() else { return };
     let image = image(count_together);

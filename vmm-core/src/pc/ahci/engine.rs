@@ -12,7 +12,7 @@ use super::ata;
 use super::atapi::Atapi;
 use super::command::{Command, DriveState, Frames, Reply};
 use super::hba::Hba;
-use crate::gate::boottime_ns;
+use crate::gate::{VcpuHold, WriteGate, boottime_ns};
 use crate::memory::GuestMemory;
 use crate::pci::PciIrq;
 use crate::threads::{self, Kind};
@@ -40,6 +40,8 @@ pub(super) struct State {
     idle: usize,
     /// No command starts before this time, because one found no space.
     retry_ns: u64,
+    /// Set while abandoned commands are in flight. Windows gives a disk up if its port does not stop within a second.
+    hold: Option<VcpuHold>,
 }
 
 impl State {
@@ -55,13 +57,14 @@ pub(super) struct Port {
     wake: Condvar,
     irq: PciIrq,
     memory: GuestMemory,
+    gate: WriteGate,
 }
 
 impl Port {
-    pub(super) fn new(hba: Hba, irq: PciIrq, memory: GuestMemory) -> Arc<Self> {
-        let state =
-            Mutex::new(State { hba, running: false, threads: Vec::new(), idle: 0, retry_ns: 0 });
-        Arc::new(Self { state, wake: Condvar::new(), irq, memory })
+    pub(super) fn new(hba: Hba, irq: PciIrq, memory: GuestMemory, gate: WriteGate) -> Arc<Self> {
+        let threads = Vec::new();
+        let state = State { hba, running: false, threads, idle: 0, retry_ns: 0, hold: None };
+        Arc::new(Self { state: Mutex::new(state), wake: Condvar::new(), irq, memory, gate })
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
@@ -72,14 +75,20 @@ impl Port {
     pub(super) fn change(&self, change: impl FnOnce(&mut Hba, Option<&GuestMemory>)) {
         let mut state = self.lock();
         change(&mut state.hba, self.irq.bus_master().then_some(&self.memory));
-        self.interrupt(&mut state.hba);
+        self.publish(&mut state);
         if state.hba.has_work() {
             self.wake.notify_one();
         }
     }
 
-    fn interrupt(&self, hba: &mut Hba) {
-        let (level, is_due) = hba.take_interrupt();
+    /// Updates the interrupt and the hold on the vCPUs.
+    fn publish(&self, state: &mut State) {
+        let stalls = state.hba.stalls_guest();
+        if stalls != state.hold.is_some() {
+            tracing::info!(held = stalls, "the vCPUs wait for the I/O of a stopped SATA port");
+            state.hold = stalls.then(|| self.gate.hold_vcpus());
+        }
+        let (level, is_due) = state.hba.take_interrupt();
         self.irq.set_level(level);
         if is_due {
             self.irq.send(0);
@@ -157,10 +166,10 @@ impl Port {
                         state.hba.postpone(&self.memory, &command, target.postpone());
                         state.retry_ns = boottime_ns().saturating_add(RETRY_NS);
                     }
-                    self.interrupt(&mut state.hba);
+                    self.publish(&mut state);
                     continue;
                 }
-                self.interrupt(&mut state.hba);
+                self.publish(&mut state);
             }
             state.idle += 1;
             let mut has_expired = false;

@@ -306,6 +306,11 @@ impl Hba {
         }
     }
 
+    /// Whether abandoned commands of a disk are still in flight. A guest can run without its CD-ROM drive.
+    pub(super) fn stalls_guest(&self) -> bool {
+        self.draining && !self.is_cdrom
+    }
+
     /// Whether a command waits that may be able to start.
     pub(super) fn has_work(&self) -> bool {
         let is_blocked = self.draining || self.exclusive || self.failure.is_some();

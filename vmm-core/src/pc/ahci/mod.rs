@@ -125,7 +125,8 @@ impl Ahci {
         config.add_msi(resources.platform.as_ref(), 1)?;
         // The ICH9's port map says AHCI mode, and its port control has port 0 enabled and present.
         config.set(0x90, &[0x40, 0, 0x01, 0x01]);
-        let port = Port::new(medium.power_on(), config.irq().clone(), resources.memory.clone());
+        let (memory, gate) = (resources.memory.clone(), resources.gate.clone());
+        let port = Port::new(medium.power_on(), config.irq().clone(), memory, gate);
         Ok(Box::new(Self { config, medium, port, resources: resources.clone() }))
     }
 }

@@ -240,6 +240,32 @@ fn a_reset_ends_only_after_the_command_in_flight() {
     assert_eq!((rig.get(reg::PORT_IS), rig.get(reg::CMD) & 0x8000), (0, 0));
 }
 
+/// After a timeout, Windows' storahci stops the port, and gives the disk up if PxCMD.CR stays set for a second.
+#[test]
+fn a_driver_that_stops_a_stalled_port_runs_again_only_when_the_port_has_stopped() {
+    for (register, value) in [(reg::CMD, 0x10), (reg::SCTL, 1), (reg::GHC, 1)] {
+        let mut rig = Rig::new(false);
+        let (image, gate) = (rig.image(), rig.board.resources.gate.clone());
+        let stall = image.stall.lock().unwrap();
+        rig.issue(0, FLUSH, &[]);
+        wait("the flush to begin", || !image.health().oldest().is_zero());
+        let before = gate.holds_vcpus();
+        rig.set(register, value);
+        let after = gate.holds_vcpus();
+        drop(stall);
+        assert_eq!((before, after), (false, true), "register {register:#x}");
+        wait("the vCPUs' release", || !gate.holds_vcpus());
+        rig.set(reg::CMD, 0x10);
+        assert_eq!(rig.get(reg::CMD) & 0x8000, 0, "the first poll finds the port stopped");
+        assert!(!gate.holds_vcpus(), "an idle port stops at once");
+        rig.set(reg::SCTL, 1);
+        rig.set(reg::SCTL, 0);
+        assert_eq!((rig.get(reg::SSTS), rig.get(reg::TFD) & 0x89), (0x133, 0));
+        rig.start();
+        assert_eq!((rig.run(fis(0x25, 0, 4, 1)), rig.read(DATA, 512)), (0, vec![5; 512]));
+    }
+}
+
 #[test]
 fn a_throttled_command_is_saved_and_runs_after_the_restore_with_an_msi() {
     let mut rig = Rig::new(false);
