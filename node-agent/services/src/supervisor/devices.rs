@@ -145,7 +145,9 @@ impl Supervisor {
         live.must_know_devices().await?;
         let mut client = live.client.clone();
         let request = client.unplug(UnplugRequest { device: text(device) });
-        live.ask("hot-unplugging a device", UNPLUG_LIMIT, request).await
+        live.ask("hot-unplugging a device", UNPLUG_LIMIT, request).await?;
+        // The disks in this file decide whether the VM is isolated or killed when the lease ends.
+        live.files.change_launch(&self.launch_of(name).await?)
     }
 }
 

@@ -26,26 +26,48 @@ pub(super) fn cut_agents(site: &mut Site) -> anyhow::Result<()> {
     survive(site, length, |rules| rules.dropped_ports.extend([(API_PORT, API_PORT)]))
 }
 
-/// The process that a refresh or a handover leaves is isolated like the first one.
+/// The process that a refresh or a handover leaves is isolated like the first one. The disk has 2 TiB.
 pub(super) fn cut_after_moves(site: &mut Site) -> anyhow::Result<()> {
-    let mut subject = Subject::start(site, Pool::Replicated)?;
+    let mut subject = Subject::start_sized(site, Pool::Replicated, 2 << 20)?;
     let (vm, pair) = (subject.vm.name().to_owned(), subject.pair);
-    for (command, owner) in [
-        (format!("vm refresh {vm}"), pair.primary),
-        (format!("vm migrate {vm} node{} --downtime 2s", pair.secondary), pair.secondary),
-    ] {
-        let logged = site.lab.log_length(owner)?;
-        site.ctl(1, &command)?;
-        site.lab.wait_log(owner, logged, "the VM is paused if the node's lease ends")?;
-        let baseline = Baseline::take(site, &subject)?;
-        site.lab.network(isolate_all)?;
-        std::thread::sleep(site.lease);
-        subject.recover(site)?;
-        wait_until(LIMIT, "the VM has resumed", || baseline.has_event(site, RESUMED))?;
-        site.status(&subject.vm)?;
-        baseline.check_no_reset(site)?;
-    }
+    cut_after(site, &mut subject, &format!("vm refresh {vm}"), pair.primary)?;
+    let migrate = format!("vm migrate {vm} node{} --downtime 2s", pair.secondary);
+    cut_after(site, &mut subject, &migrate, pair.secondary)?;
     subject.finish(site)
+}
+
+/// A VM that has started with a disk on a network file system is isolated once that disk is unplugged.
+pub(super) fn cut_after_unplug(site: &mut Site) -> anyhow::Result<()> {
+    let mut subject = Subject::start(site, Pool::Replicated)?;
+    let (vm, owner) = (subject.vm.name().to_owned(), subject.pair.primary);
+    site.ctl(1, "storage create files --kind shared-dir --path /shared/pool")?;
+    site.ctl(1, &format!("vm stop {vm}"))?;
+    site.ctl(1, &format!("vm set {vm} disks[+]={{image='files/extra.raw',size='16MiB'}}"))?;
+    let logged = site.lab.log_length(owner)?;
+    site.ctl(1, &format!("vm start {vm}"))?;
+    site.lab.wait_log(owner, logged, "the VM is killed if the node's lease ends")?;
+    site.wait_new_boot(&mut subject.vm)?;
+    cut_after(site, &mut subject, &format!("vm set {vm} --unset disks[1]"), owner)?;
+    subject.finish(site)
+}
+
+/// Runs a command that leaves the VM on `owner`, and checks that the guest then survives a cut.
+fn cut_after(
+    site: &mut Site,
+    subject: &mut Subject,
+    command: &str,
+    owner: u32,
+) -> anyhow::Result<()> {
+    let logged = site.lab.log_length(owner)?;
+    site.say(&site.ctl(1, command)?);
+    site.lab.wait_log(owner, logged, "the VM is paused if the node's lease ends")?;
+    let baseline = Baseline::take(site, subject)?;
+    site.lab.network(isolate_all)?;
+    std::thread::sleep(site.lease);
+    subject.recover(site)?;
+    wait_until(LIMIT, "the VM has resumed", || baseline.has_event(site, RESUMED))?;
+    site.status(&subject.vm)?;
+    baseline.check_no_reset(site)
 }
 
 fn isolate_all(rules: &mut Rules) {

@@ -26,6 +26,7 @@ const SCENARIOS: &[Scenario<Site>] = &[
     ("outages-all-10min", |site| all_links::cut(site, Duration::from_secs(600))),
     ("outages-quorum-only", all_links::cut_agents),
     ("outages-after-moves", all_links::cut_after_moves),
+    ("outages-after-unplug", all_links::cut_after_unplug),
     ("outages-link-fails", |site| two_links::survive(site, Fault::MainFails)),
     ("outages-link-flaps", |site| two_links::survive(site, Fault::MainFlaps)),
     ("outages-link-one-way", |site| two_links::survive(site, Fault::OneWay { lost_one_in: 1 })),
