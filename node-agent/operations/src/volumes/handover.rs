@@ -19,6 +19,9 @@ pub(crate) fn while_current(mut txn: Txn, disks: &[Disk], target: NodeId) -> Res
 
 /// Why a handover from this node has to be revoked, if it has.
 pub(crate) async fn obstacle(disks: &[Disk]) -> Option<String> {
+    if disks.is_empty() {
+        return None;
+    }
     let in_sync = tokio::task::spawn_blocking(minors_in_sync).await.unwrap_or_default();
     disks.iter().find(|disk| !in_sync.contains(&disk.record.minor)).map(degraded)
 }

@@ -79,7 +79,7 @@ impl Record<'_> {
         identity(placement) == identity(self.migrating)
     }
 
-    /// Runs the migration, and revokes its handover if one of the replicated `disks` loses a copy.
+    /// Runs the migration, and revokes its handover if the VM is isolated or one of the replicated `disks` loses a copy.
     ///
     /// The migration would not fail by itself: it waits for I/O that stays frozen while the handover is open.
     pub(super) async fn watching(
@@ -90,7 +90,7 @@ impl Record<'_> {
         let mut cause = None;
         let moved = tokio::select! {
             moved = migration => moved,
-            never = self.watch(disks, &mut cause), if !disks.is_empty() => match never {},
+            never = self.watch(disks, &mut cause) => match never {},
         };
         match (moved, cause) {
             (Err(MigrationError::Failed { name, .. }), Some(reason)) => {
@@ -104,7 +104,11 @@ impl Record<'_> {
         self.opening.notified().await;
         loop {
             tokio::time::sleep(WATCH_EVERY).await;
-            let Some(why) = obstacle(disks).await else { continue };
+            let why = match self.vms.supervisor.is_isolated(self.vm) {
+                true => Some("the node's lease has ended".to_owned()),
+                false => obstacle(disks).await,
+            };
+            let Some(why) = why else { continue };
             let why = cause.insert(why);
             // Refused after the message. The target then writes alone once it is the owner.
             if self.vms.supervisor.forbid_handover(self.vm).await.is_ok() {
