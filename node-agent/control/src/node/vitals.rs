@@ -68,7 +68,6 @@ pub(crate) struct Reading {
     pub(crate) stall_ms: u64,
     /// The lease thread has been stalled for half of the watchdog's timeout, and still is.
     pub(crate) is_stalled: bool,
-    pub(crate) has_ha_vms: bool,
     pub(crate) withholds_keepalives: bool,
 }
 
@@ -112,7 +111,6 @@ impl Vitals {
             margin_is_low: self.age_with_ha_vms.get(now_ms) > late_after_ms(timing),
             stall_ms: self.stall.get(now_ms).max(overdue_ms),
             is_stalled: overdue_ms >= timing.watchdog_timeout_s() * 1000 / 2,
-            has_ha_vms: self.has_ha_vms.load(Relaxed),
             withholds_keepalives: self.withholds_keepalives.load(Relaxed),
         }
     }

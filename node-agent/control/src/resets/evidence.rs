@@ -77,9 +77,7 @@ impl Evidence {
             }
             Some(Exit::Shutdown) => "with a clean shutdown",
             _ if self.driver_reports_reset => "with a watchdog reset (reported by its driver)",
-            Some(Exit::Agent) if is_armed && reading.has_ha_vms => {
-                "with a watchdog reset (inferred: the agent exited while HA VMs ran)"
-            }
+            // The stand-in pets or stops the watchdog then, and saves nothing.
             Some(Exit::Agent) => "for an unknown cause (the agent was not running)",
             None if is_armed && reading.withholds_keepalives => {
                 "with a watchdog reset (inferred: the lease was not renewed, so keepalives stopped)"
@@ -102,7 +100,7 @@ mod tests {
     #[test]
     fn a_watchdog_is_blamed_only_with_evidence() {
         let idle = Reading::default();
-        let busy = Reading { has_ha_vms: true, stall_ms: 3_000, ..idle };
+        let busy = Reading { stall_ms: 3_000, ..idle };
         let cut_off = Reading { withholds_keepalives: true, ..busy };
         for (watchdog, reading, exit, driver_reports_reset, expected) in [
             ("iTCO", cut_off, Some(Exit::Shutdown), false, "with a clean shutdown"),
@@ -110,7 +108,7 @@ mod tests {
             ("iTCO", idle, None, true, "with a watchdog reset (reported"),
             ("iTCO", cut_off, None, false, "with a watchdog reset (inferred"),
             ("iTCO", Reading { is_stalled: true, ..idle }, None, false, "with a watchdog reset"),
-            ("iTCO", busy, Some(Exit::Agent), false, "with a watchdog reset (inferred"),
+            ("iTCO", cut_off, Some(Exit::Agent), false, "for an unknown cause"),
             ("iTCO", idle, Some(Exit::Agent), false, "for an unknown cause"),
             ("iTCO", busy, None, false, "for an unknown cause"),
             ("", cut_off, None, false, "for an unknown cause"),
