@@ -5,6 +5,7 @@ use std::fmt::{self, Write as _};
 use serde::{Deserialize, Serialize};
 use tests::lab::host::Accel;
 
+use super::profile::{self, Cpu, Line};
 use crate::figures::middle;
 
 /// Holdfast divided by QEMU, at most.
@@ -38,6 +39,8 @@ pub(super) struct Run {
     pub(super) idle_gap_ms: u64,
     #[serde(flatten)]
     pub(super) reported: Reported,
+    #[serde(skip)]
+    pub(super) cpu: Vec<Cpu>,
 }
 
 impl Run {
@@ -95,6 +98,7 @@ pub(crate) struct Figures {
     commit_share: Option<f64>,
     holdfast_runs: Vec<Run>,
     qemu_runs: Vec<Run>,
+    pub(super) profile: Vec<Line>,
 }
 
 fn median(runs: &[Run], of: impl Fn(&Run) -> f64) -> f64 {
@@ -132,7 +136,8 @@ impl Figures {
             ours.len(),
             Accel::detect()
         );
-        Self { how, medians, pause_steps, commit_share, holdfast_runs: ours, qemu_runs: theirs }
+        let (holdfast_runs, qemu_runs, profile) = (ours, theirs, Vec::new());
+        Self { how, medians, pause_steps, commit_share, holdfast_runs, qemu_runs, profile }
     }
 }
 
@@ -154,6 +159,9 @@ pub(crate) fn table(figures: &Figures) -> String {
         Some(share) => writeln!(text, "the commit takes {:.1} % of the pause", share * 100.0),
         None => writeln!(text, "the commit is not among the steps of the pause"),
     };
+    if !figures.profile.is_empty() {
+        let _ = writeln!(text, "\n{}", profile::table(&figures.profile));
+    }
     let _ = writeln!(text, "\n{}", figures.how);
     text
 }

@@ -4,9 +4,11 @@
 
 mod figures;
 mod monitor;
+mod profile;
 mod qemu;
 mod replicated;
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -16,6 +18,7 @@ use tests::lab::talk::Client;
 use tests::lab::{Lab, Options, wait_until};
 
 use figures::{Figures, Reported, Run, table};
+use profile::{Cpu, Line};
 use qemu::Qemu;
 
 /// Runs the client and `clusterctl`, and never a guest.
@@ -62,6 +65,8 @@ struct Bench<'a> {
     /// The downtime target.
     downtime_ms: u32,
     say: &'a dyn Fn(&str),
+    /// Set for the last round, which is not in the medians: reading a node's CPU times disturbs the client.
+    profiles: &'a Cell<bool>,
 }
 
 pub(crate) fn measure(
@@ -101,7 +106,8 @@ fn measure_pool(pool: Pool, rounds: u32, downtime_ms: u32) -> anyhow::Result<Fig
         }
         Pool::Replicated => replicated::boot(&options, &mut say)?,
     };
-    let figures = Bench { lab: &lab, pool, downtime_ms, say: &say }.alternate(rounds)?;
+    let profiles = &Cell::new(false);
+    let figures = Bench { lab: &lab, pool, downtime_ms, say: &say, profiles }.alternate(rounds)?;
     lab.down()?;
     Ok(figures)
 }
@@ -114,7 +120,7 @@ fn guest(name: &str, host: u8) -> Guest {
 impl Bench<'_> {
     /// If QEMU fails, Holdfast's rounds still run, and their figures are printed before the error.
     fn alternate(self, rounds: u32) -> anyhow::Result<Figures> {
-        let Self { lab, pool, say, downtime_ms } = self;
+        let Self { lab, pool, say, downtime_ms, .. } = self;
         let own = guest("moved", 100);
         say("booting the guest under Holdfast");
         match pool {
@@ -151,13 +157,43 @@ impl Bench<'_> {
             }
         }
         match qemu {
-            Ok(qemu) => Ok(Figures::new(qemu.describe(), downtime_ms, ours, theirs)),
+            Ok(mut qemu) => {
+                let mut figures = Figures::new(qemu.describe(), downtime_ms, ours, theirs);
+                match self.profile(&own, &mut qemu, 2 - rounds % 2) {
+                    Ok(lines) => figures.profile = lines,
+                    Err(error) => say(&format!("the profiled round has failed: {error:#}")),
+                }
+                Ok(figures)
+            }
             Err(error) => {
                 let name = "QEMU (failed)".to_owned();
                 eprint!("{}", table(&Figures::new(name, downtime_ms, ours, theirs)));
                 Err(error.context("QEMU's migration"))
             }
         }
+    }
+
+    fn profile(self, own: &Guest, qemu: &mut Qemu<'_>, target: u32) -> anyhow::Result<Vec<Line>> {
+        self.profiles.set(true);
+        let runs = [("holdfast", self.migrate(own, target)?), ("QEMU", qemu.migrate(target)?)];
+        let log = format!("/run/holdfast/vms/{}/process.log", own.name);
+        let parts = self.lab.sh(target, &format!("grep -e devices_us -e start_us {log}"));
+        (self.say)(&parts.unwrap_or_else(|error| format!("{error:#}")));
+        let mut lines = Vec::new();
+        for (vmm, run) in runs {
+            (self.say)(&format!("{vmm}, profiled: {run}"));
+            for (node, ms) in (1..).zip(run.cpu) {
+                let role = if node == target { "target" } else { "source" };
+                lines.push(Line { node: format!("{vmm}, {role}"), ms });
+            }
+        }
+        Ok(lines)
+    }
+
+    /// Of nodes 1 and 2. Empty unless the round is profiled.
+    fn cpu_times(self) -> anyhow::Result<Vec<Cpu>> {
+        let nodes = [1, 2].into_iter().filter(|_| self.profiles.get());
+        nodes.map(|node| Cpu::read(self.lab, node)).collect()
     }
 
     fn on_whole_disks(self, migrate: impl FnOnce() -> anyhow::Result<Run>) -> anyhow::Result<Run> {
@@ -188,14 +224,17 @@ impl Bench<'_> {
         let before = self.lab.await_guest(CLIENT_NODE, guest, LIMIT)?;
         let client = self.lab.talk(CLIENT_NODE, guest)?;
         let moved = wait_answers(&client, 1).and_then(|idle| {
+            let before = self.cpu_times()?;
             let reported = migrate()?;
+            let cpu = self.cpu_times()?.into_iter().zip(before);
+            let cpu = cpu.map(|(after, before)| after.since(before)).collect();
             wait_answers(&client, client.report()?.answers + ANSWERS_AFTER)
                 .with_context(|| format!("after the migration ({reported:?})"))?;
-            Ok((idle, reported))
+            Ok((idle, reported, cpu))
         });
         // Also after a failure: the client would take CPU time from later rounds.
         let seen = client.finish();
-        let (idle, reported) = moved?;
+        let (idle, reported, cpu) = moved?;
         let seen = seen?;
         ensure!(
             seen.connections == 1 && seen.wrong_answers == 0,
@@ -209,7 +248,8 @@ impl Bench<'_> {
                 && after.last_record > before.last_record,
             "the guest restarted, lost memory or does not write its disk: {before:?}, then {after:?}"
         );
-        Ok(Run { gap_ms: seen.longest_silence_ms, idle_gap_ms: idle.longest_silence_ms, reported })
+        let (gap_ms, idle_gap_ms) = (seen.longest_silence_ms, idle.longest_silence_ms);
+        Ok(Run { gap_ms, idle_gap_ms, reported, cpu })
     }
 }
 
