@@ -46,6 +46,11 @@ def needs_node(item):
     return not all([host_has(feature) for feature in features])
 
 
+def has_three_agents(item):
+    """They lose their quorum on one slow emulated CPU. A module's own `machines` has fewer."""
+    return "machines" in item.fixturenames and not hasattr(item.module, "machines")
+
+
 @contextmanager
 def without_module(name):
     """Takes a module from the node's kernel."""
@@ -106,7 +111,9 @@ def run_in_nodes(config, items):
         limit = int(config.getini("timeout")) * max(len(job.items) for job in jobs)
         # Only the quick tests are written for the speed of an emulated CPU.
         clock = "retry" if all(item.get_closest_marker("quick") for item in items) else "instructions"
-        settings = {"HOLDFAST_NODE_LIMIT": str(limit), "HOLDFAST_NODE_CLOCK": clock}
+        crowded = [job.name for job in jobs if any(map(has_three_agents, job.items))]
+        settings = {"HOLDFAST_NODE_LIMIT": str(limit), "HOLDFAST_NODE_CLOCK": clock,
+                    "HOLDFAST_NODE_CROWDED": "|".join(f"^{name}" for name in crowded)}
         subprocess.run([HERE.parent / "in-node", queue],
                        env={**settings, **os.environ, "HOLDFAST_NODE_WRITABLE": directory})
         for job in jobs:
