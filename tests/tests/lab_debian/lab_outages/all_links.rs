@@ -42,7 +42,7 @@ pub(super) fn cut_after_unplug(site: &mut Site) -> anyhow::Result<()> {
     let (vm, owner) = (subject.vm.name().to_owned(), subject.pair.primary);
     site.ctl(1, "storage create files --kind shared-dir --path /shared/pool")?;
     site.ctl(1, &format!("vm stop {vm}"))?;
-    site.ctl(1, &format!("vm set {vm} disks[+]={{image='files/extra.raw',size='16MiB'}}"))?;
+    site.ctl(1, &format!("vm set {vm} disks[+].image=files/extra.raw disks[1].size=16MiB"))?;
     let logged = site.lab.log_length(owner)?;
     site.ctl(1, &format!("vm start {vm}"))?;
     site.lab.wait_log(owner, logged, "the VM is killed if the node's lease ends")?;
