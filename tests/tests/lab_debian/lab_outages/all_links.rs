@@ -36,13 +36,13 @@ pub(super) fn cut_after_moves(site: &mut Site) -> anyhow::Result<()> {
     subject.finish(site)
 }
 
-/// A VM that has started with a disk on a network file system is isolated once that disk is unplugged.
+/// A VM that has started with a disk on NFS is isolated once that disk is unplugged.
 pub(super) fn cut_after_unplug(site: &mut Site) -> anyhow::Result<()> {
     let mut subject = Subject::start(site, Pool::Replicated)?;
     let (vm, owner) = (subject.vm.name().to_owned(), subject.pair.primary);
-    site.ctl(1, "storage create files --kind shared-dir --path /shared/pool")?;
+    site.provide(Pool::Nfs)?;
     site.ctl(1, &format!("vm stop {vm}"))?;
-    site.ctl(1, &format!("vm set {vm} disks[+].image=files/extra.raw disks[1].size=16MiB"))?;
+    site.ctl(1, &format!("vm set {vm} disks[+].image=nfs4/extra.raw disks[1].size=16MiB"))?;
     let logged = site.lab.log_length(owner)?;
     site.ctl(1, &format!("vm start {vm}"))?;
     site.lab.wait_log(owner, logged, "the VM is killed if the node's lease ends")?;
