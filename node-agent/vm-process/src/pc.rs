@@ -3,10 +3,10 @@
 use std::fs::File;
 use std::path::Path;
 
-use proto_types::{CdromBus, DiskBus};
+use proto_types::{CdromBus, DiskBus, MachineType};
 use uuid::Uuid;
 use vmm_core::pc::platform::BootDevice;
-use vmm_core::pc::{DriveBus, NicModel, PcConfig};
+use vmm_core::pc::{DriveBus, NicModel, PcConfig, Version};
 
 use super::BoxError;
 use super::launch::Launch;
@@ -18,6 +18,10 @@ const FIRST_GENERATION: u128 = 0x6765_6e65_7261_0000_0000_7469_6f6e_2d31;
 pub(super) fn config(launch: &Launch) -> Result<PcConfig, BoxError> {
     let spec = &launch.spec;
     let mut config = PcConfig::default();
+    config.version = match spec.machine_type() {
+        MachineType::Virt | MachineType::Q35 | MachineType::Q35V1 => Version::V1,
+        MachineType::Q35V2 => Version::V2,
+    };
     config.disk_buses = launch.disks.iter().map(|disk| drive_bus(launch.bus(disk))).collect();
     config.last_disk_bus = drive_bus(spec.default_bus());
     let cdrom_bus = match spec.bus_of_cdroms() {

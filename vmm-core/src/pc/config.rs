@@ -1,5 +1,16 @@
 //! What a Q35 machine has in addition to its [`MachineConfig`](crate::machine::MachineConfig).
 
+/// The version of the machine type. What a guest sees of a released version never changes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Version {
+    /// `q35-1`.
+    #[default]
+    V1,
+    /// `q35-2`.
+    V2,
+}
+
 /// How a disk or a CD-ROM drive is attached.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum DriveBus {
@@ -27,6 +38,8 @@ pub enum NicModel {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct PcConfig {
+    /// The version of the machine type.
+    pub version: Version,
     /// The bus of each of `MachineConfig::disks`; virtio where the list ends.
     pub disk_buses: Vec<DriveBus>,
     /// The bus of `MachineConfig::last_disk`.

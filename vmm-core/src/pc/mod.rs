@@ -30,7 +30,7 @@ pub mod vfio;
 pub mod vga;
 
 pub use chipset::{Chipset, ConfigRegisters};
-pub use config::{DriveBus, NicModel, PcConfig};
+pub use config::{DriveBus, NicModel, PcConfig, Version};
 pub use device::{Backend, Device, DeviceState, Resources};
 pub use map::DeviceRam;
 pub use tuning::Tuning;

@@ -65,6 +65,7 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "vm.nics.ip6", word: None, since: Level(1) },
     Feature { key: "vm.nics.guard", word: None, since: Level(1) },
     Feature { key: "vm.machine", word: None, since: Level(1) },
+    Feature { key: "vm.machine", word: Some("q35-2"), since: Level(2) },
     Feature { key: "vm.os", word: None, since: Level(1) },
     Feature { key: "vm.display", word: None, since: Level(1) },
     Feature { key: "vm.tablet", word: None, since: Level(1) },

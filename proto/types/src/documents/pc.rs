@@ -15,6 +15,8 @@ words! {
         Q35 = "q35",
         /// Version 1 of the Q35 PC.
         Q35V1 = "q35-1",
+        /// Version 2 of the Q35 PC.
+        Q35V2 = "q35-2",
     }
 
     /// The family of the guest's operating system.
@@ -181,6 +183,7 @@ impl VmSpec {
         match (self.machine, self.os) {
             (Some(MachineType::Virt), _) | (None, None) => MachineType::Virt,
             (Some(MachineType::Q35 | MachineType::Q35V1) | None, _) => MachineType::Q35V1,
+            (Some(MachineType::Q35V2), _) => MachineType::Q35V2,
         }
     }
 
