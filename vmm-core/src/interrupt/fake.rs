@@ -1,6 +1,6 @@
 //! A [`Platform`] that records, for tests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
@@ -13,6 +13,8 @@ pub(crate) struct Record {
     pub(crate) sent: Vec<(u64, u32)>,
     /// Doorbells by address.
     pub(crate) doorbells: BTreeMap<u64, i32>,
+    /// Doorbells in ports, with the value that rings each.
+    pub(crate) port_doorbells: BTreeSet<(u64, u16)>,
     /// How often vectors were held that somebody else sends, too.
     pub(crate) holds: u32,
 }
@@ -78,6 +80,21 @@ impl Platform for FakePlatform {
         use std::os::fd::AsRawFd;
         let mut record = self.record.lock().unwrap();
         assert_eq!(record.doorbells.remove(&address), Some(event.as_raw_fd()));
+        Ok(())
+    }
+
+    fn add_port_doorbell(&self, port: u64, value: u16, _: &EventFd) -> Result<(), InterruptError> {
+        assert!(self.record.lock().unwrap().port_doorbells.insert((port, value)));
+        Ok(())
+    }
+
+    fn remove_port_doorbell(
+        &self,
+        port: u64,
+        value: u16,
+        _: &EventFd,
+    ) -> Result<(), InterruptError> {
+        assert!(self.record.lock().unwrap().port_doorbells.remove(&(port, value)));
         Ok(())
     }
 }

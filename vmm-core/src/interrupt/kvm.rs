@@ -48,6 +48,30 @@ impl Platform for KvmPlatform {
             .unregister_ioevent(event, &IoEventAddress::Mmio(address), NoDatamatch)
             .map_err(|source| InterruptError::Ioeventfd { address, source })
     }
+
+    fn add_port_doorbell(
+        &self,
+        port: u64,
+        value: u16,
+        event: &EventFd,
+    ) -> Result<(), InterruptError> {
+        self.router
+            .vm()
+            .register_ioevent(event, &IoEventAddress::Pio(port), value)
+            .map_err(|source| InterruptError::Ioeventfd { address: port, source })
+    }
+
+    fn remove_port_doorbell(
+        &self,
+        port: u64,
+        value: u16,
+        event: &EventFd,
+    ) -> Result<(), InterruptError> {
+        self.router
+            .vm()
+            .unregister_ioevent(event, &IoEventAddress::Pio(port), value)
+            .map_err(|source| InterruptError::Ioeventfd { address: port, source })
+    }
 }
 
 #[derive(Debug)]
@@ -158,6 +182,12 @@ mod tests {
         assert!(matches!(taken, Err(InterruptError::Ioeventfd { address: 0xc000_3000, .. })));
         platform.remove_doorbell(0xc000_3000, &event).unwrap();
         platform.add_doorbell(0xc000_3000, &event).unwrap();
+
+        // The queues of a legacy driver share a port.
+        platform.add_port_doorbell(0xc010, 0, &event).unwrap();
+        platform.add_port_doorbell(0xc010, 1, &event).unwrap();
+        assert!(platform.add_port_doorbell(0xc010, 1, &event).is_err());
+        platform.remove_port_doorbell(0xc010, 1, &event).unwrap();
     }
 
     #[test]

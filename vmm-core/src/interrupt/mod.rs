@@ -113,6 +113,32 @@ pub trait Platform: Send + Sync + std::fmt::Debug {
     /// # Errors
     /// [`InterruptError::Ioeventfd`].
     fn remove_doorbell(&self, address: u64, event: &EventFd) -> Result<(), InterruptError>;
+
+    /// Signals `event` on every guest write of the 16 bits `value` to `port`. By default such writes reach the bus.
+    ///
+    /// # Errors
+    /// [`InterruptError::Ioeventfd`].
+    fn add_port_doorbell(
+        &self,
+        _port: u64,
+        _value: u16,
+        _event: &EventFd,
+    ) -> Result<(), InterruptError> {
+        Ok(())
+    }
+
+    /// Undoes [`Self::add_port_doorbell`].
+    ///
+    /// # Errors
+    /// [`InterruptError::Ioeventfd`].
+    fn remove_port_doorbell(
+        &self,
+        _port: u64,
+        _value: u16,
+        _event: &EventFd,
+    ) -> Result<(), InterruptError> {
+        Ok(())
+    }
 }
 
 #[cfg(test)]

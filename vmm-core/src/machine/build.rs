@@ -120,7 +120,7 @@ impl Machine {
             Arc::clone(&config.device_events),
         );
         let q35 = if let Some((pc, lines)) = pc.as_mut().zip(lines) {
-            let chipset = use_chipset(&pci, &platform, &lines, memory_end)?;
+            let chipset = use_chipset(&pci, pc.version, &platform, &lines, memory_end)?;
             add_devices(&pci, &mut config, pc, more_memory.as_ref())?;
             let board = Board {
                 vm: Arc::clone(&vm),

@@ -10,7 +10,7 @@ use kvm_ioctls::Kvm;
 use super::vcpus::Origin;
 use super::{Machine, MachineConfig, MachineError, MachineEvent};
 use crate::interrupt::{IrqLines, KvmPlatform};
-use crate::pc::{Chipset, PcConfig, layout};
+use crate::pc::{Chipset, PcConfig, Version, layout};
 use crate::pci::{PciError, PciRoot};
 
 impl Machine {
@@ -74,12 +74,13 @@ impl Machine {
 /// Makes the bus that of a Q35 machine, and wires the timer as its chipset does.
 pub(super) fn use_chipset(
     pci: &PciRoot,
+    version: Version,
     platform: &KvmPlatform,
     lines: &IrqLines,
     memory_end: u64,
 ) -> Result<Chipset, MachineError> {
     platform.router().move_timer(layout::TIMER_PIN).map_err(PciError::from)?;
     let chipset = Chipset::new(lines.clone());
-    pci.use_q35(chipset.clone(), lines.clone(), memory_end);
+    pci.use_q35(version, chipset.clone(), lines.clone(), memory_end);
     Ok(chipset)
 }

@@ -4,13 +4,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use vmm_sys_util::eventfd::EventFd;
 
-use super::{Chipset, DeviceRam, Resources, layout};
+use super::{Chipset, DeviceRam, Resources, Version, layout};
+use crate::bus::Bus;
 use crate::gate::WriteGate;
 use crate::interrupt::{InterruptError, IrqLines, MsiVector, Platform};
 use crate::legacy::Notify;
+use crate::legacy::watchdog::Watchdog;
 use crate::machine::MachineEvent;
 use crate::memory::{self, MemoryError};
-use crate::pci::PciFunction;
+use crate::pci::{PciError, PciFunction, PciLayout, PciRoot};
 
 /// The most messages and events that are kept.
 const KEPT: usize = 4096;
@@ -104,6 +106,21 @@ impl FakeBoard {
     /// [`MemoryError`].
     pub fn device_ram(&self, bytes: u64) -> Result<DeviceRam, MemoryError> {
         Ok(DeviceRam { memory: memory::create(bytes, 0)?, home: 0, bytes, slot: None })
+    }
+
+    /// The PCI bus of a Q35 machine without devices, and the ports and the MMIO space that lead to it.
+    ///
+    /// # Errors
+    /// [`PciError`].
+    pub fn pci_bus(&self, version: Version) -> Result<(PciRoot, Bus, Bus), PciError> {
+        let Resources { memory, platform, gate, events } = self.resources.clone();
+        let root = PciRoot::new(PciLayout::default(), memory, platform, gate, events);
+        root.use_q35(version, self.chipset.clone(), self.lines.clone(), 4 << 30);
+        let (mut ports, mut mmio) = (Bus::default(), Bus::default());
+        // Any device will do in place of power management.
+        let pm_ports = Arc::new(Mutex::new(Watchdog::default()));
+        root.attach_q35(&mut ports, &mut mmio, self.notify(), pm_ports)?;
+        Ok((root, ports, mmio))
     }
 
     /// Wires a function's INTx pin to [`Self::intx`], and enables its decoding and bus mastering.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::PciFunction;
 use super::header::INTERRUPT_PIN;
+use super::{Bar, PciFunction};
 use crate::interrupt::IrqLines;
 use crate::pc::{Backend, layout};
 use crate::virtio::{
@@ -105,14 +105,19 @@ impl Card {
         }
     }
 
-    /// The BAR that holds `length` ports or bytes at `address`, and the offset in it.
+    /// The BARs with their indexes.
+    pub(super) fn bars(&self) -> Vec<(usize, Bar)> {
+        match self {
+            Self::Virtio(virtio) => virtio.bars(),
+            Self::Other { function, .. } => function.config().bars().collect(),
+        }
+    }
+
+    /// The BAR that holds `length` ports or bytes at `address`, and the offset in it. The BARs of a virtio device
+    /// count as one.
     pub(super) fn decode(&self, io: bool, address: u64, length: usize) -> Option<(usize, u64)> {
         match self {
-            Self::Virtio(virtio) => {
-                let (base, size) = virtio.bar().filter(|_| !io)?;
-                let offset = address.checked_sub(base)?;
-                (offset.checked_add(length as u64)? <= size).then_some((0, offset))
-            }
+            Self::Virtio(virtio) => Some((0, virtio.decode(io, address, length)?)),
             Self::Other { function, .. } => function.config().decode(io, address, length),
         }
     }

@@ -27,7 +27,7 @@ use crate::gate::WriteGate;
 use crate::interrupt::{InterruptError, Platform};
 use crate::legacy::Notify;
 use crate::memory::{self, GuestMemory};
-use crate::pc::DriveBus;
+use crate::pc::{DriveBus, Version};
 use crate::state::{Section, StateError, find_section};
 use crate::virtio::{
     Balloon, BalloonControl, Block, BlockConfig, Cdrom, Console, ConsolePort, DeviceError,
@@ -223,14 +223,19 @@ impl PciRoot {
         mut device: Box<dyn VirtioDevice>,
     ) -> Result<u8, PciError> {
         device.set_kernel_access(&functions.access);
-        let function = VirtioPci::new(
-            name(kind, slot),
-            device,
-            if functions.q35.is_some() { 0 } else { self.home(slot)? },
-            self.memory.clone(),
-            self.platform.clone(),
-            self.events.clone(),
-        )?;
+        let (name, version) = (name(kind, slot), functions.q35.as_ref().map(|q35| q35.version));
+        let function = if version >= Some(Version::V2) {
+            VirtioPci::with_split_bars(name, device, self.resources())?
+        } else {
+            VirtioPci::new(
+                name,
+                device,
+                if version.is_some() { 0 } else { self.home(slot)? },
+                self.memory.clone(),
+                self.platform.clone(),
+                self.events.clone(),
+            )?
+        };
         functions.fill(slot, Card::Virtio(Box::new(function)));
         Ok(slot)
     }

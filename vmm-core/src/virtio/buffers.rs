@@ -134,6 +134,15 @@ impl Buffers {
         Ok(taken)
     }
 
+    /// Makes the bytes in `range` occur twice in a row. Buffers that end before it stay as they are.
+    pub(super) fn repeat(&mut self, range: std::ops::Range<usize>) {
+        let Ok(mut all) = self.clone().take(range.end) else { return };
+        if self.take(range.start).is_ok() {
+            self.ranges().for_each(|(address, length)| all.push(address, length));
+            *self = all;
+        }
+    }
+
     /// Takes the last byte off: where a block or scsi status goes.
     ///
     /// # Errors

@@ -170,8 +170,8 @@ pub trait VirtioDevice: Send + std::fmt::Debug {
     /// # Errors
     /// [`DeviceError`]; [`Self::stop`] then gives those queues back that it has begun to work on.
     fn start(&mut self, run: Run) -> Result<(), DeviceError>;
-    /// Whether a doorbell between FEATURES_OK and DRIVER_OK starts it.
-    fn may_start_early(&self) -> bool {
+    /// Whether it serves this queue before DRIVER_OK, for a driver with these features.
+    fn serves_early(&self, _queue: u16, _features: u64) -> bool {
         true
     }
     /// Stops: no I/O is in flight and no guest memory is written afterwards. Gives the queues of

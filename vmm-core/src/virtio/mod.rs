@@ -1,6 +1,6 @@
 //! Virtio 1.2 devices over PCI: block, CD-ROM, network, entropy, console, balloon, memory, sockets.
 //!
-//! Owns the modern PCI transport ([`VirtioPci`]), the rings (through virtio-queue) and the devices.
+//! Owns the PCI transport ([`VirtioPci`]), the rings (through virtio-queue) and the devices.
 //! A device knows its queues, a [`Signal`] and its backend, never its transport. Nothing here runs
 //! on a vCPU thread but register accesses: each running device has worker threads that own its
 //! queues, and stopping it drains them and gives the queues back.

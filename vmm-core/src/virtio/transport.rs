@@ -1,16 +1,11 @@
-//! The modern virtio transport over PCI (virtio 1.2 §4.1): one BAR with the configuration
-//! structures, the MSI-X table and one doorbell a queue.
+//! The virtio transport over PCI (virtio 1.2 §4.1): configuration space, and the registers behind the BARs.
 //!
-//! ```text
-//! BAR 0   0x0000 common   0x1000 ISR   0x2000 device   0x3000 doorbells (4 bytes a queue)
-//!         0x4000 MSI-X table           0x5000 MSI-X pending bits
-//! ```
-//!
-//! DRIVER_OK starts the device. So does a doorbell after FEATURES_OK, as in QEMU and against virtio 1.2 §3.1.1:
-//! FreeBSD's console driver waits for a reply before it sets DRIVER_OK.
+//! DRIVER_OK starts the device. So does a doorbell after FEATURES_OK, or any doorbell of the legacy interface, as in
+//! QEMU and against virtio 1.2 §3.1.1: several drivers wait for a reply before they set DRIVER_OK.
 
 mod doorbells;
 mod layout;
+mod legacy;
 mod life;
 mod saved;
 
@@ -22,26 +17,25 @@ pub use self::saved::TransportState;
 
 pub(crate) use self::layout::BAR_BYTES;
 
+use self::doorbells::Place;
 use self::layout::{
-    AREA_BYTES, COMMON, DEVICE, DOORBELL_STEP, DOORBELLS, ISR, PENDING, TABLE, add_capabilities,
+    AREA_BYTES, COMMAND, COMMON, DEVICE, DOORBELL_STEP, DOORBELLS, ISR, LEGACY, Layout, PENDING,
+    TABLE,
 };
 use super::common::{
-    COMMON_BYTES, CommonConfig, DEVICE_STATUS, QUEUE_ENABLE, QUEUE_VECTOR, STATUS_FEATURES_OK,
+    COMMON_BYTES, CommonConfig, DEVICE_STATUS, DRIVER_FEATURE, QUEUE_ENABLE, QUEUE_VECTOR,
+    STATUS_FEATURES_OK,
 };
 use super::queue::doorbell;
-use super::signal::STATUS_DRIVER_OK;
+use super::signal::{STATUS_DRIVER_OK, STATUS_NEEDS_RESET};
 use super::{EventSink, Signal, VirtioDevice, feature};
 use crate::interrupt::{InterruptError, IrqLine, Platform};
 use crate::memory::GuestMemory;
-use crate::pci::{BarSpec, ConfigSpace, Identity, Msix};
+use crate::pc::Resources;
+use crate::pci::{Bar, ConfigSpace, Msix};
 
-const COMMAND: usize = 0x04;
 const COMMAND_INTX_DISABLE: u16 = 1 << 10;
 const INTERRUPT_PIN: usize = 0x3d;
-
-const VENDOR: u16 = 0x1af4;
-/// PCI device ids of modern devices begin here (virtio 1.2 §4.1.2).
-const DEVICE_ID_BASE: u16 = 0x1040;
 /// Offset, in the PCI access capability, of its data window.
 const ACCESS_DATA: usize = 16;
 
@@ -52,9 +46,17 @@ enum Phase {
     Paused,
 }
 
+/// The registers that an access came through.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Interface {
+    Modern,
+    Legacy,
+}
+
 /// A virtio device as a PCI function.
 #[derive(Debug)]
 pub struct VirtioPci {
+    layout: Layout,
     config: ConfigSpace,
     msix_capability: usize,
     access_capability: usize,
@@ -66,8 +68,10 @@ pub struct VirtioPci {
     platform: Arc<dyn Platform>,
     doorbells: Vec<EventFd>,
     /// Where the doorbells are registered; `None` while they are not.
-    doorbells_at: Option<u64>,
+    doorbells_at: Option<Place>,
     phase: Phase,
+    /// How many queues the running device was given.
+    queues_given: usize,
     /// A doorbell that could not be registered was reported.
     complained: bool,
 }
@@ -85,28 +89,41 @@ impl VirtioPci {
         platform: Arc<dyn Platform>,
         events: EventSink,
     ) -> Result<Self, InterruptError> {
+        Self::with_layout(Layout::OneBar, name, device, bar_base, memory, platform, events)
+    }
+
+    /// A function with a BAR for MSI-X, and transitional if its kind can be. It has no addresses at power-on.
+    pub(crate) fn with_split_bars(
+        name: String,
+        device: Box<dyn VirtioDevice>,
+        resources: Resources,
+    ) -> Result<Self, InterruptError> {
+        let Resources { memory, platform, events, .. } = resources;
+        Self::with_layout(Layout::split(device.id()), name, device, 0, memory, platform, events)
+    }
+
+    fn with_layout(
+        layout: Layout,
+        name: String,
+        device: Box<dyn VirtioDevice>,
+        bar_base: u32,
+        memory: GuestMemory,
+        platform: Arc<dyn Platform>,
+        events: EventSink,
+    ) -> Result<Self, InterruptError> {
         let max_sizes = device.queue_sizes();
         let vectors = u16::try_from(max_sizes.len()).unwrap_or(u16::MAX - 1) + 1;
         let msix = Msix::new(platform.as_ref(), vectors)?;
         let signal = Signal::new(name, msix, max_sizes.len(), events);
-        let mut config = ConfigSpace::new(
-            Identity {
-                vendor: VENDOR,
-                device: DEVICE_ID_BASE + device.id(),
-                revision: 1,
-                class: device.class(),
-                subsystem_vendor: VENDOR,
-                subsystem: DEVICE_ID_BASE + device.id(),
-            },
-            Some(BarSpec { base: bar_base, size: BAR_BYTES }),
-        );
-        let (msix_capability, access_capability) = add_capabilities(&mut config, vectors);
+        let mut config = layout.config_space(device.id(), device.class(), bar_base);
+        let (msix_capability, access_capability) = layout.add_capabilities(&mut config, vectors);
         let doorbells = max_sizes
             .iter()
             .map(|_| doorbell())
             .collect::<Result<_, _>>()
             .map_err(InterruptError::EventFd)?;
         Ok(Self {
+            layout,
             config,
             msix_capability,
             access_capability,
@@ -119,6 +136,7 @@ impl VirtioPci {
             doorbells,
             doorbells_at: None,
             phase: Phase::SetUp,
+            queues_given: 0,
             complained: false,
         })
     }
@@ -139,7 +157,9 @@ impl VirtioPci {
         if let Some(signal) = Arc::get_mut(&mut self.signal) {
             signal.set_name(name);
         }
-        self.config.set_home(bar_base);
+        if self.layout == Layout::OneBar {
+            self.config.set_home(bar_base);
+        }
     }
 
     /// Gives it the pin INTA on this line, before a driver has begun with it. Like any function of
@@ -169,10 +189,20 @@ impl VirtioPci {
         self.device.features() | feature::TRANSPORT
     }
 
-    /// Where the BAR answers: base and size.
+    /// Where the BAR with the virtio structures answers: base and size.
     #[must_use]
     pub fn bar(&self) -> Option<(u64, u64)> {
-        self.config.bar()
+        self.layout.bar_of(&self.config, COMMON)
+    }
+
+    /// The BARs with their indexes.
+    pub(crate) fn bars(&self) -> Vec<(usize, Bar)> {
+        self.layout.bars()
+    }
+
+    /// The offset, for [`Self::read_bar`] and [`Self::write_bar`], of `length` ports or bytes at `address`.
+    pub(crate) fn decode(&self, io: bool, address: u64, length: usize) -> Option<u64> {
+        self.layout.decode(&self.config, io, address, length as u64)
     }
 
     /// The guest reads configuration space.
@@ -209,16 +239,14 @@ impl VirtioPci {
         self.place_doorbells();
     }
 
-    /// What the PCI access capability (virtio 1.2 §4.1.4.9) points at: an offset in BAR 0 and 1, 2
-    /// or 4 bytes.
+    /// What the PCI access capability (virtio 1.2 §4.1.4.9) points at: an offset, and 1, 2 or 4 bytes.
     fn access_window(&self) -> Option<(u64, usize)> {
         let mut bar = [0];
         self.config.read(self.access_capability + 4, &mut bar);
         let at = u64::from(self.config.read_u32(self.access_capability + 8));
         let length = self.config.read_u32(self.access_capability + 12);
-        let fits = at.checked_add(u64::from(length))? <= u64::from(BAR_BYTES);
-        let valid = bar == [0] && matches!(length, 1 | 2 | 4) && fits;
-        valid.then_some((at, usize::try_from(length).ok()?))
+        let offset = self.layout.offset_in(bar[0], at, length.into())?;
+        matches!(length, 1 | 2 | 4).then_some((offset, usize::try_from(length).ok()?))
     }
 
     /// The guest reads behind the BAR.
@@ -240,6 +268,7 @@ impl VirtioPci {
             DOORBELLS => data.fill(0),
             TABLE => self.signal.with_msix(|msix| msix.read_table(at, data)),
             PENDING => self.signal.with_msix(|msix| msix.read_pending(at, data)),
+            LEGACY if self.layout.is_transitional() => self.read_legacy(at, data),
             _ => data.fill(0xff),
         }
     }
@@ -248,42 +277,38 @@ impl VirtioPci {
     pub fn write_bar(&mut self, offset: u64, data: &[u8]) {
         let (area, at) = (offset - offset % AREA_BYTES, offset % AREA_BYTES);
         match (area, at) {
-            (COMMON, DEVICE_STATUS) if data.len() == 1 => self.write_status(data[0]),
+            (COMMON, DEVICE_STATUS) if data.len() == 1 => {
+                self.write_status(data[0], Interface::Modern);
+            }
+            // A device that was started through the legacy interface has no FEATURES_OK to prevent it.
+            (COMMON, DRIVER_FEATURE) if self.phase != Phase::SetUp => (),
             (COMMON, QUEUE_ENABLE) if self.runs_early() => {
-                self.stop();
-                self.common.write(at, data, &self.max_sizes, &self.signal);
-                self.restart();
+                self.reconfigure(|it| it.common.write(at, data, &it.max_sizes, &it.signal));
             }
             (COMMON, _) => {
                 self.common.write(at, data, &self.max_sizes, &self.signal);
-                if at == QUEUE_VECTOR && self.phase == Phase::Running {
-                    self.device.vectors_changed();
+                if at == QUEUE_VECTOR {
+                    self.vectors_changed();
                 }
             }
             (DEVICE, _) if self.runs_early() => {
-                self.stop();
-                self.device.write_config(at, data);
-                self.restart();
+                self.reconfigure(|it| it.device.write_config(at, data));
             }
             (DEVICE, _) => self.device.write_config(at, data),
             (DOORBELLS, _) => {
-                let index = usize::try_from(at / u64::from(DOORBELL_STEP)).unwrap_or(usize::MAX);
-                self.ring(index);
-                if self.starts_early(index) {
-                    self.activate();
-                }
+                let queue = u16::try_from(at / u64::from(DOORBELL_STEP)).unwrap_or(u16::MAX);
+                self.notify(queue, Interface::Modern);
             }
             (TABLE, _) => self.signal.with_msix(|msix| msix.write_table(at, data)),
+            (LEGACY, _) if self.layout.is_transitional() => self.write_legacy(at, data),
             _ => (),
         }
     }
 
-    /// Whether the doorbell of this queue starts the device.
-    fn starts_early(&self, index: usize) -> bool {
-        self.phase == Phase::SetUp
-            && self.signal.status() & STATUS_FEATURES_OK != 0
-            && self.common.queues.get(index).is_some_and(|queue| queue.enabled)
-            && self.device.may_start_early()
+    fn vectors_changed(&mut self) {
+        if self.phase == Phase::Running {
+            self.device.vectors_changed();
+        }
     }
 
     /// Whether the device runs while its driver may still change its queues and configuration.
@@ -291,7 +316,7 @@ impl VirtioPci {
         self.phase == Phase::Running && self.signal.status() & STATUS_DRIVER_OK == 0
     }
 
-    fn write_status(&mut self, value: u8) {
+    fn write_status(&mut self, value: u8, interface: Interface) {
         if value == 0 {
             self.reset_device();
             return;
@@ -301,22 +326,16 @@ impl VirtioPci {
         if added & STATUS_FEATURES_OK != 0 && !self.common.features_agree(self.offered()) {
             added &= !STATUS_FEATURES_OK;
         }
-        let ran_early = self.runs_early();
-        let starts = added & STATUS_DRIVER_OK != 0
-            && (before | added) & STATUS_FEATURES_OK != 0
-            && (self.phase == Phase::SetUp || ran_early);
-        if !starts {
+        if interface == Interface::Modern && (before | added) & STATUS_FEATURES_OK == 0 {
             added &= !STATUS_DRIVER_OK;
         }
-        self.signal.add_status(added & !super::signal::STATUS_NEEDS_RESET);
-        if starts && ran_early {
-            self.stop();
-            self.restart();
-        } else if starts {
-            self.activate();
-        } else {
+        self.signal.add_status(added & !STATUS_NEEDS_RESET);
+        match (added & STATUS_DRIVER_OK != 0, self.phase) {
+            (true, Phase::SetUp) => self.activate(),
+            // It ran early, perhaps without some of its queues.
+            (true, Phase::Running) => self.reconfigure(|_| ()),
             // Doorbells that were registered ahead of a restore would hide an early one.
-            self.place_doorbells();
+            _ => self.place_doorbells(),
         }
     }
 
@@ -339,9 +358,7 @@ impl Drop for VirtioPci {
         if self.phase == Phase::Running {
             self.stop();
         }
-        if let Some(base) = self.doorbells_at.take() {
-            self.remove_doorbells(base, self.doorbells.len());
-        }
+        self.move_doorbells(None);
     }
 }
 

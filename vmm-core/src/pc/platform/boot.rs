@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use super::BootDevice;
+use crate::pc::Version;
 use crate::pci::{self, Attachment};
 use crate::virtio::Backing;
 
@@ -52,9 +53,28 @@ pub(super) fn option_rom(file: &File) -> io::Result<((u16, u16), Vec<u8>)> {
     Ok((pci_ids(&rom).ok_or_else(invalid)?, rom))
 }
 
+/// The IDs of the NICs that a ROM with these IDs is for. iPXE's virtio ROM drives both kinds of virtio NIC.
+pub(super) fn served_ids(rom: (u16, u16), version: Version) -> (u16, u16) {
+    let (modern, transitional) = ((0x1af4, 0x1041), (0x1af4, 0x1000));
+    if rom == modern && version >= Version::V2 { transitional } else { rom }
+}
+
 fn pci_ids(rom: &[u8]) -> Option<(u16, u16)> {
     let word = |at: usize| Some(u16::from_le_bytes([*rom.get(at)?, *rom.get(at + 1)?]));
     let data = usize::from(word(0x18)?);
     let is_rom = word(0)? == 0xaa55 && rom.get(data..data + 4)? == b"PCIR";
     is_rom.then_some((word(data + 4)?, word(data + 6)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_virtio_rom_follows_the_id_of_the_nic() {
+        let (virtio, e1000) = ((0x1af4, 0x1041), (0x8086, 0x100e));
+        let roms = [(virtio, Version::V1), (virtio, Version::V2), (e1000, Version::V2)];
+        let served = roms.map(|(rom, version)| served_ids(rom, version));
+        assert_eq!(served, [virtio, (0x1af4, 0x1000), e1000]);
+    }
 }

@@ -74,7 +74,8 @@ fn describe(board: &mut Board<'_>, config: &PcConfig) -> Result<Description, Mac
     let mut files = std::mem::take(&mut board.firmware_files);
     for rom in &config.platform.pxe_roms {
         let failed = |source| MachineError::Os { what: "read a network boot ROM", source };
-        let ((vendor, device), rom) = boot::option_rom(rom).map_err(failed)?;
+        let (ids, rom) = boot::option_rom(rom).map_err(failed)?;
+        let (vendor, device) = boot::served_ids(ids, config.version);
         // OVMF reads a ROM only from its device. SeaBIOS takes it from fw_cfg, which is faster.
         match board.boot {
             BootSource::Uefi(_) => board.pci.offer_rom((vendor, device), &rom),

@@ -14,7 +14,7 @@ use super::{Functions, PciError, PciRoot};
 use crate::bus::{Bus, BusDevice};
 use crate::interrupt::IrqLines;
 use crate::legacy::Notify;
-use crate::pc::{Bridge, Chipset, layout};
+use crate::pc::{Bridge, Chipset, Version, layout};
 use crate::pci::PciFunction;
 use crate::pci::access::{ConfigPorts, PORTS_BASE, PORTS_COUNT, Q35Memory, Q35Ports};
 use crate::pci::card::Card;
@@ -41,6 +41,7 @@ impl Place {
 }
 
 pub(super) struct Q35 {
+    pub(super) version: Version,
     pub(super) chipset: Chipset,
     pub(super) lines: IrqLines,
     /// The functions that are not hot-pluggable.
@@ -122,8 +123,14 @@ fn is_in_one_dword(offset: usize, length: usize) -> bool {
 
 impl PciRoot {
     /// Makes it the bus of a Q35 machine whose RAM ends at `memory_end`. Devices are added after.
-    pub(crate) fn use_q35(&self, chipset: Chipset, lines: IrqLines, memory_end: u64) {
-        let mut q35 = Q35 { chipset, lines, fixed: BTreeMap::new(), memory_end };
+    pub(crate) fn use_q35(
+        &self,
+        version: Version,
+        chipset: Chipset,
+        lines: IrqLines,
+        memory_end: u64,
+    ) {
+        let mut q35 = Q35 { version, chipset, lines, fixed: BTreeMap::new(), memory_end };
         q35.insert(Place::root_port(0), Box::new(RootPort::new(0)));
         self.lock().q35 = Some(q35);
     }

@@ -8,6 +8,7 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::framing::Framing;
 use super::receive::{FRAME_BYTES, Received, Receiver};
 use super::tap::{HEADER_BYTES, TapQueue};
 use crate::gate::boottime_ns;
@@ -44,6 +45,7 @@ impl Throttles {
 pub(super) struct NetEngine {
     tap: Arc<TapQueue>,
     throttles: Arc<Throttles>,
+    framing: Framing,
     receiver: Receiver,
     receive: Option<DeviceQueue>,
     transmit: Option<DeviceQueue>,
@@ -68,17 +70,17 @@ enum Delivery {
 }
 
 impl NetEngine {
-    /// `mergeable`: the guest takes a frame in several buffers.
     pub(super) fn new(
         tap: Arc<TapQueue>,
         throttles: Arc<Throttles>,
-        mergeable: bool,
+        framing: Framing,
         [receive, transmit]: [Option<DeviceQueue>; 2],
     ) -> Self {
         Self {
             tap,
             throttles,
-            receiver: Receiver::new(mergeable),
+            framing,
+            receiver: Receiver::new(framing),
             watching: receive.is_some(),
             receive,
             transmit,
@@ -146,9 +148,10 @@ impl NetEngine {
 
     fn transmit_frames(&mut self) {
         let Some(queue) = &mut self.transmit else { return };
-        let (tap, throttle) = (&self.tap, &self.throttles.transmit);
+        let (tap, throttle, framing) = (&self.tap, &self.throttles.transmit, self.framing);
         let closed_until = || throttle.closed_until(boottime_ns);
-        self.transmit_ns = queue.drain_while_open(closed_until, |memory, request| {
+        self.transmit_ns = queue.drain_while_open(closed_until, |memory, mut request| {
+            framing.fit(&mut request.readable);
             let length = request.readable.len();
             if (HEADER_BYTES..=FRAME_BYTES).contains(&length)
                 && let Err(error) = request.readable.send_packet(memory, tap.fd())

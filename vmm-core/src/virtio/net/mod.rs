@@ -14,6 +14,7 @@
 mod control;
 mod engine;
 mod forward;
+mod framing;
 mod kernel;
 mod pairs;
 mod receive;
@@ -123,6 +124,11 @@ impl Net {
         }
     }
 
+    /// The pairs that a driver knows of. Its control queue is right behind them (virtio 1.2 §5.1.2).
+    fn pairs_known(&self, features: u64) -> u16 {
+        if features & F_MQ == 0 { 1 } else { self.count }
+    }
+
     fn begin(
         &self,
         pairs: Vec<Queues>,
@@ -196,8 +202,7 @@ impl VirtioDevice for Net {
         }
         self.features = run.features;
         let mut queues = run.queues.into_iter();
-        // Who knows of one pair has its control queue right behind it (virtio 1.2 §5.1.2).
-        let count = if run.features & F_MQ == 0 { 1 } else { self.count };
+        let count = self.pairs_known(run.features);
         let mut next = || queues.next().flatten();
         let pairs = (0..count).map(|_| [next(), next()]).collect();
         let control = next();
@@ -207,9 +212,9 @@ impl VirtioDevice for Net {
         Ok(())
     }
 
-    /// Drivers post receive buffers before they can handle a frame.
-    fn may_start_early(&self) -> bool {
-        false
+    /// Only the control queue, for FreeBSD 12. Drivers post receive buffers before they can handle a frame.
+    fn serves_early(&self, queue: u16, features: u64) -> bool {
+        queue == 2 * self.pairs_known(features)
     }
 
     fn stop(&mut self) -> Vec<DeviceQueue> {

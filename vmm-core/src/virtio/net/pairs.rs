@@ -15,10 +15,11 @@ use std::sync::Arc;
 
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 
+use super::F_MQ;
 use super::engine::{NetEngine, Throttles};
+use super::framing::Framing;
 use super::kernel::{Task, Vhost};
 use super::tap::{Tap, TapQueue};
-use super::{F_MQ, F_MRG_RXBUF};
 use crate::pci::NO_VECTOR;
 use crate::virtio::worker::Worker;
 use crate::virtio::{DeviceQueue, KernelAccess, Signal};
@@ -237,10 +238,15 @@ impl Pair {
         }
     }
 
-    /// A driver without interrupts looks for what is done, as firmware does: for that our engine will do.
+    /// A driver without interrupts looks for what is done, as firmware does: for that our engine will do. With a short
+    /// header the kernel would need a tap that is set to it.
     fn suits_kernel(&self, index: u16, running: &Running) -> bool {
         let has_vector = |queue| running.signal.queue_vector(queue) != NO_VECTOR;
-        self.vhost.is_some() && self.whole && [2 * index, 2 * index + 1].into_iter().all(has_vector)
+        let has_tap_header = Framing::of(running.features) != Framing::ShortHeader;
+        self.vhost.is_some()
+            && self.whole
+            && has_tap_header
+            && [2 * index, 2 * index + 1].into_iter().all(has_vector)
     }
 
     fn attach(&mut self, attached: bool) {
@@ -270,9 +276,9 @@ impl Pair {
             self.work = Work::ByKernel;
             return Ok(());
         }
-        let mergeable = running.features & F_MRG_RXBUF != 0;
+        let framing = Framing::of(running.features);
         let queues = std::mem::take(&mut self.queues);
-        let engine = NetEngine::new(self.tap.clone(), throttles.clone(), mergeable, queues);
+        let engine = NetEngine::new(self.tap.clone(), throttles.clone(), framing, queues);
         self.work = Work::ByUs(Worker::start("net", engine)?);
         Ok(())
     }

@@ -10,6 +10,7 @@ use std::io::ErrorKind;
 
 use vm_memory::{Bytes, GuestAddress};
 
+use super::framing::{Framing, NUM_BUFFERS};
 use super::tap::{HEADER_BYTES, TapQueue};
 use crate::virtio::DeviceQueue;
 use crate::virtio::buffers::receive_packet;
@@ -21,8 +22,6 @@ pub(super) const FRAME_BYTES: usize = HEADER_BYTES + 65_535 + 18;
 const USUAL_BYTES: usize = HEADER_BYTES + 1514;
 /// Parts of buffers that the kernel is given at once, well below `IOV_MAX`. The rest of a frame is copied.
 const PARTS_MAX: usize = 512;
-/// Offset of `num_buffers` in the header.
-const NUM_BUFFERS: usize = 10;
 
 /// What came of an attempt to hand a frame to the guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +46,7 @@ struct Frame {
 
 #[derive(Debug)]
 pub(super) struct Receiver {
-    mergeable: bool,
+    framing: Framing,
     /// Chains that were taken and not given back yet, in order.
     chains: VecDeque<Request>,
     /// Their bytes.
@@ -61,10 +60,9 @@ pub(super) struct Receiver {
 }
 
 impl Receiver {
-    /// `mergeable`: a frame may take several buffers.
-    pub(super) fn new(mergeable: bool) -> Self {
+    pub(super) fn new(framing: Framing) -> Self {
         Self {
-            mergeable,
+            framing,
             chains: VecDeque::new(),
             room: 0,
             expected: USUAL_BYTES,
@@ -96,7 +94,7 @@ impl Receiver {
         self.take_buffers(queue, frame.length)?;
         if frame.length <= self.room {
             self.give(queue, frame)?;
-        } else if self.mergeable {
+        } else if self.framing == Framing::Mergeable {
             self.waiting = Some(frame);
             return Ok(Received::NoBuffers);
         }
@@ -106,11 +104,13 @@ impl Receiver {
 
     /// Takes buffers for so many bytes, as far as they are there.
     fn take_buffers(&mut self, queue: &mut DeviceQueue, wanted: usize) -> Result<(), QueueBroken> {
-        while self.room < wanted && (self.mergeable || self.chains.is_empty()) {
-            let Some(chain) = queue.pop()? else { break };
+        let is_mergeable = self.framing == Framing::Mergeable;
+        while self.room < wanted && (is_mergeable || self.chains.is_empty()) {
+            let Some(mut chain) = queue.pop()? else { break };
             if chain.writable.is_empty() || !chain.readable.is_empty() {
                 return Err(queue.fail("a receive buffer cannot be written to"));
             }
+            self.framing.fit(&mut chain.writable);
             self.room += chain.writable.len();
             self.chains.push_back(chain);
         }
@@ -164,16 +164,19 @@ impl Receiver {
         self.used.clear();
         for chain in &self.chains {
             let part = chain.writable.len().min(frame.length - at);
-            self.used.push((chain.head, u32::try_from(part).unwrap_or(0)));
+            let written = part - self.framing.missing_bytes();
+            self.used.push((chain.head, u32::try_from(written).unwrap_or(0)));
             taken += chain.writable.len();
             at += part;
             if at == frame.length {
                 break;
             }
         }
-        let count = u16::try_from(self.used.len()).unwrap_or(u16::MAX);
-        for (at, byte) in (NUM_BUFFERS..).zip(count.to_le_bytes()) {
-            self.put_byte(queue, frame, at, byte)?;
+        if self.framing != Framing::ShortHeader {
+            let count = u16::try_from(self.used.len()).unwrap_or(u16::MAX);
+            for (at, byte) in (NUM_BUFFERS..).zip(count.to_le_bytes()) {
+                self.put_byte(queue, frame, at, byte)?;
+            }
         }
         let mut at = 0;
         for chain in self.chains.drain(..self.used.len()) {

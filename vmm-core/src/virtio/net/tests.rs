@@ -37,7 +37,7 @@ fn engine(bench: &Bench, throttles: Arc<Throttles>) -> (NetEngine, UnixDatagram)
     let (tap, mut wires) = tap(1);
     let tap = Arc::new(tap.into_queues().remove(0));
     let queues = [0, 1].map(|index| Some(bench.queue(index)));
-    (NetEngine::new(tap, throttles, true, queues), wires.remove(0))
+    (NetEngine::new(tap, throttles, super::framing::Framing::Mergeable, queues), wires.remove(0))
 }
 
 impl Rig {
@@ -51,7 +51,7 @@ impl Rig {
             wire.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
         }
         let (bench, mut device) = (Bench::new(2 * count + 1), net(tap));
-        device.start(bench.run(features)).unwrap();
+        device.start(bench.run(features | crate::virtio::feature::VERSION_1)).unwrap();
         Self { bench, device, wire: wires.remove(0), more_wires: wires }
     }
 

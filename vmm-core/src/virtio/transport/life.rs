@@ -10,15 +10,23 @@ use crate::virtio::signal::{STATUS_DRIVER_OK, STATUS_NEEDS_RESET};
 use crate::virtio::{DeviceError, DeviceQueue, Run, feature};
 
 impl VirtioPci {
-    /// Starts a device that ran early and was stopped. Its worker may have left requests behind.
-    pub(super) fn restart(&mut self) {
+    /// Makes a change that the worker must not see: a device that runs is stopped for it, and started again.
+    pub(super) fn reconfigure(&mut self, change: impl FnOnce(&mut Self)) {
+        if self.phase != Phase::Running {
+            return change(self);
+        }
+        self.stop();
+        change(self);
         if self.signal.status() & STATUS_NEEDS_RESET == 0 {
             self.activate();
+            // The worker may have left requests behind.
             (0..self.doorbells.len()).for_each(|index| self.ring(index));
         }
     }
 
     pub(super) fn activate(&mut self) {
+        // Without FEATURES_OK nothing has checked them.
+        self.common.driver_features &= self.offered();
         self.phase = Phase::Running;
         if let Err(error) = self.start() {
             let error: &dyn std::error::Error = &error;
@@ -32,12 +40,14 @@ impl VirtioPci {
     /// Hands the queues to the device. A queue that is not in guest memory breaks the device, as
     /// the guest's own fault; only a failure of the host is an error.
     fn start(&mut self) -> Result<(), DeviceError> {
-        let event_idx = self.common.driver_features & feature::EVENT_IDX != 0;
+        let features = self.common.driver_features;
+        let event_idx = features & feature::EVENT_IDX != 0;
+        let is_early = self.signal.status() & STATUS_DRIVER_OK == 0;
         let mut queues = Vec::with_capacity(self.max_sizes.len());
         for (index, max_size) in (0_u16..).zip(&self.max_sizes) {
             let at = usize::from(index);
             let state = &self.common.queues[at];
-            if !state.enabled {
+            if !state.enabled || (is_early && !self.device.serves_early(index, features)) {
                 queues.push(None);
                 continue;
             }
@@ -55,9 +65,10 @@ impl VirtioPci {
                 }
             }
         }
+        self.queues_given = queues.iter().flatten().count();
         let started = self.device.start(Run {
             memory: self.memory.clone(),
-            features: self.common.driver_features,
+            features,
             queues,
             signal: self.signal.clone(),
         });
@@ -72,7 +83,7 @@ impl VirtioPci {
     pub(super) fn stop(&mut self) {
         let count = self.take_queues_back();
         let healthy = self.signal.status() & STATUS_NEEDS_RESET == 0;
-        if healthy && count != self.common.queues.iter().filter(|queue| queue.enabled).count() {
+        if healthy && count != self.queues_given {
             self.signal.needs_reset("its worker failed");
         }
     }

@@ -87,7 +87,7 @@ impl VirtioPci {
         }
         self.restore_checked(state)?;
         let is_being_set_up = !state.running && state.status != 0;
-        if is_being_set_up || ahead != self.config.bar().map(|(base, _)| base + DOORBELLS) {
+        if is_being_set_up || ahead != self.doorbell_place() {
             self.move_doorbells(None);
         }
         if !device.is_empty() {

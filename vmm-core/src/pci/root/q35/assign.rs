@@ -9,7 +9,6 @@ use crate::pci::card::Card;
 use crate::pci::header::{COMMAND, INTERRUPT_LINE};
 use crate::pci::port::{BUS_NUMBERS, IO_WINDOW, MEMORY_WINDOW, PREFETCHABLE_WINDOW};
 use crate::pci::{Bar, PciConfig, PciRoot};
-use crate::virtio::BAR_BYTES;
 
 const GIB: u64 = 1 << 30;
 const PORTS: usize = 0;
@@ -24,10 +23,7 @@ struct Free([Range<u64>; 3]);
 impl Free {
     /// Assigns a function's BARs and enables it. One that does not fit is left to the kernel.
     fn assign(&mut self, card: &mut Card) {
-        let mut bars: Vec<(usize, Bar)> = match card.function() {
-            Some(function) => function.config().bars().collect(),
-            None => vec![(0, Bar::Memory32 { bytes: BAR_BYTES, prefetchable: false })],
-        };
+        let mut bars = card.bars();
         bars.sort_by_key(|(_, bar)| std::cmp::Reverse(bar.size()));
         for (index, bar) in bars {
             let free = &mut self.0[match bar {

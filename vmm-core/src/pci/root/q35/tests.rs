@@ -1,5 +1,7 @@
 //! The bus of a Q35 machine without KVM, with a function that has every kind of BAR and interrupt.
 
+mod virtio;
+
 use super::*;
 use crate::legacy::watchdog::Watchdog;
 use crate::pc::fake::FakeBoard;
@@ -80,7 +82,7 @@ impl Rig {
         let irq = config.irq().clone();
 
         let root = PciRoot::new(PciLayout::default(), it.memory, it.platform, it.gate, it.events);
-        root.use_q35(board.chipset.clone(), board.lines.clone(), 5 * GIB);
+        root.use_q35(Version::V1, board.chipset.clone(), board.lines.clone(), 5 * GIB);
         let probe: Box<dyn PciFunction> = Box::new(Probe(config));
         root.add_behind_root_port(vec![probe]).unwrap();
         let (mut pio, mut mmio) = (Bus::default(), Bus::default());
