@@ -16,6 +16,9 @@ use vmm_core::gate::{NO_DEADLINE, WriteGate};
 use vmm_core::interrupt::{InterruptError, MsiVector, Platform};
 use vmm_core::memory::GuestMemory;
 use vmm_core::memory::hotplug::HotplugRegion;
+use vmm_core::pc::fake::FakeBoard;
+use vmm_core::pc::layout::ECAM_START;
+use vmm_core::pc::{Resources, Version};
 use vmm_core::pci::{PciLayout, PciRoot};
 use vmm_core::virtio::{
     Backing, BalloonControl, BlockConfig, ConsolePort, Image, MemControl, NetConfig, Qcow2Header,
@@ -29,6 +32,8 @@ pub const MEMORY_BYTES: u64 = 1 << 20;
 pub const RAW_BYTES: u64 = 64 << 10;
 /// It ends within its second cluster.
 const QCOW2_BYTES: u64 = (1 << 20) + RAW_BYTES;
+/// The legacy interface of a transitional device.
+pub const LEGACY_PORT: u64 = 0xc000;
 const DISK: &str = "disk";
 const MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
 /// Pairs of queues of the network card.
@@ -52,10 +57,16 @@ pub enum Device {
 #[derive(Debug, Clone, Copy, Arbitrary)]
 pub struct Parts {
     pub device: Device,
-    /// That of UEFI firmware.
-    pc_chipset: bool,
+    /// Its low bits: 3 is the bus of `q35-2`; otherwise 1 is the chipset of UEFI firmware.
+    chipset: u8,
     /// A disk without a driver, in the slot behind the device.
     neighbour: bool,
+}
+
+impl Parts {
+    fn is_q35(self) -> bool {
+        self.chipset % 4 == 3
+    }
 }
 
 /// Doorbells by address; interrupts go nowhere.
@@ -149,14 +160,24 @@ impl Board {
             Device::Mem | Device::Balloon => region.add_to(&ram).unwrap(),
             _ => ram.clone(),
         };
-        let (bells, layout) = (Arc::new(Bells::default()), PciLayout::default());
+        let (bells, mut layout) = (Arc::new(Bells::default()), PciLayout::default());
         let gate = WriteGate::new(NO_DEADLINE);
-        let root = PciRoot::new(layout, memory.clone(), bells.clone(), gate.clone(), no_events());
-        let (mut ports, mut mmio) = (Bus::default(), Bus::default());
-        root.attach(&mut ports, &mut mmio, Arc::new(|_| ())).unwrap();
-        if parts.pc_chipset {
-            root.use_pc_chipset();
-        }
+        let (root, ports, mmio) = if parts.is_q35() {
+            layout.ecam_start = ECAM_START;
+            let mut board = FakeBoard::new(MEMORY_BYTES).unwrap();
+            let (memory, gate, events) = (memory.clone(), gate.clone(), no_events());
+            board.resources = Resources { memory, platform: bells.clone(), gate, events };
+            board.pci_bus(Version::V2).unwrap()
+        } else {
+            let root =
+                PciRoot::new(layout, memory.clone(), bells.clone(), gate.clone(), no_events());
+            let (mut ports, mut mmio) = (Bus::default(), Bus::default());
+            root.attach(&mut ports, &mut mmio, Arc::new(|_| ())).unwrap();
+            if parts.chipset % 2 == 1 {
+                root.use_pc_chipset();
+            }
+            (root, ports, mmio)
+        };
         let (slot, behind) = add(&root, parts.device, region, &memory);
         if parts.neighbour {
             let image = Image::from_file(raw(), Path::new("neighbour"), false).unwrap();
@@ -164,13 +185,22 @@ impl Board {
         }
         root.lock_disks().unwrap();
         let configuration = layout.ecam_start + (u64::from(slot) << 15);
+        if parts.is_q35() {
+            // MSI-X follows the virtio structures, as it does in the one BAR of other machines.
+            for (register, value) in
+                [(0x10, LEGACY_PORT), (0x14, 0xc000_4000), (0x20, 0xc000_0000), (0x04, 7)]
+            {
+                mmio.write(configuration + register, &value.to_le_bytes()[..4]);
+            }
+        }
         Self { root, ports, mmio, memory, bells, gate, behind, configuration, layout, parts, ram }
     }
 
     /// Where the device's registers are.
     pub fn registers(&self) -> u64 {
         let mut base = [0; 4];
-        self.mmio.read(self.configuration + 0x10, &mut base);
+        let bar = if self.parts.is_q35() { 0x20 } else { 0x10 };
+        self.mmio.read(self.configuration + bar, &mut base);
         u64::from(u32::from_le_bytes(base) & !0xf)
     }
 

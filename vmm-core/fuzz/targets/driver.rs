@@ -10,7 +10,7 @@ use vm_memory::{Bytes, GuestAddress};
 use vmm_core::memory::hotplug::BLOCK_BYTES;
 use vmm_core::virtio::VsockStream;
 
-use crate::board::{Behind, Board, MEMORY_BYTES};
+use crate::board::{Behind, Board, LEGACY_PORT, MEMORY_BYTES};
 use crate::file;
 use crate::number::{Number, Word};
 use crate::requests::{self, Request, VSOCK_PORT};
@@ -77,6 +77,7 @@ enum Mischief {
         at: Number,
         word: Word,
     },
+    /// Of configuration space, or of the legacy interface.
     Port {
         at: u8,
         word: Word,
@@ -133,7 +134,10 @@ impl Driver {
             // What is written is seen with the next doorbell.
             _ => {
                 let step = u.arbitrary()?;
-                let rings = matches!(step, Mischief::Doorbell(_) | Mischief::Register { .. });
+                let rings = matches!(
+                    step,
+                    Mischief::Doorbell(_) | Mischief::Register { .. } | Mischief::Port { .. }
+                );
                 Self::misbehave(board, step);
                 if !rings {
                     return Ok(());
@@ -172,8 +176,13 @@ impl Driver {
                 board.mmio.read(address + word.place(at), &mut word.bytes());
             }
             Mischief::Port { at, word } => {
-                board.ports.write(0xcf8 + u64::from(at % 8), &word.bytes());
-                board.ports.read(0xcf8 + u64::from(at % 8), &mut word.bytes());
+                let port = if at < 128 {
+                    0xcf8 + u64::from(at % 8)
+                } else {
+                    LEGACY_PORT + u64::from(at % 64)
+                };
+                board.ports.write(port, &word.bytes());
+                board.ports.read(port, &mut word.bytes());
             }
             Mischief::Start(start) => start.on(board),
         }
