@@ -305,6 +305,9 @@ impl Machine {
     /// Whether a saved state is of a machine with as many vCPUs, and as much memory.
     pub(super) fn check_shape(&self, sections: &[Section]) -> Result<(), MachineError> {
         self.pci.check_machine_type(sections)?;
+        if let Some(pc) = &self.pc {
+            pc.check_version(sections)?;
+        }
         let saved: Shape = find_section(sections, SECTION_SHAPE, 0)?.decode_exact(SHAPE_VERSION)?;
         let shape = self.shape();
         if saved == shape {

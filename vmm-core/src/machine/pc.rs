@@ -14,7 +14,7 @@ use crate::pc::{Chipset, PcConfig, Version, layout};
 use crate::pci::{PciError, PciRoot};
 
 impl Machine {
-    /// As [`create`](Self::create), for the machine type `q35-1`.
+    /// As [`create`](Self::create), for a Q35 machine.
     ///
     /// # Errors
     /// [`MachineError`]; nothing is left behind then.
@@ -28,7 +28,7 @@ impl Machine {
         Ok((machine, events))
     }
 
-    /// As [`create_incoming`](Self::create_incoming), for the machine type `q35-1`.
+    /// As [`create_incoming`](Self::create_incoming), for a Q35 machine.
     ///
     /// # Errors
     /// [`MachineError`]; nothing is left behind then.

@@ -36,5 +36,5 @@ pub(crate) fn assemble(mut board: Board<'_>, config: &mut PcConfig) -> Result<Pc
         unreachable!("the platform provides power management and the loader");
     };
     pci.attach_q35(ports, mmio, notify, pm_ports)?;
-    Ok(Pc::new(devices, parts, loader))
+    Ok(Pc::new(config.version, devices, parts, loader))
 }

@@ -11,6 +11,17 @@ pub enum Version {
     V2,
 }
 
+impl Version {
+    /// The name of the machine type, such as `q35-2`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::V1 => "q35-1",
+            Self::V2 => "q35-2",
+        }
+    }
+}
+
 /// How a disk or a CD-ROM drive is attached.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum DriveBus {

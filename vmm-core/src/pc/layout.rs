@@ -99,6 +99,8 @@ pub mod section {
     pub const PCI_BUS: u16 = 0x0210;
     /// A PCI function other than a virtio device; the instance is its place.
     pub const PCI_FUNCTION: u16 = 0x0211;
+    /// The name of the machine type. A state of `q35-1` has no such section.
+    pub const MACHINE_TYPE: u16 = 0x02fe;
     /// The kinds of the sections of the devices that are no PCI functions.
     pub const DEVICES: u16 = 0x02ff;
     /// Power management.

@@ -4,12 +4,14 @@ use std::any::Any;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::board::find_part;
-use super::{Device, DeviceState, Loader};
+use super::layout::section::MACHINE_TYPE;
+use super::{Device, DeviceState, Loader, Version};
 use crate::pci::PciError;
 use crate::state::{Section, find_section};
 
 /// What a Q35 machine has beside its PCI bus and the parts that every machine has.
 pub(crate) struct Pc {
+    version: Version,
     /// With the kinds of their sections.
     devices: Vec<(u16, Arc<Mutex<dyn Device>>)>,
     /// How many of them have their threads.
@@ -24,11 +26,12 @@ fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Pc {
     pub(super) fn new(
+        version: Version,
         devices: Vec<(u16, Arc<Mutex<dyn Device>>)>,
         parts: Vec<Arc<dyn Any + Send + Sync>>,
         loader: Box<dyn Loader>,
     ) -> Self {
-        Self { devices, started: Mutex::new(0), parts, loader }
+        Self { version, devices, started: Mutex::new(0), parts, loader }
     }
 
     pub(crate) fn part<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
@@ -69,7 +72,13 @@ impl Pc {
         }
         let kinds: Vec<u16> = self.devices.iter().map(|(kind, _)| *kind).collect();
         sections.push(Section::encode(super::layout::section::DEVICES, 0, 1, &kinds)?);
+        sections.extend(version_section(self.version)?);
         Ok(sections)
+    }
+
+    /// Checks that a saved state is of this version of the machine type.
+    pub(crate) fn check_version(&self, sections: &[Section]) -> Result<(), PciError> {
+        check_version(self.version, sections)
     }
 
     pub(crate) fn restore(&self, sections: &[Section]) -> Result<(), PciError> {
@@ -85,5 +94,44 @@ impl Pc {
             lock(device).restore(&DeviceState { version, bytes })?;
         }
         Ok(())
+    }
+}
+
+fn version_section(version: Version) -> Result<Option<Section>, PciError> {
+    let encode = || Section::encode(MACHINE_TYPE, 0, 1, &version.name().to_owned());
+    Ok((version > Version::V1).then(encode).transpose()?)
+}
+
+fn check_version(version: Version, sections: &[Section]) -> Result<(), PciError> {
+    let saved: String = match find_section(sections, MACHINE_TYPE, 0) {
+        Ok(section) => section.decode_exact(1)?,
+        Err(_) => Version::V1.name().to_owned(),
+    };
+    if saved == version.name() {
+        return Ok(());
+    }
+    let saved: String = saved.escape_default().take(16).collect();
+    let reason = format!(
+        "it is from the machine type {saved}, but the VM has {}; set `machine = \"{saved}\"`, or \
+         start the VM without its saved memory",
+        version.name()
+    );
+    Err(DeviceState::invalid("the machine", reason).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_saved_state_fits_only_its_own_version() {
+        let saved = |version| Vec::from_iter(version_section(version).unwrap());
+        assert!(saved(Version::V1).is_empty(), "the state of q35-1 is released");
+        for (from, to) in [(Version::V1, Version::V2), (Version::V2, Version::V1)] {
+            check_version(from, &saved(from)).unwrap();
+            let error = format!("{:?}", check_version(to, &saved(from)).unwrap_err());
+            let cause = format!("type {}, but the VM has {}", from.name(), to.name());
+            assert!(error.contains(&cause), "{error}");
+        }
     }
 }

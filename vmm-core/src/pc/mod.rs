@@ -1,4 +1,4 @@
-//! The Q35 machine (`q35-1`): a PC with the devices that stock firmware, installers and operating
+//! The Q35 machine: a PC with the devices that stock firmware, installers and operating
 //! systems have drivers for.
 //!
 //! [`PcConfig`] says what it has, [`layout`] where that is, and [`Device`] how each device lives.

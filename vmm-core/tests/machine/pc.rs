@@ -12,7 +12,7 @@ use kvm_ioctls::Kvm;
 use vm_memory::{Bytes, GuestAddress};
 use vmm_core::machine::{Machine, MachineConfig, MachineEvent, ResetCause};
 use vmm_core::migrate::MigrationVm;
-use vmm_core::pc::{DriveBus, NicModel, PcConfig, layout};
+use vmm_core::pc::{DriveBus, NicModel, PcConfig, Version, layout};
 use vmm_core::pci::NewDevice;
 use vmm_core::virtio::{Backing, BlockConfig, Image};
 
@@ -382,5 +382,25 @@ fn a_state_of_the_other_machine_type_is_refused() {
         from.machine.pause().unwrap();
         let error = to.restore_state(&from.machine.save_state().unwrap()).unwrap_err();
         assert!(format!("{error:?}").contains("another machine type"), "{error:?}");
+    }
+}
+
+#[test]
+fn a_state_of_the_other_q35_version_is_refused() {
+    let Some(kvm) = kvm() else { return };
+    let image = image(monitor);
+    let of = |version| {
+        let (config, mut pc) = with_disks(&image, &[]);
+        pc.version = version;
+        (config, pc)
+    };
+    for (from, to) in [(Version::V1, Version::V2), (Version::V2, Version::V1)] {
+        let source = Guest::start(&kvm, of(from)).moved(&kvm, of(from));
+        source.0.machine.pause().unwrap();
+        let (config, pc) = of(to);
+        let (target, _events) = Machine::create_pc_incoming(&kvm, config, pc).unwrap();
+        let error = target.restore_state(&source.0.machine.save_state().unwrap()).unwrap_err();
+        let cause = format!("from the machine type {}", from.name());
+        assert!(format!("{error:?}").contains(&cause), "{error:?}");
     }
 }

@@ -34,6 +34,7 @@ const TPM_LOG_BYTES: u32 = 64 << 10;
 /// What the machine has.
 #[derive(Debug, Clone)]
 pub(super) struct Hardware {
+    pub(super) version: super::Version,
     pub(super) vcpus: VcpuCount,
     /// The APIC ID of each possible vCPU.
     pub(super) apic_ids: Vec<u8>,

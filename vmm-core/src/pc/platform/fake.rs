@@ -11,7 +11,7 @@ use crate::machine::VcpuCount;
 use crate::memory::layout::SCI_GSI;
 use crate::pc::acpi::{Addresses, Hardware, Node};
 use crate::pc::fake::FakeBoard;
-use crate::pc::layout;
+use crate::pc::{Version, layout};
 
 const GIB: u64 = 1 << 30;
 
@@ -35,6 +35,7 @@ pub fn firmware(board: &FakeBoard) -> Firmware {
 pub(super) fn description() -> Description {
     let (low, high) = ((0, 2 * GIB), (4 * GIB, 2 * GIB));
     let hardware = Hardware {
+        version: Version::V1,
         vcpus: VcpuCount::new(3, 8),
         apic_ids: (0..8).collect(),
         sockets: 2,

@@ -103,6 +103,7 @@ fn hardware(board: &Board<'_>, config: &PcConfig) -> Result<Hardware, MachineErr
     let topology = config.tuning.topology(board.vcpus)?;
     let ram = layout::ram_ranges(board.memory_bytes)?;
     Ok(Hardware {
+        version: config.version,
         vcpus: board.vcpus,
         apic_ids: (0..board.vcpus.possible()).map(|vcpu| topology.apic_id(vcpu)).collect(),
         sockets: topology.sockets,

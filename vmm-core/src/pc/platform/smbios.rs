@@ -9,7 +9,6 @@ use crate::pc::acpi::{Hardware, checksum};
 
 const VENDOR: &str = "Holdfast";
 const PRODUCT: &str = "Virtual PC (Q35)";
-const VERSION: &str = "q35-1";
 const TEXT_BYTES_MAX: usize = 255;
 
 const OTHER: u8 = 1;
@@ -45,14 +44,14 @@ fn or<'a>(text: &'a Option<String>, default: &'a str) -> Field<'a> {
 impl Table {
     /// `with_bios`: there is no firmware to add the BIOS information.
     pub(super) fn new(system: &Smbios, hardware: &Hardware, with_bios: bool) -> Self {
-        let mut table = Self::default();
+        let (mut table, machine_type) = (Self::default(), hardware.version.name());
         if with_bios {
             // No characteristics, except that this is a virtual machine; no release numbers.
             let rest = [0, 8, 0, 0, 0, 0, 0, 0, 0, 0, 0x10, 0xff, 0xff, 0xff, 0xff];
             let (segment, date) = (Bytes(&[0, 0xe8]), Text("01/01/2026"));
-            table.add(0, 0, &[Text(VENDOR), Text(VERSION), segment, date, Bytes(&rest)]);
+            table.add(0, 0, &[Text(VENDOR), Text(machine_type), segment, date, Bytes(&rest)]);
         }
-        table.system(system);
+        table.system(system, machine_type);
         table.processors(hardware);
         table.memory(&hardware.ram);
         // Boot status: no errors.
@@ -80,9 +79,9 @@ impl Table {
         anchor
     }
 
-    fn system(&mut self, system: &Smbios) {
+    fn system(&mut self, system: &Smbios, machine_type: &str) {
         let (vendor, product) = (or(&system.vendor, VENDOR), or(&system.product, PRODUCT));
-        let (version, serial) = (or(&system.version, VERSION), or(&system.serial, ""));
+        let (version, serial) = (or(&system.version, machine_type), or(&system.serial, ""));
         let (sku, family) = (or(&system.sku, ""), or(&system.family, ""));
         let uuid = system.uuid.to_bytes_le();
         let (power_switch, none) = (Bytes(&[6]), Text(""));
@@ -112,7 +111,7 @@ impl Table {
                 Bytes(&[3, OTHER]),
                 Text(VENDOR),
                 Bytes(&[0; 8]),
-                Text(VERSION),
+                Text(hardware.version.name()),
                 // Voltage and external clock are unknown.
                 Bytes(&[0; 3]),
                 Bytes(&speed_mhz),

@@ -17,7 +17,7 @@ use crate::machine::{MachineEvent, VcpuCount};
 use crate::memory::GuestMemory;
 use crate::pc::acpi::{self, Addresses, checksum};
 use crate::pc::fake::FakeBoard;
-use crate::pc::{Device, DeviceState};
+use crate::pc::{Device, DeviceState, Version};
 use crate::pci::{self, Attachment};
 use crate::virtio::Backing;
 
@@ -223,6 +223,18 @@ fn dmidecode_reads_identity_topology_and_memory() {
     }
     for flaw in ["OUT OF SPEC", "BAD INDEX", "Wrong DMI", "Invalid"] {
         assert!(!said.contains(flaw), "{flaw}: {said}");
+    }
+}
+
+#[test]
+fn smbios_names_the_version_of_the_machine_type() {
+    for (version, name) in [(Version::V1, b"q35-1"), (Version::V2, b"q35-2")] {
+        let mut description = fake::description();
+        description.hardware.version = version;
+        let table = smbios::Table::new(&description.smbios, &description.hardware, true);
+        let names = table.bytes.windows(5).filter(|text| text.starts_with(b"q35-"));
+        // BIOS, system, board, chassis and two sockets.
+        assert_eq!(names.collect::<Vec<_>>(), [name.as_slice(); 6]);
     }
 }
 
