@@ -355,7 +355,7 @@ pub(crate) enum Command {
     /// disk and NIC rate limits, and hot-plug or hot-unplug of
     /// disks, CD-ROMs and NICs. To change anything else, stop the VM or pass --pending.
     #[command(
-        after_help = "Examples:\n  clusterctl vm set web memory=2GiB cpus=4\n  clusterctl vm set web cpu=host --pending\n  clusterctl vm set web 'disks[0].iops=2000' 'nics[0].bandwidth=50MiB' --dry-run\n  clusterctl vm set web 'disks[+].image=shared/data.raw' 'disks[1].size=10GiB'\n  clusterctl vm set web --unset 'nics[1]'\n  clusterctl vm set web --ssh-key ann.pub --user-data user-data.yaml\n  clusterctl vm set web --machine q35 --boot-order cdrom,disk 'disks[0].bus=scsi'"
+        after_help = "Examples:\n  clusterctl vm set web memory=2GiB cpus=4\n  clusterctl vm set web cpu=host --pending\n  clusterctl vm set web 'disks[0].iops=2000' 'nics[0].bandwidth=50MiB' --dry-run\n  clusterctl vm set web 'disks[+].image=shared/data.raw' 'disks[1].size=10GiB'\n  clusterctl vm set web --unset 'nics[1]'\n  clusterctl vm set web --ssh-key ann.pub --user-data user-data.yaml\n  clusterctl vm set web --machine q35-2 --boot-order cdrom,disk 'disks[0].bus=scsi'"
     )]
     #[command(mut_arg("assignments", |keys| keys.required_unless_present("cloud-init").required_unless_present("hardware")))]
     Set {
@@ -521,6 +521,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         Command::Pending { vm } => pending::list(session, &mut client, vm).await,
         Command::Revert { vm, keys } => pending::revert(session, &mut client, vm, keys).await,
         Command::Set { vm, mut keys, cloud_init, hardware } => {
+            hardware.note_unversioned_machine();
             keys.assignments.extend(hardware.assignments());
             keys.assignments.extend(cloud_init.assignments()?);
             config::set(session, &document_path(&name_of(session, vm).await?)?, &keys).await

@@ -32,7 +32,7 @@ fn flags_create_a_pinned_q35_machine_and_change_it() {
 
     create("desk --os windows --disk-bus scsi --boot-order cdrom,disk").good();
     let desk = spec(&node, "desk");
-    assert_eq!(desk.machine, Some(MachineType::Q35V1));
+    assert_eq!(desk.machine, Some(MachineType::Q35V2));
     assert!(desk.boot.uefi && desk.has_tpm() && desk.has_secure_boot());
     assert_eq!(desk.bus_of(&desk.disks[0]), DiskBus::Scsi);
     assert_eq!(desk.model_of(&desk.nics[0]), NicModel::E1000);
@@ -42,6 +42,13 @@ fn flags_create_a_pinned_q35_machine_and_change_it() {
     let desk = spec(&node, "desk");
     assert!(!desk.has_tpm() && desk.boots_from_network());
     assert_eq!(desk.model_of(&desk.nics[0]), NicModel::Virtio);
+
+    let unversioned = ctl("vm set plain --machine q35");
+    assert!(unversioned.stderr.contains("`q35` means q35-1"), "{unversioned:?}");
+    unversioned.good();
+    assert_eq!(spec(&node, "plain").machine_type(), MachineType::Q35V1);
+    ctl("vm set plain --machine q35-2").good();
+    assert_eq!(spec(&node, "plain").machine_type(), MachineType::Q35V2);
 }
 
 #[test]

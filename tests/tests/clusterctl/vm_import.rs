@@ -81,7 +81,7 @@ fn pool_files(node: &Node) -> usize {
 fn assert_is_shop(node: &Node) {
     let shop = spec(node, "shop");
     assert_eq!((shop.cpus, shop.memory, shop.vmid), (2, ByteSize(128 << 20), Some(105)));
-    assert_eq!(shop.machine, Some(proto::MachineType::Q35V1));
+    assert_eq!(shop.machine, Some(proto::MachineType::Q35V2));
     let nic = &shop.nics[0];
     let found = (nic.network.as_str(), nic.mac.as_deref(), nic.vlan);
     assert_eq!(found, ("lan", Some("bc:24:11:aa:bb:cc"), Some(20)));

@@ -98,6 +98,17 @@ impl Flags {
         keys.chain(pci).chain(usb).collect()
     }
 
+    /// Only a new VM gets the newest version for `q35`.
+    pub(super) fn note_unversioned_machine(&self) {
+        if self.machine.as_deref() == Some(MachineType::Q35.word()) {
+            let newest = MachineType::NEWEST_Q35.word();
+            eprintln!(
+                "note: for an existing VM, `q35` means q35-1; for the newest version, use \
+                 `--machine {newest}`"
+            );
+        }
+    }
+
     /// Whether a new VM boots with UEFI unless the user chooses the BIOS.
     pub(super) fn prefers_uefi(&self) -> bool {
         self.secure_boot == Some(true) || self.os.as_deref() == Some(GuestOs::Windows.word())

@@ -41,8 +41,10 @@ pub(super) async fn create(
     mut request: CreateVmRequest,
 ) -> Result<CreateVmResponse, Failure> {
     let invalid = |error: proto::DocumentError| Failure::new(Reason::InvalidDocument, error);
-    let spec = VmSpec::parse(&request.document).map_err(invalid)?;
-    if let Some(pinned) = pinned(&request.document, &spec, MachineType::NEWEST_Q35) {
+    let mut spec = VmSpec::parse(&request.document).map_err(invalid)?;
+    let newest = MachineType::newest_q35_at(vms.store.cluster().level());
+    if let Some(pinned) = pinned(&request.document, &spec, newest) {
+        spec = VmSpec::parse(&pinned).map_err(invalid)?;
         request.document = pinned;
     }
     let no_id = || Failure::new(Reason::InvalidArgument, "`id` is not a valid VM ID (a UUID)");

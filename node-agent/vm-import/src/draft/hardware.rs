@@ -5,6 +5,7 @@ use proto_types::{
 };
 
 use super::{CLOCK, DISPLAY, Disk, Draft, NETWORK_BOOT, SECURE_BOOT, SMBIOS, TOPOLOGY, TPM};
+use crate::Plan;
 
 /// The key with which `--drop` selects the `virt` machine.
 pub(super) const MACHINE_KEY: &str = "machine";
@@ -53,6 +54,23 @@ pub(super) fn same_model(model: &str) -> Option<NicModel> {
     }
 }
 
+fn machine_detail(machine: MachineType) -> String {
+    format!("machine = {}", machine.word())
+}
+
+impl Plan {
+    /// Selects the Q35 version of a VM from another hypervisor, which is planned with `q35-1`. A VM
+    /// that Holdfast exported keeps its own.
+    pub fn set_q35_version(&mut self, version: MachineType) {
+        let planned = machine_detail(MachineType::Q35V1);
+        let mut lines = self.report.mapped.iter_mut();
+        if let Some(line) = lines.find(|line| line.key == MACHINE_KEY && line.detail == planned) {
+            line.detail = machine_detail(version);
+            self.spec.machine = Some(version);
+        }
+    }
+}
+
 impl Draft<'_> {
     /// Whether the source's hardware is translated to a Q35 machine.
     pub(crate) fn is_pc(&self) -> bool {
@@ -62,7 +80,9 @@ impl Draft<'_> {
     /// For a VM that Holdfast exported: its document decides the hardware.
     pub(crate) fn keep_machine(&mut self, original: &VmSpec) {
         self.pc = false;
-        (self.spec.machine, self.spec.os) = (original.machine, original.os);
+        // Without a version, it would get the newest one when it is created.
+        let pinned = original.is_pc().then(|| original.machine_type());
+        (self.spec.machine, self.spec.os) = (pinned.or(original.machine), original.os);
     }
 
     pub(crate) fn guest_os(&mut self, key: &str, value: &str, is_windows: bool) {
@@ -197,7 +217,7 @@ impl Draft<'_> {
             }
             return;
         }
-        self.mapped(MACHINE_KEY, "", &format!("machine = {}", MachineType::NEWEST_Q35.word()));
+        self.mapped(MACHINE_KEY, "", &machine_detail(MachineType::Q35V1));
         if let Some((key, value)) = self.pending.secure_boot.take() {
             if self.spec.boot.uefi {
                 self.set(&key, &value, "secure_boot = true", |spec| spec.secure_boot = Some(true));

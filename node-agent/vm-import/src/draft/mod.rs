@@ -63,7 +63,7 @@ impl<'a> Draft<'a> {
             pc: options.pc && !options.drop.contains(hardware::MACHINE_KEY),
             pending: hardware::Pending::default(),
         };
-        draft.spec.machine = draft.pc.then_some(MachineType::NEWEST_Q35);
+        draft.spec.machine = draft.pc.then_some(MachineType::Q35V1);
         draft.mapped(key, name, &format!("name = {chosen}"));
         Ok(draft)
     }

@@ -142,9 +142,12 @@ fn an_exported_pc_keeps_its_hardware() {
     let files = [ExportFile { image, size_bytes: 1, capacity_bytes: 1 << 20 }];
     let mut ova = Vec::new();
     let open = |_: &ExportFile| Ok(io::Cursor::new("x"));
-    write_ova(&mut ova, VmSpec::parse(document).unwrap().get(), &files, open).unwrap();
+    let stored = VmSpec::parse(&document.replace("q35-1", "q35")).unwrap();
+    write_ova(&mut ova, stored.get(), &files, open).unwrap();
     let options = crate::Options { pc: true, ..options("web.ova") };
-    assert_imports_as(&planned(&unpacked(&ova).unwrap().0, &options), document);
+    let mut plan = planned(&unpacked(&ova).unwrap().0, &options);
+    plan.set_q35_version(proto_types::MachineType::Q35V2);
+    assert_imports_as(&plan, document);
     let released = planned(&unpacked(&exported()).unwrap().0, &options);
     assert_imports_as(&released, &WEB.replace("old/", "pool/"));
 }

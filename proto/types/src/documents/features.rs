@@ -65,7 +65,7 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "vm.nics.ip6", word: None, since: Level(1) },
     Feature { key: "vm.nics.guard", word: None, since: Level(1) },
     Feature { key: "vm.machine", word: None, since: Level(1) },
-    Feature { key: "vm.machine", word: Some("q35-2"), since: Level(2) },
+    Feature { key: "vm.machine", word: Some("q35-2"), since: Level::TWO },
     Feature { key: "vm.os", word: None, since: Level(1) },
     Feature { key: "vm.display", word: None, since: Level(1) },
     Feature { key: "vm.tablet", word: None, since: Level(1) },
@@ -255,6 +255,18 @@ mod tests {
             ["cdroms.1 = \"none\""]
         );
         assert!(features_above(Level(1), DocumentKind::Vm, text).is_empty());
+    }
+
+    #[test]
+    fn new_vms_get_the_newest_q35_version_that_the_level_allows() {
+        let uses = |level, word: &str| {
+            features_above(level, DocumentKind::Vm, &format!("machine = '{word}'\n")).len()
+        };
+        for (level, word) in [(Level(1), "q35-1"), (Level::TWO, "q35-2")] {
+            assert_eq!(crate::MachineType::newest_q35_at(level).word(), word);
+            assert_eq!(uses(level, word), 0);
+        }
+        assert_eq!(uses(Level(1), "q35-2"), 1);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 
 use super::vm::{CPUS_MAX, DiskSpec, NicSpec, VmSpec};
 use crate::schema::{table, words};
-use crate::{Name, VmId};
+use crate::{Level, Name, VmId};
 
 words! {
     /// The chipset and platform devices that a guest sees.
@@ -75,8 +75,14 @@ words! {
 }
 
 impl MachineType {
-    /// The version that new VMs get for `q35`.
-    pub const NEWEST_Q35: Self = Self::Q35V1;
+    /// The version that new VMs get for `q35` at the highest feature level.
+    pub const NEWEST_Q35: Self = Self::Q35V2;
+
+    /// The version that new VMs get for `q35` in a cluster at `level`.
+    #[must_use]
+    pub fn newest_q35_at(level: Level) -> Self {
+        if level >= Level::TWO { Self::Q35V2 } else { Self::Q35V1 }
+    }
 }
 
 table! {

@@ -58,9 +58,9 @@ table! {
         #[serde(default, skip_serializing_if = "is_default")]
         cpu: CpuModel, default "\"baseline\"";
         /// Machine type. `virt`: a minimal machine with virtio devices and a serial console.
-        /// `q35-1`: a PC with a graphical console and devices that need no extra drivers.
-        /// `vm create` replaces `q35` with its newest version, so that upgrades do not change the
-        /// guest's hardware.
+        /// `q35-1` and `q35-2`: versions of a PC with a graphical console and devices that need no
+        /// extra drivers. `vm create` replaces `q35` with its newest version, so that upgrades do
+        /// not change the guest's hardware. A stored `q35` means `q35-1`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         machine: Option<MachineType>, otherwise "`q35` if `os` is set, else `virt`";
         /// Guest operating system. It selects the defaults of the other hardware keys.

@@ -430,6 +430,7 @@ mod tests {
         };
         assert!(changes(&pc, |it| it.machine = Some(proto::MachineType::Q35)));
         assert!(!changes(&pc, |it| it.machine = None));
+        assert!(!changes(&pc, |it| it.machine = Some(proto::MachineType::Q35V2)));
         assert!(!changes(&pc, |it| it.disks[0].bus = Some(proto::DiskBus::Sata)));
         assert!(changes(&pc, |it| it.cpus = 2));
         let numa = Some(proto::NumaSpec { nodes: 2, host_nodes: Vec::new() });

@@ -13,7 +13,7 @@ use cluster::Consistency;
 use proto::documents::StorageDocument;
 use proto::record::PoolKind;
 use proto::v1::{self, CreateVmRequest, VmImportHeader, VmImportResult};
-use proto::{DiskFormat, HaSpec, Name, NodeId, Reason, VmSpec, keys};
+use proto::{DiskFormat, HaSpec, MachineType, Name, NodeId, Reason, VmSpec, keys};
 use toml_edit::DocumentMut;
 use vm_import::{Options, Plan, Setting};
 
@@ -135,7 +135,8 @@ impl Import {
                 Reader::new(&import, &destination, &progress).run(&mut files, reading.as_ref())?;
             progress.check().map(|()| plan)
         };
-        let plan = blocking(read).await??;
+        let mut plan = blocking(read).await??;
+        plan.set_q35_version(MachineType::newest_q35_at(self.vms.store.cluster().level()));
         let lines = |settings: Vec<Setting>| -> Vec<v1::ImportedSetting> {
             let line = |Setting { key, value, detail }| v1::ImportedSetting { key, value, detail };
             settings.into_iter().map(line).collect()

@@ -27,7 +27,8 @@ export const MODELS = [DEFAULT, { value: "virtio", label: "virtio-net" }, { valu
 const MACHINES = [
   DEFAULT,
   { value: "virt", label: "virt: serial console and virtio" },
-  { value: "q35-1", label: "q35-1: a PC with a display" },
+  { value: "q35-2", label: "q35-2: a PC with a display" },
+  { value: "q35-1", label: "q35-1: the earlier version of the PC" },
 ];
 
 const SWITCH = [DEFAULT, { value: "true", label: "On" }, { value: "false", label: "Off" }];
@@ -39,7 +40,7 @@ export function machineFacts(spec: Spec): [string, ComponentChildren][] {
   const uefiWindows = spec.os === "windows" && !!spec.boot?.uefi && !!spec.disks?.length;
   const onOff = (on: boolean) => (on ? "On" : "Off");
   return [
-    ["Type", spec.machine ?? "q35"],
+    ["Type", spec.machine && spec.machine !== "q35" ? spec.machine : "q35-1"],
     ["Guest system", SYSTEMS.find(({ value }) => value === spec.os)?.label],
     ["Display", spec.display === "none" ? "None" : "VGA"],
     ["Boot order", spec.boot?.order?.join(", ")],
