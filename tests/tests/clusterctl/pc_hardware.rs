@@ -26,11 +26,15 @@ fn flags_create_a_pinned_q35_machine_and_change_it() {
     let create =
         |rest: &str| ctl(&format!("vm create --iso shared/a.iso --memory 128M --disk 1M {rest}"));
 
-    create("plain").good();
+    let plain = create("plain");
+    assert!(plain.stderr.contains("need a display. Create it with --os"), "{plain:?}");
+    plain.good();
     assert!(!node.get("vms/plain").contains("machine"));
     ctl("vm set plain --tpm").refused(2, &["tpm", "q35"]);
 
-    create("desk --os windows --disk-bus scsi --boot-order cdrom,disk").good();
+    let created = create("desk --os windows --disk-bus scsi --boot-order cdrom,disk");
+    assert!(!created.stderr.contains("need a display"), "{created:?}");
+    created.good();
     let desk = spec(&node, "desk");
     assert_eq!(desk.machine, Some(MachineType::Q35V2));
     assert!(desk.boot.uefi && desk.has_tpm() && desk.has_secure_boot());

@@ -154,7 +154,19 @@ pub(super) async fn create(
             .remedy("upgrade the nodes, or use `clusterctl vm create FILE`"),
         _ => failure,
     })?;
-    Ok(answer.created.unwrap_or_default())
+    let created = answer.created.unwrap_or_default();
+    // Any hardware flag either adds a display or declines it.
+    if sources.iso.is_some()
+        && created.vm.as_ref().is_some_and(|vm| !vm.display)
+        && hardware.assignments().is_empty()
+    {
+        eprintln!(
+            "note: VM `{name}` has only a serial console, and most installers need a display. Create \
+             it with --os, or stop it and run `clusterctl vm set {name} --machine {}`",
+            proto::MachineType::NEWEST_Q35.word()
+        );
+    }
+    Ok(created)
 }
 
 /// An existing file comes before a pool image and a name in the catalogue.
