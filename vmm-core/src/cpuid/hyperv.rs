@@ -4,7 +4,7 @@
 //!
 //! Facts: Hypervisor Top Level Functional Specification (TLFS), "Feature and Interface Discovery".
 //!
-//! Invariant: the set is part of machine type `q35-1`, and the same on every host.
+//! Invariant: the set is part of the machine type, and the same on every host. `q35-2` adds the crash MSRs.
 
 use super::{CpuidEntry, CpuidList};
 
@@ -20,6 +20,7 @@ const FEATURES: u32 = 1 << 3 | 1 << 8 | 1 << 19;
 /// Hypercalls for remote TLB flushes, APIC MSRs, relaxed timing, no auto-EOI (which turns APICv
 /// off), hypercalls for IPIs, and extended processor masks.
 const RECOMMENDATIONS: u32 = 1 << 2 | 1 << 3 | 1 << 5 | 1 << 9 | 1 << 10 | 1 << 11;
+const CRASH_MSRS: u32 = 1 << 10;
 const SPINLOCK_RETRIES: u32 = 0x1fff;
 
 const LEAVES: [[u32; 4]; 6] = [
@@ -47,6 +48,19 @@ impl CpuidList {
         self.move_kvm_leaves(BASE, KVM_BASE);
         for (leaf, [eax, ebx, ecx, edx]) in (BASE..).zip(LEAVES) {
             self.entries.push(CpuidEntry { leaf, subleaf: None, eax, ebx, ecx, edx });
+        }
+        self
+    }
+
+    pub(crate) fn has_hyperv_crash_msrs(&self) -> bool {
+        self.has_hyperv()
+            && self.find(BASE + 3, None).is_some_and(|entry| entry.edx & CRASH_MSRS != 0)
+    }
+
+    /// Call it after [`Self::with_hyperv`].
+    pub(crate) fn with_hyperv_crash_msrs(mut self) -> Self {
+        for entry in self.entries.iter_mut().filter(|entry| entry.leaf == BASE + 3) {
+            entry.edx |= CRASH_MSRS;
         }
         self
     }
@@ -88,6 +102,9 @@ mod tests {
         assert_eq!(registers(KVM_BASE), [0x4000_0101, 7, 0, 0]);
         assert_eq!(registers(KVM_BASE + 1)[0], 0x7efb);
         assert!(list.has_hyperv() && !plain.has_hyperv());
+        let newer = list.clone().with_hyperv_crash_msrs();
+        assert_eq!(newer.find(BASE + 3, None).unwrap().edx, 0x8_0508);
+        assert!(newer.has_hyperv_crash_msrs() && !list.has_hyperv_crash_msrs());
         assert_eq!([list.without_hyperv(), plain.without_hyperv()], [plain.clone(), plain]);
     }
 }

@@ -24,7 +24,7 @@ use crate::interrupt::KvmPlatform;
 use crate::legacy::Notify;
 use crate::legacy::log_ring::LogRing;
 use crate::memory::layout;
-use crate::pc::{Board, DeviceRam, DriveBus, NicModel, PcConfig, assemble, irq_lines};
+use crate::pc::{Board, DeviceRam, DriveBus, NicModel, PcConfig, Tuning, assemble, irq_lines};
 use crate::pci::{NewDevice, PciLayout, PciRoot};
 use crate::vcpu::{Buses, VcpuContext, VcpuControl};
 use crate::virtio::{Image, MemControl};
@@ -157,7 +157,8 @@ impl Machine {
             None
         };
 
-        let tuning = pc.as_ref().map(|pc| pc.tuning.clone()).unwrap_or_default();
+        let tuning = pc.as_ref().map(|pc| Tuning { version: pc.version, ..pc.tuning.clone() });
+        let tuning = tuning.unwrap_or_default();
         let vcpus = Vcpus::create(kvm, &vm, vcpus, &config.cpuid, &tuning, origin)?;
         let xsave_size = xsave_size(&vm);
         let msrs = vcpus.probe_msrs(kvm)?;

@@ -24,6 +24,7 @@ use crate::affinity;
 use crate::cpuid::{CpuidList, CpuidPolicy, Topology};
 use crate::legacy::slots::PROCESSORS_CHANGED;
 use crate::pc::tuning::{Tuning, invalid};
+use crate::pc::{CrashLog, Version};
 use crate::vcpu::{self, MsrIndices, VcpuContext, VcpuState, hyperv, msr, nested};
 
 /// How long all vCPUs may stand still because one of them does not leave the guest: it may wait for a device, which waits
@@ -64,6 +65,9 @@ impl Vcpu {
         msr::initialize(&fd).map_err(failed)?;
         if cpuid.has_hyperv() {
             hyperv::enable(&fd).map_err(failed)?;
+        }
+        if cpuid.has_hyperv_crash_msrs() {
+            hyperv::enable_crash_reports(&fd).map_err(failed)?;
         }
         if cpuid.has_vmx() {
             nested::enable_vmx(&fd).map_err(failed)?;
@@ -165,6 +169,9 @@ impl Vcpus {
         }
         if tuning.hyperv {
             model = model.with_hyperv();
+            if tuning.version >= Version::V2 {
+                model = model.with_hyperv_crash_msrs();
+            }
         }
         let create = |index| Vcpu::create(vm, index, topology, &host, &model);
         let all = (0..count.present()).map(create).collect::<Result<_, _>>()?;
@@ -367,7 +374,8 @@ impl Machine {
             let vcpu = Arc::clone(&vcpu.fd);
             let context = VcpuContext { index, vcpu, ..self.context.clone() };
             let pin = pins.get(usize::from(index)).copied();
-            threads.push(vcpu::spawn_pinned(context, pin).map_err(os("start a vCPU's thread"))?);
+            let thread = vcpu::spawn_pinned(context, pin, self.part::<CrashLog>());
+            threads.push(thread.map_err(os("start a vCPU's thread"))?);
         }
         Ok(())
     }

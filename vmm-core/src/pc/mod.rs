@@ -10,6 +10,7 @@ mod board;
 mod build;
 mod chipset;
 mod config;
+mod crash;
 mod device;
 mod dwords;
 pub mod fake;
@@ -31,6 +32,7 @@ pub mod vga;
 
 pub use chipset::{Chipset, ConfigRegisters};
 pub use config::{DriveBus, NicModel, PcConfig, Version};
+pub use crash::{Crash, CrashKind, CrashLog};
 pub use device::{Backend, Device, DeviceState, Resources};
 pub use map::DeviceRam;
 pub use tuning::Tuning;

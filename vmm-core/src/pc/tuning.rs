@@ -28,6 +28,8 @@ pub struct Tuning {
     pub numa_nodes: u8,
     /// The host's NUMA node for each equal share of RAM. It rules out the same as huge pages do.
     pub host_nodes: Vec<u32>,
+    /// Copied from [`PcConfig::version`](super::PcConfig::version) when the machine is built.
+    pub(crate) version: super::Version,
 }
 
 pub(crate) fn invalid(what: &'static str, reason: String) -> MachineError {

@@ -14,7 +14,7 @@ use kvm_bindings::{
 };
 use kvm_ioctls::{Kvm, VcpuFd};
 
-use super::VcpuStateError;
+use super::{VcpuStateError, msr};
 
 /// All Hyper-V MSRs.
 pub(super) const MSRS: RangeInclusive<u32> = 0x4000_0000..=0x4000_01ff;
@@ -25,6 +25,12 @@ pub(super) const SYNIC_MSRS: [RangeInclusive<u32>; 4] = [
     0x4000_0090..=0x4000_009f,
     0x4000_00b0..=0x4000_00b7,
 ];
+
+/// KVM lists the crash MSRs, so they are saved with the others.
+const CRASH_PARAMETERS: [u32; 5] =
+    [0x4000_0100, 0x4000_0101, 0x4000_0102, 0x4000_0103, 0x4000_0104];
+const CRASH_CONTROL: u32 = 0x4000_0105;
+const CRASH_NOTIFY: u64 = 1 << 63;
 
 const POST_MESSAGE: u64 = 0x5c;
 const SIGNAL_EVENT: u64 = 0x5d;
@@ -58,6 +64,16 @@ pub(crate) fn enable(vcpu: &VcpuFd) -> Result<(), VcpuStateError> {
         what: "Hyper-V enlightenments",
         source: io::Error::other(format!("{error}: use a kernel with CONFIG_KVM_HYPERV")),
     })
+}
+
+/// A guest reports a crash only if it reads this bit, which only the host can set.
+pub(crate) fn enable_crash_reports(vcpu: &VcpuFd) -> Result<(), VcpuStateError> {
+    msr::write(vcpu, CRASH_CONTROL, CRASH_NOTIFY)
+}
+
+/// What the guest has reported with KVM_SYSTEM_EVENT_CRASH.
+pub(super) fn crash_parameters(vcpu: &VcpuFd) -> [u64; 5] {
+    CRASH_PARAMETERS.map(|index| msr::read(vcpu, index).unwrap_or(0))
 }
 
 /// Answers KVM_EXIT_HYPERV. There is no VMBus, so messages have no receiver, and changes of the

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use kvm_bindings::KVM_RUN_X86_SMM;
+use kvm_bindings::{KVM_RUN_X86_SMM, KVM_SYSTEM_EVENT_CRASH};
 use kvm_ioctls::{VcpuExit, VcpuFd};
 
 use super::control::{Goal, KickTarget, VcpuControl, install_kick_handler};
@@ -16,6 +16,7 @@ use crate::bus::Bus;
 use crate::gate::WriteGate;
 use crate::legacy::Notify;
 use crate::machine::{MachineEvent, ResetCause};
+use crate::pc::{CrashKind, CrashLog};
 use crate::threads::{self, Kind};
 
 /// How often a vCPU checks whether a device still holds it.
@@ -68,11 +69,15 @@ enum After {
 /// # Errors
 /// What the operating system says.
 pub fn spawn(context: VcpuContext) -> io::Result<JoinHandle<()>> {
-    spawn_pinned(context, None)
+    spawn_pinned(context, None, None)
 }
 
-/// Like [`spawn`], on one host CPU.
-pub(crate) fn spawn_pinned(context: VcpuContext, cpu: Option<u32>) -> io::Result<JoinHandle<()>> {
+/// Like [`spawn`], on one host CPU. `crashes` gets the guest's reports by the Hyper-V crash MSRs.
+pub(crate) fn spawn_pinned(
+    context: VcpuContext,
+    cpu: Option<u32>,
+    crashes: Option<Arc<CrashLog>>,
+) -> io::Result<JoinHandle<()>> {
     install_kick_handler();
     let name = format!("vcpu{}", context.index);
     let control = context.control.clone();
@@ -82,13 +87,13 @@ pub(crate) fn spawn_pinned(context: VcpuContext, cpu: Option<u32>) -> io::Result
         if let Some(Err(error)) = cpu.map(affinity::pin) {
             tracing::warn!(vcpu = context.index, cpu, %error, "cannot pin a vCPU");
         }
-        context.thread();
+        context.thread(crashes.as_deref());
     });
     spawned.inspect_err(|_| control.forget_thread())
 }
 
 impl VcpuContext {
-    fn thread(self) {
+    fn thread(self, crashes: Option<&CrashLog>) {
         self.control.register_this_thread();
         while self.control.park(self.index) {
             let vcpu = Arc::clone(&self.vcpu);
@@ -97,13 +102,13 @@ impl VcpuContext {
             // SAFETY: the byte is in the kvm_run page that `vcpu` maps; the lock on it is held for
             // longer than the target lives.
             let target = unsafe { KickTarget::new(immediate_exit) };
-            self.run(&mut vcpu);
+            self.run(&mut vcpu, crashes);
             drop(target);
         }
     }
 
     /// Runs the guest until the control says otherwise or something happened.
-    fn run(&self, vcpu: &mut VcpuFd) {
+    fn run(&self, vcpu: &mut VcpuFd, crashes: Option<&CrashLog>) {
         loop {
             self.control.count_round(self.index);
             vcpu.set_kvm_immediate_exit(0);
@@ -127,7 +132,7 @@ impl VcpuContext {
                 let _ = vcpu.kvmclock_ctrl();
                 continue;
             }
-            match self.enter(vcpu) {
+            match self.enter(vcpu, crashes) {
                 After::Enter | After::Interrupted => {}
                 After::Stop(event) => {
                     (self.notify)(event);
@@ -135,7 +140,7 @@ impl VcpuContext {
                 }
             }
         }
-        self.complete_io(vcpu);
+        self.complete_io(vcpu, crashes);
     }
 
     fn report_deadline(&self, reason: &str) {
@@ -148,10 +153,10 @@ impl VcpuContext {
 
     /// An access that left the guest is finished by the next KVM_RUN: without that, registers and
     /// memory do not yet show its result. Nothing of the guest runs here.
-    fn complete_io(&self, vcpu: &mut VcpuFd) {
+    fn complete_io(&self, vcpu: &mut VcpuFd, crashes: Option<&CrashLog>) {
         loop {
             vcpu.set_kvm_immediate_exit(1);
-            match self.enter(vcpu) {
+            match self.enter(vcpu, crashes) {
                 After::Enter => {}
                 After::Interrupted => break,
                 After::Stop(event) => {
@@ -163,7 +168,7 @@ impl VcpuContext {
         vcpu.set_kvm_immediate_exit(0);
     }
 
-    fn enter(&self, vcpu: &mut VcpuFd) -> After {
+    fn enter(&self, vcpu: &mut VcpuFd, crashes: Option<&CrashLog>) -> After {
         let exit = match vcpu.run() {
             Ok(exit) => exit,
             Err(error) => return self.failed(vcpu, io::Error::from(error)),
@@ -204,6 +209,11 @@ impl VcpuContext {
                 return After::Stop(MachineEvent::Reset(ResetCause::TripleFault));
             }
             VcpuExit::Hyperv => hyperv::handle_exit(vcpu),
+            VcpuExit::SystemEvent(KVM_SYSTEM_EVENT_CRASH, _) => {
+                if let Some(crashes) = crashes {
+                    crashes.report(CrashKind::Hyperv(hyperv::crash_parameters(vcpu)));
+                }
+            }
             VcpuExit::Intr => return After::Interrupted,
             VcpuExit::IrqWindowOpen | VcpuExit::Hlt | VcpuExit::Nmi | VcpuExit::IoapicEoi(_) => {}
             VcpuExit::InternalError => return self.crashed(vcpu, &internal_error),

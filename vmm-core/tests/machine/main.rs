@@ -1,6 +1,7 @@
 //! The machine with real guests on this host's /dev/kvm: flat firmware that any KVM can run.
 
 mod cpu;
+mod crash;
 mod display;
 mod flash;
 #[path = "../flat/mod.rs"]

@@ -18,7 +18,7 @@ use crate::machine::VcpuCount;
 use crate::memory::layout::{ACPI_START, KVM_IDENTITY_MAP};
 use crate::memory::{GuestMemory, PAGE_SIZE};
 use crate::pc::acpi::{self, Addresses, GENERATION_ADDRESS_FILE, GENERATION_OFFSET, Hardware};
-use crate::pc::{Device, DeviceState};
+use crate::pc::{Crash, CrashKind, CrashLog, Device, DeviceState, Version};
 use crate::pci;
 use crate::virtio::DeviceError;
 
@@ -26,7 +26,8 @@ pub(in crate::pc) const FW_CFG_PORTS: u16 = 12;
 /// The offset of the pvpanic port; those of fw_cfg come before.
 pub(super) const PVPANIC: u64 = FW_CFG_PORTS as u64;
 /// The events of pvpanic: the kernel has panicked, or is about to dump itself.
-const PANIC_EVENTS: u8 = 0b11;
+const PANICKED: u8 = 1;
+const CRASH_LOADED: u8 = 2;
 
 const UUID: u16 = 0x02;
 /// The firmware's console is the serial port.
@@ -47,6 +48,8 @@ const GENERATION_PAGE: u64 = 0xf_e000;
 
 const NAME: &str = "fw_cfg";
 const VERSION: u16 = 1;
+/// From `q35-2` on, the state ends with the last crash.
+const VERSION_WITH_CRASH: u16 = 2;
 
 /// What is to be described.
 pub(super) struct Description {
@@ -136,8 +139,7 @@ pub struct Firmware {
     memory: GuestMemory,
     power: Arc<Mutex<Ich9Power>>,
     state: State,
-    /// A panic is logged once for each boot, so that a guest cannot fill the log.
-    has_panicked: bool,
+    pub(super) crashes: Arc<CrashLog>,
 }
 
 impl std::fmt::Debug for Firmware {
@@ -153,7 +155,7 @@ impl Firmware {
         memory: GuestMemory,
         power: Arc<Mutex<Ich9Power>>,
     ) -> Self {
-        Self { description, memory, power, state: State::default(), has_panicked: false }
+        Self { description, memory, power, state: State::default(), crashes: Arc::default() }
     }
 
     /// Describes the machine to firmware that is about to start.
@@ -219,17 +221,18 @@ impl Firmware {
 impl BusDevice for Firmware {
     fn read(&mut self, offset: u64, data: &mut [u8]) {
         match offset {
-            PVPANIC => data.fill(PANIC_EVENTS),
+            PVPANIC => data.fill(PANICKED | CRASH_LOADED),
             _ => self.state.fw_cfg.read(offset, data),
         }
     }
 
     fn write(&mut self, offset: u64, data: &[u8]) {
         if offset == PVPANIC {
-            // The guest runs on: it may be set up to dump itself, or to reboot.
-            let is_panic = data.first().is_some_and(|events| events & PANIC_EVENTS != 0);
-            if is_panic && !std::mem::replace(&mut self.has_panicked, true) {
-                tracing::warn!("the guest's kernel reports a panic");
+            let events = data.first().copied().unwrap_or(0);
+            if events & PANICKED != 0 {
+                self.crashes.report(CrashKind::Panic);
+            } else if events & CRASH_LOADED != 0 {
+                self.crashes.report(CrashKind::Handled);
             }
             return;
         }
@@ -255,15 +258,24 @@ impl Device for Firmware {
     }
 
     fn reset(&mut self) {
-        (self.state, self.has_panicked) = (State::default(), false);
+        self.state = State::default();
+        self.crashes.reset();
     }
 
     fn save(&self) -> Result<DeviceState, DeviceError> {
-        DeviceState::encode(NAME, VERSION, &self.state)
+        if self.description.hardware.version == Version::V1 {
+            return DeviceState::encode(NAME, VERSION, &self.state);
+        }
+        DeviceState::encode(NAME, VERSION_WITH_CRASH, &(&self.state, self.crashes.last()))
     }
 
     fn restore(&mut self, state: &DeviceState) -> Result<(), DeviceError> {
-        self.state = state.decode(NAME, VERSION)?;
+        let (saved, crash): (State, Option<Crash>) = match self.description.hardware.version {
+            Version::V1 => (state.decode(NAME, VERSION)?, None),
+            _ => state.decode(NAME, VERSION_WITH_CRASH)?,
+        };
+        self.state = saved;
+        self.crashes.restore(crash);
         Ok(())
     }
 }

@@ -63,6 +63,7 @@ pub(crate) fn attach(board: &mut Board<'_>, config: &mut PcConfig) -> Result<(),
     board.add_ports(legacy::rtc::PORT, 2, window(&timers, timers::RTC))?;
 
     let firmware = Firmware::new(description, board.resources.memory.clone(), power);
+    board.publish(Arc::clone(&firmware.crashes));
     let firmware = board.add_device(section::FW_CFG, firmware);
     board.add_ports(legacy::fw_cfg::PORT, FW_CFG_PORTS, window(&firmware, 0))?;
     board.add_ports(layout::PVPANIC_PORT, 1, window(&firmware, firmware::PVPANIC))?;

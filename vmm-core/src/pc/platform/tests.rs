@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use uuid::Uuid;
 use vm_memory::{Bytes, GuestAddress};
 
-use super::firmware::Description;
+use super::firmware::{Description, PVPANIC};
 use super::{BootDevice, Firmware, Ich9Power, Timers, boot, fake, lock, smbios, timers};
 use crate::bus::BusDevice;
 use crate::machine::{MachineEvent, VcpuCount};
 use crate::memory::GuestMemory;
 use crate::pc::acpi::{self, Addresses, checksum};
 use crate::pc::fake::FakeBoard;
-use crate::pc::{Device, DeviceState, Version};
+use crate::pc::{CrashKind, Device, DeviceState, Version};
 use crate::pci::{self, Attachment};
 use crate::virtio::Backing;
 
@@ -287,6 +287,29 @@ fn only_a_new_generation_id_is_announced_after_a_restore() {
         assert_eq!(target.board.is_high(SCI), events != 0);
         lock(&target.power).write(0x20, &[1 << 5]);
         assert!(!target.board.is_high(SCI));
+    }
+}
+
+#[test]
+fn a_pvpanic_report_outlasts_a_reset_and_migrates_on_q35_2() {
+    for version in [Version::V1, Version::V2] {
+        let new = || {
+            let mut description = fake::description();
+            description.hardware.version = version;
+            Guest::new(description).device
+        };
+        let last = |device: &Firmware| device.crashes.last().map(|it| (it.kind, it.rebooted));
+        let (mut source, mut target) = (new(), new());
+        assert_eq!(register(&mut source, PVPANIC, 1), 3);
+        source.write(PVPANIC, &[0xfc]);
+        assert_eq!(last(&source), None);
+        source.write(PVPANIC, &[2]);
+        assert_eq!(last(&source), Some((CrashKind::Handled, false)));
+        source.write(PVPANIC, &[1]);
+        target.restore(&source.save().unwrap()).unwrap();
+        assert_eq!(last(&target), (version == Version::V2).then_some((CrashKind::Panic, false)));
+        source.reset();
+        assert_eq!(last(&source), Some((CrashKind::Panic, true)));
     }
 }
 
