@@ -30,6 +30,7 @@ const ADDED_FIELDS: &[&str] = &[
     "RunningVm.old_vmm",
     "Vm.pause_reason",
     "Vm.isolated",
+    "Vm.guest_crash",
     "RunningVm.paused",
     "RunningVm.pause_reason",
     "HaNode.node_id",

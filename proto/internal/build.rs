@@ -40,6 +40,7 @@ const ADDED_FIELDS: &[&str] = &[
     "GuestAgent.interface_addresses",
     "DeviceList.changes_discs",
     "VmProcessStatus.disk_transfers",
+    "VmProcessStatus.guest_crash",
     "Network.uplinks",
     "Network.vlan",
     "Network.mtu",

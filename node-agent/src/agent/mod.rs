@@ -443,6 +443,7 @@ impl Agent {
             self.background(readiness::follow(node.clone()));
             self.background(migrated_disks::follow(node.clone()));
             self.background(reconcile::space::follow(node.clone()));
+            self.background(reconcile::crashes::follow(node.clone()));
             self.background(reconcile::isolation::follow(node.clone()));
             self.background(reconcile::disk_moves::follow(node.clone()));
             self.background(node.operations.clone().recover());

@@ -14,6 +14,7 @@ mod skip;
 
 mod access;
 mod agent;
+mod crash;
 mod disaster;
 mod disks;
 mod golden;

@@ -38,6 +38,7 @@ use vmm_core::virtio::{ConsolePort, SpaceWait, Writer};
 
 use super::announce::Announcer;
 use super::backup::{Backup, VersionFiles};
+use super::crash::CrashWatch;
 use super::deadline::Binding;
 use super::disk_move::DiskMoves;
 use super::disks::Disks;
@@ -89,6 +90,7 @@ pub(super) struct Control {
     pub(super) arrivals: Arrivals,
     pub(super) guest_agent: GuestAgent,
     pub(super) heart: Mutex<Heart>,
+    pub(super) crash_watch: Mutex<CrashWatch>,
     /// How often the guest has begun anew here.
     pub(super) boots: AtomicU64,
     /// The sign of life that the guest gave where it comes from.
@@ -155,6 +157,7 @@ impl Control {
             arrivals: parts.arrivals,
             guest_agent: GuestAgent::new(parts.guest_agent, parts.goes_on),
             heart: Mutex::default(),
+            crash_watch: Mutex::default(),
             boots: AtomicU64::new(0),
             heard_before: parts.heard_before,
             exit_file: parts.exit_file,
@@ -222,6 +225,7 @@ impl Control {
         told.disk_bytes = self.disks.size_bytes();
         told.network_cards = self.network_cards();
         self.describe_guest(&mut told);
+        told.guest_crash = self.guest_crash();
         told.clone()
     }
 

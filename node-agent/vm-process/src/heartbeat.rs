@@ -68,6 +68,8 @@ impl Silence {
 pub(super) struct Heart {
     /// Which sign it is to give, and for how long that may be missing.
     wanted: Option<(LifeSign, Duration)>,
+    /// How long a crashed guest may be idle. `None`: HA does not restart it.
+    crash_limit: Option<Duration>,
     agent: Silence,
     port: Silence,
     /// A thread looks at the port.
@@ -170,6 +172,8 @@ impl Control {
             heart.port = Silence::default();
         }
         heart.wanted = wanted;
+        heart.crash_limit =
+            (heartbeat.limit_ms > 0).then(|| Duration::from_millis(heartbeat.limit_ms));
         // Few VMs have one; and HA may begin to look after a VM long after its start.
         if heart.port().is_some() && !heart.watches_port {
             let watching = Arc::clone(self);
@@ -180,9 +184,14 @@ impl Control {
         Ok(())
     }
 
-    /// Looks whether the guest's agent answers, for the process's life.
+    /// Looks whether the guest's agent answers, and whether the guest has crashed, for the process's life.
     pub(super) fn watch_agent(&self) {
         let sign = || {
+            let limit = self.heart().crash_limit;
+            // There is no deadline while HA is disarmed.
+            self.poll_crash(
+                limit.filter(|_| self.gate.deadline_ns().is_some() && self.should_answer()),
+            );
             if self.is_excused() {
                 self.guest_agent.catch_up();
             }
@@ -234,7 +243,9 @@ impl Control {
                 let found = if self.should_answer() { look(sign) } else { None };
                 match found {
                     Some(true) => silence.hear(),
-                    Some(false) if self.should_answer() => silence.miss(looked.elapsed()),
+                    Some(false) if self.should_answer() && !self.is_dumping() => {
+                        silence.miss(looked.elapsed())
+                    }
                     _ => silence.excuse(),
                 }
                 looked = Instant::now();
@@ -299,7 +310,7 @@ impl Control {
     }
 
     /// Ends the process, unless something has begun meanwhile that excuses the guest.
-    fn end_hung(&self, why: String) {
+    pub(super) fn end_hung(&self, why: String) {
         let mut state = self.state();
         if self.binding.is_ha() && self.should_answer_in(&state) && state.begin_ending().is_ok() {
             drop(state);

@@ -22,6 +22,7 @@ mod cloud_init_files;
 mod console;
 mod control;
 mod cpus;
+mod crash;
 mod deadline;
 mod devices;
 mod discs;

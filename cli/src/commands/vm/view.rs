@@ -81,6 +81,7 @@ pub(super) fn vm_table(vm: &v1::Vm) -> String {
         ("requested", vm.requested.clone()),
         ("node", or_dash(&vm.node)),
         ("message", vm.message.clone()),
+        ("guest crash", vm.guest_crash.clone()),
         ("guest agent", vm.guest_agent.as_ref().map(agent_state).unwrap_or_default()),
         (
             "addresses",

@@ -54,12 +54,12 @@ async fn read(node: &Node, name: &Name, wanted: &mut Wanted) -> Result<(), Recor
 }
 
 fn heartbeat(document: &str) -> Heartbeat {
-    let spec = crate::store::lenient::vm_spec(document).ok();
-    let sign = spec.as_ref().and_then(|spec| Some((spec.ha.heartbeat?, spec.ha.heartbeat_limit)));
-    sign.map_or_else(Heartbeat::default, |(sign, limit)| Heartbeat {
-        sign: sign.to_string(),
-        limit_ms: limit.as_ms(),
-    })
+    let Ok(spec) = crate::store::lenient::vm_spec(document) else { return Heartbeat::default() };
+    Heartbeat {
+        sign: spec.ha.heartbeat.map(|sign| sign.to_string()).unwrap_or_default(),
+        // Also without a sign: it is the limit for a guest that has crashed.
+        limit_ms: spec.ha.heartbeat_limit.as_ms(),
+    }
 }
 
 async fn tell(node: &Node, name: Name, heartbeat: Heartbeat) {
@@ -85,6 +85,7 @@ mod tests {
         assert_eq!((wanted.sign.as_str(), wanted.limit_ms), ("guest-agent", 60_000));
         let wanted = heartbeat(&document("heartbeat = \"[::1]:80\"\nheartbeat_limit = \"10s\"\n"));
         assert_eq!((wanted.sign.as_str(), wanted.limit_ms), ("[::1]:80", 10_000));
-        assert_eq!(heartbeat(&document("enabled = true\n")), Heartbeat::default());
+        let wanted = heartbeat(&document("enabled = true\n"));
+        assert_eq!((wanted.sign.as_str(), wanted.limit_ms), ("", 60_000));
     }
 }

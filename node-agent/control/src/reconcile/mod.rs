@@ -9,6 +9,7 @@
 //! Never: chooses a node, works on a VM whose job a task holds.
 
 mod act;
+pub mod crashes;
 pub mod disk_moves;
 pub mod disk_versions;
 pub mod free_space;

@@ -37,6 +37,7 @@ fn view(
     let old_vmm =
         if value.owner == vms.node_id { vms.supervisor.runs_old_vmm(name) } else { reported_old };
     let pause_reason = vms.supervisor.pause_reason(name).filter(|_| here.is_some());
+    let crash = vms.supervisor.guest_crash(name).filter(|crash| here.is_some() && !crash.rebooted);
     v1::Vm {
         name: name.to_string(),
         id: value.vm_id.to_string(),
@@ -59,6 +60,7 @@ fn view(
         paused: here.is_some_and(|vm| vm.state == VmState::Paused),
         isolated: pause_reason.as_ref().is_some_and(|reason| reason.starts_with(ISOLATED)),
         pause_reason: pause_reason.unwrap_or_default(),
+        guest_crash: crash.map(|crash| crash.cause).unwrap_or_default(),
         events: value.events.clone(),
         guest_agent: vms.supervisor.guest_agent(name).filter(|_| value.owner == vms.node_id),
         memory_used_bytes: used_here.or(usage.map(|usage| usage.memory_bytes)),

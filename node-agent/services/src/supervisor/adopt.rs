@@ -196,6 +196,7 @@ impl Live {
             generation: state.generation,
             incoming: state.migration_id.clone(),
             guest_agent: None,
+            guest_crash: None,
             guest_memory: None,
             network_cards: Vec::new(),
             heard: None,

@@ -103,6 +103,7 @@ impl Live {
         self.memory.note_disks(status.disk_bytes);
         last.generation = last.generation.max(Generation(status.generation));
         last.guest_agent = status.guest_agent.clone();
+        last.guest_crash.clone_from(&status.guest_crash);
         last.guest_memory = status.guest_memory;
         last.network_cards.clone_from(&status.network_cards);
         last.heard = status.heartbeat_heard.parse().ok();

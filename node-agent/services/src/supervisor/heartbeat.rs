@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::v1::{GuestAgent, Heartbeat};
+use proto::v1::{GuestAgent, GuestCrash, Heartbeat};
 use proto::{LifeSign, Name};
 
 use super::{Supervisor, VmError};
@@ -15,6 +15,12 @@ impl Supervisor {
     #[must_use]
     pub fn guest_agent(&self, name: &Name) -> Option<GuestAgent> {
         self.live(name).ok()?.last().guest_agent.clone()
+    }
+
+    /// The last crash that the guest has reported, also if it has rebooted since. Never blocks on a process.
+    #[must_use]
+    pub fn guest_crash(&self, name: &Name) -> Option<GuestCrash> {
+        self.live(name).ok()?.last().guest_crash.clone()
     }
 
     /// The sign of life that the guest is to give, if it has: whoever runs the VM next need not wait for the first.

@@ -440,6 +440,7 @@ struct LastSeen {
     generation: Generation,
     incoming: Option<String>,
     guest_agent: Option<GuestAgent>,
+    guest_crash: Option<proto::v1::GuestCrash>,
     guest_memory: Option<GuestMemory>,
     network_cards: Vec<NetworkCard>,
     /// The sign of life that its guest is to give, once it has.

@@ -371,6 +371,7 @@ table! {
         heartbeat: Option<LifeSign>, otherwise "none";
         /// How long `heartbeat` can fail before the VM is restarted. Set it longer than a shutdown
         /// from inside the guest takes, because the guest agent stops early in the shutdown.
+        /// A guest that has reported a crash is restarted after this long without disk I/O.
         #[serde(default = "minute")]
         heartbeat_limit: TimeSpan, default "\"60s\"", where "10s to 1h" => |limit| {
             (HEARTBEAT_MIN..=HEARTBEAT_MAX).contains(limit)

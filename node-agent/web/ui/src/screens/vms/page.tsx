@@ -90,6 +90,7 @@ function Body({ vm, name, tab }: { vm: Vm; name: string; tab: string }) {
           Paused because its node lost contact with the cluster. It resumes by itself, unless it has failed over.
         </Notice>
       )}
+      {vm.guest_crash && <Notice tone="danger">The guest crashed and has not rebooted: {vm.guest_crash}</Notice>}
       {vm.pause_reason && !vm.isolated && <Notice tone="warn">Paused until there is space: {vm.pause_reason}</Notice>}
       {vm.message && !["stopped", "started", "starting", "stopping", "migrating"].includes(vm.phase) && (
         <Notice tone={tone === "danger" ? tone : "warn"}>{vm.message}</Notice>
