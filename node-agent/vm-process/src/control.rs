@@ -27,7 +27,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
 use proto_internal::v1::{PageRange, VmProcessStatus};
-use proto_types::{Generation, LifeSign, Name, VmId};
+use proto_types::{Generation, GuestOs, LifeSign, Name, VmId};
 use tonic::Status;
 use vmm_core::gate::{WriteGate, boottime_ns};
 use vmm_core::machine::{Machine, MachineError, MachineEvent, ResetCause};
@@ -130,6 +130,7 @@ pub(super) struct Parts {
     pub(super) arrivals: Arrivals,
     pub(super) version_files: VersionFiles,
     pub(super) guest_agent: Arc<ConsolePort>,
+    pub(super) os: Option<GuestOs>,
     /// It is to be received.
     pub(super) incoming: bool,
     /// Its guest has run before, elsewhere or then.
@@ -155,7 +156,7 @@ impl Control {
             announcer: parts.announcer,
             standby: Mutex::default(),
             arrivals: parts.arrivals,
-            guest_agent: GuestAgent::new(parts.guest_agent, parts.goes_on),
+            guest_agent: GuestAgent::new(parts.guest_agent, parts.goes_on, parts.os),
             heart: Mutex::default(),
             crash_watch: Mutex::default(),
             boots: AtomicU64::new(0),

@@ -215,6 +215,7 @@ fn run(process: &ProcessLaunch, opened: Opened) -> Result<Started, BoxError> {
         space: opened.space,
         version_files: opened.version_files,
         guest_agent,
+        os: launch.spec.os,
         incoming: launch.incoming.is_some(),
         goes_on: launch.goes_on(),
         heard_before: launch.incoming.as_ref().and_then(|incoming| incoming.heard),

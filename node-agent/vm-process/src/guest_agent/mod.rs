@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use proto_internal::v1::InterfaceAddress;
+use proto_types::GuestOs;
 use tonic::Status;
 use vmm_core::virtio::ConsolePort;
 
@@ -22,6 +23,8 @@ use super::heartbeat::LOOK;
 
 /// How long the guest may take to write out its file systems.
 const FREEZE_LIMIT: Duration = Duration::from_secs(10);
+/// The same for Windows, where VSS first prepares each writer, such as a database, and gives it 60 s to freeze.
+const VSS_FREEZE_LIMIT: Duration = Duration::from_secs(120);
 /// How long the guest may take to find new CPUs and to use them; and how soon it is asked again whether it does.
 const CPUS_LIMIT: Duration = Duration::from_secs(10);
 const CPUS_AGAIN: Duration = Duration::from_millis(50);
@@ -41,6 +44,7 @@ struct Addresses {
 pub(super) struct GuestAgent {
     port: Arc<ConsolePort>,
     talk: Mutex<Talk<Arc<ConsolePort>>>,
+    freeze_limit: Duration,
     /// The guest was asked to hold its file systems still.
     frozen: AtomicBool,
     /// It may hold them still although nobody wants that any more.
@@ -52,10 +56,15 @@ pub(super) struct GuestAgent {
 
 impl GuestAgent {
     /// `comes`: the guest has run elsewhere, and nothing is known of its file systems.
-    pub(super) fn new(port: Arc<ConsolePort>, comes: bool) -> Self {
+    pub(super) fn new(port: Arc<ConsolePort>, comes: bool, os: Option<GuestOs>) -> Self {
         Self {
             talk: Mutex::new(Talk::new(Arc::clone(&port))),
             port,
+            freeze_limit: if os == Some(GuestOs::Windows) {
+                VSS_FREEZE_LIMIT
+            } else {
+                FREEZE_LIMIT
+            },
             frozen: AtomicBool::new(false),
             owes_thaw: AtomicBool::new(comes),
             addresses: Mutex::default(),
@@ -178,7 +187,7 @@ impl GuestAgent {
             return false;
         }
         self.frozen.store(true, Ordering::Release);
-        match self.talk().freeze(FREEZE_LIMIT) {
+        match self.talk().freeze(self.freeze_limit) {
             Ok(frozen) => frozen,
             Err(error) => {
                 tracing::warn!("cannot freeze the guest's file systems: {error}");
