@@ -19,6 +19,10 @@ use super::control::{Control, internal};
 
 /// `poll` counts on a clock that stands still while the machine sleeps: look at least this often.
 const LOOK_AT_LEAST: Duration = Duration::from_millis(250);
+/// The fewest renewals that fill the socket's queue: the kernel's default for `net.unix.max_dgram_qlen`.
+const QUEUE_MIN: usize = 10;
+/// How long a process whose queue has overflowed waits for the next renewal.
+const RENEWAL_LIMIT_MS: u16 = 30_000;
 
 /// Takes a later deadline. False if the present one has passed: then it is too late. A process
 /// whose deadline is lifted goes on without one.
@@ -119,8 +123,13 @@ pub(super) fn watch(
     mut expired: impl FnMut() -> bool + Send + 'static,
 ) -> io::Result<()> {
     socket.set_nonblocking(true)?;
-    while let Some(deadline_ns) = receive(&socket) {
-        gate.raise(deadline_ns, 0);
+    // A setup that pins much memory takes minutes. The queue is full then, and lacks the newest renewals.
+    if take_queued(&gate, &socket) >= QUEUE_MIN
+        && gate.deadline_ns().is_some_and(|at| at <= boottime_ns())
+    {
+        let mut polled = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];
+        let _ = poll(&mut polled, PollTimeout::from(RENEWAL_LIMIT_MS));
+        take_queued(&gate, &socket);
     }
     threads::spawn(Kind::Helper, "deadline", move || {
         wait_for_expiry(&gate, &socket);
@@ -129,6 +138,16 @@ pub(super) fn watch(
         }
     })?;
     Ok(())
+}
+
+/// Takes the renewals that wait, also after the deadline: call it only before the guest has run. Returns their number.
+fn take_queued(gate: &WriteGate, socket: &UnixDatagram) -> usize {
+    let mut count = 0;
+    while let Some(deadline_ns) = receive(socket) {
+        gate.raise(deadline_ns, 0);
+        count += 1;
+    }
+    count
 }
 
 fn wait_for_expiry(gate: &WriteGate, socket: &UnixDatagram) {
@@ -224,6 +243,27 @@ mod tests {
             Ok(())
         });
         assert!(taken.is_ok() && binding.is_ha());
+    }
+
+    #[test]
+    fn a_setup_that_outlasts_the_queue_takes_the_next_renewal() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("deadline.sock");
+        let socket = UnixDatagram::bind(&path).unwrap();
+        let agent = UnixDatagram::unbound().unwrap();
+        agent.connect(&path).unwrap();
+        agent.set_nonblocking(true).unwrap();
+        while agent.send(&2_u64.to_le_bytes()).is_ok() {}
+        let (gate, fresh) = (WriteGate::new(1), boottime_ns() + 600_000 * MS);
+        let renewing = std::thread::spawn(move || {
+            // The lease's next renewal comes after the queue has been emptied.
+            std::thread::sleep(Duration::from_millis(100));
+            agent.set_nonblocking(false).unwrap();
+            agent.send(&fresh.to_le_bytes()).unwrap();
+        });
+        watch(gate.clone(), socket, || false).unwrap();
+        assert_eq!(gate.deadline_ns(), Some(fresh));
+        renewing.join().unwrap();
     }
 
     #[test]

@@ -108,7 +108,7 @@ pub struct SupervisorConfig {
     pub cgroups: bool,
     /// Memory that is left to the host when a VM is checked for fitting, bytes.
     pub reserve_memory_bytes: u64,
-    /// How long a VM process may take to be ready.
+    /// How long a VM process may take to be ready. One with pinned memory gets more.
     pub start_timeout: Duration,
     /// What must be left of the node's lease when an HA VM's process is counted (0.2 L). Until then the
     /// watchdog may be petted as if there were none: one that came later could be reset too late.

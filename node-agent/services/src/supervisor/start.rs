@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use nix::sys::wait::WaitStatus;
-use proto::{ByteSize, Name, vm_needs_bytes};
+use proto::{ByteSize, Name, VmSpec, vm_needs_bytes};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
@@ -96,6 +96,11 @@ impl StartError {
     pub fn is_disk_in_use(&self) -> bool {
         matches!(self, Self::Refused { reason, .. } if reason.starts_with(DISK_IN_USE))
     }
+}
+
+/// The extra time for a VM whose memory is allocated and cleared at its start, by one thread: 2 s for each GiB.
+pub(super) fn allocation_time(spec: &VmSpec) -> Duration {
+    Duration::from_secs(if spec.has_fixed_memory() { 2 * (spec.memory.0 >> 30) } else { 0 })
 }
 
 fn mib(bytes: u64) -> ByteSize {
@@ -247,7 +252,8 @@ impl Supervisor {
         *spawned = Some(process);
         files.write_state(&state)?;
         let talk = converse(ours, taps);
-        let answer = tokio::time::timeout(self.shared.config.start_timeout, talk).await;
+        let limit = self.shared.config.start_timeout + allocation_time(&launch.spec);
+        let answer = tokio::time::timeout(limit, talk).await;
         let lost = |how: &str| StartError::Lost {
             name: name.clone(),
             how: how.to_owned(),

@@ -74,6 +74,14 @@ async fn process(files: &Files) -> ProcessHandle {
     }
 }
 
+#[test]
+fn only_pinned_memory_extends_the_start_timeout() {
+    let mut spec = VmSpec::new("web".parse().unwrap(), ByteSize(512 << 30));
+    assert_eq!(super::start::allocation_time(&spec), Duration::ZERO);
+    spec.pci.push(proto::documents::Passthrough { mapping: "hba".to_owned() });
+    assert_eq!(super::start::allocation_time(&spec), Duration::from_secs(1024));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_that_failed_has_left_no_process() {
     let folder = tempfile::tempdir().unwrap();
