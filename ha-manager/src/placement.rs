@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use proto_types::record::Phase;
-use proto_types::{Name, NodeId};
+use proto_types::{CpuFeatures, Name, NodeId};
 use serde::Serialize;
 
 use crate::detector::NodeState;
@@ -103,6 +103,9 @@ pub enum Denied {
     /// Other VMs on the node have the devices of a mapping.
     #[error("other VMs use the node's PCI or USB devices that the VM needs")]
     DeviceTaken,
+    /// Those that the `cpu` or `cpu_flags` of the VM, or of one that must run with it, require.
+    #[error("the node's CPU lacks features that the VM requires: {0}")]
+    NoCpuFeatures(CpuFeatures),
     /// Too few of its reserved huge pages are left.
     #[error("the node does not have enough free huge pages of the VM's size: reserve more")]
     NoHugePages,
@@ -242,6 +245,7 @@ impl<'a> Placer<'a> {
         self.check_node(wanted.vm, view, node, wanted.runs)?;
         self.check_devices(wanted.name, node, wanted.runs)?;
         if wanted.runs {
+            self.check_cpu_features(wanted.name, view)?;
             self.check_huge_pages([takes], (node, view))?;
         }
         // An HA VM that cannot stay is restarted there instead.
@@ -276,6 +280,12 @@ impl<'a> Placer<'a> {
             needed[pool] <= reserved.saturating_sub(self.load.get(node).huge_bytes[pool])
         };
         (needed == [0, 0] || fits(0) && fits(1)).then_some(()).ok_or(Denied::NoHugePages)
+    }
+
+    fn check_cpu_features(&self, name: &Name, view: &NodeView) -> Result<(), Denied> {
+        let Some(required) = self.state.rules.cpu_features.get(name) else { return Ok(()) };
+        let missing = view.record.missing_cpu_features(*required);
+        missing.is_empty().then_some(()).ok_or(Denied::NoCpuFeatures(missing))
     }
 
     /// A VM that stays stopped takes no device.
@@ -415,6 +425,7 @@ impl<'a> Placer<'a> {
             self.check_devices(name, node, wanted.runs)?;
         }
         if wanted.runs {
+            mates.along.iter().try_for_each(|name| self.check_cpu_features(name, view))?;
             let of = |name: &&Name| Some(self.takes(name, self.state.vms.get(*name)?));
             self.check_huge_pages(mates.along.iter().filter_map(of).chain([takes]), (node, view))?;
         }
@@ -486,7 +497,8 @@ impl<'a> Placer<'a> {
         let node = vm.bound_to().filter(|_| vm.is_to_start())?;
         let view = self.state.nodes.get(&node)?;
         let fits = self.takes(name, vm).memory_bytes() <= self.free_bytes(view, node);
-        (fits && self.check_node(vm, view, node, true).is_ok()).then_some(node)
+        let suits = fits && self.check_cpu_features(name, view).is_ok();
+        (suits && self.check_node(vm, view, node, true).is_ok()).then_some(node)
     }
 
     /// Where a bundle that is on several nodes comes together: if possible, where all of it can be; on
@@ -543,6 +555,7 @@ impl<'a> Placer<'a> {
             let is_well_there = self.check_node(vm, view, node, true).is_ok()
                 && self.state.rules.is_eligible(name, node)
                 && self.check_devices(name, node, true).is_ok()
+                && self.check_cpu_features(name, view).is_ok()
                 && self.check_node_affinity(name, view).is_ok()
                 && self.observations.cut_off(node, vm).is_none()
                 && !vm.disks_failed_on(node);

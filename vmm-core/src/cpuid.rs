@@ -9,6 +9,9 @@
 //! Documentation/virt/kvm/x86/cpuid.rst.
 
 mod addresses;
+mod guest;
+#[cfg(test)]
+mod guest_tests;
 mod hyperv;
 mod masks;
 mod model;

@@ -15,7 +15,7 @@ use std::fmt;
 use std::iter::Peekable;
 
 use proto_types::documents::{RuleSpec, RulesDocument};
-use proto_types::{ByteSize, Name, NodeId};
+use proto_types::{ByteSize, CpuFeatures, Name, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::{Devices, HostCpus, Unreadable};
@@ -84,6 +84,8 @@ pub struct Rules {
     devices: Devices,
     /// The page size of each VM with huge pages.
     huge_pages: BTreeMap<Name, ByteSize>,
+    /// The CPU features of each VM that requires any.
+    pub(crate) cpu_features: BTreeMap<Name, CpuFeatures>,
     pub(crate) host_cpus: HostCpus,
     pub(crate) unreadable: Unreadable,
 }
@@ -165,6 +167,13 @@ impl Rules {
     #[must_use]
     pub fn with_huge_pages(mut self, vms: impl IntoIterator<Item = (Name, ByteSize)>) -> Self {
         self.huge_pages.extend(vms);
+        self
+    }
+
+    /// Adds VMs that run only on nodes whose CPU has these features.
+    #[must_use]
+    pub fn with_cpu_features(mut self, vms: impl IntoIterator<Item = (Name, CpuFeatures)>) -> Self {
+        self.cpu_features.extend(vms);
         self
     }
 

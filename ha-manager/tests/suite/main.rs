@@ -3,6 +3,7 @@
 mod admission;
 mod by_hand;
 mod common;
+mod cpu_features;
 mod cpu_vendors;
 mod eligible_nodes;
 mod lease_simulation;

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 
 use proto_types::{
-    ByteSize, CpuModel, DiskCache, DiskFormat, DiskSpec, Generation, LifeSign, Name, VmId, VmSpec,
+    ByteSize, DiskCache, DiskFormat, DiskSpec, Generation, LifeSign, Name, VmId, VmSpec,
 };
 use serde::{Deserialize, Serialize};
 use vmm_core::cpuid::{Cpu, CpuMismatch, CpuidEntry, CpuidList, CpuidPolicy};
@@ -238,7 +238,8 @@ impl Launch {
     /// What its guest sees of a processor; `None`: all that its host has.
     #[must_use]
     pub fn cpu_baseline(&self) -> Option<CpuidList> {
-        let is_host = self.spec.cpu == CpuModel::Host || self.cpuid.is_empty();
+        // A VM with `cpu = "host"` has a list too, if it hides a feature.
+        let is_host = self.cpuid.is_empty();
         (!is_host).then(|| CpuidList { entries: self.cpuid.iter().map(entry).collect() })
     }
 

@@ -44,6 +44,7 @@ pub use values::{
     InvalidVlanRange, LifeSign, Name, NodeId, Revision, TimeSpan, VLAN_IDS, VM_OVERHEAD_BYTES,
     VlanRange, VmId, format_mac, parse_image, vm_needs_bytes,
 };
+pub use values::{CpuFeature, CpuFeatures};
 pub use values::{InvalidSchedule, Schedule};
 pub use values::{InvalidSubnet, Subnet};
 pub use values::{split_host_port, unbracketed};

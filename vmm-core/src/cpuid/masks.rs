@@ -67,7 +67,7 @@ impl CpuidList {
         self.clear(INVARIANT_TSC_LEAF, 0, EDX, INVARIANT_TSC);
     }
 
-    fn clear(&mut self, leaf: u32, subleaf: u32, register: usize, bits: u32) {
+    pub(super) fn clear(&mut self, leaf: u32, subleaf: u32, register: usize, bits: u32) {
         for entry in &mut self.entries {
             if (entry.leaf, entry.subleaf.unwrap_or(0)) == (leaf, subleaf) {
                 let mut registers = entry.registers();
@@ -78,7 +78,7 @@ impl CpuidList {
     }
 
     /// Sets the XSAVE area size of leaf 0xD to the end of the last component that is left.
-    fn update_xsave_size(&mut self) {
+    pub(super) fn update_xsave_size(&mut self) {
         let components = self.find(0xd, Some(0)).map_or(0, |entry| entry.eax);
         let ends = (2..u32::BITS)
             .filter(|index| components & 1 << index != 0)

@@ -4,6 +4,7 @@
 
 use kvm_bindings::{Msrs, kvm_msr_entry};
 use kvm_ioctls::Kvm;
+use proto_types::CpuFeatures;
 
 use super::{CpuidError, CpuidList};
 use crate::vcpu::msr::ARCH_CAPABILITIES;
@@ -114,6 +115,12 @@ pub enum CpuMismatch {
     /// Its vendor or its features.
     #[error(transparent)]
     Features(#[from] CpuidError),
+    /// The VM's level or flags require features that this host does not have.
+    #[error(
+        "this host's CPU lacks features that the VM requires: {0}; choose another node, or change \
+         `cpu` or `cpu_flags`"
+    )]
+    Missing(CpuFeatures),
     /// The guest was told of physical addresses that this host does not have.
     #[error(
         "the guest sees {wanted} physical address bits and this host's CPU has {have}: choose another \

@@ -207,7 +207,7 @@ impl Cluster {
                 .filter(|o| self.placements.contains_key(*o))
                 .map(id)
                 .collect(),
-            live: spec.cpu == CpuModel::Baseline,
+            live: spec.cpu != CpuModel::Host,
             local: !self.is_shared(spec),
             ..sized
         }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use cluster::Consistency;
 use proto::record::Placement;
-use proto::{CpuModel, Name, VmSpec, keys, parse_image};
+use proto::{Name, VmSpec, keys, parse_image};
+use vmm_core::cpuid::CpuMismatch;
 
 use crate::node::Node;
 use crate::storage::block::{Role, User, activation};
@@ -32,6 +33,9 @@ pub enum LaunchError {
         "no CPU model fits all nodes: {0}; set cpu = \"host\" in the VM's document to keep it on one kind of node"
     )]
     Baseline(String),
+    /// This node's CPU lacks a feature that the VM requires.
+    #[error("node {0} cannot run the VM: {1}")]
+    Cpu(Name, String),
     /// Nothing resets this machine if it hangs with an HA VM.
     #[error(
         "node {0} has no watchdog and no power fencing, so it runs no HA VMs: load a watchdog (softdog at least), name its \
@@ -105,10 +109,7 @@ pub async fn make_launch(
     let pools = Pools::of(&storage.value, node.cluster()).for_user(owner(vm, placement));
     let pools = within_rules(node, &spec, pools.starting()).await?;
     let networks = node.store.own_networks(&networks.value);
-    let (cpuid, arch_capabilities) = match spec.cpu {
-        CpuModel::Baseline => baseline(node).await?,
-        CpuModel::Host => (Vec::new(), None),
-    };
+    let (cpuid, arch_capabilities) = guest_cpu(node, &spec).await?;
     let passthrough = crate::store::mappings::wanted(&node.store, &node.name(), &spec).await?;
     let (vm_id, generation) = (placement.vm_id, placement.generation);
     let firmware = node.supervisor.firmware().clone();
@@ -186,12 +187,17 @@ pub async fn may_run(node: &Node, placement: &Placement) -> Result<(), LaunchErr
     Ok(())
 }
 
-/// The CPUID and IA32_ARCH_CAPABILITIES that all nodes of this node's CPU vendor share.
-async fn baseline(node: &Node) -> Result<(Vec<CpuidLeaf>, Option<u64>), LaunchError> {
+/// The CPUID and IA32_ARCH_CAPABILITIES that the VM boots with on this node.
+async fn guest_cpu(
+    node: &Node,
+    spec: &VmSpec,
+) -> Result<(Vec<CpuidLeaf>, Option<u64>), LaunchError> {
     let nodes = node.store.nodes(Consistency::Stale).await?;
     let records: Vec<_> = nodes.into_values().map(|record| record.value).collect();
-    crate::host::hardware::baseline(&records)
-        .map_err(|error| LaunchError::Baseline(error.to_string()))
+    crate::host::hardware::guest_cpu(spec, &records).map_err(|error| match error {
+        CpuMismatch::Features(error) => LaunchError::Baseline(error.to_string()),
+        other => LaunchError::Cpu(node.name(), other.to_string()),
+    })
 }
 
 #[cfg(test)]

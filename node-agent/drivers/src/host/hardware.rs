@@ -1,8 +1,11 @@
 //! What this machine has: CPUs, memory, KVM. Read once at the start, from `/proc` and KVM itself.
 
+use proto::VmSpec;
 use proto::record::{CpuidRecord, NodeRecord};
 use vm_process::CpuidLeaf;
-use vmm_core::cpuid::{Cpu, CpuidEntry, CpuidError, CpuidList, host_arch_capabilities};
+use vmm_core::cpuid::{
+    Cpu, CpuMismatch, CpuidEntry, CpuidError, CpuidList, host_arch_capabilities,
+};
 
 /// What was found at the start of the agent.
 #[derive(Debug, Clone, Default)]
@@ -134,6 +137,20 @@ pub fn baseline(nodes: &[NodeRecord]) -> Result<(Vec<CpuidLeaf>, Option<u64>), C
     let Ok(kvm) = kvm_ioctls::Kvm::new() else { return Ok((Vec::new(), None)) };
     let shared = Cpu::of_host(&kvm)?.baseline(&nodes.iter().map(cpu_of).collect::<Vec<_>>())?;
     Ok((shared.cpuid.entries.iter().map(leaf).collect(), shared.arch_capabilities))
+}
+
+/// As [`baseline`], for a VM with any `cpu` and `cpu_flags`. Empty also for the host CPU with nothing to hide.
+///
+/// # Errors
+/// If this host lacks a feature that the VM requires, or KVM does not say what it supports.
+pub fn guest_cpu(
+    spec: &VmSpec,
+    nodes: &[NodeRecord],
+) -> Result<(Vec<CpuidLeaf>, Option<u64>), CpuMismatch> {
+    let Ok(kvm) = kvm_ioctls::Kvm::new() else { return Ok((Vec::new(), None)) };
+    let cluster: Vec<Cpu> = nodes.iter().map(cpu_of).collect();
+    let guest = Cpu::of_host(&kvm)?.for_vm(spec, &cluster)?.unwrap_or_default();
+    Ok((guest.cpuid.entries.iter().map(leaf).collect(), guest.arch_capabilities))
 }
 
 fn record(entry: &CpuidEntry) -> CpuidRecord {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use proto::CpuModel;
 use proto::record::{CpuidRecord, NodeRecord};
 
 use super::Finding;
@@ -100,7 +101,8 @@ pub(super) fn check(own: &[CpuidRecord], others: &[NodeRecord]) -> Vec<Finding> 
         let older = same.iter().filter(|other| lost(own, &[&other.cpuid]).is_some());
         findings.push(Finding::warning(
             format!("the cluster's baseline hides {features}: missing on {}", names(older)),
-            "set `cpu = \"host\"` for a VM that needs these; it then cannot migrate to those nodes",
+            "give a VM that needs these a CPU level, `cpu_flags` or `cpu = \"host\"`; it then cannot \
+             migrate to those nodes",
         ));
     }
     if findings.is_empty() {
@@ -109,7 +111,18 @@ pub(super) fn check(own: &[CpuidRecord], others: &[NodeRecord]) -> Vec<Finding> 
             _ => format!("{own_vendor}; the other nodes have all of its features"),
         }));
     }
+    findings.extend(level(own).map(|it| Finding::ok(format!("the highest CPU level is {it}"))));
     findings
+}
+
+fn level(cpuid: &[CpuidRecord]) -> Option<&'static str> {
+    let registers = |leaf: u32, subleaf: u32| {
+        let entry =
+            cpuid.iter().find(|it| (it.leaf, it.subleaf.unwrap_or(0)) == (leaf, subleaf))?;
+        Some([entry.eax, entry.ebx, entry.ecx, entry.edx])
+    };
+    let has = |level: &CpuModel| level.features().missing(registers).is_empty();
+    CpuModel::LEVELS.into_iter().rfind(has).map(CpuModel::word)
 }
 
 #[cfg(test)]
@@ -143,5 +156,13 @@ mod tests {
         let foreign = check(&cpu(b"AuthenticAMD", 1 << 29), &others);
         assert_eq!(foreign.len(), 1);
         assert!(foreign[0].found.starts_with("AuthenticAMD, unlike new, old:"), "{foreign:?}");
+    }
+
+    #[test]
+    fn the_highest_level_is_named() {
+        let mut own = cpu(b"GenuineIntel", !(1 << 16));
+        let all = |leaf| CpuidRecord { leaf, subleaf: None, eax: 0, ebx: 0, ecx: !0, edx: !0 };
+        own.extend([1, 0x8000_0001].map(all));
+        assert_eq!(check(&own, &[])[1].found, "the highest CPU level is x86-64-v3");
     }
 }

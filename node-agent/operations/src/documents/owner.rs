@@ -40,16 +40,18 @@ pub(crate) fn choose(
     Ok(id)
 }
 
-/// The configuration with the passthrough devices and huge pages of a VM that is not in it yet, if it has any.
+/// The configuration with the devices, huge pages and CPU features that a VM needs, if it is not in it yet.
 fn with_devices(snapshot: &Snapshot, spec: &VmSpec) -> Option<Snapshot> {
     let needs = crate::store::mappings::needs(spec);
-    if needs.is_empty() && spec.hugepages.is_none() {
+    let cpu_features = spec.required_cpu_features();
+    if needs.is_empty() && spec.hugepages.is_none() && cpu_features.is_empty() {
         return None;
     }
     let mut devices = snapshot.state.rules.devices().clone();
     devices.set_needs(&spec.name, needs);
     let mut snapshot = snapshot.clone();
     let rules = Arc::unwrap_or_clone(snapshot.state.rules).with_devices(devices);
+    let rules = rules.with_cpu_features([(spec.name.clone(), cpu_features)]);
     let huge_pages = spec.hugepages.map(|size| (spec.name.clone(), size));
     snapshot.state.rules = Arc::new(rules.with_huge_pages(huge_pages));
     Some(snapshot)

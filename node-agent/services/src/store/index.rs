@@ -12,7 +12,9 @@ use ha_manager::{ClusterState, Devices, Mobility, Policy, Timing, VmView};
 use proto::documents::{MappingsDocument, NetworksDocument, StorageDocument};
 use proto::record::{DiskClaim, Placement, SnapshotRecord};
 use proto::v1::HaUnreadable;
-use proto::{ByteSize, CpuModel, Name, NodeId, Revision, ValidatedVmSpec, VmSpec, keys};
+use proto::{
+    ByteSize, CpuFeatures, CpuModel, Name, NodeId, Revision, ValidatedVmSpec, VmSpec, keys,
+};
 use serde::de::DeserializeOwned;
 
 use super::addresses::{Addresses, GuestAddress};
@@ -53,6 +55,8 @@ pub(super) struct Index {
     huge_pages: BTreeMap<Name, ByteSize>,
     /// The VMs with `cpu = "host"`.
     host_cpu: BTreeSet<Name>,
+    /// The CPU features of each VM that requires any.
+    cpu_features: BTreeMap<Name, CpuFeatures>,
     replicas: Replicas,
     pub(super) addresses: Addresses,
     pub(super) declared: DeclaredDisks,
@@ -92,6 +96,7 @@ impl Default for Index {
             devices: Devices::default(),
             huge_pages: BTreeMap::new(),
             host_cpu: BTreeSet::new(),
+            cpu_features: BTreeMap::new(),
             replicas: Replicas::default(),
             addresses: Addresses::default(),
             declared: DeclaredDisks::default(),
@@ -167,6 +172,7 @@ impl Index {
             findings.add(keys::MAPPINGS_DOCUMENT, &read.skipped, unreadable::MAPPING);
             let devices = mappings::with_supply(self.devices.clone(), &read.value, &wanted.0);
             let rules = Arc::unwrap_or_clone(new.state.rules).with_devices(devices);
+            let rules = rules.with_cpu_features(self.cpu_features.clone());
             let records = new.state.nodes.values().map(|view| &view.record);
             let rules = rules.with_host_cpus(host_cpus::compare(&self.host_cpu, records));
             new.state.rules = Arc::new(rules.with_huge_pages(self.huge_pages.clone()));
@@ -264,6 +270,7 @@ impl Index {
         }
         self.set_huge_pages(&name, None);
         self.set_host_cpu(&name, false);
+        self.set_cpu_features(&name, None);
         self.set_eligible(&name, None);
         self.set_held(&name, false);
         Arc::make_mut(&mut self.snapshot).state.vms.remove(&name);
@@ -333,12 +340,24 @@ impl Index {
         }
         let page_size = spec.and_then(|spec| spec.hugepages);
         let has_host_cpu = spec.is_some_and(|spec| spec.cpu == CpuModel::Host);
+        let cpu_features = spec.map(VmSpec::required_cpu_features).filter(|it| !it.is_empty());
         self.set_huge_pages(&name, page_size);
         self.set_host_cpu(&name, has_host_cpu);
+        self.set_cpu_features(&name, cpu_features);
         self.set_eligible(&name, eligible);
         self.set_held(&name, is_held);
         let view = VmView { placement, mod_revision, mobility, wishes };
         Arc::make_mut(&mut self.snapshot).state.vms.insert(name, view);
+    }
+
+    fn set_cpu_features(&mut self, name: &Name, features: Option<CpuFeatures>) {
+        let before = match features {
+            Some(features) => self.cpu_features.insert(name.clone(), features),
+            None => self.cpu_features.remove(name),
+        };
+        if before != features {
+            self.derived_for = None;
+        }
     }
 
     fn set_host_cpu(&mut self, name: &Name, has: bool) {

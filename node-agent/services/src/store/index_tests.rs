@@ -49,8 +49,8 @@ fn any_write(random: &mut Random) -> (String, Vec<u8>) {
         0..4 => return (keys::placement(&vm), placement(number)),
         4..8 => {
             let (image, readonly) = (random.pick(&IMAGES), random.pick(&["true", "false"]));
-            // A document with the third model is invalid.
-            let cpu = random.pick(&["baseline", "baseline", "host", "unknown"]);
+            // A document with the last model is invalid.
+            let cpu = random.pick(&["baseline", "x86-64-v3", "host", "unknown"]);
             let usb = if number == 1 { "machine = 'q35'\nusb = [{ mapping = 'a' }]\n" } else { "" };
             let text = format!(
                 "name = \"{vm}\"\nmemory = \"64MiB\"\ncpu = \"{cpu}\"\n{usb}[boot]\nkernel = \"a/kernel\"\n\

@@ -5,6 +5,7 @@ mod backups;
 mod block_pool;
 mod cloud_init;
 mod cluster;
+mod cpu;
 mod features;
 mod firewall;
 mod mappings;

@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::cloud_init::CloudInitSpec;
+use super::cpu::CPU_FLAGS_MAX;
 use super::parse::{Document, DocumentError, Faults, check, parse};
 use super::pc::{
     CdromBus, DiskBus, DisplayKind, GuestOs, MachineType, NicModel, NumaSpec, Passthrough, RtcBase,
@@ -54,9 +55,17 @@ table! {
         };
         /// CPU model presented to the guest. `baseline`: the features common to all nodes of the
         /// same CPU vendor, so the VM can migrate between them. `host`: all features of the node's
-        /// CPU; the VM migrates live only to nodes that have all of it.
+        /// CPU; the VM migrates live only to nodes that have all of it. `x86-64-v2`, `x86-64-v3` or
+        /// `x86-64-v4`: the VM runs only on nodes that have this level, and sees the baseline of
+        /// those nodes.
         #[serde(default, skip_serializing_if = "is_default")]
         cpu: CpuModel, default "\"baseline\"";
+        /// CPU features by their names in /proc/cpuinfo or QEMU, for example
+        /// `["+aes", "-avx512f"]`. With `+`, the VM runs only on nodes that have the feature. `-`
+        /// hides the feature, and those that depend on it.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        cpu_flags: Vec<String>, default "[]",
+            where "at most 128 flags" => |flags| flags.len() <= CPU_FLAGS_MAX;
         /// Machine type. `virt`: a minimal machine with virtio devices and a serial console.
         /// `q35-1` and `q35-2`: versions of a PC with a graphical console and devices that need no
         /// extra drivers. `vm create` replaces `q35` with its newest version, so that upgrades do
@@ -425,6 +434,7 @@ impl Document for VmSpec {
             });
         }
         faults.within("boot", |faults| self.boot.check_whole(faults));
+        self.check_cpu_flags(faults);
         self.check_hardware(faults);
         let nothing = self.disks.is_empty() && self.cdroms.is_empty() && !self.boots_from_network();
         if self.boot.kernel.is_none() && self.boot.firmware.is_none() && nothing {
@@ -506,6 +516,15 @@ pub enum CpuModel {
     Baseline,
     /// All that the node has; the VM may not be able to move.
     Host,
+    /// The features that the nodes with the level x86-64-v2 share.
+    #[serde(rename = "x86-64-v2")]
+    V2,
+    /// The features that the nodes with the level x86-64-v3 share.
+    #[serde(rename = "x86-64-v3")]
+    V3,
+    /// The features that the nodes with the level x86-64-v4 share.
+    #[serde(rename = "x86-64-v4")]
+    V4,
 }
 
 impl<'de> Deserialize<'de> for CpuModel {
@@ -514,18 +533,14 @@ impl<'de> Deserialize<'de> for CpuModel {
         impl serde::de::Visitor<'_> for Visitor {
             type Value = CpuModel;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("\"baseline\" or \"host\"")
+                f.write_str("\"baseline\", \"host\" or a level such as \"x86-64-v3\"")
             }
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<CpuModel, E> {
-                match text {
-                    "baseline" => Ok(CpuModel::Baseline),
-                    "host" => Ok(CpuModel::Host),
-                    other => Err(E::unknown_variant(other, &["baseline", "host"])),
-                }
+                CpuModel::from_word(text).ok_or_else(|| E::unknown_variant(text, CpuModel::WORDS))
             }
             fn visit_i64<E: serde::de::Error>(self, count: i64) -> Result<CpuModel, E> {
                 Err(E::custom(format_args!(
-                    "`cpu` is the model, \"baseline\" or \"host\"; for the number of vCPUs write \
+                    "`cpu` is the model, such as \"baseline\"; for the number of vCPUs write \
                      `cpus = {count}`"
                 )))
             }
@@ -535,7 +550,7 @@ impl<'de> Deserialize<'de> for CpuModel {
 }
 
 impl Described for CpuModel {
-    const SHAPE: Shape = Shape::Words(&["baseline", "host"]);
+    const SHAPE: Shape = Shape::Words(Self::WORDS);
 }
 
 /// How a disk lies in its file.
@@ -645,6 +660,7 @@ impl VmSpec {
             memory,
             memory_max: None,
             cpu: CpuModel::default(),
+            cpu_flags: Vec::new(),
             machine: None,
             os: None,
             display: None,
@@ -833,7 +849,7 @@ mod tests {
         let error = VmSpec::parse(&WEB.replace("cpus = 2", "cpu = 2")).unwrap_err().to_string();
         assert!(error.contains("write `cpus = 2`") && error.contains("line 2"), "{error}");
         let error = VmSpec::parse(&WEB.replace("cpus = 2", "cpu = \"fast\"")).unwrap_err();
-        assert!(error.to_string().contains("`baseline` or `host`"), "{error}");
+        assert!(error.to_string().contains("`baseline`, `host`, `x86-64-v2`"), "{error}");
         for (word, model) in [("baseline", CpuModel::Baseline), ("host", CpuModel::Host)] {
             let spec = VmSpec::parse(&WEB.replace("cpus = 2", &format!("cpu = \"{word}\"")));
             assert_eq!(spec.unwrap().cpu, model);

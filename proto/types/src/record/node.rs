@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Unknown;
-use crate::{Level, Name, NodeId};
+use crate::{CpuFeatures, Level, Name, NodeId};
 
 /// A node as the cluster knows it. Written by the node when it comes up, and for maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +80,19 @@ impl NodeRecord {
     #[must_use]
     pub fn lacks_kvm(&self) -> bool {
         self.kvm == "none"
+    }
+
+    /// Those of `features` that the node's CPU is known to lack.
+    #[must_use]
+    pub fn missing_cpu_features(&self, features: CpuFeatures) -> CpuFeatures {
+        if self.cpuid.is_empty() {
+            return CpuFeatures::default();
+        }
+        features.missing(|leaf, subleaf| {
+            let mut entries = self.cpuid.iter();
+            let entry = entries.find(|it| (it.leaf, it.subleaf.unwrap_or(0)) == (leaf, subleaf))?;
+            Some([entry.eax, entry.ebx, entry.ecx, entry.edx])
+        })
     }
 
     /// Whether the two nodes are known to have CPUs of different vendors.

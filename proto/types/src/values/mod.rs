@@ -1,5 +1,6 @@
 //! Small value types that are validated when they are parsed. The crate root re-exports them.
 
+mod cpu_features;
 mod endpoint;
 mod ids;
 mod image_ref;
@@ -13,6 +14,7 @@ mod subnet;
 mod time_span;
 mod vlan;
 
+pub use cpu_features::{CpuFeature, CpuFeatures};
 pub use endpoint::{split_host_port, unbracketed};
 pub use ids::{Generation, InvalidName, Name, NodeId, Revision, VmId};
 pub use image_ref::{InvalidImage, parse_image};

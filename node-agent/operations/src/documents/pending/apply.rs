@@ -1,7 +1,7 @@
 //! Moves pending changes into the document of a VM that has no process, on the leader.
 
 use cluster::{Consistency, FileChange, Txn};
-use ha_manager::admit_memory;
+use ha_manager::{Denied, admit_memory};
 use proto::record::Phase;
 use proto::{Name, NodeId, Reason, Revision, VmSpec, keys};
 
@@ -58,7 +58,8 @@ async fn check_room(
 ) -> Result<(), Failure> {
     let grows = next.memory > current.memory;
     let needs_devices = (&next.pci, &next.usb) != (&current.pci, &current.usb);
-    if !grows && !needs_devices {
+    let cpu_features = next.required_cpu_features();
+    if !grows && !needs_devices && cpu_features == current.required_cpu_features() {
         return Ok(());
     }
     let Documents { store, leader, peers, timing, .. } = documents;
@@ -66,6 +67,14 @@ async fn check_room(
     let observed = store.observe_at(*timing, Consistency::Stale).await?;
     let mut snapshot = Snapshot::clone(&observed);
     let observations = leader.observations(&snapshot);
+    let record = snapshot.state.nodes.get(&owner).map(|view| &view.record);
+    let missing = record.map(|it| it.missing_cpu_features(cpu_features)).unwrap_or_default();
+    if !missing.is_empty() {
+        let (node, denied) = (peers.name_of(owner), Denied::NoCpuFeatures(missing));
+        let cause = format!("node `{node}` cannot take the VM: {denied}");
+        return Err(Failure::new(Reason::NoPlacement, cause)
+            .with_remedy("shut the VM down and start it, so that another node is chosen"));
+    }
     if grows {
         admit_memory(
             &snapshot.state,

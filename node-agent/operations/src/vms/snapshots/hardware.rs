@@ -64,6 +64,7 @@ fn merge(present: VmSpec, saved: VmSpec) -> VmSpec {
         memory: saved.memory,
         memory_max: saved.memory_max,
         cpu: saved.cpu,
+        cpu_flags: saved.cpu_flags,
         machine: saved.machine,
         os: saved.os,
         display: saved.display,
