@@ -1,7 +1,7 @@
 //! The hardware flags of `vm create` and `vm set`.
 
 use clap::builder::PossibleValuesParser as Words;
-use proto::{ByteSize, CdromBus, DisplayKind, GuestOs, MachineType, RtcBase};
+use proto::{ByteSize, CdromBus, CpuModel, DisplayKind, GuestOs, MachineType, RtcBase};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, Value, value};
 
 #[derive(Debug, Default, clap::Args)]
@@ -40,6 +40,12 @@ pub(crate) struct Flags {
     /// Let the guest run VMs of its own
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     nested: Option<bool>,
+    /// CPU model. With a level, the VM runs only on nodes that have it. Needs no Q35 machine
+    #[arg(long, value_name = "MODEL", value_parser = Words::new(CpuModel::WORDS))]
+    cpu: Option<String>,
+    /// CPU features to require or hide, such as +aes,-avx512f. Needs no Q35 machine
+    #[arg(long, value_name = "FLAGS", value_delimiter = ',', allow_hyphen_values = true)]
+    cpu_flags: Vec<String>,
     /// Number of CPU sockets
     #[arg(long, value_name = "COUNT")]
     sockets: Option<u32>,
@@ -81,6 +87,8 @@ impl Flags {
             ("hyperv", self.hyperv.map(Value::from)),
             ("nested", self.nested.map(Value::from)),
             ("hugepages", self.hugepages.map(|size| Value::from(size.to_string()))),
+            ("cpu", word(&self.cpu)),
+            ("cpu_flags", list(self.cpu_flags.iter().map(String::as_str).collect())),
             ("cpu_pins", list(self.cpu_pins.iter().map(|cpu| i64::from(*cpu)).collect())),
             ("boot.order", list(self.boot_order.iter().map(String::as_str).collect())),
             ("topology.sockets", number(self.sockets)),
@@ -116,7 +124,8 @@ impl Flags {
 
     /// Writes the flags into a new VM's document. `needs_pc`: another flag needs a Q35 machine.
     pub(super) fn write(&self, document: &mut DocumentMut, needs_pc: bool) {
-        if needs_pc || !self.assignments().is_empty() {
+        let suits_virt = |key: &String| key.starts_with("cpu=") || key.starts_with("cpu_flags=");
+        if needs_pc || !self.assignments().iter().all(suits_virt) {
             document["machine"] = value(MachineType::Q35.word());
         }
         for (key, given) in self.keys() {
@@ -154,6 +163,13 @@ mod tests {
         let mut document: DocumentMut = text.parse().unwrap();
         Line::try_parse_from(line.split(' ')).unwrap().flags.write(&mut document, false);
         proto::VmSpec::parse(&document.to_string()).unwrap().get().clone()
+    }
+
+    #[test]
+    fn the_cpu_flags_leave_the_machine_type_alone() {
+        let spec = written("x --cpu-flags -avx512f,+aes --cpu x86-64-v3");
+        assert_eq!((spec.machine, spec.cpu), (None, CpuModel::V3));
+        assert_eq!(spec.cpu_flags, ["-avx512f", "+aes"]);
     }
 
     #[test]

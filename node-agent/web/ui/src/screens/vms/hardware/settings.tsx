@@ -21,6 +21,7 @@ export function editCompute(subject: Subject) {
       cpusMax: spec.cpus_max ?? NaN,
       memoryMax: sizeText(spec.memory_max),
       cpu: spec.cpu ?? "baseline",
+      cpuFlags: spec.cpu_flags?.join(", ") ?? "",
     },
     form: (form) => (
       <>
@@ -34,10 +35,14 @@ export function editCompute(subject: Subject) {
           label="CPU model"
           options={[
             { value: "baseline", label: "Baseline: can migrate between nodes" },
+            { value: "x86-64-v2", label: "x86-64-v2: only nodes with SSE4.2" },
+            { value: "x86-64-v3", label: "x86-64-v3: only nodes with AVX2" },
+            { value: "x86-64-v4", label: "x86-64-v4: only nodes with AVX-512" },
             { value: "host", label: "Host: all features, fewer migration targets" },
           ]}
           {...form.bind("cpu")}
         />
+        <TextField label="CPU flags" hint="+aes requires a feature, -avx512f hides one." {...form.bind("cpuFlags")} />
       </>
     ),
     valid: ({ cpus, memory }) => cpus > 0 && parseSize(memory) > 0,
@@ -47,6 +52,7 @@ export function editCompute(subject: Subject) {
       cpus_max: values.cpusMax,
       memory_max: values.memoryMax,
       cpu: unlessDefault(values.cpu, "baseline", spec.cpu),
+      cpu_flags: listOf(values.cpuFlags),
     }),
   });
 }

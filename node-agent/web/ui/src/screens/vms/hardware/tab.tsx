@@ -39,7 +39,7 @@ function cloudInitFacts({ spec: { cloud_init: init } }: Subject): [string, Compo
 
 function Cards({ subject }: { subject: Subject }) {
   const { vm, spec } = subject;
-  const { boot = {}, ha = {}, startup = {} } = spec;
+  const { boot = {}, ha = {}, startup = {}, cpu = "baseline" } = spec;
   const limit = (most: string | number | undefined) => (most ? `, up to ${most} with hot-plug` : "");
   return (
     <div class="split">
@@ -50,7 +50,8 @@ function Cards({ subject }: { subject: Subject }) {
           items={[
             ["vCPUs", `${spec.cpus ?? 1}${limit(spec.cpus_max)}`],
             ["Memory", bytes(parseSize(spec.memory)) + limit(spec.memory_max && bytes(parseSize(spec.memory_max)))],
-            ["CPU model", spec.cpu === "host" ? "Host" : "Baseline"],
+            ["CPU model", cpu === "host" ? "Host" : cpu === "baseline" ? "Baseline" : cpu],
+            ["CPU flags", spec.cpu_flags?.join(", ")],
           ]}
         />
         <Settings title="Machine" edit={editMachine(subject)} items={machineFacts(spec)} />
