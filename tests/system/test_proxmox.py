@@ -107,6 +107,16 @@ def test_settings_without_effect_are_refused(pve, key, value):
     assert pve.api.cluster.nextid.get(vmid=904) == "904"
 
 
+def test_a_cpu_type_is_a_level_with_flags(pve):
+    cpu = "x86-64-v2-AES,flags=-pcid"
+    vm = create(pve, 909, scsi0="shared:0.125", cpu=cpu)
+    document = pve.document("vm-909")
+    assert (document["cpu"], document["cpu_flags"]) == ("x86-64-v2", ["+aes", "-pcid"])
+    assert vm.config.get()["cpu"] == cpu
+    assert "unknown CPU flag `typo`" in refused(400, vm.config.put, cpu="host,flags=+typo")
+    pve.finish(vm.delete(**{"destroy-unreferenced-disks": 1}))
+
+
 def test_protection_keeps_disks(pve):
     vm = create(pve, 910, scsi0="shared:0.125", scsi1="shared:0.125")
     vm.config.put(delete="scsi1", protection=1)

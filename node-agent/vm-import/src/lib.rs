@@ -33,6 +33,8 @@ pub mod vmdk;
 mod vmx;
 mod xml;
 
+use proto_types::Level;
+
 pub use error::Error;
 pub use export::{ExportFile, write_ova};
 pub use manifest::Manifest;
@@ -50,15 +52,23 @@ pub const DEFINITION_MAX: usize = 4 << 20;
 /// The definition is too large, malformed or of another kind. A setting that cannot be imported is
 /// not an error: it is in [`Report::blocking`].
 pub fn plan(definition: &[u8], options: &Options) -> Result<Plan, Error> {
+    plan_at(definition, options, Level(1))
+}
+
+/// As [`plan()`], which leaves out what needs feature level 2, for a cluster at `level`.
+///
+/// # Errors
+/// Those of [`plan()`].
+pub fn plan_at(definition: &[u8], options: &Options, level: Level) -> Result<Plan, Error> {
     if definition.len() > DEFINITION_MAX {
         return Err(Error::TooLarge);
     }
     let text = text::decode(definition);
     match Format::detect(definition) {
-        Some(Format::Proxmox) => proxmox::read(&text, options, None)?.finish(),
-        Some(Format::Ovf) => ovf::read(&text, options)?.finish(),
-        Some(Format::Vmx) => vmx::read(&text, options)?.finish(),
-        Some(Format::Libvirt) => libvirt::read(&text, options)?.finish(),
+        Some(Format::Proxmox) => proxmox::read(&text, options, None)?.finish(level),
+        Some(Format::Ovf) => ovf::read(&text, options)?.finish(level),
+        Some(Format::Vmx) => vmx::read(&text, options)?.finish(level),
+        Some(Format::Libvirt) => libvirt::read(&text, options)?.finish(level),
         Some(Format::Vma | Format::Ova) | None => Err(Error::UnknownFormat),
     }
 }

@@ -11,6 +11,8 @@ mod tests;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
+use proto_types::Level;
+
 use crate::{DEFINITION_MAX, Error, Options, Plan, draft, proxmox, text};
 
 const FIXED_HEADER: usize = 12_288;
@@ -121,6 +123,14 @@ impl<R: Read> VmaReader<R> {
     /// # Errors
     /// The archive has no usable VM configuration.
     pub fn plan(&self, options: &Options) -> Result<Plan, Error> {
+        self.plan_at(options, Level(1))
+    }
+
+    /// As [`Self::plan`], which leaves out what needs feature level 2, for a cluster at `level`.
+    ///
+    /// # Errors
+    /// Those of [`Self::plan`].
+    pub fn plan_at(&self, options: &Options, level: Level) -> Result<Plan, Error> {
         let config = self.configs.get("qemu-server.conf");
         let config =
             config.ok_or_else(|| Error::invalid("the vzdump archive has no qemu-server.conf"))?;
@@ -140,7 +150,7 @@ impl<R: Read> VmaReader<R> {
                 draft.ignore(&device.name, "", "the VM's configuration does not use this device");
             }
         }
-        draft.finish()
+        draft.finish(level)
     }
 
     /// Calls `write` with a device, an offset and data, for every part of the disks that the archive

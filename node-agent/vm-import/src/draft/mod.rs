@@ -2,12 +2,13 @@
 //! choices and writes the report, in the same words for every format.
 
 mod cloud_init;
+mod cpu;
 mod disks;
 mod hardware;
 mod nics;
 mod notes;
 
-use proto_types::{ByteSize, CPUS_MAX, CpuModel, MachineType, VmSpec};
+use proto_types::{ByteSize, CPUS_MAX, CpuModel, Level, MachineType, VmSpec};
 
 pub(crate) use self::disks::Disk;
 pub(crate) use self::hardware::Sockets;
@@ -33,6 +34,7 @@ pub(crate) struct Draft<'a> {
     /// The key of each of `spec.nics`.
     nic_keys: Vec<String>,
     snippets: Vec<Snippet>,
+    cpu_settings: Vec<cpu::CpuSetting>,
     /// The key and the value that say that the guest is Windows.
     windows: Option<(String, String)>,
     /// The source's hardware is translated to a Q35 machine.
@@ -59,6 +61,7 @@ impl<'a> Draft<'a> {
             files: Vec::new(),
             nic_keys: Vec::new(),
             snippets: Vec::new(),
+            cpu_settings: Vec::new(),
             windows: None,
             pc: options.pc && !options.drop.contains(hardware::MACHINE_KEY),
             pending: hardware::Pending::default(),
@@ -172,7 +175,7 @@ impl<'a> Draft<'a> {
             let detail = "cpu = host: it migrates live only to nodes that can provide the same CPU";
             self.set(key, value, detail, |spec| spec.cpu = CpuModel::Host);
         } else {
-            self.mapped(key, value, "cpu = baseline: the features that all nodes have");
+            self.mapped(key, value, cpu::BASELINE);
         }
     }
 
@@ -215,7 +218,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    pub(crate) fn finish(mut self) -> Result<Plan, Error> {
+    pub(crate) fn finish(mut self, level: Level) -> Result<Plan, Error> {
+        self.apply_cpu_settings(level);
         if let Some(id) = self.options.vmid {
             self.set("--vmid", &id.to_string(), &format!("vmid = {id}"), |spec| {
                 spec.vmid = Some(id)

@@ -151,3 +151,18 @@ fn an_exported_pc_keeps_its_hardware() {
     let released = planned(&unpacked(&exported()).unwrap().0, &options);
     assert_imports_as(&released, &WEB.replace("old/", "pool/"));
 }
+
+#[test]
+fn an_exported_cpu_level_is_kept_where_the_cluster_has_levels() {
+    let plain = "name = 'web'\nmemory = '1GiB'\ndisks = [{ image = 'pool/web-disk0.raw' }]\n";
+    let document = format!("{plain}cpu = 'x86-64-v3'\ncpu_flags = ['-avx512f']\n");
+    let image = "pool/web-disk0.raw".to_owned();
+    let files = [ExportFile { image, size_bytes: 1, capacity_bytes: 1 << 20 }];
+    let mut ova = Vec::new();
+    let open = |_: &ExportFile| Ok(io::Cursor::new("x"));
+    write_ova(&mut ova, VmSpec::parse(&document).unwrap().get(), &files, open).unwrap();
+    let (descriptor, options) = (unpacked(&ova).unwrap().0, options("web.ova"));
+    let plan = crate::plan_at(descriptor.as_bytes(), &options, proto_types::Level::TWO).unwrap();
+    assert_imports_as(&plan, &document);
+    assert_imports_as(&planned(&descriptor, &options), plain);
+}

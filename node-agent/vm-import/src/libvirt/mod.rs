@@ -64,7 +64,7 @@ fn setting(draft: &mut Draft<'_>, node: Node<'_, '_>) {
                 let detail = if name == "numa" {
                     draft::TOPOLOGY
                 } else {
-                    "CPU models and features cannot be set one by one"
+                    "CPU models and features are not imported: set `cpu` and `cpu_flags`"
                 };
                 draft.ignore(&format!("cpu.{name}"), &summary(inner), detail);
             }

@@ -2,7 +2,7 @@
 //!
 //! The standard sections decide the vCPUs, memory, disks and NICs, so that edits to them count.
 
-use proto_types::{BootSpec, CloudInitAddress, HaSpec, VmSpec};
+use proto_types::{BootSpec, CloudInitAddress, CpuModel, HaSpec, VmSpec};
 use roxmltree::Node;
 
 use super::package::Package;
@@ -32,9 +32,14 @@ pub(super) fn restore(
 ) {
     let detail = "description, tags, CPU model, hot-plug limits, startup, protection and template";
     let uuid = original.smbios.uuid.clone().filter(|_| !draft.options.unique);
+    let is_level = CpuModel::LEVELS.contains(&original.cpu);
+    if is_level {
+        draft.cpu_level(original.cpu.word(), original.cpu, Vec::new());
+    }
+    draft.cpu_flags("cpu_flags", original.cpu_flags.iter().map(String::as_str));
     draft.set("document", original.name.as_str(), detail, |spec| {
         *spec = VmSpec {
-            cpu: original.cpu,
+            cpu: if is_level { spec.cpu } else { original.cpu },
             display: original.display,
             tablet: original.tablet,
             rtc: original.rtc,

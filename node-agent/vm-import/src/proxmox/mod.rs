@@ -9,7 +9,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-use proto_types::{SmbiosSpec, TimeSpan, is_tag};
+use proto_types::{CpuModel, SmbiosSpec, TimeSpan, is_tag};
 
 use self::config::{Config, properties};
 use crate::draft::{self, Draft, Sockets};
@@ -202,10 +202,11 @@ fn tags(draft: &mut Draft<'_>, value: &str) {
 
 fn cpu(draft: &mut Draft<'_>, value: &str) {
     for (name, option) in properties(value, "cputype") {
-        if name == "cputype" {
-            draft.cpu_model("cpu", option, matches!(option, "host" | "max"));
-        } else {
-            draft.ignore(&format!("cpu.{name}"), option, "CPU features cannot be set one by one");
+        match (name, CpuModel::from_proxmox_level(option)) {
+            ("cputype", Some((level, flags))) => draft.cpu_level(option, level, flags),
+            ("cputype", None) => draft.cpu_model("cpu", option, matches!(option, "host" | "max")),
+            ("flags", _) => draft.cpu_flags("cpu.flags", option.split(';')),
+            _ => draft.ignore(&format!("cpu.{name}"), option, draft::NO_EQUIVALENT),
         }
     }
 }

@@ -1,3 +1,5 @@
+use proto_types::{CpuModel, Level};
+
 use crate::test_support::{
     assert_blocked_by, assert_imports_as, image_keys, keys, options, planned,
 };
@@ -68,6 +70,18 @@ fn every_setting_is_reported_and_no_password() {
         assert!(keys(&report.ignored).contains(&key), "{key}");
     }
     assert!(!format!("{report:?}").contains("$5$salt"));
+}
+
+#[test]
+fn cpu_levels_and_flags_are_kept_from_feature_level_2() {
+    let text = format!("{SMALL}cpu: x86-64-v2-AES,flags=-pcid;+hv-tlbflush\n");
+    let at = |level| crate::plan_at(text.as_bytes(), &options("vm"), Level(level)).unwrap();
+    let (old, new) = (at(1), at(2));
+    assert!(old.report.blocking.is_empty() && new.report.blocking.is_empty());
+    assert_eq!((old.spec.cpu, old.spec.cpu_flags.len()), (CpuModel::Baseline, 0));
+    assert_eq!(new.spec.cpu, CpuModel::V2);
+    assert_eq!(new.spec.cpu_flags, ["+aes", "-pcid"]);
+    assert!(new.report.ignored.iter().any(|line| line.value == "+hv-tlbflush"));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use proto::v1::upgrades_client::UpgradesClient;
 use proto::v1::vms_client::VmsClient;
 use proto::v1::{
     CommitRequest, CreateVmRequest, DeleteImageRequest, FileChange, GetRequest, ListImagesRequest,
-    RenameVmRequest, TaskRef, Vm,
+    Refusal, RenameVmRequest, TaskRef, Vm,
 };
 use proto::{ByteSize, Reason, VmId, VmSpec};
 use serde_json::{Map, Value};
@@ -115,18 +115,31 @@ pub(super) async fn create(call: &Call, node: &str, mut params: Params) -> Resul
     let empty = VmSpec { vmid: Some(vmid), ..VmSpec::new(name, ByteSize(512 << 20)) };
     let mut spec = empty.clone();
     let ignores_backup = ignores_backup(call, &params).await;
-    let applied = apply(&mut spec, params, &context(call, &Vm::default()).await?, ignores_backup)?;
-    let document = config::rewrite(&text, &empty, &spec)?;
-    let request =
-        CreateVmRequest { document, start, node: node.to_owned(), ..CreateVmRequest::default() };
-    let created = match api!(VmsClient, call.client).create(request).await {
-        Err(status) if Reason::of(&status) == Reason::VmExists => {
+    let mut applied =
+        apply(&mut spec, params, &context(call, &Vm::default()).await?, ignores_backup)?;
+    let created = loop {
+        let document = config::rewrite(&text, &empty, &spec)?;
+        let request = CreateVmRequest {
+            document,
+            start,
+            node: node.to_owned(),
+            ..CreateVmRequest::default()
+        };
+        let status = match api!(VmsClient, call.client).create(request).await {
+            Ok(created) => break created.into_inner(),
+            Err(status) => status,
+        };
+        if Reason::of(&status) == Reason::VmExists {
             return Err(Error::conflict(format!(
                 "VM {vmid} or its name already exists: {}",
                 status.message()
             )));
         }
-        created => created?.into_inner(),
+        // A user with only grants cannot ask for the feature level beforehand.
+        if Reason::of(&status) != Reason::FeatureLevelTooLow || !config::drop_cpu_level(&mut spec) {
+            return Err(status.into());
+        }
+        applied.warnings.push(config::NO_CPU_LEVELS.to_owned());
     };
     let vm = created.vm.unwrap_or_default();
     if created.task_id.is_empty() {
@@ -219,6 +232,7 @@ pub(super) async fn change<T: Send>(
     edit: impl Fn(&mut VmSpec) -> Result<T> + Send,
 ) -> Result<(T, String)> {
     let (path, mut client) = (format!("vms/{}.toml", vm.name), api!(ConfigClient, call.client));
+    let mut lacks_cpu_levels = false;
     for _ in 0..TRIES {
         let file = client
             .get(GetRequest { key: path.clone(), pending: true, ..GetRequest::default() })
@@ -231,6 +245,7 @@ pub(super) async fn change<T: Send>(
         let before = vms::parse_document(&text)?;
         let mut after = before.clone();
         let result = edit(&mut after)?;
+        let is_baseline = lacks_cpu_levels && config::drop_cpu_level(&mut after);
         let content = Some(config::rewrite(&text, &before, &after)?.into_bytes());
         let change =
             FileChange { path: path.clone(), expected_revision: Some(file.mod_revision), content };
@@ -238,7 +253,13 @@ pub(super) async fn change<T: Send>(
             .commit(CommitRequest { changes: vec![change], dry_run: false, pending: true })
             .await?
             .into_inner();
+        let needs_level = |it: &Refusal| it.reason_code == Reason::FeatureLevelTooLow.as_str();
+        if committed.refusals.iter().any(needs_level) && config::drop_cpu_level(&mut after) {
+            lacks_cpu_levels = true;
+            continue;
+        }
         match committed.refusals.first() {
+            None if is_baseline => return Ok((result, config::NO_CPU_LEVELS.to_owned())),
             None => return Ok((result, committed.pending)),
             Some(refusal) if refusal.present_revision.is_some() => {}
             Some(refusal) => {

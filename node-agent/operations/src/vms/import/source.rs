@@ -89,9 +89,17 @@ impl<'a> Reader<'a> {
         }
     }
 
+    fn level(&self) -> Level {
+        self.import.vms.store.cluster().level()
+    }
+
+    fn plan(&self, definition: &[u8]) -> Result<Plan, Error> {
+        vm_import::plan_at(definition, &self.options, self.level())
+    }
+
     fn reviewed(&self, plan: Result<Plan, Error>) -> Result<Plan, Failure> {
         let mut plan = plan.map_err(|error| self.failure(error))?;
-        if self.import.vms.store.cluster().level() < Level::TWO {
+        if self.level() < Level::TWO {
             ignore_backup_options(&mut plan);
         }
         review::choose_names(&mut plan, self.destination)?;
@@ -132,10 +140,10 @@ impl<'a> Reader<'a> {
         definition: &[u8],
         files: &mut dyn Files,
     ) -> Result<(Plan, Contents), Failure> {
-        let first = vm_import::plan(definition, &self.options);
+        let first = self.plan(definition);
         let first = first.map_err(|error| self.failure(error))?;
         self.read_snippets(&first, files)?;
-        let mut plan = self.reviewed(vm_import::plan(definition, &self.options))?;
+        let mut plan = self.reviewed(self.plan(definition))?;
         let mut contents = Contents::default();
         if self.import.header.dry_run {
             return Ok((plan, contents));
@@ -221,7 +229,8 @@ impl<'a> Reader<'a> {
 
     fn vma(&self, input: impl Read, may_repeat: bool) -> Result<Pass, Failure> {
         let archive = VmaReader::open(input).map_err(|error| self.failure(error))?;
-        let plan = archive.plan(&self.options).map_err(|error| self.failure(error))?;
+        let plan =
+            archive.plan_at(&self.options, self.level()).map_err(|error| self.failure(error))?;
         if may_repeat && !plan.snippets.is_empty() {
             return Ok(Pass::NeedsSnippets(Box::new(plan)));
         }
@@ -256,8 +265,7 @@ impl<'a> Reader<'a> {
         while let Some(member) = archive.next_member().map_err(|error| self.failure(error))? {
             match member {
                 Member::Descriptor(descriptor) => {
-                    let found =
-                        Box::new(self.reviewed(vm_import::plan(&descriptor, &self.options))?);
+                    let found = Box::new(self.reviewed(self.plan(&descriptor))?);
                     if self.stops_at(&found) {
                         return Ok(Pass::Archive(found, Contents::default()));
                     }

@@ -4,6 +4,7 @@
 //! their spelling, which is shown for as long as it agrees with the keys that have an effect.
 
 mod cloud_init;
+mod cpu;
 mod document;
 mod drives;
 mod nics;
@@ -19,6 +20,7 @@ use proto::{VmId, VmSpec};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde_json::{Map, Value};
 
+pub(super) use self::cpu::{NO_CPU_LEVELS, drop_cpu_level};
 pub(super) use self::document::rewrite;
 use self::drives::Drives;
 pub(super) use self::drives::{disk_in, format_word};

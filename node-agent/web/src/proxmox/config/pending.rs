@@ -6,7 +6,7 @@ use proto::{CloudInitSpec, NicSpec, VmSpec};
 use serde_json::{Map, Value, json};
 
 use super::drives::{self, Drives};
-use super::{Context, apply, nics, numbered, show, store, stored};
+use super::{Context, apply, cpu, nics, numbered, show, store, stored};
 use crate::proxmox::wire::{Params, Result, items, without_nulls};
 
 /// Each setting with its `value`, and with `pending` or `delete` if the next start changes it.
@@ -39,6 +39,8 @@ pub(in crate::proxmox) fn revert(
             revert_slot(&mut slots, &nics_of(current), key);
             spec.nics = slots.into_iter().map(|(_, nic)| nic).collect();
             store(spec, key, stored(current, key));
+        } else if key == "cpu" {
+            cpu::revert(spec, current);
         } else if let ("cipassword", Some(init)) = (key, &mut spec.cloud_init) {
             init.password_hash =
                 current.cloud_init.as_ref().and_then(|it| it.password_hash.clone());

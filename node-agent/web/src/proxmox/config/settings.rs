@@ -1,9 +1,9 @@
 //! The settings that are not devices.
 
-use proto::{ByteSize, CpuModel, TimeSpan, VmSpec};
+use proto::{ByteSize, TimeSpan, VmSpec};
 use serde_json::{Map, Value};
 
-use super::{UNSUPPORTED, joined, numbered, properties, store, stored};
+use super::{UNSUPPORTED, cpu, joined, numbered, properties, store, stored};
 use crate::proxmox::wire::{flag, items, number};
 
 /// Stored and read back. The VM does what its user expects with any value.
@@ -66,9 +66,7 @@ pub(super) fn show(spec: &VmSpec, shown: &mut Map<String, Value>) {
     put("description", spec.description.as_str().into());
     put("tags", spec.tags.join(";").into());
     put("bios", Value::from(if spec.boot.uefi { "ovmf" } else { "seabios" }));
-    let model = stored(spec, "cpu");
-    let usual = if spec.cpu == CpuModel::Host { "host" } else { "" };
-    put("cpu", Value::from(if cpu_model(model) == Ok(spec.cpu) { model } else { usual }));
+    put("cpu", cpu::show(spec).into());
     put("startup", startup(spec).into());
     if spec.boot.uefi {
         put("efidisk0", stored(spec, "efidisk0").into());
@@ -118,10 +116,7 @@ pub(super) fn set(spec: &mut VmSpec, key: &str, value: Option<&str>) -> Result<(
         "startup" => set_startup(spec, text)?,
         "bios" if matches!(text, "" | "seabios" | "ovmf") => spec.boot.uefi = text == "ovmf",
         "bios" => return Err("use seabios or ovmf".to_owned()),
-        "cpu" => {
-            spec.cpu = cpu_model(text)?;
-            store(spec, key, text);
-        }
+        "cpu" => cpu::set(spec, text)?,
         "efidisk0" => {
             let is_secure = |(name, value): &(&str, &str)| {
                 *name == "pre-enrolled-keys" && flag(value) != Ok(false)
@@ -165,17 +160,6 @@ fn why_not(key: &str) -> &'static str {
         "pool" => "Holdfast has no resource pools: use `tags`",
         "revert" => "a new VM has no pending changes",
         _ => UNSUPPORTED,
-    }
-}
-
-/// A named model promises features that the cluster's baseline may lack.
-fn cpu_model(text: &str) -> Result<CpuModel, String> {
-    match text.trim_start_matches("cputype=") {
-        "host" | "max" => Ok(CpuModel::Host),
-        "" | "kvm64" | "qemu64" | "x86-64-v2" | "x86-64-v2-AES" | "x86-64-v3" => {
-            Ok(CpuModel::Baseline)
-        }
-        _ => Err("use host, or a generic model such as x86-64-v2-AES, without flags".to_owned()),
     }
 }
 

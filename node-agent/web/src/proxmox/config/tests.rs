@@ -137,6 +137,7 @@ fn a_pending_setting_is_listed_and_reverted() {
     for (key, value) in [
         ("memory", "4096"),
         ("cpu", "host"),
+        ("cpu", "x86-64-v2-AES,flags=-pcid"),
         ("bios", "ovmf"),
         ("sockets", "2"),
         ("virtio1", "p:b,cache=directsync"),
@@ -155,4 +156,35 @@ fn a_pending_setting_is_listed_and_reverted() {
         revert(&mut next, &spec(NATIVE), key, &context()).unwrap();
         assert_eq!(next, spec(NATIVE), "{key}={value}");
     }
+}
+
+#[test]
+fn a_cpu_type_is_a_level_with_flags() {
+    for (value, cpu, flags) in [
+        ("x86-64-v3", "x86-64-v3", ""),
+        ("cputype=x86-64-v2-AES,flags=+pcid;-md-clear", "x86-64-v2", "+aes +pcid -md-clear"),
+        ("x86-64-v2-AES,flags=-aes", "x86-64-v2", "-aes"),
+        ("kvm64", "baseline", ""),
+    ] {
+        let (text, _) = edited(NATIVE, &[("cpu", value)]).unwrap();
+        let vm = spec(&text);
+        assert_eq!((vm.cpu.word(), vm.cpu_flags.join(" ").as_str()), (cpu, flags));
+        assert_eq!(shown(&text)["cpu"], value);
+    }
+    let native = format!("cpu = 'x86-64-v4'\ncpu_flags = ['+aes', '-pku']\n{NATIVE}");
+    assert_eq!(shown(&native)["cpu"], "x86-64-v4,flags=+aes;-pku");
+    for value in ["EPYC", "host,hidden=1", "host,flags=+typo"] {
+        assert!(edited(NATIVE, &[("cpu", value)]).is_err(), "{value}");
+    }
+}
+
+#[test]
+fn a_cpu_type_from_before_feature_level_2_stays_the_baseline() {
+    let settings = [("cpu", "x86-64-v2-AES")];
+    let mut old = spec(&edited(NATIVE, &settings).unwrap().0);
+    assert!(drop_cpu_level(&mut old) && !drop_cpu_level(&mut old));
+    assert_eq!((old.cpu.word(), old.cpu_flags.len()), ("baseline", 0));
+    let text = rewrite(NATIVE, &spec(NATIVE), &old).unwrap();
+    assert_eq!(shown(&text)["cpu"], "x86-64-v2-AES");
+    assert_eq!(edited(&text, &settings).unwrap().0, text);
 }
