@@ -1,4 +1,5 @@
-//! Sets of guest pages, as bitmaps: one bit a page, region by region.
+//! Sets of guest pages, as bitmaps: one bit a page, region by region. Disks are large and often sparse, so a set has
+//! bitmaps only for those spans of a disk that hold one of its pages.
 
 use vm_memory::{Address, GuestMemoryBackend, GuestMemoryRegion, MmapRegion};
 
@@ -23,6 +24,7 @@ impl PageRun {
 
 /// Pages of a span: 2 MiB, in which a huge page lies whole.
 const SPAN_PAGES: u64 = 512;
+const SPAN_WORDS: usize = 8;
 
 /// One memory region's bitmap.
 ///
@@ -34,10 +36,32 @@ struct RegionBitmap {
     words: Vec<u64>,
 }
 
+impl RegionBitmap {
+    fn runs(&self, next: u64, end: u64) -> Runs<'_> {
+        Runs { first: self.first, words: &self.words, next, end }
+    }
+}
+
+/// The bitmap of one span that lies in no region.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct SparseSpan {
+    /// A multiple of [`SPAN_PAGES`].
+    first: u64,
+    words: [u64; SPAN_WORDS],
+}
+
+impl SparseSpan {
+    fn runs(&self) -> Runs<'_> {
+        Runs { first: self.first, words: &self.words, next: 0, end: SPAN_PAGES }
+    }
+}
+
 /// A set of guest pages.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DirtyPages {
     regions: Vec<RegionBitmap>,
+    /// They count after the regions. Invariant: strictly ascending.
+    sparse: Vec<SparseSpan>,
 }
 
 impl DirtyPages {
@@ -58,6 +82,41 @@ impl DirtyPages {
                 }
             }
             None => self.regions.push(RegionBitmap { first, pages, words }),
+        }
+    }
+
+    /// Adds pages outside the regions, at a cost that follows their number. `words` has the index and the bits of each
+    /// word that is not zero, ascending. Word 0 begins with frame `first`, a multiple of 512.
+    pub(super) fn add_sparse(&mut self, first: u64, words: impl Iterator<Item = (u64, u64)>) {
+        let mut spans: Vec<SparseSpan> = Vec::new();
+        for (index, bits) in words {
+            let frame = first + index * 64;
+            let begin = frame - frame % SPAN_PAGES;
+            if spans.last().is_none_or(|span| span.first != begin) {
+                spans.push(SparseSpan { first: begin, words: [0; SPAN_WORDS] });
+            }
+            if let (Some(span), Ok(word)) =
+                (spans.last_mut(), usize::try_from((frame - begin) / 64))
+            {
+                span.words[word] = bits;
+            }
+        }
+        self.merge_sparse(spans);
+    }
+
+    fn merge_sparse(&mut self, mut spans: Vec<SparseSpan>) {
+        if self.sparse.is_empty() {
+            self.sparse = spans;
+        } else if !spans.is_empty() {
+            self.sparse.append(&mut spans);
+            self.sparse.sort_unstable_by_key(|span| span.first);
+            self.sparse.dedup_by(|span, kept| {
+                let is_same = span.first == kept.first;
+                if is_same {
+                    kept.words.iter_mut().zip(span.words).for_each(|(mine, new)| *mine |= new);
+                }
+                is_same
+            });
         }
     }
 
@@ -95,9 +154,10 @@ impl DirtyPages {
         for RegionBitmap { first, pages, words } in other.regions {
             self.add_region(first, pages, words);
         }
+        self.merge_sparse(other.sparse);
     }
 
-    /// Takes out all pages of `other`, whose regions are the same.
+    /// Takes out the pages of the regions of `other`, which are the same.
     pub(crate) fn remove(&mut self, other: &Self) {
         for region in &mut self.regions {
             let words = other.words(region.first).unwrap_or_default();
@@ -111,7 +171,8 @@ impl DirtyPages {
     #[must_use]
     pub fn count(&self) -> u64 {
         let ones = |word: &u64| u64::from(word.count_ones());
-        self.regions.iter().flat_map(|region| &region.words).map(ones).sum()
+        let sparse = self.sparse.iter().flat_map(|span| &span.words);
+        self.regions.iter().flat_map(|region| &region.words).chain(sparse).map(ones).sum()
     }
 
     /// The bitmap of the region that begins with frame `first`.
@@ -120,12 +181,15 @@ impl DirtyPages {
         Some(&region.words)
     }
 
-    /// Takes out the pages of all regions whose first frames are `among` those wanted.
+    /// Takes out the pages of all regions and sparse spans whose first frames are `among` those wanted.
     pub(super) fn split_off(&mut self, among: impl Fn(u64) -> bool) -> Self {
         let regions = std::mem::take(&mut self.regions).into_iter();
         let (out, left) = regions.partition(|region| among(region.first));
         self.regions = left;
-        Self { regions: out }
+        // Usually all of them go, and then they need no second copy.
+        let mut sparse = std::mem::take(&mut self.sparse);
+        self.sparse = sparse.extract_if(.., |span| !among(span.first)).collect();
+        Self { regions: out, sparse }
     }
 
     /// How many bytes.
@@ -137,7 +201,7 @@ impl DirtyPages {
     /// Whether the page is in the set.
     #[must_use]
     pub fn contains(&self, frame: u64) -> bool {
-        self.regions.iter().any(|region| {
+        let in_region = self.regions.iter().any(|region| {
             let offset = frame.checked_sub(region.first).filter(|offset| *offset < region.pages);
             let word = |offset: u64| {
                 usize::try_from(offset / 64).ok().and_then(|word| region.words.get(word))
@@ -145,12 +209,29 @@ impl DirtyPages {
             offset.is_some_and(|offset| {
                 word(offset).is_some_and(|word| word >> (offset % 64) & 1 == 1)
             })
+        });
+        let page = frame % SPAN_PAGES;
+        in_region
+            || self
+                .sparse
+                .binary_search_by_key(&(frame - page), |span| span.first)
+                .is_ok_and(|at| self.sparse[at].runs().find_bit(page, true) == page)
+    }
+
+    /// Whether one region has all pages of the run.
+    pub(super) fn region_contains(&self, run: PageRun) -> bool {
+        self.regions.iter().any(|region| {
+            run.first.checked_sub(region.first).is_some_and(|next| {
+                let end = next.saturating_add(run.count);
+                end <= region.pages && region.runs(next, end).find_bit(next, false) == end
+            })
         })
     }
 
-    /// The set as maximal runs, region by region, rising within each.
+    /// The set as maximal runs, region by region, rising within each. Those of disks follow, span by span.
     pub fn runs(&self) -> impl Iterator<Item = PageRun> + '_ {
-        self.regions.iter().flat_map(|region| Runs { region, next: 0, end: region.pages })
+        let regions = self.regions.iter().flat_map(|region| region.runs(0, region.pages));
+        regions.chain(self.sparse.iter().flat_map(SparseSpan::runs))
     }
 
     /// The runs within one of the spans that the regions are cut into, for threads that share the work:
@@ -161,11 +242,11 @@ impl DirtyPages {
             if index < spans {
                 let next = index * SPAN_PAGES;
                 let end = (next + SPAN_PAGES).min(region.pages);
-                return Some(Runs { region, next, end });
+                return Some(region.runs(next, end));
             }
             index -= spans;
         }
-        None
+        self.sparse.get(usize::try_from(index).ok()?).map(SparseSpan::runs)
     }
 
     /// Takes out the pages of the [`span`](Self::span)s before this one.
@@ -176,12 +257,16 @@ impl DirtyPages {
             region.words.iter_mut().take(words).for_each(|word| *word = 0);
             index -= spans;
         }
+        let sparse = usize::try_from(index).unwrap_or(usize::MAX).min(self.sparse.len());
+        self.sparse.drain(..sparse);
     }
 }
 
-/// The runs of one region from page `next` on, as far as `end`, which is not beyond its last page.
+/// The runs of one bitmap from page `next` on, as far as `end`, which is not beyond its last page.
 struct Runs<'a> {
-    region: &'a RegionBitmap,
+    /// The frame of its page 0.
+    first: u64,
+    words: &'a [u64],
     next: u64,
     end: u64,
 }
@@ -191,8 +276,7 @@ impl Runs<'_> {
     fn find_bit(&self, from: u64, set: bool) -> u64 {
         let mut at = from;
         while at < self.end {
-            let Some(word) = usize::try_from(at / 64).ok().and_then(|w| self.region.words.get(w))
-            else {
+            let Some(word) = usize::try_from(at / 64).ok().and_then(|w| self.words.get(w)) else {
                 break;
             };
             let wanted = if set { *word } else { !*word } >> (at % 64);
@@ -214,7 +298,7 @@ impl Iterator for Runs<'_> {
             return None;
         }
         self.next = self.find_bit(begin, false);
-        Some(PageRun { first: self.region.first + begin, count: self.next - begin })
+        Some(PageRun { first: self.first + begin, count: self.next - begin })
     }
 }
 
@@ -272,6 +356,30 @@ mod tests {
         assert_eq!(runs, [PageRun { first: 1, count: 2 }, PageRun { first: 0x103, count: 1 }]);
         assert_eq!(DirtyPages::take_vmm_writes(&memory).count(), 0);
         assert_eq!(DirtyPages::all(&memory).count(), 8);
+    }
+
+    #[test]
+    fn sparse_pages_are_merged_and_follow_the_regions() {
+        const DISK: u64 = 1 << 48;
+        let firsts = |pages: &DirtyPages| pages.runs().map(|run| run.first).collect::<Vec<_>>();
+        let (mut dirty, mut other) = (DirtyPages::default(), DirtyPages::default());
+        dirty.add_sparse(DISK, [(1, 0b1), (1 << 24, 0b1)].into_iter());
+        other.add_region(0, 3, vec![0b110]);
+        other.add_sparse(DISK, [(1, 0b101), (8, 0b10)].into_iter());
+        dirty.merge(other);
+        let all = [1, DISK + 64, DISK + 66, DISK + 513, DISK + (1 << 30)];
+        assert_eq!((firsts(&dirty), dirty.count()), (all.to_vec(), 6));
+        let spans = (0..).map_while(|index| dirty.span(index)).map(Iterator::count);
+        assert_eq!(spans.collect::<Vec<_>>(), [1, 2, 1, 1]);
+        assert!(dirty.contains(DISK + 66) && !dirty.contains(DISK + 65));
+        let has = |first, count| dirty.region_contains(PageRun { first, count });
+        assert!(has(1, 2) && !has(0, 2) && !has(1, 3));
+
+        let mut memory = dirty.clone();
+        assert_eq!(firsts(&memory.split_off(|first| first >= DISK)), all[1..]);
+        assert_eq!(firsts(&memory), [1]);
+        dirty.remove_spans_before(2);
+        assert_eq!(firsts(&dirty), all[3..]);
     }
 
     #[test]

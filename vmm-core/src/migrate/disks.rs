@@ -5,7 +5,8 @@
 //! address of x86 has 52 bits, its frame number 40.
 //!
 //! Rounds of the disks alone come first, since they can take hours. What is written meanwhile, and later,
-//! goes with the rounds of memory; what is written last with stop-and-copy.
+//! goes with the rounds of memory; what is written last with stop-and-copy. Holes are never sent: the target's
+//! images begin empty.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,24 +60,9 @@ fn find(disks: &[MovedDisk], run: PageRun) -> Result<(&MovedDisk, u64), StreamEr
     })
 }
 
-fn pages_of(disks: &[MovedDisk], words: impl Fn(&Image) -> Vec<u64>) -> DirtyPages {
-    let mut pages = DirtyPages::default();
-    for disk in disks {
-        pages.add_region(disk.first_frame(), disk.image.pages(), words(&disk.image));
-    }
-    pages
-}
-
 /// How many pages they have.
 pub(super) fn pages(disks: &[MovedDisk]) -> u64 {
     disks.iter().map(|disk| disk.image.pages()).sum()
-}
-
-/// Every page of them.
-pub(super) fn all(disks: &[MovedDisk]) -> DirtyPages {
-    pages_of(disks, |image| {
-        vec![u64::MAX; usize::try_from(image.pages().div_ceil(64)).unwrap_or(usize::MAX)]
-    })
 }
 
 /// Begins to record what is written to them.
@@ -91,18 +77,20 @@ pub(super) fn stop_tracking(disks: &[MovedDisk]) {
 
 /// The pages written since the recording began or this was last called.
 pub(super) fn take_written(disks: &[MovedDisk]) -> DirtyPages {
-    pages_of(disks, Image::take_written)
+    let mut pages = DirtyPages::default();
+    for disk in disks {
+        pages.add_sparse(disk.first_frame(), disk.image.take_written_words());
+    }
+    pages
 }
 
-/// The pages that take no space, and so are zero.
-pub(super) fn holes(disks: &[MovedDisk]) -> DirtyPages {
-    pages_of(disks, |image| {
-        image.holes().unwrap_or_else(|error| {
-            let path = image.path().display();
-            tracing::debug!(%path, %error, "its holes are not known: all of it is read");
-            Vec::new()
-        })
-    })
+/// The pages that may hold data. All others are zero.
+pub(super) fn used(disks: &[MovedDisk]) -> DirtyPages {
+    let mut pages = DirtyPages::default();
+    for disk in disks {
+        pages.add_sparse(disk.first_frame(), disk.image.used_words());
+    }
+    pages
 }
 
 /// Reads disks in larger pieces than single pages. What it holds is as old as its round: a later one needs

@@ -99,6 +99,14 @@ impl RoundJob<'_> {
         self.untouched.is_some_and(|untouched| untouched.contains(frame))
     }
 
+    /// A span's pages, if they are one run and all untouched. Most spans of a large, idle VM are.
+    fn untouched_run(&self, span: u64) -> Option<PageRun> {
+        let untouched = self.untouched.filter(|_| self.missing.is_none())?;
+        let mut runs = self.pages.span(span)?;
+        let run = runs.next()?;
+        (runs.next().is_none() && untouched.region_contains(run)).then_some(run)
+    }
+
     /// What the guest has written to a span's pages goes with them now: without this, a page that it changed before its
     /// turn came would be sent again. Not so those that count as untouched, which are not read.
     fn forget_writes(&self, span: u64) {
@@ -201,6 +209,12 @@ impl Shared<'_> {
         lane.batch.clear();
         let mut is_late = false;
         while let Some((span, runs)) = self.take_span() {
+            if !lane.batch.is_full()
+                && let Some(run) = self.job.untouched_run(span)
+            {
+                lane.batch.add_zero_run(run);
+                continue;
+            }
             if !is_late {
                 self.job.forget_writes(span);
             }

@@ -372,16 +372,16 @@ impl<'a> Session<'a> {
         }
         disks::start_tracking(moved);
         // As with memory: looked at after the recording began.
-        let mut holes = Some(disks::holes(moved));
-        let mut pages = disks::all(moved);
+        let mut pages = disks::used(moved);
+        let mut covered = disks::pages(moved);
         loop {
-            self.acknowledged_round(&pages, holes.take().as_ref(), Phase::Disks, hooks)?;
-            let written = disks::take_written(moved);
-            let helped = written.bytes() <= pages.bytes() / 2;
-            pages = written;
+            self.acknowledged_round(&pages, None, Phase::Disks, hooks)?;
+            pages = disks::take_written(moved);
+            let helped = pages.count() <= covered / 2;
             if pages.bytes() <= DISK_REST_BYTES || !helped {
                 return Ok(pages);
             }
+            covered = pages.count();
         }
     }
 

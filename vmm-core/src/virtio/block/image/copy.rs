@@ -81,6 +81,11 @@ impl Image {
         self.take_pages().0.into_runs()
     }
 
+    /// The same as the words that are not zero, with their indexes, ascending.
+    pub(crate) fn take_written_words(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.take_pages().0.into_words()
+    }
+
     fn take_pages(&self) -> (PageSet, u64) {
         let written = self.written.read().unwrap_or_else(PoisonError::into_inner);
         written.as_ref().map(|it| (std::mem::take(&mut *it.pages()), it.bytes)).unwrap_or_default()
@@ -193,12 +198,37 @@ impl Image {
     /// # Errors
     /// What lseek says: a block device knows no holes.
     pub fn holes(&self) -> io::Result<Vec<u64>> {
+        let mut words = vec![0; size(self.pages().div_ceil(64))];
+        self.each_hole(|hole| set_range(&mut words, hole.start, hole.end))?;
+        Ok(words)
+    }
+
+    /// The pages that are in no [hole](Self::holes), as in [`take_written_words`](Self::take_written_words). The cost
+    /// follows the data, not the disk's size.
+    pub(crate) fn used_words(&self) -> impl Iterator<Item = (u64, u64)> {
+        let (mut used, mut next) = (PageSet::default(), 0_u64);
+        let found = self.each_hole(|hole| {
+            used.add(next * PAGE_SIZE, hole.start.saturating_sub(next) * PAGE_SIZE);
+            next = hole.end;
+        });
+        if let Err(error) = found {
+            let path = self.path().display();
+            tracing::debug!(%path, %error, "its holes are not known: all the rest is read");
+        }
+        used.add(next * PAGE_SIZE, self.bytes().saturating_sub(next * PAGE_SIZE));
+        used.into_words()
+    }
+
+    /// Calls `found` with each run of pages that [`holes`](Self::holes) has, ascending.
+    fn each_hole(&self, mut found: impl FnMut(Range<u64>)) -> io::Result<()> {
         let (bytes, pages) = (self.bytes(), self.pages());
-        let mut words = vec![0; size(pages.div_ceil(64))];
         let mut add = |from: u64, end: u64| {
             // Whole pages only, of which the disk's last may be cut.
             let end = if end == bytes { pages } else { end / PAGE_SIZE };
-            set_range(&mut words, from.div_ceil(PAGE_SIZE), end);
+            let hole = from.div_ceil(PAGE_SIZE)..end;
+            if !hole.is_empty() {
+                found(hole);
+            }
         };
         self.each_part(0, bytes, |offset, Part { at, length }| {
             let Some(at) = at else {
@@ -214,8 +244,7 @@ impl Image {
                 done = hole.map_or(length, |hole| (hole - at).max(data + 1));
             }
             Ok(())
-        })?;
-        Ok(words)
+        })
     }
 
     /// lseek(2) for SEEK_DATA and SEEK_HOLE; `None`: there is none up to the file's end. Nothing here uses the
@@ -294,6 +323,7 @@ mod tests {
         image.write_at(3 * PAGE_SIZE, &[1; 4096]).unwrap();
         image.write_at(65 * PAGE_SIZE + 17, &[1]).unwrap();
         assert_eq!(words(&image), all & !(1 << 3) & !(1 << 65));
+        assert_eq!(image.used_words().collect::<Vec<_>>(), [(0, 1 << 3), (1, 1 << 1)]);
         image.write_at(70 * PAGE_SIZE, &[1; 4096]).unwrap();
         assert_eq!(image.file.metadata().unwrap().len(), 70 * PAGE_SIZE + 512);
         let mut page = [7; 4096];
