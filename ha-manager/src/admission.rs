@@ -115,7 +115,8 @@ pub fn admit_memory(
     for (name, bytes) in vms {
         let Some(vm) = after.vms.get_mut(*name) else { continue };
         let more_bytes: &mut u64 = more.entry(vm.placement.owner).or_default();
-        *more_bytes += bytes.saturating_sub(vm.placement.memory_bytes);
+        let needs = |bytes: u64| state.rules.overhead(name).needs_bytes(bytes);
+        *more_bytes += needs(*bytes).saturating_sub(needs(vm.placement.memory_bytes));
         vm.placement.memory_bytes = *bytes;
         counts |= vm.placement.ha;
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use proto_types::record::Phase;
-use proto_types::{Name, NodeId, vm_needs_bytes};
+use proto_types::{Name, NodeId};
 
 use crate::detector::NodeState;
 use crate::policy::{Balance, Policy};
@@ -44,7 +44,7 @@ impl Takes {
         balance: Balance,
     ) -> Self {
         let (mut memory_bytes, mut huge_bytes) =
-            (vm_needs_bytes(vm.placement.memory_bytes), [0; 2]);
+            (state.rules.overhead(name).needs_bytes(vm.placement.memory_bytes), [0; 2]);
         if let Some(pool) = state.rules.huge_pool(name) {
             huge_bytes[pool] = vm.placement.memory_bytes;
             memory_bytes = memory_bytes.saturating_sub(vm.placement.memory_bytes);
@@ -115,6 +115,26 @@ impl Taken {
     fn used(&self, node: &NodeView) -> Share {
         share(self.used_cpu_milli, u64::from(node.record.cpus).saturating_mul(1000))
             .max(share(self.used_memory_bytes >> 20, node.record.memory_bytes >> 20))
+    }
+}
+
+impl ClusterState {
+    /// The nodes whose VMs count more memory than the node has for VMs, with the difference in bytes.
+    #[must_use]
+    pub fn memory_shortages(&self) -> BTreeMap<NodeId, u64> {
+        let (observations, mut taken) = (Observations::default(), BTreeMap::<NodeId, u64>::new());
+        for (name, vm) in &self.vms {
+            let Some(node) = vm.places().at else { continue };
+            let takes = Takes::of(name, vm, self, &observations, Balance::Count);
+            let bytes = taken.entry(node).or_default();
+            *bytes = bytes.saturating_add(takes.memory_bytes());
+        }
+        taken.retain(|node, bytes| {
+            let has = self.nodes.get(node).map_or(u64::MAX, |view| view.record.memory_bytes);
+            *bytes = bytes.saturating_sub(has);
+            *bytes > 0
+        });
+        taken
     }
 }
 

@@ -6,7 +6,7 @@
 //! failed, then the heavier one by node affinity (of all that must be together), the one with more VMs it
 //! should be with, with fewer it should not, the one where it is, the least loaded, the first by name. No
 //! preference is random, so the same cluster gives the same answer.
-//! What a VM takes is [`proto_types::vm_needs_bytes`], by which its node's agent admits it as well.
+//! What a VM takes is [`proto_types::VmOverhead::needs_bytes`], by which its node's agent admits it as well.
 //!
 //! Never: overcommits memory, or chooses a node that is not known to be well.
 

@@ -15,7 +15,7 @@ use std::fmt;
 use std::iter::Peekable;
 
 use proto_types::documents::{RuleSpec, RulesDocument};
-use proto_types::{ByteSize, CpuFeatures, Name, NodeId};
+use proto_types::{ByteSize, CpuFeatures, Name, NodeId, VmOverhead};
 use serde::{Deserialize, Serialize};
 
 use crate::{Devices, HostCpus, Unreadable};
@@ -81,6 +81,8 @@ pub struct Rules {
     eligible: BTreeMap<Name, BTreeSet<NodeId>>,
     /// See [`Rules::with_copies`].
     copies: BTreeMap<Name, BTreeSet<NodeId>>,
+    /// See [`Rules::with_overheads`].
+    overheads: BTreeMap<Name, VmOverhead>,
     devices: Devices,
     /// The page size of each VM with huge pages.
     huge_pages: BTreeMap<Name, ByteSize>,
@@ -161,6 +163,18 @@ impl Rules {
             self.of.entry(vm.clone()).or_default();
         }
         Self { devices, ..self }
+    }
+
+    /// Names the VMs whose memory overhead is not that of a plain VM.
+    #[must_use]
+    pub fn with_overheads(self, overheads: BTreeMap<Name, VmOverhead>) -> Self {
+        Self { overheads, ..self }
+    }
+
+    /// A VM's memory overhead.
+    #[must_use]
+    pub fn overhead(&self, vm: &Name) -> VmOverhead {
+        self.overheads.get(vm).copied().unwrap_or_default()
     }
 
     /// Adds VMs whose memory consists of a node's reserved huge pages, each with its page size.

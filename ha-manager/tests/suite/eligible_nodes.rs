@@ -259,6 +259,25 @@ fn huge_pages_are_counted_by_size_and_apart_from_other_memory() {
     assert_eq!(on_node3, Err(Denied::NoHugePages));
 }
 
+#[test]
+fn the_overhead_of_a_vms_memory_and_options_counts() {
+    // A plain VM of 64 GiB counts 536 MiB more, and one with `nested` 920 MiB.
+    let nodes = "node1 alive 66100MiB\nnode2 alive 66100MiB";
+    let mut cluster = Cluster::new(&format!("{nodes}\nvm a on node1 started ha 65536MiB"));
+    let fails_over = |cluster: &Cluster| {
+        shortfall(&cluster.state, &cluster.observations, &cluster.policy, 1).is_none()
+    };
+    assert!(fails_over(&cluster) && cluster.state.memory_shortages().is_empty());
+
+    let mut spec = proto_types::VmSpec::new(name("a"), proto_types::ByteSize(64 << 30));
+    spec.nested = true;
+    let overheads = [(name("a"), proto_types::VmOverhead::of(&spec))];
+    cluster.state.rules = Arc::new(Rules::default().with_overheads(overheads.into()));
+    assert!(!fails_over(&cluster));
+    assert_eq!(cluster.state.memory_shortages().get(&id("node1")), Some(&(356 << 20)));
+    assert!(cluster.actions().is_empty(), "a VM that runs is left alone");
+}
+
 /// Where a drain of node1 moves the copies of `a`. All VMs have their copies on node1 and node2, and
 /// those on node2 are still synchronizing.
 fn copy_target(node2: &str, vms: &str, rules: &[&str], usable: &[&str]) -> Option<u64> {

@@ -85,7 +85,7 @@ fn reserved_mib(cluster: &Cluster, plan: &Plan) -> BTreeMap<NodeId, (u64, u64)> 
     let mut reserved: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
     for vm in cluster.state.vms.values() {
         let at = vm.placement.owner;
-        let mib = proto_types::vm_needs_bytes(vm.placement.memory_bytes) / MIB;
+        let mib = proto_types::VmOverhead::default().needs_bytes(vm.placement.memory_bytes) / MIB;
         match vm.placement.phase {
             Phase::Starting | Phase::Started | Phase::Stopping => {
                 reserved.entry(at).or_default().0 += mib
@@ -107,7 +107,8 @@ fn reserved_mib(cluster: &Cluster, plan: &Plan) -> BTreeMap<NodeId, (u64, u64)> 
         | Action::Relocate { vm, to, .. } = action
         {
             let memory_bytes = cluster.state.vms[&vm.name].placement.memory_bytes;
-            reserved.entry(*to).or_default().1 += proto_types::vm_needs_bytes(memory_bytes) / MIB;
+            reserved.entry(*to).or_default().1 +=
+                proto_types::VmOverhead::default().needs_bytes(memory_bytes) / MIB;
         }
     }
     reserved

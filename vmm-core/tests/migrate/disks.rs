@@ -8,9 +8,9 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto_types::DiskFormat;
+use proto_types::{DiskFormat, VmOverhead};
 use vmm_core::migrate::{MigrationVm, MovedDisk, Phase, SourceOptions, TargetOptions};
-use vmm_core::virtio::{Image, Qcow2Header};
+use vmm_core::virtio::{Image, Qcow2Header, Versions};
 
 use super::fake::{FakeIncoming, FakeVm, contents, fill, memory};
 use super::{Hooks, assert_runs, migrate_over, skip, source_options, target_options};
@@ -133,6 +133,67 @@ fn what_takes_no_space_takes_none_there() {
     assert!(bytes(&here) == bytes(&there));
     let used = there.metadata().unwrap().blocks() * 512;
     assert!(used <= 64 << 10, "{used} bytes are used");
+}
+
+/// A field of `/proc/self/status`, in bytes.
+fn status_bytes(field: &str) -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
+    line.split_whitespace().next().unwrap().parse::<u64>().unwrap() << 10
+}
+
+/// One whole bitmap of this disk would take 256 MiB.
+#[test]
+fn a_sparse_8_tib_disk_is_copied_in_little_memory() {
+    const SIZE: u64 = 8 << 40;
+    const NAME: &str = "disks::a_sparse_8_tib_disk_is_copied_in_little_memory";
+    // The peak is that of the process, so no other test may run in it.
+    if !std::env::args().any(|argument| argument == "--exact") {
+        let mut alone = Command::new(std::env::current_exe().unwrap());
+        let ran = alone.args(["--exact", NAME]).output().unwrap();
+        let printed = String::from_utf8_lossy(&ran.stdout);
+        assert!(printed.contains(" 1 passed"), "{printed}");
+        return;
+    }
+    let [from, to] = [(); 2].map(|()| {
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(SIZE).unwrap();
+        Arc::new(Image::from_file(file, Path::new("disk"), false).unwrap())
+    });
+    let places = || (0..64_u64).map(|part| part * (SIZE / 64)).chain([SIZE - 8192]);
+    let write_all = |offset: u64, byte: u8| {
+        places().for_each(|place| from.write_at(place + offset, &[byte; 4096]).unwrap());
+    };
+    let before = status_bytes("VmRSS:");
+
+    // What the VM's process does for a copying snapshot, and keeps for backups.
+    from.set_versions(&Versions::unknown(SIZE));
+    from.start_tracking_file();
+    write_all(0, 1);
+    assert_eq!(from.take_written_runs().len(), places().count());
+
+    let moved = |image: &Arc<Image>| vec![MovedDisk { index: 0, image: Arc::clone(image) }];
+    let options = (
+        &SourceOptions { disks: moved(&from), ..source_options() },
+        &TargetOptions { disks: moved(&to), ..target_options() },
+    );
+    let mut hooks = Hooks::committing();
+    hooks.before_pause = Box::new(|| write_all(4096, 2));
+    let (vm, incoming) = (FakeVm::new(memory(64)), FakeIncoming::new(memory(64)));
+    let sides = (Arc::default(), Arc::default());
+    let (migrated, ready) = migrate_over(sides, &vm, incoming, options, &mut hooks);
+    ready.unwrap();
+    assert!(migrated.unwrap().bytes < 4 << 20);
+    for place in places() {
+        let mut pages = [0; 8192];
+        to.read_at(place, &mut pages).unwrap();
+        assert!(pages[..4096] == [1; 4096] && pages[4096..] == [2; 4096], "at {place}");
+    }
+
+    let grown = status_bytes("VmHWM:").saturating_sub(before);
+    let limit = |disk_bytes| VmOverhead::default().limit_bytes(128 << 20, disk_bytes);
+    // The rest of what the limit allows for this disk is for the case that it is full.
+    assert!(grown < (limit(SIZE) - limit(0)) / 8, "it took {} MiB", grown >> 20);
 }
 
 #[test]

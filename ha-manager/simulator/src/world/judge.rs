@@ -16,7 +16,7 @@
 use ha_manager::Action;
 use ha_manager::rules::Kind;
 use proto::record::{Disarm, Phase, Requested};
-use proto::{Name, vm_needs_bytes};
+use proto::{Name, VmOverhead};
 
 use super::agent::State;
 use super::{Index, World, index, node_id};
@@ -329,7 +329,7 @@ impl World {
             .vms
             .iter()
             .filter(|(other, _)| self.is_down(other))
-            .map(|(_, vm)| vm_needs_bytes(vm.placement.memory_bytes))
+            .map(|(_, vm)| VmOverhead::default().needs_bytes(vm.placement.memory_bytes))
             .fold(0u64, u64::saturating_add);
         let ruled = self.store.rules.list().iter().any(|rule| rule.resources.contains(name));
         ruled || (0..self.machines.len()).any(|node| self.free_bytes(node) < all)
@@ -344,7 +344,7 @@ impl World {
                 let places = vm.view().places();
                 places.at == Some(node_id(node)) || places.to == Some(node_id(node))
             })
-            .map(|vm| vm_needs_bytes(vm.placement.memory_bytes))
+            .map(|vm| VmOverhead::default().needs_bytes(vm.placement.memory_bytes))
             .fold(0u64, u64::saturating_add);
         self.machines[node].memory_bytes.saturating_sub(taken)
     }
@@ -384,6 +384,7 @@ impl World {
             }),
             Kind::Affinity => false,
         });
-        well && allowed && self.free_bytes(node) >= vm_needs_bytes(vm.placement.memory_bytes)
+        well && allowed
+            && self.free_bytes(node) >= VmOverhead::default().needs_bytes(vm.placement.memory_bytes)
     }
 }

@@ -8,8 +8,8 @@ use ha_manager::requested::end_ha;
 use proto::documents::DiskFormat;
 use proto::record::{DiskClaim, Phase, Placement};
 use proto::{
-    ByteSize, HaSpec, Name, NodeId, Reason, VM_OVERHEAD_BYTES, ValidatedVmSpec, VmId, VmSpec, keys,
-    parse_image, vm_needs_bytes,
+    ByteSize, HaSpec, Name, NodeId, Reason, ValidatedVmSpec, VmId, VmOverhead, VmSpec, keys,
+    parse_image,
 };
 
 use super::hot_plug::DeviceDiff;
@@ -353,12 +353,13 @@ fn size(present: &Present, path: &str, spec: &VmSpec) -> Result<(), Rejection> {
         );
         return Err(Rejection::new(path, Reason::InvalidDocument, reason));
     }
-    let too_small = |largest: &&Largest| largest.memory_bytes < vm_needs_bytes(spec.memory.0);
+    let overhead = VmOverhead::of(spec);
+    let too_small = |largest: &&Largest| largest.memory_bytes < overhead.needs_bytes(spec.memory.0);
     let Some(largest) = present.largest.as_ref().filter(too_small) else { return Ok(()) };
     let reason = format!(
         "memory = \"{}\", with {} for its process, is more than any node has: the largest, {}, has {} for VMs",
         spec.memory,
-        ByteSize(VM_OVERHEAD_BYTES),
+        ByteSize(overhead.bytes(spec.memory.0)),
         largest.node,
         ByteSize(largest.memory_bytes >> 20 << 20)
     );

@@ -13,7 +13,8 @@ use proto::documents::{MappingsDocument, NetworksDocument, StorageDocument};
 use proto::record::{DiskClaim, Placement, SnapshotRecord};
 use proto::v1::HaUnreadable;
 use proto::{
-    ByteSize, CpuFeatures, CpuModel, Name, NodeId, Revision, ValidatedVmSpec, VmSpec, keys,
+    ByteSize, CpuFeatures, CpuModel, Name, NodeId, Revision, ValidatedVmSpec, VmOverhead, VmSpec,
+    keys,
 };
 use serde::de::DeserializeOwned;
 
@@ -51,6 +52,8 @@ pub(super) struct Index {
     eligible: BTreeMap<Name, BTreeSet<NodeId>>,
     /// What the VMs need of passthrough devices, without the supply.
     devices: Devices,
+    /// Of the VMs whose memory overhead is not that of a plain VM.
+    overheads: BTreeMap<Name, VmOverhead>,
     /// The page size of each VM with huge pages.
     huge_pages: BTreeMap<Name, ByteSize>,
     /// The VMs with `cpu = "host"`.
@@ -94,6 +97,7 @@ impl Default for Index {
             users: BTreeMap::new(),
             eligible: BTreeMap::new(),
             devices: Devices::default(),
+            overheads: BTreeMap::new(),
             huge_pages: BTreeMap::new(),
             host_cpu: BTreeSet::new(),
             cpu_features: BTreeMap::new(),
@@ -173,6 +177,7 @@ impl Index {
             let devices = mappings::with_supply(self.devices.clone(), &read.value, &wanted.0);
             let rules = Arc::unwrap_or_clone(new.state.rules).with_devices(devices);
             let rules = rules.with_cpu_features(self.cpu_features.clone());
+            let rules = rules.with_overheads(self.overheads.clone());
             let records = new.state.nodes.values().map(|view| &view.record);
             let rules = rules.with_host_cpus(host_cpus::compare(&self.host_cpu, records));
             new.state.rules = Arc::new(rules.with_huge_pages(self.huge_pages.clone()));
@@ -268,6 +273,7 @@ impl Index {
         if self.devices.set_needs(&name, Vec::new()) {
             self.derived_for = None;
         }
+        self.set_overhead(&name, VmOverhead::default());
         self.set_huge_pages(&name, None);
         self.set_host_cpu(&name, false);
         self.set_cpu_features(&name, None);
@@ -338,6 +344,7 @@ impl Index {
         if self.devices.set_needs(&name, spec.map(mappings::needs).unwrap_or_default()) {
             self.derived_for = None;
         }
+        let overhead = spec.map(VmOverhead::of).unwrap_or_default();
         let page_size = spec.and_then(|spec| spec.hugepages);
         let has_host_cpu = spec.is_some_and(|spec| spec.cpu == CpuModel::Host);
         let cpu_features = spec.map(VmSpec::required_cpu_features).filter(|it| !it.is_empty());
@@ -346,6 +353,7 @@ impl Index {
         self.set_cpu_features(&name, cpu_features);
         self.set_eligible(&name, eligible);
         self.set_held(&name, is_held);
+        self.set_overhead(&name, overhead);
         let view = VmView { placement, mod_revision, mobility, wishes };
         Arc::make_mut(&mut self.snapshot).state.vms.insert(name, view);
     }
@@ -374,6 +382,17 @@ impl Index {
             None => self.huge_pages.remove(name),
         };
         if before != page_size {
+            self.derived_for = None;
+        }
+    }
+
+    fn set_overhead(&mut self, name: &Name, overhead: VmOverhead) {
+        let before = if overhead == VmOverhead::default() {
+            self.overheads.remove(name)
+        } else {
+            self.overheads.insert(name.clone(), overhead)
+        };
+        if before.unwrap_or_default() != overhead {
             self.derived_for = None;
         }
     }

@@ -209,9 +209,10 @@ impl Live {
             is_isolated: false,
         };
         let gone = tokio::sync::watch::Sender::new(None);
+        let spec = files.read_launch().ok().map(|launch| launch.spec);
         Self {
             ha: std::sync::atomic::AtomicBool::new(state.ha),
-            memory: super::memory::ToldMemory::new(state.memory_bytes),
+            memory: super::memory::ToldMemory::new(state.memory_bytes, spec.as_ref()),
             usage: std::sync::Arc::default(),
             replaced: std::sync::atomic::AtomicBool::new(false),
             merges: std::sync::atomic::AtomicBool::new(false),

@@ -6,25 +6,22 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
+use proto::{VmOverhead, VmSpec};
 
 const ROOT: &str = "/sys/fs/cgroup";
-/// File caches and the VMM's own memory may grow to this beside the guest's memory.
-const HEADROOM_BYTES: u64 = 256 << 20;
-/// As may page tables: of each page there is an entry of 8 bytes in the process's, and one in the guest's.
-const TABLES_SHARE: u64 = 256;
 /// Threads: vCPUs, devices, connections, with room.
 const THREADS_MAX: u32 = 768;
 
 /// Makes a VM's cgroup; `None` where the host has no writable cgroup v2, with the reason logged.
 #[must_use]
-pub(super) fn make(run_dir: &Path, vm: &str, memory_bytes: u64, cpus: u32) -> Option<PathBuf> {
+pub(super) fn make(run_dir: &Path, vm: &str, spec: &VmSpec) -> Option<PathBuf> {
     let root = Path::new(ROOT);
     let unified = statfs(root).is_ok_and(|found| found.filesystem_type() == CGROUP2_SUPER_MAGIC);
     if !unified {
         tracing::debug!("{ROOT} is no cgroup v2: VMs run without limits of their own");
         return None;
     }
-    match try_make(root, run_dir, vm, memory_bytes, cpus) {
+    match try_make(root, run_dir, vm, spec) {
         Ok(path) => Some(path),
         Err(error) => {
             tracing::warn!(%vm, %error, "no cgroup for this VM: it runs without limits of its own");
@@ -33,13 +30,7 @@ pub(super) fn make(run_dir: &Path, vm: &str, memory_bytes: u64, cpus: u32) -> Op
     }
 }
 
-fn try_make(
-    root: &Path,
-    run_dir: &Path,
-    vm: &str,
-    memory_bytes: u64,
-    cpus: u32,
-) -> io::Result<PathBuf> {
+fn try_make(root: &Path, run_dir: &Path, vm: &str, spec: &VmSpec) -> io::Result<PathBuf> {
     let ours = root.join("holdfast");
     let instance = ours.join(instance_name(run_dir));
     let cgroup = instance.join(vm);
@@ -48,11 +39,12 @@ fn try_make(
         // Controllers that the host keeps for itself are missing below; the limits then are too.
         let _ = fs::write(parent.join("cgroup.subtree_control"), "+memory +pids +cpu");
     }
+    let memory_max = VmOverhead::of(spec).limit_bytes(spec.memory.0, spec.declared_disk_bytes());
     let limits = [
-        ("memory.max", memory_max(memory_bytes)),
+        ("memory.max", memory_max.to_string()),
         ("memory.oom.group", "1".to_owned()),
         ("pids.max", THREADS_MAX.to_string()),
-        ("cpu.weight", weight(cpus)),
+        ("cpu.weight", weight(spec.cpus)),
     ];
     for (file, value) in limits {
         if let Err(error) = fs::write(cgroup.join(file), value) {
@@ -62,14 +54,17 @@ fn try_make(
     Ok(cgroup)
 }
 
-fn memory_max(memory_bytes: u64) -> String {
-    let beside = HEADROOM_BYTES + memory_bytes / TABLES_SHARE;
-    memory_bytes.saturating_add(beside).to_string()
+/// As [`limit`], unless the present limit is higher.
+pub(super) fn raise_limit(cgroup: &Path, bytes: u64) {
+    let present = fs::read_to_string(cgroup.join("memory.max")).unwrap_or_default();
+    if present.trim().parse::<u64>().is_ok_and(|present| present < bytes) {
+        limit(cgroup, bytes);
+    }
 }
 
 /// Has a VM take so much memory at most from now on. One that has more is ended, if it is not caches.
-pub(super) fn limit(cgroup: &Path, memory_bytes: u64) {
-    if let Err(error) = fs::write(cgroup.join("memory.max"), memory_max(memory_bytes)) {
+pub(super) fn limit(cgroup: &Path, bytes: u64) {
+    if let Err(error) = fs::write(cgroup.join("memory.max"), bytes.to_string()) {
         tracing::warn!(cgroup = %cgroup.display(), %error, "cannot change the VM's memory limit");
     }
 }

@@ -22,7 +22,7 @@ impl Live {
             let status = self.refresh_within(config.probe_every).await;
             if let Some(status) = &status {
                 self.sample_usage(status);
-                self.allow_for_disks();
+                self.raise_memory_limit();
             }
             let missing_bytes = status.as_ref().map_or(0, |status| status.missing_bytes);
             let silent = status.map(|status| Duration::from_millis(status.silent_ms));

@@ -6,12 +6,13 @@
 //! ```
 //! Invariant: a VM counts as taking what it may take, which its cgroup's limit sees to, whatever its guest does.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use proto::v1::{GuestMemory, SetMemoryRequest, VmProcessEmpty};
-use proto::{Name, Revision, vm_needs_bytes};
+use proto::{Level, Name, Revision, VmOverhead, VmSpec, vm_needs_bytes};
 use tonic::Code;
 
 use super::{Entry, Live, Supervisor, VmError, VmState, cgroup};
@@ -26,8 +27,9 @@ const COMMITS_WITHIN: Duration = Duration::from_secs(30);
 pub(super) struct ToldMemory {
     /// What the VM may take, bytes.
     bytes: AtomicU64,
-    /// What its limit has in addition for copying its disks. Never falls.
-    copy_bytes: AtomicU64,
+    pub(super) overhead: VmOverhead,
+    /// The size of its disks, for its limit. Never falls.
+    disk_bytes: AtomicU64,
     /// Since when its guest may have let go of some of that already.
     less_since: Mutex<Option<Instant>>,
     /// Held while the process is told: one word at a time.
@@ -40,24 +42,25 @@ struct Word {
     /// That of the placement which said so.
     revision: Revision,
     lacks: String,
-    /// The `copy_bytes` that the limit was last raised for.
-    copy_bytes: u64,
+    /// The `disk_bytes` that this agent last raised the limit for.
+    disk_bytes: Option<u64>,
 }
 
 impl ToldMemory {
-    /// By this agent or the one before, which may have ended while a guest let go of some.
-    pub(super) fn new(bytes: u64) -> Self {
+    /// By this agent or the one before, which may have ended while a guest let go of some. Without a `spec`, it
+    /// counts as a plain VM.
+    pub(super) fn new(bytes: u64, spec: Option<&VmSpec>) -> Self {
         Self {
             bytes: AtomicU64::new(bytes),
-            copy_bytes: AtomicU64::new(0),
+            overhead: spec.map(VmOverhead::of).unwrap_or_default(),
+            disk_bytes: AtomicU64::new(spec.map_or(0, VmSpec::declared_disk_bytes)),
             less_since: Mutex::new(Some(Instant::now())),
             last: tokio::sync::Mutex::default(),
         }
     }
 
-    /// A move or migration of disks holds up to four bitmaps of their pages: 16 MiB for each 128 GiB.
     pub(super) fn note_disks(&self, disk_bytes: u64) {
-        self.copy_bytes.fetch_max(disk_bytes / (128 << 30) * (16 << 20), Ordering::AcqRel);
+        self.disk_bytes.fetch_max(disk_bytes, Ordering::AcqRel);
     }
 
     fn less_since(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -85,14 +88,14 @@ impl Supervisor {
             return Ok(last.lacks.clone());
         }
         if bytes > had_bytes {
-            live.limit_memory(bytes);
+            live.limit_memory(bytes, cgroup::raise_limit);
         }
         let lacks = live.tell_memory(bytes).await?;
         live.files.change_state(|state| state.memory_bytes = bytes)?;
         live.memory.bytes.store(bytes, Ordering::Release);
         if bytes <= had_bytes {
             // Also as much as before: the last agent may have ended right before this.
-            live.limit_memory(bytes);
+            live.limit_memory(bytes, cgroup::limit);
         }
         *live.memory.less_since() = None;
         (last.revision, last.lacks) = (revision, lacks.clone());
@@ -111,6 +114,15 @@ impl Supervisor {
         let taken = live.tell_memory(bytes).await;
         *live.memory.less_since() = Some(Instant::now());
         taken.map(drop)
+    }
+
+    /// What admission counts for a VM. Below feature level 2 the leader may count a flat overhead, and a node must
+    /// take what the leader places on it.
+    pub(super) fn needs_bytes(&self, overhead: VmOverhead, memory_bytes: u64) -> u64 {
+        if Level(self.shared.level.load(Ordering::Acquire)) < Level::TWO {
+            return vm_needs_bytes(memory_bytes);
+        }
+        overhead.needs_bytes(memory_bytes)
     }
 
     /// Sets the cluster's `memory.overcommit`, in percent, for the VMs that start or arrive from now on.
@@ -170,20 +182,22 @@ impl Live {
         Ok(self.answer("changing its memory", LIMIT, request).await?.lacks)
     }
 
-    /// Raises the memory limit if the disks have grown. While the memory is being changed, the next call does it.
-    pub(super) fn allow_for_disks(&self) {
-        let copy_bytes = self.memory.copy_bytes.load(Ordering::Acquire);
+    /// Raises the memory limit if the disks have grown, or if an earlier agent set a lower one. While the memory is
+    /// being changed, the next call does it.
+    pub(super) fn raise_memory_limit(&self) {
+        let disk_bytes = self.memory.disk_bytes.load(Ordering::Acquire);
         if let Ok(mut last) = self.memory.last.try_lock()
-            && std::mem::replace(&mut last.copy_bytes, copy_bytes) != copy_bytes
+            && last.disk_bytes.replace(disk_bytes) != Some(disk_bytes)
         {
-            self.limit_memory(self.memory_bytes());
+            self.limit_memory(self.memory_bytes(), cgroup::raise_limit);
         }
     }
 
-    fn limit_memory(&self, bytes: u64) {
+    /// Passes the limit for this much guest memory to `set`.
+    fn limit_memory(&self, bytes: u64, set: fn(&Path, u64)) {
         if let Some(folder) = &self.state.cgroup {
-            let copy_bytes = self.memory.copy_bytes.load(Ordering::Acquire);
-            cgroup::limit(folder, vm_needs_bytes(bytes).saturating_add(copy_bytes));
+            let disk_bytes = self.memory.disk_bytes.load(Ordering::Acquire);
+            set(folder, self.memory.overhead.limit_bytes(bytes, disk_bytes));
         }
     }
 }

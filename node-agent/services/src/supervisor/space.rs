@@ -53,9 +53,8 @@ impl Supervisor {
             && let Ok(launch) = live.files.read_launch()
         {
             // A process of release 0.2.0 does not report the size of its disks.
-            let sizes = launch.spec.disks.iter().filter_map(|disk| Some(disk.size?.0));
-            live.memory.note_disks(sizes.fold(0, u64::saturating_add));
-            live.allow_for_disks();
+            live.memory.note_disks(launch.spec.declared_disk_bytes());
+            live.raise_memory_limit();
             let files = launch.disks.into_iter().filter(|disk| !disk.readonly).collect();
             *disks = WrittenDisks { files, modified };
         }

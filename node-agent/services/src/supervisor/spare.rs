@@ -7,7 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use nix::sys::signal::Signal;
-use proto::{Name, vm_needs_bytes};
+use proto::Name;
 use vm_process::{Folder, ProcessLaunch};
 
 use super::process::ProcessHandle;
@@ -60,8 +60,7 @@ impl Spare {
         if config.cgroups {
             // A cgroup cannot be renamed, and the old process is still in its own.
             let unique = format!("{}@{:x}", self.name, boottime_ns());
-            let memory_bytes = vm_needs_bytes(launch.spec.memory.0);
-            self.cgroup = cgroup::make(&config.run_dir, &unique, memory_bytes, launch.spec.cpus);
+            self.cgroup = cgroup::make(&config.run_dir, &unique, &launch.spec);
         }
         if launch.ha {
             supervisor.shared.spare_deadlines.add(&self.name, files.deadline_socket());

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use nix::sys::wait::WaitStatus;
-use proto::{ByteSize, Name, VmSpec, vm_needs_bytes};
+use proto::{ByteSize, Name, VmOverhead, VmSpec};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
@@ -159,10 +159,11 @@ impl Supervisor {
         files.prepare()?;
         files.clear_log_of_another(launch.vm_id)?;
         self.claim_devices(&mut launch).await?;
-        let cgroup = self.shared.config.cgroups.then(|| {
-            let memory_bytes = vm_needs_bytes(launch.spec.memory.0);
-            cgroup::make(&self.shared.config.run_dir, name.as_str(), memory_bytes, launch.spec.cpus)
-        });
+        let cgroup = self
+            .shared
+            .config
+            .cgroups
+            .then(|| cgroup::make(&self.shared.config.run_dir, name.as_str(), &launch.spec));
         attempt.cgroup = cgroup.flatten();
         let process_launch = ProcessLaunch {
             launch,
@@ -314,7 +315,7 @@ impl Supervisor {
     pub fn check_room_for_copy(&self, launch: &Launch) -> Result<(), StartError> {
         let starting: u64 = self.vms().values().map(Entry::starting_bytes).sum();
         let available_bytes = HostMemory::read().available_bytes.saturating_sub(starting);
-        let (name, needed_bytes) = (launch.name.clone(), ordinary_bytes(launch));
+        let (name, needed_bytes) = (launch.name.clone(), self.ordinary_bytes(launch));
         if needed_bytes > available_bytes {
             return Err(StartError::Memory { name, needed_bytes, available_bytes });
         }
@@ -330,21 +331,35 @@ impl Supervisor {
         if vms.contains_key(&name) {
             return Err(StartError::AlreadyRunning(name));
         }
-        let promised: u64 = vms.values().map(Entry::memory_bytes).sum();
+        let promised: u64 = vms.values().map(|entry| self.promised_bytes(entry)).sum();
         let starting: u64 = vms.values().map(Entry::starting_bytes).sum();
         let reserve = self.shared.config.reserve_memory_bytes;
         let percent = self.shared.overcommit.load(Ordering::Acquire);
         let available_bytes = HostMemory::read().left(reserve, promised, starting, percent);
-        let needed_bytes = ordinary_bytes(launch);
+        let needed_bytes = self.ordinary_bytes(launch);
         if needed_bytes > available_bytes {
             return Err(StartError::Memory { name, needed_bytes, available_bytes });
         }
         Ok(())
     }
 
+    /// What a VM needs of the available memory. Huge pages are no part of that: its process reserves them.
+    fn ordinary_bytes(&self, launch: &Launch) -> u64 {
+        let spec = &launch.spec;
+        let huge_bytes = spec.hugepages.map_or(0, |_| spec.memory.0);
+        self.needs_bytes(VmOverhead::of(spec), spec.memory.0).saturating_sub(huge_bytes)
+    }
+
+    fn promised_bytes(&self, entry: &Entry) -> u64 {
+        match entry {
+            Entry::Starting { memory_bytes, .. } => *memory_bytes,
+            Entry::Live(live) => self.needs_bytes(live.memory.overhead, live.memory_bytes()),
+        }
+    }
+
     /// Takes the name, a user id and the memory, or says why not.
     fn reserve(&self, launch: &Launch) -> Result<Option<u32>, StartError> {
-        let memory_bytes = ordinary_bytes(launch);
+        let memory_bytes = self.ordinary_bytes(launch);
         let mut vms = self.vms();
         self.check_room_beside(&vms, launch)?;
         let base = self.shared.config.uid_base.filter(|_| nix::unistd::geteuid().is_root());
@@ -433,13 +448,6 @@ impl Drop for Attempt {
 }
 
 impl Entry {
-    fn memory_bytes(&self) -> u64 {
-        match self {
-            Self::Starting { memory_bytes, .. } => *memory_bytes,
-            Self::Live(live) => vm_needs_bytes(live.memory_bytes()),
-        }
-    }
-
     fn starting_bytes(&self) -> u64 {
         match self {
             Self::Starting { memory_bytes, .. } => *memory_bytes,
@@ -453,12 +461,6 @@ impl Entry {
             Self::Live(live) => live.state.uid,
         }
     }
-}
-
-/// What a VM needs of the available memory. Huge pages are no part of that: its process reserves them.
-fn ordinary_bytes(launch: &Launch) -> u64 {
-    let memory_bytes = launch.spec.memory.0;
-    vm_needs_bytes(memory_bytes).saturating_sub(launch.spec.hugepages.map_or(0, |_| memory_bytes))
 }
 
 /// The same VM gets the same user as long as no other VM here has it.

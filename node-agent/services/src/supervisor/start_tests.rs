@@ -129,10 +129,15 @@ async fn a_vm_that_fits_is_one_that_placement_would_fit() {
     let web: Name = "web".parse().unwrap();
     let mut launch = launch(&web, false);
     launch.spec.memory = ByteSize(1 << 60);
-    let error = supervisor.start(launch).await.unwrap_err();
-    let StartError::Memory { needed_bytes, .. } = error else { panic!("{error}") };
-    assert_eq!(needed_bytes, vm_needs_bytes(1 << 60));
-    assert!(!supervisor.is_busy(&web));
+    launch.spec.nested = true;
+    let derived = proto::VmOverhead::of(&launch.spec).needs_bytes(1 << 60);
+    for (level, expected) in [(2, derived), (1, vm_needs_bytes(1 << 60))] {
+        supervisor.set_level(proto::Level(level));
+        let error = supervisor.start(launch.clone()).await.unwrap_err();
+        let StartError::Memory { needed_bytes, .. } = error else { panic!("{error}") };
+        assert_eq!(needed_bytes, expected);
+        assert!(!supervisor.is_busy(&web));
+    }
 }
 
 /// The watchdog may have been petted a moment ago as if no HA VM were here.

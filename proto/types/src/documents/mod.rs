@@ -13,6 +13,7 @@ mod networks;
 mod nfs;
 mod node;
 mod notifications;
+mod overhead;
 mod overlay;
 pub mod parse;
 mod path;
@@ -46,6 +47,7 @@ pub use node::{FencingAgent, FencingLevel, NodeDocument};
 pub use notifications::{
     MailSecurity, MailTarget, NotificationEvent, NotificationSettings, WebhookTarget,
 };
+pub use overhead::VmOverhead;
 pub use overlay::{DEFAULT_NETWORK, ForwardProtocol, ForwardSpec, NetworkKind, Overlay, VNI_MAX};
 pub use path::{DocumentPath, PATH_MAX, PathKind, PathRefused, SEGMENT_MAX, classify};
 pub use pc::{

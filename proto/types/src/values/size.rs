@@ -38,12 +38,12 @@ impl fmt::Display for InvalidSize {
     }
 }
 
-/// What a VM's process takes of its node beside the guest's memory: page tables, queues, buffers,
-/// the process itself.
+/// What a small VM takes of its node beside the guest's memory: page tables, queues, buffers, the
+/// process itself. [`crate::VmOverhead`] has the figure for any VM.
 pub const VM_OVERHEAD_BYTES: u64 = 48 << 20;
 
-/// What a VM takes of its node's memory. The one rule that placement, and the node's admission of a
-/// start, both count by: what the plan fits in, the node takes.
+/// The least that a VM takes of its node's memory, and what releases up to 0.2.0 count for each VM.
+/// See [`crate::VmOverhead::needs_bytes`].
 #[must_use]
 pub const fn vm_needs_bytes(guest_memory_bytes: u64) -> u64 {
     guest_memory_bytes.saturating_add(VM_OVERHEAD_BYTES)
