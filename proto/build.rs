@@ -79,6 +79,7 @@ const ADDED_FIELDS: &[&str] = &[
     "Node.memory_overcommit",
     "NodeReport.usage",
     "NodeReport.ended_vms",
+    "NodeReport.missing_reserve_bytes",
     "RunningVm.usage",
     "Image.unchanged",
     "RestoreResponse.lost_totp_users",

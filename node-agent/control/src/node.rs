@@ -151,6 +151,12 @@ impl Node {
         warnings
     }
 
+    /// As in [`NodeReport`].
+    #[must_use]
+    pub fn missing_reserve_bytes(&self) -> u64 {
+        crate::host::reserve::missing_bytes(&self.config, self.hardware.memory_bytes)
+    }
+
     /// What this node says of itself with each heartbeat.
     #[must_use]
     pub fn report(&self) -> NodeReport {
@@ -160,6 +166,7 @@ impl Node {
         NodeReport {
             cpus: self.hardware.cpus,
             memory_bytes: self.hardware.memory_bytes,
+            missing_reserve_bytes: self.missing_reserve_bytes(),
             memory_free_bytes: crate::host::hardware::memory_available_bytes(),
             watchdog: self.watchdog.borrow().clone(),
             kvm: self.health.hardware.borrow().kvm.clone(),

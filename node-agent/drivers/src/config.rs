@@ -22,6 +22,9 @@ pub use self::https::{Web, WebListen};
 /// What a leader needs after its election until it answers heartbeats: it writes that it is the one that acts.
 const EPOCH_MS: u64 = 500;
 
+/// The memory reserve of a small host, and the default of earlier releases.
+pub(crate) const LEAST_RESERVE_MIB: u64 = 128;
+
 /// Where the configuration is looked for when no `--config` is given; it may be missing there.
 pub const DEFAULT_PATH: &str = crate::storage::AGENT_CONFIG;
 
@@ -62,8 +65,12 @@ pub struct Config {
     pub allow_ha_without_watchdog: bool,
     /// First of the user ids that VM processes get, one each.
     pub uid_base: u32,
-    /// Memory that is kept for the host itself, MiB; the rest is for VMs.
+    /// Memory that is kept for the host itself, MiB; the rest is for VMs. On a new node, the default follows the
+    /// host's memory instead: see [`crate::host::reserve`].
     pub reserve_memory_mib: u64,
+    /// Whether the file has the key `reserve_memory_mib`.
+    #[serde(skip)]
+    pub sets_reserve: bool,
     /// The program that VM processes run; absent: `holdfast-vm` beside this one.
     pub vm_program: Option<PathBuf>,
     /// What a VM starts with that boots from its disk: a flat PC firmware image.
@@ -312,7 +319,8 @@ impl Default for Config {
             watchdog: Watchdog::Auto,
             allow_ha_without_watchdog: false,
             uid_base: 900_000,
-            reserve_memory_mib: 128,
+            reserve_memory_mib: LEAST_RESERVE_MIB,
+            sets_reserve: false,
             vm_program: None,
             bios: DEFAULT_BIOS.into(),
             uefi: DEFAULT_UEFI.into(),
@@ -432,10 +440,12 @@ impl Config {
     fn read(path: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path)
             .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        toml::from_str(&text).map_err(|error| ConfigError::Parse {
+        let config: Self = toml::from_str(&text).map_err(|error| ConfigError::Parse {
             path: path.to_owned(),
             text: error.to_string().trim_end().to_owned(),
-        })
+        })?;
+        let keys = toml::from_str::<toml::Table>(&text).unwrap_or_default();
+        Ok(Self { sets_reserve: keys.contains_key("reserve_memory_mib"), ..config })
     }
 
     fn apply(&mut self, flags: &Flags) -> Result<(), ConfigError> {

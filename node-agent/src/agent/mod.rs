@@ -55,7 +55,7 @@ use crate::failure::Failure;
 use crate::ha::{Leader, arming};
 use crate::health::Health;
 use crate::host::hardware::{self, Hardware};
-use crate::host::{kvm, systemd, telemetry};
+use crate::host::{kvm, reserve, systemd, telemetry};
 use crate::https::Https;
 use crate::lease::{Keeper, Lease, take_leave, this_machine};
 use crate::maintenance::{leader_transfer, termination};
@@ -252,6 +252,9 @@ impl Agent {
             Opened::Fresh(fresh) => (Some(fresh), None),
             Opened::Member(cluster) => (None, Some(cluster)),
         };
+        if fresh.is_some() {
+            reserve::mark_new_node(&config);
+        }
         let audit = audit::Log::open(config.data_dir.join("audit"))?;
         let agent = Arc::new(Self {
             config,
@@ -771,7 +774,7 @@ fn supervisor_config(config: &Config, timing: Timing) -> SupervisorConfig {
             uefi_variables: config.uefi_variables.clone(),
         },
         uid_base: root.then_some(config.uid_base),
-        reserve_memory_bytes: config.reserve_memory_mib << 20,
+        reserve_memory_bytes: reserve::bytes(config),
         start_margin: Duration::from_millis(timing.start_margin_ms()),
         probe_every: hang_limit / 6,
         hang_limit,
@@ -783,10 +786,9 @@ fn look_at_hardware(config: &Config) -> Hardware {
     if config.node.witness {
         return Hardware { cpus: hardware::cpus(), kvm: "none".to_owned(), ..Hardware::default() };
     }
-    let reserve = config.reserve_memory_mib << 20;
     Hardware {
         cpus: hardware::cpus(),
-        memory_bytes: hardware::memory_total_bytes().saturating_sub(reserve),
+        memory_bytes: hardware::memory_total_bytes().saturating_sub(reserve::bytes(config)),
         in_vm: hardware::in_vm(),
         kvm: hardware::kvm(),
         cpuid: hardware::cpuid(),

@@ -215,6 +215,10 @@ async fn list(node: &Node) -> Result<Vec<proto::v1::Node>, Failure> {
     let (placements, _) = node.store.readable_placements(consistency).await?;
     let documents = node.store.node_documents(consistency).await?;
     let memory_overcommit = node.store.settings(Consistency::Stale).await?.memory.overcommit;
+    let (rules, shortages) = {
+        let snapshot = node.store.observe_at(node.lease.timing(), Consistency::Stale).await?;
+        (snapshot.state.rules.clone(), snapshot.state.memory_shortages())
+    };
     let view = |(id, record): (&NodeId, &crate::store::Versioned<NodeRecord>)| {
         let fenced = fenced.get(id).map(|fenced| fenced.revision);
         let view = NodeView {
@@ -240,14 +244,18 @@ async fn list(node: &Node) -> Result<Vec<proto::v1::Node>, Failure> {
         let is_recent = look.age_ms.is_some_and(|ms| ms < node.lease.timing().lease_ms());
         if id == node.id {
             told.links = node.health.links.borrow().clone();
+            told.missing_reserve_bytes = node.missing_reserve_bytes();
         } else if !is_recent {
             told.links.clear();
         }
-        let troubles = troubles::in_words(&told);
+        let mut troubles = troubles::in_words(&told);
         let usage =
             if id == node.id { node.health.usage() } else { told.usage.filter(|_| is_recent) };
         let said = documents.iter().find(|(name, _)| name.as_str() == member.name);
         let said = said.map(|(_, document)| document.clone()).unwrap_or_default();
+        let (missing, shortage) = (told.missing_reserve_bytes, shortages.get(&id).copied());
+        let of_memory = troubles::of_memory(&member.name, missing, said.reserved_memory, shortage);
+        troubles.extend(of_memory.into_iter().map(|(cause, remedy)| format!("{cause}: {remedy}")));
         proto::v1::Node {
             node_id: id.0,
             name: member.name,
@@ -257,7 +265,7 @@ async fn list(node: &Node) -> Result<Vec<proto::v1::Node>, Failure> {
             memory_bytes: record.as_ref().map_or(told.memory_bytes, |record| record.memory_bytes),
             memory_reserved_bytes: owned()
                 .filter(|(_, p)| reserves(&p.value))
-                .map(|(_, p)| proto::vm_needs_bytes(p.value.memory_bytes))
+                .map(|(name, p)| rules.overhead(name).needs_bytes(p.value.memory_bytes))
                 .fold(0, u64::saturating_add),
             vms: owned().map(|(name, _)| name.to_string()).collect(),
             lease_age_ms: look.age_ms,

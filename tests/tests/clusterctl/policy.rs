@@ -16,10 +16,10 @@ fn assert_says(text: &str, words: &str) {
 #[test]
 fn a_start_that_eats_the_reserve_is_refused_or_warned_of() {
     let Some(machines) = Machines::up() else { return };
-    let total_mib = nix::sys::sysinfo::sysinfo().unwrap().ram_total() >> 20;
+    let offered = machines.ctl("node show n1 -o json").json()["memory_bytes"].as_u64().unwrap();
     for (vm, node) in [("a", "n1"), ("b", "n2"), ("c", "n3")] {
         // Room for one of them.
-        let reserved = format!("reserved_memory = \"{}MiB\"\n", total_mib - 1536);
+        let reserved = format!("reserved_memory = \"{}MiB\"\n", (offered >> 20) - 1408);
         machines.node("n1").write("node.toml", reserved.as_bytes());
         machines.ctl(&format!("config put nodes/{node} -f node.toml")).good();
         machines.create(vm, node, "1GiB", "");

@@ -8,6 +8,7 @@ pub mod hardware;
 pub mod ksm;
 pub mod kvm;
 pub mod passthrough;
+pub mod reserve;
 pub mod systemd;
 pub mod telemetry;
 pub mod watchdog;

@@ -19,6 +19,8 @@ pub struct LocalNode {
     pub(super) supervisor: Supervisor,
     pub(super) peers: Peers,
     pub(super) links: Vec<proto::v1::NodeLink>,
+    pub(super) timing: ha_manager::Timing,
+    pub(super) missing_reserve_bytes: u64,
 }
 
 impl LocalNode {
@@ -31,6 +33,8 @@ impl LocalNode {
             supervisor: node.supervisor.clone(),
             peers: node.peers(),
             links: node.health.links.borrow().clone(),
+            timing: node.lease.timing(),
+            missing_reserve_bytes: node.missing_reserve_bytes(),
         }
     }
 }

@@ -11,6 +11,7 @@ mod handles;
 mod host;
 mod lease_end;
 mod links;
+mod memory;
 mod mounts;
 mod networks;
 mod peers;
@@ -142,6 +143,7 @@ pub async fn run(
     report.add("firmware", host::firmware(config));
     report.add("watchdog", host::watchdog(&protection));
     if let Some(node) = node {
+        report.add("memory", memory::check(node).await?);
         for network in node.store.networks(Consistency::Stale).await? {
             let name = format!("network {}", network.name);
             let findings = match network.overlay {

@@ -21,11 +21,12 @@ table! {
         /// Free-form notes. Shown by `node show`.
         #[serde(default)]
         notes: String, default "\"\"", where "at most 4096 bytes" => |notes| notes.len() <= 4096;
-        /// Memory reserved for the host, for example "2GiB". The rest is available for VM
+        /// Memory reserved for the host, for example "2GiB", in addition to the agent's own
+        /// reserve (`reserve_memory_mib` in node-agent.toml). The rest is available for VM
         /// placement. A change does not affect running VMs.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reserved_memory: Option<ByteSize>,
-            otherwise "`reserve_memory_mib` in node-agent.toml",
+            otherwise "none",
             where "at most 16TiB" => |size| size.is_none_or(|size| size.0 <= 1 << 44);
         /// Temperature in degrees Celsius at which the node counts as overheated, on any sensor.
         /// Regardless of this setting, a node is overheated when a sensor is within 5 degrees of

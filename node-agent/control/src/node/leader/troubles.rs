@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ha_manager::{ClusterState, DiskFault, Heat, Verdict};
 use proto::v1::{self, HotSensor, NodeReport};
-use proto::{Name, NodeId};
+use proto::{ByteSize, Name, NodeId};
 
 /// The longest text of another node that is taken over, characters.
 const TEXT_MAX: usize = 160;
@@ -89,6 +89,34 @@ pub fn in_words(report: &NodeReport) -> Vec<String> {
     let links =
         links.filter_map(|it| Some(format!("link {} {}", it.name, super::links::fault(it)?)));
     pools.chain(uplinks).chain(heat).chain(links).collect()
+}
+
+/// What is wrong with a node's memory, as causes and remedies. `reserved` is its document's `reserved_memory`, and
+/// `shortage_bytes` is from [`ClusterState::memory_shortages`].
+pub fn of_memory(
+    node: &str,
+    missing_reserve_bytes: u64,
+    reserved: Option<ByteSize>,
+    shortage_bytes: Option<u64>,
+) -> Vec<(String, String)> {
+    let mib = |bytes: u64| ByteSize(bytes.div_ceil(1 << 20).saturating_mul(1 << 20));
+    let lacking = missing_reserve_bytes.saturating_sub(reserved.unwrap_or_default().0);
+    let reserve = (lacking > 0).then(|| {
+        let cause = format!(
+            "it reserves {} less memory for the host than a new node would, so its VMs can exhaust the host",
+            mib(lacking)
+        );
+        let wanted = mib(missing_reserve_bytes);
+        (cause, format!("run `clusterctl config set nodes/{node} reserved_memory={wanted}`"))
+    });
+    let shortage = shortage_bytes.map(|bytes| {
+        let cause = format!(
+            "its VMs and their overhead exceed its memory by {}, so one that stops may not start here again",
+            mib(bytes)
+        );
+        (cause, "move a VM, lower a VM's `memory`, or raise `memory.overcommit`".to_owned())
+    });
+    reserve.into_iter().chain(shortage).collect()
 }
 
 #[cfg(test)]
