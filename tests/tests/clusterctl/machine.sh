@@ -4,6 +4,7 @@
 # With SMALL_DISK, the agent's data are in a file system of that size, which ends with the machine.
 # LOOP_DISK is the same with ext4, which can be frozen.
 # FOLDER/resolv.conf, if there is one, replaces /etc/resolv.conf.
+# MEMINFO names a file that replaces /proc/meminfo. With CGROUPS, VMs get cgroups in the host's hierarchy.
 # With RESTART_AGENT, the agent is a child of this script, which restarts it.
 # OLD_AGENT is the same with that program in place of AGENT, while FOLDER/upgraded is absent or empty.
 set -eu
@@ -22,6 +23,8 @@ ip link add eth1 type veth peer name cable
 for link in lo eth0 eth1 cable; do ip link set "$link" up; done
 
 mount -t sysfs sysfs /sys
+[ -z "${CGROUPS:-}" ] || mount -t cgroup2 cgroup /sys/fs/cgroup
+[ -z "${MEMINFO:-}" ] || mount --bind "$MEMINFO" /proc/meminfo
 mount -t tmpfs tmpfs /run
 rm -rf "$folder/run"
 if [ -n "${SMALL_DISK:-}" ]; then
