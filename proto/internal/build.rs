@@ -37,6 +37,8 @@ const ADDED_FIELDS: &[&str] = &[
     "SnapshotChunk.version",
     "VmProcessStatus.awaits_disk_move",
     "PlugRequest.bus",
+    "SendKeysRequest.keyboard",
+    "SendKeysResponse.keyboard",
     "GuestAgent.interface_addresses",
     "DeviceList.changes_discs",
     "VmProcessStatus.disk_transfers",

@@ -96,6 +96,14 @@ def test_the_cli_sends_keys_and_takes_screenshots(machines, guest, tmp_path):
         assert refused.returncode == 2 and cause in refused.stderr, refused.stderr
     guest.received(typed)
 
+    # The layout changes while the VM runs. German has z on the key of y, @ on AltGr+q, and a dead key for é.
+    machines.ctl("vm", "set", guest.name, "--keyboard", "de")
+    refused = machines.admin.post(guest.path + "/send-keys", json={"text": "hunter\u00f1"})
+    assert refused.status_code == 400 and "character 7" in refused.text and "hunter" not in refused.text
+    machines.ctl("vm", "send-keys", guest.name, "--text", "z@\u00e9")
+    machines.ctl("vm", "send-keys", guest.name, "--keyboard", "fr", "ctrl-a")
+    guest.received(typed + " 15 95 e0 38 10 90 e0 b8 0d 8d 12 92 1d 10 90 9d")
+
 
 def test_a_vm_that_is_stopped_or_has_no_display_is_refused(machines):
     machines.create_vm("plain", node="n2")
@@ -197,12 +205,13 @@ def test_the_browser_types_scales_and_reconnects(machines, guest, ui):
     wait("the picture has its own size", lambda: canvas.bounding_box()["width"] == SIZE[0])
 
     page.get_by_role("button", name="Paste text…").click()
-    page.get_by_role("dialog").get_by_role("textbox", name="Text").fill("B")
+    page.get_by_role("dialog").get_by_role("textbox", name="Text").fill("Z")
+    page.get_by_label("Keyboard layout of the guest").select_option("de")
     page.get_by_role("button", name="Type", exact=True).click()
     expect(page.get_by_role("dialog")).to_be_hidden()
     page.get_by_role("button", name="Ctrl-Alt-Del").click()
     page.keyboard.press("a")
-    guest.received(f"2a 30 b0 aa {CTRL_ALT_DEL} 1e 9e")
+    guest.received(f"2a 15 95 aa {CTRL_ALT_DEL} 1e 9e")
     shows((0x1e, 14, 0x80))
 
     guest.migrate()

@@ -288,7 +288,7 @@ pub(crate) enum Command {
     /// Join keys with `-` to press them together. The VM needs a display. Use --text-file for
     /// passwords, because other users can see command lines.
     #[command(
-        after_help = "Examples:\n  clusterctl vm send-keys desk ctrl-alt-delete\n  clusterctl vm send-keys desk down down enter\n  clusterctl vm send-keys desk --text root enter"
+        after_help = "Examples:\n  clusterctl vm send-keys desk ctrl-alt-delete\n  clusterctl vm send-keys desk down down enter\n  clusterctl vm send-keys desk --text root enter\n  clusterctl vm send-keys desk --keyboard de --text-file password.txt"
     )]
     SendKeys(display::SendKeys),
     /// Connect standard input and output to a vsock port in the guest
@@ -351,7 +351,7 @@ pub(crate) enum Command {
     /// Comments and key order are preserved.
     ///
     /// On a running VM, these changes take effect immediately: `cpus`, `memory` (from the size at
-    /// boot up to `memory_max`), `ha`, `description`, `tags`, `protected`, `startup`,
+    /// boot up to `memory_max`), `ha`, `description`, `tags`, `protected`, `keyboard`, `startup`,
     /// disk and NIC rate limits, and hot-plug or hot-unplug of
     /// disks, CD-ROMs and NICs. To change anything else, stop the VM or pass --pending.
     #[command(

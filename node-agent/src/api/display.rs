@@ -78,13 +78,15 @@ impl Displays for Api {
         let (node, caller) = (self.node()?, Caller::of(&request)?);
         let message = request.into_inner();
         let vm = vm_named(&node, &message.vm).await?;
+        display::requested_layout(&Vms::of(&node), &message)?;
         if let Some((to, channel)) = owner_of_stream(&node, &vm).await? {
             let answer = DisplaysClient::new(channel).send_keys(caller.request(message)?).await;
             return answer.map_err(|status| forwarding_failed(&node, to, &status));
         }
         caller.require(&node.store, &vm, Role::Operator).await?;
+        let keyboard = message.keyboard.clone();
         display::send_keys(&Vms::of(&node), &vm, message).await?;
-        Ok(Response::new(SendKeysResponse {}))
+        Ok(Response::new(SendKeysResponse { keyboard }))
     }
 }
 

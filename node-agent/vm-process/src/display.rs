@@ -13,9 +13,12 @@ use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::task::JoinSet;
 use tonic::{Request, Response, Status, Streaming};
-use vmm_core::rfb::{self, Chord, Display, DisplayError, KeyError};
+use vmm_core::rfb::{self, Chord, Display, DisplayError, KeyError, Layout};
 
 use super::control::{Control, Phase, internal};
+
+/// The request header of `ConnectDisplay` that names the layout for the viewer's clipboard.
+pub const KEYBOARD_HEADER: &str = "holdfast-keyboard";
 
 const CHUNK_BYTES: usize = 64 << 10;
 const PART_BYTES: usize = 1 << 20;
@@ -59,12 +62,14 @@ impl VmDisplay for Service {
         &self,
         request: Request<Streaming<DisplayInput>>,
     ) -> Result<Response<Self::ConnectDisplayStream>, Status> {
+        let named = request.metadata().get(KEYBOARD_HEADER).and_then(|name| name.to_str().ok());
+        let layout = named.and_then(Layout::from_name).unwrap_or(Layout::US);
         let failed = |error: io::Error| internal(&error);
         let (ours, theirs) = std::os::unix::net::UnixStream::pair().map_err(failed)?;
         ours.set_nonblocking(true).map_err(failed)?;
         let (reader, writer) = UnixStream::from_std(ours).map_err(failed)?.into_split();
         self.with_display(move |control, display| {
-            display.serve(theirs, control.name.as_ref()).map_err(refused)
+            display.serve_with_layout(theirs, control.name.as_ref(), layout).map_err(refused)
         })
         .await?;
         // Ends when the output is dropped, which closes the socket.
@@ -98,7 +103,16 @@ impl VmDisplay for Service {
         &self,
         request: Request<SendKeysRequest>,
     ) -> Result<Response<SendKeysResponse>, Status> {
-        let chords = chords(request.get_ref());
+        let request = request.into_inner();
+        let layout = match request.keyboard.as_str() {
+            "" => Layout::US,
+            name => Layout::from_name(name).ok_or_else(|| {
+                Status::failed_precondition(
+                    "its VMM lacks this layout: use `clusterctl vm refresh`",
+                )
+            })?,
+        };
+        let chords = chords(&request, layout);
         let chords = chords.map_err(|error| Status::invalid_argument(error.to_string()))?;
         // Dropped with this future if the caller goes away.
         let caller = Arc::new(());
@@ -112,7 +126,7 @@ impl VmDisplay for Service {
         })
         .await?;
         drop(caller);
-        Ok(Response::new(SendKeysResponse {}))
+        Ok(Response::new(SendKeysResponse { keyboard: request.keyboard }))
     }
 }
 
@@ -126,10 +140,10 @@ async fn forward(mut input: Streaming<DisplayInput>, mut writer: OwnedWriteHalf)
 }
 
 /// The text, then the keys. Nothing is typed unless all of it is valid.
-fn chords(request: &SendKeysRequest) -> Result<Vec<Chord>, KeyError> {
-    let mut chords = rfb::chords_of_text(&request.text)?;
+fn chords(request: &SendKeysRequest, layout: Layout) -> Result<Vec<Chord>, KeyError> {
+    let mut chords = layout.chords_of_text(&request.text)?;
     for key in &request.keys {
-        chords.push(rfb::parse_chord(key)?);
+        chords.extend(layout.chords_of_key(key)?);
     }
     Ok(chords)
 }
@@ -144,5 +158,17 @@ fn refused(error: DisplayError) -> Status {
             Status::failed_precondition(error.to_string())
         }
         _ => internal(&error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_vmm_has_each_layout_that_a_document_can_name() {
+        for word in proto_types::KeyboardLayout::WORDS {
+            assert_eq!(Layout::from_name(word).map(Layout::name), Some(*word));
+        }
     }
 }

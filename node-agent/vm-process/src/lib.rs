@@ -87,6 +87,7 @@ use startup::StartupChannel;
 
 pub use backup::{SavedDisk, SavedVersions, map_backup, read_backup, release_backup};
 pub use discs::no_disc;
+pub use display::KEYBOARD_HEADER;
 pub use exit::ExitRecord;
 pub use folder::Folder;
 pub use isolation_mark::IsolationMark;

@@ -22,6 +22,7 @@ pub mod record;
 pub mod schema;
 mod values;
 
+pub use documents::KeyboardLayout;
 pub use documents::VmOverhead;
 #[doc(hidden)]
 pub use documents::parse as document;

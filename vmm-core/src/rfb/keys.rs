@@ -1,24 +1,14 @@
-//! Keys by name, by X keysym and by character. Characters are those of the US layout.
+//! Keys by name, by X keysym and by character. Names and keysyms are positions on a US keyboard.
 
-use super::Key;
+use super::{Key, Layout};
 
 /// The left and the right key.
 pub(super) const SHIFT: [Key; 2] = [Key(0x2a), Key(0x36)];
 pub(super) const CTRL: [Key; 2] = [Key(0x1d), Key(0x9d)];
 pub(super) const ALT: [Key; 2] = [Key(0x38), Key(0xb8)];
+pub(super) const CAPS_LOCK: Key = Key(0x3a);
 
 const CHORD_KEYS_MAX: usize = 8;
-
-/// Runs of character keys: the first key's code, and the characters without and with Shift.
-const ROWS: [(u8, &str, &str); 7] = [
-    (0x02, "1234567890-=", "!@#$%^&*()_+"),
-    (0x0f, "\t", ""),
-    (0x10, "qwertyuiop[]", "QWERTYUIOP{}"),
-    (0x1c, "\n", ""),
-    (0x1e, "asdfghjkl;'`", "ASDFGHJKL:\"~"),
-    (0x2b, "\\zxcvbnm,./", "|ZXCVBNM<>?"),
-    (0x39, " ", ""),
-];
 
 /// A key's code, its names, and the keysyms other than characters that mean it.
 const NAMED: &[(u8, &str, &[u32])] = &[
@@ -113,6 +103,19 @@ pub enum KeyError {
          breaks can be typed"
     )]
     Character(usize),
+    /// The layout cannot type a character. The text may be a password, so the rest is left out.
+    #[error(
+        "character {position} of the text, {character:?}, is not in the keyboard layout `{layout}`: \
+         change the text, or set `keyboard` to the guest's layout"
+    )]
+    NotInLayout {
+        /// Counted from 1.
+        position: usize,
+        /// The character.
+        character: char,
+        /// The layout's name.
+        layout: &'static str,
+    },
 }
 
 /// Keys that are pressed in order and released in reverse.
@@ -122,14 +125,20 @@ pub struct Chord(Stroke);
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Stroke {
     Keys(Vec<Key>),
-    /// Whether it needs Shift depends on Caps Lock.
+    /// A character of the US layout. Whether it needs Shift depends on Caps Lock.
     Character(char),
+    /// Keys of another layout, where the effect of Caps Lock depends on the guest's system.
+    WithoutCapsLock(Vec<Key>),
 }
 
 impl Chord {
+    pub(super) fn needs_caps_lock_off(&self) -> bool {
+        matches!(self.0, Stroke::WithoutCapsLock(_))
+    }
+
     pub(super) fn keys(&self, caps_lock: bool) -> Vec<Key> {
         match &self.0 {
-            Stroke::Keys(keys) => keys.clone(),
+            Stroke::Keys(keys) | Stroke::WithoutCapsLock(keys) => keys.clone(),
             Stroke::Character(character) => match of_character(*character, caps_lock) {
                 Some((key, true)) => vec![SHIFT[0], key],
                 Some((key, false)) => vec![key],
@@ -142,11 +151,8 @@ impl Chord {
 /// The key, and whether it needs Shift.
 fn of_character(character: char, caps_lock: bool) -> Option<(Key, bool)> {
     let inverted = caps_lock && character.is_ascii_alphabetic();
-    ROWS.iter().find_map(|(first, plain, shifted)| {
-        let plain = plain.find(character).map(|index| (index, false));
-        let (index, shift) = plain.or_else(|| Some((shifted.find(character)?, true)))?;
-        Some((Key(first + u8::try_from(index).ok()?), shift != inverted))
-    })
+    let (key, level) = Layout::US.position(character)?;
+    Some((key, (level == 1) != inverted))
 }
 
 /// The key, and whether it needs Shift.
@@ -158,14 +164,20 @@ pub(super) fn of_keysym(keysym: u32, caps_lock: bool) -> Option<(Key, bool)> {
     named.map(|(code, ..)| (Key(*code), false))
 }
 
-fn of_name(name: &str) -> Option<(Key, bool)> {
-    if let [character] = name.as_bytes() {
-        return of_character(character.to_ascii_lowercase().into(), false);
+/// The key, after the modifiers that it needs.
+fn of_name(name: &str, layout: Layout) -> Option<Vec<Key>> {
+    if let Some(character) = only_character(name) {
+        return layout.keys(character.to_ascii_lowercase());
     }
     let named = NAMED
         .iter()
         .find(|(_, names, _)| names.split(' ').any(|known| known.eq_ignore_ascii_case(name)));
-    named.map(|(code, ..)| (Key(*code), false))
+    named.map(|(code, ..)| vec![Key(*code)])
+}
+
+fn only_character(text: &str) -> Option<char> {
+    let mut characters = text.chars();
+    characters.next().filter(|_| characters.next().is_none())
 }
 
 /// One character, such as `A`, or names joined by `-` or `+`, such as `ctrl-alt-delete`. Case does
@@ -177,7 +189,11 @@ pub fn parse_chord(text: &str) -> Result<Chord, KeyError> {
     if let [byte @ b' '..=b'~'] = text.as_bytes() {
         return Ok(Chord(Stroke::Character(char::from(*byte))));
     }
-    let mut keys = Vec::new();
+    parse_names(text, Layout::US)
+}
+
+fn parse_names(text: &str, layout: Layout) -> Result<Chord, KeyError> {
+    let mut keys: Vec<Key> = Vec::new();
     let mut rest = Some(text);
     while let Some(text) = rest {
         // The first character belongs to the name, so that `ctrl--` is Ctrl and minus.
@@ -185,11 +201,10 @@ pub fn parse_chord(text: &str) -> Result<Chord, KeyError> {
         let name = end.map_or(text, |end| &text[..=end]);
         rest = end.map(|end| &text[end + 2..]);
         let unknown = || KeyError::Unknown(name.chars().take(32).collect());
-        let (key, shifted) = of_name(name).ok_or_else(unknown)?;
-        if shifted && !keys.contains(&SHIFT[0]) {
-            keys.push(SHIFT[0]);
-        }
-        keys.push(key);
+        let mut modifiers = of_name(name, layout).ok_or_else(unknown)?;
+        let key = modifiers.pop();
+        modifiers.retain(|modifier| !keys.contains(modifier));
+        keys.extend(modifiers.into_iter().chain(key));
         if keys.len() > CHORD_KEYS_MAX {
             return Err(KeyError::TooMany);
         }
@@ -197,17 +212,50 @@ pub fn parse_chord(text: &str) -> Result<Chord, KeyError> {
     Ok(Chord(Stroke::Keys(keys)))
 }
 
-/// The chords that type `text`. Each line break is one Enter, and a byte order mark is skipped.
+/// [`Layout::chords_of_text`] for the US layout.
 ///
 /// # Errors
 /// [`KeyError::Character`].
 pub fn chords_of_text(text: &str) -> Result<Vec<Chord>, KeyError> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
-    let chord = |(index, character): (usize, char)| match of_character(character, false) {
-        Some(_) => Ok(Chord(Stroke::Character(character))),
-        None => Err(KeyError::Character(index + 1)),
-    };
-    text.chars().enumerate().map(chord).collect()
+    Layout::US.chords_of_text(text).map_err(|error| match error {
+        KeyError::NotInLayout { position, .. } => KeyError::Character(position),
+        error => error,
+    })
+}
+
+impl Layout {
+    /// The chords that type `text`. Each line break is one Enter, and a byte order mark is skipped.
+    ///
+    /// # Errors
+    /// [`KeyError::NotInLayout`].
+    pub fn chords_of_text(self, text: &str) -> Result<Vec<Chord>, KeyError> {
+        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let (mut chords, layout) = (Vec::new(), self.name());
+        for (index, character) in text.chars().enumerate() {
+            let missing = KeyError::NotInLayout { position: index + 1, character, layout };
+            chords.extend(self.chords_of_character(character).ok_or(missing)?);
+        }
+        Ok(chords)
+    }
+
+    /// [`parse_chord`] for this layout. A character with a dead key takes two chords.
+    ///
+    /// # Errors
+    /// [`KeyError::Unknown`], [`KeyError::TooMany`].
+    pub fn chords_of_key(self, text: &str) -> Result<Vec<Chord>, KeyError> {
+        match only_character(text).and_then(|character| self.chords_of_character(character)) {
+            Some(chords) => Ok(chords),
+            None => Ok(vec![parse_names(text, self)?]),
+        }
+    }
+
+    fn chords_of_character(self, character: char) -> Option<Vec<Chord>> {
+        let presses = self.presses(character)?;
+        if self.name() == Self::US.name() {
+            return Some(vec![Chord(Stroke::Character(character))]);
+        }
+        Some(presses.into_iter().map(|keys| Chord(Stroke::WithoutCapsLock(keys))).collect())
+    }
 }
 
 #[cfg(test)]
@@ -243,5 +291,15 @@ mod tests {
         assert_eq!(typed("aA1", true), [vec![0x2a, 0x1e], vec![0x1e], vec![0x02]]);
         assert_eq!(chords_of_text(&(' '..='~').collect::<String>()).unwrap().len(), 95);
         assert_eq!(chords_of_text("abü"), Err(KeyError::Character(3)));
+    }
+
+    #[test]
+    fn combinations_and_errors_follow_the_layout() {
+        let french = Layout::from_name("fr").unwrap();
+        assert_eq!(codes(&french.chords_of_key("ctrl-a").unwrap()[0], false), [0x1d, 0x10]);
+        assert_eq!(french.chords_of_key("ê").unwrap().len(), 2);
+        let refused = french.chords_of_text("hunterß2").unwrap_err().to_string();
+        assert!(refused.starts_with("character 7 of the text, 'ß', is not in"), "{refused}");
+        assert!(!refused.contains("hunter"));
     }
 }

@@ -13,6 +13,7 @@ mod encode;
 mod frame;
 mod input;
 mod keys;
+mod layout;
 mod seat;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ use std::time::{Duration, Instant};
 pub use frame::{Frame, Screen};
 pub use input::{Key, Keyboard, Mouse, POINTER_MAX, Pointer, Tablet};
 pub use keys::{Chord, KeyError, chords_of_text, parse_chord};
+pub use layout::Layout;
 
 use crate::threads::{self, Kind};
 
@@ -140,6 +142,19 @@ impl Display {
     /// # Errors
     /// [`DisplayError::TooManyViewers`], [`DisplayError::Closed`], [`DisplayError::Thread`].
     pub fn serve(&self, stream: UnixStream, name: &str) -> Result<(), DisplayError> {
+        self.serve_with_layout(stream, name, Layout::US)
+    }
+
+    /// [`Self::serve`] for a guest with this layout, in which the viewer's clipboard is typed.
+    ///
+    /// # Errors
+    /// Those of [`Self::serve`].
+    pub fn serve_with_layout(
+        &self,
+        stream: UnixStream,
+        name: &str,
+        layout: Layout,
+    ) -> Result<(), DisplayError> {
         let stream = Arc::new(stream);
         let mut viewers = lock(&self.0.viewers);
         let viewers = viewers.as_mut().ok_or(DisplayError::Closed)?;
@@ -149,7 +164,7 @@ impl Display {
         }
         viewers.push(Arc::downgrade(&stream));
         let (display, name) = (self.clone(), name.to_owned());
-        let serve = move || viewer::serve(&display, &stream, &name);
+        let serve = move || viewer::serve(&display, &stream, &name, layout);
         threads::spawn(Kind::Helper, "rfb-input", serve).map(drop).map_err(DisplayError::Thread)
     }
 
@@ -181,8 +196,7 @@ impl Display {
             Err(TryLockError::WouldBlock) => return Err(DisplayError::Busy),
         };
         let keyboard = &self.0.keyboard;
-        for (typed, chord) in chords.iter().enumerate() {
-            let keys = chord.keys(keyboard.caps_lock());
+        let press = |keys: &[Key], typed: usize| {
             let pressed = keys.iter().all(|key| wait(cancelled, || keyboard.key(*key, true)));
             if pressed {
                 std::thread::sleep(hold);
@@ -194,6 +208,17 @@ impl Display {
                 return Err(DisplayError::NotRead { typed, total: chords.len() });
             }
             std::thread::sleep(GAP);
+            Ok(())
+        };
+        let unlocks = keyboard.caps_lock() && chords.iter().any(Chord::needs_caps_lock_off);
+        if unlocks {
+            press(&[keys::CAPS_LOCK], 0)?;
+        }
+        for (typed, chord) in chords.iter().enumerate() {
+            press(&chord.keys(keyboard.caps_lock()), typed)?;
+        }
+        if unlocks {
+            press(&[keys::CAPS_LOCK], chords.len())?;
         }
         Ok(())
     }

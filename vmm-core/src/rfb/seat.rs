@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use super::keys::{self, ALT, CTRL, SHIFT};
-use super::{CHORDS_MAX, Display, HOLD, Key, POINTER_MAX, Pointer};
+use super::{CHORDS_MAX, Display, HOLD, Key, Layout, POINTER_MAX, Pointer};
 use crate::threads::{self, Kind};
 
 const PASTE: Key = Key(0x2f);
@@ -23,6 +23,8 @@ pub(super) struct Seat {
     /// The last pointer event: buttons, position, and the size of the screen.
     pointer: Option<(u8, Point, Point)>,
     clipboard: String,
+    /// The clipboard is typed in this layout.
+    layout: Layout,
     /// A paste goes on while this exists.
     presence: Arc<()>,
     /// The thread of the last paste. A viewer has one at a time.
@@ -30,9 +32,17 @@ pub(super) struct Seat {
 }
 
 impl Seat {
-    pub(super) fn new(display: Display) -> Self {
+    pub(super) fn new(display: Display, layout: Layout) -> Self {
         let (held, clipboard) = (BTreeSet::new(), String::new());
-        Self { display, held, pointer: None, clipboard, presence: Arc::new(()), typist: None }
+        Self {
+            display,
+            held,
+            pointer: None,
+            clipboard,
+            layout,
+            presence: Arc::new(()),
+            typist: None,
+        }
     }
 
     /// A key by its position `code`, or by `keysym` on a US keyboard if that is 0.
@@ -102,8 +112,8 @@ impl Seat {
             return;
         }
         // The text may be a password, and is not logged.
-        let Ok(chords) = keys::chords_of_text(&self.clipboard) else {
-            tracing::info!("the viewer's clipboard has characters that a US keyboard lacks");
+        let Ok(chords) = self.layout.chords_of_text(&self.clipboard) else {
+            tracing::info!("the viewer's clipboard has characters that the guest's layout lacks");
             return;
         };
         let (display, presence) = (self.display.clone(), Arc::downgrade(&self.presence));

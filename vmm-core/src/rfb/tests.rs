@@ -1,6 +1,7 @@
 //! The server as a viewer sees it.
 
 use std::io::{Read, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use flate2::{Decompress, FlushDecompress};
@@ -19,6 +20,7 @@ enum Event {
 struct Guest {
     frame: Mutex<Frame>,
     events: Sender<Event>,
+    caps_lock: AtomicBool,
 }
 
 impl Screen for Guest {
@@ -35,7 +37,7 @@ impl Keyboard for Guest {
         true
     }
     fn caps_lock(&self) -> bool {
-        false
+        self.caps_lock.load(Ordering::Relaxed)
     }
 }
 
@@ -55,7 +57,7 @@ fn guest(width: u16, height: u16) -> (Display, Arc<Guest>, Receiver<Event>) {
     let (events, received) = channel();
     let mut frame = Frame::default();
     frame.clear(width, height);
-    let guest = Arc::new(Guest { frame: Mutex::new(frame), events });
+    let guest = Arc::new(Guest { frame: Mutex::new(frame), events, caps_lock: false.into() });
     (Display::new(guest.clone(), guest.clone(), guest.clone()), guest, received)
 }
 
@@ -232,6 +234,17 @@ fn the_clipboard_is_typed_only_on_request() {
     expect_keys(&events, &[(0x1d, true), (0x38, true), (0x2a, true)]);
     expect_keys(&events, &[(0x1d, false), (0x2a, false), (0x38, false)]);
     expect_keys(&events, &[(0x10, true), (0x10, false)]);
+}
+
+#[test]
+fn caps_lock_is_off_while_another_layout_is_typed() {
+    let (display, guest, events) = guest(1, 1);
+    guest.caps_lock.store(true, Ordering::Relaxed);
+    let chords = Layout::from_name("de").unwrap().chords_of_text("z").unwrap();
+    display.send_keys(&chords, Duration::ZERO, &|| false).unwrap();
+    for code in [0x3a, 0x15, 0x3a] {
+        expect_keys(&events, &[(code, true), (code, false)]);
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::encode::{NATIVE_FORMAT, PixelFormat};
 use super::seat::Seat;
 use super::updates::{self, Shared};
-use super::{CHORDS_MAX, Display, lock};
+use super::{CHORDS_MAX, Display, Layout, lock};
 use crate::threads::{self, Kind};
 
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(60);
@@ -27,9 +27,9 @@ const CUT_TEXT: u8 = 6;
 const QEMU_MESSAGE: u8 = 255;
 
 /// Serves the viewer until it leaves or breaks the protocol.
-pub(super) fn serve(display: &Display, stream: &Arc<UnixStream>, name: &str) {
+pub(super) fn serve(display: &Display, stream: &Arc<UnixStream>, name: &str, layout: Layout) {
     let shared = Arc::new(Shared::default());
-    if let Err(error) = converse(display, stream, name, &shared) {
+    if let Err(error) = converse(display, stream, name, layout, &shared) {
         tracing::debug!(%error, "a viewer of the display left");
     }
     shared.change(|wishes| wishes.closed = true);
@@ -40,6 +40,7 @@ fn converse(
     display: &Display,
     stream: &Arc<UnixStream>,
     name: &str,
+    layout: Layout,
     shared: &Arc<Shared>,
 ) -> io::Result<()> {
     let mut input = BufReader::new(stream.as_ref());
@@ -58,7 +59,7 @@ fn converse(
         }
         let _ = output.shutdown(Shutdown::Both);
     })?;
-    let mut seat = Seat::new(display.clone());
+    let mut seat = Seat::new(display.clone(), layout);
     loop {
         handle_message(&mut input, shared, &mut seat)?;
     }

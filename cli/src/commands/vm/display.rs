@@ -4,8 +4,9 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use proto::v1;
+use clap::builder::PossibleValuesParser as Words;
 use proto::v1::displays_client::DisplaysClient;
+use proto::{KeyboardLayout, v1};
 use serde_json::json;
 
 use super::name_of;
@@ -33,12 +34,15 @@ pub(crate) struct SendKeys {
     /// Keys or combinations to press in order, such as enter or ctrl-alt-delete
     #[arg(value_name = "KEY", required_unless_present_any = ["text", "text_file"])]
     keys: Vec<String>,
-    /// Text to type before the keys, as on a US keyboard
+    /// Text to type before the keys
     #[arg(long, allow_hyphen_values = true, conflicts_with = "text_file")]
     text: Option<String>,
     /// Type the text of this file, with its line breaks; `-` is standard input
     #[arg(long, value_name = "FILE")]
     text_file: Option<PathBuf>,
+    /// Keyboard layout that the guest uses now [default: `keyboard` in the VM's document, else us]
+    #[arg(long, value_name = "LAYOUT", value_parser = Words::new(KeyboardLayout::WORDS))]
+    keyboard: Option<String>,
 }
 
 pub(super) async fn screenshot(session: &Session, args: Screenshot) -> Result<(), Failure> {
@@ -68,14 +72,20 @@ pub(super) async fn screenshot(session: &Session, args: Screenshot) -> Result<()
 }
 
 pub(super) async fn send_keys(session: &Session, args: SendKeys) -> Result<(), Failure> {
-    let SendKeys { vm, keys, text, text_file } = args;
+    let SendKeys { vm, keys, text, text_file, keyboard } = args;
+    let keyboard = keyboard.unwrap_or_default();
     let text = match text_file {
         Some(path) => input::text(&path, input::KEY_MAX)?,
         None => text.unwrap_or_default(),
     };
     let what = format!("send keys to vm {vm}");
     let mut client = DisplaysClient::new(session.channel.clone());
-    let sent = client.send_keys(v1::SendKeysRequest { vm: vm.clone(), keys, text });
-    session.call_within(session.global.timeout.unwrap_or(TYPING_LIMIT), &what, sent).await?;
+    let request = v1::SendKeysRequest { vm: vm.clone(), keys, text, keyboard: keyboard.clone() };
+    let limit = session.global.timeout.unwrap_or(TYPING_LIMIT);
+    if session.call_within(limit, &what, client.send_keys(request)).await?.keyboard != keyboard {
+        return Err(Failure::new(Exit::Failed, format!("vm {vm} got keys of the US layout"))
+            .why("the node runs an older version, which ignores --keyboard")
+            .remedy("check the VM's screen, and upgrade the node"));
+    }
     output::print(session.global.output, &json!({ "vm": vm }), |_| format!("keys sent to vm {vm}"))
 }

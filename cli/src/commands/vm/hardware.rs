@@ -28,6 +28,9 @@ pub(crate) struct Flags {
     /// Add a USB tablet
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     tablet: Option<bool>,
+    /// Keyboard layout that the guest uses, for pasted text and `vm send-keys`
+    #[arg(long, value_name = "LAYOUT", value_parser = Words::new(proto::KeyboardLayout::WORDS))]
+    keyboard: Option<String>,
     /// Add a TPM 2.0
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     tpm: Option<bool>,
@@ -82,6 +85,7 @@ impl Flags {
             ("cdrom_bus", word(&self.cdrom_bus)),
             ("rtc", word(&self.rtc)),
             ("tablet", self.tablet.map(Value::from)),
+            ("keyboard", word(&self.keyboard)),
             ("tpm", self.tpm.map(Value::from)),
             ("secure_boot", self.secure_boot.map(Value::from)),
             ("hyperv", self.hyperv.map(Value::from)),

@@ -1,14 +1,16 @@
 //! The graphical console of a VM that runs on this node: RFB sessions, screenshots and typed keys.
 
+use cluster::Consistency;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
 use proto::record::Phase;
 use proto::v1::{ScreenPart, ScreenshotResponse, SendKeysRequest};
-use proto::{Name, Reason};
+use proto::{GuestOs, KeyboardLayout, Level, Name, Reason};
 
 use super::Vms;
 use crate::failure::Failure;
 use crate::peers::is_transport_error;
+use crate::store::lenient;
 use crate::supervisor::VmError;
 
 /// Starts an RFB session, and returns the server's bytes.
@@ -17,7 +19,8 @@ pub async fn connect(
     vm: &Name,
     input: impl Stream<Item = Vec<u8>> + Send + 'static,
 ) -> Result<BoxStream<'static, Result<Vec<u8>, Failure>>, Failure> {
-    let output = vms.supervisor.connect_display(vm, input).await;
+    let layout = layout_for_vmm(vms, vm, None, Consistency::Stale).await?;
+    let output = vms.supervisor.connect_display_with_layout(vm, &layout, input).await;
     let output = output.map_err(|error| explain(vms, vm, error))?;
     let (vms, vm) = (vms.clone(), vm.clone());
     Ok(output.map(move |data| data.map_err(|error| explain(&vms, &vm, error))).boxed())
@@ -34,11 +37,58 @@ pub async fn screenshot(vms: &Vms, vm: &Name) -> Result<ScreenshotResponse, Fail
     Ok(ScreenshotResponse { png, width, height })
 }
 
+/// The layout that a request asks for. Check it before forwarding: an older node would ignore it.
+pub fn requested_layout(
+    vms: &Vms,
+    request: &SendKeysRequest,
+) -> Result<Option<KeyboardLayout>, Failure> {
+    let word = request.keyboard.as_str();
+    if word.is_empty() {
+        return Ok(None);
+    }
+    let layout = KeyboardLayout::from_word(word).ok_or_else(|| {
+        Failure::new(Reason::InvalidArgument, format!("unknown keyboard layout `{word:.32}`"))
+            .with_remedy(format!("use one of {}", KeyboardLayout::WORDS.join(", ")))
+    })?;
+    if vms.store.cluster().level() < Level::TWO {
+        let cause = "keyboard layouts need feature level 2";
+        return Err(Failure::new(Reason::FeatureLevelTooLow, cause)
+            .with_remedy("see `clusterctl cluster upgrade status`"));
+    }
+    Ok(Some(layout))
+}
+
+/// The VMM's name of the requested layout, or else of the document's.
+async fn layout_for_vmm(
+    vms: &Vms,
+    vm: &Name,
+    requested: Option<KeyboardLayout>,
+    consistency: Consistency,
+) -> Result<String, Failure> {
+    let document = vms.store.document(vm, consistency).await?;
+    let spec = document.and_then(|document| lenient::vm_spec(&document.value).ok());
+    let (stated, os) = spec.map_or((None, None), |spec| (spec.keyboard, spec.os));
+    let layout = requested.or(stated).unwrap_or(KeyboardLayout::Us);
+    let has_variant = layout != KeyboardLayout::Us && os == Some(GuestOs::Windows);
+    Ok(format!("{}{}", layout.word(), if has_variant { ":windows" } else { "" }))
+}
+
 /// Types the text, then presses the keys.
 pub async fn send_keys(vms: &Vms, vm: &Name, request: SendKeysRequest) -> Result<(), Failure> {
     if request.keys.is_empty() && request.text.is_empty() {
         return Err(Failure::new(Reason::InvalidArgument, "the request has no keys and no text"));
     }
+    let requested = requested_layout(vms, &request)?;
+    let keyboard = layout_for_vmm(vms, vm, requested, vms.store.freshest()).await?;
+    if keyboard != KeyboardLayout::Us.word() {
+        let is_known = vms.supervisor.knows_layout(vm, &keyboard).await;
+        if !is_known.map_err(|error| explain(vms, vm, error))? {
+            let cause = format!("VM `{vm}` runs an old VMM, which types only the US layout");
+            return Err(Failure::new(Reason::FailedPrecondition, cause)
+                .with_remedy(format!("renew it with `clusterctl vm refresh {vm}`")));
+        }
+    }
+    let request = SendKeysRequest { keyboard, ..request };
     vms.supervisor.send_keys(vm, request).await.map_err(|error| match error {
         // Not `unavailable`: a client that retries would type the first keys twice.
         VmError::Process { status, .. } if is_transport_error(&status) => {

@@ -156,8 +156,12 @@ mod tests {
         assert_eq!(subject("Nodes.SetSecret", &secret).unwrap(), "ipmi");
         let join = v1::JoinRequest { token: "hidden".into(), ..v1::JoinRequest::default() };
         assert_eq!(subject("Membership.Join", &join), None);
-        let keys =
-            v1::SendKeysRequest { vm: "web".into(), keys: vec!["a".into()], text: "hidden".into() };
+        let keys = v1::SendKeysRequest {
+            vm: "web".into(),
+            keys: vec!["a".into()],
+            text: "hidden".into(),
+            keyboard: "de".into(),
+        };
         assert_eq!(subject("Displays.SendKeys", &keys).unwrap(), "web");
         let migrate = v1::MigrateVmRequest {
             vm: "web".into(),

@@ -8,8 +8,9 @@ use futures::{Stream, StreamExt as _};
 use proto::Name;
 use proto::v1::vm_display_client::VmDisplayClient;
 use proto::v1::{DisplayInput, ScreenPart, ScreenshotRequest, SendKeysRequest};
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::{Live, Supervisor, VmError, client};
 
@@ -29,11 +30,25 @@ impl Supervisor {
         name: &Name,
         input: impl Stream<Item = Vec<u8>> + Send + 'static,
     ) -> Result<BoxStream<'static, Result<Vec<u8>, VmError>>, VmError> {
+        self.connect_display_with_layout(name, "us", input).await
+    }
+
+    /// [`Self::connect_display`] with the VMM's name of the layout for the viewer's clipboard.
+    pub async fn connect_display_with_layout(
+        &self,
+        name: &Name,
+        layout: &str,
+        input: impl Stream<Item = Vec<u8>> + Send + 'static,
+    ) -> Result<BoxStream<'static, Result<Vec<u8>, VmError>>, VmError> {
         const ACTION: &str = "showing the display";
         let live = self.live(name)?;
         let mut client = client_of(&live);
         let messages = input.map(|data| DisplayInput { vm: String::new(), data });
-        let opened = tokio::time::timeout(LIMIT, client.connect_display(messages)).await;
+        let mut request = Request::new(messages);
+        if let Ok(layout) = layout.parse::<AsciiMetadataValue>() {
+            request.metadata_mut().insert(vm_process::KEYBOARD_HEADER, layout);
+        }
+        let opened = tokio::time::timeout(LIMIT, client.connect_display(request)).await;
         let opened = opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
         let output = opened.map_err(|status| live.refused(ACTION, status))?.into_inner();
         let output = output.map(move |message| match message {
@@ -47,6 +62,15 @@ impl Supervisor {
     pub async fn read_screen(&self, name: &Name) -> Result<ScreenPart, VmError> {
         let live = self.live(name)?;
         live.answer("reading the screen", LIMIT, join_parts(client_of(&live))).await
+    }
+
+    /// Whether the VM's process applies this layout. One of release 0.2.0 would type as on a US keyboard.
+    pub async fn knows_layout(&self, name: &Name, layout: &str) -> Result<bool, VmError> {
+        let live = self.live(name)?;
+        let no_keys = SendKeysRequest { keyboard: layout.to_owned(), ..SendKeysRequest::default() };
+        let mut client = client_of(&live);
+        let answer = live.answer("typing", LIMIT, client.send_keys(no_keys)).await?;
+        Ok(answer.keyboard == layout)
     }
 
     /// Has no time limit: typing takes as long as the guest needs. Dropping the future stops it.

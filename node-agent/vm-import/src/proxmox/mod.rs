@@ -9,7 +9,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-use proto_types::{CpuModel, SmbiosSpec, TimeSpan, is_tag};
+use proto_types::{CpuModel, KeyboardLayout, SmbiosSpec, TimeSpan, is_tag};
 
 use self::config::{Config, properties};
 use crate::draft::{self, Draft, Sockets};
@@ -131,6 +131,15 @@ fn setting(draft: &mut Draft<'_>, key: &str, value: &str) {
         "tablet" if draft.is_pc() => {
             draft.set(key, value, &format!("tablet = {on}"), |spec| spec.tablet = Some(on));
         }
+        "keyboard" if draft.is_pc() => match KeyboardLayout::from_proxmox_word(value) {
+            Some(layout) => {
+                let detail = format!("keyboard = {}", layout.word());
+                draft.set(key, value, &detail, |spec| spec.keyboard = Some(layout));
+            }
+            None => {
+                draft.ignore(key, value, "Holdfast lacks this layout: text is typed as for `us`")
+            }
+        },
         "vmgenid" if draft.is_pc() => draft.ignore(key, value, "the VM gets a new generation ID"),
         "machine" | "scsihw" if draft.is_pc() => draft.mapped(key, value, draft::OWN_SLOTS),
         "usb" if config::property(value, "host", "host") == Some("spice") => {

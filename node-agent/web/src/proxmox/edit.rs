@@ -36,9 +36,9 @@ async fn context(call: &Call, vm: &Vm) -> Result<Context> {
     })
 }
 
-/// Whether a disk's `backup` option is given, but the cluster's level does not allow that key yet.
-async fn ignores_backup(call: &Call, params: &Params) -> bool {
-    if !params.0.values().any(|value| value.contains("backup=")) {
+/// Whether `keyboard` or a disk's `backup` is given, but the cluster's level does not allow it yet.
+async fn lacks_level(call: &Call, params: &Params) -> bool {
+    if !params.0.iter().any(|(key, value)| key == "keyboard" || value.contains("backup=")) {
         return false;
     }
     let status = api!(UpgradesClient, call.client).status(proto::v1::UpgradeStatusRequest {}).await;
@@ -49,14 +49,17 @@ fn apply(
     spec: &mut VmSpec,
     params: Params,
     context: &Context,
-    ignores_backup: bool,
+    lacks_level: bool,
 ) -> Result<config::Applied> {
     let mut applied = config::apply(spec, params, context)?;
-    for disk in spec.disks.iter_mut().filter(|disk| ignores_backup && disk.backup.is_some()) {
+    for disk in spec.disks.iter_mut().filter(|disk| lacks_level && disk.backup.is_some()) {
         disk.backup = None;
         applied.warnings.push(
             "`backup=0` has no effect until the upgrade is finished: set it again then".to_owned(),
         );
+    }
+    if let Some(layout) = spec.keyboard.take_if(|_| lacks_level) {
+        spec.proxmox.insert("keyboard".to_owned(), layout.proxmox_word().to_owned());
     }
     Ok(applied)
 }
@@ -114,9 +117,8 @@ pub(super) async fn create(call: &Call, node: &str, mut params: Params) -> Resul
     let text = format!("name = \"{name}\"\nvmid = {vmid}\nmemory = \"512MiB\"\n");
     let empty = VmSpec { vmid: Some(vmid), ..VmSpec::new(name, ByteSize(512 << 20)) };
     let mut spec = empty.clone();
-    let ignores_backup = ignores_backup(call, &params).await;
-    let mut applied =
-        apply(&mut spec, params, &context(call, &Vm::default()).await?, ignores_backup)?;
+    let lacks_level = lacks_level(call, &params).await;
+    let mut applied = apply(&mut spec, params, &context(call, &Vm::default()).await?, lacks_level)?;
     let created = loop {
         let document = config::rewrite(&text, &empty, &spec)?;
         let request = CreateVmRequest {
@@ -159,12 +161,12 @@ pub(super) async fn update(call: &Call, vm: &Vm, mut params: Params) -> Result<R
     let (digest, reverted) = (params.take("digest"), params.take("revert"));
     params.ignore(&["background_delay", "storage"]);
     let context = context(call, vm).await?;
-    let ignores_backup = ignores_backup(call, &params).await;
+    let lacks_level = lacks_level(call, &params).await;
     let apply = |spec: &mut VmSpec| {
         if let Some(keys) = &reverted {
             config::revert(spec, &vms::parse_document(&vm.document)?, keys, &context)?;
         }
-        apply(spec, params.clone(), &context, ignores_backup)
+        apply(spec, params.clone(), &context, lacks_level)
     };
     let (mut applied, pending) = change(call, vm, digest.as_deref(), apply).await?;
     for (key, image) in &applied.destroy {

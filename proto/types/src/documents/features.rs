@@ -120,6 +120,7 @@ pub const FEATURES: &[Feature] = &[
     Feature { key: "storage.pools.overcommit_limit", word: None, since: Level::TWO },
     Feature { key: "node.links", word: None, since: Level::TWO },
     Feature { key: "vm.snapshots", word: None, since: Level::TWO },
+    Feature { key: "vm.keyboard", word: None, since: Level::TWO },
     Feature { key: "vm.disks.backup", word: None, since: Level::TWO },
     Feature { key: "backups.scratch_dir", word: None, since: Level::TWO },
     Feature { key: "storage.pools.thin", word: None, since: Level::TWO },

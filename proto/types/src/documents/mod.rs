@@ -8,6 +8,7 @@ mod cluster;
 mod cpu;
 mod features;
 mod firewall;
+mod keyboard;
 mod mappings;
 mod networks;
 mod nfs;
@@ -40,6 +41,7 @@ pub use firewall::{
     AddressSet, FirewallAction, FirewallDirection, FirewallDocument, FirewallDocuments,
     FirewallPolicy, FirewallProtocol, FirewallRule, FirewallScope, RuleGroup, VmFirewallDocument,
 };
+pub use keyboard::KeyboardLayout;
 pub use mappings::{MappingKind, MappingSpec, MappingsDocument};
 pub use networks::{NetworkSpec, NetworksDocument};
 pub use nfs::{NfsShare, NfsVersion};

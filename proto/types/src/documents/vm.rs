@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::cloud_init::CloudInitSpec;
 use super::cpu::CPU_FLAGS_MAX;
+use super::keyboard::KeyboardLayout;
 use super::parse::{Document, DocumentError, Faults, check, parse};
 use super::pc::{
     CdromBus, DiskBus, DisplayKind, GuestOs, MachineType, NicModel, NumaSpec, Passthrough, RtcBase,
@@ -22,7 +23,7 @@ table! {
     /// A virtual machine. The file name is the VM name. These changes apply immediately to a
     /// running VM: removing entries from `disks`, `cdroms` and `nics`, or appending new ones;
     /// device limits (`iops`, `bandwidth`); `cpus`, up to `cpus_max`; `memory`, between its value
-    /// at start and `memory_max`; `description`, `tags`, `protected`, `snapshots` and `startup`; and `ha`,
+    /// at start and `memory_max`; `description`, `tags`, `protected`, `keyboard`, `snapshots` and `startup`; and `ha`,
     /// except `ha.after` and `ha.ready`, which apply from the next start. To change anything else,
     /// stop the VM or use `--pending`.
     pub struct VmSpec {
@@ -81,6 +82,10 @@ table! {
         /// Add a USB tablet, so that the guest's pointer follows the pointer of the console.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         tablet: Option<bool>, otherwise "true if the VM has a display";
+        /// Keyboard layout that the guest uses. `vm send-keys` and the console's paste type text
+        /// in it. It does not change the guest's own setting.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        keyboard: Option<KeyboardLayout>, otherwise "`us`";
         /// Time that the real-time clock shows when the VM starts: UTC, or the node's local time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         rtc: Option<RtcBase>, otherwise "`local` for Windows, else `utc`";
@@ -665,6 +670,7 @@ impl VmSpec {
             os: None,
             display: None,
             tablet: None,
+            keyboard: None,
             rtc: None,
             hyperv: None,
             nested: false,
@@ -703,6 +709,7 @@ impl VmSpec {
             tags: other.tags.clone(),
             vmid: other.vmid,
             protected: other.protected,
+            keyboard: other.keyboard,
             startup: other.startup.clone(),
             snapshots: other.snapshots.clone(),
             proxmox: other.proxmox.clone(),

@@ -13,6 +13,7 @@ fn example(kind: DocumentKind) -> &'static str {
             "name = \"web\"\ncpus = 2\ncpus_max = 4\nmemory = \"1GiB\"\nmemory_max = \"16TiB\"\n\
              cpu = \"host\"\ncpu_flags = [\"+aes\"]\ncdroms = [\"a/iso\"]\n\
              description = \"shop\"\ntags = [\"prod\"]\nvmid = 100\ntemplate = true\nprotected = true\n\
+             keyboard = \"de-ch\"\n\
              [proxmox]\nostype = \"l26\"\n\
              [snapshots]\nschedule = 'daily'\ntimezone = 'UTC'\nkeep = 2\nkeep_daily = 1\n\
              keep_weekly = 1\nkeep_monthly = 1\n\

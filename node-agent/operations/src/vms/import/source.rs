@@ -100,7 +100,7 @@ impl<'a> Reader<'a> {
     fn reviewed(&self, plan: Result<Plan, Error>) -> Result<Plan, Failure> {
         let mut plan = plan.map_err(|error| self.failure(error))?;
         if self.level() < Level::TWO {
-            ignore_backup_options(&mut plan);
+            ignore_level_two_keys(&mut plan);
         }
         review::choose_names(&mut plan, self.destination)?;
         Handle::current().block_on(review::check(self.import, &mut plan))?;
@@ -303,10 +303,13 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn ignore_backup_options(plan: &mut Plan) {
+fn ignore_level_two_keys(plan: &mut Plan) {
     plan.spec.disks.iter_mut().for_each(|disk| disk.backup = None);
+    plan.spec.keyboard = None;
     let Report { mapped, ignored, .. } = &mut plan.report;
-    for line in mapped.extract_if(.., |line| line.key.ends_with(".backup")) {
+    for line in
+        mapped.extract_if(.., |line| line.key.ends_with(".backup") || line.key == "keyboard")
+    {
         ignored.push(Setting::new(&line.key, &line.value, "the cluster's upgrade is not finished"));
     }
 }

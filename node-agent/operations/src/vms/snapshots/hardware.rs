@@ -96,6 +96,7 @@ fn merge(present: VmSpec, saved: VmSpec) -> VmSpec {
         vmid: present.vmid,
         template: present.template,
         protected: present.protected,
+        keyboard: present.keyboard,
         startup: present.startup,
         snapshots: present.snapshots,
         proxmox: present.proxmox,

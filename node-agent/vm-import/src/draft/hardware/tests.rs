@@ -42,6 +42,8 @@ fn a_proxmox_vm_keeps_its_buses_identity_and_boot_order() {
     let spec = imported(&format!("{WINDOWS}{more}"));
     assert!(spec.has_tpm() && spec.has_secure_boot());
     assert!(!spec.has_local_rtc() && !spec.has_display());
+    let keyboard = |name: &str| imported(&format!("{WINDOWS}keyboard: {name}\n")).keyboard;
+    assert_eq!((keyboard("sv"), keyboard("hu")), (Some(proto_types::KeyboardLayout::Se), None));
     let lsi = imported(&WINDOWS.replace("virtio-scsi-single", "lsi"));
     assert_eq!(devices(&lsi).0[0], Sata);
 }

@@ -68,6 +68,7 @@ pub(super) fn show(spec: &VmSpec, shown: &mut Map<String, Value>) {
     put("bios", Value::from(if spec.boot.uefi { "ovmf" } else { "seabios" }));
     put("cpu", cpu::show(spec).into());
     put("startup", startup(spec).into());
+    put("keyboard", spec.keyboard.map_or("", proto::KeyboardLayout::proxmox_word).into());
     if spec.boot.uefi {
         put("efidisk0", stored(spec, "efidisk0").into());
     }
@@ -134,6 +135,12 @@ pub(super) fn set(spec: &mut VmSpec, key: &str, value: Option<&str>) -> Result<(
             );
         }
         "boot" => store(spec, key, text),
+        // A layout that Holdfast lacks is only stored.
+        "keyboard" => {
+            spec.keyboard = proto::KeyboardLayout::from_proxmox_word(text);
+            let unknown = if spec.keyboard.is_none() { text } else { "" };
+            store(spec, key, unknown);
+        }
         _ if HARMLESS.contains(&key) => store(spec, key, text),
         _ => match FIXED.iter().find(|(fixed, _)| *fixed == key) {
             Some((_, allowed)) if value.is_none_or(|value| allowed.contains(&value)) => {

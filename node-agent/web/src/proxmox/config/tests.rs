@@ -41,6 +41,7 @@ fn settings_are_read_back_as_they_were_written() {
         ("startup", "order=2,up=30,down=60"),
         ("boot", "order=virtio1;ide2"),
         ("agent", "1"),
+        ("keyboard", "fr-be"),
         ("tags", "a;b"),
     ];
     let (text, applied) = edited(NATIVE, &settings).unwrap();
@@ -54,6 +55,9 @@ fn settings_are_read_back_as_they_were_written() {
     );
     assert_eq!((vm.nics[2].network.as_str(), vm.nics[2].vlan), ("lan", Some(10)));
     assert_eq!(vm.cloud_init.unwrap().ssh_keys, ["ssh-ed25519 AA+A ann@x"]);
+    assert_eq!(vm.keyboard, Some(proto::KeyboardLayout::Be));
+    let (other, _) = edited(&text, &[("keyboard", "hu")]).unwrap();
+    assert_eq!((spec(&other).keyboard, shown(&other)["keyboard"].as_str()), (None, Some("hu")));
     assert_eq!(applied.warnings, [NO_FIREWALL]);
     assert_eq!(edited(&text, &settings).unwrap().0, text);
 

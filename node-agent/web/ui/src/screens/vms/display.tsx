@@ -1,18 +1,21 @@
 import { ClipboardPaste, Keyboard, Maximize } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { action } from "../../actions/action";
-import { clusterctl } from "../../actions/command";
+import { clusterctl, option } from "../../actions/command";
 import { ActionButton } from "../../actions/controls";
 import { api, url } from "../../api/client";
 import type { Vm } from "../../api/schema";
 import { Button } from "../../components/button";
-import { CheckField, TextField } from "../../components/form";
+import { CheckField, SelectField, TextField } from "../../components/form";
 import { Empty, Notice } from "../../components/states";
 import { Status } from "../../components/status";
 import { can } from "../../session";
+import { KEYBOARDS } from "./keyboards";
 import type { Viewer, ViewerState } from "./viewer";
 
 const LABELS = { connecting: "Connecting…", connected: "Connected", reconnecting: "Reconnecting…" };
+
+const LAYOUTS = [{ value: "", label: "As in the VM's options" }, ...KEYBOARDS];
 
 const pasteText = (vm: Vm) =>
   action({
@@ -22,11 +25,17 @@ const pasteText = (vm: Vm) =>
     icon: ClipboardPaste,
     needs: "Displays.SendKeys",
     vm,
-    description: "The text is typed as on a US keyboard: up to 4096 ASCII characters.",
-    initial: { text: "" },
-    form: (form) => <TextField label="Text" rows={5} mono required {...form.bind("text")} />,
+    description: "The text is typed on the VM's keyboard, with up to 4096 keys.",
+    initial: { text: "", keyboard: "" },
+    form: (form) => (
+      <>
+        <TextField label="Text" rows={5} mono required {...form.bind("text")} />
+        <SelectField label="Keyboard layout of the guest" options={LAYOUTS} {...form.bind("keyboard")} />
+      </>
+    ),
     // The text may be a password.
-    command: () => clusterctl("vm", "send-keys", vm.name, "--text-file", "-"),
+    command: ({ keyboard }) =>
+      clusterctl("vm", "send-keys", vm.name, option("--keyboard", keyboard), "--text-file", "-"),
     run: (values, signal) => api.post(url`/vms/${vm.name}/send-keys`, values, { signal }),
   });
 

@@ -2,6 +2,7 @@
 
 import { CheckField, NumberField, SelectField, TextField } from "../../../components/form";
 import { can } from "../../../session";
+import { KEYBOARDS } from "../keyboards";
 import { Columns, More, SizeField } from "../parts";
 import { listOf, parseSize, unlessDefault } from "../spec";
 import { edit, type Subject } from "./edit";
@@ -127,6 +128,8 @@ export const FIRMWARE = [
   { value: "uefi", label: "UEFI" },
 ];
 
+export const LAYOUTS = [{ value: "", label: "Default (US)" }, ...KEYBOARDS];
+
 export function editOptions(subject: Subject) {
   const { vm, spec } = subject;
   const { boot = {}, startup = {} } = spec;
@@ -139,6 +142,7 @@ export function editOptions(subject: Subject) {
       protected: spec.protected ?? false,
       firmware: boot.uefi ? "uefi" : "bios",
       cmdline: boot.cmdline ?? "",
+      keyboard: String(spec.keyboard ?? ""),
       onBoot: String(startup.on_boot ?? ""),
       order: startup.order ?? NaN,
       delay: startup.delay ?? "",
@@ -160,6 +164,7 @@ export function editOptions(subject: Subject) {
             <TextField label="Delay after its start" hint="Such as 30s." {...form.bind("delay")} />
           </Columns>
         )}
+        {vm.display && <SelectField label="Keyboard layout" options={LAYOUTS} {...form.bind("keyboard")} />}
         <CheckField label="Protect against deletion" {...form.bind("protected")} />
       </>
     ),
@@ -169,6 +174,7 @@ export function editOptions(subject: Subject) {
       protected: unlessDefault(values.protected, false, spec.protected),
       "boot.uefi": unlessDefault(values.firmware === "uefi", false, boot.uefi),
       "boot.cmdline": values.cmdline,
+      keyboard: values.keyboard,
       "startup.on_boot": values.onBoot && values.onBoot === "true",
       "startup.order": values.order,
       "startup.delay": values.delay.trim(),

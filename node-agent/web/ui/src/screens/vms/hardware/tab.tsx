@@ -12,7 +12,7 @@ import { Drives, Nics } from "./devices";
 import { Disks } from "./disks";
 import type { Subject } from "./edit";
 import { editMachine, machineFacts } from "./machine";
-import { editCompute, editHa, editOptions, ON_BOOT } from "./settings";
+import { editCompute, editHa, editOptions, LAYOUTS, ON_BOOT } from "./settings";
 
 function Settings(props: { title: string; edit: Action; items: [string, ComponentChildren][] }) {
   return (
@@ -68,6 +68,7 @@ function Cards({ subject }: { subject: Subject }) {
             ["Command line", boot.cmdline && <code>{boot.cmdline}</code>],
             ["At node boot", ON_BOOT.find(({ value }) => value === String(startup.on_boot ?? ""))?.label],
             ["Start order", startup.order],
+            ["Keyboard layout", spec.keyboard && LAYOUTS.find(({ value }) => value === spec.keyboard)?.label],
             ["Protected", spec.protected ? "Yes" : "No"],
             ["Tags", vm.tags.length > 0 ? <Tags tags={vm.tags} /> : "None"],
           ]}
