@@ -177,6 +177,14 @@ pub(crate) enum Noun {
         after_help = "Examples:\n  clusterctl top\n  clusterctl top --sort disk --node node2\n  clusterctl top -o json"
     )]
     Top(top::Args),
+    /// Write a support bundle: status, configuration and logs, without secrets
+    ///
+    /// It collects what it can within --timeout (default: 60s), also without a quorum or an agent,
+    /// and lists the rest. Run it as root on a node to include that node's logs.
+    #[command(
+        after_help = "Examples:\n  clusterctl report\n  clusterctl report /tmp/node1.tar.gz --timeout 20s"
+    )]
+    Report(crate::commands::report::Args),
     /// Manage realms: logins through LDAP, Active Directory and OpenID Connect
     #[command(subcommand)]
     Realm(crate::commands::realm::Command),

@@ -15,6 +15,7 @@ pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod notification;
 pub(crate) mod realm;
+pub(crate) mod report;
 pub(crate) mod storage;
 pub(crate) mod task;
 pub(crate) mod top;
@@ -64,6 +65,8 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Noun::Audit(command) => audit::run(&Session::open(&global).await?, command).await,
         Noun::Task(command) => task::run(&Session::open(&global).await?, command).await,
         Noun::Top(args) => top::run(&Session::open(&global).await?, args).await,
+        // It also works without an agent.
+        Noun::Report(args) => report::run(&global, args).await,
         Noun::Web(command) => web::run(&Session::open(&global).await?, command).await,
         Noun::Ui(args) => ui::run(&Session::open(&global).await?, args).await,
         Noun::User(command) => user::run(&Session::open(&global).await?, command).await,
