@@ -2,12 +2,13 @@
 //! Software Developer's Manual".
 //!
 //! It has transmit checksums, TCP segmentation, VLAN tags and filters, and jumbo frames. Its link is always up, and it
-//! interrupts by INTx without delay. It cannot ask its driver to announce the VM after a migration; the RARP frames that
-//! the VM process writes to the tap do that.
+//! interrupts by INTx; `pacing.rs` has the delays of `q35-2`. It cannot ask its driver to announce the VM after a
+//! migration; the RARP frames that the VM process writes to the tap do that.
 
 mod eeprom;
 mod engine;
 mod offload;
+mod pacing;
 mod phy;
 mod receive;
 mod registers;
@@ -20,14 +21,18 @@ use std::sync::{Arc, Mutex};
 use vmm_sys_util::eventfd::{EFD_NONBLOCK, EventFd};
 
 use self::engine::{Card, Mover, State};
-use self::registers::{Registers, TAIL, TCTL, TRANSMIT_RING};
-use super::{Backend, Device, DeviceState, Resources, dwords};
+use self::pacing::Pacing;
+use self::registers::{RCTL, Registers, TAIL, TCTL, TRANSMIT_RING};
+use super::{Backend, Device, DeviceState, Resources, Version, dwords};
+use crate::gate::boottime_ns;
 use crate::pci::{Bar, Identity, PciConfig, PciError, PciFunction, ROM_BAR};
 use crate::virtio::worker::Worker;
 use crate::virtio::{Backing, DeviceError, NetConfig, NicStatus, RateLimits, Throttle};
 
 const NAME: &str = "e1000";
 const VERSION: u16 = 1;
+/// The saved state of `q35-2` has the pacing after the registers.
+const PACED_VERSION: u16 = 2;
 
 const VENDOR: u16 = 0x8086;
 const DEVICE: u16 = 0x100e;
@@ -42,11 +47,20 @@ const IO_DATA: u64 = 4;
 /// The same for every option ROM, since nodes may have different ones.
 const ROM_BYTES: u32 = 1 << 20;
 
-/// A card on the first queue of the tap. It uses no vhost-net, and cannot tell its guest an MTU.
+/// A card of `q35-1` on the first queue of the tap. It uses no vhost-net, and cannot tell its guest an MTU.
 ///
 /// # Errors
 /// [`PciError::Device`] if the tap cannot be set up.
 pub fn card(resources: &Resources, config: NetConfig) -> Result<Box<dyn PciFunction>, PciError> {
+    card_for(Version::V1, resources, config)
+}
+
+/// As [`card`], for this version of the machine.
+pub(crate) fn card_for(
+    version: Version,
+    resources: &Resources,
+    config: NetConfig,
+) -> Result<Box<dyn PciFunction>, PciError> {
     let NetConfig { tap, mac, .. } = config;
     let failed = |what: &'static str| {
         move |source| DeviceError::Backend { device: NAME.to_owned(), what, source }
@@ -68,8 +82,9 @@ pub fn card(resources: &Resources, config: NetConfig) -> Result<Box<dyn PciFunct
     config.add_bar(MEMORY_BAR, Bar::Memory32 { bytes: 0x2_0000, prefetchable: false });
     config.add_bar(IO_BAR, Bar::Io(64));
     config.add_intx();
+    let pacing = (version >= Version::V2).then(Pacing::default);
     let card = Arc::new(Card {
-        state: Mutex::new(State { registers: Registers::new(mac), starved: true }),
+        state: Mutex::new(State { registers: Registers::new(mac), starved: true, pacing }),
         irq: config.irq().clone(),
         memory: resources.memory.clone(),
         tap,
@@ -107,28 +122,47 @@ impl Device for E1000 {
 
     fn pause(&mut self) {
         drop(self.worker.take());
+        self.card.set_running(false);
     }
 
     fn resume(&mut self) -> Result<(), DeviceError> {
         if self.worker.is_none() {
-            let worker = Worker::start(NAME, Mover::new(self.card.clone()))
+            let worker = Mover::new(self.card.clone())
+                .and_then(|mover| Worker::start(NAME, mover))
                 .map_err(|source| DeviceError::Worker { device: NAME.to_owned(), source })?;
             self.worker = Some(worker);
+            self.card.set_running(true);
             self.card.wake();
         }
         Ok(())
     }
 
     fn reset(&mut self) {
-        self.card.change(|state| state.registers = Registers::new(self.mac));
+        self.card.change(|state| {
+            state.registers = Registers::new(self.mac);
+            state.pacing = state.pacing.map(|_| Pacing::default());
+        });
     }
 
     fn save(&self) -> Result<DeviceState, DeviceError> {
-        DeviceState::encode(NAME, VERSION, &self.card.lock().registers)
+        let state = self.card.lock();
+        match state.pacing {
+            None => DeviceState::encode(NAME, VERSION, &state.registers),
+            Some(pacing) => DeviceState::encode(NAME, PACED_VERSION, &(&state.registers, pacing)),
+        }
     }
 
     fn restore(&mut self, state: &DeviceState) -> Result<(), DeviceError> {
-        let registers: Registers = state.decode(NAME, VERSION)?;
+        let is_paced = self.card.lock().pacing.is_some();
+        let (registers, pacing) = if is_paced {
+            let (registers, pacing): (Registers, Pacing) = state.decode(NAME, PACED_VERSION)?;
+            (registers, Some(pacing))
+        } else {
+            (state.decode::<Registers>(NAME, VERSION)?, None)
+        };
+        if pacing.is_some_and(|pacing| !pacing.is_valid()) {
+            return Err(DeviceState::invalid(NAME, "a delay is too long"));
+        }
         if !registers.is_valid() {
             return Err(DeviceState::invalid(NAME, "its register file has the wrong length"));
         }
@@ -136,7 +170,7 @@ impl Device for E1000 {
             let (saved, here) = (Backing::Nic(registers.mac), Backing::Nic(self.mac));
             return Err(DeviceState::invalid(NAME, format!("it is for {saved}, not for {here}")));
         }
-        self.card.change(|state| state.registers = registers);
+        self.card.change(|state| (state.registers, state.pacing) = (registers, pacing));
         Ok(())
     }
 }
@@ -181,12 +215,16 @@ impl PciFunction for E1000 {
             return;
         }
         let mut has_work = false;
-        self.card.change(|State { registers, starved }| {
+        self.card.change(|State { registers, starved, pacing }| {
             for (at, value) in dwords::written(offset, data) {
                 match register_at(registers, bar, at) {
                     Some(register) => {
                         registers.write(register, value);
                         has_work |= [TCTL, TRANSMIT_RING + TAIL].contains(&register);
+                        if let Some(pacing) = pacing.as_mut().filter(|_| register == RCTL) {
+                            pacing.hold_frames(boottime_ns());
+                            has_work = true;
+                        }
                     }
                     None if at == IO_ADDRESS => registers.io_address = value,
                     None => {}

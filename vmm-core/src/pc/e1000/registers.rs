@@ -13,6 +13,7 @@ pub(super) const EERD: usize = 0x0014;
 pub(super) const MDIC: usize = 0x0020;
 pub(super) const VET: usize = 0x0038;
 pub(super) const ICR: usize = 0x00c0;
+pub(super) const ITR: usize = 0x00c4;
 pub(super) const ICS: usize = 0x00c8;
 pub(super) const IMS: usize = 0x00d0;
 pub(super) const IMC: usize = 0x00d8;

@@ -148,7 +148,8 @@ impl PciRoot {
                 Loose::Other(pc::ahci::cdrom(&resources, disc)?)
             }
             (NewDevice::Nic(config), _, NicModel::E1000) => {
-                Loose::Other(pc::e1000::card(&resources, config)?)
+                let version = self.lock().q35.as_ref().map(|q35| q35.version).unwrap_or_default();
+                Loose::Other(pc::e1000::card_for(version, &resources, config)?)
             }
         })
     }
