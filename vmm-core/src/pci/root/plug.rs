@@ -175,7 +175,10 @@ impl PciRoot {
     }
 
     /// Adds a device to a machine that is being assembled. Its image is not locked yet.
-    pub(crate) fn add_on(
+    ///
+    /// # Errors
+    /// [`PciError`] if no slot is free, or this machine type has no such device.
+    pub fn add_on(
         &self,
         device: NewDevice,
         bus: DriveBus,

@@ -155,7 +155,10 @@ impl PciRoot {
     }
 
     /// Adds a function at a place of bus 0 that [`layout`] reserves for it.
-    pub(crate) fn add_function(
+    ///
+    /// # Errors
+    /// [`PciError::OtherChipset`] if this is not the bus of a Q35 machine.
+    pub fn add_function(
         &self,
         slot: u8,
         function: u8,
