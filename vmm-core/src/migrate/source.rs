@@ -585,7 +585,11 @@ impl<'a> Session<'a> {
                 that the VM runs");
         }
         Migrated {
-            total: self.begin.elapsed(),
+            // Without the time that `handed_over` took while the VM already ran on the target.
+            total: running.as_ref().map_or_else(
+                |_| self.begin.elapsed(),
+                |downtime| stop.duration_since(self.begin) + *downtime,
+            ),
             downtime: running.ok(),
             paused_before_commit: wanted.paused,
             bytes: wanted.bytes,

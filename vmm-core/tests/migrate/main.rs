@@ -45,6 +45,7 @@ struct Hooks<'a> {
     hands_over: bool,
     /// What `handed_over` was told.
     downtimes: Vec<Option<Duration>>,
+    handed_over_at: Option<std::time::Instant>,
 }
 
 impl Hooks<'_> {
@@ -58,6 +59,7 @@ impl Hooks<'_> {
             before_pause: Box::new(|| {}),
             hands_over: false,
             downtimes: Vec::new(),
+            handed_over_at: None,
         }
     }
 
@@ -82,6 +84,8 @@ impl SourceHooks for Hooks<'_> {
 
     fn handed_over(&mut self, downtime: Option<Duration>) {
         self.downtimes.push(downtime);
+        self.handed_over_at = Some(std::time::Instant::now());
+        std::thread::sleep(std::time::Duration::from_millis(50));
     }
 
     fn commit(&mut self, wanted: &CommitWanted) -> Commit {

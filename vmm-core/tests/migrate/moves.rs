@@ -316,8 +316,11 @@ fn only_a_handover_lets_the_target_run_and_it_is_prepared_after_the_flush() {
         });
         let (incoming, options) =
             (FakeIncoming::new(memory(64)), (&source_options(), &target_options()));
+        let begin = std::time::Instant::now();
         let (migrated, ready) = migrate_over(sides(), &vm, incoming, options, &mut hooks);
-        assert!(asked.get() && migrated.unwrap().downtime.is_some());
+        let migrated = migrated.unwrap();
+        assert!(asked.get() && migrated.downtime.is_some());
+        assert!(hooks.handed_over_at.is_none_or(|at| migrated.total <= at - begin));
         assert_eq!(ready.unwrap().is_handed_over(), hands_over);
         assert_eq!(hooks.downtimes.len(), usize::from(hands_over));
     }
