@@ -42,7 +42,7 @@ impl Accel {
             // beside them.
             Self::Tcg => &[
                 "-accel",
-                "tcg,thread=multi,tb-size=256",
+                "tcg,thread=multi",
                 "-cpu",
                 "EPYC,+svm,+npt,-xsave,-aes,-pclmulqdq,-ssse3,-sse4.1,-sse4.2,-sha-ni",
             ],

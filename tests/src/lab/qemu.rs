@@ -85,7 +85,18 @@ fn cpu_arguments(state: &State, number: u32) -> Vec<String> {
     {
         model.push_str(",-hypervisor");
     }
+    if let Some(emulator) = arguments.iter_mut().find(|word| word.starts_with("tcg,")) {
+        *emulator = format!("{emulator},tb-size={}", translation_cache_mib());
+    }
     arguments
+}
+
+/// When this cache is full, QEMU translates all code again, and the node stalls for seconds. A Debian node that migrates
+/// guests fills 256 MiB in about a minute. Only the used part takes memory.
+fn translation_cache_mib() -> u64 {
+    let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let total_kib = meminfo.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok());
+    (total_kib.unwrap_or(0) / 1024 / 16).clamp(256, 2000)
 }
 
 /// The kernel command line, the log port and the disk, which differ between light and Debian machines.
