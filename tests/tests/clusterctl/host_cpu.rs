@@ -23,7 +23,8 @@ fn a_level_and_flags_apply(machines: &Machines) {
     machines.ctl("vm set db --cpu x86-64-v2 --cpu-flags +avx512_4fmaps").good();
     machines.ctl("vm start db").refused(4, &["n3: the node's CPU lacks", "avx512_4fmaps"]);
 
-    machines.ctl("vm set db --cpu-flags -avx").good();
+    // The CPU of an emulated node has no level.
+    machines.ctl("vm set db --cpu baseline --cpu-flags +cx16,-popcnt").good();
     machines.ctl("vm start db").good();
     let target = if machines.wait_runs("db", |_| true) == "n3" { "n1" } else { "n3" };
     machines.ctl(&format!("vm migrate db {target}")).good();
@@ -31,6 +32,6 @@ fn a_level_and_flags_apply(machines: &Machines) {
     let launch: serde_json::Value = serde_json::from_slice(&launch).unwrap();
     let leaves = launch["launch"]["cpuid"].as_array().unwrap();
     let ecx = leaves.iter().find(|leaf| leaf["function"] == 1).unwrap()["ecx"].as_u64().unwrap();
-    let (fma, sse4_2, avx) = (1_u64 << 12, 1_u64 << 20, 1_u64 << 28);
-    assert_eq!(ecx & (fma | sse4_2 | avx), sse4_2);
+    let (cx16, popcnt) = (1_u64 << 13, 1_u64 << 23);
+    assert_eq!(ecx & (cx16 | popcnt), cx16);
 }
