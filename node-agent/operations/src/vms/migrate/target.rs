@@ -35,6 +35,7 @@ pub async fn prepare(
     let networks = target.store.networks(Consistency::Linearizable).await?;
     let settings = target.store.settings(Consistency::Stale).await?;
     target.supervisor.set_overcommit(settings.memory.overcommit);
+    target.supervisor.set_level(target.store.cluster().level());
     let deadline_ns = target.lease.deadline_ns();
     let prepared = incoming(target)
         .passing(fenced)
@@ -75,6 +76,7 @@ pub async fn check(
     let networks = target.store.networks(Consistency::Linearizable).await?;
     let settings = target.store.settings(Consistency::Stale).await?;
     target.supervisor.set_overcommit(settings.memory.overcommit);
+    target.supervisor.set_level(target.store.cluster().level());
     let checks = incoming(target).check(message, &pools, &networks).await?;
     Ok(checks)
 }
