@@ -230,13 +230,16 @@ impl Image {
                 found(hole);
             }
         };
+        // Before 2.2.2, ZFS can report data that was just written as a hole, and a copy would lose it.
+        const ZFS_MAGIC: libc::__fsword_t = 0x2fc1_2fc1;
+        let is_zfs = super::sparse::file_system(&self.file)?.f_type == ZFS_MAGIC;
         self.each_part(0, bytes, |offset, Part { at, length }| {
             let Some(at) = at else {
                 add(offset, offset + length);
                 return Ok(());
             };
             let mut done = 0;
-            while done < length {
+            while done < length && !is_zfs {
                 let data = self.seek_from(at + done, libc::SEEK_DATA)?;
                 let data = data.map_or(length, |data| (data - at).min(length));
                 add(offset + done, offset + data);
