@@ -11,7 +11,7 @@ use std::thread::{Builder, JoinHandle};
 
 use kvm_bindings::{
     KVMIO, kvm_clear_dirty_log, kvm_dirty_log, kvm_ioeventfd, kvm_irq_level, kvm_irq_routing,
-    kvm_irqfd, kvm_regs, kvm_sregs, kvm_userspace_memory_region,
+    kvm_irqfd, kvm_msrs, kvm_regs, kvm_sregs, kvm_userspace_memory_region,
 };
 use vmm_sys_util::ioctl::{_IOC_NONE, _IOC_READ, _IOC_WRITE, ioctl_expr};
 
@@ -58,9 +58,13 @@ pub const KVM_RUN: u64 = request::<()>(_IOC_NONE, 0x80);
 const KVM_SMI: u64 = request::<()>(_IOC_NONE, 0xb7);
 const KVM_KVMCLOCK_CTRL: u64 = request::<()>(_IOC_NONE, 0xad);
 
-/// To run a vCPU, and to say where it has crashed.
-const RUNNING: [u64; 3] =
-    [KVM_RUN, request::<kvm_regs>(_IOC_READ, 0x81), request::<kvm_sregs>(_IOC_READ, 0x83)];
+/// To run a vCPU, to say where it has crashed, and to read the Hyper-V crash MSRs.
+const RUNNING: [u64; 4] = [
+    KVM_RUN,
+    request::<kvm_regs>(_IOC_READ, 0x81),
+    request::<kvm_sregs>(_IOC_READ, 0x83),
+    request::<kvm_msrs>(_IOC_READ | _IOC_WRITE, 0x88),
+];
 
 /// What a driver's doings bring about: interrupts and their routes, doorbells, and memory that comes and goes.
 const WIRING: [u64; 7] = [
@@ -140,7 +144,7 @@ mod tests {
 
     #[test]
     fn requests_are_the_kernels() {
-        assert_eq!(RUNNING, [0xae80, 0x8090_ae81, 0x8138_ae83]);
+        assert_eq!(RUNNING, [0xae80, 0x8090_ae81, 0x8138_ae83, 0xc008_ae88]);
         let wiring = [
             0x4008_ae61,
             0x4008_ae6a,

@@ -57,12 +57,17 @@ const ATTEMPTS: [Attempt; 16] = [
 ];
 
 /// What some kinds of threads do, and which. It is done to no descriptor, so it fails where it is let through.
-const DEEDS: [(&str, [i64; 2], &[Kind]); 6] = [
+const DEEDS: [(&str, [i64; 2], &[Kind]); 7] = [
     ("connects", [libc::SYS_connect, 0], &[Kind::Outgoing]),
     ("takes a connection", [libc::SYS_accept4, 0], &[Kind::Incoming]),
     ("sends a descriptor", [libc::SYS_sendmsg, 0], &OF_THE_HOST),
     ("runs a vCPU", [libc::SYS_ioctl, KVM_RUN.cast_signed()], &[Kind::Vcpu]),
     ("sets a vCPU's registers", [libc::SYS_ioctl, 0x4090_ae82], &OF_THE_HOST),
+    (
+        "reads a vCPU's MSRs",
+        [libc::SYS_ioctl, 0xc008_ae88],
+        &[Kind::Vcpu, Kind::Outgoing, Kind::Incoming, Kind::Helper],
+    ),
     ("raises an interrupt", [libc::SYS_ioctl, 0x4008_ae61], &Kind::ALL),
 ];
 /// No guest works on these.
