@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use cluster::Consistency;
-use proto::{DiskFormat, Name, Reason, VmSpec, parse_image};
+use proto::{DiskFormat, Level, Name, Reason, VmSpec, parse_image};
 use toml_edit::{DocumentMut, value};
 use vmm_core::virtio::Qcow2Header;
 
@@ -17,8 +17,8 @@ use crate::store::{Store, Versioned};
 use crate::supervisor::{Launch, Supervisor};
 use crate::task::TaskContext;
 
-/// Most bytes of disks that move live: what is known of each of their pages takes the VM's process 100 MiB a TiB.
-const BYTES_MAX: u64 = 1 << 40;
+/// The most TiB of disks that a VM process of an earlier release may move: its bitmaps take 100 MiB for each, holes included.
+const OLD_VMM_TIB_MAX: u64 = 1;
 
 /// A disk that no other node reaches.
 #[derive(Debug, Clone)]
@@ -65,6 +65,17 @@ impl LocalDisks {
         let pools = store.open_pools(Consistency::Stale).await?;
         let found = tokio::task::spawn_blocking(move || Self::find(&launch, &pools, process.pid));
         let found = found.await.map_err(|error| Failure::new(Reason::Internal, error))??;
+        let bytes: u64 = found.disks.iter().map(|disk| disk.moved.size_bytes).sum();
+        if bytes > OLD_VMM_TIB_MAX << 40
+            && (store.cluster().level() < Level::TWO || supervisor.runs_old_vmm(vm))
+        {
+            let cause = format!(
+                "VM `{vm}` cannot migrate live: its disks in local pools exceed \
+                 {OLD_VMM_TIB_MAX} TiB, which needs feature level 2 and the current VMM"
+            );
+            let remedy = format!("upgrade all nodes, and run `clusterctl vm refresh {vm}`");
+            return Err(Failure::new(Reason::NotMigratable, cause).with_remedy_after("; ", remedy));
+        }
         let found = Self { format: known, ..found };
         found.document(store, vm).await?;
         Ok(found)
@@ -129,14 +140,6 @@ impl LocalDisks {
             let used_bytes = file.blocks() * 512;
             let moved = MovedDisk { index, size_bytes, used_bytes };
             found.push(LocalDisk { image: disk.image.clone(), inode: file.ino(), moved });
-        }
-        if found.iter().map(|disk| disk.moved.size_bytes).sum::<u64>() > BYTES_MAX {
-            let cause = format!(
-                "VM `{}` cannot migrate live: its disks in local pools exceed 1 TiB",
-                launch.name
-            );
-            return Err(Failure::new(Reason::NotMigratable, cause)
-                .with_remedy_after("; ", "stop the VM and copy the disks to a shared pool"));
         }
         let files = &launch.spec.boot;
         let files = [&files.kernel, &files.initrd, &files.firmware].into_iter().flatten();
