@@ -5552,7 +5552,7 @@ export interface components {
              * @default true
              */
             power_on?: boolean;
-            /** @description Memory reserved for the host, for example "2GiB". The rest is available for VM placement. A change does not affect running VMs. Constraint: at most 16TiB. Default: `reserve_memory_mib` in node-agent.toml. */
+            /** @description Memory reserved for the host, for example "2GiB", in addition to the agent's own reserve (`reserve_memory_mib` in node-agent.toml). The rest is available for VM placement. A change does not affect running VMs. Constraint: at most 16TiB. Default: none. */
             reserved_memory?: string | number;
             /** @description Temperature in degrees Celsius at which the node counts as overheated, on any sensor. Regardless of this setting, a node is overheated when a sensor is within 5 degrees of its own critical limit. VMs are moved off an overheated node, and it receives only VMs that no other node can run. Constraint: 30 to 120. Default: none. */
             temperature_limit?: number;
@@ -6433,12 +6433,17 @@ export interface components {
             name: string;
         };
         SendKeysRequest: {
+            /** @description the guest's keyboard layout, such as `de`; empty: `keyboard` in the VM's document */
+            keyboard?: string;
             /** @description pressed one after the other: a key such as `enter`, or a combination such as `ctrl-alt-delete` */
             keys?: string[];
-            /** @description typed before `keys`, as on a US keyboard */
+            /** @description typed before `keys` */
             text?: string;
         };
-        SendKeysResponse: Record<string, never>;
+        SendKeysResponse: {
+            /** @description that of the request; empty if an older node ignored it */
+            keyboard: string;
+        };
         /** @description Who the caller is, and the caller's rights now. A token's role limit is already applied. */
         Session: {
             /** @description allowed without a grant, such as `Vms.Start` */
@@ -7026,6 +7031,8 @@ export interface components {
             generation: number;
             /** @description absent: it does not run, or its owner has not said */
             guest_agent?: components["schemas"]["GuestAgent"];
+            /** @description The crash that its guest has reported, such as "kernel panic". Empty: none since its last reset, or its owner has not said. */
+            guest_crash: string;
             ha: boolean;
             id: string;
             /** @description paused because its node's lease ended */
@@ -7139,7 +7146,7 @@ export interface components {
         };
         /**
          * vms/NAME.toml
-         * @description A virtual machine. The file name is the VM name. These changes apply immediately to a running VM: removing entries from `disks`, `cdroms` and `nics`, or appending new ones; device limits (`iops`, `bandwidth`); `cpus`, up to `cpus_max`; `memory`, between its value at start and `memory_max`; `description`, `tags`, `protected`, `snapshots` and `startup`; and `ha`, except `ha.after` and `ha.ready`, which apply from the next start. To change anything else, stop the VM or use `--pending`.
+         * @description A virtual machine. The file name is the VM name. These changes apply immediately to a running VM: removing entries from `disks`, `cdroms` and `nics`, or appending new ones; device limits (`iops`, `bandwidth`); `cpus`, up to `cpus_max`; `memory`, between its value at start and `memory_max`; `description`, `tags`, `protected`, `keyboard`, `snapshots` and `startup`; and `ha`, except `ha.after` and `ha.ready`, which apply from the next start. To change anything else, stop the VM or use `--pending`.
          */
         VmDocument: {
             /** @description Boot settings: direct kernel boot, a custom firmware image, or UEFI. Without `kernel` or `firmware`, the node's firmware (SeaBIOS or OVMF) boots the first disk. Default: BIOS boot from the first disk. */
@@ -7222,11 +7229,16 @@ export interface components {
                 user_data?: string;
             };
             /**
-             * @description CPU model presented to the guest. `baseline`: the features common to all nodes of the same CPU vendor, so the VM can migrate between them. `host`: all features of the node's CPU; the VM migrates live only to nodes that have all of it.
+             * @description CPU model presented to the guest. `baseline`: the features common to all nodes of the same CPU vendor, so the VM can migrate between them. `host`: all features of the node's CPU; the VM migrates live only to nodes that have all of it. `x86-64-v2`, `x86-64-v3` or `x86-64-v4`: the VM runs only on nodes that have this level, and sees the baseline of those nodes.
              * @default baseline
              * @enum {string}
              */
-            cpu?: "baseline" | "host";
+            cpu?: "baseline" | "host" | "x86-64-v2" | "x86-64-v3" | "x86-64-v4";
+            /**
+             * @description CPU features by their names in /proc/cpuinfo or QEMU, for example `["+aes", "-avx512f"]`. With `+`, the VM runs only on nodes that have the feature. `-` hides the feature, and those that depend on it. Constraint: at most 128 flags.
+             * @default []
+             */
+            cpu_flags?: string[];
             /**
              * @description For each vCPU, the host CPU that it runs on. Needs a Q35 machine, and rules out vCPU hot-plug. Constraint: CPU numbers from 0 to 1023.
              * @default []
@@ -7309,7 +7321,7 @@ export interface components {
                 /** @description Liveness probe, in the same format as `ready`. If the guest has responded once and then does not respond for `heartbeat_limit`, it is considered hung and the VM is restarted as after a crash. Default: none. */
                 heartbeat?: string;
                 /**
-                 * @description How long `heartbeat` can fail before the VM is restarted. Set it longer than a shutdown from inside the guest takes, because the guest agent stops early in the shutdown. Constraint: 10s to 1h.
+                 * @description How long `heartbeat` can fail before the VM is restarted. Set it longer than a shutdown from inside the guest takes, because the guest agent stops early in the shutdown. A guest that has reported a crash is restarted after this long without disk I/O. Constraint: 10s to 1h.
                  * @default 60s
                  */
                 heartbeat_limit?: string;
@@ -7336,10 +7348,15 @@ export interface components {
             /** @description Offer the Hyper-V enlightenments, which make Windows faster. Needs a Q35 machine. Default: true for Windows. */
             hyperv?: boolean;
             /**
-             * @description Machine type. `virt`: a minimal machine with virtio devices and a serial console. `q35-1`: a PC with a graphical console and devices that need no extra drivers. `vm create` replaces `q35` with its newest version, so that upgrades do not change the guest's hardware. Default: `q35` if `os` is set, else `virt`.
+             * @description Keyboard layout that the guest uses. `vm send-keys` and the console's paste type text in it. It does not change the guest's own setting. Default: `us`.
              * @enum {string}
              */
-            machine?: "virt" | "q35" | "q35-1";
+            keyboard?: "us" | "gb" | "de" | "de-ch" | "fr" | "fr-ch" | "be" | "es" | "it" | "pt" | "br" | "se" | "no" | "dk" | "fi" | "pl";
+            /**
+             * @description Machine type. `virt`: a minimal machine with virtio devices and a serial console. `q35-1` and `q35-2`: versions of a PC with a graphical console and devices that need no extra drivers. `vm create` replaces `q35` with its newest version, so that upgrades do not change the guest's hardware. A stored `q35` means `q35-1`. Default: `q35` if `os` is set, else `virt`.
+             * @enum {string}
+             */
+            machine?: "virt" | "q35" | "q35-1" | "q35-2";
             /** @description Guest memory, for example "4GiB". The VM uses at most this much node memory, plus a small overhead for its process. On a running VM, you can raise it up to `memory_max` (hot-plug), or lower it again if the guest releases the memory, but not below its value at start. Constraint: at least 64MiB, in whole MiB, at most 16TiB. */
             memory: string | number;
             /** @description Maximum `memory` for hot-plug, at most 16 times `memory`. Hot-plug requires a virtio-mem driver in the guest (Linux 5.8 or later); other guests get the added memory when the VM is restarted. Some guests, including Debian 12, use added memory only if they run qemu-guest-agent or have `memhp_default_state=online_movable` on the kernel command line. That parameter also makes hot-unplug most reliable on any Linux guest. Constraint: at least `memory`, in whole MiB, at most 16TiB. Default: `memory`. */

@@ -133,6 +133,7 @@ export const LAYOUTS = [{ value: "", label: "Default (US)" }, ...KEYBOARDS];
 export function editOptions(subject: Subject) {
   const { vm, spec } = subject;
   const { boot = {}, startup = {} } = spec;
+  const keyboard: string = spec.keyboard ?? "";
   return edit(subject, {
     label: "Edit",
     title: `Options of ${vm.name}`,
@@ -142,7 +143,7 @@ export function editOptions(subject: Subject) {
       protected: spec.protected ?? false,
       firmware: boot.uefi ? "uefi" : "bios",
       cmdline: boot.cmdline ?? "",
-      keyboard: String(spec.keyboard ?? ""),
+      keyboard,
       onBoot: String(startup.on_boot ?? ""),
       order: startup.order ?? NaN,
       delay: startup.delay ?? "",

@@ -8841,7 +8841,8 @@ var MODELS = [DEFAULT, { value: "virtio", label: "virtio-net" }, { value: "e1000
 var MACHINES = [
   DEFAULT,
   { value: "virt", label: "virt: serial console and virtio" },
-  { value: "q35-1", label: "q35-1: a PC with a display" }
+  { value: "q35-2", label: "q35-2: a PC with a display" },
+  { value: "q35-1", label: "q35-1: the earlier version of the PC" }
 ];
 var SWITCH = [DEFAULT, { value: "true", label: "On" }, { value: "false", label: "Off" }];
 var isPc = (spec) => spec.machine ? spec.machine !== "virt" : !!spec.os;
@@ -8850,7 +8851,7 @@ function machineFacts(spec) {
   const uefiWindows = spec.os === "windows" && !!spec.boot?.uefi && !!spec.disks?.length;
   const onOff = (on) => on ? "On" : "Off";
   return [
-    ["Type", spec.machine ?? "q35"],
+    ["Type", spec.machine && spec.machine !== "q35" ? spec.machine : "q35-1"],
     ["Guest system", SYSTEMS.find(({ value }) => value === spec.os)?.label],
     ["Display", spec.display === "none" ? "None" : "VGA"],
     ["Boot order", spec.boot?.order?.join(", ")],
@@ -8928,6 +8929,26 @@ function editMachine(subject) {
   });
 }
 
+// src/screens/vms/keyboards.ts
+var KEYBOARDS = [
+  { value: "be", label: "Belgian" },
+  { value: "br", label: "Brazilian" },
+  { value: "dk", label: "Danish" },
+  { value: "gb", label: "English (UK)" },
+  { value: "us", label: "English (US)" },
+  { value: "fi", label: "Finnish" },
+  { value: "fr", label: "French" },
+  { value: "de", label: "German" },
+  { value: "it", label: "Italian" },
+  { value: "no", label: "Norwegian" },
+  { value: "pl", label: "Polish" },
+  { value: "pt", label: "Portuguese" },
+  { value: "es", label: "Spanish" },
+  { value: "se", label: "Swedish" },
+  { value: "fr-ch", label: "Swiss French" },
+  { value: "de-ch", label: "Swiss German" }
+];
+
 // src/screens/vms/hardware/settings.tsx
 import { Fragment as Fragment69, jsx as jsx93, jsxs as jsxs84 } from "./lib-preact-3d10af82.js";
 var sizeText2 = (size) => /^\d+$/.test(String(size)) ? `${parseSize(size) / 1024}KiB` : String(size ?? "");
@@ -8941,7 +8962,8 @@ function editCompute(subject) {
       memory: sizeText2(spec.memory),
       cpusMax: spec.cpus_max ?? NaN,
       memoryMax: sizeText2(spec.memory_max),
-      cpu: spec.cpu ?? "baseline"
+      cpu: spec.cpu ?? "baseline",
+      cpuFlags: spec.cpu_flags?.join(", ") ?? ""
     },
     form: (form) => /* @__PURE__ */ jsxs84(Fragment69, { children: [
       /* @__PURE__ */ jsxs84(Columns, { children: [
@@ -8956,11 +8978,15 @@ function editCompute(subject) {
           label: "CPU model",
           options: [
             { value: "baseline", label: "Baseline: can migrate between nodes" },
+            { value: "x86-64-v2", label: "x86-64-v2: only nodes with SSE4.2" },
+            { value: "x86-64-v3", label: "x86-64-v3: only nodes with AVX2" },
+            { value: "x86-64-v4", label: "x86-64-v4: only nodes with AVX-512" },
             { value: "host", label: "Host: all features, fewer migration targets" }
           ],
           ...form.bind("cpu")
         }
-      )
+      ),
+      /* @__PURE__ */ jsx93(TextField, { label: "CPU flags", hint: "+aes requires a feature, -avx512f hides one.", ...form.bind("cpuFlags") })
     ] }),
     valid: ({ cpus, memory }) => cpus > 0 && parseSize(memory) > 0,
     edits: (values) => ({
@@ -8968,7 +8994,8 @@ function editCompute(subject) {
       memory: values.memory,
       cpus_max: values.cpusMax,
       memory_max: values.memoryMax,
-      cpu: unlessDefault(values.cpu, "baseline", spec.cpu)
+      cpu: unlessDefault(values.cpu, "baseline", spec.cpu),
+      cpu_flags: listOf2(values.cpuFlags)
     })
   });
 }
@@ -9041,9 +9068,11 @@ var FIRMWARE = [
   { value: "bios", label: "BIOS" },
   { value: "uefi", label: "UEFI" }
 ];
+var LAYOUTS = [{ value: "", label: "Default (US)" }, ...KEYBOARDS];
 function editOptions(subject) {
   const { vm, spec } = subject;
   const { boot = {}, startup = {} } = spec;
+  const keyboard = spec.keyboard ?? "";
   return edit(subject, {
     label: "Edit",
     title: `Options of ${vm.name}`,
@@ -9053,6 +9082,7 @@ function editOptions(subject) {
       protected: spec.protected ?? false,
       firmware: boot.uefi ? "uefi" : "bios",
       cmdline: boot.cmdline ?? "",
+      keyboard,
       onBoot: String(startup.on_boot ?? ""),
       order: startup.order ?? NaN,
       delay: startup.delay ?? ""
@@ -9069,6 +9099,7 @@ function editOptions(subject) {
         /* @__PURE__ */ jsx93(NumberField, { label: "Start order", hint: "Lower numbers start first.", min: 0, ...form.bind("order") }),
         /* @__PURE__ */ jsx93(TextField, { label: "Delay after its start", hint: "Such as 30s.", ...form.bind("delay") })
       ] }),
+      vm.display && /* @__PURE__ */ jsx93(SelectField, { label: "Keyboard layout", options: LAYOUTS, ...form.bind("keyboard") }),
       /* @__PURE__ */ jsx93(CheckField, { label: "Protect against deletion", ...form.bind("protected") })
     ] }),
     edits: (values) => ({
@@ -9077,6 +9108,7 @@ function editOptions(subject) {
       protected: unlessDefault(values.protected, false, spec.protected),
       "boot.uefi": unlessDefault(values.firmware === "uefi", false, boot.uefi),
       "boot.cmdline": values.cmdline,
+      keyboard: values.keyboard,
       "startup.on_boot": values.onBoot && values.onBoot === "true",
       "startup.order": values.order,
       "startup.delay": values.delay.trim()
@@ -9923,8 +9955,9 @@ import { Compass as Compass2, ListChecks as ListChecks3 } from "./lib-lucide-a0a
 // src/screens/vms/display.tsx
 import { ClipboardPaste as ClipboardPaste2, Keyboard, Maximize } from "./lib-lucide-a0a83696.js";
 import { useEffect as useEffect19, useRef as useRef11, useState as useState23 } from "./lib-preact-3d10af82.js";
-import { jsx as jsx100, jsxs as jsxs91 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment74, jsx as jsx100, jsxs as jsxs91 } from "./lib-preact-3d10af82.js";
 var LABELS2 = { connecting: "Connecting\u2026", connected: "Connected", reconnecting: "Reconnecting\u2026" };
+var LAYOUTS2 = [{ value: "", label: "As in the VM's options" }, ...KEYBOARDS];
 var pasteText = (vm) => action({
   label: "Paste text\u2026",
   title: `Type text into ${vm.name}`,
@@ -9932,11 +9965,14 @@ var pasteText = (vm) => action({
   icon: ClipboardPaste2,
   needs: "Displays.SendKeys",
   vm,
-  description: "The text is typed as on a US keyboard: up to 4096 ASCII characters.",
-  initial: { text: "" },
-  form: (form) => /* @__PURE__ */ jsx100(TextField, { label: "Text", rows: 5, mono: true, required: true, ...form.bind("text") }),
+  description: "The text is typed on the VM's keyboard, with up to 4096 keys.",
+  initial: { text: "", keyboard: "" },
+  form: (form) => /* @__PURE__ */ jsxs91(Fragment74, { children: [
+    /* @__PURE__ */ jsx100(TextField, { label: "Text", rows: 5, mono: true, required: true, ...form.bind("text") }),
+    /* @__PURE__ */ jsx100(SelectField, { label: "Keyboard layout of the guest", options: LAYOUTS2, ...form.bind("keyboard") })
+  ] }),
   // The text may be a password.
-  command: () => clusterctl("vm", "send-keys", vm.name, "--text-file", "-"),
+  command: ({ keyboard }) => clusterctl("vm", "send-keys", vm.name, option("--keyboard", keyboard), "--text-file", "-"),
   run: (values, signal11) => api.post(url`/vms/${vm.name}/send-keys`, values, { signal: signal11 })
 });
 function Display({ vm }) {
@@ -10022,7 +10058,7 @@ function DocumentTab({ vm }) {
 
 // src/screens/vms/hardware/devices.tsx
 import { ArrowUpFromLine, Disc3 as Disc33, Plus as Plus16, Unplug } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment74, jsx as jsx102, jsxs as jsxs92 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment75, jsx as jsx102, jsxs as jsxs92 } from "./lib-preact-3d10af82.js";
 function editNic(subject, at, all) {
   const networks = all.map(({ name }) => name);
   const onOverlay = ({ network }) => all.some((it) => it.name === network && isOverlay(it));
@@ -10042,7 +10078,7 @@ function editNic(subject, at, all) {
       trunks: nic?.trunks?.join(", ") ?? "",
       bandwidth: sizeText2(nic?.bandwidth)
     },
-    form: (form) => /* @__PURE__ */ jsxs92(Fragment74, { children: [
+    form: (form) => /* @__PURE__ */ jsxs92(Fragment75, { children: [
       /* @__PURE__ */ jsx102(
         SelectField,
         {
@@ -10200,7 +10236,7 @@ function Drives({ subject }) {
 
 // src/screens/vms/hardware/disks.tsx
 import { ArrowRightLeft as ArrowRightLeft5, Maximize2, Plus as Plus17, Unplug as Unplug2 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment75, jsx as jsx103, jsxs as jsxs93 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment76, jsx as jsx103, jsxs as jsxs93 } from "./lib-preact-3d10af82.js";
 var poolOf = (disk) => disk?.image.split("/")[0];
 function PoolField2({ form, except }) {
   const pools = (usePools().data?.pools ?? []).filter(({ name }) => name !== except);
@@ -10228,15 +10264,15 @@ var NEW_DISK = {
 function AddFields({ form, hasBuses }) {
   const isNew = form.values.source === NEW_DISK.source;
   const images = imageOptions(useImages(!isNew), "disk");
-  return /* @__PURE__ */ jsxs93(Fragment75, { children: [
+  return /* @__PURE__ */ jsxs93(Fragment76, { children: [
     /* @__PURE__ */ jsx103(Segmented, { label: "Source", options: [NEW_DISK.source, "Existing image"], ...form.bind("source") }),
-    isNew ? /* @__PURE__ */ jsxs93(Fragment75, { children: [
+    isNew ? /* @__PURE__ */ jsxs93(Fragment76, { children: [
       /* @__PURE__ */ jsx103(PoolField2, { form }),
       /* @__PURE__ */ jsxs93(Columns, { children: [
         /* @__PURE__ */ jsx103(SizeField, { label: "Size", required: true, ...form.bind("size") }),
         /* @__PURE__ */ jsx103(TextField, { label: "Name", required: true, pattern: "[\\w.\\-]+", ...form.bind("name") })
       ] })
-    ] }) : /* @__PURE__ */ jsxs93(Fragment75, { children: [
+    ] }) : /* @__PURE__ */ jsxs93(Fragment76, { children: [
       /* @__PURE__ */ jsx103(
         SelectField,
         {
@@ -10289,7 +10325,7 @@ var change2 = (subject, disk) => edit(subject, {
     iops: disk.iops ?? NaN,
     bandwidth: sizeText2(disk.bandwidth)
   },
-  form: (form) => /* @__PURE__ */ jsxs93(Fragment75, { children: [
+  form: (form) => /* @__PURE__ */ jsxs93(Fragment76, { children: [
     /* @__PURE__ */ jsxs93(Columns, { children: [
       /* @__PURE__ */ jsx103(NumberField, { label: "Requests per second", min: 10, placeholder: "No limit", ...form.bind("iops") }),
       /* @__PURE__ */ jsx103(SizeField, { label: "Bytes per second", placeholder: "No limit", ...form.bind("bandwidth") })
@@ -10340,7 +10376,7 @@ var move = ({ vm }, disk) => action({
   vm,
   description: "The VM can keep running while its disk is copied.",
   initial: { pool: "", delete_source: false },
-  form: (form) => /* @__PURE__ */ jsxs93(Fragment75, { children: [
+  form: (form) => /* @__PURE__ */ jsxs93(Fragment76, { children: [
     /* @__PURE__ */ jsx103(PoolField2, { form, except: poolOf(disk) }),
     /* @__PURE__ */ jsx103(CheckField, { label: "Delete the old image afterwards", ...form.bind("delete_source") })
   ] }),
@@ -10426,7 +10462,7 @@ function cloudInitFacts({ spec: { cloud_init: init } }) {
 }
 function Cards({ subject }) {
   const { vm, spec } = subject;
-  const { boot = {}, ha = {}, startup = {} } = spec;
+  const { boot = {}, ha = {}, startup = {}, cpu = "baseline" } = spec;
   const limit = (most) => most ? `, up to ${most} with hot-plug` : "";
   return /* @__PURE__ */ jsxs94("div", { class: "split", children: [
     /* @__PURE__ */ jsxs94("div", { class: "stack", children: [
@@ -10438,7 +10474,8 @@ function Cards({ subject }) {
           items: [
             ["vCPUs", `${spec.cpus ?? 1}${limit(spec.cpus_max)}`],
             ["Memory", bytes(parseSize(spec.memory)) + limit(spec.memory_max && bytes(parseSize(spec.memory_max)))],
-            ["CPU model", spec.cpu === "host" ? "Host" : "Baseline"]
+            ["CPU model", cpu === "host" ? "Host" : cpu === "baseline" ? "Baseline" : cpu],
+            ["CPU flags", spec.cpu_flags?.join(", ")]
           ]
         }
       ),
@@ -10458,6 +10495,7 @@ function Cards({ subject }) {
             ["Command line", boot.cmdline && /* @__PURE__ */ jsx104("code", { children: boot.cmdline })],
             ["At node boot", ON_BOOT.find(({ value }) => value === String(startup.on_boot ?? ""))?.label],
             ["Start order", startup.order],
+            ["Keyboard layout", spec.keyboard && LAYOUTS.find(({ value }) => value === spec.keyboard)?.label],
             ["Protected", spec.protected ? "Yes" : "No"],
             ["Tags", vm.tags.length > 0 ? /* @__PURE__ */ jsx104(Tags, { tags: vm.tags }) : "None"]
           ]
@@ -10532,7 +10570,7 @@ function PendingChanges({ vm }) {
 
 // src/screens/vms/placement.tsx
 import { Eye, EyeOff } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment76, jsx as jsx106, jsxs as jsxs95 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment77, jsx as jsx106, jsxs as jsxs95 } from "./lib-preact-3d10af82.js";
 var MOBILITY = {
   live: "It can move while it runs",
   cold: "It has to be stopped to move",
@@ -10607,7 +10645,7 @@ function Outlook({ vm, why }) {
 function Placement({ vm }) {
   const stored2 = useDocument2(vm.name).data;
   const settings = stored2?.value ? [editHa({ vm, spec: stored2.value, revision: stored2.revision }, "Settings")] : [];
-  return /* @__PURE__ */ jsx106(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs95(Fragment76, { children: [
+  return /* @__PURE__ */ jsx106(Loaded, { from: useResource(url`/vms/${vm.name}/explain`, { everyMs: 1e4 }), children: (why) => /* @__PURE__ */ jsxs95(Fragment77, { children: [
     /* @__PURE__ */ jsx106(Outlook, { vm, why }),
     /* @__PURE__ */ jsx106(Card, { title: "Where it can run", description: "The best nodes come first.", flush: true, children: /* @__PURE__ */ jsx106(Table, { label: "Nodes", rows: why.places, columns: columns2(why.places), rowKey: (place) => place.node }) }),
     /* @__PURE__ */ jsxs95("div", { class: "split", children: [
@@ -10648,7 +10686,7 @@ function Placement({ vm }) {
 
 // src/screens/vms/snapshots.tsx
 import { Camera, Clock, Trash2 as Trash219, Undo2 as Undo25 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment77, jsx as jsx107, jsxs as jsxs96 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment78, jsx as jsx107, jsxs as jsxs96 } from "./lib-preact-3d10af82.js";
 var take = (vm) => action({
   label: "Take snapshot",
   title: `Take a snapshot of ${vm.name}`,
@@ -10656,7 +10694,7 @@ var take = (vm) => action({
   needs: "Vms.CreateSnapshot",
   vm,
   initial: { snapshot: "", description: "", memory: false },
-  form: (form) => /* @__PURE__ */ jsxs96(Fragment77, { children: [
+  form: (form) => /* @__PURE__ */ jsxs96(Fragment78, { children: [
     /* @__PURE__ */ jsx107(TextField, { label: "Name", required: true, pattern: NAME_PATTERN, hint: NAME_HINT, ...form.bind("snapshot") }),
     /* @__PURE__ */ jsx107(TextField, { label: "Description", rows: 2, ...form.bind("description") }),
     vm.phase === "started" && /* @__PURE__ */ jsx107(
@@ -10688,7 +10726,7 @@ function schedule(subject) {
       keep_weekly: stored2?.keep_weekly ?? NaN,
       keep_monthly: stored2?.keep_monthly ?? NaN
     },
-    form: (form) => /* @__PURE__ */ jsxs96(Fragment77, { children: [
+    form: (form) => /* @__PURE__ */ jsxs96(Fragment78, { children: [
       /* @__PURE__ */ jsx107(TextField, { label: "When", hint: "Such as hourly or 02:30. Empty: never.", ...form.bind("schedule") }),
       /* @__PURE__ */ jsx107(TextField, { label: "Time zone", placeholder: "UTC", ...form.bind("timezone") }),
       /* @__PURE__ */ jsx107(NumberField, { label: "Keep newest", min: 1, max: 64, placeholder: "7", ...form.bind("keep") }),
@@ -10713,7 +10751,7 @@ function restore2(vm, { name, complete, unattributed, restores, leaves, memory_b
     when: complete && !unattributed,
     confirm: `Everything that was written to the disks since ${dateTime(taken_unix_ms)} is lost.`,
     initial: { hardware: true, memory: true },
-    form: (form) => /* @__PURE__ */ jsxs96(Fragment77, { children: [
+    form: (form) => /* @__PURE__ */ jsxs96(Fragment78, { children: [
       restores.length > 0 && /* @__PURE__ */ jsx107(CheckField, { label: "Restore the hardware settings", hint: restores.join(", "), ...form.bind("hardware") }),
       memory_bytes > 0 && form.values.hardware && /* @__PURE__ */ jsx107(CheckField, { label: "Resume from the saved memory at the next start", ...form.bind("memory") }),
       /* @__PURE__ */ jsxs96(Notice, { children: [
@@ -10761,7 +10799,7 @@ var columns3 = (vm) => [
   {
     title: "Snapshot",
     wrap: true,
-    cell: (it) => /* @__PURE__ */ jsxs96(Fragment77, { children: [
+    cell: (it) => /* @__PURE__ */ jsxs96(Fragment78, { children: [
       /* @__PURE__ */ jsxs96("div", { class: "name", title: it.parent && `Descends from ${it.parent}`, children: [
         /* @__PURE__ */ jsx107("span", { class: "mono muted vm-notes", "aria-hidden": "true", children: it.lines }),
         it.name,
@@ -10817,7 +10855,7 @@ function Snapshots({ vm }) {
 
 // src/screens/vms/summary.tsx
 import { Cpu as Cpu3, HardDrive as HardDrive4, MemoryStick as MemoryStick3, Network as Network2 } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment78, jsx as jsx108, jsxs as jsxs97 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment79, jsx as jsx108, jsxs as jsxs97 } from "./lib-preact-3d10af82.js";
 function Current({ vm: { usage, cpus, memory_bytes } }) {
   if (!usage) return null;
   return /* @__PURE__ */ jsxs97("div", { class: "grid small", children: [
@@ -10846,7 +10884,7 @@ var addressesOf2 = ({ nics, guest_agent: agent }) => [.../* @__PURE__ */ new Set
 function Summary2({ vm }) {
   const tags = vm.tags.map((tag) => /* @__PURE__ */ jsx108("a", { class: "tag", href: url`/vms?tag=${tag}`, children: tag }, tag));
   const events2 = /* @__PURE__ */ jsx108(Card, { title: "Recent events", flush: true, children: /* @__PURE__ */ jsx108(EventList, { events: vm.events.slice(-6) }) });
-  return /* @__PURE__ */ jsxs97(Fragment78, { children: [
+  return /* @__PURE__ */ jsxs97(Fragment79, { children: [
     /* @__PURE__ */ jsx108(Current, { vm }),
     /* @__PURE__ */ jsxs97("div", { class: "split", children: [
       /* @__PURE__ */ jsxs97("div", { class: "stack", children: [
@@ -10879,7 +10917,7 @@ function Summary2({ vm }) {
 }
 
 // src/screens/vms/page.tsx
-import { Fragment as Fragment79, jsx as jsx109, jsxs as jsxs98 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment80, jsx as jsx109, jsxs as jsxs98 } from "./lib-preact-3d10af82.js";
 var tasksOf = (vm, tasks = []) => tasks.filter((task) => /^(vm\.|backup\.(create|restore|verify)$)/.test(task.kind) && task.subject === vm.name);
 function Tasks({ vm }) {
   return /* @__PURE__ */ jsx109(Card, { flush: true, children: /* @__PURE__ */ jsx109(Loaded, { from: useTasks(1e3), children: ({ tasks }) => tasksOf(vm, tasks).length > 0 ? /* @__PURE__ */ jsx109(TaskTable, { tasks: tasksOf(vm, tasks) }) : /* @__PURE__ */ jsx109(Empty, { icon: ListChecks3, title: "No recent tasks", children: "Starts, migrations and snapshots of this VM appear here with their logs." }) }) });
@@ -10916,9 +10954,13 @@ function Body2({ vm, name, tab }) {
     ({ id }) => id === "display" ? showsDisplay(vm) : !vm.template || !["console", "ha"].includes(id)
   ).filter(({ id }) => id !== "backups" || can("Backups.List", vm));
   const tone = toneOf(vm.phase);
-  return /* @__PURE__ */ jsxs98(Fragment79, { children: [
+  return /* @__PURE__ */ jsxs98(Fragment80, { children: [
     /* @__PURE__ */ jsx109(Tabs, { current: tab, tabs: tabs.map((it) => ({ ...it, href: url`/vms/${name}` + (it.id && `/${it.id}`) })) }),
     vm.isolated && /* @__PURE__ */ jsx109(Notice, { tone: "warn", children: "Paused because its node lost contact with the cluster. It resumes by itself, unless it has failed over." }),
+    vm.guest_crash && /* @__PURE__ */ jsxs98(Notice, { tone: "danger", children: [
+      "The guest crashed and has not rebooted: ",
+      vm.guest_crash
+    ] }),
     vm.pause_reason && !vm.isolated && /* @__PURE__ */ jsxs98(Notice, { tone: "warn", children: [
       "Paused until there is space: ",
       vm.pause_reason
@@ -10932,13 +10974,13 @@ function Body2({ vm, name, tab }) {
 function VmPage({ name, tab }) {
   const resource = useVm(name);
   const vm = resource.data;
-  return /* @__PURE__ */ jsxs98(Fragment79, { children: [
+  return /* @__PURE__ */ jsxs98(Fragment80, { children: [
     /* @__PURE__ */ jsx109(
       PageHeader,
       {
         title: vm?.name ?? name,
         back: { label: "Virtual machines", href: "/vms" },
-        badges: vm && /* @__PURE__ */ jsxs98(Fragment79, { children: [
+        badges: vm && /* @__PURE__ */ jsxs98(Fragment80, { children: [
           /* @__PURE__ */ jsx109(VmStatus, { vm }),
           vm.ha && /* @__PURE__ */ jsx109(Badge, { children: "HA" }),
           vm.protected && /* @__PURE__ */ jsx109(Badge, { title: "It cannot be deleted", children: "Protected" }),
@@ -11013,7 +11055,7 @@ var navigation = () => ROUTES.filter(isAllowed).flatMap(({ nav, path }) => nav ?
 
 // src/shell/palette.tsx
 import { HardDrive as HardDrive5, LogOut as LogOut2, Monitor as Monitor7, Search as Search3, Server as Server3, Zap } from "./lib-lucide-a0a83696.js";
-import { Fragment as Fragment80 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment81 } from "./lib-preact-3d10af82.js";
 import { useEffect as useEffect20, useState as useState24 } from "./lib-preact-3d10af82.js";
 
 // src/shell/sidebar.tsx
@@ -11283,7 +11325,7 @@ function Palette({ onClose }) {
         role: "listbox",
         "aria-label": "Results",
         hidden: entries2.length === 0,
-        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs102(Fragment80, { children: [
+        children: entries2.map((entry, index) => /* @__PURE__ */ jsxs102(Fragment81, { children: [
           entry.group !== entries2[index - 1]?.group && /* @__PURE__ */ jsx115("div", { class: "palette-group", "aria-hidden": "true", children: entry.group }),
           /* @__PURE__ */ jsxs102(
             "div",
@@ -11307,7 +11349,7 @@ function Palette({ onClose }) {
 }
 
 // src/shell/shell.tsx
-import { Fragment as Fragment81, jsx as jsx116, jsxs as jsxs103 } from "./lib-preact-3d10af82.js";
+import { Fragment as Fragment82, jsx as jsx116, jsxs as jsxs103 } from "./lib-preact-3d10af82.js";
 function Banner() {
   useLiveSession();
   if (!connected.value) {
@@ -11318,7 +11360,7 @@ function Banner() {
 function Boundary({ children }) {
   const [error, reset] = useErrorBoundary((thrown) => reportError(thrown));
   useEffect21(reset, [currentPath.value]);
-  if (!error) return /* @__PURE__ */ jsx116(Fragment81, { children });
+  if (!error) return /* @__PURE__ */ jsx116(Fragment82, { children });
   return /* @__PURE__ */ jsx116(
     Empty,
     {
@@ -11337,20 +11379,20 @@ function currentScreen() {
     if (!params) continue;
     if (isAllowed(route)) return { content: route.render(params), bare: route.bare };
     return {
-      content: /* @__PURE__ */ jsxs103(Fragment81, { children: [
+      content: /* @__PURE__ */ jsxs103(Fragment82, { children: [
         /* @__PURE__ */ jsx116(PageHeader, { title: "No access" }),
         /* @__PURE__ */ jsx116(Empty, { icon: Lock3, title: "Your role does not allow this page", action: home })
       ] })
     };
   }
   return {
-    content: /* @__PURE__ */ jsxs103(Fragment81, { children: [
+    content: /* @__PURE__ */ jsxs103(Fragment82, { children: [
       /* @__PURE__ */ jsx116(PageHeader, { title: "Page not found" }),
       /* @__PURE__ */ jsx116(Empty, { icon: Compass3, title: "There is nothing at this address", action: home })
     ] })
   };
 }
-var OpenDialog = () => /* @__PURE__ */ jsx116(Fragment81, { children: actionDialog.value });
+var OpenDialog = () => /* @__PURE__ */ jsx116(Fragment82, { children: actionDialog.value });
 function useShortcuts(openPalette) {
   useEffect21(() => {
     const onKeyDown = (event) => {
@@ -11376,7 +11418,7 @@ function Shell() {
   useEffect21(close, [currentPath.value]);
   useShortcuts(() => setOverlay("palette"));
   const { content, bare } = currentScreen();
-  return /* @__PURE__ */ jsxs103(Fragment81, { children: [
+  return /* @__PURE__ */ jsxs103(Fragment82, { children: [
     bare ? /* @__PURE__ */ jsxs103("main", { children: [
       /* @__PURE__ */ jsx116(Banner, {}),
       /* @__PURE__ */ jsx116(Boundary, { children: content })
