@@ -24,6 +24,18 @@ fn refusal(lab: &Lab, member: usize, txn: Txn) -> Outcome<Option<StoreError>> {
     lab.nodes[member].run(|c| async move { c.txn(txn).await.err() })
 }
 
+/// The same, repeated while the outcome is unknown, as it is when the write was sent to a leader
+/// that has just died.
+fn settled(lab: &Lab, member: usize, txn: &Txn) -> Outcome<Option<StoreError>> {
+    for _ in 0..5 {
+        match refusal(lab, member, txn.clone())? {
+            Some(StoreError::UnknownOutcome { .. }) => {}
+            known => return Ok(known),
+        }
+    }
+    Err("the outcome of a write stays unknown".into())
+}
+
 /// Waits until a file that is larger than this is refused; it is not there afterwards.
 fn until_files_are_limited(lab: &Lab, member: usize, bytes: usize) -> Outcome {
     let tries = std::cell::Cell::new(bytes);
@@ -48,11 +60,11 @@ fn the_settings_of_the_document_hold_on_every_member_and_for_the_next_leader() -
     let full = |lab: &Lab, members: &[usize]| -> Outcome {
         for member in members {
             let large =
-                refusal(lab, *member, put("large", 2049))?.ok_or("it was taken")?.to_string();
+                settled(lab, *member, &put("large", 2049))?.ok_or("it was taken")?.to_string();
             assert!(large.contains("`large` has 2049 bytes; at most 2048"), "{large}");
             assert!(large.contains("explain cluster.limits"), "{large}");
             let many = (0..101).fold(Txn::new(), |txn, n| txn.put(format!("many/{n}"), ""));
-            match refusal(lab, *member, many)? {
+            match settled(lab, *member, &many)? {
                 Some(error @ StoreError::NoSpace { limit_keys: 100, .. }) => {
                     assert!(error.to_string().contains("explain cluster.limits"), "{error}");
                 }
