@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from cluster import descendants, wait
+from cluster import descendants, run, wait
 from conftest import formed
 
 MIB, GIB, TIB = 1 << 20, 1 << 30, 1 << 40
@@ -22,7 +22,13 @@ def machines():
         print(f"MemTotal: {TIB >> 10} kB\nMemAvailable: {TIB >> 10} kB", file=meminfo, flush=True)
         for key, value in [("MEMINFO", meminfo.name), ("CGROUPS", "1"), ("RESTART_AGENT", "1")]:
             patch.setenv(key, value)
-        yield from formed(count=2, machines=True)
+        for cluster in formed(count=2, machines=True):
+            # A snapshot with memory needs as much free space as the VM has memory. A tmpfs can claim any size.
+            for node in cluster.nodes:
+                run("nsenter", "--mount", "--target", node.pid,
+                    "mount", "--options-source=disable", "-o", f"remount,size={TIB}", "tmpfs", "/run")
+            cluster.ctl("storage", "create", "own", "--kind", "local-dir", "--path", "/run/own", "--create")
+            yield cluster
 
 
 def cgroup(node, vm):
@@ -39,11 +45,17 @@ def start(machines, vm, keys):
     wait("the guest runs", lambda: "guest ready" in machines.ctl("vm", "log", vm).stdout)
 
 
+def long_task(machines, *command):
+    task = machines.ctl(*command, "--no-wait").stdout.strip()
+    wait("the task ends", lambda: machines.json("task", "show", task)["state"] != "running", 600)
+    shown = machines.json("task", "show", task)
+    assert shown["state"] == "done", shown
+
+
 def migrate(machines, vm):
-    task = machines.ctl("vm", "migrate", vm, "n2", "--no-wait").stdout.strip()
-    wait("the migration ends", lambda: machines.json("task", "show", task)["state"] != "running", 600)
+    long_task(machines, "vm", "migrate", vm, "n2")
     shown = machines.json("vm", "show", vm)
-    assert (shown["node"], shown["phase"]) == ("n2", "started"), machines.ctl("task", "show", task).stdout
+    assert (shown["node"], shown["phase"]) == ("n2", "started")
 
 
 def restart_agent(node):
@@ -57,7 +69,6 @@ def test_a_small_vm_with_a_sparse_8_tib_disk_stays_within_its_limit(machines):
     def image(node):
         return Path(f"/proc/{machines.node(node).pid}/root/run/own/wide.raw")
 
-    machines.ctl("storage", "create", "own", "--kind", "local-dir", "--path", "/run/own", "--create")
     start(machines, "wide", 'memory = "128MiB"\ndisks = [{ image = "own/wide.raw", size = "8TiB" }]')
     data = {offset: os.urandom(4096) for offset in (0, 3 * TIB, 8 * TIB - 4096)}
     with open(image("n1"), "r+b") as disk:
@@ -89,12 +100,12 @@ def test_a_small_vm_with_a_sparse_8_tib_disk_stays_within_its_limit(machines):
 
 
 def test_a_vm_with_512_gib_of_untouched_memory_migrates_and_is_saved(machines):
-    start(machines, "tall", 'memory = "512GiB"\ndisks = [{ image = "shared/tall.raw", size = "1MiB" }]')
+    start(machines, "tall", 'memory = "512GiB"\ndisks = [{ image = "own/tall.raw", size = "1MiB" }]')
     assert mib("n1", "tall", "memory.max") == 512 * 1024 + 304 + 512 * 8
     migrate(machines, "tall")
     assert machines.json("node", "show", "n2")["memory_reserved_bytes"] >= 512 * GIB + (24 + 512 * 8) * MIB
 
-    machines.ctl("vm", "snapshot", "create", "tall", "saved", "--memory")
+    long_task(machines, "vm", "snapshot", "create", "tall", "saved", "--memory")
     [snapshot] = machines.json("vm", "snapshot", "list", "tall")["snapshots"]
     assert snapshot["complete"] and snapshot["memory_bytes"] == 512 * GIB
     peak = mib("n2", "tall", "memory.peak")
