@@ -1,5 +1,7 @@
 //! What is done to a node while a VM runs on it: another name, another address, another database.
 
+use std::path::Path;
+
 use node_agent::agent::Agent;
 use node_agent::config::Config;
 use node_agent::rebuild::rebuild;
@@ -10,7 +12,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::rig::Rig;
 use crate::tree::harness::until;
-use crate::vm::{config, first, kvm_is_here, start};
+use crate::vm::{config, first_with, kvm_is_here, start};
+
+/// Three agents and a busy guest on one emulated CPU can keep the leader from answering for seconds.
+fn patient(dir: &Path, uid_base: u32) -> Config {
+    let mut config = config(dir, uid_base);
+    config.timing.quorum_wait_ms = 15_000;
+    config
+}
 
 /// The third member, as another one knows it.
 async fn third(rig: &Rig) -> Member {
@@ -26,10 +35,10 @@ async fn a_vm_runs_on_while_its_node_gets_another_name_address_and_database() {
         return;
     }
     let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
-    let rig = first(dirs[0].path()).await;
-    let second = Rig::with(config(dirs[1].path(), 960_000)).await;
+    let rig = first_with(dirs[0].path(), patient(dirs[0].path(), 910_000)).await;
+    let second = Rig::with(patient(dirs[1].path(), 960_000)).await;
     second.join(&rig, "n2").await;
-    let node = Rig::with(config(dirs[2].path(), 1_010_000)).await;
+    let node = Rig::with(patient(dirs[2].path(), 1_010_000)).await;
     node.join(&rig, "n3").await;
     rig.online(3).await;
     until("all vote", async || third(&rig).await.voter).await;
