@@ -39,10 +39,10 @@ def test_ipxe(lab, model):
         Screen(vm).wait_for(MEMTEST, "booted", LONG)
 
 
-def uefi_guest(lab, name, keys):
+def uefi_guest(lab, name, keys, cpus=1):
     """The firmware tries the unsigned loader first, and then Debian's shim."""
     signed = boot_disk(lab, "uefi.raw", f"{name}.raw", "pc.modules=efivarfs")
-    document = f"""cpus = 1
+    document = f"""cpus = {cpus}
 memory = "512MiB"
 {keys}
 [boot]
@@ -70,7 +70,7 @@ def test_uefi_without_secure_boot_runs_an_unsigned_loader(lab):
 
 @pytest.fixture(scope="module")
 def secure(lab):
-    with uefi_guest(lab, "secure", "secure_boot = true\ntpm = true") as guest:
+    with uefi_guest(lab, "secure", "secure_boot = true\ntpm = true", cpus=2) as guest:
         yield guest
 
 
@@ -89,7 +89,7 @@ def test_secure_boot_is_measured(secure):
 
 
 def test_secure_boot_after_migration(secure):
-    """Each write of a variable enters SMM."""
+    """Each write of a variable enters SMM, on q35-2 with both vCPUs."""
     def write(name, text):
         path = f"{VARIABLES}/{name}-014a5aea-88a0-4f8f-9aab-b272b040447c"
         secure.sh(rf"printf '\7\0\0\0{text}' >{path}")

@@ -39,7 +39,9 @@ impl Kind {
     #[must_use]
     pub fn kvm_requests(self) -> Option<Vec<u64>> {
         match self {
-            Self::Vcpu => Some([&RUNNING[..], &[KVM_SMI, KVM_KVMCLOCK_CTRL], &WIRING].concat()),
+            Self::Vcpu => Some(
+                [&RUNNING[..], &[KVM_SMI, KVM_SIGNAL_MSI, KVM_KVMCLOCK_CTRL], &WIRING].concat(),
+            ),
             Self::Device => Some(WIRING.to_vec()),
             Self::Outgoing | Self::Incoming | Self::Helper => None,
         }
@@ -56,6 +58,8 @@ const fn request<T>(direction: u32, number: u32) -> u64 {
 pub const KVM_RUN: u64 = request::<()>(_IOC_NONE, 0x80);
 
 const KVM_SMI: u64 = request::<()>(_IOC_NONE, 0xb7);
+/// For the broadcast SMI.
+const KVM_SIGNAL_MSI: u64 = request::<kvm_bindings::kvm_msi>(_IOC_WRITE, 0xa5);
 const KVM_KVMCLOCK_CTRL: u64 = request::<()>(_IOC_NONE, 0xad);
 
 /// To run a vCPU, to say where it has crashed, and to read the Hyper-V crash MSRs.
@@ -155,5 +159,6 @@ mod tests {
             0xc018_aec0,
         ];
         assert_eq!(WIRING, wiring);
+        assert_eq!(KVM_SIGNAL_MSI, 0x4020_aea5);
     }
 }

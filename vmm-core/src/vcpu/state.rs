@@ -220,6 +220,8 @@ impl VcpuState {
                 hyperv::enable(vcpu)?;
             }
         } else {
+            // An SMI that the vCPU has not seen yet would outlive the reset. Reading makes it an event, which is replaced below.
+            vcpu.get_vcpu_events().map_err(failed("events"))?;
             // KVM refuses the power-on registers until the vCPU has left VMX operation.
             self.restore_nested(vcpu)?;
         }
@@ -259,7 +261,7 @@ impl VcpuState {
     }
 
     /// A guest can send an SMI to a vCPU that waits for its SIPI. KVM reports both, but does not take them together. The
-    /// SMI is dropped: firmware sends none to such a vCPU.
+    /// SMI is dropped: firmware does not wait for such a vCPU for long.
     fn valid_events(&self) -> kvm_vcpu_events {
         let mut events = self.events;
         if self.mp_state.mp_state == KVM_MP_STATE_INIT_RECEIVED {

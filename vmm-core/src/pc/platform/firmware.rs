@@ -11,13 +11,14 @@ use uuid::Uuid;
 use vm_memory::{Bytes, GuestAddress};
 
 use super::fw_cfg::{FwCfg, Request};
-use super::{BootDevice, Ich9Power, Smbios, boot, lock, smbios};
+use super::{BootDevice, Ich9Power, Smbios, boot, lock, smbios, smi};
 use crate::boot::BootError;
 use crate::bus::BusDevice;
 use crate::machine::VcpuCount;
 use crate::memory::layout::{ACPI_START, KVM_IDENTITY_MAP};
 use crate::memory::{GuestMemory, PAGE_SIZE};
 use crate::pc::acpi::{self, Addresses, GENERATION_ADDRESS_FILE, GENERATION_OFFSET, Hardware};
+use crate::pc::smm::SmiBroadcast;
 use crate::pc::{Crash, CrashKind, CrashLog, Device, DeviceState, Version};
 use crate::pci;
 use crate::virtio::DeviceError;
@@ -66,6 +67,11 @@ pub(super) struct Description {
 }
 
 impl Description {
+    fn handle_selection(&self, fw_cfg: &mut FwCfg) {
+        self.renew_tables(fw_cfg);
+        smi::handle_selection(fw_cfg);
+    }
+
     fn renew_tables(&self, fw_cfg: &mut FwCfg) {
         if !fw_cfg.is_selected(LOADER_FILE) {
             return;
@@ -140,6 +146,7 @@ pub struct Firmware {
     power: Arc<Mutex<Ich9Power>>,
     state: State,
     pub(super) crashes: Arc<CrashLog>,
+    smi_broadcast: Option<Arc<SmiBroadcast>>,
 }
 
 impl std::fmt::Debug for Firmware {
@@ -155,7 +162,20 @@ impl Firmware {
         memory: GuestMemory,
         power: Arc<Mutex<Ich9Power>>,
     ) -> Self {
-        Self { description, memory, power, state: State::default(), crashes: Arc::default() }
+        let (state, crashes) = (State::default(), Arc::default());
+        Self { description, memory, power, state, crashes, smi_broadcast: None }
+    }
+
+    /// Lets firmware negotiate what `broadcast` says. Call it before [`Self::fill`].
+    pub(super) fn offer_smi_broadcast(&mut self, broadcast: Arc<SmiBroadcast>) {
+        self.description.files.extend(smi::files());
+        self.smi_broadcast = Some(broadcast);
+    }
+
+    fn update_smi_broadcast(&self) {
+        if let Some(broadcast) = &self.smi_broadcast {
+            broadcast.set(smi::is_broadcast(&self.state.fw_cfg));
+        }
     }
 
     /// Describes the machine to firmware that is about to start.
@@ -207,8 +227,10 @@ impl Firmware {
     }
 
     fn transfer(&mut self, descriptor: u64) {
-        let renew = |fw_cfg: &mut FwCfg| self.description.renew_tables(fw_cfg);
-        if self.state.fw_cfg.transfer(&self.memory, descriptor, renew) {
+        let selected = |fw_cfg: &mut FwCfg| self.description.handle_selection(fw_cfg);
+        if self.state.fw_cfg.transfer(&self.memory, descriptor, selected)
+            && self.state.fw_cfg.is_selected(GENERATION_ADDRESS_FILE)
+        {
             let file = self.state.fw_cfg.file(GENERATION_ADDRESS_FILE);
             let page =
                 file.and_then(|file| file.first_chunk::<8>().copied()).map(u64::from_le_bytes);
@@ -237,10 +259,11 @@ impl BusDevice for Firmware {
             return;
         }
         match self.state.fw_cfg.write(offset, data) {
-            Some(Request::Selected) => self.description.renew_tables(&mut self.state.fw_cfg),
+            Some(Request::Selected) => self.description.handle_selection(&mut self.state.fw_cfg),
             Some(Request::Transfer(descriptor)) => self.transfer(descriptor),
             None => {}
         }
+        self.update_smi_broadcast();
     }
 }
 
@@ -260,6 +283,7 @@ impl Device for Firmware {
     fn reset(&mut self) {
         self.state = State::default();
         self.crashes.reset();
+        self.update_smi_broadcast();
     }
 
     fn save(&self) -> Result<DeviceState, DeviceError> {
@@ -276,6 +300,7 @@ impl Device for Firmware {
         };
         self.state = saved;
         self.crashes.restore(crash);
+        self.update_smi_broadcast();
         Ok(())
     }
 }

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use vm_memory::{Bytes, GuestAddress};
 
+use super::smi;
 use crate::legacy::fw_cfg::padded;
 use crate::memory::GuestMemory;
 
@@ -48,7 +49,7 @@ pub(super) enum Request {
 pub(super) struct FwCfg {
     items: BTreeMap<u16, Vec<u8>>,
     keys: BTreeMap<String, u16>,
-    /// The one item that firmware may write.
+    /// The item that firmware may write, besides its request for SMI features.
     writable: Option<u16>,
     selected: u16,
     offset: usize,
@@ -82,6 +83,10 @@ impl FwCfg {
 
     pub(super) fn file(&mut self, name: &str) -> Option<&mut Vec<u8>> {
         self.items.get_mut(self.keys.get(name)?)
+    }
+
+    pub(super) fn content(&self, name: &str) -> Option<&[u8]> {
+        self.items.get(self.keys.get(name)?).map(Vec::as_slice)
     }
 
     /// Replaces a numbered item.
@@ -127,7 +132,7 @@ impl FwCfg {
     }
 
     /// Does what the descriptor at `address` says. `selected` is called between a selection and the transfer. True if
-    /// firmware has written to the writable item.
+    /// firmware has written to the selected item.
     pub(super) fn transfer(
         &mut self,
         memory: &GuestMemory,
@@ -176,7 +181,7 @@ impl FwCfg {
     }
 
     fn copy_in(&mut self, memory: &GuestMemory, buffer: GuestAddress, length: usize) -> bool {
-        let is_writable = self.writable == Some(self.selected);
+        let is_writable = self.writable == Some(self.selected) || smi::is_writable(self);
         let range = self.offset..self.offset.saturating_add(length);
         let item = self.items.get_mut(&self.selected).filter(|_| is_writable);
         let part = item.and_then(|item| item.get_mut(range));

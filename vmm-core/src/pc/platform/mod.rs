@@ -17,6 +17,7 @@ mod hpet;
 mod power;
 mod rtc;
 mod smbios;
+mod smi;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -36,6 +37,7 @@ pub(super) use timers::HPET_BYTES;
 use self::firmware::Description;
 use super::acpi::{Addresses, Hardware};
 use super::layout::{self, section};
+use super::smm::SmiBroadcast;
 use super::{Board, Loader, PcConfig};
 use crate::boot::{BootError, BootRegisters, BootSource, load_kernel};
 use crate::bus::BusDevice;
@@ -62,7 +64,10 @@ pub(crate) fn attach(board: &mut Board<'_>, config: &mut PcConfig) -> Result<(),
     board.mmio.insert(layout::HPET_START, HPET_BYTES, window(&timers, 0))?;
     board.add_ports(legacy::rtc::PORT, 2, window(&timers, timers::RTC))?;
 
-    let firmware = Firmware::new(description, board.resources.memory.clone(), power);
+    let mut firmware = Firmware::new(description, board.resources.memory.clone(), power);
+    if let Some(broadcast) = board.part::<SmiBroadcast>() {
+        firmware.offer_smi_broadcast(broadcast);
+    }
     board.publish(Arc::clone(&firmware.crashes));
     let firmware = board.add_device(section::FW_CFG, firmware);
     board.add_ports(legacy::fw_cfg::PORT, FW_CFG_PORTS, window(&firmware, 0))?;

@@ -17,6 +17,7 @@ use crate::machine::{MachineEvent, VcpuCount};
 use crate::memory::GuestMemory;
 use crate::pc::acpi::{self, Addresses, checksum};
 use crate::pc::fake::FakeBoard;
+use crate::pc::smm::SmiBroadcast;
 use crate::pc::{CrashKind, Device, DeviceState, Version};
 use crate::pci::{self, Attachment};
 use crate::virtio::Backing;
@@ -268,6 +269,51 @@ fn a_kernel_finds_the_tables_of_the_largest_machine() {
     assert_eq!(guest.tables(0xe_0000)["TPM2"].len(), 64);
     assert_eq!(peek(&memory, 0xf_0000, 4), b"_SM_");
     assert_eq!(peek(&memory, 0xf_e000 + 40, 16), [1; 16]);
+}
+
+/// As OVMF: it selects by the port, and transfers without selecting. Returns what `features-ok` reads.
+fn negotiate_smi(guest: &mut Guest, features: u64) -> u8 {
+    let (files, memory) = (guest.directory(), guest.board.resources.memory.clone());
+    let mut transfer = |file: &str, operation: u32| {
+        let (key, size) = files[file];
+        guest.device.write(0, &key.to_le_bytes());
+        let size = u32::try_from(size).unwrap().to_be_bytes();
+        let descriptor = [&operation.to_be_bytes()[..], &size, &0x3000_u64.to_be_bytes()];
+        memory.write_slice(&descriptor.concat(), GuestAddress(0x1000)).unwrap();
+        guest.device.write(8, &0x1000_u32.to_be_bytes());
+    };
+    transfer("etc/smi/supported-features", 2);
+    assert_eq!(number(&peek(&memory, 0x3000, 8)), 1);
+    memory.write_slice(&features.to_le_bytes(), GuestAddress(0x3000)).unwrap();
+    transfer("etc/smi/requested-features", 16);
+    transfer("etc/smi/features-ok", 2);
+    peek(&memory, 0x3000, 1)[0]
+}
+
+#[test]
+fn a_negotiated_smi_broadcast_lasts_over_a_migration_and_until_reset() {
+    let machine = || {
+        let mut description = fake::description();
+        description.hardware.version = Version::V2;
+        let (mut guest, broadcast) = (Guest::new(description), Arc::new(SmiBroadcast::default()));
+        guest.device.offer_smi_broadcast(Arc::clone(&broadcast));
+        (guest, broadcast)
+    };
+    let (mut source, broadcast) = machine();
+    source.device.fill();
+    let sizes = source.directory().into_iter().filter(|(name, _)| name.starts_with("etc/smi/"));
+    assert_eq!(sizes.map(|(_, (_, size))| size).collect::<Vec<_>>(), [1, 8, 8]);
+    assert_eq!((negotiate_smi(&mut source, 0b11), broadcast.is_on()), (0, false));
+    assert_eq!((negotiate_smi(&mut source, 1), broadcast.is_on()), (1, true));
+
+    let (mut target, broadcast) = machine();
+    target.device.restore(&source.device.save().unwrap()).unwrap();
+    assert!(broadcast.is_on());
+    assert_eq!((negotiate_smi(&mut target, 0), broadcast.is_on()), (1, true), "it is locked");
+    target.device.reset();
+    assert!(!broadcast.is_on());
+    target.device.fill();
+    assert_eq!((negotiate_smi(&mut target, 0), broadcast.is_on()), (1, false));
 }
 
 #[test]

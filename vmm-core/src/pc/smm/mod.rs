@@ -6,15 +6,18 @@
 //! does not use it. The registers are those of Intel's 3 Series chipset, with QEMU's extension
 //! for the size of TSEG.
 
+mod broadcast;
+
 use std::io;
 use std::sync::Arc;
 
-use kvm_ioctls::Cap;
+use kvm_ioctls::{Cap, VmFd};
 use serde::{Deserialize, Serialize};
 use vm_memory::{GuestMemoryBackend, GuestMemoryRegion};
 
+pub(crate) use self::broadcast::SmiBroadcast;
 use super::layout::{self, memory_slot};
-use super::{Board, ConfigRegisters, Device, DeviceState, PcConfig};
+use super::{Board, ConfigRegisters, Device, DeviceState, PcConfig, Version};
 use crate::bus::BusDevice;
 use crate::machine::MachineError;
 use crate::memory::dirty::{DirtyLog, View};
@@ -58,6 +61,8 @@ pub struct Smm {
     registers: Registers,
     /// `None` without KVM.
     tseg: Option<(Arc<DirtyLog>, View)>,
+    /// From `q35-2` on.
+    broadcast: Option<(Arc<SmiBroadcast>, Arc<VmFd>)>,
 }
 
 /// Where TSEG starts in a machine with this much boot RAM.
@@ -103,7 +108,12 @@ pub(crate) fn attach(board: &mut Board<'_>, config: &mut PcConfig) -> Result<(),
     for (slot, view) in views {
         board.dirty.set_view(slot, Some(view))?;
     }
-    let smm = Smm { registers: Registers::default(), tseg: Some((Arc::clone(&board.dirty), tseg)) };
+    let mut smm = Smm { tseg: Some((Arc::clone(&board.dirty), tseg)), ..Smm::default() };
+    if config.version >= Version::V2 {
+        let broadcast = Arc::new(SmiBroadcast::default());
+        board.publish(Arc::clone(&broadcast));
+        smm.broadcast = Some((broadcast, Arc::clone(&board.vm)));
+    }
     let smm = board.add_device(layout::section::SMM, smm);
     board.chipset.extend_host_bridge(smm.clone());
     board.add_ports(layout::APM_PORT, 2, smm)
@@ -161,7 +171,11 @@ impl BusDevice for Smm {
         let ports = self.registers.apm.iter_mut().skip(usize::from(offset != 0));
         ports.zip(data).for_each(|(to, from)| *to = *from);
         if offset == 0 {
+            // KVM merges this with the broadcast, which misses a vCPU whose local APIC is disabled.
             request_smi();
+            if let Some((broadcast, vm)) = &self.broadcast {
+                broadcast.send(vm);
+            }
         }
     }
 }
