@@ -67,6 +67,12 @@ def test_pci_device_with_intx(lab, guest):
         guest.try_sh(f"rmmod nvme; echo 1 >{function}/msi_bus; load nvme")
 
 
+def test_kvm_knows_the_group_and_the_container_is_closed(lab, guest):
+    """The seccomp filter allows the ioctl of a bus reset, which on a container would map memory for DMA."""
+    files = lab.sh(SERVER, "ls -l /proc/[0-9]*/fd/ 2>/dev/null | grep vfio")
+    assert "kvm-vfio" in files and "/dev/vfio/vfio" not in files, files
+
+
 def test_usb_device(lab, guest):
     guest.sh("load xhci_pci usb_storage sd_mod")
     check_data(lab, guest, "stick")

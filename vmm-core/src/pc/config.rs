@@ -70,6 +70,8 @@ pub struct PcConfig {
     /// PCI functions of the host, at most 8. The machine must have no balloon and no hot-plugged
     /// memory.
     pub vfio: Option<super::vfio::VfioConfig>,
+    /// Replaces the option ROMs of functions of `vfio`, by their addresses. `q35-1` has no such ROMs.
+    pub vfio_roms: std::collections::BTreeMap<String, super::vfio::Rom>,
     /// Identity, clock and boot settings.
     pub platform: super::platform::PlatformConfig,
     /// CPU topology and features, pinning, huge pages and NUMA.

@@ -41,6 +41,7 @@ pub use root::{
 };
 
 pub(crate) use config::{BarSpec, ConfigSpace};
+pub(crate) use port::Link;
 pub(crate) use root::{Attachment, BootDevice};
 
 /// Slots on the bus; slot 0 is the host bridge, slot 1 the rest of the chipset where there is one, and the last is

@@ -20,11 +20,36 @@ const BRIDGE_CONTROL: usize = 0x3e;
 
 const NAME: &str = "root-port";
 
+/// What a root port reports of its link. GPU drivers choose their clocks and features by it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Link {
+    /// The PCIe generation: 1 is 2.5 GT/s.
+    speed: u16,
+    lanes: u16,
+    /// The AtomicOps that the port completes: bits 0 to 2 for 32, 64 and 128 bits.
+    atomics: u16,
+}
+
+impl Link {
+    /// One lane at 2.5 GT/s, without AtomicOps.
+    pub(crate) const SLOWEST: Self = Self { speed: 1, lanes: 1, atomics: 0 };
+
+    /// The best link of a device with this Link Capabilities register, which is 0 if it has no link.
+    pub(crate) fn new(capabilities: u32, atomics: u32) -> Self {
+        let field = |value: u32| u16::try_from(value).unwrap_or_default();
+        Self {
+            speed: field(capabilities & 0xf).clamp(1, 6),
+            lanes: field((capabilities >> 4) & 0x3f).clamp(1, 32),
+            atomics: field(atomics & 7),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct RootPort(PciConfig);
 
 impl RootPort {
-    pub(super) fn new(number: u8) -> Self {
+    pub(super) fn new(number: u8, link: Link) -> Self {
         let mut config = PciConfig::new(Identity {
             vendor: 0x1b36,
             device: 0x000c,
@@ -44,18 +69,24 @@ impl RootPort {
         config.allow(BRIDGE_CONTROL, &[0x5f, 0]);
 
         let (mut body, mut writable) = ([0; 0x3c], [0; 0x3c]);
+        let trained = (link.lanes << 4) | link.speed;
+        // A faster port must be able to report that its link is active, and has a target speed.
+        let (reports, target) = if link.speed > 1 { (0x10, link.speed) } else { (0, 0) };
+        let (port, speeds) = (u16::from(number) << 8, (2_u16 << link.speed) - 2);
         // Offset, value and writable bits of the registers of 16 bits that are not zero.
-        let registers: [(usize, u16, u16); 10] = [
-            (0x02, 0x0042, 0),                 // version 2, root port, no slot
-            (0x04, 0x8000, 0),                 // role-based error reporting
-            (0x08, 0, 0x78ff),                 // device control
-            (0x0c, 0x0011, 0),                 // 2.5 GT/s, one lane
-            (0x0e, u16::from(number) << 8, 0), // port number
-            (0x10, 0, 0x00c3),                 // link control
-            (0x12, 0x2011, 0),                 // the link is up
-            (0x1a, 0x0040, 0),                 // presence detected
-            (0x1c, 0, 0x000f),                 // root control
-            (0x2c, 0x0002, 0),                 // supported link speeds
+        let registers: [(usize, u16, u16); 12] = [
+            (0x02, 0x0042, 0),            // version 2, root port, no slot
+            (0x04, 0x8000, 0),            // role-based error reporting
+            (0x08, 0, 0x78ff),            // device control
+            (0x0c, trained, 0),           // highest speed and width
+            (0x0e, port | reports, 0),    // port number
+            (0x10, 0, 0x00c3),            // link control
+            (0x12, 0x2000 | trained, 0),  // the link is up
+            (0x1a, 0x0040, 0),            // presence detected
+            (0x1c, 0, 0x000f),            // root control
+            (0x24, link.atomics << 7, 0), // AtomicOp completer
+            (0x2c, speeds, 0),            // supported link speeds
+            (0x30, target, 0),            // target link speed
         ];
         for (offset, value, mask) in registers {
             body[offset..offset + 2].copy_from_slice(&value.to_le_bytes());

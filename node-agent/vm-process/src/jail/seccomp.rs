@@ -258,6 +258,9 @@ fn allowlist() -> Result<Rules, FilterError> {
     for request in vmm_core::pc::vfio::IOCTLS.into_iter().chain(vmm_core::pc::usb::IOCTLS) {
         rule(libc::SYS_ioctl, vec![SeccompCondition::new(1, Dword, Eq, request)?])?;
     }
+    // This number also maps memory for DMA, but only on a VFIO container, and none is open any more.
+    let bus_reset = SeccompCondition::new(1, Dword, Eq, vmm_core::pc::vfio::BUS_RESET_IOCTL)?;
+    rule(libc::SYS_ioctl, vec![bus_reset])?;
     // A thread may give up more.
     let add_filter = u64::from(libc::SECCOMP_SET_MODE_FILTER);
     rule(libc::SYS_seccomp, vec![SeccompCondition::new(0, Dword, Eq, add_filter)?])?;

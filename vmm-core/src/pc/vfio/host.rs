@@ -6,6 +6,11 @@ use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, RawFd};
 use std::os::unix::fs::FileExt;
 
+use kvm_bindings::{
+    KVM_DEV_VFIO_GROUP, KVM_DEV_VFIO_GROUP_ADD, kvm_create_device, kvm_device_attr,
+    kvm_device_type_KVM_DEV_TYPE_VFIO,
+};
+use kvm_ioctls::{DeviceFd, VmFd};
 use vfio_bindings::bindings::vfio::{
     VFIO_DMA_MAP_FLAG_READ, VFIO_DMA_MAP_FLAG_WRITE, VFIO_GROUP_FLAGS_VIABLE,
     VFIO_IRQ_SET_ACTION_TRIGGER, VFIO_IRQ_SET_DATA_EVENTFD, VFIO_IRQ_SET_DATA_NONE,
@@ -14,7 +19,7 @@ use vfio_bindings::bindings::vfio::{
 };
 use vm_memory::{GuestMemoryBackend, GuestMemoryRegion};
 
-use super::VfioConfig;
+use super::{VfioConfig, VfioGroup};
 use crate::memory::GuestMemory;
 
 // linux/vfio.h
@@ -22,7 +27,7 @@ const SET_IOMMU: libc::c_ulong = 0x3b66;
 const GROUP_GET_STATUS: libc::c_ulong = 0x3b67;
 const GROUP_SET_CONTAINER: libc::c_ulong = 0x3b68;
 const GROUP_GET_DEVICE_FD: libc::c_ulong = 0x3b6a;
-const DEVICE_GET_REGION_INFO: libc::c_ulong = 0x3b6c;
+pub(super) const DEVICE_GET_REGION_INFO: libc::c_ulong = 0x3b6c;
 const DEVICE_SET_IRQS: libc::c_ulong = 0x3b6e;
 const DEVICE_RESET: libc::c_ulong = 0x3b6f;
 const IOMMU_MAP_DMA: libc::c_ulong = 0x3b71;
@@ -30,12 +35,20 @@ const IOMMU_MAP_DMA: libc::c_ulong = 0x3b71;
 /// The ioctls of VFIO that a machine makes after it was created.
 pub const IOCTLS: [u64; 2] = [DEVICE_SET_IRQS, DEVICE_RESET];
 
-/// The region of configuration space. Those from 0 to 5 are the BARs.
+/// `VFIO_DEVICE_PCI_HOT_RESET`, which a machine also makes after it was created. On a container, the
+/// same number maps memory for DMA. A machine therefore closes its container while it is created.
+pub const BUS_RESET_IOCTL: u64 = 0x3b71;
+
+/// The region of configuration space. Those from 0 to 5 are the BARs, and 6 is the option ROM.
 pub(super) const CONFIG: usize = 7;
 
 /// # Safety
 /// `argument` is what `request` takes, and valid for the size that it declares.
-unsafe fn ioctl(file: &File, request: libc::c_ulong, argument: *mut c_void) -> io::Result<i32> {
+pub(super) unsafe fn ioctl(
+    file: &File,
+    request: libc::c_ulong,
+    argument: *mut c_void,
+) -> io::Result<i32> {
     // SAFETY: by the caller's promise.
     match unsafe { libc::ioctl(file.as_raw_fd(), request, argument) } {
         -1 => Err(io::Error::last_os_error()),
@@ -93,6 +106,29 @@ pub(super) fn set_up(config: &VfioConfig, ram: &GuestMemory, low_end: u64) -> io
         )?;
     }
     Ok(())
+}
+
+/// Tells KVM of the groups, for as long as the result is open. If their DMA bypasses the CPU's
+/// caches, KVM then honours the guest's memory types and cache flushes. The groups must be in their
+/// container, and none of their devices open.
+pub(super) fn register_with_kvm(vm: &VmFd, groups: &[VfioGroup]) -> io::Result<DeviceFd> {
+    let failed = |error: kvm_ioctls::Error| {
+        io::Error::other(format!("KVM refuses the IOMMU group (it needs CONFIG_KVM_VFIO): {error}"))
+    };
+    let mut request =
+        kvm_create_device { type_: kvm_device_type_KVM_DEV_TYPE_VFIO, fd: 0, flags: 0 };
+    let device = vm.create_device(&mut request).map_err(failed)?;
+    for group in groups {
+        let descriptor = group.file.as_raw_fd();
+        let attribute = kvm_device_attr {
+            flags: 0,
+            group: KVM_DEV_VFIO_GROUP,
+            attr: KVM_DEV_VFIO_GROUP_ADD.into(),
+            addr: (&raw const descriptor).expose_provenance() as u64,
+        };
+        device.set_device_attr(&attribute).map_err(failed)?;
+    }
+    Ok(device)
 }
 
 /// A part of a device's file.
@@ -160,6 +196,16 @@ impl HostFunction {
     pub(super) fn reset(&self) -> io::Result<()> {
         // SAFETY: it takes nothing.
         unsafe { ioctl(&self.file, DEVICE_RESET, std::ptr::null_mut()) }.map(drop)
+    }
+
+    /// Resets all functions on its bus of the host. `groups` are their IOMMU groups.
+    pub(super) fn reset_bus(&self, groups: &[RawFd]) -> io::Result<()> {
+        let count = u32::try_from(groups.len()).map_err(io::Error::other)?;
+        // `struct vfio_pci_hot_reset`: argsz, flags, count, group_fds.
+        let mut words = vec![4 * (3 + count), 0, count];
+        words.extend(groups.iter().map(|group| group.cast_unsigned()));
+        // SAFETY: `words` is that struct, of `argsz` bytes.
+        unsafe { ioctl(&self.file, BUS_RESET_IOCTL, words.as_mut_ptr().cast()) }.map(drop)
     }
 
     /// Connects eventfds to the interrupts of kind `index`. If the host has too few vectors, nothing

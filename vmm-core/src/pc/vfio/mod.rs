@@ -1,10 +1,16 @@
-//! PCI functions of the host, passed through by VFIO. Each is behind a root port of its own.
+//! PCI functions of the host, passed through by VFIO. Each card is behind a root port of its own.
+//!
+//! `q35-1` treats each function as a card, and has no option ROMs, OpRegion, bus resets or KVM VFIO
+//! device.
 //!
 //! All of the guest's RAM is pinned and mapped for DMA while the machine is created. That needs
 //! `CAP_IPC_LOCK` or a large enough `RLIMIT_MEMLOCK`, and no page may be discarded afterwards. A device
 //! goes on with its DMA while the machine is paused, and its state cannot be saved.
 
+mod cards;
+mod firmware;
 mod host;
+mod info;
 mod interrupts;
 mod space;
 #[cfg(test)]
@@ -13,20 +19,24 @@ mod windows;
 
 use std::fs::File;
 use std::io;
+use std::os::fd::RawFd;
 use std::sync::Arc;
+
+use kvm_ioctls::DeviceFd;
 
 use self::host::{CONFIG, HostFunction, Region};
 use self::interrupts::Interrupts;
 use self::space::Space;
 use self::windows::{WINDOWS_MAX, Window};
 use super::layout::{LOW_RAM_MAX, memory_slot};
-use super::{Board, Device, DeviceState, PcConfig, Resources};
+use super::{Board, Device, DeviceState, PcConfig, Resources, Version};
 use crate::interrupt::InterruptError;
 use crate::machine::MachineError;
-use crate::pci::{PciConfig, PciError, PciFunction};
+use crate::pci::{Bar, Link, PciConfig, PciError, PciFunction, ROM_BAR};
 use crate::virtio::DeviceError;
 
-pub use host::IOCTLS;
+pub use firmware::Rom;
+pub use host::{BUS_RESET_IOCTL, IOCTLS};
 
 const NAME: &str = "vfio";
 const UNSAVEABLE: &str = "it has a PCI device of its node: shut it down, or remove the device";
@@ -49,33 +59,82 @@ pub struct VfioGroup {
     pub devices: Vec<(usize, String)>,
 }
 
+/// The groups stay this machine's, and its memory stays mapped, while they are open.
+#[derive(Debug)]
+struct Groups {
+    groups: Vec<VfioGroup>,
+    _kvm: Option<DeviceFd>,
+}
+
+fn failed(source: io::Error) -> MachineError {
+    MachineError::Os { what: "pass a PCI device through", source }
+}
+
 pub(crate) fn attach(board: &mut Board<'_>, config: &mut PcConfig) -> Result<(), MachineError> {
-    let Some(files) = config.vfio.take().map(Arc::new) else { return Ok(()) };
-    let failed = |source: io::Error| MachineError::Os { what: "pass a PCI device through", source };
+    let Some(files) = config.vfio.take() else { return Ok(()) };
     // A device must not reach the memory of system management mode.
     let low_end = match config.secure_boot {
         true => super::smm::tseg_start(board.memory_bytes)?,
         false => LOW_RAM_MAX,
     };
     host::set_up(&files, &board.ram, low_end).map_err(failed)?;
+    let VfioConfig { container, groups } = files;
+    // The groups keep it alive. Without its file, nothing more can be mapped: see `BUS_RESET_IOCTL`.
+    drop(container);
+    let is_v2 = config.version >= Version::V2;
+    let kvm = is_v2.then(|| host::register_with_kvm(&board.vm, &groups)).transpose();
+    let held = Arc::new(Groups { groups, _kvm: kvm.map_err(failed)? });
+    let cards = cards::arrange(open(&held.groups).map_err(failed)?, config.version);
+    let mut resets = match is_v2 {
+        true => cards::plan_bus_resets(&cards, &held.groups, info::bus_reset_scope),
+        false => Default::default(),
+    };
+    // Opening resets a function only if it can be reset alone.
+    for host in cards.iter().flatten() {
+        reset_bus(host, resets.get(&host.address).map(Vec::as_slice));
+    }
+    let mut first_slot = memory_slot::PASSTHROUGH;
+    for card in cards {
+        let link = card.first().filter(|_| is_v2).map_or(Link::SLOWEST, link_of);
+        let mut functions: Vec<Box<dyn PciFunction>> = Vec::new();
+        for host in card {
+            let mut function = Vfio::new(&board.resources, host).map_err(PciError::from)?;
+            if is_v2 {
+                let rom = config.vfio_roms.remove(&function.host.address);
+                let opregion = info::opregion(&function.host);
+                board.firmware_files.extend(function.add_firmware(rom, opregion).map_err(failed)?);
+            }
+            function.windows =
+                windows::map(&board.vm, first_slot, &function.host, &function.space.trapped);
+            function.interrupts = Some(Interrupts::new(board.vm.clone()));
+            function.bus_groups = resets.remove(&function.host.address);
+            function._groups = Some(held.clone());
+            first_slot += WINDOWS_MAX;
+            functions.push(Box::new(function));
+        }
+        board.pci.add_behind_root_port(functions, link)?;
+    }
+    Ok(())
+}
+
+/// The functions of all groups, in their order.
+fn open(groups: &[VfioGroup]) -> io::Result<Vec<HostFunction>> {
     let mut devices = Vec::new();
-    for group in &files.groups {
+    for group in groups {
         devices.extend(group.devices.iter().map(|(order, address)| (*order, address, &group.file)));
     }
     devices.sort_by_key(|(order, ..)| *order);
-    let mut first_slot = memory_slot::PASSTHROUGH;
-    for (_, address, group) in devices {
-        let host = HostFunction::open(group, address).map_err(failed)?;
-        let mut function = Vfio::new(&board.resources, host).map_err(PciError::from)?;
-        function.windows =
-            windows::map(&board.vm, first_slot, &function.host, &function.space.trapped);
-        function.interrupts = Some(Interrupts::new(board.vm.clone()));
-        function._files = Some(files.clone());
-        first_slot += WINDOWS_MAX;
-        let function: Box<dyn PciFunction> = Box::new(function);
-        board.pci.add_behind_root_port(vec![function])?;
+    devices.into_iter().map(|(_, address, group)| HostFunction::open(group, address)).collect()
+}
+
+fn link_of(host: &HostFunction) -> Link {
+    Link::new(cards::link_capabilities(host), info::atomics(host))
+}
+
+fn reset_bus(host: &HostFunction, groups: Option<&[RawFd]>) {
+    if let Some(Err(error)) = groups.map(|groups| host.reset_bus(groups)) {
+        tracing::warn!(device = %host.address, %error, "cannot reset the device's bus");
     }
-    Ok(())
 }
 
 /// A function of the host.
@@ -85,14 +144,40 @@ pub struct Vfio {
     windows: Vec<Window>,
     interrupts: Option<Interrupts>,
     host: HostFunction,
-    /// The groups stay this machine's, and its memory stays mapped, while they are open.
-    _files: Option<Arc<VfioConfig>>,
+    rom: Vec<u8>,
+    /// If its reset includes the host's bus: the files of the groups on that bus, from `_groups`.
+    bus_groups: Option<Vec<RawFd>>,
+    _groups: Option<Arc<Groups>>,
 }
 
 impl Vfio {
     fn new(resources: &Resources, host: HostFunction) -> Result<Self, InterruptError> {
         let space = Space::new(&host, &*resources.platform)?;
-        Ok(Self { space, windows: Vec::new(), interrupts: None, host, _files: None })
+        Ok(Self {
+            space,
+            windows: Vec::new(),
+            interrupts: None,
+            host,
+            rom: Vec::new(),
+            bus_groups: None,
+            _groups: None,
+        })
+    }
+
+    /// Adds its option ROM and its OpRegion. Returns the file that fw_cfg must offer.
+    fn add_firmware(
+        &mut self,
+        rom: Option<Rom>,
+        opregion: Option<Region>,
+    ) -> io::Result<Option<(String, Vec<u8>)>> {
+        self.rom = firmware::rom(&self.host, rom, opregion.is_some())?;
+        if let Ok(bytes @ 1..) = u32::try_from(self.rom.len()) {
+            self.space.config.add_bar(ROM_BAR, Bar::Rom(bytes));
+        }
+        let Some(region) = opregion else { return Ok(None) };
+        // The device's register has an address of the host.
+        self.space.emulate_register(firmware::OPREGION_ADDRESS);
+        Ok(Some((firmware::OPREGION_FILE.to_owned(), firmware::opregion(&self.host, region)?)))
     }
 
     /// For tests and fuzzing: a function without interrupts whose device is an ordinary file, with
@@ -129,6 +214,7 @@ impl Device for Vfio {
         if let Err(error) = self.host.reset() {
             tracing::debug!(device = %self.host.address, %error, "the device cannot be reset");
         }
+        reset_bus(&self.host, self.bus_groups.as_deref());
     }
 
     fn unsaveable(&self) -> Option<String> {
@@ -174,10 +260,16 @@ impl PciFunction for Vfio {
     }
 
     fn read_bar(&mut self, bar: usize, offset: u64, data: &mut [u8]) {
-        self.host.read(bar, offset, data);
+        if bar != ROM_BAR {
+            return self.host.read(bar, offset, data);
+        }
+        let rest = usize::try_from(offset).ok().and_then(|offset| self.rom.get(offset..));
+        data.iter_mut().zip(rest.unwrap_or_default()).for_each(|(to, from)| *to = *from);
     }
 
     fn write_bar(&mut self, bar: usize, offset: u64, data: &[u8]) {
-        self.host.write(bar, offset, data);
+        if bar != ROM_BAR {
+            self.host.write(bar, offset, data);
+        }
     }
 }

@@ -14,7 +14,7 @@ const CONVENTIONAL_BYTES: usize = 0x100;
 const COMMAND: usize = 0x04;
 
 const MSI: u8 = 0x05;
-const EXPRESS: u8 = 0x10;
+pub(super) const EXPRESS: u8 = 0x10;
 const MSIX: u8 = 0x11;
 /// Enhanced Allocation, which holds addresses of the host.
 const ALLOCATION: u8 = 0x14;
@@ -135,6 +135,12 @@ impl Space {
         Ok(())
     }
 
+    /// Makes a register of 32 bits the guest's own, in place of the device's. It is 0 after a reset.
+    pub(super) fn emulate_register(&mut self, offset: usize) {
+        self.config.allow(offset, &[0xff; 4]);
+        self.emulated.push(offset..offset + 4);
+    }
+
     fn is_emulated(&self, offset: usize) -> bool {
         self.emulated.iter().any(|range| range.contains(&offset))
     }
@@ -174,6 +180,10 @@ fn capabilities(host: &HostFunction) -> Vec<usize> {
         found.push(at);
         next = host.config_word(at).to_le_bytes()[1];
     }
+}
+
+pub(super) fn find_capability(host: &HostFunction, id: u8) -> Option<usize> {
+    capabilities(host).into_iter().find(|at| host.config_word(*at).to_le_bytes()[0] == id)
 }
 
 fn hidden_extended(host: &HostFunction) -> Vec<usize> {

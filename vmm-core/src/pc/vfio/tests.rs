@@ -1,5 +1,7 @@
 //! What reaches the device, which is a file here, and what is emulated.
 
+mod gpu;
+
 use std::os::unix::fs::FileExt;
 
 use super::windows::direct_ranges;

@@ -19,7 +19,7 @@ use crate::pci::PciFunction;
 use crate::pci::access::{ConfigPorts, PORTS_BASE, PORTS_COUNT, Q35Memory, Q35Ports};
 use crate::pci::card::Card;
 use crate::pci::header::HEADER_TYPE;
-use crate::pci::port::{BUS_NUMBERS, RootPort};
+use crate::pci::port::{BUS_NUMBERS, Link, RootPort};
 
 /// Functions of a device, and so root ports of a machine.
 const FUNCTIONS: u8 = 8;
@@ -131,7 +131,7 @@ impl PciRoot {
         memory_end: u64,
     ) {
         let mut q35 = Q35 { version, chipset, lines, fixed: BTreeMap::new(), memory_end };
-        q35.insert(Place::root_port(0), Box::new(RootPort::new(0)));
+        q35.insert(Place::root_port(0), Box::new(RootPort::new(0, Link::SLOWEST)));
         self.lock().q35 = Some(q35);
     }
 
@@ -174,13 +174,14 @@ impl PciRoot {
     pub(crate) fn add_behind_root_port(
         &self,
         device: Vec<Box<dyn PciFunction>>,
+        link: Link,
     ) -> Result<(), PciError> {
         let mut functions = self.lock();
         let q35 = functions.q35.as_mut().ok_or(PciError::OtherChipset)?;
         let place = |port: u8, function: u8| Place { port: Some(port), slot: 0, function };
         let free = (0..FUNCTIONS).find(|port| !q35.fixed.contains_key(&place(*port, 0)));
         let port = free.filter(|_| device.len() <= FUNCTIONS.into()).ok_or(PciError::Full)?;
-        q35.insert(Place::root_port(port), Box::new(RootPort::new(port)));
+        q35.insert(Place::root_port(port), Box::new(RootPort::new(port, link)));
         for (number, function) in (0..).zip(device) {
             q35.insert(place(port, number), function);
         }

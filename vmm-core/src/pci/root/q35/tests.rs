@@ -84,7 +84,7 @@ impl Rig {
         let root = PciRoot::new(PciLayout::default(), it.memory, it.platform, it.gate, it.events);
         root.use_q35(Version::V1, board.chipset.clone(), board.lines.clone(), 5 * GIB);
         let probe: Box<dyn PciFunction> = Box::new(Probe(config));
-        root.add_behind_root_port(vec![probe]).unwrap();
+        root.add_behind_root_port(vec![probe], Link::SLOWEST).unwrap();
         let (mut pio, mut mmio) = (Bus::default(), Bus::default());
         let pm_ports = Arc::new(Mutex::new(Watchdog::default()));
         root.attach_q35(&mut pio, &mut mmio, board.notify(), pm_ports).unwrap();
