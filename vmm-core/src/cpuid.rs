@@ -316,7 +316,7 @@ impl CpuidList {
             match entry.leaf {
                 0 => entry.eax = entry.eax.max(0xb),
                 1 => {
-                    let count = in_socket.next_power_of_two();
+                    let count = in_socket.next_power_of_two().min(0xff);
                     entry.ebx = entry.ebx & 0xffff | count << 16 | apic_id << 24;
                     entry.edx &= !LEAF1_EDX_HTT;
                     if in_socket > 1 {
@@ -326,7 +326,9 @@ impl CpuidList {
                 4 if entry.eax & 0x1f != 0 => {
                     let level = entry.eax >> 5 & 7;
                     let sharing = if level >= 3 { (1 << socket_bits) - 1 } else { threads - 1 };
-                    entry.eax = entry.eax & 0x3fff | sharing << 14 | ((1 << core_bits) - 1) << 26;
+                    // The field has 6 bits. Leaf 0xb has the true number.
+                    let cores = (1_u32 << core_bits.min(6)) - 1;
+                    entry.eax = entry.eax & 0x3fff | sharing << 14 | cores << 26;
                 }
                 0x8000_0001 if amd => {
                     entry.ecx &= !EXT1_ECX_CMP_LEGACY;
@@ -450,7 +452,7 @@ mod tests {
 
     #[test]
     fn each_vcpu_has_its_own_apic_id_and_all_share_the_package() {
-        for vcpus in (1..=8u8).chain([33, 64]) {
+        for vcpus in (1..=8u8).chain([33, 64, 129, 254]) {
             for vcpu in 0..vcpus {
                 let cpuid = list(7, 0, None).for_vcpu(vcpu, vcpus);
                 let of_the_first = list(7, 0, None).for_vcpu(0, vcpus);

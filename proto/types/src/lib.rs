@@ -33,8 +33,8 @@ pub use documents::{
 };
 pub use documents::{
     BootSpec, CMDLINE_MAX, CPUS_MAX, CloudInitAddress, CloudInitSpec, CpuModel, DiskCache,
-    DiskFormat, DiskSpec, HaSpec, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, StartupSpec, VMIDS,
-    ValidatedVmSpec, VmSpec, is_tag, parse_mac,
+    DiskFormat, DiskSpec, HaSpec, LARGE_CPUS_MAX, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, StartupSpec,
+    VMIDS, ValidatedVmSpec, VmSpec, is_tag, parse_mac,
 };
 pub use formats::config_backup as backup;
 pub use level::Level;

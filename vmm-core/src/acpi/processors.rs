@@ -11,6 +11,7 @@ use acpi_tables::madt::{EnabledStatus, ProcessorLocalApic};
 
 use super::Raw;
 use super::dsdt::{DEVICE_CHECK, EJECT_REQUEST};
+use crate::machine::VCPUS_MAX;
 use crate::memory::layout;
 
 /// `_STA`: present, enabled, shown, working.
@@ -18,7 +19,8 @@ const IS_THERE: u8 = 0xf;
 /// `_OST`: the guest is about to let go of it (ACPI 6.5 section 6.3.5).
 const IN_PROGRESS: u8 = 0x84;
 
-/// The first vCPU stays for as long as the machine runs. `apic_ids` has one for each possible vCPU.
+/// The first vCPU stays for as long as the machine runs, and so do all if there are more than [`VCPUS_MAX`]. `apic_ids` has
+/// one for each possible vCPU.
 pub(crate) fn processors(aml: &mut Vec<u8>, apic_ids: impl Iterator<Item = u8>, port: u16) {
     let bytes = layout::PROCESSORS_PORTS;
     let mut devices = Vec::new();
@@ -31,12 +33,18 @@ pub(crate) fn processors(aml: &mut Vec<u8>, apic_ids: impl Iterator<Item = u8>, 
         .to_aml_bytes(&mut devices);
 
     let mut notices = Vec::new();
+    let apic_ids: Vec<u8> = apic_ids.collect();
+    let has_hot_plug = apic_ids.len() <= usize::from(VCPUS_MAX);
     for (vcpu, apic_id) in (0_u8..).zip(apic_ids) {
         let hid = Name::new(Path::new("_HID"), &"ACPI0007");
         let uid = Name::new(Path::new("_UID"), &vcpu);
         let name = format!("CP{vcpu:02X}");
-        let more = if vcpu > 0 { coming_and_going(vcpu, apic_id) } else { Vec::new() };
+        let more =
+            if has_hot_plug && vcpu > 0 { coming_and_going(vcpu, apic_id) } else { Vec::new() };
         Device::new(Path::new(&name), vec![&hid, &uid, &Raw(&more)]).to_aml_bytes(&mut devices);
+        if !has_hot_plug {
+            continue;
+        }
         let device = Path::new(&format!("\\_SB_.{name}"));
         for (those, notice) in [(Local(0), DEVICE_CHECK), (Local(1), EJECT_REQUEST)] {
             let bit = 1_u64 << vcpu;

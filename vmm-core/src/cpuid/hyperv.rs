@@ -4,7 +4,7 @@
 //!
 //! Facts: Hypervisor Top Level Functional Specification (TLFS), "Feature and Interface Discovery".
 //!
-//! Invariant: the set is part of the machine type, and the same on every host. `q35-2` adds the crash MSRs.
+//! Invariant: the set is part of the machine type, and the same on every host. `q35-2` adds the crash MSRs, and allows more than 64 vCPUs.
 
 use super::{CpuidEntry, CpuidList};
 
@@ -65,6 +65,15 @@ impl CpuidList {
         self
     }
 
+    /// Raises the most virtual and logical processors to `vcpus`. Call it after [`Self::with_hyperv`].
+    pub(crate) fn with_hyperv_vcpus(mut self, vcpus: u8) -> Self {
+        for entry in self.entries.iter_mut().filter(|entry| entry.leaf == BASE + 5) {
+            entry.eax = entry.eax.max(vcpus.into());
+            entry.ebx = entry.eax;
+        }
+        self
+    }
+
     /// Undoes [`Self::with_hyperv`], for a comparison with a host's list.
     pub(crate) fn without_hyperv(&self) -> Self {
         let mut list = self.clone();
@@ -102,6 +111,9 @@ mod tests {
         assert_eq!(registers(KVM_BASE), [0x4000_0101, 7, 0, 0]);
         assert_eq!(registers(KVM_BASE + 1)[0], 0x7efb);
         assert!(list.has_hyperv() && !plain.has_hyperv());
+        let most =
+            |vcpus| list.clone().with_hyperv_vcpus(vcpus).find(BASE + 5, None).unwrap().registers();
+        assert_eq!([most(8), most(200)], [[64, 64, 0, 0], [200, 200, 0, 0]]);
         let newer = list.clone().with_hyperv_crash_msrs();
         assert_eq!(newer.find(BASE + 3, None).unwrap().edx, 0x8_0508);
         assert!(newer.has_hyperv_crash_msrs() && !list.has_hyperv_crash_msrs());

@@ -17,11 +17,12 @@ impl Topology {
         Self { sockets: 1, cores: vcpus.max(1), threads: 1 }
     }
 
-    /// `None` if the vCPUs cannot be divided so.
+    /// `None` if the vCPUs cannot be divided so, or an APIC ID would reach 255, which is the broadcast address.
     pub(crate) fn new(vcpus: u8, sockets: u8, threads: u8) -> Option<Self> {
         let unit = sockets.checked_mul(threads).filter(|unit| (1..=vcpus).contains(unit))?;
-        let fits = threads <= 2 && vcpus <= 128 && vcpus.is_multiple_of(unit);
-        fits.then_some(Self { sockets, cores: vcpus / unit, threads })
+        let fits = threads <= 2 && vcpus.is_multiple_of(unit);
+        let topology = Self { sockets, cores: vcpus / unit, threads };
+        (fits && topology.apic_id(vcpus - 1) < u8::MAX).then_some(topology)
     }
 
     pub(super) fn vcpus_in_socket(self) -> u32 {
@@ -40,7 +41,7 @@ impl Topology {
     pub(crate) fn apic_id(self, vcpu: u8) -> u8 {
         let (vcpu, in_socket) = (u32::from(vcpu), self.vcpus_in_socket());
         let id = (vcpu / in_socket) << (self.core_bits() + self.thread_bits()) | (vcpu % in_socket);
-        // Gaps less than double the highest ID.
+        // `new` refuses a topology whose IDs do not fit.
         u8::try_from(id).unwrap_or(u8::MAX)
     }
 }
@@ -59,6 +60,15 @@ mod tests {
         for (vcpus, sockets, threads) in [(4, 3, 1), (4, 0, 1), (4, 1, 4), (2, 2, 2), (4, 200, 2)] {
             assert_eq!(Topology::new(vcpus, sockets, threads), None);
         }
+    }
+
+    #[test]
+    fn apic_ids_stay_below_the_broadcast_address() {
+        let last = |vcpus, sockets, threads| {
+            Topology::new(vcpus, sockets, threads).map(|topology| topology.apic_id(vcpus - 1))
+        };
+        assert_eq!([last(254, 1, 1), last(254, 2, 1), last(192, 2, 2)], [253, 254, 223].map(Some));
+        assert_eq!([last(195, 3, 1), last(165, 5, 1)], [None; 2]);
     }
 
     #[test]

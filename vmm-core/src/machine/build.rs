@@ -16,7 +16,10 @@ use super::legacy::LegacyDevices;
 use super::memory::MadeMemory;
 use super::pc::use_chipset;
 use super::vcpus::{Origin, Vcpus};
-use super::{Machine, MachineConfig, MachineError, MachineEvent, RunState, VCPUS_MAX, VcpuCount};
+use super::{
+    LARGE_VCPUS_MAX, Machine, MachineConfig, MachineError, MachineEvent, RunState, VCPUS_MAX,
+    VcpuCount,
+};
 use crate::boot::{BootSource, set_boot_registers};
 use crate::bus::Bus;
 use crate::flash::{Cells, Flash};
@@ -24,7 +27,9 @@ use crate::interrupt::KvmPlatform;
 use crate::legacy::Notify;
 use crate::legacy::log_ring::LogRing;
 use crate::memory::layout;
-use crate::pc::{Board, DeviceRam, DriveBus, NicModel, PcConfig, Tuning, assemble, irq_lines};
+use crate::pc::{
+    Board, DeviceRam, DriveBus, NicModel, PcConfig, Tuning, Version, assemble, irq_lines,
+};
 use crate::pci::{NewDevice, PciLayout, PciRoot};
 use crate::vcpu::{Buses, VcpuContext, VcpuControl};
 use crate::virtio::{Image, MemControl};
@@ -64,7 +69,10 @@ impl Machine {
         origin: Origin,
     ) -> Result<(Self, Receiver<MachineEvent>), MachineError> {
         let vcpus = VcpuCount::new(config.vcpus, config.vcpus_max);
-        let is_wrong = |count: &u8| !(1..=VCPUS_MAX).contains(count);
+        let may_be_large = pc.as_ref().is_some_and(|pc| pc.version >= Version::V2)
+            && vcpus.present() == vcpus.possible();
+        let most = if may_be_large { LARGE_VCPUS_MAX } else { VCPUS_MAX };
+        let is_wrong = |count: &u8| !(1..=most).contains(count);
         if let Some(count) = [vcpus.present(), vcpus.possible()].into_iter().find(is_wrong) {
             return Err(MachineError::Vcpus(count));
         }

@@ -10,8 +10,10 @@ use crate::virtio::{
     BalloonControl, BlockConfig, ConsolePort, EventSink, Image, NetConfig, VsockHost,
 };
 
-/// Most vCPUs of a VM: each has a bit in the registers by which its guest hears of them.
+/// Most vCPUs of a VM with vCPU hot-plug: each has a bit in the registers by which its guest hears of them.
 pub const VCPUS_MAX: u8 = 64;
+/// Most vCPUs from `q35-2` on. More would need x2APIC IDs, and so interrupt remapping.
+pub const LARGE_VCPUS_MAX: u8 = 254;
 
 /// How many vCPUs a machine has, and can have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +40,11 @@ impl VcpuCount {
     pub fn possible(self) -> u8 {
         self.possible
     }
+
+    /// Whether they are too many for hot-plug.
+    pub(crate) fn is_large(self) -> bool {
+        self.possible > VCPUS_MAX
+    }
 }
 
 impl std::fmt::Display for VcpuCount {
@@ -48,7 +55,7 @@ impl std::fmt::Display for VcpuCount {
 
 /// A machine, as it is to be made. Files are open already: making a machine opens nothing.
 pub struct MachineConfig {
-    /// vCPUs, 1 to [`VCPUS_MAX`].
+    /// vCPUs, 1 to [`VCPUS_MAX`]; from `q35-2` on, without hot-plug, up to [`LARGE_VCPUS_MAX`].
     pub vcpus: u8,
     /// vCPUs that it can be given while it runs, with those: fixed for as long as it is there. Less means: no more.
     pub vcpus_max: u8,

@@ -17,7 +17,11 @@ use crate::virtio::ImageError;
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
     /// A number of vCPUs that cannot be.
-    #[error("a VM cannot have {0} vCPUs: 1 to {max}", max = super::VCPUS_MAX)]
+    #[error(
+        "a VM cannot have {0} vCPUs: 1 to {max}, or up to {large} on `q35-2` without vCPU hot-plug",
+        max = super::VCPUS_MAX,
+        large = super::LARGE_VCPUS_MAX
+    )]
     Vcpus(u8),
     /// More vCPUs than a machine that runs can be given.
     #[error(

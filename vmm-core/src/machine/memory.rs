@@ -45,7 +45,8 @@ impl MadeMemory {
         let hole_start = if pc.is_some() { q35::LOW_RAM_MAX } else { layout::HOLE_START };
         let (has_display, has_smm) = pc.map_or((false, false), |pc| (pc.display, pc.secure_boot));
         let mut ranges = layout::ram_ranges_below(least, hole_start)?;
-        let tseg = has_smm.then(|| smm::tseg_start(least)).transpose()?;
+        let vcpus = super::VcpuCount::new(config.vcpus, config.vcpus_max);
+        let tseg = has_smm.then(|| smm::tseg_start(least, vcpus)).transpose()?;
         let tseg = tseg.map(|start| (start, ranges[0].1 - start));
         if let Some((start, bytes)) = tseg {
             ranges[0].1 = start;

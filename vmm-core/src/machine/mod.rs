@@ -51,7 +51,7 @@ use crate::pci::PciRoot;
 use crate::vcpu::{MsrIndices, Pulse, Throttle, VcpuContext, VcpuControl};
 use crate::virtio::{BalloonControl, MemControl, VsockHost};
 
-pub use config::{MachineConfig, VCPUS_MAX, VcpuCount};
+pub use config::{LARGE_VCPUS_MAX, MachineConfig, VCPUS_MAX, VcpuCount};
 pub use error::MachineError;
 pub use event::{MachineEvent, ResetCause};
 pub use images::{TPM_IMAGE, VARIABLES_IMAGE};

@@ -170,7 +170,7 @@ impl Vcpus {
         if tuning.hyperv {
             model = model.with_hyperv();
             if tuning.version >= Version::V2 {
-                model = model.with_hyperv_crash_msrs();
+                model = model.with_hyperv_crash_msrs().with_hyperv_vcpus(count.possible());
             }
         }
         let create = |index| Vcpu::create(vm, index, topology, &host, &model);
@@ -290,8 +290,9 @@ impl Machine {
     /// Asks the guest to let go of all vCPUs but the first ones. False if it does not listen to that (yet).
     #[must_use]
     pub fn ask_for_vcpus(&self, keep: u8) -> bool {
-        let listens =
-            lock(&self.legacy.power).with_slots(|slots| slots.listens_to(PROCESSORS_CHANGED));
+        let is_large = self.vcpus().is_large();
+        let listens = !is_large
+            && lock(&self.legacy.power).with_slots(|slots| slots.listens_to(PROCESSORS_CHANGED));
         if listens {
             lock(&self.legacy.processors).ask_for(keep.max(1));
             self.legacy.signal_processors();

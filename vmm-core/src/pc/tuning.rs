@@ -42,7 +42,8 @@ impl Tuning {
             (vcpus.possible(), self.sockets.max(1), self.threads.max(1));
         Topology::new(count, sockets, threads).ok_or_else(|| {
             let reason = format!(
-                "{count} vCPUs cannot be divided into {sockets} sockets with {threads} threads in a core"
+                "{count} vCPUs cannot be divided into {sockets} sockets with {threads} threads in a core \
+                 and APIC IDs below 255"
             );
             invalid("set the CPU topology", reason)
         })

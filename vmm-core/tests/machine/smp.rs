@@ -9,6 +9,7 @@ use vmm_core::cpuid::CpuidList;
 use vmm_core::machine::{
     Answer, Machine, MachineConfig, MachineError, MachineEvent, RunState, VCPUS_MAX, VcpuCount,
 };
+use vmm_core::pc::{PcConfig, Version};
 use vmm_core::vcpu::{MsrIndices, VcpuState};
 
 use crate::flat::{Flat, config, image, kvm, print, print_al, shutdown, wait_until};
@@ -157,6 +158,34 @@ fn as_many_vcpus_start_as_a_machine_can_have() {
     let guest = Flat { machine, events };
     guest.machine.resume().unwrap();
     assert_eq!(guest.event(), MachineEvent::Shutdown);
+}
+
+#[test]
+fn only_q35_2_without_hot_plug_has_more_than_64_vcpus() {
+    let Some(kvm) = kvm() else { return };
+    let image = image(|a| {
+        let (mut come, mut rest) = (a.create_label(), a.create_label());
+        part(a, come)?;
+        // The last of two sockets with 127 cores.
+        start(a, 254)?;
+        print(a, b'!')?;
+        a.set_label(&mut come)?;
+        a.mov(dword_ptr(ebx * 4 + COME), 1)?;
+        a.set_label(&mut rest)?;
+        a.hlt()?;
+        a.jmp(rest)
+    });
+    let create = |version, vcpus| {
+        let mut pc = PcConfig::default();
+        (pc.version, pc.tuning.sockets) = (version, 2);
+        Machine::create_pc(&kvm, MachineConfig { vcpus, vcpus_max: 254, ..config(&image) }, pc)
+    };
+    assert!(matches!(create(Version::V1, 254), Err(MachineError::Vcpus(254))));
+    assert!(matches!(create(Version::V2, 2), Err(MachineError::Vcpus(254))));
+    let (machine, events) = create(Version::V2, 254).unwrap();
+    let guest = Flat { machine, events };
+    guest.machine.resume().unwrap();
+    assert_eq!(guest.wait_printed(1), b"!");
 }
 
 /// How many the guest below knows.

@@ -41,8 +41,14 @@ pub(super) async fn create(
     mut request: CreateVmRequest,
 ) -> Result<CreateVmResponse, Failure> {
     let invalid = |error: proto::DocumentError| Failure::new(Reason::InvalidDocument, error);
-    let mut spec = VmSpec::parse(&request.document).map_err(invalid)?;
     let newest = MachineType::newest_q35_at(vms.store.cluster().level());
+    // So many vCPUs are valid only once the document names its version.
+    let unchecked = toml::from_str::<VmSpec>(&request.document).ok();
+    let large = unchecked.filter(|spec| spec.cpus > proto::CPUS_MAX);
+    if let Some(pinned) = large.and_then(|spec| pinned(&request.document, &spec, newest)) {
+        request.document = pinned;
+    }
+    let mut spec = VmSpec::parse(&request.document).map_err(invalid)?;
     if let Some(pinned) = pinned(&request.document, &spec, newest) {
         spec = VmSpec::parse(&pinned).map_err(invalid)?;
         request.document = pinned;

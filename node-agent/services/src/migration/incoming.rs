@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use proto::record::NetworkRecord;
 use proto::v1::{FinishMigrationResponse, PrepareMigrationRequest, PrepareMigrationResponse};
-use proto::{CPUS_MAX, Generation, LifeSign, NIC_QUEUES_MAX, Name, VmId, VmSpec};
+use proto::{Generation, LifeSign, NIC_QUEUES_MAX, Name, VmId, VmSpec};
 use vmm_core::machine::{TPM_IMAGE, VARIABLES_IMAGE};
 use vmm_core::memory::fault::Userfault;
 use vmm_core::virtio::FencedLock;
@@ -124,11 +124,11 @@ impl Incoming {
                 MigrationError::Request(format!("invalid VM description: {error}"))
             })?;
         // Its guest knows of so many, there or not.
-        let cpus_max = manifest.cpus_room();
-        if cpus_max > CPUS_MAX {
+        let (cpus_max, limit) = (manifest.cpus_room(), spec.cpus_limit());
+        if cpus_max > limit {
             return Err(MigrationError::Request(format!(
                 "the VM was started with room for {cpus_max} vCPUs, but this node supports at \
-                 most {CPUS_MAX}: upgrade the older node"
+                 most {limit}: upgrade the older node"
             )));
         }
         let memory_start = manifest.memory_start;

@@ -9,7 +9,7 @@ use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 use proto::{VmOverhead, VmSpec};
 
 const ROOT: &str = "/sys/fs/cgroup";
-/// Threads: vCPUs, devices, connections, with room.
+/// Threads: 64 vCPUs, devices, connections, with room.
 const THREADS_MAX: u32 = 768;
 
 /// Makes a VM's cgroup; `None` where the host has no writable cgroup v2, with the reason logged.
@@ -43,7 +43,7 @@ fn try_make(root: &Path, run_dir: &Path, vm: &str, spec: &VmSpec) -> io::Result<
     let limits = [
         ("memory.max", memory_max.to_string()),
         ("memory.oom.group", "1".to_owned()),
-        ("pids.max", THREADS_MAX.to_string()),
+        ("pids.max", (THREADS_MAX + spec.cpus.saturating_sub(proto::CPUS_MAX)).to_string()),
         ("cpu.weight", weight(spec.cpus)),
     ];
     for (file, value) in limits {

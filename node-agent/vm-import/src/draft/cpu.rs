@@ -1,6 +1,6 @@
-//! CPU levels and flags. They are applied last, when the cluster's feature level is known.
+//! CPU levels, flags, and more than 64 vCPUs. They are applied last, when the cluster's feature level is known.
 
-use proto_types::{CpuFeatures, CpuModel, Level};
+use proto_types::{CPUS_MAX, CpuFeatures, CpuModel, Level, MachineType};
 
 use super::Draft;
 
@@ -39,6 +39,17 @@ impl Draft<'_> {
         if !flags.is_empty() {
             self.cpu_settings.push(CpuSetting { key, value: flags.join(" "), model: None, flags });
         }
+    }
+
+    pub(super) fn apply_large_cpus(&mut self, level: Level) {
+        let Some((key, value, count)) = self.large_cpus.take() else { return };
+        if level < Level::TWO {
+            self.block(&key, &value, &format!("more than {CPUS_MAX} vCPUs need feature level 2"));
+            return;
+        }
+        self.set(&key, &value, &format!("cpus = {count}, without vCPU hot-plug"), |spec| {
+            (spec.machine, spec.cpus, spec.cpus_max) = (Some(MachineType::Q35V2), count, None);
+        });
     }
 
     pub(super) fn apply_cpu_settings(&mut self, level: Level) {

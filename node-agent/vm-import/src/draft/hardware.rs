@@ -217,7 +217,7 @@ impl Draft<'_> {
             }
             return;
         }
-        self.mapped(MACHINE_KEY, "", &machine_detail(MachineType::Q35V1));
+        self.mapped(MACHINE_KEY, "", &machine_detail(self.spec.machine_type()));
         if let Some((key, value)) = self.pending.secure_boot.take() {
             if self.spec.boot.uefi {
                 self.set(&key, &value, "secure_boot = true", |spec| spec.secure_boot = Some(true));

@@ -8,7 +8,7 @@ mod hardware;
 mod nics;
 mod notes;
 
-use proto_types::{ByteSize, CPUS_MAX, CpuModel, Level, MachineType, VmSpec};
+use proto_types::{ByteSize, CPUS_MAX, CpuModel, LARGE_CPUS_MAX, Level, MachineType, VmSpec};
 
 pub(crate) use self::disks::Disk;
 pub(crate) use self::hardware::Sockets;
@@ -35,6 +35,8 @@ pub(crate) struct Draft<'a> {
     nic_keys: Vec<String>,
     snippets: Vec<Snippet>,
     cpu_settings: Vec<cpu::CpuSetting>,
+    /// The key, the value and the count of vCPUs that only `q35-2` allows.
+    large_cpus: Option<(String, String, u32)>,
     /// The key and the value that say that the guest is Windows.
     windows: Option<(String, String)>,
     /// The source's hardware is translated to a Q35 machine.
@@ -62,6 +64,7 @@ impl<'a> Draft<'a> {
             nic_keys: Vec::new(),
             snippets: Vec::new(),
             cpu_settings: Vec::new(),
+            large_cpus: None,
             windows: None,
             pc: options.pc && !options.drop.contains(hardware::MACHINE_KEY),
             pending: hardware::Pending::default(),
@@ -153,10 +156,15 @@ impl<'a> Draft<'a> {
     }
 
     pub(crate) fn cpus(&mut self, key: &str, value: &str, count: Option<u32>) {
+        let limit = if self.pc { LARGE_CPUS_MAX } else { self.spec.cpus_limit() };
         match count {
-            Some(count) if count > CPUS_MAX => {
+            Some(count) if count > limit => {
                 self.spec.cpus = CPUS_MAX;
-                self.block(key, value, &format!("a VM can have at most {CPUS_MAX} vCPUs"));
+                self.block(key, value, &format!("this VM can have at most {limit} vCPUs"));
+            }
+            Some(count) if self.pc && count > CPUS_MAX => {
+                self.spec.cpus = CPUS_MAX;
+                self.large_cpus = Some((key.to_owned(), value.to_owned(), count));
             }
             Some(count) => {
                 self.set(key, value, &format!("cpus = {count}"), |spec| spec.cpus = count)
@@ -219,6 +227,7 @@ impl<'a> Draft<'a> {
     }
 
     pub(crate) fn finish(mut self, level: Level) -> Result<Plan, Error> {
+        self.apply_large_cpus(level);
         self.apply_cpu_settings(level);
         if let Some(id) = self.options.vmid {
             self.set("--vmid", &id.to_string(), &format!("vmid = {id}"), |spec| {

@@ -64,8 +64,9 @@ pub use spellings::{BareSize, NewSpelling, SPELLINGS_LEVEL, bare_sizes, new_spel
 pub use storage::{PoolCapabilities, PoolKind, PoolSpec, StorageDocument};
 pub use users::{GrantSpec, GroupDocument, QuotaSpec, UserDocument};
 pub use vm::{
-    BootSpec, CMDLINE_MAX, CPUS_MAX, CpuModel, DiskCache, DiskFormat, DiskSpec, HaSpec, MEMORY_MIN,
-    NIC_QUEUES_MAX, NicSpec, StartupSpec, VMIDS, ValidatedVmSpec, VmSpec, is_tag,
+    BootSpec, CMDLINE_MAX, CPUS_MAX, CpuModel, DiskCache, DiskFormat, DiskSpec, HaSpec,
+    LARGE_CPUS_MAX, MEMORY_MIN, NIC_QUEUES_MAX, NicSpec, StartupSpec, VMIDS, ValidatedVmSpec,
+    VmSpec, is_tag,
 };
 
 pub use crate::values::{InvalidImage, parse_image, parse_mac};

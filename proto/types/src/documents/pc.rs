@@ -2,7 +2,7 @@
 //!
 //! Invariant: the defaults of a machine type never change, because stored documents rely on them.
 
-use super::vm::{CPUS_MAX, DiskSpec, NicSpec, VmSpec};
+use super::vm::{CPUS_MAX, DiskSpec, LARGE_CPUS_MAX, NicSpec, VmSpec};
 use crate::schema::{table, words};
 use crate::{Level, Name, VmId};
 
@@ -279,6 +279,12 @@ impl VmSpec {
         self.prefers_virtio() && self.topology.is_none() && self.fixes_cpus().is_none()
     }
 
+    /// The most vCPUs that its machine type allows.
+    #[must_use]
+    pub fn cpus_limit(&self) -> u32 {
+        if self.machine_type() == MachineType::Q35V2 { LARGE_CPUS_MAX } else { CPUS_MAX }
+    }
+
     /// The key that rules out vCPU hot-plug.
     #[must_use]
     pub fn fixes_cpus(&self) -> Option<&'static str> {
@@ -286,6 +292,7 @@ impl VmSpec {
             ("secure_boot", self.has_secure_boot()),
             ("cpu_pins", !self.cpu_pins.is_empty()),
             ("numa", self.numa.is_some()),
+            ("cpus", self.cpus > CPUS_MAX),
         ];
         keys.into_iter().find_map(|(key, is_set)| is_set.then_some(key))
     }

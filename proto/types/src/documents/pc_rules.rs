@@ -2,8 +2,11 @@
 
 use super::parse::Faults;
 use super::pc::{CdromBus, DiskBus, NicModel};
-use super::vm::VmSpec;
+use super::vm::{CPUS_MAX, LARGE_CPUS_MAX, VmSpec};
 use crate::ByteSize;
+
+/// Higher IDs would need x2APIC and interrupt remapping.
+const APIC_ID_MAX: u32 = 254;
 
 /// Adds a fault at a dotted path such as `disks.0.bus`.
 fn add(faults: &mut Faults, path: &str, reason: String) {
@@ -51,6 +54,13 @@ impl VmSpec {
     }
 
     pub(super) fn check_hardware(&self, faults: &mut Faults) {
+        if (self.cpus_limit() + 1..=LARGE_CPUS_MAX).contains(&self.cpus) {
+            let reason = format!(
+                "`cpus` is refused: 1 to {CPUS_MAX} on this machine type; for more, set \
+                 `machine = \"q35-2\"`, which needs feature level 2"
+            );
+            add(faults, "cpus", reason);
+        }
         if !self.is_pc() {
             for key in self.pc_keys() {
                 add(faults, &key, format!("`{key}` needs a Q35 machine: set `machine = \"q35\"`"));
@@ -77,6 +87,12 @@ impl VmSpec {
         }
         if self.has_secure_boot() && self.memory < ByteSize(128 << 20) {
             add(faults, "memory", "`secure_boot` needs at least 128MiB of memory".to_owned());
+        }
+        if self.has_secure_boot() && self.cpus > CPUS_MAX && self.memory < ByteSize(512 << 20) {
+            let reason = format!(
+                "`secure_boot` with more than {CPUS_MAX} vCPUs needs at least 512MiB of memory"
+            );
+            add(faults, "memory", reason);
         }
         for (index, disk) in self.disks.iter().enumerate() {
             if disk.readonly && self.bus_of(disk) == DiskBus::Sata {
@@ -113,6 +129,7 @@ impl VmSpec {
             );
             add(faults, "topology", reason);
         }
+        self.check_apic_ids(faults);
         let Some(numa) = &self.numa else { return };
         let nodes = numa.nodes;
         if !cpus.is_multiple_of(nodes.saturating_mul(threads)) {
@@ -123,6 +140,25 @@ impl VmSpec {
         if !numa.host_nodes.is_empty() && u32::try_from(numa.host_nodes.len()) != Ok(nodes) {
             let reason = format!("`host_nodes` needs one entry for each of {nodes} NUMA nodes");
             add(faults, "numa.host_nodes", reason);
+        }
+    }
+
+    /// Each socket takes a power of two of APIC IDs.
+    fn check_apic_ids(&self, faults: &mut Faults) {
+        let room = self.cpus_room();
+        let (sockets, cores, threads) = self.cpu_topology(room);
+        let in_socket = cores.saturating_mul(threads);
+        if room > LARGE_CPUS_MAX || sockets == 0 || in_socket == 0 {
+            return;
+        }
+        let highest = (sockets - 1) * in_socket.next_power_of_two() + in_socket - 1;
+        if highest > APIC_ID_MAX {
+            let key = if self.topology.is_some() { "topology" } else { "numa.nodes" };
+            let reason = format!(
+                "{sockets} sockets with {in_socket} vCPUs each need APIC IDs up to {highest}, and \
+                 the limit is {APIC_ID_MAX}: use fewer vCPUs, or 1, 2, 4 or 8 sockets"
+            );
+            add(faults, key, reason);
         }
     }
 
@@ -212,6 +248,30 @@ mod tests {
         let diskless = "name = 'a'\nmemory = '1GiB'\nos = 'linux'\nboot.order = ['nic']\n";
         assert!(VmSpec::parse(diskless).is_err());
         VmSpec::parse(&format!("{diskless}[[nics]]\nnetwork = 'lan'\n")).unwrap();
+    }
+
+    #[test]
+    fn more_than_64_vcpus_need_q35_2_and_apic_ids_below_255() {
+        let parse = |keys: &str| {
+            let text = format!("name = 'a'\nmemory = '256MiB'\n{keys}\n[[disks]]\nimage = 'p/a'\n");
+            VmSpec::parse(&text).map(|spec| spec.get().clone()).map_err(|error| error.to_string())
+        };
+        for keys in ["cpus = 65", "cpus = 254\ntopology.sockets = 2", "cpus = 248\nnuma.nodes = 8"]
+        {
+            let spec = parse(&format!("machine = 'q35-2'\n{keys}")).unwrap();
+            assert!(spec.fixes_cpus().is_some() && spec.cpus_room() == spec.cpus, "{keys}");
+        }
+        for (machine, keys, expected) in [
+            ("virt", "cpus = 65", "set `machine = \"q35-2\"`"),
+            ("q35", "cpus = 65", "set `machine = \"q35-2\"`"),
+            ("q35-2", "cpus = 255", "up to 254"),
+            ("q35-2", "cpus = 8\ncpus_max = 65", "1 to 64"),
+            ("q35-2", "cpus = 195\ntopology.sockets = 3", "APIC IDs up to 320"),
+            ("q35-2", "cpus = 65\nsecure_boot = true\nboot.uefi = true", "at least 512MiB"),
+        ] {
+            let error = parse(&format!("machine = '{machine}'\n{keys}")).unwrap_err();
+            assert!(error.contains(expected), "{keys}: {error}");
+        }
     }
 
     #[test]

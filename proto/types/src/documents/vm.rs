@@ -30,9 +30,11 @@ table! {
         /// VM name. Must be unique in the cluster and match the file name.
         name: Name, required;
         /// Number of vCPUs. On a running VM, you can raise it up to `cpus_max` (hot-plug), or lower
-        /// it if the guest releases the vCPUs (hot-unplug).
+        /// it if the guest releases the vCPUs (hot-unplug). A VM with more than 64 has no hot-plug.
         #[serde(default = "one")]
-        cpus: u32, default "1", where "1 to 64" => |cpus| (1..=CPUS_MAX).contains(cpus);
+        cpus: u32, default "1", where "1 to 64, or up to 254 on `q35-2`" => |cpus| {
+            (1..=LARGE_CPUS_MAX).contains(cpus)
+        };
         /// Maximum number of vCPUs for hot-plug, fixed when the VM starts. Each vCPU that is not
         /// plugged in uses about 200 KiB of a Linux guest's memory.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -618,8 +620,10 @@ const HEARTBEAT_MAX: TimeSpan = TimeSpan::from_ms(3_600_000);
 const MEMORY_MAX: ByteSize = ByteSize(16 << 40);
 /// Disks, CD-ROMs and network cards: slots of a VM's bus that its other devices leave, whatever it boots by.
 const DEVICES_MAX: usize = 24;
-/// Most vCPUs of a VM.
+/// Most vCPUs of a VM with hot-plug, or on `virt` or `q35-1`.
 pub const CPUS_MAX: u32 = 64;
+/// Most vCPUs of a VM on `q35-2`. That word needs feature level 2, so no older node reads such a count.
+pub const LARGE_CPUS_MAX: u32 = 254;
 /// vCPUs that a VM can have while it runs, where its document does not say.
 const CPUS_ROOM: u32 = 8;
 /// Most pairs of queues of a network card.

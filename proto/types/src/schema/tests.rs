@@ -317,7 +317,7 @@ fn the_stated_limits_are_the_checked_ones() {
             DocumentKind::Vm,
             "cpus = 2",
             &["cpus = 1", "cpus = 4"][..],
-            &["cpus = 0", "cpus = 65"][..],
+            &["cpus = 0", "cpus = 255"][..],
         ),
         (
             DocumentKind::Vm,

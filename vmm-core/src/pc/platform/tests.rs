@@ -258,17 +258,20 @@ fn the_tables_follow_firmware_that_moves_ecam_after_reading_the_directory() {
 
 #[test]
 fn a_kernel_finds_the_tables_of_the_largest_machine() {
-    let mut description = fake::description();
-    description.hardware.vcpus = VcpuCount::new(64, 64);
-    description.hardware.apic_ids = (0..64).collect();
-    description.hardware.sockets = 64;
-    description.hardware.has_firmware = false;
-    let mut guest = Guest::new(description);
-    let memory = guest.board.resources.memory.clone();
-    guest.device.install_tables(&memory).unwrap();
-    assert_eq!(guest.tables(0xe_0000)["TPM2"].len(), 64);
-    assert_eq!(peek(&memory, 0xf_0000, 4), b"_SM_");
-    assert_eq!(peek(&memory, 0xf_e000 + 40, 16), [1; 16]);
+    for vcpus in [64, 254] {
+        let mut description = fake::description();
+        description.hardware.vcpus = VcpuCount::new(vcpus, vcpus);
+        description.hardware.apic_ids = (0..vcpus).collect();
+        description.hardware.sockets = 64;
+        description.hardware.has_firmware = false;
+        let mut guest = Guest::new(description);
+        let memory = guest.board.resources.memory.clone();
+        guest.device.install_tables(&memory).unwrap();
+        assert_eq!(guest.tables(0xe_0000)["TPM2"].len(), 64);
+        assert_eq!(guest.tables(0xe_0000)["APIC"].len(), 82 + 8 * usize::from(vcpus));
+        assert_eq!(peek(&memory, 0xf_0000, 4), b"_SM_");
+        assert_eq!(peek(&memory, 0xf_e000 + 40, 16), [1; 16]);
+    }
 }
 
 /// As OVMF: it selects by the port, and transfers without selecting. Returns what `features-ok` reads.

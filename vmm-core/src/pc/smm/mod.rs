@@ -19,7 +19,7 @@ pub(crate) use self::broadcast::SmiBroadcast;
 use super::layout::{self, memory_slot};
 use super::{Board, ConfigRegisters, Device, DeviceState, PcConfig, Version};
 use crate::bus::BusDevice;
-use crate::machine::MachineError;
+use crate::machine::{MachineError, VcpuCount};
 use crate::memory::dirty::{DirtyLog, View};
 use crate::memory::layout::HIGH_RAM_START;
 use crate::vcpu::smm::request_smi;
@@ -30,8 +30,8 @@ const VERSION: u16 = 1;
 
 const MIB: u64 = 1 << 20;
 const TSEG_MIB: u8 = 16;
-const TSEG_BYTES: u64 = TSEG_MIB as u64 * MIB;
-const MEMORY_MIN: u64 = 64 * MIB;
+/// With more than 64 vCPUs. Firmware keeps a stack and a save area for each there, besides its page tables.
+const LARGE_TSEG_MIB: u8 = 64;
 
 /// The size of TSEG in MiB (16 bits).
 const EXTENDED_TSEG: u8 = 0x50;
@@ -59,18 +59,29 @@ struct Registers {
 #[derive(Debug, Default)]
 pub struct Smm {
     registers: Registers,
+    /// See [`LARGE_TSEG_MIB`].
+    is_large: bool,
     /// `None` without KVM.
     tseg: Option<(Arc<DirtyLog>, View)>,
     /// From `q35-2` on.
     broadcast: Option<(Arc<SmiBroadcast>, Arc<VmFd>)>,
 }
 
+fn tseg_mib(is_large: bool) -> u8 {
+    if is_large { LARGE_TSEG_MIB } else { TSEG_MIB }
+}
+
 /// Where TSEG starts in a machine with this much boot RAM.
-pub(crate) fn tseg_start(memory_bytes: u64) -> Result<u64, MachineError> {
-    if memory_bytes < MEMORY_MIN || !memory_bytes.is_multiple_of(MIB) {
-        return Err(refused("the VM's memory must be a multiple of 1 MiB, and at least 64 MiB"));
+pub(crate) fn tseg_start(memory_bytes: u64, vcpus: VcpuCount) -> Result<u64, MachineError> {
+    let tseg_bytes = u64::from(tseg_mib(vcpus.is_large())) * MIB;
+    let least = 4 * tseg_bytes;
+    if memory_bytes < least || !memory_bytes.is_multiple_of(MIB) {
+        let least_mib = least / MIB;
+        return Err(refused(&format!(
+            "the VM's memory must be a multiple of 1 MiB, and at least {least_mib} MiB"
+        )));
     }
-    Ok(memory_bytes.min(layout::LOW_RAM_MAX) - TSEG_BYTES)
+    Ok(memory_bytes.min(layout::LOW_RAM_MAX) - tseg_bytes)
 }
 
 fn refused(reason: &str) -> MachineError {
@@ -89,8 +100,8 @@ pub(crate) fn attach(board: &mut Board<'_>, config: &mut PcConfig) -> Result<(),
     }
     let ram =
         |start, end: u64| View { guest: start, home: start, bytes: end - start, read_only: false };
-    let start = tseg_start(board.memory_bytes)?;
-    let tseg = ram(start, start + TSEG_BYTES);
+    let start = tseg_start(board.memory_bytes, board.vcpus)?;
+    let tseg = ram(start, board.memory_bytes.min(layout::LOW_RAM_MAX));
     let low = ram(layout::VGA_WINDOW_START + layout::VGA_WINDOW_BYTES, start);
     let mut views = vec![
         (memory_slot::TSEG, tseg),
@@ -108,7 +119,8 @@ pub(crate) fn attach(board: &mut Board<'_>, config: &mut PcConfig) -> Result<(),
     for (slot, view) in views {
         board.dirty.set_view(slot, Some(view))?;
     }
-    let mut smm = Smm { tseg: Some((Arc::clone(&board.dirty), tseg)), ..Smm::default() };
+    let tseg = Some((Arc::clone(&board.dirty), tseg));
+    let mut smm = Smm { is_large: board.vcpus.is_large(), tseg, ..Smm::default() };
     if config.version >= Version::V2 {
         let broadcast = Arc::new(SmiBroadcast::default());
         board.publish(Arc::clone(&broadcast));
@@ -136,7 +148,7 @@ impl Smm {
 impl ConfigRegisters for Smm {
     fn read(&self, offset: u8) -> Option<u8> {
         match offset {
-            EXTENDED_TSEG => Some(TSEG_MIB),
+            EXTENDED_TSEG => Some(tseg_mib(self.is_large)),
             0x51 | SMBASE_CONTROL => Some(0),
             SMRAM => Some(self.registers.smram | 0x02),
             ESMRAMC => Some(self.registers.esmramc | 0x38),
@@ -236,8 +248,13 @@ mod tests {
 
     #[test]
     fn tseg_is_the_top_of_low_ram() {
-        assert_eq!(tseg_start(256 * MIB).unwrap(), 0x0f00_0000);
-        assert_eq!(tseg_start(8192 * MIB).unwrap(), 0x7f00_0000);
-        assert!(tseg_start(256 * MIB + 4096).is_err() && tseg_start(16 * MIB).is_err());
+        let start = |bytes, vcpus| tseg_start(bytes, VcpuCount::new(vcpus, vcpus)).ok();
+        assert_eq!(start(256 * MIB, 1), Some(0x0f00_0000));
+        assert_eq!(start(8192 * MIB, 64), Some(0x7f00_0000));
+        assert_eq!(start(8192 * MIB, 65), Some(0x7c00_0000));
+        assert_eq!(
+            [start(256 * MIB + 4096, 1), start(16 * MIB, 1), start(128 * MIB, 65)],
+            [None; 3]
+        );
     }
 }

@@ -74,7 +74,7 @@ pub(crate) fn attach(board: &mut Board<'_>, config: &mut PcConfig) -> Result<(),
     let Some(files) = config.vfio.take() else { return Ok(()) };
     // A device must not reach the memory of system management mode.
     let low_end = match config.secure_boot {
-        true => super::smm::tseg_start(board.memory_bytes)?,
+        true => super::smm::tseg_start(board.memory_bytes, board.vcpus)?,
         false => LOW_RAM_MAX,
     };
     host::set_up(&files, &board.ram, low_end).map_err(failed)?;

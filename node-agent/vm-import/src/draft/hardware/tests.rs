@@ -28,6 +28,17 @@ fn devices(spec: &VmSpec) -> (Vec<DiskBus>, Vec<NicModel>) {
 }
 
 #[test]
+fn more_than_64_vcpus_are_kept_from_feature_level_2() {
+    let text = WINDOWS.replace("cores: 2", "cores: 48");
+    let at = |level| crate::plan_at(text.as_bytes(), &pc_options(), proto_types::Level(level));
+    let (old, new) = (at(1).unwrap(), at(2).unwrap());
+    assert!(old.report.blocking.iter().any(|line| line.key == "cores"));
+    assert!(new.report.blocking.is_empty(), "{:?}", new.report.blocking);
+    assert_eq!(new.spec.machine, Some(MachineType::Q35V2));
+    assert_eq!(new.spec.cpu_topology(new.spec.cpus_room()), (2, 48, 1));
+}
+
+#[test]
 fn a_proxmox_vm_keeps_its_buses_identity_and_boot_order() {
     let spec = imported(WINDOWS);
     assert_eq!(spec.os, Some(GuestOs::Windows));

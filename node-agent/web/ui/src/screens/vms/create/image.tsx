@@ -238,7 +238,7 @@ export function FromImage({ iso }: { iso: boolean }) {
           onChange={(os) => form.set(os === "windows" ? { os, firmware: "uefi" } : { os })}
         />
         <Columns>
-          <NumberField label="vCPUs" required min={1} max={64} {...form.bind("cpus")} />
+          <NumberField label="vCPUs" required min={1} max={254} {...form.bind("cpus")} />
           <SizeField label="Memory" required {...form.bind("memory")} />
           <SizeField label="Disk size" required={iso} placeholder={iso ? "" : "As the image"} {...form.bind("disk")} />
         </Columns>

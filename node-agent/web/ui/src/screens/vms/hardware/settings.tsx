@@ -27,7 +27,7 @@ export function editCompute(subject: Subject) {
     form: (form) => (
       <>
         <Columns>
-          <NumberField label="vCPUs" required min={1} max={64} {...form.bind("cpus")} />
+          <NumberField label="vCPUs" required min={1} max={254} {...form.bind("cpus")} />
           <SizeField label="Memory" required {...form.bind("memory")} />
           <NumberField label="Hot-plug limit for vCPUs" min={1} max={64} placeholder="8" {...form.bind("cpusMax")} />
           <SizeField label="Hot-plug limit for memory" placeholder="No hot-plug" {...form.bind("memoryMax")} />
