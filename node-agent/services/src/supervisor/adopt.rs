@@ -45,7 +45,13 @@ impl Supervisor {
 
     /// Keeps trying. Meanwhile the VM counts as an HA VM that is starting, so it is started nowhere else.
     fn adopt_later(&self, name: Name, files: Files) {
-        let reserved = Entry::Starting { memory_bytes: 0, uid: None, ha: true, killed_at: None };
+        let reserved = Entry::Starting {
+            memory_bytes: 0,
+            uid: None,
+            ha: true,
+            process: None,
+            killed_at: None,
+        };
         self.vms().insert(name.clone(), reserved);
         let supervisor = self.clone();
         tokio::spawn(async move {

@@ -44,7 +44,7 @@ impl Live {
 impl Supervisor {
     /// Kills the HA VM processes that are not exempt. Returns those that had not been killed before.
     pub fn kill_ha_except(&self, exempt: Exempt) -> Vec<Name> {
-        let mut killed = Vec::new();
+        let mut killed = self.kill_starting_ha();
         for (name, entry) in self.vms().iter() {
             let Entry::Live(live) = entry else { continue };
             let is_new = live.last().killed.is_none();

@@ -405,7 +405,14 @@ struct Shared {
 /// A VM name in use: its process is being started, or runs.
 #[derive(Clone)]
 enum Entry {
-    Starting { memory_bytes: u64, uid: Option<u32>, ha: bool, killed_at: Option<Instant> },
+    Starting {
+        memory_bytes: u64,
+        uid: Option<u32>,
+        ha: bool,
+        /// Once it is spawned: see [`Supervisor::kill_starting_ha`].
+        process: Option<Arc<ProcessHandle>>,
+        killed_at: Option<Instant>,
+    },
     Live(Arc<Live>),
 }
 
@@ -643,15 +650,17 @@ impl Supervisor {
 
     /// Kills every HA VM's process at once and says which. They are gone when their exits come.
     pub fn kill_all_ha(&self) -> Vec<Name> {
+        let mut killed = self.kill_starting_ha();
         let vms = self.vms();
         let ha = vms.values().filter_map(|entry| match entry {
             Entry::Live(live) if live.is_ha() => Some(live),
             _ => None,
         });
-        ha.filter_map(|live| live.kill().ok().map(|()| live.state.name.clone())).collect()
+        killed.extend(ha.filter_map(|live| live.kill().ok().map(|()| live.state.name.clone())));
+        killed
     }
 
-    /// Kills every HA VM's process, those that are being started as soon as they are ready, and
+    /// Kills every HA VM's process, those that are being started too, and
     /// returns when none is left.
     pub async fn end_all_ha(&self) {
         loop {

@@ -52,6 +52,11 @@ impl ProcessHandle {
         }
     }
 
+    /// A second handle of the same process.
+    pub(super) fn try_clone(&self) -> io::Result<Self> {
+        Ok(Self { pid: self.pid, start_time: self.start_time, pidfd: self.pidfd.try_clone()? })
+    }
+
     /// Whether it is known to have ended.
     pub(super) fn has_ended(&self) -> bool {
         has_ended(&self.pidfd)

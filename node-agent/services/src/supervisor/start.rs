@@ -250,11 +250,19 @@ impl Supervisor {
             migration_id: launch.incoming.as_ref().map(|incoming| incoming.migration_id.clone()),
             program: program.build().to_owned(),
         };
+        let second = process.try_clone();
         *spawned = Some(process);
+        let second = second.map_err(VmError::io("watching", program.path()))?;
+        if let Some(Entry::Starting { process, .. }) = self.vms().get_mut(name) {
+            *process = Some(Arc::new(second));
+        }
         files.write_state(&state)?;
         let talk = converse(ours, taps);
         let limit = self.shared.config.start_timeout + allocation_time(&launch.spec);
         let answer = tokio::time::timeout(limit, talk).await;
+        if self.is_start_killed(name) {
+            return Err(StartError::NoLease(name.clone()));
+        }
         let lost = |how: &str| StartError::Lost {
             name: name.clone(),
             how: how.to_owned(),
@@ -286,6 +294,27 @@ impl Supervisor {
         };
         let Some(process) = spawned.take() else { return Err(lost("vanished")) };
         Ok((process, state, Started { listen, fingerprint }))
+    }
+
+    /// Kills the processes of HA VMs that are not ready yet, and returns those that had not been killed before. Such a
+    /// process does not watch its deadline while it allocates memory, and would get the node reset. It counts for the
+    /// watchdog until its [`Attempt`] has seen it end.
+    pub(super) fn kill_starting_ha(&self) -> Vec<Name> {
+        let mut killed = Vec::new();
+        for (name, entry) in self.vms().iter_mut() {
+            if let Entry::Starting { ha: true, process: Some(process), killed_at, .. } = entry
+                && killed_at.is_none()
+                && process.signal(Signal::SIGKILL).is_ok()
+            {
+                *killed_at = Some(Instant::now());
+                killed.push(name.clone());
+            }
+        }
+        killed
+    }
+
+    fn is_start_killed(&self, name: &Name) -> bool {
+        matches!(self.vms().get(name), Some(Entry::Starting { killed_at: Some(_), .. }))
     }
 
     /// Nothing of a start that failed runs any more: frees what it had.
@@ -365,7 +394,8 @@ impl Supervisor {
         let base = self.shared.config.uid_base.filter(|_| nix::unistd::geteuid().is_root());
         let taken: Vec<u32> = vms.values().filter_map(Entry::uid).collect();
         let uid = base.map(|base| choose_uid(base, launch.vm_id, &taken));
-        let entry = Entry::Starting { memory_bytes, uid, ha: launch.ha, killed_at: None };
+        let entry =
+            Entry::Starting { memory_bytes, uid, ha: launch.ha, process: None, killed_at: None };
         vms.insert(launch.name.clone(), entry);
         Ok(uid)
     }
@@ -413,6 +443,7 @@ impl Attempt {
             tell(told);
             return;
         };
+        let lease_ended = supervisor.is_start_killed(&name);
         if let Err(errno) = process.signal(Signal::SIGKILL) {
             tracing::error!(pid = process.pid(), %errno, "cannot kill a process that failed to start");
         }
@@ -423,6 +454,10 @@ impl Attempt {
         let thread = std::thread::Builder::new().name("reaper".into());
         let spawned = thread.spawn(move || {
             process.wait_and_reap();
+            // Its guest may just have begun to run.
+            if lease_ended {
+                supervisor.shared.in_flight.after_end(&supervisor.files(&name));
+            }
             supervisor.start_ended(&name, cgroup.as_deref());
             tell(told);
         });

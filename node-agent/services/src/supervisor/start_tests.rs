@@ -122,6 +122,36 @@ async fn a_start_that_was_dropped_keeps_the_name_until_its_process_is_gone() {
     assert_eq!(supervisor.ha_count(), 0);
 }
 
+/// Otherwise a start that takes minutes keeps the watchdog from being petted.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_end_of_the_lease_kills_an_ha_vm_that_is_still_starting() {
+    let folder = tempfile::tempdir().unwrap();
+    let supervisor = supervisor(folder.path(), 10 * LIMIT);
+    let [web, plain] = ["web", "plain"].map(|name| name.parse::<Name>().unwrap());
+    let start = |name: &Name, ha| {
+        let (supervisor, launch) = (supervisor.clone(), launch(name, ha));
+        tokio::spawn(async move { supervisor.start(launch).await })
+    };
+    let without_ha = start(&plain, false);
+    let spared = process(&supervisor.files(&plain)).await;
+    for is_fenced in [false, true] {
+        let starting = start(&web, true);
+        let process = process(&supervisor.files(&web)).await;
+        if is_fenced {
+            tokio::time::timeout(LIMIT, supervisor.end_all_ha()).await.unwrap();
+        } else {
+            let killed = supervisor.kill_ha_except(super::Exempt::Isolating);
+            assert_eq!(killed, std::slice::from_ref(&web));
+        }
+        let error = tokio::time::timeout(LIMIT, starting).await.unwrap().unwrap().unwrap_err();
+        assert!(matches!(error, StartError::NoLease(_)), "no failed start: {error}");
+        assert!(process.has_ended() && supervisor.ha_count_for_watchdog() == 0);
+    }
+    assert!(!spared.has_ended());
+    without_ha.abort();
+    tokio::time::timeout(LIMIT, supervisor.stop(&plain, Stop::Kill)).await.unwrap().unwrap();
+}
+
 #[tokio::test]
 async fn a_vm_that_fits_is_one_that_placement_would_fit() {
     let folder = tempfile::tempdir().unwrap();
