@@ -191,6 +191,12 @@ impl Rules {
         self
     }
 
+    /// See [`Self::with_cpu_features`].
+    #[must_use]
+    pub fn required_cpu_features(&self, vm: &Name) -> CpuFeatures {
+        self.cpu_features.get(vm).copied().unwrap_or_default()
+    }
+
     /// Limits the live migrations of VMs with `cpu = "host"`.
     #[must_use]
     pub fn with_host_cpus(self, host_cpus: HostCpus) -> Self {

@@ -1,6 +1,7 @@
 //! What would happen in a real cluster, as it is now. The agent runs this for `Monitoring.Simulate`,
 //! and `clusterctl` runs it itself if the agent is too old for that.
 
+mod hardware;
 mod present;
 
 use proto::v1::{Forecast, ForecastDown, ForecastMove, ForecastStay, SimulateRequest};
@@ -62,7 +63,8 @@ pub fn forecast(mut present: Present, request: &SimulateRequest) -> Result<Forec
     let checked = scenario.clone().check_present().map_err(|error| {
         Invalid(format!("{error}; see `clusterctl node list` and `clusterctl vm list`"))
     })?;
-    Ok(summarize(&crate::run(&checked), already, request, present, speed))
+    let outcome = std::mem::take(&mut present.hardware).run(checked);
+    Ok(summarize(&outcome, already, request, present, speed))
 }
 
 /// The events in words.
@@ -252,7 +254,14 @@ mod tests {
         set_move_times(&mut scenario, speed);
         let outcome = crate::run(&scenario.clone().check("").unwrap());
         let (disarmed, left_out) = (String::new(), Vec::new());
-        let present = Present { scenario, revision: 7, disarmed, left_out, bandwidth: None };
+        let present = Present {
+            scenario,
+            revision: 7,
+            disarmed,
+            left_out,
+            bandwidth: None,
+            hardware: Default::default(),
+        };
         summarize(&outcome, 0, suppose, present, speed)
     }
 

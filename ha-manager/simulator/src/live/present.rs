@@ -1,6 +1,6 @@
 //! The cluster as it is, as a scenario: what `ha simulate --live` begins with.
 //!
-//! Of a VM: its owner, what is asked of it, its size, wishes and rules. Not: its load, and what a
+//! Of a VM: its owner, what is asked of it, its size, CPU features, wishes and rules. Not: its load, and what a
 //! node would say of it only when asked.
 
 use std::collections::BTreeMap;
@@ -11,6 +11,7 @@ use proto::ha::NodeState;
 use proto::record::{NodeRecord, Phase, Placement, Requested};
 use proto::{ByteSize, CpuModel, Name, NodeId, VmSpec, keys, parse_image, v1};
 
+use super::hardware::Hardware;
 use crate::Scenario;
 use crate::scenario::{NodeSpec, PolicySpec, Request, ResourceSpec, RuleSpec, StepSpec, Switch};
 
@@ -41,6 +42,7 @@ pub struct Present {
     pub(super) left_out: Vec<String>,
     /// What a live migration may send in a second, where the cluster's document says it.
     pub(super) bandwidth: Option<ByteSize>,
+    pub(super) hardware: Hardware,
 }
 
 impl Present {
@@ -148,7 +150,9 @@ impl Cluster {
             expect: None,
         };
         let bandwidth = self.settings.migration.bandwidth;
-        Present { scenario, revision, disarmed: status.disarmed.clone(), left_out, bandwidth }
+        let hardware = Hardware::of(self.nodes.values(), &self.specs);
+        let disarmed = status.disarmed.clone();
+        Present { scenario, revision, disarmed, left_out, bandwidth, hardware }
     }
 
     fn node(&self, record: &NodeRecord, state: NodeState) -> NodeSpec {
@@ -353,6 +357,32 @@ mod tests {
         assert_eq!((node("n2").power, node("n3").power), (Switch::On, Switch::Off));
         assert!(node("n2").power_fencing && !node("n1").power_fencing);
         assert_eq!(scenario.resources["vm:web"].home, Some("n3".parse().unwrap()));
+    }
+
+    #[test]
+    fn a_forecast_counts_cpu_levels_and_memory_overhead() {
+        // n1 fails and n3 is drained. n2 has room for web with 48 MiB of overhead, and no CPU feature.
+        let down = |keys: &str| {
+            let n2 = serde_json::json!({
+                "node_id": 2, "name": "n2", "api_address": "", "cpus": 8,
+                "memory_bytes": 1088u64 << 20, "watchdog": "softdog",
+                "cpuid": [{ "leaf": 1, "eax": 0, "ebx": 0, "ecx": 0, "edx": 0 }],
+            });
+            let web = format!(
+                "name = 'web'\nmemory = '1GiB'\n{keys}\nboot.kernel = 's/k'\nha.enabled = true\n"
+            );
+            let mut files = cluster();
+            files.retain(|(key, _)| !key.starts_with(keys::PLACEMENTS) || key.ends_with("/web"));
+            files.extend([file("status/nodes/2", n2), file("vms/web.toml", web)]);
+            let request = v1::SimulateRequest { fail: vec!["n1".to_owned()], ..Default::default() };
+            let present = Present::of(&files, &status(), 7);
+            let forecast = crate::live::forecast(present, &request).unwrap();
+            assert!(forecast.violations.is_empty(), "{keys}: {forecast:?}");
+            forecast.down.into_iter().map(|down| down.vm).collect::<Vec<_>>()
+        };
+        assert!(down("").is_empty());
+        assert_eq!(down("cpu = 'x86-64-v3'"), ["web"]);
+        assert_eq!(down("cpus_max = 64"), ["web"]);
     }
 
     #[test]

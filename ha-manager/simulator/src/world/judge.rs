@@ -15,8 +15,8 @@
 
 use ha_manager::Action;
 use ha_manager::rules::Kind;
+use proto::Name;
 use proto::record::{Disarm, Phase, Requested};
-use proto::{Name, VmOverhead};
 
 use super::agent::State;
 use super::{Index, World, index, node_id};
@@ -329,7 +329,9 @@ impl World {
             .vms
             .iter()
             .filter(|(other, _)| self.is_down(other))
-            .map(|(_, vm)| VmOverhead::default().needs_bytes(vm.placement.memory_bytes))
+            .map(|(other, vm)| {
+                self.store.rules.overhead(other).needs_bytes(vm.placement.memory_bytes)
+            })
             .fold(0u64, u64::saturating_add);
         let ruled = self.store.rules.list().iter().any(|rule| rule.resources.contains(name));
         ruled || (0..self.machines.len()).any(|node| self.free_bytes(node) < all)
@@ -339,12 +341,14 @@ impl World {
         let taken = self
             .store
             .vms
-            .values()
-            .filter(|vm| {
+            .iter()
+            .filter(|(_, vm)| {
                 let places = vm.view().places();
                 places.at == Some(node_id(node)) || places.to == Some(node_id(node))
             })
-            .map(|vm| VmOverhead::default().needs_bytes(vm.placement.memory_bytes))
+            .map(|(name, vm)| {
+                self.store.rules.overhead(name).needs_bytes(vm.placement.memory_bytes)
+            })
             .fold(0u64, u64::saturating_add);
         self.machines[node].memory_bytes.saturating_sub(taken)
     }
@@ -370,6 +374,7 @@ impl World {
             && !record.maintenance
             && !record.witness
             && !record.lacks_kvm()
+            && record.missing_cpu_features(self.store.rules.required_cpu_features(name)).is_empty()
             && record.absence.is_none()
             && !self.store.fenced.contains_key(&machine.id);
         let mut rules = self.store.rules.list().iter().filter(|rule| rule.strict);
@@ -385,6 +390,7 @@ impl World {
             Kind::Affinity => false,
         });
         well && allowed
-            && self.free_bytes(node) >= VmOverhead::default().needs_bytes(vm.placement.memory_bytes)
+            && self.free_bytes(node)
+                >= self.store.rules.overhead(name).needs_bytes(vm.placement.memory_bytes)
     }
 }

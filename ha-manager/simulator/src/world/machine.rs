@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ha_manager::isolation::Grace;
 use ha_manager::{Detector, NodeLease};
-use proto::record::{Absence, AbsenceKind, NodeRecord};
+use proto::record::{Absence, AbsenceKind, CpuidRecord, NodeRecord};
 use proto::{Name, NodeId};
 
 use super::agent::{Job, JobId, Process};
@@ -112,6 +112,14 @@ impl Machine {
 }
 
 impl World {
+    /// Gives nodes, by name, the CPUID that their records report.
+    pub(crate) fn with_cpuid(mut self, mut cpuid: BTreeMap<Name, Vec<CpuidRecord>>) -> Self {
+        for record in self.store.nodes.values_mut() {
+            record.cpuid = cpuid.remove(&record.name).unwrap_or_default();
+        }
+        self
+    }
+
     pub(super) fn add_machine(&mut self, name: &Name, spec: &NodeSpec) {
         let on = spec.power == Switch::On;
         let node = self.machines.len();
