@@ -123,14 +123,10 @@ pub(super) fn watch(
     mut expired: impl FnMut() -> bool + Send + 'static,
 ) -> io::Result<()> {
     socket.set_nonblocking(true)?;
-    // A setup that pins much memory takes minutes. The queue is full then, and lacks the newest renewals.
-    if take_queued(&gate, &socket) >= QUEUE_MIN
-        && gate.deadline_ns().is_some_and(|at| at <= boottime_ns())
-    {
+    catch_up(&gate, &socket, || {
         let mut polled = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];
         let _ = poll(&mut polled, PollTimeout::from(RENEWAL_LIMIT_MS));
-        take_queued(&gate, &socket);
-    }
+    });
     threads::spawn(Kind::Helper, "deadline", move || {
         wait_for_expiry(&gate, &socket);
         while expired() {
@@ -138,6 +134,16 @@ pub(super) fn watch(
         }
     })?;
     Ok(())
+}
+
+/// A setup that pins much memory takes minutes. The queue is full then, and lacks the newest renewals.
+fn catch_up(gate: &WriteGate, socket: &UnixDatagram, wait_for_renewal: impl FnOnce()) {
+    if take_queued(gate, socket) >= QUEUE_MIN
+        && gate.deadline_ns().is_some_and(|at| at <= boottime_ns())
+    {
+        wait_for_renewal();
+        take_queued(gate, socket);
+    }
 }
 
 /// Takes the renewals that wait, also after the deadline: call it only before the guest has run. Returns their number.
@@ -255,15 +261,11 @@ mod tests {
         agent.set_nonblocking(true).unwrap();
         while agent.send(&2_u64.to_le_bytes()).is_ok() {}
         let (gate, fresh) = (WriteGate::new(1), boottime_ns() + 600_000 * MS);
-        let renewing = std::thread::spawn(move || {
-            // The lease's next renewal comes after the queue has been emptied.
-            std::thread::sleep(Duration::from_millis(100));
-            agent.set_nonblocking(false).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        catch_up(&gate, &socket, || {
             agent.send(&fresh.to_le_bytes()).unwrap();
         });
-        watch(gate.clone(), socket, || false).unwrap();
         assert_eq!(gate.deadline_ns(), Some(fresh));
-        renewing.join().unwrap();
     }
 
     #[test]
