@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
-use proto_types::Name;
+use proto_types::{Name, documents};
 use serde::{Deserialize, Serialize};
-use vmm_core::pc::vfio::{VfioConfig, VfioGroup};
+use vmm_core::pc::vfio::{Rom, VfioConfig, VfioGroup};
 
 use super::BoxError;
+
+/// Where a node's administrator puts the files that `rom` names.
+pub(super) const ROM_DIRECTORY: &str = "/usr/local/share/holdfast/roms";
 
 /// The devices that a VM needs, and those that the agent has chosen for it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +111,29 @@ impl Passthrough {
         let groups = groups.collect::<Result<_, String>>()?;
         Ok((Some(VfioConfig { container, groups }), usb))
     }
+
+    /// The `rom` of each of the document's PCI devices that has one, by the chosen device's address.
+    pub(super) fn open_roms(
+        &self,
+        pci: &[documents::Passthrough],
+        directory: &Path,
+    ) -> Result<BTreeMap<String, Rom>, String> {
+        let mut roms = BTreeMap::new();
+        for (wanted, device) in pci.iter().zip(&self.devices) {
+            let rom = match wanted.rom.as_deref() {
+                None => continue,
+                Some(documents::Passthrough::NO_ROM) => Rom::Off,
+                Some(name) => Rom::File(File::open(directory.join(name)).map_err(|error| {
+                    format!(
+                        "cannot open option ROM {name}: {error}; copy it to {} on this node",
+                        directory.display()
+                    )
+                })?),
+            };
+            roms.insert(device.address().to_owned(), rom);
+        }
+        Ok(roms)
+    }
 }
 
 fn open(path: &Path) -> Result<File, String> {
@@ -132,6 +158,23 @@ fn open_usb(address: &str, path: &Path) -> Result<File, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_rom_goes_to_the_device_that_was_chosen_for_its_entry() {
+        let directory = tempfile::tempdir().unwrap();
+        let device = |address: &str| HostDevice::Pci { address: address.to_owned(), group: 1 };
+        let devices = ["c", "b", "a"].map(device).into();
+        let passthrough = Passthrough { devices, ..Passthrough::default() };
+        let pci = [None, Some("none"), Some("gpu.rom")].map(|rom| documents::Passthrough {
+            mapping: "gpu".to_owned(),
+            rom: rom.map(str::to_owned),
+        });
+        let error = passthrough.open_roms(&pci, directory.path()).unwrap_err();
+        assert!(error.contains("option ROM gpu.rom") && error.contains("copy it to"), "{error}");
+        std::fs::write(directory.path().join("gpu.rom"), [0x55, 0xaa]).unwrap();
+        let roms = passthrough.open_roms(&pci, directory.path()).unwrap();
+        assert!(matches!((&roms["a"], &roms["b"], roms.get("c")), (Rom::File(_), Rom::Off, None)));
+    }
 
     #[test]
     fn a_usb_device_is_opened_by_one_process_at_a_time() {

@@ -10,6 +10,7 @@ use vmm_core::pc::{DriveBus, NicModel, PcConfig, Version};
 
 use super::BoxError;
 use super::launch::Launch;
+use super::passthrough::ROM_DIRECTORY;
 
 /// Makes the first generation ID differ from the VM's ID, which is its default system UUID.
 const FIRST_GENERATION: u128 = 0x6765_6e65_7261_0000_0000_7469_6f6e_2d31;
@@ -34,6 +35,7 @@ pub(super) fn config(launch: &Launch) -> Result<PcConfig, BoxError> {
     config.video_bios = launch.pc.vga_rom.as_deref().map(open_rom).transpose()?;
     config.tablet = spec.has_tablet();
     (config.vfio, config.usb_devices) = launch.passthrough.open(spec.pci.len() + spec.usb.len())?;
+    config.vfio_roms = launch.passthrough.open_roms(&spec.pci, Path::new(ROM_DIRECTORY))?;
     config.secure_boot = spec.has_secure_boot();
 
     let platform = &mut config.platform;

@@ -18,7 +18,7 @@ const DOCUMENT_KEYS: [(&str, &str); 16] = [
     ("vm.boot", "kernel initrd firmware order variables"),
     ("vm.disks", "image slot"),
     ("vm.nics", "mac slot"),
-    ("vm.pci", "mapping"),
+    ("vm.pci", "mapping rom"),
     ("vm.usb", "mapping"),
     ("vm.cloud_init.addresses", "address gateway"),
     ("vm.snapshots", "timezone"),

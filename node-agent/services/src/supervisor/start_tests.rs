@@ -78,7 +78,7 @@ async fn process(files: &Files) -> ProcessHandle {
 fn only_pinned_memory_extends_the_start_timeout() {
     let mut spec = VmSpec::new("web".parse().unwrap(), ByteSize(512 << 30));
     assert_eq!(super::start::allocation_time(&spec), Duration::ZERO);
-    spec.pci.push(proto::documents::Passthrough { mapping: "hba".to_owned() });
+    spec.pci.push(proto::documents::Passthrough { mapping: "hba".to_owned(), rom: None });
     assert_eq!(super::start::allocation_time(&spec), Duration::from_secs(1024));
 }
 

@@ -148,7 +148,24 @@ table! {
         /// Name of the device's mapping in mappings.toml.
         mapping: String, required,
             where "the name of a mapping" => |name| name.parse::<Name>().is_ok();
+        /// Option ROM of a PCI device on `q35-2`: "none", or a file in /usr/local/share/holdfast/roms
+        /// on the node. USB devices have none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        rom: Option<String>, otherwise "the device's own",
+            where "none, or a file name of letters, digits, `-`, `_` and `.` that ends in .rom" => |rom| {
+                rom.as_deref().is_none_or(|rom| rom == Passthrough::NO_ROM || is_rom_file(rom))
+            };
     }
+}
+
+impl Passthrough {
+    /// The value of `rom` that hides the device's option ROM.
+    pub const NO_ROM: &str = "none";
+}
+
+fn is_rom_file(name: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    name.len() <= 255 && name.ends_with(".rom") && name.bytes().all(is_plain)
 }
 
 fn one() -> u32 {

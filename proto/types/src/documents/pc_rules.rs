@@ -1,7 +1,7 @@
 //! The rules between a VM's hardware keys.
 
 use super::parse::Faults;
-use super::pc::{CdromBus, DiskBus, NicModel};
+use super::pc::{CdromBus, DiskBus, MachineType, NicModel};
 use super::vm::{CPUS_MAX, LARGE_CPUS_MAX, VmSpec};
 use crate::ByteSize;
 
@@ -68,6 +68,7 @@ impl VmSpec {
             return;
         }
         self.check_devices(faults);
+        self.check_roms(faults);
         self.check_cpus(faults);
         self.check_memory(faults);
     }
@@ -106,6 +107,18 @@ impl VmSpec {
                     "an e1000 NIC has one queue: remove `queues`, or set `model = \"virtio\"`";
                 add(faults, &format!("nics.{index}.queues"), reason.to_owned());
             }
+        }
+    }
+
+    fn check_roms(&self, faults: &mut Faults) {
+        let is_v1 = matches!(self.machine_type(), MachineType::Q35 | MachineType::Q35V1);
+        if let Some(index) = self.pci.iter().position(|device| is_v1 && device.rom.is_some()) {
+            let reason = "`rom` needs version 2 of the Q35 machine: set `machine = \"q35-2\"`";
+            add(faults, &format!("pci.{index}.rom"), reason.to_owned());
+        }
+        if let Some(index) = self.usb.iter().position(|device| device.rom.is_some()) {
+            let reason = "a USB device has no option ROM: remove `rom`";
+            add(faults, &format!("usb.{index}.rom"), reason.to_owned());
         }
     }
 
@@ -192,7 +205,7 @@ impl VmSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::documents::{BootDevice, MachineType};
+    use crate::documents::BootDevice;
 
     fn parse(keys: &str) -> Result<VmSpec, String> {
         let text = format!(
@@ -272,6 +285,21 @@ mod tests {
             let error = parse(&format!("machine = '{machine}'\n{keys}")).unwrap_err();
             assert!(error.contains(expected), "{keys}: {error}");
         }
+    }
+
+    #[test]
+    fn a_rom_is_none_or_a_file_name_for_a_pci_device_on_q35_2() {
+        let with = |machine: &str, key: &str, rom: &str| {
+            parse(&format!("machine = '{machine}'\n{key} = [{{ mapping = 'a', rom = '{rom}' }}]"))
+        };
+        for rom in ["none", "rx6800_v1.2.rom"] {
+            assert_eq!(with("q35-2", "pci", rom).unwrap().pci[0].rom.as_deref(), Some(rom));
+        }
+        for rom in ["", "off", "../a.rom", "/a.rom"] {
+            assert!(with("q35-2", "pci", rom).unwrap_err().contains("ends in .rom"), "{rom}");
+        }
+        assert!(with("q35-1", "pci", "none").unwrap_err().contains("`rom` needs version 2"));
+        assert!(with("q35-2", "usb", "none").unwrap_err().contains("has no option ROM"));
     }
 
     #[test]

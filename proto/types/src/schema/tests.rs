@@ -205,6 +205,9 @@ fn the_declared_presence_is_what_serde_does() {
             if field.name == "firmware" {
                 return; // not beside `kernel`
             }
+            if field.name == "rom" {
+                return; // it depends on `machine`: see the tests in pc_rules.rs
+            }
             if path.last() == Some(&"rules") {
                 return; // they depend on each other: see the tests in firewall/rule.rs
             }
