@@ -143,6 +143,15 @@ impl Buffers {
         }
     }
 
+    /// The same bytes, `count` times in a row.
+    pub(super) fn times(&self, count: u32) -> Buffers {
+        let mut all = Buffers::default();
+        for _ in 0..count {
+            self.ranges().for_each(|(address, length)| all.push(address, length));
+        }
+        all
+    }
+
     /// Takes the last byte off: where a block or scsi status goes.
     ///
     /// # Errors

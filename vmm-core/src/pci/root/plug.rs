@@ -139,7 +139,9 @@ impl PciRoot {
             }
             _ if !is_q35 => return Err(needs_q35().into()),
             (NewDevice::Disk(config), DriveBus::Scsi, _) => {
-                Loose::Virtio("scsi", Box::new(ScsiDisk::new(config, gate)))
+                let version = self.lock().q35.as_ref().map(|q35| q35.version).unwrap_or_default();
+                let disk = ScsiDisk::new(config, gate).extended(version >= pc::Version::V2);
+                Loose::Virtio("scsi", Box::new(disk))
             }
             (NewDevice::Disk(config), DriveBus::Sata, _) => {
                 Loose::Other(pc::ahci::disk(&resources, config)?)

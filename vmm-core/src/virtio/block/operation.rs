@@ -7,6 +7,9 @@ use crate::gate::Refused;
 use crate::memory::GuestMemory;
 use crate::virtio::{Buffers, Signal};
 
+/// Sectors in one write of an [`Operation::Fill`]. It bounds the memory that the list of buffers takes.
+const FILL_SECTORS: u32 = 128;
+
 /// Receives the first failure of a disk.
 pub(crate) trait Reporter: std::fmt::Debug + Send + Sync {
     /// The write gate refused a write.
@@ -47,6 +50,12 @@ pub(crate) enum Operation {
         sectors: u32,
         unmap: bool,
     },
+    /// Writes `pattern`, which has the length of a sector, to each sector of a range.
+    Fill {
+        sector: u64,
+        sectors: u32,
+        pattern: Buffers,
+    },
 }
 
 impl Operation {
@@ -54,6 +63,7 @@ impl Operation {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Read { to: data, .. } | Self::Write { from: data, .. } => data.len(),
+            Self::Fill { sectors, pattern, .. } => *sectors as usize * pattern.len(),
             Self::Flush | Self::Discard(_) | Self::Zero { .. } => 0,
         }
     }
@@ -86,7 +96,9 @@ impl Access {
         }
         match operation {
             Operation::Read { to, .. } => health.count_read(to.len() as u64),
-            Operation::Write { from, .. } => health.count_write(from.len() as u64),
+            Operation::Write { .. } | Operation::Fill { .. } => {
+                health.count_write(operation.bytes() as u64);
+            }
             Operation::Flush | Operation::Discard(_) | Operation::Zero { .. } => {}
         }
         Some(Ok(()))
@@ -126,6 +138,14 @@ impl Access {
             Operation::Discard(ranges) => self.erase_sectors(ranges, true, false)?,
             Operation::Zero { sector, sectors, unmap } => {
                 self.erase_sectors(&[(*sector, *sectors)], *unmap, true)?;
+            }
+            Operation::Fill { sector, sectors, pattern } => {
+                self.refuse_readonly()?;
+                self.range(*sector, operation.bytes())?;
+                for done in (0..*sectors).step_by(FILL_SECTORS as usize) {
+                    let data = pattern.times(FILL_SECTORS.min(*sectors - done));
+                    self.write(memory, *sector + u64::from(done), &data, false, true)?;
+                }
             }
         }
         Ok(())

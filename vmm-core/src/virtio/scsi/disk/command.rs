@@ -61,7 +61,7 @@ pub(crate) struct Command {
     data_out: Buffers,
     data_in: Buffers,
     response: Buffers,
-    /// Set for a read or a write whose buffers are long enough.
+    /// Set for a read or a write whose buffers are long enough, and for a WRITE SAME that is not of zeros.
     transfer: Option<Operation>,
 }
 
@@ -107,6 +107,33 @@ fn transfer(cdb: &[u8; 16], data_out: &Buffers, data_in: &Buffers) -> Option<Ope
     }
 }
 
+/// The operation of a WRITE SAME whose data is not zeros. Rate limits count all the sectors that it writes.
+fn fill(memory: &GuestMemory, cdb: &[u8; 16], data_out: &Buffers) -> Option<Operation> {
+    let (sector, sectors) = extent(cdb);
+    if !matches!(cdb[0], WRITE_SAME_10 | WRITE_SAME_16) || sectors > ZERO_SECTORS {
+        return None;
+    }
+    let pattern = data_out.clone().take(SECTOR_BYTES).ok()?;
+    let mut bytes = [0; SECTOR_BYTES];
+    pattern.clone().read(memory, &mut bytes).ok()?;
+    (bytes != [0; SECTOR_BYTES]).then_some(Operation::Fill { sector, sectors, pattern })
+}
+
+/// The bits of a command's second byte that ask for something that the disk lacks.
+fn unsupported_bits(code: u8) -> u8 {
+    const PROTECTION_INFORMATION: u8 = 0xe0;
+    match code {
+        READ_10 | READ_12 | READ_16 | WRITE_10 | WRITE_12 | WRITE_16 | VERIFY_10 | VERIFY_16 => {
+            PROTECTION_INFORMATION
+        }
+        // Also ANCHOR, PBDATA and LBDATA.
+        WRITE_SAME_10 | WRITE_SAME_16 => PROTECTION_INFORMATION | 0x16,
+        // ANCHOR.
+        UNMAP => 0x01,
+        _ => 0,
+    }
+}
+
 impl Command {
     /// Says why the device is broken, if the request lacks a header or room for a response.
     pub(crate) fn parse(
@@ -122,6 +149,10 @@ impl Command {
         let response = data_in.take(unit.sizes.response()).map_err(|error| error.to_string())?;
         let cdb = std::array::from_fn(|at| given.get(at).copied().unwrap_or(0));
         let (is_there, transfer) = (is_there(&header), transfer(&cdb, &data_out, &data_in));
+        let transfer = match transfer {
+            None if unit.is_extended => fill(memory, &cdb, &data_out),
+            other => other,
+        };
         unit.in_flight.fetch_add(1, Ordering::AcqRel);
         Ok(Self { unit: unit.clone(), is_there, cdb, data_out, data_in, response, transfer })
     }
@@ -216,25 +247,32 @@ impl Command {
         if !matches!(cdb[0], INQUIRY | REPORT_LUNS | REQUEST_SENSE) && self.take_unit_attention() {
             return Err(Failure::Sense(CAPACITY_CHANGED));
         }
+        if cdb[1] & unsupported_bits(cdb[0]) != 0 {
+            return Err(INVALID_FIELD);
+        }
         let answer = |bytes: Option<Vec<u8>>, allocation: &[u8]| {
             bytes.map(|bytes| Step::Answer(bytes, number(allocation))).ok_or(INVALID_FIELD)
         };
         let done = Step::Answer(Vec::new(), 0);
         let (sector, sectors) = extent(cdb);
+        let is_extended = self.unit.is_extended;
+        let mode = |long| pages::mode(access, is_extended, [cdb[2], cdb[3]], long);
         match cdb[0] {
             TEST_UNIT_READY | START_STOP_UNIT | PREVENT_REMOVAL => Ok(done),
             REQUEST_SENSE => answer(Some(Sense::NONE.bytes().to_vec()), &cdb[4..5]),
-            INQUIRY => answer(pages::inquiry(access, cdb[1] & 1 != 0, cdb[2]), &cdb[3..5]),
+            INQUIRY => {
+                answer(pages::inquiry(access, is_extended, cdb[1] & 1 != 0, cdb[2]), &cdb[3..5])
+            }
             REPORT_LUNS => answer(Some([vec![0, 0, 0, 8], vec![0; 12]].concat()), &cdb[6..10]),
             READ_CAPACITY_10 => answer(Some(pages::capacity_10(access)), &[8]),
             SERVICE_ACTION_IN if cdb[1] & 0x1f == READ_CAPACITY_16 => {
                 answer(Some(pages::capacity_16(access)), &cdb[10..14])
             }
-            MODE_SENSE_6 => answer(pages::mode(access, cdb[2], false), &cdb[4..5]),
-            MODE_SENSE_10 => answer(pages::mode(access, cdb[2], true), &cdb[7..9]),
+            MODE_SENSE_6 => answer(mode(false), &cdb[4..5]),
+            MODE_SENSE_10 => answer(mode(true), &cdb[7..9]),
             MODE_SELECT_6 | MODE_SELECT_10 => {
-                let list = self.parameters(memory)?;
-                let enabled = pages::selected_cache(&list, cdb[0] == MODE_SELECT_10);
+                let (list, long) = (self.parameters(memory)?, cdb[0] == MODE_SELECT_10);
+                let enabled = pages::selected_cache(access, is_extended, &list, long);
                 enabled.map(Step::SetCache).ok_or(INVALID_PARAMETER)
             }
             READ_6 | READ_10 | READ_12 | READ_16 => {
@@ -243,15 +281,21 @@ impl Command {
             WRITE_6 | WRITE_10 | WRITE_12 | WRITE_16 => {
                 check_write(access, sector, sectors).map(|()| Step::Transfer)
             }
-            // Comparing with the driver's data (BYTCHK) is not supported.
-            VERIFY_10 | VERIFY_16 if cdb[1] & 0b110 != 0 => Err(INVALID_FIELD),
-            VERIFY_10 | VERIFY_16 => check_range(access, sector, sectors).map(|()| done),
+            VERIFY_10 | VERIFY_16 => {
+                check_range(access, sector, sectors)?;
+                // Comparing with the driver's data (BYTCHK) is not supported.
+                if cdb[1] & 0b110 == 0 { Ok(done) } else { Err(INVALID_FIELD) }
+            }
             SYNCHRONIZE_CACHE_10 | SYNCHRONIZE_CACHE_16 => Ok(Step::Perform(Operation::Flush)),
             WRITE_SAME_10 | WRITE_SAME_16 => {
                 check_write(access, sector, sectors)?;
-                // Only zeros are supported, which is all that operating systems write this way.
-                let is_zero = self.parameters(memory)? == [0; SECTOR_BYTES];
-                if !is_zero || !(1..=ZERO_SECTORS).contains(&sectors) {
+                if !(1..=ZERO_SECTORS).contains(&sectors) {
+                    return Err(INVALID_FIELD);
+                }
+                if self.transfer.is_some() {
+                    return Ok(Step::Transfer);
+                }
+                if self.parameters(memory)? != [0; SECTOR_BYTES] {
                     return Err(INVALID_FIELD);
                 }
                 Ok(Step::Perform(Operation::Zero { sector, sectors, unmap: cdb[1] & FUA != 0 }))

@@ -54,6 +54,8 @@ const CAPACITY_CHANGED: Sense = Sense(0x6, 0x2a, 0x09);
 #[derive(Debug)]
 pub(crate) struct Unit {
     sizes: Sizes,
+    /// See [`ScsiDisk::extended`].
+    is_extended: bool,
     /// The ways in which the guest has yet to learn of a new size.
     unreported: Arc<AtomicU8>,
     /// Commands that were taken from a queue and are not complete.
@@ -73,6 +75,7 @@ pub(crate) struct ScsiDisk {
     /// The image and its threads.
     block: Block,
     sizes: Sizes,
+    is_extended: bool,
     unreported: Arc<AtomicU8>,
     /// Outlives a pause, as commands that wait for space do.
     in_flight: Arc<AtomicUsize>,
@@ -86,11 +89,18 @@ impl ScsiDisk {
         Self {
             block: Block::new(config, gate),
             sizes: Sizes::default(),
+            is_extended: false,
             unreported: Arc::default(),
             in_flight: Arc::default(),
             control: None,
             event_doorbell: None,
         }
+    }
+
+    /// The disk of `q35-2` also has version descriptors, the Control mode page, and WRITE SAME with any data.
+    pub(crate) fn extended(mut self, is_extended: bool) -> Self {
+        self.is_extended = is_extended;
+        self
     }
 }
 
@@ -133,7 +143,8 @@ impl VirtioDevice for ScsiDisk {
         }
         let failed = |source| DeviceError::Worker { device: run.signal.name().to_owned(), source };
         let (sizes, unreported) = (self.sizes, self.unreported.clone());
-        let unit = Arc::new(Unit { sizes, unreported, in_flight: self.in_flight.clone() });
+        let (is_extended, in_flight) = (self.is_extended, self.in_flight.clone());
+        let unit = Arc::new(Unit { sizes, is_extended, unreported, in_flight });
         let mut queues = run.queues.into_iter();
         let (management, events) = (queues.next().flatten(), queues.next().flatten());
         let doorbell = events.as_ref().map(|queue| queue.doorbell().try_clone());

@@ -8,14 +8,25 @@ use crate::virtio::Access;
 /// Most ranges of an UNMAP, and most sectors of each.
 pub(super) const UNMAP_RANGES: u32 = 16;
 pub(super) const UNMAP_SECTORS: u32 = 1 << 22;
+/// What an extended disk reports instead: libiscsi's tests take a higher limit for a mistake.
+const EXTENDED_UNMAP_SECTORS: u32 = 1 << 20;
 /// Most sectors of a WRITE SAME, which may have to be written one by one.
 pub(super) const ZERO_SECTORS: u32 = 1 << 16;
 
 const VENDOR: &[u8] = b"HOLDFAST";
 const PRODUCT: &[u8] = b"DISK            ";
+/// The version descriptors of SAM-3, SPC-3 and SBC-3, and their offset in the standard INQUIRY data.
+const STANDARDS: [u16; 3] = [0x0060, 0x0300, 0x04c0];
+const STANDARDS_AT: usize = 58;
 
 const CACHING_PAGE: u8 = 0x08;
+const CONTROL_PAGE: u8 = 0x0a;
 const ALL_PAGES: u8 = 0x3f;
+const ALL_SUBPAGES: u8 = 0xff;
+/// The page control that asks which bits MODE SELECT can change.
+const CHANGEABLE: u8 = 1;
+/// Sense data has the fixed format, commands may be reordered, and the busy timeout is unlimited.
+const CONTROL: [u8; 12] = [CONTROL_PAGE, 10, 0, 0x10, 0, 0, 0, 0, 0xff, 0xff, 0, 0];
 /// In the third byte of the caching page.
 const WRITE_CACHE_ENABLED: u8 = 0x04;
 
@@ -24,11 +35,14 @@ fn length_byte(length: usize) -> u8 {
 }
 
 /// The standard INQUIRY data, or with `vital` a page of vital product data. `None`: there is no such page.
-pub(super) fn inquiry(access: &Access, vital: bool, page: u8) -> Option<Vec<u8>> {
+pub(super) fn inquiry(
+    access: &Access,
+    is_extended: bool,
+    vital: bool,
+    page: u8,
+) -> Option<Vec<u8>> {
     if !vital {
-        // A disk that follows SPC-3 and queues commands.
-        let header: &[u8] = &[0x00, 0x00, 0x05, 0x02, 31, 0, 0, 0x02];
-        return (page == 0).then(|| [header, VENDOR, PRODUCT, b"1   ".as_slice()].concat());
+        return (page == 0).then(|| identity(is_extended));
     }
     let serial: Vec<u8> = access.serial.iter().copied().take_while(|byte| *byte != 0).collect();
     let body = match page {
@@ -36,7 +50,7 @@ pub(super) fn inquiry(access: &Access, vital: bool, page: u8) -> Option<Vec<u8>>
         0x80 => serial,
         // One vendor-specific designator, in ASCII.
         0x83 => [vec![0x02, 0x00, 0x00, length_byte(serial.len())], serial].concat(),
-        0xb0 => block_limits(),
+        0xb0 => block_limits(if is_extended { EXTENDED_UNMAP_SECTORS } else { UNMAP_SECTORS }),
         // The medium does not rotate.
         0xb1 => [vec![0, 1], vec![0; 58]].concat(),
         // Thin provisioning, by UNMAP and both forms of WRITE SAME.
@@ -46,12 +60,25 @@ pub(super) fn inquiry(access: &Access, vital: bool, page: u8) -> Option<Vec<u8>>
     Some([vec![0, page, 0, length_byte(body.len())], body].concat())
 }
 
+fn identity(is_extended: bool) -> Vec<u8> {
+    // A disk that follows SPC-3 and queues commands.
+    let header: &[u8] = &[0x00, 0x00, 0x05, 0x02, 0, 0, 0, 0x02];
+    let mut data = [header, VENDOR, PRODUCT, b"1   ".as_slice()].concat();
+    if is_extended {
+        data.resize(STANDARDS_AT, 0);
+        data.extend(STANDARDS.into_iter().flat_map(u16::to_be_bytes));
+        data.resize(96, 0);
+    }
+    data[4] = length_byte(data.len() - 5);
+    data
+}
+
 /// The body of the Block Limits page (SBC-3, 6.6.3).
-fn block_limits() -> Vec<u8> {
+fn block_limits(unmap_sectors: u32) -> Vec<u8> {
     // WRITE SAME needs a count; unmapping works best in units of 4 KiB.
     let (flags, granularity) = (1 << 24, 8);
     let words =
-        [flags, MAX_SECTORS, 0, 0, UNMAP_SECTORS, UNMAP_RANGES, granularity, 0, 0, ZERO_SECTORS];
+        [flags, MAX_SECTORS, 0, 0, unmap_sectors, UNMAP_RANGES, granularity, 0, 0, ZERO_SECTORS];
     let mut body: Vec<u8> = words.into_iter().flat_map(u32::to_be_bytes).collect();
     body.resize(60, 0);
     body
@@ -76,27 +103,60 @@ pub(super) fn capacity_16(access: &Access) -> Vec<u8> {
     answer
 }
 
-/// The answer to MODE SENSE, without block descriptors. `page` includes the page control bits.
-pub(super) fn mode(access: &Access, page: u8, long: bool) -> Option<Vec<u8>> {
-    if !matches!(page & 0x3f, CACHING_PAGE | ALL_PAGES) {
+/// The answer to MODE SENSE, without block descriptors. `page` is bytes 2 and 3 of the command.
+pub(super) fn mode(
+    access: &Access,
+    is_extended: bool,
+    page: [u8; 2],
+    long: bool,
+) -> Option<Vec<u8>> {
+    let (control, code, subpage) = (page[0] >> 6, page[0] & 0x3f, page[1]);
+    let mut pages: Vec<u8> = Vec::new();
+    if matches!(code, CACHING_PAGE | ALL_PAGES) {
+        // The other page controls ask for the changeable and the default values.
+        let enabled = control != 0 || access.writeback.load(Ordering::Acquire);
+        pages.extend([CACHING_PAGE, 18, if enabled { WRITE_CACHE_ENABLED } else { 0 }]);
+        pages.extend([0; 17]);
+    }
+    if is_extended && matches!(code, CONTROL_PAGE | ALL_PAGES) {
+        let mut values = CONTROL;
+        if control == CHANGEABLE {
+            values[2..].fill(0);
+        }
+        pages.extend(values);
+    }
+    // There are no subpages. Linux asks for one of the Control page, and must not get the page itself.
+    if pages.is_empty() || !matches!(subpage, 0 | ALL_SUBPAGES) {
         return None;
     }
-    // The other page controls ask for the changeable and the default values.
-    let enabled = page >> 6 != 0 || access.writeback.load(Ordering::Acquire);
     // Write-protected, and FUA is supported.
     let flags = (u8::from(access.image.readonly()) << 7) | 0x10;
-    let mut answer = if long { vec![0, 26, 0, flags, 0, 0, 0, 0] } else { vec![23, 0, flags, 0] };
-    answer.extend([CACHING_PAGE, 18, if enabled { WRITE_CACHE_ENABLED } else { 0 }]);
-    answer.extend([0; 17]);
-    Some(answer)
+    let header = match long {
+        true => vec![0, length_byte(6 + pages.len()), 0, flags, 0, 0, 0, 0],
+        false => vec![length_byte(3 + pages.len()), 0, flags, 0],
+    };
+    Some([header, pages].concat())
 }
 
-/// Whether the parameter list of a MODE SELECT enables the write cache. `None`: it has no caching page.
-pub(super) fn selected_cache(list: &[u8], long: bool) -> Option<bool> {
+/// Whether the write cache is enabled after a MODE SELECT with this parameter list. `None`: the list is invalid.
+pub(super) fn selected_cache(
+    access: &Access,
+    is_extended: bool,
+    list: &[u8],
+    long: bool,
+) -> Option<bool> {
     let at = match long {
         true => 8 + usize::from(u16::from_be_bytes([*list.get(6)?, *list.get(7)?])),
         false => 4 + usize::from(*list.get(3)?),
     };
-    let page = list.get(at..at + 3)?;
+    let mut pages = list.get(at..)?;
+    // Nothing in the Control page can change, but a driver may send it back.
+    if is_extended && let Some(rest) = pages.strip_prefix(CONTROL.as_slice()) {
+        if rest.is_empty() {
+            return Some(access.writeback.load(Ordering::Acquire));
+        }
+        pages = rest;
+    }
+    let page = pages.get(..3)?;
     (page[0] & 0x3f == CACHING_PAGE).then_some(page[2] & WRITE_CACHE_ENABLED != 0)
 }

@@ -10,6 +10,8 @@ const REQUEST: u64 = 0x1_0000;
 const RESPONSE: u64 = 0x1_1000;
 const DATA: u64 = 0x2_0000;
 const GOOD: [u8; 3] = [0; 3];
+const INVALID_FIELD: [u8; 3] = [5, 0x24, 0];
+const OUT_OF_RANGE: [u8; 3] = [5, 0x21, 0];
 
 struct Rig {
     bench: Bench,
@@ -21,12 +23,21 @@ struct Rig {
 impl Rig {
     /// A started disk of 64 sectors, filled with 0x55.
     fn new(readonly: bool) -> Self {
+        Self::with(readonly, false, 64)
+    }
+
+    /// The disk of `q35-2`, with 512 sectors.
+    fn extended(readonly: bool) -> Self {
+        Self::with(readonly, true, 512)
+    }
+
+    fn with(readonly: bool, is_extended: bool, sectors: usize) -> Self {
         let file = tempfile::tempfile().unwrap();
-        file.write_all_at(&[0x55; 64 * 512], 0).unwrap();
+        file.write_all_at(&vec![0x55; sectors * 512], 0).unwrap();
         let image = Image::from_file(file.try_clone().unwrap(), Path::new("disk"), readonly);
         let config = BlockConfig { image: image.unwrap(), serial: "disk3".to_owned() };
         let (bench, gate) = (Bench::new(6), WriteGate::default());
-        let mut disk = ScsiDisk::new(config, gate.clone());
+        let mut disk = ScsiDisk::new(config, gate.clone()).extended(is_extended);
         bench.start(&mut disk, F_HOTPLUG | F_CHANGE);
         Self { bench, disk, file, gate }
     }
@@ -90,6 +101,92 @@ fn sectors_are_written_read_and_erased() {
     assert_eq!([8, 9, 15, 16, 23, 24].map(|at| rig.sector(at)[0]), [0x55, 0, 0x55, 0, 0, 0x55]);
     let health = rig.disk.health().unwrap();
     assert_eq!((health.reads(), health.writes()), ((1, 1024), (1, 512)));
+}
+
+#[test]
+fn protection_information_and_anchors_are_refused() {
+    let mut rig = Rig::new(false);
+    // Each command, and where its sector count ends.
+    let reads = [(0x28, 8), (0xa8, 9), (0x88, 13), (0x2f, 8), (0x8f, 13)];
+    let writes = [(0x2a, 8), (0xaa, 9), (0x8a, 13), (0x41, 8), (0x93, 13)];
+    for (code, count_at) in reads.into_iter().chain(writes) {
+        for bits in [0x20, 0x40, 0x80] {
+            let mut cdb = [0; 16];
+            (cdb[0], cdb[1], cdb[count_at]) = (code, bits, 1);
+            assert_eq!(rig.ask(&cdb, &[0; 512], 512).0, INVALID_FIELD, "{cdb:x?}");
+        }
+    }
+    assert_eq!(rig.ask(&[0x41, 0x18, 0, 0, 0, 0, 0, 0, 1], &[0; 512], 0).0, INVALID_FIELD);
+    assert_eq!(rig.ask(&[0x42, 0x01, 0, 0, 0, 0, 0, 0, 8], &[0; 8], 0).0, INVALID_FIELD);
+    assert_eq!(rig.sector(0), [0x55; 512]);
+}
+
+#[test]
+fn the_range_is_checked_even_without_sectors_or_with_a_comparison() {
+    let mut rig = Rig::new(false);
+    for code in [0x28, 0x2a, 0x2f] {
+        assert_eq!(rig.ask(&[code], &[], 0).0, GOOD);
+        assert_eq!(rig.ask(&[code, 0, 0, 0, 0, 65], &[], 0).0, OUT_OF_RANGE);
+    }
+    assert_eq!(rig.ask(&[0x2f, 2, 0, 0, 0, 64, 0, 0, 1], &[0; 512], 0).0, OUT_OF_RANGE);
+    assert_eq!(rig.ask(&[0x2f, 2, 0, 0, 0, 63, 0, 0, 1], &[0; 512], 0).0, INVALID_FIELD);
+}
+
+#[test]
+fn only_the_extended_disk_names_its_standards() {
+    let old = Rig::new(false).ask(&[0x12, 0, 0, 0, 255], &[], 255).1;
+    assert_eq!((old.len(), old[4]), (36, 31));
+    let mut rig = Rig::extended(false);
+    let new = rig.ask(&[0x12, 0, 0, 0, 255], &[], 255).1;
+    assert_eq!((new.len(), new[4]), (96, 91));
+    assert_eq!(new[5..36], old[5..]);
+    assert_eq!(new[58..66], [0, 0x60, 3, 0, 4, 0xc0, 0, 0]);
+    assert_eq!(rig.ask(&[0x12, 1, 0xb0, 0, 96], &[], 96).1[20..24], [0, 0x10, 0, 0]);
+}
+
+#[test]
+fn only_the_extended_disk_has_a_control_page() {
+    let sense = |rig: &mut Rig, page, subpage| rig.ask(&[0x1a, 0, page, subpage, 255], &[], 255);
+    let (mut old, mut rig) = (Rig::new(false), Rig::extended(false));
+    assert_eq!(sense(&mut old, 0x0a, 0).0, INVALID_FIELD);
+    assert_eq!(sense(&mut old, 0x3f, 0).1.len(), 24);
+
+    let (all, mut control) = (sense(&mut rig, 0x3f, 0).1, sense(&mut rig, 0x0a, 0).1);
+    assert_eq!((all.len(), all[0], all[4]), (36, 35, 8));
+    assert_eq!(control[..8], [15, 0, 0x10, 0, 0x0a, 10, 0, 0x10]);
+    assert_eq!(all[24..], control[4..]);
+    let long = rig.ask(&[0x5a, 0, 0x3f, 0xff, 0, 0, 0, 0, 255], &[], 255).1;
+    assert_eq!((long[1], &long[8..]), (38, &all[4..]));
+    assert_eq!(sense(&mut rig, 0x4a, 0).1[6..], [0; 10], "nothing is changeable");
+    assert_eq!(sense(&mut rig, 0x0a, 5).0, INVALID_FIELD);
+
+    let select = [0x15, 0x10, 0, 0, 16];
+    assert_eq!(rig.ask(&select, &control, 0).0, GOOD);
+    assert_eq!(sense(&mut rig, 8, 0).1[6], 4, "the write cache is still on");
+    // Software write protection.
+    control[8] = 0x08;
+    assert_eq!(rig.ask(&select, &control, 0).0, [5, 0x26, 0]);
+}
+
+#[test]
+fn the_extended_disk_writes_any_pattern_to_a_range() {
+    let pattern: Vec<u8> = (1..=251).cycle().take(512).collect();
+    // 300 sectors from the 7th on, which takes three writes. UNMAP must not lose the data.
+    let same = [0x41, 0x08, 0, 0, 0, 7, 0, 1, 44];
+    let mut rig = Rig::extended(false);
+    assert_eq!(rig.ask(&same, &pattern, 0).0, GOOD);
+    assert_eq!(rig.bench.read(RESPONSE + 4, 4), [0; 4], "the residue");
+    assert!((7..307).all(|at| rig.sector(at)[..] == pattern[..]));
+    assert_eq!([6, 307].map(|at| rig.sector(at)), [[0x55; 512]; 2]);
+    assert_eq!(rig.disk.health().unwrap().writes(), (1, 300 * 512));
+
+    assert_eq!(rig.ask(&[0x41, 0, 0, 0, 1, 255, 0, 0, 2], &pattern, 0).0, OUT_OF_RANGE);
+    assert_eq!(rig.ask(&[0x41], &pattern, 0).0, INVALID_FIELD);
+    assert_eq!(rig.ask(&same, &pattern[..256], 0).0, INVALID_FIELD);
+    assert_eq!(Rig::extended(true).ask(&same, &pattern, 0).0, [7, 0x27, 0]);
+    rig.gate.close();
+    assert_eq!(rig.ask(&same, &[9; 512], 0).0, [3, 0x0c, 0]);
+    assert_eq!(rig.sector(7)[..], pattern[..]);
 }
 
 #[test]
