@@ -1,6 +1,7 @@
 """What SeaBIOS, iPXE and OVMF boot."""
 
 import shutil
+from contextlib import contextmanager
 
 import pytest
 from lab import GUESTS, LONG, SERVER_ADDRESS
@@ -57,6 +58,12 @@ def secure_boot(guest):
     return guest.run(f"od -An -tu1 {VARIABLES}/SecureBoot-{GLOBAL}")[1].split()[4:] == ["1"]
 
 
+def write_variable(guest, name, text):
+    path = f"{VARIABLES}/{name}-014a5aea-88a0-4f8f-9aab-b272b040447c"
+    guest.sh(rf"printf '\7\0\0\0{text}' >{path}")
+    return path
+
+
 def test_uefi_without_secure_boot_runs_an_unsigned_loader(lab):
     with uefi_guest(lab, "uefi", "") as guest:
         assert UNSIGNED_RUNS in guest.log()
@@ -68,9 +75,51 @@ def test_uefi_without_secure_boot_runs_an_unsigned_loader(lab):
         guest.assert_no_driver_errors()
 
 
+@pytest.fixture
+def ovmf_13(lab):
+    """Gives node1 the firmware of Debian 13 for one test."""
+    shutil.copytree(GUESTS / "ovmf-13", lab.directory / "shared/ovmf-13", dirs_exist_ok=True)
+    lab.sh("node1", "cd /usr/share; [ -e OVMF.own ] || mv OVMF OVMF.own; rm -rf OVMF; cp -r /shared/ovmf-13 OVMF")
+    yield
+    lab.sh("node1", "cd /usr/share; rm -rf OVMF; mv OVMF.own OVMF")
+
+
+@contextmanager
+def boot_ovmf_13(lab, name, keys, bus, before=""):
+    """Boots Debian's shim from `bus`, after the disks `before`. Linux then takes that disk over from the firmware."""
+    driver = {"virtio": "virtio_blk", "scsi": "virtio_scsi,sd_mod"}[bus]
+    signed = boot_disk(lab, "uefi.raw", f"{name}.raw", f"pc.modules=efivarfs,virtio_pci,{driver}")
+    order = ["disk0", "disk1"] if before else ["disk0"]
+    document = f'memory = "512MiB"\n{keys}\n[boot]\nuefi = true\norder = {order}\n{before}{disk(signed, bus)}'
+    with Linux(lab, name, document) as guest:
+        # The firmware writes its own version into the SMBIOS tables.
+        assert guest.sh("dmidecode -s bios-version").startswith("2025.02")
+        assert guest.sh("dmidecode -s system-version") == "q35-2"
+        device = guest.drive((lab.pool / f"{name}.raw").stat().st_size >> 20)
+        assert guest.sh(f"head -c 520 {device} | tail -c 8") == "EFI PART"
+        yield guest
+        guest.assert_no_driver_errors()
+
+
+def test_ovmf_of_debian_13_boots_from_virtio_blk(lab, ovmf_13):
+    with boot_ovmf_13(lab, "ovmf13", "cpus = 1", "virtio") as guest:
+        assert not secure_boot(guest)
+
+
+def test_ovmf_of_debian_13_enforces_secure_boot_on_two_vcpus(lab, ovmf_13):
+    unsigned = disk(lab.image("unsigned.raw", "secure13-unsigned.raw"), "scsi")
+    with boot_ovmf_13(lab, "secure13", "cpus = 2\nsecure_boot = true", "scsi", unsigned) as guest:
+        log = guest.log()
+        assert "Access Denied" in log and UNSIGNED_RUNS not in log, log[-3000:]
+        assert secure_boot(guest)
+        assert guest.sh("cat /sys/devices/system/cpu/online") == "0-1"
+        # Both vCPUs enter SMM for this.
+        assert guest.sh(f"tail -c +5 {write_variable(guest, 'Written', 'one')}") == "one"
+
+
 @pytest.fixture(scope="module")
 def secure(lab):
-    with uefi_guest(lab, "secure", "secure_boot = true\ntpm = true", cpus=2) as guest:
+    with uefi_guest(lab, "secure", "secure_boot = true\ntpm = true") as guest:
         yield guest
 
 
@@ -89,15 +138,10 @@ def test_secure_boot_is_measured(secure):
 
 
 def test_secure_boot_after_migration(secure):
-    """Each write of a variable enters SMM, on q35-2 with both vCPUs."""
-    def write(name, text):
-        path = f"{VARIABLES}/{name}-014a5aea-88a0-4f8f-9aab-b272b040447c"
-        secure.sh(rf"printf '\7\0\0\0{text}' >{path}")
-        return path
-
-    before, measured = write("Before", "one"), secure.sh("tpm2 pcrread sha256:7")
+    """Each write of a variable enters SMM."""
+    before, measured = write_variable(secure, "Before", "one"), secure.sh("tpm2 pcrread sha256:7")
     secure.migrate()
-    after = write("After", "two")
+    after = write_variable(secure, "After", "two")
     assert [secure.sh(f"tail -c +5 {path}") for path in (before, after)] == ["one", "two"]
     assert secure_boot(secure) and secure.sh("tpm2 pcrread sha256:7") == measured
     secure.assert_same_boot()
