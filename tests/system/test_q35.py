@@ -62,11 +62,15 @@ def started(cluster, name, keys=""):
 
 
 def test_a_guest_boots_from_sata_and_has_a_screen_and_a_keyboard(machines, tmp_path):
-    with started(machines, "desk", 'display = "vga"') as vm:
+    with started(machines, "desk", 'display = "vga"\nkeyboard = "de"') as vm:
         vm.prints("ready>")
         vm.type("a")
         vm.prints("ready>a")
         assert vm.disk.read_bytes()[STORED] == ord("a")
+        # SeaBIOS reads the keys as a US keyboard, which has y and & where a German one has z and /.
+        machines.ctl("vm", "send-keys", "desk", "--text", "z/")
+        machines.ctl("vm", "send-keys", "desk", "--keyboard", "us", "--text", "z/")
+        vm.prints("ready>ay&z/")
         machines.ctl("vm", "screenshot", "desk", tmp_path / "screen.png")
     with Image.open(tmp_path / "screen.png") as screen:
         # SeaBIOS's messages, grey on black.
