@@ -49,6 +49,7 @@ pub(super) fn publish(site: &Site, old_release: &Path) -> anyhow::Result<()> {
     let programs = agent.parent().context("node-agent has no directory")?;
     let arguments = [
         OsStr::new("--fast"),
+        OsStr::new("--no-guest"),
         OsStr::new("--programs"),
         programs.as_os_str(),
         OsStr::new("--out"),
