@@ -3,6 +3,7 @@
 mod check;
 mod link;
 mod secret;
+mod selftest;
 
 use clap::Subcommand;
 use proto::v1;
@@ -38,6 +39,16 @@ pub(crate) enum Command {
         /// Name of the node [default: the connected node]
         node: Option<String>,
     },
+    /// Boot, check and migrate test VMs
+    ///
+    /// Boots a small guest on each machine type, checks its disk, network and clock, and migrates it
+    /// to each other node and back. Prints the figures, and removes everything that it created, also
+    /// after a failure or Ctrl-C. Needs the admin role, a pool, and the package holdfast-guest on this
+    /// machine. Exits with 1 if a check fails.
+    #[command(
+        after_help = "Examples:\n  clusterctl node selftest\n  clusterctl node selftest node2 --to node3 --pool data -o json"
+    )]
+    Selftest(selftest::Args),
     /// Drain a node for maintenance
     ///
     /// Live-migrates the node's VMs to other nodes. No VMs are placed on the node until you run
@@ -134,6 +145,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
             })
         }
         Command::Check { node } => check::run(session, client, node).await,
+        Command::Selftest(args) => Box::pin(selftest::run(session, args)).await,
         Command::Drain { node } => {
             let what = format!("drain node {node}");
             let task = session.call(&what, client.drain(v1::DrainNodeRequest { node })).await?;
