@@ -24,6 +24,7 @@ REACH_OUTSIDE = {
     "Nodes.Shutdown", "Nodes.Reset", "Nodes.TestFencing", "HaOperations.Rehearse", "Storage.CreatePool",
     "Storage.CreateNetwork", "Imports.CreateVm", "Notifications.Test", "Users.CheckRealm",
     "Firewall.AddRule", "Firewall.Update",
+    "NodeDisks.CreatePool",
     "Mappings.Create", "Mappings.ListDevices", "Backups.CreateRepo", "Networks.Update", "Networks.AddForward",
 }
 # After these, the rest of the run would test a node that is out of service, or has another certificate.

@@ -1,6 +1,7 @@
 //! `clusterctl node`: the machines that VMs run on.
 
 mod check;
+mod disk;
 mod link;
 mod secret;
 mod selftest;
@@ -96,6 +97,9 @@ pub(crate) enum Command {
     /// Manage redundant cluster links
     #[command(subcommand)]
     Link(link::Command),
+    /// Show the physical disks of nodes
+    #[command(subcommand)]
+    Disk(disk::Command),
     /// Manage power fencing secrets (stored encrypted, cannot be read back)
     #[command(subcommand)]
     Secret(secret::Command),
@@ -154,6 +158,7 @@ pub(crate) async fn run(session: &Session, command: Command) -> Result<(), Failu
         Command::Shutdown(going) => go_down(session, client, going, false).await,
         Command::Reboot(going) => go_down(session, client, going, true).await,
         Command::Link(command) => link::run(session, client, command).await,
+        Command::Disk(command) => disk::run(session, command).await,
         Command::Secret(command) => secret::run(session, client, command).await,
         Command::Fence { node, test: true, .. } => test_fencing(session, client, node).await,
         Command::Fence { node, yes_it_is_off, .. } => {

@@ -28,6 +28,7 @@ pub(crate) enum Command {
     /// Create a storage pool
     #[command(after_help = "Examples:\n  \
         clusterctl storage create data --kind replicated\n  \
+        clusterctl storage create fast --kind replicated --disk S6B0NL0T1,S6B0NL0T2,S6B0NL0T3\n  \
         clusterctl storage create nas --kind nfs --server nas.example.com --export /srv/vms\n  \
         clusterctl storage create shared --kind shared-dir --path /mnt/nas/holdfast\n  \
         clusterctl storage create local --kind local-dir --path /srv/holdfast --create\n  \

@@ -190,6 +190,7 @@ impl Node {
             usage: self.health.usage(),
             cpuid: Vec::new(),
             space_warnings: self.space_warnings().into_iter().collect(),
+            disk_warnings: self.health.disk_warnings(&self.name()),
             pools_lost: health.pools_lost.iter().map(ToString::to_string).collect(),
             uplinks_down: health.uplinks_down.iter().map(ToString::to_string).collect(),
             hot: health.hot.clone(),

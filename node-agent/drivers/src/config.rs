@@ -25,6 +25,8 @@ const EPOCH_MS: u64 = 500;
 /// The memory reserve of a small host, and the default of earlier releases.
 pub(crate) const LEAST_RESERVE_MIB: u64 = 128;
 
+const DEFAULT_RUN_DIR: &str = "/run/holdfast";
+
 /// Where the configuration is looked for when no `--config` is given; it may be missing there.
 pub const DEFAULT_PATH: &str = crate::storage::AGENT_CONFIG;
 
@@ -63,6 +65,8 @@ pub struct Config {
     pub watchdog: Watchdog,
     /// Run HA VMs although no watchdog guards this node.
     pub allow_ha_without_watchdog: bool,
+    /// Whether to list and monitor this machine's disks; absent: see [`Config::scans_disks`].
+    pub scan_disks: Option<bool>,
     /// First of the user ids that VM processes get, one each.
     pub uid_base: u32,
     /// Memory that is kept for the host itself, MiB; the rest is for VMs. On a new node, the default follows the
@@ -314,10 +318,11 @@ impl Default for Config {
             enrol_advertise: None,
             migration_address: None,
             data_dir: "/var/lib/holdfast".into(),
-            run_dir: "/run/holdfast".into(),
+            run_dir: DEFAULT_RUN_DIR.into(),
             socket: None,
             watchdog: Watchdog::Auto,
             allow_ha_without_watchdog: false,
+            scan_disks: None,
             uid_base: 900_000,
             reserve_memory_mib: LEAST_RESERVE_MIB,
             sets_reserve: false,
@@ -541,6 +546,13 @@ impl Config {
         )))
     }
 
+    /// Whether this agent runs lsblk and smartctl. By default, one with its own run directory does not:
+    /// it may share the machine with other agents.
+    #[must_use]
+    pub fn scans_disks(&self) -> bool {
+        self.scan_disks.unwrap_or(self.run_dir.as_path() == Path::new(DEFAULT_RUN_DIR))
+    }
+
     /// The local Unix socket.
     #[must_use]
     pub fn socket_path(&self) -> PathBuf {
@@ -644,6 +656,7 @@ mod tests {
             migration_address: Some("192.0.2.1".into()),
             socket: Some("/run/holdfast/agent.sock".into()),
             vm_program: Some("/usr/bin/holdfast-vm".into()),
+            scan_disks: Some(true),
             web_listen: Some(WebListen::At(([0, 0, 0, 0], 8006).into())),
             web: Web {
                 url: Some("https://node1.example.com:8006".into()),
@@ -658,6 +671,13 @@ mod tests {
         };
         assert_eq!(shown, expected);
         assert_eq!(toml::from_str::<Config>(text).unwrap(), Config::default());
+    }
+
+    #[test]
+    fn an_agent_with_its_own_run_directory_leaves_the_disks_alone() {
+        let scans = |text: &str| toml::from_str::<Config>(text).unwrap().scans_disks();
+        assert!(scans("") && scans("run_dir = '/tmp/a'\nscan_disks = true"));
+        assert!(!scans("run_dir = '/tmp/a'") && !scans("scan_disks = false"));
     }
 
     #[test]

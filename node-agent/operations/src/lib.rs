@@ -13,6 +13,7 @@ pub mod documents;
 pub mod firewalls;
 pub mod images;
 pub mod maintenance;
+pub mod node_disks;
 pub mod upgrade;
 pub mod users;
 pub mod vms;

@@ -20,6 +20,7 @@ mod migration_source;
 mod monitoring;
 mod networks;
 mod node;
+mod node_disks;
 mod peer;
 mod pool_peer;
 mod port;

@@ -19,6 +19,7 @@ use proto::v1::membership_server::MembershipServer;
 use proto::v1::migration_source_server::MigrationSourceServer;
 use proto::v1::monitoring_server::MonitoringServer;
 use proto::v1::networks_server::NetworksServer;
+use proto::v1::node_disks_server::NodeDisksServer;
 use proto::v1::nodes_server::NodesServer;
 use proto::v1::notifications_server::NotificationsServer;
 use proto::v1::peer_server::PeerServer;
@@ -73,6 +74,7 @@ fn client_routes(api: &Api, former: Option<Arc<dyn Former>>) -> Routes {
         .add_service(DisplaysServer::new(api.clone()))
         .add_service(FirewallServer::new(api.clone()))
         .add_service(GuestsServer::new(api.clone()))
+        .add_service(NodeDisksServer::new(api.clone()))
         .add_service(MappingsServer::new(api.clone()))
         .add_service(NetworksServer::new(api.clone()))
         .add_service(HaServer::new(api.clone()))

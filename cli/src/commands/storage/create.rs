@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use proto::v1::node_disks_client::NodeDisksClient;
 use proto::v1::storage_client::StorageClient;
 use proto::{ByteSize, TimeSpan, v1};
 
@@ -82,11 +83,16 @@ pub(crate) struct Create {
     #[arg(long, value_name = "POOL", required_if_eq("kind", "rbd"), help_heading = CEPH)]
     ceph_pool: Option<String>,
 
+    /// For replicated and lvm-thin: create the volume group on these empty disks, one for each node.
+    /// `clusterctl node disk list` shows their IDs
+    #[arg(long, value_name = "ID,...", value_delimiter = ',', help_heading = LVM)]
+    disk: Vec<String>,
     /// Volume group. For replicated, keep the disks in this group on each node instead of in files
-    #[arg(long, required_if_eq_any([("kind", "lvm"), ("kind", "lvm-thin")]), help_heading = LVM)]
+    /// [default with --disk: NAME]
+    #[arg(long, required_if_eq("kind", "lvm"), help_heading = LVM)]
     vg: Option<String>,
-    /// Thin pool in the volume group, for lvm-thin
-    #[arg(long, value_name = "NAME", required_if_eq("kind", "lvm-thin"), help_heading = LVM)]
+    /// Thin pool in the volume group, for lvm-thin [default with --disk: data]
+    #[arg(long, value_name = "NAME", help_heading = LVM)]
     thin_pool: Option<String>,
     /// Shared LUN that is already connected to every node, such as /dev/disk/by-id/...
     #[arg(long, value_name = "PATH", conflicts_with = "portal", help_heading = LVM)]
@@ -155,11 +161,24 @@ pub(super) async fn run(session: &Session, create: Create) -> Result<(), Failure
     let local_path = create.path.clone().filter(|_| matches!(create.kind, Kind::LocalDir));
     let (create_folder, overcommit_limit) = (create.create, create.overcommit_limit);
     let grant_tags = create.grant_tags.clone();
-    let request =
-        v1::CreatePoolRequest { pool: Some(message(create, kind.word())?), create_folder };
+    let disks = create.disk.clone();
+    let is_named = create.vg.is_some() && create.thin_pool.is_some();
+    if matches!(create.kind, Kind::LvmThin) && disks.is_empty() && !is_named {
+        return Err(Failure::new(Exit::Usage, format!("cannot {what}"))
+            .why("an lvm-thin pool needs a thin pool")
+            .remedy("name one with --vg and --thin-pool, or create one with --disk"));
+    }
+    let pool = Some(message(create, kind.word())?);
     let limit = if kind.capabilities().block { BLOCK_POOL_LIMIT } else { ANSWER_LIMIT };
-    let mut client = StorageClient::new(session.channel.clone());
-    let created = session.call_within(limit, &what, client.create_pool(request)).await;
+    let created = if disks.is_empty() {
+        let request = v1::CreatePoolRequest { pool, create_folder };
+        let mut client = StorageClient::new(session.channel.clone());
+        session.call_within(limit, &what, client.create_pool(request)).await
+    } else {
+        let request = v1::CreatePoolOnDisksRequest { pool, disks };
+        let mut client = NodeDisksClient::new(session.channel.clone());
+        session.call_within(limit, &what, client.create_pool(request)).await
+    };
     let pool = created.map_err(explain_old_agent)?;
     if let Some(path) = local_path {
         eprintln!("note: each node creates {path} when it first uses the pool");

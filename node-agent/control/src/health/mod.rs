@@ -10,6 +10,7 @@ mod machine;
 pub mod pool_space;
 mod pools;
 mod sensors;
+pub mod smart;
 mod uplinks;
 mod usage;
 

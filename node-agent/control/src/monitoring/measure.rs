@@ -45,6 +45,7 @@ pub async fn cluster(
             it.notifications_failed = part.notifications_failed;
             it.usage = part.usage.or(it.usage);
             it.disk_full = part.disk_full;
+            it.disks = part.disks;
             it.network_problems = part.network_problems;
             it.pools = part.pools;
         }
@@ -62,6 +63,7 @@ pub async fn own(node: &Node, monitor: &Monitor, notifications_failed: u64) -> N
         notifications_failed: Some(notifications_failed),
         network_problems: Some(node.supervisor.networks().status().problems.len() as u64),
         disk_full: Some(node.is_disk_full()),
+        disks: node.health.disks.borrow().clone(),
         pools,
         ..NodeMeasurement::default()
     }
@@ -146,6 +148,7 @@ pub fn degraded(node: &Node, snapshot: &Snapshot, observed: &Observations) -> Ve
     let lines = no_reserve(&voices(node, observed)).into_iter().chain(explainer.degraded());
     let lines = lines.chain(node.leader.lease_warnings(|id| node.name_of(id)));
     let lines = lines.chain(node.leader.link_warnings(node.cluster()));
+    let lines = lines.chain(node.leader.disk_warnings());
     lines.chain(node.leader.space_warnings()).collect()
 }
 

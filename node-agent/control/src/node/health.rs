@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use proto::Name;
-use proto::v1::{DiskFault, HotSensor, NodeLink, ResourceUsage};
+use proto::v1::{DiskFault, HotSensor, NodeDisk, NodeLink, ResourceUsage};
 
 use super::Hardware;
 use super::ended::EndedVms;
@@ -44,6 +44,8 @@ pub struct Health {
     pub usage: Mutex<Option<ResourceUsage>>,
     /// The cluster links; empty if the node has no extra ones.
     pub links: tokio::sync::watch::Sender<Vec<NodeLink>>,
+    /// The physical disks, with their last SMART status.
+    pub disks: tokio::sync::watch::Sender<Vec<NodeDisk>>,
     /// The file system of the data directory is full.
     pub(crate) disk_full: AtomicBool,
     /// Pools that are nearly full or overcommitted, keyed as in `NodeReport`.
@@ -60,6 +62,19 @@ impl Health {
     /// The last sample of this machine's usage.
     pub fn usage(&self) -> Option<ResourceUsage> {
         *self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A line for each physical disk that is failing or worn. `node` is this node's name.
+    pub(super) fn disk_warnings(&self, node: &Name) -> Vec<String> {
+        let warning = |disk: &NodeDisk| {
+            let smart = disk.smart.as_ref()?;
+            matches!(smart.health.as_str(), "failing" | "worn").then(|| {
+                let (health, findings) = (&smart.health, smart.findings.join("; "));
+                let NodeDisk { name, id, .. } = disk;
+                format!("disk {name} ({id}) of node {node} is {health}: {findings}; replace it")
+            })
+        };
+        self.disks.borrow().iter().filter_map(warning).collect()
     }
 
     /// What was found last.

@@ -4,6 +4,7 @@
 
 pub mod clock;
 pub mod counters;
+pub mod disks;
 pub mod hardware;
 pub mod ksm;
 pub mod kvm;

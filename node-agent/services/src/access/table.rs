@@ -241,6 +241,7 @@ pub(super) const TABLE: &[(&str, Rows)] = &[
             ("RemoveForward", ADMIN, ""),
         ],
     ),
+    ("NodeDisks", &[("List", VIEWER, ""), ("CreatePool", ADMIN, ""), ("Prepare", NODE, "")]),
     ("Notifications", &[("List", ADMIN, ""), ("Test", ADMIN, "")]),
     (
         "Tasks",

@@ -81,7 +81,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
                 Mappings.List Membership.GetCaStatus Membership.IssueClient \
                 Membership.ListCertificates Membership.Status Membership.WhoAmI Monitoring.Events \
                 Monitoring.ListLosses Monitoring.Measure Monitoring.Simulate \
-                Monitoring.UsageHistory Networks.Show Nodes.List Nodes.Show Sessions.BeginOidc \
+                Monitoring.UsageHistory Networks.Show NodeDisks.List \
+                Nodes.List Nodes.Show Sessions.BeginOidc \
                 Sessions.CreateLink Sessions.Current Sessions.FinishOidc Sessions.Login \
                 Sessions.Logout Sessions.Methods Sessions.Renew Storage.ListImages \
                 Storage.ListNetworks Storage.ListPools Tasks.Follow Tasks.Get Tasks.List \
@@ -111,7 +112,8 @@ fn each_role_may_do_what_it_may_and_no_more() {
                        Membership.RemoveNode Membership.RenewCertificates \
                        Membership.RevokeCertificates Membership.RotateCa Membership.TransferLeader \
                        Membership.Verify Networks.AddForward Networks.RemoveForward \
-                       Networks.Update Nodes.Check Nodes.DeleteSecret Nodes.Drain Nodes.Fence \
+                       Networks.Update NodeDisks.CreatePool \
+                       Nodes.Check Nodes.DeleteSecret Nodes.Drain Nodes.Fence \
                        Nodes.Rename Nodes.Reset Nodes.Resume Nodes.SetSecret Nodes.Shutdown \
                        Nodes.TestFencing Notifications.List Notifications.Test \
                        Storage.CreateNetwork Storage.CreatePool Storage.DeleteNetwork \
@@ -145,8 +147,15 @@ fn nodes_and_root_are_limited_by_no_document_and_secrets_are_for_root() {
             ["Membership.Backup", "Membership.Init", "Membership.Join", "Membership.Restore"];
         assert_eq!(only_root, secret);
         let only_node: BTreeSet<_> = node.difference(&root).collect();
-        assert_eq!(only_node.len(), 28, "{only_node:?}");
-        let services = ["Firewall.Report", "MigrationSource.", "Peer.", "PoolPeer.", "Raft."];
+        assert_eq!(only_node.len(), 29, "{only_node:?}");
+        let services = [
+            "Firewall.Report",
+            "MigrationSource.",
+            "NodeDisks.Prepare",
+            "Peer.",
+            "PoolPeer.",
+            "Raft.",
+        ];
         assert!(only_node.iter().all(|call| services.iter().any(|it| call.starts_with(it))));
     }
 }

@@ -72,6 +72,10 @@ pub(super) fn of_request(rule: &Rule, bytes: &[u8]) -> Option<String> {
             format!("{}/{}", header.pool, header.name)
         }
         ("Storage", "CreatePool") => decode::<v1::CreatePoolRequest>(bytes)?.pool?.name,
+        ("NodeDisks", "CreatePool") => {
+            let create: v1::CreatePoolOnDisksRequest = decode(bytes)?;
+            format!("{} {}", create.pool?.name, create.disks.join(" "))
+        }
         ("Storage", "CreateNetwork") => decode::<v1::CreateNetworkRequest>(bytes)?.network?.name,
         ("Storage", "DeleteImage") => both("/")?,
         ("Vms", "Migrate" | "Rename" | "Copy")

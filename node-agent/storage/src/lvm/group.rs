@@ -92,7 +92,7 @@ impl Lun {
 
     pub(super) fn holds(&self, what: &str) -> StorageError {
         let message = format!(
-            "{} holds {what}, and was not changed: use a blank LUN, or, if the data is not needed, overwrite its \
+            "{} holds {what}, and was not changed: use a blank device, or, if the data is not needed, overwrite its \
              first and last {} MiB with zeros",
             self.path.display(),
             EDGE_BYTES >> 20

@@ -17,6 +17,7 @@ mod reservations;
 mod scsi;
 mod shared;
 mod thin;
+pub mod whole_disk;
 
 use std::fs::File;
 use std::io;

@@ -1,6 +1,6 @@
 //! The metrics. `docs/how-to/monitoring.md` lists them, and `deploy/prometheus/alerts.yml` uses them.
 
-use proto::v1::BackupJobMeasurement;
+use proto::v1::{BackupJobMeasurement, NodeDisk};
 use proto::v1::{Measurements, NodeMeasurement, PoolMeasurement, ResourceUsage, VmMeasurement};
 
 use super::text::Value::{Thousandths, Whole};
@@ -62,6 +62,27 @@ const POOL: &[Row<PoolMeasurement>] = &[
     }),
 ];
 
+const DISK_HEALTHS: [&str; 5] = ["ok", "warning", "worn", "failing", "unknown"];
+
+const DISK: &[Row<NodeDisk>] = &[
+    ("size_bytes", "Size of the physical disk.", |it| Some(Whole(it.size_bytes))),
+    ("wear_ratio", "Used part of its rated endurance.", |it| {
+        Some(Thousandths(u64::from(it.smart.as_ref()?.wear_percent?) * 10))
+    }),
+    ("temperature_celsius", "Its temperature.", |it| {
+        Some(Whole(it.smart.as_ref()?.temperature_celsius?.into()))
+    }),
+    ("power_on_seconds", "Time that it has been powered on.", |it| {
+        Some(Whole(it.smart.as_ref()?.power_on_hours?.saturating_mul(3600)))
+    }),
+    ("media_errors", "Bad sectors, grown defects or media errors.", |it| {
+        it.smart.as_ref()?.media_errors.map(Whole)
+    }),
+    ("smart_timestamp_seconds", "When it last reported its SMART status; 0: never.", |it| {
+        Some(timestamp(it.smart.as_ref()?.read_unix_ms))
+    }),
+];
+
 const VM: &[Row<VmMeasurement>] = &[
     ("running", "Whether the VM is started or migrating.", |it| {
         Some(matches!(it.phase.as_str(), "started" | "migrating").into())
@@ -98,6 +119,7 @@ pub(super) fn render(measured: &Measurements) -> String {
     let mut page = Page::default();
     cluster(&mut page, measured);
     nodes(&mut page, &measured.nodes);
+    disks(&mut page, &measured.nodes);
     vms(&mut page, &measured.vms);
     let jobs = measured.backup_jobs.iter().map(|it| {
         (labels(&[("backup_job", it.name.as_str()), ("action", it.action.as_str())]), it)
@@ -167,6 +189,24 @@ fn nodes(page: &mut Page, nodes: &[NodeMeasurement]) {
     table(page, "node", NODE, &all);
     table(page, "node", USAGE, &usage);
     table(page, "pool", POOL, &pools);
+}
+
+fn disks(page: &mut Page, nodes: &[NodeMeasurement]) {
+    let (mut all, mut healths) = (Vec::new(), Vec::new());
+    for it in nodes {
+        let node = ("node", it.name.as_str());
+        for disk in &it.disks {
+            let (device, id) = (("device", disk.name.as_str()), ("id", disk.id.as_str()));
+            all.push((labels(&[node, device, id]), disk));
+            let Some(smart) = &disk.smart else { continue };
+            for health in DISK_HEALTHS {
+                let named = labels(&[node, device, id, ("health", health)]);
+                healths.push((named, Value::from(smart.health == health)));
+            }
+        }
+    }
+    page.family("disk_health", "1 for the disk's SMART health, 0 for the others.", healths);
+    table(page, "disk", DISK, &all);
 }
 
 fn vms(page: &mut Page, vms: &[VmMeasurement]) {

@@ -128,6 +128,9 @@ pub(crate) static TABLE: &[(&str, &[Route])] = &[
         post("/vms/{vm}/manage", "Ha.Manage", "Make HA manage a VM again"),
     ]),
     ("Storage", &[
+        get("/node-disks", "NodeDisks.List", "List the physical disks of all nodes"),
+        get("/nodes/{node}/disks", "NodeDisks.List", "List a node's physical disks"),
+        post("/node-disks/create-pool", "NodeDisks.CreatePool", "Create a pool on empty disks"),
         get("/pools", "Storage.ListPools", "List pools"),
         post("/pools", "Storage.CreatePool", "Create a pool"),
         get("/pools/{name}", "Volumes.ShowPool", "Show a pool"),

@@ -62,6 +62,18 @@ pub async fn create(
     creating.await?
 }
 
+/// Refuses a pool that [`create`] would refuse for its keys. Touches no storage.
+pub(crate) async fn check_new(
+    documents: &Documents,
+    caller: &Caller,
+    pool: v1::Pool,
+) -> Result<(), Failure> {
+    let (name, kind) = (parse_name(&pool.name)?, parse_kind(&pool.kind)?);
+    let pool = with_defaults(documents, pool, kind);
+    let dry_run = Wanted { dry_run: true, ..Wanted::default() };
+    add(documents, caller, &name, &pool, &dry_run).await
+}
+
 fn parse_name(text: &str) -> Result<Name, Failure> {
     text.parse::<Name>().map_err(|error| Failure::new(Reason::InvalidArgument, error))
 }

@@ -6,6 +6,7 @@ mod hosts;
 mod make_thin;
 mod prepare;
 
+pub(crate) use create::check_new;
 pub use create::create;
 pub use fields::message;
 pub(crate) use hosts::await_copies;

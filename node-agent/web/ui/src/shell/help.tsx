@@ -16,6 +16,7 @@ const PAGES = [
   ["/vms/:vm/tasks", "explanation/tasks.html"],
   ["/vms/:vm?", "how-to/vms.html"],
   ["/tasks/:id?", "explanation/tasks.html"],
+  ["/nodes/:name/disks", "how-to/disks.html"],
   ["/nodes/:name/firewall", "how-to/firewall.html"],
   ["/nodes/:name?/:tab?", "how-to/nodes.html"],
   ["/ha/rules", "how-to/ha.html#placement-rules"],

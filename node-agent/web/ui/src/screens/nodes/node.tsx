@@ -17,6 +17,7 @@ import { HaEvents } from "../ha/events";
 import { stateOf } from "../vms/parts";
 import { nodeActions, testFencing } from "./actions";
 import { Checks } from "./checks";
+import { Disks } from "./disks";
 import { Links } from "./links";
 import { NodeState } from "./list";
 
@@ -145,6 +146,7 @@ export function NodePage({ name, tab = "" }: { name: string; tab?: string }) {
   const tabs = [
     { id: "", label: "Summary" },
     { id: "vms", label: "VMs", count: node?.vms.length },
+    { id: "disks", label: "Disks" },
     ...(can("Nodes.Check") ? [{ id: "checks", label: "Checks" }] : []),
     { id: "firewall", label: "Firewall" },
     { id: "events", label: "Events" },
@@ -177,6 +179,7 @@ export function NodePage({ name, tab = "" }: { name: string; tab?: string }) {
             <Tabs current={current} tabs={tabs} />
             {current === "" && <Summary node={node} />}
             {current === "vms" && <NodeVms name={node.name} />}
+            {current === "disks" && <Disks name={node.name} />}
             {current === "checks" && <Checks name={node.name} />}
             {current === "firewall" && <FirewallTab id={`node/${node.name}`} />}
             {current === "events" && <HaEvents subject={node.name} />}

@@ -2,12 +2,15 @@ import { Plus } from "lucide-preact";
 import { action } from "../../actions/action";
 import { clusterctl, option } from "../../actions/command";
 import { api, toBase64, url } from "../../api/client";
-import type { Pool } from "../../api/schema";
+import type { NodeDiskList, Pool } from "../../api/schema";
 import { toast } from "../../components/toast";
 import { Advanced, listOf, NameField, PickField } from "../../components/fields";
 import { CheckField, Segmented, SelectField, TextField, type Form } from "../../components/form";
+import { bytes } from "../../format";
 import { useNodes, usePools } from "../../live/lists";
+import { useResource } from "../../live/resource";
 import { navigate } from "../../router";
+import { isUnused } from "../nodes/disks";
 
 /** A key of the pool. The command's option has the same name, with hyphens. */
 interface Setting {
@@ -117,6 +120,8 @@ interface Values {
   iscsi: boolean;
   secret: string;
   nodes: string[];
+  /** Each is an ID, followed by details in parentheses. */
+  disks: string[];
   encrypt: boolean;
   thin: boolean;
   create: boolean;
@@ -129,6 +134,9 @@ const settingsOf = ({ kind, iscsi }: Values) => [
 ];
 const isDirectory = ({ kind }: Values) => kind.endsWith("-dir");
 const takesSecret = ({ kind, iscsi }: Values) => kind === "rbd" || (kind === "lvm" && iscsi);
+const takesDisks = ({ kind }: Values) => kind === "replicated" || kind === "lvm-thin";
+const diskIds = (values: Values) =>
+  takesDisks(values) ? values.disks.map((disk) => disk.slice(0, disk.lastIndexOf(" ("))) : [];
 
 /** The settings of the chosen kind that are filled in. */
 const given = (values: Values) =>
@@ -141,6 +149,9 @@ function PoolFields({ form }: { form: Form<Values> }) {
   const { values } = form;
   const taken = usePools().data?.pools.map((pool) => pool.name);
   const nodes = useNodes().data?.nodes.map((node) => node.name) ?? [];
+  const listed = useResource<NodeDiskList>(takesDisks(values) && "/node-disks").data?.disks ?? [];
+  const disks = listed.filter(isUnused).map((disk) => `${disk.id} (${disk.node}, ${bytes(disk.size_bytes)})`);
+  const hasDisks = diskIds(values).length > 0;
   const fields = (wanted: boolean) =>
     settingsOf(values)
       .filter((setting) => !!setting.advanced === wanted)
@@ -148,6 +159,7 @@ function PoolFields({ form }: { form: Form<Values> }) {
         <TextField
           key={key}
           {...setting}
+          required={setting.required && !hasDisks}
           value={values.texts[key] ?? ""}
           onChange={(text) => form.set({ texts: { ...values.texts, [key]: text } })}
         />
@@ -190,6 +202,14 @@ function PoolFields({ form }: { form: Form<Values> }) {
           )}
         </div>
       )}
+      {(disks.length > 0 || hasDisks) && (
+        <PickField
+          label="Empty disks"
+          hint="Choose one for each node to create the volume group on it, or none."
+          options={disks}
+          {...form.bind("disks")}
+        />
+      )}
       {isDirectory(values) && <CheckField label="Create the directory if it is missing" {...form.bind("create")} />}
       {fields(true).length > 0 && (
         <Advanced>
@@ -226,6 +246,7 @@ export const createPool = () =>
       iscsi: true,
       secret: "",
       nodes: [],
+      disks: [],
       encrypt: true,
       thin: true,
       create: false,
@@ -235,6 +256,7 @@ export const createPool = () =>
       clusterctl(
         ["storage", "create", values.name || "NAME", "--kind", values.kind],
         given(values).map(([key, text]) => option(`--${key.replaceAll("_", "-")}`, text)),
+        option("--disk", diskIds(values).join(",")),
         isDirectory(values) && values.create && "--create",
         values.kind === "replicated" && [option("--nodes", values.nodes.join(",")), !values.encrypt && "--no-encrypt"],
         values.kind === "replicated" && !values.thin && "--no-thin",
@@ -251,6 +273,8 @@ export const createPool = () =>
         ...(values.kind === "replicated" && !values.thin && { thin: false }),
         ...(takesSecret(values) && { secret_value: toBase64(values.secret) }),
       };
+      const disks = diskIds(values);
+      if (disks.length > 0) return api.post("/node-disks/create-pool", { pool, disks });
       return api.post("/pools", { pool, create_folder: isDirectory(values) && values.create });
     },
     done: ({ name, warnings }) => {
