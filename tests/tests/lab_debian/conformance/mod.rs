@@ -7,6 +7,7 @@ mod fencing;
 mod full;
 pub(crate) mod smoke;
 mod suite;
+mod whole_disk;
 
 use std::time::Duration;
 

@@ -1,14 +1,15 @@
 //! The default set's test of a shared LUN and of Ceph. It borrows a running VM, so that nothing has to boot.
 
 use super::backends::{ceph_flags, start_ceph, stop_ceph, store_secret, target};
-use super::suite;
+use super::{suite, whole_disk};
 use crate::site::{Pool, Site, Vm};
 
 /// The VM must run on node 1. The VM and the cluster's pools end as they began.
 pub(crate) fn run(site: &Site, vm: &Vm) -> anyhow::Result<()> {
     use_pool(site, vm, "san", &target(site, "san", false)?)?;
-    // An emulated guest would take CPU time from Ceph's start.
+    // An emulated guest would take CPU time from LVM and from Ceph's start.
     site.lab.ctl(1, &["vm", "pause", vm.name()])?;
+    whole_disk::run(site)?;
     store_secret(site, &start_ceph(site)?)?;
     site.lab.ctl(1, &["vm", "resume", vm.name()])?;
     use_pool(site, vm, "ceph", &ceph_flags())?;
